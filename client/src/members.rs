@@ -61,16 +61,17 @@ async fn keep_fresh(client: Client, told: watch::Sender<Vec<Endpoint>>) {
         match client.refresh_servers().await {
             Ok(voters) => {
                 backoff.reset();
-                let now = client.clock().monotonic();
-                if others_at <= now {
-                    others_at = now + OTHERS_INTERVAL;
-                    ask_others(&client).await;
-                }
                 let is_news = told.send_if_modified(|known| {
                     let is_news = *known != voters;
                     *known = voters;
                     is_news
                 });
+                // Only now: one that does not answer must not hold up the news.
+                let now = client.clock().monotonic();
+                if others_at <= now {
+                    others_at = now + OTHERS_INTERVAL;
+                    ask_others(&client).await;
+                }
                 calm = if is_news { LOOK_PAUSE } else { (calm * 2).min(LOOK_INTERVAL) };
                 // What went wrong before the answer is over.
                 let trouble = client.shared().trouble.notified();

@@ -217,6 +217,12 @@ async fn an_agent_that_has_seen_the_restored_cluster_takes_no_orders_from_the_ol
     };
     let fresh =
         cluster.wait("the restored cluster has the node", async || runs("fresh").await).await;
+    let memory = cluster.state_of(0).join("servers");
+    let remembers = async || {
+        let servers = fs::read_to_string(&memory).unwrap_or_default();
+        if servers.contains(&new) { Ok(()) } else { Err(servers) }
+    };
+    cluster.wait("the agent has written down the restored server", remembers).await;
 
     // The configuration names the old server alone, and that one would have `fresh` ended and `late` begun.
     rename_servers(&config, &[&old, &new], &[&old]);
