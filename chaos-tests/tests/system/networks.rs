@@ -3,17 +3,25 @@
 
 use std::{
     collections::BTreeSet,
+    fs::{self, File},
     sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
 };
 
 use boss_chaos_tests::{
+    binaries,
     bossctl_run::Bossctl,
     cluster::{Apart, Cluster, Spec, Where},
     http, look, manifests, needs,
     net::{self, Host},
+    process::{Exit, Process},
     wait,
 };
 use boss_proto::v1;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
 
 use crate::containers::cluster;
 
@@ -218,4 +226,147 @@ async fn replace_under_load(spec: Spec) {
     let failed: Vec<_> = heard.iter().filter(|answer| !matches!(answer, Ok((200, _)))).collect();
     assert!(failed.is_empty(), "{} of {} requests failed: {failed:?}", failed.len(), heard.len());
     assert!(heard.len() > 100, "only {} requests were made", heard.len());
+}
+
+/// On one node nginx serves a page that its helper takes from redis. On the other, nginx beside redis passes requests on to the first.
+const SHOP: &str = r#"
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {selector: {app: web}, ports: [{port: 80}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: redis}
+spec: {selector: {app: redis}, ports: [{port: 6379}]}
+---
+apiVersion: v1
+kind: ConfigMap
+metadata: {name: proxy}
+data: {default: 'server { location / { proxy_pass http://web; } }'}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: web, labels: {app: web}}
+spec:
+  nodeSelector: {half: odd}
+  volumes: [{name: pages, emptyDir: {}}]
+  containers:
+  - name: nginx
+    image: localhost/servers
+    imagePullPolicy: Never
+    ports: [{containerPort: 80, hostPort: 8080}]
+    readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 1}
+    volumeMounts: [{name: pages, mountPath: /var/www/html, readOnly: true}]
+  - name: helper
+    image: localhost/servers
+    imagePullPolicy: Never
+    command: [sh, -c, 'while sleep 0.1; do redis-cli -h redis get page > /pages/new && mv /pages/new /pages/index.html; done']
+    volumeMounts: [{name: pages, mountPath: /pages}]
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: redis, labels: {app: redis}}
+spec:
+  nodeSelector: {half: even}
+  volumes: [{name: sites, configMap: {name: proxy}}]
+  containers:
+  - name: redis
+    image: localhost/servers
+    imagePullPolicy: Never
+    command: [redis-server, --protected-mode, 'no', --save, '']
+    securityContext: {runAsUser: 999}
+    ports: [{containerPort: 6379, hostPort: 6379}]
+    readinessProbe: {exec: {command: [redis-cli, ping]}, periodSeconds: 1, timeoutSeconds: 10}
+  - name: proxy
+    image: localhost/servers
+    imagePullPolicy: Never
+    ports: [{containerPort: 80, hostPort: 8080}]
+    volumeMounts: [{name: sites, mountPath: /etc/nginx/sites-enabled}]
+"#;
+
+#[test]
+fn nginx_and_redis_serve_each_other_and_the_outside_also_while_agents_are_away() {
+    if !needs::are_met(&[]) {
+        return;
+    }
+    let spec =
+        Spec { servers: 1, nodes: 2, place: Where::Apart(Apart::default()), ..Spec::default() };
+    net::on_own_machine(async || Box::pin(serve_a_shop(spec)).await).expect("root may do this");
+}
+
+async fn serve_a_shop(spec: Spec) {
+    let mut cluster = cluster(spec).await;
+    let bossctl = Bossctl::of(&cluster);
+    let image = binaries::find_tool("tools/servers.tar");
+    bossctl.succeed(&["image", "import", &image.display().to_string()]).await;
+    let applied = bossctl.run_with_input(&["apply", "-f", "-"], SHOP).await;
+    assert_eq!(applied.code, 0, "{applied:?}");
+    let mut pods = Vec::new();
+    for name in ["web", "redis"] {
+        bossctl.succeed(&["wait", &format!("pod/{name}"), "--for=condition=Ready"]).await;
+        pods.push(cluster.wait_for_phase(name, "Running").await);
+    }
+    let node_of_redis = pods[1].spec.clone().unwrap_or_default().node_name;
+    let index = usize::from(node_of_redis != cluster.node_name(0));
+    // One connection for all of the test: it must outlive the agents.
+    let redis = TcpStream::connect(format!("{}:6379", Host::node(index).address())).await;
+    let mut redis = redis.expect("its port is published");
+    show_page(&cluster, &mut redis, "before").await;
+    let addresses = pods.iter().map(|pod| pod.status.clone().unwrap_or_default().pod_ip);
+    let allowed: Vec<String> = addresses.map(|it| format!("ip daddr {it} accept")).collect();
+    let before = cluster
+        .wait("each node knows the pod of the other", async || {
+            let rules = rules(&cluster, &[]).await;
+            wait::holds(allowed.iter().all(|it| rules.contains(it)), rules.clone()).map(|()| rules)
+        })
+        .await;
+    let with_handles = rules(&cluster, &["--handle"]).await;
+
+    (0..2).for_each(|node| cluster.kill_node(node));
+    show_page(&cluster, &mut redis, "meanwhile").await;
+    (0..2).for_each(|node| cluster.start_node(node));
+    cluster
+        .wait("the rules are written anew, and are the same", async || {
+            wait::holds(rules(&cluster, &["--handle"]).await != with_handles, "not yet written")?;
+            let after = rules(&cluster, &[]).await;
+            wait::holds(after == before, format!("{before}\nhave become\n{after}"))
+        })
+        .await;
+    show_page(&cluster, &mut redis, "afterwards").await;
+}
+
+/// Stores a page in redis, and waits until the published ports of both nodes show it.
+async fn show_page(cluster: &Cluster, redis: &mut TcpStream, text: &str) {
+    redis.write_all(format!("SET page {text}\r\n").as_bytes()).await.expect("it is connected");
+    let mut answer = [0; 5];
+    redis.read_exact(&mut answer).await.expect("it answers");
+    assert_eq!(&answer, b"+OK\r\n");
+    for node in 0..2 {
+        let address = format!("{}:8080", Host::node(node).address());
+        cluster
+            .wait("nginx shows what redis has", async || {
+                let page = http::get(&address, "/").await.map_err(|error| error.to_string())?;
+                wait::holds(page.0 == 200 && page.1.trim() == text, format!("{address}: {page:?}"))
+            })
+            .await;
+    }
+}
+
+/// The tables of both nodes. Sorted: the kernel lists them in the order in which they were written.
+async fn rules(cluster: &Cluster, options: &[&str]) -> String {
+    let mut tables = Vec::new();
+    let file = cluster.folder().join("rules");
+    for node in 0..2 {
+        let place = cluster.network().and_then(|network| network.place(Host::node(node)));
+        let mut command = place.expect("it is apart").command("nft".as_ref());
+        command.args(options).args(["list", "ruleset"]);
+        command.stdout(File::create(&file).expect("the folder is ours"));
+        let nft = Process::spawn(&mut command).expect("it is installed");
+        assert_eq!(nft.wait(Duration::from_secs(30)).await.expect("it ends"), Exit::Code(0));
+        let text = fs::read_to_string(&file).expect("it was written");
+        tables.extend(text.split("table ").map(str::to_owned));
+    }
+    tables.sort();
+    tables.concat()
 }
