@@ -5,6 +5,7 @@
 //! namespaces away.
 
 mod addresses;
+mod conntrack;
 pub mod directory;
 mod host;
 mod hosts;
@@ -19,6 +20,7 @@ mod rules;
 mod services;
 mod shared;
 mod space;
+mod upkeep;
 mod wish;
 
 use std::{
@@ -36,19 +38,16 @@ use boss_proto::{
     v1::{NamespaceAddresses, Node, Service},
 };
 use serde::{Deserialize, Serialize};
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 
 use pool::Pool;
 use shared::{Held, Shared};
 
 pub use addresses::{Addresses, Range};
 pub use peers::Peers;
+pub use upkeep::Warning;
 pub use wish::{Policy, Wish};
 
-/// Between two looks for connections that pods were kept from.
-const REFUSALS_INTERVAL: Duration = Duration::from_secs(5);
-/// Those that wait to be told.
-const REFUSALS_MAX: usize = 64;
 /// For the servers to take a pod that is to stop out of its services. Without them it stops all the same.
 const LEAVING_MAX: Duration = Duration::from_secs(1);
 /// For the other nodes, which hear of it when this one does.
@@ -152,7 +151,11 @@ impl Networks {
 
     /// The network of a pod: the one that it has, else the next that is ready, made as the pod wishes.
     pub async fn claim(&self, uid: &Uid, wish: Wish) -> io::Result<Network> {
-        if let Some(network) = self.0.find(uid).filter(|found| space::is_there(&found.namespace)) {
+        let held = self.0.lock().held.get(uid).cloned();
+        let found = self.0.find(uid).filter(|found| space::is_there(&found.namespace));
+        if let (Some(held), Some(network)) = (held, found) {
+            // The agent that gave it may have died before this.
+            self.0.admit(&held)?;
             return Ok(network);
         }
         let mut pool = self.0.pool.lock().await;
@@ -164,20 +167,28 @@ impl Networks {
         let number = pool.take().await?;
         let (group, is_new) = self.0.group_of(&wish.policy);
         let needs_rules = is_new || !wish.ports.is_empty();
-        self.0.keep(uid, Held { number, group, wish })?;
-        if needs_rules {
-            let shared = Arc::clone(&self.0);
-            let enforced =
-                self.0.settings.tasks.run_blocking("network rules", move || shared.enforce());
-            if let Err(error) = enforced.await.map_err(io::Error::other).and_then(|done| done) {
-                self.0.lock().policies.remove(&group);
+        let names = hosts::Hosts::of(&wish.policy).map(|hosts| hosts.names()).unwrap_or_default();
+        let held = Held { number, group, wish };
+        self.0.keep(uid, held.clone())?;
+        let gone = || io::Error::other("the networks were taken away meanwhile");
+        let network = self.0.find(uid).ok_or_else(gone)?;
+        let named = (!names.is_empty()).then_some(network.addresses);
+        if needs_rules || named.is_some() {
+            let enforced = self.change(move |shared| {
+                shared.enforce()?;
+                named.map_or(Ok(()), |pod| hosts::forget(&shared.name(), pod))
+            });
+            if let Err(error) = enforced.await {
+                if is_new {
+                    self.0.lock().policies.remove(&group);
+                }
                 self.release(uid);
                 return Err(error);
             }
         }
-        let link = self.0.link(number);
-        netlink::Netlink::new()?.apply([netlink::set_group(&link, group)])?;
-        self.0.find(uid).ok_or_else(|| io::Error::other("the networks were taken away meanwhile"))
+        self.0.admit(&held)?;
+        self.0.lock().unchecked.extend(names.into_iter().map(|name| (uid.clone(), name)));
+        Ok(network)
     }
 
     /// The addresses of a pod that has a network.
@@ -189,6 +200,7 @@ impl Networks {
     /// The pod needs its network no more. It is taken away after this returns.
     pub fn release(&self, uid: &Uid) {
         let Some(held) = self.0.lock().held.remove(uid) else { return };
+        self.0.lock().released.insert(held.number, uid.clone());
         self.0.addresses.send_replace(());
         let shared = Arc::clone(&self.0);
         let uid = uid.clone();
@@ -200,49 +212,6 @@ impl Networks {
                 tracing::warn!(%error, "the network of a pod cannot be taken away");
             }
         });
-    }
-
-    /// Tells what pods were kept from, as it happens.
-    pub fn watch_refusals(&self) -> mpsc::Receiver<(Uid, String)> {
-        let (sender, told) = mpsc::channel(REFUSALS_MAX);
-        let networks = self.clone();
-        let token = self.0.settings.tasks.token();
-        self.0.settings.tasks.spawn("network refusals", OnExit::Log, async move {
-            token.run_until_cancelled_owned(networks.tell_refusals(sender)).await;
-        });
-        told
-    }
-
-    async fn tell_refusals(&self, sender: mpsc::Sender<(Uid, String)>) {
-        let mut known = BTreeSet::new();
-        loop {
-            tokio::time::sleep(REFUSALS_INTERVAL).await;
-            if self.addresses_of_pods().is_none() {
-                continue;
-            }
-            let table = self.0.name();
-            let tasks = &self.0.settings.tasks;
-            let read = tasks.run_blocking("network refusals", move || refusals::read(&table)).await;
-            let found = match read {
-                Ok(Ok(found)) => found,
-                // Somebody has removed all rules of the host, also those of others.
-                _ => {
-                    let shared = Arc::clone(&self.0);
-                    let tasks = &self.0.settings.tasks;
-                    let again =
-                        tasks.run_blocking("network rules", move || shared.begin_anew()).await;
-                    tracing::warn!(?again, "the rules for pods' networks were gone");
-                    continue;
-                }
-            };
-            for refusal in found.difference(&known) {
-                let Some(uid) = self.0.pod_at(refusal.pod) else { continue };
-                if sender.send((uid, refusal.message())).await.is_err() {
-                    return;
-                }
-            }
-            known = found;
-        }
     }
 
     /// Tells where the cluster's servers listen, to which only pods with an account may connect.
@@ -288,33 +257,34 @@ impl Networks {
         let peers = Peers::of(nodes.iter().map(|node| &**node), own, is_here);
         {
             let mut state = self.0.lock();
-            if state.others == peers && !state.is_behind {
+            if state.others == peers {
                 return;
             }
             state.others = peers;
         }
-        let applied = self.apply("the ways to pods of other nodes", |shared| {
-            shared.enforce()?;
-            shared.translate()?;
-            shared.connect()
-        });
-        let is_behind = !applied.await;
-        self.0.lock().is_behind = is_behind;
+        self.apply("the ways to pods of other nodes", Shared::catch_up).await;
     }
 
-    /// Whether that worked.
+    /// What fails is tried again by the upkeep.
     async fn apply(
         &self,
         what: &str,
         change: impl FnOnce(&Shared) -> io::Result<()> + Send + 'static,
-    ) -> bool {
-        let shared = Arc::clone(&self.0);
-        let tasks = &self.0.settings.tasks;
-        let applied = tasks.run_blocking("network rules", move || change(&shared)).await;
-        if let Ok(Err(error)) = &applied {
+    ) {
+        if let Err(error) = self.change(change).await {
             tracing::warn!(%error, "{what} are not up to date");
+            self.0.lock().is_behind = true;
         }
-        matches!(applied, Ok(Ok(())))
+    }
+
+    /// On a thread that may block.
+    async fn change(
+        &self,
+        change: impl FnOnce(&Shared) -> io::Result<()> + Send + 'static,
+    ) -> io::Result<()> {
+        let shared = Arc::clone(&self.0);
+        let changed = self.0.settings.tasks.run_blocking("network rules", move || change(&shared));
+        changed.await.map_err(io::Error::other)?
     }
 
     /// Resolves when no service leads to the pod any more, so that it can stop without anybody missing it; soon in any case.

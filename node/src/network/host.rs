@@ -77,13 +77,27 @@ pub(super) fn index_of(name: &str, network: &UdpSocket) -> io::Result<u32> {
     Ok(rustix::net::netdevice::name_to_index(network, name)?)
 }
 
+/// What `nft list` says of this.
+pub(super) fn list(what: &[&str]) -> io::Result<Value> {
+    let mut command = Command::new("nft");
+    let output = command.args(["-j", "list"]).args(what).stderr(Stdio::null()).output()?;
+    if !output.status.success() {
+        return Err(io::Error::other("there are no such rules"));
+    }
+    Ok(serde_json::from_slice(&output.stdout).unwrap_or_default())
+}
+
+/// The elements of the listed sets whose names begin like this, each as its parts. Only those that expire.
+pub(super) fn elements<'a>(listed: &'a Value, sets: &'a str) -> impl Iterator<Item = &'a [Value]> {
+    let all = listed["nftables"].as_array().into_iter().flatten().map(|part| &part["set"]);
+    let meant = all.filter(move |set| set["name"].as_str().is_some_and(|it| it.starts_with(sets)));
+    let elements = meant.filter_map(|set| set["elem"].as_array()).flatten();
+    elements.filter_map(|element| Some(&element["elem"]["val"]["concat"].as_array()?[..]))
+}
+
 /// Chains of others that drop what is forwarded unless a rule allows it, as Docker's: ours cannot overrule them.
 pub(super) fn obstacles() -> Vec<String> {
-    let listed = Command::new("nft").args(["-j", "list", "chains"]).stderr(Stdio::null()).output();
-    let answer: Value = listed
-        .ok()
-        .and_then(|output| serde_json::from_slice(&output.stdout).ok())
-        .unwrap_or_default();
+    let answer = list(&["chains"]).unwrap_or_default();
     let parts = answer["nftables"].as_array().into_iter().flatten().map(|part| &part["chain"]);
     let drops = |chain: &&Value| chain["hook"] == "forward" && chain["policy"] == "drop";
     let name = |chain: &Value| {
@@ -102,7 +116,14 @@ pub(super) fn check_free(port: &Port) -> io::Result<()> {
     };
     bound.map_err(|error| {
         let what = match error.kind() {
-            io::ErrorKind::AddrInUse => "is taken by another program".to_owned(),
+            io::ErrorKind::AddrInUse => {
+                "is taken by another program: stop that, or choose another hostPort".to_owned()
+            }
+            io::ErrorKind::AddrNotAvailable => {
+                format!(
+                    "cannot be used at {address}, which is none of its addresses: correct hostIP"
+                )
+            }
             _ => format!("cannot be used: {error}"),
         };
         io::Error::new(error.kind(), format!("port {port} of the node {what}"))

@@ -2,6 +2,7 @@
 //! the answer on allows the addresses in it first.
 
 use std::{
+    collections::BTreeSet,
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
     path::Path,
@@ -9,12 +10,13 @@ use std::{
 };
 
 use serde::{Deserialize, Serialize};
+use serde_json::Value;
 use simple_dns::{Packet, rdata::RData};
 use tokio::{io::AsyncWriteExt, process::Command};
 
 use super::{
     addresses::Addresses,
-    rules,
+    host, rules,
     wish::{Policy, Target},
 };
 
@@ -39,6 +41,11 @@ impl Hosts {
         };
         let names: Vec<_> = policy.targets().into_iter().filter_map(name).collect();
         (!names.is_empty()).then_some(Self { v6: None, names })
+    }
+
+    /// The names alone.
+    pub(super) fn names(&self) -> BTreeSet<String> {
+        self.names.iter().map(|(name, _)| name.clone()).collect()
     }
 
     pub(super) fn for_pod(self, addresses: Addresses) -> Self {
@@ -94,6 +101,19 @@ pub(super) async fn learn(
         input.write_all(text.as_bytes()).await?;
     }
     nft.wait().await.map(drop)
+}
+
+/// Takes back what names have allowed to an earlier pod with these addresses. Blocks.
+pub(super) fn forget(table: &str, pod: Addresses) -> io::Result<()> {
+    let listed = host::list(&["table", "inet", table])?;
+    let forbid = |parts: &[Value]| {
+        let address = |index: usize| parts.get(index)?.as_str()?.parse::<IpAddr>().ok();
+        let from = address(0).filter(|from| *from == pod.v4 || *from == pod.v6)?;
+        let port = parts.get(2).and_then(|port| port.as_u64()?.try_into().ok());
+        Some(rules::forbid(table, from, address(1)?, port))
+    };
+    let text: String = host::elements(&listed, "named_").filter_map(forbid).collect();
+    if text.is_empty() { Ok(()) } else { host::enforce(&text) }
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use std::{
     fs, io,
     net::{IpAddr, Ipv6Addr, SocketAddr},
     path::Path,
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -122,7 +122,8 @@ async fn carry_datagrams(socket: Arc<UdpSocket>, to: SocketAddr, tasks: Tasks) {
                 continue;
             }
             known.insert(caller, Arc::clone(&towards));
-            let back = Arc::clone(&socket);
+            // The port must be free for the next pod as soon as this task ends.
+            let back = Arc::downgrade(&socket);
             let callers = Arc::clone(&callers);
             tasks.spawn("answers", OnExit::Log, async move {
                 carry_answers(&towards, &back, caller).await;
@@ -142,9 +143,10 @@ async fn connect(to: SocketAddr) -> io::Result<Arc<UdpSocket>> {
     Ok(Arc::new(socket))
 }
 
-async fn carry_answers(from: &UdpSocket, back: &UdpSocket, caller: SocketAddr) {
+async fn carry_answers(from: &UdpSocket, back: &Weak<UdpSocket>, caller: SocketAddr) {
     let mut buffer = vec![0; DATAGRAM_BYTES_MAX];
     while let Ok(Ok(length)) = tokio::time::timeout(SILENCE_MAX, from.recv(&mut buffer)).await {
+        let Some(back) = back.upgrade() else { return };
         let _ = back.send_to(&buffer[..length], caller).await;
     }
 }

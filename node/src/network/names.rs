@@ -16,6 +16,7 @@ use std::{
 };
 
 use boss_base::tasks::{OnExit, Tasks};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net,
@@ -240,6 +241,25 @@ impl Desk {
             send(&mut connection, &answer).await?;
         }
     }
+}
+
+/// Whether the host's resolver knows the name, by itself or below a domain of the host; none when it does not answer.
+pub(super) async fn is_known(name: &str) -> Option<bool> {
+    let of_host = fs::read_to_string(OF_HOST).unwrap_or_default();
+    let resolver = *resolvers(&of_host).first()?;
+    let longer = domains(&of_host).into_iter().map(|domain| format!("{name}.{domain}"));
+    for name in std::iter::once(name.to_owned()).chain(longer) {
+        let mut packet = Packet::new_query(1);
+        packet.set_flags(PacketFlag::RECURSION_DESIRED);
+        let name = Name::new(&name).ok()?;
+        packet.questions.push(Question::new(name, TYPE::A.into(), CLASS::IN.into(), false));
+        let question = packet.build_bytes_vec().ok()?;
+        let answer = tokio::time::timeout(ANSWER_MAX, ask(resolver, &question)).await.ok()?.ok()?;
+        if Packet::parse(&answer).ok()?.rcode() != RCODE::NameError {
+            return Some(true);
+        }
+    }
+    Some(false)
 }
 
 async fn ask(resolver: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {

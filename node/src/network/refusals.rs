@@ -1,14 +1,11 @@
 //! What pods were kept from, as the kernel has noted it: told once for each target, and again when it is tried later. Reads the
 //! rules' own lists.
 
-use std::{
-    collections::BTreeSet,
-    io,
-    net::IpAddr,
-    process::{Command, Stdio},
-};
+use std::{collections::BTreeSet, io, net::IpAddr};
 
 use serde_json::Value;
+
+use super::host;
 
 /// A connection that a pod was kept from.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,22 +33,13 @@ impl Refusal {
 pub(super) fn read(table: &str) -> io::Result<BTreeSet<Refusal>> {
     let mut found = BTreeSet::new();
     for set in ["refused_v4", "refused_v6"] {
-        let mut command = Command::new("nft");
-        command.args(["-j", "list", "set", "inet", table, set]).stderr(Stdio::null());
-        let output = command.output()?;
-        if !output.status.success() {
-            return Err(io::Error::other("there are no such rules"));
-        }
-        found.extend(parse(&serde_json::from_slice(&output.stdout).unwrap_or_default()));
+        found.extend(parse(&host::list(&["set", "inet", table, set])?));
     }
     Ok(found)
 }
 
 fn parse(answer: &Value) -> Vec<Refusal> {
-    let parts = answer["nftables"].as_array().into_iter().flatten();
-    let elements = parts.filter_map(|part| part["set"]["elem"].as_array()).flatten();
-    let refusal = |element: &Value| {
-        let values = element["elem"]["val"]["concat"].as_array()?;
+    let refusal = |values: &[Value]| {
         let text = |index: usize| values.get(index)?.as_str();
         Some(Refusal {
             pod: text(0)?.parse().ok()?,
@@ -60,7 +48,7 @@ fn parse(answer: &Value) -> Vec<Refusal> {
             port: values.get(3)?.as_u64()?.try_into().ok()?,
         })
     };
-    elements.filter_map(refusal).collect()
+    host::elements(answer, "refused_").filter_map(refusal).collect()
 }
 
 #[cfg(test)]

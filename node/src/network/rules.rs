@@ -14,6 +14,7 @@ use boss_sandbox::container::Port;
 
 use super::{
     addresses::{Addresses, Range},
+    conntrack::Targets,
     overlay,
     peers::Peers,
     services::overlay_link,
@@ -59,12 +60,25 @@ pub(super) fn removal(name: &str) -> String {
 /// Lets a pod connect to an address that a name of its list means, for a while: who got it may keep it longer than the answer
 /// holds.
 pub(super) fn allow(name: &str, pod: IpAddr, to: IpAddr, port: Option<u16>) -> String {
+    // To add an element that is there would not renew its time.
+    let element = named(name, pod, to, port);
+    format!("{}add element {element} timeout 1h }}\n", forbid(name, pod, to, port))
+}
+
+/// Takes that back, whether it still holds or not.
+pub(super) fn forbid(name: &str, pod: IpAddr, to: IpAddr, port: Option<u16>) -> String {
+    let element = named(name, pod, to, port);
+    format!("add element {element} }}\ndelete element {element} }}\n")
+}
+
+/// An element with its set, up to the closing brace.
+fn named(name: &str, pod: IpAddr, to: IpAddr, port: Option<u16>) -> String {
     let family = if to.is_ipv4() { "v4" } else { "v6" };
     let (set, port) = match port {
         None => ("named", String::new()),
         Some(port) => ("named_ports", format!(" . {port}")),
     };
-    format!("add element inet {name} {set}_{family} {{ {pod} . {to}{port} timeout 1h }}\n")
+    format!("inet {name} {set}_{family} {{ {pod} . {to}{port}")
 }
 
 impl Rules {
@@ -91,12 +105,26 @@ impl Rules {
                 "meta l4proto {{ tcp, udp }} add @refused_{family} {{ {ip} saddr . {ip} daddr . meta l4proto . th dport }}"
             )
         };
-        let refuse =
-            [note("ip", "v4"), note("ip6", "v6"), "reject with icmpx admin-prohibited".to_owned()];
+        let refuse = [
+            note("ip", "v4"),
+            note("ip6", "v6"),
+            // Told by ICMP, a program that connects would wait for a second.
+            "meta l4proto tcp reject with tcp reset".to_owned(),
+            "reject with icmpx admin-prohibited".to_owned(),
+        ];
         chain(&mut text, "refuse", "", &refuse);
         self.policies.iter().for_each(|(group, policy)| self.group(*group, policy, &mut text));
         text.push_str("}\n");
         text
+    }
+
+    /// The pods that published UDP ports lead to.
+    pub(super) fn udp_targets(&self) -> Targets {
+        let targets = |(port, pod): &(Port, Addresses)| {
+            let both = [(pod.v4, port.container).into(), (pod.v6, port.container).into()];
+            ((port.address, port.host), BTreeSet::from(both))
+        };
+        self.ports.iter().filter(|(port, _)| port.is_udp).map(targets).collect()
     }
 
     /// No pod sends in the name of others, nor to what listens for the host alone.
@@ -117,7 +145,8 @@ impl Rules {
             "iifname \"{name}-*\" ip daddr {0} meta l4proto {{ tcp, udp }} th dport 53 dnat ip to {0}:{names}",
             node.v4
         );
-        let mut arriving = vec![questions];
+        // A port that is published on the loopback address is for this machine alone.
+        let mut arriving = vec![questions, "ip daddr 127.0.0.0/8 accept".to_owned()];
         arriving.extend(self.published());
         chain(text, "arriving", "type nat hook prerouting priority dstnat", &arriving);
         chain(text, "of_node", "type nat hook output priority -100", &self.published());
@@ -252,9 +281,17 @@ impl Rules {
 
     /// What no pod may do, before what each may.
     fn rules_of_pods(&self, text: &mut String) {
+        let (range, between_nodes) = (self.range, overlay::PORT);
+        let beyond = self.pods_of_others("ip").map(|all| format!(" ip daddr != {all}"));
+        let beyond = beyond.unwrap_or_default();
         let mut rules = vec![
+            // A stray packet of a connection must not be answered with a reset, nor leave untranslated.
+            "ct state invalid drop".to_owned(),
             format!("ip daddr {{ {METADATA_V4} }} {REFUSE}"),
             format!("ip6 daddr {{ {METADATA_V6} }} {REFUSE}"),
+            // With this node's address as its source, another one would take it for a packet of any pod.
+            format!("udp dport {between_nodes} ip daddr != {range}{beyond} {REFUSE}"),
+            format!("udp dport {between_nodes} fib daddr type local {REFUSE}"),
         ];
         let speaking: Vec<String> = self
             .policies

@@ -13,7 +13,7 @@ use boss_proto::{
     v1::{Endpoint, Service, ServicePort, ServiceSpec},
 };
 
-use super::{addresses::Range, rules::chain};
+use super::{addresses::Range, conntrack::Targets, rules::chain};
 
 /// Clients are dealt to pods by so many slots when all connections of one go to the same pod.
 const SLOTS_MIN: usize = 256;
@@ -105,6 +105,21 @@ impl Translation {
         text
     }
 
+    /// The pods that UDP ports of services lead to.
+    pub(super) fn udp_targets(&self) -> Targets {
+        let mut found = Targets::new();
+        let ways = self.services.iter().flat_map(|service| self.ways(service));
+        for way in ways.filter(|way| way.protocol == "udp") {
+            let inside = (Some(way.address.into()), way.port, way.inside);
+            for (address, port, targets) in [inside, (None, way.node_port, way.outside)] {
+                if let Ok(port @ 1..) = u16::try_from(port) {
+                    found.insert((address, port), targets.into_iter().map(Into::into).collect());
+                }
+            }
+        }
+        found
+    }
+
     fn ways(&self, service: &Service) -> Vec<Way> {
         let Some(spec) = &service.spec else { return Vec::new() };
         let Ok(address) = spec.cluster_ip.parse() else { return Vec::new() };
@@ -184,8 +199,9 @@ impl Translation {
 
     /// A service that nobody answers for refuses at once, as a closed port does.
     fn nobody(&self, text: &mut String) {
-        let refused = format!("iifname \"{}-*\" ip daddr {SERVICES} reject", self.name);
-        chain(text, "nobody", "type filter hook forward priority filter - 5", &[refused]);
+        let refused = ["meta l4proto tcp reject with tcp reset", "reject"]
+            .map(|how| format!("iifname \"{}-*\" ip daddr {SERVICES} {how}", self.name));
+        chain(text, "nobody", "type filter hook forward priority filter - 5", &refused);
         let refused = format!("ip daddr {SERVICES} reject");
         chain(text, "nobody_here", "type filter hook output priority filter", &[refused]);
     }

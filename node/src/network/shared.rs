@@ -18,8 +18,14 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::sync::watch;
 
 use super::{
-    Network, Peers, Policy, Range, Servers, Settings, Wish, directory::Directory, host, hosts,
-    loopback, overlay, pool::Pool, rules, services, space,
+    Network, Peers, Policy, Range, Servers, Settings, Wish,
+    conntrack::{self, Targets},
+    directory::Directory,
+    host, hosts, loopback,
+    netlink::{self, Netlink},
+    overlay,
+    pool::Pool,
+    rules, services, space,
 };
 
 /// The files of namespaces, in the folder.
@@ -59,6 +65,8 @@ pub(super) struct Shared {
 struct InForce {
     rules: String,
     services: String,
+    udp_of_ports: Targets,
+    udp_of_services: Targets,
 }
 
 /// What changes.
@@ -67,13 +75,17 @@ pub(super) struct State {
     /// Why this node has no networks for pods; none when it has.
     pub(super) obstacle: Option<String>,
     pub(super) held: BTreeMap<Uid, Held>,
+    /// Who had each number last: what a pod was kept from may be read after its end.
+    pub(super) released: BTreeMap<u32, Uid>,
+    /// Hosts that pods may connect to, of which nobody has asked yet whether they exist.
+    pub(super) unchecked: Vec<(Uid, String)>,
     /// What links of each group may do. Those that no pod has now stay for the next one like the last.
     pub(super) policies: BTreeMap<u32, Policy>,
     pub(super) choice: Option<Choice>,
     pub(super) servers: Servers,
     /// The cluster's other nodes.
     pub(super) others: Peers,
-    /// The host does not have all that they need.
+    /// A change of rules or routes has failed, and is to be tried again.
     pub(super) is_behind: bool,
     /// Those to which ways were made.
     ways: BTreeSet<overlay::Way>,
@@ -182,14 +194,16 @@ impl Shared {
     pub(super) fn pod_at(&self, address: IpAddr) -> Option<Uid> {
         let state = self.lock();
         let range = state.choice.as_ref()?.range;
-        let has_address = |held: &Held| {
-            let pod = range.pod(held.number);
+        let has_address = |number: u32| {
+            let pod = range.pod(number);
             address == IpAddr::from(pod.v4) || address == IpAddr::from(pod.v6)
         };
-        state.held.iter().find(|(_, held)| has_address(held)).map(|(uid, _)| uid.clone())
+        let held = state.held.iter().map(|(uid, held)| (&held.number, uid));
+        let mut all = held.chain(&state.released);
+        all.find(|(number, _)| has_address(**number)).map(|(_, uid)| uid.clone())
     }
 
-    pub(super) fn link(&self, number: u32) -> String {
+    fn link(&self, number: u32) -> String {
         format!("{}-{number}", self.name())
     }
 
@@ -200,7 +214,7 @@ impl Shared {
             let mut others = state.held.iter().filter(|(other, _)| *other != uid);
             if others.any(|(_, held)| held.wish.ports.iter().any(|taken| taken.meets(port))) {
                 return Err(io::Error::other(format!(
-                    "port {port} of the node leads to another pod"
+                    "port {port} of the node leads to another pod: this one starts when that is gone"
                 )));
             }
             host::check_free(port)?;
@@ -242,8 +256,11 @@ impl Shared {
     }
 
     pub(super) fn remove(&self, uid: &Uid, held: &Held) -> io::Result<()> {
-        if !held.wish.ports.is_empty() {
-            self.enforce()?;
+        if !held.wish.ports.is_empty()
+            && let Err(error) = self.enforce()
+        {
+            tracing::warn!(%error, "ports still lead to a pod that is gone");
+            self.lock().is_behind = true;
         }
         space::remove(&self.space(held.number))?;
         if let Some(choice) = &self.lock().choice {
@@ -275,6 +292,7 @@ impl Shared {
         if text != in_force.rules {
             host::enforce(&text)?;
             in_force.rules = text;
+            redirect_flows(&mut in_force.udp_of_ports, rules.udp_targets());
             let servers = serde_json::to_vec(&Servers { api: rules.api, peers: rules.peers })?;
             fs::write(self.folder.join(SERVERS), servers)?;
             fs::write(self.folder.join(OTHERS), serde_json::to_vec(&rules.others)?)?;
@@ -298,6 +316,7 @@ impl Shared {
         if text != in_force.services {
             host::enforce(&text)?;
             in_force.services = text;
+            redirect_flows(&mut in_force.udp_of_services, translation.udp_targets());
         }
         self.answering.send_replace(services::answering(&services));
         Ok(())
@@ -308,6 +327,18 @@ impl Shared {
         *self.in_force() = InForce::default();
         self.enforce()?;
         self.translate()
+    }
+
+    /// All that the kernel has not been told yet.
+    pub(super) fn catch_up(&self) -> io::Result<()> {
+        self.enforce()?;
+        self.translate()?;
+        self.connect()
+    }
+
+    /// Gives a pod's link the rules of its group.
+    pub(super) fn admit(&self, held: &Held) -> io::Result<()> {
+        Netlink::new()?.apply([netlink::set_group(&self.link(held.number), held.group)])
     }
 
     /// Makes the ways to the pods of other nodes.
@@ -379,6 +410,14 @@ impl Shared {
             others: state.others.clone(),
         })
     }
+}
+
+/// UDP flows follow rules that have changed. New clients are served all the same if that fails.
+fn redirect_flows(in_force: &mut Targets, now: Targets) {
+    if let Err(error) = conntrack::remove_stale(in_force, &now) {
+        tracing::warn!(%error, "UDP clients may go on sending to pods that are gone");
+    }
+    *in_force = now;
 }
 
 /// The files of a folder with their names; none when there is no folder.

@@ -10,7 +10,7 @@ async fn reaches(node: &Node, uid: &str, egress: &[&str], url: &str) -> bool {
     let egress = egress.iter().map(|target| (*target).to_owned()).collect();
     let said = node.say(&pod(uid, &text, |it| it.egress = egress)).await;
     if let Err(why) = &said {
-        assert!(!why.contains("timed out"), "it is refused at once: {why}");
+        assert!(why.contains("Connection refused"), "it is refused at once: {why}");
     }
     said.is_ok()
 }
@@ -79,7 +79,7 @@ fn no_pod_reaches_the_clusters_servers_but_one_with_an_account() {
         let everything = ["0.0.0.0/0"];
         assert!(!reaches(&node, "api", &everything, "192.0.2.2:7400").await);
         assert!(!reaches(&node, "peer", &everything, "192.0.2.2:7401").await);
-        let (_, told) = node.networks.watch_refusals().recv().await.unwrap();
+        let told = node.networks.watch_refusals().recv().await.unwrap().1;
         assert!(told.contains("192.0.2.2:740"), "{told}");
         for (port, expected) in [(7400, true), (7401, false)] {
             let text = format!("busybox wget -qO- http://192.0.2.2:{port}/hostname");
@@ -102,7 +102,48 @@ fn metadata_services_are_refused_before_anything_is_allowed() {
         for address in ["169.254.0.0/16", "100.100.100.200", "168.63.129.16", "fd00:ec2::254"] {
             assert!(refused.contains(address) && !allowed.contains(address), "{flat}");
         }
-        assert_eq!(refused.matches("goto refuse").count(), 2, "{flat}");
+        assert_eq!(refused.matches("goto refuse").count(), 4, "{flat}");
+        assert_eq!(refused.matches("udp dport 8472").count(), 2, "the port between nodes: {flat}");
         assert!(!refused.contains("accept"), "{flat}");
+    });
+}
+
+#[test]
+fn an_unknown_host_and_a_refusal_are_told_also_of_a_pod_that_has_ended() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        let _outside = Outside::connect();
+        machine::resolve_all_to(dir.path(), machine::OUTSIDE.parse().unwrap());
+        let node = Node::start(dir.path()).await;
+        let egress = ["known.example", "no-such.example:443", "no-pod.default.svc.cluster.local"];
+        assert!(!reaches(&node, "short", &egress, "192.0.2.2:8080").await);
+        node.runtime.settle(&"short".into());
+        let mut warnings = node.networks.watch_refusals();
+        for (reason, words) in
+            [("ConnectionRefused", "192.0.2.2:8080"), ("UnknownHost", "host no-such.example,")]
+        {
+            let told = tokio::time::timeout(PATIENCE, warnings.recv()).await.unwrap().unwrap();
+            assert_eq!((told.0.as_str(), reason), ("short", reason));
+            assert!(told.1.contains(words), "{told:?}");
+        }
+    });
+}
+
+#[test]
+fn a_pod_does_not_inherit_what_names_have_allowed_to_its_address() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        let outside = Outside::connect();
+        std::fs::write(dir.path().join("hostname"), "outside").unwrap();
+        let _served = outside.serve(8080, dir.path());
+        machine::resolve_all_to(dir.path(), machine::OUTSIDE.parse().unwrap());
+        ask_until_there("192.0.2.2:8080").await;
+        let node = Node::start(dir.path()).await;
+        node.say(&pod("first", "true", |_| {})).await.unwrap();
+        // As a pod would have left it that had the next address.
+        let element = "{ 10.99.0.3 . 192.0.2.2 timeout 1h }";
+        machine::run("nft", &["add", "element", "inet", "bossf00d", "named_v4", element]);
+        assert!(!reaches(&node, "next", &["shop.example"], "192.0.2.2:8080").await);
+        assert_eq!(node.runtime.address(&"next".into()), Some([10, 99, 0, 3].into()));
     });
 }

@@ -130,7 +130,7 @@ fn end(child: &mut Child) {
     let _ = child.wait();
 }
 
-/// Gives the machine a resolver that only it reaches, and that has this address for all names.
+/// Gives the machine a resolver that only it reaches, and that has this address for all names but those that begin with `no-`.
 pub(crate) fn resolve_all_to(dir: &Path, address: Ipv4Addr) {
     let file = dir.join("resolv.conf");
     fs::write(&file, "search example\nnameserver 127.0.0.53\n").unwrap();
@@ -144,7 +144,11 @@ pub(crate) fn resolve_all_to(dir: &Path, address: Ipv4Addr) {
             let name: Name<'_> = asked.questions[0].qname.clone();
             answer.questions = asked.questions.clone();
             let data = RData::A(A { address: address.to_bits() });
-            answer.answers.push(ResourceRecord::new(name, CLASS::IN, 60, data));
+            if name.to_string().starts_with("no-") {
+                *answer.rcode_mut() = simple_dns::RCODE::NameError;
+            } else {
+                answer.answers.push(ResourceRecord::new(name, CLASS::IN, 60, data));
+            }
             socket.send_to(&answer.build_bytes_vec().unwrap(), from).unwrap();
         }
     });

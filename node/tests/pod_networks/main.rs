@@ -105,21 +105,26 @@ impl Node {
         }
     }
 
-    /// Sends datagrams back that come to a port of the pod.
-    async fn echo(&self, spec: &Spec, port: u16) {
+    /// Sends datagrams back that come to a port of the pod, until the result is dropped.
+    async fn echo(&self, spec: &Spec, port: u16) -> Arc<()> {
         let Workload::Container(container) = &spec.workload else { panic!("it is a container") };
         let wish = Wish::of(spec, container);
         let network = self.networks.claim(&spec.id.pod_uid(), wish).await.unwrap();
         let namespace = std::fs::File::open(network.namespace).unwrap();
+        let served = Arc::new(());
+        let is_served = Arc::downgrade(&served);
         std::thread::spawn(move || {
             let kind = Some(LinkNameSpaceType::Network);
             move_into_link_name_space(namespace.as_fd(), kind).unwrap();
             let socket = std::net::UdpSocket::bind(("0.0.0.0", port)).unwrap();
             let mut datagram = [0; 512];
-            while let Ok((length, from)) = socket.recv_from(&mut datagram) {
+            while let Ok((length, from)) = socket.recv_from(&mut datagram)
+                && is_served.strong_count() > 0
+            {
                 socket.send_to(&datagram[..length], from).unwrap();
             }
         });
+        served
     }
 
     fn output(&self, spec: &Spec) -> String {
@@ -143,6 +148,36 @@ impl Drop for Node {
         if !self.is_killed {
             // Else its files could not be removed. A test that fails has said so by now.
             let _ = self.networks.tear_down();
+        }
+    }
+}
+
+/// Sends all its datagrams from one port, as a client of statsd or WireGuard does.
+struct Client(std::net::UdpSocket);
+
+impl Client {
+    fn of(address: &str) -> Self {
+        let own = if address.starts_with('[') { "[::]:0" } else { "0.0.0.0:0" };
+        let socket = std::net::UdpSocket::bind(own).unwrap();
+        socket.set_read_timeout(Some(Duration::from_millis(100))).unwrap();
+        socket.connect(address).unwrap();
+        Self(socket)
+    }
+
+    fn is_answered(&self) -> bool {
+        // Late answers to earlier ones do not count.
+        let question = SystemClock.random_u64().to_ne_bytes();
+        let mut answer = [0; 8];
+        let _ = self.0.send(&question);
+        while answer != question && self.0.recv(&mut answer).is_ok() {}
+        answer == question
+    }
+
+    async fn until_answered(&self) {
+        let began = SystemClock.monotonic();
+        while !self.is_answered() {
+            assert!(SystemClock.monotonic() - began < PATIENCE, "no answer: {:?}", self.0);
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     }
 }

@@ -52,34 +52,44 @@ fn a_port_that_another_program_has_is_named() {
             panic!("it is taken")
         };
         assert!(
-            lack.message.ends_with("port 8080/TCP of the node is taken by another program"),
+            lack.message.contains("port 8080/TCP of the node is taken by another program: stop"),
             "{lack:?}"
         );
     });
 }
 
 #[test]
-fn datagrams_find_the_pod_and_back() {
+fn a_client_that_goes_on_sending_datagrams_reaches_whichever_pod_has_the_port() {
     on_own_machine(async || {
         let dir = tempfile::tempdir().unwrap();
         let node = Node::start(dir.path()).await;
-        let echo = pod("echo", "sleep 1000", |it| it.ports = vec![published(5353, true)]);
-        node.run(&echo).await;
-        node.echo(&echo, 53).await;
-        for (own, address) in [("127.0.0.1:0", "127.0.0.1:5353"), ("[::1]:0", "[::1]:5353")] {
-            let mut answer = [0; 5];
-            let mut tries = 0;
-            while &answer != b"hello" {
-                let socket = std::net::UdpSocket::bind(own).unwrap();
-                socket.set_read_timeout(Some(Duration::from_millis(200))).unwrap();
-                let _ = socket.connect(address).and_then(|()| socket.send(b"hello"));
-                let _ = socket.recv(&mut answer);
-                tries += 1;
-                assert!(tries < 100, "no answer from {address}");
-                // A refusal comes at once.
-                tokio::time::sleep(Duration::from_millis(20)).await;
+        // With the first rules the kernel begins to note flows, also those that lead nowhere.
+        node.say(&pod("early", "true", |_| {})).await.unwrap();
+        let clients = ["127.0.0.1:5353", "10.99.0.1:5353", "[::1]:5353"].map(Client::of);
+        clients.iter().for_each(|client| assert!(!client.is_answered()));
+        for name in ["first", "second"] {
+            let echo = pod(name, "sleep 1000", |it| it.ports = vec![published(5353, true)]);
+            node.run(&echo).await;
+            let _served = node.echo(&echo, 53).await;
+            for client in &clients {
+                client.until_answered().await;
             }
+            node.remove(&echo).await;
         }
-        node.remove(&echo).await;
+    });
+}
+
+#[test]
+fn a_port_of_the_loopback_address_is_not_translated_for_other_machines() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(dir.path()).await;
+        let port = Port { address: Some([127, 0, 0, 1].into()), ..published(8080, false) };
+        node.run(&server("web", |it| it.ports = vec![port])).await;
+        assert_eq!(ask_until_there("127.0.0.1:8080").await, "web");
+        assert_eq!(ask("10.99.0.1:8080"), None);
+        let rules = machine::run("nft", &["list", "chain", "inet", "bossf00d", "arriving"]);
+        let (before, _) = rules.split_once("8080").unwrap();
+        assert!(before.contains("ip daddr 127.0.0.0/8 accept"), "{rules}");
     });
 }

@@ -148,3 +148,42 @@ fn pods_of_two_agents_of_one_machine_reach_each_other_as_far_as_they_may() {
         assert!(second.say(&stranger).await.is_err());
     });
 }
+
+#[test]
+fn a_client_that_goes_on_sending_datagrams_follows_the_pods_of_a_service() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(dir.path()).await;
+        let mut clients = None;
+        for name in ["first", "second"] {
+            let echo = pod(name, "sleep 1000", |_| {});
+            let address = node.run(&echo).await;
+            let _served = node.echo(&echo, 80).await;
+            node.networks.serve(vec![service("web", &WEB.replace("TCP", "UDP"), &[address])]).await;
+            let addresses = ["10.207.0.9:8000", "10.99.0.1:30080"];
+            for client in clients.get_or_insert_with(|| addresses.map(Client::of)) {
+                client.until_answered().await;
+            }
+        }
+    });
+}
+
+#[test]
+fn rules_that_could_not_be_written_are_tried_again() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(dir.path()).await;
+        let address = node.run(&server("web", |_| {})).await;
+        let nft = machine::run("sh", &["-c", "command -v nft"]);
+        rustix::mount::mount_bind("/bin/false", nft.trim()).unwrap();
+        node.networks.serve(vec![service("web", WEB, &[address])]).await;
+        let port =
+            boss_sandbox::container::Port { host: 1, container: 1, is_udp: false, address: None };
+        node.runtime.prepare(&server("late", |it| it.ports = vec![port])).await.unwrap_err();
+        rustix::mount::unmount(nft.trim(), rustix::mount::UnmountFlags::DETACH).unwrap();
+        let _warnings = node.networks.watch_refusals();
+        assert_eq!(ask_until_there("10.207.0.9:8000").await, "web");
+        let rules = machine::run("nft", &["list", "table", "inet", "bossf00d"]);
+        assert!(rules.contains("goto group_1"), "the pod that runs keeps its rules: {rules}");
+    });
+}

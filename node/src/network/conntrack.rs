@@ -1,0 +1,182 @@
+//! Removes the kernel's entries for UDP flows that rules no longer lead where they went. The kernel translates only the first
+//! datagram of a flow, and a client that goes on sending keeps the entry for ever. Blocks; knows ports and addresses only.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    net::{IpAddr, SocketAddr},
+};
+
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
+use netlink_sys::{Socket, protocols::NETLINK_NETFILTER};
+
+/// Types of messages, and of their attributes, from linux/netfilter/nfnetlink_conntrack.h.
+const GET: u16 = 0x0101;
+const DELETE: u16 = 0x0102;
+const ORIGINAL: u16 = 1;
+const REPLY: u16 = 2;
+const ADDRESSES: u16 = 1;
+const PORTS: u16 = 2;
+const PROTOCOL: u16 = 1;
+const SOURCE: End = End { v4: 1, v6: 3, port: 2 };
+const DESTINATION: End = End { v4: 2, v6: 4, port: 3 };
+/// The type of an attribute without its flags.
+const TYPE_MASK: u16 = 0x3fff;
+const UDP: u8 = 17;
+const HEADER_BYTES: usize = 16;
+/// Before the attributes of each message; as a question it means all address families.
+const FAMILY: [u8; 4] = [0; 4];
+
+/// Where datagrams are sent: an address, or none for all of this machine, and a port.
+pub(super) type Destination = (Option<IpAddr>, u16);
+
+/// To whom rules pass on what is sent to each destination.
+pub(super) type Targets = BTreeMap<Destination, BTreeSet<SocketAddr>>;
+
+/// The types of the attributes that describe one end of a flow.
+struct End {
+    v4: u16,
+    v6: u16,
+    port: u16,
+}
+
+/// The datagrams of one client.
+#[derive(Debug, Clone, Copy)]
+struct Flow {
+    sent_to: SocketAddr,
+    arrives_at: SocketAddr,
+}
+
+/// The rules have changed like this: the next datagram of each flow that goes elsewhere is translated anew.
+pub(super) fn remove_stale(before: &Targets, now: &Targets) -> io::Result<()> {
+    let changed = changes(before, now);
+    if changed.is_empty() {
+        return Ok(());
+    }
+    let mut socket = Socket::new(NETLINK_NETFILTER)?;
+    socket.bind_auto()?;
+    socket.connect(&netlink_sys::SocketAddr::new(0, 0))?;
+    let mut stale = Vec::new();
+    request(&socket, (GET, NLM_F_DUMP), &FAMILY, |entry| {
+        if Flow::of(entry).is_some_and(|flow| flow.is_stale(&changed, super::is_here)) {
+            stale.push(entry.to_vec());
+        }
+    })?;
+    for entry in stale {
+        match request(&socket, (DELETE, NLM_F_ACK), &entry, |_| {}) {
+            // It may have expired meanwhile.
+            Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// The destinations whose targets are others than before, with those that they have now.
+fn changes(before: &Targets, now: &Targets) -> Targets {
+    let changed = before.keys().chain(now.keys()).filter(|it| before.get(it) != now.get(it));
+    changed.map(|it| (*it, now.get(it).cloned().unwrap_or_default())).collect()
+}
+
+impl Flow {
+    /// None for other protocols.
+    fn of(entry: &[u8]) -> Option<Self> {
+        let attributes = entry.get(FAMILY.len()..)?;
+        let original = attribute(attributes, ORIGINAL)?;
+        if attribute(attribute(original, PORTS)?, PROTOCOL)? != [UDP] {
+            return None;
+        }
+        let arrives_at = SOURCE.read(attribute(attributes, REPLY)?)?;
+        Some(Self { sent_to: DESTINATION.read(original)?, arrives_at })
+    }
+
+    fn is_stale(&self, changed: &Targets, is_here: impl Fn(IpAddr) -> bool) -> bool {
+        let (address, port) = (self.sent_to.ip(), self.sent_to.port());
+        let of_machine = || changed.get(&(None, port)).filter(|_| is_here(address));
+        let targets = changed.get(&(Some(address), port)).or_else(of_machine);
+        targets.is_some_and(|targets| !targets.contains(&self.arrives_at))
+    }
+}
+
+impl End {
+    fn read(&self, tuple: &[u8]) -> Option<SocketAddr> {
+        let addresses = attribute(tuple, ADDRESSES)?;
+        let address = match attribute(addresses, self.v4) {
+            Some(v4) => IpAddr::from(<[u8; 4]>::try_from(v4).ok()?),
+            None => IpAddr::from(<[u8; 16]>::try_from(attribute(addresses, self.v6)?).ok()?),
+        };
+        let port = attribute(attribute(tuple, PORTS)?, self.port)?;
+        Some(SocketAddr::new(address, u16::from_be_bytes(port.try_into().ok()?)))
+    }
+}
+
+/// The value of the first attribute of this type.
+fn attribute(mut bytes: &[u8], wanted: u16) -> Option<&[u8]> {
+    loop {
+        let [a, b, c, d] = *bytes.first_chunk()?;
+        let length = usize::from(u16::from_ne_bytes([a, b]));
+        let value = bytes.get(4..length)?;
+        if u16::from_ne_bytes([c, d]) & TYPE_MASK == wanted {
+            return Some(value);
+        }
+        bytes = bytes.get(length.next_multiple_of(4)..)?;
+    }
+}
+
+/// Sends one message, and shows each entry of the answer.
+fn request(
+    socket: &Socket,
+    (kind, flags): (u16, u16),
+    body: &[u8],
+    mut show: impl FnMut(&[u8]),
+) -> io::Result<()> {
+    let length = u32::try_from(HEADER_BYTES + body.len()).map_err(io::Error::other)?;
+    let flags = NLM_F_REQUEST | flags;
+    let parts: [&[u8]; 5] =
+        [&length.to_ne_bytes(), &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body];
+    socket.send(&parts.concat(), 0)?;
+    loop {
+        let (bytes, _) = socket.recv_from_full()?;
+        let mut rest = &bytes[..];
+        while let Some(&[a, b, c, d, e, f]) = rest.first_chunk() {
+            let length = u32::from_ne_bytes([a, b, c, d]) as usize;
+            let body = rest.get(HEADER_BYTES..length).ok_or(io::ErrorKind::InvalidData)?;
+            if matches!(u16::from_ne_bytes([e, f]), NLMSG_DONE | NLMSG_ERROR) {
+                return match body.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code)) {
+                    0 => Ok(()),
+                    code => Err(io::Error::from_raw_os_error(code.saturating_neg())),
+                };
+            }
+            show(body);
+            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_flows_that_rules_would_now_send_elsewhere_are_stale() {
+        let at = |text: &str| text.parse::<SocketAddr>().unwrap();
+        let pods = |all: &[&str]| all.iter().copied().map(at).collect::<BTreeSet<_>>();
+        let service = (Some(at("10.207.0.9:53").ip()), 53);
+        let before = [(service, pods(&["10.0.0.2:53", "10.0.0.3:53"])), ((None, 1), pods(&[]))];
+        let now = [(service, pods(&["10.0.0.3:53"])), ((None, 2), pods(&["10.0.0.4:53"]))];
+        let changed = changes(&before.into(), &now.into());
+        let here = at("192.0.2.1:0").ip();
+        for (sent_to, arrives_at, expected) in [
+            ("10.207.0.9:53", "10.0.0.2:53", true),
+            ("10.207.0.9:53", "10.0.0.3:53", false),
+            ("192.0.2.1:1", "10.0.0.5:53", true),
+            // It began before there was a rule.
+            ("192.0.2.1:2", "192.0.2.1:2", true),
+            ("192.0.2.9:2", "192.0.2.9:2", false),
+            ("192.0.2.1:3", "192.0.2.1:3", false),
+        ] {
+            let flow = Flow { sent_to: at(sent_to), arrives_at: at(arrives_at) };
+            assert_eq!(flow.is_stale(&changed, |address| address == here), expected, "{flow:?}");
+        }
+    }
+}

@@ -1,0 +1,121 @@
+//! What is done for the networks every few seconds: rules that are missing are made again, and pods' authors are told what their
+//! pods were kept from.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use boss_base::tasks::OnExit;
+use boss_proto::ids::Uid;
+use tokio::sync::mpsc;
+
+use super::{
+    Networks,
+    directory::DOMAIN,
+    names,
+    refusals::{self, Refusal},
+    shared::Shared,
+};
+
+/// Between two rounds.
+const INTERVAL: Duration = Duration::from_secs(5);
+/// Those that wait to be told.
+const WARNINGS_MAX: usize = 64;
+
+/// What the author of a pod should know about its network.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Warning {
+    /// Whom it is about.
+    pub pod: Uid,
+    /// Of the event: one word.
+    pub reason: &'static str,
+    /// What has happened, and what to do.
+    pub message: String,
+}
+
+impl Networks {
+    /// Keeps the rules in place from now on, and tells what pods were kept from.
+    pub fn watch_refusals(&self) -> mpsc::Receiver<(Uid, String)> {
+        let (sender, told) = mpsc::channel(WARNINGS_MAX);
+        let networks = self.clone();
+        let token = self.0.settings.tasks.token();
+        self.0.settings.tasks.spawn("network upkeep", OnExit::Log, async move {
+            token.run_until_cancelled_owned(networks.keep_up(sender)).await;
+        });
+        told
+    }
+
+    async fn keep_up(&self, sender: mpsc::Sender<(Uid, String)>) {
+        let mut known = BTreeSet::new();
+        loop {
+            tokio::time::sleep(INTERVAL).await;
+            if self.addresses_of_pods().is_none() {
+                continue;
+            }
+            if std::mem::take(&mut self.0.lock().is_behind) {
+                self.apply("rules and routes for pods", Shared::catch_up).await;
+            }
+            let refused = self.new_refusals(&mut known).await;
+            for warning in refused.into_iter().chain(self.unknown_hosts().await) {
+                if sender.send((warning.pod, warning.message)).await.is_err() {
+                    return;
+                }
+            }
+        }
+    }
+
+    async fn new_refusals(&self, known: &mut BTreeSet<Refusal>) -> Vec<Warning> {
+        let table = self.0.name();
+        let tasks = &self.0.settings.tasks;
+        let read = tasks.run_blocking("network refusals", move || refusals::read(&table)).await;
+        let Ok(Ok(found)) = read else {
+            // Somebody has removed all rules of the host, also those of others.
+            tracing::warn!("the rules for pods' networks were gone");
+            self.apply("the rules for pods' networks", Shared::begin_anew).await;
+            return Vec::new();
+        };
+        let warning = |refusal: &Refusal| {
+            let pod = self.0.pod_at(refusal.pod)?;
+            Some(Warning { pod, reason: "ConnectionRefused", message: refusal.message() })
+        };
+        let warnings = found.difference(known).filter_map(warning).collect();
+        *known = found;
+        warnings
+    }
+
+    /// Of pods that have begun since the last round. They run all the same: the name may be known later.
+    async fn unknown_hosts(&self) -> Vec<Warning> {
+        let mut pods_by_name = BTreeMap::<String, Vec<Uid>>::new();
+        let unchecked = std::mem::take(&mut self.0.lock().unchecked);
+        for (pod, name) in unchecked.into_iter().filter(|(_, name)| !self.is_of_cluster(name)) {
+            pods_by_name.entry(name).or_default().push(pod);
+        }
+        let mut warnings = Vec::new();
+        for (name, pods) in pods_by_name {
+            match names::is_known(&name).await {
+                Some(true) => continue,
+                Some(false) => {}
+                // Each further name would hold up the round as long.
+                None => break,
+            }
+            let message = format!(
+                "spec.network.egress names the host {name}, which the node's resolver does not know: correct the name, or allow \
+                 its address"
+            );
+            let warning = |pod| Warning { pod, reason: "UnknownHost", message: message.clone() };
+            warnings.extend(pods.into_iter().map(warning));
+        }
+        warnings
+    }
+
+    /// Such names are not asked of the host's resolver.
+    fn is_of_cluster(&self, name: &str) -> bool {
+        let state = self.0.lock();
+        let mut services = state.services.iter().flatten().filter_map(|it| it.metadata.as_ref());
+        let begins = format!("{name}.");
+        name.ends_with(DOMAIN)
+            || services
+                .any(|it| format!("{}.{}.{DOMAIN}.", it.name, it.namespace).starts_with(&begins))
+    }
+}
