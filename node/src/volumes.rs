@@ -19,6 +19,8 @@ use std::{
 
 use boss_base::files::create_private_directory;
 use boss_proto::ids::Uid;
+use boss_sandbox::container::Mount;
+use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
 pub use files::{File, Files};
 pub use host_path::Kind;
@@ -259,6 +261,22 @@ impl Volumes {
         create_private_directory(&folder)?;
         Ok(folder)
     }
+}
+
+/// Lets `inner` be mounted at `path` in a volume of [`Content::Files`], which is in `folder`. Blocks.
+pub fn make_mount_point(folder: &Path, path: &Path, inner: &Mount) -> io::Result<()> {
+    let flags = OFlags::PATH | OFlags::CLOEXEC;
+    let mut found = rustix::fs::open(&inner.source, flags, Mode::empty());
+    if !inner.part.as_os_str().is_empty() {
+        // As the monitor will find it.
+        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+        found = found.and_then(|root| openat2(root, &inner.part, flags, Mode::empty(), resolve));
+    }
+    // A part that is missing is made as a folder.
+    let is_file = found.is_ok_and(|found| {
+        std::fs::File::from(found).metadata().is_ok_and(|found| !found.is_dir())
+    });
+    files::make_mount_point(folder, path, !is_file)
 }
 
 fn not_given(error: io::Error) -> Error {

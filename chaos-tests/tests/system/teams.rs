@@ -136,6 +136,13 @@ async fn containers_of_a_pod_begin_in_order_share_what_they_have_and_run_again_o
     }
     let order = bossctl.succeed(&["exec", "team", "--", "cat", "/work/order"]).await;
     assert_eq!(order, "proxy\nsetup\nsetup\n");
+    // Only an agent that is root shares it.
+    if nix::unistd::geteuid().is_root() {
+        let script = "echo shared > /dev/shm/file";
+        bossctl.succeed(&["exec", "team", "-c", "helper", "--", "sh", "-c", script]).await;
+        let read = bossctl.succeed(&["exec", "team", "--", "cat", "/dev/shm/file"]).await;
+        assert_eq!(read, "shared\n");
+    }
     assert_eq!(bossctl.succeed(&["logs", "team"]).await, "serving\n");
     let all = bossctl.succeed(&["logs", "team", "--all-containers"]).await;
     assert_eq!(all, "[setup] /work/tried\n[web] serving\n");

@@ -44,6 +44,8 @@ spec:
         - {name: conf, mountPath: /once, subPath: text}
         - {name: keys, mountPath: /keys}
         - {name: pod, mountPath: /pod}
+        - {name: pod, mountPath: /conf/in/pod}
+        - {name: keys, mountPath: /conf/key, subPath: key}
         - {name: disk, mountPath: /disk, subPath: a/b}
         - {name: memory, mountPath: /memory}
 ";
@@ -115,6 +117,8 @@ async fn volumes_follow_the_registry_outlive_containers_and_agents_and_go_with_t
         cluster.admin().get("default", "conf").await.expect("it is there");
     changed.data = config("two").data;
     cluster.admin().update(changed).await.expect("the administrator may");
+    // Its volume stays as it is, and keeps no other one from following.
+    cluster.admin().delete::<v1::Secret>("default", "keys").await.expect("it may go");
     cluster.start_node(0);
     cluster.wait_for_node(0).await;
     cluster
@@ -124,6 +128,9 @@ async fn volumes_follow_the_registry_outlive_containers_and_agents_and_go_with_t
         })
         .await;
     assert_eq!(inside("cat /once").await, "one", "a part of a volume stays as it was");
+    let nested = inside("cat /conf/key /conf/in/pod/labels").await;
+    assert_eq!(nested, format!("{CANARY}app=\"one\""), "what is mounted in a volume stays there");
+    cluster.admin().create(secret).await.expect("the administrator may");
 
     // The container ends and comes again: what it wrote is still there.
     let process = look::process_of(&pod).expect("it runs");
@@ -142,4 +149,36 @@ async fn volumes_follow_the_registry_outlive_containers_and_agents_and_go_with_t
     cluster.start_node(0);
     cluster.wait_until_gone::<v1::Pod>("default", "keeper").await;
     assert!(left(&cluster).is_empty(), "{:?}", left(&cluster));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn volumes_go_with_a_pod_that_has_ended_while_its_agent_was_away() {
+    const ONCE: &str = "
+apiVersion: boss.dev/v1
+kind: Pod
+metadata: {name: once}
+spec:
+  restartPolicy: Never
+  volumes: [{name: disk, emptyDir: {}}]
+  containers: [{name: main, image: localhost/shell, imagePullPolicy: Never, command: [sleep, '600'], volumeMounts: [{name: disk, mountPath: PLACE}]}]
+";
+    let mut cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
+    let bossctl = Bossctl::of(&cluster);
+    let wrong = ONCE.replace("once", "wrong").replace("PLACE", "/etc/hosts");
+    let both = format!("{}---{wrong}", ONCE.replace("PLACE", "/disk"));
+    assert_eq!(bossctl.run_with_input(&["apply", "-f", "-"], &both).await.code, 0);
+    let told = cluster.wait_for_phase("wrong", "Failed").await.status.unwrap_or_default().message;
+    assert!(told.contains("a file is there, and the volume gives a folder"), "{told}");
+
+    let pod = cluster.wait_for_phase("once", "Running").await;
+    let process = look::process_of(&pod).expect("it runs");
+    let uid = pod.metadata.unwrap_or_default().uid;
+    let exit = cluster.state_of(0).join("sandboxes").join(uid).join("1").join("exit.json");
+    cluster.kill_node(0);
+    kill(Pid::from_raw(process.pid), Signal::SIGKILL).expect("it is alive");
+    cluster.wait("its end is written down", async || fs::metadata(&exit)).await;
+    cluster.start_node(0);
+    cluster.wait_for_phase("once", "Failed").await;
+    let is_clean = async || wait::holds(left(&cluster).is_empty(), format!("{:?}", left(&cluster)));
+    cluster.wait("no volume is left", is_clean).await;
 }

@@ -30,11 +30,11 @@ use tokio::sync::Mutex as Turn;
 use crate::{
     agent::{
         accounts::Accounts,
-        intent::{Node, container_of},
+        intent::{Node, container_of, containers},
         objects::{self, Found},
         volume_claims,
     },
-    volumes::{Content, File, Files, Full, Medium, Volumes},
+    volumes::{self, Content, File, Files, Full, Medium, Volumes},
 };
 use mounts::Placed;
 use tokens::Tokens;
@@ -47,6 +47,10 @@ const POD_INTERVAL: Duration = Duration::from_millis(50);
 const ACCOUNT: &str = "@account";
 /// Where programs look for it that know Kubernetes.
 const ACCOUNT_PLACE: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
+/// The volume that the containers of a pod share as their POSIX shared memory, its place, and its size as with Docker.
+const SHARED_MEMORY: &str = "@shm";
+const SHARED_MEMORY_PLACE: &str = "/dev/shm";
+const SHARED_MEMORY_BYTES: u64 = 64 << 20;
 
 /// What they are made from.
 pub struct Settings {
@@ -117,6 +121,11 @@ impl PodVolumes {
         if speaks(pod) {
             contents.push((ACCOUNT.to_owned(), self.account(pod).await?));
         }
+        if shares_memory(pod) {
+            let bytes_max = Some(SHARED_MEMORY_BYTES);
+            let content = Content::Empty { medium: Medium::Memory, bytes_max };
+            contents.push((SHARED_MEMORY.to_owned(), content));
+        }
         Ok(contents)
     }
 
@@ -139,13 +148,26 @@ impl PodVolumes {
             Some(container) => mounts::of_container(container, &placed, &variables)?,
             None => Vec::new(),
         };
-        let account = placed.into_iter().find(|volume| volume.name == ACCOUNT);
-        let is_free = !mounts.iter().any(|mount| mount.target == Path::new(ACCOUNT_PLACE));
-        if let Some(account) = account.filter(|_| is_free) {
-            let target = PathBuf::from(ACCOUNT_PLACE);
-            let source = account.source;
-            mounts.push(Mount { source, target, read_only: true, ..Mount::default() });
+        // What the container itself mounts at these places counts.
+        let unasked = |name: &str, place: &str| {
+            let volume = placed.iter().find(|volume| volume.name == name)?;
+            let is_free = !mounts.iter().any(|mount| mount.target == Path::new(place));
+            let source = volume.source.clone();
+            is_free.then(|| Mount { source, target: place.into(), ..Mount::default() })
+        };
+        let memory = unasked(SHARED_MEMORY, SHARED_MEMORY_PLACE);
+        if let Some(account) = unasked(ACCOUNT, ACCOUNT_PLACE) {
+            mounts.push(Mount { read_only: true, ..account });
             values.extend([(ACCOUNT_FOLDER_VARIABLE.to_owned(), ACCOUNT_PLACE.to_owned())]);
+        }
+        if let Some(memory) = memory {
+            // Before all that may be mounted in it.
+            mounts.insert(0, memory);
+        }
+        for (folder, path, inner) in mounts::nested(&mounts, &placed) {
+            let target = inner.target.display().to_string();
+            let made = self.on_disk(move || volumes::make_mount_point(&folder, &path, &inner));
+            made.await.map_err(|error| format!("cannot make a place for {target}: {error}"))?;
         }
         Ok(mounts)
     }
@@ -244,14 +266,34 @@ impl PodVolumes {
             return Ok(());
         }
         let found = objects::read(&self.0.settings.client, &pod).await?;
-        let mut contents = self.read(&pod, &found).await?;
-        contents.retain(|(_, content)| matches!(content, Content::Files { .. }));
+        let contents = self.read_files(&pod, &found).await;
         // It may be about to start anew, or to go: then there is no need.
         let Ok(_turn) = turn.try_lock() else { return Ok(()) };
         if self.has(uid) {
             self.write(&pod, contents).await?;
         }
         Ok(())
+    }
+
+    /// Each volume by itself: an object that was deleted must not keep the others as they are, nor let a token expire.
+    async fn read_files(&self, pod: &v1::Pod, found: &Found) -> Contents {
+        let mut tokens = Vec::new();
+        for wanted in pod.spec.iter().flat_map(references::tokens) {
+            if let Ok(token) = self.0.tokens.get(pod, wanted).await {
+                tokens.push((wanted.clone(), token));
+            }
+        }
+        let Settings { node, host_ip, .. } = &self.0.settings;
+        let node = Node { name: node.as_str(), address: host_ip };
+        let claims = &BTreeMap::new();
+        let mut contents =
+            contents::files(&contents::Sources { pod, node, found, tokens: &tokens, claims });
+        if speaks(pod)
+            && let Ok(account) = self.account(pod).await
+        {
+            contents.push((ACCOUNT.to_owned(), account));
+        }
+        contents
     }
 
     async fn write(&self, pod: &v1::Pod, contents: Contents) -> Result<Vec<Placed>, String> {
@@ -314,8 +356,16 @@ fn speaks(pod: &v1::Pod) -> bool {
     })
 }
 
+/// Only root can mount a file system for it, without which nothing would bound it.
+fn shares_memory(pod: &v1::Pod) -> bool {
+    pod.spec.as_ref().is_some_and(|spec| containers(spec).count() > 1)
+        && rustix::process::geteuid().is_root()
+}
+
 fn has_volumes(pod: &v1::Pod) -> bool {
-    speaks(pod) || pod.spec.as_ref().is_some_and(|spec| !spec.volumes.is_empty())
+    speaks(pod)
+        || shares_memory(pod)
+        || pod.spec.as_ref().is_some_and(|spec| !spec.volumes.is_empty())
 }
 
 /// Whether files of the pod can change while it runs.

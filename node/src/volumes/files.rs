@@ -117,14 +117,40 @@ fn count(folder: &Path) -> Option<usize> {
     Some(found)
 }
 
-/// Links to all that is in the current set, and nothing else.
+/// Makes the place at `path` in the volume on which another one is mounted: containers may not write here.
+pub(super) fn make_mount_point(folder: &Path, path: &Path, is_folder: bool) -> io::Result<()> {
+    let mut place = folder.to_owned();
+    let mut parts = path.components().peekable();
+    while let Some(Component::Normal(name)) = parts.next() {
+        place.push(name);
+        match place.symlink_metadata() {
+            Ok(found) if found.is_dir() => {}
+            // One of the volume's own files is there, or an earlier execution had the place.
+            Ok(_) => break,
+            Err(_) if is_folder || parts.peek().is_some() => {
+                fs::create_dir(&place)?;
+                fs::set_permissions(&place, Permissions::from_mode(FOLDER_MODE))?;
+            }
+            Err(_) => drop(fs::File::create_new(&place)?),
+        }
+    }
+    Ok(())
+}
+
+/// To remove one would take the mount away from the container. All else that we make is a link or begins with two dots.
+fn is_mount_point(folder: &Path, name: &str) -> bool {
+    let found = folder.join(name).symlink_metadata();
+    !name.starts_with("..") && found.is_ok_and(|found| !found.is_symlink())
+}
+
+/// Links to all that is in the current set, and nothing else but mount points.
 fn tidy(folder: &Path, files: &Files) -> io::Result<()> {
     let current = fs::read_link(folder.join(CURRENT))?;
     let names: BTreeSet<String> = files.keys().filter_map(|path| first(path)).collect();
     let links = |name: &str| fs::read_link(folder.join(name)).ok();
     for name in &names {
         let target = Path::new(CURRENT).join(name);
-        if links(name).as_ref() != Some(&target) {
+        if links(name).as_ref() != Some(&target) && !is_mount_point(folder, name) {
             removal::remove(&folder.join(name))?;
             symlink(target, folder.join(name))?;
         }
@@ -132,7 +158,7 @@ fn tidy(folder: &Path, files: &Files) -> io::Result<()> {
     for entry in removal::entries(folder)? {
         let is_wanted =
             entry == CURRENT || current.as_path() == Path::new(&entry) || names.contains(&entry);
-        if !is_wanted {
+        if !is_wanted && !is_mount_point(folder, &entry) {
             removal::remove(&folder.join(entry))?;
         }
     }

@@ -130,7 +130,18 @@ fn put(inside: &Inside, mount: &OwnedFd, wanted: &Mount) -> io::Result<()> {
     }
     let is_folder = FileType::from_raw_mode(fstat(mount)?.st_mode) == FileType::Directory;
     let kind = if is_folder { Kind::Folder } else { Kind::File };
-    mounts::attach(mount, inside.find_or_make(&wanted.target, kind)?)
+    let place = inside.find_or_make(&wanted.target, kind)?;
+    let problem =
+        match (kind, FileType::from_raw_mode(fstat(&place)?.st_mode) == FileType::Directory) {
+            (Kind::File, true) => {
+                "a folder is there, and the volume gives a file: add the file's name to mountPath"
+            }
+            (Kind::Folder, false) => {
+                "a file is there, and the volume gives a folder: name one of its files with subPath"
+            }
+            _ => return mounts::attach(mount, place),
+        };
+    Err(io::Error::new(io::ErrorKind::InvalidInput, problem))
 }
 
 fn overlay(parts: Parts<'_>, is_real_root: bool) -> io::Result<()> {

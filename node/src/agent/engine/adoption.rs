@@ -104,8 +104,8 @@ impl Engine {
             let is_running = self.pods.get(&uid).is_some_and(Pod::is_running);
             if is_running {
                 self.report(&uid);
-                self.keep_fresh(&uid);
             }
+            self.keep_fresh(&uid);
             self.watch_age(&uid);
             self.watch(&uid, index, true);
             // The earlier agent may have died before the next one of its containers began.
@@ -131,13 +131,15 @@ impl Engine {
         member.has_started = member.health.has_started;
     }
 
-    /// What a running pod was given of the registry changes with it.
+    /// What a running pod was given of the registry changes with it. Volumes are also taken over if nothing runs just now: they
+    /// are measured when it runs again, or removed.
     fn keep_fresh(&self, uid: &Uid) {
         let (Some(wanted), Some(here)) = (self.wanted.get(uid), self.pods.get(uid)) else { return };
         let spec = here.members.iter().find_map(|member| member.spec.as_ref());
         match spec.map(|spec| &spec.workload) {
             Some(Workload::Container(_)) => self.parts.volumes.adopt(wanted, &here.serial),
-            _ => self.parts.accounts.adopt(wanted),
+            _ if here.is_running() => self.parts.accounts.adopt(wanted),
+            _ => {}
         }
     }
 }

@@ -53,6 +53,13 @@ pub(super) fn of_pod(sources: &Sources<'_>) -> Result<Vec<(String, Content)>, St
     volumes.map(read).collect()
 }
 
+/// The files from objects, of each volume for which nothing is missing.
+pub(super) fn files(sources: &Sources<'_>) -> Vec<(String, Content)> {
+    let volumes = sources.pod.spec.iter().flat_map(|spec| &spec.volumes);
+    let all = volumes.filter_map(|it| Some((it.name.clone(), sources.volume(it).ok()?)));
+    all.filter(|(_, content)| matches!(content, Content::Files { .. })).collect()
+}
+
 /// Those that containers fill.
 pub(super) fn empty(pod: &v1::Pod) -> Vec<(String, Content)> {
     let volumes = pod.spec.iter().flat_map(|spec| &spec.volumes);

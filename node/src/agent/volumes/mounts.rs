@@ -46,6 +46,20 @@ pub(super) fn of_container(
     Ok(mounts)
 }
 
+/// Mounts that lie in a volume of our own files: each with the folder of that volume and its path there.
+pub(super) fn nested(mounts: &[Mount], volumes: &[Placed]) -> Vec<(PathBuf, PathBuf, Mount)> {
+    let within = |(index, inner): (usize, &Mount)| {
+        let outer =
+            mounts[..index].iter().rfind(|outer| inner.target.starts_with(&outer.target))?;
+        let volume = volumes.iter().find(|volume| volume.source == outer.source)?;
+        let is_ours = matches!(volume.content, Content::Files { .. });
+        let path = inner.target.strip_prefix(&outer.target).ok()?;
+        (is_ours && outer.part.as_os_str().is_empty())
+            .then(|| (outer.source.clone(), path.to_owned(), inner.clone()))
+    };
+    mounts.iter().enumerate().filter_map(within).collect()
+}
+
 fn part(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result<PathBuf, String> {
     if mount.sub_path_expr.is_empty() {
         return Ok(PathBuf::from(&mount.sub_path));
