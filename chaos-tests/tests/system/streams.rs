@@ -3,8 +3,10 @@
 use std::time::Duration;
 
 use boss_chaos_tests::{
+    bossctl_run::Bossctl,
     cluster::{Cluster, Spec},
-    manifests::{HALF, HALVES, role_for, shell_pod},
+    manifests::{HALF, HALVES, role_for, shell_pod, with_restart_policy},
+    wait,
 };
 use boss_client::{Client, Exec};
 use boss_proto::{
@@ -147,4 +149,37 @@ async fn a_program_whose_output_nobody_reads_ends_with_the_right_to_it() {
         wait_until_gone(&cluster, &file).await;
         drop(program);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_log_has_no_gap_when_its_pod_runs_again_while_the_server_is_away() {
+    let mut cluster = Cluster::start(Spec { servers: 1, ..Spec::default() }).await;
+    let [go, again] = ["go", "again"].map(|name| cluster.folder().join(name));
+    let script = format!(
+        "if [ -e {0} ]; then echo three; touch {1}; exec sleep 600; fi; echo one; until [ -e {0} ]; do sleep 0.05; done; echo two",
+        go.display(),
+        again.display()
+    );
+    let pod = with_restart_policy(shell_pod("twice", &script), "Always");
+    cluster.admin().create(pod).await.expect("the administrator may");
+    cluster.wait_for_phase("twice", "Running").await;
+    let bossctl = Bossctl::of(&cluster);
+    let readers = [&["logs", "-f", "twice"][..], &["logs", "-f", "--prefix", "twice"]];
+    let readers = readers.map(|args| bossctl.start(args, None));
+    let show = async |cluster: &Cluster, expected: &str| {
+        for reader in &readers {
+            let is_shown = async || {
+                let text = reader.stdout().replace("[pod/twice] ", "");
+                wait::holds(text == expected, format!("{text}{}", reader.stderr()))
+            };
+            cluster.wait("all lines are shown", is_shown).await;
+        }
+    };
+    show(&cluster, "one\n").await;
+    let server = cluster.running_servers()[0];
+    cluster.kill_server(server);
+    std::fs::write(&go, "").expect("the folder is ours");
+    cluster.wait("it runs again", async || std::fs::metadata(&again)).await;
+    cluster.start_server(server);
+    show(&cluster, "one\ntwo\nthree\n").await;
 }

@@ -84,6 +84,8 @@ async fn show(
             Err(error) if request.follow && printer.may_go_on_after(&error) => {
                 terminal::note(&format!("interrupted: {error}; trying again"));
                 request.tail_lines = request.tail_lines.filter(|_| printer.printed.is_none());
+                // The execution that was shown may have ended meanwhile.
+                request.previous |= printer.printed.is_some();
             }
             Err(error) => {
                 return Err(Failure::from_client(

@@ -121,7 +121,10 @@ impl Attached {
         let mut unsent = Vec::new();
         // Whoever has seen all that is not kept any more needs no picture, and a new terminal is as it was before.
         let is_known = self.recent.end() == 0 || after.is_some_and(|after| self.recent.has(after));
-        let drawn = self.screen.as_mut().filter(|_| screen && !is_known).and_then(Screen::drawn);
+        // Whoever comes back was told of the lost connection, right across an editor's text.
+        let is_spoilt = after > Some(0) && self.screen.as_ref().is_some_and(Screen::is_alternate);
+        let is_wanted = screen && (!is_known || is_spoilt);
+        let drawn = self.screen.as_mut().filter(|_| is_wanted).and_then(Screen::drawn);
         match drawn {
             Some(drawn) => self.write_begun(self.recent.end(), drawn, &mut unsent),
             None => self.write_recent(after.unwrap_or_default(), &mut unsent),
@@ -332,5 +335,32 @@ impl Peer {
                 }
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The screen that somebody is sent who has seen all that a program wrote.
+    fn screen_after(written: &[u8]) -> Vec<u8> {
+        let terminal = Some(File::open("/dev/null").unwrap());
+        let ours = Ours { outputs: Vec::new(), input: None, terminal };
+        let (mut attached, _) = Attached::new(&Attachment::default(), ours, Duration::ZERO);
+        attached.take(Stream::Stdout, written);
+        let after = Some(written.len() as u64);
+        let joining = Joining { asked_by: 1, after, screen: true, is_vital: false };
+        attached.join(&joining, vec![UnixStream::pair().unwrap().0.into()]);
+        let mut decoder = Decoder::default();
+        decoder.push(&attached.peers[0].unsent);
+        let Ok(Some(Piece::Begun(begun))) = decoder.decode() else { panic!("it begins") };
+        begun.screen
+    }
+
+    #[test]
+    fn an_editor_is_drawn_again_after_a_lost_connection_and_a_shell_goes_on() {
+        let drawn = screen_after(b"\x1b[?1049hin an editor");
+        assert!(String::from_utf8_lossy(&drawn).contains("in an editor"), "{drawn:?}");
+        assert_eq!(screen_after(b"$ ls\r\n"), b"");
     }
 }

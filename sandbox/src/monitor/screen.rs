@@ -37,6 +37,11 @@ impl Screen {
         }
     }
 
+    /// Whether a program such as an editor has the whole terminal: nothing scrolls away there.
+    pub(super) fn is_alternate(&self) -> bool {
+        self.0.as_ref().is_some_and(|parser| parser.screen().alternate_screen())
+    }
+
     /// What draws it on an empty terminal; `None` if nobody knows.
     pub(super) fn drawn(&mut self) -> Option<Vec<u8>> {
         let mut drawn = None;

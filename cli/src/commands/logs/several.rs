@@ -304,7 +304,9 @@ async fn read(
     let overlap = first.tail_lines.unwrap_or_default().saturating_add(OVERLAP_LINES);
     let mut tail_lines = if last.is_some() { Some(overlap) } else { first.tail_lines };
     loop {
-        let request = LogsRequest { follow: true, tail_lines, ..first.clone() };
+        // The execution that was shown may have ended meanwhile.
+        let previous = first.previous || last.is_some();
+        let request = LogsRequest { follow: true, tail_lines, previous, ..first.clone() };
         let error = match session.client.logs(request).await {
             Err(error) => error,
             Ok(mut records) => loop {
