@@ -39,3 +39,5 @@ spec:
           ports:
             - name: web
               containerPort: 8080
+          # Without it, a pod gets connections before its server listens.
+          readinessProbe: {tcpSocket: {port: web}, periodSeconds: 1}
