@@ -69,6 +69,22 @@ async fn a_program_is_asked_to_end_by_the_signal_that_it_wants() {
 }
 
 #[tokio::test]
+async fn a_program_goes_on_when_all_others_in_its_container_are_told_to_end() {
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = provider(dir.path()).await;
+    // Its child is told at half of the grace period, as the init is.
+    let spec = script("slow", "trap : TERM; sh -c 'echo ready; exec sleep 300'; sleep 0.2; exit 7");
+    runtime.prepare(&spec).await.unwrap();
+    runtime.start(&spec.id, &Values::default()).await.unwrap();
+    while output(&runtime, &spec.id) != "ready\n" {
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    runtime.stop(&spec.id, Duration::from_secs(4)).await.unwrap();
+    let Status::Ended(exit) = runtime.status(&spec.id).await.unwrap() else { panic!("it is over") };
+    assert_eq!(exit.how, ExitKind::Code(7));
+}
+
+#[tokio::test]
 async fn the_init_takes_in_orphans_and_passes_signals_on() {
     let seen = say(script(
         "init",

@@ -4,7 +4,7 @@
 use std::{
     fs::{self, File},
     io,
-    os::unix::fs::FileExt,
+    os::{fd::OwnedFd, unix::fs::FileExt},
 };
 
 use nix::sys::{
@@ -12,7 +12,11 @@ use nix::sys::{
     signal::{SigSet, Signal, kill},
     signalfd::SignalFd,
 };
-use rustix::process::{WaitOptions, wait};
+use rustix::{
+    event::{PollFd, PollFlags, poll},
+    io::retry_on_intr,
+    process::{Pid, PidfdFlags, WaitOptions, pidfd_open, wait},
+};
 
 use super::fork::Teller;
 
@@ -40,7 +44,7 @@ pub(super) fn change_name() -> io::Result<()> {
     Ok(())
 }
 
-/// Serves until the container is over: the monitor, which is outside, says so once the program has ended. Programs come when the
+/// Serves until the container is over: somebody outside has said so, and the program has ended. Programs come when the
 /// teller is closed: they could look at whatever of the host is still open then.
 pub(super) fn serve(teller: Teller) -> i32 {
     teller.close_everything_else();
@@ -59,16 +63,37 @@ fn take_signals() -> io::Result<SignalFd> {
 }
 
 fn pass_on(signals: &SignalFd) -> io::Result<()> {
+    let mut awaited = None;
     loop {
+        if let Some(program) = &awaited
+            && ends_before_a_signal(program, signals)?
+        {
+            return Ok(());
+        }
         let Some(told) = signals.read_signal()? else { continue };
         let signal = i32::try_from(told.ssi_signo).ok().and_then(|it| Signal::try_from(it).ok());
         match signal {
             Some(Signal::SIGCHLD) => while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {},
             // Who is in no process namespace of ours has no number in it.
-            Some(Signal::SIGTERM) if told.ssi_pid == 0 => return Ok(()),
+            Some(Signal::SIGTERM) if told.ssi_pid == 0 => {
+                // All get it at half of the grace period, and when the machine goes down. Our end would kill the program.
+                let Some(program) = open_program() else { return Ok(()) };
+                awaited = Some(program);
+            }
             // The program may be about to start, or over: then there is nobody to tell.
             Some(signal) => drop(kill(nix::unistd::Pid::from_raw(PROGRAM), signal)),
             None => {}
         }
     }
+}
+
+/// None when it has ended.
+fn open_program() -> Option<OwnedFd> {
+    pidfd_open(Pid::from_raw(PROGRAM)?, PidfdFlags::empty()).ok()
+}
+
+fn ends_before_a_signal(program: &OwnedFd, signals: &SignalFd) -> io::Result<bool> {
+    let mut both = [PollFd::new(program, PollFlags::IN), PollFd::new(signals, PollFlags::IN)];
+    retry_on_intr(|| poll(&mut both, None))?;
+    Ok(!both[0].revents().is_empty())
 }
