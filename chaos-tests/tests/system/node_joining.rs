@@ -14,6 +14,7 @@ use boss_proto::{join_token, object::Resource, v1};
 
 const FORBIDDEN: i32 = 4;
 const BAD_INPUT: i32 = 2;
+const CONFLICT: i32 = 6;
 
 fn one() -> Spec {
     Spec { servers: 1, nodes: 0, ..Spec::default() }
@@ -80,6 +81,35 @@ async fn a_machine_with_a_token_becomes_a_node_that_runs_pods() {
     }
     let listed = Bossctl::of(&cluster).succeed(&["token", "list"]).await;
     assert!(listed.contains("joined"), "{listed}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_joins_again_in_its_folder_keeps_its_configuration_and_its_pods() {
+    let mut cluster = Cluster::start(one()).await;
+    let index = cluster.add_node("again").await;
+    let dir = cluster.node_folder("again");
+    cluster.admin().create(pod("stays", &["sleep", "600"])).await.expect("the cluster works");
+    let pid = |pod: v1::Pod| pod.status.expect("it runs").container_statuses[0].pid;
+    let before = pid(cluster.wait_for_phase("stays", "Running").await);
+    cluster.stop_node(index).await;
+    let read = |name: &str| fs::read_to_string(dir.join(name)).expect("it was made");
+    let (config, key) = (read("node.toml") + "# mine\n", read("tls/node.key"));
+    fs::write(dir.join("node.toml"), &config).expect("it is ours");
+
+    let token = cluster.node_token(&["--name", "again"]).await;
+    assert_refused(&cluster.join_node("other", &token, &dir).await, CONFLICT, "is in use");
+    assert_refused(&cluster.join_node("again", &token, &dir).await, FORBIDDEN, "two agents");
+    assert_eq!(read("tls/node.key"), key, "a refusal changes nothing");
+    Bossctl::of(&cluster).succeed(&["certs", "revoke", "--node", "again"]).await;
+    let joined = cluster.join_node("again", &token, &dir).await;
+    assert_eq!(joined.code, 0, "{joined:?}");
+    assert_ne!(read("tls/node.key"), key);
+    assert_eq!(read("node.toml"), config);
+
+    cluster.start_node(index);
+    cluster.admin().create(pod("next", &["true"])).await.expect("the cluster works");
+    cluster.wait_for_phase("next", "Succeeded").await;
+    assert_eq!(pid(cluster.wait_for_phase("stays", "Running").await), before);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -20,7 +20,7 @@ pub struct JoinNode {
     /// The file with the token of `token create --node`; - reads standard input
     #[arg(long, value_name = "FILE")]
     pub token_file: PathBuf,
-    /// The folder to make for the node; nothing of a node may be in it
+    /// The folder to make for the node, or the one that it has: that only gets a new certificate
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
     /// A label of the node; may be repeated

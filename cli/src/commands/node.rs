@@ -33,7 +33,13 @@ async fn join(args: &args::JoinNode, global: &Global) -> Result<Exit, Failure> {
     }
     let name = name(args, &token)?;
     let client = client(&token, global)?;
-    let joining = Joining::begin_node(&args.dir, &name)?;
+    let joining = Joining::begin_node(&args.dir, &token.cluster_id, &name)?;
+    let is_again = joining.is_again();
+    if is_again && !labels.is_empty() {
+        let failure = Failure::bad_input(WHAT, "--label: the folder's node.toml stays as it is");
+        joining.discard();
+        return Err(failure.or_next("leave it out, and write labels under [labels] there"));
+    }
     let request = JoinNodeRequest {
         token_id: token.token_id.clone(),
         secret: token.secret.clone(),
@@ -46,7 +52,15 @@ async fn join(args: &args::JoinNode, global: &Global) -> Result<Exit, Failure> {
         Err(error) => return Err(refused(joining, &error)),
     };
     let config = joining.finish_node(&answer, &labels)?;
-    terminal::print(&next_steps(&token, &answer, &config));
+    if is_again {
+        let name = output::clean(&answer.name);
+        terminal::print(&format!(
+            "node {name} has a new certificate, and keeps its configuration and its pods\n\n\
+             Restart its agent: systemctl restart boss-node\n"
+        ));
+    } else {
+        terminal::print(&next_steps(&token, &answer, &config));
+    }
     Ok(Exit::Ok)
 }
 

@@ -11,6 +11,7 @@ use boss_base::{
     files,
     pki::{self, CertificateRequest},
     sealing::KeyRing,
+    tls::{self, PeerCertificate, renewal},
 };
 use boss_proto::v1::{JoinNodeResponse, JoinResponse, JoinTokenContents, Member};
 
@@ -25,7 +26,7 @@ const SEALING_KEYS: &str = "tls/sealing.keys";
 const FILE_BYTES_MAX: usize = 64 << 10;
 
 /// Where things are in a folder.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Shape {
     what: &'static str,
     key: &'static str,
@@ -51,6 +52,8 @@ const NODE: Shape = Shape {
     config: NODE_FILE,
     state: STATE_FOLDER,
 };
+/// Of a node that joins again in its own folder: its key stays until the cluster has answered.
+const NODE_AGAIN: Shape = Shape { key: "tls/node.key.joining", ..NODE };
 
 /// A server's or node's folder before the cluster has answered.
 pub struct Joining {
@@ -78,16 +81,27 @@ impl Joining {
     /// Makes key and certificate request in `directory`. Those of an attempt whose answer was lost are used again:
     /// with them the token lets the same server in.
     pub fn begin(directory: &Path, name: &str) -> Result<Self, Error> {
+        check_free(&SERVER, directory)?;
         Self::begin_as(SERVER, directory, name)
     }
 
-    /// The same for a node.
-    pub fn begin_node(directory: &Path, name: &str) -> Result<Self, Error> {
+    /// The same for a node. The folder may be that of this very node: then only its key and certificates are replaced, and it
+    /// keeps its configuration and its pods.
+    pub fn begin_node(directory: &Path, cluster_id: &str, name: &str) -> Result<Self, Error> {
+        if is_of_node(directory, cluster_id, name) {
+            return Self::begin_as(NODE_AGAIN, directory, name);
+        }
+        check_free(&NODE, directory)?;
         Self::begin_as(NODE, directory, name)
     }
 
+    /// Whether the folder is that of a node that has joined before.
+    #[must_use]
+    pub fn is_again(&self) -> bool {
+        self.shape == NODE_AGAIN
+    }
+
     fn begin_as(shape: Shape, directory: &Path, name: &str) -> Result<Self, Error> {
-        check_free(&shape, directory)?;
         let mut joining =
             Self { shape, directory: directory.to_owned(), request: Vec::new(), made: Vec::new() };
         let key = directory.join(shape.key);
@@ -154,6 +168,9 @@ impl Joining {
         labels: &BTreeMap<String, String>,
     ) -> Result<PathBuf, Error> {
         self.write(AUTHORITY, answer.authorities_pem.as_bytes(), files::PUBLIC)?;
+        if self.is_again() {
+            return self.replace_certificate(&answer.certificate_pem);
+        }
         self.write(self.shape.certificate, answer.certificate_pem.as_bytes(), files::PUBLIC)?;
         let voters = answer.members.iter().filter(|member| member.voter);
         let servers: Vec<&str> = voters.map(|member| &*member.api_address).collect();
@@ -162,6 +179,23 @@ impl Joining {
             ..Node::serving(answer.name.clone(), servers.iter().copied())
         };
         self.write_config(&config::node_toml(&node, servers))
+    }
+
+    /// With its key, so that a crash leaves a pair that fits.
+    fn replace_certificate(&self, certificate_pem: &str) -> Result<PathBuf, Error> {
+        let path = |name: &str| self.directory.join(name);
+        let fresh = path(self.shape.key);
+        let key_pem = fs::read_to_string(&fresh).map_err(Error::io(&fresh))?;
+        let own = tls::Files {
+            certificate: path(NODE.certificate),
+            key: path(NODE.key),
+            ca: path(AUTHORITY),
+        };
+        renewal::install(&own, certificate_pem, &key_pem).map_err(Error::io(&own.certificate))?;
+        for used in [path(self.shape.request), fresh] {
+            fs::remove_file(&used).map_err(Error::io(&used))?;
+        }
+        Ok(path(self.shape.config))
     }
 
     fn write_config(&mut self, text: &str) -> Result<PathBuf, Error> {
@@ -199,6 +233,15 @@ impl Joining {
 /// All that a token names, PEM.
 pub fn authorities_pem(token: &JoinTokenContents) -> String {
     pki::bundle_pem(std::iter::once(&token.ca).chain(&token.other_authorities).map(AsRef::as_ref))
+}
+
+/// Whether the folder is complete, and its certificate, good or not, is of this node of this cluster.
+fn is_of_node(directory: &Path, cluster_id: &str, name: &str) -> bool {
+    let uri = format!("boss://{cluster_id}/node/{name}");
+    let pem = fs::read_to_string(directory.join(NODE.certificate)).unwrap_or_default();
+    let der = pki::certificate_der(&pem).ok();
+    let certificate = der.and_then(|der| PeerCertificate::from_der(&der.into()).ok());
+    directory.join(NODE.config).exists() && certificate.is_some_and(|it| it.uris.contains(&uri))
 }
 
 /// Whether a server or node can be made in this folder: there is none, nor anything that one would overwrite, but perhaps what
