@@ -14,7 +14,7 @@ use std::{
     path::{Path, PathBuf},
     sync::{
         Arc, Mutex, MutexGuard, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -32,6 +32,10 @@ use reserve::Reserve;
 /// preallocated.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
+/// What is said while [`Room::is_gone`].
+pub(crate) const GONE: &str = "the data folder is gone, and what this server writes is lost when it stops: put the \
+                               folder back, or replace the server";
+
 /// The room of a server. Clones share it.
 #[derive(Debug, Clone)]
 pub struct Room(Arc<Inner>);
@@ -45,6 +49,8 @@ struct Inner {
     total: AtomicU64,
     /// Free ones; the greatest number where the file system does not count them.
     inodes: AtomicU64,
+    /// A folder was not there when last looked for.
+    is_gone: AtomicBool,
 }
 
 #[derive(Debug)]
@@ -135,7 +141,14 @@ impl Room {
         let free = watch::Sender::new(u64::MAX);
         let total = AtomicU64::new(u64::MAX);
         let inodes = AtomicU64::new(u64::MAX);
-        Self(Arc::new(Inner { folders, level, free, total, inodes }))
+        Self(Arc::new(Inner {
+            folders,
+            level,
+            free,
+            total,
+            inodes,
+            is_gone: AtomicBool::new(false),
+        }))
     }
 
     /// Whether there is room, and every change of it.
@@ -148,6 +161,12 @@ impl Room {
     #[must_use]
     pub fn is_full(&self) -> bool {
         *self.0.level.borrow() == Level::Full
+    }
+
+    /// Whether a folder was deleted or moved. Files that are open still take writes then, which no later start finds.
+    #[must_use]
+    pub fn is_gone(&self) -> bool {
+        self.0.is_gone.load(Ordering::Relaxed)
     }
 
     /// Bytes that were free when last looked at, without the reserve.
@@ -213,12 +232,17 @@ impl Room {
             looks.tick().await;
             let room = self.clone();
             // On a thread for blocking work: a disk that hangs must not take a worker with it.
-            match tasks.run_blocking("disk-look", move || room.look()).await {
-                Ok(Ok(_)) => {}
-                Ok(Err(error)) => {
-                    tracing::warn!(%error, "the free space of the disk cannot be read")
+            let Ok(seen) = tasks.run_blocking("disk-look", move || room.look()).await else {
+                return;
+            };
+            let is_gone = seen.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::NotFound);
+            let was_gone = self.0.is_gone.swap(is_gone, Ordering::Relaxed);
+            match seen {
+                Err(_) if is_gone && !was_gone => tracing::error!("{GONE}"),
+                Err(error) if !is_gone => {
+                    tracing::warn!(%error, "the free space of the disk cannot be read");
                 }
-                Err(_) => return,
+                _ => {}
             }
         }
     }

@@ -246,6 +246,12 @@ impl Handle {
         status::status(&self.metrics(), registry)
     }
 
+    /// That the data folder was taken from under this server, and what to do.
+    #[must_use]
+    pub fn folder_problem(&self) -> Option<String> {
+        self.0.room.is_gone().then(|| crate::disk::GONE.to_owned())
+    }
+
     /// Sets the gauges of what only a look tells; call it before metrics are read.
     #[expect(clippy::cast_precision_loss, reason = "gauges are floats")]
     pub fn report_gauges(&self) {

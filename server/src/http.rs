@@ -301,6 +301,9 @@ async fn why_not_ready(probes: &Probes) -> Option<String> {
     if let Some(reason) = probes.raft.why_aside() {
         return Some(format!("{reason}; it takes theirs and starts anew"));
     }
+    if let Some(problem) = probes.raft.folder_problem() {
+        return Some(problem);
+    }
     if !probes.raft.is_formed() {
         return Some("the server belongs to no formed cluster yet".to_owned());
     }

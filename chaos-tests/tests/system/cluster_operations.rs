@@ -4,9 +4,11 @@
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
     cluster::{Cluster, PATIENCE, Spec, or_fail},
+    http,
     manifests::{name_of, record},
+    ports,
     process::Exit,
-    wait,
+    run_folder, wait,
 };
 use boss_client::Error;
 use boss_proto::v1;
@@ -296,4 +298,48 @@ async fn a_copy_of_a_servers_folder_ends_and_the_server_goes_on() {
     assert!(log.contains("server 3 runs already"), "{log}");
     cluster.wait_for_server(3).await;
     assert!(cluster.log_of(&own.name).contains("a copy of this one's data folder"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn servers_that_have_all_moved_find_each_other_and_say_what_they_need() {
+    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    cluster.kill_all_servers();
+    let servers: Vec<_> = cluster.server_ids().map(|id| cluster.addresses(id).clone()).collect();
+    let ports = ports::take_range(&run_folder::root().join("ports"), 3).expect("ports are free");
+    let moved: Vec<_> = ports.iter().map(|port| format!("127.0.0.1:{}", port.number())).collect();
+    for server in &servers {
+        let config = cluster.layout().server_directory(server).join("server.toml");
+        let text = std::fs::read_to_string(&config).expect("it was made");
+        let changes = servers.iter().zip(&moved);
+        let text = changes.fold(text, |text, (old, new)| text.replace(&old.peer, new));
+        std::fs::write(&config, text).expect("it is ours");
+    }
+    cluster.start_server(1);
+    let told = async || {
+        let log = cluster.log_of(&servers[0].name);
+        wait::holds(log.contains("knows this server at another address"), log)
+    };
+    cluster.wait("the first one says why it is alone", told).await;
+    cluster.start_server(2);
+    cluster.start_server(3);
+    let written = async || {
+        let answer = cluster.admin().members().await.map_err(|status| status.to_string())?;
+        let known: Vec<_> = answer.members.into_iter().map(|it| it.peer_address).collect();
+        wait::holds(known == moved, format!("{known:?}"))
+    };
+    cluster.wait("the new addresses are written down", written).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_server_whose_data_folder_is_gone_says_so() {
+    let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
+    std::fs::remove_dir_all(cluster.data_of(1)).expect("it is ours");
+    let told = async || {
+        let answer = http::get(&cluster.addresses(1).http, "/readyz").await;
+        let (_, text) = answer.map_err(|error| error.to_string())?;
+        wait::holds(text.starts_with("not ready: the data folder is gone"), text)
+    };
+    cluster.wait("it is not ready", told).await;
+    let status = Bossctl::of(&cluster).run(&["cluster", "status"]).await;
+    assert!(status.stdout.contains("server 1: the data folder is gone"), "{status:?}");
 }

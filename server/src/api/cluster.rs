@@ -182,11 +182,12 @@ pub(super) fn describe(raft: &Handle, members: &Members) -> ServerStatus {
     described
 }
 
-/// What somebody should know of this server: that its state differs, that others' do, that its clock is off, or that its
-/// state did differ.
+/// What somebody should know of this server: that its folder is gone, that its state differs, that others' do, that its clock
+/// is off, or that its state did differ.
 fn notice(raft: &Handle) -> String {
     let replaced = || raft.notice().map(str::to_owned);
-    raft.why_aside()
+    raft.folder_problem()
+        .or_else(|| raft.why_aside())
         .or_else(|| raft.alarm())
         .or_else(|| raft.clock_problem())
         .or_else(replaced)

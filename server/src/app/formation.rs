@@ -9,10 +9,26 @@ use crate::config::Config;
 
 /// Forms the cluster if that is to be done; resolves only when it failed.
 pub(super) async fn form(config: &Config, raft: &Handle) -> InitializeError {
+    tell_of_a_move(config, raft);
     if let Err(error) = try_to_form(config, raft).await {
         return error;
     }
     match std::future::pending::<Infallible>().await {}
+}
+
+/// A server that has moved is found only by those whose configuration says where; until then it just is not ready.
+fn tell_of_a_move(config: &Config, raft: &Handle) {
+    let known = raft.members().into_iter().find(|member| member.id == config.id);
+    if let Some((known, now)) = known.zip(config.myself())
+        && known.peer != now.peer
+    {
+        tracing::warn!(
+            known = known.peer,
+            advertised = now.peer,
+            "the cluster knows this server at another address: the other servers find it once `members` in their \
+             server.toml has the new one"
+        );
+    }
 }
 
 /// Supervisors may leave `--initialize` in place: a formed cluster is nothing to do.
