@@ -47,7 +47,18 @@ impl Scrapes {
         Self { targets, rules, series: BTreeMap::new(), count: 0, pretended: None }
     }
 
-    /// From now on so much is added to what the first server tells of a metric: for what only a bug causes, or hours of load.
+    /// With a bound of the rules that is sooner reached.
+    ///
+    /// # Panics
+    ///
+    /// When the rules do not say `documented`.
+    #[must_use]
+    pub fn with_bound(self, documented: &str, lower: &str) -> Self {
+        assert!(self.rules.contains(documented), "no rule says {documented:?}");
+        Self { rules: self.rules.replace(documented, lower), ..self }
+    }
+
+    /// From now on so much is added to what the first server tells of a metric: for what only a bug causes.
     pub fn pretend(&mut self, metric: &str, more: f64) {
         self.pretended = self.targets.first().map(|first| (first.clone(), metric.to_owned(), more));
     }

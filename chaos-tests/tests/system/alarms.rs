@@ -3,13 +3,14 @@
 
 use std::{fs, path::Path, process::Command as Program, time::Duration};
 
-use boss_base::tls;
+use boss_base::{open_files, tls};
 use boss_chaos_tests::{
     alerts::Scrapes,
     api::{Api, Credential},
     clock::{WallClock, Wrong},
     cluster::{Apart, Cluster, PATIENCE, Spec, Where, or_fail},
     disk::Command,
+    http,
     manifests::record,
     needs,
     nemesis::Family,
@@ -19,12 +20,14 @@ use boss_chaos_tests::{
 };
 use boss_proto::{
     ids::{Revision, ServerId},
+    limits::CONNECTIONS_PER_SOURCE_MAX,
     raft::v1::{DescribeRequest, peer_client::PeerClient},
     v1,
 };
 use boss_raft::{Member, PeerDialer};
 use bossctl::provision::Server;
 use futures_util::future::join_all;
+use tokio::net::TcpStream;
 use tonic::{Request, Status};
 
 /// They tell of the machine that the tests run on, which may be busy and nearly full.
@@ -212,20 +215,25 @@ const WRITERS: usize = 3_000;
 
 #[test]
 fn more_callers_than_a_slow_disk_serves_set_off_their_alarms() {
-    on_a_disk_of_ours(async |cluster| Box::pin(overload(cluster)).await);
+    on_disks_of_ours(1, async |cluster| Box::pin(overload(cluster)).await);
 }
 
 #[test]
 fn a_disk_that_fails_or_is_full_sets_off_its_alarms() {
-    on_a_disk_of_ours(async |cluster| Box::pin(break_disk(cluster)).await);
+    on_disks_of_ours(1, async |cluster| Box::pin(break_disk(cluster)).await);
 }
 
-fn on_a_disk_of_ours(work: impl AsyncFnOnce(&Cluster) + Send) {
+#[test]
+fn a_server_that_takes_no_entries_sets_off_the_alarm() {
+    on_disks_of_ours(3, async |cluster| Box::pin(leave_behind(cluster)).await);
+}
+
+fn on_disks_of_ours(servers: usize, work: impl AsyncFnOnce(&Cluster) + Send) {
     if !needs::are_met(&[Family::DiskFull]) {
         return;
     }
     let place = Where::Apart(Apart { disk_bytes: Some(DISK), ..Apart::default() });
-    let spec = Spec { servers: 1, nodes: 0, place, ..Spec::default() };
+    let spec = Spec { servers, nodes: 0, place, ..Spec::default() };
     let done = net::on_own_machine(async || {
         let cluster = Box::pin(Cluster::start(spec)).await;
         Box::pin(work(&cluster)).await;
@@ -299,23 +307,66 @@ async fn break_disk(cluster: &Cluster) {
     until(&["BossDiskFull"]).await;
 }
 
-#[tokio::test(flavor = "multi_thread")]
-async fn what_only_a_bug_or_much_load_causes_is_added_to_what_servers_tell() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
-    for (metric, more, alarm) in [
-        ("boss_raft_apply_panics_total", 1.0, "BossApplyPanicked"),
-        ("boss_raft_applied_index", 10_010.0, "BossServerBehind"),
-        // Thousands of connections from one address at once, which a busy machine does not take in time.
-        ("boss_server_connections_refused_total", 1.0, "BossConnectionsRefused"),
-    ] {
-        let mut scrapes = scrapes(&cluster);
-        scrapes.take(2).await;
-        scrapes.expect(&[], &[alarm]).await;
-        scrapes.pretend(metric, more);
-        // Longer than a minute.
+/// A follower whose disk is full goes on answering.
+async fn leave_behind(cluster: &Cluster) {
+    let alarm = ["BossServerBehind"];
+    // Ten thousand entries, one after the other, take a minute.
+    let mut scrapes = scrapes(cluster).with_bound("applied_index) > 10000", "applied_index) > 30");
+    // Longer than a minute.
+    scrapes.take(6).await;
+    scrapes.expect(&[], &alarm).await;
+    let leader = cluster.leader().await;
+    let follower = cluster.server_ids().find(|id| *id != leader).expect("there are three");
+    cluster.disk(follower).expect("it has one").tell(&Command::Fill).expect("it takes commands");
+    let admin = cluster.admin_at(leader);
+    let write = async || {
+        for _ in 0..40 {
+            admin.create(record(&format!("r{}", rand::random::<u32>()), "x")).await.ok();
+        }
         scrapes.take(6).await;
-        scrapes.expect(&[alarm], &[alarm]).await;
-    }
+        scrapes.try_expect(&alarm, &alarm).await
+    };
+    cluster.wait("the follower is behind", write).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_client_that_leaves_its_connections_open_sets_off_the_alarm() {
+    open_files::allow_all();
+    let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
+    let Server { api, http, .. } = cluster.addresses(1);
+    let alarm = ["BossConnectionsRefused"];
+    let mut scrapes = scrapes(&cluster);
+    scrapes.take(2).await;
+    scrapes.expect(&[], &alarm).await;
+    let mut open = Vec::new();
+    let connect = async || {
+        // Those of a try that was too slow have been closed for their silence.
+        open.clear();
+        // More than one too many: the last ones may still wait in the kernel.
+        while open.len() < CONNECTIONS_PER_SOURCE_MAX + 300 {
+            open.push(TcpStream::connect(api).await.map_err(|error| error.to_string())?);
+            // One that finds the kernel's queue full waits for a second: the server gets time to empty it.
+            if open.len() % 100 == 0 {
+                http::get(http, "/readyz").await.ok();
+            }
+        }
+        scrapes.take(2).await;
+        scrapes.try_expect(&alarm, &alarm).await
+    };
+    cluster.wait("the server refuses one", connect).await;
+}
+
+/// No input is known that makes apply panic: one that is found gets repaired. That a panic is counted is tested with the state.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_panic_that_is_added_to_what_a_server_tells_sets_off_the_alarm() {
+    let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
+    let alarm = ["BossApplyPanicked"];
+    let mut scrapes = scrapes(&cluster);
+    scrapes.take(2).await;
+    scrapes.expect(&[], &alarm).await;
+    scrapes.pretend("boss_raft_apply_panics_total", 1.0);
+    scrapes.take(2).await;
+    scrapes.expect(&alarm, &alarm).await;
 }
 
 #[test]
