@@ -34,6 +34,7 @@ mod sandbox_tasks;
 mod server_guard;
 mod servers;
 pub mod session;
+mod shutdown;
 mod sources;
 pub mod status;
 pub mod stream_ends;
@@ -58,7 +59,7 @@ use boss_base::{
     clock::Clock,
     tasks::{Failure, OnExit, Tasks},
 };
-use boss_client::{Client, Endpoint, Query, Source, Watch, watch::Item};
+use boss_client::{Client, Query, Source, Watch, watch::Item};
 use boss_proto::{ids::ClusterId, kind::Kind};
 use boss_sandbox::{cgroup::Layout, files::LogBounds, launcher::Launcher, proc_stat};
 use tokio::sync::{mpsc, oneshot};
@@ -66,7 +67,6 @@ use tokio::sync::{mpsc, oneshot};
 use crate::{
     artifacts::{self, Images},
     config::Config,
-    host,
     network::{self, Networks},
     pressure::{self, Pressures},
     runtime::{self, container::ContainerRuntime, monitored::EndedLogs, process::ProcessRuntime},
@@ -167,7 +167,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
         tasks: tasks.clone(),
     };
     renewal.start();
-    let address = host::address_towards(start.config.servers.iter().map(Endpoint::as_str));
+    let address = servers::own_address(&client, &tasks).await;
     let settings = sandbox_settings(&start)?;
     let images = open_images(&start, &tasks).await?;
     images.preload().await;
@@ -269,8 +269,14 @@ pub async fn run(start: Start) -> Result<(), Error> {
         Ok(replaced) = replaced => Err(Error::Replaced(replaced)),
         failure = tasks.failed() => Err(Error::Failed(failure)),
     };
-    let stops_sandboxes =
-        start.config.stop_sandboxes_on_exit || matches!(result, Err(Error::Replaced(_)));
+    let goes_down = result.is_ok() && shutdown::is_under_way().await;
+    if goes_down {
+        tracing::info!("the machine goes down: pods are ended");
+        engine.end_all(shutdown::GRACE_MAX).await;
+    }
+    let stops_sandboxes = goes_down
+        || start.config.stop_sandboxes_on_exit
+        || matches!(result, Err(Error::Replaced(_)));
     stop(&engine, &tasks, stops_sandboxes).await;
     if stops_sandboxes {
         volumes.leave_memory();

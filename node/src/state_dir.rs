@@ -66,7 +66,7 @@ pub enum Error {
         found: u32,
     },
     /// The file that says whose it is makes no sense.
-    #[error("{} is damaged: {source}; if no sandbox of the folder runs any more, remove the folder", .path.display())]
+    #[error("{} is damaged: {source}; if no sandbox of the folder runs any more, move the folder away: it has the files of claims", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

@@ -155,6 +155,14 @@ impl Engine {
         }
     }
 
+    /// Ends all pods as a deletion would, but within `grace_max`, and leaves their objects and files. The last thing that an
+    /// engine does.
+    pub async fn end_all(&mut self, grace_max: Duration) {
+        // Nobody reads it any more, so nobody may wait for room in it.
+        self.news.close();
+        self.sandbox_tasks.end_all(self.pods.values(), grace_max).await;
+    }
+
     /// Stops everything that runs, because the node goes down; the pods' objects are left as they are.
     pub async fn stop_all(&self, grace: Duration) {
         let running = self.pods.values().flat_map(|pod| {
@@ -188,6 +196,7 @@ impl Engine {
                     self.reconcile_one(&uid);
                 }
                 self.watch_adopted();
+                self.report_stopped();
             }
             Item::Event { kind, object, .. } => {
                 let Some((uid, pod)) = typed(object) else { return };
@@ -199,6 +208,16 @@ impl Engine {
             Item::Bookmark(_) => {}
             Item::Interrupted(error) => {
                 tracing::warn!(%error, "no server can be reached; what runs goes on running");
+            }
+        }
+    }
+
+    /// Pods that stand still were marked as unknown while this node was away, and nothing else would ever speak of them.
+    fn report_stopped(&self) {
+        for (uid, wanted) in &self.wanted {
+            let stands_still = self.pods.get(uid).is_some_and(|pod| pod.phase() == Phase::Halted);
+            if stands_still && PodPhase::of(wanted) == PodPhase::Unknown {
+                self.report(uid);
             }
         }
     }

@@ -309,6 +309,24 @@ impl SandboxTasks {
         }
     }
 
+    /// Ends what runs of these pods, with their hooks, also when the agent's tasks have been stopped.
+    pub(super) async fn end_all(&self, pods: impl Iterator<Item = &Pod>, grace_max: Duration) {
+        let tasks = Tasks::new();
+        let asker = Asker::start(&tasks);
+        let ends = pods.map(|pod| {
+            let all = self.all_leaving(pod).into_iter();
+            let all = all.map(|one| Leaving { asker: asker.clone(), ..one }).collect();
+            let (grace, reply) = (pod.grace.min(grace_max), self.reply(pod, pod.attempt));
+            async move {
+                if let Err(error) = leaving::end_all(all, grace, &reply).await {
+                    tracing::warn!(pod = %reply.uid, %error, "the pod does not end");
+                }
+            }
+        });
+        futures_util::future::join_all(ends).await;
+        tasks.cancel();
+    }
+
     /// Those that run.
     fn all_leaving(&self, pod: &Pod) -> Vec<Leaving> {
         (0..pod.members.len()).filter_map(|index| self.leaving(pod, index)).collect()

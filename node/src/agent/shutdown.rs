@@ -1,0 +1,23 @@
+//! Tells a shutdown of the machine from a stop of the agent alone: the signal is the same. Knows no pod.
+
+use std::{env, process::Stdio, time::Duration};
+
+use tokio::process::Command;
+
+/// What a pod has at most when the machine goes down: systemd waits for 90 s, and then kills the agent.
+pub(super) const GRACE_MAX: Duration = Duration::from_secs(60);
+/// For systemd's answer.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// systemd sets it for what it starts.
+const VARIABLE: &str = "INVOCATION_ID";
+
+/// Whether systemd is taking the machine down. It would leave pods until the very end, when networks and disks are gone.
+pub(super) async fn is_under_way() -> bool {
+    if env::var_os(VARIABLE).is_none() {
+        return false;
+    }
+    let mut command = Command::new("systemctl");
+    command.arg("is-system-running").stdin(Stdio::null()).kill_on_drop(true);
+    let answer = tokio::time::timeout(ANSWER_MAX, command.output()).await;
+    matches!(answer, Ok(Ok(output)) if output.stdout.trim_ascii() == b"stopping")
+}
