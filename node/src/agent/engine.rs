@@ -44,6 +44,7 @@ use crate::{
         sources::Sources,
         volumes::PodVolumes,
     },
+    network::Warning,
     reconcile::{Action, List, Wanted, reconcile},
     runtime,
     state_dir::Format,
@@ -93,7 +94,7 @@ pub struct Engine {
     sandbox_tasks: SandboxTasks,
     running: Arc<AtomicU32>,
     /// What pods were kept from.
-    refusals: mpsc::Receiver<(Uid, String)>,
+    refusals: mpsc::Receiver<Warning>,
 }
 
 impl Engine {
@@ -129,7 +130,7 @@ impl Engine {
     }
 
     /// Tells pods' authors from now on what their pods were kept from.
-    pub fn tell_refusals(&mut self, refusals: mpsc::Receiver<(Uid, String)>) {
+    pub fn tell_refusals(&mut self, refusals: mpsc::Receiver<Warning>) {
         self.refusals = refusals;
     }
 
@@ -147,8 +148,8 @@ impl Engine {
                 () = token.cancelled() => return Ok(()),
                 Some(item) = items.recv() => self.handle_item(item),
                 Some(message) = self.news.recv() => self.handle_news(message)?,
-                Some((uid, message)) = self.refusals.recv() => {
-                    self.emit(&uid, Severity::Warning, "ConnectionRefused", message);
+                Some(Warning { pod, reason, message }) = self.refusals.recv() => {
+                    self.emit(&pod, Severity::Warning, reason, message);
                 }
             }
             self.count_running();

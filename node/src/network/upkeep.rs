@@ -36,7 +36,7 @@ pub struct Warning {
 
 impl Networks {
     /// Keeps the rules in place from now on, and tells what pods were kept from.
-    pub fn watch_refusals(&self) -> mpsc::Receiver<(Uid, String)> {
+    pub fn watch_refusals(&self) -> mpsc::Receiver<Warning> {
         let (sender, told) = mpsc::channel(WARNINGS_MAX);
         let networks = self.clone();
         let token = self.0.settings.tasks.token();
@@ -46,7 +46,7 @@ impl Networks {
         told
     }
 
-    async fn keep_up(&self, sender: mpsc::Sender<(Uid, String)>) {
+    async fn keep_up(&self, sender: mpsc::Sender<Warning>) {
         let mut known = BTreeSet::new();
         loop {
             tokio::time::sleep(INTERVAL).await;
@@ -58,7 +58,7 @@ impl Networks {
             }
             let refused = self.new_refusals(&mut known).await;
             for warning in refused.into_iter().chain(self.unknown_hosts().await) {
-                if sender.send((warning.pod, warning.message)).await.is_err() {
+                if sender.send(warning).await.is_err() {
                     return;
                 }
             }

@@ -79,7 +79,7 @@ fn no_pod_reaches_the_clusters_servers_but_one_with_an_account() {
         let everything = ["0.0.0.0/0"];
         assert!(!reaches(&node, "api", &everything, "192.0.2.2:7400").await);
         assert!(!reaches(&node, "peer", &everything, "192.0.2.2:7401").await);
-        let told = node.networks.watch_refusals().recv().await.unwrap().1;
+        let told = node.networks.watch_refusals().recv().await.unwrap().message;
         assert!(told.contains("192.0.2.2:740"), "{told}");
         for (port, expected) in [(7400, true), (7401, false)] {
             let text = format!("busybox wget -qO- http://192.0.2.2:{port}/hostname");
@@ -123,8 +123,8 @@ fn an_unknown_host_and_a_refusal_are_told_also_of_a_pod_that_has_ended() {
             [("ConnectionRefused", "192.0.2.2:8080"), ("UnknownHost", "host no-such.example,")]
         {
             let told = tokio::time::timeout(PATIENCE, warnings.recv()).await.unwrap().unwrap();
-            assert_eq!((told.0.as_str(), reason), ("short", reason));
-            assert!(told.1.contains(words), "{told:?}");
+            assert_eq!((told.pod.as_str(), told.reason), ("short", reason));
+            assert!(told.message.contains(words), "{told:?}");
         }
     });
 }
