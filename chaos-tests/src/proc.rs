@@ -1,6 +1,6 @@
 //! What `/proc` says about processes of this machine. Sends no signal and starts nothing.
 
-use std::{collections::HashSet, fs, path::Path};
+use std::{collections::HashSet, fs, path::Path, time::Duration};
 
 /// A process that cannot be mistaken for a later one with the same number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -157,6 +157,24 @@ pub fn usage(pid: i32) -> Option<Usage> {
         written_bytes: field(&io, "write_bytes:")
             .saturating_sub(field(&io, "cancelled_write_bytes:")),
     })
+}
+
+/// The processor time of a process and of the children that it has waited for. Zero when there is no such process.
+#[must_use]
+pub fn cpu_time(pid: i32) -> Duration {
+    /// `sysconf(_SC_CLK_TCK)` is this on every Linux of the last twenty years.
+    const TICK_MS: u64 = 10;
+    let line = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    let fields = line.rsplit_once(')').map_or("", |(_, rest)| rest).split_whitespace();
+    let ticks: u64 = fields.skip(11).take(4).filter_map(|text| text.parse::<u64>().ok()).sum();
+    Duration::from_millis(ticks * TICK_MS)
+}
+
+/// Its memory, with a fair share of what it has in common with others (PSS). Zero when there is no such process.
+#[must_use]
+pub fn proportional_bytes(pid: i32) -> u64 {
+    field(&fs::read_to_string(format!("/proc/{pid}/smaps_rollup")).unwrap_or_default(), "Pss:")
+        * 1024
 }
 
 fn field(text: &str, name: &str) -> u64 {

@@ -18,7 +18,7 @@ use boss_proto::{
 };
 use tokio::time::Instant;
 
-use super::{Setting, Spread};
+use super::{Setting, Spread, spread::between};
 use crate::{
     cluster::{Cluster, Spec},
     manifests::{NAMESPACE, deployment},
@@ -31,8 +31,6 @@ const STEP_DEADLINE: Duration = Duration::from_secs(600);
 const STANDING_REPLICAS: u32 = 5_000;
 /// What is created one by one at each number of standing pods.
 const ONE_BY_ONE: usize = 50;
-/// `sysconf(_SC_CLK_TCK)` is this on every Linux of the last twenty years.
-const TICK: Duration = Duration::from_millis(10);
 
 /// What to measure.
 #[derive(Debug, Clone)]
@@ -239,20 +237,7 @@ fn phase(pod: &Pod) -> &str {
 /// What the servers have used so far.
 fn cpu(cluster: &Cluster) -> Duration {
     let servers = cluster.server_ids().filter_map(|id| cluster.server(id));
-    let ticks = servers.filter_map(|server| proc::usage(server.id().pid)).map(|it| it.cpu_ticks);
-    TICK * u32::try_from(ticks.sum::<u64>()).unwrap_or(u32::MAX)
-}
-
-/// Zero when a stamp is missing.
-fn between(
-    from: Option<&pbjson_types::Timestamp>,
-    to: Option<&pbjson_types::Timestamp>,
-) -> Duration {
-    let nanos = |at: &pbjson_types::Timestamp| {
-        i128::from(at.seconds) * 1_000_000_000 + i128::from(at.nanos)
-    };
-    let took = from.zip(to).map_or(0, |(from, to)| nanos(to) - nanos(from));
-    Duration::from_nanos(u64::try_from(took).unwrap_or(0))
+    servers.map(|server| proc::cpu_time(server.id().pid)).sum()
 }
 
 impl fmt::Display for Placing {

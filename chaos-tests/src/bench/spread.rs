@@ -36,6 +36,18 @@ impl fmt::Display for Spread {
     }
 }
 
+/// The time from one stamp to another; zero when one is missing.
+pub(super) fn between(
+    from: Option<&pbjson_types::Timestamp>,
+    to: Option<&pbjson_types::Timestamp>,
+) -> Duration {
+    let nanos = |at: &pbjson_types::Timestamp| {
+        i128::from(at.seconds) * 1_000_000_000 + i128::from(at.nanos)
+    };
+    let took = from.zip(to).map_or(0, |(from, to)| nanos(to) - nanos(from));
+    Duration::from_nanos(u64::try_from(took).unwrap_or(0))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,9 +9,9 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 
 use boss_chaos_tests::{
     bench::{
-        By, ContainerLoad, PlacingLoad, measure_containers, measure_failover, measure_idle,
-        measure_judging, measure_overload, measure_placing, measure_pod_start, measure_restarting,
-        measure_revoking,
+        By, ContainerLoad, NetworkLoad, PlacingLoad, measure_containers, measure_failover,
+        measure_idle, measure_judging, measure_networks, measure_overload, measure_placing,
+        measure_pod_start, measure_restarting, measure_revoking,
     },
     cluster::Spec,
     versus::{self, Load},
@@ -92,6 +92,19 @@ enum What {
         /// Without pulls of 150 MB and 1 GB.
         #[arg(long)]
         no_pulls: bool,
+    },
+    /// Networks of pods beside docker's: starts, nginx behind a published port, and an idle agent with many. Needs root,
+    /// Debian's docker.io and wrk, and the image that .ci/test-tools makes.
+    Networks {
+        /// Starts one after the other, in turns.
+        #[arg(long, default_value_t = 30)]
+        runs: usize,
+        /// How often each nginx is put under load.
+        #[arg(long, default_value_t = 7)]
+        rounds: usize,
+        /// Containers of the idle agent.
+        #[arg(long, default_value_t = 500)]
+        idle: usize,
     },
     /// Memory, processor time and disk writes of a cluster without work.
     Idle {
@@ -248,6 +261,10 @@ async fn measure(what: What, spec: Spec) -> Result<(String, serde_json::Value), 
             let pulls: &[usize] = if no_pulls { &[] } else { &[150, 1_000] };
             let load = ContainerLoad { runs, together, pulls };
             text_only(Box::pin(measure_containers(spec, load)).await?.to_string())
+        }
+        What::Networks { runs, rounds, idle } => {
+            let load = NetworkLoad { runs, rounds, idle };
+            text_only(tokio::task::block_in_place(|| measure_networks(spec, load))?.to_string())
         }
         What::Idle { minutes } => {
             text_only(measure_idle(spec, Duration::from_secs(60 * minutes)).await.to_string())

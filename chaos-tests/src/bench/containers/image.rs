@@ -11,7 +11,7 @@ use rand::{RngExt, SeedableRng, rngs::StdRng};
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
-use super::peers::run_to_end;
+use crate::bench::peers::run_to_end;
 
 const LAYERS: usize = 5;
 const FILE_BYTES: usize = 256 * 1024;

@@ -4,8 +4,13 @@ use std::fs;
 
 use tokio::time::Instant;
 
-use super::{image, peers::Docker};
-use crate::{bench::Spread, bossctl_run::Bossctl, cluster::Cluster, registry::Registry};
+use super::image;
+use crate::{
+    bench::{Spread, peers::Docker},
+    bossctl_run::Bossctl,
+    cluster::Cluster,
+    registry::Registry,
+};
 
 /// As often on each side.
 const ROUNDS: usize = 3;

@@ -16,6 +16,8 @@ use tokio::time::Instant;
 
 use crate::{
     cluster::PATIENCE,
+    net::Place,
+    proc,
     process::{Exit, Process},
     wait,
 };
@@ -33,7 +35,7 @@ impl Runc {
         let bundle = async {
             let root = folder.join("rootfs");
             fs::create_dir_all(&root)?;
-            unpack(&shell_image::make()?, folder, &root).await?;
+            unpack(&shell_image::make()?, &folder.join("image"), &root).await?;
             run_to_end(Command::new("runc").arg("spec").current_dir(folder)).await?;
             let path = folder.join("config.json");
             let mut config: serde_json::Value = serde_json::from_slice(&fs::read(&path)?)?;
@@ -56,6 +58,7 @@ impl Runc {
 
 /// The archive of an image holds its only layer as a file.
 async fn unpack(archive: &[u8], folder: &Path, root: &Path) -> io::Result<()> {
+    fs::create_dir_all(folder)?;
     let path = folder.join("image.tar");
     fs::write(&path, archive)?;
     run_to_end(Command::new("tar").arg("-xf").arg(&path).arg("-C").arg(folder)).await?;
@@ -63,13 +66,21 @@ async fn unpack(archive: &[u8], folder: &Path, root: &Path) -> io::Result<()> {
     run_to_end(Command::new("tar").arg("-xf").arg(layer).arg("-C").arg(root)).await
 }
 
-/// What it says is for nobody; that it fails is an error.
+/// What it says is for nobody, unless it fails.
 pub(super) async fn run_to_end(command: &mut Command) -> io::Result<()> {
-    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    output_of(command).await.map(drop)
+}
+
+/// All that it says; that it fails is an error.
+pub(super) async fn output_of(command: &mut Command) -> io::Result<String> {
+    let mut said = tempfile::tempfile()?;
+    command.stdin(Stdio::null()).stdout(said.try_clone()?).stderr(said.try_clone()?);
     let exit = Process::spawn(command)?.wait(END_MAX).await.map_err(io::Error::other)?;
+    said.rewind()?;
+    let said = io::read_to_string(said)?;
     match exit {
-        Exit::Code(0) => Ok(()),
-        other => Err(io::Error::other(format!("{command:?} ended with {other:?}"))),
+        Exit::Code(0) => Ok(said),
+        other => Err(io::Error::other(format!("{command:?} ended with {other:?}: {said}"))),
     }
 }
 
@@ -77,10 +88,12 @@ pub(super) async fn run_to_end(command: &mut Command) -> io::Result<()> {
 pub(super) struct Docker {
     daemon: Process,
     socket: String,
+    folder: PathBuf,
 }
 
 impl Docker {
-    pub(super) async fn start(folder: &Path) -> Result<Self, String> {
+    /// On a host of its own it has its usual bridge and rules; without one it leaves this machine's network alone.
+    pub(super) async fn start(folder: &Path, host: Option<Place>) -> Result<Self, String> {
         let missing = |error: io::Error| {
             format!("no docker to compare with: {error}; on Debian: apt-get install docker.io")
         };
@@ -88,11 +101,17 @@ impl Docker {
         let log = fs::File::create(folder.join("log")).map_err(missing)?;
         let socket = format!("unix://{}", folder.join("s").display());
         let at = |name: &str| folder.join(name).display().to_string();
-        let mut command = Command::new("dockerd");
+        let program = Path::new("dockerd");
+        let mut command =
+            host.as_ref().map_or_else(|| Command::new(program), |host| host.command(program));
         command.args(["--host", &socket, "--data-root", &at("data"), "--exec-root", &at("exec")]);
-        command.args(["--pidfile", &at("pid"), "--bridge", "none", "--iptables=false"]);
+        command.args(["--pidfile", &at("pid")]);
+        if host.is_none() {
+            command.args(["--bridge", "none", "--iptables=false"]);
+        }
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
-        let docker = Self { daemon: Process::spawn(&mut command).map_err(missing)?, socket };
+        let daemon = Process::spawn(&mut command).map_err(missing)?;
+        let docker = Self { daemon, socket, folder: folder.to_owned() };
         wait::until("docker answers", PATIENCE, async || docker.call(&["version"]).await)
             .await
             .map_err(|error| error.to_string())?;
@@ -103,10 +122,27 @@ impl Docker {
         Ok(docker)
     }
 
-    pub(super) async fn run(&self, name: &str) -> Result<Duration, String> {
-        let mut command = self.command(&["run", "--rm", "--network", "none", "--name", name]);
+    /// With the network `none` or `bridge`.
+    pub(super) async fn run(&self, network: &str) -> Result<Duration, String> {
+        let mut command = self.command(&["run", "--rm", "--network", network]);
         command.args([shell_image::NAME, "echo", "started"]);
         until_it_speaks(command).await
+    }
+
+    /// Returns when its program runs, which goes on.
+    pub(super) async fn leave_running(&self, name: &str) -> Result<(), String> {
+        let how = ["run", "--detach", "--network", "none", "--name", name];
+        self.call(&[&how[..], &[shell_image::NAME, "sleep", "3600"]].concat()).await
+    }
+
+    /// What stays beside each of its containers. They leave their parents, but name its folder.
+    pub(super) fn shims(&self) -> Vec<i32> {
+        let folder = self.folder.display().to_string();
+        let is_shim = |pid: &i32| {
+            let command = proc::command_line(*pid);
+            command.contains("containerd-shim") && command.contains(&folder)
+        };
+        proc::all().into_iter().map(|stat| stat.id.pid).filter(is_shim).collect()
     }
 
     /// Runs a command to its end.
@@ -117,12 +153,13 @@ impl Docker {
     /// The daemon and the one below it that holds images.
     pub(super) fn pids(&self) -> Vec<i32> {
         let own = self.daemon.id().pid;
-        let below = crate::proc::descendants(&[own]);
+        let below = proc::descendants(&[own]);
         std::iter::once(own).chain(below.into_iter().map(|stat| stat.id.pid)).collect()
     }
 
     fn command(&self, args: &[&str]) -> Command {
-        let mut command = Command::new("docker");
+        // Debian's, which fits its daemon, wherever another one stands in the path.
+        let mut command = Command::new("/usr/bin/docker");
         command.args(["--host", &self.socket]).args(args).stdin(Stdio::null());
         command
     }
