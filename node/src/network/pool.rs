@@ -24,6 +24,9 @@ use super::{
 
 /// Networks that are ready. One takes two milliseconds to make, about as long as all else of a container.
 const READY: usize = 8;
+/// While enough are ready, the next one is made so much later: not beside the start that has taken one, whose links need the
+/// same lock of the kernel.
+const REFILL_DELAY: Duration = Duration::from_millis(25);
 /// After a failure; meanwhile who waits is told of it.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// For the servers to say which addresses the pods of this node get. Older ones never do.
@@ -89,6 +92,8 @@ impl Maker {
             place.send(made);
             if has_failed {
                 tokio::time::sleep(RETRY_DELAY).await;
+            } else if ready.capacity() == 0 {
+                tokio::time::sleep(REFILL_DELAY).await;
             }
         }
     }

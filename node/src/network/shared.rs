@@ -242,7 +242,9 @@ impl Shared {
     pub(super) fn keep(&self, uid: &Uid, held: Held) -> io::Result<()> {
         let write = |folder: &str, name: &str, bytes: Vec<u8>| {
             let path = self.folder.join(folder).join(name);
-            boss_base::files::write_atomic(&path, &bytes, boss_base::files::PRIVATE)
+            // Not synced, which would be most of a start where /run is on a disk: it counts for this boot only.
+            let new = self.folder.join(format!("{name}.new"));
+            fs::write(&new, bytes).and_then(|()| fs::rename(new, path))
         };
         write(PODS, uid.as_str(), serde_json::to_vec(&held)?)?;
         let hosts = hosts::Hosts::of(&held.wish.policy);
