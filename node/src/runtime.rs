@@ -170,6 +170,15 @@ pub trait Runtime: Send + Sync + 'static {
     /// Everything it has, running or not, in order of ids.
     fn list(&self) -> BoxFuture<'_, Result<Vec<SandboxId>, Error>>;
 
+    /// Those of one pod, in order.
+    fn executions<'a>(&'a self, pod: &'a Uid) -> BoxFuture<'a, Result<Vec<SandboxId>, Error>> {
+        Box::pin(async move {
+            let mut ids = self.list().await?;
+            ids.retain(|id| id.uid == pod.as_str());
+            Ok(ids)
+        })
+    }
+
     /// The folder with the sandbox's log segments, if the provider keeps any.
     fn log_dir(&self, id: &SandboxId) -> Option<PathBuf>;
 

@@ -486,7 +486,7 @@ where
     F: Future<Output = Result<(), runtime::Error>>,
 {
     for runtime in runtimes {
-        for id in executions(&*runtime, uid).await? {
+        for id in runtime.executions(uid).await? {
             act(Arc::clone(&runtime), id).await?;
         }
     }
@@ -500,12 +500,6 @@ fn lacks(message: String, spec: &Spec) -> runtime::Lack {
         Workload::Container(_) => "CreateContainerConfigError",
     };
     runtime::Lack { reason: Reason::ConfigMissing, waiting, message }
-}
-
-async fn executions(runtime: &dyn Runtime, uid: &Uid) -> Result<Vec<SandboxId>, runtime::Error> {
-    let mut ids = runtime.list().await?;
-    ids.retain(|id| id.uid == uid.as_str());
-    Ok(ids)
 }
 
 /// Until it is really over. What cannot be told now is asked again.
@@ -527,7 +521,7 @@ async fn wait_for_end(runtime: &dyn Runtime, id: &SandboxId) -> Exit {
 
 /// All of the container but the newest two: the current one, and the one before for its log.
 async fn remove_older(runtime: &dyn Runtime, current: &Spec) {
-    let Ok(ids) = executions(runtime, &current.id.pod_uid()).await else { return };
+    let Ok(ids) = runtime.executions(&current.id.pod_uid()).await else { return };
     let mut older = Vec::new();
     for id in ids.into_iter().filter(|id| id.attempt < current.id.attempt) {
         let spec = runtime.spec(&id).await.ok().flatten();

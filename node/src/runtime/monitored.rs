@@ -380,8 +380,13 @@ impl<K: Kind> Monitored<K> {
     }
 
     fn list_now(&self) -> io::Result<Vec<SandboxId>> {
+        self.list_of(folders(&self.settings.root)?)
+    }
+
+    /// The sandboxes of the class that these pods have.
+    fn list_of(&self, pods: Vec<String>) -> io::Result<Vec<SandboxId>> {
         let mut found = Vec::new();
-        for pod in folders(&self.settings.root)? {
+        for pod in pods {
             for attempt in folders(&self.settings.root.join(&pod))? {
                 if let Ok(attempt) = attempt.parse() {
                     let id = SandboxId { uid: pod.clone(), attempt };
@@ -515,6 +520,10 @@ impl<K: Kind> Runtime for Monitored<K> {
 
     fn list(&self) -> BoxFuture<'_, Result<Vec<SandboxId>, Error>> {
         Box::pin(async { self.list_now().map_err(unknown) })
+    }
+
+    fn executions<'a>(&'a self, pod: &'a Uid) -> BoxFuture<'a, Result<Vec<SandboxId>, Error>> {
+        Box::pin(async { self.list_of(vec![pod.to_string()]).map_err(unknown) })
     }
 
     fn log_dir(&self, id: &SandboxId) -> Option<PathBuf> {
