@@ -21,7 +21,7 @@ use boss_node::{
     simulate,
     state_dir::StateDir,
 };
-use boss_sandbox::{launcher, monitor, rest, user};
+use boss_sandbox::{launcher, rest, user};
 use clap::Parser;
 
 /// Bad configuration or arguments.
@@ -32,11 +32,6 @@ fn main() -> ExitCode {
     let mut args = env::args_os().skip(1);
     match args.next().as_deref().and_then(|first| first.to_str()) {
         Some("launcher") => return launcher::run(),
-        Some("monitor") => {
-            return args
-                .nth(1)
-                .map_or(ExitCode::from(EXIT_BAD_CONFIG), |dir| monitor::run(&PathBuf::from(dir)));
-        }
         Some(rest::COMMAND) => return rest::run(args),
         Some(names::COMMAND) => {
             let folder = args.next().map(PathBuf::from);

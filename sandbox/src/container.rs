@@ -37,7 +37,7 @@ pub(crate) use network::enter_network;
 pub(crate) use others::Other;
 pub(crate) use privileges::Privileges;
 pub(crate) use root::enter_rest;
-pub(crate) use sealed::own_program;
+pub(crate) use sealed::seal;
 pub(crate) use user_namespace::gain_rights;
 pub use user_namespace::has_ranges;
 pub use users::USERS;

@@ -4,20 +4,19 @@
 //! The end of the stream means that the monitor is gone: `exit.json` then tells the rest.
 
 use std::{
-    io::{self, IoSlice},
-    mem::MaybeUninit,
+    io,
     os::fd::{AsRawFd, BorrowedFd},
     path::{Path, PathBuf},
 };
 
-use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use serde::{Deserialize, Serialize};
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt, Interest},
+    io::{AsyncReadExt, AsyncWriteExt},
     net::UnixStream,
 };
 
 use crate::{
+    descriptors,
     files::{self, Exit, ExitKind, Running},
     wire,
 };
@@ -165,21 +164,7 @@ impl Connection {
         request: &Request,
         descriptors: &[BorrowedFd<'_>],
     ) -> io::Result<()> {
-        let frame = wire::encode(request)?;
-        let send = || {
-            let mut space =
-                [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
-            let mut ancillary = SendAncillaryBuffer::new(&mut space);
-            if !ancillary.push(SendAncillaryMessage::ScmRights(descriptors)) {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidInput,
-                    "these are too many descriptors",
-                ));
-            }
-            Ok(sendmsg(&self.stream, &[IoSlice::new(&frame)], &mut ancillary, SendFlags::NOSIGNAL)?)
-        };
-        let sent = self.stream.async_io(Interest::WRITABLE, send).await?;
-        self.stream.write_all(&frame[sent..]).await
+        descriptors::send(&mut self.stream, &wire::encode(request)?, descriptors).await
     }
 
     /// The next report; `None` once the monitor is gone. Safe to drop half-way.

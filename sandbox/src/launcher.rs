@@ -9,7 +9,7 @@ mod process;
 use std::{
     io,
     os::{
-        fd::OwnedFd,
+        fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd},
         unix::{net::UnixStream as StdUnixStream, process::CommandExt},
     },
     path::Path,
@@ -17,24 +17,26 @@ use std::{
 };
 
 use boss_base::failpoints;
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::UnixStream,
-    sync::Mutex,
-};
+use tokio::{io::AsyncReadExt, net::UnixStream, sync::Mutex};
 
-use crate::{Values, wire};
+use crate::{Values, container, descriptors, wire};
 use message::{Launch, Launched};
 
 pub use process::run;
+
+/// Monitors write their command lines over the launcher's, which has to be long enough for the longest path.
+const TITLE_BYTES: usize = 4_096 + 32;
 
 /// Starts the launcher. Call it before the first thread; `exe` is boss-node itself.
 /// The launcher holds `lock` as long as it lives, so that no second agent comes while it may still start something.
 pub fn start(exe: &Path, lock: OwnedFd) -> io::Result<StdUnixStream> {
     let (ours, theirs) = StdUnixStream::pair()?;
-    Command::new(exe)
+    let sealed = container::seal(exe).ok();
+    let by_descriptor = sealed.as_ref().map(|it| format!("/proc/self/fd/{}", it.as_raw_fd()));
+    Command::new(by_descriptor.as_ref().map_or(exe, Path::new))
         .arg0("boss-node")
         .arg("launcher")
+        .arg(" ".repeat(TITLE_BYTES))
         .stdin(Stdio::from(OwnedFd::from(theirs)))
         .stdout(Stdio::from(lock))
         .stderr(Stdio::inherit())
@@ -84,20 +86,23 @@ impl Launcher {
     /// Starts the monitor of the sandbox in `dir`; its socket is there when this returns, and it has its
     /// values. Gives the monitor's pid.
     pub async fn launch(&self, dir: &Path, values: &Values) -> Result<u32, LaunchError> {
+        let file = (!values.is_empty()).then(|| values.to_file()).transpose();
+        let file = file.map_err(|error| LaunchError::Failed(error.to_string()))?;
+        let handed: Vec<BorrowedFd<'_>> = file.iter().map(AsFd::as_fd).collect();
         let mut connection = self.connection.lock().await;
         let id = connection.next_id;
         connection.next_id += 1;
-        let launch = Launch { id, dir: dir.to_owned(), values: values.clone() };
+        let launch = Launch { id, dir: dir.to_owned(), has_values: file.is_some() };
         failpoints::reach("sandbox.launching");
-        let answer = connection.ask(&launch).await.map_err(LaunchError::Gone)?;
+        let answer = connection.ask(&launch, &handed).await.map_err(LaunchError::Gone)?;
         failpoints::reach("sandbox.launched");
         answer.result.map_err(LaunchError::Failed)
     }
 }
 
 impl Connection {
-    async fn ask(&mut self, launch: &Launch) -> io::Result<Launched> {
-        self.stream.write_all(&wire::encode(launch)?).await?;
+    async fn ask(&mut self, launch: &Launch, handed: &[BorrowedFd<'_>]) -> io::Result<Launched> {
+        descriptors::send(&mut self.stream, &wire::encode(launch)?, handed).await?;
         let mut chunk = [0; 4096];
         loop {
             match self.decoder.decode::<Launched>()? {

@@ -11,11 +11,13 @@ pub mod variables;
 
 pub mod attach;
 pub mod control;
+mod descriptors;
 pub mod inside;
 pub mod launcher;
-pub mod monitor;
+mod monitor;
 pub mod rest;
 pub mod stdio;
+mod title;
 pub mod wire;
 
 pub mod cgroup;

@@ -56,7 +56,7 @@ pub(crate) const PROCESS_NAME: &CStr = c"boss-monitor";
 
 /// Runs the sandbox in `dir` from its start to its proven end. Standard input is the control socket, already bound.
 #[must_use]
-pub fn run(dir: &Path) -> ExitCode {
+pub(crate) fn run(dir: &Path) -> ExitCode {
     match monitor(dir) {
         Ok(()) => ExitCode::SUCCESS,
         // Nobody reads our standard error. Without an exit file the agent finds out that the sandbox is lost.

@@ -1,5 +1,5 @@
-//! What a sandbox is given at its start and nobody writes down: it goes from the agent's memory to the launcher's, and
-//! through a file that has no name to the monitor. Knows no secret's name.
+//! What a sandbox is given at its start and nobody writes down: it goes from the agent's memory through a file that has
+//! no name to the monitor. Knows no secret's name.
 
 use std::{
     collections::BTreeMap,

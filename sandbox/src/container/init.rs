@@ -1,11 +1,7 @@
 //! Process 1 of a container: takes in orphans, passes signals on to the program, and ends with the container. It is a fork of
 //! the monitor that has let go of everything.
 
-use std::{
-    fs::{self, File},
-    io,
-    os::{fd::OwnedFd, unix::fs::FileExt},
-};
+use std::{io, os::fd::OwnedFd};
 
 use nix::sys::{
     prctl,
@@ -19,29 +15,15 @@ use rustix::{
 };
 
 use super::fork::Teller;
+use crate::title;
 
 /// Process 1 starts nobody, so the next one in its namespace is the program.
 const PROGRAM: i32 = 2;
-const NAME: &[u8] = b"boss-init";
 
 /// What `ps` shows in the container: not the host's path of the sandbox.
 pub(super) fn change_name() -> io::Result<()> {
     prctl::set_name(c"boss-init")?;
-    let stat = fs::read_to_string("/proc/self/stat")?;
-    // After the name, which may hold anything, the third field comes.
-    let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest).split_ascii_whitespace();
-    let numbers: Vec<u64> =
-        fields.skip(45).take(2).filter_map(|field| field.parse().ok()).collect();
-    if let [start, end] = numbers[..]
-        && end > start
-    {
-        let mut line = vec![0; usize::try_from(end - start).unwrap_or_default()];
-        let shown = NAME.len().min(line.len());
-        line[..shown].copy_from_slice(&NAME[..shown]);
-        let changed = File::options().write(true).open("/proc/self/mem");
-        changed.and_then(|memory| memory.write_all_at(&line, start))?;
-    }
-    Ok(())
+    title::set(&["boss-init".as_ref()])
 }
 
 /// Serves until the container is over: somebody outside has said so, and the program has ended. Programs come when the

@@ -1,8 +1,8 @@
-//! Our own program, as monitors run it: through a mount that nobody can write to. A container's
+//! Our own program, as the launcher and its forks run it: through a mount that nobody can write to. A container's
 //! init is a fork of its monitor, and what it runs can be opened through /proc/1/exe (as in
 //! CVE-2019-5736).
 
-use std::{io, os::fd::OwnedFd};
+use std::{io, os::fd::OwnedFd, path::Path};
 
 use rustix::{
     fs::{Mode, OFlags, open},
@@ -11,11 +11,10 @@ use rustix::{
 
 use super::mounts::{self, Below};
 
-/// The program of this process. Fails without the rights for mounts: containers have a user namespace then, from which the kernel
+/// The program at this path. Fails without the rights for mounts: containers have a user namespace then, from which the kernel
 /// lets nobody reach a process that began outside.
-pub(crate) fn own_program() -> io::Result<OwnedFd> {
-    // The file itself, also when another one has taken its name.
-    let program = open("/proc/self/exe", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
+pub(crate) fn seal(path: &Path) -> io::Result<OwnedFd> {
+    let program = open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     let copy = mounts::copy(program, "", Below::Left)?;
     let read_only = MountAttrFlags::MOUNT_ATTR_RDONLY;
     mounts::change(&copy, Below::Left, read_only, MountAttrFlags::empty())?;

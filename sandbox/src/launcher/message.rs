@@ -4,8 +4,6 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::Values;
-
 /// From the agent: start the monitor of this sandbox.
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Launch {
@@ -13,8 +11,8 @@ pub(super) struct Launch {
     pub(super) id: u64,
     /// The sandbox's folder.
     pub(super) dir: PathBuf,
-    /// What it is given and nobody writes down.
-    pub(super) values: Values,
+    /// A file with what it is given comes with this message.
+    pub(super) has_values: bool,
 }
 
 /// The answer.

@@ -1,40 +1,46 @@
-//! The launcher process: one thread, one loop, no runtime. Knows sandboxes only as folders.
+//! The launcher process: one thread, one loop, no runtime. Each monitor is a fork of it, which shares its memory and loads no
+//! program. So it never reads what a sandbox is given: later monitors would have that, too. Knows sandboxes only as folders.
 
 use std::{
+    collections::VecDeque,
     fs::File,
-    io::{self, Read, Write},
+    io::{self, Write},
     os::{
-        fd::{AsFd, AsRawFd, OwnedFd},
-        unix::{
-            net::{UnixListener, UnixStream},
-            process::CommandExt,
-        },
+        fd::{AsFd, OwnedFd},
+        unix::net::{UnixListener, UnixStream},
     },
-    path::Path,
-    process::{Command, ExitCode, Stdio},
+    path::{Path, PathBuf},
+    process::ExitCode,
 };
 
-use nix::sys::{
-    signal::{SigSet, Signal},
-    signalfd::{SfdFlags, SignalFd},
+use nix::{
+    sys::{
+        prctl,
+        signal::{SigSet, Signal},
+        signalfd::{SfdFlags, SignalFd},
+    },
+    unistd::{ForkResult, dup2_stderr, dup2_stdin, dup2_stdout, fork},
 };
 use rustix::{
     event::{PollFd, PollFlags, poll},
-    process::{WaitOptions, setsid, wait},
+    process::{WaitOptions, chdir, setsid, wait},
 };
 
 use crate::{
-    Values, container,
     control::short_socket_path,
-    files,
+    descriptors, files,
     launcher::message::{Launch, Launched},
-    wire,
+    monitor, title, wire,
 };
 
-/// Serves the agent on standard input until it hangs up.
+/// Serves the agent on standard input until it hangs up. Its forks go on from here as monitors.
 pub fn run() -> ExitCode {
     match serve() {
-        Ok(()) => ExitCode::SUCCESS,
+        Ok(None) => ExitCode::SUCCESS,
+        Ok(Some(forked)) => match forked.leave_launcher() {
+            Ok(dir) => monitor::run(&dir),
+            Err(_) => ExitCode::FAILURE,
+        },
         Err(error) => {
             // The launcher has no log of its own; the agent's standard error is all there is.
             let _ = writeln!(io::stderr(), "boss-node launcher: {error}");
@@ -43,12 +49,25 @@ pub fn run() -> ExitCode {
     }
 }
 
-fn serve() -> io::Result<()> {
+/// What a fork needs to become a monitor.
+struct Forked {
+    dir: PathBuf,
+    /// Bound before the fork, so that the agent can connect at once and finds the monitor or its end.
+    listener: UnixListener,
+    /// What the sandbox is given: a file in memory, which the monitor lets go once it is read.
+    values: Option<OwnedFd>,
+}
+
+/// Returns in each fork, too, which closes all that is the launcher's.
+fn serve() -> io::Result<Option<Forked>> {
     // A session of its own: Ctrl-C is for the agent, which then hangs up.
     let _ = setsid();
+    prctl::set_name(c"boss-launcher")?;
+    title::set(&["boss-node", "launcher"].map(AsRef::as_ref))?;
     let signals = block_signals()?;
     let mut agent = UnixStream::from(io::stdin().as_fd().try_clone_to_owned()?);
     let mut decoder = wire::Decoder::default();
+    let mut handed = VecDeque::new();
     let mut chunk = [0; 4096];
     loop {
         let mut waiting =
@@ -60,48 +79,63 @@ fn serve() -> io::Result<()> {
             while let Ok(Some(_)) = signals.read_signal() {}
             reap();
         }
-        if called {
-            match agent.read(&mut chunk) {
-                Ok(0) => return Ok(()),
-                Ok(length) => decoder.push(&chunk[..length]),
-                Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Ok(()),
-                Err(error) => return Err(error),
-            }
-            while let Some(launch) = decoder.decode::<Launch>()? {
-                let result =
-                    launch_monitor(&launch.dir, &launch.values).map_err(|error| error.to_string());
-                agent.write_all(&wire::encode(&Launched { id: launch.id, result })?)?;
-            }
+        if !called {
+            continue;
+        }
+        match descriptors::receive(&agent, &mut chunk, &mut handed) {
+            Ok(0) => return Ok(None),
+            Ok(length) => decoder.push(&chunk[..length]),
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => return Ok(None),
+            Err(error) => return Err(error),
+        }
+        while let Some(Launch { id, dir, has_values }) = decoder.decode()? {
+            let values = if has_values { handed.pop_front() } else { None };
+            let result = match listen(&dir).and_then(|listener| Ok((listener, split()?))) {
+                Ok((listener, None)) => return Ok(Some(Forked { dir, listener, values })),
+                Ok((_, Some(pid))) => Ok(pid),
+                Err(error) => Err(error.to_string()),
+            };
+            agent.write_all(&wire::encode(&Launched { id, result })?)?;
         }
     }
 }
 
-/// The socket is bound here, before the monitor runs, so that the agent can connect at once and finds it or its end.
-/// What the sandbox is given is the monitor's standard output: a file in memory, which the monitor lets go once it is read.
-fn launch_monitor(dir: &Path, values: &Values) -> io::Result<u32> {
+fn listen(dir: &Path) -> io::Result<UnixListener> {
     let folder = File::open(dir)?;
     match std::fs::remove_file(dir.join(files::SOCKET)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    let listener = UnixListener::bind(short_socket_path(&folder))?;
-    let given = if values.is_empty() { Stdio::null() } else { Stdio::from(values.to_file()?) };
-    let sealed = container::own_program();
-    let program = sealed.as_ref().map_or_else(
-        |_| "/proc/self/exe".to_owned(),
-        |program| format!("/proc/self/fd/{}", program.as_raw_fd()),
-    );
-    let monitor = Command::new(program)
-        .arg0("boss-node")
-        .arg("monitor")
-        .arg("--dir")
-        .arg(dir)
-        .current_dir("/")
-        .stdin(Stdio::from(OwnedFd::from(listener)))
-        .stdout(given)
-        .stderr(Stdio::null())
-        .spawn()?;
-    Ok(monitor.id())
+    UnixListener::bind(short_socket_path(&folder))
+}
+
+/// The fork's pid; none in the fork.
+#[expect(unsafe_code, reason = "nothing safe forks")]
+fn split() -> io::Result<Option<u32>> {
+    // SAFETY: the launcher has one thread, so no lock is held in the fork.
+    Ok(match unsafe { fork() }? {
+        ForkResult::Parent { child } => Some(child.as_raw().unsigned_abs()),
+        ForkResult::Child => None,
+    })
+}
+
+impl Forked {
+    /// Gives the sandbox's folder.
+    fn leave_launcher(self) -> io::Result<PathBuf> {
+        // Agents find monitors by these words. First: the lock that keeps the next agent away goes with standard output.
+        title::set(&[
+            "boss-node".as_ref(),
+            "monitor".as_ref(),
+            "--dir".as_ref(),
+            self.dir.as_os_str(),
+        ])?;
+        let nothing = File::options().write(true).open("/dev/null")?;
+        dup2_stdin(&self.listener)?;
+        dup2_stdout(self.values.as_ref().map_or(nothing.as_fd(), AsFd::as_fd))?;
+        dup2_stderr(&nothing)?;
+        chdir("/")?;
+        Ok(self.dir)
+    }
 }
 
 fn block_signals() -> io::Result<SignalFd> {

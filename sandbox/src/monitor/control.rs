@@ -1,22 +1,18 @@
 //! The monitor's end of the sandbox's socket. Never waits for a peer: one that does not read is dropped.
 
 use std::{
-    io::{self, IoSliceMut, Write},
-    mem::MaybeUninit,
+    io::{self, Write},
     os::{
         fd::{AsFd, OwnedFd},
         unix::net::{UnixListener, UnixStream},
     },
 };
 
-use rustix::{
-    event::{PollFd, PollFlags},
-    net::{RecvAncillaryBuffer, RecvAncillaryMessage, RecvFlags, recvmsg},
-};
+use rustix::event::{PollFd, PollFlags};
 
 use crate::{
     control::{DESCRIPTORS_MAX, Report, Request},
-    wire,
+    descriptors, wire,
 };
 
 /// The agent needs one, each follower of the log and each program one more; beyond that new ones are turned away.
@@ -173,16 +169,8 @@ impl Peer {
 
     /// Bytes, and descriptors aside. Nobody sends more of those than one request may have.
     fn read(&mut self, chunk: &mut [u8]) -> io::Result<usize> {
-        let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX))];
-        let mut ancillary = RecvAncillaryBuffer::new(&mut space);
-        let flags = RecvFlags::CMSG_CLOEXEC | RecvFlags::DONTWAIT;
-        let received = recvmsg(&self.stream, &mut [IoSliceMut::new(chunk)], &mut ancillary, flags)?;
-        for message in ancillary.drain() {
-            if let RecvAncillaryMessage::ScmRights(descriptors) = message {
-                self.descriptors.extend(descriptors);
-                self.descriptors.truncate(DESCRIPTORS_MAX);
-            }
-        }
-        Ok(received.bytes)
+        let length = descriptors::receive(&self.stream, chunk, &mut self.descriptors)?;
+        self.descriptors.truncate(DESCRIPTORS_MAX);
+        Ok(length)
     }
 }
