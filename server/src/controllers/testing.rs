@@ -12,6 +12,23 @@ pub(crate) fn registry_with<T: Into<Object>>(objects: impl IntoIterator<Item = T
     registry_of(objects.into_iter().map(Into::into).collect())
 }
 
+/// The view after one more action of the servers.
+pub(crate) fn after(view: &View, action: Action) -> View {
+    let caller = Caller { groups: vec![SERVERS_GROUP.to_owned()], ..Default::default() };
+    let operation = Operation {
+        caller: Some(caller),
+        leader_term: Some(1),
+        action: Some(action),
+        ..Default::default()
+    };
+    let command = Command { format: 1, proposed_at_ms: 1, operations: vec![operation] };
+    let mut state = view.to_state();
+    let at = Position { term: 1, index: view.applied_index() + 1 };
+    let outcomes = apply(&mut state, at, &command).outcomes;
+    assert!(!matches!(outcomes[0], Outcome::Rejected(_) | Outcome::Readmit), "{outcomes:?}");
+    state.view()
+}
+
 /// The same for objects of several kinds, in an order in which they can be created.
 pub(crate) fn registry_of(objects: Vec<Object>) -> View {
     let caller = Caller { groups: vec![SERVERS_GROUP.to_owned()], ..Default::default() };

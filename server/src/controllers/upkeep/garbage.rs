@@ -9,7 +9,7 @@ use boss_proto::{
     kind::Kind,
     v1::{ObjectReference, OwnerReference},
 };
-use boss_raft::state::{Record, View, finalizers};
+use boss_raft::state::{EventKind, Record, View, finalizers};
 
 use crate::controllers::{
     driver::{Controller, Error, NextRun},
@@ -29,13 +29,15 @@ pub(crate) struct Garbage {
     events: Recorder,
     /// Everything up to here was looked at.
     seen: Revision,
+    /// Dependents that something may have to be done about: a look at all of them costs too much for each new pod.
+    suspects: BTreeSet<Key>,
 }
 
 impl Garbage {
     /// For one term.
     #[must_use]
     pub(crate) fn new(leader: Leader, events: Recorder) -> Self {
-        Self { leader, events, seen: Revision::ZERO }
+        Self { leader, events, seen: Revision::ZERO, suspects: BTreeSet::new() }
     }
 
     fn explain(&self, view: &View) {
@@ -72,10 +74,11 @@ impl Controller for Garbage {
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         loop {
             let view = self.leader.view();
-            let steps = plan(&view);
+            self.suspects.extend(concerned(&view, self.seen));
+            self.seen = view.revision();
+            let steps = plan(&view, &mut self.suspects);
             if steps.is_empty() {
                 self.explain(&view);
-                self.seen = view.revision();
                 return Ok(NextRun::OnChange);
             }
             let (keys, writes): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
@@ -90,12 +93,47 @@ impl Controller for Garbage {
     }
 }
 
-/// What is to be written next.
-fn plan(view: &View) -> Vec<(Key, Write)> {
-    let dependents: BTreeSet<&Key> = view.owners().iter().flat_map(|(_, keys)| keys).collect();
-    let steps = dependents.into_iter().filter_map(|key| step_for_dependent(view, view.get(key)?));
+/// The dependents to which something may have happened after a revision: they or their owners are others than before. All of
+/// them when the history does not reach back so far.
+fn concerned(view: &View, seen: Revision) -> Vec<Key> {
+    if seen == Revision::ZERO || seen < view.history().floor() {
+        return view.owners().iter().flat_map(|(_, keys)| keys).cloned().collect();
+    }
+    let mut found = Vec::new();
+    for event in view.history().all_after(seen) {
+        let is_gone = event.kind == EventKind::Deleted;
+        let (is_dependent, ends) = event.record.look(|object| {
+            let metadata = object.metadata();
+            let ends = metadata.filter(|it| is_gone || it.deletion_timestamp.is_some());
+            let is_dependent = metadata.is_some_and(|it| !it.owner_references.is_empty());
+            (is_dependent && !is_gone, ends.map(|it| Uid::new(&*it.uid)))
+        });
+        if let Some(owner) = ends {
+            found.extend(view.owners().dependents(&owner).cloned());
+        }
+        if is_dependent {
+            found.push(event.key().clone());
+        }
+    }
+    found
+}
+
+/// What is to be written next. Suspects about which there is nothing to do are none any more.
+fn plan(view: &View, suspects: &mut BTreeSet<Key>) -> Vec<(Key, Write)> {
+    let mut steps = Vec::new();
+    suspects.retain(|key| {
+        if steps.len() >= WRITES_MAX {
+            return true;
+        }
+        let step = view.get(key).and_then(|record| step_for_dependent(view, record));
+        let is_suspect = step.is_some();
+        steps.extend(step);
+        is_suspect
+    });
     let released = view.owners().waiting().filter_map(|key| release(view, view.get(key)?));
-    steps.chain(released).take(WRITES_MAX).collect()
+    let room = WRITES_MAX.saturating_sub(steps.len());
+    steps.extend(released.take(room));
+    steps
 }
 
 /// How an owner stands to its dependent.
@@ -193,4 +231,99 @@ fn blocked(view: &View) -> Vec<(&Arc<Record>, Vec<&Key>)> {
     let waiting = view.owners().waiting().filter_map(|key| view.get(key));
     let found = waiting.map(|owner| (owner, dependents_of(view, &owner.uid())));
     found.filter(|(_, dependents)| !dependents.is_empty()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_proto::{
+        object::Resource,
+        raft::v1::{Create, Delete, operation::Action},
+        v1::{ConfigMap, Namespace, ObjectMeta, Propagation},
+    };
+
+    use super::*;
+    use crate::controllers::testing::{after, registry_of};
+
+    fn map(name: &str, owner: &str) -> ConfigMap {
+        let owner = OwnerReference {
+            kind: Kind::ConfigMap.to_string(),
+            name: owner.to_owned(),
+            uid: format!("uid-{owner}"),
+            ..OwnerReference::default()
+        };
+        let metadata = ObjectMeta {
+            name: name.to_owned(),
+            namespace: "default".to_owned(),
+            uid: format!("uid-{name}"),
+            owner_references: if owner.name.is_empty() { Vec::new() } else { vec![owner] },
+            ..ObjectMeta::default()
+        };
+        ConfigMap { metadata: Some(metadata), ..ConfigMap::default() }
+    }
+
+    fn steps(view: &View, seen: Revision) -> (usize, usize) {
+        let mut suspects: BTreeSet<Key> = concerned(view, seen).into_iter().collect();
+        let looked_at = suspects.len();
+        let steps = plan(view, &mut suspects).len();
+        assert_eq!(suspects.len(), steps, "those without a step are suspects no more");
+        (looked_at, steps)
+    }
+
+    /// An owner with so many dependents, beside one other object.
+    fn family(dependents: usize) -> View {
+        let name = || Some(ObjectMeta { name: "default".to_owned(), ..ObjectMeta::default() });
+        let namespace = Namespace { metadata: name(), ..Namespace::default() };
+        let maps = (0..dependents).map(|number| map(&format!("m{number}"), "owner"));
+        let maps = [map("owner", ""), map("other", "")].into_iter().chain(maps);
+        let all = [namespace.into_object()].into_iter().chain(maps.map(ConfigMap::into_object));
+        registry_of(all.collect())
+    }
+
+    #[test]
+    fn a_look_at_what_happened_plans_what_a_look_at_all_would() {
+        let dependents = WRITES_MAX + 3;
+        for (propagation, left) in [
+            (Propagation::Background, 1),
+            (Propagation::Foreground, 1),
+            (Propagation::Orphan, 1 + dependents),
+        ] {
+            let mut view = family(dependents);
+            let mut seen = view.revision();
+            let mut suspects = BTreeSet::new();
+            let key = Some(Key::new(Kind::ConfigMap, "default", "owner").to_proto());
+            let delete = Delete { key, propagation: propagation.into(), ..Delete::default() };
+            let mut actions = vec![Action::Delete(delete)];
+            while !actions.is_empty() {
+                view = actions.into_iter().fold(view, |view, action| after(&view, action));
+                suspects.extend(concerned(&view, seen));
+                seen = view.revision();
+                let action =
+                    |(_, write): (Key, Write)| write.operation(Default::default(), 1).action;
+                let planned = |suspects: &mut BTreeSet<Key>| {
+                    plan(&view, suspects).into_iter().filter_map(action).collect::<Vec<_>>()
+                };
+                actions = planned(&mut suspects);
+                let mut all = concerned(&view, Revision::ZERO).into_iter().collect();
+                assert_eq!(actions, planned(&mut all), "{propagation:?}");
+            }
+            assert_eq!(view.list(Kind::ConfigMap, None).count(), left, "{propagation:?}");
+        }
+    }
+
+    #[test]
+    fn one_more_dependent_costs_no_look_at_all_others() {
+        let before = family(100);
+        assert_eq!(steps(&before, Revision::ZERO), (100, 0), "a new leader looks at all");
+        let more = Create { object: Some(map("more", "owner").into_object()) };
+        let grown = after(&before, Action::Create(more));
+        assert_eq!(steps(&grown, before.revision()), (1, 0));
+        let delete = |name: &str| {
+            let key = Some(Key::new(Kind::ConfigMap, "default", name).to_proto());
+            Action::Delete(Delete { key, ..Delete::default() })
+        };
+        let other_gone = after(&grown, delete("other"));
+        assert_eq!(steps(&other_gone, grown.revision()), (0, 0));
+        let owner_gone = after(&other_gone, delete("owner"));
+        assert_eq!(steps(&owner_gone, other_gone.revision()), (101, 101));
+    }
 }
