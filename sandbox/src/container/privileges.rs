@@ -3,6 +3,7 @@
 
 use std::io;
 
+use nix::libc::sock_filter;
 use rustix::{
     io::Errno,
     process::{Gid, Uid},
@@ -12,7 +13,6 @@ use rustix::{
         set_thread_res_uid,
     },
 };
-use seccompiler::BpfProgram;
 
 use super::{Context, Identity, Seccomp, Security, seccomp};
 
@@ -39,20 +39,18 @@ const CAPABILITIES_MAX: u32 = 64;
 pub(crate) struct Privileges {
     capabilities: CapabilitySet,
     no_new: bool,
-    filters: Vec<BpfProgram>,
+    filter: Option<Vec<sock_filter>>,
 }
 
 impl Privileges {
     pub(crate) fn new(security: &Security) -> io::Result<Self> {
         let capabilities = chosen(security)
             .map_err(|problem| io::Error::new(io::ErrorKind::InvalidInput, problem))?;
-        let filters = match security.seccomp {
-            Seccomp::Default if !security.privileged => {
-                seccomp::filters(capabilities).context("make a filter of system calls")?
-            }
-            Seccomp::Default | Seccomp::Unconfined => Vec::new(),
+        let filter = match security.seccomp {
+            Seccomp::Default if !security.privileged => Some(seccomp::filter(capabilities)),
+            Seccomp::Default | Seccomp::Unconfined => None,
         };
-        Ok(Self { capabilities, no_new: security.no_new_privileges, filters })
+        Ok(Self { capabilities, no_new: security.no_new_privileges, filter })
     }
 
     /// Makes this process that user with these rights, for good.
@@ -61,7 +59,7 @@ impl Privileges {
             set_no_new_privs(true)?;
         }
         // Without the above this takes rights that are about to go. No filter refuses what follows.
-        for filter in &self.filters {
+        if let Some(filter) = &self.filter {
             seccomp::install(filter).context("install the filter of system calls")?;
         }
         let own = capabilities(None)?.permitted;

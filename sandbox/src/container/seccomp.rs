@@ -1,17 +1,24 @@
 //! The system calls that containers do without: those that change the machine, reach into other processes' secrets, or were
 //! holes more often than they were of use. As wide as Docker's default: what a capability gives is not taken away here.
 
+mod bpf;
 #[cfg(target_arch = "x86_64")]
 mod compat;
 
-use std::{collections::BTreeMap, io};
+use std::io;
 
-use nix::libc::{self, c_long};
+use nix::libc::{self, c_long, sock_filter};
 use rustix::thread::CapabilitySet;
-use seccompiler::{
-    BpfProgram, SeccompAction, SeccompCmpArgLen, SeccompCmpOp, SeccompCondition, SeccompFilter,
-    SeccompRule,
-};
+
+use self::bpf::Calls;
+
+/// As the kernel calls the machine that this program is for.
+#[cfg(target_arch = "x86_64")]
+const MACHINE: u32 = 0xc000_003e;
+#[cfg(target_arch = "aarch64")]
+const MACHINE: u32 = 0xc000_00b7;
+#[cfg(target_arch = "riscv64")]
+const MACHINE: u32 = 0xc000_00f3;
 
 /// Nobody needs them in a container.
 const NEVER: &[c_long] = &[
@@ -82,59 +89,46 @@ const WITH: &[(CapabilitySet, &[c_long])] = &[
     (CapabilitySet::SYS_RAWIO, &[libc::SYS_ioperm, libc::SYS_iopl]),
 ];
 
-/// Flags of clone(2) that make namespaces.
-const NAMESPACES: [libc::c_int; 7] = [
-    libc::CLONE_NEWNS,
-    libc::CLONE_NEWCGROUP,
-    libc::CLONE_NEWUTS,
-    libc::CLONE_NEWIPC,
-    libc::CLONE_NEWUSER,
-    libc::CLONE_NEWPID,
-    libc::CLONE_NEWNET,
-];
+/// The filter for a program with these capabilities.
+pub(super) fn filter(capabilities: CapabilitySet) -> Vec<sock_filter> {
+    bpf::program(machines(capabilities))
+}
 
-/// As a program asks for the usual behaviour of Linux, for that of 32 bits, or for the current one.
-const PERSONALITIES: [u64; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
+fn machines(capabilities: CapabilitySet) -> impl Iterator<Item = Calls> {
+    let number = |call: c_long| u32::try_from(call).expect("calls have small numbers");
+    let clones = [libc::SYS_clone, libc::SYS_clone3].map(number);
+    let native = Calls {
+        machine: MACHINE,
+        refused: refused(NEVER, WITH, capabilities).map(number).collect(),
+        personality: number(libc::SYS_personality),
+        clones: (!capabilities.contains(CapabilitySet::SYS_ADMIN)).then_some(clones),
+    };
+    [
+        native,
+        #[cfg(target_arch = "x86_64")]
+        compat::calls(capabilities),
+    ]
+    .into_iter()
+}
 
-type Rules = BTreeMap<c_long, Vec<SeccompRule>>;
-
-/// The filters for a program with these capabilities, to be installed one after the other.
-pub(super) fn filters(capabilities: CapabilitySet) -> io::Result<Vec<BpfProgram>> {
-    let mut refused: Rules = NEVER.iter().map(|call| (*call, Vec::new())).collect();
-    for (any_of, calls) in WITH {
-        if !capabilities.intersects(*any_of) {
-            refused.extend(calls.iter().map(|call| (*call, Vec::new())));
-        }
-    }
-    refused.insert(libc::SYS_personality, vec![other_personality()?]);
-    let mut unknown = Rules::new();
-    if !capabilities.contains(CapabilitySet::SYS_ADMIN) {
-        let makes = NAMESPACES.iter().map(|flag| has_flag(flag.unsigned_abs().into()));
-        refused.insert(libc::SYS_clone, makes.collect::<io::Result<_>>()?);
-        // Its flags are in memory, where no filter looks: who is told that there is none uses clone instead.
-        unknown.insert(libc::SYS_clone3, Vec::new());
-    }
-    let refused = compile(refused, libc::EPERM)?;
-    #[cfg(target_arch = "x86_64")]
-    let refused = compat::Calls::refused(capabilities).beside(refused);
-    if unknown.is_empty() {
-        return Ok(vec![refused]);
-    }
-    let unknown = compile(unknown, libc::ENOSYS)?;
-    #[cfg(target_arch = "x86_64")]
-    let unknown = compat::Calls::answered([compat::CLONE3], libc::ENOSYS).beside(unknown);
-    Ok(vec![refused, unknown])
+fn refused<N: Copy>(
+    never: &'static [N],
+    with: &'static [(CapabilitySet, &'static [N])],
+    capabilities: CapabilitySet,
+) -> impl Iterator<Item = N> {
+    let without = with.iter().filter(move |(any_of, _)| !capabilities.intersects(*any_of));
+    never.iter().chain(without.flat_map(|(_, calls)| *calls)).copied()
 }
 
 /// Makes the kernel ask the filter for this process and all that it becomes.
-#[expect(unsafe_code, reason = "the crate's own way would also take away setuid programs")]
-pub(super) fn install(filter: &BpfProgram) -> io::Result<()> {
+#[expect(unsafe_code, reason = "neither rustix nor nix has seccomp")]
+pub(super) fn install(filter: &[sock_filter]) -> io::Result<()> {
     let program = libc::sock_fprog {
         len: u16::try_from(filter.len()).map_err(|_| io::ErrorKind::InvalidInput)?,
-        filter: filter.as_ptr().cast_mut().cast(),
+        filter: filter.as_ptr().cast_mut(),
     };
     let no_flags: libc::c_uint = 0;
-    // SAFETY: the kernel copies the instructions, of which there are as many as it is told; theirs is the kernel's layout.
+    // SAFETY: the kernel copies the instructions, of which there are as many as it is told.
     let result = unsafe {
         libc::syscall(
             libc::SYS_seccomp,
@@ -144,33 +138,4 @@ pub(super) fn install(filter: &BpfProgram) -> io::Result<()> {
         )
     };
     if result == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
-}
-
-fn compile(rules: Rules, errno: libc::c_int) -> io::Result<BpfProgram> {
-    let answer = SeccompAction::Errno(errno.unsigned_abs());
-    let architecture = std::env::consts::ARCH.try_into().map_err(io::Error::other)?;
-    let filter = SeccompFilter::new(rules, SeccompAction::Allow, answer, architecture);
-    filter.and_then(TryInto::try_into).map_err(io::Error::other)
-}
-
-fn has_flag(flag: u64) -> io::Result<SeccompRule> {
-    rule(vec![SeccompCondition::new(
-        0,
-        SeccompCmpArgLen::Qword,
-        SeccompCmpOp::MaskedEq(flag),
-        flag,
-    )])
-}
-
-fn other_personality() -> io::Result<SeccompRule> {
-    let is_other =
-        |known| SeccompCondition::new(0, SeccompCmpArgLen::Dword, SeccompCmpOp::Ne, known);
-    rule(PERSONALITIES.map(is_other).into())
-}
-
-fn rule(
-    conditions: Vec<Result<SeccompCondition, seccompiler::BackendError>>,
-) -> io::Result<SeccompRule> {
-    let conditions = conditions.into_iter().collect::<Result<_, _>>();
-    conditions.and_then(SeccompRule::new).map_err(io::Error::other)
 }
