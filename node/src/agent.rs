@@ -324,7 +324,8 @@ pub(crate) fn connect(
 fn sandbox_settings(start: &Start) -> Result<runtime::monitored::Settings, Error> {
     let launcher =
         start.launcher.try_clone().and_then(Launcher::attach).map_err(Error::Launcher)?;
-    let cgroups = Layout::probe(&format!("boss-{}-{}", start.cluster_id, start.config.name));
+    let cgroups = Layout::probe(&format!("boss-{}-{}", start.cluster_id, start.config.name))
+        .for_disk_of(&start.sandboxes);
     let controllers: Vec<&str> =
         cgroups.controllers().iter().map(|controller| controller.as_str()).collect();
     tracing::info!(controllers = controllers.join(","), "limits can be enforced");

@@ -8,3 +8,9 @@ pub const AWAITS_ATTACH: &str = "boss.dev/awaits-attach";
 
 /// The container of a pod that is meant when nobody names one, as Kubernetes has it.
 pub const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
+
+/// Bytes a second that each container may read from the node's disk, and write to it.
+pub const DISK_BANDWIDTH: &str = "boss.dev/disk-bandwidth";
+
+/// The same in operations.
+pub const DISK_IOPS: &str = "boss.dev/disk-iops";

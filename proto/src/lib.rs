@@ -4,6 +4,7 @@
 pub mod annotations;
 pub mod audit;
 pub mod defaults;
+pub mod disk_speed;
 pub mod encoded;
 pub mod features;
 pub mod ids;

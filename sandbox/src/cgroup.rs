@@ -5,6 +5,7 @@
 //! per group, measured). A single thread that writes itself into v1's `tasks` skips that lock (0.5 ms).
 //! So sandboxes join only groups that limit something, and v1 groups through `tasks`.
 
+mod disk;
 mod room;
 mod unified;
 
@@ -61,12 +62,15 @@ pub enum Controller {
     Memory,
     /// Number of tasks.
     Pids,
+    /// Speed of the disk. Many machines lack it, and nothing is wrong with them.
+    Io,
 }
 
 impl Controller {
     /// All of them, in the order in which v2 is asked for them. Memory is first, because only there the kernel refuses to
     /// divide a group that somebody is in: with the others it lets it happen, and then nobody can join the groups below.
-    pub const ALL: [Controller; 3] = [Controller::Memory, Controller::Pids, Controller::Cpu];
+    pub const ALL: [Controller; 4] =
+        [Controller::Memory, Controller::Pids, Controller::Cpu, Controller::Io];
 
     /// Its name in the kernel.
     #[must_use]
@@ -75,7 +79,12 @@ impl Controller {
             Controller::Cpu => "cpu",
             Controller::Memory => "memory",
             Controller::Pids => "pids",
+            Controller::Io => "io",
         }
+    }
+
+    fn name_in_v1(self) -> &'static str {
+        if self == Controller::Io { "blkio" } else { self.as_str() }
     }
 }
 
@@ -88,6 +97,8 @@ pub struct Layout {
     v2: Option<(PathBuf, Vec<Controller>)>,
     /// Why some controllers work in neither.
     obstacle: Option<Obstacle>,
+    /// The one whose speed is bounded.
+    disk: Option<String>,
 }
 
 impl Layout {
@@ -102,7 +113,16 @@ impl Layout {
         }
         // Last: it is asked only for what v1 does not have.
         layout.probe_v2(mounts.iter().find(|mount| mount.version == Version::V2), name);
+        if layout.has_usual() {
+            layout.obstacle = None;
+        }
         layout
+    }
+
+    /// Bounds of speed are for the disk that this folder lies on; without this call there are none.
+    #[must_use]
+    pub fn for_disk_of(self, folder: &Path) -> Self {
+        Self { disk: disk::of(folder), ..self }
     }
 
     /// The controllers that sandboxes can be limited by here.
@@ -117,6 +137,10 @@ impl Layout {
         self.obstacle.as_ref()
     }
 
+    fn has_usual(&self) -> bool {
+        Controller::ALL.into_iter().all(|it| it == Controller::Io || self.has(it))
+    }
+
     fn has(&self, controller: Controller) -> bool {
         self.v1.iter().any(|(found, _)| *found == controller)
             || self.v2.as_ref().is_some_and(|(_, found)| found.contains(&controller))
@@ -127,7 +151,7 @@ impl Layout {
     pub fn plan(&self, sandbox: &str, limits: &Limits) -> Vec<Group> {
         let mut groups = Vec::new();
         for (controller, parent) in &self.v1 {
-            let settings = v1_settings(*controller, limits);
+            let settings = v1_settings(*controller, limits, self.disk.as_deref());
             if !settings.is_empty() {
                 let dir = parent.join(sandbox);
                 let join = JOIN_V1.into();
@@ -139,7 +163,7 @@ impl Layout {
             let join = JOIN_V2.into();
             let mut group = Group { dir, join, controllers: Vec::new(), settings: Vec::new() };
             for controller in controllers {
-                let settings = v2_settings(*controller, limits);
+                let settings = v2_settings(*controller, limits, self.disk.as_deref());
                 if !settings.is_empty() {
                     group.controllers.push(controller.as_str().to_owned());
                     group.settings.extend(settings);
@@ -155,18 +179,21 @@ impl Layout {
     /// The limits that were asked for and that nothing here can keep.
     #[must_use]
     pub fn missing(&self, limits: &Limits) -> Vec<Controller> {
-        let wanted = |controller: &Controller| !v2_settings(*controller, limits).is_empty();
+        let wanted =
+            |controller: &Controller| !v2_settings(*controller, limits, Some("")).is_empty();
+        let is_kept =
+            |it: Controller| self.has(it) && (it != Controller::Io || self.disk.is_some());
         Controller::ALL
             .into_iter()
             .filter(wanted)
-            .filter(|controller| !self.has(*controller))
+            .filter(|controller| !is_kept(*controller))
             .collect()
     }
 
     fn probe_v1(&mut self, mount: &Mount, own: &str, name: &str) {
         for controller in Controller::ALL {
-            if mount.options.split(',').any(|option| option == controller.as_str()) {
-                let base = existing_base(mount, own_path(own, controller.as_str()));
+            if mount.options.split(',').any(|option| option == controller.name_in_v1()) {
+                let base = existing_base(mount, own_path(own, controller.name_in_v1()));
                 match try_out(&base.join(trial_name(name))) {
                     Ok(()) => self.v1.push((controller, base.join(name))),
                     Err(error) => {
@@ -178,11 +205,11 @@ impl Layout {
     }
 
     fn probe_v2(&mut self, mount: Option<&Mount>, name: &str) {
-        let mut wanted = Controller::ALL.to_vec();
-        wanted.retain(|controller| !self.has(*controller));
-        if wanted.is_empty() {
+        if self.has_usual() {
             return;
         }
+        let mut wanted = Controller::ALL.to_vec();
+        wanted.retain(|controller| !self.has(*controller));
         let Some(Mount { point: top, .. }) = mount else {
             self.obstacle = self.obstacle.take().or(Some(Obstacle::NotMounted));
             return;
@@ -263,7 +290,11 @@ pub fn remove(group: &Group) -> io::Result<()> {
     Ok(())
 }
 
-fn v1_settings(controller: Controller, limits: &Limits) -> Vec<(String, String)> {
+fn v1_settings(
+    controller: Controller,
+    limits: &Limits,
+    disk: Option<&str>,
+) -> Vec<(String, String)> {
     let mut settings = Vec::new();
     match controller {
         Controller::Cpu => {
@@ -290,11 +321,23 @@ fn v1_settings(controller: Controller, limits: &Limits) -> Vec<(String, String)>
                 settings.push(("pids.max".into(), tasks.to_string()));
             }
         }
+        Controller::Io => {
+            let Some(disk) = disk else { return settings };
+            for (unit, bound) in speeds(limits) {
+                let file = |way| format!("blkio.throttle.{way}_{unit}_device");
+                settings
+                    .extend(["read", "write"].map(|way| (file(way), format!("{disk} {bound}"))));
+            }
+        }
     }
     settings
 }
 
-fn v2_settings(controller: Controller, limits: &Limits) -> Vec<(String, String)> {
+fn v2_settings(
+    controller: Controller,
+    limits: &Limits,
+    disk: Option<&str>,
+) -> Vec<(String, String)> {
     let mut settings = Vec::new();
     match controller {
         Controller::Cpu => {
@@ -316,8 +359,20 @@ fn v2_settings(controller: Controller, limits: &Limits) -> Vec<(String, String)>
                 settings.push(("pids.max".into(), tasks.to_string()));
             }
         }
+        Controller::Io => {
+            let Some(disk) = disk else { return settings };
+            let line = |(unit, bound)| format!("{disk} r{unit}={bound} w{unit}={bound}");
+            settings.extend(speeds(limits).map(|speed| ("io.max".into(), line(speed))));
+        }
     }
     settings
+}
+
+/// Each with the kernel's word for its unit.
+fn speeds(limits: &Limits) -> impl Iterator<Item = (&'static str, u64)> {
+    let bytes = limits.disk_bytes_per_second_max.map(|bound| ("bps", bound));
+    let operations = limits.disk_operations_per_second_max.map(|bound| ("iops", bound.into()));
+    bytes.into_iter().chain(operations)
 }
 
 const CPU_PERIOD_US: u64 = 100_000;

@@ -8,7 +8,7 @@ fn limits() -> Limits {
         cpu_millis_requested: Some(250),
         memory_bytes_max: Some(1 << 20),
         tasks_max: Some(7),
-        disk_bytes_max: None,
+        ..Limits::default()
     }
 }
 
@@ -62,7 +62,7 @@ fn v2_makes_one_group_for_what_v1_does_not_have() {
     let layout = Layout {
         v1: vec![(Controller::Cpu, "/c".into())],
         v2: Some(("/u".into(), vec![Controller::Memory, Controller::Pids])),
-        obstacle: None,
+        ..Layout::default()
     };
     let groups = layout.plan("s", &Limits { cpu_millis_requested: None, ..limits() });
     let wanted = [
@@ -83,6 +83,25 @@ fn v2_makes_one_group_for_what_v1_does_not_have() {
         (1, &["pids".to_owned()][..]),
         "it has no more than it needs"
     );
+}
+
+#[test]
+fn the_speed_of_a_disk_is_bounded_both_ways_where_the_disk_is_known() {
+    let slow = Limits {
+        disk_bytes_per_second_max: Some(70_000),
+        disk_operations_per_second_max: Some(50),
+        ..Limits::default()
+    };
+    let disk = Some("8:0".to_owned());
+    let v2 = Layout { v2: Some(("/u".into(), vec![Controller::Io])), disk, ..Layout::default() };
+    let wanted = ["/u/s/io.max=8:0 rbps=70000 wbps=70000", "/u/s/io.max=8:0 riops=50 wiops=50"];
+    assert_eq!(files(&v2.plan("s", &slow)), wanted);
+    assert_eq!(v2.missing(&slow), []);
+    let v1 = Layout { v1: vec![(Controller::Io, "/b".into())], v2: None, ..v2 };
+    assert_eq!(files(&v1.plan("s", &slow))[3], "/b/s/blkio.throttle.write_iops_device=8:0 50");
+    let without_disk = Layout { disk: None, ..v1 };
+    assert_eq!(without_disk.plan("s", &slow), []);
+    assert_eq!(without_disk.missing(&slow), [Controller::Io]);
 }
 
 #[test]
@@ -120,5 +139,5 @@ fn a_group_that_an_earlier_build_has_written_down_is_still_read() {
 #[test]
 fn a_machine_without_groups_plans_nothing_and_says_so() {
     assert!(Layout::default().plan("s", &limits()).is_empty());
-    assert_eq!(Layout::default().missing(&limits()), Controller::ALL);
+    assert_eq!(Layout::default().missing(&limits()), Controller::ALL[..3]);
 }

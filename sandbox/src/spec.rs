@@ -195,6 +195,12 @@ pub struct Limits {
     /// Bytes that its files may take on the disk.
     #[serde(default)]
     pub disk_bytes_max: Option<u64>,
+    /// Bytes that it may read from the disk in a second, and write to it.
+    #[serde(default)]
+    pub disk_bytes_per_second_max: Option<u64>,
+    /// The same in operations.
+    #[serde(default)]
+    pub disk_operations_per_second_max: Option<u32>,
 }
 
 impl Limits {

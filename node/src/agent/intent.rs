@@ -5,6 +5,7 @@ mod fields;
 
 use boss_proto::{
     annotations,
+    disk_speed::DiskSpeed,
     intent::{ArtifactType, Isolation, NetworkMode, Reason, RestartPolicy, SandboxClass},
     limits::GRACE_PERIOD_SECONDS_DEFAULT,
     quantity::Amounts,
@@ -14,7 +15,7 @@ use boss_sandbox::{
     SandboxId, Spec, Workload,
     spec::{Attachment, Limits, Rlimit},
 };
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use super::order::Role;
 use fields::Subject;
@@ -200,7 +201,7 @@ pub fn sandbox(pod: &v1::Pod, execution: Execution<'_>, node: Node<'_>) -> Resul
             .as_ref()
             .map(|lifecycle| lifecycle.stop_signal.clone())
             .unwrap_or_default(),
-        limits: limits(spec, container)?,
+        limits: limits(&metadata.annotations, spec, container)?,
         restart_policy: role.restart_policy(restart_policy(spec)).to_string(),
         failures_before,
         restarts: Some(restarts),
@@ -309,7 +310,11 @@ fn rlimit(limit: &v1::Rlimit) -> Rlimit {
 
 /// A container's own amounts win over the pod's, one by one: a bound of its processor time does not take away the pod's bound
 /// of its memory, which quotas count.
-fn limits(spec: &v1::PodSpec, container: &v1::Container) -> Result<Limits, Refusal> {
+fn limits(
+    annotations: &BTreeMap<String, String>,
+    spec: &v1::PodSpec,
+    container: &v1::Container,
+) -> Result<Limits, Refusal> {
     let amounts = |pick: fn(&v1::Resources) -> Option<&v1::ResourceList>| {
         let of = |resources: &Option<v1::Resources>| {
             let list = resources.as_ref().and_then(pick);
@@ -326,12 +331,17 @@ fn limits(spec: &v1::PodSpec, container: &v1::Container) -> Result<Limits, Refus
     let request = amounts(|resources| resources.requests.as_ref())?;
     // Two names for one thing.
     let disk = [limit(|it| it.disk.0), limit(|it| it.ephemeral_storage.0)];
+    let speed = DiskSpeed::of(annotations).map_err(|bad| {
+        Refusal::new(Reason::InvalidSpec, format!("annotation {}: {bad}", bad.annotation))
+    })?;
     Ok(Limits {
         cpu_millis_max: limit(|it| it.cpu.0),
         cpu_millis_requested: request(|it| it.cpu.0),
         memory_bytes_max: limit(|it| it.memory.0),
         tasks_max: None,
         disk_bytes_max: disk.into_iter().flatten().min(),
+        disk_bytes_per_second_max: speed.bytes_max,
+        disk_operations_per_second_max: speed.operations_max,
     })
 }
 

@@ -60,6 +60,24 @@ async fn a_cpu_limit_is_in_the_group_that_the_process_is_in() {
 }
 
 #[tokio::test]
+async fn a_bound_of_the_disks_speed_slows_writes() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("file").display().to_string();
+    let mut spec = script("io", &format!("dd if=/dev/zero of={file} bs=64k count=24 oflag=direct"));
+    spec.limits.disk_bytes_per_second_max = Some(1 << 20);
+    let layout = Layout::probe(&format!("boss-test-{}", std::process::id()));
+    if !layout.for_disk_of(dir.path()).missing(&spec.limits).is_empty() {
+        println!("skipped: the speed of this disk cannot be bounded");
+        return;
+    }
+    let runtime = provider(dir.path());
+    let (how, lines) = run_to_end(&runtime, &spec).await;
+    assert_eq!(how, ExitKind::Code(0), "{lines:?}");
+    let took_us = runtime.exit(&spec.id).unwrap().ran_for_us();
+    assert!(took_us > 1_000_000, "one and a half seconds of writes took {took_us} us");
+}
+
+#[tokio::test]
 async fn groups_are_gone_when_nothing_needs_them() {
     if skip_without(Controller::Memory) {
         return;

@@ -21,7 +21,7 @@ pub(crate) fn settings(root: &Path) -> Settings {
     Settings {
         root: root.join("sandboxes"),
         launcher: Arc::new(Launcher::attach(socket).unwrap()),
-        cgroups: Layout::probe(&format!("boss-test-{}", std::process::id())),
+        cgroups: Layout::probe(&format!("boss-test-{}", std::process::id())).for_disk_of(root),
         log: LogBounds::default(),
         tasks_max: 0,
         ended_logs: EndedLogs::up_to(0),

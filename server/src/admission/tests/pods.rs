@@ -182,3 +182,16 @@ fn a_limit_of_nothing_would_be_none_and_is_refused_but_for_pods_that_have_it() {
     update("without").expect("it has had none");
     assert!(matches!(update("with"), Err(Refusal::Invalid(_))), "nobody gets rid of a limit so");
 }
+
+#[test]
+fn a_speed_of_the_disk_that_is_none_is_refused_in_pods_and_templates() {
+    let refused = |yaml: String| try_create(&admin(), &yaml).unwrap_err().to_string();
+    let slow = "annotations: {boss.dev/disk-bandwidth: fast}";
+    let spec = "spec: {containers: [{command: [sleep]}]}";
+    let field = "metadata.annotations[\"boss.dev/disk-bandwidth\"]";
+    let of_pod = refused(format!("kind: Pod\nmetadata: {{name: web, {slow}}}\n{spec}"));
+    assert!(of_pod.contains(field) && of_pod.contains("bytes a second"), "{of_pod}");
+    let template = format!("template: {{metadata: {{{slow}}}, {spec}}}");
+    let of_job = refused(format!("kind: Job\nmetadata: {{name: web}}\nspec: {{{template}}}"));
+    assert!(of_job.contains(&format!("spec.template.{field}")), "{of_job}");
+}

@@ -12,7 +12,9 @@ mod sources;
 mod volumes;
 
 use boss_proto::{
-    defaults, features,
+    defaults,
+    disk_speed::DiskSpeed,
+    features,
     intent::{
         ArtifactType, ClassProblem, Isolation, NetworkMode, OnPartition, PodPhase, Reason,
         RestartPolicy, RunState, SandboxClass, SandboxState,
@@ -28,6 +30,7 @@ use crate::admission::priority::check_preemption_policy;
 
 /// Rules of a new pod, or of one that is changed. What a pod was allowed to ask for, it may go on asking for.
 pub(super) fn check(stored: Option<&Pod>, pod: &Pod, report: &mut Report) {
+    check_disk_speed("metadata", pod.metadata.as_ref(), report);
     let Some(spec) = &pod.spec else {
         report.add("spec", "is missing", "say at least which containers to run");
         return;
@@ -53,6 +56,17 @@ pub(super) fn check_template(field: &str, spec: &PodSpec, report: &mut Report) {
         found.add("spec.nodeName", "is set by binding only", "leave it out");
     }
     report.take_in(found, "spec", field);
+}
+
+/// Of the metadata of a pod or a template, which stands at `field`.
+pub(super) fn check_disk_speed(
+    field: &str,
+    metadata: Option<&v1::ObjectMeta>,
+    report: &mut Report,
+) {
+    if let Some(Err(bad)) = metadata.map(|metadata| DiskSpeed::of(&metadata.annotations)) {
+        report.add(format!("{field}.annotations[{:?}]", bad.annotation), bad, "");
+    }
 }
 
 fn check_spec(spec: &PodSpec, report: &mut Report) {

@@ -199,6 +199,7 @@ pub(super) fn check_template(
             report.check(format!("{field}.metadata.annotations[{key:?}]"), result);
         }
     }
+    pod::check_disk_speed(&format!("{field}.metadata"), template.metadata.as_ref(), report);
     let Some(spec) = &template.spec else {
         return report.add(format!("{field}.spec"), "is missing", "say which containers to run");
     };

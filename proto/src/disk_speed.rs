@@ -1,0 +1,79 @@
+//! How fast a pod may read and write its node's disk, as its annotations say. Annotations, like Kubernetes' bounds of network
+//! bandwidth: they take no part in placing, and servers of every version store them. Knows no disk.
+
+use std::collections::BTreeMap;
+
+use crate::{annotations, quantity::Bytes};
+
+/// Below these a program takes minutes to load; a typing error is more likely.
+const BYTES_MIN: u64 = 64 << 10;
+const OPERATIONS_MIN: u32 = 10;
+
+/// For each container, and for reading and writing each; none means no bound.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct DiskSpeed {
+    /// Bytes in a second.
+    pub bytes_max: Option<u64>,
+    /// Operations in a second.
+    pub operations_max: Option<u32>,
+}
+
+/// An annotation says no speed.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{problem}")]
+pub struct BadSpeed {
+    /// Its key.
+    pub annotation: &'static str,
+    problem: String,
+}
+
+impl DiskSpeed {
+    /// From the annotations of a pod or of a template.
+    pub fn of(all: &BTreeMap<String, String>) -> Result<Self, BadSpeed> {
+        let bytes = all.get(annotations::DISK_BANDWIDTH).map(|text| bytes(text));
+        let operations = all.get(annotations::DISK_IOPS).map(|text| operations(text));
+        Ok(Self { bytes_max: bytes.transpose()?, operations_max: operations.transpose()? })
+    }
+}
+
+fn bytes(text: &str) -> Result<u64, BadSpeed> {
+    let problem = match text.parse() {
+        Ok(Bytes(bytes)) if bytes >= BYTES_MIN => return Ok(bytes),
+        Ok(_) => {
+            format!("{text:?} bytes a second are too few: write at least {}", Bytes(BYTES_MIN))
+        }
+        Err(error) => format!("is bytes a second, but {error}"),
+    };
+    Err(BadSpeed { annotation: annotations::DISK_BANDWIDTH, problem })
+}
+
+fn operations(text: &str) -> Result<u32, BadSpeed> {
+    text.parse().ok().filter(|count| *count >= OPERATIONS_MIN).ok_or_else(|| BadSpeed {
+        annotation: annotations::DISK_IOPS,
+        problem: format!(
+            "{text:?} is no number of operations a second: write a whole one, at least {OPERATIONS_MIN}"
+        ),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn of(key: &str, value: &str) -> Result<DiskSpeed, BadSpeed> {
+        DiskSpeed::of(&[(key.to_owned(), value.to_owned())].into())
+    }
+
+    #[test]
+    fn speeds_are_read_down_to_their_bounds() {
+        assert_eq!(of("other", "x"), Ok(DiskSpeed::default()));
+        assert_eq!(of(annotations::DISK_BANDWIDTH, "64Ki").unwrap().bytes_max, Some(65_536));
+        assert_eq!(of(annotations::DISK_IOPS, "10").unwrap().operations_max, Some(10));
+        for wrong in ["", "65535", "20MB/s", "-1"] {
+            assert!(of(annotations::DISK_BANDWIDTH, wrong).is_err(), "{wrong}");
+        }
+        for wrong in ["", "9", "1k", "4294967296"] {
+            assert!(of(annotations::DISK_IOPS, wrong).is_err(), "{wrong}");
+        }
+    }
+}
