@@ -340,11 +340,15 @@ impl Images {
     }
 
     fn image(&self, record: &Record) -> Image {
+        // Images repeat layers, the empty one most of all, and overlayfs takes no folder twice. The highest hides all that the
+        // same one below says.
+        let is_highest = |(at, layer): &(usize, &Digest)| !record.layers[at + 1..].contains(layer);
+        let layers = record.layers.iter().enumerate().filter(is_highest);
         Image {
             digest: record.digest.clone(),
             names: record.names.iter().cloned().collect(),
             config: record.config.clone(),
-            layers: record.layers.iter().map(|layer| self.layers().folder(layer)).collect(),
+            layers: layers.map(|(_, layer)| self.layers().folder(layer)).collect(),
             size_bytes: record.size_bytes,
         }
     }

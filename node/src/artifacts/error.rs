@@ -49,7 +49,8 @@ pub enum Error {
     },
     /// What came is not what was asked for.
     #[error(
-        "{what} should be {expected} and is {found}: it was damaged or replaced on its way; nothing of it is kept"
+        "{what} should be {expected} and is {found}: it was damaged or replaced on its way, and nothing of it is kept; \
+         push or save the image again"
     )]
     DigestMismatch {
         /// Which part.
@@ -74,7 +75,7 @@ pub enum Error {
         bytes_max: u64,
     },
     /// It makes no sense.
-    #[error("{what} is damaged: {problem}")]
+    #[error("{what} is damaged: {problem}; push or save the image again")]
     Malformed {
         /// Which part.
         what: String,

@@ -149,6 +149,10 @@ fn keep_files(source: impl Read, folder: &Path, bytes_max: u64) -> Result<Files,
         io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded => {
             Error::io("write", folder)(error)
         }
+        // The library would quote the bytes that are no header.
+        _ if error.to_string().contains("cksum") => {
+            Error::malformed("the archive", "it is no tar file")
+        }
         _ => Error::malformed("the archive", error),
     })?;
     for (name, target) in &links {

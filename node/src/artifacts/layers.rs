@@ -179,7 +179,15 @@ impl Layers {
             error => error,
         };
         let unpacked = unpack(&mut archive, &budget, &folder, self.ownership).map_err(limit)?;
-        let found = archive.finish(layer).map_err(Error::io("read", &folder)).map_err(limit)?;
+        // The checksum of the compression stands behind the last entry.
+        let unread = |error: io::Error| match error.kind() {
+            io::ErrorKind::InvalidData
+            | io::ErrorKind::InvalidInput
+            | io::ErrorKind::UnexpectedEof
+            | io::ErrorKind::Other => Error::malformed(what(), error),
+            _ => limit(Error::io("read", &folder)(error)),
+        };
+        let found = archive.finish(layer).map_err(unread)?;
         if found != *layer {
             return Err(Error::DigestMismatch { what: what(), expected: layer.clone(), found });
         }

@@ -121,7 +121,10 @@ struct Connections(Tasks);
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Connections {
     fn execute(&self, connection: F) {
-        self.0.spawn("registry-connection", OnExit::Log, connection);
+        // One that is kept for the next pull must not hold up the agent's end.
+        let token = self.0.token();
+        let run = async move { token.run_until_cancelled(connection).await.unwrap_or_default() };
+        self.0.spawn("registry-connection", OnExit::Log, run);
     }
 }
 

@@ -186,6 +186,32 @@ async fn every_failure_has_a_reason_and_leaves_nothing() {
 }
 
 #[tokio::test]
+async fn a_layer_with_a_wrong_checksum_is_called_damaged() {
+    let server = RegistryServer::start(Behaviour::default()).await;
+    let layer = || Layer::new().file("file", b"content", 0o644);
+    server.push("1", &[layer()]);
+    let mut packed = gzip(&layer().tar());
+    let checksum = packed.len() - 8;
+    packed[checksum] ^= 1;
+    server.replace_layers(&packed.into());
+    let node = Node::new(server.registries());
+    let error = node.pull(&format!("{}/app:1", server.name)).await.unwrap_err().to_string();
+    assert!(error.starts_with("the layer sha256:") && error.contains("is damaged"), "{error}");
+    node.assert_clean(0);
+}
+
+#[tokio::test]
+async fn a_layer_that_an_image_has_twice_is_stacked_once_where_it_is_highest() {
+    let server = RegistryServer::start(Behaviour::default()).await;
+    let saying = |word: &[u8]| Layer::new().file("word", word, 0o644);
+    server.push("1", &[saying(b"twice"), saying(b"once"), saying(b"twice")]);
+    let node = Node::new(server.registries());
+    let held = node.pull(&format!("{}/app:1", server.name)).await.unwrap();
+    let word = |layer: &std::path::PathBuf| fs::read_to_string(layer.join("word")).unwrap();
+    assert_eq!(held.layers.iter().map(word).collect::<Vec<_>>(), ["once", "twice"]);
+}
+
+#[tokio::test]
 async fn a_mirror_is_asked_first_and_the_registry_when_it_fails() {
     let mirror = RegistryServer::start(Behaviour::default()).await;
     let own = RegistryServer::start(Behaviour::default()).await;
