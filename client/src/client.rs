@@ -426,6 +426,10 @@ impl Client {
         &self.shared.clock
     }
 
+    pub(crate) fn deadlines(&self) -> Deadlines {
+        self.deadlines
+    }
+
     pub(crate) fn attempt_deadline(&self) -> Duration {
         self.deadlines.attempt
     }

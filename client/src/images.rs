@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures_util::{Stream, StreamExt, future, stream};
 use tonic::Streaming;
 
-use crate::{Client, Error, error::Detail};
+use crate::{Client, Deadlines, Error, error::Detail};
 
 /// An image on its way to a node. Dropped, the node gives up.
 pub struct Pull(Streaming<v1::PullImageResponse>);
@@ -50,19 +50,27 @@ impl Client {
         &self,
         request: v1::RemoveImageRequest,
     ) -> Result<v1::RemovedImages, Error> {
-        self.ask(request, |channel, request| async move {
-            ImagesClient::new(channel).remove(request).await
-        })
-        .await
+        self.for_removal()
+            .ask(request, |channel, request| async move {
+                ImagesClient::new(channel).remove(request).await
+            })
+            .await
     }
 
     /// Removes the images of a node that no container uses.
     pub async fn prune_images(&self, node_name: &str) -> Result<v1::RemovedImages, Error> {
         let request = v1::PruneImagesRequest { node_name: node_name.to_owned() };
-        self.ask(request, |channel, request| async move {
-            ImagesClient::new(channel).prune(request).await
-        })
-        .await
+        self.for_removal()
+            .ask(request, |channel, request| async move {
+                ImagesClient::new(channel).prune(request).await
+            })
+            .await
+    }
+
+    /// One attempt may take all the time: removing many files takes long, and a second one would find nothing to tell of.
+    fn for_removal(&self) -> Self {
+        let deadlines = self.deadlines();
+        self.with_deadlines(Deadlines { attempt: deadlines.overall, ..deadlines })
     }
 
     /// Brings the images of an archive to a node, in pieces of at most 64 KiB. An error of the archive cuts it off, and the
