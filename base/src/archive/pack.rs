@@ -14,7 +14,7 @@ use tar::{Builder, Header, HeaderMode};
 use super::{Error, Totals, at};
 
 /// Packs `path` under its own last name; with a slash and a dot at its end, what is in the folder. If it is a link itself, it
-/// stands for what it leads to.
+/// stands for what it leads to, if there is such a thing.
 pub fn pack(path: &Path, out: impl Write) -> Result<Totals, Error> {
     let mut packing =
         Packing { archive: Builder::new(out), linked: HashMap::new(), totals: Totals::default() };
@@ -22,7 +22,7 @@ pub fn pack(path: &Path, out: impl Write) -> Result<Totals, Error> {
     let is_contents = path.as_os_str().as_bytes().ends_with(b"/.");
     let name = path.file_name().filter(|_| !is_contents).unwrap_or(OsStr::new("."));
     // A stack of our own: folders may be nested deeper than calls.
-    let mut left = vec![(fs::canonicalize(path).map_err(at(path))?, PathBuf::from(name))];
+    let mut left = vec![(resolve(path).map_err(at(path))?, PathBuf::from(name))];
     while let Some((path, name)) = left.pop() {
         match fs::symlink_metadata(&path) {
             Ok(metadata) => {
@@ -38,6 +38,15 @@ pub fn pack(path: &Path, out: impl Write) -> Result<Totals, Error> {
     }
     packing.archive.into_inner().and_then(|mut out| out.flush()).map_err(Error::Archive)?;
     Ok(packing.totals)
+}
+
+/// Where the path leads; of a link that leads nowhere, where that is.
+fn resolve(path: &Path) -> io::Result<PathBuf> {
+    fs::canonicalize(path).or_else(|error| {
+        let folder = fs::canonicalize(Path::new(".").join(path.parent().unwrap_or(path)));
+        let link = folder.ok().zip(path.file_name()).map(|(folder, name)| folder.join(name));
+        link.filter(|link| link.is_symlink()).ok_or(error)
+    })
 }
 
 /// The last one first, as a stack wants it.

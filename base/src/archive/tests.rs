@@ -82,6 +82,40 @@ fn the_contents_of_a_folder_can_be_copied_without_it() {
     assert_eq!(read(to.path().join("named/file")), "content");
 }
 
+#[test]
+fn a_folder_with_one_file_stays_a_folder_however_both_ends_are_written() {
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
+    fs::create_dir(from.path().join("one")).unwrap();
+    fs::write(from.path().join("one/file"), "content").unwrap();
+    for (source, target) in [("one/.", "a"), ("one", "b/"), ("one/.", "c/"), ("one/", "d")] {
+        copy(&from.path().join(source), &to.path().join(target), Place::Named).unwrap();
+        assert_eq!(read(to.path().join(target).join("file")), "content", "{source} {target}");
+    }
+}
+
+#[test]
+fn folders_keep_all_of_their_mode_and_files_lend_no_rights_of_their_new_owner() {
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
+    let app = app(from.path());
+    fs::set_permissions(app.join("empty"), fs::Permissions::from_mode(0o3777)).unwrap();
+    fs::set_permissions(app.join("run"), fs::Permissions::from_mode(0o6755)).unwrap();
+    copy(&app, to.path(), Place::Named).unwrap();
+    let mode = |name| fs::metadata(to.path().join(name)).unwrap().mode() & 0o7777;
+    assert_eq!((mode("app/empty"), mode("app/run")), (0o3777, 0o755));
+}
+
+#[test]
+fn a_link_that_leads_nowhere_is_copied_as_it_is() {
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
+    let app = app(from.path());
+    copy(&app.join("dangling"), to.path(), Place::Named).unwrap();
+    assert_eq!(fs::read_link(to.path().join("dangling")).unwrap(), Path::new("/nowhere"));
+    assert!(copy(&app.join("missing"), to.path(), Place::Named).is_err());
+}
+
 /// An archive with a link and then a file through it, as no packer of good will makes it.
 fn archive_through(link: &str) -> Vec<u8> {
     let mut archive = tar::Builder::new(Vec::new());

@@ -14,8 +14,8 @@ use tar::{Archive, EntryType};
 
 use super::{Error, Place, Totals, at};
 
-/// Unpacks into `target`, or as it. Files get modes and times of the archive and belong to whoever unpacks. What becomes the
-/// target is there whole, or not at all.
+/// Unpacks into `target`, or as it. Files get modes and times of the archive and belong to whoever unpacks, which is why they lose
+/// setuid and setgid. What becomes the target is there whole, or not at all.
 pub fn unpack(archive: impl Read, target: &Path, place: Place) -> Result<Totals, Error> {
     if place == Place::Inside && !target.exists() {
         fs::create_dir(target).map_err(at(target))?;
@@ -25,10 +25,9 @@ pub fn unpack(archive: impl Read, target: &Path, place: Place) -> Result<Totals,
         return Ok(extract(archive, &folder)?.0);
     }
     let target = &through_links(target)?;
-    let name = target.file_name().filter(|_| !target.as_os_str().as_bytes().ends_with(b"/"));
-    let Some(name) = name else {
-        return Err(at(target)(io::Error::new(io::ErrorKind::NotFound, "there is no such folder")));
-    };
+    let no_folder =
+        || at(target)(io::Error::new(io::ErrorKind::NotFound, "there is no such folder"));
+    let name = target.file_name().ok_or_else(no_folder)?;
     let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
     let parent = fs::canonicalize(parent.unwrap_or(Path::new("."))).map_err(at(target))?;
     let staging = Staging::within(&parent)?;
@@ -38,10 +37,14 @@ pub fn unpack(archive: impl Read, target: &Path, place: Place) -> Result<Totals,
     }
     let mut names = names.into_iter();
     let source = match (names.next(), names.next()) {
-        (Some(only), None) => staging.0.join(only),
+        (Some(only), None) if only != "." => staging.0.join(only),
         // The contents of a folder.
         _ => staging.0.clone(),
     };
+    let is_folder = fs::symlink_metadata(&source).is_ok_and(|found| found.is_dir());
+    if target.as_os_str().as_bytes().ends_with(b"/") && !is_folder {
+        return Err(no_folder());
+    }
     fs::rename(source, parent.join(name)).map_err(at(target))?;
     Ok(totals)
 }
@@ -84,7 +87,7 @@ impl Drop for Staging {
     }
 }
 
-/// Also gives the names at the top, without the folder itself.
+/// Also gives the names at the top; that of the folder itself is a dot.
 fn extract(archive: impl Read, folder: &Path) -> Result<(Totals, BTreeSet<OsString>), Error> {
     let mut archive = Archive::new(archive);
     let mut totals = Totals::default();
@@ -103,13 +106,13 @@ fn extract(archive: impl Read, folder: &Path) -> Result<(Totals, BTreeSet<OsStri
         }
         totals.entries += 1;
         totals.bytes += entry.size();
-        names.extend(path.components().find_map(|part| match part {
-            Component::Normal(name) => Some(name.to_owned()),
-            _ => None,
-        }));
+        let top = path.components().find(|part| matches!(part, Component::Normal(_)));
+        names.insert(top.unwrap_or(Component::CurDir).as_os_str().to_owned());
         if entry.header().entry_type().is_dir() {
             // At the end: what is in it would change its time, or could not be written. One that is there stays as it is.
             if !folder.join(&path).is_dir() {
+                // Without its sticky bit, all who may write to a folder could remove each other's files.
+                entry.set_preserve_permissions(true);
                 folders.push((path, entry));
             }
         } else if !entry.unpack_in(folder).map_err(Error::Archive)? {

@@ -21,6 +21,9 @@ pub struct Cp {
     /// Of the pod; its first one otherwise
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub container: String,
+    /// A source that is a link always stands for what it leads to; for scripts that were written for docker
+    #[arg(short = 'L', long, hide = true)]
+    pub follow_link: bool,
 }
 
 /// One end of a copy.

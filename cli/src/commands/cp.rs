@@ -22,7 +22,7 @@ use crate::{
 const MESSAGES_MAX: usize = 4;
 
 pub(super) async fn run(args: Cp, session: &Session) -> Result<Exit, Failure> {
-    let Cp { source, target, container } = args;
+    let Cp { source, target, container, follow_link: _ } = args;
     let start = |pod: String, path: String, into_pod, contents| v1::CopyStart {
         namespace: session.namespace.clone(),
         name: pod,
@@ -166,12 +166,18 @@ async fn pipe(mut copy: Copy) -> Result<u64, Stopped> {
     let (sender, mut read) = mpsc::channel(1);
     // A thread of its own, which may be in a read when the process ends.
     std::thread::spawn(move || super::keyboard::read_input(&sender));
+    let mut next = read.recv().await;
+    if next.as_deref().is_some_and(is_compressed) {
+        let why = "the archive is compressed: let it pass gunzip or its like first";
+        return Err(Stopped::Here(archive::Error::Archive(io::Error::other(why))));
+    }
     let input = copy.input();
     let sending = async move {
-        while let Some(bytes) = read.recv().await {
+        while let Some(bytes) = next {
             if !input.write(bytes).await {
                 break;
             }
+            next = read.recv().await;
         }
         input.finish().await;
         std::future::pending::<()>().await;
@@ -180,6 +186,11 @@ async fn pipe(mut copy: Copy) -> Result<u64, Stopped> {
         answer = copy.next() => ended(answer?),
         () = sending => unreachable!("it waits for the answer"),
     }
+}
+
+/// By gzip, xz or zstd. An archive begins with the name of a file, and no name begins like these.
+fn is_compressed(first: &[u8]) -> bool {
+    [&b"\x1f\x8b"[..], b"\xfd7zXZ", b"\x28\xb5\x2f\xfd"].iter().any(|it| first.starts_with(it))
 }
 
 fn ended(answer: Answer) -> Result<u64, Stopped> {
