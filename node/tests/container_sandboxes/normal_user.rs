@@ -1,4 +1,4 @@
-//! The same containers, made by a normal user to whom /etc/subuid gives more users.
+//! The same containers, made by a normal user to whom /etc/subuid gives more users, or none.
 
 use std::process::Command;
 
@@ -6,8 +6,8 @@ use super::*;
 
 /// With tables of its own, and the programs of this build where that user may read them. Changes nothing for anybody else.
 const AS_NORMAL_USER: &str = r#"
-program=$1; dir=$2; target=$(dirname "$(dirname "$(dirname "$program")")")
-echo "daemon:200000:65536" > "$dir/table"
+program=$1; dir=$2; owner=$3; tests=$4; target=$(dirname "$(dirname "$(dirname "$program")")")
+echo "$owner:200000:65536" > "$dir/table"
 mount --bind "$dir/table" /etc/subuid
 mount --bind "$dir/table" /etc/subgid
 mkdir "$dir/target"; mount --rbind "$target" "$dir/target"
@@ -21,11 +21,35 @@ if [ -n "$closed" ] && [ "$closed" != "$target" ]; then
     mkdir -p "$target"; mount --rbind "$dir/target" "$target"
 fi
 chmod 755 "$dir"; mkdir "$dir/home"; chown daemon "$dir/home"; cd "$dir/home"
-HOME=$dir/home TMPDIR=$dir/home exec setpriv --reuid daemon --regid daemon --clear-groups "$program" rights:: surroundings:: --nocapture
+HOME=$dir/home TMPDIR=$dir/home exec setpriv --reuid daemon --regid daemon --clear-groups "$program" $tests --nocapture
 "#;
 
 #[test]
 fn a_normal_user_with_more_users_makes_the_same_containers() {
+    test_as_normal_user("daemon", "rights:: surroundings::");
+}
+
+#[tokio::test]
+async fn a_normal_user_without_more_users_runs_root_and_is_told_what_others_need() {
+    if is_root() {
+        return test_as_normal_user("nobody", "without_more_users");
+    }
+    if boss_sandbox::container::has_ranges() {
+        return println!("skipped: this user has others in /etc/subuid");
+    }
+    let in_groups = with(script("groups", "id -u"), |it| it.security.groups = vec![4]);
+    assert_eq!(say(in_groups).await, "0\n");
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = provider(dir.path()).await;
+    let other = with(script("other", "id -u"), |it| it.security.user = Some(101));
+    runtime.prepare(&other).await.unwrap();
+    let started = runtime.start(&other.id, &Values::default()).await;
+    let told = format!("{started:?} {:?}", runtime.wait(&other.id).await);
+    assert!(told.contains("/etc/subuid"), "{told}");
+}
+
+/// Runs `tests` of this program as the user daemon, on a machine where `owner` alone has more users.
+fn test_as_normal_user(owner: &str, tests: &str) {
     if !is_root() {
         return println!("skipped: only root can give somebody users");
     }
@@ -35,6 +59,7 @@ fn a_normal_user_with_more_users_makes_the_same_containers() {
         .args(["--mount", "--propagation", "private", "sh", "-euc", AS_NORMAL_USER, "sh"])
         .arg(program)
         .arg(dir.path())
+        .args([owner, tests])
         .output()
         .unwrap();
     let told = String::from_utf8_lossy(&tested.stdout);

@@ -74,8 +74,9 @@ impl Privileges {
         let uid = Uid::from_raw(identity.uid);
         let gid = Gid::from_raw(identity.gid);
         match set_thread_groups(&groups) {
-            // Whoever has no say over groups keeps none that count inside.
-            Err(Errno::PERM) if groups.is_empty() => {}
+            // An agent with one user has no say over groups, and none count inside. Root is in many in Alpine's images.
+            Err(Errno::PERM) if groups.is_empty() || identity.uid == 0 => {}
+            Err(Errno::PERM) => return Err(explain(Errno::INVAL)),
             left => left.context("set the program's groups")?,
         }
         set_thread_res_gid(gid, gid, gid)

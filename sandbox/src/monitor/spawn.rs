@@ -395,7 +395,11 @@ fn step(step: Step, act: impl FnOnce() -> io::Result<()>) -> Result<(), (Step, i
 
 /// Whose what the program reads and writes is.
 fn give(ends: &[OwnedFd], uid: u32) -> io::Result<()> {
-    ends.iter().try_for_each(|end| fchown(end, Some(uid), None))
+    match ends.iter().try_for_each(|end| fchown(end, Some(uid), None)) {
+        // There is no such user here. Becoming it fails next, with words that say what to do.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
+        given => given,
+    }
 }
 
 fn parts<'a>(
