@@ -53,6 +53,12 @@ impl Bossctl {
         Self { run: run.to_owned(), scratch, config: config.to_owned() }
     }
 
+    /// The home of its commands, in which they also run.
+    #[must_use]
+    pub fn home(&self) -> &Path {
+        self.scratch.path()
+    }
+
     /// Runs a command to its end.
     pub async fn run<S: AsRef<OsStr>>(&self, args: &[S]) -> Output {
         self.start(args, None).end().await

@@ -47,7 +47,9 @@ pub use self::{
     node::{JoinNode, Node},
     policy::{Policy, TestPolicy},
     read::{Describe, Diff, Events, Exec, Get, Lock, LockGuard, Logs, Selection, Watch, Why},
-    run::{Attach, Inspect, Kill, Ps, Remove as RemovePods, Run, Start, Stop, Top},
+    run::{
+        Attach, ContainerSettings, Inspect, Kill, Ps, Remove as RemovePods, Run, Start, Stop, Top,
+    },
     schema::Explain,
     secret::{CreateSecret, Secrets},
     snapshot::{RestoreSnapshot, Snapshot},
@@ -207,6 +209,15 @@ pub enum Command {
     /// Images on nodes
     #[command(subcommand)]
     Image(Image),
+    /// As `image ls`
+    #[command(hide = true)]
+    Images(ListImages),
+    /// As `image pull`
+    #[command(hide = true)]
+    Pull(PullImage),
+    /// As `image rm`
+    #[command(hide = true)]
+    Rmi(RemoveImages),
     /// Show who the cluster takes you for
     Whoami(Whoami),
     /// Questions about rights

@@ -3,7 +3,7 @@
 use clap::CommandFactory;
 
 use crate::{
-    args::{Cli, Command},
+    args::{Cli, Command, Image, Start},
     failure::{Exit, Failure},
     session::{self, Session},
     terminal,
@@ -63,6 +63,7 @@ mod target;
 mod token;
 mod top;
 mod txn;
+mod variables;
 mod verify;
 mod version;
 mod wait;
@@ -85,6 +86,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
             | Command::Lock(_)
             | Command::Run(_)
             | Command::Attach(_)
+            | Command::Start(Start { attach: true, .. } | Start { interactive: true, .. })
     ) {
         return Box::pin(dispatch(cli)).await;
     }
@@ -187,6 +189,9 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Certs(args) => certs::run(args, global).await,
         Command::Node(args) => node::run(args, global).await,
         Command::Image(args) => image::run(args, &Session::open(global)?).await,
+        Command::Images(args) => image::run(Image::Ls(args), &Session::open(global)?).await,
+        Command::Pull(args) => image::run(Image::Pull(args), &Session::open(global)?).await,
+        Command::Rmi(args) => image::run(Image::Rm(args), &Session::open(global)?).await,
         Command::Whoami(args) => auth::whoami(&args, &Session::open(global)?).await,
         Command::Secret(args) => secret::run(args, global).await,
         Command::Token(args) => token::run(args, &Session::open(global)?).await,

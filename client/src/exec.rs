@@ -94,10 +94,20 @@ impl Exec {
 impl Client {
     /// Runs a program in a pod's sandbox. Another server is asked only when the one before has surely not started it.
     pub async fn exec(&self, start: v1::ExecStart) -> Result<Exec, Error> {
-        let first = v1::ExecRequest { body: Some(Said::Start(start)) };
+        let has_options = start.options.is_some();
+        let start = if has_options { Said::StartWithOptions(start) } else { Said::Start(start) };
+        let first = v1::ExecRequest { body: Some(start) };
         let send =
             |connection, request| async move { PodsClient::new(connection).exec(request).await };
-        let Conversation { said, answers } = self.converse(first, send).await?;
+        let opened = self.converse(first, send).await.map_err(|error| match error {
+            Error::Invalid { field, .. } if has_options && field == "start" => {
+                Error::Precondition(Detail::new(
+                    "the server is older than options of exec: upgrade it, or leave them out",
+                ))
+            }
+            other => other,
+        });
+        let Conversation { said, answers } = opened?;
         Ok(Exec { input: ExecInput(said), output: answers, early: None })
     }
 }

@@ -1,10 +1,13 @@
-//! Annotations of pods that agents obey. Knows no pod.
+//! Annotations of pods that agents, servers and `bossctl` obey. Knows no pod.
 
 /// The grace of a stop or a deletion, in seconds; it counts before the pod's own.
 pub const GRACE: &str = "boss.dev/deletion-grace-period-seconds";
 
 /// Whoever has created the pod is about to attach to it, and wants all of its output.
 pub const AWAITS_ATTACH: &str = "boss.dev/awaits-attach";
+
+/// `bossctl stop` deletes the pod, as `bossctl run --rm` has promised.
+pub const REMOVE_WHEN_STOPPED: &str = "boss.dev/remove-when-stopped";
 
 /// The container of a pod that is meant when nobody names one, as Kubernetes has it.
 pub const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";

@@ -28,6 +28,17 @@ impl Purpose for Exec {
     type FromNode = v1::ExecResponse;
 }
 
+/// The same with options, which an agent that knows only [`Exec`] would drop.
+#[derive(Debug)]
+pub struct ExecWithOptions;
+
+impl Purpose for ExecWithOptions {
+    const NAME: &'static str = "exec-with-options";
+    type Request = v1::ExecStart;
+    type ToNode = v1::ExecRequest;
+    type FromNode = v1::ExecResponse;
+}
+
 /// The main program of a pod.
 #[derive(Debug)]
 pub struct Attach;

@@ -25,7 +25,7 @@ use crate::{
 pub const DESCRIPTORS_MAX: usize = 3;
 
 /// A program to run beside the sandbox's own, with its limits and in its surroundings.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Program {
     /// Looked up in the sandbox's PATH when it has no slash.
     pub program: String,
@@ -36,6 +36,22 @@ pub struct Program {
     /// What the terminal understands, as TERM says it; empty when nobody knows.
     #[serde(default)]
     pub terminal_type: String,
+    /// In what it differs from the sandbox's own.
+    #[serde(default)]
+    pub options: Options,
+}
+
+/// In what a program differs from the sandbox's own; what is empty does not.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Options {
+    /// Names and values of more variables.
+    pub env: Vec<(String, String)>,
+    /// Where it starts.
+    pub working_dir: String,
+    /// `user` or `user:group`, by the container's names or in numbers.
+    pub user: String,
+    /// Nobody reads its output, and its start is told as its end.
+    pub background: bool,
 }
 
 /// A program with a terminal that outlives whoever has it run, and whom others may join.
@@ -79,6 +95,10 @@ pub enum Request {
     /// Run a program with a session, or join it, and pass on what it reads and writes over the socket that comes with the
     /// request, for as long as the asker stays. Its end is told like that of any other.
     Open(Session),
+    /// [`Request::Run`] with options. An older monitor hangs up on this; from that one it would drop them.
+    RunWithOptions(Program),
+    /// The same for [`Request::Open`].
+    OpenWithOptions(Session),
     /// Give the terminal of a session another size.
     ResizeSession {
         /// Its name.
@@ -115,6 +135,29 @@ pub enum Request {
         /// Its number.
         number: i32,
     },
+}
+
+impl Request {
+    /// The one that runs this program.
+    #[must_use]
+    pub fn run(program: Program) -> Self {
+        if program.has_options() { Self::RunWithOptions(program) } else { Self::Run(program) }
+    }
+
+    /// The one that opens this session.
+    #[must_use]
+    pub fn open(session: Session) -> Self {
+        match session.program.as_ref().is_some_and(Program::has_options) {
+            true => Self::OpenWithOptions(session),
+            false => Self::Open(session),
+        }
+    }
+}
+
+impl Program {
+    fn has_options(&self) -> bool {
+        self.options != Options::default()
+    }
 }
 
 /// From monitor to agent.
@@ -198,6 +241,30 @@ mod tests {
     use std::os::unix::net::{UnixListener, UnixStream};
 
     use super::*;
+
+    #[test]
+    fn a_monitor_that_knows_no_options_runs_only_programs_without_them() {
+        #[derive(Deserialize)]
+        enum Older {
+            Run {},
+            Open {},
+        }
+        for (user, is_understood) in [("", true), ("nobody", false)] {
+            let options = Options { user: user.to_owned(), ..Options::default() };
+            let program = Program { options, ..Program::default() };
+            let session = Session {
+                name: "a".to_owned(),
+                program: Some(program.clone()),
+                size: (24, 80),
+                keep_ms: 0,
+                after: None,
+            };
+            for request in [Request::run(program), Request::open(session)] {
+                let read = serde_json::from_slice::<Older>(&serde_json::to_vec(&request).unwrap());
+                assert_eq!(read.is_ok(), is_understood, "{request:?}");
+            }
+        }
+    }
 
     #[test]
     fn a_monitor_that_ends_before_it_takes_a_connection_is_none() {

@@ -7,6 +7,7 @@ mod checks;
 mod collection;
 mod escalation;
 pub(crate) mod events;
+mod exec_user;
 mod fields;
 mod ignored;
 mod leases;
@@ -49,7 +50,6 @@ use boss_proto::{
 use boss_raft::state::{Record, View, credentials::ends_own, rbac::Attributes};
 use prost::Message;
 
-pub(crate) use self::escalation::check_exec;
 pub use self::{
     checks::Report,
     collection::{Collection, collect},
@@ -59,6 +59,7 @@ pub use self::{
     revocations::{REVOCATION_MARGIN, revokes_as_much, revoking_as_long},
     write::Write,
 };
+pub(crate) use self::{escalation::check_exec, exec_user::ExecUser};
 use self::{
     limits::{Limits, asks_otherwise},
     policies::Asked,

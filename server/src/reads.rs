@@ -191,6 +191,11 @@ impl Reads {
         Ok((shown(&view, record, revision), revision))
     }
 
+    /// What opens the secrets that are read.
+    pub(crate) fn vault(&self) -> &Vault {
+        &self.0.vault
+    }
+
     /// The object's encoding for a caller who has read it: a secret in clear text.
     pub fn shown(&self, record: &Record) -> Result<Bytes, Error> {
         self.0.vault.shown(record).map_err(|error| Refusal::from(error).into())

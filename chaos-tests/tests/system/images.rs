@@ -1,6 +1,6 @@
 //! Images on a whole cluster: private ones from a real registry, and what a container says that cannot start.
 
-use std::fs;
+use std::{fs, os::unix::fs::PermissionsExt};
 
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
@@ -10,6 +10,7 @@ use boss_chaos_tests::{
 };
 use boss_proto::v1;
 use bossctl::dev::shell_image;
+use serde_json::json;
 
 /// Reason and message of a container that waits.
 fn waiting(pod: &v1::Pod) -> Option<(String, String)> {
@@ -37,8 +38,8 @@ fn pod(name: &str, image: &str, more: &str) -> String {
 }
 
 fn secret(registry: &str, password: &str) -> String {
-    let login = serde_json::json!({"username": LOGIN.0, "password": password});
-    let config = serde_json::json!({"auths": {registry: login}});
+    let login = json!({"username": LOGIN.0, "password": password});
+    let config = json!({"auths": {registry: login}});
     format!(
         "apiVersion: boss.dev/v1\nkind: Secret\nmetadata: {{name: registry}}\n\
          type: kubernetes.io/dockerconfigjson\nstringData: {{.dockerconfigjson: '{config}'}}\n"
@@ -86,6 +87,40 @@ async fn a_private_image_runs_for_pods_whose_secret_opens_it_and_for_no_others()
     wait_for_word(&cluster, "late", "ImagePullBackOff", "it wants a login").await;
     let listed = bossctl.succeed(&["get", "pods"]).await;
     assert_eq!(listed.matches("ImagePullBackOff").count(), 2, "{listed}");
+
+    run_lends_the_own_login(&cluster, &registry.name(), &image).await;
+}
+
+/// From Docker's configuration or its helper, and for no longer than the pod is there.
+async fn run_lends_the_own_login(cluster: &Cluster, registry: &str, image: &str) {
+    let bossctl = Bossctl::of(cluster);
+    let home = bossctl.home();
+    // A name with a slash is found from the working folder, without a change of PATH.
+    let helper = home.join("docker-credential-test/helper");
+    let answer = json!({"Username": LOGIN.0, "Secret": LOGIN.1});
+    for folder in [".docker", "docker-credential-test"] {
+        fs::create_dir(home.join(folder)).expect("it is ours");
+    }
+    let script = format!("#!/bin/sh\n[ \"$1 $(cat)\" = 'get {registry}' ] && echo '{answer}'\n");
+    fs::write(&helper, script).expect("it is ours");
+    fs::set_permissions(&helper, fs::Permissions::from_mode(0o755)).expect("it is ours");
+    let with = |password| json!({"auths": {registry: {"username": LOGIN.0, "password": password}}});
+    for (config, code, said) in [
+        (json!({}), 125, "it wants a login"),
+        (with("wrong"), 125, "is wrong"),
+        (with(LOGIN.1), 0, ""),
+        (json!({"auths": {registry: {}}, "credsStore": "test/helper"}), 0, ""),
+    ] {
+        fs::write(home.join(".docker/config.json"), config.to_string()).expect("it is ours");
+        let told = bossctl.run(&["run", "--rm", "--pull", "always", image, "echo"]).await;
+        assert!(told.code == code && told.stderr.contains(said), "{config}: {told:?}");
+    }
+    cluster
+        .wait("the logins have gone with their pods", async || {
+            let left = bossctl.succeed(&["get", "secrets"]).await;
+            wait::holds(!left.contains("-login-"), left)
+        })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -4,9 +4,11 @@
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
     cluster::{Cluster, Spec},
+    needs,
     typing::Typing,
     wait,
 };
+use boss_proto::v1;
 use nix::sys::signal::Signal;
 
 use crate::containers;
@@ -92,14 +94,84 @@ async fn pods_are_listed_stopped_started_killed_and_removed_by_their_names() {
     assert_eq!(bossctl.succeed(&["ps", "-q"]).await, "");
     status("Stopped").await;
     bossctl.succeed(&["start", "web"]).await;
-    status("Up ").await;
+    assert_eq!(bossctl.succeed(&["ps", "-q"]).await, "web\n", "start has waited");
     let used = bossctl.succeed(&["top", "pods"]).await;
     assert!(used.contains("web") && used.contains("Mi"), "{used}");
     bossctl.succeed(&["kill", "-s", "TERM", "pods/web"]).await;
     status("Exited (143)").await;
     assert!(bossctl.succeed(&["inspect", "web"]).await.contains("\"exitCode\": 143"));
+    let refused = bossctl.run(&["start", "web"]).await;
+    assert!(refused.code == 6 && refused.stderr.contains("bossctl cp web:"), "{refused:?}");
     assert_eq!(bossctl.succeed(&["rm", "web"]).await, "web\n");
     assert_eq!(bossctl.run(&["inspect", "web"]).await.code, 3);
+
+    let script = "[ -e /ran ] && { echo again; exit 4; }; echo > /ran; exec sleep 300";
+    bossctl.succeed(&["run", "-d", "--name", "twice", IMAGE, "sh", "-c", script]).await;
+    until_file(&cluster, "twice", "/ran").await;
+    bossctl.succeed(&["stop", "twice"]).await;
+    let told = bossctl.run(&["start", "-a", "twice"]).await;
+    assert_eq!((told.code, &*told.stdout), (4, "again\n"), "{}", told.stderr);
+
+    bossctl.succeed(&["run", "-d", "--name", "killed", IMAGE, "sleep", "300"]).await;
+    bossctl.succeed(&["kill", "killed"]).await;
+    bossctl.succeed(&["rm", "killed"]).await;
+
+    // With --rm a pod goes, however its program ends.
+    bossctl.succeed(&["run", "--rm", "--name", "brief", IMAGE, "echo"]).await;
+    bossctl.succeed(&["run", "-d", "--rm", "--name", "brief", IMAGE, "sleep", "300"]).await;
+    bossctl.succeed(&["restart", "brief"]).await;
+    bossctl.succeed(&["stop", "brief"]).await;
+    bossctl.succeed(&["run", "-d", "--rm", "--name", "brief", IMAGE, "echo"]).await;
+    cluster.wait_until_gone::<v1::Pod>("default", "brief").await;
+}
+
+async fn until_file(cluster: &Cluster, pod: &str, path: &str) {
+    let bossctl = Bossctl::of(cluster);
+    cluster
+        .wait(&format!("{path} is there"), async || {
+            let told = bossctl.run(&["exec", pod, "cat", path]).await;
+            wait::holds(told.code == 0, told.stderr)
+        })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exec_takes_variables_a_folder_and_a_user_that_the_pod_allows() {
+    let cluster = cluster().await;
+    let bossctl = Bossctl::of(&cluster);
+    bossctl.succeed(&["run", "-d", "--name", "web", "-e", "A=pod", IMAGE, "sleep", "300"]).await;
+    let exec = async |options: &[&str], script: &str| {
+        bossctl.run(&[&["exec"], options, &["sh", "-c", script]].concat()).await
+    };
+    let told = exec(&["-e", "A=$(B) c", "-w", "/etc", "web"], "echo $A $PWD").await;
+    assert_eq!(told.stdout, "$(B) c /etc\n", "{told:?}");
+    assert_eq!(exec(&["web"], "echo $A $PWD").await.stdout, "pod /\n");
+    assert_eq!(exec(&["-t", "web"], "test -t 1").await.code, 0);
+    for (options, why) in [(["-w", "/none", "web"], "/none"), (["-u", "none", "web"], "no user")] {
+        let told = exec(&options, "echo ran").await;
+        assert!(told.code != 0 && told.stdout.is_empty() && told.stderr.contains(why), "{told:?}");
+    }
+    assert_eq!(exec(&["-d", "web"], "echo unread; echo > /went; exec sleep 300").await.code, 0);
+    until_file(&cluster, "web", "/went").await;
+    assert_eq!(bossctl.run(&["exec", "-d", "web", "no-such-program"]).await.code, 127);
+
+    // Containers of a normal user's agent may have no user but root.
+    if !needs::is_root() {
+        return;
+    }
+    exec(&["web"], "echo new:x:7:8::/home/new:/bin/sh >> /etc/passwd").await;
+    let told = exec(&["-u", "new", "web"], "echo $(id -u) $(id -g) $HOME > /dev/stdout").await;
+    assert_eq!(told.stdout, "7 8 /home/new\n", "{told:?}");
+    let manifest = format!(
+        "apiVersion: boss.dev/v1\nkind: Pod\nmetadata: {{name: strict}}\nspec:\n  \
+         securityContext: {{runAsNonRoot: true, runAsUser: 5}}\n  \
+         containers: [{{image: {IMAGE}, imagePullPolicy: Never, command: [sleep, '300']}}]\n"
+    );
+    assert_eq!(bossctl.run_with_input(&["apply", "-f", "-"], &manifest).await.code, 0);
+    cluster.wait_for_phase("strict", "Running").await;
+    assert_eq!(exec(&["-u", "6", "strict"], "id -u").await.stdout, "6\n");
+    let told = exec(&["-u", "root", "strict"], "id -u").await;
+    assert!(told.stdout.is_empty() && told.stderr.contains("runAsNonRoot"), "{told:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -162,11 +162,26 @@ pub struct Exec {
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub container: String,
     /// Pass standard input on
-    #[arg(short = 'i', long)]
+    #[arg(short = 'i', long, alias = "interactive")]
     pub stdin: bool,
     /// Give the program a terminal, as shells and editors want one
     #[arg(short = 't', long)]
     pub tty: bool,
+    /// Return once it runs; it has no input, and its output is thrown away
+    #[arg(short, long)]
+    pub detach: bool,
+    /// A variable for the program; without a value, the one that it has here
+    #[arg(short, long, value_name = "NAME[=VALUE]")]
+    pub env: Vec<String>,
+    /// A file of such lines
+    #[arg(long, value_name = "FILE")]
+    pub env_file: Vec<std::path::PathBuf>,
+    /// Where the program starts [default: where the container's does]
+    #[arg(short, long, value_name = "FOLDER", value_parser = super::not_blank)]
+    pub workdir: Option<String>,
+    /// As whom, by the names of the container or in numbers; takes the right to create such a pod
+    #[arg(short, long, value_name = "USER[:GROUP]", value_parser = super::not_blank)]
+    pub user: Option<String>,
     /// The keys with which one leaves a program that has a terminal; it goes on
     #[arg(long, value_name = "KEYS", default_value = DETACH_KEYS)]
     pub detach_keys: DetachKeys,

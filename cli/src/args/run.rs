@@ -62,7 +62,7 @@ pub struct Run {
     #[arg(short, long, value_name = "[ADDRESS:]PORT:PORT")]
     pub publish: Vec<String>,
     /// Which network it has: nat (an address of its own), host or none [default: nat, where a node has that]
-    #[arg(long, value_name = "MODE")]
+    #[arg(long, value_name = "MODE", alias = "net")]
     pub network: Option<String>,
     /// Where it may connect to: none, internet, HOST, HOST:PORT or a network; may be repeated
     #[arg(long, value_name = "TARGET", value_delimiter = ',')]
@@ -85,6 +85,15 @@ pub struct Run {
     /// When the image is fetched: always, missing or never
     #[arg(long, value_name = "POLICY", default_value = "missing", value_parser = ["always", "missing", "never"])]
     pub pull: String,
+    /// Say nothing of the image's download
+    #[arg(short, long)]
+    pub quiet: bool,
+    /// Seconds that the program gets to end by itself [default: 10]
+    #[arg(long, value_name = "SECONDS")]
+    pub stop_timeout: Option<u32>,
+    /// What its container may do, and finds around it.
+    #[command(flatten)]
+    pub settings: ContainerSettings,
     /// Do everything but the commit
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
@@ -99,6 +108,50 @@ pub struct Run {
         value_name = "IMAGE [COMMAND...]"
     )]
     pub what: Vec<String>,
+}
+
+/// The options of `run` that are needed less often.
+#[derive(Debug, Clone, Args)]
+pub struct ContainerSettings {
+    /// Let it do all that root may on the node, where the namespace allows that
+    #[arg(long)]
+    pub privileged: bool,
+    /// A capability more: NET_ADMIN, or ALL
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub cap_add: Vec<String>,
+    /// A capability less
+    #[arg(long, value_name = "NAME", value_delimiter = ',')]
+    pub cap_drop: Vec<String>,
+    /// no-new-privileges, or seccomp=unconfined
+    #[arg(long, value_name = "OPTION")]
+    pub security_opt: Vec<String>,
+    /// One more group of the program
+    #[arg(long, value_name = "NUMBER")]
+    pub group_add: Vec<u32>,
+    /// Let nobody change the image's files
+    #[arg(long)]
+    pub read_only: bool,
+    /// An empty folder in memory
+    #[arg(long, value_name = "FOLDER[:size=BYTES]")]
+    pub tmpfs: Vec<String>,
+    /// The size of /dev/shm: 1g
+    #[arg(long, value_name = "BYTES")]
+    pub shm_size: Option<String>,
+    /// A limit of the program: nofile=1024:4096
+    #[arg(long, value_name = "NAME=SOFT[:HARD]")]
+    pub ulimit: Vec<String>,
+    /// Its host name [default: the name of the pod]
+    #[arg(long, value_name = "NAME")]
+    pub hostname: Option<String>,
+    /// One more line of its /etc/hosts
+    #[arg(long, value_name = "NAME:ADDRESS")]
+    pub add_host: Vec<String>,
+    /// Whether an init is process 1, which passes signals on and reaps [default: true]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    pub init: Option<bool>,
+    /// The signal that stops it [default: the image's, or TERM]
+    #[arg(long, value_name = "SIGNAL")]
+    pub stop_signal: Option<String>,
 }
 
 /// Which pods to show.
@@ -186,6 +239,18 @@ pub struct Start {
     /// The pods
     #[arg(required = true, value_name = "POD")]
     pub pods: Vec<String>,
+    /// Show what the program writes, and end with its exit code
+    #[arg(short, long)]
+    pub attach: bool,
+    /// The same, and pass on what is typed here
+    #[arg(short, long)]
+    pub interactive: bool,
+    /// The keys with which one leaves a program that has a terminal; it goes on
+    #[arg(long, value_name = "KEYS", default_value = DETACH_KEYS)]
+    pub detach_keys: DetachKeys,
+    /// When the connection is lost: look for the program (for an hour), kill it, or look for a TIME
+    #[arg(long, value_name = "keep|kill|TIME", default_value = "keep")]
+    pub on_disconnect: OnDisconnect,
 }
 
 /// Which pods to remove.

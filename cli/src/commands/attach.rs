@@ -69,11 +69,7 @@ pub(super) async fn run(mut args: args::Attach, session: &Session) -> Result<Exi
         on_disconnect: args.on_disconnect,
         is_first: false,
     };
-    match attaching.run().await? {
-        Outcome::Ended(end) => Ok(exit(&end)),
-        Outcome::Left(left) => Ok(leave(left, &pod)),
-        Outcome::Unread => Ok(Exit::Ok),
-    }
+    attaching.until_exit().await
 }
 
 /// Says what a program has ended with, as a shell would.
@@ -98,6 +94,15 @@ pub(super) fn leave(left: Left, pod: &str) -> Exit {
 }
 
 impl Attaching<'_> {
+    /// All of a command that has nothing to clean up.
+    pub(super) async fn until_exit(&self) -> Result<Exit, Failure> {
+        match self.run().await? {
+            Outcome::Ended(end) => Ok(exit(&end)),
+            Outcome::Left(left) => Ok(leave(left, self.pod)),
+            Outcome::Unread => Ok(Exit::Ok),
+        }
+    }
+
     /// Until the program has ended, or somebody leaves it.
     pub(super) async fn run(&self) -> Result<Outcome, Failure> {
         let mut keyboard = None;

@@ -10,7 +10,7 @@ use boss_proto::v1::{self, exec_response::Body as Answer};
 use super::{
     interruption::{Interruption, OnDisconnect},
     keyboard::{self, DetachKeys, Hangups, Keyboard, Options},
-    target,
+    target, variables,
 };
 use crate::{
     args,
@@ -29,8 +29,12 @@ const RELEASE_MAX: Duration = Duration::from_secs(5);
 pub(super) async fn run(args: args::Exec, session: &Session) -> Result<Exit, Failure> {
     let pod = target::pod(&args.pod)?;
     let what = format!("cannot run {} in pods/{pod}", args.command.first().map_or("", |it| it));
-    refuse_without_terminal(args.tty, &what)?;
-    let has_session = args.tty && args.on_disconnect != OnDisconnect::Kill;
+    let tty = args.tty && !args.detach;
+    refuse_without_terminal(tty && args.stdin, &what)?;
+    // Scripts ask for a terminal, too, to get colours.
+    let is_typed_in = tty && keyboard::is_terminal();
+    let has_session = tty && args.on_disconnect != OnDisconnect::Kill;
+    let options = options(&args)?;
     let running = Running {
         session,
         what,
@@ -39,15 +43,29 @@ pub(super) async fn run(args: args::Exec, session: &Session) -> Result<Exit, Fai
             name: pod,
             container: args.container,
             command: args.command,
-            terminal: args.tty,
+            terminal: tty,
+            options,
             session: if has_session { new_name() } else { String::new() },
             ..v1::ExecStart::default()
         },
         on_disconnect: args.on_disconnect,
-        stdin: args.stdin || args.tty,
+        stdin: (args.stdin && !args.detach) || is_typed_in,
         detach_keys: args.detach_keys,
     };
     running.run().await
+}
+
+/// `None` without any: older servers and nodes run such a program, too.
+fn options(args: &args::Exec) -> Result<Option<v1::ExecOptions>, Failure> {
+    let of_files = variables::read_files(&args.env_file)?;
+    let env = variables::merge(&of_files, &args.env, &variables::own)?;
+    let options = v1::ExecOptions {
+        env: env.iter().map(|(name, value)| format!("{name}={value}")).collect(),
+        working_dir: args.workdir.clone().unwrap_or_default(),
+        user: args.user.clone().unwrap_or_default(),
+        background: args.detach,
+    };
+    Ok(Some(options).filter(|options| *options != v1::ExecOptions::default()))
 }
 
 /// Goes on with a program that somebody has left, or whose connection was lost.

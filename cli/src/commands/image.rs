@@ -1,23 +1,23 @@
 //! `bossctl image`: the images on nodes, on one or on all that are ready.
 
 mod archive;
+mod login;
 
 use std::{
     collections::BTreeMap,
-    env, fs,
     future::Future,
-    path::PathBuf,
     sync::{Mutex, PoisonError},
 };
 
 use boss_client::Error;
 use boss_proto::{
-    image::{Credentials, Reference},
+    image::Reference,
     quantity::Bytes,
     v1::{self, NodeImage, pull_image_response::Body as Pulled},
 };
 use futures_util::future::join_all;
 
+pub(super) use self::login::own_login;
 use crate::{
     args::{self, Answer, OnNodes},
     failure::{Exit, Failure},
@@ -80,7 +80,7 @@ async fn pull(args: &args::PullImage, session: &Session) -> Result<Exit, Failure
         .image
         .parse()
         .map_err(|problem| Failure::bad_input("cannot pull the image", problem))?;
-    let docker_config = own_login(&name)?;
+    let docker_config = own_login(&name).await?;
     let nodes = nodes(&args.on, session).await?;
     let progress = Progress::default();
     let fetch = |node_name: String| {
@@ -299,20 +299,6 @@ fn size(quantity: &str) -> String {
         1_000_000..1_000_000_000 => format!("{} MB", bytes / 1_000_000),
         _ => format!("{}.{} GB", bytes / 1_000_000_000, bytes / 100_000_000 % 10),
     }
-}
-
-/// What Docker's own configuration says of this image's registry, and nothing of others.
-pub(super) fn own_login(image: &Reference) -> Result<Vec<u8>, Failure> {
-    let folder = env::var_os("DOCKER_CONFIG").map(PathBuf::from);
-    let home = || env::var_os("HOME").map(|home| PathBuf::from(home).join(".docker"));
-    let Some(path) = folder.or_else(home).map(|folder| folder.join("config.json")) else {
-        return Ok(Vec::new());
-    };
-    let Ok(bytes) = fs::read(&path) else { return Ok(Vec::new()) };
-    let credentials = Credentials::parse(&boss_base::text::plain(bytes)).map_err(|problem| {
-        Failure::bad_input("cannot use your logins", format!("{}: {problem}", path.display()))
-    })?;
-    Ok(credentials.only_for(image))
 }
 
 /// One line for all nodes.

@@ -1,8 +1,10 @@
 //! `bossctl kill`: a signal for the programs of pods. What becomes of a pod is up to its program.
 
-use boss_proto::v1;
+use std::time::Duration;
 
-use super::stop;
+use boss_proto::{key::Key, v1};
+
+use super::{observe, stop};
 use crate::{
     args,
     failure::{Exit, Failure},
@@ -10,13 +12,17 @@ use crate::{
     terminal,
 };
 
+const KILL: u32 = 9;
+/// For a node to report that a killed program is gone.
+const REPORT_MAX: Duration = Duration::from_secs(10);
+
 /// Those that people send, by their numbers on every Linux.
 const SIGNALS: [(&str, u32); 15] = [
     ("HUP", 1),
     ("INT", 2),
     ("QUIT", 3),
     ("ABRT", 6),
-    ("KILL", 9),
+    ("KILL", KILL),
     ("USR1", 10),
     ("SEGV", 11),
     ("USR2", 12),
@@ -39,11 +45,30 @@ pub(super) async fn run(args: &args::Kill, session: &Session) -> Result<Exit, Fa
             signal,
             ..v1::AttachStart::default()
         };
+        // Who may not look at pods can still signal them.
+        let before = session.client.get(&key).await.ok().filter(|_| signal == KILL);
         let sent = async { session.client.attach(start).await?.next().await };
         let sent = terminal::waiting("asking", sent).await;
-        sent.map(drop).map_err(|error| Failure::from_client(format!("cannot signal {key}"), &error))
+        sent.map_err(|error| Failure::from_client(format!("cannot signal {key}"), &error))?;
+        if let Some(before) = before {
+            until_known(&key, &before, session).await;
+        }
+        Ok(())
     };
     stop::each(&args.pods, send).await
+}
+
+/// Waits until the pod tells of the end of its program: the `rm` that follows would find that it runs.
+async fn until_known(key: &Key, before: &v1::Object, session: &Session) {
+    let ran = observe::pod_of(before).map(running).unwrap_or_default();
+    let is_over = |pod: &v1::Pod| (ran.is_empty() || running(pod) != ran).then_some(());
+    let _ = tokio::time::timeout(REPORT_MAX, observe::until(key, before, session, is_over)).await;
+}
+
+/// Since when each container runs that does.
+fn running(pod: &v1::Pod) -> Vec<v1::ContainerRunning> {
+    let all = pod.status.iter().flat_map(|status| &status.container_statuses);
+    all.filter_map(|container| container.state.clone()?.running).collect()
 }
 
 fn number(text: &str) -> Result<u32, Failure> {

@@ -2,7 +2,8 @@
 
 mod login;
 mod manifest;
-mod stage;
+mod settings;
+pub(super) mod stage;
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use boss_proto::{
 
 use super::{
     attach::{self, Attaching, Outcome},
-    delete, keyboard, manifests, observe,
+    delete, keyboard, observe, variables,
 };
 use crate::{
     args,
@@ -56,6 +57,9 @@ async fn create_and_follow(args: &args::Run, session: &Session) -> Result<Exit, 
         return Err(Failure::bad_input("cannot use --tty", why).or_next("leave it out"));
     }
     let mut pod = manifest::pod(args, &surroundings(args, session).await?)?;
+    if args.restart.contains(':') {
+        terminal::note("warning: --restart counts no tries: it goes on until the program succeeds");
+    }
     let name = pod.metadata().map(|metadata| metadata.name.clone()).unwrap_or_default();
     let login = match args.dry_run.is_dry() || args.output.is_some() {
         true => None,
@@ -72,7 +76,11 @@ async fn create_and_follow(args: &args::Run, session: &Session) -> Result<Exit, 
             if let Some(login) = &login {
                 login.take_back(session).await;
             }
-            return Err(Failure::from_client(format!("cannot run pods/{name}"), &error));
+            let mut failure = Failure::from_client(format!("cannot run pods/{name}"), &error);
+            if matches!(error, Error::AlreadyExists(_)) {
+                failure.next = Some(format!("choose another --name, or: bossctl rm {name}"));
+            }
+            return Err(failure);
         }
     };
     if args.dry_run.is_dry() || args.output.is_some() {
@@ -97,18 +105,10 @@ async fn surroundings(
     args: &args::Run,
     session: &Session,
 ) -> Result<Surroundings<'static>, Failure> {
-    let mut env_lines = Vec::new();
-    for file in &args.env_file {
-        let text = manifests::read_text(file).map_err(|error| {
-            Failure::bad_input(format!("cannot read --env-file {}", file.display()), error)
-        })?;
-        let place = |number| format!("--env-file {}, line {number}", file.display());
-        env_lines
-            .extend((1..).zip(text.lines()).map(|(number, line)| (place(number), line.to_owned())));
-    }
+    let env_lines = variables::read_files(&args.env_file)?;
     let random = SystemClock.random_u64();
     let has_networks = args.network.is_none() && has_networks(session).await;
-    Ok(Surroundings { variable: &variable, env_lines, random, has_networks })
+    Ok(Surroundings { variable: &variables::own, env_lines, random, has_networks })
 }
 
 /// Whether a container can have an address of its own. Who may not look at nodes is told by the pod if there is none.
@@ -122,10 +122,6 @@ pub(super) async fn has_networks(session: &Session) -> bool {
     };
     let listed = session.client.list(&Query::all(Kind::Node)).await;
     listed.map_or(true, |nodes| nodes.objects.iter().any(offers))
-}
-
-fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok()
 }
 
 /// The pod that was made for this command.
@@ -206,7 +202,7 @@ impl NewPod<'_> {
                 Stage::Runs => Some(Ok(())),
                 Stage::Refused { code, why } => Some(Err((code, why))),
                 Stage::Waits(why) => {
-                    if !why.is_empty() && why != told {
+                    if !why.is_empty() && why != told && !self.args.quiet {
                         terminal::note(&output::clean(&why));
                         told = why;
                     }

@@ -13,32 +13,72 @@ use boss_proto::{
 };
 use serde_json::json;
 
-use super::{delete, get, observe, target};
+use super::{attach::Attaching, delete, get, observe, run::stage::Stage, target};
 use crate::{
     args,
     failure::{Exit, Failure},
+    output,
     session::Session,
     terminal,
 };
 
 /// After its grace a program is killed; a node that needs longer than this has other troubles.
 const KILL_MAX: Duration = Duration::from_secs(30);
+/// Its image is there, but init containers run again.
+const START_MAX: Duration = Duration::from_secs(120);
 /// The reason of a pod that stands still because that is wanted.
 const STOPPED: &str = "Stopped";
 
 pub(super) async fn stop(args: &args::Stop, session: &Session) -> Result<Exit, Failure> {
-    each(&args.pods, async |pod| halt(&key(pod, session)?, args.grace, session).await).await
+    let stop = async |pod: &str| {
+        let key = key(pod, session)?;
+        let metadata = halt(&key, args.grace, session).await?;
+        if metadata.annotations.contains_key(annotations::REMOVE_WHEN_STOPPED) {
+            remove_stopped(&key, &metadata.uid, session).await?;
+        }
+        Ok(())
+    };
+    each(&args.pods, stop).await
 }
 
 pub(super) async fn start(args: &args::Start, session: &Session) -> Result<Exit, Failure> {
-    each(&args.pods, async |pod| go_on(&key(pod, session)?, session).await).await
+    if !args.attach && !args.interactive {
+        let start = async |pod: &str| go_on(&key(pod, session)?, Output::Logged, session).await;
+        return each(&args.pods, async |pod| start(pod).await.map(drop)).await;
+    }
+    let [pod] = &args.pods[..] else {
+        let why = "one can be attached to one pod only";
+        return Err(Failure::bad_input("cannot use --attach", why).or_next("name one"));
+    };
+    let key = key(pod, session)?;
+    let is_first = go_on(&key, Output::Awaited, session).await?;
+    let attaching = Attaching {
+        session,
+        pod: &key.name,
+        container: "",
+        detach_keys: args.detach_keys.clone(),
+        stdin: args.interactive,
+        passes_signals: true,
+        on_disconnect: args.on_disconnect,
+        is_first,
+    };
+    attaching.until_exit().await
+}
+
+/// Who gets what a program writes from its start on.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Output {
+    /// Its log alone.
+    Logged,
+    /// Also this command, for which it is kept.
+    Awaited,
 }
 
 pub(super) async fn restart(args: &args::Stop, session: &Session) -> Result<Exit, Failure> {
     let both = async |pod: &str| {
         let key = key(pod, session)?;
         halt(&key, args.grace, session).await?;
-        go_on(&key, session).await
+        go_on(&key, Output::Logged, session).await.map(drop)
     };
     each(&args.pods, both).await
 }
@@ -82,18 +122,19 @@ pub(super) fn key(pod: &str, session: &Session) -> Result<Key, Failure> {
 }
 
 /// Returns when its program is over. One that has ended by itself is stopped already.
-async fn halt(key: &Key, grace: Option<u32>, session: &Session) -> Result<(), Failure> {
+async fn halt(key: &Key, grace: Option<u32>, session: &Session) -> Result<v1::ObjectMeta, Failure> {
     let what = || format!("cannot stop {key}");
     let known = get::fetch(key, session).await?;
     let pod = observe::pod_of(&known).cloned().unwrap_or_default();
+    let metadata = pod.metadata.clone().unwrap_or_default();
     if PodPhase::of(&pod).is_terminal() || is_stopped(&pod) {
-        return Ok(());
+        return Ok(metadata);
     }
     if grace.is_some_and(|grace| grace > GRACE_PERIOD_SECONDS_MAX) {
         let why = format!("a program gets {GRACE_PERIOD_SECONDS_MAX} seconds at most");
         return Err(Failure::bad_input(what(), why));
     }
-    let stopped = write(key, RunState::Stopped, grace, session).await;
+    let stopped = write(key, RunState::Stopped, (grace, Output::Logged), session).await;
     let stopped = stopped.map_err(|error| Failure::from_client(what(), &error))?;
     let own = pod.spec.and_then(|spec| spec.termination_grace_period_seconds);
     let grace = grace.or(own).unwrap_or(GRACE_PERIOD_SECONDS_MAX);
@@ -103,7 +144,7 @@ async fn halt(key: &Key, grace: Option<u32>, session: &Session) -> Result<(), Fa
     });
     let over = tokio::time::timeout(patience, over);
     match terminal::waiting(&format!("waiting until {key} has stopped"), over).await {
-        Ok(over) => over.map(drop).map_err(|error| Failure::from_client(what(), &error)),
+        Ok(over) => over.map(|_| metadata).map_err(|error| Failure::from_client(what(), &error)),
         Err(_elapsed) => {
             let why = format!("it still runs after {}", humantime::format_duration(patience));
             Err(Failure::new(Exit::Unavailable, what(), why)
@@ -112,29 +153,67 @@ async fn halt(key: &Key, grace: Option<u32>, session: &Session) -> Result<(), Fa
     }
 }
 
-async fn go_on(key: &Key, session: &Session) -> Result<(), Failure> {
+/// Returns when its program runs, and says whether it stood still before.
+async fn go_on(key: &Key, output: Output, session: &Session) -> Result<bool, Failure> {
     let what = || format!("cannot start {key}");
+    let failed = |error: Error| Failure::from_client(what(), &error);
+    let name = &key.name;
     let known = get::fetch(key, session).await?;
     let pod = observe::pod_of(&known).cloned().unwrap_or_default();
     if PodPhase::of(&pod).is_terminal() {
-        let why = "its program has ended by itself, and a pod runs once";
-        let next = "run it in a new pod, or give it --restart always";
+        let why = "its program has ended, and only pods that `bossctl stop` has stopped run again";
+        let next = format!(
+            "save its files with `bossctl cp {name}:PATH .`, then `bossctl rm {name}` and run it anew; \
+             leave a shell that you want back with Ctrl-P Ctrl-Q"
+        );
         return Err(Failure::new(Exit::Conflict, what(), why).or_next(next));
     }
-    let started = write(key, RunState::Running, None, session).await;
-    started.map(drop).map_err(|error| Failure::from_client(what(), &error))
+    let started = write(key, RunState::Running, (None, output), session).await.map_err(failed)?;
+    let runs = observe::until(key, &started, session, |pod| match Stage::of(pod) {
+        _ if is_stopped(pod) => None,
+        Stage::Waits(_) => None,
+        Stage::Runs => Some(Ok(())),
+        Stage::Refused { why, .. } => Some(Err(output::clean(&why))),
+    });
+    let runs = tokio::time::timeout(START_MAX, runs);
+    let (exit, why) = match terminal::waiting(&format!("waiting until {key} runs"), runs).await {
+        Ok(seen) => match seen.map_err(failed)? {
+            Some(Ok(())) => return Ok(is_stopped(&pod)),
+            Some(Err(why)) => (Exit::Failed, why),
+            None => (Exit::NotFound, "it has been deleted".to_owned()),
+        },
+        Err(_elapsed) => {
+            let waited = humantime::format_duration(START_MAX);
+            (Exit::Unavailable, format!("it does not run after {waited}; its node goes on trying"))
+        }
+    };
+    Err(Failure::new(exit, what(), why).or_next(format!("bossctl describe pod {name}")))
+}
+
+/// For `run --rm`, whose own command may have been faster.
+async fn remove_stopped(key: &Key, uid: &str, session: &Session) -> Result<(), Failure> {
+    let options = DeleteOptions { uid: Some(uid.into()), ..DeleteOptions::default() };
+    let removed = async {
+        session.client.delete(key, &options).await?;
+        delete::gone(&session.client, key, uid, KILL_MAX).await
+    };
+    match terminal::waiting("deleting", removed).await {
+        Ok(_) | Err(Error::NotFound(_)) => Ok(()),
+        Err(error) => Err(Failure::from_client(format!("cannot remove {key}"), &error)),
+    }
 }
 
 async fn write(
     key: &Key,
     state: RunState,
-    grace: Option<u32>,
+    (grace, output): (Option<u32>, Output),
     session: &Session,
 ) -> Result<v1::Object, Error> {
-    // Null takes away what an earlier stop has asked for.
+    // Null takes away what an earlier command has asked for.
+    let awaits = (output == Output::Awaited).then_some("true");
     let grace = grace.map(|grace| grace.to_string());
     let patch = json!({
-        "metadata": { "annotations": { annotations::GRACE: grace } },
+        "metadata": { "annotations": { annotations::GRACE: grace, annotations::AWAITS_ATTACH: awaits } },
         "spec": { "runState": state.as_str() },
     });
     let write = WriteOptions { dry_run: false, field_manager: "bossctl".to_owned() };

@@ -66,6 +66,9 @@ pub(super) fn state(pod: &v1::Pod) -> String {
         return "Terminating".to_owned();
     }
     let phase = PodPhase::of(pod);
+    if phase == PodPhase::Pending && pod.status.as_ref().is_some_and(|it| it.reason == "Stopped") {
+        return "Stopped".to_owned();
+    }
     let is_container =
         pod.spec.as_ref().map(SandboxClass::resolve) == Some(Ok(SandboxClass::Container));
     // Of a process that has never run, it says so and no more.
@@ -164,5 +167,10 @@ mod tests {
         let runs = "phase: Running, containerStatuses: [{name: web, state: {running: {}}}]";
         assert_eq!(state(&pod(runs)), "Running");
         assert_eq!(state(&pod("phase: Pending")), "Pending");
+    }
+
+    #[test]
+    fn a_pod_that_was_stopped_says_so() {
+        assert_eq!(state(&pod("phase: Pending, reason: Stopped")), "Stopped");
     }
 }

@@ -9,7 +9,7 @@ use boss_proto::{
 };
 use boss_sandbox::{
     attach::Piece,
-    control::{Connection, Program, Report, Request, Session},
+    control::{Connection, Report, Request, Session},
     files::ExitKind,
 };
 use tokio::{
@@ -19,7 +19,7 @@ use tokio::{
 
 use crate::agent::{
     attach_stream::pass_on,
-    exec_stream::{Error, ExecStream, known_terminal, size_of, tell_end},
+    exec_stream::{Error, ExecStream, program_of, size_of, tell_end},
     sandbox::Sandbox,
     stream_ends::Input,
 };
@@ -33,7 +33,7 @@ pub(super) async fn run(stream: ExecStream) -> Result<Option<ExecStream>, Error>
     let ExecStream { start, sandbox, mut input, output } = stream;
     let mut monitor = connect(&sandbox).await?;
     let (ours, theirs) = StdUnixStream::pair()?;
-    monitor.send_with(&Request::Open(session(&start)), &[theirs.as_fd()]).await?;
+    monitor.send_with(&Request::open(session(&start)), &[theirs.as_fd()]).await?;
     drop(theirs);
     ours.set_nonblocking(true)?;
     let (reader, mut writer) = UnixStream::from_std(ours)?.into_split();
@@ -106,17 +106,10 @@ async fn connect(sandbox: &Sandbox) -> Result<Connection, Error> {
 }
 
 fn session(start: &v1::ExecStart) -> Session {
-    let mut words = start.command.iter().cloned();
-    let program = words.next().map(|program| Program {
-        program,
-        args: words.collect(),
-        terminal: true,
-        terminal_type: known_terminal(start.terminal_type.clone()),
-    });
     let keep = if start.keep_seconds == 0 { KEEP_SECONDS } else { start.keep_seconds };
     Session {
         name: start.session.clone(),
-        program,
+        program: (!start.command.is_empty()).then(|| program_of(start)),
         size: size_of(start.size.as_ref()),
         keep_ms: u64::from(keep) * 1_000,
         after: start.after,
@@ -150,7 +143,7 @@ async fn feed(
             Some(Said::Detach(_)) => return Some(Left::Caller),
             Some(Said::Away(_)) => return Some(Left::Connection),
             // A terminal never ends for one who has no more to say.
-            Some(Said::InputEnd(_) | Said::Start(_)) | None => Ok(()),
+            Some(Said::InputEnd(_) | Said::Start(_) | Said::StartWithOptions(_)) | None => Ok(()),
         };
         if said.is_err() {
             return None;

@@ -13,7 +13,7 @@ use boss_proto::{
     v1::{self, exec_request::Body as Said, exec_response::Body as Answer},
 };
 use boss_sandbox::{
-    control::{self, Connection, Program, Report, Request},
+    control::{self, Connection, Options, Program, Report, Request},
     files::ExitKind,
     stdio::{Inlet, Plumbing},
 };
@@ -51,6 +51,9 @@ pub(super) enum Error {
     NotStarted(String),
     #[error("the sandbox has ended")]
     Ended,
+    /// Without a word, as a monitor also does that is asked what it does not know.
+    #[error("the sandbox has ended")]
+    Closed,
     #[error("the sandbox's monitor cannot be used: {0}")]
     Monitor(#[from] io::Error),
 }
@@ -58,7 +61,13 @@ pub(super) enum Error {
 impl ExecStream {
     /// Runs it, and says how it went. Dropped half-way, the program is hung up on.
     pub(super) async fn run(self) -> Result<(), String> {
-        self.execute().await.map_err(|error| error.to_string())
+        let has_options = self.start.options.is_some();
+        self.execute().await.map_err(|error| match error {
+            Error::Closed if has_options => format!(
+                "{error}, or was started by an agent that knew no options of exec: then restart the pod"
+            ),
+            _ => error.to_string(),
+        })
     }
 
     async fn execute(self) -> Result<(), Error> {
@@ -76,15 +85,8 @@ impl ExecStream {
         }
         let (plumbing, theirs) =
             Plumbing::new(start.terminal.then(|| size_of(start.size.as_ref())))?;
-        let mut words = start.command.into_iter();
-        let program = Program {
-            program: words.next().unwrap_or_default(),
-            args: words.collect(),
-            terminal: start.terminal,
-            terminal_type: known_terminal(start.terminal_type),
-        };
         let descriptors: Vec<_> = theirs.iter().map(OwnedFd::as_fd).collect();
-        monitor.send_with(&Request::Run(program), &descriptors).await?;
+        monitor.send_with(&Request::run(program_of(&start)), &descriptors).await?;
         drop(theirs);
 
         let sender = Sender(output);
@@ -137,6 +139,22 @@ impl ExecStream {
     }
 }
 
+/// What the monitor is to run.
+pub(super) fn program_of(start: &v1::ExecStart) -> Program {
+    let mut words = start.command.iter().cloned();
+    let v1::ExecOptions { env, working_dir, user, background } =
+        start.options.clone().unwrap_or_default();
+    let env = env.iter().filter_map(|variable| variable.split_once('='));
+    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    Program {
+        program: words.next().unwrap_or_default(),
+        args: words.collect(),
+        terminal: start.terminal,
+        terminal_type: known_terminal(start.terminal_type.clone()),
+        options: Options { env, working_dir, user, background },
+    }
+}
+
 /// The last that a caller hears of a program.
 pub(super) async fn tell_end(
     output: &Output<Exec>,
@@ -166,14 +184,15 @@ pub(super) async fn end_of(monitor: &mut Connection) -> Result<ExitKind, Error> 
     loop {
         match monitor.next().await? {
             Some(Report::Ran(how)) => return Ok(how),
-            Some(Report::Ended(_)) | None => return Err(Error::Ended),
+            Some(Report::Ended(_)) => return Err(Error::Ended),
+            None => return Err(Error::Closed),
             Some(Report::Starting | Report::Running(_) | Report::LogGrew) => {}
         }
     }
 }
 
 /// The names of terminals are short words; anything else is no reason to run nothing.
-pub(super) fn known_terminal(name: String) -> String {
+fn known_terminal(name: String) -> String {
     let is_word = name.len() <= 64 && name.bytes().all(|byte| byte.is_ascii_graphic());
     if is_word { name } else { String::new() }
 }
@@ -241,7 +260,7 @@ async fn feed(into: Inlet, mut input: Input<Exec>) -> Option<Inlet> {
             Some(Said::Detach(_)) => return into.filter(|inlet| inlet.terminal().is_some()),
             // These are about sessions, and this has none.
             Some(Said::HangUp(_) | Said::Away(_)) => return None,
-            Some(Said::Start(_)) | None => {}
+            Some(Said::Start(_) | Said::StartWithOptions(_)) | None => {}
         }
     }
     None

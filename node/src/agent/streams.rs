@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use boss_base::tasks::{OnExit, Tasks};
 use boss_proto::{
     ids::Uid,
-    streams::{Attach, Copy, Exec, Images, Logs, PortForward, Purpose, Usage},
+    streams::{Attach, Copy, Exec, ExecWithOptions, Images, Logs, PortForward, Purpose, Usage},
     v1::{self, from_node::Body as Out},
 };
 use futures_util::{FutureExt, future::BoxFuture};
@@ -33,8 +33,9 @@ use super::{
 use crate::artifacts;
 
 /// What this agent can do in a stream.
-const PURPOSES: [&str; 7] = [
+const PURPOSES: [&str; 8] = [
     Exec::NAME,
+    ExecWithOptions::NAME,
     Logs::NAME,
     Copy::NAME,
     PortForward::NAME,
@@ -76,7 +77,7 @@ fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Stri
             let progress = follow(&index, pod_uid)?;
             Ok(LogStream { request, progress, output: ends.output() }.run().boxed())
         }
-        Exec::NAME => {
+        Exec::NAME | ExecWithOptions::NAME => {
             let start: v1::ExecStart = read(request)?;
             let sandbox = latest(&index, pod_uid, &start.container)?;
             let (input, output) = ends.both();

@@ -24,7 +24,7 @@ fn program(program: &str, args: &[&str]) -> Program {
         program: program.to_owned(),
         args: args.iter().map(|arg| (*arg).to_owned()).collect(),
         terminal: false,
-        terminal_type: String::new(),
+        ..Program::default()
     }
 }
 

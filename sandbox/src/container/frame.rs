@@ -18,7 +18,7 @@ use rustix::{
 use crate::cgroup;
 
 use super::{
-    Container, Context, Identity, Network, RootFs, Users,
+    Container, Context, Identity, Network, RootFs, Security, USERS, Users,
     fork::{self, News, Teller},
     init,
     inside::{Inside, Kind},
@@ -125,6 +125,39 @@ impl Frame {
         let namespaces = opened().context("look into the container")?;
         let host_uid = parts.users.map_or(identity.uid, |users| users.on_host(identity.uid));
         Ok(Self { namespaces, identity, host_uid, terminals })
+    }
+
+    /// The same container for programs of another user, whom a child looks up in the container's files as they are now.
+    pub(crate) fn for_user(&self, user: &str, security: &Security) -> io::Result<Self> {
+        let act = |teller: Teller| {
+            fork::hide();
+            let found = self.enter().and_then(|()| {
+                let root = Inside::new(File::open("/")?.into());
+                Identity::find_other(&root, user, security)
+            });
+            let _ = teller.tell(&found.map_or_else(|error| failed(&error), News::Made));
+            0
+        };
+        let mut found = Err(format!("cannot look up the user {user:?}"));
+        // The monitor reaps it with all others.
+        fork::start(ThreadNameSpaceType::empty(), act, |_, news| {
+            found = match news {
+                News::Made(identity) => Ok(identity),
+                News::Failed { message, .. } => Err(message),
+            };
+            Ok(())
+        })?;
+        let identity = found.map_err(io::Error::other)?;
+        let host_uid = match self.host_uid.saturating_sub(self.identity.uid) {
+            0 => identity.uid,
+            first if identity.uid.max(identity.gid) < USERS => first + identity.uid,
+            _ => {
+                let why = format!("with hostUsers: false, users and groups are below {USERS}");
+                return Err(io::Error::other(why));
+            }
+        };
+        let namespaces = self.namespaces.iter().map(File::try_clone).collect::<Result<_, _>>()?;
+        Ok(Self { namespaces, identity, host_uid, terminals: None })
     }
 
     /// Brings this process in, to the root.

@@ -21,10 +21,22 @@ pub(crate) struct Identity {
 impl Identity {
     /// Looks up who `image_user` is, unless `security` says who it must be.
     pub(super) fn find(inside: &Inside, image_user: &str, security: &Security) -> io::Result<Self> {
+        Self::look_up(inside, |passwd, group| resolve(image_user, security, passwd, group))
+    }
+
+    /// Looks up the `user` that is wanted for a program beside the container's own.
+    pub(super) fn find_other(inside: &Inside, user: &str, security: &Security) -> io::Result<Self> {
+        Self::look_up(inside, |passwd, group| resolve_other(user, security, passwd, group))
+    }
+
+    fn look_up(
+        inside: &Inside,
+        resolve: impl FnOnce(&str, &str) -> Result<Self, String>,
+    ) -> io::Result<Self> {
         // An image without the files has no names.
         let passwd = inside.read("/etc/passwd").unwrap_or_default();
         let group = inside.read("/etc/group").unwrap_or_default();
-        resolve(image_user, security, &passwd, &group)
+        resolve(&passwd, &group)
             .map_err(|problem| io::Error::new(io::ErrorKind::InvalidInput, problem))
     }
 }
@@ -34,6 +46,29 @@ struct Entry<'a> {
     uid: u32,
     gid: u32,
     home: &'a str,
+}
+
+/// What is asked for counts before the pod's user, but not before its ban on root.
+fn resolve_other(
+    user: &str,
+    security: &Security,
+    passwd: &str,
+    group: &str,
+) -> Result<Identity, String> {
+    let asked = Security {
+        group: security.group.filter(|_| !user.contains(':')),
+        groups: security.groups.clone(),
+        ..Security::default()
+    };
+    let found = resolve(user, &asked, passwd, group).map_err(|_| {
+        format!("the container has no user {user:?}: see its /etc/passwd and /etc/group")
+    })?;
+    if security.never_root && found.uid == 0 {
+        return Err(format!(
+            "{user:?} is root, which the pod forbids: securityContext.runAsNonRoot"
+        ));
+    }
+    Ok(found)
 }
 
 fn resolve(
@@ -75,6 +110,10 @@ fn resolve(
     groups.retain(|other| *other != gid);
     groups.sort_unstable();
     groups.dedup();
+    // To the kernel this number means "as before", which is root.
+    if [uid, gid].iter().chain(&groups).any(|id| *id == u32::MAX) {
+        return Err(format!("no user or group can have the number {}: choose another", u32::MAX));
+    }
     let home = known.map(|entry| entry.home).filter(|home| !home.is_empty()).unwrap_or("/");
     Ok(Identity { uid, gid, groups, home: home.to_owned() })
 }
@@ -151,5 +190,20 @@ mod tests {
         let never_root = || Security { never_root: true, ..Security::default() };
         check("", never_root(), Err("runAsNonRoot"));
         check("web", never_root(), Ok((101, 102, &[7, 8], "/srv/web")));
+        check("4294967295", never_root(), Err("the number 4294967295"));
+        check("web:4294967295", never_root(), Err("the number 4294967295"));
+    }
+
+    #[test]
+    fn a_program_beside_the_main_one_may_be_anybody_but_a_forbidden_root() {
+        let pod =
+            Security { user: Some(9), group: Some(5), never_root: true, ..Security::default() };
+        let find = |user| resolve_other(user, &pod, PASSWD, GROUP).map(|it| (it.uid, it.gid));
+        assert_eq!(find("web"), Ok((101, 5)));
+        assert_eq!(find("web:logs"), Ok((101, 7)));
+        for root in ["root", "0", "00", "0:7"] {
+            assert!(find(root).unwrap_err().contains("runAsNonRoot"), "{root}");
+        }
+        assert!(find("nobody-here").unwrap_err().contains("/etc/passwd"));
     }
 }

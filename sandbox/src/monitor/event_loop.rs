@@ -277,12 +277,17 @@ impl<'a> EventLoop<'a> {
                 Request::HangUp { session } => {
                     self.sessions.hang_up(&session, &mut self.programs, time::boottime());
                 }
-                Request::Run(_) | Request::Open(_) if self.ending.has_begun() => {
+                Request::Run(_)
+                | Request::RunWithOptions(_)
+                | Request::Open(_)
+                | Request::OpenWithOptions(_)
+                    if self.ending.has_begun() =>
+                {
                     let message = "the sandbox is ending".to_owned();
                     let reason = Reason::CreateFailed.as_str();
                     programs::refuse(asked.by, reason, message, self.server);
                 }
-                Request::Open(session) => self.sessions.open(
+                Request::Open(session) | Request::OpenWithOptions(session) => self.sessions.open(
                     (asked.by, session, asked.descriptors),
                     self.plan,
                     &mut self.programs,
@@ -290,7 +295,7 @@ impl<'a> EventLoop<'a> {
                     time::boottime(),
                 ),
                 Request::Signal { number } => self.signal(number),
-                Request::Run(program) => {
+                Request::Run(program) | Request::RunWithOptions(program) => {
                     self.programs.start(
                         self.plan,
                         asked.by,

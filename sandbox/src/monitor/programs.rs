@@ -18,7 +18,7 @@ use rustix::{
 
 use crate::{
     container::Frame,
-    control::{Program, Report},
+    control::{Options, Program, Report},
     files::{ExitKind, Plan},
     mark::Mark,
     monitor::{
@@ -28,6 +28,7 @@ use crate::{
         spawn::{self, Ends, NotStarted, TERMINAL_TYPE},
         tree,
     },
+    spec::{SANDBOX_ID_VARIABLE, Workload},
 };
 
 /// Between SIGHUP and SIGKILL for a program whose asker has gone.
@@ -43,7 +44,7 @@ pub(super) struct Programs {
     running: Vec<Running>,
     /// Nobody listens to these any more.
     left: Vec<Left>,
-    /// Terminals of programs that go on alone. Somebody has to read what they write, or they would wait.
+    /// Terminals and pipes of programs that go on alone. Somebody has to read what they write, or they would wait.
     released: Vec<File>,
 }
 
@@ -84,19 +85,34 @@ impl Programs {
         descriptors: Vec<OwnedFd>,
         server: &mut Server,
     ) {
-        let launched = ends(program.terminal, descriptors)
-            .ok_or_else(|| {
+        let is_background = program.options.background;
+        let ends = match is_background {
+            true => self.unread_ends().map_err(spawn::no_ends),
+            false => ends(program.terminal, descriptors).ok_or_else(|| {
                 let message = "its descriptors did not come along".to_owned();
                 NotStarted::new(Reason::CreateFailed, message)
-            })
-            .and_then(|ends| self.launch(plan, program, ends));
-        match launched {
+            }),
+        };
+        match ends.and_then(|ends| self.launch(plan, program, ends)) {
+            Ok((pid, mark)) if is_background => {
+                self.running.push(Running { pid, mark, asked_by: None });
+                server.tell(asked_by, &Report::Ran(ExitKind::Code(0)));
+            }
             Ok((pid, mark)) => self.running.push(Running { pid, mark, asked_by: Some(asked_by) }),
             Err(NotStarted { reason, message, program }) => {
                 let reason = program.unwrap_or_else(|| reason.to_string());
                 refuse(asked_by, &reason, message, server);
             }
         }
+    }
+
+    /// An input that is at its end, and an output that is thrown away. Not /dev/null: the ends become the program's user's.
+    fn unread_ends(&mut self) -> io::Result<Ends> {
+        let (input, _closed) = io::pipe()?;
+        let (reader, output) = io::pipe()?;
+        rustix::io::ioctl_fionbio(&reader, true)?;
+        self.released.push(File::from(OwnedFd::from(reader)));
+        Ok(Ends::Apart([input.into(), output.try_clone()?.into(), output.into()]))
     }
 
     /// Starts one for somebody else to look after, and says by what it is known.
@@ -116,8 +132,29 @@ impl Programs {
             let name = if asked.is_empty() { TERMINAL_TYPE } else { asked };
             environment = environment.with("TERM", name);
         }
-        let pid = spawn::spawn_beside(&plan, (mark, &environment), self.frame.as_ref(), ends)?;
+        let Options { env, working_dir, user, .. } = program.options;
+        // By its id what has lost its monitor is found: nobody gives another one.
+        for (name, value) in env.iter().filter(|(name, _)| name != SANDBOX_ID_VARIABLE) {
+            environment = environment.with(name, value);
+        }
+        if !working_dir.is_empty() {
+            plan.spec.working_dir = Some(working_dir);
+        }
+        let of_user = (!user.is_empty()).then(|| self.frame_for(&plan, &user)).transpose()?;
+        let frame = of_user.as_ref().or(self.frame.as_ref());
+        let pid = spawn::spawn_beside(&plan, (mark, &environment), frame, ends)?;
         Ok((pid, mark))
+    }
+
+    /// The container, for another user than that of its own program.
+    fn frame_for(&self, plan: &Plan, user: &str) -> Result<Frame, NotStarted> {
+        let refused = |message: String| NotStarted::new(Reason::CreateFailed, message);
+        let (Some(frame), Workload::Container(container)) = (&self.frame, &plan.spec.workload)
+        else {
+            let why = "only containers have other users: processes run as the one in node.toml";
+            return Err(refused(why.to_owned()));
+        };
+        frame.for_user(user, &container.security).map_err(|error| refused(error.to_string()))
     }
 
     /// Where the terminals of the container are, if they run in one.

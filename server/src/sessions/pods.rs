@@ -1,5 +1,7 @@
 //! `boss.v1.Pods`: what people ask of running pods. Checks the right, finds the node, leaves the rest to the session.
 
+mod exec_options;
+
 use std::{future, sync::Arc, time::Duration};
 
 use boss_proto::{
@@ -34,7 +36,7 @@ use super::{
     streams::Holder,
 };
 use crate::{
-    admission::authorize,
+    admission::{ExecUser, authorize},
     api::status,
     audit::Subject,
     auth::{Authenticator, Ends, Identity},
@@ -105,30 +107,32 @@ impl Pods for PodsService {
     ) -> Result<Response<Self::ExecStream>, Status> {
         let identity = Identity::of(&request).map_err(Error::from)?;
         let start = first(request.get_mut(), |request| match request.body {
-            Some(exec_request::Body::Start(start)) => Some(start),
+            Some(
+                exec_request::Body::Start(start) | exec_request::Body::StartWithOptions(start),
+            ) => Some(start),
             _ => None,
         });
         let mut start = start.await?;
         let pod = Key::new(Kind::Pod, &*start.namespace, &*start.name);
         // Arguments may be secrets.
         let program = start.command.first().map_or("", String::as_str);
-        Subject::tell(&request, |_| format!("{pod} {program}"));
+        let user = start.options.as_ref().map(|it| it.user.clone()).unwrap_or_default();
+        Subject::tell(&request, |_| match &*user {
+            "" => format!("{pod} {program}"),
+            user => format!("{pod} {program} as {user}"),
+        });
         let allowed = self.allow(identity, &pod, &mut start.container, EXEC).await?;
         check_session(&start)?;
         check_command(&start)?;
-        let input = rest(request.into_inner(), is_input);
-        if start.session.is_empty() {
-            return self.open::<streams::Exec>(allowed, &start, input).await;
+        exec_options::check(&start)?;
+        if !user.is_empty() {
+            self.allow_user(&allowed, &start.container, &user)?;
         }
-        let Allowed { rights, pod, node, holder } = allowed;
-        let (orders, ordered) = mpsc::channel(ORDERS_MAX);
-        // Both last as long as the rights; the last word is this server's.
-        let input = input.take_until(self.lost(rights.clone()));
-        let input = stream::select(input, ReceiverStream::new(ordered));
-        let output = self.stream::<streams::Exec>(&node, holder, &pod, &start, input).await?;
-        let keep = Duration::from_secs(start.keep_seconds.into());
-        let kept = Kept { lost: self.lost(rights), orders, keep };
-        Ok(Response::new(kept.pass_on(self.sessions.tasks(), output)))
+        let input = rest(request.into_inner(), is_input);
+        match start.options {
+            Some(_) => self.run::<streams::ExecWithOptions>(allowed, &start, input).await,
+            None => self.run::<streams::Exec>(allowed, &start, input).await,
+        }
     }
 
     async fn attach(
@@ -291,6 +295,42 @@ impl PodsService {
         Ok(Allowed { rights, pod: key.clone(), node, holder })
     }
 
+    /// Whether the caller may choose that user for a program in the container.
+    fn allow_user(&self, allowed: &Allowed, container: &str, user: &str) -> Result<(), Error> {
+        let Allowed { rights, pod, holder, .. } = allowed;
+        let view = self.reads.view();
+        let record = stored(&view, pod)?;
+        if record.metadata().uid != holder.pod_uid {
+            return Err(Error::NotFound(format!("{pod} has been replaced meanwhile")));
+        }
+        let wanted = ExecUser { pod: &record.object, container, user };
+        Ok(wanted.check(&view, &rights.identity(), self.reads.vault())?)
+    }
+
+    /// Runs a program, in a session if it is to have one.
+    async fn run<P>(
+        &self,
+        allowed: Allowed,
+        start: &ExecStart,
+        input: BoxStream<'static, ExecRequest>,
+    ) -> Result<Response<Answers<ExecResponse>>, Status>
+    where
+        P: Purpose<Request = ExecStart, ToNode = ExecRequest, FromNode = ExecResponse>,
+    {
+        if start.session.is_empty() {
+            return self.open::<P>(allowed, start, input).await;
+        }
+        let Allowed { rights, pod, node, holder } = allowed;
+        let (orders, ordered) = mpsc::channel(ORDERS_MAX);
+        // Both last as long as the rights; the last word is this server's.
+        let input = input.take_until(self.lost(rights.clone()));
+        let input = stream::select(input, ReceiverStream::new(ordered));
+        let output = self.stream::<P>(&node, holder, &pod, start, input).await?;
+        let keep = Duration::from_secs(start.keep_seconds.into());
+        let kept = Kept { lost: self.lost(rights), orders, keep };
+        Ok(Response::new(kept.pass_on(self.sessions.tasks(), output)))
+    }
+
     /// Opens the stream, for as long as the caller has the rights.
     async fn open<P: Purpose>(
         &self,
@@ -377,7 +417,12 @@ fn is_input(request: &ExecRequest) -> bool {
             | exec_request::Body::Detach(_)
             | exec_request::Body::HangUp(_),
         ) => true,
-        Some(exec_request::Body::Start(_) | exec_request::Body::Away(_)) | None => false,
+        Some(
+            exec_request::Body::Start(_)
+            | exec_request::Body::StartWithOptions(_)
+            | exec_request::Body::Away(_),
+        )
+        | None => false,
     }
 }
 

@@ -18,6 +18,10 @@ impl DetachKeys {
     /// What of the input is for the program, and whether the sequence is complete. The beginning of one is held back until it is
     /// clear that it is none.
     pub(in crate::commands) fn look(&mut self, input: &[u8]) -> (Vec<u8>, bool) {
+        // Files that are piped come this way, too: they are not looked at byte by byte.
+        if self.sequence.is_empty() {
+            return (input.to_vec(), false);
+        }
         let mut passed = Vec::with_capacity(input.len());
         for &key in input {
             if self.sequence.get(self.typed) != Some(&key) {

@@ -10,7 +10,8 @@ use boss_proto::{
     },
 };
 
-use crate::{args, failure::Failure};
+use super::settings;
+use crate::{args, commands::variables, failure::Failure};
 
 /// Seconds between the stop signal and the end, as people know it from `docker stop`.
 const GRACE_SECONDS: u32 = 10;
@@ -74,28 +75,32 @@ pub(super) fn pod(args: &args::Run, around: &Surroundings<'_>) -> Result<Pod, Fa
         let (name, value) = label.split_once('=').unwrap_or((label, ""));
         (name.to_owned(), value.to_owned())
     });
-    let spec = PodSpec {
+    let mut spec = PodSpec {
         sandbox_class: class.to_string(),
         restart_policy: restart_policy(&args.restart)?.to_string(),
-        termination_grace_period_seconds: Some(GRACE_SECONDS),
+        termination_grace_period_seconds: Some(args.stop_timeout.unwrap_or(GRACE_SECONDS)),
         network: network(class, args, around.has_networks),
         ttl_seconds_after_finished: ttl(args),
         containers: vec![container],
         volumes,
         ..PodSpec::default()
     };
-    let awaits = (!args.detach && !args.dry_run.is_dry())
-        .then(|| (annotations::AWAITS_ATTACH.to_owned(), "true".to_owned()));
+    settings::apply(&args.settings, &mut spec)?;
+    let marks = [
+        (!args.detach && !args.dry_run.is_dry()).then_some(annotations::AWAITS_ATTACH),
+        args.rm.then_some(annotations::REMOVE_WHEN_STOPPED),
+    ];
+    let marks = marks.into_iter().flatten().map(|name| (name.to_owned(), "true".to_owned()));
     let metadata = ObjectMeta {
         name,
         labels: labels.collect(),
-        annotations: awaits.into_iter().collect(),
+        annotations: marks.collect(),
         ..ObjectMeta::default()
     };
     Ok(Pod { metadata: Some(metadata), spec: Some(spec), ..Pod::default() })
 }
 
-fn bad(option: &str, why: impl std::fmt::Display) -> Failure {
+pub(super) fn bad(option: &str, why: impl std::fmt::Display) -> Failure {
     Failure::bad_input(format!("cannot use {option}"), why)
 }
 
@@ -133,38 +138,16 @@ fn literal(text: &str) -> String {
     }
 }
 
-/// The later of equal names counts, and the command line before all files.
 fn environment(args: &args::Run, around: &Surroundings<'_>) -> Result<Vec<EnvVar>, Failure> {
-    let of_files = around
-        .env_lines
-        .iter()
-        // Such files are also read by shells.
-        .map(|(place, line)| (place.as_str(), line.trim_start()))
-        .map(|(place, line)| (place, line.strip_prefix("export ").unwrap_or(line).trim_start()))
-        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
-    let mut variables: Vec<EnvVar> = Vec::new();
-    for (place, line) in of_files.chain(args.env.iter().map(|line| ("--env", line.as_str()))) {
-        let (name, value) = match line.split_once('=') {
-            Some((name, value)) => (name, Some(value.to_owned())),
-            // As for docker: without a value it is the caller's, if there is one.
-            None => (line.trim_end(), (around.variable)(line.trim_end())),
-        };
-        if name.is_empty() || name.contains(char::is_whitespace) {
-            let why = format!("{name:?} is no name of a variable: write NAME=VALUE");
-            return Err(bad(place, why));
-        }
-        variables.retain(|variable| variable.name != name);
-        if let Some(value) = value {
-            let value = literal(&value);
-            variables.push(EnvVar { name: name.to_owned(), value, ..EnvVar::default() });
-        }
-    }
-    Ok(variables)
+    let all = variables::merge(&around.env_lines, &args.env, around.variable)?.into_iter();
+    Ok(all
+        .map(|(name, value)| EnvVar { name, value: literal(&value), ..EnvVar::default() })
+        .collect())
 }
 
 fn resources(args: &args::Run) -> Option<Resources> {
     let limits = ResourceList {
-        cpu: args.cpus.clone().unwrap_or_default(),
+        cpu: args.cpus.as_deref().map(cores).unwrap_or_default(),
         memory: args.memory.as_deref().map(bytes).unwrap_or_default(),
         ..ResourceList::default()
     };
@@ -172,13 +155,19 @@ fn resources(args: &args::Run) -> Option<Resources> {
     is_bounded.then(|| Resources { limits: Some(limits), ..Resources::default() })
 }
 
-/// Docker's small letters are powers of 1024; all else is a quantity already.
-fn bytes(text: &str) -> String {
-    let text = match text.strip_suffix('b') {
+/// Docker takes `.5`; a quantity begins with a digit.
+fn cores(text: &str) -> String {
+    if text.starts_with('.') { format!("0{text}") } else { text.to_owned() }
+}
+
+/// Docker's letters are powers of 1024, small or large; all else is a quantity already.
+pub(super) fn bytes(text: &str) -> String {
+    let small = text.to_ascii_lowercase();
+    let short = match small.strip_suffix('b') {
         Some(rest) if rest.ends_with(['k', 'm', 'g', 't']) => rest,
-        _ => text,
+        _ => &small,
     };
-    let unit = match text.as_bytes().last() {
+    let unit = match short.as_bytes().last() {
         Some(b'b') => "",
         Some(b'k') => "Ki",
         Some(b'm') => "Mi",
@@ -186,7 +175,7 @@ fn bytes(text: &str) -> String {
         Some(b't') => "Ti",
         _ => return text.to_owned(),
     };
-    format!("{}{unit}", &text[..text.len() - 1])
+    format!("{}{unit}", &short[..short.len() - 1])
 }
 
 /// Names are for the image to explain.
@@ -221,7 +210,6 @@ fn restart_policy(text: &str) -> Result<RestartPolicy, Failure> {
     }
 }
 
-/// Nobody here will delete the pod of a program that runs on.
 /// For a command whose connection is lost to come back for the exit code.
 const LEFT_SECONDS: u32 = 300;
 
@@ -239,6 +227,8 @@ fn network(class: SandboxClass, args: &args::Run, has_networks: bool) -> Option<
     let own = || NetworkMode::Nat.to_string();
     let asks = !args.publish.is_empty() || !args.egress.is_empty();
     let mode = match &args.network {
+        // Docker's names for an address of its own.
+        Some(mode) if matches!(&**mode, "bridge" | "default") => own(),
         Some(mode) => mode.clone(),
         None if class == SandboxClass::Container && (has_networks || asks) => own(),
         None => return None,

@@ -20,7 +20,7 @@ const HOPELESS: [&str; 7] = [
 
 /// How far a pod is.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) enum Stage {
+pub(in crate::commands) enum Stage {
     /// Its program does not run yet; the reason, if there is one.
     Waits(String),
     /// Its program runs, or has.
@@ -36,7 +36,7 @@ pub(super) enum Stage {
 
 impl Stage {
     /// That of a pod as it is now.
-    pub(super) fn of(pod: &v1::Pod) -> Self {
+    pub(in crate::commands) fn of(pod: &v1::Pod) -> Self {
         let status = pod.status.clone().unwrap_or_default();
         let has_failed = status.sandbox_state == SandboxState::Failed.as_str();
         match PodPhase::of(pod) {

@@ -133,8 +133,7 @@ async fn run(sandbox: &Sandbox, command: &[String]) -> Result<(), String> {
     let program = Program {
         program: words.next().unwrap_or_default(),
         args: words.collect(),
-        terminal: false,
-        terminal_type: String::new(),
+        ..Program::default()
     };
     let descriptors: Vec<_> = theirs.iter().map(OwnedFd::as_fd).collect();
     monitor.send_with(&Request::Run(program), &descriptors).await.map_err(failed)?;

@@ -283,3 +283,36 @@ fn who_writes_a_role_is_told_which_parts_of_objects_nothing_asks_for() {
     assert_eq!(told("pods/scale, pods/log, pods/proxy"), [format!("policy system:roles: {text}")]);
     assert!(told("pods/a, pods/b, pods/c, pods/d, pods/e")[0].contains("pods/d and others"));
 }
+
+#[test]
+fn the_user_of_an_exec_is_chosen_only_by_who_could_create_the_pod_with_that_user() {
+    let pod = object(
+        "kind: Pod\nmetadata: {name: web, namespace: default}\n\
+         spec: {securityContext: {runAsUser: 1000}, containers: [{name: main, image: a}]}",
+    );
+    let check = |view: &View, who: &Identity, user: &str| {
+        ExecUser { pod: &pod, container: "main", user }.check(view, who, stamp().vault)
+    };
+    let policy = |rule: &str| {
+        with(&format!(
+            "kind: AdmissionPolicy\nmetadata: {{name: p}}\nspec: {{match: {{kinds: [Pod]}}, {rule}}}"
+        ))
+    };
+    let open = registry(CLUSTER);
+    check(&open, &admin(), "root").unwrap();
+    let reader = identity(Role::User, "rita", &[]);
+    assert!(matches!(check(&open, &reader, "1000"), Err(Refusal::Forbidden { .. })));
+
+    let high = policy(
+        "validations: [{message: too low, expression: 'object.spec.containers.all(c, \
+         c.securityContext.?runAsUser.orValue(object.spec.securityContext.?runAsUser.orValue(0)) >= 1000)'}]",
+    );
+    check(&high, &admin(), "1001:5").unwrap();
+    for user in ["0", "999", "root", "root:1000"] {
+        assert_eq!(policies_refuse(check(&high, &admin(), user)), "too low", "{user}");
+    }
+
+    let setting =
+        policy("mutations: [{expression: \"{'spec': {'securityContext': {'runAsUser': 1000}}}\"}]");
+    assert!(matches!(check(&setting, &admin(), "root"), Err(Refusal::Forbidden { .. })));
+}

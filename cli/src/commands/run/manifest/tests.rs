@@ -165,3 +165,40 @@ fn a_container_reaches_the_internet_unless_somebody_says_otherwise() {
         assert_eq!(network.as_ref().map(|it| &*it.mode), expected, "{line}");
     }
 }
+
+#[test]
+fn sizes_are_read_as_docker_reads_them_and_quantities_stay() {
+    for (text, expected) in
+        [("512M", "512Mi"), ("64MB", "64Mi"), ("1.5g", "1.5Gi"), ("9b", "9"), ("2Gi", "2Gi")]
+    {
+        assert_eq!(bytes(text), expected);
+    }
+    assert_eq!((&*cores(".5"), &*cores("500m")), ("0.5", "500m"));
+}
+
+#[test]
+fn the_rarer_options_of_docker_become_the_fields_that_mean_the_same() {
+    let line = "bossctl run -u 5 --cap-drop all --cap-add cap_kill --read-only --init=false --net bridge \
+        --security-opt no-new-privileges:true --tmpfs /run --shm-size 1g --ulimit nofile=8:9 --hostname h \
+        --add-host db:::1 --group-add 7 --stop-signal int --stop-timeout 3 debian";
+    let spec = made(line).unwrap().spec.unwrap();
+    let container = &spec.containers[0];
+    let security = container.security_context.clone().unwrap();
+    let capabilities = security.capabilities.unwrap();
+    assert_eq!((&*capabilities.add[0], &*capabilities.drop[0]), ("KILL", "ALL"));
+    assert_eq!((security.run_as_user, security.privileged), (Some(5), None));
+    assert_eq!(security.read_only_root_filesystem, Some(true));
+    assert_eq!((security.allow_privilege_escalation, container.init), (Some(false), Some(false)));
+    assert_eq!((container.rlimits[0].soft, container.rlimits[0].hard), (8, 9));
+    assert_eq!(container.lifecycle.clone().unwrap().stop_signal, "SIGINT");
+    assert_eq!(container.volume_mounts[1].mount_path, "/dev/shm");
+    assert_eq!(spec.volumes[1].empty_dir.clone().unwrap().size_limit, "1Gi");
+    assert_eq!((&*spec.hostname, &*spec.host_aliases[0].ip), ("h", "::1"));
+    assert_eq!(spec.security_context.unwrap().supplemental_groups, [7]);
+    assert_eq!(spec.termination_grace_period_seconds, Some(3));
+    assert_eq!(spec.network.unwrap().mode, "nat");
+    assert_eq!(self::container("bossctl run --init debian").security_context, None);
+    for wrong in ["--tmpfs /a:noexec", "--ulimit nofile", "--add-host db", "--security-opt x"] {
+        assert!(made(&format!("bossctl run {wrong} debian")).is_err(), "{wrong}");
+    }
+}

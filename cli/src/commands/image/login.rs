@@ -1,0 +1,111 @@
+//! The person's own login at a registry: from Docker's configuration, or from the credential helper that it names.
+
+use std::{collections::BTreeMap, env, fs, io, path::PathBuf, process::Stdio};
+
+use boss_proto::image::{Credentials, Reference};
+use serde::Deserialize;
+use serde_json::json;
+use tokio::{io::AsyncWriteExt, process::Command};
+
+use crate::{failure::Failure, terminal};
+
+/// Under this name helpers keep the login for Docker Hub.
+const DOCKER_HUB: &str = "https://index.docker.io/v1/";
+/// In place of a user's name: the secret is an identity token.
+const TOKEN: &str = "<token>";
+
+/// Which helpers keep logins.
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Helpers {
+    /// For all registries without one of their own.
+    creds_store: String,
+    cred_helpers: BTreeMap<String, String>,
+}
+
+/// What a helper answers.
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Kept {
+    username: String,
+    secret: String,
+}
+
+/// What Docker's own configuration says of this image's registry, and nothing of others.
+pub(in crate::commands) async fn own_login(image: &Reference) -> Result<Vec<u8>, Failure> {
+    let folder = env::var_os("DOCKER_CONFIG").map(PathBuf::from);
+    let home = || env::var_os("HOME").map(|home| PathBuf::from(home).join(".docker"));
+    let Some(path) = folder.or_else(home).map(|folder| folder.join("config.json")) else {
+        return Ok(Vec::new());
+    };
+    let Ok(bytes) = fs::read(&path) else { return Ok(Vec::new()) };
+    let text = boss_base::text::plain(bytes);
+    let credentials = Credentials::parse(&text).map_err(|problem| {
+        Failure::bad_input("cannot use your logins", format!("{}: {problem}", path.display()))
+    })?;
+    let helpers: Helpers = serde_json::from_slice(&text).unwrap_or_default();
+    if let Some((program, server)) = helpers.for_registry(image.registry()) {
+        match ask(&program, server).await {
+            Ok(Some(kept)) => return Ok(kept.as_config(image.registry())),
+            Ok(None) => {}
+            // The image may need no login.
+            Err(error) => terminal::note(&format!("warning: cannot ask {program}: {error}")),
+        }
+    }
+    Ok(credentials.only_for(image))
+}
+
+impl Helpers {
+    /// The program to ask, and what it calls the registry.
+    fn for_registry<'a>(&self, registry: &'a str) -> Option<(String, &'a str)> {
+        let server = if registry == "docker.io" { DOCKER_HUB } else { registry };
+        let own = self.cred_helpers.get(server).or_else(|| self.cred_helpers.get(registry));
+        let name = own.unwrap_or(&self.creds_store);
+        (!name.is_empty()).then(|| (format!("docker-credential-{name}"), server))
+    }
+}
+
+impl Kept {
+    fn as_config(&self, registry: &str) -> Vec<u8> {
+        let entry = match &*self.username {
+            TOKEN => json!({ "identitytoken": self.secret }),
+            username => json!({ "username": username, "password": self.secret }),
+        };
+        json!({ "auths": { registry: entry } }).to_string().into_bytes()
+    }
+}
+
+/// `None` when it has no login, which helpers say by failing.
+async fn ask(program: &str, server: &str) -> io::Result<Option<Kept>> {
+    let mut command = Command::new(program);
+    command.arg("get").stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true);
+    let mut helper = command.spawn()?;
+    if let Some(mut input) = helper.stdin.take() {
+        // One that does not read may still answer.
+        let _ = input.write_all(server.as_bytes()).await;
+    }
+    let output = helper.wait_with_output().await?;
+    if !output.status.success() {
+        return Ok(None);
+    }
+    // The error would repeat parts of the answer, which is secret.
+    let kept: Kept = serde_json::from_slice(&output.stdout)
+        .map_err(|_| io::Error::other("its answer is no login"))?;
+    Ok(Some(kept).filter(|kept| !kept.secret.is_empty()))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_helper_of_a_registry_counts_before_the_one_for_all() {
+        let text = r#"{"credsStore": "all", "credHelpers": {"a.example": "own", "b.example": ""}}"#;
+        let helpers: Helpers = serde_json::from_str(text).unwrap();
+        let asked = |name: &str, server| Some((format!("docker-credential-{name}"), server));
+        assert_eq!(helpers.for_registry("a.example"), asked("own", "a.example"));
+        assert_eq!(helpers.for_registry("docker.io"), asked("all", DOCKER_HUB));
+        assert_eq!(helpers.for_registry("b.example"), None);
+        assert_eq!(Helpers::default().for_registry("a.example"), None);
+    }
+}

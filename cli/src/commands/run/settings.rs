@@ -1,0 +1,109 @@
+//! The rarer options of `docker run`, as the fields of a pod that mean the same. Pure; what the values may be, servers say.
+
+use boss_proto::v1::{
+    Container, EmptyDirVolume, HostAlias, PodSpec, Rlimit, SeccompProfile, SecurityContext, Volume,
+    VolumeMount,
+};
+
+use super::manifest::{bad, bytes};
+use crate::{args::ContainerSettings, failure::Failure};
+
+/// Writes them into a pod of one container.
+pub(super) fn apply(settings: &ContainerSettings, spec: &mut PodSpec) -> Result<(), Failure> {
+    spec.hostname = settings.hostname.clone().unwrap_or_default();
+    spec.host_aliases = settings.add_host.iter().map(|it| host(it)).collect::<Result<_, _>>()?;
+    if !settings.group_add.is_empty() {
+        let context = spec.security_context.get_or_insert_default();
+        context.supplemental_groups.clone_from(&settings.group_add);
+    }
+    let shm = settings.shm_size.as_ref().map(|size| format!("/dev/shm:size={size}"));
+    let in_memory = settings.tmpfs.iter().chain(&shm).enumerate();
+    let in_memory = in_memory.map(|(index, text)| tmpfs(index, text));
+    let (volumes, mounts): (Vec<_>, Vec<_>) = in_memory.collect::<Result<_, _>>()?;
+    spec.volumes.extend(volumes);
+    let Some(container) = spec.containers.first_mut() else { return Ok(()) };
+    container.volume_mounts.extend(mounts);
+    apply_to_container(settings, container)
+}
+
+fn apply_to_container(
+    settings: &ContainerSettings,
+    container: &mut Container,
+) -> Result<(), Failure> {
+    container.init = settings.init;
+    container.rlimits = settings.ulimit.iter().map(|it| rlimit(it)).collect::<Result<_, _>>()?;
+    if let Some(signal) = &settings.stop_signal {
+        let name = signal.to_ascii_uppercase();
+        container.lifecycle.get_or_insert_default().stop_signal =
+            format!("SIG{}", name.trim_start_matches("SIG"));
+    }
+    let context = security(settings, container.security_context.take().unwrap_or_default())?;
+    container.security_context = Some(context).filter(|it| *it != SecurityContext::default());
+    Ok(())
+}
+
+fn security(
+    settings: &ContainerSettings,
+    mut context: SecurityContext,
+) -> Result<SecurityContext, Failure> {
+    context.privileged = settings.privileged.then_some(true);
+    context.read_only_root_filesystem = settings.read_only.then_some(true);
+    let plain = |name: &String| name.to_ascii_uppercase().trim_start_matches("CAP_").to_owned();
+    if !settings.cap_add.is_empty() || !settings.cap_drop.is_empty() {
+        let capabilities = context.capabilities.get_or_insert_default();
+        capabilities.add = settings.cap_add.iter().map(plain).collect();
+        capabilities.drop = settings.cap_drop.iter().map(plain).collect();
+    }
+    for option in &settings.security_opt {
+        match &*option.replace(':', "=") {
+            "no-new-privileges" | "no-new-privileges=true" => {
+                context.allow_privilege_escalation = Some(false);
+            }
+            "seccomp=unconfined" => {
+                let r#type = "Unconfined".to_owned();
+                context.seccomp_profile = Some(SeccompProfile { r#type, ..Default::default() });
+            }
+            _ => {
+                let why = format!("{option:?} is neither no-new-privileges nor seccomp=unconfined");
+                return Err(bad("--security-opt", why));
+            }
+        }
+    }
+    Ok(context)
+}
+
+/// `db:10.0.0.1`, `db=::1`.
+fn host(text: &str) -> Result<HostAlias, Failure> {
+    let (name, address) = text
+        .split_once([':', '='])
+        .ok_or_else(|| bad("--add-host", format!("{text:?} does not read as NAME:ADDRESS")))?;
+    let ip = address.trim_matches(['[', ']']).to_owned();
+    Ok(HostAlias { ip, hostnames: vec![name.to_owned()] })
+}
+
+/// `nofile=1024`, `nofile=1024:4096`; -1 is no limit.
+fn rlimit(text: &str) -> Result<Rlimit, Failure> {
+    let number = |text: &str| if text == "-1" { Some(u64::MAX) } else { text.parse().ok() };
+    let read = || {
+        let (name, limits) = text.split_once('=')?;
+        let (soft, hard) = limits.split_once(':').unwrap_or((limits, limits));
+        Some(Rlimit { r#type: name.to_owned(), soft: number(soft)?, hard: number(hard)? })
+    };
+    read().ok_or_else(|| bad("--ulimit", format!("{text:?} does not read as NAME=SOFT[:HARD]")))
+}
+
+/// `/run`, `/run:rw,size=64m`.
+fn tmpfs(index: usize, text: &str) -> Result<(Volume, VolumeMount), Failure> {
+    let (folder, options) = text.split_once(':').unwrap_or((text, ""));
+    let mut memory = EmptyDirVolume { medium: "Memory".to_owned(), ..EmptyDirVolume::default() };
+    for option in options.split(',').filter(|option| !matches!(*option, "" | "rw" | "exec")) {
+        let size = option.strip_prefix("size=").ok_or_else(|| {
+            bad("--tmpfs", format!("{option:?} cannot be chosen: only size=BYTES can"))
+        })?;
+        memory.size_limit = bytes(size);
+    }
+    let name = format!("memory-{}", index + 1);
+    let mount =
+        VolumeMount { name: name.clone(), mount_path: folder.to_owned(), ..VolumeMount::default() };
+    Ok((Volume { name, empty_dir: Some(memory), ..Volume::default() }, mount))
+}

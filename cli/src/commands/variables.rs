@@ -1,0 +1,54 @@
+//! The variables that `--env` and `--env-file` give a program, as `docker` reads them. Knows no pod.
+
+use std::path::PathBuf;
+
+use super::manifests;
+use crate::failure::Failure;
+
+/// The lines of all these files, each after where it stands.
+pub(super) fn read_files(files: &[PathBuf]) -> Result<Vec<(String, String)>, Failure> {
+    let mut lines = Vec::new();
+    for file in files {
+        let text = manifests::read_text(file).map_err(|error| {
+            Failure::bad_input(format!("cannot read --env-file {}", file.display()), error)
+        })?;
+        let place = |number| format!("--env-file {}, line {number}", file.display());
+        lines
+            .extend((1..).zip(text.lines()).map(|(number, line)| (place(number), line.to_owned())));
+    }
+    Ok(lines)
+}
+
+/// The value of a variable of this process.
+pub(super) fn own(name: &str) -> Option<String> {
+    std::env::var(name).ok()
+}
+
+/// Names and values. The later of equal names counts, and the command line before all files.
+pub(super) fn merge(
+    of_files: &[(String, String)],
+    of_options: &[String],
+    own: &dyn Fn(&str) -> Option<String>,
+) -> Result<Vec<(String, String)>, Failure> {
+    let of_files = of_files
+        .iter()
+        // Such files are also read by shells.
+        .map(|(place, line)| (place.as_str(), line.trim_start()))
+        .map(|(place, line)| (place, line.strip_prefix("export ").unwrap_or(line).trim_start()))
+        .filter(|(_, line)| !line.is_empty() && !line.starts_with('#'));
+    let mut variables: Vec<(String, String)> = Vec::new();
+    for (place, line) in of_files.chain(of_options.iter().map(|line| ("--env", line.as_str()))) {
+        let (name, value) = match line.split_once('=') {
+            Some((name, value)) => (name, Some(value.to_owned())),
+            // Without a value it is the caller's, if there is one.
+            None => (line.trim_end(), own(line.trim_end())),
+        };
+        if name.is_empty() || name.contains(char::is_whitespace) {
+            let why = format!("{name:?} is no name of a variable: write NAME=VALUE");
+            return Err(Failure::bad_input(format!("cannot use {place}"), why));
+        }
+        variables.retain(|(known, _)| known != name);
+        variables.extend(value.map(|value| (name.to_owned(), value)));
+    }
+    Ok(variables)
+}

@@ -1,0 +1,90 @@
+//! Who may choose the user of a program that is run in a pod: a caller who could create the pod with that user. Pure.
+//! `runAsNonRoot` is left to the node, which alone knows what a name means.
+
+use std::cell::RefCell;
+
+use boss_proto::{
+    ids::Uid,
+    object::Resource,
+    policy::Operation,
+    v1::{Object, Pod},
+};
+use boss_raft::state::{View, rbac::Attributes};
+
+use super::{Case, Policies, Refusal, Report, Stamp, policies::Asked, take_object};
+use crate::{auth::Identity, sealing::Vault};
+
+/// A user that is asked for.
+pub(crate) struct ExecUser<'a> {
+    /// As it is stored.
+    pub(crate) pod: &'a Object,
+    /// Where the program is to run.
+    pub(crate) container: &'a str,
+    /// USER or USER:GROUP.
+    pub(crate) user: &'a str,
+}
+
+impl ExecUser<'_> {
+    /// Asks roles, profiles and policies as for a new pod.
+    pub(crate) fn check(
+        &self,
+        view: &View,
+        identity: &Identity,
+        vault: &Vault,
+    ) -> Result<(), Refusal> {
+        let (wanted, key) = take_object(self.changed(self.pod))?;
+        // Nothing is written: no uid and no time is needed.
+        let uid = || Uid::from("");
+        let case = Case {
+            view,
+            identity,
+            caller: &identity.caller(),
+            request_id: None,
+            stamp: Stamp {
+                uid: &uid,
+                now_ms: 0,
+                attempt: 0,
+                policies: &Policies::default(),
+                vault,
+            },
+            dry_run: true,
+            notes: &RefCell::default(),
+        };
+        let forbidden = |why: &str| Refusal::Forbidden {
+            reason: format!("to choose the user, one must be able to create such a pod: {why}"),
+        };
+        case.authorize(&Attributes::on("create", &key))
+            .map_err(|refusal| forbidden(&refusal.to_string()))?;
+        let mut mutated = wanted.clone();
+        case.mutate(Operation::Create, &key, &mut mutated, None, &mut Report::default())?;
+        if self.changed(&mutated).as_ref() != Some(&mutated) {
+            return Err(forbidden("a policy would give it another user"));
+        }
+        let object = Some(&wanted);
+        case.judge(Asked { operation: Operation::Create, key: &key, object, old: None })
+    }
+
+    /// The pod as its author would have written it for this user.
+    fn changed(&self, pod: &Object) -> Option<Object> {
+        let mut pod = Pod { status: None, ..Pod::from_object(pod)?.clone() };
+        let spec = pod.spec.as_mut()?;
+        spec.node_name.clear();
+        let mut all = spec.containers.iter_mut().chain(&mut spec.init_containers);
+        let container = all.find(|container| container.name == self.container)?;
+        let context = container.security_context.get_or_insert_default();
+        let (user, group) = self.user.split_once(':').unwrap_or((self.user, ""));
+        context.run_as_user = user.parse().ok();
+        if !group.is_empty() {
+            context.run_as_group = group.parse().ok();
+        }
+        let has_group_name = !group.is_empty() && context.run_as_group.is_none();
+        let has_name = context.run_as_user.is_none() || has_group_name;
+        context.run_as_user_name = if has_name { self.user.to_owned() } else { String::new() };
+        // What the pod says for all its containers does not hold for a name, and must not satisfy a policy.
+        if let Some(of_pod) = &mut spec.security_context {
+            of_pod.run_as_user = of_pod.run_as_user.filter(|_| context.run_as_user.is_some());
+            of_pod.run_as_group = of_pod.run_as_group.filter(|_| !has_group_name);
+        }
+        Some(pod.into_object())
+    }
+}

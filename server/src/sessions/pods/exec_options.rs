@@ -1,0 +1,85 @@
+//! What the options of a program that is run in a sandbox may say. Pure; knows no rights.
+
+use boss_proto::{
+    limits::EXEC_COMMAND_BYTES_MAX,
+    v1::{ExecOptions, ExecStart},
+};
+
+use crate::error::Error;
+
+/// Two names of 32 bytes, and a colon.
+const USER_BYTES_MAX: usize = 65;
+
+/// Refuses what no node could do. Values of variables may be secrets, so no refusal repeats one.
+pub(super) fn check(start: &ExecStart) -> Result<(), Error> {
+    let Some(ExecOptions { env, working_dir, user, background }) = &start.options else {
+        return Ok(());
+    };
+    let refuse = |field: &str, problem: &str, next: &str| {
+        Err(Error::invalid(format!("start.options.{field}"), problem, next))
+    };
+    if !env.iter().all(|variable| is_variable(variable)) {
+        return refuse("env", "has an entry that is no variable", "write NAME=VALUE");
+    }
+    let bytes = working_dir.len() + env.iter().map(|variable| variable.len() + 1).sum::<usize>();
+    if bytes > EXEC_COMMAND_BYTES_MAX {
+        let problem =
+            format!("has {bytes} bytes with the folder, the limit is {EXEC_COMMAND_BYTES_MAX}");
+        return refuse("env", &problem, "give large values to the program's input");
+    }
+    if !working_dir.is_empty() && (!working_dir.starts_with('/') || working_dir.contains('\0')) {
+        return refuse("workingDir", "is no absolute path", "name the folder from the root on");
+    }
+    if !user.is_empty() && !is_user(user) {
+        return refuse("user", "is no user", "write USER or USER:GROUP, as names or numbers");
+    }
+    if *background && start.terminal {
+        return refuse("background", "is set beside a terminal", "keep one of them");
+    }
+    Ok(())
+}
+
+fn is_variable(text: &str) -> bool {
+    !text.contains('\0') && text.split_once('=').is_some_and(|(name, _)| !name.is_empty())
+}
+
+fn is_user(text: &str) -> bool {
+    let is_word = |word: &str| !word.is_empty() && word.bytes().all(|it| it.is_ascii_graphic());
+    text.len() <= USER_BYTES_MAX && text.split(':').count() <= 2 && text.split(':').all(is_word)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn refusal(env: &str, working_dir: &str, user: &str) -> Option<String> {
+        let options = ExecOptions {
+            env: vec![env.to_owned()],
+            working_dir: working_dir.to_owned(),
+            user: user.to_owned(),
+            background: false,
+        };
+        let start = ExecStart { options: Some(options), ..ExecStart::default() };
+        check(&start).err().map(|error| error.to_string())
+    }
+
+    #[test]
+    fn options_that_no_node_could_honour_are_refused_by_their_field() {
+        let largest = format!("A={}", "x".repeat(EXEC_COMMAND_BYTES_MAX - 3));
+        assert_eq!(refusal(&largest, "", ""), None);
+        assert_eq!(refusal("A=b=c", "/srv", "web:7"), None);
+        for (env, working_dir, user, field) in [
+            ("A", "", "", "env"),
+            ("=secret", "", "", "env"),
+            (&*largest, "/", "", "env"),
+            ("A=", "srv", "", "workingDir"),
+            ("A=", "", ":7", "user"),
+            ("A=", "", "a:b:c", "user"),
+            ("A=", "", "a b", "user"),
+        ] {
+            let said = refusal(env, working_dir, user).unwrap();
+            assert!(said.starts_with(&format!("start.options.{field}")), "{said}");
+            assert!(!said.contains("secret"), "{said}");
+        }
+    }
+}
