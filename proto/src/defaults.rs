@@ -5,10 +5,12 @@ mod workload;
 
 use std::collections::btree_map::Entry;
 
+use serde_json::Value;
+
 use crate::{
     intent::{ClassProblem, Isolation, NetworkMode, RestartPolicy, SandboxClass},
     limits::GRACE_PERIOD_SECONDS_DEFAULT,
-    security,
+    references, security,
     v1::{self, Object, object::Body},
 };
 
@@ -137,6 +139,26 @@ pub fn keep_class(stored: &Object, object: &mut Object) {
     let (Some(stored), Some(spec)) = (&stored.spec, &mut pod.spec) else { return };
     if !says_class(spec) {
         spec.sandbox_class.clone_from(&stored.sandbox_class);
+    }
+}
+
+/// Takes from a changed object what was filled in for security settings that it has no more. `said` is the manifest or patch
+/// that has changed it: what that names stays.
+pub fn forget_older_fields(stored: &Object, object: &mut Object, said: &Value) {
+    let (Some(before), Some(body)) = (references::spec_of(stored), &mut object.body) else {
+        return;
+    };
+    let said = match body {
+        Body::Pod(_) => said,
+        Body::CronJob(_) => &said["spec"]["jobTemplate"]["spec"]["template"],
+        _ => &said["spec"]["template"],
+    };
+    let spec = match body {
+        Body::Pod(pod) => pod.spec.as_mut(),
+        body => workload::template_mut(body).and_then(|template| template.spec.as_mut()),
+    };
+    if let Some(spec) = spec {
+        security::forget_older_fields(before, spec, &said["spec"]);
     }
 }
 

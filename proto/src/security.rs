@@ -1,9 +1,11 @@
 //! Security settings that stand in more than one place of a pod: what counts for a container, and what the older fields of
 //! the pod say of it, by which policies judge. Knows no provider.
 
+use serde_json::Value;
+
 use crate::{
-    intent::NetworkMode,
-    v1::{Container, PodSpec, SeccompProfile},
+    intent::{NetworkMode, SandboxClass},
+    v1::{Container, PodSpec, SeccompProfile, Security},
 };
 
 /// What counts for one container: its own word before the pod's, that before the older fields of `spec.security`. Those
@@ -66,13 +68,11 @@ impl Effective {
         let older_privileged = older.is_some_and(|security| security.privileged);
         let older_seccomp =
             older.map_or(Seccomp::Default, |it| Seccomp::of_policy(&it.syscall_policy));
-        let says_privileged = containers(spec).any(|container| privileged(container).is_some());
-        let says_seccomp = containers(spec).any(|other| seccomp(spec, other).is_some());
         Self {
-            privileged: privileged(container).unwrap_or(older_privileged && !says_privileged),
+            privileged: privileged(container).unwrap_or(older_privileged && !says_privileged(spec)),
             read_only_root: read_only_root(container)
                 .unwrap_or_else(|| older.is_some_and(|security| security.readonly_rootfs)),
-            seccomp: seccomp(spec, container).unwrap_or(if says_seccomp {
+            seccomp: seccomp(spec, container).unwrap_or(if says_seccomp(spec) {
                 Seccomp::Default
             } else {
                 older_seccomp
@@ -96,18 +96,64 @@ pub fn write_older_fields(spec: &mut PodSpec) {
         let security = spec.security.get_or_insert_default();
         security.privileged = any;
     }
-    let read_only: Vec<_> = containers(spec).map(read_only_root).collect();
-    if read_only.contains(&Some(false)) {
+    if containers(spec).any(|container| read_only_root(container) == Some(false)) {
         if let Some(security) = &mut spec.security {
             security.readonly_rootfs = false;
         }
-    } else if !read_only.is_empty() && read_only.iter().all(|said| *said == Some(true)) {
+    } else if is_all_read_only(spec) {
         spec.security.get_or_insert_default().readonly_rootfs = true;
     }
     if let Some(worst) = containers(spec).filter_map(|container| seccomp(spec, container)).max() {
         let security = spec.security.get_or_insert_default();
         worst.as_policy().clone_into(&mut security.syscall_policy);
     }
+}
+
+/// Takes back what [`write_older_fields`] wrote for fields that `spec` has no more: left alone, the older fields would count by
+/// themselves, and a container would stay privileged. What the writer has `said` of the pod, or changed, stays.
+pub(crate) fn forget_older_fields(before: &PodSpec, spec: &mut PodSpec, said: &Value) {
+    let has_left_host = before.host_network && !spec.host_network;
+    let is_container = SandboxClass::resolve(spec) == Ok(SandboxClass::Container);
+    if let Some(network) = &mut spec.network
+        && has_left_host
+        && is_container
+        && network.mode == NetworkMode::Host.as_str()
+        && said["network"]["mode"].is_null()
+    {
+        NetworkMode::Nat.as_str().clone_into(&mut network.mode);
+    }
+    let (Some(was), Some(mut now)) = (&before.security, spec.security.clone()) else { return };
+    let is_gone = |name: &str, is_written: fn(&PodSpec) -> bool| {
+        is_written(before) && !is_written(spec) && said["security"][name].is_null()
+    };
+    if is_gone("allowHostNetwork", |spec| spec.host_network) {
+        now.allow_host_network = false;
+    }
+    if was.privileged && is_gone("privileged", says_privileged) {
+        now.privileged = false;
+    }
+    if is_gone("readonlyRootfs", is_all_read_only) {
+        now.readonly_rootfs = false;
+    }
+    if was.syscall_policy == now.syscall_policy && is_gone("syscallPolicy", says_seccomp) {
+        now.syscall_policy.clear();
+    }
+    if spec.security.as_ref() != Some(&now) {
+        spec.security = (now != Security::default()).then_some(now);
+    }
+}
+
+fn says_privileged(spec: &PodSpec) -> bool {
+    containers(spec).any(|container| privileged(container).is_some())
+}
+
+fn says_seccomp(spec: &PodSpec) -> bool {
+    containers(spec).any(|container| seccomp(spec, container).is_some())
+}
+
+fn is_all_read_only(spec: &PodSpec) -> bool {
+    containers(spec).next().is_some()
+        && containers(spec).all(|container| read_only_root(container) == Some(true))
 }
 
 fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {

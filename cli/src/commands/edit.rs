@@ -3,7 +3,8 @@
 use std::{env, io::Write, path::Path, process::Command};
 
 use boss_client::WriteOptions;
-use boss_proto::{key::Key, manifest, v1};
+use boss_proto::{defaults, key::Key, manifest, v1};
+use serde_json::Value;
 
 use super::{get, manifests, target};
 use crate::{
@@ -40,10 +41,14 @@ pub(super) async fn run(args: &args::Edit, session: &Session) -> Result<Exit, Fa
                 terminal::note("nothing was changed");
                 return Ok(Exit::Ok);
             }
-            Ok(Some(object)) => match write(&key, object, session).await {
-                Ok(()) => return Ok(Exit::Ok),
-                Err(failure) => failure,
-            },
+            Ok(Some(mut changed)) => {
+                // The file has what the servers filled in, too, which nobody thinks of taking away.
+                defaults::forget_older_fields(&object, &mut changed, &Value::Null);
+                match write(&key, changed, session).await {
+                    Ok(()) => return Ok(Exit::Ok),
+                    Err(failure) => failure,
+                }
+            }
             Err(failure) => failure,
         };
         terminal::note(&refused.to_string());

@@ -41,7 +41,7 @@ pub(super) fn normalize(body: &mut Body) {
     }
 }
 
-fn template_mut(body: &mut Body) -> Option<&mut PodTemplateSpec> {
+pub(super) fn template_mut(body: &mut Body) -> Option<&mut PodTemplateSpec> {
     match body {
         Body::ReplicaSet(set) => set.spec.as_mut()?.template.as_mut(),
         Body::Deployment(deployment) => deployment.spec.as_mut()?.template.as_mut(),

@@ -51,7 +51,8 @@ impl Case<'_> {
         }
         let stored = self.stored(&key)?.ok_or_else(|| Refusal::NotFound { key: key.clone() })?;
         let patched = fields::merge_patch(bare(&stored.object), &patch);
-        let object = typed(patched)?;
+        let mut object = typed(patched)?;
+        defaults::forget_older_fields(&stored.object, &mut object, &patch);
         if object.key().as_ref() != Some(&key) {
             return Err(Refusal::invalid(
                 "metadata.name",
@@ -118,6 +119,7 @@ impl Case<'_> {
         let Some(stored) = stored else {
             return self.create_as(object, &key, &Manager::Applied(owners));
         };
+        defaults::forget_older_fields(&stored.object, &mut object, &wanted);
         // Who only takes finalizers away helps it to go.
         if stored.is_terminating() && finalizers(&object) == finalizers(&stored.object) {
             return Err(Refusal::BeingDeleted { key });

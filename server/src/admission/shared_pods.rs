@@ -32,7 +32,7 @@ impl Case<'_> {
             policy: TOLD_BY.to_owned(),
             result: Outcome::Warned.as_str().to_owned(),
             message: format!(
-                "{} selects the same pods: give the templates labels that differ, and select by them",
+                "spec.selector: {} selects the same pods: give the templates labels that differ, and select by them",
                 taker.key
             ),
         });

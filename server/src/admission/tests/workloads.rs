@@ -132,7 +132,8 @@ fn two_workloads_that_select_the_same_pods_are_told_of_each_other() {
     };
     let second = deployment("").replace("name: web", "name: second");
     assert!(
-        told(&second)[0].contains("deployments/web in namespace default selects the same pods"),
+        told(&second)[0]
+            .contains("spec.selector: deployments/web in namespace default selects the same pods"),
         "{:?}",
         told(&second)
     );
@@ -198,4 +199,54 @@ spec: {{match: {{kinds: [Pod]}}, validations: [{{expression: 'false', message: n
         &[SERVERS_GROUP],
     ))
     .unwrap();
+}
+
+/// The pods of a deployment after a write.
+fn pods_after(view: &View, write: Write) -> v1::PodSpec {
+    let Some(Proposed::Update(update)) = admit(view, &admin(), write, stamp()).unwrap().action
+    else {
+        panic!("it is an update")
+    };
+    boss_proto::references::spec_of(&update.object.unwrap()).unwrap().clone()
+}
+
+#[test]
+fn a_container_loses_the_privileges_that_are_taken_out_of_its_template() {
+    let template = |pod: &str, container: &str| {
+        let spec = format!("{{{pod} containers: [{{name: main, image: web, {container}}}]}}");
+        let text = format!("template: {{metadata: {{labels: {{app: web}}}}, spec: {spec}}}");
+        let text = workload("Deployment", &text);
+        object(&text.replace("{name: web}", "{name: web, namespace: default}"))
+    };
+    let apply = |object: &Object| {
+        Write::Apply(v1::ApplyRequest {
+            manifest: boss_proto::manifest::to_json(object).into(),
+            field_manager: "file".to_owned(),
+            ..Default::default()
+        })
+    };
+    let all = "securityContext: {privileged: true, readOnlyRootFilesystem: true, seccompProfile: {type: Unconfined}}";
+    let first = apply(&template("hostNetwork: true,", all));
+    let Some(Proposed::Create(created)) =
+        admit(&registry(CLUSTER), &admin(), first, stamp()).unwrap().action
+    else {
+        panic!("it is new")
+    };
+    let created = boss_proto::manifest::to_yaml(&created.object.unwrap());
+    let created = created.replacen("apiVersion: boss.dev/v1\n", "", 1);
+    let view = registry(&format!("{CLUSTER}\n---\n{created}"));
+    assert_eq!(pods_after(&view, apply(&template("", ""))).security, None);
+
+    let older = pods_after(&view, apply(&template("security: {readonlyRootfs: true},", "")));
+    let wanted = v1::Security { readonly_rootfs: true, ..Default::default() };
+    assert_eq!(older.security, Some(wanted), "what the manifest says itself stays");
+
+    let patch = r#"{"spec":{"template":{"spec":{"hostNetwork":false,"containers":[{"name":"main","image":"web"}]}}}}"#;
+    let patch = Write::Patch(v1::PatchRequest {
+        key: template("", "").key().map(|key| key.to_proto()),
+        merge_patch: patch.to_owned().into(),
+        ..Default::default()
+    });
+    let patched = pods_after(&view, patch);
+    assert_eq!((patched.security, &*patched.network.unwrap().mode), (None, "nat"));
 }
