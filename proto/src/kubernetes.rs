@@ -120,6 +120,7 @@ fn adapt_message(message: &str, value: &mut Value, path: &str, found: &mut Found
     fields.retain(|_, value| !value.is_null());
     match message {
         "PodSpec" => pods::adapt_spec(fields),
+        "Container" => pods::drop_overridden_variables(fields, path, found),
         "HorizontalPodAutoscalerSpec" => adapt_first_autoscaler(fields),
         "ResourceList" => pods::adapt_resources(fields, path, found),
         "ServiceAccountTokenProjection" => pods::shorten_token(fields),

@@ -84,6 +84,27 @@ pub(super) fn as_written(path: &str) -> String {
     written().unwrap_or_else(|| path.to_owned())
 }
 
+/// Of two variables with one name the later one counts there, and charts rely on it. The earlier one stays, for validation
+/// to name, where a value is made of it.
+pub(super) fn drop_overridden_variables(
+    container: &mut Map<String, Value>,
+    path: &str,
+    found: &mut Found,
+) {
+    let Some(Value::Array(env)) = container.get_mut("env") else { return };
+    for index in (0..env.len()).rev() {
+        let Some(name) = env[index]["name"].as_str() else { continue };
+        let later = &env[index + 1..];
+        let Some(next) = later.iter().position(|other| other["name"] == name) else { continue };
+        let reference = format!("$({name})");
+        let mut values = later[..=next].iter().filter_map(|other| other["value"].as_str());
+        if !values.any(|value| value.contains(&reference)) {
+            env.remove(index);
+            found.ignore(format!("{path}.env[{index}]"));
+        }
+    }
+}
+
 /// Tokens live for an hour at most and are renewed. Kubernetes writes seven seconds more into pods that it exports.
 pub(super) fn shorten_token(projection: &mut Map<String, Value>) {
     let seconds = projection.get("expirationSeconds").and_then(Value::as_u64);

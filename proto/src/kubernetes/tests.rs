@@ -287,3 +287,16 @@ fn our_own_manifests_stay_as_they_are() {
     assert_eq!(adapt(&mut value), Ok(Vec::new()));
     assert_eq!(value, before);
 }
+
+#[test]
+fn of_two_variables_with_one_name_the_later_one_counts() {
+    let pod = |env: &str| {
+        let text = "apiVersion: v1\nkind: Pod\nmetadata: {name: p}\nspec: {containers: [{name: c, env: [ENV]}]}";
+        adapted(&text.replace("ENV", env)).unwrap()
+    };
+    let (twice, ignored) = pod("{name: A, value: a}, {name: B, value: b}, {name: A, value: c}");
+    assert_eq!(twice, pod("{name: B, value: b}, {name: A, value: c}").0);
+    assert_eq!(ignored, ["spec.containers[0].env[0]"]);
+    let (used, ignored) = pod("{name: A, value: first}, {name: A, value: '$(A):more'}");
+    assert!(used.contains("first") && ignored.is_empty(), "{used}");
+}

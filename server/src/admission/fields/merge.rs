@@ -31,12 +31,32 @@ fn overlay_list(field: &str, live: &[Value], wanted: &[Value]) -> Value {
     let named = |item: &Value, list: &[Value]| {
         list.iter().position(|other| lists::name_of(kind, other) == lists::name_of(kind, item))
     };
-    let mut merged: Vec<Value> = live
-        .iter()
-        .map(|item| {
+    if lists::is_shared(field) {
+        let laid = |item: &Value| {
             named(item, wanted).map_or_else(|| item.clone(), |index| overlay(item, &wanted[index]))
-        })
-        .collect();
-    merged.extend(wanted.iter().filter(|item| named(item, live).is_none()).cloned());
+        };
+        let new = wanted.iter().filter(|item| named(item, live).is_none()).cloned();
+        return live.iter().map(laid).chain(new).collect();
+    }
+    // The manifest's order counts: init containers run in it, and variables name those before them. Items of others stay
+    // behind the one that they followed.
+    let mut others = vec![Vec::new(); wanted.len() + 1];
+    let mut laid = wanted.to_vec();
+    let mut behind = 0;
+    for item in live {
+        match named(item, wanted) {
+            Some(index) => {
+                laid[index] = overlay(item, &wanted[index]);
+                behind = index + 1;
+            }
+            None => others[behind].push(item.clone()),
+        }
+    }
+    let mut others = others.into_iter();
+    let mut merged = others.next().unwrap_or_default();
+    for (item, followers) in laid.into_iter().zip(others) {
+        merged.push(item);
+        merged.extend(followers);
+    }
     Value::Array(merged)
 }

@@ -152,6 +152,21 @@ fn items_of_keyed_lists_come_and_go_one_by_one_and_atomic_lists_whole() {
 }
 
 #[test]
+fn items_stand_in_the_order_of_the_manifest_and_those_of_others_keep_their_place() {
+    let list = |names: &str| {
+        let items: Vec<_> = names.chars().map(|name| json!({"name": name})).collect();
+        json!({"initContainers": items})
+    };
+    let mut managers = Managers::default();
+    let live = apply(&mut managers, "a", &json!({}), &list("bc"));
+    let live = apply(&mut managers, "a", &live, &list("acb"));
+    assert_eq!(live, list("acb"));
+    let live = apply(&mut managers, "other", &live, &list("x"));
+    assert_eq!(live, list("acbx"));
+    assert_eq!(apply(&mut managers, "a", &live, &list("nbc")), list("nbxc"));
+}
+
+#[test]
 fn other_writes_own_what_they_change_and_lose_what_they_remove() {
     let mut managers = Managers::default();
     let live = apply(&mut managers, "a", &json!({}), &json!({"spec": {"x": 1, "y": 1}}));
