@@ -10,13 +10,14 @@ use boss_proto::{
 use super::{Case, checks::Report};
 
 /// Who tells of something on a server, beside the agents of nodes.
-const SERVER_SOURCES: [&str; 17] = [
+const SERVER_SOURCES: [&str; 19] = [
     "bootstrap",
     "cron-jobs",
     "daemon-sets",
     "deployments",
     "event-retention",
     "evictions",
+    "failing-nodes",
     "garbage-collector",
     "jobs",
     "leases",
@@ -26,6 +27,7 @@ const SERVER_SOURCES: [&str; 17] = [
     "node-health",
     "replica-sets",
     "scheduler",
+    "services",
     "stateful-sets",
     "volume-claims",
 ];
