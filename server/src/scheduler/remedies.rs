@@ -24,10 +24,14 @@ pub(super) fn rooms(cluster: &Cluster) -> BTreeMap<NodeName, Amounts> {
 
 /// Each is enough by itself, as far as is known.
 pub(super) fn remedies(no_fit: &NoFit, rooms: &BTreeMap<NodeName, Amounts>) -> Vec<String> {
-    let Some(least) = no_fit.rejected.iter().map(|(_, reasons)| reasons.len()).min() else {
+    // A node that is too small, or has not the pod's files, is the last to be worked on.
+    let distance = |(node, reasons): &(NodeName, Vec<Rejected>)| {
+        (reasons.iter().any(|reason| is_for_good(reason, rooms.get(node))), reasons.len())
+    };
+    let Some(least) = no_fit.rejected.iter().map(distance).min() else {
         return vec!["start boss-node on a machine: the cluster has no node".to_owned()];
     };
-    let nearest = no_fit.rejected.iter().filter(|(_, reasons)| reasons.len() == least);
+    let nearest = no_fit.rejected.iter().filter(|rejected| distance(rejected) == least);
     let mut found = Vec::new();
     for (node, reasons) in nearest {
         let steps: Vec<String> =
@@ -41,6 +45,23 @@ pub(super) fn remedies(no_fit: &NoFit, rooms: &BTreeMap<NodeName, Amounts>) -> V
         }
     }
     found
+}
+
+/// Whether nothing that is done on the node would help.
+fn is_for_good(reason: &Rejected, room: Option<&Amounts>) -> bool {
+    match reason {
+        Rejected::Resources { resource, wanted, .. } => {
+            too_little(room, resource, *wanted).is_some()
+        }
+        Rejected::Claim(_) | Rejected::Leaving => true,
+        _ => false,
+    }
+}
+
+/// What an empty node has of a resource, if that is less than is wanted.
+fn too_little(room: Option<&Amounts>, resource: &str, wanted: u64) -> Option<u64> {
+    let mut named = room?.named().into_iter();
+    named.find(|(name, all)| *name == resource && *all < wanted).map(|(_, all)| all)
 }
 
 fn remedy(node: &NodeName, reason: &Rejected, room: Option<&Amounts>) -> String {
@@ -103,9 +124,7 @@ fn remedy(node: &NodeName, reason: &Rejected, room: Option<&Amounts>) -> String 
         ),
         Rejected::Claim(problem) => format!("see to its files: {problem}"),
         Rejected::Resources { resource, wanted, free } => {
-            let all = room.into_iter().flat_map(|room| room.named());
-            let all = all.filter(|(name, _)| name == resource).map(|(_, all)| all).next();
-            if let Some(all) = all.filter(|all| all < wanted) {
+            if let Some(all) = too_little(room, resource, *wanted) {
                 let all = amount(resource, all);
                 return format!(
                     "add a larger node, or ask for less {resource}: node {node} has {all} when it is empty"

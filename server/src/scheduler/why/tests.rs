@@ -25,6 +25,11 @@ fn remedies_are_for_the_nodes_that_lack_the_least() {
             "cpu=2",
             "add a larger node, or ask for less cpu: node n2 has 1.5 when it is empty",
         ),
+        (
+            "n1 cpu=1 | n2 cpu=4 cordoned",
+            "cpu=2",
+            "open node n2 for new pods again: bossctl uncordon n2",
+        ),
         ("n1 cordoned", "cpu=1", "open node n1 for new pods again: bossctl uncordon n1"),
         ("n1", "zone=a", "label a node that fits otherwise: bossctl label node n1 zone=a"),
     ] {
