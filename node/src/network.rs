@@ -48,8 +48,9 @@ pub use peers::Peers;
 pub use upkeep::Warning;
 pub use wish::{Policy, Wish};
 
-/// For the servers to take a pod that is to stop out of its services. Without them it stops all the same.
-const LEAVING_MAX: Duration = Duration::from_secs(1);
+/// For the servers to take a pod that is to stop out of its services, also when they must elect a leader first. Without them it
+/// stops all the same.
+const LEAVING_MAX: Duration = Duration::from_secs(5);
 /// For the other nodes, which hear of it when this one does.
 const OTHERS_DELAY: Duration = Duration::from_millis(100);
 
