@@ -1,6 +1,6 @@
 //! The command line of waiting. Knows no command's work.
 
-use std::str::FromStr;
+use std::{path::PathBuf, str::FromStr};
 
 use clap::Args;
 
@@ -10,8 +10,11 @@ use crate::output::Path;
 #[derive(Debug, Clone, Args)]
 pub struct Wait {
     /// KIND NAME..., or KIND/NAME...; KIND alone with --selector, --field-selector or --all
-    #[arg(required = true, value_name = "KIND NAME...")]
+    #[arg(required_unless_present = "files", value_name = "KIND NAME...")]
     pub what: Vec<String>,
+    /// The objects of these manifests
+    #[arg(short, long = "filename", value_name = "FILE", conflicts_with_all = ["what", "labels", "fields", "all"])]
+    pub files: Vec<PathBuf>,
     /// condition=NAME[=VALUE], jsonpath=PATH[=VALUE], delete or create; --timeout says for how long
     #[arg(long = "for", value_name = "GOAL")]
     pub goal: Goal,
@@ -24,6 +27,9 @@ pub struct Wait {
     /// All of the kind in the namespace
     #[arg(long)]
     pub all: bool,
+    /// Select in all namespaces
+    #[arg(short = 'A', long)]
+    pub all_namespaces: bool,
 }
 
 /// When waiting is over for an object.
@@ -71,7 +77,8 @@ impl FromStr for Goal {
                         None => (rest.to_owned(), None),
                     },
                 };
-                Ok(Self::Path { path: Path::parse(&path)?, value: value.map(str::to_owned) })
+                let value = value.map(|value| value.trim_matches(['"', '\'']).to_owned());
+                Ok(Self::Path { path: Path::parse(&path)?, value })
             }
             _ => Err("use condition=NAME[=VALUE], jsonpath=PATH[=VALUE], delete or create".into()),
         }
@@ -90,7 +97,7 @@ mod tests {
         assert_eq!("condition=Ready".parse(), condition("Ready", "True"));
         assert_eq!("condition=Ready=false".parse(), condition("Ready", "false"));
         let path = Path::parse(".status.phase").unwrap();
-        for text in ["jsonpath={.status.phase}=Running", "jsonpath=.status.phase=Running"] {
+        for text in ["jsonpath={.status.phase}=Running", "jsonpath=.status.phase='Running'"] {
             let value = Some("Running".to_owned());
             assert_eq!(text.parse(), Ok(Goal::Path { path: path.clone(), value }), "{text}");
         }

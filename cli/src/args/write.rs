@@ -6,6 +6,7 @@ use boss_proto::v1::Propagation;
 use clap::{Args, ValueEnum};
 
 use super::selector;
+use crate::patch;
 
 /// Who owns fields that bossctl writes, if the command line does not say.
 pub(super) const FIELD_MANAGER: &str = "bossctl";
@@ -18,13 +19,15 @@ pub enum DryRun {
     None,
     /// The servers do everything but the commit.
     Server,
+    /// The same; but `create KIND NAME` asks no server.
+    Client,
 }
 
 impl DryRun {
     /// Whether nothing is to be committed.
     #[must_use]
     pub fn is_dry(self) -> bool {
-        self == Self::Server
+        self != Self::None
     }
 
     /// What lines about it end with.
@@ -62,6 +65,12 @@ pub struct Apply {
     /// A file, a folder with .yaml, .yml and .json files, or - for standard input; may be repeated
     #[arg(short, long = "filename", required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
+    /// Read the folders in folders, too
+    #[arg(short = 'R', long)]
+    pub recursive: bool,
+    /// As for kubectl; the servers always merge
+    #[arg(long, hide = true)]
+    pub server_side: bool,
     /// Who owns the fields of the manifests
     #[arg(long, value_name = "NAME", default_value = FIELD_MANAGER)]
     pub field_manager: String,
@@ -78,7 +87,14 @@ impl Apply {
     #[must_use]
     pub fn plain(files: Vec<PathBuf>) -> Self {
         let field_manager = FIELD_MANAGER.to_owned();
-        Self { files, field_manager, force_conflicts: false, dry_run: DryRun::None }
+        Self {
+            files,
+            recursive: false,
+            server_side: false,
+            field_manager,
+            force_conflicts: false,
+            dry_run: DryRun::None,
+        }
     }
 }
 
@@ -99,9 +115,15 @@ pub struct Patch {
     /// KIND NAME, or KIND/NAME
     #[arg(required = true, num_args = 1..=2, value_name = "KIND NAME")]
     pub what: Vec<String>,
-    /// A JSON merge patch: {"metadata":{"labels":{"app":"web","old":null}}}
-    #[arg(short, long, value_name = "JSON")]
-    pub patch: String,
+    /// The patch, as JSON or YAML: {"metadata":{"labels":{"app":"web","old":null}}}
+    #[arg(short, long, value_name = "JSON", required_unless_present = "patch_file")]
+    pub patch: Option<String>,
+    /// A file with the patch, or - for standard input
+    #[arg(long, value_name = "FILE", conflicts_with = "patch")]
+    pub patch_file: Option<PathBuf>,
+    /// How the patch is read [default: strategic for workloads and services, else merge]
+    #[arg(long, value_enum, value_name = "TYPE")]
+    pub r#type: Option<patch::Type>,
     /// Patch the status alone
     #[arg(long)]
     pub status: bool,
@@ -155,6 +177,12 @@ pub struct Delete {
     /// Do not wait until they are gone
     #[arg(long)]
     pub no_wait: bool,
+    /// As for kubectl: --wait=false is --no-wait
+    #[arg(long, hide = true, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
+    pub wait: Option<bool>,
+    /// Kill their programs at once; the pods of a node that does not answer stay all the same
+    #[arg(long, visible_alias = "now")]
+    pub force: bool,
     /// How long to wait until they are gone
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = humantime::parse_duration)]
     pub wait_timeout: Duration,
@@ -179,6 +207,8 @@ impl Delete {
             cascade: Cascade::default(),
             dry_run: DryRun::default(),
             no_wait: false,
+            wait: None,
+            force: false,
             wait_timeout: Duration::from_secs(120),
             grace_period: None,
             ignore_not_found: false,

@@ -59,7 +59,8 @@ pub(super) async fn run(args: &args::Apply, session: &Session) -> Result<Exit, F
 /// Applies every object, tells what became of each, and goes on after a failure. Gives the keys of the objects that
 /// are now as wanted, and the exit code of the first failure.
 pub(super) async fn apply_files(args: &args::Apply, session: &Session) -> (Vec<Key>, Option<Exit>) {
-    let wanted = manifests::read(&args.files).into_iter().map(|read| Wanted::of(read?, session));
+    let files = if args.recursive { manifests::below(&args.files) } else { args.files.clone() };
+    let wanted = manifests::read(&files).into_iter().map(|read| Wanted::of(read?, session));
     let mut applying = Applying::new(args, session);
     let key = |wanted: &Result<Wanted, Failure>| wanted.as_ref().ok().map(|it| it.key.clone());
     for run in bulk::runs(wanted.collect(), key) {

@@ -1,90 +1,143 @@
-//! `bossctl create deployment` and `create job`: workloads of one container, without a file.
+//! `bossctl create KIND NAME`: workloads of one container, and what they need, without a file.
+
+mod config_map;
 
 use boss_client::WriteOptions;
 use boss_proto::{
     intent::NetworkMode,
-    labels,
+    kind::Kind,
     object::Resource,
     v1::{
-        Container, Deployment, DeploymentSpec, Job, JobSpec, Network, Object, ObjectMeta, PodSpec,
-        PodTemplateSpec,
+        Container, ContainerPort, CronJob, CronJobSpec, Deployment, DeploymentSpec, Job, JobSpec,
+        JobTemplateSpec, Network, Object, ObjectMeta, PodSpec, PodTemplateSpec,
     },
 };
 
+use super::{get, target};
 use crate::{
-    args::{CreateWorkload, Program},
+    args::{CreateWorkload, DryRun, Program},
     failure::{Exit, Failure},
+    output,
     session::Session,
     terminal,
 };
 
 pub(super) async fn run(args: &CreateWorkload, session: &Session) -> Result<Exit, Failure> {
-    let (CreateWorkload::Deployment { program, .. } | CreateWorkload::Job { program }) = args;
-    let what = || format!("cannot create {:?}", program.name);
-    labels::check_name(&program.name)
+    let (kind, new, program) = match args {
+        CreateWorkload::Deployment { new, program, .. } => (Kind::Deployment, new, Some(program)),
+        CreateWorkload::Job { new, program, .. } => (Kind::Job, new, Some(program)),
+        CreateWorkload::CronJob { new, program, .. } => (Kind::CronJob, new, Some(program)),
+        CreateWorkload::Namespace(new) => (Kind::Namespace, new, None),
+        CreateWorkload::ServiceAccount(new) => (Kind::ServiceAccount, new, None),
+        CreateWorkload::ConfigMap { new, .. } => (Kind::ConfigMap, new, None),
+        CreateWorkload::Secret { .. } => {
+            let why = "it has a command of its own, since others can read command lines";
+            return Err(Failure::bad_input("cannot create a secret so", why).or_next(
+                "bossctl secret create NAME --from-file [KEY=]FILE, or --from-stdin KEY",
+            ));
+        }
+    };
+    let what = || format!("cannot create {:?}", new.name);
+    kind.check_name(&new.name)
         .map_err(|problem| Failure::bad_input(what(), format!("the name {problem}")))?;
-    let has_networks = program.image.is_some() && super::run::has_networks(session).await;
-    let object = object(args, &session.namespace, has_networks.then_some(NetworkMode::Nat));
-    let options =
-        WriteOptions { dry_run: program.dry_run.is_dry(), field_manager: "bossctl".to_owned() };
-    let created = terminal::waiting("writing", session.client.create_with(object, &options)).await;
-    let created = created.map_err(|error| Failure::from_client(what(), &error))?;
-    let kind = created.kind().map_or("", |kind| kind.plural());
-    terminal::print(&format!("{kind}/{} created{}\n", program.name, program.dry_run.suffix()));
+    let is_local = new.dry_run == DryRun::Client;
+    let has_image = program.is_some_and(|program| program.image.is_some());
+    let has_networks = has_image && (is_local || super::run::has_networks(session).await);
+    let mut object = match args {
+        CreateWorkload::Job { from: Some(from), .. } => job_of_cron_job(from, session).await?,
+        args => object(args, has_networks.then_some(NetworkMode::Nat))
+            .map_err(|why| Failure::bad_input(what(), why))?,
+    };
+    if let Some(metadata) = object.metadata_mut() {
+        metadata.name.clone_from(&new.name);
+        // A manifest is for any namespace, unless one was named.
+        if kind.is_namespaced() && (!is_local || session.namespace_given) {
+            metadata.namespace.clone_from(&session.namespace);
+        }
+    }
+    if !is_local {
+        let options =
+            WriteOptions { dry_run: new.dry_run.is_dry(), field_manager: "bossctl".to_owned() };
+        let created = session.client.create_with(object, &options);
+        let created = terminal::waiting("writing", Box::pin(created)).await;
+        object = created.map_err(|error| Failure::from_client(what(), &error))?;
+        get::ManagedFields::Hidden.keep(&mut object);
+    }
+    terminal::print(&match new.output {
+        Some(format) => output::one(&object, format, session.now()),
+        None => format!("{}/{} created{}\n", kind.plural(), new.name, new.dry_run.suffix()),
+    });
     Ok(Exit::Ok)
 }
 
-/// With pods that have this network; else the usual one of their class.
-fn object(args: &CreateWorkload, namespace: &str, network: Option<NetworkMode>) -> Object {
-    match args {
-        CreateWorkload::Deployment { program, replicas } => {
-            let spec = DeploymentSpec {
-                replicas: Some(*replicas),
-                template: Some(template(program, Some("app"), network)),
-                ..DeploymentSpec::default()
-            };
-            let metadata = Some(metadata(program, namespace, Some("app")));
+/// Without its name. Its pods have this network; else the usual one of their class.
+fn object(args: &CreateWorkload, network: Option<NetworkMode>) -> Result<Object, String> {
+    let job = |program: &Program| {
+        let template = PodTemplateSpec { metadata: None, spec: Some(pod(program, None, network)?) };
+        Ok::<_, String>(Some(JobSpec { template: Some(template), ..JobSpec::default() }))
+    };
+    Ok(match args {
+        CreateWorkload::Deployment { new, program, replicas, port } => {
+            let labels = [("app".to_owned(), new.name.clone())].into();
+            let metadata = Some(ObjectMeta { labels, ..ObjectMeta::default() });
+            let spec = Some(pod(program, *port, network)?);
+            let template = Some(PodTemplateSpec { metadata: metadata.clone(), spec });
+            let spec = DeploymentSpec { replicas: Some(*replicas), template, ..Default::default() };
             Deployment { metadata, spec: Some(spec), ..Deployment::default() }.into_object()
         }
-        CreateWorkload::Job { program } => {
-            let spec =
-                JobSpec { template: Some(template(program, None, network)), ..JobSpec::default() };
-            let metadata = Some(metadata(program, namespace, None));
-            Job { metadata, spec: Some(spec), ..Job::default() }.into_object()
+        CreateWorkload::Job { program, .. } => {
+            Job { spec: job(program)?, ..Job::default() }.into_object()
         }
-    }
+        CreateWorkload::CronJob { program, schedule, .. } => {
+            let job_template = Some(JobTemplateSpec { metadata: None, spec: job(program)? });
+            let spec =
+                CronJobSpec { schedule: schedule.clone(), job_template, ..Default::default() };
+            CronJob { spec: Some(spec), ..CronJob::default() }.into_object()
+        }
+        CreateWorkload::Namespace(_) => Object::empty(Kind::Namespace),
+        CreateWorkload::ServiceAccount(_) => Object::empty(Kind::ServiceAccount),
+        CreateWorkload::Secret { .. } => Object::empty(Kind::Secret),
+        CreateWorkload::ConfigMap { from_literal, from_file, .. } => {
+            config_map::of(from_literal, from_file)?.into_object()
+        }
+    })
 }
 
-fn metadata(program: &Program, namespace: &str, label: Option<&str>) -> ObjectMeta {
-    ObjectMeta {
-        name: program.name.clone(),
-        namespace: namespace.to_owned(),
-        labels: label.map(|label| (label.to_owned(), program.name.clone())).into_iter().collect(),
-        ..ObjectMeta::default()
-    }
-}
-
-fn template(
+fn pod(
     program: &Program,
-    label: Option<&str>,
+    port: Option<u16>,
     network: Option<NetworkMode>,
-) -> PodTemplateSpec {
+) -> Result<PodSpec, String> {
+    if program.image.is_none() && program.command.is_empty() {
+        return Err("it would run nothing: name an --image, or a program behind --".to_owned());
+    }
+    let port = port.map(|port| ContainerPort { container_port: port.into(), ..Default::default() });
     let container = Container {
         name: "main".to_owned(),
         image: program.image.clone().unwrap_or_default(),
         command: program.command.clone(),
+        ports: port.into_iter().collect(),
         ..Container::default()
     };
     let class = if program.image.is_some() { "container" } else { "process" };
-    let spec = PodSpec {
+    Ok(PodSpec {
         sandbox_class: class.to_owned(),
         containers: vec![container],
         network: network.map(|mode| Network { mode: mode.to_string(), ..Network::default() }),
         ..PodSpec::default()
-    };
-    let labels = label.map(|label| (label.to_owned(), program.name.clone()));
-    let metadata = ObjectMeta { labels: labels.into_iter().collect(), ..ObjectMeta::default() };
-    PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }
+    })
+}
+
+/// It belongs to nobody, so that the cron job neither counts nor deletes it.
+async fn job_of_cron_job(from: &str, session: &Session) -> Result<Object, Failure> {
+    let key = target::key(session, Kind::CronJob, &target::named(Kind::CronJob, from)?);
+    let cron = terminal::waiting("asking", get::fetch(&key, session)).await?;
+    let template =
+        CronJob::from_object(&cron).and_then(|it| it.spec.as_ref()?.job_template.clone());
+    let JobTemplateSpec { metadata, spec } = template.unwrap_or_default();
+    let ObjectMeta { labels, annotations, .. } = metadata.unwrap_or_default();
+    let metadata = Some(ObjectMeta { labels, annotations, ..ObjectMeta::default() });
+    Ok(Job { metadata, spec, ..Job::default() }.into_object())
 }
 
 #[cfg(test)]
@@ -97,7 +150,7 @@ mod tests {
     fn parse(line: &str) -> Option<Object> {
         let cli = Cli::try_parse_from(line.split_whitespace()).ok()?;
         let Command::Create(args) = cli.command else { return None };
-        Some(object(&args.workload?, "default", None))
+        object(&args.workload?, None).ok()
     }
 
     #[test]

@@ -10,6 +10,7 @@ use boss_client::{
 use boss_proto::{
     key::Key,
     kind::Kind,
+    object::Resource,
     v1::{self, streamed_result::Outcome, streamed_write::Operation},
 };
 use futures_util::StreamExt;
@@ -29,6 +30,11 @@ use crate::{
 const WATCHED_ALONE_MAX: usize = 16;
 
 pub(super) async fn run(args: &args::Delete, session: &Session) -> Result<Exit, Failure> {
+    let args = &args::Delete {
+        no_wait: args.no_wait || args.wait == Some(false),
+        grace_period: args.grace_period.or(args.force.then_some(0)),
+        ..args.clone()
+    };
     let mut deleting = Deleting { args, session, first: None };
     if args.selects() {
         deleting.selected().await?;
@@ -101,6 +107,11 @@ impl Deleting<'_> {
             grace_period_seconds: self.args.grace_period,
             dry_run: self.args.dry_run.is_dry(),
         };
+        // What makes pods goes before them, or it would make others.
+        let mut kinds = kinds;
+        kinds.sort_by_key(|kind| {
+            [Kind::Job, Kind::ReplicaSet, Kind::Pod].iter().position(|it| it == kind)
+        });
         for kind in kinds {
             let failed = |error: Error| {
                 Failure::from_client(format!("cannot delete {}", kind.plural()), &error)
@@ -270,15 +281,30 @@ impl Deleting<'_> {
             Ok(gone) => gone.map_err(|error| cannot_delete(key, &error)),
             Err(_elapsed) => {
                 let patience = humantime::format_duration(self.patience());
-                let why = format!("still there after {patience}");
-                let next = format!(
+                let mut why = format!("still there after {patience}");
+                let mut next = format!(
                     "bossctl describe {} shows what it waits for",
                     target::words(key, self.session)
                 );
+                if let Some(node) = self.silent_node_of(key).await {
+                    why = format!("{why}: node {node} does not answer, and the pod may still run");
+                    next = format!(
+                        "start its agent; if the machine is off for good: bossctl delete node {node}"
+                    );
+                }
                 let what = format!("cannot delete {key}");
                 Err(Failure::new(Exit::Unavailable, what, why).or_next(next))
             }
         }
+    }
+
+    /// The node of a pod, if it is that which keeps the pod from going.
+    async fn silent_node_of(&self, key: &Key) -> Option<String> {
+        let pod = v1::Pod::try_from_object(self.session.client.get(key).await.ok()?).ok()?;
+        let name = pod.spec.map(|spec| spec.node_name).filter(|name| !name.is_empty())?;
+        let node = self.session.client.get(&Key::cluster(Kind::Node, &*name)).await.ok()?;
+        let conditions = v1::Node::try_from_object(node).ok()?.status?.conditions;
+        conditions.iter().any(|it| it.r#type == "Ready" && it.status == "Unknown").then_some(name)
     }
 
     fn tell(&mut self, told: Result<String, Failure>) {

@@ -15,23 +15,8 @@ use crate::{
     terminal,
 };
 
-/// What `all` stands for: pods, and what makes pods.
-const ALL: &[Kind] = &[
-    Kind::Pod,
-    Kind::ReplicaSet,
-    Kind::Deployment,
-    Kind::DaemonSet,
-    Kind::StatefulSet,
-    Kind::Service,
-    Kind::Job,
-    Kind::CronJob,
-];
-
 pub(super) async fn run(args: &args::Get, session: &Session) -> Result<Exit, Failure> {
-    let target = match &args.what[..] {
-        [all] if all == "all" => Target::All(ALL.to_vec()),
-        what => target::parse(what)?,
-    };
+    let target = target::parse(&args.what)?;
     if args.watch {
         let Layout::Format(format) = args.output else {
             let why = "changes come in a format: table, wide, json, yaml or name";

@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use boss_client::{Error, PatchOptions, Query, WriteOptions};
+use boss_client::{Error, PatchOptions, WriteOptions};
 use boss_proto::{key::Key, v1};
 use serde_json::json;
 
 use super::{
     apply,
-    target::{self, Target},
+    target::{self, Choice},
 };
 use crate::{
     args,
@@ -101,31 +101,9 @@ fn split(words: &[String]) -> Result<(Changes, Vec<String>), Failure> {
 }
 
 async fn keys(what: &[String], args: &args::Label, session: &Session) -> Result<Vec<Key>, Failure> {
-    let selects = args.all || args.labels.is_some();
-    let bad = |why| Err(Failure::bad_input("cannot tell which objects are meant", why));
-    match target::parse(what)? {
-        Target::Named(_) if selects => bad("names and a selection do not go together"),
-        Target::All(_) if !selects => bad("no name was given: KIND NAME..., -l LABELS or --all"),
-        Target::Named(named) => {
-            named.iter().try_for_each(|(kind, _)| target::refuse_namespace(*kind, session))?;
-            Ok(named.iter().map(|(kind, name)| target::key(session, *kind, name)).collect())
-        }
-        Target::All(kinds) => {
-            let mut keys = Vec::new();
-            for kind in kinds {
-                target::refuse_namespace(kind, session)?;
-                let namespace = if kind.is_namespaced() { &*session.namespace } else { "" };
-                let labels = args.labels.clone().unwrap_or_default();
-                let query = Query::all(kind).in_namespace(namespace).labels(labels);
-                let listed = terminal::waiting("asking", session.client.list(&query)).await;
-                let listed = listed.map_err(|error| {
-                    Failure::from_client(format!("cannot list {}", kind.plural()), &error)
-                })?;
-                keys.extend(listed.objects.iter().filter_map(v1::Object::key));
-            }
-            Ok(keys)
-        }
-    }
+    let keys = Choice::of(what, args.labels.as_deref(), args.all).keys(session).await?;
+    keys.iter().try_for_each(|key| target::refuse_namespace(key.kind, session))?;
+    Ok(keys)
 }
 
 /// What became of the object, in a word.

@@ -31,6 +31,28 @@ pub(super) fn read(paths: &[PathBuf]) -> Vec<Result<Manifest, Failure>> {
     refuse_contradictions(read_all(paths))
 }
 
+/// These paths, and the folders with manifests at any depth below them. Hidden folders and links to folders are left out. A path
+/// without any manifest stays, for reading it to say so.
+pub(super) fn below(paths: &[PathBuf]) -> Vec<PathBuf> {
+    let of_path = |path: &PathBuf| {
+        let folders = if path.is_dir() { folders_with_manifests(path) } else { Vec::new() };
+        if folders.is_empty() { vec![path.clone()] } else { folders }
+    };
+    paths.iter().flat_map(of_path).collect()
+}
+
+fn folders_with_manifests(folder: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    let inner = entries.filter(|entry| {
+        entry.file_type().is_ok_and(|it| it.is_dir())
+            && !entry.file_name().to_string_lossy().starts_with('.')
+    });
+    let inner: BTreeSet<_> = inner.map(|entry| entry.path()).collect();
+    let is_empty = manifests_in(folder).is_ok_and(|files| files.is_empty());
+    let own = (!is_empty).then(|| folder.to_owned());
+    own.into_iter().chain(inner.iter().flat_map(|inner| folders_with_manifests(inner))).collect()
+}
+
 /// The same object twice, and not the same: the last one would win, and nobody means that. Who repeats a namespace in each
 /// file is not in the way.
 fn refuse_contradictions(found: Vec<Result<Manifest, Failure>>) -> Vec<Result<Manifest, Failure>> {
@@ -313,5 +335,17 @@ mod tests {
         }
         fs::write(&file, b"a: caf\xe9\n").unwrap();
         assert_eq!(names(&[file]), [Err(Exit::BadInput)]);
+    }
+
+    #[test]
+    fn folders_in_folders_are_read_when_asked_for() {
+        let directory = tempfile::tempdir().unwrap();
+        for (folder, name) in [("b", "two"), ("a/deep", "one"), (".git", "no")] {
+            let folder = directory.path().join(folder);
+            fs::create_dir_all(&folder).unwrap();
+            fs::write(folder.join("pod.yaml"), POD.replace("NAME", name)).unwrap();
+        }
+        let found = names(&below(&[directory.path().to_owned()]));
+        assert_eq!(found, [Ok("one".into()), Ok("two".into())]);
     }
 }

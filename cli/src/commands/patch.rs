@@ -1,39 +1,106 @@
-//! `bossctl patch`: changes what a JSON merge patch names, and nothing else.
+//! `bossctl patch`: changes what a patch names, and nothing else. Servers take JSON merge patches; the other types become one
+//! here, for the very version of the object that they were laid over.
 
-use boss_client::{PatchOptions, WriteOptions};
+use boss_client::{Error, PatchOptions, WriteOptions};
+use boss_proto::{key::Key, manifest, v1};
 use serde_json::Value;
 
-use super::{apply, target};
+use super::{apply, get, manifests, target};
 use crate::{
     args,
     failure::{Exit, Failure},
+    patch::{Type, difference, operations, strategic, usual_type},
     session::Session,
     terminal,
 };
+
+/// Its controllers write a workload, too, all the time while it is rolled out.
+const ATTEMPTS_MAX: usize = 10;
+
+/// Makes the changed object of an object and a patch.
+type Apply = fn(Value, &Value) -> Result<Value, String>;
 
 pub(super) async fn run(args: &args::Patch, session: &Session) -> Result<Exit, Failure> {
     let (kind, name) = target::parse_one(&args.what)?;
     target::refuse_namespace(kind, session)?;
     let key = target::key(session, kind, &name);
-    let what = || format!("cannot patch {key}");
-    let patch: Value = serde_json::from_str(&args.patch)
-        .map_err(|error| Failure::bad_input(what(), format!("--patch is not JSON: {error}")))?;
-    let options = PatchOptions {
-        status: args.status,
-        preconditions: None,
-        write: WriteOptions {
-            dry_run: args.dry_run.is_dry(),
-            field_manager: args.field_manager.clone(),
-        },
+    let patch = read(args).map_err(|why| Failure::bad_input(cannot_patch(&key), why))?;
+    let r#type = args.r#type.unwrap_or_else(|| usual_type(kind));
+    if patch.is_array() && r#type != Type::Json {
+        let why = "the patch is a list of operations";
+        return Err(Failure::bad_input(cannot_patch(&key), why).or_next("say --type json"));
+    }
+    let object = match r#type {
+        Type::Json => lay_over(&key, operations::apply, &patch, args, session).await?,
+        Type::Strategic if strategic::differs_from_merge(&patch) => {
+            lay_over(&key, strategic::apply, &patch, args, session).await?
+        }
+        Type::Strategic | Type::Merge => {
+            let sent = send(&key, &patch, None, args, session).await;
+            let object = sent.map_err(|error| Failure::from_client(cannot_patch(&key), &error))?;
+            if args.r#type.is_none() && strategic::differs_from_merge(&patch) {
+                terminal::note("warning: lists were replaced; --type strategic merges their items");
+            }
+            object
+        }
     };
-    let patched = terminal::waiting("patching", session.client.patch(&key, &patch, &options)).await;
-    let object = patched.map_err(|error| Failure::from_client(what(), &error))?;
     apply::warn_if_going(&object);
-    terminal::print(&format!(
-        "{}/{} patched{}\n",
-        key.kind.plural(),
-        key.name,
-        args.dry_run.suffix()
-    ));
+    terminal::print(&format!("{}/{name} patched{}\n", kind.plural(), args.dry_run.suffix()));
     Ok(Exit::Ok)
+}
+
+fn read(args: &args::Patch) -> Result<Value, String> {
+    let text = match &args.patch_file {
+        Some(file) => {
+            manifests::read_text(file).map_err(|error| format!("{}: {error}", file.display()))?
+        }
+        None => args.patch.clone().unwrap_or_default(),
+    };
+    // JSON with a quote too few would be YAML that means something else.
+    match text.trim_start().starts_with(['{', '[']) && text.contains('"') {
+        true => serde_json::from_str(&text).map_err(|why| format!("the patch is not JSON: {why}")),
+        false => manifest::value_from_yaml(&text)
+            .map_err(|why| format!("the patch is neither JSON nor YAML: {why}")),
+    }
+}
+
+async fn lay_over(
+    key: &Key,
+    apply: Apply,
+    patch: &Value,
+    args: &args::Patch,
+    session: &Session,
+) -> Result<v1::Object, Failure> {
+    let mut attempts = 1;
+    loop {
+        let object = terminal::waiting("asking", get::fetch(key, session)).await?;
+        let before = manifest::to_value(&object);
+        let after = apply(before.clone(), patch)
+            .map_err(|why| Failure::bad_input(cannot_patch(key), why))?;
+        let seen = object.metadata().map(|metadata| v1::Preconditions {
+            resource_version: Some(metadata.resource_version),
+            uid: Some(metadata.uid.clone()),
+        });
+        match send(key, &difference(&before, &after), seen, args, session).await {
+            Err(Error::Conflict { .. }) if attempts < ATTEMPTS_MAX => attempts += 1,
+            sent => return sent.map_err(|error| Failure::from_client(cannot_patch(key), &error)),
+        }
+    }
+}
+
+async fn send(
+    key: &Key,
+    merge_patch: &Value,
+    preconditions: Option<v1::Preconditions>,
+    args: &args::Patch,
+    session: &Session,
+) -> Result<v1::Object, Error> {
+    let write =
+        WriteOptions { dry_run: args.dry_run.is_dry(), field_manager: args.field_manager.clone() };
+    let options = PatchOptions { status: args.status, preconditions, write };
+    terminal::waiting("patching", Box::pin(session.client.patch(key, merge_patch, &options))).await
+}
+
+fn cannot_patch(key: &Key) -> String {
+    format!("cannot patch {key}")
 }

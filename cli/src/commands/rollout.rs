@@ -4,18 +4,22 @@ mod blocking;
 mod history;
 mod progress;
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use boss_client::{Error, Query, WriteOptions, watch::Item};
 use boss_proto::{
     key::Key,
     kind::Kind,
+    manifest,
     object::Resource,
     v1::{self, Deployment, PodTemplateSpec, object::Body},
 };
 
 use self::{history::Former, progress::Progress};
-use super::{get, pods_of, target};
+use super::{
+    get, pods_of,
+    target::{self, Choice},
+};
 use crate::{
     args::{self, DryRun},
     failure::{Exit, Failure},
@@ -31,11 +35,15 @@ pub(super) async fn run(args: &args::Rollout, session: &Session) -> Result<Exit,
     use args::Rollout;
     match args {
         Rollout::Status(args) => status(args, session).await,
-        Rollout::History(args) => history(args, session).await,
+        Rollout::History { workload, revision } => history(workload, *revision, session).await,
         Rollout::Undo(args) => undo(args, session).await,
         Rollout::Pause(args) => set_paused(args, true, session).await,
         Rollout::Resume(args) => set_paused(args, false, session).await,
-        Rollout::Restart(args) => restart(args, session).await,
+        Rollout::Restart(args) => {
+            let keys = Choice::of(&args.what, args.labels.as_deref(), args.all);
+            let keys = keys.some_keys(session).await?;
+            Ok(target::for_each(keys, async |key| restart(key, session).await).await)
+        }
     }
 }
 
@@ -56,7 +64,7 @@ fn deployment_key(args: &args::Workload, session: &Session) -> Result<Key, Failu
 
 async fn status(args: &args::RolloutStatus, session: &Session) -> Result<Exit, Failure> {
     let key = key_of(&args.workload.what, session)?;
-    if args.no_wait {
+    if args.no_wait || args.watch == Some(false) {
         return Ok(tell(&progress_of(&get::fetch(&key, session).await?, &key)?, &key));
     }
     let waiting = follow(&key, session);
@@ -180,26 +188,36 @@ async fn formers_of(key: &Key, session: &Session) -> Result<(v1::Object, Vec<For
     Ok((object, formers))
 }
 
-async fn history(args: &args::Workload, session: &Session) -> Result<Exit, Failure> {
+async fn history(
+    args: &args::Workload,
+    revision: Option<u64>,
+    session: &Session,
+) -> Result<Exit, Failure> {
     let key = key_of(&args.what, session)?;
     let (_, formers) = formers_of(&key, session).await?;
-    terminal::print(&output::plain(&history::COLUMNS, &history::rows(&formers)));
+    terminal::print(&match revision.filter(|revision| *revision > 0) {
+        None => output::plain(&history::COLUMNS, &history::rows(&formers)),
+        Some(revision) => {
+            let found = history::template_of(&formers, revision);
+            let (_, template) = found.ok_or_else(|| no_such_template("show", &key))?;
+            manifest::value_to_yaml(&serde_json::json!(template))
+        }
+    });
     Ok(Exit::Ok)
+}
+
+fn no_such_template(verb: &str, key: &Key) -> Failure {
+    let next =
+        format!("bossctl rollout history {}/{} shows what there is", key.kind.plural(), key.name);
+    Failure::new(Exit::NotFound, format!("cannot {verb} {key}"), "there is no such template")
+        .or_next(next)
 }
 
 async fn undo(args: &args::UndoRollout, session: &Session) -> Result<Exit, Failure> {
     let key = key_of(&args.workload.what, session)?;
     let (_, formers) = formers_of(&key, session).await?;
     let former = history::template_of(&formers, args.to_revision);
-    let (revision, former) = former.ok_or_else(|| {
-        let next = format!(
-            "bossctl rollout history {}/{} shows what there is",
-            key.kind.plural(),
-            key.name
-        );
-        Failure::new(Exit::NotFound, format!("cannot undo {key}"), "there is no such template")
-            .or_next(next)
-    })?;
+    let (revision, former) = former.ok_or_else(|| no_such_template("undo", &key))?;
     let back = |object: &mut v1::Object| {
         if is_paused(object) {
             return Err(Failure::new(Exit::Conflict, format!("cannot undo {key}"), "it is paused")
@@ -240,21 +258,29 @@ async fn set_paused(
     Ok(Exit::Ok)
 }
 
-async fn restart(args: &args::Workload, session: &Session) -> Result<Exit, Failure> {
-    let key = key_of(&args.what, session)?;
-    let now = i64::try_from(session.now() / 1_000).unwrap_or_default();
+async fn restart(key: &Key, session: &Session) -> Result<(), Failure> {
+    // Seconds would not tell two restarts apart that follow each other at once.
+    let now = humantime::format_rfc3339_millis(UNIX_EPOCH + Duration::from_millis(session.now()));
     let again = |object: &mut v1::Object| {
+        if is_paused(object) {
+            return Err(Failure::new(
+                Exit::Conflict,
+                format!("cannot restart {key}"),
+                "it is paused",
+            )
+            .or_next("bossctl rollout resume first"));
+        }
         let template = template_mut(object).ok_or_else(|| {
             Failure::bad_input(format!("cannot restart {key}"), "it replaces no pods")
                 .or_next("restart a deployment, a daemon set or a stateful set")
         })?;
         let annotations = &mut template.metadata.get_or_insert_default().annotations;
-        annotations.insert(RESTARTED_AT.to_owned(), output::rfc3339(now));
+        annotations.insert(RESTARTED_AT.to_owned(), now.to_string());
         Ok(())
     };
-    change(&key, DryRun::None, session, again).await?;
+    change(key, DryRun::None, session, again).await?;
     terminal::print(&format!("{}/{} restarts\n", key.kind.plural(), key.name));
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 /// The template by which the workload replaces its pods when it changes.

@@ -1,9 +1,15 @@
 //! `bossctl scale`: how many pods a workload is to have. Needs the right to that and to nothing else of it.
 
 use boss_client::WriteOptions;
-use boss_proto::v1::{Preconditions, object::Body};
+use boss_proto::{
+    key::Key,
+    v1::{Preconditions, object::Body},
+};
 
-use super::{get, rollout};
+use super::{
+    get,
+    target::{self, Choice},
+};
 use crate::{
     args,
     failure::{Exit, Failure},
@@ -12,11 +18,17 @@ use crate::{
 };
 
 pub(super) async fn run(args: &args::Scale, session: &Session) -> Result<Exit, Failure> {
-    let key = rollout::key_of(&args.workload.what, session)?;
+    let chosen = &args.workloads;
+    let keys = Choice::of(&chosen.what, chosen.labels.as_deref(), chosen.all);
+    let keys = keys.some_keys(session).await?;
+    Ok(target::for_each(keys, async |key| scale(key, args, session).await).await)
+}
+
+async fn scale(key: &Key, args: &args::Scale, session: &Session) -> Result<(), Failure> {
     let what = || format!("cannot scale {key}");
     let mut preconditions = None;
     if let Some(expected) = args.current_replicas {
-        let object = get::fetch(&key, session).await?;
+        let object = get::fetch(key, session).await?;
         let found = match &object.body {
             Some(Body::Deployment(deployment)) => {
                 deployment.spec.as_ref().and_then(|spec| spec.replicas)
@@ -35,7 +47,7 @@ pub(super) async fn run(args: &args::Scale, session: &Session) -> Result<Exit, F
     }
     let options =
         WriteOptions { dry_run: args.dry_run.is_dry(), field_manager: "bossctl-scale".to_owned() };
-    let scaled = session.client.scale(&key, args.replicas, preconditions, &options);
+    let scaled = session.client.scale(key, args.replicas, preconditions, &options);
     terminal::waiting("scaling", scaled)
         .await
         .map_err(|error| Failure::from_client(what(), &error))?;
@@ -45,5 +57,5 @@ pub(super) async fn run(args: &args::Scale, session: &Session) -> Result<Exit, F
         key.name,
         args.dry_run.suffix()
     ));
-    Ok(Exit::Ok)
+    Ok(())
 }

@@ -1,4 +1,4 @@
-//! `bossctl set image`: other images for the containers of a workload.
+//! `bossctl set`: other images and variables for the containers of a workload.
 
 use boss_proto::{
     image::Reference,
@@ -7,19 +7,48 @@ use boss_proto::{
 
 use super::rollout;
 use crate::{
-    args,
+    args::{self, DryRun},
     failure::{Exit, Failure},
     session::Session,
     terminal,
 };
 
 pub(super) async fn run(args: &args::Set, session: &Session) -> Result<Exit, Failure> {
-    let args::Set::Image(args) = args;
-    let Some((what, images)) = args.what.split_first() else {
-        return Err(Failure::bad_input("cannot set images", "no workload was named"));
-    };
-    let key = rollout::key_of(std::slice::from_ref(what), session)?;
-    let images = images.iter().map(|text| parse(text)).collect::<Result<Vec<_>, _>>()?;
+    match args {
+        args::Set::Image(args) => {
+            let (what, images) = split(&args.what)?;
+            let images = images.iter().map(|text| parse(text)).collect::<Result<Vec<_>, _>>()?;
+            let set = |it: &mut PodTemplateSpec| apply(it, &images).map_err(str::to_owned);
+            change(what, "image", args.dry_run, session, set).await
+        }
+        args::Set::Env { what, containers, dry_run } => {
+            let (what, words) = split(what)?;
+            let words = words.iter().map(|text| variable(text)).collect::<Result<Vec<_>, _>>()?;
+            let set = |it: &mut PodTemplateSpec| set_variables(it, containers, &words);
+            change(what, "env", *dry_run, session, set).await
+        }
+    }
+}
+
+/// The words that name the workload, `KIND/NAME` or `KIND NAME`, and the rest.
+fn split(words: &[String]) -> Result<(&[String], &[String]), Failure> {
+    let is_one = words.first().is_some_and(|word| word.contains('/'));
+    let parts = words.split_at_checked(if is_one { 1 } else { 2 });
+    parts.filter(|(_, rest)| !rest.is_empty()).ok_or_else(|| {
+        Failure::bad_input("cannot tell what to set", "write KIND/NAME, then NAME=VALUE")
+    })
+}
+
+/// Changes the template of a workload; `set` names a container that is not there.
+async fn change(
+    what: &[String],
+    part: &str,
+    dry_run: DryRun,
+    session: &Session,
+    set: impl Fn(&mut PodTemplateSpec) -> Result<(), String>,
+) -> Result<Exit, Failure> {
+    let key = rollout::key_of(what, session)?;
+    let bad = |why: String| Failure::bad_input(format!("cannot change {key}"), why);
     let set = |object: &mut v1::Object| {
         let template = match object.body.as_mut() {
             Some(Body::CronJob(job)) => job
@@ -28,18 +57,52 @@ pub(super) async fn run(args: &args::Set, session: &Session) -> Result<Exit, Fai
                 .and_then(|spec| spec.job_template.as_mut()?.spec.as_mut()?.template.as_mut()),
             _ => rollout::template_mut(object),
         };
-        let template = template.ok_or_else(|| {
-            Failure::bad_input(format!("cannot change {key}"), "it has no template that may change")
-        })?;
-        apply(template, &images).map_err(|missing| {
-            let why = format!("it has no container {missing:?}");
-            Failure::bad_input(format!("cannot change {key}"), why)
+        let template = template.ok_or_else(|| bad("it has no template that may change".into()))?;
+        set(template).map_err(|missing| {
+            let containers = template.spec.iter().flat_map(|spec| &spec.containers);
+            let names: Vec<_> = containers.map(|container| &*container.name).collect();
+            bad(format!("it has no container {missing:?}"))
+                .or_next(format!("one of {}, or * for all", names.join(", ")))
         })
     };
-    rollout::change(&key, args.dry_run, session, set).await?;
-    let suffix = args.dry_run.suffix();
-    terminal::print(&format!("{}/{} image updated{suffix}\n", key.kind.plural(), key.name));
+    rollout::change(&key, dry_run, session, set).await?;
+    let suffix = dry_run.suffix();
+    terminal::print(&format!("{}/{} {part} updated{suffix}\n", key.kind.plural(), key.name));
     Ok(Exit::Ok)
+}
+
+/// A name with its value; none takes the variable away.
+fn variable(text: &str) -> Result<(&str, Option<&str>), Failure> {
+    let set = text.split_once('=').map(|(name, value)| (name, Some(value)));
+    let said = set.or_else(|| Some((text.strip_suffix('-')?, None)));
+    said.filter(|(name, _)| !name.is_empty()).ok_or_else(|| {
+        Failure::bad_input(format!("cannot read {text:?}"), "write NAME=VALUE, or NAME-")
+    })
+}
+
+fn set_variables(
+    template: &mut PodTemplateSpec,
+    container: &str,
+    variables: &[(&str, Option<&str>)],
+) -> Result<(), String> {
+    let spec = template.spec.get_or_insert_default();
+    let all = spec.init_containers.iter_mut().chain(&mut spec.containers);
+    let chosen: Vec<_> = all.filter(|it| container == "*" || it.name == container).collect();
+    if chosen.is_empty() {
+        return Err(container.to_owned());
+    }
+    for env in chosen.into_iter().map(|container| &mut container.env) {
+        for (name, value) in variables {
+            let place = env.iter().position(|it| it.name == *name);
+            let new = value.map(|value| v1::EnvVar {
+                name: (*name).to_owned(),
+                value: value.to_owned(),
+                ..v1::EnvVar::default()
+            });
+            env.splice(place.map_or(env.len()..env.len(), |place| place..place + 1), new);
+        }
+    }
+    Ok(())
 }
 
 fn parse(text: &str) -> Result<(&str, &str), Failure> {
@@ -100,5 +163,18 @@ mod tests {
                 && parse("main=r/x:").is_err()
                 && parse("main=r/x:1").is_ok()
         );
+    }
+
+    #[test]
+    fn variables_keep_their_place_and_new_ones_come_last() {
+        let spec = PodSpec { containers: vec![Container::default()], ..PodSpec::default() };
+        let mut template = PodTemplateSpec { spec: Some(spec), ..PodTemplateSpec::default() };
+        let words = ["A=1", "B=2", "C=3", "A=x-", "B-", "D-"].map(|word| variable(word).unwrap());
+        assert_eq!(set_variables(&mut template, "side", &words), Err("side".to_owned()));
+        set_variables(&mut template, "*", &words).unwrap();
+        let env = template.spec.unwrap().containers.remove(0).env;
+        let env: Vec<_> = env.iter().map(|it| (&*it.name, &*it.value)).collect();
+        assert_eq!(env, [("A", "x-"), ("C", "3")]);
+        assert!(variable("A").is_err() && variable("=1").is_err());
     }
 }

@@ -1,8 +1,23 @@
-//! Which objects a command line means: `pods`, `pods,configmaps`, `pod web db`, `pods/web nodes/n1`. Asks nobody.
+//! Which objects a command line means: `pods`, `pods,configmaps`, `pod web db`, `pods/web nodes/n1`. Only `choice` asks the servers.
+
+mod choice;
 
 use boss_proto::{key::Key, kind::Kind};
 
+pub(super) use self::choice::{Choice, for_each};
 use crate::{failure::Failure, session::Session};
+
+/// What `all` stands for: pods, what makes them, and what leads to them.
+const ALL: [Kind; 8] = [
+    Kind::Pod,
+    Kind::ReplicaSet,
+    Kind::Deployment,
+    Kind::DaemonSet,
+    Kind::StatefulSet,
+    Kind::Service,
+    Kind::Job,
+    Kind::CronJob,
+];
 
 /// What a command line means.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -28,7 +43,13 @@ pub(super) fn parse(words: &[String]) -> Result<Target, Failure> {
     let Some((kind, names)) = words.split_first() else {
         return Err(Failure::bad_input("cannot tell what is meant", "no kind was given"));
     };
-    let kinds = kind.split(',').map(kind_of).collect::<Result<Vec<_>, _>>()?;
+    let mut kinds = Vec::new();
+    for word in kind.split(',') {
+        match word {
+            "all" if names.is_empty() => kinds.extend(ALL),
+            word => kinds.push(kind_of(word)?),
+        }
+    }
     if names.is_empty() {
         return Ok(Target::All(kinds));
     }
@@ -105,7 +126,13 @@ pub(super) fn key(session: &Session, kind: Kind, name: &str) -> Key {
 
 pub(super) fn kind_of(text: &str) -> Result<Kind, Failure> {
     let possible = || Kind::ALL.map(Kind::plural).join(", ");
-    Kind::from_user(text).ok_or_else(|| {
+    // kubectl writes `deployment.apps/web`, and scripts hand that on.
+    let is_group = |group: &str| {
+        matches!(group.trim_start_matches("v1."), "apps" | "autoscaling" | "batch" | "boss.dev")
+            || group.ends_with(".k8s.io")
+    };
+    let name = text.split_once('.').filter(|(_, group)| is_group(group)).map_or(text, |it| it.0);
+    Kind::from_user(name).ok_or_else(|| {
         Failure::bad_input(format!("unknown kind {text:?}"), "there is no such kind")
             .or_next(format!("one of {}", possible()))
     })
@@ -138,6 +165,8 @@ mod tests {
             ("pods", Target::All(vec![Kind::Pod])),
             ("po,cm", Target::All(vec![Kind::Pod, Kind::ConfigMap])),
             ("po,cm x", named(&[(Kind::Pod, "x"), (Kind::ConfigMap, "x")])),
+            ("all,cm", Target::All([&ALL[..], &[Kind::ConfigMap]].concat())),
+            ("deployment.apps/web", named(&[(Kind::Deployment, "web")])),
             ("no", Target::All(vec![Kind::Node])),
             ("po web", named(&[(Kind::Pod, "web")])),
             ("Pod web db", named(&[(Kind::Pod, "web"), (Kind::Pod, "db")])),
@@ -152,6 +181,8 @@ mod tests {
         for line in [
             "",
             "pots",
+            "all web",
+            "services.other.example",
             "pods,",
             "pods,,nodes",
             "pods/web db",

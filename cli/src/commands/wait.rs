@@ -10,11 +10,11 @@ use boss_client::{
 use boss_proto::{key::Key, manifest, v1};
 use serde_json::Value;
 
-use super::target::{self, Target};
+use super::target::{self, Choice};
 use crate::{
     args::{self, Goal},
     failure::{Exit, Failure},
-    output::plain_value,
+    output::{found_at, plain_value},
     session::Session,
     terminal,
 };
@@ -47,34 +47,33 @@ fn too_late(key: &Key, patience: Duration, session: &Session) -> Failure {
 }
 
 async fn keys(args: &args::Wait, session: &Session) -> Result<Vec<Key>, Failure> {
-    let what = "cannot tell what to wait for";
-    let selects = args.all || args.labels.is_some() || args.fields.is_some();
-    match target::parse(&args.what)? {
-        Target::Named(_) if selects => {
-            Err(Failure::bad_input(what, "names and a selection do not go together"))
-        }
-        Target::Named(named) => {
-            Ok(named.iter().map(|(kind, name)| target::key(session, *kind, name)).collect())
-        }
-        Target::All(_) if !selects => {
-            Err(Failure::bad_input(what, "no name was given: KIND NAME..., -l LABELS or --all"))
-        }
-        Target::All(kinds) => {
-            let mut keys = Vec::new();
-            for kind in kinds {
-                let namespace = if kind.is_namespaced() { &*session.namespace } else { "" };
-                let query = Query::all(kind)
-                    .in_namespace(namespace)
-                    .labels(args.labels.clone().unwrap_or_default())
-                    .fields(args.fields.clone().unwrap_or_default());
-                let listed = terminal::waiting("asking", session.client.list(&query)).await;
-                let listed = listed.map_err(|error| Failure::from_client(what, &error))?;
-                keys.extend(listed.objects.iter().filter_map(v1::Object::key));
+    let choice = Choice {
+        what: &args.what,
+        files: &args.files,
+        labels: args.labels.as_deref(),
+        fields: args.fields.as_deref(),
+        all: args.all,
+        all_namespaces: args.all_namespaces,
+    };
+    match args.goal {
+        Goal::Delete => choice.keys(session).await,
+        Goal::Create => first_keys(choice, session).await,
+        Goal::Condition { .. } | Goal::Path { .. } => choice.some_keys(session).await,
+    }
+}
+
+/// Between two looks at a selection that finds nothing yet.
+const LOOK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// What a selection finds as soon as it finds something, or the time is over.
+async fn first_keys(choice: Choice<'_>, session: &Session) -> Result<Vec<Key>, Failure> {
+    let until = SystemClock.monotonic() + session.config.deadlines.overall;
+    loop {
+        match choice.some_keys(session).await {
+            Err(failure) if failure.exit == Exit::NotFound && SystemClock.monotonic() < until => {
+                tokio::time::sleep(LOOK_INTERVAL).await;
             }
-            if keys.is_empty() && args.goal != Goal::Delete {
-                return Err(Failure::new(Exit::NotFound, what, "the selection finds nothing"));
-            }
-            Ok(keys)
+            found => return found,
         }
     }
 }
@@ -127,17 +126,23 @@ fn is_reached(goal: &Goal, object: &v1::Object) -> bool {
             let is_said = conditions.is_some_and(|conditions| {
                 conditions.iter().any(|it| is(it, "type", name) && is(it, "status", value))
             });
-            is_said || is_pod_that(name, value, &object)
+            (is_said && !is_behind(&object)) || is_pod_that(name, value, &object)
         }
         Goal::Path { path, value } => {
-            let object = manifest::to_value(object);
-            let found = path.find(&object);
+            let found = found_at(path, object);
             match value {
                 Some(value) => found.iter().any(|found| plain_value(found) == *value),
                 None => found.iter().any(|found| !plain_value(found).is_empty()),
             }
         }
     }
+}
+
+/// The conditions of a workload whose last change has not been looked at yet are those of before it.
+fn is_behind(object: &Value) -> bool {
+    let seen = object["status"]["observedGeneration"].as_u64();
+    object["spec"]["template"].is_object()
+        && seen.is_some_and(|seen| Some(seen) < object["metadata"]["generation"].as_u64())
 }
 
 /// A job that has failed is never complete.
@@ -201,5 +206,18 @@ mod tests {
         ] {
             assert_eq!(is_reached(&goal.parse().unwrap(), &node), expected, "{goal}");
         }
+    }
+
+    #[test]
+    fn a_condition_of_before_the_last_change_does_not_count() {
+        let is_available = |seen: u32| {
+            let text = format!(
+                "apiVersion: boss.dev/v1\nkind: Deployment\nmetadata: {{name: d, generation: 2}}\nspec: {{template: {{}}}}\n\
+                 status: {{observedGeneration: {seen}, conditions: [{{type: Available, status: 'True'}}]}}"
+            );
+            let goal = "condition=Available".parse().unwrap();
+            is_reached(&goal, &manifest::from_yaml(&text).unwrap()[0])
+        };
+        assert!(!is_available(1) && is_available(2));
     }
 }

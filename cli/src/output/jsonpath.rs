@@ -35,6 +35,8 @@ enum Step {
     All,
     /// The value and all that is in it at any depth.
     Descend,
+    /// What each of these leads to, one after the other.
+    Union(Vec<Path>),
     /// The items for which this holds.
     Filter(Path, Option<(Comparison, Value)>),
 }
@@ -58,6 +60,16 @@ impl Template {
         let mut rest = text;
         let (template, is_ended) = parts(&mut rest, 0)?;
         if is_ended { Err("{end} stands there without a {range}".to_owned()) } else { Ok(template) }
+    }
+
+    /// The names of the fields that it asks for.
+    pub(super) fn names(&self) -> Vec<&str> {
+        let of_parts = self.0.iter().flat_map(|part| match part {
+            Part::Text(_) => Vec::new(),
+            Part::Values(path) => path.names(),
+            Part::Range(path, inside) => [path.names(), inside.names()].concat(),
+        });
+        of_parts.collect()
     }
 
     /// The text for a value; what is not there is empty.
@@ -158,6 +170,17 @@ impl Path {
         }
     }
 
+    /// The names of the fields that it asks for.
+    pub(super) fn names(&self) -> Vec<&str> {
+        let of_steps = self.0.iter().flat_map(|step| match step {
+            Step::Field(name) => vec![&**name],
+            Step::Filter(path, _) => path.names(),
+            Step::Union(paths) => paths.iter().flat_map(Path::names).collect(),
+            Step::Index(_) | Step::Slice(..) | Step::All | Step::Descend => Vec::new(),
+        });
+        of_steps.collect()
+    }
+
     /// What stands there, in order.
     #[must_use]
     pub fn find<'v>(&self, root: &'v Value) -> Vec<&'v Value> {
@@ -186,6 +209,7 @@ impl Step {
                 items().get(bound(*from, 0)..end).unwrap_or_default().iter().collect()
             }
             Self::All => inside(value),
+            Self::Union(paths) => paths.iter().flat_map(|path| path.find(value)).collect(),
             Self::Descend => {
                 let deeper = inside(value).into_iter().flat_map(|value| self.from(value));
                 [value].into_iter().chain(deeper).collect()
@@ -231,8 +255,7 @@ impl Comparison {
 }
 
 /// Numbers by their size, everything else by its text.
-#[must_use]
-pub(super) fn compare(one: &Value, other: &Value) -> std::cmp::Ordering {
+fn compare(one: &Value, other: &Value) -> std::cmp::Ordering {
     match (one.as_f64(), other.as_f64()) {
         (Some(one), Some(other)) => one.total_cmp(&other),
         _ => plain(one).cmp(&plain(other)),
@@ -283,7 +306,25 @@ impl Reader<'_> {
 
     fn brackets(&mut self) -> Result<Step, String> {
         self.0.next();
-        let step = match self.0.peek() {
+        let mut steps = vec![self.in_brackets()?];
+        while self.0.next_if_eq(&',').is_some() {
+            self.spaces();
+            steps.push(self.in_brackets()?);
+        }
+        self.expect(']')?;
+        if steps.len() == 1 {
+            return Ok(steps.remove(0));
+        }
+        // Beside others, kubectl reads a name as a path: `['metadata.name', 'status.phase']`.
+        let path = |step| match step {
+            Step::Field(name) => Path::parse(&name),
+            step => Ok(Path(vec![step])),
+        };
+        steps.into_iter().map(path).collect::<Result<_, _>>().map(Step::Union)
+    }
+
+    fn in_brackets(&mut self) -> Result<Step, String> {
+        Ok(match self.0.peek() {
             Some('*') => {
                 self.0.next();
                 Step::All
@@ -294,12 +335,11 @@ impl Reader<'_> {
                 let from = self.number()?;
                 match self.0.next_if_eq(&':') {
                     Some(_) => Step::Slice(from, self.number()?),
-                    None => Step::Index(from.ok_or("nothing stands in [ ]")?),
+                    // `[]` is the first item.
+                    None => Step::Index(from.unwrap_or(0)),
                 }
             }
-        };
-        self.expect(']')?;
-        Ok(step)
+        })
     }
 
     /// `?(@.type=="Ready")`
@@ -424,6 +464,9 @@ mod tests {
             (r"{.items[0].metadata.labels.app\.kubernetes\.io/name}", "web"),
             ("{.items[0].metadata.labels['app.kubernetes.io/name']}", "web"),
             ("{..name}", "a b"),
+            ("{.items[].metadata.name}", "a"),
+            ("{.items[1,0].metadata.name}", "b a"),
+            ("{.items[*]['metadata.name', 'status.restarts']}", "a 0 b 12"),
             ("names: {$.items[*]['metadata'].name}!", "names: a b!"),
             ("{.kind} {.nothing.there}", "List "),
             ("{.items[1].status.conditions}", r#"[{"status":"False","type":"Ready"}]"#),
@@ -448,7 +491,6 @@ mod tests {
             "{.items[?(@.x==Ready)]}",
             "{\"a}",
             "{.a..}",
-            "{.a[]}",
         ] {
             assert!(Template::parse(text).is_err(), "{text}");
         }

@@ -1,15 +1,19 @@
 //! How `get` lays objects out when a format is not what the user wants: a template, or columns of one's own. Pure.
 
-use std::str::FromStr;
+use std::{str::FromStr, time::UNIX_EPOCH};
 
-use boss_proto::{manifest, v1};
+use boss_proto::{
+    manifest,
+    quantity::{Bytes, MilliCpu},
+    v1,
+};
 use clap::ValueEnum;
 use serde_json::Value;
 
 use super::{
     Format,
     jsonpath::{self, Path, Template},
-    plain,
+    kubernetes, plain,
 };
 
 /// What stands behind `-o`.
@@ -56,18 +60,29 @@ fn column(text: &str) -> Result<Column, String> {
 /// Objects by a template, which sees a list if there may be several.
 #[must_use]
 pub fn fill(template: &Template, objects: &[v1::Object], is_list: bool) -> String {
-    match objects {
-        [object] if !is_list => template.fill(&manifest::to_value(object)),
-        _ => template.fill(&manifest::to_list(objects)),
+    let asked = template.names();
+    let mut items: Vec<_> = objects.iter().map(|object| kubernetes::view(object, &asked)).collect();
+    if items.len() == 1 && !is_list {
+        return template.fill(&items.remove(0));
     }
+    let mut list = manifest::to_list(&[]);
+    list["items"] = items.into();
+    template.fill(&list)
+}
+
+/// What stands at a path of an object, under our names or those of Kubernetes.
+#[must_use]
+pub fn found_at(path: &Path, object: &v1::Object) -> Vec<Value> {
+    path.find(&kubernetes::view(object, &path.names())).into_iter().cloned().collect()
 }
 
 /// Objects in columns of the user's own.
 #[must_use]
 pub fn columns(columns: &[Column], objects: &[v1::Object]) -> String {
     let headers: Vec<&str> = columns.iter().map(|column| &*column.header).collect();
+    let asked: Vec<&str> = columns.iter().flat_map(|column| column.path.names()).collect();
     let row = |object: &v1::Object| -> Vec<String> {
-        let value = manifest::to_value(object);
+        let value = kubernetes::view(object, &asked);
         let cell = |column: &Column| {
             column.path.find(&value).into_iter().map(jsonpath::plain).collect::<Vec<_>>().join(",")
         };
@@ -76,37 +91,29 @@ pub fn columns(columns: &[Column], objects: &[v1::Object]) -> String {
     plain(&headers, &objects.iter().map(row).collect::<Vec<_>>())
 }
 
-/// Puts objects in the order of what stands at a path: numbers by their size, what has none first.
+/// Puts objects in the order of what stands at a path: numbers, amounts and times by their size, what has none first.
 pub fn sort(objects: &mut [v1::Object], by: &Path) {
-    objects.sort_by_cached_key(|object| {
-        Ordered(by.find(&manifest::to_value(object)).first().map(|found| (*found).clone()))
-    });
+    objects.sort_by_cached_key(|object| found_at(by, object).first().map(Rank::of));
 }
 
-struct Ordered(Option<Value>);
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+enum Rank {
+    Thousandths(i128),
+    Time(std::time::Duration),
+    Text(String),
+}
 
-impl Ord for Ordered {
-    fn cmp(&self, other: &Self) -> std::cmp::Ordering {
-        match (&self.0, &other.0) {
-            (Some(one), Some(other)) => jsonpath::compare(one, other),
-            (one, other) => one.is_some().cmp(&other.is_some()),
-        }
+impl Rank {
+    fn of(value: &Value) -> Self {
+        let text = jsonpath::plain(value);
+        let whole = text.parse::<i64>().ok().map(i128::from);
+        let whole = whole.or_else(|| Some(text.parse::<Bytes>().ok()?.0.into()));
+        let parts = || Some(text.parse::<MilliCpu>().ok()?.0.into());
+        let time = || humantime::parse_rfc3339(&text).ok()?.duration_since(UNIX_EPOCH).ok();
+        let size = whole.map(|whole| whole * 1_000).or_else(parts).map(Self::Thousandths);
+        size.or_else(|| time().map(Self::Time)).unwrap_or(Self::Text(text))
     }
 }
-
-impl PartialOrd for Ordered {
-    fn partial_cmp(&self, other: &Self) -> Option<std::cmp::Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl PartialEq for Ordered {
-    fn eq(&self, other: &Self) -> bool {
-        self.cmp(other).is_eq()
-    }
-}
-
-impl Eq for Ordered {}
 
 #[cfg(test)]
 mod tests {
@@ -145,7 +152,35 @@ mod tests {
         assert_eq!(columns(&wanted, &maps), "WHO   SIZE\na     -\nb     10\nc     9\n");
         sort(&mut maps, &Path::parse(".data.size").unwrap());
         let template = Template::parse("{.items[*].metadata.name}").unwrap();
-        assert_eq!(fill(&template, &maps, true), "a b c");
+        assert_eq!(fill(&template, &maps, true), "a c b");
         assert_eq!(fill(&Template::parse("{.metadata.name}").unwrap(), &maps[..1], false), "a");
+    }
+
+    #[test]
+    fn amounts_and_times_are_in_the_order_of_their_size() {
+        let early = "2026-01-01T00:00:01Z";
+        let sorted = ["-1", "500m", "2", "900Mi", "1Gi", early, "2026-01-01T00:00:01.5Z", "a"];
+        assert!(sorted.map(|text| Rank::of(&text.into())).is_sorted());
+    }
+
+    #[test]
+    fn paths_that_were_written_for_kubernetes_find_their_values() {
+        let pod = "kind: Pod\nstatus: {podIp: 10.0.0.1, containerStatuses: [{state: {terminated: {reason: Completed}}}]}";
+        let node = "kind: Node\nstatus: {addresses: [10.0.0.2], nodeInfo: {hostname: n, agentVersion: v1}}";
+        for (object, template, expected) in [
+            (
+                pod,
+                "{.status.podIP} {.status.podIp} {.status.podIPs[0].ip}",
+                "10.0.0.1 10.0.0.1 10.0.0.1",
+            ),
+            (pod, "{..restartCount} {..ready} {..terminated.exitCode}", "0 false 0"),
+            (pod, "{..terminated}", r#"{"reason":"Completed"}"#),
+            (node, r#"{.status.addresses[?(@.type=="InternalIP")].address}"#, "10.0.0.2"),
+            (node, "{.status.addresses[0]} {.status.nodeInfo.kubeletVersion}", "10.0.0.2 v1"),
+        ] {
+            let objects =
+                manifest::from_yaml(&format!("apiVersion: boss.dev/v1\n{object}")).unwrap();
+            assert_eq!(fill(&Template::parse(template).unwrap(), &objects, false), expected);
+        }
     }
 }

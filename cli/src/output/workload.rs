@@ -79,7 +79,9 @@ pub(super) fn job(job: &v1::Job, wide: bool, now: u64) -> Vec<String> {
     let spec = job.spec.clone().unwrap_or_default();
     let status = job.status.clone().unwrap_or_default();
     let wanted = spec.completions.or(spec.parallelism).unwrap_or(1);
-    let end = status.completion_time.map(|time| time.seconds);
+    let failed = status.conditions.iter().find(|it| it.r#type == "Failed" && it.status == "True");
+    let end = status.completion_time.or(failed.and_then(|it| it.last_transition_time));
+    let end = end.map(|time| time.seconds);
     let until = end.and_then(|end| u64::try_from(end).ok()).map_or(now, |end| end * 1_000);
     let duration = age(status.start_time.map(|time| time.seconds), until);
     let completions = format!("{}/{wanted}", status.succeeded);

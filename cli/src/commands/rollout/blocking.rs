@@ -5,8 +5,13 @@ use boss_proto::v1::{ContainerStatus, Pod};
 /// Nothing is wrong with a container that waits for these.
 const USUAL: [&str; 3] = ["", "ContainerCreating", "PodInitializing"];
 
-/// The newest pod that cannot go on by itself, with the reason; else one that is not ready yet.
+/// The newest pod that cannot go on by itself, with the reason; else one that is not ready yet, or whose node is lost.
 pub(super) fn pod(pods: &[Pod]) -> Option<String> {
+    // Also when it is to go: its successor may have to wait until it has.
+    let lost = pods.iter().find_map(|pod| {
+        let status = pod.status.as_ref().filter(|status| status.phase == "Unknown")?;
+        Some((pod, status.message.clone()))
+    });
     let mut pods: Vec<&Pod> = pods.iter().filter(|pod| !is_leaving(pod)).collect();
     pods.sort_by_key(|pod| {
         let metadata = pod.metadata.as_ref();
@@ -14,7 +19,7 @@ pub(super) fn pod(pods: &[Pod]) -> Option<String> {
     });
     let troubled = pods.iter().find_map(|pod| Some((*pod, trouble(pod)?)));
     let (pod, why) =
-        troubled.or_else(|| pods.iter().find_map(|pod| Some((*pod, unready(pod)?))))?;
+        troubled.or_else(|| pods.iter().find_map(|pod| Some((*pod, unready(pod)?)))).or(lost)?;
     let name = pod.metadata.as_ref().map_or("", |metadata| &metadata.name);
     Some(format!("pods/{name}: {why}"))
 }
@@ -71,6 +76,10 @@ mod tests {
             "containerStatuses: [{name: web, state: {waiting: {reason: ContainerCreating}}}]";
         for (pods, expected) in [
             (vec![fine.clone()], None),
+            (
+                vec![pod_of("far", 1, "phase: Unknown, message: no answer")],
+                Some("pods/far: no answer"),
+            ),
             (vec![pod_of("new", 2, creating)], None),
             (
                 vec![fine.clone(), pod_of("a", 1, unready)],

@@ -1,0 +1,103 @@
+//! The objects that a command line chooses: by their names, by manifests, or by asking the servers for labels and fields.
+
+use std::path::PathBuf;
+
+use boss_client::Query;
+use boss_proto::{key::Key, kind::Kind, v1};
+
+use super::Target;
+use crate::{
+    commands::{apply, manifests},
+    failure::{Exit, Failure},
+    session::Session,
+    terminal,
+};
+
+/// What the command line says.
+#[derive(Debug, Clone, Copy, Default)]
+pub(in crate::commands) struct Choice<'a> {
+    pub(in crate::commands) what: &'a [String],
+    pub(in crate::commands) files: &'a [PathBuf],
+    pub(in crate::commands) labels: Option<&'a str>,
+    pub(in crate::commands) fields: Option<&'a str>,
+    /// A kind alone means all of it.
+    pub(in crate::commands) all: bool,
+    pub(in crate::commands) all_namespaces: bool,
+}
+
+const UNCLEAR: &str = "cannot tell which objects are meant";
+
+impl<'a> Choice<'a> {
+    /// Of a command that takes names, `--selector` and `--all`.
+    pub(in crate::commands) fn of(what: &'a [String], labels: Option<&'a str>, all: bool) -> Self {
+        Self { what, labels, all, ..Self::default() }
+    }
+
+    /// Those that are named, be they there or not, or those that the selection finds now.
+    pub(in crate::commands) async fn keys(self, session: &Session) -> Result<Vec<Key>, Failure> {
+        if !self.files.is_empty() {
+            let objects = manifests::objects(self.files).into_iter();
+            return objects.map(|object| apply::place(&mut object?, session)).collect();
+        }
+        let selects = self.all || self.labels.is_some() || self.fields.is_some();
+        let bad = |why| Err(Failure::bad_input(UNCLEAR, why));
+        match super::parse(self.what)? {
+            Target::Named(_) if selects || self.all_namespaces => {
+                bad("names and a selection do not go together")
+            }
+            Target::All(_) if !selects => {
+                bad("no name was given: KIND NAME..., -l LABELS or --all")
+            }
+            Target::Named(named) => {
+                Ok(named.iter().map(|(kind, name)| super::key(session, *kind, name)).collect())
+            }
+            Target::All(kinds) => {
+                let mut keys = Vec::new();
+                for kind in kinds {
+                    keys.extend(self.selected(kind, session).await?);
+                }
+                Ok(keys)
+            }
+        }
+    }
+
+    /// The same for commands that have failed when there is nothing to do it with.
+    pub(in crate::commands) async fn some_keys(
+        self,
+        session: &Session,
+    ) -> Result<Vec<Key>, Failure> {
+        let keys = self.keys(session).await?;
+        if keys.is_empty() {
+            return Err(Failure::new(Exit::NotFound, UNCLEAR, "the selection finds nothing"));
+        }
+        Ok(keys)
+    }
+
+    async fn selected(self, kind: Kind, session: &Session) -> Result<Vec<Key>, Failure> {
+        let is_everywhere = self.all_namespaces || !kind.is_namespaced();
+        let query = Query::all(kind)
+            .in_namespace(if is_everywhere { "" } else { &*session.namespace })
+            .labels(self.labels.unwrap_or_default())
+            .fields(self.fields.unwrap_or_default());
+        let listed = terminal::waiting("asking", session.client.list(&query)).await;
+        let listed = listed.map_err(|error| {
+            Failure::from_client(format!("cannot list {}", kind.plural()), &error)
+        })?;
+        Ok(listed.objects.iter().filter_map(v1::Object::key).collect())
+    }
+}
+
+/// Does something with each object, tells what fails, and goes on. Gives the exit code of the first failure.
+pub(in crate::commands) async fn for_each(
+    keys: Vec<Key>,
+    act: impl AsyncFn(&Key) -> Result<(), Failure>,
+) -> Exit {
+    let mut first = None;
+    for key in &keys {
+        if let Err(failure) = Box::pin(act(key)).await {
+            terminal::note(&failure.to_string());
+            first = first.or(Some(failure.exit));
+        }
+    }
+    first.unwrap_or(Exit::Ok)
+}
