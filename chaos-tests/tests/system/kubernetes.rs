@@ -1,10 +1,16 @@
 //! Manifests as they are written for Kubernetes, one of each kind, applied as they are.
 
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+};
+
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
     cluster::{Cluster, Spec},
     wait,
 };
+use boss_proto::manifest;
 
 /// Each with what its author is told; empty when nothing is.
 const SAMPLES: &[(&str, &str)] = &[
@@ -176,6 +182,10 @@ subjects: [{kind: ServiceAccount, name: robot, namespace: shop}]
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: reader}",
         "",
     ),
+    (include_str!("kubernetes/rights.yaml"), ""),
+    (include_str!("kubernetes/database.yaml"), "storageClassName has no effect"),
+    (include_str!("kubernetes/hardened.yaml"), ""),
+    (include_str!("kubernetes/node-agent.yaml"), ""),
 ];
 
 #[tokio::test(flavor = "multi_thread")]
@@ -203,6 +213,68 @@ async fn manifests_of_kubernetes_are_applied_as_they_are() {
         .await;
 }
 
+/// Published manifests are not ours to keep here: `BOSS_MANIFESTS` names a folder of them, whose files are tried beside ours.
+#[tokio::test(flavor = "multi_thread")]
+async fn each_file_of_manifests_is_taken_or_told_what_stands_in_its_way() {
+    let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
+    let bossctl = Bossctl::of(&cluster);
+    let own = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/system/kubernetes");
+    let folders = [own].into_iter().chain(env::var_os("BOSS_MANIFESTS").map(PathBuf::from));
+    let files = folders.flat_map(|folder| fs::read_dir(folder).expect("it is a folder"));
+    let files = files.map(|entry| entry.expect("it can be read").path());
+    for file in files.filter(|file| file.extension().is_some_and(|ending| ending == "yaml")) {
+        let text = fs::read_to_string(&file).expect("it is a text");
+        for object in manifest::documents(&text).flatten() {
+            let namespace = object.metadata().map_or("", |metadata| &metadata.namespace);
+            if !namespace.is_empty() {
+                // It may be there already.
+                bossctl.run(&["create", "namespace", namespace]).await;
+            }
+        }
+        let tried = bossctl.run_with_input(&["apply", "--dry-run", "-f", "-"], &text).await;
+        let is_taken = tried.code == 0 && !tried.stdout.is_empty();
+        let mut errors = tried.stderr.lines().filter(|line| line.starts_with("error: "));
+        let is_clear = |error: &str| {
+            (error.contains("spec.") || error.contains(": kind ")) && !error.contains("unknown")
+        };
+        let is_told = errors.clone().next().is_some() && errors.all(is_clear);
+        assert!(is_taken || is_told, "{}: {tried:?}", file.display());
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn command_lines_of_kubectl_do_what_they_do_there() {
+    let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
+    let bossctl = Bossctl::of(&cluster);
+    let typed = async |line: &str| bossctl.succeed(&line.split(' ').collect::<Vec<_>>()).await;
+    for line in ["create namespace shop", "create configmap settings --from-literal=a=b"] {
+        let manifest = typed(&format!("{line} --dry-run=client -o yaml")).await;
+        let applied = bossctl.run_with_input(&["apply", "-f", "-"], &manifest).await;
+        assert!(applied.stdout.ends_with(" created\n"), "{applied:?}");
+    }
+    for line in [
+        "create deployment web --image=example.invalid/web:1 --port=80",
+        "create deployment api --image=example.invalid/api:1",
+        "create cronjob report --image=example.invalid/report:1 --schedule=@yearly",
+        "create job now --from=cronjob/report",
+        "set env deployment web A=1",
+        r#"patch deployment.apps/web -p {"spec":{"template":{"spec":{"containers":[{"name":"main","image":"example.invalid/web:2"}]}}}}"#,
+        r#"patch deploy web --type=json -p [{"op":"add","path":"/spec/template/spec/containers/0/env/-","value":{"name":"B","value":"2"}}]"#,
+        "scale deploy --all --replicas=0",
+        "rollout restart deploy -l app=api",
+        "wait --for=create pod -l job-name=now",
+    ] {
+        typed(line).await;
+    }
+    let shown =
+        typed("get deploy web -o jsonpath={..image},{..env[*].name},{..containerPort}").await;
+    assert_eq!(shown, "example.invalid/web:2,A B,80");
+    assert_eq!(typed("get deploy -o jsonpath={.items[*].spec.replicas}").await, "0 0");
+    assert_eq!(typed("get job now -o jsonpath={..image}").await, "example.invalid/report:1");
+    typed("delete all --all --wait=false").await;
+    assert_eq!(typed("get deploy,cronjobs,jobs -o name").await, "");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn what_cannot_be_kept_is_told_in_one_message() {
     let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
@@ -219,11 +291,12 @@ kind: Pod
 metadata: {name: far}
 spec:
   runtimeClassName: gvisor
+  hostPID: true
   volumes: [{name: data, nfs: {server: files, path: /}}]
   containers: [{name: far, image: example.invalid/far:1}]";
     let refused = bossctl.run_with_input(&["apply", "-f", "-"], pod).await;
     assert_ne!(refused.code, 0);
-    for field in ["spec.runtimeClassName", "spec.volumes[0].nfs"] {
+    for field in ["spec.hostPID", "spec.runtimeClassName", "spec.volumes[0].nfs"] {
         assert!(refused.stderr.contains(field), "{}", refused.stderr);
     }
 }

@@ -1,13 +1,18 @@
 //! Deployments and jobs on real servers and nodes that are killed while they work.
 
-use std::collections::BTreeSet;
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
-    cluster::{Cluster, Spec},
+    cluster::{Apart, Cluster, Spec, Where},
+    http, manifests, needs,
+    net::{self, Host},
     wait,
 };
-use boss_proto::v1::{Deployment, Job, Pod, ReplicaSet};
+use boss_proto::v1::{Deployment, Job, Pod, ReplicaSet, Service};
 
 const DEPLOYMENT: &str = "apiVersion: boss.dev/v1
 kind: Deployment
@@ -105,6 +110,80 @@ async fn a_deployment_rolls_forward_and_back_while_leader_and_agent_are_killed()
     cluster.wait_until_gone::<Deployment>("default", "web").await;
 }
 
+#[test]
+fn no_request_fails_while_twenty_pods_are_replaced_and_leader_and_agent_are_killed() {
+    if !needs::are_met(&[]) {
+        return;
+    }
+    let spec =
+        Spec { servers: 3, nodes: 2, place: Where::Apart(Apart::default()), ..Spec::default() };
+    net::on_own_machine(async || Box::pin(replace_under_load(spec)).await)
+        .expect("root may do this");
+}
+
+async fn replace_under_load(spec: Spec) {
+    let mut cluster = crate::containers::cluster(spec).await;
+    let bossctl = Bossctl::of(&cluster);
+    bossctl.succeed(&["apply", "-f", &manifests::example("service.yaml")]).await;
+    // Without a probe a pod would be ready before it listens.
+    let patch = r#"{"spec": {"replicas": 20, "template": {"spec": {"containers": [
+        {"name": "main", "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1}}]}}}}"#;
+    bossctl.succeed(&["patch", "deployment/greeting", "-p", patch]).await;
+    bossctl.succeed(&["rollout", "status", "deployment/greeting"]).await;
+    let service = cluster.admin().get::<Service>("default", "greeting").await.expect("it is there");
+    let port = service.spec.unwrap_or_default().ports[0].node_port;
+    let address = |node: usize| format!("{}:{port}", Host::node(node).address());
+    for node in 0..2 {
+        cluster.wait("pods answer", async || http::get(&address(node), "/hostname").await).await;
+    }
+    let (is_done, loses_agent) = (AtomicBool::new(false), AtomicBool::new(false));
+    let ask = async |node: usize, ends: &AtomicBool| {
+        let mut heard = Vec::new();
+        while !ends.load(Ordering::Relaxed) {
+            let answer = http::get(&address(node), "/hostname").await;
+            heard.push(answer.map_err(|error| format!("node {node}: {error}")));
+        }
+        heard
+    };
+    let roll = async {
+        bossctl.succeed(&["rollout", "restart", "deployment/greeting"]).await;
+        wait_for_new_pods(&cluster, 1).await;
+        let leader = cluster.leader().await;
+        cluster.kill_server(leader);
+        wait_for_new_pods(&cluster, 12).await;
+        // The rules of a node stand still without its agent, so clients must come by another node. Its pods go on serving.
+        loses_agent.store(true, Ordering::Relaxed);
+        cluster.kill_node(1);
+        cluster.start_node(1);
+        Bossctl::of(&cluster).succeed(&["rollout", "status", "deployment/greeting"]).await;
+        let gone = cluster.wait("the former pods are gone", async || {
+            let listed = cluster.admin().list::<Pod>("default").await;
+            let (pods, _) = listed.map_err(|status| status.to_string())?;
+            wait::holds(pods.len() == 20, format!("{} pods", pods.len()))
+        });
+        gone.await;
+        is_done.store(true, Ordering::Relaxed);
+    };
+    let (first, second, ()) = tokio::join!(ask(0, &is_done), ask(1, &loses_agent), roll);
+    let heard: Vec<_> = first.into_iter().chain(second).collect();
+    let failed: Vec<_> = heard.iter().filter(|answer| !matches!(answer, Ok((200, _)))).collect();
+    assert!(failed.is_empty(), "{} of {} requests failed: {failed:?}", failed.len(), heard.len());
+    let names: BTreeSet<_> = heard.iter().flatten().collect();
+    assert!(names.len() > 20, "only {} pods have answered", names.len());
+}
+
+/// Until the restart, which is the third generation of the deployment, has made so many.
+async fn wait_for_new_pods(cluster: &Cluster, count: u32) {
+    cluster
+        .wait(&format!("{count} pods have the new template"), async || {
+            let found = cluster.admin().get::<Deployment>("default", "greeting").await;
+            let status = found.map_err(|status| status.to_string())?.status.unwrap_or_default();
+            let is_there = status.observed_generation == 3 && status.updated_replicas >= count;
+            wait::holds(is_there, format!("{status:?}"))
+        })
+        .await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_completes_as_many_pods_as_it_wants_whoever_leads() {
     let mut cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
@@ -135,4 +214,23 @@ async fn a_job_completes_as_many_pods_as_it_wants_whoever_leads() {
     let phases: BTreeSet<_> =
         pods.iter().map(|pod| pod.status.clone().unwrap_or_default().phase).collect();
     assert_eq!((pods.len(), phases), (12, BTreeSet::from(["Succeeded".to_owned()])));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_on_which_nothing_starts_leaves_the_rotation_and_says_why() {
+    let cluster = Cluster::start(Spec { servers: 1, ..Spec::default() }).await;
+    let bossctl = Bossctl::of(&cluster);
+    let sandboxes = cluster.state_of(0).join("sandboxes");
+    std::fs::remove_dir_all(&sandboxes).expect("the agent has made it");
+    std::fs::write(&sandboxes, "no folder").expect("the state folder is ours");
+    for name in ["one", "two", "three"] {
+        bossctl.succeed(&["create", "deployment", name, "--", "/bin/sleep", "6003"]).await;
+    }
+    cluster
+        .wait("the node has the taint and an event", async || {
+            let told = bossctl.succeed(&["describe", "node", cluster.node_name(0)]).await;
+            let is_out = told.contains("node.boss.dev/starts-fail") && told.contains("StartsFail");
+            wait::holds(is_out, told)
+        })
+        .await;
 }
