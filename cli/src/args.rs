@@ -57,8 +57,8 @@ pub use self::{
     verify::{Faults, Verify},
     wait::{Goal, Wait},
     workload::{
-        Create, CreateWorkload, Expose, Program, Rollout, RolloutStatus, Scale, Set, SetImage,
-        UndoRollout, Workload,
+        Create, CreateWorkload, Expose, New, Program, Rollout, RolloutStatus, Scale, Set, SetImage,
+        UndoRollout, Workload, Workloads,
     },
     write::{Apply, Cascade, Delete, DryRun, Patch, Txn, Whole},
 };
@@ -138,7 +138,7 @@ pub enum Command {
     Apply(Apply),
     /// Show objects
     Get(Get),
-    /// Show one object in full, with its events
+    /// Show objects in full, with their events
     Describe(Describe),
     /// Show why a pod is on its node or on none, what would make it fit, and what its start was made of
     Why(Why),
@@ -156,10 +156,10 @@ pub enum Command {
     Annotate(Label),
     /// Change an object in your editor
     Edit(Edit),
-    /// New templates of deployments and daemon sets, and the way back
+    /// New templates of workloads, and the way back
     #[command(subcommand)]
     Rollout(Rollout),
-    /// Change how many pods a deployment or replica set is to have
+    /// Change how many pods workloads are to have
     Scale(Scale),
     /// Give the pods of a workload one name and address
     Expose(Expose),

@@ -37,7 +37,7 @@ pub use layout::{Layout, columns, fill, found_at, sort};
 pub use node::node_is_ready;
 pub use placement::placement;
 pub use rbac::{rights, role};
-pub use table::{Columns, Scope, plain};
+pub use table::{Columns, LabelColumns, Scope, plain};
 pub use text::{age, clean, rfc3339};
 
 /// How objects are written.
@@ -68,15 +68,7 @@ impl Format {
 #[must_use]
 pub fn list(objects: &[v1::Object], format: Format, scope: Scope, now: u64) -> String {
     match format {
-        Format::Table | Format::Wide => {
-            let Some(kind) = objects.first().and_then(v1::Object::kind) else {
-                return String::new();
-            };
-            let mut columns = Columns::new(kind, format, scope, None);
-            let rows: Vec<_> =
-                objects.iter().map(|object| columns.row(object, None, now)).collect();
-            columns.render(&rows)
-        }
+        Format::Table | Format::Wide => LabelColumns::default().table(objects, format, scope, now),
         Format::Json => format!("{:#}\n", manifest::to_list(objects)),
         Format::Yaml => manifest::to_yaml_documents(objects),
         Format::Name => objects.iter().map(name_line).collect(),

@@ -271,6 +271,12 @@ async fn command_lines_of_kubectl_do_what_they_do_there() {
     assert_eq!(shown, "example.invalid/web:2,A B,80");
     assert_eq!(typed("get deploy -o jsonpath={.items[*].spec.replicas}").await, "0 0");
     assert_eq!(typed("get job now -o jsonpath={..image}").await, "example.invalid/report:1");
+    let rows = typed("get deploy --no-headers --show-labels -L app").await;
+    let ends: Vec<_> =
+        rows.lines().map(|row| row.split_whitespace().skip(5).collect::<Vec<_>>()).collect();
+    assert_eq!(ends, [["api", "app=api"], ["web", "app=web"]]);
+    assert_eq!(typed("get deploy none --ignore-not-found").await, "");
+    assert_eq!(typed("describe deployments").await.matches("Kind:").count(), 2);
     typed("delete all --all --wait=false").await;
     assert_eq!(typed("get deploy,cronjobs,jobs -o name").await, "");
 }

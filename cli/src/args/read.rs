@@ -14,8 +14,23 @@ use crate::{
 #[derive(Debug, Clone, Args)]
 pub struct Get {
     /// KIND, KIND NAME..., or KIND/NAME...; several kinds with commas; `all` for pods and what makes them
-    #[arg(required = true, value_name = "KIND [NAME...]")]
+    #[arg(required_unless_present = "files", value_name = "KIND [NAME...]")]
     pub what: Vec<String>,
+    /// The objects of these manifests
+    #[arg(short, long = "filename", value_name = "FILE", conflicts_with_all = ["what", "watch"])]
+    pub files: Vec<PathBuf>,
+    /// Leave the first line of tables out
+    #[arg(long, conflicts_with = "watch")]
+    pub no_headers: bool,
+    /// All labels, in a last column
+    #[arg(long, conflicts_with = "watch")]
+    pub show_labels: bool,
+    /// A column for each of these labels
+    #[arg(short = 'L', long, value_name = "KEYS", value_delimiter = ',', conflicts_with = "watch")]
+    pub label_columns: Vec<String>,
+    /// What is not there is no error
+    #[arg(long)]
+    pub ignore_not_found: bool,
     /// How to write them: table, wide, json, yaml, name, jsonpath=TEMPLATE or custom-columns=HEADER:PATH,...
     #[arg(short, long, default_value = "table", value_name = "FORMAT")]
     pub output: Layout,
@@ -61,12 +76,21 @@ pub struct Selection {
     pub all_namespaces: bool,
 }
 
-/// One object.
+/// Which objects to show in full.
 #[derive(Debug, Clone, Args)]
 pub struct Describe {
-    /// KIND NAME, or KIND/NAME
-    #[arg(required = true, num_args = 1..=2, value_name = "KIND NAME")]
+    /// KIND NAME..., or KIND/NAME...; KIND alone for all of it
+    #[arg(required_unless_present = "files", value_name = "KIND [NAME...]")]
     pub what: Vec<String>,
+    /// The objects of these manifests
+    #[arg(short, long = "filename", value_name = "FILE", conflicts_with_all = ["what", "labels"])]
+    pub files: Vec<PathBuf>,
+    /// Those with such labels: app=web,tier!=db
+    #[arg(short = 'l', long = "selector", value_name = "LABELS")]
+    pub labels: Option<String>,
+    /// Select in all namespaces
+    #[arg(short = 'A', long)]
+    pub all_namespaces: bool,
     /// Show who owns which fields, too
     #[arg(long)]
     pub show_managed_fields: bool,

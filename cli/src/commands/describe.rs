@@ -1,9 +1,12 @@
-//! `bossctl describe`: one object in full, with its events.
+//! `bossctl describe`: objects in full, with their events.
 
 use boss_client::Query;
 use boss_proto::{key::Key, kind::Kind, object::Resource, v1};
 
-use super::{get, pods_of, target};
+use super::{
+    get, pods_of,
+    target::{self, Choice, Target},
+};
 use crate::{
     args,
     failure::{Exit, Failure},
@@ -13,11 +16,29 @@ use crate::{
 };
 
 pub(super) async fn run(args: &args::Describe, session: &Session) -> Result<Exit, Failure> {
-    let (kind, name) = target::parse_one(&args.what)?;
-    let key = target::key(session, kind, &name);
-    let mut object = terminal::waiting("asking", get::fetch(&key, session)).await?;
+    let choice = Choice {
+        what: &args.what,
+        files: &args.files,
+        labels: args.labels.as_deref(),
+        all: matches!(target::parse(&args.what), Ok(Target::All(_))),
+        all_namespaces: args.all_namespaces,
+        ..Choice::default()
+    };
+    let keys = choice.some_keys(session).await?;
+    let first = keys.first().cloned();
+    let one = async |key: &Key| {
+        if Some(key) != first.as_ref() {
+            terminal::print("\n");
+        }
+        describe(key, args, session).await
+    };
+    Ok(target::for_each(keys, one).await)
+}
+
+async fn describe(key: &Key, args: &args::Describe, session: &Session) -> Result<(), Failure> {
+    let mut object = terminal::waiting("asking", get::fetch(key, session)).await?;
     get::ManagedFields::shown_if(args.show_managed_fields).keep(&mut object);
-    let events = match terminal::waiting("asking", about(&key, &object, session)).await {
+    let events = match terminal::waiting("asking", about(key, &object, session)).await {
         Ok(events) => events,
         // Who may see the object need not be allowed to see its events.
         Err(failure) => {
@@ -38,7 +59,7 @@ pub(super) async fn run(args: &args::Describe, session: &Session) -> Result<Exit
         );
         terminal::print(&format!("\n{table}"));
     }
-    Ok(Exit::Ok)
+    Ok(())
 }
 
 /// Where the events are kept that are about objects without a namespace.

@@ -4,18 +4,23 @@ use boss_client::{Query, Read};
 use boss_proto::{ids::Revision, key::Key, kind::Kind, manifest, v1};
 
 use super::{
-    target::{self, Target},
+    target::{self, Choice, Target},
     watch,
 };
 use crate::{
     args::{self, Selection},
     failure::{Exit, Failure},
-    output::{self, Format, Layout, Scope},
+    output::{self, Format, LabelColumns, Layout, Scope},
     session::Session,
     terminal,
 };
 
 pub(super) async fn run(args: &args::Get, session: &Session) -> Result<Exit, Failure> {
+    if !args.files.is_empty() {
+        refuse_selection(&args.selection)?;
+        let keys = Choice { files: &args.files, ..Choice::default() }.keys(session).await?;
+        return show(&keys, args, session).await;
+    }
     let target = target::parse(&args.what)?;
     if args.watch {
         let Layout::Format(format) = args.output else {
@@ -30,7 +35,8 @@ pub(super) async fn run(args: &args::Get, session: &Session) -> Result<Exit, Fai
         Target::All(kinds) => list(&kinds, args, session).await,
         Target::Named(named) => {
             refuse_selection(&args.selection)?;
-            show(&named, args, session).await
+            let keys = named.iter().map(|(kind, name)| target::key(session, *kind, name));
+            show(&keys.collect::<Vec<_>>(), args, session).await
         }
     }
 }
@@ -68,13 +74,30 @@ fn table_of(layout: &Layout) -> Option<Format> {
     }
 }
 
+/// Objects of one kind.
+fn table(
+    objects: &[v1::Object],
+    format: Format,
+    scope: Scope,
+    args: &args::Get,
+    now: u64,
+) -> String {
+    let labels = LabelColumns { keys: &args.label_columns, all: args.show_labels };
+    headed(labels.table(objects, format, scope, now), args)
+}
+
+/// A table with its first line, if that is wanted.
+fn headed(table: String, args: &args::Get) -> String {
+    if args.no_headers { table.split_inclusive('\n').skip(1).collect() } else { table }
+}
+
 /// Objects as one text; `is_list` if there could be several.
-fn laid_out(objects: &[v1::Object], layout: &Layout, is_list: bool, now: u64) -> String {
-    match (layout, objects) {
+fn laid_out(objects: &[v1::Object], args: &args::Get, is_list: bool, now: u64) -> String {
+    match (&args.output, objects) {
         (Layout::Format(format), [object]) if !is_list => output::one(object, *format, now),
         (Layout::Format(format), _) => output::list(objects, *format, Scope::OneNamespace, now),
         (Layout::Template(template), _) => output::fill(template, objects, is_list),
-        (Layout::Columns(columns), _) => output::columns(columns, objects),
+        (Layout::Columns(columns), _) => headed(output::columns(columns, objects), args),
     }
 }
 
@@ -115,7 +138,7 @@ async fn list(kinds: &[Kind], args: &args::Get, session: &Session) -> Result<Exi
                 objects.iter_mut().for_each(name_with_kind);
             }
             let gap = if all.is_empty() { "" } else { "\n" };
-            let table = output::list(&objects, format, scope(&query), session.now());
+            let table = table(&objects, format, scope(&query), args, session.now());
             terminal::print(&format!("{gap}{table}"));
         }
         all.extend(objects);
@@ -126,7 +149,7 @@ async fn list(kinds: &[Kind], args: &args::Get, session: &Session) -> Result<Exi
         (Some(_), false) => {}
         (None, _) => {
             sort(&mut all, args);
-            terminal::print(&laid_out(&all, &args.output, true, session.now()));
+            terminal::print(&laid_out(&all, args, true, session.now()));
         }
     }
     Ok(Exit::Ok)
@@ -172,23 +195,18 @@ fn nothing_found(queries: &[Query]) -> String {
 }
 
 /// Every object that is there is shown; what is not there is told, and is the exit code.
-async fn show(
-    named: &[(Kind, String)],
-    args: &args::Get,
-    session: &Session,
-) -> Result<Exit, Failure> {
+async fn show(keys: &[Key], args: &args::Get, session: &Session) -> Result<Exit, Failure> {
     let at = read(args.at);
     let fields = ManagedFields::shown_if(args.show_managed_fields);
     let mut objects = Vec::new();
     let mut first = None;
-    for (kind, name) in named {
-        match terminal::waiting("asking", fetch_at(&target::key(session, *kind, name), at, session))
-            .await
-        {
+    for key in keys {
+        match terminal::waiting("asking", fetch_at(key, at, session)).await {
             Ok(mut object) => {
                 fields.keep(&mut object);
                 objects.push(object);
             }
+            Err(failure) if failure.exit == Exit::NotFound && args.ignore_not_found => {}
             Err(failure) => {
                 terminal::note(&failure.to_string());
                 first = first.or(Some(failure.exit));
@@ -200,15 +218,14 @@ async fn show(
     match table_of(&args.output) {
         Some(format) => {
             for of_one_kind in objects.chunk_by(|one, next| one.kind() == next.kind()) {
-                let table = output::list(of_one_kind, format, Scope::OneNamespace, now);
-                terminal::print(&table);
+                terminal::print(&table(of_one_kind, format, Scope::OneNamespace, args, now));
             }
         }
         // What was not found was told: an empty list beside it would say nothing more.
         None if objects.is_empty() => {}
         None => {
             let is_list = objects.len() > 1;
-            terminal::print(&laid_out(&objects, &args.output, is_list, now));
+            terminal::print(&laid_out(&objects, args, is_list, now));
         }
     }
     Ok(first.unwrap_or(Exit::Ok))

@@ -92,6 +92,37 @@ impl Columns {
     }
 }
 
+/// Which labels a table shows behind its own columns.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LabelColumns<'a> {
+    /// A column for each of these.
+    pub keys: &'a [String],
+    /// One with all of them.
+    pub all: bool,
+}
+
+impl LabelColumns<'_> {
+    /// The table of objects of one kind.
+    #[must_use]
+    pub fn table(self, objects: &[v1::Object], format: Format, scope: Scope, now: u64) -> String {
+        let Some(kind) = objects.first().and_then(v1::Object::kind) else { return String::new() };
+        let columns = Columns::new(kind, format, scope, None);
+        let header = |key: &String| key.rsplit('/').next().unwrap_or(key).to_uppercase();
+        let named: Vec<_> = self.keys.iter().map(header).collect();
+        let mut headers = columns.headers.clone();
+        headers.extend(named.iter().map(String::as_str).chain(self.all.then_some("LABELS")));
+        let row = |object| [columns.row(object, None, now), self.cells(object)].concat();
+        plain(&headers, &objects.iter().map(row).collect::<Vec<_>>())
+    }
+
+    fn cells(self, object: &v1::Object) -> Vec<String> {
+        let labels = object.metadata().map(|it| it.labels.clone()).unwrap_or_default();
+        let named = self.keys.iter().map(|key| labels.get(key).cloned().unwrap_or_default());
+        let all: Vec<_> = labels.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        named.chain(self.all.then(|| all.join(","))).collect()
+    }
+}
+
 /// A table of texts, for what is no object.
 #[must_use]
 pub fn plain(headers: &[&str], rows: &[Vec<String>]) -> String {
