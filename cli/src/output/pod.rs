@@ -15,6 +15,7 @@ pub(super) fn headers(wide: bool) -> Vec<&'static str> {
         .iter()
         .chain(if wide { &more[..] } else { &[] })
         .chain(&["EXIT", "READY"])
+        .chain(wide.then_some(&"IP"))
         .copied()
         .collect()
 }
@@ -31,6 +32,7 @@ pub(super) fn cells(pod: &v1::Pod, wide: bool, now: u64) -> Vec<String> {
         cells.extend([class, status.provider, spec.node_name, status.sandbox_id, status.reason]);
     }
     cells.extend([exit_code(pod), ready(pod)]);
+    cells.extend(wide.then_some(status.pod_ip));
     cells
 }
 

@@ -75,8 +75,8 @@ fn tables_line_up_and_say_what_matters() {
         Format::Wide,
         Scope::AllNamespaces,
         &[
-            "NAMESPACE   NAME   STATUS    RESTARTS   AGE   CLASS     PROVIDER   NODE     SANDBOX-ID   REASON   EXIT   READY",
-            "prod        web    Running   2          10m   process   process    node-1   sb-1         -        -      0/1",
+            "NAMESPACE   NAME   STATUS    RESTARTS   AGE   CLASS     PROVIDER   NODE     SANDBOX-ID   REASON   EXIT   READY   IP",
+            "prod        web    Running   2          10m   process   process    node-1   sb-1         -        -      0/1     -",
         ],
     );
     check(
