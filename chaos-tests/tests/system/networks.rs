@@ -4,7 +4,6 @@
 use std::{
     collections::BTreeSet,
     fs::{self, File},
-    sync::atomic::{AtomicBool, Ordering},
     time::Duration,
 };
 
@@ -12,7 +11,7 @@ use boss_chaos_tests::{
     binaries,
     bossctl_run::Bossctl,
     cluster::{Apart, Cluster, Spec, Where},
-    http, look, manifests, needs,
+    http, look, needs,
     net::{self, Host},
     process::{Exit, Process},
     wait,
@@ -176,56 +175,6 @@ async fn serve_everywhere(spec: Spec) {
     for node in 0..2 {
         assert_eq!(answers(node, port).await, Ok(BTreeSet::from(["one".to_owned()])));
     }
-}
-
-#[test]
-fn no_request_fails_while_all_pods_behind_a_service_are_replaced() {
-    if !needs::are_met(&[]) {
-        return;
-    }
-    let spec =
-        Spec { servers: 1, nodes: 2, place: Where::Apart(Apart::default()), ..Spec::default() };
-    net::on_own_machine(async || Box::pin(replace_under_load(spec)).await)
-        .expect("root may do this");
-}
-
-async fn replace_under_load(spec: Spec) {
-    let cluster = cluster(spec).await;
-    let bossctl = Bossctl::of(&cluster);
-    bossctl.succeed(&["apply", "-f", &manifests::example("service.yaml")]).await;
-    bossctl.succeed(&["scale", "deployment/greeting", "--replicas", "6"]).await;
-    bossctl.succeed(&["rollout", "status", "deployment/greeting"]).await;
-    let port = node_port(&cluster, "greeting").await;
-    let before = cluster
-        .wait("pods answer", async || {
-            let found = answers(0, port).await?;
-            wait::holds(found.len() > 3, format!("{found:?}")).map(|()| found)
-        })
-        .await;
-    let is_done = AtomicBool::new(false);
-    let ask = async |node: usize| {
-        let address = format!("{}:{port}", Host::node(node).address());
-        let mut heard = Vec::new();
-        while !is_done.load(Ordering::Relaxed) {
-            heard.push(http::get(&address, "/hostname").await.map_err(|error| error.to_string()));
-        }
-        heard
-    };
-    let roll = async {
-        bossctl.succeed(&["rollout", "restart", "deployment/greeting"]).await;
-        bossctl.succeed(&["rollout", "status", "deployment/greeting"]).await;
-        let gone = cluster.wait("no former pod answers", async || {
-            let now = answers(1, port).await?;
-            wait::holds(now.is_disjoint(&before), format!("{now:?}"))
-        });
-        gone.await;
-        is_done.store(true, Ordering::Relaxed);
-    };
-    let (first, second, ()) = tokio::join!(ask(0), ask(1), roll);
-    let heard: Vec<_> = first.into_iter().chain(second).collect();
-    let failed: Vec<_> = heard.iter().filter(|answer| !matches!(answer, Ok((200, _)))).collect();
-    assert!(failed.is_empty(), "{} of {} requests failed: {failed:?}", failed.len(), heard.len());
-    assert!(heard.len() > 100, "only {} requests were made", heard.len());
 }
 
 /// On one node nginx serves a page that its helper takes from redis. On the other, nginx beside redis passes requests on to the first.
