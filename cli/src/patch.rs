@@ -3,7 +3,6 @@
 pub(crate) mod operations;
 pub(crate) mod strategic;
 
-use boss_proto::kind::Kind;
 use clap::ValueEnum;
 use serde_json::Value;
 
@@ -16,20 +15,6 @@ pub enum Type {
     Merge,
     /// A list of operations (RFC 6902).
     Json,
-}
-
-/// As with kubectl where it matters most. Scripts of the first release rely on merge patches, and it had none of these kinds.
-pub(crate) fn usual_type(kind: Kind) -> Type {
-    match kind {
-        Kind::CronJob
-        | Kind::DaemonSet
-        | Kind::Deployment
-        | Kind::Job
-        | Kind::ReplicaSet
-        | Kind::Service
-        | Kind::StatefulSet => Type::Strategic,
-        _ => Type::Merge,
-    }
 }
 
 /// The merge patch that leads from one to the other.

@@ -258,7 +258,7 @@ async fn command_lines_of_kubectl_do_what_they_do_there() {
         "create cronjob report --image=example.invalid/report:1 --schedule=@yearly",
         "create job now --from=cronjob/report",
         "set env deployment web A=1",
-        r#"patch deployment.apps/web -p {"spec":{"template":{"spec":{"containers":[{"name":"main","image":"example.invalid/web:2"}]}}}}"#,
+        r#"patch deployment.apps/web --type strategic -p {"spec":{"template":{"spec":{"containers":[{"name":"main","image":"example.invalid/web:2"}]}}}}"#,
         r#"patch deploy web --type=json -p [{"op":"add","path":"/spec/template/spec/containers/0/env/-","value":{"name":"B","value":"2"}}]"#,
         "scale deploy --all --replicas=0",
         "rollout restart deploy -l app=api",

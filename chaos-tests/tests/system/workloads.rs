@@ -128,7 +128,7 @@ async fn replace_under_load(spec: Spec) {
     // Without a probe a pod would be ready before it listens.
     let patch = r#"{"spec": {"replicas": 20, "template": {"spec": {"containers": [
         {"name": "main", "readinessProbe": {"tcpSocket": {"port": 8080}, "periodSeconds": 1}}]}}}}"#;
-    bossctl.succeed(&["patch", "deployment/greeting", "-p", patch]).await;
+    bossctl.succeed(&["patch", "deployment/greeting", "--type=strategic", "-p", patch]).await;
     bossctl.succeed(&["rollout", "status", "deployment/greeting"]).await;
     let service = cluster.admin().get::<Service>("default", "greeting").await.expect("it is there");
     let port = service.spec.unwrap_or_default().ports[0].node_port;

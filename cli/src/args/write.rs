@@ -121,7 +121,7 @@ pub struct Patch {
     /// A file with the patch, or - for standard input
     #[arg(long, value_name = "FILE", conflicts_with = "patch")]
     pub patch_file: Option<PathBuf>,
-    /// How the patch is read [default: strategic for workloads and services, else merge]
+    /// How the patch is read [default: merge]
     #[arg(long, value_enum, value_name = "TYPE")]
     pub r#type: Option<patch::Type>,
     /// Patch the status alone

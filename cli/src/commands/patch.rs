@@ -9,7 +9,7 @@ use super::{apply, get, manifests, target};
 use crate::{
     args,
     failure::{Exit, Failure},
-    patch::{Type, difference, operations, strategic, usual_type},
+    patch::{Type, difference, operations, strategic},
     session::Session,
     terminal,
 };
@@ -25,7 +25,8 @@ pub(super) async fn run(args: &args::Patch, session: &Session) -> Result<Exit, F
     target::refuse_namespace(kind, session)?;
     let key = target::key(session, kind, &name);
     let patch = read(args).map_err(|why| Failure::bad_input(cannot_patch(&key), why))?;
-    let r#type = args.r#type.unwrap_or_else(|| usual_type(kind));
+    // Not strategic, as with kubectl: scripts rely on lists being replaced.
+    let r#type = args.r#type.unwrap_or(Type::Merge);
     if patch.is_array() && r#type != Type::Json {
         let why = "the patch is a list of operations";
         return Err(Failure::bad_input(cannot_patch(&key), why).or_next("say --type json"));
