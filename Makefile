@@ -24,7 +24,7 @@ CARGO := cargo
 
 .DEFAULT_GOAL := help
 .PHONY: help deps build programs tools production run test upgrade check reference fix fmt security clippy doc run-server run-node \
-        apply-example get-example get-pods watch-pods delete-example bench bench-etcd bench-log bench-judging chaos simulate soak bugs bugged simulated-bugs points fuzz clean-dev
+        apply-example get-example get-pods watch-pods delete-example bench bench-etcd bench-log bench-judging chaos test-systemd simulate soak bugs bugged simulated-bugs points fuzz clean-dev
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -134,6 +134,9 @@ bench-judging: deps ## Measure what authenticating a caller, checking rights and
 
 chaos: tools ## Break clusters for MINUTES and judge what was seen, or repeat one SEED; needs root
 	$(if $(SEED),$(RELEASE)/boss-chaos sprint --seed $(SEED) --keep,$(RELEASE)/boss-chaos run --minutes $(MINUTES))
+
+test-systemd: build ## Try the units of docs/systemd in a virtual machine; needs root, QEMU and mmdebstrap
+	release=$$(./.ci/release) && chaos-tests/systemd/run $(RELEASE) $$release
 
 simulate: ## Simulate the whole control plane SEEDS times from seed FIRST on, or one SEED with its log
 	$(CARGO) build --locked --release -p boss-chaos-tests --bin boss-chaos --bin boss-simulate
