@@ -171,6 +171,10 @@ fn owner_of(view: &View, dependent: &Key, reference: &OwnerReference) -> Owner {
 
 fn step_for_dependent(view: &View, record: &Arc<Record>) -> Option<(Key, Write)> {
     let references = &record.metadata().owner_references;
+    if references.is_empty() {
+        // It had owners when it became a suspect, and is an orphan now: no garbage.
+        return None;
+    }
     let owners: Vec<Owner> =
         references.iter().map(|reference| owner_of(view, &record.key, reference)).collect();
     let has = |wanted: Owner| owners.contains(&wanted);
