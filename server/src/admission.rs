@@ -237,6 +237,7 @@ impl Case<'_> {
         limits.check(&object, &mut report);
         owners::check(self, None, &object, &mut report)?;
         node_restriction::create(self.identity, self.view, key, &object)?;
+        self.add_denials(key, &object, &mut report);
         report.finish()?;
         escalation::check(self.view, self.identity, None, &object)?;
         self.check_critical(None, &object)?;

@@ -152,6 +152,20 @@ impl Case<'_> {
         }
     }
 
+    /// An object that is refused anyway is also told what the profiles have against its pods: its author repairs all at once.
+    pub(super) fn add_denials(&self, key: &Key, object: &Object, report: &mut Report) {
+        let Some(spec) = references::spec_of(object).filter(|_| !report.is_empty()) else { return };
+        let mut spec = spec.clone();
+        defaults::fill_pod(&mut spec);
+        let pod = Pod { spec: Some(spec), ..Pod::default() };
+        for finding in self.profiles(&key.namespace, &pod).findings {
+            if finding.result == Outcome::Denied {
+                let problem = format!("would refuse the pod, too: {}", finding.message);
+                report.add("metadata.namespace", problem, "");
+            }
+        }
+    }
+
     /// What the profiles will say of the pods of a workload. Its author is told now: the pods are refused only later, when
     /// nobody looks.
     fn of_template(&self, asked: &Asked<'_>) -> Review {

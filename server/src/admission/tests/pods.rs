@@ -195,3 +195,10 @@ fn a_speed_of_the_disk_that_is_none_is_refused_in_pods_and_templates() {
     let of_job = refused(format!("kind: Job\nmetadata: {{name: web}}\nspec: {{{template}}}"));
     assert!(of_job.contains(&format!("spec.template.{field}")), "{of_job}");
 }
+
+#[test]
+fn a_wrong_pod_is_told_at_once_what_its_namespace_has_against_it() {
+    let spec = "restartPolicy: Sometimes, containers: [{image: x}], volumes: [{name: a, hostPath: {path: /}}]";
+    let refused = try_create(&admin(), &pod(spec)).unwrap_err().to_string();
+    assert!(refused.contains("spec.restartPolicy") && refused.contains("hostPath"), "{refused}");
+}
