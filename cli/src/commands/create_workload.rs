@@ -1,4 +1,4 @@
-//! `bossctl create KIND NAME`: workloads of one container, and what they need, without a file.
+//! `bossctl create deployment` and its like: workloads of one container, and what they need, without a file.
 
 mod config_map;
 

@@ -144,8 +144,15 @@ async fn salvage(target: &Path, data_dir: &Path) -> Result<Exit, Failure> {
 async fn receive(file: &mut File, session: &Session) -> Result<SavedSnapshot, Failure> {
     const WHAT: &str = "cannot save a snapshot";
     let failed = |why: String| Failure::new(Exit::Failed, WHAT, why);
-    let mut parts =
-        session.client.save_snapshot().await.map_err(|error| Failure::from_client(WHAT, &error))?;
+    let mut parts = session.client.save_snapshot().await.map_err(|error| {
+        let failure = Failure::from_client(WHAT, &error);
+        let next = "bossctl cluster status; if a majority is lost for good, stop a server that is left and save from its folder \
+                    with --data-dir";
+        match failure.exit {
+            Exit::Unavailable => Failure { next: Some(next.to_owned()), ..failure },
+            _ => failure,
+        }
+    })?;
     let mut header = None;
     let mut bytes = 0;
     while let Some(part) =
