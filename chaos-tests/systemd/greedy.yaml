@@ -25,3 +25,13 @@ spec:
       image: localhost/shell
       imagePullPolicy: Never
       command: [sh, -c, "(for i in $$(seq 60); do sleep 9999 & done); exec sleep 9999"]
+---
+apiVersion: boss.dev/v1
+kind: Pod
+metadata: {name: disk, annotations: {boss.dev/disk-bandwidth: 128Ki}}
+spec:
+  containers:
+    - name: main
+      image: localhost/shell
+      imagePullPolicy: Never
+      command: [sh, -c, "time dd if=/dev/zero of=/file bs=64k count=20 oflag=direct"]
