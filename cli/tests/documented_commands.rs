@@ -72,7 +72,10 @@ fn unknown(root: &Command, mentioned: &str) -> Option<String> {
     for word in words.map(|word| word.trim_matches(['[', ']'])) {
         if let Some(option) = word.strip_prefix("--") {
             let name = option.split('=').next();
-            if !command.get_arguments().any(|argument| argument.get_long() == name) {
+            let mut known = command.get_arguments().flat_map(|argument| {
+                argument.get_all_aliases().into_iter().flatten().chain(argument.get_long())
+            });
+            if !known.any(|known| Some(known) == name) {
                 return Some(word.to_owned());
             }
         } else if command.has_subcommands() {
