@@ -67,13 +67,11 @@ run: programs ## Start 3 servers and a node here, run the example pod, stay up u
 
 test: deps ## Everything that must pass, the whole-system tests too
 	./.ci/test-tools
-	$(CARGO) build --locked --workspace --bins
 	$(CARGO) test --locked --workspace --doc
 	$(CARGO) nextest run --locked --workspace
 	$(MAKE) upgrade
 
 upgrade: deps ## Upgrade a cluster of the last release to this build, under load
-	$(CARGO) build --locked --workspace --bins
 	release=$$(./.ci/release) && BOSS_RELEASE=$$release $(CARGO) nextest run --locked --workspace \
 	    --ignore-default-filter -E 'binary(upgrade)'
 
