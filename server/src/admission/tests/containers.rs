@@ -13,6 +13,8 @@ fn problems(spec: &str) -> Vec<String> {
         Err(Refusal::Invalid(problems)) => problems
             .into_iter()
             .filter(|invalid| !invalid.problem.starts_with(NOT_POSSIBLE))
+            // What the namespace has against folders of the host is no fault of a field.
+            .filter(|invalid| invalid.field != "metadata.namespace")
             .map(|invalid| format!("{}: {}", invalid.field, invalid.problem))
             .collect(),
         Err(other) => panic!("{other:?}"),
