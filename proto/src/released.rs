@@ -1,8 +1,8 @@
 //! Which fields of objects came after the release that servers may still run: those drop what they do not know, so nothing
 //! may store one before every server knows it. Finds them by itself, from the descriptors. Knows no rule and no server.
 //!
-//! `released/5.txt` is what servers of apply version 5 know: each message with the numbers of its fields; `released/6.txt`
-//! the same of version 6. All others need [`NEWEST`]. When a version is released and fields come after it, its own list
+//! `released/5.txt` is what servers of apply version 5 know: each message with the numbers of its fields; the files beside it
+//! are those of later versions. All others need [`NEWEST`]. When a version is released and fields come after it, its own list
 //! stands beside these.
 
 use std::{collections::BTreeMap, sync::LazyLock};
@@ -16,10 +16,13 @@ use prost_types::{DescriptorProto, FileDescriptorSet, field_descriptor_proto::La
 use crate::v1::Object;
 
 /// The apply versions before the newest, and what servers of each know.
-const RELEASED: [(u32, &str); 2] =
-    [(5, include_str!("released/5.txt")), (6, include_str!("released/6.txt"))];
+const RELEASED: [(u32, &str); 3] = [
+    (5, include_str!("released/5.txt")),
+    (6, include_str!("released/6.txt")),
+    (7, include_str!("released/7.txt")),
+];
 /// Servers of this apply version know every field.
-pub const NEWEST: u32 = 7;
+pub const NEWEST: u32 = 8;
 const PACKAGE: &str = "boss.v1";
 
 static MESSAGES: LazyLock<BTreeMap<String, Message>> = LazyLock::new(messages);

@@ -39,6 +39,9 @@ const SERVICES: ApplyVersion = ApplyVersion(7);
 /// Since this version no pod is bound to where another one keeps it away, or it the other.
 pub(super) const APART: ApplyVersion = SERVICES;
 
+/// Since this version there are pod disruption budgets, evictions and storage classes. Older servers would drop them.
+const DISRUPTION_BUDGETS: ApplyVersion = ApplyVersion(8);
+
 /// By which rules commands are applied. Never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -47,13 +50,15 @@ impl ApplyVersion {
     /// That of states and servers that know of no versions.
     pub const FIRST: Self = Self(1);
     /// The newest one that this build can apply.
-    pub const NEWEST: Self = SERVICES;
+    pub const NEWEST: Self = DISRUPTION_BUDGETS;
     /// The first one with leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first one with volumes, ports, probes and all else that containers need, and with workloads.
     pub const WITH_CONTAINERS: Self = CONTAINERS;
     /// The first one with services, stateful sets, claims for volumes and priorities.
     pub const WITH_SERVICES: Self = SERVICES;
+    /// The first one with pod disruption budgets, evictions and storage classes.
+    pub const WITH_DISRUPTION_BUDGETS: Self = DISRUPTION_BUDGETS;
     /// The first one whose servers know every field and kind that objects have.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 
