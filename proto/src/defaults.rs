@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use crate::{
     intent::{ClassProblem, Isolation, NetworkMode, RestartPolicy, SandboxClass},
+    kind::Kind,
     limits::GRACE_PERIOD_SECONDS_DEFAULT,
     references, security,
     v1::{self, Object, object::Body},
@@ -148,14 +149,11 @@ pub fn forget_older_fields(stored: &Object, object: &mut Object, said: &Value) {
     let (Some(before), Some(body)) = (references::spec_of(stored), &mut object.body) else {
         return;
     };
-    let said = match body {
-        Body::Pod(_) => said,
-        Body::CronJob(_) => &said["spec"]["jobTemplate"]["spec"]["template"],
-        _ => &said["spec"]["template"],
-    };
+    let said =
+        stored.kind().into_iter().flat_map(Kind::template_path).fold(said, |at, field| &at[field]);
     let spec = match body {
         Body::Pod(pod) => pod.spec.as_mut(),
-        body => workload::template_mut(body).and_then(|template| template.spec.as_mut()),
+        body => body.template_mut().and_then(|template| template.spec.as_mut()),
     };
     if let Some(spec) = spec {
         security::forget_older_fields(before, spec, &said["spec"]);

@@ -83,11 +83,7 @@ pub fn adapt(manifest: &mut Value) -> Result<Vec<String>, Refused> {
 /// What the servers would refuse of the rest, so that its author hears everything at once.
 fn add_impossible(kind: Kind, manifest: &Value, found: &mut Found) {
     let Ok(object) = manifest::from_value(manifest.clone()) else { return };
-    let before = match kind {
-        Kind::Pod => "",
-        Kind::CronJob => "spec.jobTemplate.spec.template.",
-        _ => "spec.template.",
-    };
+    let before: String = kind.template_path().map(|field| field + ".").collect();
     for needed in references::spec_of(&object).map(features::features_of).unwrap_or_default() {
         if features::NOT_YET.contains(&needed.feature) && !needed.feature.is_optional() {
             found.refuse(format!("{before}{}", needed.field), fields::NOT_YET);

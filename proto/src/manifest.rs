@@ -6,9 +6,8 @@ use serde_json::Value;
 
 use crate::{
     API_VERSION,
-    kind::Kind,
+    kind::{Kind, with_kinds},
     limits::{MANIFEST_BYTES_MAX, OBJECT_BYTES_MAX},
-    object::with_kinds,
     v1::{self, object::Body},
 };
 
@@ -149,7 +148,7 @@ pub fn to_yaml_documents<'a>(objects: impl IntoIterator<Item = &'a v1::Object>) 
 }
 
 macro_rules! bodies {
-    ($($kind:ident),* $(,)?) => {
+    ($($(#[$doc:meta])* $kind:ident $row:tt)*) => {
         /// Reads the kind's own message.
         fn read_body(kind: Kind, value: &Value) -> Result<Body, Problem> {
             match kind { $(Kind::$kind => json::typed(value).map(Body::$kind),)* }

@@ -1,9 +1,11 @@
 //! One view of all kinds: what the envelope holds, and what every object has. Knows no rules about contents.
 
+mod subresources;
+
 use crate::{
     API_VERSION,
     key::Key,
-    kind::Kind,
+    kind::{Kind, with_kinds},
     v1::{self, ObjectMeta, object::Body},
 };
 
@@ -21,50 +23,8 @@ pub trait Resource: Sized {
     fn try_from_object(object: v1::Object) -> Result<Self, v1::Object>;
 }
 
-/// Gives every kind to another macro: what is made for each of them is made from this one list.
-macro_rules! with_kinds {
-    ($make:ident) => {
-        $make!(
-            Namespace,
-            Pod,
-            Node,
-            Event,
-            ConfigMap,
-            Lease,
-            CertificateSigningRequest,
-            ControlPlane,
-            ResourceQuota,
-            AdmissionPolicy,
-            LimitRange,
-            AuditHead,
-            Secret,
-            SigningKey,
-            SealingKey,
-            Revocation,
-            ServiceAccount,
-            Role,
-            ClusterRole,
-            RoleBinding,
-            ClusterRoleBinding,
-            ReplicaSet,
-            Deployment,
-            Job,
-            DaemonSet,
-            CronJob,
-            StatefulSet,
-            PersistentVolumeClaim,
-            Service,
-            PriorityClass,
-            Ingress,
-            HorizontalPodAutoscaler,
-            ControllerRevision,
-        );
-    };
-}
-pub(crate) use with_kinds;
-
 macro_rules! kinds {
-    ($($kind:ident),* $(,)?) => {
+    ($($(#[$doc:meta])* $kind:ident $row:tt)*) => {
         $(
             impl Resource for v1::$kind {
                 const KIND: Kind = Kind::$kind;

@@ -108,19 +108,11 @@ fn of_volume(volume: &Volume) -> impl Iterator<Item = (Kind, &str)> {
 /// The pod that an object is, or that it is to have made.
 #[must_use]
 pub fn spec_of(object: &Object) -> Option<&PodSpec> {
-    let template = match object.body.as_ref()? {
-        Body::Pod(pod) => return pod.spec.as_ref(),
-        Body::ReplicaSet(set) => &set.spec.as_ref()?.template,
-        Body::Deployment(deployment) => &deployment.spec.as_ref()?.template,
-        Body::DaemonSet(set) => &set.spec.as_ref()?.template,
-        Body::Job(job) => &job.spec.as_ref()?.template,
-        Body::StatefulSet(set) => &set.spec.as_ref()?.template,
-        // Who could write one without these rights would have a workload go back to it.
-        Body::ControllerRevision(revision) => &revision.template,
-        Body::CronJob(job) => &job.spec.as_ref()?.job_template.as_ref()?.spec.as_ref()?.template,
-        _ => return None,
-    };
-    template.as_ref()?.spec.as_ref()
+    match object.body.as_ref()? {
+        Body::Pod(pod) => pod.spec.as_ref(),
+        // That of a ControllerRevision too: a workload can be rolled back to it.
+        _ => object.template()?.spec.as_ref(),
+    }
 }
 
 /// But for the node, which binding writes and manifests leave out, and whether it runs.

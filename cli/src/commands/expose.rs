@@ -97,24 +97,8 @@ impl Found {
                 let ports = spec.ports.iter().map(|port| port.port).collect();
                 Some(Self { labels: spec.selector, ports })
             }
-            Body::Deployment(it) => {
-                let spec = it.spec.as_ref()?;
-                Some(Self::of_workload(spec.selector.as_ref(), spec.template.as_ref()))
-            }
-            Body::ReplicaSet(it) => {
-                let spec = it.spec.as_ref()?;
-                Some(Self::of_workload(spec.selector.as_ref(), spec.template.as_ref()))
-            }
-            Body::StatefulSet(it) => {
-                let spec = it.spec.as_ref()?;
-                Some(Self::of_workload(spec.selector.as_ref(), spec.template.as_ref()))
-            }
-            Body::DaemonSet(it) => {
-                let spec = it.spec.as_ref()?;
-                Some(Self::of_workload(spec.selector.as_ref(), spec.template.as_ref()))
-            }
-            Body::Job(it) => Some(Self::of_workload(None, it.spec.as_ref()?.template.as_ref())),
-            _ => None,
+            Body::CronJob(_) | Body::ControllerRevision(_) => None,
+            _ => Some(Self::of_workload(object.selector(), Some(object.template()?))),
         }
     }
 

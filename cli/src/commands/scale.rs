@@ -1,10 +1,7 @@
 //! `bossctl scale`: how many pods a workload is to have. Needs the right to that and to nothing else of it.
 
 use boss_client::WriteOptions;
-use boss_proto::{
-    key::Key,
-    v1::{Preconditions, object::Body},
-};
+use boss_proto::{key::Key, v1::Preconditions};
 
 use super::{
     get,
@@ -29,14 +26,7 @@ async fn scale(key: &Key, args: &args::Scale, session: &Session) -> Result<(), F
     let mut preconditions = None;
     if let Some(expected) = args.current_replicas {
         let object = get::fetch(key, session).await?;
-        let found = match &object.body {
-            Some(Body::Deployment(deployment)) => {
-                deployment.spec.as_ref().and_then(|spec| spec.replicas)
-            }
-            Some(Body::ReplicaSet(set)) => set.spec.as_ref().and_then(|spec| spec.replicas),
-            Some(Body::StatefulSet(set)) => set.spec.as_ref().and_then(|spec| spec.replicas),
-            _ => None,
-        };
+        let found = object.replicas();
         if found != Some(expected) {
             let found = found.map_or_else(|| "no number".to_owned(), |found| found.to_string());
             let why = format!("it wants {found} of pods, not {expected}");

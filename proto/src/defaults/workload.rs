@@ -36,22 +36,8 @@ pub(super) fn normalize(body: &mut Body) {
         let claims = set.spec.iter_mut().flat_map(|spec| &mut spec.volume_claim_templates);
         claims.for_each(normalize_claim);
     }
-    if let Some(spec) = template_mut(body).and_then(|template| template.spec.as_mut()) {
+    if let Some(spec) = body.template_mut().and_then(|template| template.spec.as_mut()) {
         normalize_pod(spec);
-    }
-}
-
-pub(super) fn template_mut(body: &mut Body) -> Option<&mut PodTemplateSpec> {
-    match body {
-        Body::ReplicaSet(set) => set.spec.as_mut()?.template.as_mut(),
-        Body::Deployment(deployment) => deployment.spec.as_mut()?.template.as_mut(),
-        Body::Job(job) => job.spec.as_mut()?.template.as_mut(),
-        Body::StatefulSet(set) => set.spec.as_mut()?.template.as_mut(),
-        Body::DaemonSet(set) => set.spec.as_mut()?.template.as_mut(),
-        Body::CronJob(job) => {
-            job.spec.as_mut()?.job_template.as_mut()?.spec.as_mut()?.template.as_mut()
-        }
-        _ => None,
     }
 }
 

@@ -6,31 +6,10 @@ use serde_json::Value;
 
 use crate::kind::Kind;
 
-/// Kinds whose fields mean the same here.
-pub(super) const KINDS: [Kind; 22] = [
-    Kind::ClusterRole,
-    Kind::ClusterRoleBinding,
-    Kind::ConfigMap,
-    Kind::CronJob,
-    Kind::DaemonSet,
-    Kind::Deployment,
-    Kind::HorizontalPodAutoscaler,
-    Kind::Ingress,
-    Kind::Job,
-    Kind::LimitRange,
-    Kind::Namespace,
-    Kind::PersistentVolumeClaim,
-    Kind::Pod,
-    Kind::PriorityClass,
-    Kind::ReplicaSet,
-    Kind::ResourceQuota,
-    Kind::Role,
-    Kind::RoleBinding,
-    Kind::Secret,
-    Kind::Service,
-    Kind::ServiceAccount,
-    Kind::StatefulSet,
-];
+/// The kinds whose fields mean the same here.
+pub(super) fn imported() -> impl Iterator<Item = Kind> {
+    Kind::ALL.into_iter().filter(|kind| kind.is_imported())
+}
 
 /// Kinds that are stored and do nothing yet, with why.
 const IDLE: [(Kind, &str); 2] = [
@@ -113,7 +92,7 @@ pub(super) fn find(kind: &str, version: &str) -> Result<Kind, String> {
     if let Some((_, why)) = REFUSED.iter().find(|(known, _)| *known == kind) {
         return Err(format!("{kind} does not exist here: {why}"));
     }
-    let known = kind.parse().ok().filter(|kind| KINDS.contains(kind));
+    let known = kind.parse::<Kind>().ok().filter(|kind| kind.is_imported());
     let Some(known) = known else {
         return Err(format!("{kind:?} of {version} does not exist here"));
     };

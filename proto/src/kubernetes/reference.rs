@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::{
     fields::{self, Fate},
-    kinds::{KINDS, LEFT_OUT, REFUSED, versions, why_idle},
+    kinds::{LEFT_OUT, REFUSED, imported, versions, why_idle},
 };
 use crate::{
     features::{self, Feature},
@@ -158,7 +158,7 @@ pub fn rows(message: &str) -> Vec<Row> {
 #[must_use]
 pub fn messages() -> Vec<&'static str> {
     let mut found = Vec::new();
-    for kind in KINDS {
+    for kind in imported() {
         add(kind.as_str(), &mut found);
     }
     found
@@ -186,7 +186,7 @@ fn add(message: &str, found: &mut Vec<&'static str>) {
 /// Every kind with its version, and what becomes of it.
 #[must_use]
 pub fn kinds() -> Vec<Row> {
-    let known = KINDS.into_iter().map(|kind| {
+    let known = imported().map(|kind| {
         let name = format!("{kind} ({})", versions(kind).join(", "));
         let becomes = why_idle(kind).map_or(Becomes::Honoured, Becomes::WithoutEffect);
         Row { name, becomes }

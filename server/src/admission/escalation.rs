@@ -29,16 +29,7 @@ pub(super) fn check(
     let giving = Giving { view, identity, namespace: &key.namespace };
     match &object.body {
         // Who writes a template says what its pods are given, although a controller makes them.
-        Some(
-            Body::Pod(_)
-            | Body::ReplicaSet(_)
-            | Body::Deployment(_)
-            | Body::DaemonSet(_)
-            | Body::Job(_)
-            | Body::CronJob(_)
-            | Body::StatefulSet(_)
-            | Body::ControllerRevision(_),
-        ) => giving.pod(old, object),
+        Some(_) if references::spec_of(object).is_some() => giving.pod(old, object),
         Some(Body::Role(role)) => {
             giving.role(&key, counted(&role.rules).iter().map(|rule| &**rule))
         }

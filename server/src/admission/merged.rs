@@ -3,7 +3,6 @@
 
 use boss_proto::{
     key::Key,
-    kind::Kind,
     limits::FIELD_MANAGER_LEN_MAX,
     manifest::{self, Problem},
     raft::v1::Operation,
@@ -252,7 +251,7 @@ fn check_patch(patch: &Value, status: bool) -> Result<(), Refusal> {
 
 /// Who may only scale says a number of pods, of something that has one.
 fn check_scale(key: &Key, patch: &Value) -> Result<(), Refusal> {
-    if !matches!(key.kind, Kind::Deployment | Kind::ReplicaSet | Kind::StatefulSet) {
+    if !key.kind.has_scale() {
         let problem = format!("is a {}, which has no number of pods", key.kind);
         let hint = "scale a Deployment, a ReplicaSet or a StatefulSet";
         return Err(Refusal::invalid("key.kind", problem, hint));

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 
 use boss_proto::{
+    kind::Kind,
     policy::Outcome,
     raft::v1::PolicyResult,
     v1::{Object, object::Body},
@@ -11,20 +12,11 @@ use boss_proto::{
 
 use super::Case;
 
-/// Every part that somebody asks for, by the plural of the kind that has it.
-const PARTS: [(&str, &[&str]); 12] = [
-    ("cronjobs", &["status"]),
-    ("daemonsets", &["status"]),
-    ("deployments", &["scale", "status"]),
-    ("jobs", &["status"]),
-    ("namespaces", &["status"]),
-    ("nodes", &["images", "status"]),
-    ("persistentvolumeclaims", &["status"]),
-    ("pods", &["attach", "exec", "log", "status"]),
-    ("replicasets", &["scale", "status"]),
-    ("serviceaccounts", &["token"]),
-    ("services", &["status"]),
-    ("statefulsets", &["scale", "status"]),
+/// Subresources other than status and scale, which the table of kinds has.
+const PARTS: [(Kind, &[&str]); 3] = [
+    (Kind::Node, &["images"]),
+    (Kind::Pod, &["attach", "exec", "log"]),
+    (Kind::ServiceAccount, &["token"]),
 ];
 /// The part that every kind has: who blocks the deletion of an owner decides about its end.
 const PART_OF_ALL: &str = "finalizers";
@@ -35,10 +27,13 @@ const TOLD_BY: &str = "system:roles";
 
 /// Whether anything asks for a right to this part, of this kind or of any when it is `*`.
 pub(crate) fn is_asked_for(resource: &str, part: &str) -> bool {
-    let is_of = |kind: &str| resource == "*" || resource == kind;
-    part == "*"
-        || part == PART_OF_ALL
-        || PARTS.iter().any(|(kind, parts)| is_of(kind) && parts.contains(&part))
+    let has_part = |kind: Kind| match part {
+        "status" => kind.has_status(),
+        "scale" => kind.has_scale(),
+        _ => PARTS.iter().any(|(owner, parts)| *owner == kind && parts.contains(&part)),
+    };
+    let named = |kind: &Kind| resource == "*" || resource == kind.plural();
+    part == "*" || part == PART_OF_ALL || Kind::ALL.into_iter().filter(named).any(has_part)
 }
 
 impl Case<'_> {

@@ -6,7 +6,7 @@ use boss_proto::{
     policy::Outcome,
     raft::v1::PolicyResult,
     selector::{self, LabelSelector},
-    v1::{LabelSelector as Said, Object, PodTemplateSpec, object::Body},
+    v1::{Object, PodTemplateSpec},
 };
 
 use super::Case;
@@ -58,12 +58,6 @@ fn claim_of(object: &Object) -> Option<Claim<'_>> {
     if owners.iter().any(|owner| owner.controller) {
         return None;
     }
-    let (selector, template): (&Option<Said>, _) = match object.body.as_ref()? {
-        Body::ReplicaSet(set) => (&set.spec.as_ref()?.selector, &set.spec.as_ref()?.template),
-        Body::Deployment(it) => (&it.spec.as_ref()?.selector, &it.spec.as_ref()?.template),
-        Body::DaemonSet(set) => (&set.spec.as_ref()?.selector, &set.spec.as_ref()?.template),
-        _ => return None,
-    };
-    let selector = selector::of_workload(selector.as_ref())?;
-    Some(Claim { selector, template: template.as_ref() })
+    object.kind().filter(|kind| SELECTING.contains(kind))?;
+    Some(Claim { selector: selector::of_workload(object.selector())?, template: object.template() })
 }

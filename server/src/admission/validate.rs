@@ -15,6 +15,7 @@ mod storage;
 mod workload;
 
 use boss_proto::{
+    kind::Kind,
     object::Resource,
     v1::{Condition, Object, Pod, Revocation, object::Body},
 };
@@ -140,42 +141,8 @@ pub(super) fn status(object: &Object, report: &mut Report) {
     match object.body.as_ref() {
         Some(Body::Pod(pod)) => pod::check_status(pod.status.as_ref(), report),
         Some(Body::Node(node)) => node::check_status(node.status.as_ref(), report),
-        Some(
-            Body::Namespace(_)
-            | Body::ReplicaSet(_)
-            | Body::Deployment(_)
-            | Body::Job(_)
-            | Body::DaemonSet(_)
-            | Body::CronJob(_)
-            | Body::StatefulSet(_)
-            | Body::PersistentVolumeClaim(_)
-            | Body::Service(_),
-        ) => {}
-        Some(
-            Body::Event(_)
-            | Body::ConfigMap(_)
-            | Body::Lease(_)
-            | Body::CertificateSigningRequest(_)
-            | Body::ResourceQuota(_)
-            | Body::LimitRange(_)
-            | Body::AdmissionPolicy(_)
-            | Body::AuditHead(_)
-            | Body::ControlPlane(_)
-            | Body::ServiceAccount(_)
-            | Body::Secret(_)
-            | Body::SigningKey(_)
-            | Body::SealingKey(_)
-            | Body::Revocation(_)
-            | Body::Role(_)
-            | Body::ClusterRole(_)
-            | Body::RoleBinding(_)
-            | Body::ClusterRoleBinding(_)
-            | Body::PriorityClass(_)
-            | Body::Ingress(_)
-            | Body::HorizontalPodAutoscaler(_)
-            | Body::ControllerRevision(_),
-        )
-        | None => report.add("status", "does not exist in objects of this kind", ""),
+        _ if object.kind().is_some_and(Kind::has_status) => {}
+        _ => report.add("status", "does not exist in objects of this kind", ""),
     }
 }
 

@@ -62,28 +62,21 @@ fn first_status(case: &Case<'_>, object: &mut v1::Object) -> Refused<()> {
             let phase = PodPhase::Pending.to_string();
             pod.status = Some(PodStatus { phase, ..PodStatus::default() });
         }
-        Some(Body::Node(node)) if !trusted => {
-            if let Some(status) = &mut node.status {
+        Some(Body::Node(node)) => {
+            if let Some(status) = node.status.as_mut().filter(|_| !trusted) {
                 status.conditions.retain(|condition| condition.r#type != "Ready");
             }
         }
         Some(Body::Namespace(namespace)) => {
             "Active".clone_into(&mut namespace.status.get_or_insert_default().phase)
         }
-        Some(Body::ReplicaSet(set)) => set.status = None,
-        Some(Body::Deployment(deployment)) => deployment.status = None,
-        Some(Body::DaemonSet(set)) => set.status = None,
-        Some(Body::Job(job)) => job.status = None,
-        Some(Body::CronJob(job)) => job.status = None,
-        Some(Body::StatefulSet(set)) => set.status = None,
         Some(Body::PersistentVolumeClaim(claim)) => {
             let phase = "Pending".to_owned();
             claim.status = Some(PersistentVolumeClaimStatus { phase, ..Default::default() });
         }
-        Some(Body::Service(service)) => service.status = None,
         Some(Body::Ingress(ingress)) => ingress.status = None,
         Some(Body::HorizontalPodAutoscaler(scaler)) => scaler.status = None,
-        _ => {}
+        _ => object.clear_status(),
     }
     Ok(())
 }

@@ -38,37 +38,6 @@ pub(super) fn same_spec(object: &mut v1::Object, stored: &v1::Object) -> bool {
     same
 }
 
-/// Copies the status from one object to another of the same kind; `false` when the kind has none.
-pub(super) fn copy_status(from: &v1::Object, to: &mut v1::Object) -> bool {
-    match (&from.body, to.body.as_mut()) {
-        (Some(Body::Pod(from)), Some(Body::Pod(to))) => to.status.clone_from(&from.status),
-        (Some(Body::Node(from)), Some(Body::Node(to))) => to.status.clone_from(&from.status),
-        (Some(Body::Namespace(from)), Some(Body::Namespace(to))) => {
-            to.status.clone_from(&from.status)
-        }
-        (Some(Body::ReplicaSet(from)), Some(Body::ReplicaSet(to))) => {
-            to.status.clone_from(&from.status)
-        }
-        (Some(Body::Deployment(from)), Some(Body::Deployment(to))) => {
-            to.status.clone_from(&from.status)
-        }
-        (Some(Body::DaemonSet(from)), Some(Body::DaemonSet(to))) => {
-            to.status.clone_from(&from.status)
-        }
-        (Some(Body::Job(from)), Some(Body::Job(to))) => to.status.clone_from(&from.status),
-        (Some(Body::CronJob(from)), Some(Body::CronJob(to))) => to.status.clone_from(&from.status),
-        (Some(Body::StatefulSet(from)), Some(Body::StatefulSet(to))) => {
-            to.status.clone_from(&from.status)
-        }
-        (Some(Body::PersistentVolumeClaim(from)), Some(Body::PersistentVolumeClaim(to))) => {
-            to.status.clone_from(&from.status)
-        }
-        (Some(Body::Service(from)), Some(Body::Service(to))) => to.status.clone_from(&from.status),
-        _ => return false,
-    }
-    true
-}
-
 /// Takes away what is computed when the object is read, and never stored.
 pub(super) fn clear_computed(object: &mut v1::Object) {
     if let Some(Body::ResourceQuota(quota)) = object.body.as_mut() {

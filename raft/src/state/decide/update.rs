@@ -51,7 +51,7 @@ pub(super) fn decide_status(case: &Case<'_>, update: &UpdateStatus) -> Refused<V
     let wanted = update.object.as_ref().ok_or_else(|| invalid("object", "is missing", ""))?;
     check_uid(stored, wanted)?;
     let mut object = stored.object.clone();
-    if !fields::copy_status(wanted, &mut object) {
+    if !object.copy_status_from(wanted) {
         return Err(invalid("status", &format!("{} has no status", case.key.kind), "use update"));
     }
     if case.caller_is_in(NODES_GROUP) {
@@ -71,7 +71,7 @@ fn check_uid(stored: &Record, wanted: &v1::Object) -> Refused<()> {
 }
 
 fn keep_what_updates_do_not_touch(stored: &Record, object: &mut v1::Object) {
-    fields::copy_status(&stored.object, object);
+    object.copy_status_from(&stored.object);
     if let Some(metadata) = object.metadata_mut() {
         fields::keep_owned_metadata(stored.metadata(), metadata);
     }
@@ -147,21 +147,10 @@ fn check_finalizers(stored: &Record, object: &v1::Object) -> Refused<()> {
 /// Who may only scale changes the number of pods and nothing else.
 fn check_scale(stored: &Record, object: &v1::Object) -> Refused<()> {
     let mut scaled = stored.object.clone();
-    match (scaled.body.as_mut(), &object.body) {
-        (Some(Body::Deployment(before)), Some(Body::Deployment(now))) => {
-            let replicas = now.spec.as_ref().and_then(|spec| spec.replicas);
-            before.spec.get_or_insert_default().replicas = replicas;
-        }
-        (Some(Body::ReplicaSet(before)), Some(Body::ReplicaSet(now))) => {
-            let replicas = now.spec.as_ref().and_then(|spec| spec.replicas);
-            before.spec.get_or_insert_default().replicas = replicas;
-        }
-        (Some(Body::StatefulSet(before)), Some(Body::StatefulSet(now))) => {
-            let replicas = now.spec.as_ref().and_then(|spec| spec.replicas);
-            before.spec.get_or_insert_default().replicas = replicas;
-        }
-        _ => return Err(invalid("scale", "is for what has a number of pods", "")),
-    }
+    let Some(replicas) = scaled.replicas_mut() else {
+        return Err(invalid("scale", "is for what has a number of pods", ""));
+    };
+    *replicas = object.replicas();
     // Who owns the field changes with it.
     let owners = object.metadata().map(|now| now.managed_fields.clone());
     if let Some(metadata) = scaled.metadata_mut() {

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, sync::Arc};
 use boss_proto::{
     kind::Kind,
     selector::{self, LabelSelector, Selector},
-    v1::{self, Object, object::Body},
+    v1::{self, Object},
 };
 use boss_raft::state::{Record, View};
 
@@ -60,14 +60,7 @@ pub(super) fn selects(workload: &Object, labels: &BTreeMap<String, String>) -> b
 
 /// By which labels a workload finds what is its own; `None` for one that keeps to what it has made.
 fn selector_of(workload: &Object) -> Option<LabelSelector> {
-    let said = match workload.body.as_ref()? {
-        Body::ReplicaSet(set) => &set.spec.as_ref()?.selector,
-        Body::Deployment(deployment) => &deployment.spec.as_ref()?.selector,
-        Body::DaemonSet(set) => &set.spec.as_ref()?.selector,
-        Body::StatefulSet(set) => &set.spec.as_ref()?.selector,
-        _ => return None,
-    };
-    selector::of_workload(said.as_ref())
+    selector::of_workload(workload.selector())
 }
 
 /// What ends or has ended is no help to anybody who looks for objects to keep; but pods of a stateful set are known by their

@@ -1,0 +1,199 @@
+//! The table of kinds. Every match over all kinds in this crate is generated from it.
+
+/// Passes the table to another macro. The rows are sorted by name, which is the order of keys in the registry.
+///
+/// | column | meaning |
+/// |---|---|
+/// | `plural`, `short` | its names in RBAC rules and on the command line |
+/// | `scope` | `Namespace` or `Cluster` |
+/// | `name` | the syntax of object names: `DnsLabel` for those that become host names or user names |
+/// | `groups` | its API groups in Kubernetes, that of manifests first |
+/// | `imported` | whether Kubernetes manifests of it are read |
+/// | `status` | optional: the field that only the status subresource writes |
+/// | `scale` | optional: the field of `spec` that the scale subresource writes |
+/// | `selector` | optional: the field of `spec` that selects the pods that it owns |
+/// | `template` | optional: the path to its pod template |
+macro_rules! with_kinds {
+    ($make:ident) => {
+        $make! {
+            /// Rules that admission applies to writes.
+            AdmissionPolicy {
+                plural: "admissionpolicies", short: ["policy"], scope: Cluster, name: DnsLabel,
+                groups: [], imported: false,
+            }
+            /// How far a server's audit had come.
+            AuditHead {
+                plural: "auditheads", short: [], scope: Cluster, name: DnsLabel,
+                groups: [], imported: false,
+            }
+            /// What a node asked to have signed, and what it got.
+            CertificateSigningRequest {
+                plural: "certificatesigningrequests", short: ["csr"], scope: Cluster, name: DnsLabel,
+                groups: ["certificates.k8s.io"], imported: false,
+            }
+            /// Permissions in every namespace.
+            ClusterRole {
+                plural: "clusterroles", short: [], scope: Cluster, name: DnsSubdomain,
+                groups: ["rbac.authorization.k8s.io"], imported: true,
+            }
+            /// Gives a [`Kind::ClusterRole`] to subjects everywhere.
+            ClusterRoleBinding {
+                plural: "clusterrolebindings", short: [], scope: Cluster, name: DnsSubdomain,
+                groups: ["rbac.authorization.k8s.io"], imported: true,
+            }
+            /// Keys and values for programs.
+            ConfigMap {
+                plural: "configmaps", short: ["cm"], scope: Namespace, name: DnsSubdomain,
+                groups: [""], imported: true,
+            }
+            /// What the servers agree on about themselves.
+            ControlPlane {
+                plural: "controlplanes", short: ["cp"], scope: Cluster, name: DnsLabel,
+                groups: [], imported: false,
+            }
+            /// A template that pods of a workload have had.
+            ControllerRevision {
+                plural: "controllerrevisions", short: [], scope: Namespace, name: DnsSubdomain,
+                groups: ["apps"], imported: false,
+                template: template,
+            }
+            /// Makes a job whenever its schedule says so.
+            CronJob {
+                plural: "cronjobs", short: ["cj"], scope: Namespace, name: DnsLabel,
+                groups: ["batch"], imported: true,
+                status: status, template: spec.job_template.spec.template,
+            }
+            /// Keeps one pod on each node that fits.
+            DaemonSet {
+                plural: "daemonsets", short: ["ds"], scope: Namespace, name: DnsLabel,
+                groups: ["apps"], imported: true,
+                status: status, selector: selector, template: spec.template,
+            }
+            /// Keeps pods of a template running, and replaces them when it changes.
+            Deployment {
+                plural: "deployments", short: ["deploy"], scope: Namespace, name: DnsLabel,
+                groups: ["apps"], imported: true,
+                status: status, scale: replicas, selector: selector, template: spec.template,
+            }
+            /// Something that happened to an object.
+            Event {
+                plural: "events", short: ["ev"], scope: Namespace, name: DnsLabel,
+                groups: ["", "events.k8s.io"], imported: false,
+            }
+            /// Scales a workload by its load.
+            HorizontalPodAutoscaler {
+                plural: "horizontalpodautoscalers", short: ["hpa"], scope: Namespace, name: DnsSubdomain,
+                groups: ["autoscaling"], imported: true,
+            }
+            /// Routes for HTTP requests from outside the cluster to services.
+            Ingress {
+                plural: "ingresses", short: ["ing"], scope: Namespace, name: DnsSubdomain,
+                groups: ["networking.k8s.io"], imported: true,
+            }
+            /// Runs pods of a template until enough have succeeded.
+            Job {
+                plural: "jobs", short: [], scope: Namespace, name: DnsLabel,
+                groups: ["batch"], imported: true,
+                status: status, template: spec.template,
+            }
+            /// A lock that expires unless its holder renews it.
+            Lease {
+                plural: "leases", short: [], scope: Namespace, name: DnsLabel,
+                groups: ["coordination.k8s.io"], imported: false,
+            }
+            /// Default and maximum resources for the pods of a namespace.
+            LimitRange {
+                plural: "limitranges", short: ["limits"], scope: Namespace, name: DnsSubdomain,
+                groups: [""], imported: true,
+            }
+            /// A scope for names.
+            Namespace {
+                plural: "namespaces", short: ["ns"], scope: Cluster, name: DnsLabel,
+                groups: [""], imported: true,
+                status: status,
+            }
+            /// A machine that runs sandboxes.
+            Node {
+                plural: "nodes", short: ["no"], scope: Cluster, name: DnsLabel,
+                groups: [""], imported: false,
+                status: status,
+            }
+            /// A volume that outlives pods.
+            PersistentVolumeClaim {
+                plural: "persistentvolumeclaims", short: ["pvc"], scope: Namespace, name: DnsSubdomain,
+                groups: [""], imported: true,
+                status: status,
+            }
+            /// A wanted sandbox.
+            Pod {
+                plural: "pods", short: ["po"], scope: Namespace, name: DnsLabel,
+                groups: [""], imported: true,
+                status: status,
+            }
+            /// The priority of the pods that name it.
+            PriorityClass {
+                plural: "priorityclasses", short: ["pc"], scope: Cluster, name: DnsSubdomain,
+                groups: ["scheduling.k8s.io"], imported: true,
+            }
+            /// Keeps a number of pods of one template running.
+            ReplicaSet {
+                plural: "replicasets", short: ["rs"], scope: Namespace, name: DnsLabel,
+                groups: ["apps"], imported: true,
+                status: status, scale: replicas, selector: selector, template: spec.template,
+            }
+            /// How much a namespace may hold.
+            ResourceQuota {
+                plural: "resourcequotas", short: ["quota"], scope: Namespace, name: DnsSubdomain,
+                groups: [""], imported: true,
+            }
+            /// Revoked credentials.
+            Revocation {
+                plural: "revocations", short: [], scope: Cluster, name: DnsLabel,
+                groups: [], imported: false,
+            }
+            /// Permissions in one namespace.
+            Role {
+                plural: "roles", short: [], scope: Namespace, name: DnsSubdomain,
+                groups: ["rbac.authorization.k8s.io"], imported: true,
+            }
+            /// Gives a role to subjects in one namespace.
+            RoleBinding {
+                plural: "rolebindings", short: [], scope: Namespace, name: DnsSubdomain,
+                groups: ["rbac.authorization.k8s.io"], imported: true,
+            }
+            /// A key that wraps the keys of secrets.
+            SealingKey {
+                plural: "sealingkeys", short: [], scope: Cluster, name: DnsLabel,
+                groups: [], imported: false,
+            }
+            /// Sensitive values, encrypted at rest.
+            Secret {
+                plural: "secrets", short: [], scope: Namespace, name: DnsSubdomain,
+                groups: [""], imported: true,
+            }
+            /// A name and an address under which pods are reached.
+            Service {
+                plural: "services", short: ["svc"], scope: Namespace, name: DnsLabel,
+                groups: [""], imported: true,
+                status: status,
+            }
+            /// An identity for programs.
+            ServiceAccount {
+                plural: "serviceaccounts", short: ["sa"], scope: Namespace, name: DnsSubdomain,
+                groups: [""], imported: true,
+            }
+            /// A key that signs tokens.
+            SigningKey {
+                plural: "signingkeys", short: [], scope: Cluster, name: DnsLabel,
+                groups: [], imported: false,
+            }
+            /// Keeps pods with names that stay, each with files of its own.
+            StatefulSet {
+                plural: "statefulsets", short: ["sts"], scope: Namespace, name: DnsLabel,
+                groups: ["apps"], imported: true,
+                status: status, scale: replicas, selector: selector, template: spec.template,
+            }
+        }
+    };
+}
+pub(crate) use with_kinds;
