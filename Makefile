@@ -2,6 +2,8 @@
 
 # One target folder for all checkouts of this user: a fresh clone then builds in seconds.
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/boss/target
+# What `--version` and `cluster status` show.
+export BOSS_COMMIT ?= $(shell git rev-parse --short=7 HEAD 2>/dev/null)
 BOSS_DEV_DIR ?= $(CURDIR)/.boss-dev
 EXAMPLE ?= docs/examples/container-pod.yaml
 POD ?= $(shell sed -n 's/^  name: //p' $(EXAMPLE) | head -n 1)

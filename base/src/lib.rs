@@ -29,3 +29,4 @@ pub mod tasks;
 pub mod telemetry;
 pub mod text;
 pub mod tls;
+pub mod version;

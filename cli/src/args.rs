@@ -66,7 +66,7 @@ use crate::failure::EXIT_CODES;
 
 /// Controls a Boss cluster.
 #[derive(Debug, Parser)]
-#[command(name = "bossctl", version, after_help = EXIT_CODES, propagate_version = true)]
+#[command(name = "bossctl", version = boss_base::version::with_commit(), after_help = EXIT_CODES, propagate_version = true)]
 pub struct Cli {
     /// Options of every command.
     #[command(flatten)]

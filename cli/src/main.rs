@@ -12,6 +12,7 @@ use clap::Parser;
 use tokio::runtime::Builder;
 
 fn main() -> ExitCode {
+    boss_base::version::set_commit(option_env!("BOSS_COMMIT"));
     let cli = match Cli::try_parse() {
         Ok(cli) => cli,
         Err(error) => return say(&error),

@@ -284,7 +284,19 @@ impl Client {
 
     /// Deletes an object, or asks for it when something must happen first.
     pub async fn delete(&self, key: &Key, options: &DeleteOptions) -> Result<Deleted, Error> {
-        let make = |id| delete_request(key, options, id);
+        self.send_delete(|id| delete_request(key, options, id)).await
+    }
+
+    /// Deletes a pod unless a PodDisruptionBudget forbids that now: the error's reason is `DISRUPTION_BUDGET` then.
+    pub async fn evict(&self, key: &Key, options: &DeleteOptions) -> Result<Deleted, Error> {
+        self.send_delete(|id| v1::DeleteRequest { evict: true, ..delete_request(key, options, id) })
+            .await
+    }
+
+    async fn send_delete(
+        &self,
+        make: impl Fn(RequestId) -> v1::DeleteRequest,
+    ) -> Result<Deleted, Error> {
         let answer = self
             .write(make, |channel, request| async move { registry(channel).delete(request).await })
             .await?;
@@ -573,6 +585,7 @@ fn delete_request(key: &Key, options: &DeleteOptions, request_id: RequestId) -> 
         absence_proven: options.absence_proven,
         propagation: options.propagation.into(),
         dry_run: options.dry_run,
+        evict: false,
     }
 }
 

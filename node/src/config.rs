@@ -26,7 +26,7 @@ pub use boss_base::config::Problem;
 #[derive(Debug, Clone, Default, Parser)]
 #[command(
     name = "boss-node",
-    version,
+    version = boss_base::version::with_commit(),
     after_help = "SIGTERM ends the agent; its sandboxes go on running and are adopted by the next agent on the same state \
                   folder, unless stop_sandboxes_on_exit is set or systemd takes the machine down. A second signal ends it at once.\n\
                   Exit codes: 0 clean stop, 1 runtime failure, 2 bad configuration or arguments."

@@ -28,6 +28,7 @@ use clap::Parser;
 const EXIT_BAD_CONFIG: u8 = 2;
 
 fn main() -> ExitCode {
+    boss_base::version::set_commit(option_env!("BOSS_COMMIT"));
     // Before anything else, and without the command line parser: these must stay small and single-threaded.
     let mut args = env::args_os().skip(1);
     match args.next().as_deref().and_then(|first| first.to_str()) {

@@ -51,6 +51,7 @@ pub fn fill(object: &mut Object) {
             | Body::RoleBinding(_)
             | Body::ClusterRoleBinding(_)
             | Body::Ingress(_)
+            | Body::PodDisruptionBudget(_)
             | Body::HorizontalPodAutoscaler(_)
             // The controllers write them, of templates that have their defaults.
             | Body::ControllerRevision(_),
@@ -65,6 +66,7 @@ pub fn fill(object: &mut Object) {
             | Body::StatefulSet(_)),
         ) => workload::fill(body),
         Some(Body::PersistentVolumeClaim(claim)) => fill_claim(claim),
+        Some(Body::StorageClass(class)) => default(&mut class.reclaim_policy, "Delete"),
         Some(Body::Service(service)) => fill_service(service),
         Some(Body::PriorityClass(class)) => {
             default(&mut class.preemption_policy, "PreemptLowerPriority");

@@ -7,6 +7,7 @@ mod claims;
 pub mod credentials;
 mod decide;
 pub mod digest;
+pub mod disruption;
 pub mod feasible;
 pub mod finalizers;
 pub mod history;

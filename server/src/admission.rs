@@ -373,6 +373,7 @@ impl Case<'_> {
             grace_period_seconds,
             absence_proven,
             propagation,
+            evict,
             ..
         } = delete;
         let key = checks::key(key)?;
@@ -406,6 +407,7 @@ impl Case<'_> {
             grace_period_seconds,
             absence_proven,
             propagation,
+            evict,
         };
         Ok(self.operation(
             &key,

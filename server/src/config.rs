@@ -42,7 +42,7 @@ const DISK_RESERVE_MIB_MAX: u64 = 64 << 10;
 #[derive(Debug, Clone, Default, Parser)]
 #[command(
     name = "boss-server",
-    version,
+    version = boss_base::version::with_commit(),
     after_help = "Exit codes: 0 clean stop, 1 runtime failure, 2 bad configuration or arguments, \
                   3 no place in the cluster any more."
 )]

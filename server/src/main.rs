@@ -25,6 +25,7 @@ const EXPELLED: u8 = 3;
 const RESTART: u8 = 4;
 
 fn main() -> ExitCode {
+    boss_base::version::set_commit(option_env!("BOSS_COMMIT"));
     if let Err(refused) = bugs::check() {
         return last_words([format!("boss-server: {refused}")], MISCONFIGURED);
     }

@@ -31,7 +31,7 @@ const NAMES: [(&str, &str, &str, Form); 15] = [
 ];
 
 /// Numbers and truths that Kubernetes always writes, and that scripts compare with 0 and false.
-const ALWAYS: [(&str, &[&str]); 8] = [
+const ALWAYS: [(&str, &[&str]); 9] = [
     ("ContainerStatus", &["ready", "restartCount"]),
     ("ContainerTerminated", &["exitCode"]),
     ("CronJobSpec", &["suspend"]),
@@ -40,6 +40,10 @@ const ALWAYS: [(&str, &[&str]); 8] = [
         &["currentNumberScheduled", "desiredNumberScheduled", "numberMisscheduled", "numberReady"],
     ),
     ("JobSpec", &["suspend"]),
+    (
+        "PodDisruptionBudgetStatus",
+        &["currentHealthy", "desiredHealthy", "disruptionsAllowed", "expectedPods"],
+    ),
     ("PriorityClass", &["value"]),
     ("ReplicaSetStatus", &["replicas"]),
     ("StatefulSetStatus", &["availableReplicas", "replicas"]),

@@ -10,6 +10,9 @@ pub(super) const SERVICE: Headers =
     (&["NAME", "TYPE", "CLUSTER-IP", "PORT(S)", "PODS", "AGE"], &["SELECTOR"]);
 pub(super) const CLAIM: Headers = (&["NAME", "STATUS", "NODE", "CAPACITY", "AGE"], &[]);
 pub(super) const PRIORITY_CLASS: Headers = (&["NAME", "VALUE", "GLOBAL-DEFAULT", "AGE"], &[]);
+pub(super) const DISRUPTION_BUDGET: Headers =
+    (&["NAME", "MIN AVAILABLE", "MAX UNAVAILABLE", "ALLOWED DISRUPTIONS", "AGE"], &[]);
+pub(super) const STORAGE_CLASS: Headers = (&["NAME", "PROVISIONER", "RECLAIMPOLICY", "AGE"], &[]);
 pub(super) const INGRESS: Headers = (&["NAME", "CLASS", "HOSTS", "AGE"], &[]);
 pub(super) const AUTOSCALER: Headers = (&["NAME", "REFERENCE", "MINPODS", "MAXPODS", "AGE"], &[]);
 
@@ -47,6 +50,20 @@ pub(super) fn claim(claim: &v1::PersistentVolumeClaim, now: u64) -> Vec<String> 
 pub(super) fn priority_class(class: &v1::PriorityClass, now: u64) -> Vec<String> {
     let [name, created] = name_and_age(class.metadata.as_ref(), now);
     vec![name, class.value.to_string(), class.global_default.to_string(), created]
+}
+
+pub(super) fn disruption_budget(budget: &v1::PodDisruptionBudget, now: u64) -> Vec<String> {
+    let [name, created] = name_and_age(budget.metadata.as_ref(), now);
+    let spec = budget.spec.clone().unwrap_or_default();
+    let [min, max] = [spec.min_available, spec.max_unavailable]
+        .map(|count| if count.is_empty() { "N/A".to_owned() } else { count });
+    let allowed = budget.status.as_ref().map_or(0, |status| status.disruptions_allowed);
+    vec![name, min, max, allowed.to_string(), created]
+}
+
+pub(super) fn storage_class(class: &v1::StorageClass, now: u64) -> Vec<String> {
+    let [name, created] = name_and_age(class.metadata.as_ref(), now);
+    vec![name, class.provisioner.clone(), class.reclaim_policy.clone(), created]
 }
 
 pub(super) fn ingress(ingress: &v1::Ingress, now: u64) -> Vec<String> {

@@ -173,6 +173,8 @@ fn kind_headers(kind: Kind, wide: bool) -> Vec<&'static str> {
         Kind::PersistentVolumeClaim => service::CLAIM,
         Kind::Service => service::SERVICE,
         Kind::PriorityClass => service::PRIORITY_CLASS,
+        Kind::PodDisruptionBudget => service::DISRUPTION_BUDGET,
+        Kind::StorageClass => service::STORAGE_CLASS,
         Kind::Ingress => service::INGRESS,
         Kind::HorizontalPodAutoscaler => service::AUTOSCALER,
     };

@@ -115,6 +115,7 @@ pub(super) fn conditions(body: &Body) -> &[Condition] {
         Body::DaemonSet(set) => set.status.as_ref().map(|status| &status.conditions),
         Body::Job(job) => job.status.as_ref().map(|status| &status.conditions),
         Body::StatefulSet(set) => set.status.as_ref().map(|status| &status.conditions),
+        Body::PodDisruptionBudget(it) => it.status.as_ref().map(|status| &status.conditions),
         Body::Service(it) => it.status.as_ref().map(|status| &status.conditions),
         Body::PersistentVolumeClaim(it) => it.status.as_ref().map(|status| &status.conditions),
         _ => None,

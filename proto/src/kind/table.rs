@@ -130,6 +130,12 @@ macro_rules! with_kinds {
                 groups: [""], imported: true,
                 status: status,
             }
+            /// Limits how many of the selected pods may be evicted at a time.
+            PodDisruptionBudget {
+                plural: "poddisruptionbudgets", short: ["pdb"], scope: Namespace, name: DnsSubdomain,
+                groups: ["policy"], imported: true,
+                status: status,
+            }
             /// The priority of the pods that name it.
             PriorityClass {
                 plural: "priorityclasses", short: ["pc"], scope: Cluster, name: DnsSubdomain,
@@ -192,6 +198,11 @@ macro_rules! with_kinds {
                 plural: "statefulsets", short: ["sts"], scope: Namespace, name: DnsLabel,
                 groups: ["apps"], imported: true,
                 status: status, scale: replicas, selector: selector, template: spec.template,
+            }
+            /// Decides what happens to the files of the claims that name it.
+            StorageClass {
+                plural: "storageclasses", short: ["sc"], scope: Cluster, name: DnsSubdomain,
+                groups: ["storage.k8s.io"], imported: true,
             }
         }
     };

@@ -12,10 +12,12 @@ pub(super) enum Fate {
 }
 
 /// Fields that hold a number or a text, as one likes.
-const NUMBERS_OR_TEXTS: [(&str, &str); 9] = [
+const NUMBERS_OR_TEXTS: [(&str, &str); 11] = [
     ("HttpGetAction", "port"),
     ("MetricTarget", "averageValue"),
     ("MetricTarget", "value"),
+    ("PodDisruptionBudgetSpec", "maxUnavailable"),
+    ("PodDisruptionBudgetSpec", "minAvailable"),
     ("RollingUpdate", "maxSurge"),
     ("RollingUpdate", "maxUnavailable"),
     ("ServicePort", "targetPort"),
@@ -132,6 +134,7 @@ const FATES: &[(&str, Fate, &[&str])] = &[
         Fate::Refused(NO_FILES),
         &["dataSource", "dataSourceRef", "volumeName"],
     ),
+    ("StorageClass", Fate::Ignored, &["allowedTopologies", "mountOptions"]),
     ("IngressBackend", Fate::Ignored, &["resource"]),
     ("HorizontalPodAutoscalerSpec", Fate::Ignored, &["behavior"]),
     ("MetricSpec", Fate::Ignored, &["containerResource", "external", "object", "pods"]),

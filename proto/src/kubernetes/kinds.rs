@@ -27,14 +27,8 @@ pub fn why_idle(kind: Kind) -> Option<&'static str> {
 }
 
 /// Kinds without which everything else works as well: they are left out with a warning.
-pub(super) const LEFT_OUT: [(&str, &str); 3] = [
-    ("IngressClass", "nothing answers HTTP from the outside yet"),
-    (
-        "PodDisruptionBudget",
-        "a drain does not ask for budgets yet: drain one node at a time, and wait for its pods",
-    ),
-    ("StorageClass", "there is one kind of storage, the disk of the node"),
-];
+pub(super) const LEFT_OUT: [(&str, &str); 1] =
+    [("IngressClass", "nothing answers HTTP from the outside yet")];
 
 /// Kinds that would be missed, with what to use instead.
 pub(super) const REFUSED: [(&str, &str); 8] = [

@@ -231,16 +231,13 @@ description: Pods that people wait for.",
 
 #[test]
 fn what_nobody_would_miss_is_left_out_and_told() {
-    let budget = "apiVersion: policy/v1\nkind: PodDisruptionBudget\nmetadata: {name: web}\nspec: {minAvailable: 1}";
+    let class = "apiVersion: networking.k8s.io/v1\nkind: IngressClass\nmetadata: {name: web}";
     let pod = "apiVersion: v1\nkind: Namespace\nmetadata: {name: a}";
-    let read: Vec<_> = manifest::manifests(&format!("{budget}\n---\n{pod}")).collect();
+    let read: Vec<_> = manifest::manifests(&format!("{class}\n---\n{pod}")).collect();
     let told = read[0].as_ref().unwrap_err();
-    assert!(
-        told.problem.is_left_out() && told.to_string().contains("PodDisruptionBudget web"),
-        "{told}"
-    );
+    assert!(told.problem.is_left_out() && told.to_string().contains("IngressClass web"), "{told}");
     assert!(read[1].is_ok());
-    assert_eq!(manifest::from_yaml(budget).unwrap().len(), 0);
+    assert_eq!(manifest::from_yaml(class).unwrap().len(), 0);
 }
 
 #[test]

@@ -165,6 +165,14 @@ pub enum Rejection {
         /// How much there may be.
         hard: String,
     },
+    /// Evicting the pod now would violate a PodDisruptionBudget.
+    #[error("disruption budget {budget:?} does not allow the eviction: {reason}")]
+    DisruptionBudget {
+        /// Name of the budget.
+        budget: String,
+        /// What it needs, and what there is.
+        reason: String,
+    },
     /// One operation of a transaction is refused, so that nothing of it was done.
     #[error("operation {index} of the transaction, {key}: {rejection}")]
     InTxn {

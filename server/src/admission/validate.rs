@@ -1,5 +1,6 @@
 //! What the objects of each kind may say. Each rule names the field that breaks it.
 
+mod disruption_budget;
 mod limits;
 mod node;
 mod pod;
@@ -75,6 +76,8 @@ pub(super) fn new_object(stored: Option<&Object>, object: &Object, report: &mut 
             | Body::SealingKey(_),
         )
         | None => {}
+        Some(Body::PodDisruptionBudget(budget)) => disruption_budget::check(budget, report),
+        Some(Body::StorageClass(class)) => storage::check_class(class, report),
         Some(Body::StatefulSet(set)) => stateful_set::check(set, report),
         Some(Body::PersistentVolumeClaim(claim)) => storage::check_claim(claim, report),
         Some(

@@ -160,6 +160,7 @@ pub(super) fn describe(raft: &Handle, members: &Members) -> ServerStatus {
         store_bytes: status.store_bytes,
         state_hash: status.state_hash,
         version: env!("CARGO_PKG_VERSION").to_owned(),
+        commit: boss_base::version::commit().to_owned(),
         name,
         api_address,
         peer_address,

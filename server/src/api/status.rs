@@ -317,6 +317,10 @@ fn describe_rejection(rejection: &Rejection) -> (Code, ErrorInfo) {
                 "ask for less, delete what is not needed, or have the quota raised",
             ),
         ),
+        Rejection::DisruptionBudget { .. } => (
+            Code::FailedPrecondition,
+            info("DISRUPTION_BUDGET", "try again when more pods are ready, or change the budget"),
+        ),
         Rejection::InTxn { rejection, .. } => describe_rejection(rejection),
         Rejection::Internal => (Code::Internal, info("INTERNAL", "the servers' logs say more")),
     }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use boss_proto::{
     ids::Uid,
+    intent::PodPhase,
     key::Key,
     kind::Kind,
     raft::v1::Delete,
@@ -12,8 +13,8 @@ use boss_proto::{
 
 use super::{Case, Refused, Verdict, fields, forbidden, invalid};
 use crate::state::{
-    annotations, finalizers, outcome::Outcome, rbac::SERVERS_GROUP, record::Record,
-    registry::Registry,
+    annotations, disruption, finalizers, outcome::Outcome, rbac::SERVERS_GROUP, record::Record,
+    registry::Registry, version::ApplyVersion,
 };
 
 pub(super) fn decide(case: &Case<'_>, delete: &Delete) -> Refused<Verdict> {
@@ -22,6 +23,9 @@ pub(super) fn decide(case: &Case<'_>, delete: &Delete) -> Refused<Verdict> {
         check_proof(case, stored)?;
     }
     let mut object = stored.object.clone();
+    if delete.evict && case.registry.apply_version() >= ApplyVersion::WITH_DISRUPTION_BUDGETS {
+        evict(case, stored, &mut object)?;
+    }
     mark(case, delete, &mut object);
     if may_go_now(case.registry, &object) {
         return case.remove(object);
@@ -35,6 +39,35 @@ pub(super) fn decide(case: &Case<'_>, delete: &Delete) -> Refused<Verdict> {
         }));
     }
     case.put_marked(object)
+}
+
+/// Checks the pod's disruption budgets, and records why it is deleted.
+fn evict(case: &Case<'_>, stored: &Record, object: &mut v1::Object) -> Refused<()> {
+    let Some(Body::Pod(pod)) = object.body.as_mut() else {
+        return Err(invalid("evict", "is for pods", "delete the object"));
+    };
+    // Every operation of a transaction sees the state before it: two of them could both take the last allowed pod.
+    if case.in_txn {
+        return Err(invalid(
+            "evict",
+            "is not possible in a transaction",
+            "evict each pod by itself",
+        ));
+    }
+    disruption::check_eviction(case.registry, stored).map_err(Outcome::Rejected)?;
+    if !stored.is_terminating() && !PodPhase::of(pod).is_terminal() {
+        let conditions = &mut pod.status.get_or_insert_default().conditions;
+        conditions.retain(|condition| condition.r#type != "DisruptionTarget");
+        conditions.push(v1::Condition {
+            r#type: "DisruptionTarget".to_owned(),
+            status: "True".to_owned(),
+            reason: "EvictionByEvictionAPI".to_owned(),
+            message: "the pod was evicted".to_owned(),
+            last_transition_time: Some(fields::timestamp(case.registry.object_time_ms())),
+            observed_generation: 0,
+        });
+    }
+    Ok(())
 }
 
 /// Only the node that ran the sandbox can know that nothing is left of it, and only of a pod that is to go. The same holds for

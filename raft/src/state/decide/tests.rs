@@ -360,10 +360,9 @@ fn a_shorter_grace_replaces_a_longer_one() {
     cluster.bound_pod("a");
     let grace = |seconds| {
         Action::Delete(Delete {
-            propagation: 0,
             key: Some(key("a").to_proto()),
             grace_period_seconds: Some(seconds),
-            absence_proven: false,
+            ..Delete::default()
         })
     };
     for (asked, kept) in [(20, "20"), (5, "5"), (30, "5")] {

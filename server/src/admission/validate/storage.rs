@@ -9,6 +9,16 @@ use boss_raft::state::feasible::claims::bytes_of;
 
 use super::Report;
 
+pub(super) fn check_class(class: &boss_proto::v1::StorageClass, report: &mut Report) {
+    if !matches!(class.reclaim_policy.as_str(), "Delete" | "Retain") {
+        report.add(
+            "reclaimPolicy",
+            format!("is {:?}", class.reclaim_policy),
+            "use Delete or Retain",
+        );
+    }
+}
+
 const ACCESS_MODES: [&str; 4] =
     ["ReadWriteOnce", "ReadWriteOncePod", "ReadOnlyMany", "ReadWriteMany"];
 const ONE_POD: &str = "ReadWriteOncePod";

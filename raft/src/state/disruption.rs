@@ -1,0 +1,158 @@
+//! Pod disruption budgets: how many pods may be evicted. Apply and the controller that reports a budget's status both ask
+//! here, and apply counts the pods itself, so two evictions can never both take the last allowed one.
+
+use std::collections::BTreeMap;
+
+use boss_proto::{
+    intent::PodPhase,
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    percent::Count,
+    selector::{self, LabelSelector},
+    v1::{self, PodDisruptionBudget, PodDisruptionBudgetSpec},
+};
+
+use super::{outcome::Rejection, record::Record, registry::Registry};
+
+/// The pods of one budget, counted.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Health {
+    /// Pods that are ready and not being deleted.
+    pub current: u32,
+    /// How many must be.
+    pub desired: u32,
+    /// How many there should be.
+    pub expected: u32,
+    /// Why `expected` is not known. No eviction is allowed then.
+    pub problem: Option<String>,
+}
+
+impl Health {
+    /// Counts the pods of a budget in `namespace`.
+    #[must_use]
+    pub fn of(registry: &Registry, namespace: &str, spec: &PodDisruptionBudgetSpec) -> Self {
+        let selector = selector_of(spec);
+        let pods: Vec<&Record> = registry
+            .list(Kind::Pod, Some(namespace))
+            .map(|pod| &**pod)
+            .filter(|pod| selector.as_ref().is_some_and(|it| it.matches(&pod.metadata().labels)))
+            .collect();
+        let current = count(pods.iter().filter(|pod| is_healthy(pod)).count());
+        let wanted = match (spec.max_unavailable.parse::<Count>(), spec.min_available.parse()) {
+            (Ok(max), _) => replicas_wanted(registry, &pods)
+                .map(|all| (all.saturating_sub(max.of_rounded_up(all)), all)),
+            (_, Ok(Count::Number(min))) => Ok((min, count(pods.len()))),
+            (_, Ok(min)) => {
+                replicas_wanted(registry, &pods).map(|all| (min.of_rounded_up(all), all))
+            }
+            (Err(_), Err(_)) => Ok((0, 0)),
+        };
+        match wanted {
+            Ok((desired, expected)) => Self { current, desired, expected, problem: None },
+            Err(problem) => Self { current, problem: Some(problem), ..Self::default() },
+        }
+    }
+
+    /// How many healthy pods may be evicted now.
+    #[must_use]
+    pub fn disruptions_allowed(&self) -> u32 {
+        if self.expected == 0 { 0 } else { self.current.saturating_sub(self.desired) }
+    }
+
+    fn is_met(&self) -> bool {
+        self.desired > 0 && self.current >= self.desired
+    }
+
+    fn explain(&self) -> String {
+        match &self.problem {
+            Some(problem) => problem.clone(),
+            None if self.expected == 0 => "it expects no pods".to_owned(),
+            None => format!("it needs {} healthy pods and has {}", self.desired, self.current),
+        }
+    }
+}
+
+/// Refuses the eviction of a pod if any budget that selects it forbids that.
+pub(super) fn check_eviction(registry: &Registry, record: &Record) -> Result<(), Rejection> {
+    let Some(pod) = record.pod() else { return Ok(()) };
+    let phase = PodPhase::of(pod);
+    // These serve nobody, so nothing is disrupted.
+    if record.is_terminating() || phase.is_terminal() || phase == PodPhase::Pending {
+        return Ok(());
+    }
+    let namespace = &record.key.namespace;
+    for budget in registry.list(Kind::PodDisruptionBudget, Some(namespace)) {
+        let spec = PodDisruptionBudget::from_object(&budget.object).and_then(|it| it.spec.as_ref());
+        let Some(spec) = spec else { continue };
+        if !selector_of(spec).is_some_and(|it| it.matches(&record.metadata().labels)) {
+            continue;
+        }
+        let health = Health::of(registry, namespace, spec);
+        let unhealthy_may_go =
+            spec.unhealthy_pod_eviction_policy == "AlwaysAllow" || health.is_met();
+        if health.disruptions_allowed() == 0 && (is_healthy(record) || !unhealthy_may_go) {
+            let budget = budget.key.name.clone();
+            return Err(Rejection::DisruptionBudget { budget, reason: health.explain() });
+        }
+    }
+    Ok(())
+}
+
+/// Whether the pod counts as available: ready, and not being deleted.
+#[must_use]
+pub fn is_healthy(record: &Record) -> bool {
+    let Some(pod) = record.pod().filter(|_| !record.is_terminating()) else { return false };
+    let mut conditions = pod.status.iter().flat_map(|status| &status.conditions);
+    let ready = conditions.find(|condition| condition.r#type == "Ready");
+    PodPhase::of(pod) == PodPhase::Running && ready.is_none_or(|ready| ready.status == "True")
+}
+
+/// Unlike a workload's, an empty selector selects every pod.
+fn selector_of(spec: &PodDisruptionBudgetSpec) -> Option<LabelSelector> {
+    let written = spec.selector.as_ref()?;
+    if *written == v1::LabelSelector::default() {
+        return Some(LabelSelector::default());
+    }
+    selector::of_workload(Some(written))
+}
+
+/// The sum of `spec.replicas` of the pods' workloads. Pods without a controller add nothing, as in Kubernetes.
+fn replicas_wanted(registry: &Registry, pods: &[&Record]) -> Result<u32, String> {
+    let mut workloads = BTreeMap::new();
+    for pod in pods {
+        let Some(reference) = controller_reference(pod) else { continue };
+        let owner = resolve(registry, pod, reference);
+        // During a rollout the Deployment knows the total, and its ReplicaSets only their shares.
+        let workload = owner.map(|owner| {
+            let above = controller_reference(owner).and_then(|it| resolve(registry, owner, it));
+            above.filter(|above| above.kind() == Kind::Deployment).unwrap_or(owner)
+        });
+        let Some((key, replicas)) = workload.and_then(|it| Some((&it.key, it.object.replicas()?)))
+        else {
+            return Err(format!(
+                "{} {} of pod {} has no number of replicas; set minAvailable to a number",
+                reference.kind, reference.name, pod.key.name
+            ));
+        };
+        workloads.insert(key, replicas);
+    }
+    Ok(workloads.into_values().fold(0, u32::saturating_add))
+}
+
+fn controller_reference(record: &Record) -> Option<&v1::OwnerReference> {
+    record.metadata().owner_references.iter().find(|owner| owner.controller)
+}
+
+fn resolve<'a>(
+    registry: &'a Registry,
+    dependent: &Record,
+    reference: &v1::OwnerReference,
+) -> Option<&'a Record> {
+    let key = Key::new(reference.kind.parse().ok()?, &*dependent.key.namespace, &*reference.name);
+    registry.get(&key).map(|owner| &**owner).filter(|owner| owner.metadata().uid == reference.uid)
+}
+
+fn count(number: usize) -> u32 {
+    u32::try_from(number).unwrap_or(u32::MAX)
+}
