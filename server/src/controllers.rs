@@ -38,8 +38,9 @@ use crate::{
         },
         workloads::{
             cron_job::CronJobs, daemon_set::DaemonSets, deployment::Deployments,
-            evictions::Evictions, failing_nodes::FailingNodes, finished_pods::FinishedPods,
-            job::Jobs, lost_pods::LostPods, reconciler::Reconciler, replica_set::ReplicaSets,
+            disruption_budgets::DisruptionBudgets, evictions::Evictions,
+            failing_nodes::FailingNodes, finished_pods::FinishedPods, job::Jobs,
+            lost_pods::LostPods, reconciler::Reconciler, replica_set::ReplicaSets,
             scheduling::Scheduling, service::Services, stateful_set::StatefulSets,
             volume_claims::VolumeClaims,
         },
@@ -102,6 +103,7 @@ pub fn start(parts: &Parts) {
     parts.spawn(&events, Reconciler::<StatefulSets>::new);
     parts.spawn(&events, Reconciler::<VolumeClaims>::new);
     parts.spawn(&events, Reconciler::<Services>::new);
+    parts.spawn(&events, |kit| DisruptionBudgets::new(kit.leader, kit.clock));
     parts.spawn(&events, |kit| Evictions::new(kit.leader, kit.clock, kit.events));
     parts.spawn(&events, |kit| FailingNodes::new(kit.leader, kit.clock, kit.events));
     parts.spawn(&events, |kit| FinishedPods::new(kit.leader, kit.clock, kit.ended_pods_max));

@@ -13,6 +13,7 @@ mod cluster_operations;
 mod copied_agents;
 mod diff;
 mod disks;
+mod drains;
 mod durability;
 mod failover;
 mod growing;

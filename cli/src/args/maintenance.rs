@@ -46,10 +46,13 @@ pub struct Drain {
     /// Delete pods, too, that lose files with it
     #[arg(long)]
     pub delete_emptydir_data: bool,
+    /// Delete the pods without checking their disruption budgets
+    #[arg(long)]
+    pub disable_eviction: bool,
     /// Seconds between SIGTERM and SIGKILL, instead of the pods' own
     #[arg(long, value_name = "SECONDS")]
     pub grace_period: Option<u32>,
-    /// How long to wait until the pods are gone
+    /// How long to wait until the pods are evicted and their replacements are ready
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration)]
     pub wait_timeout: Duration,
 }

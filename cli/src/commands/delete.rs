@@ -44,10 +44,17 @@ pub(super) async fn run(args: &args::Delete, session: &Session) -> Result<Exit, 
     Ok(deleting.first.unwrap_or(Exit::Ok))
 }
 
-/// Deletes these objects as the options say. Gives the exit code of the first failure.
-pub(super) async fn these(keys: Vec<Key>, args: &args::Delete, session: &Session) -> Option<Exit> {
+/// Waits until objects whose deletion was asked for are gone, and prints a line for each. Returns the exit code of the first
+/// failure.
+pub(super) async fn wait_for(
+    asked: Vec<Asked>,
+    args: &args::Delete,
+    session: &Session,
+) -> Option<Exit> {
     let mut deleting = Deleting { args, session, first: None };
-    deleting.all(keys.into_iter().map(Ok).collect()).await;
+    for run in bulk::runs(asked, |asked| Some(asked.key.clone())) {
+        deleting.wait_for(run.into_iter().map(Ok).collect()).await;
+    }
     deleting.first
 }
 
@@ -71,11 +78,11 @@ fn keys(args: &args::Delete, session: &Session) -> Result<Vec<Result<Key, Failur
 }
 
 /// An object whose deletion was asked for.
-struct Asked {
-    key: Key,
-    uid: String,
+pub(super) struct Asked {
+    pub(super) key: Key,
+    pub(super) uid: String,
     /// Nothing has to happen first.
-    gone: bool,
+    pub(super) gone: bool,
 }
 
 struct Deleting<'a> {

@@ -1,5 +1,10 @@
 //! `bossctl drain`: takes a node out of service. Nothing that would be lost for good goes without being asked for.
 
+mod claims;
+mod evict;
+mod replacements;
+
+use boss_base::clock::{Clock, SystemClock};
 use boss_client::Query;
 use boss_proto::{
     intent::PodPhase,
@@ -9,9 +14,10 @@ use boss_proto::{
     v1::{self, ObjectMeta},
 };
 
+use self::replacements::Replacements;
 use super::{
     cordon::{self, NewPods},
-    delete, target,
+    target,
 };
 use crate::{
     args,
@@ -23,43 +29,44 @@ use crate::{
 pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, Failure> {
     // First, so that no pod comes while the others go.
     cordon::run(&args.cordon, session, NewPods::Refused).await?;
-    let mut leaving = Vec::new();
+    let (mut nodes, mut leaving) = (Vec::new(), Vec::new());
     for node in &args.cordon.nodes {
         let node = target::named(Kind::Node, node)?;
         leaving.extend(pods_to_delete(&node, args, session).await?);
+        nodes.push(node);
     }
-    let order = args::Delete {
-        dry_run: args.cordon.dry_run,
-        grace_period: args.grace_period,
-        wait_timeout: args.wait_timeout,
-        // A pod may end by itself meanwhile.
-        ignore_not_found: true,
-        ..args::Delete::plain()
-    };
-    let failed = delete::these(leaving, &order, session).await;
-    if failed.is_none() {
-        let nodes = args.cordon.nodes.join(", ");
-        terminal::note(&format!("{nodes} drained; bossctl uncordon lets new pods come again"));
+    claims::warn(&nodes, &leaving, session).await;
+    let replacements = Replacements::expect(&leaving, session).await;
+    // An explicit --timeout limits the wait too, as it does for delete.
+    let patience = session.timeout_given.unwrap_or(args.wait_timeout).min(args.wait_timeout);
+    let deadline = SystemClock.monotonic() + patience;
+    if let Some(exit) = evict::all(&leaving, args, deadline, session).await {
+        return Ok(exit);
     }
-    Ok(failed.unwrap_or(Exit::Ok))
+    if !args.cordon.dry_run.is_dry() {
+        replacements.wait(deadline, session).await?;
+    }
+    let (nodes, suffix) = (nodes.join(", "), args.cordon.dry_run.suffix());
+    terminal::note(&format!("{nodes} drained{suffix}; bossctl uncordon lets new pods come again"));
+    Ok(Exit::Ok)
+}
+
+fn key_of(pod: &v1::Pod) -> Key {
+    let metadata = pod.metadata.clone().unwrap_or_default();
+    Key::new(Kind::Pod, metadata.namespace, metadata.name)
 }
 
 async fn pods_to_delete(
     node: &str,
     args: &args::Drain,
     session: &Session,
-) -> Result<Vec<Key>, Failure> {
+) -> Result<Vec<v1::Pod>, Failure> {
     let what = format!("cannot drain nodes/{node}");
     let query = Query::all(Kind::Pod).fields(format!("spec.nodeName={node}"));
     let listed = terminal::waiting("asking", session.client.list(&query)).await;
     let listed = listed.map_err(|error| Failure::from_client(&*what, &error))?;
     let pods = listed.objects.iter().filter_map(v1::Pod::from_object);
-    let mut found: Vec<(Key, Judgement)> = Vec::new();
-    for pod in pods {
-        let metadata = pod.metadata.clone().unwrap_or_default();
-        let key = Key::new(Kind::Pod, metadata.namespace, metadata.name);
-        found.push((key, judge(pod, args)));
-    }
+    let found: Vec<_> = pods.map(|pod| (pod, judge(pod, args))).collect();
     match refusal(&found) {
         Some(why) => {
             Err(Failure::new(Exit::Conflict, what, why).or_next(if args.cordon.dry_run.is_dry() {
@@ -71,7 +78,7 @@ async fn pods_to_delete(
         None => Ok(found
             .into_iter()
             .filter(|(_, judgement)| *judgement == Judgement::Delete)
-            .map(|(key, _)| key)
+            .map(|(pod, _)| pod.clone())
             .collect()),
     }
 }
@@ -105,9 +112,12 @@ fn controller(metadata: &ObjectMeta) -> Option<Kind> {
     owner.kind.parse().ok()
 }
 
-fn refusal(found: &[(Key, Judgement)]) -> Option<String> {
-    let needs = found.iter().filter_map(|(key, judgement)| match judgement {
-        Judgement::Needs(option) => Some(format!("{}/{} needs {option}", key.namespace, key.name)),
+fn refusal(found: &[(&v1::Pod, Judgement)]) -> Option<String> {
+    let needs = found.iter().filter_map(|(pod, judgement)| match judgement {
+        Judgement::Needs(option) => {
+            let key = key_of(pod);
+            Some(format!("{}/{} needs {option}", key.namespace, key.name))
+        }
         _ => None,
     });
     let needs: Vec<_> = needs.collect();

@@ -55,6 +55,7 @@ const USER_MAPS: &[&str] = &[
     "stringData",
     "hard",
     "used",
+    "parameters",
 ];
 
 /// Reads JSON text; a field that is there twice is an error, which plain serde_json does not see.

@@ -3,6 +3,7 @@
 pub(crate) mod cron_job;
 pub(crate) mod daemon_set;
 pub(crate) mod deployment;
+pub(crate) mod disruption_budgets;
 pub(crate) mod evictions;
 pub(crate) mod failing_nodes;
 pub(crate) mod finished_pods;

@@ -1,0 +1,94 @@
+//! Drains on a whole cluster: budgets keep an application available, and data that stays behind is named.
+
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Cluster, Spec},
+    look, manifests, wait,
+};
+use boss_proto::v1::{Pod, PodDisruptionBudget};
+
+use crate::containers;
+
+/// Its pods become ready, for good, when the file `gate` exists.
+fn web(gate: &str) -> String {
+    format!(
+        "apiVersion: boss.dev/v1
+kind: Deployment
+metadata: {{name: web}}
+spec:
+  replicas: 2
+  template:
+    metadata: {{labels: {{app: web}}}}
+    spec:
+      containers:
+        - name: main
+          command: [sh, -c, 'until [ -e {gate} ]; do sleep 0.1; done; touch {gate}.$POD; exec sleep 300']
+          env: [{{name: POD, valueFrom: {{fieldRef: {{fieldPath: metadata.name}}}}}}]
+          readinessProbe: {{exec: {{command: [sh, -c, 'test -e {gate}.$POD']}}, periodSeconds: 1}}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata: {{name: web}}
+spec: {{minAvailable: 1, selector: {{matchLabels: {{app: web}}}}}}
+"
+    )
+}
+
+/// The nodes of the pods that are ready and not being deleted.
+async fn ready_on(cluster: &Cluster) -> Vec<String> {
+    let (pods, _): (Vec<Pod>, _) =
+        cluster.admin().list("default").await.expect("pods can be listed");
+    let ready = pods.into_iter().filter(|pod| {
+        pod.metadata.as_ref().is_some_and(|metadata| metadata.deletion_timestamp.is_none())
+            && look::condition(pod, "Ready").is_some_and(|ready| ready.status == "True")
+    });
+    ready.map(|pod| pod.spec.unwrap_or_default().node_name).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_keeps_one_replica_until_the_replacement_of_the_other_is_ready() {
+    let cluster = Cluster::start(Spec { servers: 1, nodes: 2, ..Spec::default() }).await;
+    let bossctl = Bossctl::of(&cluster);
+    let (old, new) = (cluster.node_name(0), cluster.node_name(1));
+    let gate = cluster.folder().join("gate");
+    std::fs::write(&gate, "").expect("the directory is ours");
+    bossctl.succeed(&["cordon", new]).await;
+    let applied =
+        bossctl.run_with_input(&["apply", "-f", "-"], &web(&gate.to_string_lossy())).await;
+    assert_eq!(applied.code, 0, "{applied:?}");
+    bossctl.succeed(&["rollout", "status", "deployment/web"]).await;
+    bossctl.succeed(&["uncordon", new]).await;
+    cluster
+        .wait("the budget reports one allowed disruption", async || {
+            let budget: PodDisruptionBudget =
+                cluster.admin().get("default", "web").await.map_err(|it| it.to_string())?;
+            let status = budget.status.unwrap_or_default();
+            wait::holds(status.disruptions_allowed == 1, format!("{status:?}"))
+        })
+        .await;
+
+    std::fs::remove_file(&gate).expect("it was written");
+    let blocked = bossctl.run(&["drain", old, "--wait-timeout", "3s"]).await;
+    assert_eq!(blocked.code, 5, "{blocked:?}");
+    assert!(blocked.stderr.contains("needs 1 healthy pods and has 1"), "{blocked:?}");
+    assert_eq!(ready_on(&cluster).await, [old]);
+
+    std::fs::write(&gate, "").expect("the directory is ours");
+    bossctl.succeed(&["drain", old]).await;
+    assert_eq!(ready_on(&cluster).await, [new, new]);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drain_names_the_claims_that_stay_and_does_not_wait_for_pods_that_cannot_move() {
+    let cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
+    let bossctl = Bossctl::of(&cluster);
+    bossctl.succeed(&["apply", "-f", &manifests::example("stateful-set.yaml")]).await;
+    bossctl.succeed(&["rollout", "status", "statefulset/counter"]).await;
+    let node = cluster.node_name(0);
+    let drained = bossctl.run(&["drain", node]).await;
+    assert_eq!(drained.code, 0, "{drained:?}");
+    for pod in ["counter-0", "counter-1"] {
+        let warning = format!("claim default/data-{pod} stays on {node}; {pod} cannot run");
+        assert!(drained.stderr.contains(&warning), "{drained:?}");
+    }
+}

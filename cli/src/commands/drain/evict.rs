@@ -1,0 +1,99 @@
+//! Evicts pods, retries while a disruption budget forbids it, and waits until they are gone.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use boss_base::clock::{Clock, SystemClock};
+use boss_client::{DeleteOptions, Deleted, Error};
+use boss_proto::{ids::Uid, v1::Pod};
+use futures_util::StreamExt;
+
+use super::key_of;
+use crate::{
+    args,
+    commands::{
+        bulk,
+        delete::{self, Asked},
+    },
+    failure::{Exit, Failure},
+    session::Session,
+    terminal,
+};
+
+/// A refused eviction is an entry in the Raft log, so retries are not quicker than this.
+const RETRY_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns the exit code of the first failure. `deadline` is on the monotonic clock.
+pub(super) async fn all(
+    pods: &[Pod],
+    args: &args::Drain,
+    deadline: Duration,
+    session: &Session,
+) -> Option<Exit> {
+    let is_dry = args.cordon.dry_run.is_dry();
+    let (mut evicted, mut failures, mut reported) = (Vec::new(), Vec::new(), BTreeSet::new());
+    let mut pending: Vec<&Pod> = pods.iter().collect();
+    while !pending.is_empty() {
+        let answers = bulk::ask(pending.clone(), |pod| evict(pod, args, session));
+        let answers = terminal::waiting("evicting", Box::pin(answers.collect::<Vec<_>>())).await;
+        let is_last = SystemClock.monotonic() + RETRY_INTERVAL >= deadline;
+        for (pod, answer) in std::mem::take(&mut pending).into_iter().zip(answers) {
+            let (key, uid) = (key_of(pod), uid_of(pod).to_owned());
+            match answer {
+                Ok(deleted) => evicted.push(Asked { key, uid, gone: deleted.gone }),
+                Err(error) if is_gone(&error) => evicted.push(Asked { key, uid, gone: true }),
+                Err(error) if error.detail().reason != "DISRUPTION_BUDGET" => {
+                    failures.push(Failure::from_client(format!("cannot evict {key}"), &error));
+                }
+                Err(error) if is_last && !is_dry => {
+                    let next = "the node stays cordoned: make more pods ready, change the budget, \
+                                or use --disable-eviction";
+                    let what = format!("cannot evict {key} in time");
+                    failures.push(Failure::new(Exit::Unavailable, what, &error).or_next(next));
+                }
+                Err(error) => {
+                    if reported.insert(uid) {
+                        terminal::note(&format!("waiting: {error}"));
+                    }
+                    pending.extend((!is_dry).then_some(pod));
+                }
+            }
+        }
+        if !pending.is_empty() {
+            terminal::waiting("waiting for disruption budgets", tokio::time::sleep(RETRY_INTERVAL))
+                .await;
+        }
+    }
+    failures.iter().for_each(|failure| terminal::note(&failure.to_string()));
+    let left = deadline.saturating_sub(SystemClock.monotonic());
+    let order = args::Delete {
+        dry_run: args.cordon.dry_run,
+        // Whole seconds read better in messages.
+        wait_timeout: Duration::from_secs(left.as_secs() + 1),
+        ..args::Delete::plain()
+    };
+    let late = delete::wait_for(evicted, &order, session).await;
+    failures.first().map(|failure| failure.exit).or(late)
+}
+
+async fn evict(pod: &Pod, args: &args::Drain, session: &Session) -> Result<Deleted, Error> {
+    let options = DeleteOptions {
+        // A StatefulSet's replacement has the same name, and may run on another node by now.
+        uid: Some(Uid::new(uid_of(pod))),
+        grace_period_seconds: args.grace_period,
+        dry_run: args.cordon.dry_run.is_dry(),
+        ..DeleteOptions::default()
+    };
+    match args.disable_eviction {
+        true => session.client.delete(&key_of(pod), &options).await,
+        false => session.client.evict(&key_of(pod), &options).await,
+    }
+}
+
+/// The only precondition is the uid, so a conflict means that another pod has the name now.
+fn is_gone(error: &Error) -> bool {
+    matches!(error, Error::NotFound(_) | Error::Conflict { .. })
+}
+
+fn uid_of(pod: &Pod) -> &str {
+    pod.metadata.as_ref().map_or("", |metadata| &metadata.uid)
+}

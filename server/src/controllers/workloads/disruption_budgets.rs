@@ -1,0 +1,90 @@
+//! Reports the status of pod disruption budgets. Evictions do not depend on it: apply counts the pods itself.
+
+use std::{sync::Arc, time::Duration};
+
+use boss_base::clock::Clock;
+use boss_proto::{kind::Kind, object::Resource, v1::PodDisruptionBudget};
+use boss_raft::state::{Record, View, disruption::Health};
+
+use crate::controllers::{
+    conditions::{self, Said},
+    driver::{Controller, Error, NextRun},
+    leader::{Changes, Leader, Write},
+    was_written,
+};
+
+/// Each pass counts the pods of every budget, so a busy cluster gets at most a few passes a second.
+const PASS_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Keeps the status of every budget current.
+pub(crate) struct DisruptionBudgets {
+    leader: Leader,
+    clock: Arc<dyn Clock>,
+    changes: Changes,
+    has_budgets: bool,
+}
+
+impl DisruptionBudgets {
+    /// For one term.
+    #[must_use]
+    pub(crate) fn new(leader: Leader, clock: Arc<dyn Clock>) -> Self {
+        let changes = leader.changes(&[Kind::PodDisruptionBudget]);
+        Self { leader, clock, changes, has_budgets: false }
+    }
+}
+
+impl Controller for DisruptionBudgets {
+    const NAME: &'static str = "disruption-budgets";
+
+    async fn reconcile(&mut self) -> Result<NextRun, Error> {
+        let view = self.leader.view();
+        let budgets: Vec<_> = view.list(Kind::PodDisruptionBudget, None).collect();
+        self.has_budgets = !budgets.is_empty();
+        // Without budgets, changes of pods must cost nothing.
+        let counted = Kind::ALL.into_iter().filter(|kind| *kind == Kind::Pod || kind.has_scale());
+        let kinds: Vec<Kind> =
+            counted.filter(|_| self.has_budgets).chain([Kind::PodDisruptionBudget]).collect();
+        self.changes = self.leader.changes_after(&kinds, view.revision());
+
+        let now_ms = self.clock.unix_millis();
+        let (keys, writes): (Vec<_>, Vec<_>) = budgets
+            .into_iter()
+            .filter_map(|record| {
+                Some((&record.key, Write::status(record, updated(&view, record, now_ms)?)))
+            })
+            .unzip();
+        for (outcome, key) in self.leader.write(writes).await?.iter().zip(keys) {
+            was_written(outcome, key)?;
+        }
+        Ok(NextRun::OnChange)
+    }
+
+    async fn changed(&mut self) {
+        if self.has_budgets {
+            tokio::time::sleep(PASS_INTERVAL).await;
+        }
+        self.changes.next().await;
+    }
+}
+
+/// The budget with its present status; `None` if it has that already.
+fn updated(view: &View, record: &Record, now_ms: u64) -> Option<PodDisruptionBudget> {
+    let stored = PodDisruptionBudget::from_object(&record.object)?;
+    let mut budget = stored.clone();
+    let health = Health::of(view, &record.key.namespace, &budget.spec.clone().unwrap_or_default());
+    let status = budget.status.get_or_insert_default();
+    status.observed_generation = record.metadata().generation;
+    status.disruptions_allowed = health.disruptions_allowed();
+    status.current_healthy = health.current;
+    status.desired_healthy = health.desired;
+    status.expected_pods = health.expected;
+    let (value, reason) = match &health.problem {
+        Some(_) => ("False", "SyncFailed"),
+        None if status.disruptions_allowed == 0 => ("False", "InsufficientPods"),
+        None => ("True", "SufficientPods"),
+    };
+    let message = health.problem.as_deref().unwrap_or_default();
+    let said = Said { r#type: "DisruptionAllowed", status: value, reason, message };
+    conditions::set(&mut status.conditions, said, record.metadata().generation, now_ms);
+    (budget != *stored).then_some(budget)
+}
