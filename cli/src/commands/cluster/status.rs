@@ -1,5 +1,7 @@
 //! `bossctl cluster status`: a line for each server, and what somebody should look after. Changes nothing.
 
+use std::collections::BTreeSet;
+
 use boss_proto::v1;
 
 use crate::{
@@ -76,11 +78,12 @@ fn text(status: &v1::ClusterStatusResponse, columns: &[Column]) -> String {
         format!("server {}", status.leader_id)
     };
     let head = format!(
-        "Cluster:   {}\nLeader:    {leader} (term {})\nRevision:  {}\nApplies:   {}\n\n",
+        "Cluster:   {}\nLeader:    {leader} (term {})\nRevision:  {}\nApplies:   {}\nVersion:   {}\n\n",
         cluster(status),
         status.term,
         status.revision,
         rules(&status.servers),
+        builds(&status.servers),
     );
     let headers: Vec<&str> = columns.iter().map(|(header, _)| *header).chain(["PROBLEM"]).collect();
     let rows: Vec<_> = status.servers.iter().map(|server| row(server, columns)).collect();
@@ -91,6 +94,18 @@ fn text(status: &v1::ClusterStatusResponse, columns: &[Column]) -> String {
         .collect();
     let gap = if alarms.is_empty() { "" } else { "\n" };
     head + &alarms + gap + &output::plain(&headers, &rows)
+}
+
+/// The versions and commits that the servers run, each once.
+fn builds(servers: &[v1::ServerStatus]) -> String {
+    let answered = servers.iter().filter(|server| !server.version.is_empty());
+    let builds: BTreeSet<String> = answered
+        .map(|server| match &*server.commit {
+            "" => output::clean(&server.version),
+            commit => output::clean(&format!("{} ({commit})", server.version)),
+        })
+        .collect();
+    builds.into_iter().collect::<Vec<_>>().join(", ")
 }
 
 /// One that was restored from a snapshot says so: servers, watches and pages of the incarnation before are refused.
@@ -208,6 +223,18 @@ mod tests {
         check(&[server(1, 0, 0, "")], "version 1");
         let mixed = [server(1, 1, 2, ""), server(2, 0, 0, ""), server(3, 0, 0, "away")];
         check(&mixed, "version 1; 2 as soon as server 2, 3 can follow");
+    }
+
+    #[test]
+    fn the_status_names_each_version_and_commit_once() {
+        let server = |version: &str, commit: &str| v1::ServerStatus {
+            version: version.into(),
+            commit: commit.into(),
+            ..Default::default()
+        };
+        let servers =
+            [server("0.3.0", "1a2b3c4"), server("0.1.0", ""), server("", ""), server("0.1.0", "")];
+        assert_eq!(builds(&servers), "0.1.0, 0.3.0 (1a2b3c4)");
     }
 
     #[test]
