@@ -43,6 +43,7 @@ pub struct Bossctl {
     run: PathBuf,
     scratch: tempfile::TempDir,
     config: PathBuf,
+    program: PathBuf,
 }
 
 impl Bossctl {
@@ -50,7 +51,14 @@ impl Bossctl {
     #[must_use]
     pub fn with_config(run: &Path, config: &Path) -> Self {
         let scratch = tempfile::tempdir_in(run).expect("the run's folder is writable");
-        Self { run: run.to_owned(), scratch, config: config.to_owned() }
+        let program = binaries::find("bossctl").unwrap_or_else(|error| panic!("{error}"));
+        Self { run: run.to_owned(), scratch, config: config.to_owned(), program }
+    }
+
+    /// The same with the `bossctl` of the release whose programs are in this directory.
+    #[must_use]
+    pub fn of_release(self, directory: &Path) -> Self {
+        Self { program: directory.join("bossctl"), ..self }
     }
 
     /// The home of its commands, in which they also run.
@@ -85,8 +93,7 @@ impl Bossctl {
         };
         let (stdout, stdout_path) = keep("out");
         let (stderr, stderr_path) = keep("err");
-        let program = binaries::find("bossctl").unwrap_or_else(|error| panic!("{error}"));
-        let mut command = Command::new(program);
+        let mut command = Command::new(&self.program);
         without_boss_variables(&mut command)
             .args(args)
             .env("BOSS_CONFIG", &self.config)

@@ -1,12 +1,14 @@
 //! A cluster of the last release becomes one of this build, server by server and node by node, while it is written to. `make
 //! upgrade` builds the programs of that release and says where they are.
 
+mod containers;
+
 use std::{env, path::PathBuf, sync::Arc};
 
 use boss_chaos_tests::{
     cluster::{Cluster, Spec},
     look,
-    manifests::{record, shell_pod},
+    manifests::{metadata, shell_pod},
     wait,
     workload::Workload,
 };
@@ -38,18 +40,21 @@ async fn go_on(cluster: &Cluster, workload: &Workload) {
     assert_eq!(check.verdict, "agreed", "{check:?}");
 }
 
-/// As a manifest of the last release says it: an image beside a program, and no class.
-fn process_with_image(name: &str) -> v1::Pod {
-    let mut pod = shell_pod(name, "exec sleep 321");
-    let spec = pod.spec.as_mut().expect("it has a spec");
-    spec.sandbox_class.clear();
-    spec.containers[0].image = "busybox".to_owned();
-    pod
+/// A kind that only this build knows.
+fn newer_object() -> v1::PodDisruptionBudget {
+    v1::PodDisruptionBudget { metadata: Some(metadata("budget")), ..Default::default() }
 }
 
-/// What only this build knows.
-fn newer_object() -> v1::ServiceAccount {
-    record("a.name.with.dots", "x")
+/// Waits until every server applies commands by this build's rules.
+async fn wait_for_newest_rules(cluster: &Cluster) {
+    cluster
+        .wait("the cluster knows what this build knows", async || {
+            let status = cluster.admin().status().await.map_err(|status| status.to_string())?;
+            let known: Vec<_> = status.servers.iter().map(|it| it.apply_version).collect();
+            let newest = ApplyVersion::NEWEST.number();
+            wait::holds(known.iter().all(|version| *version == newest), format!("{known:?}"))
+        })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -60,7 +65,7 @@ async fn a_cluster_is_upgraded_under_load_and_nothing_is_lost_or_restarted() {
     let api = cluster.admin();
     let mut processes = Vec::new();
     for name in ["one", "two", "three"] {
-        api.create(process_with_image(name)).await.expect("the pod is fine");
+        api.create(shell_pod(name, "exec sleep 321")).await.expect("the pod is fine");
         let pod = cluster.wait_for_phase(name, "Running").await;
         processes.push((name, look::process_of(&pod).expect("it runs")));
     }
@@ -78,14 +83,7 @@ async fn a_cluster_is_upgraded_under_load_and_nothing_is_lost_or_restarted() {
         cluster.upgrade_server(id).await;
         go_on(&cluster, &workload).await;
     }
-    cluster
-        .wait("the cluster knows what this build knows", async || {
-            let status = api.status().await.map_err(|status| status.to_string())?;
-            let known: Vec<_> = status.servers.iter().map(|it| it.apply_version).collect();
-            let newest = ApplyVersion::NEWEST.number();
-            wait::holds(known.iter().all(|version| *version == newest), format!("{known:?}"))
-        })
-        .await;
+    wait_for_newest_rules(&cluster).await;
     api.create(newer_object()).await.expect("every server knows it");
     for index in 0..2 {
         cluster.upgrade_node(index).await;

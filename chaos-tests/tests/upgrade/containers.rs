@@ -1,0 +1,114 @@
+//! Containers, services and volumes of the last release keep working through an upgrade, and no workload rolls.
+
+use std::collections::BTreeMap;
+
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Apart, Cluster, Spec, Where},
+    http, look, manifests, needs,
+    net::{self, Host},
+    wait,
+};
+use boss_proto::v1;
+use bossctl::dev::shell_image;
+
+use crate::{release, wait_for_newest_rules};
+
+/// Kubernetes manifests get other defaults in this build. Its pod is privileged, which a namespace of this build refuses.
+const KUBERNETES: &str = "apiVersion: apps/v1
+kind: Deployment
+metadata: {name: imported}
+spec:
+  selector: {matchLabels: {app: imported}}
+  template:
+    metadata: {labels: {app: imported}}
+    spec:
+      terminationGracePeriodSeconds: 1
+      containers:
+      - name: main
+        image: localhost/shell
+        imagePullPolicy: Never
+        command: [sleep, '300']
+        securityContext: {privileged: true}
+";
+
+#[test]
+fn containers_services_and_volumes_outlive_an_upgrade() {
+    if !needs::are_met(&[]) {
+        return;
+    }
+    net::on_own_machine(async || Box::pin(upgrade()).await).expect("root may do this");
+}
+
+async fn upgrade() {
+    let spec = Spec { nodes: 2, place: Where::Apart(Apart::default()), ..Spec::default() };
+    let mut cluster = Cluster::prepare(spec);
+    cluster.take_release(&release());
+    shell_image::lay_down(cluster.layout()).expect("this machine has a shell");
+    cluster.move_apart(spec.place).await;
+    let mut cluster = cluster.bring_up().await;
+    let (old, new) = (Bossctl::of(&cluster).of_release(&release()), Bossctl::of(&cluster));
+    apply_all(&old).await;
+    old.succeed(&["exec", "counter-0", "--", "sh", "-c", "echo kept > /data/file"]).await;
+    let before = processes(&cluster).await;
+
+    for id in cluster.server_ids() {
+        cluster.upgrade_server(id).await;
+        assert_served(&cluster, &old).await;
+    }
+    wait_for_newest_rules(&cluster).await;
+    for index in 0..2 {
+        cluster.upgrade_node(index).await;
+        assert_served(&cluster, &old).await;
+    }
+    apply_all(&new).await;
+    assert_eq!(processes(&cluster).await, before, "nothing was restarted or replaced");
+
+    new.succeed(&["delete", "pods", "--all"]).await;
+    cluster
+        .wait("every pod has a replacement that runs", async || {
+            let now = processes(&cluster).await;
+            let running = now.values().flatten().count();
+            wait::holds(running == before.len(), format!("{now:?}"))
+        })
+        .await;
+    assert_served(&cluster, &new).await;
+}
+
+async fn apply_all(bossctl: &Bossctl) {
+    for example in ["service.yaml", "stateful-set.yaml"] {
+        bossctl.succeed(&["apply", "-f", &manifests::example(example)]).await;
+    }
+    let applied = bossctl.run_with_input(&["apply", "-f", "-"], KUBERNETES).await;
+    assert_eq!(applied.code, 0, "{applied:?}");
+    for workload in ["deployment/greeting", "deployment/imported", "statefulset/counter"] {
+        bossctl.succeed(&["rollout", "status", workload]).await;
+    }
+}
+
+/// The process id of each pod, by the pod's uid.
+async fn processes(cluster: &Cluster) -> BTreeMap<String, Option<String>> {
+    let (pods, _) = cluster.admin().list::<v1::Pod>("default").await.expect("pods can be listed");
+    let entry = |pod: &v1::Pod| {
+        let process = look::process_of(pod).map(|process| process.pid.to_string());
+        (pod.metadata.clone().unwrap_or_default().uid, process)
+    };
+    pods.iter().map(entry).collect()
+}
+
+/// The Service answers on every node, and the volume has its file.
+async fn assert_served(cluster: &Cluster, bossctl: &Bossctl) {
+    cluster
+        .wait("the service answers and the file is there", async || {
+            let service = cluster.admin().get::<v1::Service>("default", "greeting").await;
+            let service = service.map_err(|status| status.to_string())?;
+            let port = service.spec.unwrap_or_default().ports[0].node_port;
+            for node in 0..2 {
+                let address = format!("{}:{port}", Host::node(node).address());
+                http::get(&address, "/hostname").await.map_err(|error| error.to_string())?;
+            }
+            let read = bossctl.run(&["exec", "counter-0", "--", "cat", "/data/file"]).await;
+            wait::holds(read.stdout == "kept\n", format!("{read:?}"))
+        })
+        .await;
+}
