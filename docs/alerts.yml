@@ -173,7 +173,7 @@ groups:
     annotations:
       summary: an authority ends
       description: all certificates end with it
-      manual: certificates.md#replace-the-authority
+      manual: certificates.md#rotate-the-ca
   - alert: BossMemory
     expr: boss_server_resident_bytes > 0.8 * boss_server_memory_bytes
     labels: {severity: warning}
