@@ -1,8 +1,6 @@
 //! Runs pods of a job until enough have succeeded or too many have failed. How a pod ended is counted once, in the same
 //! revision in which the pod is marked as counted, so that neither a new leader nor a deleted pod changes the count. Pure.
 
-mod indexes;
-
 use std::{collections::BTreeSet, sync::Arc};
 
 use boss_proto::{
@@ -14,7 +12,7 @@ use boss_proto::{
 use boss_raft::state::Record;
 
 use super::{
-    claims,
+    claims, indexes,
     plan::{Action, Plan, Seen},
     pods::{self, created_ms, is_active, millis},
     reconciler::Workload,
