@@ -117,6 +117,10 @@ fn fill_job(spec: &mut JobSpec) {
     spec.parallelism.get_or_insert(1);
     spec.backoff_limit.get_or_insert(BACKOFF_LIMIT);
     default(&mut spec.completion_mode, "NonIndexed");
+    let rules = spec.pod_failure_policy.iter_mut().flat_map(|policy| &mut policy.rules);
+    for condition in rules.flat_map(|rule| &mut rule.on_pod_conditions) {
+        default(&mut condition.status, "True");
+    }
     fill_template(spec.template.as_mut(), RestartPolicy::Never);
 }
 

@@ -157,18 +157,7 @@ const FATES: &[(&str, Fate, &[&str])] = &[
         Fate::Refused("is not possible: everybody would be let in"),
         &["loadBalancerSourceRanges"],
     ),
-    (
-        "JobSpec",
-        Fate::Ignored,
-        &[
-            "managedBy",
-            "manualSelector",
-            "podFailurePolicy",
-            "podReplacementPolicy",
-            "scheduling",
-            "successPolicy",
-        ],
-    ),
+    ("JobSpec", Fate::Ignored, &["managedBy", "manualSelector", "scheduling", "successPolicy"]),
     ("JobSpec", Fate::Refused(NOT_YET), &["backoffLimitPerIndex", "maxFailedIndexes"]),
     (
         "ResourceQuotaSpec",

@@ -66,7 +66,7 @@ fn whatever_leads_nowhere_is_refused_with_its_field() {
             job("").replace("spec: {containers", "spec: {restartPolicy: Always, containers"),
             "spec.template.spec.restartPolicy",
         ),
-        (cron("schedule: '0 0 30 2 *'"), "spec.schedule"),
+        (cron("schedule: '0 0 32 2 *'"), "spec.schedule"),
         (cron("schedule: often"), "spec.schedule"),
         (cron("schedule: '@daily', timeZone: Mars/Olympus"), "spec.timeZone"),
         (cron("schedule: '@daily', concurrencyPolicy: Maybe"), "spec.concurrencyPolicy"),
@@ -87,6 +87,45 @@ fn whatever_leads_nowhere_is_refused_with_its_field() {
         workload("DaemonSet", TEMPLATE),
     ] {
         try_create(&admin(), &good).unwrap();
+    }
+}
+
+#[test]
+fn a_pod_failure_policy_is_refused_with_the_field_that_is_wrong() {
+    let policy = |rules: &str| job(&format!("podFailurePolicy: {{rules: [{rules}]}}"));
+    let codes = |codes: &str| format!("{{action: Ignore, onExitCodes: {{{codes}}}}}");
+    let values =
+        |count: i32| codes(&format!("operator: In, values: {:?}", Vec::from_iter(1..=count)));
+    let conditions = |list: &str| format!("{{action: Count, onPodConditions: [{list}]}}");
+    let good = values(1);
+    for (rule, field) in [
+        (good.replace("Ignore", "FailIndex"), ".action"),
+        (good.replace("Ignore", "Retry"), ".action"),
+        ("{action: Ignore}".to_owned(), ""),
+        (good.replace("Ignore,", "Ignore, onPodConditions: [{type: A}],"), ""),
+        (codes("operator: Is, values: [1]"), ".onExitCodes.operator"),
+        (codes("operator: In, values: [0]"), ".onExitCodes.values"),
+        (values(0), ".onExitCodes.values"),
+        (values(256), ".onExitCodes.values"),
+        (codes("containerName: other, operator: In, values: [1]"), ".onExitCodes.containerName"),
+        (conditions("{type: ''}"), ".onPodConditions[0].type"),
+        (conditions("{type: A, status: Maybe}"), ".onPodConditions[0].status"),
+        (conditions(&["{type: A}"; 21].join(",")), ".onPodConditions"),
+    ] {
+        check_invalid(&policy(&rule), &format!("spec.podFailurePolicy.rules[0]{field}"));
+    }
+    check_invalid(&policy(&[&*good; 21].join(",")), "spec.podFailurePolicy.rules");
+    let restarts =
+        policy(&good).replace("spec: {containers", "spec: {restartPolicy: OnFailure, containers");
+    check_invalid(&restarts, "spec.template.spec.restartPolicy");
+    for fields in [
+        "podReplacementPolicy: Soon",
+        "podReplacementPolicy: TerminatingOrFailed, podFailurePolicy: {}",
+    ] {
+        check_invalid(&job(fields), "spec.podReplacementPolicy");
+    }
+    for rules in [[&*good; 20].join(","), values(255), conditions(&["{type: A}"; 20].join(","))] {
+        try_create(&admin(), &policy(&rules)).unwrap();
     }
 }
 

@@ -1,5 +1,7 @@
 //! What a workload may ask for: pods of a template that it finds again, steps that lead somewhere, times that come.
 
+mod failure_policy;
+
 use boss_proto::{
     intent::RestartPolicy,
     labels,
@@ -145,6 +147,12 @@ pub(super) fn check_change(stored: &v1::Object, new: &v1::Object, report: &mut R
                 ("spec.template", stored.template != new.template),
                 ("spec.completions", stored.completions != new.completions),
                 ("spec.completionMode", stored.completion_mode != new.completion_mode),
+                // Older servers ignored the field: applying the same manifest again adds it.
+                (
+                    "spec.podFailurePolicy",
+                    stored.pod_failure_policy.is_some()
+                        && stored.pod_failure_policy != new.pod_failure_policy,
+                ),
             ] {
                 if changed {
                     report.add(field, "cannot change", hint);
@@ -295,6 +303,7 @@ fn check_steps(field: &str, steps: Option<&RollingUpdate>, report: &mut Report) 
 fn check_job_spec(field: &str, spec: &JobSpec, report: &mut Report) {
     let restarts = [RestartPolicy::Never, RestartPolicy::OnFailure];
     check_template(&format!("{field}.template"), spec.template.as_ref(), &restarts, report);
+    failure_policy::check(field, spec, report);
     check_most(&format!("{field}.parallelism"), spec.parallelism, REPLICAS_MAX, report);
     let completions = format!("{field}.completions");
     match spec.completion_mode.as_str() {
