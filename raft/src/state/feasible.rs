@@ -24,6 +24,9 @@ pub use self::{
 /// Label that `spec.region` asks for.
 pub const REGION_LABEL: &str = "topology.boss.dev/region";
 
+/// A pod that tolerates this taint by name may be placed on a cordoned node.
+pub const UNSCHEDULABLE_TAINT: &str = "node.kubernetes.io/unschedulable";
+
 /// Whether the pod fits the node beside what uses it already; otherwise every reason why not.
 pub fn feasible(pod: &PodSpec, node: &Node, used: &Used) -> Result<(), Vec<Rejected>> {
     providers_for(pod, node, used).map(|_| ())
@@ -37,7 +40,7 @@ pub fn providers_for<'n>(
     used: &Used,
 ) -> Result<Vec<&'n Provider>, Vec<Rejected>> {
     let mut rejected = Vec::new();
-    check_node(node, &mut rejected);
+    check_node(pod, node, &mut rejected);
     check_taints(pod, node, &mut rejected);
     selectors::check(pod, node, &mut rejected);
     amounts::check(pod, node, used, &mut rejected);
@@ -64,7 +67,7 @@ pub fn has_room(
 #[must_use]
 pub fn is_for(pod: &PodSpec, node: &Node) -> bool {
     let mut rejected = Vec::new();
-    check_node(node, &mut rejected);
+    check_node(pod, node, &mut rejected);
     check_taints(pod, node, &mut rejected);
     selectors::check(pod, node, &mut rejected);
     rejected.is_empty()
@@ -76,8 +79,24 @@ pub fn explain(rejected: &[Rejected]) -> String {
     rejected.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
 }
 
-fn check_node(node: &Node, rejected: &mut Vec<Rejected>) {
-    if node.spec.as_ref().is_some_and(|spec| spec.unschedulable) {
+/// Whether the node is closed for new pods.
+#[must_use]
+pub fn is_cordoned(node: &Node) -> bool {
+    node.spec.as_ref().is_some_and(|spec| spec.unschedulable)
+}
+
+/// Whether a cordon does not apply to the pod. Tolerating every taint is not enough: such a pod would return to the node that
+/// is being drained.
+#[must_use]
+pub fn tolerates_cordon(pod: &PodSpec) -> bool {
+    pod.tolerations.iter().any(|toleration| {
+        toleration.key == UNSCHEDULABLE_TAINT
+            && ["", TaintEffect::NoSchedule.as_str()].contains(&&*toleration.effect)
+    })
+}
+
+fn check_node(pod: &PodSpec, node: &Node, rejected: &mut Vec<Rejected>) {
+    if is_cordoned(node) && !tolerates_cordon(pod) {
         rejected.push(Rejected::Unschedulable);
     }
     if node.metadata.as_ref().is_some_and(|metadata| metadata.deletion_timestamp.is_some()) {

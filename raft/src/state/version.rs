@@ -42,6 +42,9 @@ pub(super) const APART: ApplyVersion = SERVICES;
 /// Since this version there are pod disruption budgets, evictions and storage classes. Older servers would drop them.
 const DISRUPTION_BUDGETS: ApplyVersion = ApplyVersion(8);
 
+/// Since this version a pod that tolerates a cordon can be bound to a cordoned node.
+pub(super) const CORDON_TOLERATED: ApplyVersion = DISRUPTION_BUDGETS;
+
 /// By which rules commands are applied. Never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);

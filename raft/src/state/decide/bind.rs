@@ -16,6 +16,7 @@ use crate::{
         annotations, feasible,
         outcome::{Outcome, Rejection},
         record::Record,
+        version::CORDON_TOLERATED,
     },
 };
 
@@ -55,6 +56,9 @@ fn check_pod<'r>(stored: &'r Record, bind: &Bind) -> Refused<&'r PodSpec> {
 
 /// The provider that is to run the pod: the one that the scheduler chose, which must be able to.
 fn check_fit(case: &Case<'_>, spec: &PodSpec, node: &Node, bind: &Bind) -> Refused<String> {
+    if case.registry.apply_version() < CORDON_TOLERATED && feasible::is_cordoned(node) {
+        return Err(infeasible(feasible::Rejected::Unschedulable.to_string()));
+    }
     let used = case.registry.used_on(&NodeName::new(&*bind.node_name));
     let fitting = feasible::providers_for(spec, node, &used)
         .map_err(|rejected| infeasible(feasible::explain(&rejected)))?;

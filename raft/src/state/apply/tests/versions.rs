@@ -48,6 +48,35 @@ fn what_is_too_old_went_all_at_once_and_goes_in_steps_now() {
 }
 
 #[test]
+fn a_pod_that_tolerates_a_cordon_by_name_is_bound_to_a_cordoned_node_only_by_the_newer_rules() {
+    use boss_proto::v1::{Toleration, object::Body};
+
+    use crate::state::{Outcome, feasible::UNSCHEDULABLE_TAINT, version::CORDON_TOLERATED};
+
+    let older = ApplyVersion::from_number(CORDON_TOLERATED.number() - 1);
+    for (version, key, is_bound) in [
+        (older, UNSCHEDULABLE_TAINT, false),
+        (CORDON_TOLERATED, UNSCHEDULABLE_TAINT, true),
+        (CORDON_TOLERATED, "", false),
+    ] {
+        let mut cluster = Cluster::of_version(version, Limits::default());
+        let (mut cordoned, mut daemon) = (node("n2"), pod("daemon"));
+        let (Some(Body::Node(node)), Some(Body::Pod(pod))) = (&mut cordoned.body, &mut daemon.body)
+        else {
+            panic!("a node and a pod");
+        };
+        node.spec.get_or_insert_default().unschedulable = true;
+        let toleration =
+            Toleration { key: key.into(), operator: "Exists".into(), ..Toleration::default() };
+        pod.spec.get_or_insert_default().tolerations.push(toleration);
+        cluster.must(servers(), create(cordoned));
+        cluster.must(admin(), create(daemon));
+        let outcome = cluster.act(servers(), bind("daemon", "n2"));
+        assert_eq!(matches!(outcome, Outcome::Written { .. }), is_bound, "{version}: {outcome:?}");
+    }
+}
+
+#[test]
 fn sizes_are_bounds_that_no_step_may_pass() {
     let limits = Limits { history_events_max: 10, requests_max: 5, ..Limits::default() };
     let mut cluster = aged(AGES_IN_STEPS);
