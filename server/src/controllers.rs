@@ -37,11 +37,20 @@ use crate::{
             sealing::Sealing, signing_keys::SigningKeys,
         },
         workloads::{
-            cron_job::CronJobs, daemon_set::DaemonSets, deployment::Deployments,
-            disruption_budgets::DisruptionBudgets, evictions::Evictions,
-            failing_nodes::FailingNodes, finished_pods::FinishedPods, job::Jobs,
-            lost_pods::LostPods, reconciler::Reconciler, replica_set::ReplicaSets,
-            scheduling::Scheduling, service::Services, stateful_set::StatefulSets,
+            cron_job::CronJobs,
+            daemon_set::DaemonSets,
+            deployment::Deployments,
+            disruption_budgets::DisruptionBudgets,
+            evictions::Evictions,
+            failing_nodes::FailingNodes,
+            finished_pods::FinishedPods,
+            job::{Jobs, OrphanedPods},
+            lost_pods::LostPods,
+            reconciler::Reconciler,
+            replica_set::ReplicaSets,
+            scheduling::Scheduling,
+            service::Services,
+            stateful_set::StatefulSets,
             volume_claims::VolumeClaims,
         },
     },
@@ -98,6 +107,7 @@ pub fn start(parts: &Parts) {
     parts.spawn(&events, Reconciler::<ReplicaSets>::new);
     parts.spawn(&events, Reconciler::<Deployments>::new);
     parts.spawn(&events, Reconciler::<Jobs>::new);
+    parts.spawn(&events, Reconciler::<OrphanedPods>::new);
     parts.spawn(&events, Reconciler::<DaemonSets>::new);
     parts.spawn(&events, Reconciler::<CronJobs>::new);
     parts.spawn(&events, Reconciler::<StatefulSets>::new);

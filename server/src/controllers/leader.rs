@@ -196,6 +196,12 @@ impl Leader {
         Ok(outcomes)
     }
 
+    /// Returns when everything that was proposed before is applied here, or never will be.
+    pub(crate) async fn barrier(&self) -> Result<(), Error> {
+        self.handle.propose(Vec::new()).await?;
+        Ok(())
+    }
+
     /// A write as it stands in an entry.
     pub(crate) fn operation(&self, write: Write) -> Operation {
         write.operation(self.caller.clone(), self.term)

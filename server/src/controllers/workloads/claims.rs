@@ -5,12 +5,14 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use boss_proto::{
     kind::Kind,
+    object::Resource,
     selector::{self, LabelSelector, Selector},
     v1::{self, Object},
 };
 use boss_raft::state::{Record, View};
 
 use super::{
+    job::JOB_UID,
     plan::{Action, Plan},
     pods::{controlled_by, ordinal_of},
 };
@@ -60,7 +62,11 @@ pub(super) fn selects(workload: &Object, labels: &BTreeMap<String, String>) -> b
 
 /// By which labels a workload finds what is its own; `None` for one that keeps to what it has made.
 fn selector_of(workload: &Object) -> Option<LabelSelector> {
-    selector::of_workload(workload.selector())
+    let Some(job) = v1::Job::from_object(workload) else {
+        return selector::of_workload(workload.selector());
+    };
+    let match_labels = [(JOB_UID.to_owned(), job.metadata.as_ref()?.uid.clone())].into();
+    selector::of_workload(Some(&v1::LabelSelector { match_labels, match_expressions: Vec::new() }))
 }
 
 /// What ends or has ended is no help to anybody who looks for objects to keep; but pods of a stateful set are known by their

@@ -4,16 +4,18 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use boss_proto::{
+    intent::TaintEffect,
+    key::Key,
     kind::Kind,
     object::Resource,
     percent::Count,
-    v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus, Node, PodSpec, PodTemplateSpec},
+    v1::{DaemonSet, DaemonSetSpec, DaemonSetStatus, Node, PodSpec, PodTemplateSpec, Toleration},
 };
 use boss_raft::{
     ApplyVersion,
     state::{
-        Record,
-        feasible::{self, Rejected, Used},
+        Event, EventKind, Record, View,
+        feasible::{self, Rejected, UNSCHEDULABLE_TAINT, Used},
     },
 };
 
@@ -38,7 +40,9 @@ pub(crate) struct DaemonSets;
 struct Place<'v> {
     /// The pod belongs there.
     is_wanted: bool,
-    /// It gets no new pods: those that it has stay.
+    /// A pod that is there already may stay, also if none is wanted.
+    may_stay: bool,
+    /// It is cordoned, and older servers would not bind a replacement to it.
     is_closed: bool,
     pods: Vec<&'v Arc<Record>>,
 }
@@ -74,6 +78,33 @@ impl Workload for DaemonSets {
         }
         plan
     }
+
+    fn concerned(view: &View, event: &Event) -> Option<Vec<Key>> {
+        if event.record.kind() != Kind::Node {
+            return None;
+        }
+        let sets = matters_to_pods(event).then(|| view.list(Self::KIND, None));
+        Some(sets.into_iter().flatten().map(|set| set.key.clone()).collect())
+    }
+}
+
+/// Whether a change of a node changes which pods belong there. Agents write other things, too.
+fn matters_to_pods(event: &Event) -> bool {
+    let (Some(previous), EventKind::Modified) = (&event.previous, event.kind) else { return true };
+    let said = |record: &Record| {
+        let node = record.node()?;
+        let offered = node.status.as_ref().and_then(|it| it.runtime_capabilities.as_ref());
+        let mut providers = offered.map(|it| it.providers.clone()).unwrap_or_default();
+        providers.iter_mut().for_each(|provider| provider.start_latency_us = 0);
+        let labels = record.metadata().labels.clone();
+        Some((node.spec.clone(), labels, record.is_terminating(), providers))
+    };
+    said(previous) != said(&event.record)
+}
+
+/// Older servers bind no pod to a cordoned node.
+fn passes_cordons(view: &View) -> bool {
+    view.apply_version() >= ApplyVersion::WITH_DISRUPTION_BUDGETS
 }
 
 /// Every node, and those that are gone but still named by pods.
@@ -87,9 +118,12 @@ fn places<'v>(
     let pod = template.spec.clone().unwrap_or_default();
     for record in seen.view.list(Kind::Node, None) {
         let Some(node) = record.node() else { continue };
-        let is_wanted = !record.is_terminating() && belongs_on(&pod, node);
-        let is_closed = node.spec.as_ref().is_some_and(|spec| spec.unschedulable);
-        places.insert(record.key.name.clone(), Place { is_wanted, is_closed, pods: Vec::new() });
+        let rejected = feasible::feasible(&pod, node, &Used::default()).err().unwrap_or_default();
+        let is_wanted = rejected.iter().all(is_temporary);
+        let may_stay = !rejected.iter().any(removes_pod);
+        let is_closed = feasible::is_cordoned(node) && !passes_cordons(seen.view);
+        let place = Place { is_wanted, may_stay, is_closed, pods: Vec::new() };
+        places.insert(record.key.name.clone(), place);
         if is_wanted && record.metadata().labels.get(HOSTNAME) != Some(&record.key.name) {
             plan.add(Action::Update(record.clone(), with_hostname(node, &record.key.name)));
         }
@@ -100,19 +134,27 @@ fn places<'v>(
     places
 }
 
-/// Whether the pod may run there at all, were the node empty, open and awake.
-fn belongs_on(pod: &PodSpec, node: &Node) -> bool {
-    let passing = |rejected: &Rejected| match rejected {
+/// Whether a pod is created all the same, and waits until this has passed.
+fn is_temporary(rejected: &Rejected) -> bool {
+    match rejected {
         Rejected::Unschedulable
         | Rejected::NotReady
         | Rejected::Resources { .. }
         | Rejected::Full { .. } => true,
         Rejected::Taint { taint } => taint.starts_with(failing_nodes::TAINT),
         _ => false,
-    };
-    match feasible::feasible(pod, node, &Used::default()) {
-        Ok(()) => true,
-        Err(rejected) => rejected.iter().all(passing),
+    }
+}
+
+/// Whether a pod that is on the node has to go. A NoSchedule taint or a provider in trouble only keeps new pods away.
+fn removes_pod(rejected: &Rejected) -> bool {
+    match rejected {
+        Rejected::Leaving
+        | Rejected::Selector { .. }
+        | Rejected::Affinity
+        | Rejected::Region { .. } => true,
+        Rejected::Taint { taint } => taint.ends_with(TaintEffect::NoExecute.as_str()),
+        _ => false,
     }
 }
 
@@ -148,7 +190,7 @@ fn keep(
     let ended =
         place.pods.iter().copied().filter(|record| !record.is_terminating() && !is_active(record));
     let ended: Vec<_> = ended.collect();
-    let surplus = usize::from(place.is_wanted).min(active.len());
+    let surplus = usize::from(place.may_stay).min(active.len());
     active[surplus..].iter().for_each(|record| plan.delete(record));
     if !place.is_wanted {
         return ended.iter().for_each(|record| plan.delete(record));
@@ -156,7 +198,7 @@ fn keep(
     // The next one comes when nothing of the former is left: both may want the same port or file.
     let is_free = place.pods.is_empty();
     if is_free && seen.may_create() {
-        plan.create(pod_for(seen.record, template, hash, node));
+        plan.create(pod_for(seen, template, hash, node));
     }
     for record in ended {
         let until = created_ms(record) + PAUSE_MS;
@@ -169,17 +211,31 @@ fn keep(
 }
 
 fn pod_for(
-    owner: &Record,
+    seen: Seen<'_>,
     template: &PodTemplateSpec,
     hash: &str,
     node: &str,
 ) -> boss_proto::v1::Pod {
-    let mut pod = pods::of_template(owner, template);
+    let mut pod = pods::of_template(seen.record, template);
     let labels = &mut pod.metadata.get_or_insert_default().labels;
     labels.insert(TEMPLATE_HASH.to_owned(), hash.to_owned());
-    let selector = &mut pod.spec.get_or_insert_default().node_selector;
-    selector.insert(HOSTNAME.to_owned(), node.to_owned());
+    let spec = pod.spec.get_or_insert_default();
+    spec.node_selector.insert(HOSTNAME.to_owned(), node.to_owned());
+    if passes_cordons(seen.view) {
+        tolerate_cordon(spec);
+    }
     pod
+}
+
+fn tolerate_cordon(spec: &mut PodSpec) {
+    if !feasible::tolerates_cordon(spec) {
+        spec.tolerations.push(Toleration {
+            key: UNSCHEDULABLE_TAINT.to_owned(),
+            operator: "Exists".to_owned(),
+            effect: TaintEffect::NoSchedule.to_string(),
+            ..Toleration::default()
+        });
+    }
 }
 
 fn is_current(record: &Record, hash: &str) -> bool {

@@ -1,6 +1,11 @@
-//! The completed parts of a job as its status writes them: `0-3,5`.
+//! Sets of numbers as a status writes them, like the completed indexes of a job: `0-3,5`.
 
 use std::collections::BTreeSet;
+
+use boss_proto::limits::{INDEXED_COMPLETIONS_MAX, REPLICAS_MAX};
+
+/// No workload has more. A status that was edited by hand could name billions.
+const NUMBERS_MAX: usize = (INDEXED_COMPLETIONS_MAX + REPLICAS_MAX) as usize;
 
 /// Reads what [`format()`] wrote; what makes no sense is left out.
 pub(super) fn parse(text: &str) -> BTreeSet<u32> {
@@ -8,7 +13,7 @@ pub(super) fn parse(text: &str) -> BTreeSet<u32> {
         let (first, last) = range.split_once('-').unwrap_or((range, range));
         Some(first.parse::<u32>().ok()?..=last.parse::<u32>().ok()?)
     });
-    ranges.flatten().collect()
+    ranges.flatten().take(NUMBERS_MAX).collect()
 }
 
 /// As few ranges as there are.
@@ -35,6 +40,7 @@ mod tests {
     #[test]
     fn neighbours_share_a_range() {
         assert_eq!(format(&[0, 1, 2, 5, 7, 8].into()), "0-2,5,7-8");
+        assert_eq!(parse("0-4000000000").len(), NUMBERS_MAX);
         assert_eq!((format(&BTreeSet::new()), parse("")), (String::new(), BTreeSet::new()));
     }
 

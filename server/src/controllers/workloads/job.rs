@@ -1,16 +1,26 @@
-//! Runs pods of a job until enough have succeeded or too many have failed. How a pod ended is counted once, in the same
-//! revision in which the pod is marked as counted, so that neither a new leader nor a deleted pod changes the count. Pure.
+//! Runs pods of a job until enough have succeeded or too many have failed. Pure.
+
+pub(super) mod counting;
+mod failure_policy;
+mod finalizer;
+mod template;
 
 use std::{collections::BTreeSet, sync::Arc};
 
 use boss_proto::{
-    intent::{PodPhase, RestartPolicy},
+    intent::RestartPolicy,
     kind::Kind,
     object::Resource,
-    v1::{Condition, EnvVar, Job, JobSpec, JobStatus, Object, Pod},
+    v1::{Condition, Job, JobSpec, JobStatus},
 };
-use boss_raft::state::Record;
+use boss_raft::{ApplyVersion, state::Record};
 
+pub(crate) use self::finalizer::OrphanedPods;
+pub(super) use self::template::JOB_UID;
+use self::{
+    counting::{has_succeeded, is_counted, is_stopping},
+    template::index_of,
+};
 use super::{
     claims, indexes,
     plan::{Action, Plan, Seen},
@@ -21,19 +31,9 @@ use crate::controllers::conditions::{self, Said, timestamp};
 
 /// Pods that one plan creates or deletes.
 const PODS_PER_PLAN: usize = 512;
-/// Pods that are counted at once: they share a transaction.
-const COUNTED_AT_ONCE: usize = 100;
 /// The first pause after a failure; each further one doubles it, up to the longest.
 const PAUSE_MS: u64 = 1_000;
 const PAUSE_MS_MAX: u64 = 6 * 60 * 1_000;
-
-/// Marks a pod whose end the job has counted.
-pub(super) const COUNTED: &str = "boss.dev/counted-by-job";
-const JOB_NAME: &str = "batch.kubernetes.io/job-name";
-/// The same, as scripts have asked for it longer.
-const JOB_NAME_BEFORE: &str = "job-name";
-const JOB_UID: &str = "batch.kubernetes.io/controller-uid";
-const COMPLETION_INDEX: &str = "batch.kubernetes.io/job-completion-index";
 
 pub(super) const COMPLETE: &str = "Complete";
 pub(super) const FAILED: &str = "Failed";
@@ -53,19 +53,22 @@ impl Workload for Jobs {
         let Some(spec) = job.spec.as_ref().filter(|_| !seen.record.is_terminating()) else {
             return plan;
         };
+        claims::claim(seen.view, seen.record, Kind::Pod, &mut plan);
+        if !plan.steps.is_empty() {
+            return plan;
+        }
         let own = claims::owned(seen.view, seen.record, Kind::Pod);
-        let uncounted: Vec<_> = own
-            .iter()
-            .copied()
-            .filter(|record| is_uncounted(record))
-            .take(COUNTED_AT_ONCE)
-            .collect();
-        if !uncounted.is_empty() {
-            plan.add(count(job, spec, &uncounted));
+        let run = Run { seen, job, spec, own: &own };
+        if let Some(count) = run.count(&mut plan) {
+            plan.add(count);
             return plan;
         }
         let mut status = job.status.clone().unwrap_or_default();
-        Run { seen, job, spec, own: &own }.go_on(&mut status, &mut plan);
+        run.go_on(&mut status, &mut plan);
+        if plan.steps.iter().any(|step| matches!(step.action, Action::Together(..))) {
+            // That write needs the job as it was seen.
+            return plan;
+        }
         if job.status.as_ref() != Some(&status) {
             let changed = Job { status: Some(status), ..job.clone() };
             plan.add(Action::Status(changed.into_object()));
@@ -82,46 +85,6 @@ pub(super) fn end_of(status: Option<&JobStatus>) -> Option<&Condition> {
     status?.conditions.iter().find(is_end)
 }
 
-/// Whether the pod has ended, and no job has taken that into its count yet.
-pub(super) fn is_uncounted(record: &Record) -> bool {
-    let has_ended = record.pod().is_some_and(|pod| PodPhase::of(pod).is_terminal());
-    has_ended && !record.metadata().annotations.contains_key(COUNTED)
-}
-
-fn has_succeeded(record: &Record) -> bool {
-    record.pod().is_some_and(|pod| PodPhase::of(pod) == PodPhase::Succeeded)
-}
-
-fn index_of(record: &Record) -> Option<u32> {
-    record.metadata().annotations.get(COMPLETION_INDEX)?.parse().ok()
-}
-
-/// Takes ended pods into the count and marks them, both or neither.
-fn count(job: &Job, spec: &JobSpec, ended: &[&Arc<Record>]) -> Action {
-    let mut status = job.status.clone().unwrap_or_default();
-    let (succeeded, failed): (Vec<&Arc<Record>>, Vec<_>) =
-        ended.iter().copied().partition(|record| has_succeeded(record));
-    status.failed += number(failed.len());
-    if is_indexed(spec) {
-        let mut done = indexes::parse(&status.completed_indexes);
-        done.extend(succeeded.iter().filter_map(|record| index_of(record)));
-        status.succeeded = number(done.len());
-        status.completed_indexes = indexes::format(&done);
-    } else {
-        status.succeeded += number(succeeded.len());
-    }
-    let marked = ended.iter().map(|record| (Arc::clone(record), mark(record))).collect();
-    Action::Together(Job { status: Some(status), ..job.clone() }.into_object(), marked)
-}
-
-fn mark(record: &Record) -> Object {
-    let mut object = record.object.clone();
-    if let Some(metadata) = object.metadata_mut() {
-        metadata.annotations.insert(COUNTED.to_owned(), "true".to_owned());
-    }
-    object
-}
-
 fn is_indexed(spec: &JobSpec) -> bool {
     spec.completion_mode == "Indexed"
 }
@@ -130,7 +93,7 @@ fn number(count: usize) -> u32 {
     u32::try_from(count).unwrap_or(u32::MAX)
 }
 
-/// One look at a job all of whose ended pods are counted.
+/// One look at a job and its pods.
 struct Run<'a> {
     seen: Seen<'a>,
     job: &'a Job,
@@ -139,8 +102,14 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    /// What follows once all ended pods are counted.
     fn go_on(&self, status: &mut JobStatus, plan: &mut Plan) {
-        let active: Vec<_> = self.own.iter().copied().filter(|record| is_active(record)).collect();
+        let live = self.own.iter().copied().filter(|record| is_active(record));
+        let (dismissed, active): (Vec<_>, Vec<_>) = live.partition(|record| is_counted(record));
+        self.stop(&dismissed, plan);
+        if self.has_newer_fields() {
+            status.terminating = number(self.own.iter().filter(|pod| is_stopping(pod)).count());
+        }
         status.active = number(active.len());
         let is_ready = |record: &&&Arc<Record>| record.pod().is_some_and(pods::is_ready);
         status.ready = number(active.iter().filter(is_ready).count());
@@ -155,7 +124,7 @@ impl Run<'_> {
         } else if self.spec.suspend {
             self.say(status, SUSPENDED, "True", "JobSuspended", "the job is suspended");
             status.start_time = None;
-            self.stop(&active, plan);
+            self.dismiss(&active, plan);
         } else {
             if status.conditions.iter().any(|condition| condition.r#type == SUSPENDED) {
                 self.say(status, SUSPENDED, "False", "JobResumed", "the job goes on");
@@ -163,6 +132,11 @@ impl Run<'_> {
             status.start_time.get_or_insert_with(|| timestamp(self.seen.now_ms));
             self.keep(status, &active, plan);
         }
+    }
+
+    /// Older servers neither store the newer fields nor remove the finalizer.
+    fn has_newer_fields(&self) -> bool {
+        self.seen.view.apply_version() >= ApplyVersion::WITH_DISRUPTION_BUDGETS
     }
 
     /// Why the job cannot succeed any more.
@@ -173,9 +147,13 @@ impl Run<'_> {
         plan: &mut Plan,
     ) -> Option<(&'static str, String)> {
         let limit = self.spec.backoff_limit.unwrap_or(6);
-        let restarts = active.iter().map(|record| restarts_of(record)).sum::<u32>();
-        if status.failed.saturating_add(restarts) > limit {
+        if status.failed > limit {
             let message = format!("more than {limit} attempts have failed");
+            return Some(("BackoffLimitExceeded", message));
+        }
+        let restarts = active.iter().map(|record| restarts_of(record)).fold(0, u32::saturating_add);
+        if restarts >= limit.max(1) {
+            let message = format!("the containers have restarted {restarts} times");
             return Some(("BackoffLimitExceeded", message));
         }
         let deadline_s = u64::from(self.spec.active_deadline_seconds?);
@@ -206,36 +184,32 @@ impl Run<'_> {
         let wanted = self.spec.parallelism.unwrap_or(1).min(left);
         let wanted = usize::try_from(wanted).unwrap_or(usize::MAX);
         if active.len() > wanted {
-            let surplus = active.len() - wanted;
-            pods::least_missed_first(active).iter().take(surplus).for_each(|pod| plan.delete(pod));
-        } else if active.len() < wanted && self.seen.may_create() {
+            let ranked = pods::least_missed_first(active);
+            let surplus: Vec<_> = ranked.iter().take(active.len() - wanted).collect();
+            return self.dismiss(&surplus, plan);
+        }
+        let stopping = self.own.iter().filter(|pod| self.waits_for_stop() && is_stopping(pod));
+        let present: Vec<_> = active.iter().chain(stopping).copied().collect();
+        if present.len() < wanted && self.seen.may_create() {
             match self.pause_until() {
                 Some(until) => plan.look_again(Some(until)),
                 None => {
-                    self.start((wanted - active.len()).min(PODS_PER_PLAN), status, active, plan)
+                    self.start((wanted - present.len()).min(PODS_PER_PLAN), status, &present, plan);
                 }
             }
         }
     }
 
-    fn start(&self, count: usize, status: &JobStatus, active: &[&Arc<Record>], plan: &mut Plan) {
-        let Some(template) = &self.spec.template else { return };
-        let pod = || {
-            let mut pod = pods::of_template(self.seen.record, template);
-            let metadata = pod.metadata.get_or_insert_default();
-            for label in [JOB_NAME, JOB_NAME_BEFORE] {
-                metadata.labels.insert(label.to_owned(), self.seen.record.key.name.clone());
-            }
-            metadata.labels.insert(JOB_UID.to_owned(), self.seen.record.metadata().uid.clone());
-            pod
-        };
+    fn start(&self, count: usize, status: &JobStatus, present: &[&Arc<Record>], plan: &mut Plan) {
         if !is_indexed(self.spec) {
-            return (0..count).for_each(|_| plan.create(pod()));
+            let pods = (0..count).filter_map(|_| self.new_pod(None));
+            return pods.for_each(|pod| plan.create(pod));
         }
         let mut taken: BTreeSet<u32> = indexes::parse(&status.completed_indexes);
-        taken.extend(active.iter().filter_map(|record| index_of(record)));
+        taken.extend(present.iter().filter_map(|record| index_of(record)));
         let free = (0..self.spec.completions.unwrap_or_default()).filter(|at| !taken.contains(at));
-        free.take(count).for_each(|index| plan.create(with_index(pod(), self.job, index)));
+        let pods = free.take(count).filter_map(|index| self.new_pod(Some(index)));
+        pods.for_each(|pod| plan.create(pod));
     }
 
     /// After failures in a row the next pod has to wait.
@@ -286,32 +260,16 @@ fn restarts_of(record: &Record) -> u32 {
         .spec
         .as_ref()
         .is_some_and(|spec| spec.restart_policy == RestartPolicy::OnFailure.as_str());
-    let statuses = pod.status.iter().flat_map(|status| &status.container_statuses);
-    if is_restarted { statuses.map(|status| status.restart_count).sum() } else { 0 }
+    let statuses = pod
+        .status
+        .iter()
+        .flat_map(|status| status.init_container_statuses.iter().chain(&status.container_statuses));
+    let restarts = statuses.map(|status| status.restart_count);
+    if is_restarted { restarts.fold(0, u32::saturating_add) } else { 0 }
 }
 
 fn ended_ms(record: &Record) -> u64 {
     record.pod().and_then(pods::ended_ms).unwrap_or_else(|| created_ms(record))
-}
-
-/// Tells the pod which part of the work is its own.
-fn with_index(mut pod: Pod, job: &Job, index: u32) -> Pod {
-    let metadata = pod.metadata.get_or_insert_default();
-    for said in [&mut metadata.annotations, &mut metadata.labels] {
-        said.insert(COMPLETION_INDEX.to_owned(), index.to_string());
-    }
-    let name = job.metadata.as_ref().map_or("", |metadata| &metadata.name);
-    let index = index.to_string();
-    metadata.generate_name = format!("{}{index}-", pods::prefix(name, index.len() + 6));
-    let variable =
-        EnvVar { name: "JOB_COMPLETION_INDEX".to_owned(), value: index, ..EnvVar::default() };
-    let spec = pod.spec.get_or_insert_default();
-    for container in spec.init_containers.iter_mut().chain(&mut spec.containers) {
-        if !container.env.iter().any(|other| other.name == variable.name) {
-            container.env.push(variable.clone());
-        }
-    }
-    pod
 }
 
 #[cfg(test)]

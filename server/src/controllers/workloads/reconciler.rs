@@ -4,7 +4,7 @@
 use std::{collections::BTreeMap, marker::PhantomData, sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
-use boss_proto::{key::Key, kind::Kind, object::Resource as _, v1::Node};
+use boss_proto::{key::Key, kind::Kind};
 use boss_raft::{
     WatchError, Watcher,
     state::{Event, EventKind, Outcome, Record, Rejection, View},
@@ -54,6 +54,11 @@ pub(crate) trait Workload: Send + 'static {
     /// What is to be written about one workload now. Made again after its writes, until nothing is left to do.
     fn plan(seen: Seen<'_>) -> Plan;
 
+    /// Whether a plan for this object can have steps at all. Spares a look at most objects of a numerous kind.
+    fn is_relevant(_record: &Record) -> bool {
+        true
+    }
+
     /// Which of them an event about something else gives something to do, where that is not decided by who owns it.
     fn concerned(_view: &View, _event: &Event) -> Option<Vec<Key>> {
         None
@@ -72,6 +77,8 @@ pub(crate) struct Reconciler<W: Workload> {
     refused: BTreeMap<Key, Refused>,
     /// Before the next look.
     rest: Duration,
+    /// The last writes got no outcome and may still be applied.
+    is_in_doubt: bool,
     workload: PhantomData<W>,
 }
 
@@ -101,6 +108,7 @@ impl<W: Workload> Reconciler<W> {
             worklist: Worklist::default(),
             refused: BTreeMap::new(),
             rest: Duration::ZERO,
+            is_in_doubt: false,
             workload: PhantomData,
         };
         new.look_at_all();
@@ -114,7 +122,7 @@ impl<W: Workload> Reconciler<W> {
         self.watchers =
             watched.map(|kind| (kind, self.leader.watch(kind, view.revision()))).collect();
         let now_ms = self.now_ms(&view);
-        for record in view.list(W::KIND, None) {
+        for record in view.list(W::KIND, None).filter(|record| W::is_relevant(record)) {
             self.worklist.add(record.key.clone(), now_ms);
         }
     }
@@ -165,8 +173,8 @@ impl<W: Workload> Reconciler<W> {
                 // The same write would be refused again at once, and again.
                 plan.steps.retain(|step| match step.action {
                     Action::Delete(_) => true,
-                    Action::Status(_) => !refused.is_status,
-                    Action::Create(_) | Action::Update(..) | Action::Together(..) => false,
+                    Action::Status(_) | Action::Together(..) => !refused.is_status,
+                    Action::Create(_) | Action::Update(..) => false,
                 });
             }
             let is_settled = refused.is_some_and(|refused| refused.again_at_ms <= now_ms)
@@ -284,6 +292,10 @@ impl<W: Workload> Controller for Reconciler<W> {
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         tokio::time::sleep(std::mem::take(&mut self.rest)).await;
+        if self.is_in_doubt {
+            // A plan made without them would create the same pods a second time.
+            self.leader.barrier().await?;
+        }
         let view = self.leader.view();
         let began = self.clock.monotonic();
         self.catch_up(&view);
@@ -293,7 +305,9 @@ impl<W: Workload> Controller for Reconciler<W> {
             let took = self.clock.monotonic().saturating_sub(began);
             self.rest = (took * REST_FACTOR).min(REST_MAX);
         }
-        let outcomes = creating::commit(&self.leader, &self.placing, &view, writes).await?;
+        let outcomes = creating::commit(&self.leader, &self.placing, &view, writes).await;
+        self.is_in_doubt = outcomes.is_err();
+        let outcomes = outcomes?;
         for (sent, outcome) in sent.into_iter().zip(&outcomes) {
             self.learn(&view, sent, outcome);
         }
@@ -351,17 +365,13 @@ pub(super) fn write_of(
 }
 
 /// The workloads that an event may give something to do.
-fn concerned<W: Workload>(view: &View, event: &Event) -> Vec<Key> {
+pub(super) fn concerned<W: Workload>(view: &View, event: &Event) -> Vec<Key> {
     let record = &event.record;
     if record.kind() == W::KIND {
-        return vec![record.key.clone()];
+        return W::is_relevant(record).then(|| record.key.clone()).into_iter().collect();
     }
     if let Some(keys) = W::concerned(view, event) {
         return keys;
-    }
-    if record.kind() == Kind::Node {
-        let all = view.list(W::KIND, None).map(|record| record.key.clone());
-        return if matters_to_pods(event) { all.collect() } else { Vec::new() };
     }
     let namespace = &record.key.namespace;
     let controllers = [event.previous.as_deref(), Some(&**record)].into_iter().flatten();
@@ -386,14 +396,4 @@ fn is_up_for_adoption(event: &Event) -> bool {
         before.labels != now.labels || before.owner_references != now.owner_references
     });
     event.kind != EventKind::Deleted && controller_of(&event.record).is_none() && is_news
-}
-
-/// Whether a change of a node changes which pods belong there. Agents write other things, too.
-fn matters_to_pods(event: &Event) -> bool {
-    let (Some(previous), EventKind::Modified) = (&event.previous, event.kind) else { return true };
-    let said = |record: &Record| {
-        let node = Node::from_object(&record.object).cloned().unwrap_or_default();
-        (node.spec, record.metadata().labels.clone(), record.is_terminating())
-    };
-    said(previous) != said(&event.record)
 }

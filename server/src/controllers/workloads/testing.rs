@@ -24,7 +24,7 @@ use super::{
     cron_job::CronJobs,
     daemon_set::DaemonSets,
     deployment::Deployments,
-    job::Jobs,
+    job::{Jobs, OrphanedPods},
     plan::{Plan, Refused, Seen},
     reconciler::{Workload, write_of},
     replica_set::ReplicaSets,
@@ -48,6 +48,7 @@ const PLANNERS: &[(Kind, Planner)] = &[
     (ReplicaSets::KIND, ReplicaSets::plan),
     (Deployments::KIND, Deployments::plan),
     (Jobs::KIND, Jobs::plan),
+    (OrphanedPods::KIND, OrphanedPods::plan),
     (DaemonSets::KIND, DaemonSets::plan),
     (CronJobs::KIND, CronJobs::plan),
     (StatefulSets::KIND, StatefulSets::plan),
@@ -56,6 +57,17 @@ const PLANNERS: &[(Kind, Planner)] = &[
 ];
 /// More rounds than any test needs: a plan that never ends is a controller that never rests.
 const ROUNDS_MAX: usize = 500;
+
+/// The manifest of a ready node that runs processes; `more` is added to its metadata.
+pub(super) fn node(name: &str, more: &str) -> String {
+    format!(
+        "kind: Node\nmetadata: {{name: {name}{more}}}
+status:\n  conditions: [{{type: Ready, status: 'True'}}]\n  allocatable: {{cpu: '4', memory: 4Gi}}
+  runtimeCapabilities:\n    providers:
+      - {{name: process, classes: [process], healthy: true, isolationLevels: [sharedHost], networkModes: [host],
+         artifactTypes: [Executable]}}"
+    )
+}
 
 /// A registry with controllers, in which time stands still until it is moved.
 pub(super) struct World {
@@ -187,8 +199,7 @@ impl World {
         name: &str,
         change: impl FnOnce(&mut T),
     ) {
-        let view = self.view();
-        let record = view.get(&Key::new(T::KIND, "default", name)).expect("it stands");
+        let record = &self.record::<T>(name);
         let mut object = T::from_object(&record.object).expect("it is of its kind").clone();
         change(&mut object);
         self.commit(Write::update(record, object)).expect("changed");
@@ -204,6 +215,26 @@ impl World {
     /// What an agent would report of the pod, in its own words.
     pub(super) fn report_status(&mut self, record: &Record, pod: Pod) {
         self.commit(Write::status(record, pod)).expect("reported");
+    }
+
+    /// Reports a whole status, given as YAML.
+    pub(super) fn report_yaml(&mut self, name: &str, status: &str) {
+        let text =
+            format!("apiVersion: boss.dev/v1\nkind: Pod\nmetadata: {{name: p}}\nstatus: {status}");
+        let object = manifest::from_yaml(&text).expect("a manifest").remove(0);
+        let status = Pod::try_from_object(object).expect("a pod").status;
+        self.report_status(&self.record::<Pod>(name), Pod { status, ..self.get(name) });
+    }
+
+    /// Binds a pod, as the scheduler would.
+    pub(super) fn bind(&mut self, name: &str, node: &str) -> Result<Arc<Record>, Outcome> {
+        let record = self.record::<Pod>(name);
+        self.commit(Write::bind(boss_proto::raft::v1::Bind {
+            pod: Some(record.key.to_proto()),
+            pod_uid: record.metadata().uid.clone(),
+            node_name: node.to_owned(),
+            ..Default::default()
+        }))
     }
 
     /// Every pod that is to run does so.

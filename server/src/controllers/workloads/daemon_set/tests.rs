@@ -1,18 +1,18 @@
 //! Daemon sets on nodes that come and go.
 
-use boss_proto::v1::{DaemonSet, Node, Pod};
+use boss_proto::{
+    kind::Kind,
+    v1::{DaemonSet, Node, NodeStatus, Pod, Taint},
+};
 
-use super::super::testing::World;
-
-fn node(name: &str, more: &str) -> String {
-    format!(
-        "kind: Node\nmetadata: {{name: {name}{more}}}
-status:\n  conditions: [{{type: Ready, status: 'True'}}]\n  allocatable: {{cpu: '4', memory: 4Gi}}
-  runtimeCapabilities:\n    providers:
-      - {{name: process, classes: [process], healthy: true, isolationLevels: [sharedHost], networkModes: [host],
-         artifactTypes: [Executable]}}"
-    )
-}
+use super::{
+    super::{
+        reconciler::concerned,
+        testing::{World, node},
+    },
+    DaemonSets,
+};
+use crate::controllers::leader::Write;
 
 const SET: &str = "kind: DaemonSet
 metadata: {name: logs}
@@ -48,13 +48,13 @@ fn every_node_that_fits_has_one_pod_also_those_that_come_later() {
     assert_eq!(nodes_of(&world), ["n1", "n2", "n4"]);
     let view = world.view();
     let label = |name: &str| {
-        let key = boss_proto::key::Key::cluster(boss_proto::kind::Kind::Node, name);
+        let key = boss_proto::key::Key::cluster(Kind::Node, name);
         view.get(&key).unwrap().metadata().labels[super::HOSTNAME].clone()
     };
     assert_eq!(label("n4"), "n4");
     let status = world.get::<DaemonSet>("logs").status.unwrap();
     assert_eq!((status.desired_number_scheduled, status.number_ready), (3, 0));
-    let record = view.list(boss_proto::kind::Kind::Node, None).next().unwrap();
+    let record = view.list(Kind::Node, None).next().unwrap();
     assert!(
         boss_proto::object::Resource::from_object(&record.object)
             .is_some_and(|node: &Node| node.metadata.is_some())
@@ -104,4 +104,78 @@ fn without_a_probe_a_new_pod_shows_that_it_stays_before_the_next_one_is_replaced
     world.advance(2);
     world.settle();
     assert_eq!(old(&world), 0);
+}
+
+fn taint(world: &mut World, name: &str, effect: &str) {
+    world.edit::<Node>(name, |node| {
+        let taint = Taint { key: "repair".into(), value: String::new(), effect: effect.into() };
+        node.spec.get_or_insert_default().taints = vec![taint];
+    });
+    world.settle();
+}
+
+/// Writes a node's status; says whether that wakes the controller.
+fn report_node(world: &mut World, name: &str, change: impl FnOnce(&mut NodeStatus)) -> bool {
+    let before = world.view().revision();
+    let record = world.record::<Node>(name);
+    let mut node = record.node().unwrap().clone();
+    change(node.status.as_mut().unwrap());
+    world.commit(Write::status(&record, node)).unwrap();
+    let view = world.view();
+    view.history().all_after(before).any(|event| !concerned::<DaemonSets>(&view, event).is_empty())
+}
+
+#[test]
+fn a_node_that_reports_its_providers_after_it_registered_wakes_the_controller() {
+    let mut world = world();
+    let providers = world.record::<Node>("n1").node().unwrap().status.clone().unwrap();
+    world.create("kind: Node\nmetadata: {name: n4, labels: {disk: fast}}\nstatus: {}");
+    world.settle();
+    assert_eq!(nodes_of(&world), ["n1", "n2"]);
+    assert!(report_node(&mut world, "n4", |status| *status = providers));
+    world.settle();
+    assert_eq!(nodes_of(&world), ["n1", "n2", "n4"]);
+    assert!(!report_node(&mut world, "n4", |status| status.images.push(Default::default())));
+}
+
+#[test]
+fn no_schedule_keeps_new_pods_away_and_only_no_execute_removes_one() {
+    let mut world = world();
+    world.run_pods();
+    taint(&mut world, "n2", "NoSchedule");
+    assert_eq!(nodes_of(&world), ["n1", "n2"]);
+    let status = world.get::<DaemonSet>("logs").status.unwrap();
+    assert_eq!((status.desired_number_scheduled, status.number_misscheduled), (1, 1));
+    taint(&mut world, "n2", "NoExecute");
+    assert_eq!(nodes_of(&world), ["n1"]);
+    taint(&mut world, "n2", "NoSchedule");
+    assert_eq!(nodes_of(&world), ["n1"]);
+}
+
+#[test]
+fn a_pod_stays_while_its_provider_is_unhealthy_and_goes_when_the_labels_change() {
+    let mut world = world();
+    report_node(&mut world, "n2", |status| {
+        status.runtime_capabilities.as_mut().unwrap().providers[0].healthy = false;
+    });
+    world.settle();
+    assert_eq!(nodes_of(&world), ["n1", "n2"]);
+    world.edit::<Node>("n2", |node| drop(node.metadata.as_mut().unwrap().labels.remove("disk")));
+    world.settle();
+    assert_eq!(nodes_of(&world), ["n1"]);
+}
+
+#[test]
+fn a_cordoned_node_gets_its_pod_and_every_update() {
+    let mut world = World::with(&format!("{}\n---\n{SET}", node("n1", ", labels: {disk: fast}")));
+    world.edit::<Node>("n1", |node| node.spec.get_or_insert_default().unschedulable = true);
+    world.settle();
+    let first = world.pods(|_| true).remove(0).key.name.clone();
+    world.bind(&first, "n1").unwrap();
+    world.edit::<DaemonSet>("logs", |set| {
+        let template = set.spec.as_mut().unwrap().template.as_mut().unwrap();
+        template.spec.as_mut().unwrap().containers[0].command[1] = "2".into();
+    });
+    world.settle();
+    assert!(world.record::<Pod>(&first).is_terminating());
 }

@@ -43,7 +43,7 @@ fn may_go_since_ms(record: &Record) -> Option<u64> {
     let pod = record.pod()?;
     let is_of_job = controller_of(record).is_some_and(|owner| owner.kind == Kind::Job.as_str());
     let has_ended = boss_proto::intent::PodPhase::of(pod).is_terminal();
-    if !has_ended || record.is_terminating() || (is_of_job && job::is_uncounted(record)) {
+    if !has_ended || record.is_terminating() || (is_of_job && job::counting::is_uncounted(record)) {
         return None;
     }
     Some(pods::ended_ms(pod).unwrap_or_else(|| pods::created_ms(record)))
@@ -93,7 +93,7 @@ mod tests {
         ended.hear(&pod("a Failed 10", &owner));
         ended.hear(&pod("b Failed 20", ""));
         assert_eq!(surplus(&ended, 1), [""; 0]);
-        let counted = format!("{owner}, annotations: {{{}: 'true'}}", job::COUNTED);
+        let counted = format!("{owner}, annotations: {{{}: 'true'}}", job::counting::COUNTED);
         ended.hear(&pod("a Failed 10", &counted));
         assert_eq!(surplus(&ended, 1), ["a"]);
     }

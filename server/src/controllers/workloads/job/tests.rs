@@ -2,7 +2,7 @@
 
 use boss_proto::v1::{Job, Pod};
 
-use super::super::testing::World;
+use super::super::testing::{World, node};
 
 fn job(fields: &str) -> String {
     format!(
@@ -128,4 +128,220 @@ fn a_suspended_job_has_no_pods_and_goes_on_where_it_was() {
         (end(&world).unwrap().0, world.get::<Job>("sum").status.unwrap().succeeded),
         ("Complete".into(), 3)
     );
+}
+
+/// A job whose first pod runs on a node, and that pod's name.
+fn running(manifest: &str) -> (World, String) {
+    let mut world = World::with(&format!("{}\n---\n{manifest}", node("n1", "")));
+    world.settle();
+    let name = names(&world).remove(0);
+    world.bind(&name, "n1").unwrap();
+    world.run_pods();
+    world.settle();
+    (world, name)
+}
+
+fn names(world: &World) -> Vec<String> {
+    world.pods(|_| true).iter().map(|record| record.key.name.clone()).collect()
+}
+
+fn failed(world: &World) -> u32 {
+    world.get::<Job>("sum").status.unwrap().failed
+}
+
+fn exited(code: i32, conditions: &str) -> String {
+    format!(
+        "{{phase: Failed, conditions: [{conditions}],
+  containerStatuses: [{{name: main, state: {{terminated: {{exitCode: {code}}}}}}}]}}"
+    )
+}
+
+const POLICY: &str = "backoffLimit: 1
+  podFailurePolicy:
+    rules:
+    - {action: Ignore, onPodConditions: [{type: DisruptionTarget}]}
+    - {action: Count, onExitCodes: {operator: In, values: [1]}}
+    - {action: Ignore, onExitCodes: {containerName: main, operator: In, values: [1, 75]}}
+    - {action: FailJob, onExitCodes: {operator: NotIn, values: [2]}}";
+
+#[test]
+fn a_deleted_pod_counts_as_failed_while_it_still_runs() {
+    let (mut world, name) = running(&job("backoffLimit: 0"));
+    world.delete::<Pod>(&name);
+    world.settle();
+    assert_eq!((names(&world), failed(&world)), (vec![name], 1));
+    assert_eq!(end(&world).unwrap().1, "BackoffLimitExceeded");
+}
+
+#[test]
+fn a_pod_that_is_deleted_while_no_controller_runs_is_still_counted() {
+    for (phase, expected) in [("Running", "Failed"), ("Succeeded", "Complete")] {
+        let mut world = World::with(&job("backoffLimit: 0"));
+        world.settle();
+        let pod = world.pods(|_| true).remove(0);
+        world.report(&pod, phase);
+        // Without a node there is no agent to wait for.
+        world.delete::<Pod>(&pod.key.name);
+        world.settle();
+        assert_eq!((names(&world), end(&world).unwrap().0), (vec![], expected.to_owned()));
+    }
+}
+
+#[test]
+fn with_no_retries_the_agent_does_not_restart_a_failed_container() {
+    let manifest = job("backoffLimit: 0").replace("{sandbox", "{restartPolicy: OnFailure, sandbox");
+    let (world, name) = running(&manifest);
+    assert_eq!(world.get::<Pod>(&name).spec.unwrap().restart_policy, "Never");
+}
+
+#[test]
+fn restarts_of_containers_and_init_containers_count_up_to_the_limit() {
+    let manifest = job("backoffLimit: 2").replace("{sandbox", "{restartPolicy: OnFailure, sandbox");
+    for list in ["containerStatuses", "initContainerStatuses"] {
+        let (mut world, name) = running(&manifest);
+        for (restarts, has_ended) in [(1, false), (2, true)] {
+            let status = format!("{{phase: Pending, {list}: [{{restartCount: {restarts}}}]}}");
+            world.report_yaml(&name, &status);
+            world.settle();
+            assert_eq!(end(&world).is_some(), has_ended, "{list} {restarts}");
+        }
+    }
+}
+
+#[test]
+fn the_first_matching_rule_of_the_failure_policy_decides() {
+    let init = "{phase: Failed, initContainerStatuses: [{name: setup, state: {terminated: {exitCode: 75}}}]}";
+    for (status, failures, reason) in [
+        (exited(42, "{type: DisruptionTarget, status: 'True'}"), 0, None),
+        (exited(42, "{type: DisruptionTarget, status: 'False'}"), 1, Some("PodFailurePolicy")),
+        (exited(1, ""), 1, None),
+        (exited(75, ""), 0, None),
+        (exited(2, ""), 1, None),
+        (exited(0, ""), 1, None),
+        (init.to_owned(), 1, Some("PodFailurePolicy")),
+    ] {
+        let (mut world, name) = running(&job(POLICY));
+        world.report_yaml(&name, &status);
+        world.settle();
+        world.advance(1);
+        world.settle();
+        let ended = end(&world).map(|end| end.1);
+        assert_eq!((failed(&world), ended.as_deref()), (failures, reason), "{status}");
+        assert_eq!(names(&world).len(), if reason.is_some() { 1 } else { 2 }, "{status}");
+    }
+}
+
+#[test]
+fn with_the_replacement_policy_failed_a_deleted_pod_is_replaced_when_it_has_stopped() {
+    let indexed = "completions: 2\n  parallelism: 2\n  completionMode: Indexed\n  podReplacementPolicy: Failed";
+    for fields in [POLICY, "podReplacementPolicy: Failed", indexed] {
+        let (mut world, name) = running(&job(fields));
+        let before = names(&world);
+        world.delete::<Pod>(&name);
+        world.advance(3_600);
+        world.settle();
+        assert_eq!((names(&world), failed(&world)), (before.clone(), 0), "{fields}");
+        assert_eq!(world.get::<Job>("sum").status.unwrap().terminating, 1);
+        world.report_yaml(&name, &exited(1, ""));
+        world.settle();
+        assert_eq!((names(&world).len(), failed(&world)), (before.len() + 1, 1), "{fields}");
+    }
+}
+
+#[test]
+fn a_deleted_pod_whose_end_is_never_reported_is_counted_after_its_grace_period() {
+    use boss_proto::{raft::v1 as log, v1::Preconditions};
+
+    let (mut world, name) = running(&job("podReplacementPolicy: Failed"));
+    world.delete::<Pod>(&name);
+    let pod = world.record::<Pod>(&name);
+    let key = Some(pod.key.to_proto());
+    let proof = log::Delete { key, absence_proven: true, ..Default::default() };
+    let uid = Some(pod.metadata().uid.clone());
+    let operation = log::Operation {
+        action: Some(log::operation::Action::Delete(proof)),
+        preconditions: Some(Preconditions { uid, resource_version: None }),
+        ..Default::default()
+    };
+    world.commit(crate::controllers::leader::Write::admitted(operation)).unwrap();
+    world.settle();
+    assert_eq!((names(&world), failed(&world)), (vec![name.clone()], 0));
+    world.advance(60);
+    world.settle();
+    assert_eq!((names(&world).contains(&name), failed(&world)), (false, 1));
+}
+
+#[test]
+fn pods_that_the_job_itself_scales_away_are_no_failures() {
+    let mut world = World::with(&job("backoffLimit: 0\n  completions: 3\n  parallelism: 3"));
+    world.settle();
+    world.edit::<Job>("sum", |job| job.spec.as_mut().unwrap().parallelism = Some(1));
+    world.settle();
+    assert_eq!((names(&world).len(), failed(&world)), (1, 0));
+    world.edit::<Job>("sum", |job| job.spec.as_mut().unwrap().suspend = true);
+    world.settle();
+    assert_eq!((names(&world).len(), failed(&world), end(&world)), (0, 0, None));
+}
+
+#[test]
+fn a_pod_does_not_wait_for_a_job_that_is_gone() {
+    let mut world = World::with(&job(""));
+    world.settle();
+    world.delete::<Job>("sum");
+    world.delete::<Pod>(&names(&world)[0]);
+    world.settle();
+    assert_eq!(names(&world), [""; 0]);
+}
+
+#[test]
+fn a_job_adopts_its_orphan_and_releases_a_pod_without_its_labels() {
+    let (mut world, name) = running(&job(""));
+    let metadata = |world: &World| world.get::<Pod>(&name).metadata.unwrap();
+    let before = metadata(&world);
+    world.edit::<Pod>(&name, |pod| {
+        let metadata = pod.metadata.as_mut().unwrap();
+        metadata.owner_references.clear();
+        metadata.finalizers.clear();
+    });
+    world.settle();
+    let adopted = metadata(&world);
+    assert_eq!((names(&world).len(), adopted.owner_references), (1, before.owner_references));
+    assert_eq!(adopted.finalizers, before.finalizers);
+    world.edit::<Pod>(&name, |pod| pod.metadata.as_mut().unwrap().labels.clear());
+    world.settle();
+    let released = metadata(&world);
+    assert_eq!((released.owner_references, released.finalizers), (vec![], vec![]));
+}
+
+#[test]
+fn containers_of_an_indexed_job_have_its_name_and_their_index_as_host_name() {
+    let manifest = job("completions: 1\n  completionMode: Indexed")
+        .replace("sandboxClass: process, containers: [{", "containers: [{image: worker, ");
+    for (name, expected) in [("sum".to_owned(), "sum-0"), ("s".repeat(63), "")] {
+        let mut world = World::with(&manifest.replace("name: sum", &format!("name: {name}")));
+        world.settle();
+        assert_eq!(world.all::<Pod>().remove(0).spec.unwrap().hostname, expected);
+    }
+}
+
+#[test]
+fn large_pods_are_counted_in_transactions_that_fit_into_the_log() {
+    use prost::Message;
+
+    use super::super::{
+        plan::{Action, Seen},
+        reconciler::Workload,
+    };
+
+    let manifest = job("completions: 20\n  parallelism: 20").replace("true", &"x".repeat(20_000));
+    let mut world = World::with(&manifest);
+    world.settle();
+    world.pods(|_| true).iter().for_each(|pod| world.report(pod, "Succeeded"));
+    let (view, record) = (world.view(), world.record::<Job>("sum"));
+    let plan = super::Jobs::plan(Seen { view: &view, record: &record, now_ms: 0, refused: None });
+    let Action::Together(job, pods) = &plan.steps[0].action else { panic!("{plan:?}") };
+    let bytes = job.encoded_len() + pods.iter().map(|(_, pod)| pod.encoded_len()).sum::<usize>();
+    assert!(bytes < boss_proto::limits::COMMAND_BYTES_MAX, "{bytes}");
+    world.settle();
+    assert_eq!(end(&world).unwrap().0, "Complete");
 }

@@ -1,0 +1,173 @@
+//! Counts how the pods of a job ended. Each is counted once, in the revision in which it is marked as counted and loses its
+//! finalizer, so that neither a new leader nor a deletion changes the count. Pure.
+
+use std::sync::Arc;
+
+use boss_proto::{
+    intent::PodPhase,
+    limits::{FINALIZERS_MAX, OBJECT_BYTES_MAX},
+    object::Resource,
+    v1::{Job, JobStatus, ObjectMeta},
+};
+use boss_raft::state::{Record, annotations::ABSENCE_PROVEN};
+
+use super::{
+    Action, COMPLETE, FAILED, Plan, Run, end_of,
+    failure_policy::{self, Verdict},
+    finalizer, index_of, indexes, is_indexed, millis, number,
+};
+
+/// Marks a pod that its job has counted, or will never count.
+pub(in super::super) const COUNTED: &str = "boss.dev/counted-by-job";
+/// Pods that share a transaction.
+const PODS_PER_WRITE: usize = 100;
+/// How long after the grace period of a deleted pod its last status is awaited.
+const LAST_STATUS_MS: u64 = 5_000;
+
+impl Run<'_> {
+    /// The write that counts ended pods, or else adds the finalizer to pods that lack it. It comes before any other.
+    pub(super) fn count(&self, plan: &mut Plan) -> Option<Action> {
+        let mut ended = Vec::new();
+        let mut untracked = Vec::new();
+        for pod in self.own.iter().copied().filter(|pod| !is_counted(pod)) {
+            match self.counts_at_ms(pod) {
+                Some(at) if at <= self.seen.now_ms => ended.push(pod),
+                Some(at) => plan.look_again(Some(at)),
+                None if self.has_newer_fields() && can_get_finalizer(pod) => untracked.push(pod),
+                None => {}
+            }
+        }
+        let mut status = self.job.status.clone().unwrap_or_default();
+        if ended.is_empty() {
+            return self
+                .write(status, batch(&untracked), |metadata| finalizer::set(metadata, true));
+        }
+        let ended = batch(&ended);
+        self.add_up(ended, &mut status);
+        self.write(status, ended, mark)
+    }
+
+    /// Marks pods that the job no longer needs, so that their deletion is no failure. The next plan deletes them.
+    pub(super) fn dismiss(&self, pods: &[&Arc<Record>], plan: &mut Plan) {
+        let status = self.job.status.clone().unwrap_or_default();
+        self.write(status, batch(pods), mark).into_iter().for_each(|write| plan.add(write));
+    }
+
+    /// Whether a deleted pod is counted and replaced only when it has stopped.
+    pub(super) fn waits_for_stop(&self) -> bool {
+        self.spec.pod_failure_policy.is_some() || self.spec.pod_replacement_policy == "Failed"
+    }
+
+    /// From when on the pod is to be counted; `None` while it may run.
+    fn counts_at_ms(&self, record: &Record) -> Option<u64> {
+        if has_ended(record) {
+            return Some(0);
+        }
+        let deleted_ms = record.metadata().deletion_timestamp.as_ref().map(millis)?;
+        if !self.waits_for_stop() || record.bound_to().is_none() {
+            return Some(0);
+        }
+        let pod = record.pod().filter(|_| has_left_node(record))?;
+        if PodPhase::of(pod) == PodPhase::Pending {
+            return Some(0);
+        }
+        // The agent's proof can overtake the status with the exit codes, which never comes if the agent restarts in between.
+        let grace = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
+        Some(deleted_ms + u64::from(grace.unwrap_or_default()) * 1_000 + LAST_STATUS_MS)
+    }
+
+    fn add_up(&self, ended: &[&Arc<Record>], status: &mut JobStatus) {
+        let (succeeded, failed): (Vec<&Arc<Record>>, Vec<_>) =
+            ended.iter().copied().partition(|record| has_succeeded(record));
+        if is_indexed(self.spec) {
+            let mut done = indexes::parse(&status.completed_indexes);
+            done.extend(succeeded.iter().filter_map(|record| index_of(record)));
+            status.succeeded = number(done.len());
+            status.completed_indexes = indexes::format(&done);
+        } else {
+            status.succeeded = status.succeeded.saturating_add(number(succeeded.len()));
+        }
+        if end_of(Some(status)).is_some_and(|end| end.r#type == COMPLETE) {
+            return;
+        }
+        for pod in failed.iter().filter_map(|record| record.pod()) {
+            match failure_policy::judge(self.spec.pod_failure_policy.as_ref(), pod) {
+                Verdict::Ignore => continue,
+                Verdict::FailJob(message) if end_of(Some(status)).is_none() => {
+                    self.end(status, FAILED, "PodFailurePolicy", &message);
+                }
+                Verdict::FailJob(_) | Verdict::Count => {}
+            }
+            status.failed = status.failed.saturating_add(1);
+        }
+    }
+
+    /// Writes the status and changes the pods, both or neither; `None` without pods.
+    fn write(
+        &self,
+        status: JobStatus,
+        pods: &[&Arc<Record>],
+        change: fn(&mut ObjectMeta),
+    ) -> Option<Action> {
+        let changed = pods.iter().map(|record| {
+            let mut object = record.object.clone();
+            object.metadata_mut().into_iter().for_each(change);
+            (Arc::clone(record), object)
+        });
+        (!pods.is_empty()).then(|| {
+            let job = Job { status: Some(status), ..self.job.clone() };
+            Action::Together(job.into_object(), changed.collect())
+        })
+    }
+}
+
+/// The first pods, as many as fit into one log entry beside the job.
+fn batch<'a, 'v>(pods: &'a [&'v Arc<Record>]) -> &'a [&'v Arc<Record>] {
+    let mut bytes = 0;
+    let fitting = pods.iter().take(PODS_PER_WRITE).take_while(|pod| {
+        let is_first = bytes == 0;
+        bytes += pod.encoded().len();
+        is_first || bytes <= OBJECT_BYTES_MAX
+    });
+    &pods[..fitting.count()]
+}
+
+fn mark(metadata: &mut ObjectMeta) {
+    metadata.annotations.insert(COUNTED.to_owned(), "true".to_owned());
+    finalizer::set(metadata, false);
+}
+
+/// Adopted pods lack it, and so do those that an older server created.
+fn can_get_finalizer(pod: &Record) -> bool {
+    let has_room = pod.metadata().finalizers.len() < FINALIZERS_MAX;
+    !finalizer::is_on(pod) && !pod.is_terminating() && has_room
+}
+
+/// Whether the pod no longer changes the counts of its job.
+pub(super) fn is_counted(pod: &Record) -> bool {
+    pod.metadata().annotations.contains_key(COUNTED)
+}
+
+/// Whether the pod has ended, and no job has taken that into its count yet.
+pub(in super::super) fn is_uncounted(pod: &Record) -> bool {
+    has_ended(pod) && !is_counted(pod)
+}
+
+/// Whether the pod is being deleted and is not known to have stopped.
+pub(super) fn is_stopping(pod: &Record) -> bool {
+    let is_leaving = if is_counted(pod) { !has_left_node(pod) } else { pod.is_terminating() };
+    is_leaving && !has_ended(pod)
+}
+
+/// Whether the pod's phase is Succeeded.
+pub(super) fn has_succeeded(record: &Record) -> bool {
+    record.pod().is_some_and(|pod| PodPhase::of(pod) == PodPhase::Succeeded)
+}
+
+fn has_ended(record: &Record) -> bool {
+    record.pod().is_some_and(|pod| PodPhase::of(pod).is_terminal())
+}
+
+fn has_left_node(pod: &Record) -> bool {
+    pod.metadata().annotations.contains_key(ABSENCE_PROVEN)
+}

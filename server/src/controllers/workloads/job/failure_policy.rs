@@ -1,0 +1,55 @@
+//! What a job's `podFailurePolicy` makes of a failed pod. Pure.
+
+use boss_proto::v1::{Pod, PodFailureExitCodes, PodFailurePolicy, PodFailurePolicyRule, PodStatus};
+
+use crate::controllers::conditions;
+
+/// What a failure means for the job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Verdict {
+    /// It counts against `backoffLimit`.
+    Count,
+    /// The pod is replaced, and nothing is counted.
+    Ignore,
+    /// The job fails, with this message.
+    FailJob(String),
+}
+
+/// The action of the first rule that matches.
+pub(super) fn judge(policy: Option<&PodFailurePolicy>, pod: &Pod) -> Verdict {
+    let (Some(policy), Some(status)) = (policy, &pod.status) else { return Verdict::Count };
+    let mut rules = policy.rules.iter().enumerate();
+    let found = rules.find_map(|(index, rule)| Some((index, &*rule.action, cause(rule, status)?)));
+    match found {
+        Some((_, "Ignore", _)) => Verdict::Ignore,
+        Some((index, "FailJob", cause)) => {
+            let name = pod.metadata.as_ref().map_or("", |metadata| &metadata.name);
+            Verdict::FailJob(format!(
+                "pod {name} matches the FailJob rule at index {index}: {cause}"
+            ))
+        }
+        _ => Verdict::Count,
+    }
+}
+
+/// Why the rule matches, if it does.
+fn cause(rule: &PodFailurePolicyRule, status: &PodStatus) -> Option<String> {
+    if let Some(codes) = &rule.on_exit_codes {
+        return matching_exit(codes, status);
+    }
+    let mut wanted = rule.on_pod_conditions.iter();
+    let found =
+        wanted.find(|it| conditions::status(&status.conditions, &it.r#type) == it.status)?;
+    Some(format!("its condition {} is {}", found.r#type, found.status))
+}
+
+fn matching_exit(codes: &PodFailureExitCodes, status: &PodStatus) -> Option<String> {
+    let containers = status.container_statuses.iter().chain(&status.init_container_statuses);
+    containers
+        .filter(|it| codes.container_name.is_empty() || it.name == codes.container_name)
+        .find_map(|container| {
+            let code = container.state.as_ref()?.terminated.as_ref()?.exit_code;
+            let matches = code != 0 && codes.values.contains(&code) == (codes.operator == "In");
+            matches.then(|| format!("container {} exited with code {code}", container.name))
+        })
+}

@@ -1,0 +1,60 @@
+//! The finalizer that keeps a job's pod in the registry until the job has counted it, and the controller that removes it when
+//! no job will. Pure.
+
+use boss_proto::{key::Key, kind::Kind, v1::ObjectMeta};
+use boss_raft::state::{Event, EventKind, Record, View};
+
+use super::{Action, Plan, Seen, Workload, claims::controller_of, is_counted};
+
+const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+
+/// Whether the pod has the finalizer.
+pub(super) fn is_on(pod: &Record) -> bool {
+    pod.metadata().finalizers.iter().any(|finalizer| finalizer == FINALIZER)
+}
+
+/// Adds or removes it.
+pub(super) fn set(metadata: &mut ObjectMeta, is_wanted: bool) {
+    metadata.finalizers.retain(|finalizer| finalizer != FINALIZER);
+    metadata.finalizers.extend(is_wanted.then(|| FINALIZER.to_owned()));
+}
+
+/// Removes the finalizer from pods whose job was deleted or no longer owns them.
+pub(crate) struct OrphanedPods;
+
+impl Workload for OrphanedPods {
+    const NAME: &'static str = "orphaned-job-pods";
+    const KIND: Kind = Kind::Pod;
+    const OWNS: &'static [Kind] = &[Kind::Job];
+
+    fn plan(seen: Seen<'_>) -> Plan {
+        let mut plan = Plan::default();
+        let pod = seen.record;
+        if is_on(pod) && (is_counted(pod) || !has_job(seen.view, pod)) {
+            let mut object = pod.object.clone();
+            object.metadata_mut().into_iter().for_each(|metadata| set(metadata, false));
+            plan.add(Action::Update(pod.clone(), object));
+        }
+        plan
+    }
+
+    fn is_relevant(pod: &Record) -> bool {
+        is_on(pod)
+    }
+
+    fn concerned(view: &View, event: &Event) -> Option<Vec<Key>> {
+        let job = &event.record;
+        if event.kind != EventKind::Deleted && !job.is_terminating() {
+            return Some(Vec::new());
+        }
+        let uid = job.uid();
+        Some(view.owners().dependents(&uid).filter(|key| key.kind == Kind::Pod).cloned().collect())
+    }
+}
+
+fn has_job(view: &View, pod: &Record) -> bool {
+    controller_of(pod).is_some_and(|owner| {
+        let job = view.get(&Key::new(Kind::Job, &*pod.key.namespace, &*owner.name));
+        job.is_some_and(|job| job.metadata().uid == owner.uid && !job.is_terminating())
+    })
+}
