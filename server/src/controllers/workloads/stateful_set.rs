@@ -4,20 +4,25 @@
 mod order;
 mod volumes;
 
-use std::{collections::BTreeMap, ops::Range, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+    sync::Arc,
+};
 
 use boss_proto::{
     intent::SandboxClass,
     kind::Kind,
+    limits::REPLICAS_MAX,
     object::Resource,
     percent::Count,
     v1::{Pod, PodTemplateSpec, StatefulSet, StatefulSetSpec, StatefulSetStatus},
 };
-use boss_raft::state::Record;
+use boss_raft::{ApplyVersion, state::Record};
 
-use self::order::{Rules, Step};
+use self::order::{Health, Revision, Rules, Step};
 use super::{
-    claims,
+    claims, indexes,
     plan::{Action, Plan, Seen},
     pods::{self, created_ms, hash_of, is_active, ordinal_of},
     reconciler::Workload,
@@ -31,6 +36,8 @@ const POD_NAME: &str = "statefulset.kubernetes.io/pod-name";
 const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 /// The pause before a pod that has ended is replaced, if it did not run for longer than that.
 const PAUSE_MS: u64 = 10_000;
+/// A pod that is unready for so long is not expected to recover with the template that it has.
+const STUCK_MS: u64 = 60_000;
 /// Pods that one plan makes or deletes; others' writes go in between.
 const PODS_PER_PLAN: usize = 512;
 
@@ -47,6 +54,8 @@ struct Case<'v> {
     /// Hash of the one that those below the partition keep.
     current: String,
     revisions: Revisions<'v>,
+    /// The hash of the template that each number has, also while its pod is gone.
+    assigned: BTreeMap<u32, &'v str>,
     /// Of the pods that there are to be.
     numbers: Range<u32>,
     /// These pods.
@@ -66,9 +75,12 @@ impl Workload for StatefulSets {
         let Some(set) = set.filter(|_| !seen.record.is_terminating()) else { return plan };
         let Some(case) = Case::look(seen, set, &mut plan) else { return plan };
         volumes::keep(&case, &mut plan);
-        case.act(&mut plan);
+        let updated = case.act(&mut plan);
         case.forget_templates(&mut plan);
-        let status = case.status(set.status.clone().unwrap_or_default(), &mut plan);
+        let mut status = case.status(set.status.clone().unwrap_or_default(), &mut plan);
+        if seen.view.apply_version() >= ApplyVersion::WITH_DISRUPTION_BUDGETS {
+            status.ordinals_by_revision = case.ordinals_by_revision(&updated);
+        }
         if set.status.as_ref() != Some(&status) {
             let changed = StatefulSet { status: Some(status), ..set.clone() };
             plan.add(Action::Status(changed.into_object()));
@@ -92,42 +104,91 @@ impl<'v> Case<'v> {
         let own = claims::claim(seen.view, seen.record, Kind::Pod, plan).into_iter();
         let number = |record: &Record| ordinal_of(&seen.record.key.name, &record.key.name);
         let mut own: BTreeMap<_, _> = own.map(|record| (number(record), record)).collect();
-        let wanted = numbers.clone().map(|number| (number, own.remove(&Some(number)))).collect();
+        let wanted: Vec<_> =
+            numbers.clone().map(|number| (number, own.remove(&Some(number)))).collect();
         let surplus = own.into_values().rev().collect();
-        Some(Self { seen, spec, template, newest, current, revisions, numbers, wanted, surplus })
+        let assigned = assigned(set, &wanted);
+        Some(Self {
+            seen,
+            spec,
+            template,
+            newest,
+            current,
+            revisions,
+            assigned,
+            numbers,
+            wanted,
+            surplus,
+        })
     }
 
-    /// The hash of the template that the pod of a number is to have.
-    fn hash_for(&self, number: u32) -> &str {
+    fn is_below_partition(&self, number: u32) -> bool {
         let steps = self.spec.update_strategy.as_ref().and_then(|it| it.rolling_update.as_ref());
-        let kept = self.numbers.start.saturating_add(steps.map_or(0, |steps| steps.partition));
-        if number < kept { &self.current } else { &self.newest }
+        number < self.numbers.start.saturating_add(steps.map_or(0, |steps| steps.partition))
     }
 
-    fn act(&self, plan: &mut Plan) {
+    fn revision_of(&self, number: u32) -> Revision {
+        let is_rolling =
+            self.spec.update_strategy.as_ref().is_none_or(|it| it.r#type != "OnDelete");
+        match self.assigned.get(&number) {
+            _ if !is_rolling || self.is_below_partition(number) => Revision::Exempt,
+            None => Revision::Exempt,
+            Some(hash) if *hash == self.newest => Revision::Newest,
+            Some(_) => Revision::Old,
+        }
+    }
+
+    /// The hash of the template from which the pod of a number is created.
+    fn hash_for(&self, number: u32) -> &str {
+        if self.is_below_partition(number) {
+            return &self.current;
+        }
+        let is_kept = |hash: &&str| {
+            self.revision_of(number) == Revision::Old && self.revisions.template(hash).is_some()
+        };
+        self.assigned.get(&number).copied().filter(is_kept).unwrap_or(&self.newest)
+    }
+
+    /// Plans the next steps; returns the numbers that the update reaches with them.
+    fn act(&self, plan: &mut Plan) -> BTreeSet<u32> {
         let wanted = self.wanted.iter().map(|(number, pod)| self.standing(*number, *pod, plan));
         let wanted: Vec<_> = wanted.collect();
-        let surplus = self.surplus.iter().map(|pod| match pod.is_terminating() {
-            true => order::Pod::Leaving,
-            false => order::Pod::Available { is_old: false },
-        });
-        let steps = order::next(&wanted, &surplus.collect::<Vec<_>>(), self.rules());
-        for step in steps.into_iter().take(PODS_PER_PLAN) {
+        let surplus: Vec<_> = self.surplus.iter().map(|pod| self.health(pod, plan)).collect();
+        let mut updated = BTreeSet::new();
+        for step in order::next(&wanted, &surplus, self.rules()).into_iter().take(PODS_PER_PLAN) {
             match step {
                 Step::Make(place) => self.make(self.wanted[place].0, plan),
                 Step::Replace(place) => {
                     self.wanted[place].1.iter().for_each(|pod| self.replace(pod, plan));
                 }
+                Step::Update(place) => {
+                    let (number, pod) = self.wanted[place];
+                    updated.insert(number);
+                    pod.iter().filter(|pod| !pod.is_terminating()).for_each(|pod| plan.delete(pod));
+                }
                 Step::Remove(place) => plan.delete(self.surplus[place]),
             }
         }
+        updated
+    }
+
+    fn ordinals_by_revision(&self, updated: &BTreeSet<u32>) -> BTreeMap<String, String> {
+        let mut numbers: BTreeMap<&str, BTreeSet<u32>> = BTreeMap::new();
+        for (number, hash) in &self.assigned {
+            let hash = if updated.contains(number) { &*self.newest } else { *hash };
+            numbers.entry(hash).or_default().insert(*number);
+        }
+        numbers
+            .iter()
+            .map(|(hash, numbers)| ((*hash).to_owned(), indexes::format(numbers)))
+            .collect()
     }
 
     fn rules(&self) -> Rules {
         let steps = self.spec.update_strategy.as_ref().and_then(|it| it.rolling_update.as_ref());
         let count = steps.and_then(|steps| steps.max_unavailable.parse().ok());
         let replicas = self.spec.replicas.unwrap_or(1);
-        let unavailable = count.unwrap_or(Count::Number(1)).of_rounded_up(replicas).max(1);
+        let unavailable = count.unwrap_or(Count::Number(1)).of_rounded_down(replicas).max(1);
         Rules {
             is_ordered: self.spec.pod_management_policy != "Parallel",
             unavailable_max: usize::try_from(unavailable).unwrap_or(usize::MAX),
@@ -135,14 +196,29 @@ impl<'v> Case<'v> {
     }
 
     fn standing(&self, number: u32, pod: Option<&Arc<Record>>, plan: &mut Plan) -> order::Pod {
-        let Some(record) = pod else { return order::Pod::Missing };
-        let replaces = self.spec.update_strategy.as_ref().is_none_or(|it| it.r#type != "OnDelete");
-        let is_old = replaces && hash_label(record) != self.hash_for(number);
+        let revision = self.revision_of(number);
+        let Some(record) = pod else {
+            let is_stuck = self.seen.refused.is_some();
+            return order::Pod { health: Health::Missing, revision, is_stuck };
+        };
+        let health = self.health(record, plan);
+        let mut is_stuck = false;
+        if health == Health::Unready && revision == Revision::Old {
+            let changed_ms = record.pod().map_or(0, pods::ready_since_ms);
+            let at = changed_ms.max(created_ms(record)) + STUCK_MS;
+            is_stuck = at <= self.seen.now_ms;
+            plan.look_again((!is_stuck).then_some(at));
+        }
+        order::Pod { health, revision, is_stuck }
+    }
+
+    fn health(&self, record: &Record, plan: &mut Plan) -> Health {
         match () {
-            () if record.is_terminating() => order::Pod::Leaving,
-            () if !is_active(record) => order::Pod::Ended,
-            () if self.is_available(record, plan) => order::Pod::Available { is_old },
-            () => order::Pod::Waiting { is_old },
+            () if record.is_terminating() => Health::Leaving,
+            () if !is_active(record) => Health::Ended,
+            () if self.is_available(record, plan) => Health::Available,
+            () if record.pod().is_some_and(pods::is_ready) => Health::Ready,
+            () => Health::Unready,
         }
     }
 
@@ -172,7 +248,7 @@ impl<'v> Case<'v> {
 
     fn replace(&self, pod: &Arc<Record>, plan: &mut Plan) {
         let until = created_ms(pod) + PAUSE_MS;
-        if is_active(pod) || until <= self.seen.now_ms {
+        if until <= self.seen.now_ms {
             plan.delete(pod);
         } else {
             plan.look_again(Some(until));
@@ -182,6 +258,7 @@ impl<'v> Case<'v> {
     fn forget_templates(&self, plan: &mut Plan) {
         let wanted = self.wanted.iter().filter_map(|(_, pod)| *pod);
         let used = wanted.chain(self.surplus.iter().copied()).map(|pod| hash_label(pod));
+        let used = used.chain(self.assigned.values().copied());
         let used = used.chain([&*self.newest, &*self.current]).collect();
         self.revisions.forget(self.spec.revision_history_limit, &used, plan);
     }
@@ -215,6 +292,23 @@ impl<'v> Case<'v> {
         say_failure(self.seen, &mut status);
         status
     }
+}
+
+/// A pod has the revision that its label names. Once it is deleted, the status knows whether the update did that.
+fn assigned<'v>(
+    set: &'v StatefulSet,
+    wanted: &[(u32, Option<&'v Arc<Record>>)],
+) -> BTreeMap<u32, &'v str> {
+    let recorded = set.status.iter().flat_map(|status| &status.ordinals_by_revision);
+    let recorded: BTreeMap<u32, &str> = recorded
+        .flat_map(|(hash, text)| indexes::parse(text).into_iter().map(move |at| (at, &**hash)))
+        .take(REPLICAS_MAX as usize)
+        .collect();
+    let hash_of = |number: &u32, pod: Option<&'v Arc<Record>>| match pod {
+        Some(pod) if !pod.is_terminating() => Some(hash_label(pod)),
+        _ => recorded.get(number).copied().or_else(|| pod.map(|pod| hash_label(pod))),
+    };
+    wanted.iter().filter_map(|(number, pod)| Some((*number, hash_of(number, *pod)?))).collect()
 }
 
 fn say_failure(seen: Seen<'_>, status: &mut StatefulSetStatus) {
@@ -256,3 +350,5 @@ fn with_hash(mut pod: Pod, hash: &str) -> Pod {
 
 #[cfg(test)]
 mod tests;
+#[cfg(test)]
+mod update_tests;

@@ -1,25 +1,41 @@
-//! In which order the pods of a stateful set come, are replaced, and go. Knows their numbers and how they are, and nothing
+//! In which order the pods of a stateful set come, are updated, and go. Knows their numbers and how they are, and nothing
 //! else.
 
 /// How the pod of a number is.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Pod {
+pub(super) enum Health {
     /// There is none.
     Missing,
     /// It is being deleted, and may still run.
     Leaving,
     /// It has ended and does not start again.
     Ended,
-    /// It does not work yet, or no more.
-    Waiting {
-        /// It is to have another template.
-        is_old: bool,
-    },
-    /// It has worked for long enough.
-    Available {
-        /// It is to have another template.
-        is_old: bool,
-    },
+    /// It is not ready yet, or no more.
+    Unready,
+    /// It is ready, but not for long enough.
+    Ready,
+    /// It has been ready for long enough.
+    Available,
+}
+
+/// How a number stands to the rolling update.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Revision {
+    /// The update has not reached it yet.
+    Old,
+    /// It has the newest template.
+    Newest,
+    /// The update does not apply: it is below the partition or never had a pod, or the strategy is OnDelete.
+    Exempt,
+}
+
+/// One of the pods that there are to be.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Pod {
+    pub(super) health: Health,
+    pub(super) revision: Revision,
+    /// It has been unready for long, or cannot be created.
+    pub(super) is_stuck: bool,
 }
 
 /// What the set's author has decided.
@@ -36,58 +52,112 @@ pub(super) struct Rules {
 pub(super) enum Step {
     /// Makes a wanted pod.
     Make(usize),
-    /// Deletes a wanted pod, which is made anew when nothing is left of it.
+    /// Deletes a wanted pod that has ended, which is made anew with its revision.
     Replace(usize),
+    /// Moves a number to the newest revision, and deletes its pod.
+    Update(usize),
     /// Deletes a pod that is too many.
     Remove(usize),
 }
 
+impl Pod {
+    fn is_available(&self) -> bool {
+        self.health == Health::Available
+    }
+}
+
 /// The next steps. `wanted` are the pods that there are to be, the first one first; `surplus` all others, the last one first.
-pub(super) fn next(wanted: &[Pod], surplus: &[Pod], rules: Rules) -> Vec<Step> {
-    let mut steps = Vec::new();
-    for (place, pod) in wanted.iter().enumerate() {
-        match pod {
-            Pod::Available { .. } => continue,
-            Pod::Missing => steps.push(Step::Make(place)),
-            // Waiting for an old template to work could take for ever: it may be what is wrong.
-            Pod::Ended | Pod::Waiting { is_old: true } => steps.push(Step::Replace(place)),
-            Pod::Leaving | Pod::Waiting { is_old: false } => {}
+pub(super) fn next(wanted: &[Pod], surplus: &[Health], rules: Rules) -> Vec<Step> {
+    let updated = updates(wanted, surplus.is_empty(), rules);
+    let mut steps: Vec<Step> = updated.iter().copied().map(Step::Update).collect();
+    for (place, pod) in wanted.iter().enumerate().filter(|(_, pod)| !pod.is_available()) {
+        match pod.health {
+            _ if updated.binary_search_by(|other| place.cmp(other)).is_ok() => {}
+            Health::Missing => steps.push(Step::Make(place)),
+            Health::Ended => steps.push(Step::Replace(place)),
+            _ => {}
         }
         if rules.is_ordered {
             return steps;
         }
     }
-    for (place, pod) in surplus.iter().enumerate() {
-        if *pod != Pod::Leaving {
-            steps.push(Step::Remove(place));
-        }
-        if rules.is_ordered {
-            return steps;
-        }
-    }
-    let missing = wanted.iter().filter(|pod| !matches!(pod, Pod::Available { .. })).count();
-    let old = wanted.iter().enumerate().rev();
-    let old = old.filter(|(_, pod)| matches!(pod, Pod::Available { is_old: true }));
-    let room = rules.unavailable_max.saturating_sub(missing);
-    steps.extend(old.take(room).map(|(place, _)| Step::Replace(place)));
+    let removable = if rules.is_ordered { usize::from(may_shrink(surplus)) } else { surplus.len() };
+    steps.extend((0..removable).filter(|at| surplus[*at] != Health::Leaving).map(Step::Remove));
     steps
+}
+
+/// In order, a last pod that is unhealthy goes only if no pod before it is unhealthy, too.
+fn may_shrink(surplus: &[Health]) -> bool {
+    surplus.split_first().is_some_and(|(last, before)| {
+        matches!(last, Health::Available | Health::Ended)
+            || before.iter().all(|health| *health == Health::Available)
+    })
+}
+
+/// The places that get the newest revision now, the last one first.
+fn updates(wanted: &[Pod], is_scaled: bool, rules: Rules) -> Vec<usize> {
+    let first_down = wanted.iter().position(|pod| !pod.is_available());
+    let down_before = wanted.iter().filter(|pod| !pod.is_available()).count();
+    let is_unproven = |pod: &&Pod| pod.revision == Revision::Newest && !pod.is_available();
+    let mut unproven = wanted.iter().filter(is_unproven).count();
+    let mut down = down_before;
+    // A stuck pod would block the update for ever, and its old template may be what is wrong. But it keeps that template while
+    // the newest one fails and an old one works.
+    let newest_fails = wanted.iter().filter(is_unproven).any(|pod| pod.health != Health::Missing);
+    let old_works = wanted.iter().any(|pod| pod.revision == Revision::Old && pod.is_available());
+    let mut may_skip_ahead = !(newest_fails && old_works);
+    let mut is_next = true;
+    let mut places = Vec::new();
+    for (place, pod) in wanted.iter().enumerate().rev() {
+        if pod.revision != Revision::Old {
+            continue;
+        }
+        let is_due = is_next && unproven < rules.unavailable_max;
+        let is_updated = if matches!(pod.health, Health::Ready | Health::Available) {
+            let itself = usize::from(!pod.is_available());
+            let is_in_order = !rules.is_ordered || (is_scaled && down_before == itself);
+            is_next = is_due && is_in_order && down - itself < rules.unavailable_max;
+            is_next
+        } else {
+            // In order, a pod is not recreated while one before it is down.
+            let can_return = !rules.is_ordered || first_down == Some(place);
+            can_return && (is_due || (pod.is_stuck && may_skip_ahead))
+        };
+        if is_updated {
+            places.push(place);
+            unproven += 1;
+            down += usize::from(pod.is_available());
+            may_skip_ahead = false;
+        }
+    }
+    places
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{
+        Step::{Make, Remove, Replace, Update},
+        *,
+    };
 
-    /// `-` is missing, `x` leaving, `e` ended, `w` waiting, `a` available; `W` and `A` with an old template.
-    fn pods(text: &str) -> Vec<Pod> {
-        let pod = |letter| match letter {
-            '-' => Pod::Missing,
-            'x' => Pod::Leaving,
-            'e' => Pod::Ended,
-            'w' | 'W' => Pod::Waiting { is_old: letter == 'W' },
-            'a' | 'A' => Pod::Available { is_old: letter == 'A' },
+    /// `m` is missing, `x` leaving, `e` ended, `w` unready, `s` stuck, `r` ready, `a` available; capitals have an old revision,
+    /// and `-` never had a pod.
+    fn pod(letter: char) -> Pod {
+        let health = match letter.to_ascii_lowercase() {
+            '-' | 'm' => Health::Missing,
+            'x' => Health::Leaving,
+            'e' => Health::Ended,
+            'w' | 's' => Health::Unready,
+            'r' => Health::Ready,
+            'a' => Health::Available,
             _ => panic!("{letter}"),
         };
-        text.chars().map(pod).collect()
+        let revision = match letter {
+            '-' => Revision::Exempt,
+            'A'..='Z' => Revision::Old,
+            _ => Revision::Newest,
+        };
+        Pod { health, revision, is_stuck: letter.eq_ignore_ascii_case(&'s') }
     }
 
     #[track_caller]
@@ -99,12 +169,13 @@ mod tests {
         expected: &[Step],
     ) {
         let rules = Rules { is_ordered, unavailable_max };
-        assert_eq!(next(&pods(wanted), &pods(surplus), rules), expected, "{wanted} {surplus}");
+        let pods: Vec<_> = wanted.chars().map(pod).collect();
+        let others: Vec<_> = surplus.chars().map(|letter| pod(letter).health).collect();
+        assert_eq!(next(&pods, &others, rules), expected, "{wanted} {surplus}");
     }
 
     #[test]
     fn in_order_each_pod_waits_for_those_before_it() {
-        use Step::{Make, Remove, Replace};
         check("---", "", true, 1, &[Make(0)]);
         check("w--", "", true, 1, &[]);
         check("a--", "", true, 1, &[Make(1)]);
@@ -113,23 +184,40 @@ mod tests {
         check("aaa", "aa", true, 1, &[Remove(0)]);
         check("aaa", "xa", true, 1, &[]);
         check("awa", "a", true, 1, &[]);
+        check("a", "ww", true, 1, &[]);
+        check("a", "wa", true, 1, &[Remove(0)]);
     }
 
     #[test]
     fn in_parallel_nobody_waits_for_anybody() {
-        use Step::{Make, Remove};
         check("-w-", "ax", false, 1, &[Make(0), Make(2), Remove(0)]);
     }
 
     #[test]
     fn a_new_template_goes_from_the_last_pod_to_the_first() {
-        use Step::Replace;
-        check("AAA", "", true, 1, &[Replace(2)]);
+        check("AAA", "", true, 1, &[Update(2)]);
         check("AAx", "", true, 1, &[]);
         check("AAw", "", true, 1, &[]);
-        check("AAa", "", true, 1, &[Replace(1)]);
-        check("AAA", "", true, 2, &[Replace(2), Replace(1)]);
-        check("AAw", "", false, 2, &[Replace(1)]);
-        check("AAW", "", true, 1, &[Replace(2)]);
+        check("AAa", "", true, 1, &[Update(1)]);
+        check("AAA", "", true, 2, &[Update(2), Update(1)]);
+        check("AAw", "", false, 2, &[Update(1)]);
+        check("AAW", "", true, 1, &[Update(2)]);
+        check("AAR", "", true, 1, &[Update(2)]);
+        check("MAM", "", false, 1, &[Update(2), Make(0)]);
+        check("WAR", "", false, 1, &[]);
+        check("WWW", "", false, 1, &[Update(2)]);
+    }
+
+    #[test]
+    fn only_a_stuck_pod_is_updated_out_of_turn_and_not_to_a_template_that_fails() {
+        for is_ordered in [true, false] {
+            check("WAA", "", is_ordered, 1, &[]);
+            check("Ww", "", is_ordered, 1, &[]);
+            check("SAA", "", is_ordered, 1, &[Update(0)]);
+            check("SAw", "", is_ordered, 1, &[]);
+        }
+        check("Sm", "", true, 1, &[Update(0)]);
+        // The pods may need each other to become ready.
+        check("SSw", "", false, 1, &[Update(1)]);
     }
 }
