@@ -118,7 +118,7 @@ fn resize(spec: &DeploymentSpec, sets: &[Generation<'_>], plan: &mut Plan) {
     let next = if was_scaled {
         rollout.scaled(&sizes)
     } else if spec.paused {
-        sizes.iter().map(|size| size.wanted).collect()
+        rollout.paused(&sizes)
     } else {
         rollout.next(&sizes)
     };

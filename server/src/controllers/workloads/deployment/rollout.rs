@@ -91,6 +91,18 @@ impl Rollout {
         next
     }
 
+    /// Sizes while the deployment is paused: they stay, but if no set has pods, the one that was used last gets them all.
+    pub(super) fn paused(self, sizes: &[Size]) -> Vec<u32> {
+        let mut next: Vec<u32> = sizes.iter().map(|size| size.wanted).collect();
+        let Some((_, others)) = sizes.split_last() else { return next };
+        let may_start =
+            matches!(self, Self::Rolling { .. }) || others.iter().all(|size| size.is_empty);
+        if sum(&next) == 0 && may_start {
+            next[others.len()] = self.replicas();
+        }
+        next
+    }
+
     /// Sizes after the deployment was scaled: each set keeps its share, so that a new template that does not work gets no
     /// more of the pods than it had.
     pub(super) fn scaled(self, sizes: &[Size]) -> Vec<u32> {

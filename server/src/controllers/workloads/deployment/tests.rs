@@ -168,3 +168,21 @@ fn a_deployment_can_be_scaled_to_nothing_and_back() {
         assert_eq!(commands(&world).len(), usize::try_from(replicas).unwrap());
     }
 }
+
+#[test]
+fn a_paused_deployment_scales_up_from_zero_with_the_template_that_it_ran() {
+    for strategy in ["RollingUpdate", "Recreate"] {
+        let spec = format!("replicas: 4\n  strategy: {{type: {strategy}}}");
+        let mut world = World::with(&WEB.replace("replicas: 4", &spec));
+        roll(&mut world);
+        world.edit::<Deployment>("web", |it| it.spec.as_mut().unwrap().paused = true);
+        set_command(&mut world, "2");
+        for replicas in [0, 2, 3] {
+            world.edit::<Deployment>("web", |it| {
+                it.spec.as_mut().unwrap().replicas = Some(replicas);
+            });
+            roll(&mut world);
+            assert_eq!(commands(&world), vec!["1"; replicas as usize], "{strategy}");
+        }
+    }
+}
