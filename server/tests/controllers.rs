@@ -416,6 +416,64 @@ async fn pods_of_a_node_that_is_gone_have_failed() {
 }
 
 #[tokio::test]
+async fn pods_that_are_preempted_or_evicted_for_a_taint_say_so_in_a_condition() {
+    let mut leader = Leader::start().await;
+    leader.create(node("n1", "2")).await;
+    leader.beat(&["n1"]).await;
+    let with = |name: &str, priority, tolerations| {
+        let mut pod = v1::Pod::try_from_object(pod("default", name, "1")).unwrap();
+        let spec = pod.spec.get_or_insert_default();
+        (spec.priority, spec.tolerations) = (Some(priority), tolerations);
+        pod.into_object()
+    };
+    let disrupted_by = |leader: &Leader, name: &str| {
+        let pod = leader.pod(name);
+        pod.metadata?.deletion_timestamp?;
+        let mut conditions = pod.status?.conditions.into_iter();
+        Some(conditions.find(|it| it.r#type == "DisruptionTarget" && it.status == "True")?.reason)
+    };
+    leader.create(with("low", 0, vec![])).await;
+    leader.wait(|leader| bound_to(&leader.pod("low")) == "n1").await;
+    let briefly = v1::Toleration {
+        operator: "Exists".into(),
+        toleration_seconds: Some(0),
+        ..Default::default()
+    };
+    leader.create(with("brief", 5, vec![briefly])).await;
+    leader.wait(|leader| bound_to(&leader.pod("brief")) == "n1").await;
+    leader.create(with("high", 10, vec![])).await;
+    leader.wait(|leader| disrupted_by(leader, "low").is_some()).await;
+    let mut node = leader.get(Kind::Node, "", "n1").unwrap().node().unwrap().clone();
+    let taint =
+        v1::Taint { key: "repair".into(), effect: "NoExecute".into(), ..Default::default() };
+    node.spec.get_or_insert_default().taints.push(taint);
+    // The binding bears the time of the system's clock.
+    leader
+        .clock
+        .advance(Duration::from_millis(SystemClock.unix_millis() - leader.clock.unix_millis()));
+    leader.beat(&["n1"]).await;
+    let object = Some(node.into_object());
+    leader.write(Action::Update(boss_proto::raft::v1::Update { object })).await;
+    leader.wait(|leader| disrupted_by(leader, "brief").is_some()).await;
+    let reasons = ["low", "brief"].map(|name| disrupted_by(&leader, name).unwrap());
+    assert_eq!(reasons, ["PreemptionByScheduler", "DeletionByTaintManager"]);
+    leader.stop().await;
+}
+
+#[tokio::test]
+async fn a_deleted_job_takes_its_pods_along_despite_their_finalizer() {
+    let mut leader = Leader::start().await;
+    let text = "apiVersion: boss.dev/v1\nkind: Job\nmetadata: {name: once, namespace: default}
+spec: {template: {spec: {restartPolicy: Never, containers: [{command: ['true']}]}}}";
+    leader.create(boss_proto::manifest::from_yaml(text).unwrap().remove(0)).await;
+    let pods = |leader: &Leader| leader.handle.view().list(Kind::Pod, None).count();
+    leader.wait(|leader| pods(leader) == 1).await;
+    leader.delete(Kind::Job, "default", "once").await;
+    leader.wait(|leader| pods(leader) == 0).await;
+    leader.stop().await;
+}
+
+#[tokio::test]
 async fn of_more_ended_pods_than_may_stay_the_oldest_go() {
     let mut leader = Leader::start().await;
     let name = |number: usize| format!("p{number}");

@@ -109,7 +109,8 @@ pub fn is_healthy(record: &Record) -> bool {
 }
 
 /// Unlike a workload's, an empty selector selects every pod.
-fn selector_of(spec: &PodDisruptionBudgetSpec) -> Option<LabelSelector> {
+#[must_use]
+pub fn selector_of(spec: &PodDisruptionBudgetSpec) -> Option<LabelSelector> {
     let written = spec.selector.as_ref()?;
     if *written == v1::LabelSelector::default() {
         return Some(LabelSelector::default());

@@ -18,6 +18,7 @@ pub(crate) mod volume_claims;
 
 mod claims;
 mod creating;
+mod disruption;
 mod indexes;
 mod plan;
 mod pods;

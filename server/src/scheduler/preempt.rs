@@ -1,5 +1,7 @@
-//! Makes room for a pod that counts more than others: finds the node on which the fewest of them have to go, and of these the
-//! least. Deletes nothing itself.
+//! Makes room for a pod of a higher priority: finds the node on which that does the least harm, by the criteria of Kubernetes.
+//! Deletes nothing itself.
+
+mod budgets;
 
 use std::{
     cmp::Reverse,
@@ -46,6 +48,7 @@ pub(super) fn preempt(
     cluster: &mut Cluster,
     pod: &Arc<Record>,
     no_fit: &NoFit,
+    budgets: &[Arc<Record>],
 ) -> Option<Preemption> {
     let spec = pod.pod()?.spec.as_ref()?;
     let priority = priority_of(pod);
@@ -62,13 +65,28 @@ pub(super) fn preempt(
             by_node.entry(node.clone()).or_default().push(other.clone());
         }
     }
-    let mut trial = Trial { cluster, pod, spec };
+    let mut trial = Trial { cluster, pod, spec, budgets };
     let found = by_node.into_iter().filter_map(|(node, others)| trial.make_room(node, &others));
-    found.min_by_key(|found| {
-        let priorities = || found.victims.iter().map(|victim| priority_of(victim));
-        let sum: i64 = priorities().map(i64::from).sum();
-        (found.victims.len(), priorities().max(), sum, found.node.clone())
-    })
+    found.min_by_key(|found| (harm(&found.victims, budgets), found.node.clone()))
+}
+
+/// Less is better: violated budgets, the highest priority, the sum of the priorities, and how long the victims of the highest
+/// priority have run.
+fn harm(victims: &[Arc<Record>], budgets: &[Arc<Record>]) -> impl Ord + use<> {
+    let violations = budgets::violating(budgets, victims.iter().map(|victim| &**victim)).len();
+    let priorities = || victims.iter().map(|victim| priority_of(victim));
+    let highest = priorities().max();
+    // From the lowest possible priority on, so that each further victim raises the sum.
+    let sum: u64 = priorities().map(|priority| u64::from(priority.abs_diff(i32::MIN))).sum();
+    let important = victims.iter().filter(|victim| Some(priority_of(victim)) == highest);
+    let oldest = important.map(|victim| started(victim)).min();
+    (violations, highest, sum, victims.len(), Reverse(oldest))
+}
+
+/// When the pod started; one that has not is the youngest.
+fn started(pod: &Record) -> (i64, i32) {
+    let time = pod.pod().and_then(|pod| pod.status.as_ref()?.start_time);
+    time.map_or((i64::MAX, 0), |time| (time.seconds, time.nanos))
 }
 
 /// Whether the reason may be gone when pods of the node are.
@@ -89,6 +107,7 @@ struct Trial<'a> {
     cluster: &'a mut Cluster,
     pod: &'a Arc<Record>,
     spec: &'a PodSpec,
+    budgets: &'a [Arc<Record>],
 }
 
 impl Trial<'_> {
@@ -102,6 +121,9 @@ impl Trial<'_> {
         if provider.is_some() {
             // Who counts most comes back first, and of equal ones the small: so the fewest are left out.
             back.sort_by_cached_key(|held| rank(held.record()));
+            // Before all of them come those that a budget protects.
+            let protected = budgets::violating(self.budgets, back.iter().map(|it| &**it.record()));
+            back.sort_by_key(|held| !protected.contains(&held.record().key));
             for held in std::mem::take(&mut back) {
                 let other = held.record().clone();
                 self.cluster.hold(held);
@@ -125,10 +147,10 @@ impl Trial<'_> {
     }
 }
 
-fn rank(pod: &Record) -> (Reverse<i32>, u64, u64, String) {
+fn rank(pod: &Record) -> (Reverse<i32>, u64, u64, (i64, i32), String) {
     let spec = pod.pod().and_then(|pod| pod.spec.as_ref());
     let wants = spec.map(Amounts::requested).unwrap_or_default();
-    (Reverse(priority_of(pod)), wants.cpu_millis, wants.memory, pod.key.name.clone())
+    (Reverse(priority_of(pod)), wants.cpu_millis, wants.memory, started(pod), pod.key.name.clone())
 }
 
 #[cfg(test)]

@@ -38,6 +38,8 @@ pub struct Board {
     refused: HashMap<Key, Arc<Record>>,
     /// Pods that have come, gone or changed since those were looked at to whom others matter.
     stirred: Vec<Arc<Record>>,
+    /// The PodDisruptionBudgets, which preemption tries not to violate.
+    budgets: Vec<Arc<Record>>,
 }
 
 /// What one entry is to say.
@@ -83,6 +85,11 @@ impl Board {
             board.set_pod(pod);
         });
         board
+    }
+
+    /// Takes in the disruption budgets as they are now. No pod waits for a change of them.
+    pub fn set_budgets(&mut self, view: &View) {
+        self.budgets = view.list(Kind::PodDisruptionBudget, None).cloned().collect();
     }
 
     /// Takes in what happened to nodes and pods. What the registry refused before is looked at again.
@@ -132,7 +139,7 @@ impl Board {
             return Err(Refused { message, signature, preemption: None });
         }
         place(&mut self.cluster, pod).map_err(|no_fit| {
-            let preemption = preempt(&mut self.cluster, pod, &no_fit);
+            let preemption = preempt(&mut self.cluster, pod, &no_fit, &self.budgets);
             let message = no_fit.message();
             let (message, signature) = match &preemption {
                 // For the next one of its like others have to go.

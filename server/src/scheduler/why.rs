@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use boss_proto::ids::NodeName;
+use boss_proto::{ids::NodeName, kind::Kind};
 use boss_raft::state::{Record, View, feasible::Rejected};
 
 use super::{
@@ -78,12 +78,13 @@ pub fn explain(view: &View, pod: &Arc<Record>) -> Explanation {
         };
     }
     let no_fit = NoFit { rejected };
+    let budgets: Vec<_> = view.list(Kind::PodDisruptionBudget, None).cloned().collect();
     Explanation {
         summary: no_fit.message(),
         total,
         fitting: 0,
         remedies: remedies(&no_fit, &rooms(&cluster)),
-        preemption: preempt(&mut cluster, pod, &no_fit),
+        preemption: preempt(&mut cluster, pod, &no_fit, &budgets),
         verdicts,
     }
 }

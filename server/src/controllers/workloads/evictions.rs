@@ -14,12 +14,13 @@ use boss_raft::state::{Record, View, feasible};
 
 use super::{
     claims::controller_of,
+    disruption,
     pods::{is_active, millis},
 };
 use crate::controllers::{
     driver::{Controller, Error, NextRun},
     events::{Note, Recorder, Tone},
-    leader::{Changes, Leader, Write},
+    leader::{Changes, Leader},
     upkeep::node_health::reference,
     was_written,
 };
@@ -80,8 +81,9 @@ impl Controller for Evictions {
         let now_ms = self.clock.unix_millis();
         self.look_at_taints(&view, now_ms);
         let (evicted, next_ms) = plan(&view, &self.seen, now_ms);
-        let writes = evicted.iter().map(|(record, _)| Write::delete(record)).collect();
-        for (outcome, (record, why)) in self.leader.write(writes).await?.iter().zip(evicted) {
+        let outcomes =
+            disruption::delete(&self.leader, &evicted, "DeletionByTaintManager", now_ms).await?;
+        for (outcome, (record, why)) in outcomes.iter().zip(evicted) {
             if was_written(outcome, &record.key)? {
                 self.events.note(Note {
                     about: reference(&record),

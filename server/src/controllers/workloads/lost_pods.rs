@@ -13,6 +13,7 @@ use boss_proto::{
 };
 use boss_raft::state::{Record, View};
 
+use super::disruption;
 use crate::controllers::{
     conditions,
     driver::{Controller, Error, NextRun},
@@ -122,7 +123,10 @@ fn judge(view: &View, record: &Record, now_ms: u64) -> Option<Act> {
     let pod = record.pod()?;
     let phase = PodPhase::of(pod);
     match view.get(&Key::cluster(Kind::Node, name.as_str())) {
-        None if record.is_terminating() => Some(Act::Delete),
+        // The owner of a finalizer waits for the pod's end, and the pod goes with its last finalizer.
+        None if record.is_terminating() && record.metadata().finalizers.is_empty() => {
+            Some(Act::Delete)
+        }
         None if !phase.is_terminal() => Some(Act::Failed(Box::new(failed(pod, &name, now_ms)))),
         Some(node) if is_lost(node) && !phase.is_terminal() && phase != PodPhase::Unknown => {
             Some(Act::Unknown(Box::new(unknown(pod, &name, now_ms))))
@@ -145,7 +149,10 @@ fn unknown(pod: &Pod, node: &NodeName, now_ms: u64) -> Pod {
 }
 
 fn failed(pod: &Pod, node: &NodeName, now_ms: u64) -> Pod {
-    with_status(pod, PodPhase::Failed, &format!("node {node} no longer exists"), now_ms)
+    let why = format!("node {node} no longer exists");
+    let mut pod = with_status(pod, PodPhase::Failed, &why, now_ms);
+    disruption::mark(&mut pod, "DeletionByPodGC", &why, now_ms);
+    pod
 }
 
 fn with_status(pod: &Pod, phase: PodPhase, why: &str, now_ms: u64) -> Pod {

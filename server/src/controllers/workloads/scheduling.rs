@@ -20,6 +20,7 @@ use boss_raft::{
     state::{Event, EventKind, Outcome, Record, Rejection, annotations},
 };
 
+use super::disruption;
 use crate::{
     controllers::{
         conditions::{self, Said},
@@ -106,7 +107,10 @@ impl Controller for Scheduling {
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         self.catch_up();
         loop {
-            let plan = self.at_desk(|board| board.plan(says_otherwise));
+            let plan = self.at_desk(|board| {
+                board.set_budgets(&self.leader.view());
+                board.plan(says_otherwise)
+            });
             if plan.is_empty() {
                 break;
             }
@@ -230,13 +234,18 @@ async fn commit(leader: &Leader, clock: &dyn Clock, plan: &Plan) -> Result<Vec<O
     let said = plan.unschedulable.iter().filter_map(|(waiting, message)| {
         Some(Write::status(&waiting.record, waiting_status(waiting.record.pod()?, message, now_ms)))
     });
-    let victims = plan.preempting.iter().flat_map(|(_, preemption)| &preemption.victims);
-    let gone = victims.map(|victim| Write::delete(victim));
-    let writes: Vec<Write> = bound.chain(said).chain(gone).collect();
+    let writes: Vec<Write> = bound.chain(said).collect();
     failpoints::reach("bind.proposing");
     let outcomes = leader.write(writes).await;
     failpoints::reach("bind.proposed");
-    outcomes
+    let mut outcomes = outcomes?;
+    let message = "preempted by a pod with a higher priority";
+    let mut victims = Vec::new();
+    for (_, preemption) in &plan.preempting {
+        victims.extend(preemption.victims.iter().map(|pod| (pod.clone(), message.to_owned())));
+    }
+    outcomes.extend(disruption::delete(leader, &victims, "PreemptionByScheduler", now_ms).await?);
+    Ok(outcomes)
 }
 
 fn binding(record: &Record, placement: &Placement) -> Bind {

@@ -9,6 +9,11 @@ use super::*;
 /// Who has to go for a pod of priority 10, when others are there like `a:0:cpu=1@n1`; else `nobody`.
 #[track_caller]
 fn check(nodes: &str, there: &str, wanted: &str, expected: &str) {
+    check_with(&[], nodes, there, wanted, expected);
+}
+
+#[track_caller]
+fn check_with(budgets: &[Arc<Record>], nodes: &str, there: &str, wanted: &str, expected: &str) {
     let mut cluster = cluster(nodes);
     for text in there.split('|') {
         let (pod_text, node) = text.trim().rsplit_once('@').unwrap();
@@ -19,17 +24,21 @@ fn check(nodes: &str, there: &str, wanted: &str, expected: &str) {
     }
     let new = pod("new", PodSpec { priority: Some(10), ..spec(wanted) }, "", "");
     let no_fit = place(&mut cluster, &new).unwrap_err();
-    let found = preempt(&mut cluster, &new, &no_fit).map_or("nobody".to_owned(), |found| {
-        let names: Vec<_> = found.victims.iter().map(|victim| &*victim.key.name).collect();
-        format!("{} on {}", names.join(" "), found.node)
-    });
+    let found =
+        preempt(&mut cluster, &new, &no_fit, budgets).map_or("nobody".to_owned(), |found| {
+            let names: Vec<_> = found.victims.iter().map(|victim| &*victim.key.name).collect();
+            format!("{} on {}", names.join(" "), found.node)
+        });
     assert_eq!(found, expected, "{wanted} on {there}");
     assert_eq!(place(&mut cluster, &new).unwrap_err(), no_fit, "the model is as it was");
 }
 
 #[test]
-fn the_fewest_go_and_of_these_the_least() {
-    check("n1 cpu=2 | n2 cpu=2", "a:0:cpu=1@n1 | b:0:cpu=1@n1 | c:5:cpu=2@n2", "cpu=2", "c on n2");
+fn the_node_with_the_least_important_victims_is_chosen_and_then_that_with_the_fewest() {
+    let two = "n1 cpu=2 | n2 cpu=2";
+    check(two, "a:0:cpu=1@n1 | b:0:cpu=1@n1 | c:5:cpu=2@n2", "cpu=2", "a b on n1");
+    check(two, "a:5:cpu=1@n1 | b:-9:cpu=1@n1 | c:5:cpu=2@n2", "cpu=2", "c on n2");
+    check(two, "a:5:cpu=1@n1 | b:4:cpu=1@n1 | c:5:cpu=1@n2 | d:0:cpu=1@n2", "cpu=2", "c d on n2");
     check("n1 cpu=2 | n2 cpu=2", "a:1:cpu=2@n1 | b:0:cpu=2@n2", "cpu=2", "b on n2");
     check("n1 cpu=3", "a:0:cpu=1@n1 | b:5:cpu=1@n1 | c:0:cpu=1@n1", "cpu=1", "c on n1");
     // One large one rather than two small ones.
@@ -57,5 +66,24 @@ fn a_pod_that_is_to_wait_takes_nobodys_room() {
     let waits = PodSpec { priority: Some(10), preemption_policy: "Never".into(), ..spec("cpu=1") };
     let new = pod("new", waits, "", "");
     let no_fit = place(&mut cluster, &new).unwrap_err();
-    assert_eq!(preempt(&mut cluster, &new, &no_fit), None);
+    assert_eq!(preempt(&mut cluster, &new, &no_fit, &[]), None);
+}
+
+#[test]
+fn a_disruption_budget_is_violated_only_when_there_is_no_other_way() {
+    let budget = |namespace: &str, allowed: u32| {
+        let text = format!(
+            "{{apiVersion: boss.dev/v1, kind: PodDisruptionBudget, metadata: {{name: a, namespace: {namespace}}},
+  spec: {{selector: {{matchLabels: {{app: a}}}}}}, status: {{disruptionsAllowed: {allowed}}}}}"
+        );
+        let object = boss_proto::manifest::from_yaml(&text).unwrap().remove(0);
+        [Arc::new(Record::new(object).unwrap())]
+    };
+    let (two, there) = ("n1 cpu=2 | n2 cpu=2", "a:0:cpu=2@n1 | b:5:cpu=2@n2");
+    let spent = budget("default", 0);
+    check_with(&spent, two, there, "cpu=2", "b on n2");
+    check_with(&budget("default", 1), two, there, "cpu=2", "a on n1");
+    check_with(&budget("other", 0), two, there, "cpu=2", "a on n1");
+    check_with(&spent, "n1 cpu=2", "a:0:cpu=1@n1 | b:5:cpu=1@n1", "cpu=1", "b on n1");
+    check_with(&spent, "n1 cpu=2", "a:0:cpu=2@n1", "cpu=2", "a on n1");
 }

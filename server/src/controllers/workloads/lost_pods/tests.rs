@@ -79,3 +79,18 @@ fn a_lost_pod_says_why() {
     assert_eq!((&*status.phase, &*status.reason), ("Unknown", "StatusUnknown"));
     assert!(status.message.contains("n1"), "{}", status.message);
 }
+
+#[test]
+fn a_pod_whose_node_is_gone_fails_as_disrupted_also_while_a_finalizer_holds_it() {
+    let mut held = pod("Running", true).object.clone();
+    held.metadata_mut().expect("it has").finalizers.push("example.com/hold".into());
+    for record in [pod("Running", false), Record::new(held).expect("has metadata")] {
+        let Some(Act::Failed(pod)) = judge(&View::default(), &record, 7) else {
+            panic!("the node is gone");
+        };
+        let conditions = pod.status.expect("written").conditions;
+        let said: Vec<_> =
+            conditions.iter().map(|it| [&it.r#type, &it.status, &it.reason]).collect();
+        assert_eq!(said, [["DisruptionTarget", "True", "DeletionByPodGC"]]);
+    }
+}

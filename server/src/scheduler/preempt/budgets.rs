@@ -1,0 +1,26 @@
+//! Which victims of a preemption would violate a PodDisruptionBudget. Pure.
+
+use std::{collections::HashSet, sync::Arc};
+
+use boss_proto::{key::Key, object::Resource, v1::PodDisruptionBudget};
+use boss_raft::state::{Record, disruption};
+
+/// The pods for which a budget allows no disruption any more, if they go in this order.
+pub(super) fn violating<'p>(
+    budgets: &[Arc<Record>],
+    pods: impl Iterator<Item = &'p Record> + Clone,
+) -> HashSet<Key> {
+    let mut violating = HashSet::new();
+    for record in budgets {
+        let mut nearby =
+            pods.clone().filter(|pod| pod.key.namespace == record.key.namespace).peekable();
+        let budget = nearby.peek().and_then(|_| PodDisruptionBudget::from_object(&record.object));
+        let Some(budget) = budget else { continue };
+        let Some(labels) = budget.spec.as_ref().and_then(disruption::selector_of) else { continue };
+        let selected = nearby.filter(|pod| labels.matches(&pod.metadata().labels));
+        let allowed = budget.status.as_ref().map_or(0, |status| status.disruptions_allowed);
+        let allowed = usize::try_from(allowed).unwrap_or(usize::MAX);
+        violating.extend(selected.skip(allowed).map(|pod| pod.key.clone()));
+    }
+    violating
+}
