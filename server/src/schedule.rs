@@ -1,6 +1,8 @@
 //! Times that come again by a line of cron, in a time zone. Admission and the controller of cron jobs ask here, so that
 //! they mean the same. Knows no job and no clock.
 
+mod syntax;
+
 use chrono::{DateTime, Utc};
 use chrono_tz::Tz;
 use croner::{
@@ -10,9 +12,13 @@ use croner::{
 
 /// When something is to happen again and again.
 #[derive(Debug, Clone)]
-pub(crate) struct Schedule {
-    cron: Cron,
-    zone: Tz,
+pub(crate) enum Schedule {
+    /// By the calendar and the wall clock of a zone.
+    Calendar(Box<Cron>, Tz),
+    /// At intervals of so many milliseconds.
+    Every(u64),
+    /// On a day that does not exist, like 31 February: the job is only started by hand.
+    Never,
 }
 
 /// Why there is no such schedule.
@@ -21,7 +27,7 @@ pub(crate) enum BadSchedule {
     /// The line cannot be read.
     #[error("is no line of cron: {0}")]
     Line(String),
-    /// The line can be read, but no day is like that.
+    /// The line has `L`, `W`, `#` or `+`, and no day is like that.
     #[error("never comes: no day fits it")]
     Never,
     /// The time zone database has no such name.
@@ -30,55 +36,58 @@ pub(crate) enum BadSchedule {
 }
 
 impl Schedule {
-    /// Reads a line of five fields, or a word like `@hourly`. No zone is UTC.
+    /// Reads a line of five fields, a word like `@hourly`, or `@every 1h30m`. No zone is UTC.
     pub(crate) fn parse(line: &str, zone: &str) -> Result<Self, BadSchedule> {
+        let zone = if zone.is_empty() { Ok(Tz::UTC) } else { zone.parse() };
+        let zone = zone.map_err(|_| BadSchedule::Zone)?;
+        let bad = |problem: &str| BadSchedule::Line(problem.to_owned());
+        if line.contains("TZ=") {
+            return Err(bad("the time zone belongs in spec.timeZone"));
+        }
+        if let Some(interval) = line.strip_prefix("@every ") {
+            let ms = syntax::interval_ms(interval.trim());
+            return ms.map(Self::Every).ok_or_else(|| bad("@every takes a duration like 1h30m"));
+        }
         let parser =
             CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed).build();
-        let cron = parser.parse(line).map_err(|error| BadSchedule::Line(error.to_string()))?;
-        let zone = if zone.is_empty() { Ok(Tz::UTC) } else { zone.parse() };
-        let schedule = Self { cron, zone: zone.map_err(|_| BadSchedule::Zone)? };
+        let cron = parser.parse(&syntax::expand(line)).map_err(|error| bad(&error.to_string()))?;
         // Looking through all years for it takes seconds.
-        if is_beyond_months(line) {
-            return Err(BadSchedule::Never);
+        if syntax::is_beyond_months(line) {
+            return Ok(Self::Never);
         }
+        let schedule = Self::Calendar(Box::new(cron), zone);
         // Every day that there is comes within 28 years, whichever the weekday.
-        if schedule.next_after_ms(0).is_none() { Err(BadSchedule::Never) } else { Ok(schedule) }
+        if schedule.next_ms(0, 0).is_none() { Err(BadSchedule::Never) } else { Ok(schedule) }
     }
 
-    /// The first time after this one, in milliseconds since the epoch.
-    pub(crate) fn next_after_ms(&self, ms: u64) -> Option<u64> {
-        let from = self.local(ms)?;
-        millis(&self.cron.find_next_occurrence(&from, false).ok()?)
+    /// The first time after `now_ms`, in milliseconds since the epoch. Intervals count from `since_ms`.
+    pub(crate) fn next_ms(&self, since_ms: u64, now_ms: u64) -> Option<u64> {
+        match self {
+            Self::Calendar(cron, zone) => {
+                millis(&cron.find_next_occurrence(&local(now_ms, *zone)?, false).ok()?)
+            }
+            Self::Every(ms) => self.last_ms(since_ms, now_ms).unwrap_or(since_ms).checked_add(*ms),
+            Self::Never => None,
+        }
     }
 
-    /// The last time up to this one.
-    pub(crate) fn last_until_ms(&self, ms: u64) -> Option<u64> {
-        let from = self.local(ms)?;
-        millis(&self.cron.find_previous_occurrence(&from, true).ok()?)
-    }
-
-    fn local(&self, ms: u64) -> Option<DateTime<Tz>> {
-        let utc: DateTime<Utc> = DateTime::from_timestamp_millis(i64::try_from(ms).ok()?)?;
-        Some(utc.with_timezone(&self.zone))
+    /// The last time after `since_ms`, up to `now_ms`.
+    pub(crate) fn last_ms(&self, since_ms: u64, now_ms: u64) -> Option<u64> {
+        let last = match self {
+            Self::Calendar(cron, zone) => {
+                millis(&cron.find_previous_occurrence(&local(now_ms, *zone)?, true).ok()?)?
+            }
+            Self::Every(ms) => now_ms - now_ms.checked_sub(since_ms)? % ms,
+            Self::Never => return None,
+        };
+        (last > since_ms).then_some(last)
     }
 }
 
-/// Whether the line asks for days that none of its months has, as far as it says both in plain numbers.
-fn is_beyond_months(line: &str) -> bool {
-    let numbers = |field: &str| -> Option<Vec<usize>> {
-        field.split([',', '-']).map(|number| number.parse().ok()).collect()
-    };
-    let fields: Vec<&str> = line.split_whitespace().collect();
-    let &[_, _, days, months, "*"] = &fields[..] else { return false };
-    let (Some(days), Some(months)) = (numbers(days), numbers(months)) else { return false };
-    // A range of months has a long one.
-    let has_range = fields[3].contains('-');
-    let longest = months.iter().filter_map(|month| DAYS.get(month.wrapping_sub(1))).max();
-    !has_range && longest.is_some_and(|longest| days.iter().all(|day| day > longest))
+fn local(ms: u64, zone: Tz) -> Option<DateTime<Tz>> {
+    let utc: DateTime<Utc> = DateTime::from_timestamp_millis(i64::try_from(ms).ok()?)?;
+    Some(utc.with_timezone(&zone))
 }
-
-/// The most that each month has.
-const DAYS: [usize; 12] = [31, 29, 31, 30, 31, 30, 31, 31, 30, 31, 30, 31];
 
 fn millis(time: &DateTime<Tz>) -> Option<u64> {
     u64::try_from(time.timestamp_millis()).ok()
@@ -100,23 +109,68 @@ mod tests {
             ("30 8 * * MON", "Europe/Berlin", "2026-07-01T00:00:00Z", "2026-07-06T06:30:00Z"),
             ("30 8 * * 1", "Europe/Berlin", "2026-12-24T00:00:00Z", "2026-12-28T07:30:00Z"),
             ("0 0 29 2 *", "", "2026-01-01T00:00:00Z", "2028-02-29T00:00:00Z"),
+            ("0/5 * * * *", "", "2026-01-01T00:01:00Z", "2026-01-01T00:05:00Z"),
+            ("5/15 ? * ? *", "", "2026-01-01T00:51:00Z", "2026-01-01T01:05:00Z"),
+            ("*/90 1,,2, * * *", "", "2026-01-01T01:00:00Z", "2026-01-01T02:00:00Z"),
+            ("0 0 1 feb/6 *", "", "2026-03-01T00:00:00Z", "2026-08-01T00:00:00Z"),
+            // 1 January 2026 is a Thursday. The week ends on Saturday.
+            ("0 0 * * 5/2", "", "2026-01-02T01:00:00Z", "2026-01-09T00:00:00Z"),
+            // With a wildcard for the day or the weekday the other one decides; else either is enough.
+            ("0 0 */1 * Mon", "", "2026-01-01T00:00:00Z", "2026-01-05T00:00:00Z"),
+            ("0 0 15 * 1,*", "", "2026-01-01T00:00:00Z", "2026-01-15T00:00:00Z"),
+            ("0 0 */2 * mon", "", "2026-01-01T00:00:00Z", "2026-01-03T00:00:00Z"),
+            ("0 0 1-31 * mon", "", "2026-01-01T00:00:00Z", "2026-01-02T00:00:00Z"),
+            ("@every 1h30m", "", "2026-01-01T00:07:00Z", "2026-01-01T01:37:00Z"),
+            ("@every 1.5m900ms", "", "2026-01-01T00:00:00Z", "2026-01-01T00:01:30Z"),
+            // Beyond what Kubernetes takes.
+            ("0 0 L * *", "", "2026-01-01T00:00:00Z", "2026-01-31T00:00:00Z"),
+            ("0 0 * * 7", "", "2026-01-01T00:00:00Z", "2026-01-04T00:00:00Z"),
+            ("0 0 * * FRI#2", "", "2026-01-01T00:00:00Z", "2026-01-09T00:00:00Z"),
         ] {
             let schedule = Schedule::parse(line, zone).unwrap();
-            assert_eq!(schedule.next_after_ms(at(from)), Some(at(next)), "{line}");
-            assert_eq!(schedule.last_until_ms(at(next) + 59_000), Some(at(next)), "{line}");
+            assert_eq!(schedule.next_ms(at(from), at(from)), Some(at(next)), "{line}");
+            assert_eq!(schedule.last_ms(at(from), at(next) + 59_000), Some(at(next)), "{line}");
         }
     }
 
     #[test]
-    fn what_never_comes_and_what_cannot_be_read_is_refused() {
-        for line in ["0 0 30 2 *", "0 0 31 2,4 *", "0 0 30,31 2 *", "0 0 30-31 2 *"] {
-            assert_eq!(Schedule::parse(line, "").unwrap_err(), BadSchedule::Never, "{line}");
+    fn a_day_that_does_not_exist_is_accepted_and_never_comes() {
+        let next = |line| Schedule::parse(line, "").unwrap().next_ms(0, 0);
+        for line in ["0 0 30 2 *", "0 0 31 2,4 *", "0 0 30-31 feb ?", "0 0 31 4-6/2 */1"] {
+            assert_eq!(next(line), None, "{line}");
         }
         for line in ["0 0 31 2,3 *", "0 0 29 2 *", "0 0 31 2-3 *", "0 0 30 2 1"] {
-            assert!(Schedule::parse(line, "").is_ok(), "{line}");
+            assert!(next(line).is_some(), "{line}");
         }
+    }
+
+    #[test]
+    fn an_interval_is_at_least_a_second() {
+        for line in ["@every 0", "@every 1ns", "@every -5m"] {
+            assert_eq!(Schedule::parse(line, "").unwrap().next_ms(0, 0), Some(1_000), "{line}");
+        }
+    }
+
+    #[test]
+    fn what_cannot_be_read_is_refused() {
         assert_eq!(Schedule::parse("0 0 * * *", "Mars/Olympus").unwrap_err(), BadSchedule::Zone);
-        for line in ["", "* * * *", "61 * * * *", "* * * * * *", "a b c d e", "* * * * 9"] {
+        for line in [
+            "",
+            "* * * *",
+            "61 * * * *",
+            "* * * * * *",
+            "a b c d e",
+            "* * * * 9",
+            "*/0 * * * *",
+            "5-1 * * * *",
+            "61 0 31 2 *",
+            "TZ=UTC 0 * * * *",
+            "@every ",
+            "@every 5",
+            "@every 1d",
+            "@every h",
+            "@every 9999999999h",
+        ] {
             assert!(matches!(Schedule::parse(line, ""), Err(BadSchedule::Line(_))), "{line}");
         }
     }

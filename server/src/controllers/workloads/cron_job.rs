@@ -9,7 +9,7 @@ use boss_proto::{
     object::Resource,
     v1::{CronJob, CronJobSpec, CronJobStatus, Job, ObjectMeta},
 };
-use boss_raft::state::Record;
+use boss_raft::{ApplyVersion, state::Record};
 
 use super::{
     claims,
@@ -43,6 +43,9 @@ impl Workload for CronJobs {
         let jobs = claims::owned(seen.view, seen.record, Kind::Job);
         let mut status = cron.status.clone().unwrap_or_default();
         take_in(&jobs, &mut status);
+        if seen.view.apply_version() >= ApplyVersion::WITH_DISRUPTION_BUDGETS {
+            observe_schedule(spec, seen.now_ms, &mut status);
+        }
         forget_ended(spec, &jobs, &mut plan);
         if let Some(schedule) = schedule_of(spec) {
             run(seen, spec, &schedule, &jobs, &mut status, &mut plan);
@@ -53,6 +56,16 @@ impl Workload for CronJobs {
         }
         plan
     }
+}
+
+/// Notes when the schedule changes: the new one has missed none of its times before that.
+fn observe_schedule(spec: &CronJobSpec, now_ms: u64, status: &mut CronJobStatus) {
+    let zone = if spec.time_zone.is_empty() { "UTC" } else { &spec.time_zone };
+    let schedule = format!("{} {zone}", spec.schedule);
+    if !status.observed_schedule.is_empty() && status.observed_schedule != schedule {
+        status.schedule_change_time = Some(timestamp(now_ms));
+    }
+    status.observed_schedule = schedule;
 }
 
 /// `None` while suspended. Validation has refused lines that cannot be read.
@@ -90,10 +103,11 @@ fn run(
     status: &mut CronJobStatus,
     plan: &mut Plan,
 ) {
-    plan.look_again(schedule.next_after_ms(seen.now_ms));
     let since = status.last_schedule_time.as_ref().map(millis);
     let since = since.unwrap_or_else(|| created_ms(seen.record));
-    let Some(due) = schedule.last_until_ms(seen.now_ms).filter(|due| *due > since) else { return };
+    let since = since.max(status.schedule_change_time.as_ref().map_or(0, millis));
+    plan.look_again(schedule.next_ms(since, seen.now_ms));
+    let Some(due) = schedule.last_ms(since, seen.now_ms) else { return };
     let name = name_of(seen.record, due);
     let key = Key::new(Kind::Job, &*seen.record.key.namespace, &*name);
     if seen.view.get(&key).is_some() {

@@ -81,3 +81,35 @@ fn of_missed_times_only_the_last_runs_and_none_that_is_too_late() {
     world.settle();
     assert_eq!(world.all::<Job>().len(), 1);
 }
+
+#[test]
+fn a_changed_schedule_or_time_zone_first_runs_at_its_next_time() {
+    for (schedule, zone) in [("0 1 * * *", ""), ("0 3 * * *", "Etc/GMT-2")] {
+        let mut world = World::with(&cron("").replace("*/10 * * * *", "0 3 * * *"));
+        world.settle();
+        world.advance(2 * 3_600);
+        world.edit::<CronJob>("tick", |cron| {
+            let spec = cron.spec.as_mut().unwrap();
+            (spec.schedule, spec.time_zone) = (schedule.into(), zone.into());
+        });
+        assert_eq!(pass(&mut world), 0, "{schedule} {zone}");
+        world.advance(23 * 3_600);
+        assert_eq!(pass(&mut world), 1, "{schedule} {zone}");
+    }
+}
+
+#[test]
+fn an_interval_counts_from_the_creation_and_does_not_drift() {
+    let mut world = World::with(&cron(""));
+    world
+        .edit::<CronJob>("tick", |cron| cron.spec.as_mut().unwrap().schedule = "@every 15m".into());
+    world.settle();
+    assert_eq!([(); 6].map(|()| pass(&mut world)), [0, 1, 2, 2, 3, 4]);
+}
+
+#[test]
+fn a_schedule_that_never_comes_creates_no_job() {
+    let mut world = World::with(&cron("").replace("*/10 * * * *", "0 0 31 2 *"));
+    world.advance(400 * 24 * 3_600);
+    assert_eq!(pass(&mut world), 0);
+}
