@@ -1,6 +1,8 @@
 //! The garbage collector: dependents of owners that are gone go too, owners that wait for their dependents are let go,
 //! orphans forget their owner. Looks only at what names owners; says what a deletion waits for.
 
+mod cycles;
+
 use std::{collections::BTreeSet, sync::Arc};
 
 use boss_proto::{
@@ -130,9 +132,12 @@ fn plan(view: &View, suspects: &mut BTreeSet<Key>) -> Vec<(Key, Write)> {
         steps.extend(step);
         is_suspect
     });
-    let released = view.owners().waiting().filter_map(|key| release(view, view.get(key)?));
+    let released = view.owners().waiting().filter_map(|key| release(view, view.get(key)?, false));
     let room = WRITES_MAX.saturating_sub(steps.len());
     steps.extend(released.take(room));
+    if steps.is_empty() {
+        steps.extend(cycles::find(view).and_then(|owner| release(view, owner, true)));
+    }
     steps
 }
 
@@ -179,10 +184,12 @@ fn step_for_dependent(view: &View, record: &Arc<Record>) -> Option<(Key, Write)>
         references.iter().map(|reference| owner_of(view, &record.key, reference)).collect();
     let has = |wanted: Owner| owners.contains(&wanted);
     let stays = has(Owner::Solid) || has(Owner::Leaving);
-    let write = if stays && owners.iter().any(|owner| matches!(owner, Owner::Leaving | Owner::Gone))
-    {
+    // An owner that waits would wait for ever for a dependent that another owner keeps.
+    let is_kept =
+        |owner: &Owner| *owner == Owner::Solid || (*owner == Owner::Waiting && !has(Owner::Solid));
+    let write = if stays && !owners.iter().all(is_kept) {
         let mut object = record.object.clone();
-        let mut kept = owners.iter().map(|owner| matches!(owner, Owner::Solid | Owner::Waiting));
+        let mut kept = owners.iter().map(is_kept);
         object.metadata_mut()?.owner_references.retain(|_| kept.next().unwrap_or(true));
         Write::update(record, object)
     } else if stays || record.is_terminating() {
@@ -196,11 +203,11 @@ fn step_for_dependent(view: &View, record: &Arc<Record>) -> Option<(Key, Write)>
     Some((record.key.clone(), write))
 }
 
-/// Lets an owner go that has nothing left to wait for.
-fn release(view: &View, owner: &Arc<Record>) -> Option<(Key, Write)> {
+/// Lets an owner go that has nothing left to wait for, or only itself by way of a cycle.
+fn release(view: &View, owner: &Arc<Record>, is_in_cycle: bool) -> Option<(Key, Write)> {
     let uid = owner.uid();
     let waits = |finalizer: &str| match finalizer {
-        finalizers::FOREGROUND => blocking(view, &uid).next().is_some(),
+        finalizers::FOREGROUND => !is_in_cycle && blocking(view, &uid).next().is_some(),
         finalizers::ORPHAN => view.owners().dependents(&uid).next().is_some(),
         _ => true,
     };
@@ -329,5 +336,47 @@ mod tests {
         assert_eq!(steps(&other_gone, grown.revision()), (0, 0));
         let owner_gone = after(&other_gone, delete("owner"));
         assert_eq!(steps(&owner_gone, other_gone.revision()), (101, 101));
+    }
+
+    /// The config maps that are left when the first one was deleted in the foreground. Each is given with the owners whose
+    /// deletion it blocks; `held` has a finalizer that is never removed.
+    fn left_of(maps: &[(&str, &[&str])]) -> Vec<String> {
+        let objects = maps.iter().map(|(name, owners)| {
+            let owners =
+                owners.iter().flat_map(|owner| map(name, owner).metadata.unwrap().owner_references);
+            let mut map = map(name, "");
+            let metadata = map.metadata.as_mut().unwrap();
+            metadata.owner_references = owners
+                .map(|owner| OwnerReference { block_owner_deletion: true, ..owner })
+                .collect();
+            metadata.finalizers.extend((*name == "held").then(|| "example.com/hold".to_owned()));
+            Action::Create(Create { object: Some(map.into_object()) })
+        });
+        let key = Some(Key::new(Kind::ConfigMap, "default", maps[0].0).to_proto());
+        let delete =
+            Delete { key, propagation: Propagation::Foreground.into(), ..Delete::default() };
+        let mut actions: Vec<_> = objects.chain([Action::Delete(delete)]).collect();
+        let mut view = family(0);
+        while !actions.is_empty() {
+            view = actions.into_iter().fold(view, |view, action| after(&view, action));
+            let steps = plan(&view, &mut concerned(&view, Revision::ZERO).into_iter().collect());
+            let action = |(_, write): (Key, Write)| write.operation(Default::default(), 1).action;
+            actions = steps.into_iter().filter_map(action).collect();
+        }
+        let names = view.list(Kind::ConfigMap, None).map(|record| record.key.name.clone());
+        names.filter(|name| maps.iter().any(|(given, _)| given == name)).collect()
+    }
+
+    #[test]
+    fn a_cycle_of_owners_goes_once_it_waits_for_nothing_else() {
+        assert_eq!(left_of(&[("a", &["a"])]), [""; 0]);
+        assert_eq!(left_of(&[("a", &["b"]), ("b", &["a"])]), [""; 0]);
+        assert_eq!(left_of(&[("a", &["c"]), ("b", &["a"]), ("c", &["b"]), ("d", &["b"])]), [""; 0]);
+        assert_eq!(left_of(&[("a", &["b"]), ("b", &["a"]), ("held", &["b"])]), ["a", "b", "held"]);
+    }
+
+    #[test]
+    fn a_dependent_with_another_owner_stays_and_blocks_no_deletion() {
+        assert_eq!(left_of(&[("a", &[]), ("b", &[]), ("c", &["a", "b"])]), ["b", "c"]);
     }
 }

@@ -1,4 +1,4 @@
-//! A namespace that is being deleted: its objects are deleted, and then it goes itself.
+//! A namespace that is being deleted: its pods are deleted, then its other objects, and then it goes itself.
 
 use std::{sync::Arc, time::Duration};
 
@@ -141,8 +141,12 @@ fn finalizers(record: &Record) -> String {
     format!("finalizer {}", record.metadata().finalizers.join(", "))
 }
 
+/// What has to go next. Pods go before all else: while they stop they need their configuration, permissions and policies.
 fn inside<'v>(view: &'v View, namespace: &'v str) -> impl Iterator<Item = &'v Arc<Record>> {
-    let kinds = Kind::ALL.into_iter().filter(|kind| kind.is_namespaced());
+    let has_pods = view.list(Kind::Pod, Some(namespace)).next().is_some();
+    let is_next =
+        move |kind: &Kind| if has_pods { *kind == Kind::Pod } else { kind.is_namespaced() };
+    let kinds = Kind::ALL.into_iter().filter(is_next);
     kinds.flat_map(move |kind| view.list(kind, Some(namespace)))
 }
 
@@ -157,4 +161,35 @@ fn step<'v>(view: &'v View, namespace: &'v Arc<Record>) -> Vec<&'v Arc<Record>> 
         };
     }
     inside.filter(|record| !record.is_terminating()).take(DELETES_MAX).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_proto::{
+        key::Key,
+        manifest,
+        raft::v1::{Delete, operation::Action},
+    };
+
+    use super::*;
+    use crate::controllers::testing::{after, registry_of};
+
+    #[test]
+    fn nothing_else_is_deleted_while_a_pod_is_left() {
+        let text = "{apiVersion: boss.dev/v1, kind: Namespace, metadata: {name: n}}\n---
+{apiVersion: boss.dev/v1, kind: ConfigMap, metadata: {name: settings, namespace: n}}\n---
+{apiVersion: boss.dev/v1, kind: Pod, metadata: {name: web, namespace: n, finalizers: [FINALIZERS]}}";
+        for (finalizers, next) in [("example.com/hold", &[][..]), ("", &["settings"][..])] {
+            let text = text.replace("FINALIZERS", finalizers);
+            let view = registry_of(manifest::from_yaml(&text).unwrap());
+            let namespace = view.get(&Key::cluster(Kind::Namespace, "n")).unwrap();
+            let names = |view: &View| -> Vec<String> {
+                step(view, namespace).iter().map(|record| record.key.name.clone()).collect()
+            };
+            assert_eq!(names(&view), ["web"]);
+            let key = Some(Key::new(Kind::Pod, "n", "web").to_proto());
+            let view = after(&view, Action::Delete(Delete { key, ..Delete::default() }));
+            assert_eq!(names(&view), next);
+        }
+    }
 }

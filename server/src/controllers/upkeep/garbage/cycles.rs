@@ -1,0 +1,40 @@
+//! Finds foreground deletions that wait for each other. Pure.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
+
+use boss_proto::key::Key;
+use boss_raft::state::{Record, View, finalizers};
+
+use super::blocking;
+
+/// An owner in a cycle whose members wait only for foreground deletions that will never finish either.
+pub(super) fn find(view: &View) -> Option<&Arc<Record>> {
+    let waiting = view.owners().waiting().filter_map(|key| view.get(key));
+    let waiting: Vec<_> = waiting
+        .filter(|owner| owner.metadata().finalizers.iter().any(|it| it == finalizers::FOREGROUND))
+        .map(|owner| (&owner.key, owner.uid()))
+        .collect();
+    let mut stuck: BTreeMap<&Key, Vec<&Key>> =
+        waiting.iter().map(|(key, uid)| (*key, blocking(view, uid).collect())).collect();
+    let mut owners: BTreeMap<&Key, Vec<&Key>> = BTreeMap::new();
+    for (owner, dependents) in &stuck {
+        dependents.iter().for_each(|dependent| owners.entry(dependent).or_default().push(owner));
+    }
+    // An owner that waits for anything else is not stuck yet, and neither are those that wait for it.
+    let mut moving: Vec<&Key> =
+        owners.keys().copied().filter(|key| !stuck.contains_key(key)).collect();
+    while let Some(key) = moving.pop() {
+        stuck.remove(key);
+        moving.extend(owners.remove(key).unwrap_or_default());
+    }
+    // All others lead into a cycle.
+    let mut visited = BTreeSet::new();
+    let mut key = *stuck.keys().next()?;
+    while visited.insert(key) {
+        key = stuck.get(key)?.first()?;
+    }
+    view.get(key)
+}
