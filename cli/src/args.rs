@@ -267,6 +267,16 @@ pub enum Command {
 }
 
 impl Command {
+    /// Whether it stays connected to a program in a pod, and handles signals for it.
+    #[must_use]
+    pub fn follows_program(&self) -> bool {
+        match self {
+            Self::Run(_) | Self::Attach(_) | Self::Exec(_) => true,
+            Self::Start(start) => start.attach || start.interactive,
+            _ => false,
+        }
+    }
+
     /// Whether it only shows something: there an empty namespace means all. What is not known to only show counts as
     /// writing.
     #[must_use]

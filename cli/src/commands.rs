@@ -3,7 +3,7 @@
 use clap::CommandFactory;
 
 use crate::{
-    args::{Cli, Command, Image, Start},
+    args::{Cli, Command, Image},
     failure::{Exit, Failure},
     session::{self, Session},
     terminal,
@@ -56,6 +56,7 @@ mod scale;
 mod secret;
 mod set;
 mod shortened;
+mod signals;
 mod snapshot;
 mod stop;
 mod taint;
@@ -78,16 +79,12 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     if !cli.command.only_shows() {
         session::refuse_blank_namespace(&cli.global)?;
     }
-    if matches!(
-        cli.command,
-        Command::Dev(_)
-            | Command::Bench(_)
-            | Command::Verify(_)
-            | Command::Lock(_)
-            | Command::Run(_)
-            | Command::Attach(_)
-            | Command::Start(Start { attach: true, .. } | Start { interactive: true, .. })
-    ) {
+    if cli.command.follows_program()
+        || matches!(
+            cli.command,
+            Command::Dev(_) | Command::Bench(_) | Command::Verify(_) | Command::Lock(_)
+        )
+    {
         return Box::pin(dispatch(cli)).await;
     }
     if changes_one_by_one(&cli.command) {

@@ -17,7 +17,7 @@ const FILE_BYTES_MAX: usize = 4 * 1024 * 1024;
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// There is no file at all.
-    #[error("{} does not exist", path.display())]
+    #[error("no cluster is configured: {} does not exist", path.display())]
     NoContext {
         /// Where it was looked for.
         path: PathBuf,

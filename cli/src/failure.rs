@@ -246,21 +246,27 @@ impl From<provision::Error> for Failure {
     }
 }
 
+const CONNECT: &str = "bossctl context set NAME --server HOST:PORT --ca FILE --token-file FILE";
+
 impl From<context::Error> for Failure {
     fn from(error: context::Error) -> Self {
         use context::Error;
         let (exit, next) = match &error {
-            Error::NoContext { .. } | Error::NoCurrent => (
+            Error::NoContext { .. } => (
                 Exit::BadInput,
-                Some(
-                    "bossctl context list; bossctl dev up makes a local cluster with a context"
-                        .to_owned(),
-                ),
+                Some(format!(
+                    "bossctl dev up --detach, to start a cluster on this machine\n   \
+                     or: {CONNECT}, to use an existing cluster\n   \
+                     or: set BOSS_CONFIG to the bossctl.toml of a cluster"
+                )),
             ),
-            Error::Unknown { known, .. } if known.is_empty() => (
-                Exit::NotFound,
-                Some("bossctl context set NAME --server HOST:PORT --ca FILE ...".to_owned()),
+            Error::NoCurrent => (
+                Exit::BadInput,
+                Some("bossctl context list, then bossctl context use NAME".to_owned()),
             ),
+            Error::Unknown { known, .. } if known.is_empty() => {
+                (Exit::NotFound, Some(CONNECT.to_owned()))
+            }
             Error::Unknown { known, .. } => {
                 (Exit::NotFound, Some(format!("one of {}", known.join(", "))))
             }

@@ -18,10 +18,15 @@ fn main() -> ExitCode {
         Err(error) => return say(&error),
     };
     // One thread is enough for a client, and starts faster than several; load can need more.
-    let mut builder = match cli.command {
-        Command::Bench(_) => Builder::new_multi_thread(),
-        _ => Builder::new_current_thread(),
+    let follows_program = cli.command.follows_program();
+    let mut builder = match follows_program || matches!(cli.command, Command::Bench(_)) {
+        true => Builder::new_multi_thread(),
+        false => Builder::new_current_thread(),
     };
+    if follows_program {
+        // It handles signals while the main thread is blocked on standard output.
+        builder.worker_threads(1);
+    }
     let runtime = builder.enable_all().build();
     let result = runtime
         .map_err(|error| Failure::new(Exit::Failed, "cannot start", error))

@@ -88,6 +88,13 @@ impl Session {
         })
     }
 
+    /// The same over a connection of its own that prints no warnings of the servers.
+    pub fn without_warnings(&self) -> Result<Self, Failure> {
+        let mut config = self.config.clone();
+        config.on_warning = Some(Arc::new(|_| {}));
+        Ok(Self { client: connect(config)?, ..self.clone() })
+    }
+
     /// Learns who the cluster's servers are, for the rest of the command and, in its context, for later ones. Best
     /// effort: who cannot be asked or written to is told so by what the command itself does.
     pub async fn learn_servers(&self) {

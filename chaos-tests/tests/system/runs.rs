@@ -1,6 +1,9 @@
 //! `bossctl run` and what goes with it, as people know it from docker: output and exit codes to the byte, a terminal that one
 //! leaves and comes back to, and pods by their names.
 
+mod shortcuts;
+mod signals;
+
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
     cluster::{Cluster, Spec},

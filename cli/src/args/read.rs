@@ -167,7 +167,7 @@ pub struct Logs {
     #[arg(short, long)]
     pub previous: bool,
     /// Put the time before each line
-    #[arg(long)]
+    #[arg(short, long)]
     pub timestamps: bool,
     /// Only lines that are no older: 10m, 2h
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]

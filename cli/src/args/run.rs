@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Args, Subcommand};
+use clap::{Arg, ArgAction, Args, Subcommand};
 
 use super::DryRun;
 use crate::{
@@ -13,8 +13,18 @@ use crate::{
 /// As docker has them.
 pub(super) const DETACH_KEYS: &str = "ctrl-p,ctrl-q";
 
+fn help_flag() -> Arg {
+    Arg::new("help")
+        .long("help")
+        .action(ArgAction::Help)
+        .help("Print help")
+        .display_order(usize::MAX)
+}
+
 /// What to run, and how.
 #[derive(Debug, Clone, Args)]
+// `-h` is the host name, as in Docker.
+#[command(disable_help_flag = true, arg = help_flag())]
 pub struct Run {
     /// Keep standard input open, and pass on what is typed or piped here
     #[arg(short, long)]
@@ -141,7 +151,7 @@ pub struct ContainerSettings {
     #[arg(long, value_name = "NAME=SOFT[:HARD]")]
     pub ulimit: Vec<String>,
     /// Its host name [default: the name of the pod]
-    #[arg(long, value_name = "NAME")]
+    #[arg(short, long, value_name = "NAME")]
     pub hostname: Option<String>,
     /// One more line of its /etc/hosts
     #[arg(long, value_name = "NAME:ADDRESS")]

@@ -13,22 +13,22 @@ pub struct Wait {
     #[arg(required_unless_present = "files", value_name = "KIND NAME...")]
     pub what: Vec<String>,
     /// The objects of these manifests
-    #[arg(short, long = "filename", value_name = "FILE", conflicts_with_all = ["what", "labels", "fields", "all"])]
+    #[arg(short, long = "filename", value_name = "FILE", requires = "goal", conflicts_with_all = ["what", "labels", "fields", "all"])]
     pub files: Vec<PathBuf>,
     /// condition=NAME[=VALUE], jsonpath=PATH[=VALUE], delete or create; --timeout says for how long
     #[arg(long = "for", value_name = "GOAL")]
-    pub goal: Goal,
+    pub goal: Option<Goal>,
     /// Those with such labels: app=web,tier!=db
-    #[arg(short = 'l', long = "selector", value_name = "LABELS")]
+    #[arg(short = 'l', long = "selector", value_name = "LABELS", requires = "goal")]
     pub labels: Option<String>,
     /// Those with such fields: status.phase=Pending
-    #[arg(long = "field-selector", value_name = "FIELDS")]
+    #[arg(long = "field-selector", value_name = "FIELDS", requires = "goal")]
     pub fields: Option<String>,
     /// All of the kind in the namespace
-    #[arg(long)]
+    #[arg(long, requires = "goal")]
     pub all: bool,
     /// Select in all namespaces
-    #[arg(short = 'A', long)]
+    #[arg(short = 'A', long, requires = "goal")]
     pub all_namespaces: bool,
 }
 

@@ -3,13 +3,15 @@
 
 use std::{io::IsTerminal, time::Duration};
 
-use boss_client::{Attached, Error};
+use boss_client::{AttachInput, Attached, Error};
 use boss_proto::v1::{self, attach_response::Body as Answer};
+use tokio::sync::watch;
 
 use super::{
     exec,
     interruption::{Interruption, OnDisconnect},
-    keyboard::{self, DetachKeys, Keyboard, Left, Options},
+    keyboard::{self, DetachKeys, Keyboard, Options},
+    signals::{self, Recipient, Signals},
     target,
 };
 use crate::{
@@ -19,14 +21,6 @@ use crate::{
     terminal,
 };
 
-/// Those that end a program or tell it something, where no key does.
-const SIGNALS: [u32; 6] = [1, 2, 3, 10, 12, 15];
-/// Ctrl-C: it ends this command.
-const INTERRUPT: [u32; 1] = [2];
-/// Who presses it so often means this command, not its program.
-const INTERRUPTS_MAX: usize = 3;
-/// What a shell adds to the number of a signal.
-const SIGNAL_BASE: u32 = 128;
 /// For the node to let a program go on that was to end with this connection.
 const RELEASE_MAX: Duration = Duration::from_secs(5);
 
@@ -49,16 +43,27 @@ pub(super) struct Attaching<'a> {
 /// Why nobody is attached any more.
 pub(super) enum Outcome {
     Ended(v1::AttachEnd),
-    Left(Left),
+    Detached,
+    /// By a signal to this command that the program did not get.
+    Signalled(u32),
     /// Nobody reads standard output any more, as behind `head`.
     Unread,
+}
+
+/// What outlasts a connection to the program.
+struct State {
+    program: Option<Attached>,
+    keyboard: Option<Keyboard>,
+    /// Bytes of output so far.
+    seen: Option<u64>,
+    recipient: watch::Sender<Option<Recipient>>,
 }
 
 pub(super) async fn run(mut args: args::Attach, session: &Session) -> Result<Exit, Failure> {
     if let Some(name) = args.session.take() {
         return exec::join(args, name, session).await;
     }
-    let pod = target::pod(&args.pod)?;
+    let pod = target::running_pod(&args.pod, session).await?;
     let attaching = Attaching {
         session,
         pod: &pod,
@@ -77,59 +82,83 @@ pub(super) fn exit(end: &v1::AttachEnd) -> Exit {
     if !end.message.is_empty() {
         terminal::note(&crate::output::clean(&end.message));
     }
-    let code = match end.signal {
-        0 => u8::try_from(end.exit_code).unwrap_or(NOT_RUN),
-        signal => u8::try_from(SIGNAL_BASE + signal).unwrap_or(u8::MAX),
-    };
-    Exit::Program(code)
+    match end.signal {
+        0 => Exit::Program(u8::try_from(end.exit_code).unwrap_or(NOT_RUN)),
+        number => signals::exit(number),
+    }
 }
 
 /// Says that the program goes on.
-pub(super) fn leave(left: Left, pod: &str) -> Exit {
+pub(super) fn leave(pod: &str, exit: Exit) -> Exit {
     terminal::note(&format!("\npods/{pod} runs on: bossctl attach {pod}"));
-    match left {
-        Left::Detached => Exit::Ok,
-        Left::Forced => Exit::Interrupted,
-    }
+    exit
 }
 
 impl Attaching<'_> {
     /// All of a command that has nothing to clean up.
     pub(super) async fn until_exit(&self) -> Result<Exit, Failure> {
-        match self.run().await? {
+        let handled = if self.passes_signals { signals::FORWARDED } else { signals::TERMINATING };
+        match self.run(&mut Signals::listen(handled)).await? {
             Outcome::Ended(end) => Ok(exit(&end)),
-            Outcome::Left(left) => Ok(leave(left, self.pod)),
+            Outcome::Detached => Ok(leave(self.pod, Exit::Ok)),
+            Outcome::Signalled(number) => Ok(leave(self.pod, signals::exit(number))),
             Outcome::Unread => Ok(Exit::Ok),
         }
     }
 
-    /// Until the program has ended, or somebody leaves it.
-    pub(super) async fn run(&self) -> Result<Outcome, Failure> {
-        let mut keyboard = None;
-        let mut seen = None;
+    /// Until the program has ended, or the user leaves it.
+    pub(super) async fn run(&self, signals: &mut Signals) -> Result<Outcome, Failure> {
+        let recipient = signals.recipient();
+        let mut state = State { program: None, keyboard: None, seen: None, recipient };
+        // Whether the program has a terminal is not known yet.
+        state.recipient.send_replace(self.recipient(self.stdin && keyboard::is_terminal(), None));
+        let outcome = tokio::select! {
+            outcome = Box::pin(self.follow(&mut state)) => outcome,
+            number = signals.termination() => Ok(Outcome::Signalled(number)),
+        };
+        state.recipient.send_replace(None);
+        if matches!(outcome, Ok(Outcome::Detached | Outcome::Signalled(signals::SIGINT)))
+            && self.on_disconnect == OnDisconnect::Kill
+            && let Some(program) = &mut state.program
+        {
+            let released = async {
+                program.input().detach().await;
+                print_output(program, &mut state.seen).await
+            };
+            let _ = tokio::time::timeout(RELEASE_MAX, released).await;
+        }
+        outcome.map_err(|error| {
+            Failure::from_client(format!("cannot follow pods/{}", self.pod), &error)
+        })
+    }
+
+    /// Over one connection after the other.
+    async fn follow(&self, state: &mut State) -> Result<Outcome, Error> {
         let mut interruption = Interruption::new(self.on_disconnect);
         loop {
-            let before = seen;
-            let error = match self.session.client.attach(self.start(seen)).await {
-                Ok(mut program) => {
-                    match self.converse(&mut program, &mut keyboard, &mut seen).await {
-                        Ok(outcome) => return Ok(outcome),
-                        Err(error) => error,
-                    }
-                }
+            let before = state.seen;
+            let error = match self.converse(state).await {
+                Ok(outcome) => return Ok(outcome),
                 Err(error) => error,
             };
-            if seen != before {
+            state.program = None;
+            state.recipient.send_modify(|recipient| {
+                recipient.iter_mut().for_each(|recipient| recipient.input = None);
+            });
+            if state.seen != before {
                 interruption.is_over();
             }
-            let left = interruption.bear(error, seen.is_some(), keyboard.as_mut()).await;
-            let left = left.map_err(|error| {
-                Failure::from_client(format!("cannot follow pods/{}", self.pod), &error)
-            })?;
-            if let Some(left) = left {
-                return Ok(Outcome::Left(left));
+            if interruption.bear(error, state.seen.is_some(), state.keyboard.as_mut()).await? {
+                return Ok(Outcome::Detached);
             }
         }
+    }
+
+    /// In raw mode keys do what signals would, and a window that closes must not take the program with it.
+    fn recipient(&self, is_raw: bool, input: Option<AttachInput>) -> Option<Recipient> {
+        let start = v1::AttachStart { end_when_lost: false, ..self.start(None) };
+        let client = self.session.client.clone();
+        (self.passes_signals && !is_raw).then_some(Recipient { client, start, input })
     }
 
     fn start(&self, seen: Option<u64>) -> v1::AttachStart {
@@ -145,13 +174,10 @@ impl Attaching<'_> {
         }
     }
 
-    /// Over one connection. Counts what has been `seen` of the output.
-    async fn converse(
-        &self,
-        program: &mut Attached,
-        keyboard: &mut Option<Keyboard>,
-        seen: &mut Option<u64>,
-    ) -> Result<Outcome, Error> {
+    /// Over one connection.
+    async fn converse(&self, state: &mut State) -> Result<Outcome, Error> {
+        let State { program, keyboard, seen, recipient } = state;
+        let program = program.insert(self.session.client.attach(self.start(*seen)).await?);
         let begun = match program.next().await? {
             Answer::Begun(begun) => begun,
             Answer::End(end) => return Ok(Outcome::Ended(end)),
@@ -168,32 +194,16 @@ impl Attaching<'_> {
             ));
         }
         *seen = Some(begun.offset);
+        let stdin = self.stdin && begun.input;
+        let raw = stdin && begun.terminal && keyboard::is_terminal();
         let keyboard = keyboard.get_or_insert_with(|| {
-            let stdin = self.stdin && begun.input;
-            let raw = stdin && begun.terminal && keyboard::is_terminal();
-            // Keys do it where there are some; and a window that closes must not take the program with it.
-            let passes_signals = self.passes_signals && !raw;
-            Keyboard::open(Options {
-                stdin,
-                raw,
-                detach_keys: self.detach_keys.clone(),
-                signals: if passes_signals { &SIGNALS } else { &INTERRUPT },
-                interrupts_max: if passes_signals { INTERRUPTS_MAX } else { 1 },
-            })
+            Keyboard::open(Options { stdin, raw, detach_keys: self.detach_keys.clone() })
         });
         let input = program.input();
+        recipient.send_replace(self.recipient(raw, Some(input.clone())));
         tokio::select! {
             end = print_output(program, seen) => end,
-            left = keyboard.pass_on(input.clone()) => {
-                if self.on_disconnect == OnDisconnect::Kill {
-                    let released = async {
-                        input.detach().await;
-                        print_output(program, seen).await
-                    };
-                    let _ = tokio::time::timeout(RELEASE_MAX, released).await;
-                }
-                Ok(Outcome::Left(left))
-            }
+            () = keyboard.pass_on(input) => Ok(Outcome::Detached),
         }
     }
 }
@@ -201,6 +211,8 @@ impl Attaching<'_> {
 async fn print_output(program: &mut Attached, seen: &mut Option<u64>) -> Result<Outcome, Error> {
     let mut count = |bytes: usize| *seen.get_or_insert(0) += bytes as u64;
     loop {
+        // Output can arrive faster than it is printed, and keys and signals must still get their turn.
+        tokio::task::yield_now().await;
         match program.next().await? {
             Answer::Output(bytes) => {
                 count(bytes.len());

@@ -9,7 +9,8 @@ use boss_proto::v1::{self, exec_response::Body as Answer};
 
 use super::{
     interruption::{Interruption, OnDisconnect},
-    keyboard::{self, DetachKeys, Hangups, Keyboard, Options},
+    keyboard::{self, DetachKeys, Keyboard, Options},
+    signals::{self, Signals},
     target, variables,
 };
 use crate::{
@@ -27,7 +28,7 @@ const PIPE: u32 = 13;
 const RELEASE_MAX: Duration = Duration::from_secs(5);
 
 pub(super) async fn run(args: args::Exec, session: &Session) -> Result<Exit, Failure> {
-    let pod = target::pod(&args.pod)?;
+    let pod = target::running_pod(&args.pod, session).await?;
     let what = format!("cannot run {} in pods/{pod}", args.command.first().map_or("", |it| it));
     let tty = args.tty && !args.detach;
     refuse_without_terminal(tty && args.stdin, &what)?;
@@ -129,10 +130,21 @@ enum Outcome {
 
 impl Running<'_> {
     async fn run(self) -> Result<Exit, Failure> {
+        // Before anything runs: a signal that comes first must not leave a session behind.
+        let mut signals = Signals::listen(signals::TERMINATING);
+        if !self.start.session.is_empty() {
+            return self.follow(Some(signals)).await;
+        }
+        // Without a session the program ends with the connection.
+        tokio::select! {
+            exit = Box::pin(self.follow(None)) => exit,
+            number = signals.termination() => Ok(signals::exit(number)),
+        }
+    }
+
+    async fn follow(&self, mut hangups: Option<Signals>) -> Result<Exit, Failure> {
         let failed = |error: &Error| Failure::from_client(self.what.clone(), error);
         let mut keyboard = None;
-        // Before anything runs: a signal that comes first must not leave it behind.
-        let mut hangups = (!self.start.session.is_empty()).then(Hangups::listen);
         let mut interruption = Interruption::new(self.on_disconnect);
         let mut seen = None;
         let outcome = loop {
@@ -154,12 +166,12 @@ impl Running<'_> {
             // Without a session nobody could find it again.
             let (Some(_), Some(hangups)) = (seen, &mut hangups) else { return Err(failed(&error)) };
             tokio::select! {
-                left = interruption.bear(error, true, keyboard.as_mut()) => {
-                    if left.map_err(|error| failed(&error))?.is_some() {
+                has_left = interruption.bear(error, true, keyboard.as_mut()) => {
+                    if has_left.map_err(|error| failed(&error))? {
                         break Outcome::Left;
                     }
                 }
-                number = hangups.next() => break Outcome::HungUp(number),
+                number = hangups.termination() => break Outcome::HungUp(number),
             }
         };
         drop(keyboard);
@@ -182,7 +194,7 @@ impl Running<'_> {
         &self,
         mut program: Exec,
         keyboard: &mut Option<Keyboard>,
-        hangups: &mut Option<Hangups>,
+        hangups: &mut Option<Signals>,
         seen: &mut Option<u64>,
     ) -> Result<Outcome, Error> {
         if !self.start.session.is_empty()
@@ -197,14 +209,12 @@ impl Running<'_> {
                 stdin: self.stdin,
                 raw: is_raw,
                 detach_keys: self.detach_keys.clone(),
-                signals: &[],
-                interrupts_max: 1,
             })
         });
         let input = program.input();
         let hung_up = async {
             match hangups {
-                Some(hangups) => hangups.next().await,
+                Some(hangups) => hangups.termination().await,
                 None => std::future::pending().await,
             }
         };
@@ -213,7 +223,7 @@ impl Running<'_> {
                 Some(end) => return Ok(Outcome::Ended(end)),
                 None => Outcome::HungUp(PIPE),
             },
-            _ = keyboard.pass_on(input.clone()) => Outcome::Left,
+            () = keyboard.pass_on(input.clone()) => Outcome::Left,
             number = hung_up => Outcome::HungUp(number),
         };
         let told = async {
@@ -253,6 +263,8 @@ async fn print_output(
     seen: &mut Option<u64>,
 ) -> Result<Option<v1::ExecEnd>, Error> {
     loop {
+        // Output can arrive faster than it is printed, and keys and signals must still get their turn.
+        tokio::task::yield_now().await;
         match program.next().await? {
             Answer::Output(bytes) => {
                 if let Some(seen) = seen {

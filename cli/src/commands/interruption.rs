@@ -6,7 +6,7 @@ use std::{str::FromStr, time::Duration};
 use boss_base::clock::{Clock, SystemClock};
 use boss_client::Error;
 
-use super::keyboard::{Keyboard, Left};
+use super::keyboard::Keyboard;
 use crate::terminal;
 
 /// For whoever does not say it.
@@ -65,14 +65,14 @@ impl Interruption {
         (self.lost_at, self.has_told) = (None, false);
     }
 
-    /// Waits a little before the next try, unless the person here leaves meanwhile. Gives the error back if it will not get
-    /// better, or there were enough tries.
+    /// Waits a little before the next try, and says whether the user detached meanwhile. Gives the error back if it will
+    /// not get better, or there were enough tries.
     pub(super) async fn bear(
         &mut self,
         error: Error,
         has_begun: bool,
         keyboard: Option<&mut Keyboard>,
-    ) -> Result<Option<Left>, Error> {
+    ) -> Result<bool, Error> {
         let now = SystemClock.boottime();
         let lost_for = now.saturating_sub(*self.lost_at.get_or_insert(now));
         let patience = if has_begun { self.patience } else { FIRST_MAX };
@@ -86,9 +86,9 @@ impl Interruption {
         }
         let Some(keyboard) = keyboard else {
             tokio::time::sleep(PAUSE).await;
-            return Ok(None);
+            return Ok(false);
         };
-        Ok(tokio::time::timeout(PAUSE, keyboard.left()).await.ok())
+        Ok(tokio::time::timeout(PAUSE, keyboard.detached()).await.is_ok())
     }
 }
 

@@ -1,4 +1,4 @@
-//! `bossctl port-forward`: ports of a pod or a service on this machine, for as long as the command runs.
+//! `bossctl port-forward`: ports of a pod, a workload or a service on this machine, for as long as the command runs.
 
 use std::{
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -9,7 +9,7 @@ use boss_base::{
     clock::{Clock, SystemClock},
     tasks::{OnExit, Tasks},
 };
-use boss_client::{Client, Detail, Error, PortInput, PortOutput};
+use boss_client::{Client, Detail, Error, PortInput, PortOutput, Query};
 use boss_proto::{key::Key, kind::Kind, limits::EXEC_MESSAGE_BYTES_MAX, object::Resource, v1};
 use bytes::Bytes;
 use tokio::{
@@ -33,30 +33,39 @@ use crate::{
 enum Goal {
     /// To this pod.
     Pod(v1::PortForwardStart),
+    /// To the best of a workload's pods when the connection comes; the start lacks its name.
+    Workload(Query, v1::PortForwardStart),
     /// To one of the pods that answer for the service when the connection comes.
     Service(Key, u16),
 }
 
 pub(super) async fn run(args: PortForward, session: &Session) -> Result<Exit, Failure> {
-    let service = target::named(Kind::Service, &args.pod).ok().filter(|_| args.pod.contains('/'));
-    let (kind, name) = match service {
-        Some(service) => (Kind::Service, service),
-        None => (Kind::Pod, target::pod(&args.pod)?),
-    };
+    let (kind, name) = target::kind_and_name(&args.pod)?;
     let what = format!("cannot forward ports of {}/{name}", kind.plural());
-    let tasks = Tasks::new();
+    let pods = match kind {
+        Kind::Pod | Kind::Service => None,
+        _ => Some(target::pods_of_workload(kind, &name, session).await?),
+    };
+    let mut goals = Vec::new();
+    // All are checked first: a script that reads an address must not lose it to a later port.
     for ports in args.ports {
-        let goal = match kind {
-            Kind::Service => Goal::Service(target::key(session, kind, &name), ports.remote),
-            _ => Goal::Pod(v1::PortForwardStart {
-                namespace: session.namespace.clone(),
-                name: name.clone(),
-                port: ports.remote.into(),
-            }),
+        let start = v1::PortForwardStart {
+            namespace: session.namespace.clone(),
+            name: String::new(),
+            port: ports.remote.into(),
+        };
+        let goal = match (kind, &pods) {
+            (Kind::Service, _) => Goal::Service(target::key(session, kind, &name), ports.remote),
+            (_, Some(pods)) => Goal::Workload(pods.clone(), start),
+            (_, None) => Goal::Pod(v1::PortForwardStart { name: name.clone(), ..start }),
         };
         check(&session.client, &goal)
             .await
             .map_err(|error| Failure::from_client(&*what, &error))?;
+        goals.push((ports, goal));
+    }
+    let tasks = Tasks::new();
+    for (ports, goal) in goals {
         let listener = listen(ports, &tasks, &session.client, &name, &goal).await;
         listener.map_err(|error| {
             Failure::new(Exit::Failed, &*what, format!("port {} here: {error}", ports.local))
@@ -74,6 +83,10 @@ impl Goal {
     async fn start(&self, client: &Client) -> Result<v1::PortForwardStart, Error> {
         match self {
             Self::Pod(start) => Ok(start.clone()),
+            Self::Workload(pods, start) => {
+                let name = target::best_pod(client, pods).await?;
+                Ok(v1::PortForwardStart { name, ..start.clone() })
+            }
             Self::Service(key, port) => {
                 let object = client.get(key).await?;
                 let service = v1::Service::try_from_object(object).unwrap_or_default();
@@ -90,9 +103,14 @@ fn choose(service: &v1::Service, port: u16, random: u64) -> Result<v1::PortForwa
         |why: String| Detail { message: format!("service {name}: {why}"), ..Detail::default() };
     let spec = service.spec.clone().unwrap_or_default();
     let status = service.status.clone().unwrap_or_default();
-    let is_meant = |known: &v1::ServicePort| known.port == u32::from(port);
+    let is_tcp = |known: &v1::ServicePort| matches!(&*known.protocol, "" | "TCP");
+    let is_meant = |known: &v1::ServicePort| known.port == u32::from(port) && is_tcp(known);
     let Some(index) = spec.ports.iter().position(is_meant) else {
-        let ports: Vec<String> = spec.ports.iter().map(|port| port.port.to_string()).collect();
+        let shown = |known: &v1::ServicePort| match is_tcp(known) {
+            true => known.port.to_string(),
+            false => format!("{}/{}, which cannot be forwarded", known.port, known.protocol),
+        };
+        let ports: Vec<String> = spec.ports.iter().map(shown).collect();
         let others = if ports.is_empty() { "nor any other" } else { "only" };
         let why = format!("it has no port {port}, {others} {}", ports.join(", "));
         let detail = detail(why.trim_end().to_owned());
@@ -225,5 +243,8 @@ status:
         let wrong = refused(443);
         assert!(matches!(&wrong, Error::Invalid { .. }), "nobody waits for it: {wrong:?}");
         assert_eq!(wrong.to_string(), "service web: it has no port 443, only 80, 81");
+        let mut dns = service.clone();
+        dns.spec.get_or_insert_default().ports[0].protocol = "UDP".to_owned();
+        assert!(matches!(choose(&dns, 80, 0), Err(Error::Invalid { .. })));
     }
 }

@@ -12,7 +12,7 @@ use crate::{
     terminal,
 };
 
-const HEADERS: [&str; 6] = ["NAME", "IMAGE", "COMMAND", "CREATED", "STATUS", "NODE"];
+const HEADERS: [&str; 7] = ["NAME", "IMAGE", "COMMAND", "CREATED", "STATUS", "NODE", "PORTS"];
 /// Of a command; the rest says little.
 const COMMAND_CHARS_MAX: usize = 30;
 
@@ -148,7 +148,21 @@ fn row(pod: &v1::Pod, now: u64) -> Vec<String> {
         None => command,
     };
     let created = format!("{} ago", output::age(created(pod), now));
-    vec![name(pod).to_owned(), container.image, command, created, status(pod, now), spec.node_name]
+    let ports = published(&spec);
+    let name = name(pod).to_owned();
+    vec![name, container.image, command, created, status(pod, now), spec.node_name, ports]
+}
+
+/// `8080->80/tcp,127.0.0.1:53->53/udp`.
+fn published(spec: &v1::PodSpec) -> String {
+    let ports = spec.containers.iter().flat_map(|container| &container.ports);
+    let shown = ports.filter(|port| port.host_port != 0).map(|port| {
+        let v1::ContainerPort { host_ip, host_port, container_port, .. } = port;
+        let address = if host_ip.is_empty() { String::new() } else { format!("{host_ip}:") };
+        let protocol = if port.protocol.is_empty() { "TCP" } else { &port.protocol };
+        format!("{address}{host_port}->{container_port}/{}", protocol.to_ascii_lowercase())
+    });
+    shown.collect::<Vec<_>>().join(",")
 }
 
 fn status(pod: &v1::Pod, now: u64) -> String {

@@ -1,10 +1,15 @@
-//! Which objects a command line means: `pods`, `pods,configmaps`, `pod web db`, `pods/web nodes/n1`. Only `choice` asks the servers.
+//! Which objects a command line means: `pods`, `pods,configmaps`, `pod web db`, `pods/web nodes/n1`. Only the modules
+//! below ask the servers.
 
 mod choice;
+mod pod_choice;
 
 use boss_proto::{key::Key, kind::Kind};
 
-pub(super) use self::choice::{Choice, for_each};
+pub(super) use self::{
+    choice::{Choice, for_each},
+    pod_choice::{best_pod, kind_and_name, pods_of_workload, running_pod},
+};
 use crate::{failure::Failure, session::Session};
 
 /// What `all` stands for: pods, what makes them, and what leads to them.

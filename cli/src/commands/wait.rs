@@ -1,13 +1,16 @@
 //! `bossctl wait`: returns when objects are as somebody needs them. Changes nothing.
 
+mod exit_codes;
+
 use std::time::Duration;
 
 use boss_base::clock::{Clock, SystemClock};
 use boss_client::{
-    Query,
+    Query, Watch,
     watch::{EventKind, Item},
 };
 use boss_proto::{key::Key, manifest, v1};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::Value;
 
 use super::target::{self, Choice};
@@ -20,17 +23,18 @@ use crate::{
 };
 
 pub(super) async fn run(args: &args::Wait, session: &Session) -> Result<Exit, Failure> {
+    let Some(goal) = &args.goal else { return exit_codes::run(&args.what, session).await };
     // For this command a call is over when the goal is reached.
     let patience = session.config.deadlines.overall;
     let until = SystemClock.monotonic() + patience;
-    for key in keys(args, session).await? {
+    for (key, uid) in objects(args, goal, session).await? {
         let left = until.saturating_sub(SystemClock.monotonic());
         let name = format!("{}/{}", key.kind.plural(), key.name);
-        let reached = tokio::time::timeout(left, reach(&key, &args.goal, session));
+        let reached = tokio::time::timeout(left, reach(&key, uid.as_deref(), goal, session));
         let reached = terminal::waiting(&format!("waiting for {name}"), Box::pin(reached)).await;
         let Ok(reached) = reached else { return Err(too_late(&key, patience, session)) };
         reached?;
-        terminal::print(&match args.goal {
+        terminal::print(&match goal {
             Goal::Delete => format!("{name} deleted\n"),
             Goal::Create => format!("{name} created\n"),
             Goal::Condition { .. } | Goal::Path { .. } => format!("{name} condition met\n"),
@@ -46,7 +50,13 @@ fn too_late(key: &Key, patience: Duration, session: &Session) -> Failure {
     )
 }
 
-async fn keys(args: &args::Wait, session: &Session) -> Result<Vec<Key>, Failure> {
+/// The objects to wait for. Those that are to be deleted come with their uid, if they exist: a controller may create another one
+/// of the same name while an earlier object is waited for.
+async fn objects(
+    args: &args::Wait,
+    goal: &Goal,
+    session: &Session,
+) -> Result<Vec<(Key, Option<String>)>, Failure> {
     let choice = Choice {
         what: &args.what,
         files: &args.files,
@@ -55,11 +65,36 @@ async fn keys(args: &args::Wait, session: &Session) -> Result<Vec<Key>, Failure>
         all: args.all,
         all_namespaces: args.all_namespaces,
     };
-    match args.goal {
-        Goal::Delete => choice.keys(session).await,
-        Goal::Create => first_keys(choice, session).await,
-        Goal::Condition { .. } | Goal::Path { .. } => choice.some_keys(session).await,
+    let keys = match goal {
+        Goal::Delete => {
+            let identified = stream::iter(choice.keys_with_uids(session).await?)
+                .map(|(key, uid)| Box::pin(identify(key, uid, session)));
+            return identified.buffered(LOOKUPS_MAX).try_collect().await;
+        }
+        Goal::Create => first_keys(choice, session).await?,
+        Goal::Condition { .. } | Goal::Path { .. } => choice.some_keys(session).await?,
+    };
+    Ok(keys.into_iter().map(|key| (key, None)).collect())
+}
+
+/// Named objects that are looked up at once.
+const LOOKUPS_MAX: usize = 32;
+
+/// By a watch, like the wait itself, so that it needs no further permission.
+async fn identify(
+    key: Key,
+    uid: Option<String>,
+    session: &Session,
+) -> Result<(Key, Option<String>), Failure> {
+    if uid.is_some() {
+        return Ok((key, uid));
     }
+    let patience = session.config.deadlines.overall;
+    let mut watch = watch(&key, session);
+    let object = tokio::time::timeout(patience, next_state(&mut watch, &key)).await;
+    let object = object.map_err(|_elapsed| too_late(&key, patience, session))??;
+    let uid = object.and_then(|object| Some(object.metadata()?.uid.clone()));
+    Ok((key, uid))
 }
 
 /// Between two looks at a selection that finds nothing yet.
@@ -78,25 +113,42 @@ async fn first_keys(choice: Choice<'_>, session: &Session) -> Result<Vec<Key>, F
     }
 }
 
-/// Returns when the object is as wanted, and fails when it cannot become so any more.
-async fn reach(key: &Key, goal: &Goal, session: &Session) -> Result<(), Failure> {
-    let what = || format!("cannot wait for {key}");
-    let query = Query::all(key.kind).in_namespace(&*key.namespace).named(&*key.name);
-    let mut watch = session.client.watch(query);
+fn watch(key: &Key, session: &Session) -> Watch {
+    session.client.watch(Query::all(key.kind).in_namespace(&*key.namespace).named(&*key.name))
+}
+
+/// The object as it is at first, then after each change. `None` while it does not exist.
+async fn next_state(watch: &mut Watch, key: &Key) -> Result<Option<v1::Object>, Failure> {
     loop {
-        let item = watch.next().await.map_err(|error| Failure::from_client(what(), &error))?;
-        let object = match item {
-            Item::Restarted { mut objects, .. } => objects.pop(),
-            Item::Event { kind: EventKind::Deleted, .. } => None,
-            Item::Event { object, .. } => Some(object),
-            Item::Bookmark(_) => continue,
+        let item = watch.next().await;
+        match item
+            .map_err(|error| Failure::from_client(format!("cannot wait for {key}"), &error))?
+        {
+            Item::Restarted { mut objects, .. } => return Ok(objects.pop()),
+            Item::Event { kind: EventKind::Deleted, .. } => return Ok(None),
+            Item::Event { object, .. } => return Ok(Some(object)),
+            Item::Bookmark(_) => {}
             Item::Interrupted(error) => {
-                terminal::note(&format!("interrupted: {error}; trying again"));
-                continue;
+                terminal::note(&format!("interrupted: {error}; trying again"))
             }
-        };
-        match (&object, goal) {
+        }
+    }
+}
+
+/// Returns when the object is as wanted, and fails when it cannot become so any more.
+async fn reach(
+    key: &Key,
+    uid: Option<&str>,
+    goal: &Goal,
+    session: &Session,
+) -> Result<(), Failure> {
+    let what = || format!("cannot wait for {key}");
+    let is_other = |object: &v1::Object| object.metadata().map(|it| it.uid.as_str()) != uid;
+    let mut watch = watch(key, session);
+    loop {
+        match (&next_state(&mut watch, key).await?, goal) {
             (None, Goal::Delete) => return Ok(()),
+            (Some(object), Goal::Delete) if is_other(object) => return Ok(()),
             (None, Goal::Create) => {}
             (None, _) => return Err(Failure::new(Exit::NotFound, what(), "it is not there")),
             (Some(object), goal) if is_reached(goal, object) => return Ok(()),

@@ -20,8 +20,9 @@ use crate::provision::Cluster;
 pub const NAME: &str = "localhost/shell:latest";
 
 /// What is in it, of what this machine has.
-const PROGRAMS: [&str; 11] =
-    ["sh", "busybox", "cat", "date", "echo", "env", "hostname", "id", "ls", "sleep", "uname"];
+const PROGRAMS: [&str; 12] = [
+    "sh", "busybox", "cat", "date", "echo", "env", "hostname", "id", "ls", "sleep", "true", "uname",
+];
 const FOLDERS: [&str; 2] = ["/bin", "/usr/bin"];
 
 /// Where agents look for archives when they start, in a node's folder.

@@ -4,13 +4,13 @@ use boss_proto::{
     annotations,
     intent::{NetworkMode, RestartPolicy, SandboxClass},
     v1::{
-        Container, ContainerPort, EmptyDirVolume, EnvVar, HostPathVolume, Network, ObjectMeta,
+        Container, EmptyDirVolume, EnvVar, HostPathVolume, Network, ObjectMeta,
         PersistentVolumeClaimVolume, Pod, PodSpec, ResourceList, Resources, SecurityContext,
         Volume, VolumeMount,
     },
 };
 
-use super::settings;
+use super::{ports, settings};
 use crate::{args, commands::variables, failure::Failure};
 
 /// Seconds between the stop signal and the end, as people know it from `docker stop`.
@@ -18,13 +18,16 @@ const GRACE_SECONDS: u32 = 10;
 /// Of a name that is made from an image's, without what makes it unique.
 const NAME_BYTES_MAX: usize = 40;
 
+/// The node copies the image's directory into a volume that is empty, as Docker does.
+const POPULATE_VOLUMES: &str = "boss.dev/populate-volumes";
+
 /// What the command line refers to.
 pub(super) struct Surroundings<'a> {
     /// The value of a variable of this process.
     pub(super) variable: &'a dyn Fn(&str) -> Option<String>,
     /// The lines of all `--env-file`, and where each stands.
     pub(super) env_lines: Vec<(String, String)>,
-    /// Makes a name unique.
+    /// Makes a name unique, and chooses node ports.
     pub(super) random: u64,
     /// Some node gives pods a network of their own.
     pub(super) has_networks: bool,
@@ -68,7 +71,7 @@ pub(super) fn pod(args: &args::Run, around: &Surroundings<'_>) -> Result<Pod, Fa
         stdin_once: args.interactive && !args.detach,
         tty: args.tty,
         volume_mounts,
-        ports: args.publish.iter().map(|text| port(text)).collect::<Result<_, _>>()?,
+        ports: ports::of(args, around.random)?,
         ..Container::default()
     };
     let labels = args.label.iter().map(|label| {
@@ -89,6 +92,7 @@ pub(super) fn pod(args: &args::Run, around: &Surroundings<'_>) -> Result<Pod, Fa
     let marks = [
         (!args.detach && !args.dry_run.is_dry()).then_some(annotations::AWAITS_ATTACH),
         args.rm.then_some(annotations::REMOVE_WHEN_STOPPED),
+        (!args.volume.is_empty()).then_some(POPULATE_VOLUMES),
     ];
     let marks = marks.into_iter().flatten().map(|name| (name.to_owned(), "true".to_owned()));
     let metadata = ObjectMeta {
@@ -236,28 +240,6 @@ fn network(class: SandboxClass, args: &args::Run, has_networks: bool) -> Option<
     Some(Network { mode, egress: args.egress.clone() })
 }
 
-/// `8080:80`, `127.0.0.1:8080:80`, `[::1]:53:53/udp`.
-fn port(text: &str) -> Result<ContainerPort, Failure> {
-    let unreadable = || {
-        let why = format!("{text:?} does not read as PORT:PORT, the node's before the program's");
-        bad("--publish", why).or_next("write -p 8080:80, or -p 127.0.0.1:8080:80")
-    };
-    let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
-    let (rest, inner) = ports.rsplit_once(':').ok_or_else(unreadable)?;
-    let (address, outer) = rest.rsplit_once(':').unwrap_or(("", rest));
-    let number = |text: &str| match text.parse::<u16>() {
-        Ok(0) | Err(_) => Err(unreadable()),
-        Ok(port) => Ok(u32::from(port)),
-    };
-    Ok(ContainerPort {
-        container_port: number(inner)?,
-        host_port: number(outer)?,
-        host_ip: address.trim_matches(['[', ']']).to_owned(),
-        protocol: protocol.to_ascii_uppercase(),
-        ..ContainerPort::default()
-    })
-}
-
 fn volumes(texts: &[String]) -> Result<(Vec<Volume>, Vec<VolumeMount>), Failure> {
     let named = texts.iter().enumerate().map(|(index, text)| volume(index, text));
     Ok(named.collect::<Result<Vec<_>, _>>()?.into_iter().unzip())
@@ -274,7 +256,8 @@ fn volume(index: usize, text: &str) -> Result<(Volume, VolumeMount), Failure> {
     let read_only = options.split(',').any(|option| option == "ro");
     let is_unknown = |option: &str| !matches!(option, "" | "ro" | "rw" | "z" | "Z");
     if !is_folder(mount_path) || options.split(',').any(is_unknown) {
-        let why = format!("{text:?} does not read as /FOLDER:/FOLDER, with :ro or without");
+        let why =
+            format!("{text:?} does not read as [NAME:|/DIRECTORY:]/DIRECTORY, with :ro or without");
         return Err(bad("--volume", why));
     }
     let mut volume = Volume { name: format!("volume-{}", index + 1), ..Volume::default() };
@@ -285,8 +268,8 @@ fn volume(index: usize, text: &str) -> Result<(Volume, VolumeMount), Failure> {
                 Some(HostPathVolume { path: path.to_owned(), ..HostPathVolume::default() });
         }
         Some(path) if path.starts_with('.') || path.starts_with('~') => {
-            let why = format!("{path:?} is relative, and the folder is one of the node");
-            return Err(bad("--volume", why).or_next("name it from the root on"));
+            let why = format!("{path:?} is relative, and the directory is on the node");
+            return Err(bad("--volume", why).or_next("use an absolute path"));
         }
         Some(claim) => {
             volume.persistent_volume_claim =

@@ -35,9 +35,19 @@ impl<'a> Choice<'a> {
 
     /// Those that are named, be they there or not, or those that the selection finds now.
     pub(in crate::commands) async fn keys(self, session: &Session) -> Result<Vec<Key>, Failure> {
+        Ok(self.keys_with_uids(session).await?.into_iter().map(|(key, _)| key).collect())
+    }
+
+    /// The same, with the uid of each object that a selection has found.
+    pub(in crate::commands) async fn keys_with_uids(
+        self,
+        session: &Session,
+    ) -> Result<Vec<(Key, Option<String>)>, Failure> {
         if !self.files.is_empty() {
             let objects = manifests::objects(self.files).into_iter();
-            return objects.map(|object| apply::place(&mut object?, session)).collect();
+            return objects
+                .map(|object| Ok((apply::place(&mut object?, session)?, None)))
+                .collect();
         }
         let selects = self.all || self.labels.is_some() || self.fields.is_some();
         let bad = |why| Err(Failure::bad_input(UNCLEAR, why));
@@ -48,9 +58,10 @@ impl<'a> Choice<'a> {
             Target::All(_) if !selects => {
                 bad("no name was given: KIND NAME..., -l LABELS or --all")
             }
-            Target::Named(named) => {
-                Ok(named.iter().map(|(kind, name)| super::key(session, *kind, name)).collect())
-            }
+            Target::Named(named) => Ok(named
+                .iter()
+                .map(|(kind, name)| (super::key(session, *kind, name), None))
+                .collect()),
             Target::All(kinds) => {
                 let mut keys = Vec::new();
                 for kind in kinds {
@@ -73,7 +84,11 @@ impl<'a> Choice<'a> {
         Ok(keys)
     }
 
-    async fn selected(self, kind: Kind, session: &Session) -> Result<Vec<Key>, Failure> {
+    async fn selected(
+        self,
+        kind: Kind,
+        session: &Session,
+    ) -> Result<Vec<(Key, Option<String>)>, Failure> {
         let is_everywhere = self.all_namespaces || !kind.is_namespaced();
         let query = Query::all(kind)
             .in_namespace(if is_everywhere { "" } else { &*session.namespace })
@@ -83,7 +98,8 @@ impl<'a> Choice<'a> {
         let listed = listed.map_err(|error| {
             Failure::from_client(format!("cannot list {}", kind.plural()), &error)
         })?;
-        Ok(listed.objects.iter().filter_map(v1::Object::key).collect())
+        let identify = |it: &v1::Object| Some((it.key()?, Some(it.metadata()?.uid.clone())));
+        Ok(listed.objects.iter().filter_map(identify).collect())
     }
 }
 

@@ -140,9 +140,14 @@ fn ports_are_written_as_people_know_them() {
         ("8080:80", Some((8080, 80, "", "TCP"))),
         ("127.0.0.1:8080:80", Some((8080, 80, "127.0.0.1", "TCP"))),
         ("[::1]:53:53/udp", Some((53, 53, "::1", "UDP"))),
-        ("80", None),
+        ("80", Some((61_630, 80, "", "TCP"))),
+        ("0:80/udp", Some((61_630, 80, "", "UDP"))),
+        ("127.0.0.1::80", Some((61_630, 80, "127.0.0.1", "TCP"))),
+        ("80 --network host", Some((80, 80, "", "TCP"))),
+        ("0", None),
+        ("80:", None),
+        ("127.0.0.1:80", None),
         ("80:http", None),
-        ("0:80", None),
         ("8000-8010:8000-8010", None),
     ] {
         let made = made(&format!("bossctl run -p {text} debian"));
@@ -151,6 +156,34 @@ fn ports_are_written_as_people_know_them() {
         let found = found.map(|it| (it.host_port, it.container_port, &*it.host_ip, &*it.protocol));
         assert_eq!(found, expected, "{text}");
     }
+}
+
+#[test]
+fn only_a_port_that_was_chosen_is_announced_and_chosen_again() {
+    let line = "bossctl run -p 8080:80 -p 81 -p 82/udp debian";
+    let (args, pod) = (parse(line), made(line).unwrap());
+    let [first, second] = [1, 2].map(|index| container(line).ports[index].host_port);
+    assert_ne!(first, second);
+    let expected = [
+        format!("port 81/tcp is published on port {first} of its node"),
+        format!("port 82/udp is published on port {second} of its node"),
+    ];
+    assert_eq!(ports::announcements(&args, &pod), expected);
+    let is_retried = |port| {
+        ports::is_chosen_port_taken(&args, &pod, &format!("port {port}/TCP taken by another pod"))
+    };
+    assert!(is_retried(first) && !is_retried(8080));
+}
+
+#[test]
+fn volumes_are_populated_from_the_image() {
+    let is_marked = |line| {
+        made(line).unwrap().metadata.unwrap().annotations.contains_key("boss.dev/populate-volumes")
+    };
+    assert!(
+        is_marked("bossctl run -v data:/data debian") && is_marked("bossctl run -v /data debian")
+    );
+    assert!(!is_marked("bossctl run --tmpfs /data debian"));
 }
 
 #[test]

@@ -1,0 +1,123 @@
+//! What users of Docker and kubectl type first: named volumes, free ports, `wait NAME`, and workloads in the place of pods.
+
+use std::net::TcpListener;
+
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Apart, Spec, Where},
+    needs, net, wait,
+};
+
+use super::{IMAGE, cluster};
+use crate::containers;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_named_volume_is_created_once_and_outlives_its_pods() {
+    let cluster = cluster().await;
+    let bossctl = Bossctl::of(&cluster);
+    let run = async |options: &[&str], script: &str| {
+        let program = ["-v", "data:/data", IMAGE, "sh", "-c", script];
+        bossctl.run(&[&["run", "--rm"], options, &program].concat()).await
+    };
+    assert_eq!(run(&["--dry-run"], ":").await.code, 0);
+    assert_eq!(run(&["--name", "Bad_Name"], ":").await.code, 125);
+    assert_eq!(bossctl.run(&["get", "pvc", "data"]).await.code, 3, "neither has created it");
+
+    let told = run(&["-h", "db"], "hostname > /data/file").await;
+    assert!(told.code == 0 && told.stderr.contains("claims/data created"), "{told:?}");
+    let told = run(&[], "cat /data/file").await;
+    assert_eq!((told.code, &*told.stdout, &*told.stderr), (0, "db\n", ""));
+}
+
+#[test]
+fn a_port_without_a_node_port_is_published_on_a_free_one() {
+    if !needs::are_met(&[]) {
+        return;
+    }
+    let spec = Spec { servers: 1, place: Where::Apart(Apart::default()), ..Spec::default() };
+    let publish = async || {
+        let cluster = containers::cluster(spec).await;
+        let bossctl = Bossctl::of(&cluster);
+        let told =
+            bossctl.run(&["run", "-d", "--name", "web", "-p", "80", IMAGE, "sleep", "300"]).await;
+        assert_eq!((told.code, &*told.stdout), (0, "web\n"), "{told:?}");
+        let pod = cluster.wait_for_phase("web", "Running").await;
+        let port = pod.spec.unwrap().containers[0].ports[0].host_port;
+        assert!(told.stderr.contains(&format!("80/tcp is published on port {port} of node")));
+        assert!(bossctl.succeed(&["ps"]).await.contains(&format!("{port}->80/tcp")));
+    };
+    net::on_own_machine(async || Box::pin(publish()).await).expect("root may do this");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_prints_the_exit_codes_of_pods_in_their_order() {
+    let cluster = cluster().await;
+    let bossctl = Bossctl::of(&cluster);
+    bossctl.succeed(&["run", "-d", "--name", "late", IMAGE, "sleep", "300"]).await;
+    bossctl.succeed(&["run", "-d", "--name", "early", IMAGE, "sh", "-c", "echo hi; exit 7"]).await;
+    assert_eq!(bossctl.run(&["wait", "late", "--timeout", "1s"]).await.code, 5);
+    let waiting = bossctl.start(&["wait", "pod/late", "early"], None);
+    bossctl.succeed(&["stop", "late"]).await;
+    let told = waiting.end().await;
+    assert_eq!((told.code, &*told.stdout), (0, "143\n7\n"), "{told:?}");
+    let told = bossctl.run(&["wait", "pod", "early"]).await;
+    assert!(told.code == 3 && told.stdout == "7\n" && told.stderr.contains("--for"), "{told:?}");
+    let log = bossctl.succeed(&["logs", "-t", "early"]).await;
+    assert!(log.ends_with("Z hi\n"), "{log}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn wait_for_delete_does_not_take_a_new_object_for_the_old_one() {
+    let cluster = cluster().await;
+    let bossctl = Bossctl::of(&cluster);
+    let create = async |name: &str| bossctl.succeed(&["create", "configmap", name]).await;
+    let delete = async |name: &str| bossctl.succeed(&["delete", "configmap", name]).await;
+    create("a").await;
+    create("b").await;
+    // The line for the missing one shows that the others have been looked up.
+    let waiting = bossctl.start(&["wait", "configmap", "none", "a", "b", "--for=delete"], None);
+    cluster
+        .wait("it has begun", async || wait::holds(!waiting.stdout().is_empty(), "silent"))
+        .await;
+    delete("b").await;
+    create("b").await;
+    delete("a").await;
+    let told = waiting.end().await;
+    assert_eq!((told.code, told.stdout.lines().count()), (0, 3), "{told:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_workload_or_a_service_stands_for_one_of_its_pods() {
+    let cluster = cluster().await;
+    let bossctl = Bossctl::of(&cluster);
+    bossctl.succeed(&["create", "deployment", "web", "--", "/bin/sleep", "300"]).await;
+    bossctl.succeed(&["rollout", "status", "deployment/web"]).await;
+    bossctl.succeed(&["expose", "deployment/web", "--port", "80"]).await;
+    for target in ["deployment/web", "svc/web"] {
+        assert_eq!(bossctl.succeed(&["exec", target, "--", "/bin/echo", "in"]).await, "in\n");
+    }
+    let told = bossctl.run(&["port-forward", "service/web", ":80", ":81"]).await;
+    assert!(told.code == 2 && told.stdout.is_empty(), "{told:?}");
+    assert!(told.stderr.contains("no port 81"), "{told:?}");
+
+    // Its pod has the network of the node.
+    let listener = TcpListener::bind(("127.0.0.1", 0)).unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let port = format!(":{}", listener.local_addr().unwrap().port());
+    let forwarding = bossctl.start(&["port-forward", "deployment/web", &port], None);
+    let listens = async || wait::holds(forwarding.stdout().contains('\n'), forwarding.stderr());
+    cluster.wait("it listens", listens).await;
+    // The command has tried the port itself.
+    cluster.wait("its check arrives", async || listener.accept()).await;
+    let address = forwarding.stdout().split(' ').next().unwrap().to_owned();
+    let _connection = std::net::TcpStream::connect(address).unwrap();
+    cluster.wait("the connection arrives", async || listener.accept()).await;
+
+    bossctl.succeed(&["scale", "deployment/web", "--replicas", "0"]).await;
+    cluster
+        .wait("no pod is left to choose", async || {
+            let told = bossctl.run(&["attach", "deployment/web"]).await;
+            wait::holds(told.code == 1 && told.stderr.contains("none of its pods"), told.stderr)
+        })
+        .await;
+}

@@ -1,0 +1,84 @@
+//! Signals to `run`, `attach` and `exec`: they reach the program, or they end the command.
+
+use std::{
+    io::{self, Read},
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use boss_chaos_tests::{
+    binaries,
+    bossctl_run::{Bossctl, Running},
+    cluster::Cluster,
+    process::{Exit, Process},
+    wait,
+};
+use boss_proto::v1;
+use nix::sys::signal::Signal;
+
+use super::{IMAGE, cluster};
+
+/// Far below the hour for which a command reconnects.
+const SOON: Duration = Duration::from_secs(20);
+
+async fn until_output(cluster: &Cluster, command: &Running) {
+    let has_output = async || wait::holds(!command.stdout().is_empty(), command.stderr());
+    cluster.wait("the program has written", has_output).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_signal_that_cannot_reach_the_program_ends_the_command() {
+    let mut cluster = cluster().await;
+    let bossctl = Bossctl::of(&cluster);
+    let program = ["sh", "-c", "while :; do echo up; sleep 0.2; done"];
+    let mut commands = Vec::new();
+    for (line, signal) in [
+        ("run --name kept", Signal::SIGTERM),
+        ("run --name removed --rm", Signal::SIGTERM),
+        ("run", Signal::SIGHUP),
+        ("run", Signal::SIGINT),
+        ("attach --sig-proxy kept", Signal::SIGTERM),
+        ("exec -t kept", Signal::SIGTERM),
+    ] {
+        let mut args: Vec<&str> = line.split(' ').collect();
+        args.extend((args[0] == "run").then_some(IMAGE));
+        args.extend(program.iter().filter(|_| !line.starts_with("attach")));
+        let command = bossctl.start(&args, None);
+        until_output(&cluster, &command).await;
+        commands.push((line, command, signal));
+    }
+    // No command knows of it yet: their connections stay open.
+    cluster.node(0).expect("it runs").signal(Signal::SIGSTOP);
+    commands.iter().for_each(|(_, command, signal)| command.process().signal(*signal));
+    for (line, command, signal) in &commands {
+        let exit = command.process().wait(SOON).await;
+        assert_eq!(exit, Ok(Exit::Code(128 + *signal as i32)), "{line}: {}", command.stderr());
+    }
+
+    cluster.kill_node(0);
+    cluster.start_node(0);
+    cluster.wait_until_gone::<v1::Pod>("default", "removed").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_signal_reaches_a_program_whose_input_or_output_is_blocked() {
+    let cluster = cluster().await;
+    let bossctl = Bossctl::of(&cluster);
+    let unread = "x".repeat(32 << 20);
+    let script = "trap 'exit 3' TERM; sleep 1; echo up; while :; do sleep 0.1; done";
+    let running = bossctl.start(&["run", "--rm", "-i", IMAGE, "sh", "-c", script], Some(&unread));
+    until_output(&cluster, &running).await;
+    running.process().signal(Signal::SIGTERM);
+    assert_eq!(running.process().wait(SOON).await, Ok(Exit::Code(3)), "{}", running.stderr());
+
+    let (mut reader, writer) = io::pipe().unwrap();
+    let mut command = Command::new(binaries::find("bossctl").unwrap());
+    command.arg("--config").arg(cluster.layout().context_path());
+    command.args(["run", "--name", "loud", IMAGE, "cat", "/dev/zero"]);
+    let running = Process::spawn(command.stdin(Stdio::null()).stdout(writer)).unwrap();
+    drop(command);
+    reader.read_exact(&mut [0; 1]).unwrap();
+    running.signal(Signal::SIGTERM);
+    assert_eq!(running.wait(SOON).await, Ok(Exit::Code(143)));
+    cluster.wait_for_phase("loud", "Failed").await;
+}

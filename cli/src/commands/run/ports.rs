@@ -1,0 +1,76 @@
+//! `run --publish`: reads its values and chooses node ports where they name none. Pure.
+
+use boss_proto::v1::{ContainerPort, Pod};
+
+use super::manifest::bad;
+use crate::{args, failure::Failure};
+
+/// Chosen ports start here: above the node ports of Services, and above the ephemeral ports of Linux, which any outgoing
+/// connection of the node can take.
+const CHOSEN_FIRST: u32 = 61_000;
+const CHOSEN_COUNT: u64 = 65_536 - CHOSEN_FIRST as u64;
+
+/// The ports of the container. `random` decides the node ports that the command line leaves open.
+pub(super) fn of(args: &args::Run, random: u64) -> Result<Vec<ContainerPort>, Failure> {
+    let ports = args.publish.iter().zip(random % CHOSEN_COUNT..).map(|(text, offset)| {
+        let mut port = parse(text)?;
+        if port.host_port == 0 {
+            port.host_port = match args.network.as_deref() {
+                Some("host") => port.container_port,
+                _ => CHOSEN_FIRST + u32::try_from(offset % CHOSEN_COUNT).unwrap_or_default(),
+            };
+        }
+        Ok(port)
+    });
+    ports.collect()
+}
+
+/// `80`, `8080:80`, `127.0.0.1::80`, `[::1]:53:53/udp`. The node's port is 0 where it is left open.
+fn parse(text: &str) -> Result<ContainerPort, Failure> {
+    let unreadable = || {
+        let why = format!("{text:?} does not read as [[ADDRESS:]NODE_PORT:]CONTAINER_PORT");
+        bad("--publish", why).or_next("write -p 80, -p 8080:80, or -p 127.0.0.1:8080:80")
+    };
+    let (ports, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
+    let (rest, inner) = ports.rsplit_once(':').unwrap_or(("", ports));
+    let (address, outer) = rest.rsplit_once(':').unwrap_or(("", rest));
+    let number = |text: &str| text.parse::<u16>().map(u32::from).ok();
+    Ok(ContainerPort {
+        container_port: number(inner).filter(|port| *port != 0).ok_or_else(unreadable)?,
+        host_port: if outer.is_empty() { 0 } else { number(outer).ok_or_else(unreadable)? },
+        host_ip: address.trim_matches(['[', ']']).to_owned(),
+        protocol: protocol.to_ascii_uppercase(),
+        ..ContainerPort::default()
+    })
+}
+
+/// The ports of the pod whose node port the command line left open.
+pub(super) fn chosen<'a>(
+    args: &'a args::Run,
+    pod: &'a Pod,
+) -> impl Iterator<Item = &'a ContainerPort> {
+    let ports = pod.spec.iter().flat_map(|spec| &spec.containers).flat_map(|it| &it.ports);
+    let is_open = |text: &str| parse(text).is_ok_and(|port| port.host_port == 0);
+    ports.zip(&args.publish).filter(move |(_, text)| is_open(text)).map(|(port, _)| port)
+}
+
+/// Whether the reason for which the pod cannot run names a port that another attempt would choose differently.
+pub(super) fn is_chosen_port_taken(args: &args::Run, pod: &Pod, why: &str) -> bool {
+    let numbers = || why.split(|c: char| !c.is_ascii_digit()).filter_map(|it| it.parse().ok());
+    let mut random = chosen(args, pod).filter(|port| port.host_port != port.container_port);
+    random.any(|port| numbers().any(|number: u32| number == port.host_port))
+}
+
+/// One line for each chosen port.
+pub(super) fn announcements(args: &args::Run, pod: &Pod) -> Vec<String> {
+    let node = match pod.spec.as_ref().map_or("", |spec| &spec.node_name) {
+        "" => "its node".to_owned(),
+        name => format!("node {name}"),
+    };
+    let line = |port: &ContainerPort| {
+        let ContainerPort { container_port, host_port, .. } = port;
+        let protocol = port.protocol.to_ascii_lowercase();
+        format!("port {container_port}/{protocol} is published on port {host_port} of {node}")
+    };
+    chosen(args, pod).map(line).collect()
+}

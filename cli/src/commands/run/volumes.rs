@@ -1,0 +1,62 @@
+//! Named volumes of `run --volume`: creates the PersistentVolumeClaims that do not exist yet. They outlive the pod.
+
+use std::collections::BTreeSet;
+
+use boss_client::Error;
+use boss_proto::{
+    kind::Kind,
+    object::Resource,
+    v1::{
+        ObjectMeta, PersistentVolumeClaim, PersistentVolumeClaimSpec, Pod, StorageAmount,
+        VolumeResources,
+    },
+};
+
+use crate::{commands::target, failure::Failure, session::Session, terminal};
+
+/// A claim must request a size, and the command line has none.
+const SIZE: &str = "1Gi";
+
+/// The names of the pod's claims that do not exist.
+pub(super) async fn missing(pod: &Pod, session: &Session) -> Result<Vec<String>, Failure> {
+    let volumes = pod.spec.iter().flat_map(|spec| &spec.volumes);
+    let claims = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
+    let mut missing = Vec::new();
+    for name in claims.map(|claim| &claim.claim_name).collect::<BTreeSet<_>>() {
+        let key = target::key(session, Kind::PersistentVolumeClaim, name);
+        match terminal::waiting("asking", session.client.get(&key)).await {
+            Err(Error::NotFound(_)) => missing.push(name.clone()),
+            // Using a claim needs no permission to read it, and admission explains a bad name.
+            Ok(_) | Err(Error::Forbidden(_) | Error::Invalid { .. }) => {}
+            Err(error) => return Err(Failure::from_client(format!("cannot get {key}"), &error)),
+        }
+    }
+    Ok(missing)
+}
+
+/// Creates one and says so, since a mistyped name gives an empty volume.
+pub(super) async fn create(name: &str, session: &Session) -> Result<(), Failure> {
+    let metadata = ObjectMeta {
+        name: name.to_owned(),
+        namespace: session.namespace.clone(),
+        ..ObjectMeta::default()
+    };
+    let requests = Some(StorageAmount { storage: SIZE.to_owned() });
+    let resources = Some(VolumeResources { requests, limits: None });
+    let claim = PersistentVolumeClaim {
+        metadata: Some(metadata),
+        spec: Some(PersistentVolumeClaimSpec { resources, ..PersistentVolumeClaimSpec::default() }),
+        ..PersistentVolumeClaim::default()
+    };
+    match terminal::waiting("writing", session.client.create(claim.into_object())).await {
+        Ok(_) => terminal::note(&format!(
+            "persistentvolumeclaims/{name} created ({SIZE}); it is kept until: bossctl delete pvc {name}"
+        )),
+        // Another command with the same volume was faster.
+        Err(Error::AlreadyExists(_)) => {}
+        Err(error) => {
+            return Err(Failure::from_client(format!("cannot create the volume {name}"), &error));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,180 @@
+//! Signal handling for commands that follow a remote program. A signal is forwarded to the program, or it ends the command within
+//! seconds, also while the command is blocked on the cluster or on its standard output.
+
+use std::{fs, time::Duration};
+
+use boss_base::tasks::{OnExit, Tasks};
+use boss_client::{AttachInput, Client, Error};
+use boss_proto::v1;
+use futures_util::{
+    StreamExt,
+    stream::{self, BoxStream},
+};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::{mpsc, watch},
+    time::{sleep, timeout},
+};
+
+use super::keyboard;
+use crate::failure::Exit;
+
+const SIGHUP: u32 = 1;
+pub(super) const SIGINT: u32 = 2;
+const SIGQUIT: u32 = 3;
+const SIGUSR1: u32 = 10;
+const SIGUSR2: u32 = 12;
+pub(super) const SIGTERM: u32 = 15;
+
+/// The signals that end a command.
+pub(super) const TERMINATING: &[u32] = &[SIGHUP, SIGINT, SIGTERM];
+/// The signals that a command can forward to its program.
+pub(super) const FORWARDED: &[u32] = &[SIGHUP, SIGINT, SIGQUIT, SIGUSR1, SIGUSR2, SIGTERM];
+
+/// This many Ctrl-C are meant for the command, not for its program.
+const INTERRUPTS_MAX: usize = 3;
+/// For the node to acknowledge a signal. Longer than a leader election.
+const DELIVERY_MAX: Duration = Duration::from_secs(3);
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+/// For the program to exit after a signal that nothing acknowledges.
+const FALLBACK_MAX: Duration = Duration::from_secs(1);
+/// For the command to notice a signal, and to clean up.
+const CLEANUP_MAX: Duration = Duration::from_secs(3);
+/// What a shell adds to the number of a signal.
+const EXIT_BASE: u32 = 128;
+
+/// The exit code that a shell reports for a signal.
+pub(super) fn exit(number: u32) -> Exit {
+    Exit::Program(u8::try_from(EXIT_BASE.saturating_add(number)).unwrap_or(u8::MAX))
+}
+
+/// The program that signals are forwarded to.
+#[derive(Clone)]
+pub(super) struct Recipient {
+    pub(super) client: Client,
+    /// Names the pod and the container.
+    pub(super) start: v1::AttachStart,
+    /// The stream that is attached to it, if any.
+    pub(super) input: Option<AttachInput>,
+}
+
+/// Handles signals on another thread than the command's. Keep it until the command ends: a process never gets the default
+/// actions back.
+pub(super) struct Signals {
+    recipient: watch::Sender<Option<Recipient>>,
+    events: mpsc::Receiver<Event>,
+    tasks: Tasks,
+}
+
+enum Event {
+    Forwarded,
+    Terminate(u32),
+}
+
+impl Signals {
+    /// Installs the handlers. Without a recipient, each of these signals ends the command.
+    pub(super) fn listen(numbers: &[u32]) -> Self {
+        let is_nohup = is_ignored(SIGHUP);
+        let wanted = numbers.iter().filter(|number| !(is_nohup && **number == SIGHUP));
+        let received = stream::select_all(wanted.filter_map(|number| received(*number))).boxed();
+        let (recipient, current) = watch::channel(None);
+        let (sender, events) = mpsc::channel(1);
+        let tasks = Tasks::new();
+        let token = tasks.token();
+        tasks.spawn("signals", OnExit::Log, async move {
+            token.run_until_cancelled(handle(received, current, sender)).await;
+        });
+        Self { recipient, events, tasks }
+    }
+
+    /// Sets where signals go from now on.
+    pub(super) fn recipient(&self) -> watch::Sender<Option<Recipient>> {
+        self.recipient.clone()
+    }
+
+    /// Resolves with a signal that ends the command. The process exits a few seconds later, whatever it does then.
+    pub(super) async fn termination(&mut self) -> u32 {
+        while let Some(event) = self.events.recv().await {
+            if let Event::Terminate(number) = event {
+                return number;
+            }
+        }
+        std::future::pending().await
+    }
+}
+
+impl Drop for Signals {
+    fn drop(&mut self) {
+        self.tasks.cancel();
+    }
+}
+
+fn received(number: u32) -> Option<BoxStream<'static, u32>> {
+    let mut signal = signal(SignalKind::from_raw(i32::try_from(number).ok()?)).ok()?;
+    let received = stream::poll_fn(move |context| signal.poll_recv(context));
+    Some(received.map(move |()| number).boxed())
+}
+
+/// Whether the parent process had it ignored, as `nohup` does.
+fn is_ignored(number: u32) -> bool {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
+    mask.is_some_and(|mask| mask & (1 << (number - 1)) != 0)
+}
+
+async fn handle(
+    mut received: BoxStream<'static, u32>,
+    recipient: watch::Receiver<Option<Recipient>>,
+    events: mpsc::Sender<Event>,
+) {
+    let mut interrupts = 0;
+    while let Some(number) = received.next().await {
+        let recipient = recipient.borrow().clone();
+        interrupts += usize::from(number == SIGINT && recipient.is_some());
+        if let Some(recipient) = recipient.filter(|_| interrupts < INTERRUPTS_MAX) {
+            let is_delivered = Box::pin(recipient.deliver(number)).await;
+            if matches!(number, SIGUSR1 | SIGUSR2) {
+                continue;
+            }
+            if is_delivered && is_responsive(&events).await {
+                continue;
+            }
+        }
+        let _ = events.try_send(Event::Terminate(number));
+        sleep(CLEANUP_MAX).await;
+        keyboard::restore_terminal();
+        std::process::exit(exit(number).code().into());
+    }
+}
+
+/// A command that is blocked on its standard output would never see its program exit.
+async fn is_responsive(events: &mpsc::Sender<Event>) -> bool {
+    let _ = events.try_send(Event::Forwarded);
+    timeout(CLEANUP_MAX, events.reserve()).await.is_ok()
+}
+
+impl Recipient {
+    /// Whether the node acknowledged the signal. It gets a call of its own: on the attached stream nothing acknowledges it, and it
+    /// queues behind input that the program does not read.
+    async fn deliver(&self, number: u32) -> bool {
+        let start = v1::AttachStart { signal: number, ..self.start.clone() };
+        let acknowledged = async {
+            while self.send(start.clone()).await.is_err() {
+                sleep(RETRY_PAUSE).await;
+            }
+        };
+        if timeout(DELIVERY_MAX, acknowledged).await.is_ok() {
+            return true;
+        }
+        // A caller at the limit of streams gets no further one, but still has this one.
+        if let Some(input) = &self.input {
+            let _ = tokio::join!(timeout(FALLBACK_MAX, input.signal(number)), sleep(FALLBACK_MAX));
+        }
+        false
+    }
+
+    async fn send(&self, start: v1::AttachStart) -> Result<(), Error> {
+        self.client.attach(start).await?.next().await.map(drop)
+    }
+}

@@ -1,0 +1,114 @@
+//! The pod that `exec`, `attach` and `port-forward` use when the command line names a workload or a Service.
+
+use boss_client::{Client, Detail, Error, Query};
+use boss_proto::{intent::PodPhase, kind::Kind, v1};
+
+use crate::{
+    commands::{get, observe, pods_of},
+    failure::{Exit, Failure},
+    session::Session,
+    terminal,
+};
+
+/// The name of the pod that `web`, `pod/web` or `deployment/web` means now.
+pub(in crate::commands) async fn running_pod(
+    text: &str,
+    session: &Session,
+) -> Result<String, Failure> {
+    let (kind, name) = kind_and_name(text)?;
+    if kind == Kind::Pod {
+        return Ok(name);
+    }
+    let key = super::key(session, kind, &name);
+    let pods = pods_of_workload(kind, &name, session).await?;
+    let what = format!("cannot choose a pod of {key}");
+    match terminal::waiting("asking", best_pod(&session.client, &pods)).await {
+        Ok(pod) => Ok(pod),
+        Err(Error::Unavailable(detail)) if detail.message == NONE_RUNS => {
+            Err(Failure::new(Exit::Failed, what, NONE_RUNS)
+                .or_next(format!("bossctl describe {}", super::words(&key, session))))
+        }
+        Err(error) => Err(Failure::from_client(what, &error)),
+    }
+}
+
+const NONE_RUNS: &str = "none of its pods is running";
+
+/// A name without a kind is a pod's.
+pub(in crate::commands) fn kind_and_name(text: &str) -> Result<(Kind, String), Failure> {
+    match text.contains('/') {
+        true => super::parse_one(&[text.to_owned()]),
+        false => Ok((Kind::Pod, text.to_owned())),
+    }
+}
+
+/// The query for the pods that a workload or a Service selects.
+pub(in crate::commands) async fn pods_of_workload(
+    kind: Kind,
+    name: &str,
+    session: &Session,
+) -> Result<Query, Failure> {
+    let key = super::key(session, kind, name);
+    let object = terminal::waiting("asking", get::fetch(&key, session)).await?;
+    let labels = pods_of::labels(&object).ok_or_else(|| {
+        Failure::bad_input(format!("cannot choose a pod of {key}"), "it selects no pods")
+            .or_next("name a pod, a Deployment, StatefulSet, DaemonSet, ReplicaSet, Job or Service")
+    })?;
+    Ok(Query::all(Kind::Pod).in_namespace(&*session.namespace).labels(labels))
+}
+
+/// The name of the best of these pods; `Unavailable` while none runs.
+pub(in crate::commands) async fn best_pod(client: &Client, pods: &Query) -> Result<String, Error> {
+    let listed = client.list(pods).await?;
+    best(&listed.objects).map(str::to_owned).ok_or_else(|| {
+        Error::Unavailable(Detail { message: NONE_RUNS.to_owned(), ..Detail::default() })
+    })
+}
+
+/// A ready pod if there is one, else one that runs, which is what a user debugs. The oldest, so that repeated commands meet the
+/// same pod.
+fn best(objects: &[v1::Object]) -> Option<&str> {
+    let pods = objects.iter().filter_map(observe::pod_of);
+    let ranked = pods.filter(|pod| PodPhase::of(pod) == PodPhase::Running).filter_map(|pod| {
+        let metadata = pod.metadata.as_ref()?;
+        let status = pod.status.as_ref()?;
+        let is_terminating = metadata.deletion_timestamp.is_some();
+        let is_unready =
+            status.conditions.iter().any(|it| it.r#type == "Ready" && it.status != "True");
+        let mut states = status.container_statuses.iter().filter_map(|it| it.state.as_ref());
+        let is_restarting = states.any(|state| state.running.is_none());
+        let created = metadata.creation_timestamp.as_ref().map(|time| time.seconds);
+        Some((is_terminating, is_unready, is_restarting, created, metadata.name.as_str()))
+    });
+    ranked.min().map(|(.., name)| name)
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_proto::manifest;
+
+    use super::*;
+
+    #[test]
+    fn a_ready_pod_is_chosen_before_one_that_only_runs() {
+        let ready = "phase: Running, conditions: [{type: Ready, status: 'True'}]";
+        let unready = "phase: Running, conditions: [{type: Ready, status: 'False'}]";
+        let crashing = format!("{unready}, containerStatuses: [{{state: {{waiting: {{}}}}}}]");
+        let best_first = [
+            ("f", "creationTimestamp: '2026-01-01T00:00:00Z'", ready),
+            ("e", "creationTimestamp: '2026-01-02T00:00:00Z'", ready),
+            ("d", "", unready),
+            ("c", "", &crashing),
+            ("b", "deletionTimestamp: '2026-01-01T00:00:00Z'", ready),
+            ("a", "", "phase: Pending"),
+        ];
+        let pods = best_first.map(|(name, metadata, status)| {
+            let text = format!(
+                "apiVersion: boss.dev/v1\nkind: Pod\nmetadata: {{name: {name}, {metadata}}}\nstatus: {{{status}}}\n"
+            );
+            manifest::from_yaml(&text).unwrap().remove(0)
+        });
+        let chosen: Vec<_> = (0..pods.len()).map(|first| best(&pods[first..])).collect();
+        assert_eq!(chosen, [Some("f"), Some("e"), Some("d"), Some("c"), Some("b"), None]);
+    }
+}
