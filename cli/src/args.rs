@@ -10,6 +10,7 @@ mod context;
 pub(crate) mod cp;
 mod dev;
 mod edit;
+mod help;
 mod image;
 mod label;
 mod login;
@@ -63,8 +64,9 @@ pub use self::{
     write::{Apply, Cascade, Delete, DryRun, Patch, Txn, Whole},
 };
 use crate::failure::EXIT_CODES;
+use help::GLOBAL_OPTIONS;
 
-/// Controls a Boss cluster.
+/// Manage a Boss cluster and the sandboxes that run on it.
 #[derive(Debug, Parser)]
 #[command(name = "bossctl", version = boss_base::version::with_commit(), after_help = EXIT_CODES, propagate_version = true)]
 pub struct Cli {
@@ -79,26 +81,26 @@ pub struct Cli {
 /// Options of every command.
 #[derive(Debug, Clone, Args)]
 pub struct Global {
-    /// The file of contexts [default: ~/.boss/config]
-    #[arg(long, env = "BOSS_CONFIG", global = true, value_name = "FILE")]
+    /// Path of the configuration file with the contexts [default: ~/.boss/config]
+    #[arg(long, env = "BOSS_CONFIG", global = true, help_heading = GLOBAL_OPTIONS, value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// The context to use instead of the current one
-    #[arg(long, global = true, value_name = "NAME")]
+    /// Context to use instead of the current one
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, value_name = "NAME")]
     pub context: Option<String>,
-    /// Servers to use instead of the context's (host:port, several with commas)
+    /// API servers to use instead of the context's, separated by commas
     #[arg(
         long,
         env = "BOSS_API_SERVER",
-        global = true,
+        global = true, help_heading = GLOBAL_OPTIONS,
         value_name = "HOST:PORT",
         value_delimiter = ','
     )]
     pub server: Vec<String>,
-    /// The namespace [default: the context's, else `default`]
-    #[arg(short, long, global = true, value_name = "NAME")]
+    /// Namespace [default: the context's, else `default`]
+    #[arg(short, long, global = true, help_heading = GLOBAL_OPTIONS, value_name = "NAME")]
     pub namespace: Option<String>,
-    /// How long a call may take, with all its attempts [default: 30s]
-    #[arg(long, global = true, value_name = "TIME", value_parser = humantime::parse_duration)]
+    /// Timeout of an API call, including retries [default: 30s]
+    #[arg(long, global = true, help_heading = GLOBAL_OPTIONS, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub timeout: Option<Duration>,
 }
 
@@ -113,100 +115,100 @@ impl Global {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Run a program in a new pod, and end with its exit code
+    /// Run a command in a new pod, and exit with its exit code
     Run(Box<Run>),
-    /// Join the program of a pod: see what it writes, and type what it reads
+    /// Attach to the input and output of a running container
     Attach(Attach),
-    /// Show the pods that run, or all
+    /// List running pods
     Ps(Ps),
-    /// Stop pods; they keep their files, and `start` goes on with them
+    /// Stop pods, keeping their files for `start`
     Stop(Stop),
-    /// Start pods that were stopped
+    /// Start stopped pods
     Start(Start),
-    /// Stop pods and start them again
+    /// Restart pods
     Restart(Stop),
-    /// Send programs of pods a signal
+    /// Send a signal to the main process of pods
     Kill(Kill),
-    /// Show what pods or nodes use now
+    /// Show CPU and memory usage of pods or nodes
     #[command(subcommand)]
     Top(Top),
-    /// Remove pods that do not run, with their files
+    /// Remove pods that are not running, with their files
     Rm(RemovePods),
-    /// Show all that there is to know of pods, in JSON
+    /// Show pods in full, as JSON
     Inspect(Inspect),
-    /// Create or change objects so that they are as the manifests say
+    /// Create or update objects from manifests
     Apply(Apply),
-    /// Show objects
+    /// List or show objects
     Get(Get),
-    /// Show objects in full, with their events
+    /// Show details of objects, with their events
     Describe(Describe),
-    /// Show why a pod is on its node or on none, what would make it fit, and what its start was made of
+    /// Explain a pod's scheduling, what would make it fit, and its startup time
     Why(Why),
-    /// Show what applying manifests would change, or what became of objects since a revision
+    /// Show what `apply` would change, or what has changed since a revision
     Diff(Diff),
-    /// Create objects that must not be there yet
+    /// Create objects; fails for those that exist
     Create(Create),
-    /// Replace objects that must be there, but for their status
+    /// Replace existing objects, except for their status
     Replace(Whole),
-    /// Change some fields of an object
+    /// Update fields of an object
     Patch(Patch),
-    /// Set or take away labels of objects
+    /// Add, update or remove labels
     Label(Label),
-    /// Set or take away annotations of objects
+    /// Add, update or remove annotations
     Annotate(Label),
-    /// Change an object in your editor
+    /// Edit an object in your editor
     Edit(Edit),
-    /// New templates of workloads, and the way back
+    /// Manage the rollout of a workload
     #[command(subcommand)]
     Rollout(Rollout),
-    /// Change how many pods workloads are to have
+    /// Set the number of replicas of workloads
     Scale(Scale),
-    /// Give the pods of a workload one name and address
+    /// Expose a workload as a Service
     Expose(Expose),
-    /// Change a part of a workload's template
+    /// Update the image or environment variables of a workload
     #[command(subcommand)]
     Set(Set),
-    /// Compare objects, then do all of some operations or all of others, in one revision
+    /// Run a transaction: compare objects, then write atomically
     Txn(Txn),
-    /// Delete objects and wait until they are gone
+    /// Delete objects and wait for their deletion
     Delete(Delete),
-    /// Return when objects are as you need them: ready, gone, with some value
+    /// Wait for a condition on objects, or for pods to exit
     Wait(Wait),
-    /// Show every change of objects as it happens
+    /// Watch objects for changes
     Watch(Watch),
-    /// Show what a pod writes
+    /// Print the logs of a pod or workload
     Logs(Logs),
-    /// Run a program in a pod's sandbox; ends with its exit code
+    /// Run a command in a running pod, and exit with its exit code
     Exec(Exec),
-    /// Copy files and folders out of a pod or into it
+    /// Copy files and directories to and from a pod
     Cp(cp::Cp),
-    /// Use ports of a pod or service on this machine
+    /// Forward local ports to a pod, workload or Service
     PortForward(cp::PortForward),
-    /// Run a program on this machine while no other holder of a lease does; ends with its exit code
+    /// Run a local command while holding a Lease, and exit with its exit code
     Lock(Lock),
     /// What `lock` starts its program through
     #[command(hide = true)]
     LockGuard(LockGuard),
-    /// Show what happened lately
+    /// List recent events
     Events(Events),
-    /// The control plane itself, and the making of new ones
+    /// Create a control plane, and manage its servers and snapshots
     #[command(subcommand)]
     Cluster(Cluster),
-    /// Certificates, and the authorities behind them
+    /// Manage certificates and the cluster's CA
     #[command(subcommand)]
     Certs(Certs),
-    /// Let nodes get no new pods; those that they have stay
+    /// Mark nodes as unschedulable; their pods keep running
     Cordon(Cordon),
-    /// Let nodes get new pods again
+    /// Mark nodes as schedulable
     Uncordon(Cordon),
-    /// Keep pods away from nodes, but for those that tolerate it
+    /// Add or remove taints, which repel pods without a toleration
     Taint(Taint),
-    /// Cordon nodes, and delete their pods, which then run elsewhere
+    /// Cordon nodes and evict their pods, for maintenance
     Drain(Drain),
-    /// Machines that run sandboxes
+    /// Manage nodes
     #[command(subcommand)]
     Node(Node),
-    /// Images on nodes
+    /// Manage the images on nodes
     #[command(subcommand)]
     Image(Image),
     /// As `image ls`
@@ -218,49 +220,49 @@ pub enum Command {
     /// As `image rm`
     #[command(hide = true)]
     Rmi(RemoveImages),
-    /// Show who the cluster takes you for
+    /// Show your authenticated identity
     Whoami(Whoami),
-    /// Questions about rights
+    /// Inspect permissions (RBAC), and manage authentication
     #[command(subcommand)]
     Auth(Auth),
-    /// What servers have kept of who did what
+    /// Read and verify the audit log
     #[command(subcommand)]
     Audit(Audit),
-    /// Policies, without a cluster
+    /// Test admission policies offline
     #[command(subcommand)]
     Policy(Policy),
-    /// Secrets, and the keys that seal them
+    /// Create Secrets and manage their encryption keys
     #[command(subcommand, alias = "secrets")]
     Secret(Secrets),
-    /// Bearer tokens, and tokens with which machines join
+    /// Manage bearer tokens and join tokens
     #[command(subcommand)]
     Token(Tokens),
-    /// Log in: at the context's provider of identities, or with a token that you were given
+    /// Log in with the context's identity provider (OIDC) or with a token
     Login(Login),
-    /// End the credential that the context uses
+    /// Log out: revoke the context's credential
     Logout,
-    /// Put load on the cluster and show what it makes of it
+    /// Benchmark the cluster's API
     Bench(Bench),
-    /// Check from outside that the cluster keeps its promises
+    /// Check the cluster's consistency guarantees as a client
     Verify(Verify),
-    /// The clusters that you work with
+    /// Manage contexts: the clusters that you connect to
     #[command(subcommand)]
     Context(Context),
-    /// A cluster on this machine
+    /// Run a development cluster on this machine
     #[command(subcommand)]
     Dev(Dev),
-    /// Show what a kind of object, or a field of it, is made of
+    /// Show the documentation of a kind or a field
     Explain(Explain),
-    /// Show the kinds of objects that there are
+    /// List the supported kinds of objects
     ApiResources,
-    /// Write a completion script for a shell
+    /// Print a shell completion script
     Completion {
-        /// Which shell
+        /// The shell
         shell: clap_complete::Shell,
     },
-    /// Show the versions of client and servers
+    /// Print the client and server versions
     Version {
-        /// Do not ask the servers
+        /// Print only the client version
         #[arg(long)]
         client: bool,
     },
@@ -328,10 +330,10 @@ pub(crate) fn selector(text: &str) -> Result<String, &'static str> {
 /// How answers that are no objects are written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum Answer {
-    /// For people.
+    /// Human-readable.
     #[default]
     Table,
-    /// For programs.
+    /// Machine-readable.
     Json,
 }
 
@@ -344,9 +346,7 @@ mod tests {
     #[test]
     fn the_command_line_is_consistent_and_its_help_tells_the_exit_codes() {
         Cli::command().debug_assert();
-        assert!(
-            Cli::command().render_help().to_string().contains("nobody answered, or not in time")
-        );
+        assert!(Cli::command().render_help().to_string().contains("no server responded"));
     }
 
     #[test]

@@ -58,17 +58,17 @@ impl From<Exit> for u8 {
 /// The table of exit codes for `--help`.
 pub const EXIT_CODES: &str = "\
 Exit codes:
-  0    everything was done (for `auth can-i`: yes)
-  1    refused or failed (for `auth can-i`: no; for `diff`: something differs)
-  2    the command line or the input makes no sense (for `diff`: or it failed in a way without a number of its own)
-  3    no such object
-  4    not logged in, or not allowed
-  5    nobody answered, or not in time; a write may or may not have happened
-  6    conflict: it exists, has changed meanwhile, or is in use
-  7    standard output could not take all of the answer, as on a full disk
-  130  ended by Ctrl-C
-`run` and `exec` end with the exit code of their program, or 128 and the number of the signal that ended it; 127 says that there is
-no such program, and 126 that it cannot be run. When `run` itself has failed, it ends with 125.";
+  0    success (for `auth can-i`: yes)
+  1    refused or failed (for `auth can-i`: no; for `diff`: there are differences)
+  2    invalid command line or input (for `diff`: also any failure without a code of its own)
+  3    object not found
+  4    not authenticated, or permission denied
+  5    no server responded, or timeout; a write may or may not have happened
+  6    conflict: the object exists, has been modified, or is in use
+  7    standard output could not be written completely, as on a full disk
+  130  interrupted by Ctrl-C
+`run` and `exec` exit with the exit code of their command, or 128 plus the number of the signal that ended it; 127 means that the \
+command was not found, 126 that it cannot be executed. When `run` itself fails, it exits with 125.";
 
 /// What `run` ends with when it has failed before its program.
 pub const NOT_RUN: u8 = 125;

@@ -8,12 +8,11 @@ use bossctl::{
     failure::{Exit, Failure, NOT_RUN},
     terminal,
 };
-use clap::Parser;
 use tokio::runtime::Builder;
 
 fn main() -> ExitCode {
     boss_base::version::set_commit(option_env!("BOSS_COMMIT"));
-    let cli = match Cli::try_parse() {
+    let cli = match Cli::parse_line(std::env::args_os().collect()) {
         Ok(cli) => cli,
         Err(error) => return say(&error),
     };

@@ -116,7 +116,11 @@ fn a_bad_manifest_is_refused_with_file_document_and_path() {
 #[test]
 fn without_a_usable_context_nothing_is_asked() {
     let place = Place::new();
-    place.check(&["get", "pods"], 2, &[".boss/config", "try:"]);
+    place.check(
+        &["get", "pods"],
+        2,
+        &[".boss/config", "try: bossctl dev up", "bossctl context set"],
+    );
     let place = Place::with_cluster();
     place.check(&["--context", "other", "get", "pods"], 3, &["other", "boss"]);
     set_mode(&place.path(".boss/config"), 0o644);

@@ -4,35 +4,35 @@ use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 
-/// What servers have kept of who did what: of a running cluster, or in the files of one server
+/// The audit log of a running cluster, or in the files of one server
 #[derive(Debug, Subcommand)]
 pub enum Audit {
-    /// Show the last records, and those that come with --follow
+    /// Print the latest audit records
     Tail {
-        /// Read these files instead of asking the cluster: `audit` in a server's data folder
+        /// Read these files instead of querying the cluster: `audit` in a server's data directory
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
-        /// How many
+        /// Number of records
         #[arg(long, default_value_t = 20, value_name = "N")]
         lines: usize,
-        /// Go on with what comes
+        /// Follow new records
         #[arg(short, long)]
         follow: bool,
     },
-    /// Show the records that fit everything that is named
+    /// Print the audit records that match all filters
     Search(SearchAudit),
-    /// Look for gaps, edits and cut ends; exit code 1 when there are any
+    /// Check the audit log for gaps, tampering and truncation; exit code 1 if there are any
     Verify {
-        /// Read these files instead of every server's records: `audit` in a server's data folder
+        /// Read these files instead of every server's records: `audit` in a server's data directory
         #[arg(long, value_name = "DIR")]
         dir: Option<PathBuf>,
-        /// A head as the registry has it (bossctl get auditheads -o json), instead of asking a cluster
+        /// File with the chain heads (bossctl get auditheads -o json), instead of querying a cluster
         #[arg(long, value_name = "FILE", conflicts_with = "offline", requires = "dir")]
         heads: Option<PathBuf>,
-        /// Ask no cluster: a cut end cannot be found then
+        /// Do not query a cluster; truncation cannot be detected then
         #[arg(long, requires = "dir")]
         offline: bool,
-        /// Records that are gone and whose loss is known, by the chain that was named; can be given more than once
+        /// Accept the known loss of records in this chain, as named by an earlier check; may be repeated
         #[arg(long, value_name = "CHAIN")]
         known: Vec<String>,
     },
@@ -41,19 +41,19 @@ pub enum Audit {
 /// Which records.
 #[derive(Debug, Clone, Args)]
 pub struct SearchAudit {
-    /// Read these files instead of asking the cluster: `audit` in a server's data folder
+    /// Read these files instead of querying the cluster: `audit` in a server's data directory
     #[arg(long, value_name = "DIR")]
     pub dir: Option<PathBuf>,
-    /// Who did it
+    /// User that made the request
     #[arg(long, value_name = "NAME")]
     pub user: Option<String>,
-    /// A part of the object's name: pods/default/web
+    /// Part of the object's name: pods/default/web
     #[arg(long, value_name = "TEXT")]
     pub object: Option<String>,
-    /// create, update, delete, ...; or a part of the method
+    /// create, update, delete, ...; or part of the method's name
     #[arg(long, value_name = "TEXT")]
     pub verb: Option<String>,
-    /// Only what was refused
+    /// Only denied requests
     #[arg(long)]
     pub refused: bool,
 }

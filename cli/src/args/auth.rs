@@ -9,7 +9,7 @@ use super::{Answer, RevokeSubject};
 /// Show who the cluster takes you for.
 #[derive(Debug, Clone, Args)]
 pub struct Whoami {
-    /// How to write it
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Answer,
 }
@@ -17,43 +17,43 @@ pub struct Whoami {
 /// Questions about rights.
 #[derive(Debug, Subcommand)]
 pub enum Auth {
-    /// Ask whether you may do something; exit code 0 means yes, 1 means no
+    /// Check whether an action is allowed; exit code 0 means yes, 1 means no
     CanI {
         /// get, list, watch, create, update, delete, ...
         #[arg(required_unless_present = "list")]
         verb: Option<String>,
-        /// A kind, with a subresource if need be: pods, pods/log
+        /// A resource, optionally with a subresource: pods, pods/log
         #[arg(required_unless_present = "list")]
         resource: Option<String>,
-        /// One object by its name
+        /// Name of one object
         name: Option<String>,
-        /// In all namespaces
+        /// Across all namespaces
         #[arg(short = 'A', long)]
         all_namespaces: bool,
-        /// List everything that you may do, with the bindings that let you
+        /// List all your permissions, with the bindings that grant them
         #[arg(long, conflicts_with_all = ["verb", "resource", "name"])]
         list: bool,
     },
-    /// Fetch the public keys of a provider of identities, for the servers' auth.oidc.keys; what cannot be used changes
-    /// nothing
+    /// Download an identity provider's public keys (JWKS) for the servers' auth.oidc.keys; unusable keys leave the file
+    /// unchanged
     FetchKeys(FetchKeys),
-    /// End all tokens and certificates of somebody so far, on every server at once
+    /// Revoke all tokens and certificates issued to a subject so far, on all servers at once
     RevokeSubject(RevokeSubject),
-    /// Show each binding that allows something, or the roles that would; exit codes as for can-i
+    /// Show the bindings that allow an action, or the roles that would; exit codes as for can-i
     Explain {
         /// get, list, watch, create, update, delete, ...
         verb: String,
-        /// A kind, with a subresource if need be: pods, pods/log
+        /// A resource, optionally with a subresource: pods, pods/log
         resource: String,
-        /// One object by its name
+        /// Name of one object
         name: Option<String>,
-        /// In all namespaces
+        /// Across all namespaces
         #[arg(short = 'A', long)]
         all_namespaces: bool,
-        /// Ask about this user instead of yourself; needs the right to impersonate it
+        /// Check this user instead of yourself; needs the permission to impersonate it
         #[arg(long)]
         user: Option<String>,
-        /// And take it for a member of this group
+        /// Treat the user as a member of this group
         #[arg(long, requires = "user")]
         group: Vec<String>,
     },
@@ -62,13 +62,13 @@ pub enum Auth {
 /// Fetch a provider's public keys.
 #[derive(Debug, Clone, Args)]
 pub struct FetchKeys {
-    /// Its address, as its tokens name it
+    /// Issuer URL, as in its tokens
     #[arg(long, value_name = "URL")]
     pub issuer: String,
-    /// The file with the authority of its certificate [default: those that this machine trusts]
+    /// CA certificate file for the issuer [default: the system's trust store]
     #[arg(long, value_name = "FILE")]
     pub issuer_ca: Option<PathBuf>,
-    /// The file to write them to
+    /// Output file
     #[arg(long, value_name = "FILE")]
     pub out: PathBuf,
 }

@@ -6,9 +6,9 @@ use clap::{Args, Subcommand};
 
 use super::Answer;
 
-/// Put load on the cluster and show what it makes of it.
+/// Benchmark the cluster's API.
 ///
-/// All objects are config maps in a namespace of their own, which is removed at the end.
+/// All objects are ConfigMaps in a temporary namespace, which is deleted at the end.
 #[derive(Debug, Clone, Args)]
 pub struct Bench {
     /// Which load
@@ -24,13 +24,13 @@ pub struct Bench {
 pub enum Load {
     /// Replace single objects
     Put,
-    /// Replace single objects over streams of writes, one for each connection
+    /// Replace single objects over write streams, one per connection
     Stream,
-    /// Replace single objects in transactions that compare first
+    /// Replace single objects in compare-and-swap transactions
     Txn,
     /// Read single objects
     Get {
-        /// Take what the server at hand has, instead of asking for the latest
+        /// Read the server's local state instead of making linearizable reads
         #[arg(long)]
         local: bool,
     },
@@ -40,7 +40,7 @@ pub enum Load {
     Watch,
     /// Read and replace single objects
     Mixed {
-        /// How many of 100 operations read
+        /// Percentage of reads
         #[arg(long, value_name = "PERCENT", default_value_t = 90, value_parser = clap::value_parser!(u8).range(0..=100))]
         reads: u8,
     },
@@ -49,28 +49,28 @@ pub enum Load {
 /// How much load.
 #[derive(Debug, Clone, Args)]
 pub struct BenchOptions {
-    /// Callers that each wait for one answer before they ask again
+    /// Concurrent clients, each with one request in flight
     #[arg(long, global = true, value_name = "N", default_value_t = 64)]
     pub clients: usize,
-    /// Connections that they share [default: 16, or one for each client if these are fewer]
+    /// Connections that the clients share [default: 16, or one per client if there are fewer]
     #[arg(long, global = true, value_name = "N")]
     pub connections: Option<usize>,
-    /// Bytes of each written value
+    /// Size of each written value, in bytes
     #[arg(long, global = true, value_name = "BYTES", default_value_t = 256)]
     pub value_size: usize,
-    /// Objects to read and replace; made before the measurement begins
+    /// Number of objects to read and replace; created before the measurement
     #[arg(long, global = true, value_name = "N", default_value_t = 10_000)]
     pub keys: u64,
     /// How long to measure
     #[arg(long, global = true, value_name = "TIME", default_value = "10s", value_parser = humantime::parse_duration)]
     pub duration: Duration,
-    /// Stop after so many operations instead
+    /// Stop after this many operations instead
     #[arg(long, global = true, value_name = "N", conflicts_with = "duration")]
     pub total: Option<u64>,
     /// Operations per second of all clients together [default: as many as possible]
     #[arg(long, global = true, value_name = "N")]
     pub rate: Option<f64>,
-    /// How to write the result
+    /// Output format
     #[arg(short, long, global = true, value_enum, default_value_t)]
     pub output: Answer,
 }

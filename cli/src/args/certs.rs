@@ -9,19 +9,19 @@ use super::{Answer, not_blank};
 /// Certificates, and the authorities behind them.
 #[derive(Debug, Subcommand)]
 pub enum Certs {
-    /// Show every server's and node's certificate and your own, how long they are good, and the authorities
+    /// List the certificates of servers, nodes and yourself with their expiry, and the CAs
     Status {
-        /// How to write it
+        /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: Answer,
     },
-    /// Get another certificate in the place of the one that you log in with
+    /// Renew your client certificate
     Renew(RenewCertificate),
-    /// Make a certificate for a server, with a fresh key, at the desk that holds the authority's
+    /// Issue a server certificate with a new key, on the workstation that has the CA key
     Issue(IssueCertificate),
-    /// Make certificates useless on every server, at once
+    /// Revoke certificates on all servers at once
     Revoke(RevokeCertificates),
-    /// Replace the cluster's authority by another one, in three steps, while everything runs
+    /// Rotate the cluster's CA in three steps, without downtime
     #[command(subcommand)]
     RotateCa(RotateAuthority),
 }
@@ -29,7 +29,7 @@ pub enum Certs {
 /// One's own certificate, for longer.
 #[derive(Debug, Clone, Args)]
 pub struct RenewCertificate {
-    /// How long it is to be good [default: as long as the cluster allows]
+    /// Lifetime of the certificate [default: the cluster's maximum]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub lifetime: Option<Duration>,
 }
@@ -37,22 +37,22 @@ pub struct RenewCertificate {
 /// A server's certificate that was not renewed from any other.
 #[derive(Debug, Clone, Args)]
 pub struct IssueCertificate {
-    /// The server, as `cluster status` shows it
+    /// ID of the server, as in `cluster status`
     #[arg(value_name = "SERVER_ID")]
     pub server_id: u64,
-    /// The cluster's folder, as `cluster init` made it
+    /// The cluster's directory from `cluster init`
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// The folder for server.crt and server.key; those of the same server that are there are replaced
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory for server.crt and server.key; existing ones of the same server are replaced
+    #[arg(long, value_name = "DIR")]
     pub out: PathBuf,
-    /// Name of a server that is no member yet, as one that is made of a snapshot; with --peer and --api
+    /// Name of a server that is not a member yet, such as one restored from a snapshot; with --peer and --api
     #[arg(long, requires = "peer")]
     pub name: Option<String>,
-    /// Where other servers will reach it
+    /// Advertised address for other servers
     #[arg(long, value_name = "HOST:PORT", requires = "api")]
     pub peer: Option<String>,
-    /// Where clients will reach it
+    /// Advertised address for clients
     #[arg(long, value_name = "HOST:PORT", requires = "name")]
     pub api: Option<String>,
 }
@@ -60,14 +60,13 @@ pub struct IssueCertificate {
 /// Certificates to be taken back.
 #[derive(Debug, Clone, Args)]
 pub struct RevokeCertificates {
-    /// One certificate and all that was renewed from it, by its serial; of those that `certs status` shows, its beginning
-    /// is enough
+    /// Revoke the certificate with this serial number and its renewals; a prefix is enough for those in `certs status`
     #[arg(long, value_name = "HEX", required_unless_present = "node", conflicts_with = "node", value_parser = not_blank)]
     pub serial: Option<String>,
-    /// Everything that a node has; another machine may then join under its name
+    /// Revoke all certificates of a node; another machine may then join under its name
     #[arg(long, value_name = "NAME", value_parser = not_blank)]
     pub node: Option<String>,
-    /// Why, for those who look at it later
+    /// Reason to record with the revocation
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -75,18 +74,18 @@ pub struct RevokeCertificates {
 /// The steps of a rotation. Each can be repeated.
 #[derive(Debug, Clone, Subcommand)]
 pub enum RotateAuthority {
-    /// Make the next authority, and have it believed beside the present one
+    /// Create the new CA, and trust it beside the current one
     Begin(Folder),
-    /// Let the next authority sign: everybody renews at once
+    /// Start signing with the new CA; all certificates are renewed at once
     Switch(Folder),
-    /// Believe the former authority no more; refused while certificates of it are in use
+    /// Stop trusting the old CA; refused while its certificates are in use
     Finish(Folder),
 }
 
 /// The folder that holds the authority's key.
 #[derive(Debug, Clone, Args)]
 pub struct Folder {
-    /// The cluster's folder, as `cluster init` made it
+    /// The cluster's directory from `cluster init`
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
 }

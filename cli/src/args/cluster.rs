@@ -9,97 +9,97 @@ use super::Answer;
 /// The control plane itself.
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
-    /// Show the state of every server
+    /// Show the status of every server
     Status {
-        /// How to write it
+        /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: StatusFormat,
     },
-    /// Show the servers that the cluster consists of
+    /// List the members of the control plane
     Members {
-        /// How to write it
+        /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: Answer,
     },
-    /// Let another server lead
+    /// Transfer the Raft leadership to another server
     TransferLeader {
-        /// Which; without it, whoever needs least to lead
+        /// The new leader [default: the server that has the least to catch up on]
         #[arg(value_name = "SERVER_ID")]
         to: Option<u64>,
     },
-    /// Make this machine a server of the cluster with a join token; it is then started with its new server.toml
+    /// Join this machine as a server with a join token; then start it with the new server.toml
     Join(Join),
-    /// Add a server and make its folder, with the cluster's own key; needs the folder of `cluster init`
+    /// Add a server and create its directory, with the CA key; needs the directory of `cluster init`
     Add(Add),
-    /// Add a server that takes the place of another one, which may be dead, and make its folder
+    /// Replace a server, which may be dead, with a new one, and create its directory
     Replace(Replace),
-    /// Remove a server, and wait until it is done; refused when the rest could not form a majority
+    /// Remove a server and wait for it; refused if the others could not form a quorum
     Remove(Remove),
-    /// Show how far a change of the members is
+    /// Show the progress of a membership change
     Change {
-        /// Its number
+        /// Number of the membership change
         number: u64,
-        /// Wait for its end, so long at most
+        /// Wait at most this long for it to finish
         #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
         wait: Option<Duration>,
     },
-    /// Give up the change of the members under way
+    /// Cancel the membership change in progress
     CancelChange {
-        /// Its number
+        /// Number of the membership change
         number: u64,
     },
-    /// Tokens with which a new server may join
+    /// Manage join tokens for servers
     #[command(subcommand)]
     JoinToken(JoinToken),
-    /// Forget the history of watches and past revisions, and tidy up logs
+    /// Compact the history of past revisions, which watches use, and the logs
     Compact {
-        /// Up to this revision; without it, up to now
+        /// Compact up to this revision [default: the current one]
         #[arg(long)]
         revision: Option<u64>,
     },
-    /// Compare the servers' states by their hashes now, at one entry of the log
+    /// Compare the servers' state hashes now, at one log index
     CheckHashes {
-        /// How to write it
+        /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: Answer,
     },
-    /// The whole registry in a file: save, verify, restore
+    /// Back up the registry: save, verify and restore snapshots
     #[command(subcommand)]
     Snapshot(super::Snapshot),
-    /// Make certificates, keys and configuration of a new cluster, one folder per machine
+    /// Generate certificates, keys and configuration for a new cluster, one directory per machine
     Init(Init),
-    /// Make a token with the cluster's own key; needs the folder of `cluster init` or `dev up`
+    /// Sign a token offline with the cluster's key; needs the directory of `cluster init` or `dev up`
     Token(Token),
 }
 
 /// How the state of the servers is written.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum StatusFormat {
-    /// For people.
+    /// Human-readable.
     #[default]
     Table,
-    /// For people who look for something: all columns.
+    /// Human-readable, with all columns.
     Wide,
-    /// For programs.
+    /// Machine-readable.
     Json,
 }
 
 /// This machine, as a server that is to be.
 #[derive(Debug, Clone, Args)]
 pub struct Join {
-    /// How others reach it: NAME=PEER_HOST:PORT,API_HOST:PORT
+    /// Name and advertised addresses of the server: NAME=PEER_HOST:PORT,API_HOST:PORT
     #[arg(value_name = "NAME=PEER,API")]
     pub newcomer: String,
-    /// The file with the token of `cluster join-token create`; - reads standard input
+    /// File with the token from `cluster join-token create`; - reads standard input
     #[arg(long, value_name = "FILE")]
     pub token_file: PathBuf,
-    /// The folder to make for the server; nothing of a server may be in it
+    /// Directory to create for the server; must not contain another server's files
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// The cluster's file of keys that seal secrets, which its operator hands out: pki/sealing.keys of its folder
+    /// Encryption keys for Secrets, from the cluster's operator: pki/sealing.keys in the cluster's directory
     #[arg(long, value_name = "FILE")]
     pub sealing_keys: Option<PathBuf>,
-    /// Where it answers about its health and metrics
+    /// Listen address for health checks and metrics
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7402")]
     pub http: String,
 }
@@ -107,16 +107,16 @@ pub struct Join {
 /// A server to be added from the cluster's folder.
 #[derive(Debug, Clone, Args)]
 pub struct Add {
-    /// How others reach it: NAME=PEER_HOST:PORT,API_HOST:PORT
+    /// Name and advertised addresses of the server: NAME=PEER_HOST:PORT,API_HOST:PORT
     #[arg(value_name = "NAME=PEER,API")]
     pub newcomer: String,
-    /// The cluster's folder, as `cluster init` made it; the server's folder is made in it
+    /// The cluster's directory from `cluster init`; the server's directory is created in it
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// Where it answers about its health and metrics
+    /// Listen address for health checks and metrics
     #[arg(long, value_name = "HOST:PORT", default_value = "127.0.0.1:7402")]
     pub http: String,
-    /// Also when too few of the servers answer for a majority: the cluster may stand still
+    /// Proceed even if too few servers respond for a quorum; the cluster may become unavailable
     #[arg(long)]
     pub force: bool,
 }
@@ -124,7 +124,7 @@ pub struct Add {
 /// A server to be replaced from the cluster's folder.
 #[derive(Debug, Clone, Args)]
 pub struct Replace {
-    /// The id of the one that goes, as `cluster members` shows it
+    /// ID of the server to replace, as in `cluster members`
     #[arg(value_name = "OLD_ID")]
     pub old: u64,
     /// The one that comes.
@@ -135,13 +135,13 @@ pub struct Replace {
 /// A server to be removed.
 #[derive(Debug, Clone, Args)]
 pub struct Remove {
-    /// Which
+    /// ID of the server, as in `cluster members`
     #[arg(value_name = "SERVER_ID")]
     pub server_id: u64,
-    /// Also when the servers that are left could not form a majority: the cluster may stand still
+    /// Proceed even if the remaining servers could not form a quorum; the cluster may become unavailable
     #[arg(long)]
     pub force: bool,
-    /// How long to wait until it is done
+    /// How long to wait for the removal
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = humantime::parse_duration)]
     pub wait: Duration,
 }
@@ -149,23 +149,23 @@ pub struct Remove {
 /// Tokens of servers that are to join.
 #[derive(Debug, Subcommand)]
 pub enum JoinToken {
-    /// Make one; it is shown this once
+    /// Create a join token; it is shown only once
     Create {
-        /// How long it is good for
+        /// Lifetime of the token
         #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
         ttl: Duration,
-        /// The server that joins takes the place of this one
+        /// ID of the server that the joining one replaces
         #[arg(long, value_name = "SERVER_ID")]
         replaces: Option<u64>,
-        /// The file to write it to, for its owner only [default: standard output]
+        /// Output file, readable only by its owner [default: standard output]
         #[arg(long, value_name = "FILE")]
         out: Option<PathBuf>,
     },
-    /// Show those that are kept
+    /// List join tokens
     List,
-    /// Let nobody join with one any more
+    /// Revoke a join token
     Revoke {
-        /// Its id, as the list shows it
+        /// ID of the token, as in the list
         id: String,
     },
 }
@@ -173,23 +173,23 @@ pub enum JoinToken {
 /// A cluster to be made.
 #[derive(Debug, Clone, Args)]
 pub struct Init {
-    /// The folder to make it in; must be empty or missing
+    /// Directory to create the cluster in; must be empty or not exist
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
     /// A server: NAME=PEER_HOST:PORT,API_HOST:PORT; repeat it for each
     #[arg(long, required = true, value_name = "NAME=PEER,API")]
     pub server: Vec<String>,
-    /// A node, by its name; repeat it for each
+    /// Name of a node; repeat it for each
     #[arg(long, value_name = "NAME")]
     pub node: Vec<String>,
-    /// Where each server answers about its health and metrics [default: 127.0.0.1:7402; where several servers share a
-    /// machine, two above the port of the API]
+    /// Listen address of each server for health checks and metrics [default: 127.0.0.1:7402; the API port plus 2 where servers
+    /// share a machine]
     #[arg(long, value_name = "HOST:PORT")]
     pub http: Option<String>,
-    /// How fast a lost leader is replaced
+    /// Election timing: how fast a failed leader is replaced
     #[arg(long, default_value = "standard", value_parser = ["fast", "standard", "slow-disk"])]
     pub profile: String,
-    /// The name of the context in the folder's bossctl.toml
+    /// Name of the context in the directory's bossctl.toml
     #[arg(long, default_value = "boss")]
     pub name: String,
 }
@@ -197,22 +197,22 @@ pub struct Init {
 /// A token to be made.
 #[derive(Debug, Clone, Args)]
 pub struct Token {
-    /// The cluster's folder
+    /// The cluster's directory
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// Whom it speaks for
+    /// User that the token authenticates
     #[arg(long, required_unless_present = "admin")]
     pub user: Option<String>,
     /// A group of that user; may be repeated
     #[arg(long)]
     pub group: Vec<String>,
-    /// Renew the administrator's own token, which the folder's context uses: for 30 days
+    /// Renew the administrator's token, which the directory's context uses, for 30 days
     #[arg(long, conflicts_with_all = ["user", "group", "lifetime", "out"])]
     pub admin: bool,
-    /// How long it is good for
+    /// Lifetime of the token
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
     pub lifetime: Duration,
-    /// The file to write it to, for its owner only [default: standard output]
+    /// Output file, readable only by its owner [default: standard output]
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
 }

@@ -7,18 +7,16 @@ use clap::Args;
 /// `bossctl cp`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "One of the two is in a pod and is written POD:PATH. A folder is copied with all that is in it, \
-    under its own name if the target is a folder, else as the target; a source that ends with /. stands for what is \
-    in it. Links in it stay links. `-` is an archive as tar makes it, on standard input or output. A file here with a \
-    colon in its name is written with a path: ./a:b.\n\n\
-    Examples:\n  bossctl cp web:/var/log/app.log .\n  bossctl cp ./site web:/srv\n  bossctl cp web:/etc - | tar t"
+    after_help = "One of the two paths is in a pod, written POD:PATH. A directory is copied recursively: into the destination if \
+    that is a directory, else as the destination. A source that ends with /. copies only its contents. Symbolic links in it \
+    are preserved. `-` is a tar archive on standard input or output. Write a local file with a colon in its name as ./a:b."
 )]
 pub struct Cp {
-    /// What to copy: POD:PATH, a path here, or -
+    /// Source: POD:PATH, a local path, or -
     pub source: Location,
-    /// Where to: POD:PATH, a path here, or -
+    /// Destination: POD:PATH, a local path, or -
     pub target: Location,
-    /// Of the pod; its first one otherwise
+    /// Container name [default: the pod's default container]
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub container: String,
     /// A source that is a link always stands for what it leads to; for scripts that were written for docker
@@ -65,16 +63,13 @@ impl FromStr for Location {
 /// `bossctl port-forward`.
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Connections to the port here go to the port in the pod, through the cluster's servers, until this \
-    command is ended. Only this machine can use them.\n\n\
-    Examples:\n  bossctl port-forward web 8080:80\n  bossctl port-forward service/web 8080:80\n  \
-    bossctl port-forward db 5432"
+    after_help = "Connections to the local port are tunnelled through the API servers to the pod, until this command is \
+    stopped. It listens on the loopback addresses only."
 )]
 pub struct PortForward {
-    /// The pod, or service/NAME for any of its pods
+    /// The pod, or a workload or Service to use a ready pod of: deployment/web, service/web
     pub pod: String,
-    /// `[LOCAL:]REMOTE`, more than one if need be; without LOCAL the same number, and any free port with 0 or nothing before
-    /// the colon
+    /// Ports to forward. Without LOCAL the local port is the same; with 0 or nothing before the colon it is a free one
     #[arg(required = true, value_name = "[LOCAL:]REMOTE")]
     pub ports: Vec<Ports>,
 }

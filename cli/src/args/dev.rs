@@ -7,9 +7,9 @@ use clap::{Args, Subcommand};
 /// A cluster on this machine.
 #[derive(Debug, Subcommand)]
 pub enum Dev {
-    /// Start a cluster, new or as it was left, and stay until Ctrl-C
+    /// Start a new or existing cluster, in the foreground until Ctrl-C
     Up(Up),
-    /// Make the folder of a new cluster and start nothing
+    /// Create the directory of a new cluster without starting it
     Init(Shape),
     /// Stop a cluster; it can be started again
     Down(Folder),
@@ -20,7 +20,7 @@ pub enum Dev {
 /// Where a local cluster lives.
 #[derive(Debug, Clone, Args)]
 pub struct Folder {
-    /// The cluster's folder [default: ~/.boss/dev]
+    /// The cluster's directory [default: ~/.boss/dev]
     #[arg(long, env = "BOSS_DEV_DIR", value_name = "DIR")]
     pub dir: Option<PathBuf>,
 }
@@ -31,10 +31,10 @@ pub struct Shape {
     /// Where it lives
     #[command(flatten)]
     pub folder: Folder,
-    /// How many servers [default: 3]
+    /// Number of servers [default: 3]
     #[arg(long, value_name = "N")]
     pub servers: Option<usize>,
-    /// How many nodes [default: 1]
+    /// Number of nodes [default: 1]
     #[arg(long, value_name = "N")]
     pub nodes: Option<usize>,
     /// The first port; each server takes ten [default: 7400]
@@ -48,16 +48,16 @@ pub struct Up {
     /// Its size, when it is new
     #[command(flatten)]
     pub shape: Shape,
-    /// Return as soon as it works, and leave it running
+    /// Return once the cluster is ready, and leave it running in the background
     #[arg(long)]
     pub detach: bool,
-    /// Do not make it the current context of the user's own file
+    /// Do not make it the current context in your configuration file
     #[arg(long)]
     pub no_context: bool,
     /// Apply this manifest and wait until its pods run
     #[arg(long, value_name = "FILE")]
     pub example: Option<PathBuf>,
-    /// How long it may take until everything works
+    /// How long to wait for the cluster to become ready
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = humantime::parse_duration)]
     pub ready_timeout: Duration,
 }

@@ -7,23 +7,23 @@ use clap::{Args, Subcommand};
 /// Images on nodes.
 #[derive(Debug, Subcommand)]
 pub enum Image {
-    /// Show the images that nodes have
+    /// List the images on nodes
     #[command(alias = "list")]
     Ls(ListImages),
-    /// Bring the images of an archive to nodes: of `docker save`, or an OCI layout
+    /// Import images to nodes from a `docker save` archive or an OCI layout
     Import(ImportImages),
-    /// Have nodes fetch an image
+    /// Pull an image on nodes
     Pull(PullImage),
-    /// Remove images, or names of them
+    /// Remove or untag images
     Rm(RemoveImages),
-    /// Remove the images without a name that no container uses, or all that none uses
+    /// Remove unused images: the untagged ones, or all
     Prune(PruneImages),
 }
 
 /// Which nodes are asked.
 #[derive(Debug, Clone, Default, Args)]
 pub struct OnNodes {
-    /// The node; several with commas [default: all that are ready]
+    /// Nodes, separated by commas [default: all ready nodes]
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub node: Vec<String>,
 }
@@ -34,7 +34,7 @@ pub struct ListImages {
     /// Which nodes are asked.
     #[command(flatten)]
     pub on: OnNodes,
-    /// How it is written
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub output: super::Answer,
 }
@@ -42,10 +42,10 @@ pub struct ListImages {
 /// `bossctl image import`.
 #[derive(Debug, Args)]
 pub struct ImportImages {
-    /// The archive, compressed or not, or the folder of an OCI layout; `-` for standard input
+    /// The archive, compressed or not, or the directory of an OCI layout; `-` for standard input
     #[arg(value_name = "FILE")]
     pub archive: PathBuf,
-    /// The name of the image, in place of those in the archive; may be repeated
+    /// Tag for the image, instead of those in the archive; may be repeated
     #[arg(long, value_name = "IMAGE")]
     pub name: Vec<String>,
     /// Which nodes are asked.
@@ -56,7 +56,7 @@ pub struct ImportImages {
 /// `bossctl image pull`.
 #[derive(Debug, Args)]
 pub struct PullImage {
-    /// As for docker: debian, user/app:1, host:5000/app@sha256:...
+    /// Image reference, as in Docker: debian, user/app:1, host:5000/app@sha256:...
     pub image: String,
     /// Which nodes are asked.
     #[command(flatten)]
@@ -77,7 +77,7 @@ pub struct RemoveImages {
 /// `bossctl image prune`.
 #[derive(Debug, Args)]
 pub struct PruneImages {
-    /// Also images that have a name: pods that need them later have them pulled again, imported ones are gone
+    /// Remove tagged images, too: they are pulled again when needed, but imported ones are lost
     #[arg(short, long)]
     pub all: bool,
     /// Which nodes are asked.

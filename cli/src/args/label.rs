@@ -7,19 +7,19 @@ use super::{DryRun, selector};
 /// What to write on which objects.
 #[derive(Debug, Clone, Args)]
 pub struct Label {
-    /// KIND NAME... or KIND/NAME..., then KEY=VALUE to set and KEY- to take away
+    /// KIND NAME... or KIND/NAME..., then KEY=VALUE to set and KEY- to remove
     #[arg(required = true, value_name = "KIND NAME KEY=VALUE")]
     pub words: Vec<String>,
-    /// Replace values that are there
+    /// Overwrite existing values
     #[arg(long)]
     pub overwrite: bool,
-    /// On those with such labels: app=web,tier!=db
+    /// Label selector: app=web,tier!=db
     #[arg(short = 'l', long = "selector", value_name = "LABELS", value_parser = selector)]
     pub labels: Option<String>,
-    /// On all of the kind in the namespace
+    /// Select all objects of the kind in the namespace
     #[arg(long, conflicts_with = "labels")]
     pub all: bool,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
 }

@@ -7,11 +7,10 @@ use clap::Args;
 /// Log in to the context's cluster.
 #[derive(Debug, Clone, Args)]
 pub struct Login {
-    /// The file with a token that you were given; it is tried and copied. Without it, the context's provider of
-    /// identities logs you in
+    /// File with a bearer token, which is checked and copied. Without it, log in with the context's identity provider
     #[arg(long, value_name = "FILE", conflicts_with = "lifetime")]
     pub token_file: Option<PathBuf>,
-    /// How long to be logged in [default: as long as the cluster allows]
+    /// Lifetime of the credential [default: the cluster's maximum]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub lifetime: Option<Duration>,
 }

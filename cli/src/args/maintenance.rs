@@ -9,10 +9,10 @@ use super::DryRun;
 /// Nodes that get new pods, or none.
 #[derive(Debug, Clone, Args)]
 pub struct Cordon {
-    /// Their names
+    /// Names of the nodes
     #[arg(required = true, value_name = "NODE")]
     pub nodes: Vec<String>,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
 }
@@ -20,13 +20,13 @@ pub struct Cordon {
 /// What to write on which nodes.
 #[derive(Debug, Clone, Args)]
 pub struct Taint {
-    /// The nodes, then KEY=VALUE:EFFECT to set and KEY:EFFECT- or KEY- to take away
+    /// The nodes, then KEY=VALUE:EFFECT to set and KEY:EFFECT- or KEY- to remove
     #[arg(required = true, value_name = "NODE KEY=VALUE:EFFECT")]
     pub words: Vec<String>,
-    /// Replace values that are there
+    /// Overwrite existing values
     #[arg(long)]
     pub overwrite: bool,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
 }
@@ -37,19 +37,19 @@ pub struct Drain {
     /// The nodes, and whether to commit
     #[command(flatten)]
     pub cordon: Cordon,
-    /// Delete pods, too, that nothing makes anew
+    /// Also delete pods that no controller will replace
     #[arg(long)]
     pub force: bool,
-    /// Leave the pods of daemon sets, which would come back at once
+    /// Ignore the pods of DaemonSets, which would be recreated at once
     #[arg(long)]
     pub ignore_daemonsets: bool,
-    /// Delete pods, too, that lose files with it
+    /// Also delete pods whose local data, such as emptyDir, is lost with them
     #[arg(long)]
     pub delete_emptydir_data: bool,
     /// Delete the pods without checking their disruption budgets
     #[arg(long)]
     pub disable_eviction: bool,
-    /// Seconds between SIGTERM and SIGKILL, instead of the pods' own
+    /// Seconds between SIGTERM and SIGKILL [default: each pod's grace period]
     #[arg(long, value_name = "SECONDS")]
     pub grace_period: Option<u32>,
     /// How long to wait until the pods are evicted and their replacements are ready

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 /// Machines that run sandboxes.
 #[derive(Debug, Subcommand)]
 pub enum Node {
-    /// Make this machine a node of the cluster with a join token; its agent is then started with its new node.toml
+    /// Join this machine as a node with a join token; then start its agent with the new node.toml
     Join(JoinNode),
 }
 
@@ -17,10 +17,10 @@ pub struct JoinNode {
     /// The node's name [default: the one that the token is for]
     #[arg(value_name = "NAME")]
     pub name: Option<String>,
-    /// The file with the token of `token create --node`; - reads standard input
+    /// File with the token from `token create --node`; - reads standard input
     #[arg(long, value_name = "FILE")]
     pub token_file: PathBuf,
-    /// The folder to make for the node, or the one that it has: that only gets a new certificate
+    /// Directory to create for the node; an existing one only gets a new certificate
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
     /// A label of the node; may be repeated

@@ -13,37 +13,37 @@ use crate::{
 /// Which objects to show, and how.
 #[derive(Debug, Clone, Args)]
 pub struct Get {
-    /// KIND, KIND NAME..., or KIND/NAME...; several kinds with commas; `all` for pods and what makes them
+    /// KIND, KIND NAME..., or KIND/NAME...; several kinds with commas; `all` for pods, workloads and Services
     #[arg(required_unless_present = "files", value_name = "KIND [NAME...]")]
     pub what: Vec<String>,
-    /// The objects of these manifests
+    /// Use the objects in these manifests
     #[arg(short, long = "filename", value_name = "FILE", conflicts_with_all = ["what", "watch"])]
     pub files: Vec<PathBuf>,
-    /// Leave the first line of tables out
+    /// Do not print table headers
     #[arg(long, conflicts_with = "watch")]
     pub no_headers: bool,
-    /// All labels, in a last column
+    /// Show all labels in the last column
     #[arg(long, conflicts_with = "watch")]
     pub show_labels: bool,
-    /// A column for each of these labels
+    /// Add a column for each of these labels
     #[arg(short = 'L', long, value_name = "KEYS", value_delimiter = ',', conflicts_with = "watch")]
     pub label_columns: Vec<String>,
-    /// What is not there is no error
+    /// Succeed if an object does not exist
     #[arg(long)]
     pub ignore_not_found: bool,
-    /// How to write them: table, wide, json, yaml, name, jsonpath=TEMPLATE or custom-columns=HEADER:PATH,...
+    /// Output format: table, wide, json, yaml, name, jsonpath=TEMPLATE or custom-columns=HEADER:PATH,...
     #[arg(short, long, default_value = "table", value_name = "FORMAT")]
     pub output: Layout,
-    /// In the order of what stands at this path: .metadata.creationTimestamp
+    /// Sort by this JSONPath: .metadata.creationTimestamp
     #[arg(long, value_name = "PATH", value_parser = Path::parse, conflicts_with = "watch")]
     pub sort_by: Option<Path>,
-    /// Go on with every change
+    /// After listing, watch for changes
     #[arg(short, long)]
     pub watch: bool,
-    /// As it was after this revision, as far as the history reaches back
+    /// Read the state at this revision, if it is still in the history
     #[arg(long, value_name = "REVISION", conflicts_with = "watch")]
     pub at: Option<u64>,
-    /// Show who owns which fields, too
+    /// Include managedFields, the field ownership
     #[arg(long)]
     pub show_managed_fields: bool,
     /// Which objects, by their labels and fields
@@ -54,7 +54,7 @@ pub struct Get {
 /// Which objects of a kind.
 #[derive(Debug, Clone, Default, Args)]
 pub struct Selection {
-    /// By labels: app=web,tier!=db,env in (a,b),!legacy
+    /// Label selector: app=web,tier!=db,env in (a,b),!legacy
     #[arg(
         short = 'l',
         long = "selector",
@@ -63,7 +63,7 @@ pub struct Selection {
         hide_default_value = true
     )]
     pub labels: String,
-    /// By fields: spec.nodeName=n1,status.phase!=Running
+    /// Field selector: spec.nodeName=n1,status.phase!=Running
     #[arg(
         long = "field-selector",
         value_name = "FIELDS",
@@ -71,7 +71,7 @@ pub struct Selection {
         hide_default_value = true
     )]
     pub fields: String,
-    /// In all namespaces
+    /// Across all namespaces
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
 }
@@ -79,19 +79,19 @@ pub struct Selection {
 /// Which objects to show in full.
 #[derive(Debug, Clone, Args)]
 pub struct Describe {
-    /// KIND NAME..., or KIND/NAME...; KIND alone for all of it
+    /// KIND NAME..., or KIND/NAME...; KIND alone for all objects of the kind
     #[arg(required_unless_present = "files", value_name = "KIND [NAME...]")]
     pub what: Vec<String>,
-    /// The objects of these manifests
+    /// Use the objects in these manifests
     #[arg(short, long = "filename", value_name = "FILE", conflicts_with_all = ["what", "labels"])]
     pub files: Vec<PathBuf>,
-    /// Those with such labels: app=web,tier!=db
+    /// Label selector: app=web,tier!=db
     #[arg(short = 'l', long = "selector", value_name = "LABELS")]
     pub labels: Option<String>,
-    /// Select in all namespaces
+    /// Select across all namespaces
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
-    /// Show who owns which fields, too
+    /// Include managedFields, the field ownership
     #[arg(long)]
     pub show_managed_fields: bool,
 }
@@ -102,22 +102,22 @@ pub struct Diff {
     /// KIND, KIND NAME..., or KIND/NAME...
     #[arg(value_name = "KIND [NAME...]", required_unless_present = "files", requires = "from")]
     pub what: Vec<String>,
-    /// What applying these manifests would change: a file, a folder, or - for standard input; may be repeated
+    /// Manifests to compare with the cluster: a file, a directory, or - for standard input; may be repeated
     #[arg(short = 'f', long = "filename", value_name = "FILE", conflicts_with_all = ["what", "from", "to"])]
     pub files: Vec<PathBuf>,
-    /// As it was after this revision, as far as the history reaches back
+    /// Read the state at this revision, if it is still in the history
     #[arg(long, value_name = "REVISION")]
     pub from: Option<u64>,
-    /// As it was after this one; now, if it is left out
+    /// Compare with the state at this revision [default: now]
     #[arg(long, value_name = "REVISION", requires = "from")]
     pub to: Option<u64>,
-    /// Take fields over that others own, as apply would with it
+    /// Take ownership of conflicting fields, as `apply --force-conflicts` would
     #[arg(long, requires = "files")]
     pub force_conflicts: bool,
-    /// Who the fields of applied manifests would belong to
+    /// Field manager that would own the applied fields
     #[arg(long, value_name = "NAME", default_value = FIELD_MANAGER)]
     pub field_manager: String,
-    /// Show who owns which fields, too
+    /// Include managedFields, the field ownership
     #[arg(long)]
     pub show_managed_fields: bool,
     /// Which objects, by their labels and fields
@@ -131,10 +131,10 @@ pub struct Watch {
     /// KIND, KIND NAME, or KIND/NAME
     #[arg(required = true, num_args = 1..=2, value_name = "KIND [NAME]")]
     pub what: Vec<String>,
-    /// How to write them
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Format,
-    /// Show who owns which fields, too
+    /// Include managedFields, the field ownership
     #[arg(long)]
     pub show_managed_fields: bool,
     /// Which objects, by their labels and fields
@@ -145,34 +145,34 @@ pub struct Watch {
 /// Whose output to show.
 #[derive(Debug, Clone, Args)]
 pub struct Logs {
-    /// The pod, or what has pods: deployment/web, job/report
+    /// The pod, or a workload for all its pods: deployment/web, job/report
     #[arg(value_name = "POD")]
     pub pod: Option<String>,
-    /// All pods with these labels, in the order of time: app=web,tier!=db
+    /// Label selector; the logs of all matching pods are merged by time: app=web,tier!=db
     #[arg(short = 'l', long = "selector", value_name = "LABELS")]
     pub labels: Option<String>,
-    /// Its container; only needed when it has several
+    /// Container name; needed only if the pod has several
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub container: String,
-    /// Of all its containers, each line with the container's name
+    /// Print the logs of all containers, prefixed with the container's name
     #[arg(long, conflicts_with_all = ["container", "labels"])]
     pub all_containers: bool,
-    /// Go on with every new line
+    /// Follow the log
     #[arg(short, long)]
     pub follow: bool,
-    /// Only the last N lines
+    /// Print only the last N lines
     #[arg(long, value_name = "N")]
     pub tail: Option<u32>,
-    /// Also what earlier executions of the pod wrote
+    /// Include the logs of previous container instances
     #[arg(short, long)]
     pub previous: bool,
-    /// Put the time before each line
+    /// Prefix each line with its timestamp
     #[arg(short, long)]
     pub timestamps: bool,
-    /// Only lines that are no older: 10m, 2h
+    /// Print only lines newer than this: 10m, 2h
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub since: Option<std::time::Duration>,
-    /// Put the pod's name before each line
+    /// Prefix each line with the pod's name
     #[arg(long)]
     pub prefix: bool,
 }
@@ -180,39 +180,39 @@ pub struct Logs {
 /// What to run, and where.
 #[derive(Debug, Clone, Args)]
 pub struct Exec {
-    /// The pod
+    /// The pod, or a workload or Service to use a ready pod of: deployment/web
     pub pod: String,
-    /// Its container; only needed when it has several
+    /// Container name; needed only if the pod has several
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub container: String,
-    /// Pass standard input on
+    /// Forward standard input
     #[arg(short = 'i', long, alias = "interactive")]
     pub stdin: bool,
-    /// Give the program a terminal, as shells and editors want one
+    /// Allocate a pseudo-terminal (TTY), as shells and editors need
     #[arg(short = 't', long)]
     pub tty: bool,
-    /// Return once it runs; it has no input, and its output is thrown away
+    /// Run in the background, without input; the output is discarded
     #[arg(short, long)]
     pub detach: bool,
-    /// A variable for the program; without a value, the one that it has here
+    /// Set an environment variable; without a value, take it from your environment
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub env: Vec<String>,
-    /// A file of such lines
+    /// Read environment variables from a file
     #[arg(long, value_name = "FILE")]
     pub env_file: Vec<std::path::PathBuf>,
-    /// Where the program starts [default: where the container's does]
-    #[arg(short, long, value_name = "FOLDER", value_parser = super::not_blank)]
+    /// Working directory [default: the container's]
+    #[arg(short, long, value_name = "DIR", value_parser = super::not_blank)]
     pub workdir: Option<String>,
-    /// As whom, by the names of the container or in numbers; takes the right to create such a pod
+    /// User and group, by name or ID; needs the permission to create such a pod
     #[arg(short, long, value_name = "USER[:GROUP]", value_parser = super::not_blank)]
     pub user: Option<String>,
-    /// The keys with which one leaves a program that has a terminal; it goes on
+    /// Key sequence that detaches from a TTY; the process keeps running
     #[arg(long, value_name = "KEYS", default_value = DETACH_KEYS)]
     pub detach_keys: DetachKeys,
-    /// When the connection is lost, and the program has a terminal: keep it (for an hour), kill it, or keep it for a TIME
+    /// On a lost connection, with a TTY: keep the process and reconnect (for an hour, or for TIME), or kill it
     #[arg(long, value_name = "keep|kill|TIME", default_value = "keep")]
     pub on_disconnect: OnDisconnect,
-    /// The program and its arguments, after `--` or without
+    /// The command and its arguments, optionally after `--`
     #[arg(trailing_var_arg = true, required = true, value_name = "COMMAND")]
     pub command: Vec<String>,
 }
@@ -220,15 +220,15 @@ pub struct Exec {
 /// What to run, and as whose only one.
 #[derive(Debug, Clone, Args)]
 pub struct Lock {
-    /// The lease that everybody asks for who must not run at the same time
+    /// Name of the Lease; commands that share it never run at the same time
     pub lease: String,
-    /// How long the others wait when this command dies without a word
+    /// Lease duration: how long others wait if this command crashes
     #[arg(long = "for", value_name = "TIME", default_value = "15s", value_parser = humantime::parse_duration)]
     pub duration: std::time::Duration,
-    /// Who has it, for others to read [default: this process and its machine]
+    /// Holder identity that others see [default: this host and process ID]
     #[arg(long, default_value = "", hide_default_value = true)]
     pub holder: String,
-    /// The program and its arguments
+    /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<String>,
 }
@@ -239,7 +239,7 @@ pub struct LockGuard {
     /// What the program gets to end in
     #[arg(long, value_name = "MILLISECONDS")]
     pub grace_ms: u64,
-    /// The program and its arguments
+    /// The command and its arguments
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub command: Vec<String>,
 }
@@ -249,7 +249,7 @@ pub struct LockGuard {
 pub struct Why {
     /// NAME, or pods/NAME
     pub pod: String,
-    /// How to write it
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Answer,
 }
@@ -257,16 +257,16 @@ pub struct Why {
 /// Which events to show.
 #[derive(Debug, Clone, Args)]
 pub struct Events {
-    /// Only those about this object: KIND/NAME
+    /// Only events about this object
     #[arg(long = "for", value_name = "KIND/NAME")]
     pub about: Option<String>,
-    /// In all namespaces
+    /// Across all namespaces
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
-    /// Go on with every new one
+    /// After listing, watch for new events
     #[arg(short, long)]
     pub watch: bool,
-    /// How to write them
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Format,
 }

@@ -26,91 +26,92 @@ fn help_flag() -> Arg {
 // `-h` is the host name, as in Docker.
 #[command(disable_help_flag = true, arg = help_flag())]
 pub struct Run {
-    /// Keep standard input open, and pass on what is typed or piped here
+    /// Keep standard input open and forward it to the container
     #[arg(short, long)]
     pub interactive: bool,
-    /// Give the program a terminal
+    /// Allocate a pseudo-terminal (TTY)
     #[arg(short, long)]
     pub tty: bool,
-    /// The keys with which one leaves a program that has a terminal; it goes on
+    /// Key sequence that detaches from a TTY; the process keeps running
     #[arg(long, value_name = "KEYS", default_value = DETACH_KEYS)]
     pub detach_keys: DetachKeys,
-    /// When the connection is lost: keep the program and look for it (for an hour), kill it, or keep it for a TIME
+    /// On a lost connection: keep the process and reconnect (for an hour, or for TIME), or kill it
     #[arg(long, value_name = "keep|kill|TIME", default_value = "keep")]
     pub on_disconnect: OnDisconnect,
-    /// Return once it runs, and print the name of its pod
+    /// Run in the background, and print the pod's name once it has started
     #[arg(short, long)]
     pub detach: bool,
-    /// Delete the pod when the program has ended
+    /// Delete the pod when it exits; named volumes are kept
     #[arg(long)]
     pub rm: bool,
-    /// The name of the pod [default: made from that of the image]
+    /// Name of the pod [default: generated from the image's]
     #[arg(long, value_name = "NAME", value_parser = super::not_blank)]
     pub name: Option<String>,
-    /// A variable for the program; without a value, the one that it has here
+    /// Set an environment variable; without a value, take it from your environment
     #[arg(short, long, value_name = "NAME[=VALUE]")]
     pub env: Vec<String>,
-    /// A file of such lines
+    /// Read environment variables from a file
     #[arg(long, value_name = "FILE")]
     pub env_file: Vec<PathBuf>,
-    /// A folder of the node, and where the program finds it; `:ro` if it must not write there
-    #[arg(short, long, value_name = "FOLDER:FOLDER[:ro]")]
+    /// Mount a volume. SOURCE is a PersistentVolumeClaim (created if missing) or an absolute path on the node; without it the
+    /// volume is deleted with the pod. `:ro` mounts it read-only
+    #[arg(short, long, value_name = "[SOURCE:]DIR[:ro]")]
     pub volume: Vec<String>,
-    /// Where the program starts
-    #[arg(short, long, value_name = "FOLDER")]
+    /// Working directory in the container
+    #[arg(short, long, value_name = "DIR")]
     pub workdir: Option<String>,
-    /// As whom, by the names of the image or in numbers [default: the image's user]
+    /// User and group, by name or ID [default: the image's user]
     #[arg(short, long, value_name = "USER[:GROUP]")]
     pub user: Option<String>,
-    /// Cores that it may use
+    /// CPU limit, in cores
     #[arg(long, value_name = "NUMBER")]
     pub cpus: Option<String>,
-    /// Memory that it may use: 512m, 2g
+    /// Memory limit: 512m, 2g
     #[arg(short, long, value_name = "BYTES")]
     pub memory: Option<String>,
-    /// A port of the node that leads to one of the program's; `/udp` behind it for UDP
-    #[arg(short, long, value_name = "[ADDRESS:]PORT:PORT")]
+    /// Publish a container port on the node; without NODE_PORT, on a free port. Append `/udp` for UDP
+    #[arg(short, long, value_name = "[[ADDRESS:]NODE_PORT:]PORT")]
     pub publish: Vec<String>,
-    /// Which network it has: nat (an address of its own), host or none [default: nat, where a node has that]
+    /// Network mode: nat (its own IP address), host or none [default: nat, if a node supports it]
     #[arg(long, value_name = "MODE", alias = "net")]
     pub network: Option<String>,
-    /// Where it may connect to: none, internet, HOST, HOST:PORT or a network; may be repeated
+    /// Allowed outgoing connections: none, internet, HOST, HOST:PORT or a CIDR; may be repeated
     #[arg(long, value_name = "TARGET", value_delimiter = ',')]
     pub egress: Vec<String>,
-    /// The program, in place of the image's
+    /// Override the image's entrypoint
     #[arg(long, value_name = "PROGRAM")]
     pub entrypoint: Option<String>,
-    /// The class of the sandbox; with `process` a program of the node runs, and no image is named
+    /// Sandbox class; `process` runs a program that is installed on the node, and takes no image
     #[arg(long, value_name = "CLASS", default_value = "container")]
     pub class: String,
-    /// Delete the pod some time after its end
+    /// Delete the pod this long after it exits
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub ttl: Option<Duration>,
-    /// A label of the pod
+    /// Set a label on the pod
     #[arg(short, long, value_name = "NAME=VALUE")]
     pub label: Vec<String>,
-    /// When the program is started again: no, on-failure or always
+    /// Restart policy: no, on-failure or always
     #[arg(long, value_name = "POLICY", default_value = "no")]
     pub restart: String,
-    /// When the image is fetched: always, missing or never
+    /// Image pull policy
     #[arg(long, value_name = "POLICY", default_value = "missing", value_parser = ["always", "missing", "never"])]
     pub pull: String,
-    /// Say nothing of the image's download
+    /// Suppress the progress of the image pull
     #[arg(short, long)]
     pub quiet: bool,
-    /// Seconds that the program gets to end by itself [default: 10]
+    /// Grace period before the container is killed, in seconds [default: 10]
     #[arg(long, value_name = "SECONDS")]
     pub stop_timeout: Option<u32>,
     /// What its container may do, and finds around it.
     #[command(flatten)]
     pub settings: ContainerSettings,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
-    /// Print the pod like this, and do not wait for it
+    /// Print the pod in this format, and do not wait for it
     #[arg(short, long, value_enum, value_name = "FORMAT")]
     pub output: Option<Format>,
-    /// The image, and what it is to run; all that follows the image belongs to the program
+    /// The image and the command; everything after the image is passed to the container
     #[arg(
         required = true,
         trailing_var_arg = true,
@@ -123,43 +124,43 @@ pub struct Run {
 /// The options of `run` that are needed less often.
 #[derive(Debug, Clone, Args)]
 pub struct ContainerSettings {
-    /// Let it do all that root may on the node, where the namespace allows that
+    /// Give the container all privileges of root on the node, if the namespace allows it
     #[arg(long)]
     pub privileged: bool,
-    /// A capability more: NET_ADMIN, or ALL
+    /// Add a Linux capability: NET_ADMIN, or ALL
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub cap_add: Vec<String>,
-    /// A capability less
+    /// Drop a Linux capability
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub cap_drop: Vec<String>,
-    /// no-new-privileges, or seccomp=unconfined
+    /// Security option: no-new-privileges or seccomp=unconfined
     #[arg(long, value_name = "OPTION")]
     pub security_opt: Vec<String>,
-    /// One more group of the program
+    /// Add a supplementary group ID
     #[arg(long, value_name = "NUMBER")]
     pub group_add: Vec<u32>,
-    /// Let nobody change the image's files
+    /// Mount the root filesystem read-only
     #[arg(long)]
     pub read_only: bool,
-    /// An empty folder in memory
-    #[arg(long, value_name = "FOLDER[:size=BYTES]")]
+    /// Mount a tmpfs directory
+    #[arg(long, value_name = "DIR[:size=BYTES]")]
     pub tmpfs: Vec<String>,
-    /// The size of /dev/shm: 1g
+    /// Size of /dev/shm: 1g
     #[arg(long, value_name = "BYTES")]
     pub shm_size: Option<String>,
-    /// A limit of the program: nofile=1024:4096
+    /// Set a resource limit (ulimit): nofile=1024:4096
     #[arg(long, value_name = "NAME=SOFT[:HARD]")]
     pub ulimit: Vec<String>,
-    /// Its host name [default: the name of the pod]
+    /// Host name of the container [default: the name of the pod]
     #[arg(short, long, value_name = "NAME")]
     pub hostname: Option<String>,
-    /// One more line of its /etc/hosts
+    /// Add an entry to /etc/hosts
     #[arg(long, value_name = "NAME:ADDRESS")]
     pub add_host: Vec<String>,
-    /// Whether an init is process 1, which passes signals on and reaps [default: true]
+    /// Run an init as PID 1 that forwards signals and reaps processes [default: true]
     #[arg(long, value_name = "BOOL", num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub init: Option<bool>,
-    /// The signal that stops it [default: the image's, or TERM]
+    /// Signal that stops the container [default: the image's, or TERM]
     #[arg(long, value_name = "SIGNAL")]
     pub stop_signal: Option<String>,
 }
@@ -167,16 +168,16 @@ pub struct ContainerSettings {
 /// Which pods to show.
 #[derive(Debug, Clone, Args)]
 pub struct Ps {
-    /// Also those that have ended or do not run yet
+    /// Include pods that have exited or are not running yet
     #[arg(short, long)]
     pub all: bool,
-    /// Only their names
+    /// Print only names
     #[arg(short, long)]
     pub quiet: bool,
-    /// Only some: name=TEXT, label=NAME[=VALUE], status=WORD or node=NAME
+    /// Filter by name=TEXT, label=NAME[=VALUE], status=WORD or node=NAME
     #[arg(short, long, value_name = "WHAT=VALUE")]
     pub filter: Vec<String>,
-    /// In all namespaces
+    /// Across all namespaces
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
 }
@@ -187,7 +188,7 @@ pub struct Stop {
     /// The pods
     #[arg(required = true, value_name = "POD")]
     pub pods: Vec<String>,
-    /// Seconds that a program gets to end by itself [default: what its pod says]
+    /// Grace period before the container is killed, in seconds [default: the pod's]
     #[arg(short = 't', long = "time", value_name = "SECONDS")]
     pub grace: Option<u32>,
 }
@@ -195,24 +196,24 @@ pub struct Stop {
 /// Whose program to join.
 #[derive(Debug, Clone, Args)]
 pub struct Attach {
-    /// The pod
+    /// The pod, or a workload or Service to use a ready pod of: deployment/web
     pub pod: String,
-    /// Its container; only needed when it has several
+    /// Container name; needed only if the pod has several
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub container: String,
-    /// The keys with which one leaves a program that has a terminal; it goes on
+    /// Key sequence that detaches from a TTY; the process keeps running
     #[arg(long, value_name = "KEYS", default_value = DETACH_KEYS)]
     pub detach_keys: DetachKeys,
-    /// Only read what the program writes
+    /// Do not attach standard input
     #[arg(long)]
     pub no_stdin: bool,
-    /// Ctrl-C and other signals go to the program; else Ctrl-C leaves it
+    /// Forward Ctrl-C and other signals to the process; without it, Ctrl-C detaches
     #[arg(long)]
     pub sig_proxy: bool,
-    /// A program that exec has started and somebody has left, by the name that was said then
+    /// Resume a detached `exec` session, by the name that was printed on detaching
     #[arg(long, value_name = "NAME", value_parser = super::not_blank)]
     pub session: Option<String>,
-    /// When the connection is lost: look for the program (for an hour), kill it, or look for a TIME
+    /// On a lost connection: keep the process and reconnect (for an hour, or for TIME), or kill it
     #[arg(long, value_name = "keep|kill|TIME", default_value = "keep")]
     pub on_disconnect: OnDisconnect,
 }
@@ -223,7 +224,7 @@ pub struct Kill {
     /// The pods
     #[arg(required = true, value_name = "POD")]
     pub pods: Vec<String>,
-    /// Its name or number
+    /// Signal name or number
     #[arg(short, long, value_name = "SIGNAL", default_value = "KILL")]
     pub signal: String,
 }
@@ -231,14 +232,14 @@ pub struct Kill {
 /// Whose use of processors and memory to show.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Top {
-    /// What pods use
+    /// Show CPU and memory usage of pods
     #[command(alias = "pod")]
     Pods {
-        /// In all namespaces
+        /// Across all namespaces
         #[arg(short = 'A', long)]
         all_namespaces: bool,
     },
-    /// What nodes use, with everything that runs on them
+    /// Show CPU and memory usage of nodes, including everything that runs on them
     #[command(alias = "node")]
     Nodes,
 }
@@ -249,16 +250,16 @@ pub struct Start {
     /// The pods
     #[arg(required = true, value_name = "POD")]
     pub pods: Vec<String>,
-    /// Show what the program writes, and end with its exit code
+    /// Attach to the output, and exit with the container's exit code
     #[arg(short, long)]
     pub attach: bool,
-    /// The same, and pass on what is typed here
+    /// Attach standard input, too
     #[arg(short, long)]
     pub interactive: bool,
-    /// The keys with which one leaves a program that has a terminal; it goes on
+    /// Key sequence that detaches from a TTY; the process keeps running
     #[arg(long, value_name = "KEYS", default_value = DETACH_KEYS)]
     pub detach_keys: DetachKeys,
-    /// When the connection is lost: look for the program (for an hour), kill it, or look for a TIME
+    /// On a lost connection: keep the process and reconnect (for an hour, or for TIME), or kill it
     #[arg(long, value_name = "keep|kill|TIME", default_value = "keep")]
     pub on_disconnect: OnDisconnect,
 }
@@ -269,7 +270,7 @@ pub struct Remove {
     /// The pods
     #[arg(required = true, value_name = "POD")]
     pub pods: Vec<String>,
-    /// Also when they run: their programs are killed; a pod that is not there is no failure
+    /// Kill and remove running pods, and ignore pods that do not exist
     #[arg(short, long)]
     pub force: bool,
 }
@@ -277,7 +278,7 @@ pub struct Remove {
 /// What to show in full.
 #[derive(Debug, Clone, Args)]
 pub struct Inspect {
-    /// The pods, or KIND/NAME of something else
+    /// The pods, or KIND/NAME of other objects
     #[arg(required = true, value_name = "POD")]
     pub what: Vec<String>,
 }

@@ -8,7 +8,7 @@ pub struct Explain {
     /// A kind, or a field of it: pods, pod.spec.containers
     #[arg(value_name = "KIND[.FIELD...]")]
     pub what: String,
-    /// Show all that is in it, without the explanations
+    /// List all nested fields, without descriptions
     #[arg(long)]
     pub recursive: bool,
 }

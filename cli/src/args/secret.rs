@@ -7,17 +7,17 @@ use clap::{Args, Subcommand};
 /// Secrets, and the keys that seal them.
 #[derive(Debug, Subcommand)]
 pub enum Secrets {
-    /// Make a secret from files or standard input
+    /// Create a Secret from files or standard input
     Create(CreateSecret),
-    /// Put a fresh key on top of a file of sealing keys, which is made if it is not there; asks no server
+    /// Add a new encryption key at the top of a sealing key file, which is created if missing; works offline
     NewKey {
-        /// The file, as every server reads it
+        /// The sealing key file that every server reads
         #[arg(long, value_name = "FILE")]
         file: PathBuf,
     },
-    /// Seal all secrets anew with the newest key of the servers' files
+    /// Re-encrypt all Secrets with the newest key in the servers' files
     RotateKey {
-        /// How long to wait for the end; the servers go on also without
+        /// How long to wait for completion; the servers continue regardless
         #[arg(long, value_name = "TIME", default_value = "10m", value_parser = humantime::parse_duration)]
         wait: Duration,
     },
@@ -29,13 +29,13 @@ pub enum Secrets {
 pub struct CreateSecret {
     /// Its name
     pub name: String,
-    /// What it is for
+    /// Type of the Secret
     #[arg(long = "type", value_name = "WORD", default_value = "Opaque")]
     pub kind: String,
-    /// A file whose content is a value, under the file's name or under KEY; may be repeated
+    /// A file to store under its name or under KEY; may be repeated
     #[arg(long, value_name = "[KEY=]FILE")]
     pub from_file: Vec<String>,
-    /// The key whose value is read from standard input, without its last line break
+    /// Key whose value is read from standard input, without the trailing newline
     #[arg(long, value_name = "KEY")]
     pub from_stdin: Option<String>,
 }

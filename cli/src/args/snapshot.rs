@@ -9,47 +9,47 @@ use super::Answer;
 /// The whole registry in a file
 #[derive(Debug, Subcommand)]
 pub enum Snapshot {
-    /// Save everything acknowledged so far into a file, and check the file
+    /// Save all acknowledged writes to a snapshot file, and verify it
     Save {
-        /// The file to write; must not be there. With --keep the folder for it
+        /// The file to write, which must not exist; with --keep, its directory
         file: PathBuf,
-        /// Name the file by its time, and delete the oldest ones of the folder that were named so, but for this many
+        /// Name the file by its timestamp, and keep only the newest N files so named in the directory
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         keep: Option<u32>,
-        /// Take what this data folder of a server holds and ask no server: for when a majority is lost for good. Its server must not run
+        /// Read a stopped server's data directory instead of querying the cluster, after a permanent loss of quorum
         #[arg(long, value_name = "DIR", conflicts_with = "keep")]
         data_dir: Option<PathBuf>,
     },
-    /// Check every byte of a file and show what it holds; asks no server
+    /// Verify the integrity of a snapshot file and show its contents; works offline
     Verify {
-        /// The file
+        /// The snapshot file
         file: PathBuf,
-        /// How to write it
+        /// Output format
         #[arg(short, long, value_enum, default_value_t)]
         output: Answer,
     },
-    /// Make the data folder of one fresh server from a file; the cluster begins a new incarnation with it
+    /// Restore a snapshot into the data directory of one new server; this starts a new incarnation of the cluster
     Restore(RestoreSnapshot),
 }
 
 /// A server to be made from a snapshot.
 #[derive(Debug, Clone, Args)]
 pub struct RestoreSnapshot {
-    /// The file
+    /// The snapshot file
     pub file: PathBuf,
-    /// The data folder to make; must be empty or missing
+    /// Data directory to create; must be empty or not exist
     #[arg(long, value_name = "DIR")]
     pub data_dir: PathBuf,
-    /// Id of the server; no server of the cluster may ever have had it
+    /// ID of the server; must never have been used in the cluster
     #[arg(long, value_name = "N")]
     pub id: u64,
     /// Name of the server
     #[arg(long)]
     pub name: String,
-    /// Where other servers will reach it
+    /// Advertised address for other servers
     #[arg(long, value_name = "HOST:PORT")]
     pub peer: String,
-    /// Where clients will reach it
+    /// Advertised address for clients
     #[arg(long, value_name = "HOST:PORT")]
     pub api: String,
 }

@@ -9,53 +9,52 @@ use super::not_blank;
 /// Bearer tokens, and tokens with which machines join.
 #[derive(Debug, Subcommand)]
 pub enum Tokens {
-    /// Make a token; it is shown this once
+    /// Create a token; it is shown only once
     Create(CreateToken),
-    /// Show the join tokens that are kept, and what is left of each
+    /// List join tokens, with their remaining uses and lifetime
     List,
-    /// End a token before its time, on every server at once
+    /// Revoke a token on all servers at once
     Revoke(RevokeToken),
 }
 
 /// A token to be made.
 #[derive(Debug, Clone, Args)]
 pub struct CreateToken {
-    /// For machines that join as nodes: bossctl node join
+    /// Create a join token for nodes: bossctl node join
     #[arg(long = "node", id = "for_nodes", required_unless_present_any = ["control_plane", "service_account", "user"])]
     pub for_nodes: bool,
-    /// For one machine that joins as a server: bossctl cluster join (`--server` names the servers to ask, here as in
-    /// every command)
+    /// Create a join token for one server: bossctl cluster join (`--server` is the global option here, too)
     // clap gives a command the options of all commands by their names, so that this one cannot be called `--server`.
     #[arg(long, conflicts_with = "for_nodes")]
     pub control_plane: bool,
-    /// For programs that act as this service account of the namespace
+    /// Create a token for this ServiceAccount of the namespace
     #[arg(long, value_name = "NAME", conflicts_with_all = ["for_nodes", "control_plane", "user"], value_parser = not_blank)]
     pub service_account: Option<String>,
-    /// Good only as long as this pod of the namespace stands
+    /// Bind the token to this pod of the namespace: valid only while it exists
     #[arg(long, value_name = "NAME", requires = "service_account", value_parser = not_blank)]
     pub pod: Option<String>,
-    /// For this user; needs the right to impersonate users
+    /// Create a token for this user; needs the permission to impersonate users
     #[arg(long, value_name = "NAME", conflicts_with_all = ["for_nodes", "control_plane"], value_parser = not_blank)]
     pub user: Option<String>,
-    /// A group of the user; needs the right to impersonate it; may be repeated
+    /// A group of the user; needs the permission to impersonate it; may be repeated
     #[arg(long, value_name = "NAME", requires = "user", value_parser = not_blank)]
     pub group: Vec<String>,
-    /// The one name that the node is to have
+    /// The only name that a node may join under
     #[arg(long, value_name = "NAME", requires = "for_nodes", conflicts_with = "name_prefix", value_parser = not_blank)]
     pub name: Option<String>,
-    /// How the names of the nodes begin
+    /// Required prefix of the nodes' names
     #[arg(long, value_name = "PREFIX", requires = "for_nodes", value_parser = not_blank)]
     pub name_prefix: Option<String>,
     /// How many nodes may join with it
     #[arg(long, value_name = "COUNT", requires = "for_nodes", default_value_t = 1)]
     pub uses: u32,
-    /// The server that joins takes the place of this one
+    /// ID of the server that the joining one replaces
     #[arg(long, value_name = "SERVER_ID", requires = "control_plane")]
     pub replaces: Option<u64>,
-    /// How long it is good for
+    /// Lifetime of the token
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = humantime::parse_duration)]
     pub expires: Duration,
-    /// The file to write it to, for its owner only [default: standard output]
+    /// Output file, readable only by its owner [default: standard output]
     #[arg(long, value_name = "FILE")]
     pub out: Option<PathBuf>,
 }
@@ -63,10 +62,10 @@ pub struct CreateToken {
 /// End a token before its time.
 #[derive(Debug, Clone, Args)]
 pub struct RevokeToken {
-    /// Its id: that of a join token, as the list shows it or its beginning, else the whole jti of a bearer token
+    /// ID of a join token as in the list, or a prefix of it; or the complete jti of a bearer token
     #[arg(value_name = "ID", value_parser = not_blank)]
     pub id: String,
-    /// Why, for who looks later
+    /// Reason to record with the revocation
     #[arg(long, default_value = "")]
     pub reason: String,
 }
@@ -77,7 +76,7 @@ pub struct RevokeSubject {
     /// A user, system:serviceaccount:NAMESPACE:NAME or system:node:NAME
     #[arg(value_name = "USER", value_parser = not_blank)]
     pub user: String,
-    /// Why, for who looks later
+    /// Reason to record with the revocation
     #[arg(long, default_value = "")]
     pub reason: String,
 }

@@ -6,29 +6,29 @@ use clap::{Args, ValueEnum};
 
 use super::Answer;
 
-/// Check from outside that the cluster keeps its promises.
+/// Check the cluster's consistency guarantees as a client.
 ///
-/// Clients write, read and watch objects in scratch namespaces through every server, remember what they were told, and
-/// judges look whether one order of events explains all of it. The namespaces are removed at any end but a kill -9; what
-/// that leaves, the next run removes after an hour.
+/// Clients write, read and watch objects in temporary namespaces through every server and record the history, which is then
+/// checked for linearizability. The namespaces are deleted on exit, except after a kill -9; a later run deletes those after an
+/// hour.
 ///
 /// The verdict is `valid` (exit code 0), `invalid` with an explanation (1), or `unknown` when too little was seen to say
-/// (5). The caller needs the right to create and delete namespaces and service accounts.
+/// (5). The caller needs the permission to create and delete namespaces and service accounts.
 #[derive(Debug, Clone, Args)]
 pub struct Verify {
-    /// The servers to ask [default: those of the context]
+    /// API servers to test [default: those of the context]
     #[arg(long, value_name = "HOST:PORT", value_delimiter = ',')]
     pub endpoints: Vec<String>,
-    /// From the first call to the last
+    /// Duration of the test
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = humantime::parse_duration)]
     pub duration: Duration,
-    /// Clients of registers, beside two of a set and one of transactions
+    /// Clients of the register workload, in addition to two for a set and one for transactions
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u64).range(1..=64))]
     pub clients: u64,
     /// Operations per second of all clients together [default: as many as possible; 5 with --canary]
     #[arg(long, value_name = "N", value_parser = positive)]
     pub rate: Option<f64>,
-    /// What to do to the servers meanwhile, one after the other, by calling the hook
+    /// Faults to inject through the hook, into one server after the other
     #[arg(
         long,
         value_enum,
@@ -40,16 +40,16 @@ pub struct Verify {
     /// A program that is called with `pause`, `resume` or `restart` and a server's HOST:PORT; it returns when that is done
     #[arg(long, value_name = "PROGRAM")]
     pub hook: Option<PathBuf>,
-    /// Where the choices of the clients come from [default: another one each time]
+    /// Random seed of the clients [default: a new one each time]
     #[arg(long, value_name = "N")]
     pub seed: Option<u64>,
-    /// Keep the history in this file, one line of JSON for each event
+    /// Write the history to this file, one line of JSON per event
     #[arg(long, value_name = "FILE", conflicts_with = "canary")]
     pub history: Option<PathBuf>,
-    /// Go on for ever at a low rate, one run after the other, and offer metrics at this loopback address
+    /// Run continuously at a low rate, and serve metrics at this loopback address
     #[arg(long, value_name = "ADDR:PORT", conflicts_with_all = ["hook", "seed"], value_parser = loopback)]
     pub canary: Option<SocketAddr>,
-    /// How to write the result
+    /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub output: Answer,
 }
@@ -57,12 +57,12 @@ pub struct Verify {
 /// What is done to the servers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, ValueEnum)]
 pub enum Faults {
-    /// Nothing.
+    /// No faults.
     #[default]
     None,
-    /// Each is paused for a moment.
+    /// Pause each server briefly.
     Pause,
-    /// Each is restarted.
+    /// Restart each server.
     Restart,
 }
 

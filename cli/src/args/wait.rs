@@ -9,25 +9,26 @@ use crate::output::Path;
 /// What to wait for, and of which objects.
 #[derive(Debug, Clone, Args)]
 pub struct Wait {
-    /// KIND NAME..., or KIND/NAME...; KIND alone with --selector, --field-selector or --all
+    /// KIND NAME..., or KIND/NAME...; KIND alone with --selector, --field-selector or --all; without --for, names of pods
     #[arg(required_unless_present = "files", value_name = "KIND NAME...")]
     pub what: Vec<String>,
-    /// The objects of these manifests
+    /// Use the objects in these manifests
     #[arg(short, long = "filename", value_name = "FILE", requires = "goal", conflicts_with_all = ["what", "labels", "fields", "all"])]
     pub files: Vec<PathBuf>,
-    /// condition=NAME[=VALUE], jsonpath=PATH[=VALUE], delete or create; --timeout says for how long
+    /// condition=NAME[=VALUE], jsonpath=PATH[=VALUE], delete or create, within --timeout. Without it, wait for pods to exit and
+    /// print their exit codes; then there is no default timeout
     #[arg(long = "for", value_name = "GOAL")]
     pub goal: Option<Goal>,
-    /// Those with such labels: app=web,tier!=db
+    /// Label selector: app=web,tier!=db
     #[arg(short = 'l', long = "selector", value_name = "LABELS", requires = "goal")]
     pub labels: Option<String>,
-    /// Those with such fields: status.phase=Pending
+    /// Field selector: status.phase=Pending
     #[arg(long = "field-selector", value_name = "FIELDS", requires = "goal")]
     pub fields: Option<String>,
-    /// All of the kind in the namespace
+    /// Select all objects of the kind in the namespace
     #[arg(long, requires = "goal")]
     pub all: bool,
-    /// Select in all namespaces
+    /// Select across all namespaces
     #[arg(short = 'A', long, requires = "goal")]
     pub all_namespaces: bool,
 }

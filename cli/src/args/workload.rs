@@ -10,24 +10,24 @@ use crate::output::Format;
 /// New templates of workloads, and the way back.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Rollout {
-    /// Wait until every pod has the current template; ends with 1 when the rollout does not come further
+    /// Wait until the rollout is complete; exit code 1 if it makes no progress
     Status(RolloutStatus),
-    /// Show the templates that a workload can go back to
+    /// List the revisions of a workload
     History {
         /// The workload.
         #[command(flatten)]
         workload: Workload,
-        /// Show the whole template of this revision
+        /// Show the pod template of this revision
         #[arg(long, value_name = "NUMBER")]
         revision: Option<u64>,
     },
-    /// Go back to the template before, or to that of a revision
+    /// Roll back to the previous revision, or to a given one
     Undo(UndoRollout),
-    /// Let changes of the template wait
+    /// Pause a rollout: changes of the template are not rolled out
     Pause(Workload),
-    /// Begin with the changes that wait
+    /// Resume a paused rollout
     Resume(Workload),
-    /// Replace every pod by a new one, step by step
+    /// Replace all pods in a rolling restart
     Restart(Workloads),
 }
 
@@ -45,10 +45,10 @@ pub struct Workloads {
     /// KIND NAME..., or KIND/NAME...; KIND alone with --selector or --all
     #[arg(required = true, value_name = "KIND NAME")]
     pub what: Vec<String>,
-    /// Those with such labels: app=web,tier!=db
+    /// Label selector: app=web,tier!=db
     #[arg(short = 'l', long = "selector", value_name = "LABELS", value_parser = selector)]
     pub labels: Option<String>,
-    /// All of the kind in the namespace
+    /// Select all objects of the kind in the namespace
     #[arg(long, conflicts_with = "labels")]
     pub all: bool,
 }
@@ -59,7 +59,7 @@ pub struct RolloutStatus {
     /// The workload.
     #[command(flatten)]
     pub workload: Workload,
-    /// Say how far it is and do not wait
+    /// Print the progress and do not wait
     #[arg(long)]
     pub no_wait: bool,
     /// As for kubectl: --watch=false is --no-wait
@@ -76,10 +76,10 @@ pub struct UndoRollout {
     /// The workload.
     #[command(flatten)]
     pub workload: Workload,
-    /// The revision, as `rollout history` shows it; 0 is the one before
+    /// Revision as in `rollout history`; 0 is the previous one
     #[arg(long, value_name = "NUMBER", default_value_t = 0)]
     pub to_revision: u64,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
 }
@@ -90,13 +90,13 @@ pub struct Scale {
     /// The workloads.
     #[command(flatten)]
     pub workloads: Workloads,
-    /// Pods that are wanted
+    /// Desired number of replicas
     #[arg(long, value_name = "NUMBER")]
     pub replicas: u32,
-    /// Only if so many are wanted now
+    /// Scale only if this is the current desired number
     #[arg(long, value_name = "NUMBER")]
     pub current_replicas: Option<u32>,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
 }
@@ -107,10 +107,10 @@ pub struct Expose {
     /// The workload, pod or service.
     #[command(flatten)]
     pub workload: Workload,
-    /// Where the service listens; several with commas [default: the ports that the containers name]
+    /// Ports of the Service, separated by commas [default: the containers' ports]
     #[arg(long, value_name = "NUMBER", value_delimiter = ',')]
     pub port: Vec<u32>,
-    /// The port of the pods, by number or name [default: the same]
+    /// Port on the pods, by number or name [default: the same as --port]
     #[arg(long, value_name = "PORT", default_value = "", hide_default_value = true)]
     pub target_port: String,
     /// ClusterIP, NodePort or LoadBalancer
@@ -119,16 +119,16 @@ pub struct Expose {
     /// TCP or UDP
     #[arg(long, value_name = "PROTOCOL", default_value = "TCP")]
     pub protocol: String,
-    /// The name of the service [default: that of what is exposed]
+    /// Name of the Service [default: that of the exposed object]
     #[arg(long, value_name = "NAME")]
     pub name: Option<String>,
-    /// None for a name that means the pods themselves
+    /// Cluster IP; None creates a headless Service
     #[arg(long, value_name = "ADDRESS", default_value = "", hide_default_value = true)]
     pub cluster_ip: String,
-    /// ClientIP: connections of one address reach one pod
+    /// ClientIP sends all connections from one address to the same pod
     #[arg(long, value_name = "KIND", default_value = "", hide_default_value = true)]
     pub session_affinity: String,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
 }
@@ -136,17 +136,17 @@ pub struct Expose {
 /// Parts of templates.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Set {
-    /// Give containers another image
+    /// Update the image of containers
     Image(SetImage),
-    /// Set or take away variables of containers
+    /// Set or remove environment variables of containers
     Env {
-        /// KIND/NAME, then NAME=VALUE for each variable, or NAME- to take it away
+        /// KIND/NAME, then NAME=VALUE for each variable, or NAME- to remove it
         #[arg(required = true, num_args = 2.., value_name = "KIND/NAME NAME=VALUE...")]
         what: Vec<String>,
-        /// The container; * is all of them
+        /// Container name; * selects all
         #[arg(short, long, value_name = "NAME", default_value = "*")]
         containers: String,
-        /// Do everything but the commit
+        /// Validate the request without persisting anything
         #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
         dry_run: DryRun,
     },
@@ -155,10 +155,10 @@ pub enum Set {
 /// Which containers get which image.
 #[derive(Debug, Clone, Args)]
 pub struct SetImage {
-    /// KIND/NAME, then CONTAINER=IMAGE for each container; * is all of them
+    /// KIND/NAME, then CONTAINER=IMAGE for each container; * selects all
     #[arg(required = true, num_args = 2.., value_name = "KIND/NAME CONTAINER=IMAGE...")]
     pub what: Vec<String>,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
 }
@@ -178,7 +178,7 @@ pub struct Create {
 /// A workload that needs no file, or something that workloads need.
 #[derive(Debug, Clone, Subcommand)]
 pub enum CreateWorkload {
-    /// Pods that are kept running
+    /// Create a Deployment
     #[command(alias = "deploy")]
     Deployment {
         /// What it is called.
@@ -187,14 +187,14 @@ pub enum CreateWorkload {
         /// What they run.
         #[command(flatten)]
         program: Program,
-        /// Pods that are wanted
+        /// Desired number of replicas
         #[arg(long, value_name = "NUMBER", default_value_t = 1)]
         replicas: u32,
-        /// Where the program listens
+        /// Port that the container listens on
         #[arg(long, value_name = "NUMBER")]
         port: Option<u16>,
     },
-    /// A pod that runs to its end
+    /// Create a Job
     Job {
         /// What it is called.
         #[command(flatten)]
@@ -202,11 +202,11 @@ pub enum CreateWorkload {
         /// What it runs.
         #[command(flatten)]
         program: Program,
-        /// Run the job of a cron job now
+        /// Create the Job from a CronJob's template
         #[arg(long, value_name = "cronjob/NAME", conflicts_with_all = ["image", "command"])]
         from: Option<String>,
     },
-    /// Jobs at certain times
+    /// Create a CronJob
     #[command(name = "cronjob", alias = "cj")]
     CronJob {
         /// What it is called.
@@ -215,26 +215,26 @@ pub enum CreateWorkload {
         /// What they run.
         #[command(flatten)]
         program: Program,
-        /// Minute, hour, day, month and weekday: '30 8 * * 1-5'
+        /// Cron schedule (minute, hour, day, month, weekday): '30 8 * * 1-5'
         #[arg(long, value_name = "LINE")]
         schedule: String,
     },
-    /// A namespace
+    /// Create a namespace
     #[command(alias = "ns")]
     Namespace(New),
-    /// An account for which pods speak
+    /// Create a ServiceAccount for pods to run as
     #[command(name = "serviceaccount", alias = "sa")]
     ServiceAccount(New),
-    /// Settings for pods; secrets are made by `bossctl secret create`
+    /// Create a ConfigMap; for Secrets see `bossctl secret create`
     #[command(name = "configmap", alias = "cm")]
     ConfigMap {
         /// What it is called.
         #[command(flatten)]
         new: New,
-        /// A value; may be repeated
+        /// A key and its literal value; may be repeated
         #[arg(long, value_name = "KEY=VALUE")]
         from_literal: Vec<String>,
-        /// A file whose content is a value, under the file's name or under KEY, or a folder of such files; may be repeated
+        /// A file to store under its name or under KEY, or a directory of such files; may be repeated
         #[arg(long, value_name = "[KEY=]FILE")]
         from_file: Vec<String>,
     },
@@ -253,10 +253,10 @@ pub struct New {
     /// Its name
     #[arg(value_name = "NAME")]
     pub name: String,
-    /// Show the object: with --dry-run=client, yaml is a manifest to apply
+    /// Print the object; with --dry-run=client, yaml gives a manifest to apply
     #[arg(short, long, value_enum, value_name = "FORMAT")]
     pub output: Option<Format>,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
 }
@@ -264,10 +264,10 @@ pub struct New {
 /// What a new workload runs.
 #[derive(Debug, Clone, Args)]
 pub struct Program {
-    /// The image; without one a program of the node runs as a process
+    /// Container image; without one, a program that is installed on the node runs as a process
     #[arg(long, value_name = "IMAGE")]
     pub image: Option<String>,
-    /// The program and its arguments
+    /// The command and its arguments
     #[arg(last = true, value_name = "COMMAND")]
     pub command: Vec<String>,
 }

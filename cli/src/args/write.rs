@@ -14,12 +14,12 @@ pub(super) const FIELD_MANAGER: &str = "bossctl";
 /// Whether to commit.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum DryRun {
-    /// Commit.
+    /// Persist the change.
     #[default]
     None,
-    /// The servers do everything but the commit.
+    /// The servers process the request without persisting it.
     Server,
-    /// The same; but `create KIND NAME` asks no server.
+    /// Like server, but `create KIND NAME` contacts no server.
     Client,
 }
 
@@ -40,12 +40,12 @@ impl DryRun {
 /// What becomes of the objects that name a deleted one as their owner.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, ValueEnum)]
 pub enum Cascade {
-    /// They are deleted afterwards.
+    /// Delete the dependents afterwards.
     #[default]
     Background,
-    /// They are deleted first.
+    /// Delete the dependents first.
     Foreground,
-    /// They stay.
+    /// Keep the dependents.
     Orphan,
 }
 
@@ -62,22 +62,22 @@ impl From<Cascade> for Propagation {
 /// Files with manifests.
 #[derive(Debug, Clone, Args)]
 pub struct Apply {
-    /// A file, a folder with .yaml, .yml and .json files, or - for standard input; may be repeated
+    /// A file, a directory with .yaml, .yml and .json files, or - for standard input; may be repeated
     #[arg(short, long = "filename", required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Read the folders in folders, too
+    /// Read directories recursively
     #[arg(short = 'R', long)]
     pub recursive: bool,
     /// As for kubectl; the servers always merge
     #[arg(long, hide = true)]
     pub server_side: bool,
-    /// Who owns the fields of the manifests
+    /// Field manager that owns the applied fields
     #[arg(long, value_name = "NAME", default_value = FIELD_MANAGER)]
     pub field_manager: String,
-    /// Take fields over that others own
+    /// Take ownership of fields that other managers own
     #[arg(long)]
     pub force_conflicts: bool,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
 }
@@ -101,10 +101,10 @@ impl Apply {
 /// Files with whole objects.
 #[derive(Debug, Clone, Args)]
 pub struct Whole {
-    /// A file, a folder with .yaml, .yml and .json files, or - for standard input; may be repeated
+    /// A file, a directory with .yaml, .yml and .json files, or - for standard input; may be repeated
     #[arg(short, long = "filename", required = true, value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
 }
@@ -121,16 +121,16 @@ pub struct Patch {
     /// A file with the patch, or - for standard input
     #[arg(long, value_name = "FILE", conflicts_with = "patch")]
     pub patch_file: Option<PathBuf>,
-    /// How the patch is read [default: merge]
+    /// Type of the patch [default: merge]
     #[arg(long, value_enum, value_name = "TYPE")]
     pub r#type: Option<patch::Type>,
-    /// Patch the status alone
+    /// Patch only the status
     #[arg(long)]
     pub status: bool,
-    /// Who owns what is changed
+    /// Field manager that owns the changed fields
     #[arg(long, value_name = "NAME", default_value = "bossctl-patch")]
     pub field_manager: String,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
 }
@@ -141,7 +141,7 @@ pub struct Txn {
     /// A file with compare, then and else, or - for standard input; docs/examples/txn.yaml shows one
     #[arg(short, long = "filename", value_name = "FILE")]
     pub file: PathBuf,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
 }
@@ -156,40 +156,40 @@ pub struct Delete {
         value_name = "KIND NAME..."
     )]
     pub what: Vec<String>,
-    /// The objects of these manifests, last ones first
+    /// Delete the objects in these manifests, in reverse order
     #[arg(short, long = "filename", value_name = "FILE")]
     pub files: Vec<PathBuf>,
-    /// Those with such labels: app=web,tier!=db
+    /// Label selector: app=web,tier!=db
     #[arg(short = 'l', long = "selector", value_name = "LABELS", conflicts_with = "files", value_parser = selector)]
     pub labels: Option<String>,
-    /// Those with such fields: status.phase=Failed
+    /// Field selector: status.phase=Failed
     #[arg(long = "field-selector", value_name = "FIELDS", conflicts_with = "files", value_parser = selector)]
     pub fields: Option<String>,
-    /// All of the kind in the namespace
+    /// Select all objects of the kind in the namespace
     #[arg(long, conflicts_with_all = ["files", "labels", "fields"])]
     pub all: bool,
-    /// What becomes of the objects that they own
+    /// How dependent objects are deleted
     #[arg(long, value_enum, default_value_t, value_name = "HOW")]
     pub cascade: Cascade,
-    /// Do everything but the commit
+    /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,
-    /// Do not wait until they are gone
+    /// Do not wait for the deletion to finish
     #[arg(long)]
     pub no_wait: bool,
     /// As for kubectl: --wait=false is --no-wait
     #[arg(long, hide = true, num_args = 0..=1, default_missing_value = "true", require_equals = true)]
     pub wait: Option<bool>,
-    /// Kill their programs at once; the pods of a node that does not answer stay all the same
+    /// Kill containers immediately; pods on an unreachable node still remain
     #[arg(long, visible_alias = "now")]
     pub force: bool,
-    /// How long to wait until they are gone
+    /// How long to wait for the deletion to finish
     #[arg(long, value_name = "TIME", default_value = "2m", value_parser = humantime::parse_duration)]
     pub wait_timeout: Duration,
-    /// Seconds between SIGTERM and SIGKILL, instead of the pod's own
+    /// Seconds between SIGTERM and SIGKILL [default: the pod's grace period]
     #[arg(long, value_name = "SECONDS")]
     pub grace_period: Option<u32>,
-    /// What is not there counts as deleted
+    /// Succeed if an object does not exist
     #[arg(long)]
     pub ignore_not_found: bool,
 }

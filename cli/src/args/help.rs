@@ -1,0 +1,181 @@
+//! Parses the command line, and lays out `--help`: commands in groups, global options apart, examples at the end.
+
+mod examples;
+
+use std::{ffi::OsString, fmt::Write};
+
+use clap::{Command, CommandFactory, FromArgMatches, Parser, error::ErrorKind};
+
+use super::Cli;
+use examples::EXAMPLES;
+
+/// The heading of the options that every command takes.
+pub(super) const GLOBAL_OPTIONS: &str = "Global options";
+
+/// Commands that stand in no group are listed last.
+const GROUPS: [(&str, &str); 7] = [
+    ("Get started", "dev context login logout whoami"),
+    ("Containers", "run ps stop start restart kill rm inspect image"),
+    (
+        "Objects",
+        "apply create get describe edit patch replace delete label annotate diff wait watch txn",
+    ),
+    ("Workloads", "rollout scale expose set"),
+    ("Debugging", "logs exec attach cp port-forward events top why"),
+    ("Nodes and control plane", "node cordon uncordon drain taint cluster bench verify"),
+    ("Security", "auth token secret certs policy audit"),
+];
+
+impl Cli {
+    /// Parses a whole command line. Help is an error, as in clap.
+    pub fn parse_line(mut words: Vec<OsString>) -> Result<Self, clap::Error> {
+        // The layout costs time, which only a command line that gets help or an error spends.
+        let error = match Self::try_parse_from(&words) {
+            Ok(cli) => return Ok(cli),
+            Err(error) => error,
+        };
+        // In `run` it takes a host name; without one it asks for help, as everywhere else.
+        if error.kind() == ErrorKind::InvalidValue
+            && let Some(last) = words.last_mut().filter(|last| *last == "-h")
+        {
+            *last = "--help".into();
+        }
+        Self::from_arg_matches(&laid_out().try_get_matches_from(words)?)
+    }
+}
+
+fn laid_out() -> Command {
+    let root = Cli::command();
+    let header = *root.get_styles().get_header();
+    let template = format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n{}\n{header}{GLOBAL_OPTIONS}:{header:#}\n{{options}}\n\n\
+         Run `bossctl COMMAND --help` for the options of a command, and for examples.{{after-help}}",
+        groups(&root),
+    );
+    EXAMPLES.iter().fold(root.help_template(template), |root, (name, examples)| {
+        root.mut_subcommand(name, |command| {
+            let mut text =
+                command.get_after_help().map(|it| format!("{it}\n\n")).unwrap_or_default();
+            let _ = write!(text, "{header}Examples:{header:#}");
+            for (what, line) in *examples {
+                let _ = write!(text, "\n  # {what}\n  bossctl {name} {line}\n");
+            }
+            command.after_help(text)
+        })
+    })
+}
+
+/// Each group with its commands, after an empty line.
+fn groups(root: &Command) -> String {
+    let (header, literal) = (root.get_styles().get_header(), root.get_styles().get_literal());
+    let visible = || root.get_subcommands().filter(|command| !command.is_hide_set());
+    let width = visible().map(|command| command.get_name().len()).max().unwrap_or_default();
+    let is_grouped = |name: &str| GROUPS.iter().any(|(_, all)| all.split(' ').any(|it| it == name));
+    let others: Vec<&str> = visible().map(Command::get_name).filter(|it| !is_grouped(it)).collect();
+    let others = others.join(" ");
+    let mut text = String::new();
+    for (heading, names) in GROUPS.into_iter().chain([("Other commands", &*others)]) {
+        let _ = writeln!(text, "\n{header}{heading}:{header:#}");
+        for command in names.split(' ').filter_map(|name| root.find_subcommand(name)) {
+            let about = command.get_about().map(ToString::to_string).unwrap_or_default();
+            let _ = writeln!(text, "  {literal}{:width$}{literal:#}  {about}", command.get_name());
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::args;
+
+    fn parse(line: &str) -> Result<Cli, clap::Error> {
+        // Every second part stands in quotes.
+        let words = line.split('\'').enumerate().flat_map(|(index, part)| match index % 2 {
+            0 => part.split_whitespace().collect(),
+            _ => vec![part],
+        });
+        Cli::parse_line(words.take_while(|word| *word != "|").map(OsString::from).collect())
+    }
+
+    fn help(line: &str) -> String {
+        let error = parse(line).unwrap_err();
+        assert_eq!(error.kind(), ErrorKind::DisplayHelp, "{line}: {error}");
+        error.to_string()
+    }
+
+    #[test]
+    fn every_command_is_listed_once_and_global_options_stand_apart() {
+        let (root, text) = (Cli::command(), help("bossctl --help"));
+        for command in root.get_subcommands() {
+            let row = format!("  {}  ", command.get_name());
+            let rows = text.lines().filter(|line| line.starts_with(&row)).count();
+            assert_eq!(rows, usize::from(!command.is_hide_set()), "{row}");
+        }
+        for name in GROUPS.iter().flat_map(|(_, names)| names.split(' ')) {
+            assert!(root.find_subcommand(name).is_some(), "{name}");
+        }
+        let text = help("bossctl logs --help");
+        let (own, global) = text.split_once("Global options:").unwrap();
+        assert!(
+            own.contains("--tail") && !own.contains("--context") && global.contains("--context")
+        );
+    }
+
+    #[test]
+    fn every_example_is_shown_and_parses() {
+        for (name, examples) in EXAMPLES {
+            assert!(help(&format!("bossctl {name} --help")).contains("Examples:"), "{name}");
+            for (_, line) in *examples {
+                if let Err(error) = parse(&format!("bossctl {name} {line}")) {
+                    panic!("{name} {line}: {error}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn help_uses_the_standard_terms() {
+        fn check(command: &mut Command) {
+            let text = command.render_long_help().to_string().to_lowercase();
+            for word in text.split(|c: char| !c.is_alphabetic()) {
+                let is_paraphrase = matches!(
+                    word,
+                    "folder"
+                        | "folders"
+                        | "desk"
+                        | "rights"
+                        | "authority"
+                        | "believed"
+                        | "somebody"
+                );
+                // The default of `policy test --user` is a value, not a term.
+                let is_value = word == "somebody" && command.get_name() == "test";
+                assert!(!is_paraphrase || is_value, "{}: {word}", command.get_name());
+            }
+            command.get_subcommands_mut().for_each(check);
+        }
+        check(&mut laid_out());
+    }
+
+    #[test]
+    fn in_run_h_sets_the_host_name_and_asks_for_help_without_one() {
+        for line in ["bossctl run -h db debian", "bossctl run -ih db debian ls -h"] {
+            let args::Command::Run(run) = parse(line).unwrap().command else { panic!("{line}") };
+            assert_eq!(run.settings.hostname.as_deref(), Some("db"));
+        }
+        for line in ["bossctl run -h", "bossctl -n a run --rm -h", "bossctl run --help"] {
+            assert!(help(line).contains("--hostname"), "{line}");
+        }
+        assert_ne!(parse("bossctl run -h db").unwrap_err().exit_code(), 0);
+    }
+
+    #[test]
+    fn wait_needs_a_goal_for_a_selection() {
+        assert!(parse("bossctl wait web db").is_ok());
+        for selection in ["pods -l a=b", "pods --all", "-f x.yaml"] {
+            let error = parse(&format!("bossctl wait {selection}")).unwrap_err();
+            assert!(error.to_string().contains("--for"), "{error}");
+        }
+    }
+}

@@ -1,0 +1,188 @@
+//! The examples at the end of each command's `--help`.
+
+/// What an example does, and its words after the command's name.
+type Example = (&'static str, &'static str);
+
+/// By the name of the command.
+pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
+    (
+        "run",
+        &[
+            ("Run a command and delete the pod afterwards", "--rm debian date"),
+            ("Open a shell", "-it --rm debian bash"),
+            (
+                "Run a server in the background, on port 8080 of its node",
+                "-d --name web -p 8080:80 nginx",
+            ),
+            ("Keep data in a named volume", "-d --name cache -v cache-data:/data redis"),
+            ("Print the manifest instead of running it", "--dry-run -o yaml nginx"),
+        ],
+    ),
+    (
+        "ps",
+        &[
+            ("List all pods, including exited ones", "-a"),
+            ("Print the names of the pods with a label", "-q --filter label=app=web"),
+        ],
+    ),
+    ("stop", &[("Stop a pod, and kill it after 30 seconds", "-t 30 web")]),
+    ("start", &[("Start a pod and attach to it", "-ai shell")]),
+    ("restart", &[("Restart two pods", "web cache")]),
+    ("kill", &[("Make a server reload its configuration", "-s HUP web")]),
+    ("rm", &[("Remove a pod even if it is running", "-f web")]),
+    ("inspect", &[("Show a pod as JSON", "web")]),
+    (
+        "attach",
+        &[
+            ("Attach to a pod; Ctrl-P Ctrl-Q detaches from a TTY", "shell"),
+            ("Follow the output of a Deployment's pod", "--no-stdin deployment/web"),
+        ],
+    ),
+    (
+        "exec",
+        &[
+            ("Run a command in a pod", "web -- ls /etc"),
+            ("Open a shell in a ready pod of a Deployment", "-it deployment/web -- sh"),
+        ],
+    ),
+    (
+        "logs",
+        &[
+            ("Follow a log from its last 100 lines, with timestamps", "-ft --tail 100 web"),
+            ("Print the logs of all pods of a Deployment", "--prefix deployment/web"),
+        ],
+    ),
+    (
+        "cp",
+        &[
+            ("Copy a file from a pod", "web:/var/log/app.log ."),
+            ("Copy a directory into a pod", "./site web:/srv"),
+            ("List a directory as a tar archive", "web:/etc - | tar t"),
+        ],
+    ),
+    (
+        "port-forward",
+        &[
+            ("Forward local port 8080 to port 80 of a pod", "web 8080:80"),
+            ("Forward to a Service's port", "service/web 8080:80"),
+            ("Forward a free local port to a Deployment", "deployment/db :5432"),
+        ],
+    ),
+    (
+        "wait",
+        &[
+            ("Wait for a pod to exit, and print its exit code", "migration"),
+            ("Wait for a Job to complete", "job/report --for=condition=Complete --timeout 10m"),
+            ("Wait until the pods with a label are deleted", "pods -l app=web --for=delete"),
+        ],
+    ),
+    (
+        "apply",
+        &[
+            ("Apply a manifest", "-f app.yaml"),
+            ("Apply a directory and its subdirectories", "-R -f manifests/"),
+        ],
+    ),
+    (
+        "create",
+        &[
+            ("Create a Deployment", "deployment web --image nginx --replicas 3"),
+            ("Create a namespace", "namespace shop"),
+            ("Create the objects in a manifest", "-f app.yaml"),
+        ],
+    ),
+    (
+        "get",
+        &[
+            ("List pods in all namespaces, with more columns", "pods -A -o wide"),
+            ("Show a Deployment as YAML", "deployment web -o yaml"),
+            ("Print one field", "pod web -o 'jsonpath={.status.podIP}'"),
+        ],
+    ),
+    ("describe", &[("Show a pod with its events", "pod web")]),
+    ("edit", &[("Edit a Deployment", "deployment/web")]),
+    ("patch", &[("Pause a Deployment", "deployment web -p '{\"spec\":{\"paused\":true}}'")]),
+    ("replace", &[("Replace the objects in a manifest", "-f app.yaml")]),
+    (
+        "delete",
+        &[
+            ("Delete a pod", "pod web"),
+            ("Delete the pods with a label", "pods -l app=web"),
+            ("Delete the objects in a manifest", "-f app.yaml"),
+        ],
+    ),
+    ("label", &[("Add one label and remove another", "node node-1 disk=ssd legacy-")]),
+    ("annotate", &[("Set an annotation", "deployment web owner=shop --overwrite")]),
+    ("diff", &[("Show what applying a manifest would change", "-f app.yaml")]),
+    ("watch", &[("Watch the pods with a label", "pods -l app=web")]),
+    (
+        "rollout",
+        &[
+            ("Wait for a rollout to complete", "status deployment/web"),
+            ("Roll back to the previous revision", "undo deployment/web"),
+        ],
+    ),
+    ("scale", &[("Scale a Deployment", "deployment/web --replicas 5")]),
+    (
+        "expose",
+        &[(
+            "Create a Service on port 80 for port 8080 of the pods",
+            "deployment web --port 80 --target-port 8080",
+        )],
+    ),
+    (
+        "set",
+        &[
+            ("Roll out a new image", "image deployment/web main=nginx:1.27"),
+            ("Set an environment variable", "env deployment/web LOG_LEVEL=debug"),
+        ],
+    ),
+    ("events", &[("Watch the events of a pod", "--for pod/web -w")]),
+    ("top", &[("Show the usage of all pods", "pods -A")]),
+    ("why", &[("Explain why a pod is pending", "web")]),
+    ("explain", &[("Show the fields of a container", "pod.spec.containers")]),
+    (
+        "image",
+        &[
+            ("Import an image from an archive", "import app.tar"),
+            ("Pull an image on all nodes", "pull debian:12"),
+        ],
+    ),
+    ("cordon", &[("Keep new pods off a node", "node-1")]),
+    ("uncordon", &[("Return a node to service", "node-1")]),
+    ("drain", &[("Drain a node for maintenance", "node-1 --ignore-daemonsets")]),
+    (
+        "taint",
+        &[
+            ("Reserve a node for pods with a toleration", "node-1 gpu=true:NoSchedule"),
+            ("Remove the taint", "node-1 gpu-"),
+        ],
+    ),
+    ("dev", &[("Start a cluster in the background", "up --detach"), ("Stop it", "down")]),
+    (
+        "context",
+        &[
+            (
+                "Add a context",
+                "set prod --server boss.example.com:7400 --ca ca.crt --token-file my.token",
+            ),
+            ("Switch to it", "use prod"),
+        ],
+    ),
+    (
+        "cluster",
+        &[
+            ("Show the status of the servers", "status"),
+            ("Back up the registry", "snapshot save backup.snap"),
+        ],
+    ),
+    ("secret", &[("Create a Secret from a file", "create db --from-file password=./password.txt")]),
+    ("token", &[("Create a join token for three nodes", "create --node --uses 3")]),
+    (
+        "auth",
+        &[
+            ("Check a permission", "can-i create deployments"),
+            ("List your permissions", "can-i --list"),
+        ],
+    ),
+];
