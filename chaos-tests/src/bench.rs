@@ -14,6 +14,7 @@ mod revoking;
 mod setting;
 mod spread;
 mod starts;
+mod whole_command;
 
 pub use containers::{ContainerLoad, Containers, measure_containers};
 pub use failover::{By, Failover, measure_failover};

@@ -1,5 +1,5 @@
-//! Containers beside those of runc and docker, in runs that take turns: one start, many at once, and images from a registry.
-//! Judges nothing.
+//! Containers beside those of runc and docker, in runs that take turns: one start, a whole `run --rm`, many at once, and images
+//! from a registry. Judges nothing.
 
 mod image;
 mod pulls;
@@ -14,6 +14,7 @@ use super::{
     Setting, Spread,
     peers::{Docker, Runc},
     starts::{Starts, helpers},
+    whole_command::WholeCommands,
 };
 use crate::{
     cluster::{Cluster, Spec},
@@ -57,6 +58,10 @@ pub async fn measure_containers(spec: Spec, load: ContainerLoad) -> Result<Conta
     measured.notes.extend(docker.as_ref().err().cloned());
     let docker = docker.ok();
     measured.measure_starts(&cluster, docker.as_ref(), load.runs).await?;
+    let options = ["--network", "none"];
+    let whole = WholeCommands::measure(&cluster, docker.as_ref(), &options, load.runs).await?;
+    measured.rows.extend(whole.rows());
+    measured.notes.extend(whole.ratio());
     measured.measure_together(&cluster, docker.as_ref(), load.together).await?;
     if let Some(registry) = &registry {
         for megabytes in load.pulls {

@@ -11,6 +11,7 @@ use super::{
     Setting, Spread,
     peers::Docker,
     starts::{Started, Starts, helpers},
+    whole_command::WholeCommands,
 };
 use crate::{
     cluster::{Apart, Cluster, Spec, Where},
@@ -58,6 +59,9 @@ async fn measure(spec: Spec, load: NetworkLoad) -> Result<Networks, String> {
     let host = place(&cluster, Host::client(serving::OF_DOCKER))?;
     let docker = Docker::start(&cluster.folder().join("docker"), Some(host)).await?;
     let mut lines = starts(&cluster, &docker, load.runs).await?;
+    let whole = WholeCommands::measure(&cluster, Some(&docker), &[], load.runs).await?;
+    lines.extend(whole.rows().map(|(what, spread)| format!("{what:<48} {spread}")));
+    lines.extend(whole.ratio());
     lines.extend(serving::measure(&cluster, &docker, load.rounds).await?);
     drop(docker);
     lines.extend(idle(&cluster, load.idle).await?);

@@ -157,7 +157,8 @@ impl Docker {
         std::iter::once(own).chain(below.into_iter().map(|stat| stat.id.pid)).collect()
     }
 
-    fn command(&self, args: &[&str]) -> Command {
+    /// A command of its client.
+    pub(super) fn command(&self, args: &[&str]) -> Command {
         // Debian's, which fits its daemon, wherever another one stands in the path.
         let mut command = Command::new("/usr/bin/docker");
         command.args(["--host", &self.socket]).args(args).stdin(Stdio::null());
