@@ -1,19 +1,53 @@
-//! Where this machine keeps the authorities that it trusts. Reads none of them.
+//! Finds the system's bundle of CA certificates. Does not read it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-/// The first that is there counts.
-const BUNDLES: [&str; 4] = [
-    "/etc/ssl/certs/ca-certificates.crt",
-    "/etc/pki/tls/certs/ca-bundle.crt",
-    "/etc/ssl/cert.pem",
-    "/etc/ssl/ca-bundle.pem",
+/// Relative to the root; the first that exists counts.
+const BUNDLES: [&str; 7] = [
+    // Debian, Ubuntu, Alpine, Arch.
+    "etc/ssl/certs/ca-certificates.crt",
+    // RHEL and older Fedora.
+    "etc/pki/tls/certs/ca-bundle.crt",
+    // Fedora 44 and later, which have no links to it any more.
+    "etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem",
+    "etc/ssl/cert.pem",
+    // SUSE.
+    "etc/ssl/ca-bundle.pem",
+    "var/lib/ca-certificates/ca-bundle.pem",
+    "etc/pki/tls/cacert.pem",
 ];
 
-/// The file with the certificates of the machine's authorities: the one that `SSL_CERT_FILE` names, or the system's;
-/// none on a machine without any.
+/// The file that `SSL_CERT_FILE` names, or the system's bundle; none on a machine without any.
 #[must_use]
 pub fn system_authorities() -> Option<PathBuf> {
-    let named = std::env::var_os("SSL_CERT_FILE").map(PathBuf::from);
-    named.or_else(|| BUNDLES.into_iter().map(PathBuf::from).find(|path| path.exists()))
+    let named = std::env::var_os("SSL_CERT_FILE").filter(|name| !name.is_empty());
+    named.map(PathBuf::from).or_else(|| find_bundle(Path::new("/")))
+}
+
+fn find_bundle(root: &Path) -> Option<PathBuf> {
+    // Debian leaves an empty file when no CA is selected.
+    let has_content = |path: &PathBuf| path.metadata().is_ok_and(|file| file.len() > 0);
+    BUNDLES.into_iter().map(|bundle| root.join(bundle)).find(has_content)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::fs;
+
+    use super::*;
+
+    #[test]
+    fn the_bundle_of_fedora_is_found_and_an_empty_one_is_skipped() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |name: &str, text: &str| {
+            let path = root.path().join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(&path, text).unwrap();
+            path
+        };
+        write("etc/ssl/certs/ca-certificates.crt", "");
+        assert_eq!(find_bundle(root.path()), None);
+        let fedora = write("etc/pki/ca-trust/extracted/pem/tls-ca-bundle.pem", "certificates");
+        assert_eq!(find_bundle(root.path()), Some(fedora));
+    }
 }
