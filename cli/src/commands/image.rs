@@ -80,7 +80,7 @@ async fn pull(args: &args::PullImage, session: &Session) -> Result<Exit, Failure
         .image
         .parse()
         .map_err(|problem| Failure::bad_input("cannot pull the image", problem))?;
-    let docker_config = own_login(&name).await?;
+    let docker_config = own_login(&name).await;
     let nodes = nodes(&args.on, session).await?;
     let progress = Progress::default();
     let fetch = |node_name: String| {

@@ -3,7 +3,7 @@
 
 use std::{collections::BTreeMap, fmt};
 
-use base64::{Engine, engine::general_purpose::STANDARD};
+use base64::{Engine, engine::general_purpose::STANDARD_NO_PAD};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -49,10 +49,10 @@ pub enum BadCredentials {
     },
 }
 
-#[derive(Deserialize)]
+#[derive(Default, Deserialize)]
 struct File {
     #[serde(default)]
-    auths: BTreeMap<String, Entry>,
+    auths: Option<BTreeMap<String, Option<Entry>>>,
 }
 
 #[derive(Default, Deserialize)]
@@ -68,12 +68,24 @@ impl Credentials {
     /// Reads a Docker `config.json`, which is what Secrets of the type kubernetes.io/dockerconfigjson hold. Logins that a
     /// helper program keeps are not in it.
     pub fn parse(text: &[u8]) -> Result<Self, BadCredentials> {
-        let file: File = serde_json::from_slice(text).map_err(|error| BadCredentials::Format {
+        Self::parse_where(text, |_| true)
+    }
+
+    /// The same for one image: a malformed entry for another registry is no error.
+    pub fn parse_for(text: &[u8], image: &Reference) -> Result<Self, BadCredentials> {
+        Self::parse_where(text, |key| covers(key, image.registry(), image.repository()))
+    }
+
+    fn parse_where(text: &[u8], is_wanted: impl Fn(&str) -> bool) -> Result<Self, BadCredentials> {
+        // As Docker does, this reads the first value, if there is any.
+        let first = serde_json::Deserializer::from_slice(text).into_iter::<Option<File>>().next();
+        let file = first.transpose().map_err(|error| BadCredentials::Format {
             line: error.line(),
             column: error.column(),
         })?;
         let mut logins = BTreeMap::new();
-        for (registry, entry) in file.auths {
+        for (registry, entry) in file.flatten().unwrap_or_default().auths.unwrap_or_default() {
+            let Some(entry) = entry.filter(|_| is_wanted(&plain_key(&registry))) else { continue };
             let login =
                 entry.login().map_err(|()| BadCredentials::Auth { registry: registry.clone() })?;
             if let Some(login) = login {
@@ -90,16 +102,16 @@ impl Credentials {
         }
     }
 
-    /// The login for an image: the longest key that its name begins with, as Kubernetes does.
+    /// The login for an image: that of the most specific key that matches its name. As in Kubernetes, `*` in a key's host
+    /// matches within one DNS label.
     #[must_use]
     pub fn find(&self, image: &Reference) -> Option<&Login> {
-        let mut key = format!("{}/{}", image.registry(), image.repository());
-        loop {
-            if let Some(login) = self.logins.get(&key) {
-                return Some(login);
-            }
-            key.truncate(key.rfind('/')?);
-        }
+        self.best(image.registry(), image.repository())
+    }
+
+    fn best(&self, registry: &str, repository: &str) -> Option<&Login> {
+        let matching = self.logins.iter().filter(|(key, _)| covers(key, registry, repository));
+        matching.max_by_key(|(key, _)| (!key.contains('*'), key.len())).map(|(_, login)| login)
     }
 
     /// The login for an image in the form that [`Credentials::parse`] reads, without any other; empty when there is none.
@@ -119,7 +131,7 @@ impl Credentials {
     /// The login for a registry as a whole.
     #[must_use]
     pub fn for_registry(&self, registry: &str) -> Option<&Login> {
-        self.logins.get(&plain_key(registry))
+        self.best(&plain_key(registry), "")
     }
 }
 
@@ -128,20 +140,52 @@ impl Entry {
         if let Some(token) = self.identitytoken.filter(|token| !token.is_empty()) {
             return Ok(Some(Login { username: String::new(), password: token }));
         }
-        if let (Some(username), Some(password)) = (self.username, self.password) {
+        // Some tools write both fields empty beside `auth`.
+        if let (Some(username), Some(password)) = (self.username, self.password)
+            && (!password.is_empty() || self.auth.is_none())
+        {
             return Ok(Some(Login { username, password }));
         }
         // Docker writes an empty entry when a helper program keeps the login.
         let Some(auth) = self.auth.filter(|auth| !auth.is_empty()) else {
             return Ok(None);
         };
-        let text = STANDARD.decode(auth.trim()).map_err(drop)?;
+        // The `base64` command breaks its output into lines.
+        let auth: String = auth.split_ascii_whitespace().collect();
+        let text = STANDARD_NO_PAD.decode(auth.trim_end_matches('=')).map_err(drop)?;
         let text = String::from_utf8(text).map_err(drop)?;
         let (username, password) = text.split_once(':').ok_or(())?;
         // Old Dockers pad it.
         let password = password.trim_end_matches('\0');
         Ok(Some(Login { username: username.to_owned(), password: password.to_owned() }))
     }
+}
+
+/// Whether a key, `HOST[:PORT][/PATH]`, applies to a repository of a registry.
+fn covers(key: &str, registry: &str, repository: &str) -> bool {
+    let (host, path) = key.split_once('/').unwrap_or((key, ""));
+    let below = repository.strip_prefix(path);
+    let is_below = path.is_empty() || below.is_some_and(|it| it.is_empty() || it.starts_with('/'));
+    let (patterns, port) = host.split_once(':').unwrap_or((host, ""));
+    let (labels, wanted_port) = registry.split_once(':').unwrap_or((registry, ""));
+    let (patterns, labels) = (patterns.split('.'), labels.split('.'));
+    is_below
+        && port == wanted_port
+        && patterns.clone().count() == labels.clone().count()
+        && patterns.zip(labels).all(|(pattern, label)| matches_label(pattern, label))
+}
+
+fn matches_label(pattern: &str, label: &str) -> bool {
+    let Some((head, rest)) = pattern.split_once('*') else { return pattern == label };
+    let (middle, tail) = rest.rsplit_once('*').unwrap_or(("", rest));
+    let between = label.strip_prefix(head).and_then(|rest| rest.strip_suffix(tail));
+    let skip_past = |rest: &str, part: &str| Some(rest.find(part)? + part.len());
+    between.is_some_and(|between| {
+        middle
+            .split('*')
+            .try_fold(0, |at, part| Some(at + skip_past(&between[at..], part)?))
+            .is_some()
+    })
 }
 
 /// `https://index.docker.io/v1/` and `docker.io` are the same.
@@ -185,6 +229,49 @@ mod tests {
         assert_eq!(found(nested, "host:5000/team/app").as_deref(), Some(":t"));
         assert_eq!(found(nested, "host:5000/teams").as_deref(), Some("a:b:c"));
         assert_eq!(found(r#"{"auths":{"docker.io":{}}}"#, "debian"), None);
+    }
+
+    #[test]
+    fn a_wildcard_matches_within_one_label_of_the_host() {
+        for (key, image, is_found) in [
+            ("*.example", "a.example/app", true),
+            ("https://*.dkr.*.example/team", "a.dkr.b.example/team/app", true),
+            ("eu-*-*r.example:5000", "eu-west-cr.example:5000/app", true),
+            ("eu-*-*r.example", "eu-cr.example/app", false),
+            ("*.example", "a.b.example/app", false),
+            ("*.example", "a.example.evil/app", false),
+            ("*.example", "a.example:5000/app", false),
+            ("*.example/team", "a.example/other", false),
+            ("*", "debian", false),
+        ] {
+            let text = json!({"auths": {key: {"username": "a", "password": "b"}}}).to_string();
+            assert_eq!(found(&text, image).is_some(), is_found, "{key} {image}");
+        }
+        let both = r#"{"auths":{"*.example/app":{"identitytoken":"any"},"a.example":{"identitytoken":"own"}}}"#;
+        assert_eq!(found(both, "a.example/app").as_deref(), Some(":own"));
+    }
+
+    #[test]
+    fn files_that_docker_or_the_kubelet_accept_are_read() {
+        for text in ["", " \n", "null", r#"{"auths":null}"#, r#"{"auths":{"docker.io":null}}"#] {
+            assert_eq!(found(text, "debian"), None, "{text}");
+        }
+        for entry in [
+            json!({"auth": "Ym9zczpz\r\nZWNyZXQ=\n"}),
+            json!({"auth": "Ym9zczpzZWNyZXQ"}),
+            json!({"auth": "Ym9zczpzZWNyZXQ=", "username": "", "password": ""}),
+        ] {
+            let text = json!({"auths": {"docker.io": entry}}).to_string();
+            assert_eq!(found(&text, "debian").as_deref(), Some("boss:secret"), "{text}");
+        }
+    }
+
+    #[test]
+    fn a_malformed_entry_concerns_only_the_images_of_its_registry() {
+        let text = br#"{"auths":{"a.example":{"auth":"?"},"docker.io":{"identitytoken":"t"}}}"#;
+        let image = "debian".parse().unwrap();
+        assert!(Credentials::parse_for(text, &image).unwrap().find(&image).is_some());
+        assert!(Credentials::parse_for(text, &"a.example/app".parse().unwrap()).is_err());
     }
 
     #[test]

@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::json;
 use tokio::{io::AsyncWriteExt, process::Command};
 
-use crate::{failure::Failure, terminal};
+use crate::terminal;
 
 /// Under this name helpers keep the login for Docker Hub.
 const DOCKER_HUB: &str = "https://index.docker.io/v1/";
@@ -32,27 +32,32 @@ struct Kept {
 }
 
 /// What Docker's own configuration says of this image's registry, and nothing of others.
-pub(in crate::commands) async fn own_login(image: &Reference) -> Result<Vec<u8>, Failure> {
+pub(in crate::commands) async fn own_login(image: &Reference) -> Vec<u8> {
     let folder = env::var_os("DOCKER_CONFIG").map(PathBuf::from);
     let home = || env::var_os("HOME").map(|home| PathBuf::from(home).join(".docker"));
     let Some(path) = folder.or_else(home).map(|folder| folder.join("config.json")) else {
-        return Ok(Vec::new());
+        return Vec::new();
     };
-    let Ok(bytes) = fs::read(&path) else { return Ok(Vec::new()) };
+    let Ok(bytes) = fs::read(&path) else { return Vec::new() };
     let text = boss_base::text::plain(bytes);
-    let credentials = Credentials::parse(&text).map_err(|problem| {
-        Failure::bad_input("cannot use your logins", format!("{}: {problem}", path.display()))
-    })?;
+    // As with Docker, a malformed file stops nothing: the image may be local or public.
+    let credentials = Credentials::parse_for(&text, image).unwrap_or_else(|problem| {
+        terminal::note(&format!(
+            "warning: the credentials in {} are not used: {problem}",
+            path.display()
+        ));
+        Credentials::default()
+    });
     let helpers: Helpers = serde_json::from_slice(&text).unwrap_or_default();
     if let Some((program, server)) = helpers.for_registry(image.registry()) {
         match ask(&program, server).await {
-            Ok(Some(kept)) => return Ok(kept.as_config(image.registry())),
+            Ok(Some(kept)) => return kept.as_config(image.registry()),
             Ok(None) => {}
             // The image may need no login.
             Err(error) => terminal::note(&format!("warning: cannot ask {program}: {error}")),
         }
     }
-    Ok(credentials.only_for(image))
+    credentials.only_for(image)
 }
 
 impl Helpers {

@@ -28,7 +28,7 @@ impl Login {
         let spec = pod.spec.get_or_insert_default();
         let image = spec.containers.first().map(|container| container.image.parse::<Reference>());
         let Some(Ok(image)) = image else { return Ok(None) };
-        let config = image::own_login(&image).await?;
+        let config = image::own_login(&image).await;
         if config.is_empty() {
             return Ok(None);
         }
