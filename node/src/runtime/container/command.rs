@@ -13,7 +13,9 @@ const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/s
 /// that they stay what they are.
 pub(super) fn complete(spec: &mut Spec, image: &ImageConfig) -> Result<(), Error> {
     if spec.program.is_empty() {
-        let mut command = image.entrypoint.iter().map(|word| literal(word)).collect::<Vec<_>>();
+        // `ENTRYPOINT [""]` is how a Dockerfile clears the entrypoint of its base image.
+        let entrypoint = if image.entrypoint == [""] { &[][..] } else { &image.entrypoint };
+        let mut command = entrypoint.iter().map(|word| literal(word)).collect::<Vec<_>>();
         if spec.args.is_empty() {
             command.extend(image.command.iter().map(|word| literal(word)));
         }
@@ -74,6 +76,18 @@ mod tests {
         check(("", "sh -c a"), ("", ""), "sh -c a");
         check(("", "sh $(A)"), ("", "ls $(A)"), "ls $(A)");
         check(("", "sh $(A)"), ("", ""), "sh $$(A)");
+    }
+
+    #[test]
+    fn an_entrypoint_of_one_empty_string_is_no_entrypoint() {
+        let entrypoint = vec![String::new()];
+        let config = ImageConfig { entrypoint, command: words("echo a"), ..ImageConfig::default() };
+        for (args, expected) in [("", ("echo", "a")), ("ls b", ("ls", "b"))] {
+            let mut spec = Spec::empty(SandboxId { uid: "u".to_owned(), attempt: 1 });
+            spec.args = words(args);
+            complete(&mut spec, &config).unwrap();
+            assert_eq!((&*spec.program, spec.args), (expected.0, words(expected.1)));
+        }
     }
 
     #[test]
