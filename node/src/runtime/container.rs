@@ -2,6 +2,7 @@
 //! is to make of image and pod; the monitor makes it.
 
 mod command;
+mod kept_image;
 mod surroundings;
 mod trial;
 mod user_ranges;
@@ -33,7 +34,7 @@ use futures_util::future::BoxFuture;
 
 use self::user_ranges::UserRanges;
 use crate::{
-    artifacts::{self, Held, Image, ImageConfig, Images, Progress, PullPolicy, Reference},
+    artifacts::{self, Digest, Held, Image, ImageConfig, Images, Progress, PullPolicy, Reference},
     network::{Network, Networks, Wish},
     runtime::{
         Error, Fetch, Lack, Reached, Runtime,
@@ -300,7 +301,15 @@ impl From<&Image> for Found {
 
 impl Containers {
     /// Also a name that is none is waited for, as Kubernetes does: nothing else of the pod may be wrong.
-    async fn pull(&self, id: &SandboxId, container: &Container) -> Result<Held, Error> {
+    async fn pull(
+        &self,
+        id: &SandboxId,
+        container: &Container,
+        kept: Option<Digest>,
+    ) -> Result<Held, Error> {
+        if let Some(held) = kept.as_ref().and_then(|digest| self.images.hold(digest)) {
+            return Ok(held);
+        }
         let failed = |error: artifacts::Error| {
             Error::NotYet(Lack {
                 reason: Reason::ArtifactFetchFailed,
@@ -310,6 +319,7 @@ impl Containers {
         };
         let name: Reference =
             container.image.parse().map_err(|problem| failed(artifacts::Error::from(problem)))?;
+        let name = kept.map_or_else(|| name.clone(), |digest| name.at(digest));
         let policy = match &*container.image_pull_policy {
             "Always" => PullPolicy::Always,
             "IfNotPresent" => PullPolicy::IfNotPresent,
@@ -375,7 +385,8 @@ impl Containers {
         let image = match container.image.as_str() {
             trial::IMAGE => trial::image(dir).map_err(failed)?,
             _ => {
-                let held = self.pull(&plan.spec.id, container).await?;
+                let kept = kept_image::digest(dir, &plan.spec.container, &container.image);
+                let held = self.pull(&plan.spec.id, container, kept).await?;
                 let image = Found::from(&*held);
                 self.held().insert(plan.spec.id.clone(), held);
                 self.all_reached().entry(plan.spec.id.clone()).or_default().image_us =

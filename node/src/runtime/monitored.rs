@@ -38,6 +38,7 @@ use futures_util::future::BoxFuture;
 
 use crate::runtime::{Error, Fetch, Reached, Runtime, Status};
 pub use ended_logs::EndedLogs;
+pub(super) use kept::predecessor;
 
 /// A monitor answers from memory; one that takes longer hangs.
 const ANSWER_MAX: Duration = Duration::from_secs(10);

@@ -37,7 +37,7 @@ pub(super) fn forget(dir: &Path) {
 /// Gives the sandbox in `dir` the files of the latest earlier one of its pod that is kept. An agent may die at each step: there
 /// is always one sandbox with the mark and the files.
 pub(super) fn take_over<K: Kind>(kind: &K, dir: &Path) -> io::Result<()> {
-    let kept = kept_before(dir).unwrap_or_default();
+    let kept = kept_before(dir, container_in(dir)).unwrap_or_default();
     if !kept.is_empty() {
         mark(dir, false)?;
     }
@@ -46,8 +46,14 @@ pub(super) fn take_over<K: Kind>(kind: &K, dir: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The earlier sandboxes of the same container that bear the mark, in their order.
-fn kept_before(dir: &Path) -> Option<Vec<PathBuf>> {
+/// The plan of the earlier sandbox of `container` whose files the one in `dir` will take over.
+pub(in crate::runtime) fn predecessor<K: Kind>(dir: &Path, container: &str) -> Option<Plan> {
+    let kept = kept_before(dir, Some(container.to_owned()))?;
+    files::read(kept.iter().rfind(|dir| K::has_files(dir))?, files::PLAN).ok()?
+}
+
+/// The earlier sandboxes of the container `own` that bear the mark, in their order.
+fn kept_before(dir: &Path, own: Option<String>) -> Option<Vec<PathBuf>> {
     let attempt: u32 = dir.file_name()?.to_str()?.parse().ok()?;
     let siblings = fs::read_dir(dir.parent()?).ok()?;
     let mut earlier: Vec<(u32, PathBuf)> = siblings
@@ -58,7 +64,6 @@ fn kept_before(dir: &Path) -> Option<Vec<PathBuf>> {
         })
         .collect();
     earlier.sort();
-    let own = container_in(dir);
     let is_same = |path: &PathBuf| container_in(path).is_none_or(|it| Some(it) == own);
     Some(earlier.into_iter().map(|(_, path)| path).filter(is_same).collect())
 }
