@@ -3,12 +3,15 @@
 //!
 //! `layers/DIGEST/fs` is what overlayfs stacks, `layers/DIGEST/layer.json` says how large it is. A layer is made in
 //! `new/` and moved. Its files are not synced first, which would cost more than all the rest: `unsynced/DIGEST.RANDOM`
-//! names the boot in which it was made, and after another one the layer goes.
+//! names the boot in which it was made, and after another one the layer goes. `layers/DIGEST/implicit`, if it exists, lists
+//! the directories without an entry, separated by NUL.
 
 use std::{
     collections::BTreeSet,
+    ffi::OsStr,
     fs::{self, File},
     io::{self, Read},
+    os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
 
@@ -20,9 +23,11 @@ use super::{
     Digest, Error,
     decompress::{Bounded, Budget, decompress},
     digest::{self, Hashing},
-    unpack::{Borrowed, Ownership, Unpacked, lend, remove_tree, unpack},
+    unpack::{Borrowed, Inherited, Ownership, Stacked, Unpacked, lend, remove_tree, unpack},
     uses::{Use, Uses},
 };
+
+const IMPLICIT: &str = "implicit";
 
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -65,8 +70,8 @@ impl Layers {
         read_size(&self.all().join(digest::file_name(layer)))
     }
 
-    /// The layers of an image, lowest first, with one more above each that has hard links to files below it. Those are kept with
-    /// what comes beside them. Blocks.
+    /// The layers of an image, lowest first, with one more above each that has hard links to files below it, and one on top if
+    /// implicit directories must inherit attributes. Those are kept with what comes beside them. Blocks.
     pub(super) fn complete(&self, layers: &[Digest]) -> Result<(Vec<Digest>, Vec<Use>), Error> {
         let mut whole = Vec::new();
         let mut lent = Vec::new();
@@ -78,25 +83,44 @@ impl Layers {
                 // What they lead to depends on all that is below.
                 let name = digest::of(format!("links of the last of {whole:?}").as_bytes());
                 lent.push(self.uses.take([name.clone()]));
-                self.lend(&name, &whole, &borrowed)?;
+                let below: Vec<PathBuf> = whole.iter().map(|layer| self.folder(layer)).collect();
+                self.derive(&name, |root| lend(&below, &borrowed, root, self.ownership))?;
                 whole.push(name);
             }
+        }
+        let stacked: Vec<_> = layers.iter().map(|layer| self.stacked(layer)).collect();
+        if let Some(inherited) = Inherited::find(&stacked, self.ownership) {
+            let name = digest::of(format!("directories of {layers:?}").as_bytes());
+            lent.push(self.uses.take([name.clone()]));
+            self.derive(&name, |root| inherited.write(root, self.ownership))?;
+            whole.push(name);
         }
         Ok((whole, lent))
     }
 
-    fn lend(&self, name: &Digest, layers: &[Digest], borrowed: &[Borrowed]) -> Result<(), Error> {
+    fn stacked(&self, layer: &Digest) -> Stacked {
+        let root = self.folder(layer);
+        let listed = fs::read(root.with_file_name(IMPLICIT)).unwrap_or_default();
+        let paths = listed.split(|byte| *byte == 0).filter(|path| !path.is_empty());
+        Stacked { root, implicit: paths.map(|path| OsStr::from_bytes(path).into()).collect() }
+    }
+
+    /// Creates a layer that has no archive, unless it exists.
+    fn derive(
+        &self,
+        name: &Digest,
+        fill: impl FnOnce(&Path) -> io::Result<Unpacked>,
+    ) -> Result<(), Error> {
         if self.size_bytes(name).is_some() {
             return Ok(());
         }
         let new = self.new_folder().join(format!("{:016x}", rand::random::<u64>()));
         let folder = new.join("fs");
-        let layers: Vec<PathBuf> = layers.iter().map(|layer| self.folder(layer)).collect();
         let made = fs::create_dir_all(&folder)
-            .and_then(|()| lend(&layers, borrowed, &folder, self.ownership))
+            .and_then(|()| fill(&folder))
             .map_err(|error| match error.kind() {
                 io::ErrorKind::InvalidData => Error::malformed("a hard link of the image", error),
-                _ => Error::io("link files in", &folder)(error),
+                _ => Error::io("create files in", &folder)(error),
             })
             .and_then(|lent| describe(&new, lent))
             .and_then(|()| self.keep(name, &new));
@@ -256,7 +280,15 @@ impl Layers {
 }
 
 /// Writes beside a layer's files what they are.
-fn describe(layer: &Path, Unpacked { size_bytes, borrowed }: Unpacked) -> Result<(), Error> {
+fn describe(
+    layer: &Path,
+    Unpacked { size_bytes, borrowed, implicit }: Unpacked,
+) -> Result<(), Error> {
+    if !implicit.is_empty() {
+        let paths: Vec<_> = implicit.iter().map(|path| path.as_os_str().as_bytes()).collect();
+        let file = layer.join(IMPLICIT);
+        fs::write(&file, paths.join(&0)).map_err(Error::io("write", &file))?;
+    }
     let about = serde_json::to_vec(&About { size_bytes, borrowed });
     let about = about.map_err(|error| Error::malformed("a hard link of the layer", error))?;
     let file = layer.join("layer.json");

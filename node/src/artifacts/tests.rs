@@ -6,6 +6,7 @@ use boss_base::{clock::SystemClock, tasks::Tasks};
 
 use super::*;
 
+mod directories;
 pub(super) mod making;
 mod pulling;
 mod registry_server;

@@ -3,27 +3,32 @@
 //!
 //! Entries that delete something of a lower layer (`.wh.NAME`, `.wh..wh..opq`) become overlayfs' own marks.
 
+mod archive;
+mod inherit;
 mod lend;
 mod path;
+mod pax;
+mod sparse;
 mod tree;
 
 use std::{
     ffi::OsStr,
     io::{self, Read},
     os::unix::ffi::OsStrExt,
-    path::Path,
+    path::{Path, PathBuf},
 };
 
-use rustix::fs::Timespec;
-use tar::{Entry, EntryType};
+use tar::EntryType;
 
 use self::{
+    archive::{Archive, Entry},
     path::clean,
-    tree::{Attributes, Node, Tree},
+    tree::{Node, Tree},
 };
 use super::{Error, decompress::Budget};
 
 pub(super) use self::{
+    inherit::{Inherited, Stacked},
     lend::{Borrowed, lend},
     tree::remove_tree,
 };
@@ -32,7 +37,6 @@ const WHITEOUT: &[u8] = b".wh.";
 const OPAQUE: &[u8] = b".wh..wh..opq";
 /// Everything else that aufs kept for itself.
 const OF_AUFS: &[u8] = b".wh..wh.";
-const XATTR: &[u8] = b"SCHILY.xattr.";
 /// Names, links and extended attributes of one entry.
 const HEADER_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
@@ -52,6 +56,8 @@ pub(super) struct Unpacked {
     pub(super) size_bytes: u64,
     /// Links to files that only lower layers can have.
     pub(super) borrowed: Vec<Borrowed>,
+    /// Directories that were created for their contents, without an entry of their own.
+    pub(super) implicit: Vec<PathBuf>,
 }
 
 /// Unpacks into `folder`, which is there and empty.
@@ -64,24 +70,20 @@ pub(super) fn unpack(
     let mut tree = Tree::open(folder, ownership).map_err(Error::io("open", folder))?;
     let mut at = String::from("its beginning");
     let mut size_bytes = 0;
-    let run = || -> io::Result<Vec<Borrowed>> {
-        let mut archive = tar::Archive::new(archive);
-        let mut entries = archive.entries()?;
+    let run = || -> io::Result<Unpacked> {
+        let mut archive = Archive::new(archive);
         loop {
             budget.begin_header(HEADER_BYTES_MAX);
-            let Some(entry) = entries.next() else { break };
-            let mut entry = entry?;
+            let entry = archive.next_entry()?;
             budget.end_header();
-            at = String::from_utf8_lossy(&entry.path_bytes()).into_owned();
-            size_bytes += unpack_entry(&mut tree, &mut entry, budget)?;
+            let Some(entry) = entry else { break };
+            at = String::from_utf8_lossy(&entry.name).into_owned();
+            size_bytes += unpack_entry(&mut tree, entry, &mut archive, budget)?;
         }
-        budget.end_header();
-        tree.finish()
+        let implicit = tree.implicit_directories();
+        Ok(Unpacked { size_bytes, borrowed: tree.finish()?, implicit })
     };
-    match run() {
-        Ok(borrowed) => Ok(Unpacked { size_bytes, borrowed }),
-        Err(error) => Err(told(error, &at, folder)),
-    }
+    run().map_err(|error| told(error, &at, folder))
 }
 
 /// The archive is to blame for what makes no sense, this machine for the rest.
@@ -96,20 +98,16 @@ fn told(error: io::Error, at: &str, folder: &Path) -> Error {
     }
 }
 
-fn unpack_entry<R: Read>(
+fn unpack_entry(
     tree: &mut Tree,
-    entry: &mut Entry<'_, R>,
+    entry: Entry,
+    data: impl Read,
     budget: &Budget,
 ) -> io::Result<u64> {
-    let kind = entry.header().entry_type();
-    if matches!(kind, EntryType::XGlobalHeader) {
-        return Ok(0);
-    }
-    let name = entry.path_bytes().into_owned();
+    let Entry { kind, name, link_name, attributes, device, size, holes } = entry;
     let path = clean(&name)?;
     let Some(base) = path.file_name() else {
         // The root itself.
-        let attributes = attributes(entry)?;
         return tree.describe_root(&attributes).map(|()| 0);
     };
     let base = base.as_bytes();
@@ -125,93 +123,27 @@ fn unpack_entry<R: Read>(
         }
         return tree.hide(&path.with_file_name(OsStr::from_bytes(hidden))).map(|()| 0);
     }
-    let attributes = attributes(entry)?;
-    if kind == EntryType::Link {
-        let target = clean(&link_name(entry)?)?;
-        return tree.hard_link(&path, &target).map(|()| 0);
-    }
     let node = match kind {
+        EntryType::Link | EntryType::Symlink if link_name.is_empty() => {
+            return Err(invalid("it is a link to nothing"));
+        }
+        EntryType::Link => return tree.hard_link(&path, &clean(&link_name)?).map(|()| 0),
+        // Old archives mark folders by their names alone.
+        EntryType::Regular | EntryType::Continuous if name.ends_with(b"/") && size == 0 => {
+            Node::Folder
+        }
         EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
-            let size = entry.size();
-            // Old archives mark folders by their names alone.
-            if name.ends_with(b"/") && size == 0 {
-                return tree.make(&path, &Node::Folder, &attributes).map(|()| 0);
-            }
-            if kind == EntryType::GNUSparse {
-                budget.take(size)?;
-            }
-            return tree.write_file(&path, entry, &attributes);
+            budget.take(holes.bytes())?;
+            return tree.write_file(&path, &mut holes.expand(data), &attributes);
         }
         EntryType::Directory => Node::Folder,
-        EntryType::Symlink => Node::Link(link_name(entry)?),
+        EntryType::Symlink => Node::Link(link_name),
         EntryType::Fifo => Node::Fifo,
-        EntryType::Char => Node::CharDevice(device(entry)?),
-        EntryType::Block => Node::BlockDevice(device(entry)?),
+        EntryType::Char => Node::CharDevice(device),
+        EntryType::Block => Node::BlockDevice(device),
         other => return Err(invalid(format!("it has the unknown type {:?}", other.as_byte()))),
     };
     tree.make(&path, &node, &attributes).map(|()| 0)
-}
-
-fn attributes<R: Read>(entry: &mut Entry<'_, R>) -> io::Result<Attributes> {
-    let header = entry.header();
-    let id = |id: u64| u32::try_from(id).map_err(|_| invalid("its owner is out of range"));
-    let mut attributes = Attributes {
-        uid: id(header.uid()?)?,
-        gid: id(header.gid()?)?,
-        mode: header.mode()? & 0o7777,
-        modified: Timespec { tv_sec: header.mtime()?.cast_signed(), tv_nsec: 0 },
-        xattrs: Vec::new(),
-    };
-    let Some(extensions) = entry.pax_extensions()? else {
-        return Ok(attributes);
-    };
-    for extension in extensions {
-        let extension = extension?;
-        let value = extension.value_bytes();
-        match extension.key_bytes() {
-            b"mtime" => {
-                attributes.modified =
-                    parse_time(value).ok_or_else(|| invalid("its time is none"))?;
-            }
-            key => {
-                if let Some(name) = key.strip_prefix(XATTR) {
-                    attributes.xattrs.push((name.to_vec(), value.to_vec()));
-                }
-            }
-        }
-    }
-    Ok(attributes)
-}
-
-/// `1700000000.123`, also before 1970.
-fn parse_time(text: &[u8]) -> Option<Timespec> {
-    let text = std::str::from_utf8(text).ok()?;
-    let (seconds, fraction) = text.split_once('.').unwrap_or((text, ""));
-    let seconds: i64 = seconds.parse().ok()?;
-    if !fraction.bytes().all(|byte| byte.is_ascii_digit()) {
-        return None;
-    }
-    let digits = fraction.get(..9).unwrap_or(fraction);
-    let nanoseconds = format!("{digits:0<9}").parse::<i64>().ok()?;
-    if text.starts_with('-') && nanoseconds > 0 {
-        return Some(Timespec { tv_sec: seconds - 1, tv_nsec: 1_000_000_000 - nanoseconds });
-    }
-    Some(Timespec { tv_sec: seconds, tv_nsec: nanoseconds })
-}
-
-fn link_name<R: Read>(entry: &Entry<'_, R>) -> io::Result<Vec<u8>> {
-    match entry.link_name_bytes() {
-        Some(name) if !name.is_empty() => Ok(name.into_owned()),
-        _ => Err(invalid("it is a link to nothing")),
-    }
-}
-
-fn device<R: Read>(entry: &Entry<'_, R>) -> io::Result<u64> {
-    let header = entry.header();
-    match (header.device_major()?, header.device_minor()?) {
-        (Some(major), Some(minor)) => Ok(rustix::fs::makedev(major, minor)),
-        _ => Err(invalid("it is a device without a number")),
-    }
 }
 
 fn invalid(problem: impl Into<String>) -> io::Error {

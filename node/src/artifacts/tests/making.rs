@@ -37,9 +37,13 @@ impl Layer {
     }
 
     /// An extended attribute of the next entry.
-    pub(crate) fn xattr(mut self, name: &str, value: &[u8]) -> Self {
-        let key = format!("SCHILY.xattr.{name}");
-        self.0.append_pax_extensions([(key.as_str(), value)]).unwrap();
+    pub(crate) fn xattr(self, name: &str, value: &[u8]) -> Self {
+        self.pax(&[(&format!("SCHILY.xattr.{name}"), value)])
+    }
+
+    /// The PAX records of the next entry.
+    pub(crate) fn pax(mut self, records: &[(&str, &[u8])]) -> Self {
+        self.0.append_pax_extensions(records.iter().copied()).unwrap();
         self
     }
 
@@ -88,7 +92,7 @@ fn configuration(layers: &[Layer]) -> Vec<u8> {
     config.to_string().into_bytes()
 }
 
-fn archive(files: &[(String, Vec<u8>)]) -> Vec<u8> {
+pub(crate) fn archive(files: &[(String, Vec<u8>)]) -> Vec<u8> {
     let all = files.iter().fold(Layer::new(), |all, (name, bytes)| all.file(name, bytes, 0o644));
     all.tar()
 }

@@ -23,7 +23,7 @@ use super::{
     tree::{Attributes, Node, Tree},
 };
 
-const OPAQUE: [&str; 2] = ["trusted.overlay.opaque", "user.overlay.opaque"];
+pub(super) const OPAQUE: [&str; 2] = ["trusted.overlay.opaque", "user.overlay.opaque"];
 const XATTR_BYTES_MAX: usize = 64 * 1024;
 
 /// A link whose file the layer does not have.
@@ -72,7 +72,7 @@ pub(in crate::artifacts) fn lend(
     }
     let size_bytes = lent.size_bytes;
     lent.tree.finish()?;
-    Ok(Unpacked { size_bytes, borrowed: Vec::new() })
+    Ok(Unpacked { size_bytes, ..Unpacked::default() })
 }
 
 /// The layer that is being made.
@@ -87,7 +87,7 @@ struct Lent<'l> {
 impl Lent<'_> {
     fn copy(&mut self, path: &Path, file: OwnedFd) -> io::Result<()> {
         self.make_folders(path)?;
-        let attributes = self.attributes(&file)?;
+        let attributes = attributes(&file, self.ownership)?;
         self.size_bytes += self.tree.write_file(path, &mut File::from(file), &attributes)?;
         Ok(())
     }
@@ -105,7 +105,7 @@ impl Lent<'_> {
                 continue;
             }
             let Some(seen) = find(self.layers, folder)? else { continue };
-            let attributes = self.attributes(&seen)?;
+            let attributes = attributes(&seen, self.ownership)?;
             if folder.as_os_str().is_empty() {
                 self.tree.describe_root(&attributes)?;
             } else {
@@ -114,20 +114,21 @@ impl Lent<'_> {
         }
         Ok(())
     }
+}
 
-    fn attributes(&self, file: &OwnedFd) -> io::Result<Attributes> {
-        let stat = fstat(file)?;
-        // Recorded owners stand in an extended attribute, which is copied.
-        let is_kept = self.ownership == Ownership::Kept;
-        let modified = Timespec { tv_sec: stat.st_mtime, tv_nsec: 0 };
-        Ok(Attributes {
-            uid: if is_kept { stat.st_uid } else { 0 },
-            gid: if is_kept { stat.st_gid } else { 0 },
-            mode: stat.st_mode & 0o7777,
-            modified,
-            xattrs: xattrs(file)?,
-        })
-    }
+/// What an unpacked file or directory has, for a copy of it.
+pub(super) fn attributes(file: &OwnedFd, ownership: Ownership) -> io::Result<Attributes> {
+    let stat = fstat(file)?;
+    // Recorded owners stand in an extended attribute, which is copied.
+    let is_kept = ownership == Ownership::Kept;
+    let modified = Timespec { tv_sec: stat.st_mtime, tv_nsec: 0 };
+    Ok(Attributes {
+        uid: if is_kept { stat.st_uid } else { 0 },
+        gid: if is_kept { stat.st_gid } else { 0 },
+        mode: stat.st_mode & 0o7777,
+        modified,
+        xattrs: xattrs(file)?,
+    })
 }
 
 struct Layer(OwnedFd);

@@ -210,3 +210,98 @@ fn a_deep_and_closed_tree_can_be_removed() {
     assert!(!root.exists());
     remove_tree(&root).unwrap();
 }
+
+fn unpack_bytes(archive: &[u8]) -> Result<tempfile::TempDir, Error> {
+    let dir = tempfile::tempdir().unwrap();
+    let budget = Budget::new(16 << 20);
+    let archive = Bounded { source: archive, budget: budget.clone() };
+    unpack(archive, &budget, dir.path(), ownership()).map(|_| dir)
+}
+
+#[test]
+fn pax_records_may_contain_line_breaks() {
+    let value = b"\x01\n\n9 path=x\n";
+    let records = [("SCHILY.xattr.user.note", &value[..]), ("path", b"a\nb"), ("size", b"3")];
+    let dir =
+        unpack_bytes(&Layer::new().pax(&records).file("short", b"abcd", 0o644).tar()).unwrap();
+    let file = dir.path().join("a\nb");
+    assert_eq!(fs::read(&file).unwrap(), b"abc");
+    let mut found = [0_u8; 32];
+    let len = rustix::fs::getxattr(&file, "user.note", &mut found[..]).unwrap();
+    assert_eq!(&found[..len], value);
+}
+
+#[test]
+fn a_layer_may_end_without_padding_but_not_within_a_file_or_a_header() {
+    let whole = Layer::new().file("z", b"zz\n", 0o644).tar();
+    for len in [515, 600, 1024, 1100, 1536] {
+        let dir = unpack_bytes(&whole[..len]).unwrap();
+        assert_eq!(fs::read(dir.path().join("z")).unwrap(), b"zz\n");
+    }
+    for len in [100, 512, 514] {
+        assert!(matches!(unpack_bytes(&whole[..len]), Err(Error::Malformed { .. })), "{len}");
+    }
+}
+
+#[test]
+fn empty_number_fields_are_zero_and_the_size_of_a_directory_is_ignored() {
+    let mut empty = tar::Header::new_ustar();
+    empty.set_path("empty").unwrap();
+    empty.as_old_mut().mtime = [b' '; 12];
+    empty.set_cksum();
+    let mut directory = empty.clone();
+    directory.set_path("directory").unwrap();
+    directory.set_entry_type(EntryType::Directory);
+    directory.set_mode(0o755);
+    directory.set_size(4096);
+    directory.set_cksum();
+    let last = Layer::new().file("last", b"x", 0o644).tar();
+    let dir = unpack_bytes(&[empty.as_bytes(), directory.as_bytes(), &last[..]].concat()).unwrap();
+    let empty = dir.path().join("empty").metadata().unwrap();
+    assert_eq!((empty.len(), empty.mtime(), empty.mode() & 0o7777), (0, 0, 0));
+    assert_eq!(fs::read(dir.path().join("last")).unwrap(), b"x");
+}
+
+#[test]
+fn sparse_files_and_long_names_of_every_format_of_gnu_tar_are_unpacked() {
+    use std::os::unix::fs::FileExt;
+    let source = tempfile::tempdir().unwrap();
+    let name = "n".repeat(150);
+    let file = fs::File::create(source.path().join(&name)).unwrap();
+    // More regions than the header of the old format has room for, and holes at both ends.
+    for region in 1..=30 {
+        file.write_all_at(b"data", region * 65_536).unwrap();
+    }
+    file.set_len(3 << 20).unwrap();
+    std::os::unix::fs::symlink(&name, source.path().join("link")).unwrap();
+    let wanted = fs::read(source.path().join(&name)).unwrap();
+    for format in [
+        "gnu",
+        "posix --sparse-version=0.0",
+        "posix --sparse-version=0.1",
+        "posix --sparse-version=1.0",
+    ] {
+        let mut tar = std::process::Command::new("tar");
+        tar.args(["--create", "--sparse", "--hole-detection=raw", "--format"]);
+        tar.args(format.split(' ')).args([&name, "link"]);
+        let archive = tar.current_dir(source.path()).output().unwrap().stdout;
+        assert!((1..1 << 20).contains(&archive.len()), "{format}");
+        let dir = unpack_bytes(&archive).unwrap();
+        assert!(fs::read(dir.path().join("link")).is_ok_and(|read| read == wanted), "{format}");
+        assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 2, "{format}");
+    }
+}
+
+#[test]
+fn a_sparse_map_must_match_its_data_and_its_holes_count_against_the_limit() {
+    let sparse = |map: &str, size: &str| {
+        let records = [("GNU.sparse.map", map.as_bytes()), ("GNU.sparse.size", size.as_bytes())];
+        unpack_bytes(&Layer::new().pax(&records).file("file", b"ab", 0o644).tar())
+    };
+    assert_eq!(fs::read(sparse("1,1,3,1", "5").unwrap().path().join("file")).unwrap(), b"\0a\0b\0");
+    for map in ["1", "1,1", "1,3", "3,1,1,1", "4,2", "x,2", "18446744073709551615,2"] {
+        assert!(matches!(sparse(map, "5"), Err(Error::Malformed { .. })), "{map}");
+    }
+    assert!(matches!(sparse("0,2", "99999999999"), Err(Error::Io { source, .. })
+        if source.kind() == io::ErrorKind::FileTooLarge));
+}

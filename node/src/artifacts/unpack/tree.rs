@@ -200,6 +200,12 @@ impl Tree {
         self.mark_opaque(&folder)
     }
 
+    /// The directories below the root that no entry has described so far.
+    pub(super) fn implicit_directories(&self) -> Vec<PathBuf> {
+        let implicit = self.folders.iter().filter(|(_, folder)| folder.modified.is_none());
+        implicit.map(|(path, _)| path.clone()).filter(|path| path.parent().is_some()).collect()
+    }
+
     /// Sets what had to wait for the last entry, and names the links whose files are still missing.
     pub(super) fn finish(mut self) -> io::Result<Vec<Borrowed>> {
         self.latest = None;
