@@ -11,6 +11,7 @@ pub mod events;
 mod exec_session;
 mod exec_stream;
 mod health;
+mod image_events;
 mod image_stream;
 mod images;
 pub mod intent;
@@ -189,6 +190,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     reporter.start(client.clone(), Arc::clone(&start.clock), &tasks);
     let events =
         Events::start(client.clone(), &start.config.name, Arc::clone(&start.clock), &tasks);
+    image_events::start(&images, &client, &start.config.name, &events, &tasks);
     let (place, former_root) = account_places(&start);
     let accounts_root = place.root.clone();
     let accounts = Accounts::start(accounts::Settings {

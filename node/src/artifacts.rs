@@ -9,6 +9,7 @@ mod import;
 mod index;
 mod layers;
 mod layout;
+mod platform;
 pub mod preload;
 mod progress;
 mod pull;
@@ -32,7 +33,7 @@ use boss_base::{
 };
 use hyper_util::client::proxy::matcher::Matcher;
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Semaphore, SemaphorePermit, oneshot, watch};
+use tokio::sync::{Semaphore, SemaphorePermit, broadcast, oneshot, watch};
 
 pub use boss_proto::image::{Credentials, Digest, Login, Reference};
 
@@ -51,6 +52,9 @@ pub use self::{
     registries::{Registries, Registry},
     removal::{Removed, Watermarks},
 };
+
+/// A subscriber that lags further behind garbage collection misses the oldest removals.
+const UNREPORTED_REMOVALS_MAX: usize = 256;
 
 /// An image that is on this node, unpacked.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -141,6 +145,7 @@ struct Store {
     clients: Clients,
     flights: Mutex<Flights>,
     changed: watch::Sender<()>,
+    collected: broadcast::Sender<Removed>,
 }
 
 /// An image that is kept for as long as this lives. Hold one for each container until it is deleted.
@@ -186,6 +191,7 @@ impl Images {
             clients,
             flights: Mutex::default(),
             changed: watch::Sender::default(),
+            collected: broadcast::Sender::new(UNREPORTED_REMOVALS_MAX),
         })))
     }
 

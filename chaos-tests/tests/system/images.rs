@@ -1,6 +1,6 @@
 //! Images on a whole cluster: private ones from a real registry, and what a container says that cannot start.
 
-use std::{fs, os::unix::fs::PermissionsExt};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
@@ -108,6 +108,7 @@ async fn run_lends_the_own_login(cluster: &Cluster, registry: &str, image: &str)
     for (config, code, said) in [
         (json!({}), 125, "it wants a login"),
         (with("wrong"), 125, "is wrong"),
+        (json!({"auths": 1, "credsStore": "test/helper"}), 0, "are not used"),
         (with(LOGIN.1), 0, ""),
         (json!({"auths": {registry: {}}, "credsStore": "test/helper"}), 0, ""),
     ] {
@@ -158,4 +159,57 @@ async fn a_container_that_cannot_start_says_why_as_kubernetes_does() {
             })
             .await;
     }
+}
+
+/// The shell image, and one of the same name with another configuration and digest.
+fn two_versions(directory: &Path) -> [String; 2] {
+    let first = shell_image::make().expect("this machine has a shell");
+    let command = br#""Cmd":["sh"]"#;
+    let at = first.windows(command.len()).rposition(|it| it == command).expect("it has one");
+    let second = [&first[..at], br#""Cmd":["id"]"#, &first[at + command.len()..]].concat();
+    [("1.tar", first), ("2.tar", second)].map(|(name, archive)| {
+        fs::write(directory.join(name), archive).expect("it is ours");
+        directory.join(name).display().to_string()
+    })
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_stopped_pod_keeps_its_image_and_garbage_collection_takes_only_pulled_ones() {
+    let registry = Registry::start(Door::Open).await.expect("make deps installs one");
+    let [first, second] = two_versions(registry.folder());
+    let push = async |archive: &str| {
+        registry.push(&format!("docker-archive:{archive}"), "shell:1").await.expect("it is open")
+    };
+    let cluster = Cluster::prepare(Spec { servers: 1, ..Spec::default() });
+    registry.be_known_to(&cluster).expect("the node has a configuration");
+    let node = cluster.layout().node_directory(&cluster.layout().plan().nodes[0]);
+    let mut cluster = cluster.bring_up().await;
+    let bossctl = Bossctl::of(&cluster);
+    let image_id = async |cluster: &Cluster| {
+        let pod = cluster.wait_for_phase("kept", "Running").await;
+        pod.status.expect("it runs").container_statuses[0].image_id.clone()
+    };
+    let image = push(&first).await;
+    bossctl.succeed(&["run", "-d", "--name=kept", "--pull=always", &image, "sleep", "600"]).await;
+    let before = image_id(&cluster).await;
+    bossctl.succeed(&["stop", "-t", "0", "kept"]).await;
+    push(&second).await;
+    bossctl.succeed(&["image", "pull", &image]).await;
+    bossctl.succeed(&["image", "import", &first]).await;
+
+    // The next agent finds its disk too full, whatever is on it.
+    cluster.kill_node(0);
+    let config = fs::read_to_string(node.join("node.toml")).expect("it is ours");
+    fs::write(node.join("node.toml"), config + "[images]\nprune_above_percent = 0\n")
+        .expect("it is ours");
+    cluster.start_node(0);
+    cluster
+        .wait("the removal is an event of the node", async || {
+            let text = bossctl.succeed(&["describe", "node", cluster.node_name(0)]).await;
+            wait::holds(text.contains("ImageRemoved") && text.contains(&image), text)
+        })
+        .await;
+    bossctl.succeed(&["start", "kept"]).await;
+    assert_eq!(image_id(&cluster).await, before);
+    bossctl.succeed(&["run", "--rm", "--pull=never", shell_image::NAME, "echo"]).await;
 }

@@ -1,4 +1,4 @@
-//! Event objects about pods, best effort: when the servers are away or too many come at once, some are lost.
+//! Event objects about pods and this node, best effort: when the servers are away or too many come at once, some are lost.
 
 use std::sync::Arc;
 
@@ -60,22 +60,35 @@ impl Events {
         message: impl Into<String>,
     ) {
         let metadata = pod.metadata().cloned().unwrap_or_default();
+        let about = v1::ObjectReference {
+            kind: "Pod".to_owned(),
+            namespace: metadata.namespace,
+            name: metadata.name,
+            uid: metadata.uid,
+        };
+        self.emit_about(about, severity, reason, message);
+    }
+
+    /// Something happened to a pod or to this node. Events of a node are kept in the default namespace.
+    pub fn emit_about(
+        &self,
+        about: v1::ObjectReference,
+        severity: Severity,
+        reason: &str,
+        message: impl Into<String>,
+    ) {
+        let namespace = if about.namespace.is_empty() { "default" } else { &about.namespace };
         let now = timestamp(self.clock.unix_millis() * 1_000);
         // 40 of the 63 characters that a name may have; the rest makes it unique.
-        let prefix: String = metadata.name.chars().take(40).collect();
-        let name = format!("{prefix}-{:016x}", self.clock.random_u64());
+        let prefix: String = about.name.chars().take(40).collect();
+        let name = format!("{}-{:016x}", prefix.trim_end_matches('.'), self.clock.random_u64());
         let event = v1::Event {
             metadata: Some(v1::ObjectMeta {
                 name,
-                namespace: metadata.namespace.clone(),
+                namespace: namespace.to_owned(),
                 ..v1::ObjectMeta::default()
             }),
-            involved_object: Some(v1::ObjectReference {
-                kind: "Pod".to_owned(),
-                namespace: metadata.namespace,
-                name: metadata.name,
-                uid: metadata.uid,
-            }),
+            involved_object: Some(about),
             reason: reason.to_owned(),
             message: message.into(),
             r#type: match severity {

@@ -1,10 +1,10 @@
 //! What images consist of on paper: indexes, manifests and configurations, of OCI and of Docker. Knows no transport.
 
-use std::{collections::BTreeMap, fmt};
+use std::collections::BTreeMap;
 
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::{Digest, Error, ImageConfig};
+use super::{Digest, Error, ImageConfig, platform::Platform};
 
 /// Documents are some KiB; more is an attempt to fill the memory. Registries keep to the same bound.
 pub(super) const DOCUMENT_BYTES_MAX: usize = 4 * 1024 * 1024;
@@ -19,24 +19,24 @@ pub(super) const MANIFEST_TYPES: [&str; 4] = [
     "application/vnd.docker.distribution.manifest.v2+json",
 ];
 
+const CONFIG_TYPES: [&str; 2] =
+    ["application/vnd.oci.image.config.v1+json", "application/vnd.docker.container.image.v1+json"];
+/// The limit of RFC 6838.
+const MEDIA_TYPE_CHARS_MAX: usize = 255;
+/// Annotations of containerd and of BuildKit.
+const ATTACHMENT_MARKS: [&str; 2] = ["io.containerd.manifest.subject", "vnd.docker.reference.type"];
+
 /// Points to a document or a layer.
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Descriptor {
+    #[serde(default, rename = "mediaType")]
+    media_type: Option<String>,
     pub(super) digest: Digest,
     pub(super) size: u64,
     #[serde(default)]
     pub(super) platform: Option<Platform>,
     #[serde(default)]
     pub(super) annotations: Option<BTreeMap<String, String>>,
-}
-
-/// For which machines something is.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
-pub(super) struct Platform {
-    pub(super) architecture: String,
-    pub(super) os: String,
-    #[serde(default)]
-    pub(super) variant: Option<String>,
 }
 
 /// One image for one platform.
@@ -63,7 +63,7 @@ pub(super) enum Document {
 #[derive(Debug, Clone, Deserialize)]
 pub(super) struct Configuration {
     #[serde(flatten)]
-    pub(super) platform: Platform,
+    platform: Platform,
     #[serde(default)]
     config: Option<Container>,
     rootfs: RootFs,
@@ -132,6 +132,16 @@ impl Document {
 }
 
 impl Configuration {
+    /// Reads the configuration of an image, which must run on `machine`.
+    pub(super) fn parse_for(what: &str, bytes: &[u8], machine: &Platform) -> Result<Self, Error> {
+        let configuration: Self = parse(what, bytes)?;
+        if configuration.platform.fits(machine).is_none() {
+            let offered = configuration.platform.to_string();
+            return Err(Error::NoSuchPlatform { wanted: machine.to_string(), offered });
+        }
+        Ok(configuration)
+    }
+
     /// The uncompressed layers, the lowest first; as many as the manifest names.
     pub(super) fn diff_ids(&self, what: &str, layer_count: usize) -> Result<&[Digest], Error> {
         check_layer_count(what, layer_count)?;
@@ -167,44 +177,23 @@ impl Configuration {
     }
 }
 
-impl Platform {
-    /// This machine's.
-    pub(super) fn here() -> Self {
-        // As Go names them, whose names the format uses.
-        let architecture = match std::env::consts::ARCH {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            "x86" => "386",
-            "powerpc64" => "ppc64le",
-            "loongarch64" => "loong64",
-            other => other,
-        };
-        Self { architecture: architecture.to_owned(), os: "linux".to_owned(), variant: None }
-    }
-
-    /// How well something for `self` runs on `machine`; the highest is best, none means not at all.
-    fn fits(&self, machine: &Self) -> Option<u32> {
-        if (&self.os, &self.architecture) != (&machine.os, &machine.architecture) {
-            return None;
-        }
-        // What says no variant runs on all of them; v8 is every arm64, v1 every amd64. Newer variants may use
-        // instructions that this machine lacks.
-        match (self.architecture.as_str(), self.variant.as_deref()) {
-            (_, None | Some("")) | ("arm64", Some("v8")) | ("amd64", Some("v1")) => Some(2),
-            ("arm", Some("v7")) => Some(1),
-            ("arm", Some(_)) => Some(0),
-            _ => None,
-        }
+impl Descriptor {
+    /// Whether the entry of an index is marked as a signature or an attestation of another entry.
+    pub(super) fn is_attachment(&self) -> bool {
+        let annotations = self.annotations.as_ref();
+        annotations.is_some_and(|all| ATTACHMENT_MARKS.iter().any(|key| all.contains_key(*key)))
     }
 }
 
-impl fmt::Display for Platform {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}/{}", self.os, self.architecture)?;
-        match self.variant.as_deref() {
-            None | Some("") => Ok(()),
-            Some(variant) => write!(f, "/{variant}"),
-        }
+impl Manifest {
+    /// The error for a manifest whose media types are not those of an image. Only to explain why it cannot be read as one:
+    /// usable images have wrong media types too often to refuse them for that.
+    pub(super) fn as_artifact(&self) -> Option<Error> {
+        let config =
+            self.config.media_type.as_ref().filter(|it| !CONFIG_TYPES.contains(&it.as_str()));
+        let mut layers = self.layers.iter().filter_map(|layer| layer.media_type.as_ref());
+        let foreign = config.or_else(|| layers.find(|it| !it.contains(".tar")))?;
+        Some(Error::NotAnImage(foreign.chars().take(MEDIA_TYPE_CHARS_MAX).collect()))
     }
 }
 
@@ -214,6 +203,7 @@ impl Index {
     pub(super) fn choose(&self, machine: &Platform) -> Result<&Descriptor, Error> {
         let fitting = self.manifests.iter().enumerate().filter_map(|(position, entry)| {
             let fit = match &entry.platform {
+                _ if entry.is_attachment() => return None,
                 Some(platform) => platform.fits(machine)? + 1,
                 None => 0,
             };
@@ -233,16 +223,6 @@ impl Index {
         let names: Vec<_> =
             known.filter(|platform| platform.os != "unknown").map(ToString::to_string).collect();
         if names.is_empty() { "none".to_owned() } else { names.join(", ") }
-    }
-}
-
-/// Refuses an image for other machines that was named directly.
-pub(super) fn check_platform(found: &Platform, machine: &Platform) -> Result<(), Error> {
-    match found.fits(machine) {
-        Some(_) => Ok(()),
-        None => {
-            Err(Error::NoSuchPlatform { wanted: machine.to_string(), offered: found.to_string() })
-        }
     }
 }
 
@@ -270,6 +250,7 @@ mod tests {
             Some(Platform { os: parts.next()?, architecture: parts.next()?, variant: parts.next() })
         };
         let entry = |(size, text): (usize, &&str)| Descriptor {
+            media_type: None,
             digest: format!("sha256:{HEX}").parse().unwrap(),
             size: size as u64,
             platform: platform(text),
@@ -287,6 +268,11 @@ mod tests {
         assert_eq!(choose(&many, "linux/arm64"), Ok(2));
         assert_eq!(choose(&["linux/amd64/v3", "linux/amd64"], "linux/amd64"), Ok(1));
         assert_eq!(choose(&["linux/amd64", "linux/amd64"], "linux/amd64"), Ok(0));
+        let levels = ["linux/386", "linux/amd64/v4", "linux/amd64/v2", "linux/amd64"];
+        assert_eq!(choose(&levels, "linux/amd64/v3"), Ok(2));
+        assert_eq!(choose(&levels, "linux/amd64"), Ok(3));
+        assert_eq!(choose(&levels[..3], "linux/amd64"), Ok(0));
+        assert!(choose(&levels, "linux/arm64").is_err());
         assert_eq!(choose(&[""], "linux/amd64"), Ok(0));
         let refused = choose(&many, "linux/riscv64").unwrap_err();
         assert!(

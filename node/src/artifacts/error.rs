@@ -47,6 +47,11 @@ pub enum Error {
         /// What there is.
         offered: String,
     },
+    /// It is a signature, an attestation, a Helm chart or the like.
+    #[error(
+        "this is not a container image but an OCI artifact ({0:?}): check the name and the tag"
+    )]
+    NotAnImage(String),
     /// What came is not what was asked for.
     #[error(
         "{what} should be {expected} and is {found}: it was damaged or replaced on its way, and nothing of it is kept; \
@@ -62,7 +67,8 @@ pub enum Error {
     },
     /// There is no room for it.
     #[error(
-        "the disk of {} is full: free some space, for example with `bossctl image prune --all`; nothing of the image is kept",
+        "the disk of {} is full: free some space, for example with `bossctl image prune --all`, which removes imported images too; \
+         nothing of the image is kept",
         .0.display()
     )]
     DiskFull(PathBuf),
@@ -133,6 +139,7 @@ impl Error {
             | Self::NoSuchImage { .. }
             | Self::Denied { .. }
             | Self::NoSuchPlatform { .. }
+            | Self::NotAnImage(_)
             | Self::DigestMismatch { .. }
             | Self::DiskFull(_)
             | Self::TooLarge { .. }

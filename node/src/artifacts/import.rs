@@ -16,9 +16,9 @@ use tokio_util::io::SyncIoBridge;
 use super::{
     Error, Image, Images, Reference,
     decompress::{Bounded, Budget, decompress},
-    documents::Platform,
-    index::{Access, Record},
+    index::{Access, Record, Source},
     layout::{Files, Found, Packed},
+    platform::Platform,
     unpack::remove_tree,
 };
 
@@ -93,14 +93,19 @@ impl Images {
         });
         try_join_all(added).await?;
         let (layers, _lent) = self.complete(layers).await?;
+        // Manifests of pods mostly pin the digest of the index, which is what a registry reports.
+        let digests = || found.indexes.iter().chain([&found.digest]);
+        let names =
+            names.iter().flat_map(|name| digests().flat_map(move |it| super::names_of(name, it)));
         let record = Record {
-            names: names.iter().flat_map(|name| super::names_of(name, &found.digest)).collect(),
+            names: names.collect(),
             digest: found.digest,
             config: found.configuration.into_image_config(),
             size_bytes: layers.iter().filter_map(|layer| self.layers().size_bytes(layer)).sum(),
             layers,
             last_used_s: self.now_s(),
             access: Access::Anybody,
+            source: Source::Import,
         };
         self.put(record).await
     }

@@ -32,6 +32,36 @@ pub(super) struct Record {
     /// Who may use it without asking a registry.
     #[serde(default)]
     pub(super) access: Access,
+    #[serde(default)]
+    pub(super) source: Source,
+}
+
+/// Where an image came from. Of two sources of the same image the later variant counts.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum Source {
+    /// Older agents did not record it.
+    #[default]
+    Unknown,
+    Registry,
+    Import,
+}
+
+impl Record {
+    /// Whether garbage collection may remove the image: only what a registry can deliver again.
+    pub(super) fn is_collectable(&self) -> bool {
+        match self.source {
+            Source::Registry => true,
+            Source::Import => false,
+            // Older agents recorded credentials, and the digest of an index beside a tag, for pulls only.
+            Source::Unknown => {
+                let digests = self.names.iter().map(|name| name.split_once('@').map(|it| it.1));
+                let has_tag = digests.clone().any(|digest| digest.is_none());
+                let has_index = digests.flatten().any(|digest| digest != self.digest.as_str());
+                self.access != Access::Anybody || (has_tag && has_index)
+            }
+        }
+    }
 }
 
 /// Whom a registry has shown an image to. Others ask it first, so that being on the same node is worth no password.
@@ -141,6 +171,7 @@ impl Index {
         if let Some(old) = self.images.get_mut(&record.digest) {
             record.names.append(&mut old.names);
             record.access.merge(&old.access);
+            record.source = record.source.max(old.source);
         }
         self.images.insert(record.digest.clone(), record);
     }

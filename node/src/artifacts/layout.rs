@@ -10,9 +10,9 @@ use std::{
 use super::{
     Digest, Error, digest,
     documents::{
-        Configuration, DOCUMENT_BYTES_MAX, Descriptor, Document, Index, Manifest, Platform,
-        SavedImage, check_platform, parse,
+        Configuration, DOCUMENT_BYTES_MAX, Descriptor, Document, Index, Manifest, SavedImage, parse,
     },
+    platform::Platform,
 };
 
 /// How deep indexes may stand in each other.
@@ -33,6 +33,8 @@ pub(super) enum Files {
 pub(super) struct Found {
     /// Of the manifest; archives of old Dockers have none, there it is that of the configuration.
     pub(super) digest: Digest,
+    /// Of the indexes that lead to it.
+    pub(super) indexes: Vec<Digest>,
     /// As they stand there.
     pub(super) names: Vec<String>,
     pub(super) configuration: Configuration,
@@ -108,26 +110,51 @@ impl Files {
     fn oci_images(&self, machine: &Platform) -> Result<Vec<Found>, Error> {
         let index: Index = parse("index.json", &self.read("index.json")?)?;
         let mut images: Vec<Found> = Vec::new();
+        let mut artifact = None;
         for entry in &index.manifests {
-            // Beside an image for each platform there may be those for others.
-            if entry.platform.is_some() && index.manifests.len() > 1 {
-                let alone = Index { manifests: vec![entry.clone()] };
-                if alone.choose(machine).is_err() {
+            if entry.is_attachment() || self.is_for_others(entry, &index, machine) {
+                continue;
+            }
+            let mut found = match self.oci_image(entry, machine, 0) {
+                Err(error @ Error::NotAnImage(_)) => {
+                    artifact = Some(error);
                     continue;
                 }
-            }
-            let mut found = self.oci_image(entry, machine, 0)?;
+                found => found?,
+            };
             found.names = entry_name(entry).into_iter().collect();
             match images.iter_mut().find(|image| image.digest == found.digest) {
-                Some(same) => same.names.append(&mut found.names),
+                Some(same) => {
+                    same.names.append(&mut found.names);
+                    same.indexes.append(&mut found.indexes);
+                }
                 None => images.push(found),
             }
         }
         if images.is_empty() {
             // Says which platforms there are.
             index.choose(machine)?;
+            return artifact.map_or(Ok(images), Err);
         }
         Ok(images)
+    }
+
+    /// Whether the entry does not run on `machine`, or another variant of the same name suits it better.
+    fn is_for_others(&self, entry: &Descriptor, index: &Index, machine: &Platform) -> bool {
+        let fit = |entry: &Descriptor| entry.platform.as_ref()?.fits(machine);
+        if entry.platform.is_none() || index.manifests.len() == 1 {
+            return false;
+        }
+        let is_better = |other: &Descriptor| {
+            fit(other) > fit(entry)
+                && entry_name(other) == entry_name(entry)
+                && self.has_blob(other)
+        };
+        fit(entry).is_none() || index.manifests.iter().any(is_better)
+    }
+
+    fn has_blob(&self, entry: &Descriptor) -> bool {
+        self.has(&blob(&entry.digest))
     }
 
     fn oci_image(
@@ -141,8 +168,18 @@ impl Files {
             Document::Index(_) if depth == NESTING_MAX => {
                 Err(Error::malformed(name, "its indexes stand in each other too deep"))
             }
-            Document::Index(index) => self.oci_image(index.choose(machine)?, machine, depth + 1),
-            Document::Manifest(manifest) => self.manifest(&entry.digest, &manifest, machine),
+            Document::Index(index) => {
+                // `docker save` writes the whole index, but only the variants that were pulled.
+                let mut present = index.clone();
+                present.manifests.retain(|entry| self.has_blob(entry));
+                let chosen = present.choose(machine).or_else(|_| index.choose(machine))?;
+                let mut found = self.oci_image(chosen, machine, depth + 1)?;
+                found.indexes.push(entry.digest.clone());
+                Ok(found)
+            }
+            Document::Manifest(manifest) => self
+                .manifest(&entry.digest, &manifest, machine)
+                .map_err(|error| manifest.as_artifact().unwrap_or(error)),
         }
     }
 
@@ -153,24 +190,30 @@ impl Files {
         machine: &Platform,
     ) -> Result<Found, Error> {
         let config = &manifest.config.digest;
-        let configuration: Configuration = parse(&blob(config), &self.read_blob(config)?)?;
-        check_platform(&configuration.platform, machine)?;
+        let configuration =
+            Configuration::parse_for(&blob(config), &self.read_blob(config)?, machine)?;
         let packed = |layer: &Descriptor| Packed {
             file: blob(&layer.digest),
             digest: Some(layer.digest.clone()),
         };
         let layers = manifest.layers.iter().map(packed).collect();
-        Ok(Found { digest: digest.clone(), names: Vec::new(), configuration, layers })
+        Ok(Found {
+            digest: digest.clone(),
+            indexes: Vec::new(),
+            names: Vec::new(),
+            configuration,
+            layers,
+        })
     }
 
     fn saved_images(&self, machine: &Platform) -> Result<Vec<Found>, Error> {
         let saved: Vec<SavedImage> = parse("manifest.json", &self.read("manifest.json")?)?;
         let image = |saved: SavedImage| {
             let bytes = self.read(&saved.config)?;
-            let configuration: Configuration = parse(&saved.config, &bytes)?;
-            check_platform(&configuration.platform, machine)?;
+            let configuration = Configuration::parse_for(&saved.config, &bytes, machine)?;
             Ok(Found {
                 digest: digest::of(&bytes),
+                indexes: Vec::new(),
                 names: saved.repo_tags.unwrap_or_default(),
                 configuration,
                 layers: saved

@@ -11,9 +11,10 @@ use tokio::sync::mpsc;
 
 use super::{
     Credentials, Digest, Error, Held, Images, Login, Progress, Reference,
-    documents::{Configuration, Descriptor, Document, Manifest, Platform, check_platform, parse},
-    index::{Access, Record},
+    documents::{Configuration, Descriptor, Document, Manifest},
+    index::{Access, Record, Source},
     names_of,
+    platform::Platform,
     progress::Layer,
     registry::{CHUNKS_MAX, Received, Repository},
 };
@@ -72,7 +73,8 @@ impl Images {
             (PullPolicy::Never, None) => Err(Error::NeverPulled(name.clone())),
             (PullPolicy::Always | PullPolicy::IfNotPresent, _) => {
                 let began = self.settings().clock.monotonic();
-                let pulled = self.pull(name, &credentials, progress).await;
+                // Boxed, so that callers whose image is present carry no large future.
+                let pulled = Box::pin(self.pull(name, &credentials, progress)).await;
                 if matches!(pulled, Err(Error::DiskFull(_))) {
                     self.remove_rest().await;
                 }
@@ -118,14 +120,12 @@ impl Images {
         name: &Reference,
         progress: &Progress,
     ) -> Result<Held, Error> {
-        // Costs nothing of what some registries give for free, as fetching the manifest would.
-        if let Some(digest) = repository.digest().await?
-            && let Some((known, held)) = self.known(&name.at(digest))
-        {
-            self.note_known(known, name, repository.login_shown()).await?;
+        let target = repository.digest().await?;
+        if let Some((known, held)) = self.known(&name.at(target.clone())) {
+            self.note_known(known, name, &repository, &target).await?;
             return Ok(held);
         }
-        let found = resolve(&repository, name).await?;
+        let found = resolve(&repository, name, target.clone()).await?;
         let what = format!("the image {name}");
         let layers = found.configuration.diff_ids(&what, found.manifest.layers.len())?.to_vec();
         let _used = self.uses().take(layers.iter().chain([&found.digest]).cloned());
@@ -138,13 +138,15 @@ impl Images {
             .filter_map(|(layer, packed)| self.fetch_layer(layer, packed, &repository, progress));
         try_join_all(fetched).await?;
         let (layers, _lent) = self.complete(layers).await?;
+        let access = self.granted_access(&repository, &target).await;
         let record = Record {
             names: found.names.into_iter().collect(),
             config: found.configuration.into_image_config(),
             size_bytes: layers.iter().filter_map(|layer| self.layers().size_bytes(layer)).sum(),
             layers,
             last_used_s: self.now_s(),
-            access: self.access(repository.login_shown()),
+            access,
+            source: Source::Registry,
             digest: found.digest.clone(),
         };
         self.put(record).await?;
@@ -156,14 +158,28 @@ impl Images {
         &self,
         known: Record,
         name: &Reference,
-        login: Option<&Login>,
+        repository: &Repository,
+        target: &Digest,
     ) -> Result<(), Error> {
         let full = name.to_string();
-        let access = self.access(login);
-        if known.names.contains(&full) && known.access.includes(&access) {
+        let has_access = known.access.includes(&self.access(repository.login_shown()));
+        if has_access && known.names.contains(&full) && known.source != Source::Unknown {
             return Ok(());
         }
-        self.put(Record { names: [full].into(), access, ..known }).await.map(drop)
+        let access = match has_access {
+            true => known.access.clone(),
+            false => self.granted_access(repository, target).await,
+        };
+        let record = Record { names: [full].into(), access, source: Source::Registry, ..known };
+        self.put(record).await.map(drop)
+    }
+
+    /// Who may use the image that `repository` has resolved to `target`.
+    async fn granted_access(&self, repository: &Repository, target: &Digest) -> Access {
+        match repository.login_shown() {
+            Some(login) if !repository.is_public(target).await => self.access(Some(login)),
+            _ => Access::Anybody,
+        }
     }
 
     /// Joins whoever fetches this layer, or begins; nothing when it is here.
@@ -243,21 +259,24 @@ fn logins(name: &Reference, registry: &str, credentials: &[Credentials]) -> Vec<
     logins
 }
 
-/// Goes from a name to the one image for this machine.
-async fn resolve(repository: &Repository, name: &Reference) -> Result<Resolved, Error> {
+/// Goes from the digest that a name has resolved to, often that of an index, to the one image for this machine.
+async fn resolve(
+    repository: &Repository,
+    name: &Reference,
+    mut digest: Digest,
+) -> Result<Resolved, Error> {
     let machine = Platform::here();
-    let mut names = vec![name.to_string()];
-    let mut version = name.version().to_owned();
+    let mut names = Vec::new();
     for _ in 0..=NESTING_MAX {
-        let (digest, bytes) = repository.document(&version).await?;
+        let bytes = repository.manifest(&digest).await?;
         names.extend(names_of(name, &digest));
         match Document::parse(&format!("the manifest of {name}"), &bytes)? {
-            Document::Index(index) => version = index.choose(&machine)?.digest.to_string(),
+            Document::Index(index) => digest = index.choose(&machine)?.digest.clone(),
             Document::Manifest(manifest) => {
-                let bytes = repository.blob(&manifest.config.digest).await?;
-                let configuration: Configuration =
-                    parse(&format!("the configuration of {name}"), &bytes)?;
-                check_platform(&configuration.platform, &machine)?;
+                let bytes = repository.configuration(&manifest.config.digest).await?;
+                let what = format!("the configuration of {name}");
+                let configuration = Configuration::parse_for(&what, &bytes, &machine)
+                    .map_err(|error| manifest.as_artifact().unwrap_or(error))?;
                 return Ok(Resolved { digest, names, manifest, configuration });
             }
         }

@@ -1,19 +1,23 @@
 //! One repository of one registry, over the distribution protocol: logs in when asked to, waits when asked to, follows
 //! to where blobs are stored without telling anybody there who we are. Knows no store.
 
+mod cache;
 mod challenge;
 mod download;
 mod http;
 mod login;
+mod refusal;
 mod retry;
+mod tls;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError,
+        Arc, Mutex, MutexGuard, PoisonError,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use ::http::{
@@ -25,9 +29,8 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::proxy::matcher::Matcher;
-use serde::Deserialize;
 
-use self::{http::Http, retry::Retries};
+use self::{cache::Cache, http::Http, retry::Retries};
 use super::{
     Digest, Error, Login, Reference, digest,
     documents::{DOCUMENT_BYTES_MAX, MANIFEST_TYPES},
@@ -38,14 +41,14 @@ pub(super) use self::download::{CHUNKS_MAX, Received};
 
 const REDIRECTS_MAX: usize = 5;
 const AGENT: &str = concat!("boss-node/", env!("CARGO_PKG_VERSION"));
-/// Of what a registry says beside a refusal.
-const EXPLANATION_BYTES_MAX: usize = 64 * 1024;
-const EXPLANATION_LETTERS_MAX: usize = 300;
+/// How long the check whether an image is public may delay a pod. Without an answer the image counts as private.
+const PUBLIC_CHECK_MAX: Duration = Duration::from_secs(10);
 
 /// What asks registries, with the right trust for each.
 pub(super) struct Clients {
     common: Http,
     own: BTreeMap<PathBuf, Http>,
+    cache: Cache,
     clock: Arc<dyn Clock>,
 }
 
@@ -61,7 +64,7 @@ impl Clients {
             own.insert(ca.clone(), Http::new(Some(ca), proxies.clone(), tasks)?);
         }
         let common = Http::new(None, proxies.clone(), tasks)?;
-        Ok(Self { common, own, clock: Arc::clone(clock) })
+        Ok(Self { common, own, cache: Cache::default(), clock: Arc::clone(clock) })
     }
 
     /// Opens the image's repository at `registry`, which is its own or a mirror. Connects when something is asked.
@@ -76,13 +79,14 @@ impl Clients {
         let http = ca.and_then(|ca| self.own.get(ca)).unwrap_or(&self.common).clone();
         Repository {
             http,
+            cache: self.cache.clone(),
             clock: Arc::clone(&self.clock),
             url: format!("{}/v2/{}", registries.url(registry), image.repository()),
             is_plain: registries.is_plain(registry),
             registry: registry.to_owned(),
             image: image.clone(),
             login,
-            authorization: Mutex::default(),
+            authorizations: Mutex::default(),
             showed_login: AtomicBool::new(false),
         }
     }
@@ -91,14 +95,15 @@ impl Clients {
 /// A repository that is asked for one image.
 pub(super) struct Repository {
     http: Http,
+    cache: Cache,
     clock: Arc<dyn Clock>,
     url: String,
     is_plain: bool,
     registry: String,
     image: Reference,
     login: Option<Login>,
-    /// What the registry wanted to see last.
-    authorization: Mutex<Option<HeaderValue>>,
+    /// The `Authorization` header for each origin that has asked for one. No origin gets that of another.
+    authorizations: Mutex<BTreeMap<String, HeaderValue>>,
     showed_login: AtomicBool,
 }
 
@@ -111,38 +116,87 @@ struct Question {
     offset: u64,
 }
 
+/// The last response of a chain of redirects.
+struct Reply {
+    /// Who sent it.
+    origin: String,
+    response: Response<Incoming>,
+}
+
 impl Repository {
     /// The login that was needed; none when the registry gave the image to anybody.
     pub(super) fn login_shown(&self) -> Option<&Login> {
         self.login.as_ref().filter(|_| self.showed_login.load(Ordering::Relaxed))
     }
 
-    /// What the name means now, if the registry says so without sending it.
-    pub(super) async fn digest(&self) -> Result<Option<Digest>, Error> {
-        let answer = self.ask(&manifest(Method::HEAD, self.image.version())).await?;
-        let digest = answer.headers().get("docker-content-digest");
-        Ok(digest.and_then(|digest| digest.to_str().ok()?.parse().ok()))
-    }
-
-    /// A manifest or an index, with its digest: by tag or by digest.
-    pub(super) async fn document(&self, version: &str) -> Result<(Digest, Bytes), Error> {
-        let answer = self.ask(&manifest(Method::GET, version)).await?;
-        let bytes = self.small(answer, "manifest").await?;
-        match version.parse::<Digest>() {
-            Ok(digest) => {
-                digest::check(&format!("the manifest of {}", self.image), &digest, &bytes)?;
-                Ok((digest, bytes))
+    /// Resolves the name to a digest, which also proves that this caller may pull it. Uses HEAD where the registry supports
+    /// it: Docker Hub counts each GET of a manifest against its pull limit.
+    pub(super) async fn digest(&self) -> Result<Digest, Error> {
+        let (version, pinned) = (self.image.version(), self.image.digest());
+        let head = self.exchange(&manifest(Method::HEAD, version)).await?;
+        match head.response.status() {
+            StatusCode::OK => {
+                let header = head.response.headers().get("docker-content-digest");
+                let digest = header.and_then(|digest| digest.to_str().ok()?.parse::<Digest>().ok());
+                if let Some(digest) = digest.filter(|it| pinned.is_none_or(|pinned| pinned == it)) {
+                    return Ok(digest);
+                }
             }
-            Err(_) => Ok((digest::of(&bytes), bytes)),
+            StatusCode::UNAUTHORIZED | StatusCode::NOT_FOUND => {
+                return Err(self.refused(head).await);
+            }
+            // The registry has no HEAD, or a reason that only the body of a GET can tell.
+            _ => {}
         }
+        let bytes =
+            self.small(self.ask(&manifest(Method::GET, version)).await?, "manifest").await?;
+        let digest = pinned.cloned().unwrap_or_else(|| digest::of(&bytes));
+        digest::check(&format!("the manifest of {}", self.image), &digest, &bytes)?;
+        self.cache.get_or_fetch(&self.url, &digest, std::future::ready(Ok(bytes))).await?;
+        Ok(digest)
     }
 
-    /// A small blob, whole.
-    pub(super) async fn blob(&self, digest: &Digest) -> Result<Bytes, Error> {
-        let answer = self.ask(&blob(digest, 0)).await?;
-        let bytes = self.small(answer, "configuration").await?;
-        digest::check(&format!("the configuration of {}", self.image), digest, &bytes)?;
-        Ok(bytes)
+    /// Whether the name resolves to `digest` without credentials, too. That they were asked for does not tell: Docker Hub
+    /// requires a token for public images as well.
+    pub(super) async fn is_public(&self, digest: &Digest) -> bool {
+        let anonymous = Self {
+            http: self.http.clone(),
+            cache: self.cache.clone(),
+            clock: Arc::clone(&self.clock),
+            url: self.url.clone(),
+            is_plain: self.is_plain,
+            registry: self.registry.clone(),
+            image: self.image.clone(),
+            login: None,
+            authorizations: Mutex::default(),
+            showed_login: AtomicBool::new(false),
+        };
+        let resolved = tokio::time::timeout(PUBLIC_CHECK_MAX, anonymous.digest()).await;
+        matches!(resolved, Ok(Ok(found)) if found == *digest)
+    }
+
+    /// A manifest or an index. It may come from the cache, so `digest` must stem from [`Self::digest`].
+    pub(super) async fn manifest(&self, digest: &Digest) -> Result<Bytes, Error> {
+        self.document(&manifest(Method::GET, digest.as_str()), digest, "manifest").await
+    }
+
+    /// The configuration that such a manifest names.
+    pub(super) async fn configuration(&self, digest: &Digest) -> Result<Bytes, Error> {
+        self.document(&blob(digest, 0), digest, "configuration").await
+    }
+
+    async fn document(
+        &self,
+        question: &Question,
+        digest: &Digest,
+        what: &str,
+    ) -> Result<Bytes, Error> {
+        let fetch = async {
+            let bytes = self.small(self.ask(question).await?, what).await?;
+            digest::check(&format!("the {what} of {}", self.image), digest, &bytes)?;
+            Ok(bytes)
+        };
+        self.cache.get_or_fetch(&self.url, digest, Box::pin(fetch)).await
     }
 
     async fn small(&self, answer: Response<Incoming>, what: &str) -> Result<Bytes, Error> {
@@ -152,131 +206,90 @@ impl Repository {
         Ok(body.to_bytes())
     }
 
-    /// Asks until there is an answer or no hope.
+    /// A successful response, or why there is none.
     async fn ask(&self, question: &Question) -> Result<Response<Incoming>, Error> {
+        let reply = self.exchange(question).await?;
+        match reply.response.status() {
+            StatusCode::OK | StatusCode::PARTIAL_CONTENT => Ok(reply.response),
+            _ => Err(self.refused(reply).await),
+        }
+    }
+
+    /// Authenticates and retries until the response is final.
+    async fn exchange(&self, question: &Question) -> Result<Reply, Error> {
         let mut retries = Retries::new(Arc::clone(&self.clock));
-        let mut logged_in = false;
+        let mut challengers = BTreeSet::new();
         loop {
-            let answer = match self.follow(question).await {
-                Ok(answer) => answer,
+            let reply = match self.follow(question).await {
+                Ok(reply) => reply,
                 Err(problem) => {
                     retries.wait(None).await.map_err(|()| self.unusable(problem))?;
                     continue;
                 }
             };
-            let status = answer.status();
-            match status {
-                StatusCode::OK | StatusCode::PARTIAL_CONTENT => return Ok(answer),
-                StatusCode::UNAUTHORIZED if !logged_in => {
-                    self.log_in(answer.headers()).await?;
-                    logged_in = true;
-                }
-                StatusCode::TOO_MANY_REQUESTS => {
-                    let asked = answer.headers().clone();
-                    if retries.wait(Some(&asked)).await.is_err() {
-                        let problem = self.explain(answer).await;
-                        return Err(self.unusable(format!(
-                            "it wants fewer requests{problem}: log in, or wait"
-                        )));
-                    }
-                }
-                status if status.is_server_error() => {
-                    let asked = answer.headers().clone();
-                    if retries.wait(Some(&asked)).await.is_err() {
-                        let problem = self.explain(answer).await;
-                        return Err(self.unusable(format!("it answers {status}{problem}")));
-                    }
-                }
-                status => return Err(self.refused(status, answer).await),
+            let (status, headers) = (reply.response.status(), reply.response.headers().clone());
+            let is_transient = status == StatusCode::TOO_MANY_REQUESTS
+                || (status.is_server_error() && status != StatusCode::NOT_IMPLEMENTED);
+            if status == StatusCode::UNAUTHORIZED
+                && challengers.len() <= REDIRECTS_MAX
+                && challengers.insert(reply.origin.clone())
+            {
+                self.log_in(&reply.origin, &headers).await?;
+            } else if !is_transient {
+                return Ok(reply);
+            } else if retries.wait(Some(&headers)).await.is_err() {
+                return Err(self.refused(reply).await);
             }
         }
     }
 
-    /// Follows redirects. Only the registry itself learns who we are.
-    async fn follow(&self, question: &Question) -> Result<Response<Incoming>, String> {
+    /// Follows redirects.
+    async fn follow(&self, question: &Question) -> Result<Reply, String> {
         let mut url = format!("{}/{}", self.url, question.path);
-        let mut authorization = self.authorization();
         for _ in 0..=REDIRECTS_MAX {
             let uri: Uri =
                 url.parse().map_err(|_| format!("it leads to {url:?}, which is no address"))?;
-            let answer = self.http.send(request(question, &uri, authorization.as_ref())?).await?;
-            let next = answer.headers().get(LOCATION).filter(|_| answer.status().is_redirection());
-            let Some(next) = next else { return Ok(answer) };
+            let origin = origin(&uri);
+            let authorization = self.authorizations().get(&origin).cloned();
+            let response = self.http.send(request(question, &uri, authorization.as_ref())?).await?;
+            let next =
+                response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
+            let Some(next) = next else { return Ok(Reply { origin, response }) };
             let next = next.to_str().map_err(|_| "it leads to an address that is no text")?;
-            let (next, same_host) = resolve(&uri, next)?;
-            if !same_host {
-                authorization = None;
+            url = resolve(&uri, next)?;
+            if url.starts_with("http://") && !self.is_plain {
+                return Err(format!("it leads to {url}, which anybody on the way could change"));
             }
-            if next.starts_with("http://") && !self.is_plain {
-                return Err(format!("it leads to {next}, which anybody on the way could change"));
-            }
-            url = next;
         }
         Err(format!("it leads on more than {REDIRECTS_MAX} times"))
     }
 
-    /// Turns a refusal into what to do about it.
-    async fn refused(&self, status: StatusCode, answer: Response<Incoming>) -> Error {
-        let explained = self.explain(answer).await;
-        match (status, &self.login) {
-            (StatusCode::NOT_FOUND, _) => {
-                Error::NoSuchImage { image: self.image.clone(), hint: "" }
-            }
-            // Docker Hub does not say which of the two it is.
-            (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, None) => Error::NoSuchImage {
-                image: self.image.clone(),
-                hint: ", or give a login that may see it, with imagePullSecrets",
-            },
-            // A password is looked at with each call, and was found wrong.
-            (StatusCode::UNAUTHORIZED, Some(_)) if self.shows_password() => self.bad_login(),
-            (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN, Some(login)) => {
-                self.denied(format!("{:?} may not read it{explained}", login.username))
-            }
-            (status, _) => self.unusable(format!("it answers {status}{explained}")),
-        }
-    }
-
-    /// What the registry says beside a status, ready to follow it.
-    async fn explain(&self, answer: Response<Incoming>) -> String {
-        #[derive(Deserialize)]
-        struct Errors {
-            errors: Vec<Said>,
-        }
-        #[derive(Deserialize)]
-        struct Said {
-            #[serde(default)]
-            message: String,
-        }
-        let body = Limited::new(answer.into_body(), EXPLANATION_BYTES_MAX).collect().await;
-        let said =
-            body.ok().and_then(|body| serde_json::from_slice::<Errors>(&body.to_bytes()).ok());
-        let said = said.and_then(|said| said.errors.into_iter().next()).map(|first| first.message);
-        let letters = said.unwrap_or_default();
-        let letters = letters.chars().filter(|letter| !letter.is_control());
-        let text: String = letters.take(EXPLANATION_LETTERS_MAX).collect();
-        if text.is_empty() { text } else { format!(" ({text})") }
-    }
-
-    async fn log_in(&self, headers: &HeaderMap) -> Result<(), Error> {
+    /// Answers a challenge. The credentials are for the registry alone: the target of a redirect is asked anonymously.
+    async fn log_in(&self, origin: &str, headers: &HeaderMap) -> Result<(), Error> {
         let challenges =
             headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|text| text.to_str().ok());
         let Some(challenge) = challenge::parse(challenges) else {
             return Err(self.unusable("it wants a login, but none that we know".to_owned()));
         };
-        let authorization = self.authorize(&challenge).await?;
-        if self.login.is_some() {
+        let is_registry = self.is_registry(origin);
+        let login = self.login.as_ref().filter(|_| is_registry);
+        let authorization = match self.authorize(&challenge, login).await {
+            Err(Error::Denied { .. }) if !is_registry => Err(self.denied_by_target(origin, "")),
+            authorization => authorization,
+        }?;
+        if login.is_some() {
             self.showed_login.store(true, Ordering::Relaxed);
         }
-        *self.authorization.lock().unwrap_or_else(PoisonError::into_inner) = authorization;
+        self.authorizations().insert(origin.to_owned(), authorization);
         Ok(())
     }
 
-    fn authorization(&self) -> Option<HeaderValue> {
-        self.authorization.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn is_registry(&self, other: &str) -> bool {
+        self.url.parse().is_ok_and(|own| origin(&own) == other)
     }
 
-    fn shows_password(&self) -> bool {
-        self.authorization().is_some_and(|shown| shown.as_bytes().starts_with(b"Basic "))
+    fn authorizations(&self) -> MutexGuard<'_, BTreeMap<String, HeaderValue>> {
+        self.authorizations.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn denied(&self, problem: String) -> Error {
@@ -316,19 +329,22 @@ fn request(
     request.body(Full::default()).map_err(|error| error.to_string())
 }
 
-/// Where a redirect leads from `base`, and whether that is the same host by the same way.
-fn resolve(base: &Uri, location: &str) -> Result<(String, bool), String> {
-    let origin = |uri: &Uri| {
-        let scheme = uri.scheme_str().unwrap_or_default().to_owned();
-        (scheme, uri.authority().map(|authority| authority.as_str().to_ascii_lowercase()))
-    };
+/// Scheme, host and port, written the same way however the URI has them.
+fn origin(uri: &Uri) -> String {
+    let scheme = uri.scheme_str().unwrap_or_default();
+    let port = uri.port_u16().unwrap_or(if scheme == "http" { 80 } else { 443 });
+    format!("{scheme}://{}:{port}", uri.host().unwrap_or_default().to_ascii_lowercase())
+}
+
+/// Where a redirect leads from `base`.
+fn resolve(base: &Uri, location: &str) -> Result<String, String> {
     if location.starts_with('/') && !location.starts_with("//") {
-        let (scheme, authority) = origin(base);
-        return Ok((format!("{scheme}://{}{location}", authority.unwrap_or_default()), true));
+        let authority = base.authority().map(ToString::to_string).unwrap_or_default();
+        return Ok(format!("{}://{authority}{location}", base.scheme_str().unwrap_or_default()));
     }
     let uri: Uri = location.parse().map_err(|_| "it leads to what is no address")?;
     match uri.scheme_str() {
-        Some("https" | "http") => Ok((location.to_owned(), origin(base) == origin(&uri))),
+        Some("https" | "http") => Ok(uri.to_string()),
         _ => Err("it leads to what is no web address".to_owned()),
     }
 }
@@ -338,15 +354,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn redirects_keep_the_login_only_on_the_same_host() {
-        let base: Uri = "https://host:5000/v2/a/blobs/x".parse().unwrap();
+    fn a_redirect_keeps_the_origin_only_with_the_same_scheme_host_and_port() {
+        let base: Uri = "https://host/v2/a/blobs/x".parse().unwrap();
         let to = |location: &str| resolve(&base, location);
-        assert_eq!(to("/v2/y?z=1"), Ok(("https://host:5000/v2/y?z=1".to_owned(), true)));
-        assert!(to("https://HOST:5000/y").unwrap().1);
+        let is_same = |location| origin(&to(location).unwrap().parse().unwrap()) == origin(&base);
+        assert_eq!(to("/v2/y?z=1"), Ok("https://host/v2/y?z=1".to_owned()));
+        assert!(is_same("https://HOST:443/y"));
         for elsewhere in
-            ["https://host/y", "http://host:5000/y", "https://host:5001/y", "https://x/"]
+            ["http://host:443/y", "https://host:5001/y", "https://host@x/", "https://x/"]
         {
-            assert!(!to(elsewhere).unwrap().1, "{elsewhere}");
+            assert!(!is_same(elsewhere), "{elsewhere}");
         }
         for bad in ["//other/y", "file:///etc/passwd", "y", ""] {
             assert!(to(bad).is_err(), "{bad}");

@@ -1,11 +1,16 @@
-//! Images go: when somebody says so, or the least recently used ones when the disk fills. Never what a container uses.
+//! Removes images on request, and garbage-collects the least recently used ones when the disk fills. Never removes an image
+//! that a container uses, and never collects an imported one.
 
 use std::time::Duration;
 
 use boss_base::tasks::OnExit;
 use rustix::fs::statvfs;
+use tokio::sync::broadcast;
 
-use super::{Digest, Error, Images, Reference, index::Index};
+use super::{
+    Digest, Error, Images, Reference,
+    index::{Index, Record},
+};
 
 /// A disk fills in minutes at the fastest.
 const LOOK_EVERY: Duration = Duration::from_secs(60);
@@ -58,7 +63,7 @@ impl Images {
     pub async fn prune(&self) -> Result<Removed, Error> {
         let store = self.clone();
         let prune = move || {
-            let unused = store.unused();
+            let unused = store.unused(|_| true);
             store.remove_images(&unused)
         };
         self.run_blocking("image-prune", prune).await
@@ -84,6 +89,23 @@ impl Images {
         tasks.spawn("image-room", OnExit::StopProcess, keep);
     }
 
+    /// Reports each image that garbage collection removes from now on.
+    #[must_use]
+    pub fn collected(&self) -> broadcast::Receiver<Removed> {
+        self.0.collected.subscribe()
+    }
+
+    fn collect(&self, image: Digest) -> Result<(), Error> {
+        // It may have been imported since the candidates were listed.
+        let removed = self.remove_where(&[image], Record::is_collectable)?;
+        if !removed.images.is_empty() {
+            tracing::info!(images = ?removed.names, bytes = removed.bytes, "removed an unused image: the disk is full");
+            // It is no failure if there is no subscriber.
+            let _ = self.0.collected.send(removed);
+        }
+        Ok(())
+    }
+
     async fn make_room(&self) -> Result<(), Error> {
         let store = self.clone();
         let marks = self.options().watermarks;
@@ -92,12 +114,11 @@ impl Images {
                 return Ok(());
             }
             // One by one: how much an image gives back depends on what others share with it.
-            for image in store.unused() {
+            for image in store.unused(Record::is_collectable) {
                 if store.full_percent()? <= marks.low_percent {
                     break;
                 }
-                let removed = store.remove_images(&[image])?;
-                tracing::info!(images = ?removed.names, bytes = removed.bytes, "removed an unused image: the disk is full");
+                store.collect(image)?;
             }
             Ok(())
         };
@@ -108,12 +129,12 @@ impl Images {
     pub(super) async fn reserve(&self, bytes: u64) -> Result<(), Error> {
         let store = self.clone();
         let reserve = move || {
-            let mut unused = store.unused().into_iter();
+            let mut unused = store.unused(Record::is_collectable).into_iter();
             while store.free_bytes()? < bytes {
                 let Some(image) = unused.next() else {
                     return Err(Error::DiskFull(store.settings().dir.clone()));
                 };
-                store.remove_images(&[image])?;
+                store.collect(image)?;
             }
             Ok(())
         };
@@ -151,9 +172,20 @@ impl Images {
 
     /// Removes those that are not in use, and the layers that nobody needs then.
     fn remove_images(&self, images: &[Digest]) -> Result<Removed, Error> {
+        self.remove_where(images, |_| true)
+    }
+
+    fn remove_where(
+        &self,
+        images: &[Digest],
+        may_go: fn(&Record) -> bool,
+    ) -> Result<Removed, Error> {
         let mut removed = Removed::default();
         let mut index = self.index();
         for image in images {
+            if !index.get(image).is_some_and(may_go) {
+                continue;
+            }
             let record = self.uses().unless_used(image, || index.remove(image)).flatten();
             if let Some(record) = record {
                 removed.names.extend(record.names);
@@ -170,10 +202,12 @@ impl Images {
     }
 
     /// The least recently used first.
-    fn unused(&self) -> Vec<Digest> {
+    fn unused(&self, may_go: fn(&Record) -> bool) -> Vec<Digest> {
         let index = self.index();
-        let mut unused: Vec<_> =
-            index.all().filter(|record| !self.uses().has(&record.digest)).collect();
+        let mut unused: Vec<_> = index
+            .all()
+            .filter(|record| may_go(record) && !self.uses().has(&record.digest))
+            .collect();
         unused.sort_by_key(|record| record.last_used_s);
         unused.into_iter().map(|record| record.digest.clone()).collect()
     }

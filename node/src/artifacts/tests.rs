@@ -6,11 +6,14 @@ use boss_base::{clock::SystemClock, tasks::Tasks};
 
 use super::*;
 
+mod archives;
 mod directories;
 pub(super) mod making;
+mod public_registries;
 mod pulling;
 mod registry_server;
 mod small_disk;
+mod tls;
 mod trees;
 
 use making::{Layer, docker_archive, oci_archive};

@@ -31,14 +31,17 @@ pub const KEYS: &[(&str, &str)] = &[
         "images.credentials",
         "a file with logins for registries, in the form of Docker's `config.json`",
     ),
-    ("images.prune_above_percent", "how full the disk is when unused images go; default 85"),
+    (
+        "images.prune_above_percent",
+        "disk usage above which unused images are removed, except imported ones; default 85",
+    ),
     ("images.prune_to_percent", "when that ends; default 80"),
     ("images.unpacked_bytes_max", "what one layer may unpack to; default 64 GiB"),
     (
         "images.registries.NAME.plain_http",
         "`true` asks this registry without TLS, which lets anybody on the way change images",
     ),
-    ("images.registries.NAME.ca", "the authority of its certificate"),
+    ("images.registries.NAME.ca", "the certificate of its CA, or its own self-signed certificate"),
     ("images.registries.NAME.mirrors", "registries that are asked first"),
     ("network.nat", "whether containers can have networks of their own; default `true`"),
     (

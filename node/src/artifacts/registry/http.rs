@@ -2,7 +2,6 @@
 //! environment. One request, one answer: redirects are for the caller, who knows what may go where.
 
 use std::{
-    fs,
     path::Path,
     pin::Pin,
     sync::Arc,
@@ -12,7 +11,6 @@ use std::{
 
 use boss_base::{
     tasks::{OnExit, Tasks},
-    text,
     tls::system_authorities,
 };
 use bytes::Bytes;
@@ -30,11 +28,10 @@ use hyper_util::{
     },
     rt::TokioIo,
 };
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::{CertificateDer, pem::PemObject};
 use tokio::net::TcpStream;
 use tower::Service;
 
+use super::tls;
 use crate::artifacts::Error;
 
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -45,7 +42,10 @@ type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 /// Asks registries; clones share their connections.
 #[derive(Clone)]
-pub(super) struct Http(Client<HttpsConnector<Route>, Full<Bytes>>);
+pub(super) struct Http {
+    client: Client<HttpsConnector<Route>, Full<Bytes>>,
+    has_system_cas: bool,
+}
 
 impl Http {
     /// Trusts the authorities in this file, beside those that the system trusts.
@@ -59,8 +59,11 @@ impl Http {
         direct.set_nodelay(true);
         direct.set_connect_timeout(Some(CONNECT_MAX));
         let route = Route { direct, proxies };
-        let connector = HttpsConnector::from((route, tls(own)?));
-        Ok(Self(Client::builder(Connections(tasks.clone())).build(connector)))
+        let system = system_authorities();
+        let config = tls::client_config(system.as_deref().into_iter().chain(own))?;
+        let connector = HttpsConnector::from((route, Arc::new(config)));
+        let client = Client::builder(Connections(tasks.clone())).build(connector);
+        Ok(Self { client, has_system_cas: system.is_some() })
     }
 
     /// Sends one request and waits until its answer begins. The error says what failed, without whom.
@@ -68,16 +71,15 @@ impl Http {
         &self,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, String> {
-        match tokio::time::timeout(ANSWER_MAX, self.0.request(request)).await {
-            Ok(answered) => answered.map_err(|error| explain(&error)),
+        match tokio::time::timeout(ANSWER_MAX, self.client.request(request)).await {
+            Ok(answered) => answered.map_err(|error| explain(&error, self.has_system_cas)),
             Err(_) => Err(format!("it does not answer within {} s", ANSWER_MAX.as_secs())),
         }
     }
 }
 
 /// The last cause says what happened, those before it only in whose code.
-fn explain(error: &hyper_util::client::legacy::Error) -> String {
-    let mut cause: &dyn std::error::Error = error;
+fn explain(mut cause: &dyn std::error::Error, has_system_cas: bool) -> String {
     while let Some(next) = cause.source() {
         cause = next;
     }
@@ -88,31 +90,17 @@ fn explain(error: &hyper_util::client::legacy::Error) -> String {
             "it speaks no TLS ({text}): if it is meant to, set plain_http for it in the node's [images.registries]"
         );
     }
+    if text.contains("UnknownIssuer") && !has_system_cas {
+        return "its certificate is not trusted, and this node has no system CA certificates: install the package \
+                ca-certificates, or set SSL_CERT_FILE, or set ca for it in the node's [images.registries]; then restart the agent"
+            .to_owned();
+    }
     if text.contains("UnknownIssuer") || text.contains("CaUsedAsEndEntity") {
         return format!(
             "its certificate is not trusted ({text}): set ca for it in the node's [images.registries]"
         );
     }
     text
-}
-
-fn tls(own: Option<&Path>) -> Result<Arc<ClientConfig>, Error> {
-    let mut roots = RootCertStore::empty();
-    for path in system_authorities().into_iter().chain(own.map(Path::to_owned)) {
-        let pem = fs::read(&path)
-            .map(text::plain)
-            .map_err(Error::io("read the certificates in", &path))?;
-        let certificates: Vec<_> = CertificateDer::pem_slice_iter(&pem).flatten().collect();
-        let (taken, _) = roots.add_parsable_certificates(certificates);
-        if taken == 0 {
-            return Err(Error::malformed(path.display().to_string(), "it holds no certificate"));
-        }
-    }
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
-    let config =
-        ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let config = config.map_err(|error| Error::malformed("the TLS configuration", error))?;
-    Ok(Arc::new(config.with_root_certificates(roots).with_no_client_auth()))
 }
 
 /// Runs the client's connections as tasks with an owner.
@@ -171,4 +159,18 @@ impl Service<Uri> for Route {
 fn is_here(uri: &Uri) -> bool {
     let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
     host == "localhost" || host.parse().is_ok_and(|ip: std::net::IpAddr| ip.is_loopback())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_node_without_ca_certificates_does_not_blame_the_registry() {
+        let error = rustls::Error::from(rustls::CertificateError::UnknownIssuer);
+        assert!(explain(&error, false).contains("no system CA certificates"));
+        assert!(
+            explain(&error, true).contains("(invalid peer certificate: UnknownIssuer): set ca")
+        );
+    }
 }

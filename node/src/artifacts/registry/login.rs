@@ -12,7 +12,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 
-use super::{AGENT, Repository, challenge::Challenge, retry::Retries};
+use super::{AGENT, Repository, challenge::Challenge, refusal, retry::Retries};
 use crate::artifacts::{Error, Login};
 
 const TOKEN_BYTES_MAX: usize = 256 * 1024;
@@ -29,11 +29,10 @@ impl Repository {
     pub(super) async fn authorize(
         &self,
         challenge: &Challenge,
-    ) -> Result<Option<HeaderValue>, Error> {
-        match (challenge, &self.login) {
-            (Challenge::Basic, Some(login)) => {
-                basic(login).map(Some).ok_or_else(|| self.bad_login())
-            }
+        login: Option<&Login>,
+    ) -> Result<HeaderValue, Error> {
+        match (challenge, login) {
+            (Challenge::Basic, Some(login)) => basic(login).ok_or_else(|| self.bad_login()),
             (Challenge::Basic, None) => Err(self.denied(
                 "it wants a login: pods give one with imagePullSecrets, `bossctl image pull` has yours of `docker login`"
                     .to_owned(),
@@ -41,11 +40,11 @@ impl Repository {
             (Challenge::Bearer { realm, service, scope }, _) => {
                 let own_scope = format!("repository:{}:pull", self.image.repository());
                 let scope = scope.as_deref().unwrap_or(&own_scope);
-                let token = self.token(realm, service.as_deref(), scope).await?;
+                let token = self.token(realm, service.as_deref(), scope, login).await?;
                 let mut header = HeaderValue::try_from(format!("Bearer {token}"))
                     .map_err(|_| self.unusable("its token is no text".to_owned()))?;
                 header.set_sensitive(true);
-                Ok(Some(header))
+                Ok(header)
             }
         }
     }
@@ -55,6 +54,7 @@ impl Repository {
         realm: &str,
         service: Option<&str>,
         scope: &str,
+        login: Option<&Login>,
     ) -> Result<String, Error> {
         let is_safe =
             realm.starts_with("https://") || (self.is_plain && realm.starts_with("http://"));
@@ -66,7 +66,7 @@ impl Repository {
         fields.extend(service.map(|service| ("service", service)));
         let mut retries = Retries::new(Arc::clone(&self.clock));
         loop {
-            let request = self.token_request(realm, &fields)?;
+            let request = self.token_request(realm, &fields, login)?;
             let answer = match self.http.send(request).await {
                 Ok(answer) => answer,
                 Err(problem) => {
@@ -83,9 +83,11 @@ impl Repository {
                 continue;
             }
             if !status.is_success() {
-                return Err(match &self.login {
-                    Some(_) => self.bad_login(),
-                    None => self.denied(format!("its token service answers {status}")),
+                let reason = refusal::reason(answer).await;
+                let is_forbidden = status == StatusCode::FORBIDDEN && !reason.is_empty();
+                return Err(match login {
+                    Some(_) if !is_forbidden => self.bad_login(),
+                    _ => self.denied(format!("its token service answers {status}{reason}")),
                 });
             }
             let body = Limited::new(answer.into_body(), TOKEN_BYTES_MAX).collect().await;
@@ -99,9 +101,10 @@ impl Repository {
         &self,
         realm: &str,
         fields: &[(&str, &str)],
+        login: Option<&Login>,
     ) -> Result<Request<Full<Bytes>>, Error> {
         let request = Request::builder().header(USER_AGENT, AGENT);
-        let built = match &self.login {
+        let built = match login {
             // An identity token is exchanged for a short one.
             Some(Login { username, password }) if username.is_empty() => {
                 let own = [

@@ -16,25 +16,30 @@ use super::{
 };
 use crate::artifacts::*;
 
-const NOBODY: &str = "{\"auths\":{}}";
+pub(super) const NOBODY: &str = "{\"auths\":{}}";
 
-struct Node {
+pub(super) struct Node {
     images: Images,
     dir: TempDir,
 }
 
 impl Node {
-    fn new(registries: Registries) -> Self {
+    pub(super) fn new(registries: Registries) -> Self {
         let dir = tempfile::tempdir().unwrap();
         Self { images: open_with(dir.path(), registries), dir }
     }
 
-    async fn ensure(&self, name: &str, policy: PullPolicy, logins: &str) -> Result<Held, Error> {
+    pub(super) async fn ensure(
+        &self,
+        name: &str,
+        policy: PullPolicy,
+        logins: &str,
+    ) -> Result<Held, Error> {
         let credentials = Credentials::parse(logins.as_bytes()).unwrap();
         self.images.ensure(&name.parse()?, policy, &[credentials], &Progress::default()).await
     }
 
-    async fn pull(&self, name: &str) -> Result<Held, Error> {
+    pub(super) async fn pull(&self, name: &str) -> Result<Held, Error> {
         self.ensure(name, PullPolicy::IfNotPresent, NOBODY).await
     }
 
@@ -45,7 +50,7 @@ impl Node {
     }
 }
 
-fn login(registry: &str, password: &str) -> String {
+pub(super) fn login(registry: &str, password: &str) -> String {
     json!({"auths": {registry: {"username": "boss", "password": password}}}).to_string()
 }
 
@@ -91,8 +96,8 @@ async fn many_pods_at_once_fetch_each_blob_once() {
     assert!(held.iter().all(Result::is_ok), "{held:?}");
     let asked = server.asked();
     let archives = asked.iter().filter(|asked| asked.line.contains("/blobs/")).count();
-    // Each asks for the small configuration, nobody twice for a layer.
-    assert_eq!(archives, 20 + 2);
+    // The configuration and two layers.
+    assert_eq!(archives, 1 + 2);
     node.assert_clean(2);
 }
 
@@ -228,9 +233,9 @@ async fn a_mirror_is_asked_first_and_the_registry_when_it_fails() {
 }
 
 /// Accepts TLS with a certificate of an authority of its own.
-struct TlsListener {
-    tcp: tokio::net::TcpListener,
-    acceptor: tokio_rustls::TlsAcceptor,
+pub(super) struct TlsListener {
+    pub(super) tcp: tokio::net::TcpListener,
+    pub(super) acceptor: tokio_rustls::TlsAcceptor,
 }
 
 impl axum::serve::Listener for TlsListener {
@@ -251,7 +256,7 @@ impl axum::serve::Listener for TlsListener {
     }
 }
 
-async fn listen() -> (tokio::net::TcpListener, String) {
+pub(super) async fn listen() -> (tokio::net::TcpListener, String) {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     (listener, address)

@@ -33,6 +33,8 @@ pub(super) enum Login {
     Nobody,
     Basic,
     Token,
+    /// Requires a token, which anonymous clients get too, as Docker Hub does for public images.
+    AnonymousToken,
 }
 
 /// What it does wrong.
@@ -45,6 +47,12 @@ pub(super) struct Behaviour {
     pub(super) storage: Option<String>,
     /// Says once that it is busy.
     pub(super) is_busy: AtomicBool,
+    /// Redirects every authorized request to this host.
+    pub(super) moved_to: Option<String>,
+    /// Answers HEAD with 405.
+    pub(super) lacks_head: bool,
+    /// Answers 403 with this reason.
+    pub(super) forbids: Option<&'static str>,
 }
 
 /// A running one.
@@ -125,6 +133,13 @@ impl RegistryServer {
         std::mem::take(&mut *self.shared.asked.lock().unwrap())
     }
 
+    /// GET requests for manifests since the last look: what Docker Hub counts as pulls.
+    pub(super) fn counted_pulls(&self) -> usize {
+        let counts =
+            |asked: &&Asked| asked.line.starts_with("GET") && asked.line.contains("/manifests/");
+        self.asked().iter().filter(counts).count()
+    }
+
     /// Requests for each blob since the last look.
     pub(super) fn blobs_asked(&self) -> (usize, usize) {
         let asked = self.asked();
@@ -145,13 +160,25 @@ async fn answer(State(shared): State<Arc<Shared>>, request: Request) -> Response
     });
     if path == "/token" {
         let query = request.uri().query().unwrap_or_default();
-        let is_good = shown == Some(LOGIN)
+        let is_public = shared.behaviour.login == Login::AnonymousToken;
+        let is_good = (shown == Some(LOGIN) || (is_public && shown.is_none()))
             && query.contains("service=test&") | query.ends_with("service=test");
         let refused = StatusCode::UNAUTHORIZED.into_response();
         return if is_good { "{\"token\":\"good-token\"}".into_response() } else { refused };
     }
     if let Some(refusal) = shared.refusal(shown) {
         return refusal;
+    }
+    if let Some(host) = &shared.behaviour.moved_to {
+        let to = format!("http://{host}{path}");
+        return (StatusCode::TEMPORARY_REDIRECT, [(header::LOCATION, to)]).into_response();
+    }
+    if shared.behaviour.lacks_head && request.method() == Method::HEAD {
+        return StatusCode::METHOD_NOT_ALLOWED.into_response();
+    }
+    if let Some(reason) = shared.behaviour.forbids {
+        let errors = serde_json::json!({"errors": [{"code": "DENIED", "message": reason}]});
+        return (StatusCode::FORBIDDEN, errors.to_string()).into_response();
     }
     if shared.behaviour.is_busy.swap(false, Ordering::Relaxed) {
         return (StatusCode::TOO_MANY_REQUESTS, [(header::RETRY_AFTER, "0")]).into_response();
@@ -171,7 +198,7 @@ impl Shared {
         let (wanted, challenge) = match self.behaviour.login {
             Login::Nobody => return None,
             Login::Basic => (LOGIN, "Basic realm=\"test\"".to_owned()),
-            Login::Token => (TOKEN, realm),
+            Login::Token | Login::AnonymousToken => (TOKEN, realm),
         };
         let refused = (StatusCode::UNAUTHORIZED, [(header::WWW_AUTHENTICATE, challenge)]);
         (shown != Some(wanted)).then(|| refused.into_response())

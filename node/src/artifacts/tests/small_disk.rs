@@ -5,11 +5,12 @@
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use boss_base::clock::testing::ManualClock;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
     layers,
-    making::{Layer, docker_archive},
+    making::{Layer, blobs, docker_archive, oci_archive},
     registry_server::{Behaviour, RegistryServer},
     settings,
 };
@@ -61,12 +62,7 @@ async fn a_disk_that_fills_in_the_middle_of_a_pull_keeps_nothing_of_it() {
     server.push("large", &[layers().into_iter().next().unwrap(), file_of(8, b'x')]);
     server.push("small", &layers());
     let images = Images::open(settings(disk.path(), server.registries())).unwrap();
-    let pull = |tag: &str| {
-        let name: Reference = format!("{}/app:{tag}", server.name).parse().unwrap();
-        let images = images.clone();
-        async move { images.ensure(&name, PullPolicy::Always, &[], &Progress::default()).await }
-    };
-    let full = pull("large").await.unwrap_err();
+    let full = pull(&images, &server, "large").await.unwrap_err();
     assert!(matches!(full, Error::DiskFull(_)), "{full}");
     assert!(full.to_string().contains("bossctl image prune"), "{full}");
     assert_eq!(images.list(), []);
@@ -74,28 +70,99 @@ async fn a_disk_that_fills_in_the_middle_of_a_pull_keeps_nothing_of_it() {
         assert_eq!(fs::read_dir(disk.path().join(folder)).unwrap().count(), 0, "{folder}");
     }
     // There is room again.
-    pull("small").await.unwrap();
+    pull(&images, &server, "small").await.unwrap();
 }
 
 #[tokio::test]
 async fn above_a_watermark_the_least_recently_used_images_go() {
     let Some(disk) = SmallDisk::mount(20) else { return };
     let clock = Arc::new(ManualClock::default());
-    let mut settings = settings(disk.path(), Registries::default());
+    let server = RegistryServer::start(Behaviour::default()).await;
+    let mut settings = settings(disk.path(), server.registries());
     settings.clock = clock.clone();
-    settings.options.watermarks = Watermarks { high_percent: 60, low_percent: 45 };
+    settings.options.watermarks = Watermarks { high_percent: 80, low_percent: 65 };
     let images = Images::open(settings).unwrap();
-    // 12 of 20 MB and the index: a little more than the upper mark.
-    for (name, letter) in [("used", b'a'), ("old", b'b'), ("new", b'c')] {
-        let archive = docker_archive(name, &[file_of(4, letter)]);
-        images.import(std::io::Cursor::new(archive), &[]).await.unwrap();
+    let archive = docker_archive("app:imported", &[file_of(4, b'i')]);
+    images.import(std::io::Cursor::new(archive), &[]).await.unwrap();
+    // 16 of 20 MB and the index: a little more than the upper mark.
+    for (tag, letter) in [("used", b'a'), ("old", b'b'), ("new", b'c')] {
         clock.advance(Duration::from_secs(10));
+        server.push(tag, &[file_of(4, letter)]);
+        pull(&images, &server, tag).await.unwrap();
     }
-    let used = images.hold(&images.list()[2].digest).unwrap();
-    assert_eq!(used.names[0], "docker.io/library/used:latest");
+    clock.advance(Duration::from_secs(10));
+    let _used = images.hold(&images.list()[2].digest).unwrap();
     let mut changes = images.changes();
     images.keep_room();
     changes.changed().await.unwrap();
-    let left: Vec<_> = images.list().into_iter().map(|image| image.names[0].clone()).collect();
-    assert_eq!(left, ["docker.io/library/used:latest", "docker.io/library/new:latest"]);
+    assert_eq!(tags(&images), ["used", "new", "imported"]);
+}
+
+async fn pull(images: &Images, server: &RegistryServer, tag: &str) -> Result<Held, Error> {
+    let name: Reference = format!("{}/app:{tag}", server.name).parse().unwrap();
+    images.ensure(&name, PullPolicy::Always, &[], &Progress::default()).await
+}
+
+/// Of all images, the most recently used first.
+fn tags(images: &Images) -> Vec<String> {
+    let tag = |image: Image| image.names[0].rsplit(':').next().unwrap().to_owned();
+    images.list().into_iter().map(tag).collect()
+}
+
+/// Starts a pull for which no disk has room, so that all is collected that may be.
+async fn collect_all(images: &Images, server: &RegistryServer) {
+    let mut manifest: Value = serde_json::from_slice(&blobs(&layers()).pop().unwrap().1).unwrap();
+    manifest["layers"][0]["size"] = json!(1_u64 << 60);
+    server.push("huge", &layers());
+    server.push_manifest("huge", manifest.to_string().into());
+    let full = pull(images, server, "huge").await.unwrap_err();
+    assert!(matches!(full, Error::DiskFull(_)), "{full}");
+}
+
+#[tokio::test]
+async fn an_imported_image_is_not_collected_to_make_room_for_a_pull() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = RegistryServer::start(Behaviour::default()).await;
+    let open = || Images::open(settings(dir.path(), server.registries())).unwrap();
+    let images = open();
+    let archive = oci_archive(&format!("{}/app:imported", server.name), &[file_of(0, b'i')]);
+    images.import(std::io::Cursor::new(archive), &[]).await.unwrap();
+    // That a registry has it today does not make it a pulled image.
+    server.push("imported", &[file_of(0, b'i')]);
+    server.push("pulled", &[file_of(1, b'p')]);
+    for tag in ["imported", "pulled"] {
+        pull(&images, &server, tag).await.unwrap();
+    }
+    let images = open();
+    collect_all(&images, &server).await;
+    assert_eq!(tags(&images), ["imported"]);
+    assert_eq!(images.prune().await.unwrap().images.len(), 1);
+}
+
+#[tokio::test]
+async fn an_image_of_an_older_agent_is_collected_only_if_it_is_known_to_be_pulled() {
+    let dir = tempfile::tempdir().unwrap();
+    let server = RegistryServer::start(Behaviour::default()).await;
+    let confirmed = server.push("confirmed", &[]);
+    let record = |tag: &str, own: &Digest, named: &Digest, access: Value| {
+        let app = format!("{}/app", server.name);
+        let names = [format!("{app}:{tag}"), format!("{app}@{own}"), format!("{app}@{named}")];
+        json!({
+            "digest": own, "names": names, "access": access,
+            "config": {}, "layers": [], "sizeBytes": 0, "lastUsedS": 0,
+        })
+    };
+    let [a, b, c, index] = [b"a", b"b", b"c", b"i"].map(|bytes| digest::of(bytes));
+    let records = [
+        record("unknown", &a, &a, json!("anybody")),
+        record("private", &b, &b, json!({"logins": ["fingerprint"]})),
+        record("multi-platform", &c, &index, json!("anybody")),
+        record("confirmed", &confirmed, &confirmed, json!("anybody")),
+    ];
+    let index = json!({"format": 1, "salt": "", "images": records});
+    fs::write(dir.path().join("index.json"), index.to_string()).unwrap();
+    let images = Images::open(settings(dir.path(), server.registries())).unwrap();
+    pull(&images, &server, "confirmed").await.unwrap();
+    collect_all(&images, &server).await;
+    assert_eq!(tags(&images), ["unknown"]);
 }

@@ -1,0 +1,73 @@
+//! Turns a registry's error response into an error that says what to do.
+
+use http::{Response, StatusCode};
+use http_body_util::{BodyExt, Limited};
+use hyper::body::Incoming;
+use serde::Deserialize;
+
+use super::{Reply, Repository};
+use crate::artifacts::Error;
+
+const BODY_BYTES_MAX: usize = 64 * 1024;
+const REASON_CHARS_MAX: usize = 300;
+
+#[derive(Deserialize)]
+struct Body {
+    errors: Vec<Item>,
+}
+
+#[derive(Deserialize)]
+struct Item {
+    #[serde(default)]
+    message: String,
+}
+
+impl Repository {
+    pub(super) async fn refused(&self, Reply { origin, response }: Reply) -> Error {
+        let status = response.status();
+        let reason = reason(response).await;
+        let is_denied = matches!(status, StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN);
+        let sent = self.authorizations().get(&origin).cloned();
+        let sent_password = sent.is_some_and(|sent| sent.as_bytes().starts_with(b"Basic "));
+        match (status, &self.login) {
+            (StatusCode::NOT_FOUND, _) => {
+                Error::NoSuchImage { image: self.image.clone(), hint: "" }
+            }
+            (StatusCode::TOO_MANY_REQUESTS, _) => {
+                self.unusable(format!("it wants fewer requests{reason}: log in, or wait"))
+            }
+            _ if !is_denied => self.unusable(format!("it answers {status}{reason}")),
+            _ if !self.is_registry(&origin) => self.denied_by_target(&origin, &reason),
+            (StatusCode::FORBIDDEN, None) if !reason.is_empty() => self.denied(format!(
+                "it answers {status}{reason}: check the name, or give credentials with imagePullSecrets"
+            )),
+            // Docker Hub does not say which of the two it is.
+            (_, None) => Error::NoSuchImage {
+                image: self.image.clone(),
+                hint: ", or give a login that may see it, with imagePullSecrets",
+            },
+            // A password is checked with each request, and was found wrong.
+            (StatusCode::UNAUTHORIZED, Some(_)) if sent_password => self.bad_login(),
+            (_, Some(login)) => self.denied(format!("{:?} may not read it{reason}", login.username)),
+        }
+    }
+
+    /// The target of a redirect refuses anonymous access.
+    pub(super) fn denied_by_target(&self, origin: &str, reason: &str) -> Error {
+        self.denied(format!(
+            "it redirects to {origin}, which denies anonymous access{reason}, and credentials are never passed on: \
+             if the registry has moved, use its new name in the image and in the credentials"
+        ))
+    }
+}
+
+/// The first message in the body as ` (message)`; empty if there is none.
+pub(super) async fn reason(response: Response<Incoming>) -> String {
+    let body = Limited::new(response.into_body(), BODY_BYTES_MAX).collect().await;
+    let body = body.ok().and_then(|body| serde_json::from_slice::<Body>(&body.to_bytes()).ok());
+    let first = body.and_then(|body| body.errors.into_iter().next());
+    let message = first.map(|item| item.message).unwrap_or_default();
+    let text: String =
+        message.chars().filter(|it| !it.is_control()).take(REASON_CHARS_MAX).collect();
+    if text.is_empty() { text } else { format!(" ({text})") }
+}
