@@ -1,5 +1,7 @@
 //! Kubernetes' strategic merge patch: a merge patch in which some lists are merged item by item. Pure.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::{Map, Value};
 
 /// The field that tells the items of a list apart, by the list's name; the first one that an item has counts.
@@ -41,7 +43,8 @@ pub(crate) fn apply(object: Value, patch: &Value) -> Result<Value, String> {
         _ => Map::new(),
     };
     if let Some(Value::Array(kept)) = said.get(RETAIN_KEYS) {
-        fields.retain(|name, _| kept.iter().any(|kept| kept == name));
+        let kept: BTreeSet<_> = kept.iter().filter_map(Value::as_str).collect();
+        fields.retain(|name, _| kept.contains(&**name));
     }
     for (name, value) in
         said.iter().filter(|(name, _)| !matches!(&***name, DIRECTIVE | RETAIN_KEYS))
@@ -88,29 +91,42 @@ fn apply_list(list: &str, before: Value, said: &[Value]) -> Result<Vec<Value>, S
         _ => Vec::new(),
     };
     if list == SET {
-        let new: Vec<_> = said.filter(|item| !items.contains(item)).cloned().collect();
+        let there: BTreeSet<_> = items.iter().map(Value::to_string).collect();
+        let new: Vec<_> = said.filter(|item| !there.contains(&item.to_string())).cloned().collect();
         return Ok([items, new].concat());
     }
     let Some(keys) = keys_of(list) else { return Ok(said.cloned().collect()) };
+    // Where the items are, by a key and its value. Deleted ones stay as null until the end, so that no place moves.
+    let mut places: BTreeMap<(&str, String), Vec<usize>> = BTreeMap::new();
+    for (place, item) in items.iter().enumerate() {
+        for key in keys {
+            places.entry((*key, item[*key].to_string())).or_default().push(place);
+        }
+    }
     for item in said {
         let key = keys.iter().find(|key| !item[**key].is_null()).ok_or_else(|| {
             format!("an item of {list} has no {}, by which it is found", keys.join(" or "))
         })?;
-        match place_of(item, key, &items) {
+        let named = places.entry((*key, item[*key].to_string())).or_default();
+        match place_of(item, named, &items) {
             Some(place) => items[place] = apply(items[place].take(), item)?,
-            None => items.push(apply(Value::Null, item)?),
+            None => {
+                named.push(items.len());
+                items.push(apply(Value::Null, item)?);
+            }
         }
-        items.retain(|item| !item.is_null());
     }
+    items.retain(|item| !item.is_null());
     Ok(items)
 }
 
-/// One number may be a port of TCP and one of UDP, which kubectl mistakes for each other.
-fn place_of(item: &Value, key: &str, items: &[Value]) -> Option<usize> {
+/// Which of the places with its name the item means. One number may be a port of TCP and one of UDP, which kubectl mistakes for
+/// each other.
+fn place_of(item: &Value, named: &[usize], items: &[Value]) -> Option<usize> {
     let protocol = |item: &Value| item["protocol"].as_str().unwrap_or("TCP").to_owned();
-    let is_named = |other: &Value| other[key] == item[key];
-    let same = items.iter().position(|other| is_named(other) && protocol(other) == protocol(item));
-    same.or_else(|| items.iter().position(is_named).filter(|_| item["protocol"].is_null()))
+    let mut named = named.iter().copied().filter(|place| !items[*place].is_null());
+    let same = named.clone().find(|place| protocol(&items[*place]) == protocol(item));
+    same.or_else(|| named.next().filter(|_| item["protocol"].is_null()))
 }
 
 #[cfg(test)]

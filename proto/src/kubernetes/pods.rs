@@ -1,5 +1,7 @@
 //! Pods of Kubernetes, and what they ask for.
 
+use std::collections::BTreeSet;
+
 use serde_json::{Map, Value, json};
 
 use super::{Found, rename};
@@ -92,17 +94,22 @@ pub(super) fn drop_overridden_variables(
     found: &mut Found,
 ) {
     let Some(Value::Array(env)) = container.get_mut("env") else { return };
-    for index in (0..env.len()).rev() {
-        let Some(name) = env[index]["name"].as_str() else { continue };
-        let later = &env[index + 1..];
-        let Some(next) = later.iter().position(|other| other["name"] == name) else { continue };
-        let reference = format!("$({name})");
-        let mut values = later[..=next].iter().filter_map(|other| other["value"].as_str());
-        if !values.any(|value| value.contains(&reference)) {
-            env.remove(index);
+    // Names that are set again further down, before any value refers to them.
+    let mut overridden = BTreeSet::new();
+    let mut dropped = BTreeSet::new();
+    for (index, variable) in env.iter().enumerate().rev() {
+        if variable["name"].as_str().is_some_and(|name| !overridden.insert(name)) {
+            dropped.insert(index);
             found.ignore(format!("{path}.env[{index}]"));
+            continue;
+        }
+        let references = variable["value"].as_str().unwrap_or_default().split("$(").skip(1);
+        for (name, _) in references.filter_map(|rest| rest.split_once(')')) {
+            overridden.remove(name);
         }
     }
+    let all = std::mem::take(env).into_iter().enumerate();
+    env.extend(all.filter(|(index, _)| !dropped.contains(index)).map(|(_, variable)| variable));
 }
 
 /// Tokens live for an hour at most and are renewed. Kubernetes writes seven seconds more into pods that it exports.

@@ -1,6 +1,7 @@
 //! Field ownership and merging, over the JSON form of objects: what a manifest speaks of, who owns it, what another
 //! manager would lose. Pure; knows no kind beyond the table of lists.
 
+mod index;
 mod lists;
 mod managers;
 mod merge;

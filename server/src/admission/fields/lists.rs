@@ -80,6 +80,8 @@ pub(super) fn key_of(field: &str) -> Option<&'static str> {
 
 /// The name of an item in such a list.
 pub(super) fn name_of(kind: List, item: &Value) -> Option<&str> {
+    #[cfg(test)]
+    super::tests::ITEMS_READ.with(|count| count.set(count.get() + 1));
     match kind {
         List::Atomic => None,
         List::Keyed(field) => {

@@ -4,7 +4,7 @@ use boss_proto::{API_VERSION, limits::FIELD_MANAGERS_MAX, v1::ManagedFields};
 use pbjson_types::Timestamp;
 use serde_json::Value;
 
-use super::{Conflict, lists, merge, ownable, path, path::Path, set::FieldSet};
+use super::{Conflict, index::Index, lists, merge, ownable, path, path::Path, set::FieldSet};
 
 /// How a manager writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -89,7 +89,8 @@ impl Managers {
         now: Timestamp,
     ) -> Result<Value, Vec<Conflict>> {
         let fields = FieldSet::of(&ownable(wanted));
-        let lost = self.conflicts(name, live, wanted, &fields);
+        let said = Index::of(wanted);
+        let lost = self.conflicts(name, &Index::of(live), &said, &fields);
         let conflicts = lost.iter().filter(|(manager, _)| !is_part_of(name, manager));
         let conflicts: Vec<Conflict> = conflicts
             .map(|(manager, path)| Conflict {
@@ -110,9 +111,8 @@ impl Managers {
             self.0.iter_mut().find(|own| own.name == name && own.operation == Operation::Update)
         {
             for path in fields.paths() {
-                if path::find(wanted, &path).is_some_and(path::is_empty) {
-                    emptied
-                        .extend(own.fields.paths().into_iter().filter(|it| it.starts_with(&path)));
+                if said.find(&path).is_some_and(path::is_empty) {
+                    emptied.extend(own.fields.paths_within(&path));
                 }
                 own.fields.remove(&path);
             }
@@ -121,7 +121,7 @@ impl Managers {
         let mut before = self.set(name, Operation::Apply, fields, now);
         emptied.iter().chain(&taken_back).for_each(|path| before.insert(path));
         let mut merged = merge::overlay(live, wanted);
-        self.remove_dropped(name, &before, &mut merged);
+        self.dropped(&before, &merged).remove_from(&mut merged);
         Ok(merged)
     }
 
@@ -148,16 +148,16 @@ impl Managers {
     fn conflicts(
         &self,
         name: &str,
-        live: &Value,
-        wanted: &Value,
+        live: &Index<'_>,
+        wanted: &Index<'_>,
         fields: &FieldSet,
     ) -> Vec<(String, Path)> {
         let mut found = Vec::new();
         for path in fields.paths() {
-            let wanted = path::find(wanted, &path);
+            let wanted = wanted.find(&path);
             // An item that is there is no conflict; what differs inside it is one of its own.
             let differs = wanted.is_some_and(|wanted| !wanted.is_object())
-                && wanted != path::find(live, &path)
+                && wanted != live.find(&path)
                 && !path::is_shared_list(&path);
             // An empty list leaves no room for the items of others.
             let is_hit = |other: &Manager| match wanted {
@@ -172,34 +172,32 @@ impl Managers {
         found
     }
 
-    /// What the manager owned before and nobody owns any more goes from the object. Items go whole, before what is in
-    /// them; an item that stays keeps its name, whoever owns that.
-    fn remove_dropped(&self, name: &str, before: &FieldSet, merged: &mut Value) {
+    /// What goes from the object: what the manager owned before and nobody owns any more. An item that stays keeps its name,
+    /// whoever owns that.
+    fn dropped(&self, before: &FieldSet, merged: &Value) -> FieldSet {
+        let merged = Index::of(merged);
+        let mut dropped = FieldSet::default();
         for path in before.paths().into_iter().filter(|path| !path::names_item(path)) {
-            let still = self.0.iter().any(|other| other.fields.reaches_into(&path));
-            let mine = self
-                .0
-                .iter()
-                .find(|manager| manager.name == name && manager.operation == Operation::Apply);
-            let is_left = still || mine.is_some_and(|mine| mine.fields.reaches_into(&path));
             // Whoever said that nothing is in there does not own what came in since.
-            let has_more = path::find(merged, &path).is_some_and(|value| !path::is_empty(value))
-                && path::is_shared(&path, merged);
-            if !is_left && !has_more {
-                path::remove(merged, &path);
-                self.remove_defaults_around(&path, merged);
+            let has_more = merged
+                .find(&path)
+                .is_some_and(|value| !path::is_empty(value) && path::is_shared(&path, value));
+            if !self.is_owned(&path) && !has_more {
+                dropped.insert(&path);
+                self.add_defaults_around(&path, &mut dropped);
             }
         }
+        dropped
     }
 
     /// What was filled in beside a field that has gone belongs to nobody, and would stay for ever.
-    fn remove_defaults_around(&self, path: &[path::Element], merged: &mut Value) {
+    fn add_defaults_around(&self, path: &[path::Element], dropped: &mut FieldSet) {
         if let Some((path::Element::Field(name), outer)) = path.split_last() {
             for beside in lists::written_with(name) {
-                let fields = beside.iter().map(|name| path::Element::Field((*name).to_owned()));
+                let fields = beside.iter().map(|name| path::Element::Field((*name).into()));
                 let beside: Vec<_> = outer.iter().cloned().chain(fields).collect();
-                if !self.0.iter().any(|manager| manager.fields.reaches_into(&beside)) {
-                    path::remove(merged, &beside);
+                if !self.is_owned(&beside) {
+                    dropped.insert(&beside);
                 }
             }
         }
@@ -207,21 +205,27 @@ impl Managers {
             let outer = &path[..end];
             let is_whole =
                 matches!(outer.last(), Some(path::Element::Field(name)) if lists::is_whole(name));
-            if is_whole && !self.0.iter().any(|manager| manager.fields.reaches_into(outer)) {
-                return path::remove(merged, outer);
+            if is_whole && !self.is_owned(outer) {
+                return dropped.insert(outer);
             }
         }
+    }
+
+    /// Whether any manager owns the field or something inside it.
+    fn is_owned(&self, path: &[path::Element]) -> bool {
+        self.0.iter().any(|manager| manager.fields.reaches_into(path))
     }
 
     /// Takes note of a write that is no apply: its manager owns what it changed.
     pub(crate) fn changed(&mut self, name: &str, before: &Value, after: &Value, now: Timestamp) {
         let before = ownable(before);
         let after = ownable(after);
+        let (old, new) = (Index::of(&before), Index::of(&after));
         let mut own = self.of(name, Operation::Update);
         let mut any = false;
         for path in FieldSet::of(&after).paths() {
-            let was = path::find(&before, &path);
-            let is = path::find(&after, &path);
+            let was = old.find(&path);
+            let is = new.find(&path);
             let differs = was.is_none() || (is.is_some_and(|is| !is.is_object()) && was != is);
             if differs {
                 any = true;
@@ -230,7 +234,7 @@ impl Managers {
             }
         }
         for path in FieldSet::of(&before).paths() {
-            if path::find(&after, &path).is_none() {
+            if new.find(&path).is_none() {
                 any = true;
                 self.0.iter_mut().for_each(|manager| manager.fields.remove(&path));
                 own.remove(&path);

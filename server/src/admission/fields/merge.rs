@@ -1,5 +1,7 @@
 //! Laying one JSON value over another: a manifest over an object.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use serde_json::Value;
 
 use super::lists::{self, List};
@@ -28,14 +30,19 @@ fn overlay_list(field: &str, live: &[Value], wanted: &[Value]) -> Value {
     if kind == List::Atomic || is_emptied {
         return Value::Array(wanted.to_vec());
     }
-    let named = |item: &Value, list: &[Value]| {
-        list.iter().position(|other| lists::name_of(kind, other) == lists::name_of(kind, item))
-    };
+    let places: BTreeMap<_, _> = wanted
+        .iter()
+        .enumerate()
+        .map(|(index, item)| (lists::name_of(kind, item), index))
+        .collect();
+    let place_of = |item: &Value| places.get(&lists::name_of(kind, item)).copied();
     if lists::is_shared(field) {
         let laid = |item: &Value| {
-            named(item, wanted).map_or_else(|| item.clone(), |index| overlay(item, &wanted[index]))
+            place_of(item).map_or_else(|| item.clone(), |index| overlay(item, &wanted[index]))
         };
-        let new = wanted.iter().filter(|item| named(item, live).is_none()).cloned();
+        let there: BTreeSet<_> = live.iter().map(|item| lists::name_of(kind, item)).collect();
+        let new =
+            wanted.iter().filter(|item| !there.contains(&lists::name_of(kind, item))).cloned();
         return live.iter().map(laid).chain(new).collect();
     }
     // The manifest's order counts: init containers run in it, and variables name those before them. Items of others stay
@@ -44,7 +51,7 @@ fn overlay_list(field: &str, live: &[Value], wanted: &[Value]) -> Value {
     let mut laid = wanted.to_vec();
     let mut behind = 0;
     for item in live {
-        match named(item, wanted) {
+        match place_of(item) {
             Some(index) => {
                 laid[index] = overlay(item, &wanted[index]);
                 behind = index + 1;

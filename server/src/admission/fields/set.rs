@@ -6,7 +6,7 @@ use serde_json::Value;
 
 use super::{
     lists::{self, List},
-    path::{Element, Path},
+    path::{self, Element, Path},
 };
 
 /// Deeper than any object: what a manifest can nest is bounded where it is read.
@@ -27,7 +27,8 @@ impl FieldSet {
         let mut set = Self::default();
         if let Value::Object(fields) = value {
             for (name, value) in fields {
-                set.children.insert(Element::Field(name.clone()), Self::of_field(name, value));
+                set.children
+                    .insert(Element::Field(name.as_str().into()), Self::of_field(name, value));
             }
         }
         set
@@ -45,7 +46,7 @@ impl FieldSet {
                     let children = named.map(|(name, item)| {
                         let inside =
                             if kind == List::Set { Self::default() } else { Self::of(item) };
-                        (Element::Item(name.to_owned()), Self { own: true, ..inside })
+                        (Element::Item(name.into()), Self { own: true, ..inside })
                     });
                     Self { own: false, children: children.collect() }
                 }
@@ -83,9 +84,16 @@ impl FieldSet {
     /// Every field in it, parents before what is inside them.
     #[must_use]
     pub(super) fn paths(&self) -> Vec<Path> {
+        self.paths_within(&[])
+    }
+
+    /// Those that are this field or inside it.
+    #[must_use]
+    pub(super) fn paths_within(&self, path: &[Element]) -> Vec<Path> {
         let mut found = Vec::new();
-        let mut here = Vec::new();
-        self.collect(&mut here, &mut found);
+        if let Some(inner) = path.iter().try_fold(self, |set, step| set.children.get(step)) {
+            inner.collect(&mut path.to_vec(), &mut found);
+        }
         found
     }
 
@@ -119,6 +127,32 @@ impl FieldSet {
                 self.children.remove(step);
             }
         }
+    }
+
+    /// Removes its fields from an object in one pass, and the messages and lists that are empty without them.
+    pub(super) fn remove_from(&self, object: &mut Value) {
+        let Value::Object(fields) = object else { return };
+        for (step, child) in &self.children {
+            let Element::Field(name) = step else { continue };
+            let Some(inner) = fields.get_mut(&**name) else { continue };
+            match inner {
+                Value::Array(items) => child.remove_from_list(name, items),
+                _ => child.remove_from(inner),
+            }
+            if child.own || path::is_empty(inner) {
+                fields.remove(&**name);
+            }
+        }
+    }
+
+    fn remove_from_list(&self, field: &str, items: &mut Vec<Value>) {
+        let kind = lists::kind_of(field, items);
+        items.retain_mut(|item| {
+            let step = lists::name_of(kind, item).map(|name| Element::Item(name.into()));
+            let Some(child) = step.and_then(|step| self.children.get(&step)) else { return true };
+            child.remove_from(item);
+            !child.own
+        });
     }
 
     /// The compact text.
@@ -189,10 +223,12 @@ fn read(rest: &mut Peekable<Chars<'_>>, depth: usize) -> Option<FieldSet> {
         let step = if rest.next_if_eq(&'[').is_some() {
             let name = read_name(rest)?;
             rest.next_if_eq(&']')?;
-            Some(Element::Item(name))
+            Some(Element::Item(name.into()))
         } else {
             let quoted = rest.peek() == Some(&'"');
-            Some(read_name(rest)?).filter(|name| quoted || name != ".").map(Element::Field)
+            Some(read_name(rest)?)
+                .filter(|name| quoted || name != ".")
+                .map(|name| Element::Field(name.into()))
         };
         match step {
             // The whole object is no field.

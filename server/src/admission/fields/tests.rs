@@ -1,5 +1,7 @@
 //! Ownership of fields: who owns what after each kind of write, and who is in whose way.
 
+use std::cell::Cell;
+
 use boss_proto::limits::FIELD_MANAGERS_MAX;
 use pbjson_types::Timestamp;
 use proptest::prelude::*;
@@ -7,12 +9,41 @@ use serde_json::{Value, json};
 
 use super::{Conflict, FieldSet, Managers, merge_patch, ownable};
 
+thread_local! {
+    /// How often the name of a list item was read: the unit in which the work on lists is counted.
+    pub(super) static ITEMS_READ: Cell<usize> = const { Cell::new(0) };
+}
+
 fn at(seconds: i64) -> Timestamp {
     Timestamp { seconds, nanos: 0 }
 }
 
 fn apply(managers: &mut Managers, name: &str, live: &Value, wanted: &Value) -> Value {
     managers.apply(name, live, wanted, false, at(1)).expect("no conflict")
+}
+
+#[test]
+fn the_work_on_a_list_is_linear_in_its_length() {
+    let work = |length: usize| {
+        let pod = |prefix: &str, value: &str| {
+            let names = (0..length).map(|index| format!("{prefix}{index}"));
+            let env: Vec<_> =
+                names.clone().map(|name| json!({"name": name, "value": value})).collect();
+            let finalizers: Vec<_> = names.collect();
+            json!({"metadata": {"finalizers": finalizers}, "spec": {"containers": [{"name": "a", "env": env}]}})
+        };
+        ITEMS_READ.set(0);
+        let mut managers = Managers::default();
+        let created = apply(&mut managers, "one", &json!({}), &pod("a", "1"));
+        let replaced = apply(&mut managers, "one", &created, &pod("b", "1"));
+        assert_eq!(replaced, pod("b", "1"));
+        let conflicts = managers.apply("two", &replaced, &pod("b", "2"), false, at(2));
+        assert_eq!(conflicts.unwrap_err().len(), length);
+        managers.changed("patcher", &replaced, &pod("b", "3"), at(3));
+        ITEMS_READ.get()
+    };
+    let (short, long) = (work(50), work(200));
+    assert!(long <= 4 * short, "{short} items were read for 50, {long} for 200");
 }
 
 #[test]

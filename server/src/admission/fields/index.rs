@@ -1,0 +1,49 @@
+//! Finds what stands at a path without searching lists: an apply looks up every field of a manifest.
+
+use std::collections::BTreeMap;
+
+use serde_json::Value;
+
+use super::{lists, path::Element};
+
+/// A value with everything in it that a path can lead to.
+pub(super) struct Index<'v> {
+    value: &'v Value,
+    /// The fields of an object, or the named items of a list.
+    children: BTreeMap<&'v str, Index<'v>>,
+}
+
+impl<'v> Index<'v> {
+    /// Of a whole object.
+    pub(super) fn of(object: &'v Value) -> Self {
+        Self::of_field("", object)
+    }
+
+    fn of_field(field: &str, value: &'v Value) -> Self {
+        let children = match value {
+            Value::Object(fields) => {
+                fields.iter().map(|(name, inner)| (&**name, Self::of_field(name, inner))).collect()
+            }
+            Value::Array(items) => {
+                let kind = lists::kind_of(field, items);
+                items
+                    .iter()
+                    .filter_map(|item| Some((lists::name_of(kind, item)?, Self::of(item))))
+                    .collect()
+            }
+            _ => BTreeMap::new(),
+        };
+        Self { value, children }
+    }
+
+    /// What stands at a path, if anything.
+    pub(super) fn find(&self, path: &[Element]) -> Option<&'v Value> {
+        let found = path.iter().try_fold(self, |here, step| match (step, here.value) {
+            (Element::Field(name), Value::Object(_)) | (Element::Item(name), Value::Array(_)) => {
+                here.children.get(&**name)
+            }
+            _ => None,
+        });
+        found.map(|found| found.value)
+    }
+}
