@@ -115,6 +115,7 @@ fn adapt_message(message: &str, value: &mut Value, path: &str, found: &mut Found
     // To write nothing is to leave it out.
     fields.retain(|_, value| !value.is_null());
     match message {
+        "ObjectMeta" => keep_own_preconditions(fields, path),
         "PodSpec" => pods::adapt_spec(fields),
         "Container" => pods::drop_overridden_variables(fields, path, found),
         "HorizontalPodAutoscalerSpec" => adapt_first_autoscaler(fields),
@@ -161,6 +162,15 @@ fn adapt_value(message: &str, value: &mut Value, path: &str, found: &mut Found) 
             }
         }
         value => adapt_message(message, value, path, found),
+    }
+}
+
+/// The version and the uid mean something in the metadata of the object itself, not in that of a template.
+fn keep_own_preconditions(metadata: &mut Map<String, Value>, path: &str) {
+    for name in ["resourceVersion", "uid"] {
+        if path != "metadata" || metadata.get(name).is_some_and(|value| value == "") {
+            metadata.remove(name);
+        }
     }
 }
 

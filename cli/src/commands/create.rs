@@ -31,9 +31,11 @@ impl How {
 
 pub(super) async fn run(args: &args::Whole, session: &Session, how: How) -> Result<Exit, Failure> {
     let mut first = None;
-    for object in manifests::objects(&args.files) {
-        let written = match object {
-            Ok(object) => {
+    for manifest in manifests::read(&args.files) {
+        let written = match manifest {
+            Ok(manifest) => {
+                let object =
+                    if how == How::Replace { manifest.to_replace() } else { manifest.object };
                 terminal::waiting("writing", Box::pin(write(args, session, how, object))).await
             }
             Err(failure) => Err(failure),

@@ -66,7 +66,9 @@ fn edited(key: &Key, before: &str, text: &str) -> Result<Option<v1::Object>, Fai
         return Ok(None);
     }
     let bad = |why: String| Failure::bad_input(format!("cannot use what you wrote of {key}"), why);
-    let mut objects = manifest::from_yaml(text).map_err(|error| bad(error.problem.to_string()))?;
+    let objects = manifest::manifests(text).map(|read| read.map(|it| it.to_replace()));
+    let mut objects =
+        objects.collect::<Result<Vec<_>, _>>().map_err(|error| bad(error.problem.to_string()))?;
     match (objects.pop(), objects.len()) {
         (Some(object), 0) if object.key().as_ref() == Some(key) => Ok(Some(object)),
         _ => {

@@ -33,11 +33,7 @@ const LESS_SAFE: &str = "cannot be kept, and the pod would be less safe without 
 
 /// By the message that the field would stand in.
 const FATES: &[(&str, Fate, &[&str])] = &[
-    (
-        "ObjectMeta",
-        Fate::Silent,
-        &["creationTimestamp", "generation", "managedFields", "resourceVersion", "selfLink", "uid"],
-    ),
+    ("ObjectMeta", Fate::Silent, &["creationTimestamp", "generation", "managedFields", "selfLink"]),
     ("OwnerReference", Fate::Silent, &["apiVersion"]),
     ("Namespace", Fate::Silent, &["spec"]),
     ("ServiceAccount", Fate::Ignored, &["secrets"]),

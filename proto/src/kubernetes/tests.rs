@@ -32,7 +32,7 @@ fn a_pod_is_a_container_and_restarts_always() {
     check(
         "apiVersion: v1
 kind: Pod
-metadata: {name: web, uid: of-another-cluster, resourceVersion: '7', creationTimestamp: null}
+metadata: {name: web, resourceVersion: '', creationTimestamp: null}
 spec:
   serviceAccount: robot
   schedulerName: default-scheduler
@@ -296,4 +296,16 @@ fn of_two_variables_with_one_name_the_later_one_counts() {
     assert_eq!(ignored, ["spec.containers[0].env[0]"]);
     let (used, ignored) = pod("{name: A, value: first}, {name: A, value: '$(A):more'}");
     assert!(used.contains("first") && ignored.is_empty(), "{used}");
+}
+
+#[test]
+fn the_version_and_the_uid_are_preconditions_for_replace_and_apply_and_not_for_create() {
+    let text = "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: a, uid: u, resourceVersion: '7'}\n\
+                spec: {template: {metadata: {uid: t, resourceVersion: '8'}}}";
+    let read = manifest::manifests(text).next().unwrap().unwrap();
+    let named = json!({"name": "a", "uid": "u", "resourceVersion": "7"});
+    assert_eq!(manifest::to_value(&read.to_replace())["metadata"], named);
+    assert_eq!(read.to_apply()["metadata"], named);
+    assert_eq!(read.to_apply()["spec"]["template"]["metadata"], json!({}));
+    assert_eq!(manifest::to_value(&read.object)["metadata"], json!({"name": "a"}));
 }

@@ -1,5 +1,7 @@
 //! Several objects as one: `kind: List`, as programs pass them on. Knows no kind of object.
 
+use std::mem::take;
+
 use serde_json::{Map, Value, json};
 
 use super::{Manifest, Problem, read_object, to_value};
@@ -31,7 +33,7 @@ pub(super) fn objects(mut value: Value) -> Vec<Result<Manifest, Problem>> {
 fn items(fields: &mut Map<String, Value>) -> Option<Vec<Value>> {
     let is_list = fields.get("kind").is_none_or(|kind| kind == KIND);
     match fields.get_mut("items").filter(|_| is_list) {
-        Some(Value::Array(items)) => Some(std::mem::take(items)),
+        Some(Value::Array(items)) => Some(take(items)),
         Some(Value::Null) => Some(Vec::new()),
         _ => None,
     }
@@ -41,7 +43,12 @@ fn read(mut said: Value) -> Result<Manifest, Problem> {
     if let Some(left_out) = kubernetes::left_out(&said) {
         return Err(Problem::LeftOut(left_out));
     }
+    let is_for_kubernetes = said["apiVersion"].as_str().is_some_and(kubernetes::is_version);
     let ignored = kubernetes::adapt(&mut said).map_err(Problem::Kubernetes)?;
-    let object = read_object(&mut said)?;
-    Ok(Manifest { object, ignored, said })
+    let mut object = read_object(&mut said)?;
+    let preconditions = object
+        .metadata_mut()
+        .filter(|_| is_for_kubernetes)
+        .map(|metadata| (take(&mut metadata.resource_version), take(&mut metadata.uid)));
+    Ok(Manifest { object, ignored, said, preconditions })
 }

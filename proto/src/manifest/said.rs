@@ -14,14 +14,28 @@ pub struct Manifest {
     /// Fields of a manifest for Kubernetes that have no effect here, by their paths.
     pub ignored: Vec<String>,
     pub(super) said: Value,
+    /// The resource version and the uid of a manifest for Kubernetes. They are kept out of `object`, so that what was exported
+    /// from another cluster can be created, as with kubectl.
+    pub(super) preconditions: Option<(u64, String)>,
 }
 
 impl Manifest {
+    /// The object with the resource version and the uid that the manifest names: what to send to have it replaced.
+    #[must_use]
+    pub fn to_replace(&self) -> v1::Object {
+        let mut object = self.object.clone();
+        if let (Some(metadata), Some(preconditions)) = (object.metadata_mut(), &self.preconditions)
+        {
+            (metadata.resource_version, metadata.uid) = preconditions.clone();
+        }
+        object
+    }
+
     /// The object in its canonical form, with the fields that the manifest sets to zero, `false` or nothing: what to send
     /// to have it applied.
     #[must_use]
     pub fn to_apply(&self) -> Value {
-        let mut canonical = to_value(&self.object);
+        let mut canonical = to_value(&self.to_replace());
         add_zeros(&self.said, &mut canonical);
         canonical
     }
