@@ -19,6 +19,7 @@ mod node_restriction;
 mod owners;
 pub(crate) mod parts;
 mod pod_phase;
+mod pod_security;
 mod pod_times;
 mod policies;
 pub(crate) mod priority;
@@ -219,6 +220,7 @@ impl Case<'_> {
     ) -> Result<Operation, Refusal> {
         self.check_known(&mut object)?;
         let mut report = Report::default();
+        pod_security::fill_version(None, &mut object, &mut report);
         metadata::prepare_new(&mut object, (self.stamp.uid)(), &mut report);
         defaults::fill(&mut object);
         self.fill_from_account(key, &mut object);
@@ -276,8 +278,9 @@ impl Case<'_> {
         let stored = self.stored(key)?;
         let stored = stored.as_ref();
         let mut report = Report::default();
-        let preconditions = metadata::take_preconditions(&mut object, &mut report);
         let old = stored.map(|stored| &*stored.object);
+        pod_security::fill_version(old, &mut object, &mut report);
+        let preconditions = metadata::take_preconditions(&mut object, &mut report);
         if let Some(old) = old {
             defaults::keep_class(old, &mut object);
         }

@@ -214,6 +214,8 @@ pub fn redacted(record: &Record) -> Object {
             if let Some(metadata) = &mut secret.metadata {
                 // A value that changes may get another owner, so the owners tell whether it did.
                 metadata.managed_fields.clear();
+                // In manifests exported from Kubernetes it repeats the values.
+                metadata.annotations.remove("kubectl.kubernetes.io/last-applied-configuration");
             }
         }
         Some(Body::SigningKey(key)) => {

@@ -23,6 +23,9 @@ use crate::{
 /// The servers' word for an object whose namespace is not there.
 const NAMESPACE_MISSING: &str = "NAMESPACE_MISSING";
 
+/// Stands for the revision of a secret that the caller may write and not read. Each such write raises its generation.
+const UNREADABLE: u64 = 0;
+
 /// What applying a manifest led to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Effect {
@@ -35,6 +38,11 @@ impl Effect {
     fn of(before: Option<u64>, after: Option<&v1::Object>) -> Self {
         match before {
             None => Effect::Created,
+            Some(UNREADABLE)
+                if after.and_then(v1::Object::metadata).is_some_and(|it| it.generation == 1) =>
+            {
+                Effect::Created
+            }
             Some(before) if after.is_some_and(|after| revision(after) == before) => {
                 Effect::Unchanged
             }
@@ -143,6 +151,7 @@ impl<'a> Applying<'a> {
         match self.session.client.get(key).await {
             Ok(live) => Ok(Some(revision(&live))),
             Err(Error::NotFound(_)) => Ok(None),
+            Err(Error::Forbidden(_)) if key.kind == Kind::Secret => Ok(Some(UNREADABLE)),
             Err(error) => Err(error),
         }
     }

@@ -102,11 +102,13 @@ fn ask(args: &args::TestPolicy, files: &Files, object: &Object) -> Review {
     if let Some(Body::Pod(pod)) = write.object.and_then(|object| object.body.as_ref()) {
         // A status is written by who runs the pod: what it may be was judged before.
         let named = write.namespace_object.filter(|_| write.operation != Operation::Status);
-        review
-            .findings
-            .extend(named.into_iter().flat_map(|namespace| profile::findings(namespace, pod)));
+        // As for a namespace that is created from these files.
+        let version = profile::Version::Current;
+        review.findings.extend(
+            named.into_iter().flat_map(|namespace| profile::findings(namespace, version, pod)),
+        );
         let given = args.profile.into_iter().flat_map(|profile| {
-            profile::check(profile, pod).into_iter().map(move |violation| Finding {
+            profile::check(profile, version, pod).into_iter().map(move |violation| Finding {
                 policy: format!("profile:{profile}"),
                 result: policy::Outcome::Denied,
                 message: violation.to_string(),
@@ -249,7 +251,9 @@ spec: {sandboxClass: container, containers: [{image: reg/a}]}
         let (exit, text) = test(FILES, Some(profile::Profile::Restricted)).unwrap();
         assert_eq!(exit, Exit::Failed);
         assert!(
-            text.contains("denied by profile:restricted: spec.security.readonlyRootfs"),
+            text.contains(
+                "denied by profile:restricted: spec.containers[0].securityContext.runAsNonRoot"
+            ),
             "{text}"
         );
     }
@@ -261,7 +265,9 @@ spec: {sandboxClass: container, containers: [{image: reg/a}]}
                 .unwrap();
         assert_eq!(exit, Exit::Failed);
         assert!(
-            text.contains("denied by profile:restricted: spec.security.readonlyRootfs"),
+            text.contains(
+                "denied by profile:restricted: spec.containers[0].securityContext.runAsNonRoot"
+            ),
             "{text}"
         );
         let (exit, text) =

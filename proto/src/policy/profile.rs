@@ -2,9 +2,12 @@
 //! [`FIELDS`]: a new one fails a test until somebody has said what it can be used for. Knows no expression.
 
 mod hardening;
+mod node_access;
+mod restricted;
 
 use std::{fmt, str::FromStr};
 
+pub use self::node_access::node_access;
 use super::{Finding, Outcome};
 use crate::{
     intent::{Isolation, NetworkMode, SandboxClass},
@@ -17,6 +20,30 @@ pub const ENFORCE_LABEL: &str = "boss.dev/enforce";
 pub const WARN_LABEL: &str = "boss.dev/warn";
 /// Label of a namespace: pods that the profile forbids stand in the audit.
 pub const AUDIT_LABEL: &str = "boss.dev/audit";
+
+/// Label of a namespace: its pods are held to [`Version::Current`]. New namespaces get it, and none loses it.
+pub const VERSION_LABEL: &str = "boss.dev/enforce-version";
+/// The only value of [`VERSION_LABEL`].
+pub const VERSION: &str = "v2";
+
+/// Which edition of the rules is enforced.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Version {
+    /// For namespaces that earlier releases created, so that an upgrade refuses no replacement pod.
+    Earlier,
+    /// Kubernetes' Pod Security Standards, and [`node_access()`] where no profile is named.
+    Current,
+}
+
+impl Version {
+    /// The one that the labels of the namespace choose.
+    #[must_use]
+    pub fn of(namespace: &Namespace) -> Self {
+        let is_labelled =
+            namespace.metadata.as_ref().is_some_and(|it| it.labels.contains_key(VERSION_LABEL));
+        if is_labelled { Self::Current } else { Self::Earlier }
+    }
+}
 
 /// How much pods may ask of their host.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -76,8 +103,10 @@ pub enum Class {
     Parts,
     /// Both profiles judge it.
     Judged,
-    /// Only the restricted profile does.
+    /// Only the restricted profile of [`Version::Earlier`] does.
     JudgedIfRestricted,
+    /// Both profiles of [`Version::Current`] do.
+    JudgedIfCurrent,
 }
 
 /// Every field that a pod has, by its path in manifests.
@@ -141,10 +170,10 @@ pub const FIELDS: &[(&str, Class)] = &[
     ("spec.containers[].ports", Class::Judged),
     ("spec.containers[].volumeMounts", Class::Harmless),
     ("spec.containers[].securityContext", Class::Judged),
-    ("spec.containers[].startupProbe", Class::Harmless),
-    ("spec.containers[].readinessProbe", Class::Harmless),
-    ("spec.containers[].livenessProbe", Class::Harmless),
-    ("spec.containers[].lifecycle", Class::Harmless),
+    ("spec.containers[].startupProbe", Class::JudgedIfCurrent),
+    ("spec.containers[].readinessProbe", Class::JudgedIfCurrent),
+    ("spec.containers[].livenessProbe", Class::JudgedIfCurrent),
+    ("spec.containers[].lifecycle", Class::JudgedIfCurrent),
     ("spec.containers[].imagePullPolicy", Class::Harmless),
     ("spec.containers[].restartPolicy", Class::Harmless),
     ("spec.containers[].stdin", Class::Harmless),
@@ -197,46 +226,52 @@ impl fmt::Display for Violation {
 
 /// What of the pod, with its defaults, the profile forbids.
 #[must_use]
-pub fn check(profile: Profile, pod: &Pod) -> Vec<Violation> {
+pub fn check(profile: Profile, version: Version, pod: &Pod) -> Vec<Violation> {
     let mut found = Vec::new();
     if let Some(spec) = pod.spec.as_ref().filter(|_| profile > Profile::Privileged) {
-        check_spec(profile, spec, &mut |field, problem: &str| {
+        check_spec(profile, version, spec, &mut |field, problem: &str| {
             found.push(Violation { field: field.to_owned(), problem: problem.to_owned() });
         });
     }
     found
 }
 
-/// What the profiles say of a pod that the labels of its namespace name.
+/// What the profiles say of a pod that the labels of its namespace name. `enforced` holds for refusals only: warnings and the
+/// audit follow the current rules, and so show what opting in would refuse.
 #[must_use]
-pub fn findings(namespace: &Namespace, pod: &Pod) -> Vec<Finding> {
+pub fn findings(namespace: &Namespace, enforced: Version, pod: &Pod) -> Vec<Finding> {
     let mut found: Vec<_> = hardening::unasked_host_files(namespace, pod).into_iter().collect();
-    for (label, result) in [
-        (ENFORCE_LABEL, Outcome::Denied),
-        (WARN_LABEL, Outcome::Warned),
-        (AUDIT_LABEL, Outcome::Audited),
+    for (label, version, result) in [
+        (ENFORCE_LABEL, enforced, Outcome::Denied),
+        (WARN_LABEL, Version::Current, Outcome::Warned),
+        (AUDIT_LABEL, Version::Current, Outcome::Audited),
     ] {
         let Some(profile) = Profile::of(namespace, label) else { continue };
-        let violations = check(profile, pod);
+        let violations = check(profile, version, pod);
         if !violations.is_empty() {
-            let message = violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+            let message = join(&violations);
             found.push(Finding { policy: format!("profile:{profile}"), result, message });
         }
     }
     found
 }
 
+fn join(violations: &[Violation]) -> String {
+    violations.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+}
+
 type Note<'a> = dyn FnMut(&str, &str) + 'a;
 
-fn check_spec(profile: Profile, spec: &PodSpec, note: &mut Note<'_>) {
+fn check_spec(profile: Profile, version: Version, spec: &PodSpec, note: &mut Note<'_>) {
     let restricted = profile == Profile::Restricted;
+    let is_current = version == Version::Current;
     check_isolation(restricted, spec, note);
     check_network(spec.network.as_ref(), note);
-    check_security(restricted, &spec.security.clone().unwrap_or_default(), note);
+    check_security(restricted && !is_current, &spec.security.clone().unwrap_or_default(), note);
     if let Some(artifact) = &spec.artifact {
         check_artifact(restricted, artifact, note);
     }
-    if restricted && !spec.tolerations.is_empty() {
+    if restricted && !is_current && !spec.tolerations.is_empty() {
         note("spec.tolerations", "let the pod run where others may not");
     }
     hardening::check_pod(restricted, spec, note);
@@ -244,7 +279,14 @@ fn check_spec(profile: Profile, spec: &PodSpec, note: &mut Note<'_>) {
         [("containers", &spec.containers), ("initContainers", &spec.init_containers)]
     {
         for (index, container) in containers.iter().enumerate() {
-            check_container(restricted, &format!("spec.{list}[{index}]"), container, note);
+            let field = format!("spec.{list}[{index}]");
+            check_container(restricted, &field, container, note);
+            if is_current {
+                hardening::check_probe_hosts(&field, container, note);
+            }
+            if is_current && restricted {
+                restricted::check_container(&field, spec, container, note);
+            }
         }
     }
 }

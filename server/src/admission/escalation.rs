@@ -1,7 +1,7 @@
 //! Nobody gives what they do not have: roles and bindings are checked against the rights of who writes them, and so is
 //! what a pod's sandbox is given: secrets, config maps and the service account for which it speaks.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, collections::BTreeSet};
 
 use boss_proto::{
     key::Key,
@@ -14,7 +14,7 @@ use boss_raft::state::{
     rbac::{self, Attributes},
 };
 
-use super::Refusal;
+use super::{Refusal, pod_security};
 use crate::auth::Identity;
 
 /// Refuses a role with rights, or a binding of a role with rights, that the caller lacks. `escalate` and `bind`
@@ -45,9 +45,15 @@ pub(super) fn check(
     }
 }
 
-/// Refuses whoever would run something in the sandbox of a pod that was given what the caller may not have.
+/// Refuses whoever would run something in the sandbox of a pod that was given what the caller may not have, its node
+/// included.
 pub(crate) fn check_exec(view: &View, identity: &Identity, pod: &Object) -> Result<(), Refusal> {
-    Giving { view, identity, namespace: "" }.pod(None, pod)
+    Giving { view, identity, namespace: "" }.pod(None, pod)?;
+    let (Some(metadata), Some(spec)) = (pod.metadata(), references::spec_of(pod)) else {
+        return Ok(());
+    };
+    let finding = pod_security::node_access(view, &identity.caller(), &metadata.namespace, spec);
+    finding.map_or(Ok(()), |finding| Err(Refusal::Forbidden { reason: finding.message }))
 }
 
 /// What the rules give: those for some API groups give what is in these.
@@ -129,31 +135,31 @@ impl Giving<'_> {
     }
 }
 
-/// Each right of a rule. A `*` is asked for literally: only a `*` gives it.
-fn rights_of<'a>(rule: &'a PolicyRule, namespace: &'a str) -> Vec<Attributes<'a>> {
-    let mut rights = Vec::new();
-    for verb in &rule.verbs {
-        for resource in &rule.resources {
+/// Each right of a rule, once and lazily: there are as many as the product of its lists. A `*` is asked for literally: only a `*`
+/// gives it.
+fn rights_of<'a>(rule: &'a PolicyRule, namespace: &'a str) -> impl Iterator<Item = Attributes<'a>> {
+    let distinct = |words: &'a [String]| {
+        let mut seen = BTreeSet::new();
+        words.iter().map(String::as_str).filter(move |word| seen.insert(*word))
+    };
+    distinct(&rule.verbs).flat_map(move |verb| {
+        let on_objects = distinct(&rule.resources).flat_map(move |resource| {
             let (resource, subresource) = resource.split_once('/').unwrap_or((resource, ""));
-            rights.extend(names_of(rule).map(|name| Attributes {
+            let every = rule.resource_names.is_empty().then_some("");
+            let names = every.into_iter().chain(distinct(&rule.resource_names));
+            names.map(move |name| Attributes {
                 verb,
                 resource,
                 subresource,
                 namespace,
                 name,
                 path: "",
-            }));
-        }
+            })
+        });
         // What is given in a namespace gives no path.
-        let paths = rule.non_resource_paths.iter().filter(|_| namespace.is_empty());
-        rights.extend(paths.map(|path| Attributes::path(verb, path)));
-    }
-    rights
-}
-
-fn names_of(rule: &PolicyRule) -> impl Iterator<Item = &str> {
-    let every = rule.resource_names.is_empty().then_some("");
-    every.into_iter().chain(rule.resource_names.iter().map(String::as_str))
+        let paths = if namespace.is_empty() { &rule.non_resource_paths[..] } else { &[] };
+        on_objects.chain(distinct(paths).map(move |path| Attributes::path(verb, path)))
+    })
 }
 
 fn name(attributes: &Attributes<'_>) -> String {

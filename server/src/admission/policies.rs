@@ -4,16 +4,19 @@
 use std::sync::{Arc, PoisonError, RwLock};
 
 use boss_proto::{
+    intent::RunState,
     key::Key,
     kind::Kind,
     policy::{self, Caller, Finding, Outcome, Params, Policy, Review, profile},
     raft::v1::PolicyResult,
     references,
-    v1::{ConfigMap, Namespace, Object, Pod, object::Body},
+    v1::{ConfigMap, Namespace, Object, Pod, PodSpec, object::Body},
 };
 use boss_raft::state::{Record, View};
 
-use super::{Case, Refusal, checks::Report, defaults, limits::Limits, metadata, secrets};
+use super::{
+    Case, Refusal, checks::Report, defaults, limits::Limits, metadata, pod_security, secrets,
+};
 use crate::auth::{NODES_GROUP, Role, SERVERS_GROUP};
 
 /// The policies as they were last seen, compiled. Cheap to clone; clones share it.
@@ -143,8 +146,10 @@ impl Case<'_> {
             (policy::Operation::Create | policy::Operation::Update, Some(Body::Pod(pod)))
                 if !is_as_before(asked.old, pod) =>
             {
-                self.note(&self.profiles(&asked.key.namespace, pod))
+                self.note(&self.profiles(&asked.key.namespace, pod))?;
+                self.note(&self.node_access(&asked.key.namespace, pod))
             }
+            (_, Some(Body::Pod(_))) => Ok(()),
             (policy::Operation::Create | policy::Operation::Update, Some(_)) => {
                 self.note(&self.of_template(&asked))
             }
@@ -158,7 +163,8 @@ impl Case<'_> {
         let mut spec = spec.clone();
         defaults::fill_pod(&mut spec);
         let pod = Pod { spec: Some(spec), ..Pod::default() };
-        for finding in self.profiles(&key.namespace, &pod).findings {
+        let reviews = [self.profiles(&key.namespace, &pod), self.node_access(&key.namespace, &pod)];
+        for finding in reviews.into_iter().flat_map(|review| review.findings) {
             if finding.result == Outcome::Denied {
                 let problem = format!("would refuse the pod, too: {}", finding.message);
                 report.add("metadata.namespace", problem, "");
@@ -167,7 +173,7 @@ impl Case<'_> {
     }
 
     /// What the profiles will say of the pods of a workload. Its author is told now: the pods are refused only later, when
-    /// nobody looks.
+    /// nobody looks. Access to the node depends on the author's permissions, so it is decided now.
     fn of_template(&self, asked: &Asked<'_>) -> Review {
         let spec = |object: Option<&Object>| object.and_then(references::spec_of).cloned();
         let Some(mut pod) = spec(asked.object).filter(|new| Some(new) != spec(asked.old).as_ref())
@@ -181,12 +187,23 @@ impl Case<'_> {
             finding.result = Outcome::Warned;
             finding.message = format!("its pods will be refused: {}", finding.message);
         }
+        review.findings.extend(self.node_access(&asked.key.namespace, &pod).findings);
         review
+    }
+
+    fn node_access(&self, namespace: &str, pod: &Pod) -> Review {
+        let found = pod
+            .spec
+            .as_ref()
+            .and_then(|spec| pod_security::node_access(self.view, self.caller, namespace, spec));
+        Review { findings: found.into_iter().collect(), ..Review::default() }
     }
 
     /// What the profiles that the namespace's labels name say.
     fn profiles(&self, namespace: &str, pod: &Pod) -> Review {
-        let found = self.namespace(namespace).map(|namespace| profile::findings(namespace, pod));
+        let found = self
+            .namespace(namespace)
+            .map(|namespace| profile::findings(namespace, profile::Version::of(namespace), pod));
         Review { findings: found.unwrap_or_default(), ..Review::default() }
     }
 
@@ -270,7 +287,16 @@ impl Case<'_> {
 }
 
 /// Whether the pod asks for what it asked for. Profiles say what may begin: one that stood before its namespace had the label
-/// can still get another label, and lose the finalizer that its deletion waits for.
+/// can still get another label or a deadline, be stopped, and lose the finalizer that its deletion waits for.
 fn is_as_before(old: Option<&Object>, pod: &Pod) -> bool {
-    matches!(old.and_then(|old| old.body.as_ref()), Some(Body::Pod(old)) if old.spec == pod.spec)
+    let (Some(old), Some(new)) = (old.and_then(references::spec_of), &pod.spec) else {
+        return false;
+    };
+    let is_stopped = new.run_state == RunState::Stopped.as_str();
+    let run_state = if is_stopped { &old.run_state } else { &new.run_state }.clone();
+    *old == PodSpec {
+        run_state,
+        active_deadline_seconds: old.active_deadline_seconds,
+        ..new.clone()
+    }
 }

@@ -10,6 +10,7 @@ mod leases;
 mod objects;
 mod owners;
 mod pod_phase;
+mod pod_security;
 mod pods;
 mod policies;
 mod priorities;
@@ -218,6 +219,57 @@ fn try_delete(
     let delete = v1::DeleteRequest { key: Some(key), absence_proven: proven, ..Default::default() };
     let write = Write::Delete(delete);
     admit(&registry(CLUSTER), who, write, stamp())
+}
+
+fn create_of(yaml: &str) -> Write {
+    Write::Create(v1::CreateRequest { object: Some(object(yaml)), ..Default::default() })
+}
+
+fn update_of(yaml: &str) -> Write {
+    Write::Update(v1::UpdateRequest { object: Some(object(yaml)), ..Default::default() })
+}
+
+fn apply_of(yaml: &str) -> Write {
+    Write::Apply(v1::ApplyRequest {
+        manifest: manifest::to_value(&object(yaml)).to_string().into(),
+        field_manager: "test".into(),
+        force: true,
+        ..Default::default()
+    })
+}
+
+fn patch_of(key: &Key, patch: &str) -> Write {
+    Write::Patch(v1::PatchRequest {
+        key: Some(key.to_proto()),
+        merge_patch: patch.to_owned().into(),
+        ..Default::default()
+    })
+}
+
+/// The object that an admitted write proposes.
+fn proposed(operation: Operation) -> Object {
+    match operation.action {
+        Some(
+            Proposed::Create(log::Create { object }) | Proposed::Update(log::Update { object }),
+        ) => object.unwrap(),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// The registry after an admitted write.
+fn committed(view: &View, operation: Operation) -> View {
+    let mut state = view.to_state();
+    let servers = log::Caller { groups: vec![SERVERS_GROUP.into()], ..Default::default() };
+    propose(&mut state, 1_000 + view.revision().0, &servers, operation.action.unwrap());
+    state.view()
+}
+
+#[track_caller]
+fn invalid_fields(result: Result<Operation, Refusal>) -> Vec<String> {
+    match result {
+        Err(Refusal::Invalid(problems)) => problems.into_iter().map(|it| it.field).collect(),
+        other => panic!("expected invalid fields, got {other:?}"),
+    }
 }
 
 #[track_caller]

@@ -1,12 +1,12 @@
 //! What the profiles say of security contexts, volumes and the host's namespaces: the rules of Kubernetes' Pod Security
-//! Standards. What a pod leaves out is safe here, so only what it says is judged.
+//! Standards, as far as they forbid what a pod says. What a pod must say is in `restricted`.
 
 use super::{ENFORCE_LABEL, Note, Profile};
 use crate::{
     policy::{Finding, Outcome},
     v1::{
-        AppArmorProfile, Capabilities, ContainerPort, Namespace, Pod, PodSecurityContext, PodSpec,
-        SeccompProfile, SecurityContext, Sysctl, Volume,
+        AppArmorProfile, Capabilities, Container, ContainerPort, Namespace, Pod,
+        PodSecurityContext, PodSpec, SeccompProfile, SecurityContext, Sysctl, Volume,
     },
 };
 
@@ -121,6 +121,34 @@ pub(super) fn check_ports(field: &str, ports: &[ContainerPort], note: &mut Note<
         let ContainerPort { name: _, container_port: _, host_port, host_ip: _, protocol: _ } = port;
         if *host_port != 0 {
             note(&format!("{field}.ports[{index}].hostPort"), "takes a port of the host");
+        }
+    }
+}
+
+/// Probes and hooks are sent by the node, which reaches hosts that the pod does not.
+pub(super) fn check_probe_hosts(field: &str, container: &Container, note: &mut Note<'_>) {
+    let probes = [
+        ("startupProbe", &container.startup_probe),
+        ("readinessProbe", &container.readiness_probe),
+        ("livenessProbe", &container.liveness_probe),
+    ];
+    let probes = probes.into_iter().filter_map(|(name, probe)| {
+        probe.as_ref().map(|probe| (name, &probe.http_get, &probe.tcp_socket))
+    });
+    let hooks = container.lifecycle.iter().flat_map(|lifecycle| {
+        [("lifecycle.postStart", &lifecycle.post_start), ("lifecycle.preStop", &lifecycle.pre_stop)]
+    });
+    let hooks = hooks.filter_map(|(name, hook)| {
+        hook.as_ref().map(|hook| (name, &hook.http_get, &hook.tcp_socket))
+    });
+    for (name, http, tcp) in probes.chain(hooks) {
+        for (action, host) in [
+            ("httpGet", http.as_ref().map(|it| &it.host)),
+            ("tcpSocket", tcp.as_ref().map(|it| &it.host)),
+        ] {
+            if host.is_some_and(|host| !host.is_empty()) {
+                note(&format!("{field}.{name}.{action}.host"), "is set: leave it out");
+            }
         }
     }
 }

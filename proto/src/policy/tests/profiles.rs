@@ -15,8 +15,10 @@ use crate::v1::Pod;
 fn check_profile(profile: Profile, spec: &str, fields: &[&str]) {
     let object = object(&format!("kind: Pod\nmetadata: {{name: p}}\nspec: {spec}"));
     let Some(Body::Pod(pod)) = &object.body else { unreachable!("it is a pod") };
-    let found: Vec<String> =
-        judge(profile, pod).into_iter().map(|violation| violation.field).collect();
+    let found: Vec<String> = judge(profile, Version::Earlier, pod)
+        .into_iter()
+        .map(|violation| violation.field)
+        .collect();
     assert_eq!(found, fields, "{profile} on {spec}");
 }
 
@@ -103,7 +105,7 @@ fn a_plain_process_shares_its_host() {
 }
 
 #[test]
-fn the_restricted_profile_wants_more() {
+fn the_earlier_restricted_profile_wants_more() {
     for (more, field) in [
         ("", "spec.security.readonlyRootfs"),
         ("security: {readonlyRootfs: true, syscallPolicy: mine}", "spec.security.syscallPolicy"),
@@ -144,7 +146,10 @@ fn the_hosts_files_are_for_namespaces_that_say_so() {
         let metadata =
             crate::v1::ObjectMeta { labels: labels.into_iter().collect(), ..Default::default() };
         let namespace = Namespace { metadata: Some(metadata), ..Default::default() };
-        findings(&namespace, pod).into_iter().map(|it| it.message).collect::<Vec<_>>()
+        findings(&namespace, Version::Earlier, pod)
+            .into_iter()
+            .map(|it| it.message)
+            .collect::<Vec<_>>()
     };
     assert_eq!(messages(Some("privileged")), [""; 0]);
     for label in [None, Some("baseline"), Some("restricted")] {
@@ -266,12 +271,29 @@ fn every_judged_field_has_a_value_that_fails() {
         ("spec.hostNetwork", "{sandboxClass: vm, hostNetwork: true}"),
         ("spec.hostPID", "{sandboxClass: vm, hostPID: true}"),
         ("spec.hostIPC", "{sandboxClass: vm, hostIPC: true}"),
+        (
+            "spec.containers[].startupProbe",
+            "{sandboxClass: vm, containers: [{startupProbe: {httpGet: {host: a}}}]}",
+        ),
+        (
+            "spec.containers[].readinessProbe",
+            "{sandboxClass: vm, containers: [{readinessProbe: {tcpSocket: {host: a}}}]}",
+        ),
+        (
+            "spec.containers[].livenessProbe",
+            "{sandboxClass: vm, containers: [{livenessProbe: {httpGet: {host: a}}}]}",
+        ),
+        (
+            "spec.containers[].lifecycle",
+            "{sandboxClass: vm, containers: [{lifecycle: {preStop: {httpGet: {host: a}}}}]}",
+        ),
     ];
     for (field, class) in FIELDS {
-        let profile = match class {
+        let (profile, version) = match class {
             Class::Harmless | Class::Parts => continue,
-            Class::Judged => Profile::Baseline,
-            Class::JudgedIfRestricted => Profile::Restricted,
+            Class::Judged => (Profile::Baseline, Version::Earlier),
+            Class::JudgedIfRestricted => (Profile::Restricted, Version::Earlier),
+            Class::JudgedIfCurrent => (Profile::Baseline, Version::Current),
         };
         let spec = failing
             .iter()
@@ -280,7 +302,7 @@ fn every_judged_field_has_a_value_that_fails() {
             .1;
         let object = object(&format!("kind: Pod\nmetadata: {{name: p}}\nspec: {spec}"));
         let Some(Body::Pod(pod)) = &object.body else { unreachable!("it is a pod") };
-        assert_ne!(judge(profile, pod), [], "{field}");
+        assert_ne!(judge(profile, version, pod), [], "{field}");
     }
-    assert_eq!(judge(Profile::Baseline, &Pod::default()), []);
+    assert_eq!(judge(Profile::Baseline, Version::Current, &Pod::default()), []);
 }

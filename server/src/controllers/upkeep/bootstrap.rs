@@ -5,6 +5,7 @@ use boss_proto::{
     ids::Uid,
     kind::Kind,
     object::Resource,
+    policy::profile,
     v1::{
         ClusterRole, ClusterRoleBinding, Namespace, Object, ObjectMeta, PolicyRule, PriorityClass,
         RoleRef, Subject,
@@ -104,11 +105,12 @@ fn is_of_an_earlier_build(found: &ClusterRole, wanted: &ClusterRole) -> bool {
     let without = |names: &[&str]| {
         let mut rules = wanted.rules.clone();
         for resources in rules.iter_mut().map(|rule| &mut rule.resources) {
-            resources.retain(|resource| !names.contains(&&**resource));
+            resources.retain(|it| !names.contains(&&**it) && !ADDED_FOR_TENANTS.contains(&&**it));
         }
         rules.retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
         rules
     };
+    let before_tenants = without(&[]);
     // Until there were services.
     let unserved = without(SERVED);
     // Until there were workloads.
@@ -128,12 +130,15 @@ fn is_of_an_earlier_build(found: &ClusterRole, wanted: &ClusterRole) -> bool {
     for rule in reviving.iter_mut().filter(|rule| rule.resources == [REVOCATIONS]) {
         rule.verbs = owned(&WRITE);
     }
-    [unserved, single_pods, rules, wider, reviving].contains(&found.rules)
+    [before_tenants, unserved, single_pods, rules, wider, reviving].contains(&found.rules)
 }
 
 fn builtin() -> Vec<Object> {
-    let namespaces = [DEFAULT_NAMESPACE, SYSTEM_NAMESPACE]
-        .map(|name| Namespace { metadata: Some(named(name)), ..Default::default() }.into_object());
+    let namespaces = [DEFAULT_NAMESPACE, SYSTEM_NAMESPACE].map(|name| {
+        let labels = [(profile::VERSION_LABEL.to_owned(), profile::VERSION.to_owned())].into();
+        Namespace { metadata: Some(ObjectMeta { labels, ..named(name) }), ..Default::default() }
+            .into_object()
+    });
     namespaces.into_iter().chain(roles()).chain(bindings()).collect()
 }
 
@@ -178,6 +183,8 @@ const WORKLOADS: [&str; 15] = [
 ];
 /// To run something in pods. Whoever does so must also hold what the pod was given.
 const INSIDE: [&str; 2] = ["pods/exec", "pods/attach"];
+/// What the roles lacked before apply version 8.
+const ADDED_FOR_TENANTS: &[&str] = &["secrets", "resourcequotas", "limitranges"];
 /// Of these, what came with services.
 const SERVED: &[&str] = &[
     "statefulsets",
@@ -199,13 +206,22 @@ const SCALE: [&str; 3] = ["deployments/scale", "replicasets/scale", "statefulset
 /// The state of the control plane. No more than that: the path beside it gives the whole registry away in a file.
 const CLUSTER_STATUS: &str = "/cluster/status";
 /// What they look at besides.
-const AROUND: [&str; 5] = ["pods/status", "events", "namespaces", "nodes", "priorityclasses"];
+const AROUND: [&str; 7] = [
+    "pods/status",
+    "events",
+    "namespaces",
+    "nodes",
+    "priorityclasses",
+    "resourcequotas",
+    "limitranges",
+];
 
 fn roles() -> [Object; 6] {
     let read_all = [&WORKLOADS[..], &AROUND[..]].concat();
     let view = [rule(&READ, &read_all), rule(&["get"], &["pods/log"]), paths()];
     let write = [rule(&WRITE, &[&WORKLOADS[..], &SCALE].concat()), rule(&["create"], &INSIDE)];
-    let edit = [&view[..], &write].concat();
+    // Not `get`: an upgrade would show every secret to those who are bound to the role already.
+    let edit = [&view[..], &write, &[rule(&WRITE, &["secrets"])]].concat();
     // For who ends credentials that leaked: none of it lets anybody see or make one, or have one count again.
     let credentials = [
         rule(&READ, &[REVOCATIONS, "signingkeys", "sealingkeys"]),
@@ -391,8 +407,11 @@ mod tests {
             1,
             "workloads came later still"
         );
-        let unserved: Vec<&str> =
-            now.iter().copied().filter(|name| !SERVED.contains(name)).collect();
+        let unserved: Vec<&str> = now
+            .iter()
+            .copied()
+            .filter(|name| !SERVED.contains(name) && !ADDED_FOR_TENANTS.contains(name))
+            .collect();
         assert_eq!(
             repairs_of(view_with(&unserved, &["/cluster/status"], &["get"])),
             1,
@@ -434,6 +453,40 @@ mod tests {
             "it is as it should be"
         );
         assert_eq!(repairs_of(view_with(&["create", "delete"])), 0, "somebody wanted that");
+    }
+
+    #[test]
+    fn edit_writes_secrets_and_reads_its_quota_but_no_secret_also_after_an_upgrade() {
+        let is_edit =
+            |object: &Object| object.key() == Some(Key::cluster(Kind::ClusterRole, "edit"));
+        let mut edit =
+            ClusterRole::try_from_object(roles().into_iter().find(is_edit).unwrap()).unwrap();
+        let verbs = |resource: &str| -> Vec<String> {
+            let rules =
+                edit.rules.iter().filter(|rule| rule.resources.iter().any(|it| it == resource));
+            rules.flat_map(|rule| rule.verbs.clone()).collect()
+        };
+        assert_eq!(verbs("secrets"), WRITE);
+        assert_eq!(verbs("resourcequotas"), READ);
+        assert_eq!(verbs("limitranges"), READ);
+
+        for rule in &mut edit.rules {
+            rule.resources.retain(|resource| !ADDED_FOR_TENANTS.contains(&&**resource));
+        }
+        edit.rules.retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
+        assert_eq!(repairs(&registry_with([edit])).len() - repairs_without("edit"), 1);
+    }
+
+    #[test]
+    fn the_namespaces_of_a_new_cluster_have_the_current_pod_security_rules() {
+        let namespaces: Vec<_> =
+            builtin().into_iter().filter(|it| it.kind() == Some(Kind::Namespace)).collect();
+        assert_eq!(namespaces.len(), 2);
+        for namespace in namespaces {
+            assert!(namespace.metadata().unwrap().labels.contains_key("boss.dev/enforce-version"));
+        }
+        let earlier = Namespace { metadata: Some(named(DEFAULT_NAMESPACE)), ..Default::default() };
+        assert_eq!(repairs(&registry_with([earlier])).len(), repairs_without(DEFAULT_NAMESPACE));
     }
 
     /// How many objects an empty registry lacks beside this one.

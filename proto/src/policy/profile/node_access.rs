@@ -1,0 +1,51 @@
+//! What a namespace without a profile reserves for administrators: settings that give a pod its node. Knows no permissions.
+
+use super::{ENFORCE_LABEL, Profile, Version, check, join};
+use crate::{
+    intent::{Isolation, SandboxClass},
+    policy::{Finding, Outcome},
+    v1::{Namespace, Pod, PodSpec},
+};
+
+/// The refusal for a caller who may not label the namespace, if the pod, with its defaults, has access to its node.
+#[must_use]
+pub fn node_access(namespace: &Namespace, spec: &PodSpec) -> Option<Finding> {
+    if Version::of(namespace) == Version::Earlier || Profile::of(namespace, ENFORCE_LABEL).is_some()
+    {
+        return None;
+    }
+    let pod = Pod { spec: Some(without_ordinary_settings(spec.clone())), ..Pod::default() };
+    let violations = check(Profile::Baseline, Version::Earlier, &pod);
+    (!violations.is_empty()).then(|| Finding {
+        policy: "profile:none".to_owned(),
+        result: Outcome::Denied,
+        message: format!(
+            "{}. Such a pod has access to its node, which requires the label {ENFORCE_LABEL}={} on the namespace or the \
+             permission to set it: ask an administrator",
+            join(&violations),
+            Profile::Privileged
+        ),
+    })
+}
+
+/// Leaves out what only the baseline profile forbids. Everything else that it forbids, now or later, counts as access to the node.
+fn without_ordinary_settings(mut spec: PodSpec) -> PodSpec {
+    Isolation::Namespaced.as_str().clone_into(&mut spec.isolation);
+    for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
+        container.ports.clear();
+        let context = container.security_context.as_mut();
+        if let Some(capabilities) = context.and_then(|it| it.capabilities.as_mut()) {
+            // Every container has it by default.
+            capabilities.add.retain(|name| name.trim_start_matches("CAP_") != "NET_RAW");
+        }
+    }
+    // A process always has the network and the files of its host, with the permissions of the user that the node gives it.
+    if SandboxClass::resolve(&spec) == Ok(SandboxClass::Process) {
+        (spec.network, spec.artifact, spec.host_network) = (None, None, false);
+        if let Some(security) = &mut spec.security {
+            (security.allow_host_network, security.allow_host_access) = (false, false);
+            security.syscall_policy.clear();
+        }
+    }
+    spec
+}

@@ -1,0 +1,50 @@
+//! Which edition of the pod security rules a namespace has, and who may run pods with access to their node there. What the rules
+//! say is `boss_proto::policy::profile`.
+
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    policy::{
+        Finding,
+        profile::{self, VERSION, VERSION_LABEL},
+    },
+    raft::v1::Caller,
+    v1::{Namespace, Object, PodSpec, object::Body},
+};
+use boss_raft::state::{View, rbac::Attributes};
+
+use super::Report;
+
+/// Gives a new namespace the current rules, and keeps them for one that has them: a manifest that omits the label must not bring
+/// the earlier ones back.
+pub(super) fn fill_version(old: Option<&Object>, object: &mut Object, report: &mut Report) {
+    let Some(Body::Namespace(namespace)) = &mut object.body else { return };
+    let Some(metadata) = &mut namespace.metadata else { return };
+    let had = old.and_then(|old| old.metadata()?.labels.get(VERSION_LABEL));
+    match metadata.labels.get(VERSION_LABEL) {
+        Some(said) if said != VERSION && Some(said) != had => report.add(
+            format!("metadata.labels[{VERSION_LABEL:?}]"),
+            format!("is {said:?}"),
+            format!("use {VERSION}; to allow more, change the label {}", profile::ENFORCE_LABEL),
+        ),
+        None if old.is_none() || had.is_some() => {
+            metadata.labels.insert(VERSION_LABEL.to_owned(), VERSION.to_owned());
+        }
+        _ => {}
+    }
+}
+
+/// Why the caller may not decide what this pod runs. Controllers may label namespaces, so their pods pass: the author of the
+/// template was checked.
+pub(super) fn node_access(
+    view: &View,
+    caller: &Caller,
+    namespace: &str,
+    spec: &PodSpec,
+) -> Option<Finding> {
+    let key = Key::cluster(Kind::Namespace, namespace);
+    let finding = profile::node_access(Namespace::from_object(&view.get(&key)?.object)?, spec)?;
+    let may = |verb| view.authorize(caller, &Attributes::on(verb, &key)).allowed;
+    (!may("update") && !may("patch")).then_some(finding)
+}

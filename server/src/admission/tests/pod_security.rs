@@ -1,0 +1,212 @@
+//! Who may run pods with access to their node, what `restricted` requires, and which namespaces keep the earlier rules.
+
+use super::*;
+
+const VERSION: &str = "boss.dev/enforce-version";
+const CURRENT: &str = "boss.dev/enforce-version: v2";
+const PRIVILEGED: &str = "containers: [{image: a, securityContext: {privileged: true}}]";
+const PLAIN: &str = "containers: [{image: a}]";
+const HARDENED: &str = "runAsNonRoot: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}, \
+                        seccompProfile: {type: RuntimeDefault}";
+
+/// `default` has these labels, and tess may do everything inside it.
+fn cluster(labels: &str) -> View {
+    let namespace = format!("{{name: default, labels: {{{labels}}}}}");
+    let binding = "kind: RoleBinding\nmetadata: {name: team, namespace: default}\n\
+                   roleRef: {kind: ClusterRole, name: admin}\nsubjects: [{kind: User, name: tess}]";
+    registry(&format!("{}---\n{binding}", CLUSTER.replacen("{name: default}", &namespace, 1)))
+}
+
+fn tenant() -> Identity {
+    identity(Role::User, "tess", &[])
+}
+
+fn workload(kind: &str, spec: &str) -> String {
+    let template = format!("template: {{metadata: {{labels: {{a: b}}}}, spec: {{{spec}}}}}");
+    let body = match kind {
+        "CronJob" => {
+            format!("spec: {{schedule: '* * * * *', jobTemplate: {{spec: {{{template}}}}}}}")
+        }
+        "ControllerRevision" => template,
+        _ => format!("spec: {{{template}}}"),
+    };
+    format!("kind: {kind}\nmetadata: {{name: web}}\n{body}")
+}
+
+fn with_context(context: &str) -> String {
+    format!("containers: [{{image: a, securityContext: {{{context}}}}}]")
+}
+
+#[track_caller]
+fn check_denied<T: std::fmt::Debug>(result: Result<T, Refusal>, part: &str) {
+    let refusal = result.expect_err(part).to_string();
+    assert!(refusal.contains(part), "{refusal:?} lacks {part:?}");
+}
+
+#[test]
+fn access_to_the_node_needs_the_label_or_the_permission_to_set_it() {
+    let (unlabelled, open) =
+        (cluster(CURRENT), cluster(&format!("{CURRENT}, boss.dev/enforce: privileged")));
+    for (spec, field) in [
+        (PRIVILEGED.to_owned(), "securityContext.privileged"),
+        (with_context("capabilities: {add: [SYS_ADMIN]}"), "has SYS_ADMIN"),
+        (with_context("capabilities: {add: [CAP_SYS_MODULE]}"), "has CAP_SYS_MODULE"),
+        (with_context("capabilities: {add: [ALL]}"), "has ALL"),
+        (with_context("seccompProfile: {type: Unconfined}"), "seccompProfile"),
+        (
+            format!(
+                "{PLAIN}, initContainers: [{{name: i, image: a, securityContext: {{privileged: true}}}}]"
+            ),
+            "initContainers[0]",
+        ),
+        (format!("{PLAIN}, security: {{privileged: true}}"), "spec.security.privileged"),
+        (format!("{PLAIN}, security: {{hostDevices: [/dev/sda]}}"), "hostDevices"),
+        (format!("{PLAIN}, hostNetwork: true"), "spec.hostNetwork"),
+        (format!("{PLAIN}, network: {{mode: host}}"), "spec.network.mode"),
+    ] {
+        let attempt =
+            |view: &View, who: &Identity| admit(view, who, create_of(&pod(&spec)), stamp());
+        check_denied(attempt(&unlabelled, &tenant()), field);
+        check_denied(attempt(&unlabelled, &tenant()), "boss.dev/enforce=privileged");
+        attempt(&unlabelled, &admin()).unwrap();
+        attempt(&open, &tenant()).unwrap();
+        attempt(&cluster(""), &tenant()).expect("the namespace predates the rule");
+    }
+    for field in ["hostPID", "hostIPC"] {
+        let write = create_of(&pod(&format!("{PLAIN}, {field}: true")));
+        check_denied(
+            admit(&unlabelled, &tenant(), write, stamp()),
+            &format!("spec.{field}: is true"),
+        );
+    }
+}
+
+#[test]
+fn ordinary_pods_need_no_label() {
+    for spec in [
+        PLAIN,
+        "containers: [{command: [sleep]}]",
+        "containers: [{image: a, ports: [{containerPort: 80, hostPort: 8080}]}]",
+        &with_context("runAsUser: 0, capabilities: {add: [NET_RAW, CHOWN]}"),
+    ] {
+        admit(&cluster(CURRENT), &tenant(), create_of(&pod(spec)), stamp()).unwrap();
+    }
+}
+
+#[test]
+fn a_template_is_checked_with_the_permissions_of_its_author_and_its_pods_pass() {
+    let view = cluster(CURRENT);
+    for kind in [
+        "Deployment",
+        "ReplicaSet",
+        "DaemonSet",
+        "StatefulSet",
+        "Job",
+        "CronJob",
+        "ControllerRevision",
+    ] {
+        let yaml = workload(kind, PRIVILEGED);
+        for write in [create_of(&yaml), apply_of(&yaml)] {
+            check_denied(admit(&view, &tenant(), write.clone(), stamp()), "privileged: is true");
+            let admitted = admit(&view, &admin(), write, stamp()).unwrap();
+            assert_eq!(warnings(&admitted), [""; 0], "{kind}");
+        }
+    }
+    for yaml in [workload("ReplicaSet", PRIVILEGED), pod(PRIVILEGED)] {
+        admit(&view, &Identity::of_controller("test"), create_of(&yaml), stamp()).unwrap();
+    }
+}
+
+#[test]
+fn a_tenant_scales_a_privileged_workload_and_does_not_change_what_it_runs() {
+    let view = cluster(CURRENT);
+    let created = admit(&view, &admin(), create_of(&workload("Deployment", PRIVILEGED)), stamp());
+    let view = committed(&view, created.unwrap());
+    let key = Key::new(Kind::Deployment, "default", "web");
+    let attempt = |write| admit(&view, &tenant(), write, stamp());
+    attempt(patch_of(&key, r#"{"spec":{"replicas":3}}"#)).unwrap();
+    let other = workload("Deployment", &PRIVILEGED.replace("image: a", "image: b"));
+    let patch = r#"{"spec":{"template":{"spec":{"hostname":"b"}}}}"#;
+    for write in [update_of(&other), apply_of(&other), patch_of(&key, patch)] {
+        check_denied(attempt(write), "privileged: is true");
+    }
+}
+
+#[test]
+fn a_tenant_stops_a_privileged_pod_and_runs_nothing_in_it() {
+    let view = cluster(CURRENT);
+    let created = admit(&view, &admin(), create_of(&pod(PRIVILEGED)), stamp()).unwrap();
+    let privileged = proposed(created.clone());
+    let view = committed(&view, created);
+    check_denied(check_exec(&view, &tenant(), &privileged), "privileged: is true");
+    check_exec(&view, &admin(), &privileged).unwrap();
+    check_exec(&cluster(""), &tenant(), &privileged).unwrap();
+
+    let key = Key::new(Kind::Pod, "default", "web");
+    let patch = |view: &View, text| admit(view, &tenant(), patch_of(&key, text), stamp());
+    patch(&view, r#"{"spec":{"activeDeadlineSeconds":5}}"#).unwrap();
+    let stopped = committed(&view, patch(&view, r#"{"spec":{"runState":"Stopped"}}"#).unwrap());
+    check_denied(patch(&stopped, r#"{"spec":{"runState":"Running"}}"#), "privileged: is true");
+}
+
+#[test]
+fn restricted_requires_what_kubernetes_requires() {
+    let view = cluster(&format!("{CURRENT}, boss.dev/enforce: restricted"));
+    let attempt = |spec: &str| admit(&view, &admin(), create_of(&pod(spec)), stamp());
+    attempt(&format!("{}, tolerations: [{{operator: Exists}}]", with_context(HARDENED))).unwrap();
+    let of_container = with_context(
+        "allowPrivilegeEscalation: false, capabilities: {drop: [ALL], add: [NET_BIND_SERVICE]}",
+    );
+    let of_pod = "securityContext: {runAsNonRoot: true, seccompProfile: {type: RuntimeDefault}}";
+    attempt(&format!("{of_container}, {of_pod}")).unwrap();
+    for required in HARDENED.split(", ") {
+        let rest: Vec<_> = HARDENED.split(", ").filter(|it| *it != required).collect();
+        let (field, _) = required.split_once(':').unwrap();
+        let spec = with_context(&format!("runAsUser: 5, {}", rest.join(", ")));
+        check_denied(attempt(&spec), &format!("spec.containers[0].securityContext.{field}"));
+    }
+    let init = format!("{}, initContainers: [{{name: i, image: a}}]", with_context(HARDENED));
+    check_denied(attempt(&init), "spec.initContainers[0].securityContext.runAsNonRoot");
+    let probe = "livenessProbe: {tcpSocket: {port: '1', host: example.test}}";
+    let probing = format!("containers: [{{image: a, {probe}, securityContext: {{{HARDENED}}}}}]");
+    check_denied(attempt(&probing), "livenessProbe.tcpSocket.host");
+}
+
+#[test]
+fn an_earlier_namespace_keeps_its_restricted_profile_and_can_preview_the_current_one() {
+    let view = cluster("boss.dev/enforce: restricted, boss.dev/warn: restricted");
+    let write = create_of(&pod(&with_context("readOnlyRootFilesystem: true")));
+    let told = warnings(&admit(&view, &tenant(), write, stamp()).unwrap());
+    assert!(told[0].contains("runAsNonRoot"), "{told:?}");
+}
+
+#[test]
+fn a_new_namespace_gets_the_version_and_no_write_takes_it_away() {
+    let version = |view: &View, write| {
+        let object = proposed(admit(view, &admin(), write, stamp()).unwrap());
+        object.metadata().unwrap().labels.get(VERSION).cloned()
+    };
+    let named = |name: &str, labels: &str| {
+        format!("kind: Namespace\nmetadata: {{name: {name}, labels: {{{labels}}}}}")
+    };
+    let current = Some("v2".to_owned());
+    let (new, earlier) = (cluster(CURRENT), cluster(""));
+    for write in [create_of(&named("team", "")), apply_of(&named("team", "a: b"))] {
+        assert_eq!(version(&earlier, write), current);
+    }
+    let key = Key::cluster(Kind::Namespace, "default");
+    for write in [
+        update_of(&named("default", "")),
+        apply_of(&named("default", "a: b")),
+        patch_of(&key, r#"{"metadata":{"labels":null}}"#),
+    ] {
+        assert_eq!(version(&new, write.clone()), current);
+        assert_eq!(version(&earlier, write), None, "only the operator opts in");
+    }
+    let opt_in = patch_of(&key, &format!(r#"{{"metadata":{{"labels":{{"{VERSION}":"v2"}}}}}}"#));
+    assert_eq!(version(&earlier, opt_in.clone()), current);
+    check_forbidden(admit(&earlier, &tenant(), opt_in, stamp()), "may not patch namespaces");
+    let back = update_of(&named("default", &format!("{VERSION}: v1")));
+    let field = format!("metadata.labels[{VERSION:?}]");
+    assert_eq!(invalid_fields(admit(&new, &admin(), back, stamp())), [field]);
+}
