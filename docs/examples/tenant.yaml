@@ -21,6 +21,28 @@ subjects:
   - kind: Group
     name: tenants
 ---
+# The role edit writes secrets and does not read them. A pod can use only the secrets that its author may read.
+apiVersion: boss.dev/v1
+kind: Role
+metadata:
+  name: secret-reader
+  namespace: tenant
+rules:
+  - verbs: [get, list, watch]
+    resources: [secrets]
+---
+apiVersion: boss.dev/v1
+kind: RoleBinding
+metadata:
+  name: tenants-read-secrets
+  namespace: tenant
+roleRef:
+  kind: Role
+  name: secret-reader
+subjects:
+  - kind: Group
+    name: tenants
+---
 apiVersion: boss.dev/v1
 kind: ResourceQuota
 metadata:
@@ -31,6 +53,8 @@ spec:
     pods: 10
     limits.cpu: 4
     limits.memory: 8Gi
+    requests.storage: 20Gi
+    services.nodeports: 2
 ---
 apiVersion: boss.dev/v1
 kind: LimitRange

@@ -1,6 +1,7 @@
 //! What a manifest need not say. Defaults depend on the object alone, so that the same manifest always means the same: to
 //! the servers, and to who tries policies out on files.
 
+mod quantities;
 mod workload;
 
 use std::collections::btree_map::Entry;
@@ -22,6 +23,7 @@ const SECRET_TYPE: &str = "Opaque";
 
 /// Fills what is left out. What is wrong stays as it is, for validation to name.
 pub fn fill(object: &mut Object) {
+    object.body.iter_mut().for_each(quantities::round);
     match object.body.as_mut() {
         Some(Body::Pod(pod)) => pod.spec.iter_mut().for_each(fill_pod),
         Some(Body::Node(node)) => {
@@ -99,6 +101,7 @@ fn fill_service(service: &mut v1::Service) {
 /// Writes what a manifest says as the registry says it: aliases by their names, items that have none by the usual one.
 /// Adds nothing that the manifest does not speak of.
 pub fn normalize(object: &mut Object) {
+    object.body.iter_mut().for_each(quantities::round);
     match object.body.as_mut() {
         Some(Body::Pod(pod)) => pod.spec.iter_mut().for_each(normalize_pod),
         Some(Body::Secret(secret)) => fill_secret(secret),

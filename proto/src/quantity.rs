@@ -1,6 +1,8 @@
 //! Amounts of resources as users write them (`500m`, `2`, `64Mi`, `1G`) and exact arithmetic with them.
 //! Knows no pod and no node.
 
+pub(crate) mod rounding;
+
 use std::{fmt, str::FromStr};
 
 use crate::v1::ResourceList;

@@ -62,7 +62,7 @@ pub use self::{
 };
 pub(crate) use self::{escalation::check_exec, exec_user::ExecUser};
 use self::{
-    limits::{Limits, asks_otherwise},
+    limits::{Limits, asks_otherwise, check_zeros},
     policies::Asked,
 };
 use crate::{
@@ -237,6 +237,7 @@ impl Case<'_> {
         validate::new_object(None, &object, &mut report);
         validate::times(None, &object, self.now_s(), &mut report);
         limits.check(&object, &mut report);
+        check_zeros(self.view, key, &object, &mut report);
         owners::check(self, None, &object, &mut report)?;
         node_restriction::create(self.identity, self.view, key, &object)?;
         self.add_denials(key, &object, &mut report);
@@ -304,6 +305,7 @@ impl Case<'_> {
         // A pod that was created before its range stays as it is.
         if stored.is_none_or(|stored| asks_otherwise(&stored.object, &object)) {
             limits.check(&object, &mut report);
+            check_zeros(self.view, key, &object, &mut report);
         }
         if let Some(stored) = stored {
             validate::change(&stored.object, &mut object, &mut report);

@@ -105,7 +105,7 @@ pub(super) fn adapt_quota(spec: &mut Map<String, Value>, path: &str, found: &mut
             (None, Some((plural, _))) => format!("count/{plural}"),
             (None, None) => name,
         };
-        let counts = ours == "pods"
+        let counts = matches!(&*ours, "pods" | "services.nodeports" | "services.loadbalancers")
             || ["requests.", "limits."].iter().any(|prefix| ours.starts_with(prefix))
             || ours
                 .strip_prefix("count/")

@@ -268,10 +268,10 @@ fn a_quota_counts_the_same_by_other_names() {
         "apiVersion: v1
 kind: ResourceQuota
 metadata: {name: a}
-spec: {hard: {cpu: '10', limits.memory: 1Gi, pods: '5', services: '3', count/deployments.apps: '2'}}",
+spec: {hard: {cpu: '10', limits.memory: 1Gi, pods: '5', services.nodeports: '0', services: '3', count/deployments.apps: '2'}}",
         "kind: ResourceQuota
 metadata: {name: a}
-spec: {hard: {requests.cpu: '10', limits.memory: 1Gi, pods: '5', count/deployments: '2', count/services: '3'}}",
+spec: {hard: {requests.cpu: '10', limits.memory: 1Gi, pods: '5', services.nodeports: '0', count/deployments: '2', count/services: '3'}}",
         &[],
     );
 }

@@ -123,7 +123,7 @@ impl Ledger {
             }
         }
         for rule in rules.values() {
-            for (what, hard) in &rule.hard {
+            for (what, hard) in rule.hard.iter().filter(|(what, _)| what.is_enforced_at(version)) {
                 let asked = growth.get(what).copied().unwrap_or_default();
                 self.check_one(namespace, rule, *what, u128::from(*hard), asked)?;
             }

@@ -45,6 +45,15 @@ const DISRUPTION_BUDGETS: ApplyVersion = ApplyVersion(8);
 /// Since this version a pod that tolerates a cordon can be bound to a cordoned node.
 pub(super) const CORDON_TOLERATED: ApplyVersion = DISRUPTION_BUDGETS;
 
+/// Since this version quotas limit the storage of claims, node ports and load balancers.
+pub(super) const STORAGE_AND_PORT_QUOTAS: ApplyVersion = DISRUPTION_BUDGETS;
+
+/// Since this version the data of an immutable config map cannot change.
+pub(super) const IMMUTABLE_CONFIG_MAPS: ApplyVersion = DISRUPTION_BUDGETS;
+
+/// Since this version the status of a pod has its quality of service class.
+pub(super) const QOS_CLASSES: ApplyVersion = DISRUPTION_BUDGETS;
+
 /// By which rules commands are applied. Never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);

@@ -4,8 +4,12 @@
 use boss_proto::{
     key::Key,
     kind::Kind,
+    object::Resource,
     quantity::Amounts,
-    v1::{LimitRange, LimitRangeItem, Object, PodSpec, ResourceList, Resources, object::Body},
+    v1::{
+        LimitRange, LimitRangeItem, Object, PodSpec, ResourceList, ResourceQuota, Resources,
+        object::Body,
+    },
 };
 use boss_raft::state::View;
 
@@ -51,10 +55,9 @@ impl<'a> Limits<'a> {
         }
     }
 
-    /// Notes what is below or above the ranges, and limits that are none.
+    /// Notes what is below or above the ranges.
     pub(super) fn check(&self, object: &Object, report: &mut Report) {
         let Some(spec) = spec(object) else { return };
-        check_zeros(spec, report);
         for (range, item) in &self.0 {
             if item.r#type == "Pod" {
                 check_item(range, item, "spec.resources", &whole(spec), report);
@@ -213,8 +216,15 @@ fn whole(spec: &PodSpec) -> Asked {
     asked(std::iter::once(spec.resources.as_ref()).chain(containers))
 }
 
-/// Nodes take a limit of 0 for none: the pod could have all that there is, and a quota would count nothing of it.
-fn check_zeros(spec: &PodSpec, report: &mut Report) {
+/// A limit of 0 means none, so it is refused where a quota counts that limit: the pod could take everything and count as nothing.
+pub(super) fn check_zeros(view: &View, key: &Key, object: &Object, report: &mut Report) {
+    let Some(spec) = spec(object) else { return };
+    let is_counted = |name: &str| {
+        let quotas = view.list(Kind::ResourceQuota, Some(&key.namespace));
+        let mut specs =
+            quotas.filter_map(|it| ResourceQuota::from_object(&it.object)?.spec.as_ref());
+        specs.any(|spec| spec.hard.contains_key(&format!("limits.{name}")))
+    };
     let of_containers =
         spec.containers.iter().enumerate().map(|(index, it)| (Some(index), it.resources.as_ref()));
     for (index, resources) in std::iter::once((None, spec.resources.as_ref())).chain(of_containers)
@@ -227,13 +237,13 @@ fn check_zeros(spec: &PodSpec, report: &mut Report) {
         let nodes_keep =
             [("cpu", &limits.cpu, amounts.cpu.0), ("memory", &limits.memory, amounts.memory.0)];
         for (name, said, amount) in nodes_keep {
-            if !said.is_empty() && amount == 0 {
+            if !said.is_empty() && amount == 0 && is_counted(name) {
                 let of = index
                     .map_or_else(|| "spec".to_owned(), |index| format!("spec.containers[{index}]"));
-                let hint = "say how much, or leave it out if there is to be no limit";
+                let hint = "set a limit, or leave it out to get the default of a LimitRange";
                 report.add(
                     format!("{of}.resources.limits.{name}"),
-                    "is 0, which limits nothing",
+                    format!("is 0, which means no limit, but a quota of the namespace counts limits.{name}"),
                     hint,
                 );
             }

@@ -14,6 +14,7 @@ mod pod_security;
 mod pods;
 mod policies;
 mod priorities;
+mod quantities;
 mod revocations;
 mod rights;
 mod secrets;

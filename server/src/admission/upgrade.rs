@@ -3,10 +3,11 @@
 use boss_proto::{
     labels,
     limits::NAME_LEN_MAX,
+    object::Resource,
     released,
-    v1::{Object, txn_operation::Operation},
+    v1::{Object, ResourceQuota, txn_operation::Operation},
 };
-use boss_raft::ApplyVersion;
+use boss_raft::{ApplyVersion, state::quota::Counted};
 
 use super::{Case, Refusal, Write};
 use crate::auth::Identity;
@@ -71,10 +72,19 @@ fn refuse_newer(version: ApplyVersion, object: &Object) -> Result<(), Refusal> {
     let mut newer = released::newer_fields(object, version.number());
     let name = newer_name(object).filter(|_| version < ApplyVersion::WITH_CONTAINERS);
     newer.extend(name.map(|name| format!("the name {name}")));
+    newer.extend(newer_quota_keys(version, object));
     if newer.is_empty() {
         return Ok(());
     }
     Err(Refusal::NotYet { what: newer[..newer.len().min(NAMED_MAX)].join(", ") })
+}
+
+/// Older servers would store the quota and not enforce these.
+fn newer_quota_keys(version: ApplyVersion, object: &Object) -> impl Iterator<Item = String> {
+    let spec = ResourceQuota::from_object(object).and_then(|quota| quota.spec.as_ref());
+    let keys = spec.into_iter().flat_map(|spec| spec.hard.keys());
+    keys.filter(move |key| key.parse().is_ok_and(|it: Counted| !it.is_enforced_at(version)))
+        .map(|key| format!("spec.hard[{key:?}]"))
 }
 
 /// Names with dots, and long ones: older servers refuse to name them again.

@@ -8,6 +8,8 @@ use boss_proto::{
     quantity::{BadQuantity, BitsPerSecond, Bytes, Devices, MilliCpu},
 };
 
+use crate::state::version::{ApplyVersion, STORAGE_AND_PORT_QUOTAS};
+
 /// One thing that a quota can bound.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Counted {
@@ -21,6 +23,12 @@ pub enum Counted {
     Requests(Resource),
     /// What such pods may take at most: `limits.memory`.
     Limits(Resource),
+    /// What persistent volume claims ask for: `requests.storage`.
+    Storage,
+    /// Ports of services that nodes listen on: `services.nodeports`.
+    NodePorts,
+    /// Services of type LoadBalancer: `services.loadbalancers`.
+    LoadBalancers,
 }
 
 /// A resource, as manifests name it.
@@ -66,7 +74,8 @@ impl Resource {
 /// The text names nothing that can be counted.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0:?} is nothing that can be counted: use count/PLURAL, pods, pods.CLASS, requests.RESOURCE or limits.RESOURCE"
+    "{0:?} is nothing that can be counted: use count/PLURAL, pods, pods.CLASS, requests.RESOURCE, limits.RESOURCE, \
+     requests.storage, services.nodeports or services.loadbalancers"
 )]
 pub struct BadCounted(pub String);
 
@@ -75,8 +84,12 @@ impl FromStr for Counted {
 
     fn from_str(text: &str) -> Result<Self, BadCounted> {
         let bad = || BadCounted(text.to_owned());
-        if text == "pods" {
-            return Ok(Self::Pods);
+        match text {
+            "pods" => return Ok(Self::Pods),
+            "requests.storage" => return Ok(Self::Storage),
+            "services.nodeports" => return Ok(Self::NodePorts),
+            "services.loadbalancers" => return Ok(Self::LoadBalancers),
+            _ => {}
         }
         if let Some(plural) = text.strip_prefix("count/") {
             let mut kinds = Kind::ALL.into_iter().filter(|kind| kind.is_namespaced());
@@ -102,17 +115,30 @@ impl fmt::Display for Counted {
             Self::PodsOf(class) => write!(f, "pods.{class}"),
             Self::Requests(resource) => write!(f, "requests.{}", resource.as_str()),
             Self::Limits(resource) => write!(f, "limits.{}", resource.as_str()),
+            Self::Storage => f.write_str("requests.storage"),
+            Self::NodePorts => f.write_str("services.nodeports"),
+            Self::LoadBalancers => f.write_str("services.loadbalancers"),
         }
     }
 }
 
 impl Counted {
+    /// Whether servers limit it at this apply version.
+    #[must_use]
+    pub fn is_enforced_at(self, version: ApplyVersion) -> bool {
+        version >= STORAGE_AND_PORT_QUOTAS
+            || !matches!(self, Self::Storage | Self::NodePorts | Self::LoadBalancers)
+    }
+
     /// Reads an amount of it as users write it.
     pub fn amount(self, text: &str) -> Result<u64, BadQuantity> {
         match self {
-            Self::Objects(_) | Self::Pods | Self::PodsOf(_) => {
-                text.parse().map(|Devices(count)| count)
-            }
+            Self::Storage => text.parse().map(|Bytes(amount)| amount),
+            Self::Objects(_)
+            | Self::Pods
+            | Self::PodsOf(_)
+            | Self::NodePorts
+            | Self::LoadBalancers => text.parse().map(|Devices(count)| count),
             Self::Requests(resource) | Self::Limits(resource) => match resource {
                 Resource::Cpu => text.parse().map(|MilliCpu(amount)| amount),
                 Resource::Memory | Resource::Disk | Resource::EphemeralStorage => {
@@ -129,7 +155,12 @@ impl Counted {
     pub(super) fn show(self, amount: u128) -> String {
         let Ok(amount) = u64::try_from(amount) else { return amount.to_string() };
         match self {
-            Self::Objects(_) | Self::Pods | Self::PodsOf(_) => amount.to_string(),
+            Self::Storage => Bytes(amount).to_string(),
+            Self::Objects(_)
+            | Self::Pods
+            | Self::PodsOf(_)
+            | Self::NodePorts
+            | Self::LoadBalancers => amount.to_string(),
             Self::Requests(resource) | Self::Limits(resource) => match resource {
                 Resource::Cpu => MilliCpu(amount).to_string(),
                 Resource::Memory | Resource::Disk | Resource::EphemeralStorage => {

@@ -2,6 +2,7 @@
 
 use boss_proto::{
     intent::{PodPhase, SandboxClass},
+    quantity::Bytes,
     v1::{Object, Pod, PodSpec, ResourceList, object::Body},
 };
 
@@ -21,6 +22,30 @@ pub(super) fn measure(object: &Object) -> Measure {
         measure.extend(amounts(Amounts::requested(spec), Counted::Requests));
         measure.extend(amounts(Amounts::limited(spec), Counted::Limits));
     }
+    measure.extend(of_claim_or_service(object));
+    measure
+}
+
+/// A claim counts until it is gone, also while it is being deleted: its files are still there.
+fn of_claim_or_service(object: &Object) -> Measure {
+    let mut measure = Measure::new();
+    match &object.body {
+        Some(Body::PersistentVolumeClaim(claim)) => {
+            let asked = claim.spec.as_ref().and_then(|it| it.resources.as_ref()?.requests.as_ref());
+            let bytes = asked.and_then(|asked| asked.storage.parse().ok());
+            measure.extend(bytes.map(|Bytes(bytes)| (Counted::Storage, bytes)));
+        }
+        Some(Body::Service(service)) => {
+            let Some(spec) = &service.spec else { return measure };
+            let is_balanced = spec.r#type == "LoadBalancer";
+            if is_balanced || spec.r#type == "NodePort" {
+                measure.push((Counted::NodePorts, spec.ports.len() as u64));
+                measure.push((Counted::LoadBalancers, u64::from(is_balanced)));
+            }
+        }
+        _ => {}
+    }
+    measure.retain(|(_, amount)| *amount > 0);
     measure
 }
 
@@ -51,7 +76,10 @@ fn pod(object: &Object) -> Option<&Pod> {
 pub(super) fn same_measure(before: Option<&Object>, now: Option<&Object>) -> bool {
     match (before, now) {
         (None, None) => true,
-        (Some(before), Some(now)) => running(before) == running(now),
+        (Some(before), Some(now)) => {
+            running(before) == running(now)
+                && of_claim_or_service(before) == of_claim_or_service(now)
+        }
         _ => false,
     }
 }

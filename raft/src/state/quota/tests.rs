@@ -325,3 +325,61 @@ proptest! {
         prop_assert_eq!(loaded.ledger().rules.get("default"), cluster.state.ledger().rules.get("default"));
     }
 }
+
+fn manifest(kind: &str, name: &str, spec: &str) -> v1::Object {
+    let text = format!("apiVersion: boss.dev/v1\nkind: {kind}\nspec: {{{spec}}}");
+    let mut object = boss_proto::manifest::from_yaml(&text).unwrap().remove(0);
+    *object.metadata_mut().unwrap() = meta("default", name).unwrap();
+    object
+}
+
+fn claim(name: &str, size: &str) -> v1::Object {
+    manifest(
+        "PersistentVolumeClaim",
+        name,
+        &format!("resources: {{requests: {{storage: {size}}}}}"),
+    )
+}
+
+fn service(name: &str, kind: &str) -> v1::Object {
+    manifest("Service", name, &format!("type: {kind}, ports: [{{port: 1}}, {{port: 2}}]"))
+}
+
+#[test]
+fn storage_is_counted_when_claims_are_created_resized_and_deleted() {
+    let mut cluster = Cluster::new();
+    cluster.must(admin(), create(claim("a", "1Gi")));
+    cluster.must(admin(), create(quota("q", &[("requests.storage", "3Gi")])));
+    let refused = exceeded(cluster.act(admin(), create(claim("b", "3Gi"))));
+    assert_eq!(refused, words(("q", "requests.storage", "1Gi", "3Gi", "3Gi")));
+    cluster.must(admin(), update(claim("a", "2Gi")));
+    let refused = exceeded(cluster.act(admin(), update(claim("a", "4Gi"))));
+    assert_eq!(refused, words(("q", "requests.storage", "2Gi", "2Gi", "3Gi")));
+    cluster.must(admin(), delete(&Key::new(Kind::PersistentVolumeClaim, "default", "a")));
+    cluster.must(admin(), create(claim("b", "3Gi")));
+}
+
+#[test]
+fn node_ports_and_load_balancers_are_counted_also_when_a_service_changes_its_type() {
+    let mut cluster = Cluster::new();
+    cluster.must(admin(), create(service("a", "NodePort")));
+    let hard = [("services.nodeports", "3"), ("services.loadbalancers", "0")];
+    cluster.must(admin(), create(quota("q", &hard)));
+    cluster.must(admin(), create(service("b", "ClusterIP")));
+    let refused = exceeded(cluster.act(admin(), update(service("b", "NodePort"))));
+    assert_eq!(refused, words(("q", "services.nodeports", "2", "2", "3")));
+    cluster.must(admin(), update(service("a", "ClusterIP")));
+    cluster.must(admin(), update(service("b", "NodePort")));
+    let refused = exceeded(cluster.act(admin(), update(service("b", "LoadBalancer"))));
+    assert_eq!(refused, words(("q", "services.loadbalancers", "0", "1", "0")));
+}
+
+#[test]
+fn storage_is_limited_from_apply_version_8_on_and_earlier_claims_count() {
+    let mut cluster = Cluster::of_version(ApplyVersion::WITH_SERVICES, Limits::default());
+    cluster.must(admin(), create(quota("q", &[("requests.storage", "1Gi")])));
+    cluster.must(admin(), create(claim("a", "2Gi")));
+    cluster.version = ApplyVersion::NEWEST;
+    let refused = exceeded(cluster.act(admin(), create(claim("b", "1Gi"))));
+    assert_eq!(refused, words(("q", "requests.storage", "2Gi", "1Gi", "1Gi")));
+}
