@@ -380,6 +380,24 @@ async fn a_pod_that_only_waited_when_its_agent_was_restarted_goes_on_waiting() {
 }
 
 #[tokio::test]
+async fn a_deadline_that_is_set_or_lowered_ends_a_running_pod() {
+    let until = |uid: &str, seconds: Option<u32>| {
+        let mut pod = pod(uid, &["sleep"]);
+        pod.spec.as_mut().unwrap().active_deadline_seconds = seconds;
+        pod
+    };
+    let world = World::with_pods(&[until("set", None), until("lowered", Some(3_600))]).await;
+    for uid in ["set", "lowered"] {
+        world.status_when(uid, |status| status.phase == "Running").await;
+    }
+    // The agent learns of one change from its watch, and of the other from a new list.
+    world.tell(EventKind::Modified, &until("set", Some(1))).await;
+    world.status_when("set", |status| status.reason == "DeadlineExceeded").await;
+    world.list(&[until("set", Some(1)), until("lowered", Some(1))]).await;
+    world.status_when("lowered", |status| status.reason == "DeadlineExceeded").await;
+}
+
+#[tokio::test]
 async fn a_pod_that_ran_here_before_the_state_was_lost_does_not_run_twice() {
     let known = |uid: &str| {
         let mut pod = pod(uid, &["sleep"]);

@@ -309,6 +309,7 @@ impl Case<'_> {
         }
         if let Some(stored) = stored {
             validate::change(&stored.object, &mut object, &mut report);
+            self.check_immutable(key, &stored.object, &object, manager, &mut report);
             node_restriction::update(self.identity, key, &stored.object, &object)?;
         }
         self.check_class(old, &object, &mut report);

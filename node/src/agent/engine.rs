@@ -241,6 +241,7 @@ impl Engine {
             if is_settled && !here.members.iter().any(|member| member.is_unwatched) {
                 self.report(&uid);
             }
+            self.watch_age(&uid);
         }
         self.reconcile_one(&uid);
     }
@@ -260,6 +261,9 @@ impl Engine {
             if let Some(here) = self.pods.get_mut(uid) {
                 here.learn(pod);
             }
+        }
+        for uid in self.pods.keys().cloned().collect::<Vec<_>>() {
+            self.watch_age(&uid);
         }
         let wanted = &self.wanted;
         self.pods.retain(|uid, pod| pod.phase() != Phase::Gone || wanted.contains_key(uid));

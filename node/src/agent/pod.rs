@@ -48,7 +48,7 @@ pub(super) struct Pod {
     /// Looks whether its volumes hold too much; called off when dropped.
     pub(super) volume_watch: Option<DropGuard>,
     /// Looks whether it has had its time.
-    pub(super) age_watch: Option<DropGuard>,
+    pub(super) age_watch: Option<(u32, DropGuard)>,
     /// The registry does not know yet how it stands.
     pub(super) has_news: bool,
     /// What the provider does for this pod is done one after the other.

@@ -224,14 +224,14 @@ impl SandboxTasks {
         });
     }
 
-    /// Tells when the pod has had its time.
-    pub(super) fn watch_age(&self, pod: &mut Pod, left: Duration) {
-        if pod.age_watch.is_some() {
+    /// Tells when the pod has had its time. Another `deadline_s` replaces the timer.
+    pub(super) fn watch_age(&self, pod: &mut Pod, deadline_s: u32, left: Duration) {
+        if pod.age_watch.as_ref().is_some_and(|(armed, _)| *armed == deadline_s) {
             return;
         }
         let reply = self.reply(pod, pod.attempt);
         let over = CancellationToken::new();
-        pod.age_watch = Some(over.clone().drop_guard());
+        pod.age_watch = Some((deadline_s, over.clone().drop_guard()));
         self.spawn("watch age", async move {
             if over.run_until_cancelled(tokio::time::sleep(left)).await.is_some() {
                 reply.send(Progress::TooOld).await;

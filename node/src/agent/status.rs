@@ -102,6 +102,7 @@ pub fn merge(mut ours: v1::PodStatus, standing: Option<&v1::PodStatus>) -> v1::P
     if let Some(standing) = standing {
         ours.conditions = conditions::merge(ours.conditions, &standing.conditions);
         ours.scheduled_at = standing.scheduled_at;
+        ours.qos_class.clone_from(&standing.qos_class);
         // What had an address had it until its end.
         if ours.pod_ip.is_empty() {
             ours.pod_ip = standing.pod_ip.clone();

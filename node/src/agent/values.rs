@@ -35,9 +35,11 @@ fn collect(namespace: &str, container: &v1::Container, found: &Found) -> Result<
         let Some(content) = look(namespace, &reference, found)? else { continue };
         for (key, value) in content {
             let name = format!("{}{key}", from.prefix);
-            // A key of a file makes no variable.
-            if is_variable(&name) {
-                variables.insert(name, text(&reference, key, value)?);
+            match text(&reference, key, value) {
+                Ok(text) => drop(variables.insert(name, text)),
+                // A binary file beside the variables, like keystore.jks, does not keep the container from starting.
+                Err(_) if !is_shell_name(&name) => {}
+                Err(problem) => return Err(problem),
             }
         }
     }
@@ -109,7 +111,7 @@ fn text(reference: &Reference<'_>, key: &str, value: &Bytes) -> Result<String, S
     })
 }
 
-fn is_variable(name: &str) -> bool {
+fn is_shell_name(name: &str) -> bool {
     let mut characters = name.chars();
     characters.next().is_some_and(|first| first.is_ascii_alphabetic() || first == '_')
         && characters.all(|other| other.is_ascii_alphanumeric() || other == '_')

@@ -52,14 +52,20 @@ fn variables_come_from_keys_and_whole_objects_and_env_counts_first() {
                {name: B, valueFrom: {secretKeyRef: {name: s, key: token}}}]";
     assert_eq!(
         given(all).unwrap(),
-        [format!("B={CANARY}"), "P_A=1".into(), "P_B=2".into()],
-        "app.conf is no name"
+        [&*format!("B={CANARY}"), "P_A=1", "P_B=2", "P_app.conf=x", "app.conf=x"]
     );
     assert_eq!(
         given("env: [{name: A, value: x}]").unwrap(),
         Vec::<String>::new(),
         "what stands there is not given"
     );
+}
+
+#[test]
+fn any_prefix_makes_variables_and_a_binary_file_beside_them_is_skipped() {
+    let from = |source: &str| given(&format!("envFrom: [{{prefix: '1-', {source}}}]")).unwrap();
+    assert_eq!(from("configMapRef: {name: m}"), ["1-A=1", "1-B=2", "1-app.conf=x"]);
+    assert_eq!(from("secretRef: {name: s}"), [format!("1-token={CANARY}")]);
 }
 
 #[test]

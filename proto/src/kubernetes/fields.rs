@@ -37,8 +37,6 @@ const FATES: &[(&str, Fate, &[&str])] = &[
     ("OwnerReference", Fate::Silent, &["apiVersion"]),
     ("Namespace", Fate::Silent, &["spec"]),
     ("ServiceAccount", Fate::Ignored, &["secrets"]),
-    ("ConfigMap", Fate::Ignored, &["immutable"]),
-    ("Secret", Fate::Ignored, &["immutable"]),
     (
         "PodSpec",
         Fate::Ignored,

@@ -9,6 +9,7 @@ mod create;
 mod credentials;
 mod delete;
 mod fields;
+mod qos;
 mod txn;
 mod update;
 

@@ -13,7 +13,7 @@ use boss_raft::state::{Record, rbac::Attributes};
 use bytes::Bytes;
 use serde_json::Value;
 
-use super::{Case, Refusal};
+use super::{Case, Refusal, Report, merged::Manager};
 
 /// Where manifests and patches write values.
 const VALUES: [&str; 3] = ["data", "stringData", "string_data"];
@@ -70,6 +70,34 @@ impl Case<'_> {
                 .for_each(|(_, value)| *value = Value::Null);
         }
         Some(veiled)
+    }
+
+    /// Keeps the data of an immutable secret; both are in clear text. Config maps are checked by apply, which can compare them.
+    pub(super) fn check_immutable(
+        &self,
+        key: &Key,
+        stored: &Object,
+        object: &Object,
+        manager: &Manager<'_>,
+        report: &mut Report,
+    ) {
+        let stored = Secret::from_object(stored).filter(|stored| stored.immutable);
+        let (Some(stored), Some(new)) = (stored, Secret::from_object(object)) else { return };
+        let hint = "delete the secret and create it again";
+        if !new.immutable {
+            report.add("immutable", "cannot be unset", hint);
+        }
+        let names_values = match manager {
+            Manager::Patcher(_, patch) => VALUES.iter().any(|field| patch.get(field).is_some()),
+            Manager::Writer(_) | Manager::Applied(_) => true,
+        };
+        // To accept the same values would confirm a guess.
+        if names_values && !self.may_know(key) {
+            let problem = "cannot be written: the secret is immutable, and you may not read it";
+            report.add("data", problem, format!("patch only its metadata, or {hint}"));
+        } else if stored.data != new.data {
+            report.add("data", "cannot change: the secret is immutable", hint);
+        }
     }
 
     fn may_know(&self, secret: &Key) -> bool {

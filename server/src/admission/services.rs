@@ -13,6 +13,9 @@ use boss_proto::{
 
 use super::{Case, Report};
 
+/// More would not fit beside the endpoints.
+pub(super) const PORTS_MAX: usize = 64;
+
 /// What other services have.
 #[derive(Default)]
 struct Taken {
@@ -33,7 +36,10 @@ impl Case<'_> {
         let Some(Body::Service(service)) = &mut object.body else { return };
         let uid = service.metadata.as_ref().map_or("", |metadata| &metadata.uid);
         let seed = spread(if uid.is_empty() { &key.name } else { uid });
-        let Some(spec) = &mut service.spec else { return };
+        // Validation refuses more ports: no search for free ones is spent on them.
+        let Some(spec) = service.spec.as_mut().filter(|spec| spec.ports.len() <= PORTS_MAX) else {
+            return;
+        };
         let before = old.and_then(Service::from_object).and_then(|before| before.spec.clone());
         let before = before.unwrap_or_default();
         keep(&before, spec);

@@ -7,6 +7,7 @@ mod containers;
 mod events;
 mod given;
 mod leases;
+mod long_lists;
 mod objects;
 mod owners;
 mod pod_phase;

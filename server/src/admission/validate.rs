@@ -15,6 +15,8 @@ mod stateful_set;
 mod storage;
 mod workload;
 
+use std::collections::BTreeSet;
+
 use boss_proto::{
     kind::Kind,
     object::Resource,
@@ -151,12 +153,13 @@ pub(super) fn status(object: &Object, report: &mut Report) {
 
 /// Conditions have a type of their own and one of three answers.
 fn check_conditions(conditions: &[Condition], report: &mut Report) {
+    let mut types = BTreeSet::new();
     for (index, condition) in conditions.iter().enumerate() {
         let field = |name: &str| format!("status.conditions[{index}].{name}");
         if condition.r#type.is_empty() {
             report.add(field("type"), "is empty", "");
         }
-        if conditions[..index].iter().any(|other| other.r#type == condition.r#type) {
+        if !types.insert(&condition.r#type) {
             report.add(field("type"), format!("{:?} is there twice", condition.r#type), "");
         }
         if !matches!(condition.status.as_str(), "True" | "False" | "Unknown") {

@@ -51,14 +51,14 @@ impl Engine {
             return;
         };
         let seconds = wanted.spec.as_ref().and_then(|spec| spec.active_deadline_seconds);
-        let Some(seconds) = seconds else { return };
+        let Some(seconds) = seconds.filter(|_| pod.whole.is_none()) else { return };
         let placed = wanted.status.as_ref().and_then(|status| status.scheduled_at.as_ref());
         let now_ms = self.parts.clock.unix_millis();
         let placed_ms =
             placed.map_or(now_ms, |at| u64::try_from(at.seconds).unwrap_or_default() * 1_000);
         let age = Duration::from_millis(now_ms.saturating_sub(placed_ms));
         let left = Duration::from_secs(seconds.into()).saturating_sub(age);
-        self.sandbox_tasks.watch_age(pod, left);
+        self.sandbox_tasks.watch_age(pod, seconds, left);
     }
 
     /// Something happens to the pod as a whole.

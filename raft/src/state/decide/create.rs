@@ -8,7 +8,7 @@ use boss_proto::{
     v1::{self, PersistentVolumeClaimStatus, PodStatus, object::Body},
 };
 
-use super::{Answer, Case, Refused, Verdict, fields, invalid};
+use super::{Answer, Case, Refused, Verdict, fields, invalid, qos};
 use crate::{
     bugs::{self, Bug},
     state::{
@@ -43,6 +43,7 @@ pub(super) fn decide(case: &Case<'_>, create: &Create) -> Refused<Verdict> {
         metadata.annotations.retain(|key, _| !annotations::OWNED.contains(&&**key));
     }
     first_status(case, &mut object)?;
+    qos::set_class(case.registry, &mut object);
     case.check_quota(&object)?;
     case.put(object, Answer::Written)
 }

@@ -1,6 +1,8 @@
 //! Every rule by an example: a small cluster, one operation, what became of it.
 
 mod given;
+mod immutable;
+mod qos;
 
 use boss_proto::{
     ids::{NodeName, Revision, Uid},

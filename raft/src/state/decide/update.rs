@@ -8,12 +8,13 @@ use boss_proto::{
     v1::{self, PodSpec, object::Body},
 };
 
-use super::{Answer, Case, Refused, Verdict, delete, fields, invalid, uid_mismatch};
+use super::{Answer, Case, Refused, Verdict, delete, fields, invalid, qos, uid_mismatch};
 use crate::state::{
     annotations,
     feasible::{self, is_halted},
     outcome::Outcome,
     record::Record,
+    version::IMMUTABLE_CONFIG_MAPS,
 };
 
 /// Agents of nodes.
@@ -27,6 +28,9 @@ pub(super) fn decide(case: &Case<'_>, update: &Update) -> Refused<Verdict> {
     fields::clear_computed(&mut object);
     keep_what_updates_do_not_touch(stored, &mut object);
     check_immutable(stored, &object)?;
+    if case.registry.apply_version() >= IMMUTABLE_CONFIG_MAPS {
+        check_config_map(stored, &object)?;
+    }
     check_room(case, stored, &object)?;
     check_finalizers(stored, &object)?;
     if case.operation.scale {
@@ -42,6 +46,7 @@ pub(super) fn decide(case: &Case<'_>, update: &Update) -> Refused<Verdict> {
     if stored.is_terminating() && delete::may_go_now(case.registry, &object) {
         return case.remove(object);
     }
+    qos::set_class(case.registry, &mut object);
     case.check_quota(&object)?;
     case.put(object, Answer::Written)
 }
@@ -57,6 +62,7 @@ pub(super) fn decide_status(case: &Case<'_>, update: &UpdateStatus) -> Refused<V
     if case.caller_is_in(NODES_GROUP) {
         keep_what_agents_do_not_write(stored, &mut object);
     }
+    qos::set_class(case.registry, &mut object);
     if object == *stored.object {
         Ok(Case::unchanged(stored))
     } else {
@@ -180,6 +186,27 @@ fn check_immutable(stored: &Record, object: &v1::Object) -> Refused<()> {
         }
         _ => Ok(()),
     }
+}
+
+/// Checked here and not by admission: an update of a config map may have been admitted before it became immutable.
+fn check_config_map(stored: &Record, object: &v1::Object) -> Refused<()> {
+    let (Some(Body::ConfigMap(before)), Some(Body::ConfigMap(now))) =
+        (&stored.object.body, &object.body)
+    else {
+        return Ok(());
+    };
+    let field = match () {
+        () if !before.immutable => return Ok(()),
+        () if before.data != now.data => "data",
+        () if before.binary_data != now.binary_data => "binaryData",
+        () if !now.immutable => "immutable",
+        () => return Ok(()),
+    };
+    Err(invalid(
+        field,
+        "cannot change: the config map is immutable",
+        "delete the config map and create it again",
+    ))
 }
 
 /// A bound pod keeps everything that its place was chosen by.

@@ -142,7 +142,7 @@ fn every_wrong_source_is_named() {
         "spec.containers[0].envFrom[0].secretRef.name",
     );
     check_invalid(
-        &container("envFrom: [{prefix: a-, secretRef: {name: s}}]"),
+        &container("envFrom: [{prefix: 'a=', secretRef: {name: s}}]"),
         "spec.containers[0].envFrom[0].prefix",
     );
     let many: Vec<_> =

@@ -114,7 +114,7 @@ fn every_wrong_field_of_a_pod_is_named() {
 fn every_wrong_field_of_a_container_is_named() {
     check_invalid(&container("name: Main"), "spec.containers[0].name");
     check_invalid(&container("workingDir: here"), "spec.containers[0].workingDir");
-    check_invalid(&container("env: [{name: 1A}]"), "spec.containers[0].env[0].name");
+    check_invalid(&container("env: [{name: 'A=B'}]"), "spec.containers[0].env[0].name");
     check_invalid(&container("env: [{name: A}, {name: A}]"), "spec.containers[0].env[1].name");
     check_invalid(
         &container("env: [{name: A, value: \"x\\0\"}]"),
@@ -150,35 +150,41 @@ fn a_bound_pod_keeps_its_spec_and_its_node() {
 }
 
 #[test]
-fn a_limit_of_nothing_would_be_none_and_is_refused_but_for_pods_that_have_it() {
-    check_invalid(
-        &container("resources: {limits: {memory: '0'}}"),
-        "spec.containers[0].resources.limits.memory",
-    );
-    check_invalid(
-        &pod("resources: {limits: {cpu: 0m}}, containers: [{command: [a]}]"),
-        "spec.resources.limits.cpu",
-    );
-    try_create(
-        &admin(),
-        &container("resources: {requests: {cpu: '0'}, limits: {memory: 1Mi, gpu: '0'}}"),
-    )
-    .unwrap();
+fn variables_and_their_prefixes_may_have_any_printable_character_but_the_equals_sign() {
+    let fields = "env: [{name: '1 a~'}], envFrom: [{prefix: '1-a.', configMapRef: {name: m}}]";
+    try_create(&admin(), &container(fields)).unwrap();
+    check_invalid(&container("env: [{name: é}]"), "spec.containers[0].env[0].name");
+    check_invalid(&container("env: [{value: a}]"), "spec.containers[0].env[0].name");
+}
 
+#[test]
+fn the_deadline_of_a_bound_pod_can_be_set_and_lowered() {
+    let bound = "kind: Pod\nmetadata: {name: web, namespace: default}\n\
+                 spec: {nodeName: n1, sandboxClass: process, isolation: sharedHost, network: {mode: host}, restartPolicy: Never, \
+                 terminationGracePeriodSeconds: 30, containers: [{name: main, command: [a]}]}";
+    let set = |view: &View, seconds: &str| {
+        let patch = format!(r#"{{"spec":{{"activeDeadlineSeconds":{seconds}}}}}"#);
+        admit(view, &admin(), patch_of(&Key::new(Kind::Pod, "default", "web"), &patch), stamp())
+    };
+    let view = registry(&format!("{CLUSTER}---\n{bound}"));
+    let view = committed(&view, set(&view, "100").unwrap());
+    set(&view, "50").unwrap();
+    for refused in ["101", "null", "0"] {
+        assert_eq!(invalid_fields(set(&view, refused)), ["spec.activeDeadlineSeconds"]);
+    }
+}
+
+#[test]
+fn a_pod_that_predates_a_quota_keeps_its_limit_of_zero() {
     let of = |name: &str, memory: &str| {
         let resources = format!("{{limits: {{memory: {memory}}}}}");
         let spec = format!("{{containers: [{{command: [a], resources: {resources}}}]}}");
         format!("kind: Pod\nmetadata: {{name: {name}, namespace: default}}\nspec: {spec}")
     };
+    let quota = "kind: ResourceQuota\nmetadata: {name: q, namespace: default}\nspec: {hard: {limits.memory: 1Gi}}";
     let view =
-        registry(&format!("{CLUSTER}---\n{}\n---\n{}", of("without", "0Mi"), of("with", "1Mi")));
-    let update = |name: &str| {
-        let write = Write::Update(v1::UpdateRequest {
-            object: Some(object(&of(name, "0Mi"))),
-            ..Default::default()
-        });
-        admit(&view, &admin(), write, stamp())
-    };
+        registry(&[CLUSTER, &of("without", "0Mi"), &of("with", "1Mi"), quota].join("\n---\n"));
+    let update = |name: &str| admit(&view, &admin(), update_of(&of(name, "0Mi")), stamp());
     update("without").expect("it has had none");
     assert!(matches!(update("with"), Err(Refusal::Invalid(_))), "nobody gets rid of a limit so");
 }

@@ -111,3 +111,41 @@ spec:
     assert!(problems.iter().any(|problem| problem.field == "stringData[\"pin\"]"), "{problems:?}");
     assert!(!format!("{refusal:?}").contains("hunter"), "{refusal:?}");
 }
+
+#[test]
+fn an_immutable_secret_keeps_its_data_and_confirms_no_guess() {
+    let ring = KeyRing::parse(&new_key_line().unwrap()).unwrap();
+    let with_key = WRITER.replace("KEY", ring.ids().next().unwrap());
+    let vault = Vault::with_keys("c1".into(), ring);
+    let stamp = Stamp { vault: &vault, ..stamp() };
+    let secret = |pin: &str| {
+        format!("kind: Secret\nmetadata: {{name: s}}\nimmutable: true\nstringData: {{pin: {pin}}}")
+    };
+    let view = registry(&format!("{}{with_key}", CLUSTER.trim_end()));
+    let view = committed(&view, admit(&view, &admin(), create_of(&secret("a")), stamp).unwrap());
+    let will = identity(Role::User, "will", &[]);
+    let writes = |pin: &str, encoded: &str| {
+        let patch = patch(&format!(r#"{{"data":{{"pin":"{encoded}"}}}}"#), "");
+        [update_of(&secret(pin)), apply_of(&secret(pin)), patch]
+    };
+    for (same, other) in writes("a", "YQ==").into_iter().zip(writes("b", "Yg==")) {
+        admit(&view, &admin(), same.clone(), stamp).unwrap();
+        assert_eq!(invalid_fields(admit(&view, &admin(), other.clone(), stamp)), ["data"]);
+        let [right, wrong] =
+            [same, other].map(|write| admit(&view, &will, write, stamp).unwrap_err());
+        assert_eq!(right, wrong);
+    }
+    admit(&view, &will, patch(r#"{"metadata":{"labels":{"a":"b"}}}"#, ""), stamp).unwrap();
+    let unset = admit(&view, &admin(), patch(r#"{"immutable":false}"#, ""), stamp);
+    assert_eq!(invalid_fields(unset), ["immutable"]);
+}
+
+#[test]
+fn the_answer_to_a_write_lacks_the_copy_of_the_values_that_kubectl_keeps() {
+    let annotations = "{kubectl.kubernetes.io/last-applied-configuration: 'pin 1234', a: b}";
+    let secret = object(&format!(
+        "kind: Secret\nmetadata: {{name: s, namespace: default, annotations: {annotations}}}"
+    ));
+    let answer = crate::sealing::redacted(&Record::new(secret).unwrap());
+    assert_eq!(answer.metadata().unwrap().annotations.keys().collect::<Vec<_>>(), ["a"]);
+}

@@ -1,5 +1,7 @@
 //! What a node may say of itself, and people of it.
 
+use std::collections::BTreeSet;
+
 use boss_proto::{
     intent::{ArtifactType, Isolation, NetworkMode, SandboxClass, TaintEffect},
     labels,
@@ -48,9 +50,10 @@ pub(super) fn check_status(status: Option<&NodeStatus>, report: &mut Report) {
         let problem = format!("has {} entries, the limit is {PROVIDERS_MAX}", providers.len());
         report.add("status.runtimeCapabilities.providers", problem, "");
     }
+    let mut names = BTreeSet::new();
     for (index, provider) in providers.iter().enumerate() {
         check_provider(&format!("status.runtimeCapabilities.providers[{index}]"), provider, report);
-        if providers[..index].iter().any(|other| other.name == provider.name) {
+        if !names.insert(&provider.name) {
             let field = format!("status.runtimeCapabilities.providers[{index}].name");
             report.add(field, format!("{:?} is there twice", provider.name), "");
         }

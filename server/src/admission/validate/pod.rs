@@ -20,7 +20,7 @@ use boss_proto::{
         RestartPolicy, RunState, SandboxClass, SandboxState,
     },
     labels,
-    limits::GRACE_PERIOD_SECONDS_MAX,
+    limits::{CONTAINERS_MAX, GRACE_PERIOD_SECONDS_MAX, VOLUMES_MAX},
     quantity::Amounts,
     v1::{self, Pod, PodSpec, PodStatus, Resources, Security},
 };
@@ -69,7 +69,30 @@ pub(super) fn check_disk_speed(
     }
 }
 
+/// Reports lists above their limit. The other checks compare their items with each other, and run only when there is none.
+fn is_within_limits(spec: &PodSpec, report: &mut Report) -> bool {
+    let mut is_within = true;
+    for (field, count, max) in [
+        ("spec.containers", spec.containers.len(), CONTAINERS_MAX),
+        ("spec.initContainers", spec.init_containers.len(), CONTAINERS_MAX),
+        ("spec.volumes", spec.volumes.len(), VOLUMES_MAX),
+    ] {
+        if count > max {
+            report.add(
+                field,
+                format!("has {count} entries, the limit is {max}"),
+                "make several pods",
+            );
+            is_within = false;
+        }
+    }
+    is_within
+}
+
 fn check_spec(spec: &PodSpec, report: &mut Report) {
+    if !is_within_limits(spec, report) {
+        return;
+    }
     let class = check_class(spec, report);
     report.word::<Isolation>("spec.isolation", &spec.isolation);
     report.word::<RestartPolicy>("spec.restartPolicy", &spec.restart_policy);
@@ -117,7 +140,8 @@ fn asks_the_same(stored: &PodSpec, spec: &PodSpec) -> bool {
     spec == stored || (spec.node_name.is_empty() && placed == *stored)
 }
 
-/// A bound pod is what it was created as: its node has begun to make it real. Only that it runs may change.
+/// A bound pod is what it was created as: its node has begun to make it real. Only whether it runs, and for how long,
+/// may change.
 pub(super) fn check_change(stored: &Pod, new: &mut Pod, report: &mut Report) {
     let (Some(stored), Some(new)) = (&stored.spec, &mut new.spec) else { return };
     keep_priority(stored, new, report);
@@ -127,9 +151,24 @@ pub(super) fn check_change(stored: &Pod, new: &mut Pod, report: &mut Report) {
     }
     if new.node_name != stored.node_name {
         report.add("spec.nodeName", "is set by binding only and never changes", "leave it out");
-    } else if !stored.node_name.is_empty()
-        && *stored != (PodSpec { run_state: stored.run_state.clone(), ..new.clone() })
+    } else if !stored.node_name.is_empty() {
+        check_bound_change(stored, new, report);
+    }
+}
+
+fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
+    if let Some(before) = stored.active_deadline_seconds
+        && new.active_deadline_seconds.is_none_or(|now| now > before)
     {
+        let problem = "cannot be raised or removed once the pod is bound to a node";
+        report.add("spec.activeDeadlineSeconds", problem, format!("use {before} or less"));
+    }
+    let rest = PodSpec {
+        run_state: stored.run_state.clone(),
+        active_deadline_seconds: stored.active_deadline_seconds,
+        ..new.clone()
+    };
+    if *stored != rest {
         report.add(
             "spec",
             "cannot change once the pod is bound to a node",

@@ -9,9 +9,8 @@ use boss_proto::{
 };
 
 use super::{Report, has_node_ports};
+use crate::admission::services::PORTS_MAX;
 
-/// More would not fit beside the endpoints.
-const PORTS_MAX: usize = 64;
 /// Of a name of a port, as programs of the system know it.
 const PORT_NAME_LEN_MAX: usize = 15;
 
@@ -105,7 +104,7 @@ fn check_ports(spec: &ServiceSpec, report: &mut Report) {
     }
     if ports.len() > PORTS_MAX {
         let problem = format!("has {} ports, the limit is {PORTS_MAX}", ports.len());
-        report.add("spec.ports", problem, "make several services of it");
+        return report.add("spec.ports", problem, "make several services of it");
     }
     for (index, port) in ports.iter().enumerate() {
         let field = |name: &str| format!("spec.ports[{index}].{name}");

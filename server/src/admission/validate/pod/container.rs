@@ -1,5 +1,7 @@
 //! What a container may say.
 
+use std::collections::BTreeSet;
+
 use boss_proto::{
     intent::{Reason, SandboxClass},
     labels,
@@ -69,23 +71,23 @@ fn check_command(
     }
 }
 
+/// The name of a variable, or its beginning. A shell cannot read every such variable, but programs can.
+pub(super) fn check_variable_name(field: &str, name: &str, report: &mut Report) {
+    if !name.bytes().all(|byte| matches!(byte, b' '..=b'~') && byte != b'=') {
+        let problem = format!("{name:?} cannot be in the name of a variable");
+        report.add(field, problem, "use printable ASCII characters other than '='");
+    }
+}
+
 fn check_env(field: &str, env: &[EnvVar], report: &mut Report) {
+    let mut names = BTreeSet::new();
     for (index, variable) in env.iter().enumerate() {
         let at = format!("{field}.env[{index}]");
-        let mut characters = variable.name.chars();
-        let starts_well =
-            characters.next().is_some_and(|first| first.is_ascii_alphabetic() || first == '_');
-        // A shell cannot read those with the last two, but programs can.
-        let is_plain = |other: char| other.is_ascii_alphanumeric() || "_-.".contains(other);
-        if !starts_well || !characters.all(is_plain) {
-            let hint = "letters, digits, '_', '-' and '.', not a digit first";
-            report.add(
-                format!("{at}.name"),
-                format!("{:?} is no name of a variable", variable.name),
-                hint,
-            );
+        if variable.name.is_empty() {
+            report.add(format!("{at}.name"), "is empty", "name the variable");
         }
-        if env[..index].iter().any(|other| other.name == variable.name) {
+        check_variable_name(&format!("{at}.name"), &variable.name, report);
+        if !names.insert(&variable.name) {
             report.add(format!("{at}.name"), format!("{:?} is there twice", variable.name), "");
         }
         check_text(&format!("{at}.value"), &variable.value, report);
@@ -101,13 +103,14 @@ fn check_working_dir(field: &str, container: &Container, report: &mut Report) {
 }
 
 fn check_rlimits(field: &str, rlimits: &[Rlimit], report: &mut Report) {
+    let mut types = BTreeSet::new();
     for (index, rlimit) in rlimits.iter().enumerate() {
         let at = |name: &str| format!("{field}.rlimits[{index}].{name}");
         if !RLIMITS.contains(&rlimit.r#type.as_str()) {
             let hint = format!("use one of {}", RLIMITS.join(", "));
             report.add(at("type"), format!("{:?} is no limit", rlimit.r#type), hint);
         }
-        if rlimits[..index].iter().any(|other| other.r#type == rlimit.r#type) {
+        if !types.insert(&rlimit.r#type) {
             report.add(at("type"), format!("{:?} is there twice", rlimit.r#type), "");
         }
         if rlimit.soft > rlimit.hard {

@@ -1,8 +1,7 @@
-//! The containers of a pod together: how many there are, what they are called, and what only some of them may say.
+//! The containers of a pod together: what they are called, and what only some of them may say.
 
 use boss_proto::{
     intent::SandboxClass,
-    limits::CONTAINERS_MAX,
     v1::{Container, PodSpec},
 };
 
@@ -15,11 +14,6 @@ pub(super) fn check(spec: &PodSpec, class: Option<SandboxClass>, report: &mut Re
     let lists =
         [("spec.containers", &spec.containers), ("spec.initContainers", &spec.init_containers)];
     for (field, containers) in lists {
-        if containers.len() > CONTAINERS_MAX {
-            let problem =
-                format!("has {} entries, the limit is {CONTAINERS_MAX}", containers.len());
-            report.add(field, problem, "make several pods");
-        }
         for (index, container) in containers.iter().enumerate() {
             check_one(&format!("{field}[{index}]"), spec, container, class, report);
         }

@@ -1,5 +1,7 @@
 //! What containers are told of their own pod, in variables and in files.
 
+use std::collections::BTreeSet;
+
 use boss_proto::{
     labels,
     quantity::Bytes,
@@ -40,11 +42,12 @@ pub(super) enum Own {
 }
 
 pub(super) fn check_files(field: &str, items: &[DownwardApiFile], report: &mut Report) {
+    let mut paths = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
         let at = format!("{field}.items[{index}]");
         volumes::check_file(&format!("{at}.path"), &item.path, report);
         volumes::check_mode(&format!("{at}.mode"), item.mode, report);
-        if items[..index].iter().any(|other| other.path == item.path) {
+        if !paths.insert(&item.path) {
             report.add(format!("{at}.path"), format!("{:?} is there twice", item.path), "");
         }
         match (&item.field_ref, &item.resource_field_ref) {

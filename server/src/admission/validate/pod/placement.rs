@@ -1,5 +1,7 @@
 //! On which nodes a pod wants to run, as far as the pod alone shows it.
 
+use std::collections::BTreeSet;
+
 use boss_proto::{
     intent::TaintEffect,
     labels,
@@ -31,14 +33,11 @@ pub(super) fn check(spec: &PodSpec, report: &mut Report) {
             pods.iter().for_each(|pods| check_pod_affinity(&field, pods, report));
         }
     }
+    let mut spreads = BTreeSet::new();
     for (index, constraint) in spec.topology_spread_constraints.iter().enumerate() {
         let field = format!("spec.topologySpreadConstraints[{index}]");
         check_spread(&field, constraint, report);
-        let is_same = |other: &TopologySpreadConstraint| {
-            other.topology_key == constraint.topology_key
-                && other.when_unsatisfiable == constraint.when_unsatisfiable
-        };
-        if spec.topology_spread_constraints[..index].iter().any(is_same) {
+        if !spreads.insert((&constraint.topology_key, &constraint.when_unsatisfiable)) {
             report.add(field, "is there twice for the same topologyKey", "keep one of them");
         }
     }

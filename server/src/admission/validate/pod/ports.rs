@@ -1,6 +1,6 @@
 //! Ports of containers.
 
-use std::net::IpAddr;
+use std::{collections::BTreeSet, net::IpAddr};
 
 use boss_proto::v1::{ContainerPort, PodSpec};
 
@@ -11,6 +11,7 @@ const NAME_LEN_MAX: usize = 15;
 const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 
 pub(super) fn check(field: &str, ports: &[ContainerPort], report: &mut Report) {
+    let mut names = BTreeSet::new();
     for (index, port) in ports.iter().enumerate() {
         let at = |name: &str| format!("{field}.ports[{index}].{name}");
         if !port.name.is_empty() {
@@ -18,7 +19,7 @@ pub(super) fn check(field: &str, ports: &[ContainerPort], report: &mut Report) {
                 let hint = "use at most 15 lower case letters, digits and single hyphens";
                 report.add(at("name"), format!("{:?} {problem}", port.name), hint);
             }
-            if ports[..index].iter().any(|other| other.name == port.name) {
+            if !names.insert(&port.name) {
                 report.add(at("name"), format!("{:?} is there twice", port.name), "");
             }
         }
@@ -50,14 +51,15 @@ pub(super) fn check_pod(spec: &PodSpec, report: &mut Report) {
     let place =
         |port: &ContainerPort| (port.host_port, protocol(port).to_owned(), port.host_ip.clone());
     let mode = spec.network.as_ref().map_or("", |network| &network.mode);
-    for (index, (field, port)) in all.iter().enumerate() {
+    let mut places = BTreeSet::new();
+    for (field, port) in &all {
         if mode == "none" {
             report.add(field, "leads nowhere with spec.network.mode none", "use mode nat");
         }
         if port.protocol == "SCTP" {
             report.add(field, "is of protocol SCTP, which nodes do not publish", "use TCP or UDP");
         }
-        if all[..index].iter().any(|(_, other)| place(other) == place(port)) {
+        if !places.insert(place(port)) {
             report.add(field, format!("{} is taken twice", port.host_port), "");
         }
         let is_of_node = spec.host_network || mode == "host";

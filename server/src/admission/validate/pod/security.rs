@@ -1,5 +1,7 @@
 //! Security contexts of pods and containers: words that exist, and nothing that contradicts itself.
 
+use std::collections::BTreeSet;
+
 use boss_proto::v1::{Capabilities, PodSpec, SecurityContext, Sysctl};
 
 use super::{Report, check_text, volumes};
@@ -179,6 +181,7 @@ fn check_profile(field: &str, kind: &str, localhost: &str, report: &mut Report) 
 }
 
 fn check_sysctls(field: &str, sysctls: &[Sysctl], report: &mut Report) {
+    let mut names = BTreeSet::new();
     for (index, sysctl) in sysctls.iter().enumerate() {
         let at = |name: &str| format!("{field}.sysctls[{index}].{name}");
         let is_word = |part: &str| {
@@ -190,7 +193,7 @@ fn check_sysctls(field: &str, sysctls: &[Sysctl], report: &mut Report) {
             let problem = format!("{:?} is no setting of the kernel", sysctl.name);
             report.add(at("name"), problem, "write it like net.core.somaxconn");
         }
-        if sysctls[..index].iter().any(|other| other.name == sysctl.name) {
+        if !names.insert(&sysctl.name) {
             report.add(at("name"), format!("{:?} is there twice", sysctl.name), "");
         }
         check_text(&at("value"), &sysctl.value, report);

@@ -1,6 +1,8 @@
 //! What containers may take from secrets and config maps, as far as the pod alone shows it. Whether its author may is a
 //! question of rights.
 
+use std::collections::BTreeSet;
+
 use boss_proto::{
     labels,
     limits::ENV_SOURCES_MAX,
@@ -8,11 +10,12 @@ use boss_proto::{
     v1::{Container, EnvFromSource, EnvVar, EnvVarSource, KeyReference, PodSpec},
 };
 
-use super::{Report, downward};
+use super::{Report, container, downward};
 use crate::admission::validate::small::wrong_config_key;
 
 pub(super) fn check(spec: &PodSpec, report: &mut Report) {
-    let allowed = spec.security.as_ref().map_or(&[][..], |security| &security.secrets);
+    let allowed: &BTreeSet<&str> =
+        &spec.security.iter().flat_map(|it| &it.secrets).map(String::as_str).collect();
     for (list, containers) in
         [("containers", &spec.containers), ("initContainers", &spec.init_containers)]
     {
@@ -41,7 +44,12 @@ pub(super) fn check(spec: &PodSpec, report: &mut Report) {
     }
 }
 
-fn check_container(field: &str, container: &Container, allowed: &[String], report: &mut Report) {
+fn check_container(
+    field: &str,
+    container: &Container,
+    allowed: &BTreeSet<&str>,
+    report: &mut Report,
+) {
     for (index, variable) in container.env.iter().enumerate() {
         if let Some(from) = &variable.value_from {
             check_variable(&format!("{field}.env[{index}]"), variable, from, allowed, report);
@@ -56,7 +64,7 @@ fn check_variable(
     field: &str,
     variable: &EnvVar,
     from: &EnvVarSource,
-    allowed: &[String],
+    allowed: &BTreeSet<&str>,
     report: &mut Report,
 ) {
     if !variable.value.is_empty() {
@@ -86,19 +94,8 @@ fn check_variable(
     }
 }
 
-fn check_whole(field: &str, from: &EnvFromSource, allowed: &[String], report: &mut Report) {
-    let starts_well =
-        from.prefix.chars().next().is_none_or(|first| first.is_ascii_alphabetic() || first == '_');
-    if !starts_well
-        || !from.prefix.chars().all(|other| other.is_ascii_alphanumeric() || other == '_')
-    {
-        let hint = "letters, digits and underscores, not a digit first";
-        report.add(
-            format!("{field}.prefix"),
-            format!("{:?} begins no name of a variable", from.prefix),
-            hint,
-        );
-    }
+fn check_whole(field: &str, from: &EnvFromSource, allowed: &BTreeSet<&str>, report: &mut Report) {
+    container::check_variable_name(&format!("{field}.prefix"), &from.prefix, report);
     match (&from.secret_ref, &from.config_map_ref) {
         (Some(reference), None) => {
             let at = format!("{field}.secretRef.name");
@@ -123,8 +120,8 @@ fn check_key(field: &str, reference: &KeyReference, report: &mut Report) {
 }
 
 /// A pod can say which secrets it keeps to, whatever its author may read: what somebody adds by mistake is refused.
-fn check_allowed(field: &str, name: &str, allowed: &[String], report: &mut Report) {
-    if !allowed.is_empty() && !allowed.iter().any(|other| other == name) {
+fn check_allowed(field: &str, name: &str, allowed: &BTreeSet<&str>, report: &mut Report) {
+    if !allowed.is_empty() && !allowed.contains(name) {
         report.add(
             field,
             format!("{name:?} is not among spec.security.secrets"),

@@ -1,8 +1,10 @@
 //! Volumes of a pod, and where its containers find them.
 
+use std::collections::BTreeSet;
+
 use boss_proto::{
     labels,
-    limits::{POD_TOKEN_LIFETIME_MAX, VOLUMES_MAX},
+    limits::POD_TOKEN_LIFETIME_MAX,
     quantity::Bytes,
     v1::{
         Container, EmptyDirVolume, HostPathVolume, KeyToPath, ProjectedVolume,
@@ -28,10 +30,6 @@ const MODE_MAX: u32 = 0o777;
 const TOKEN_SECONDS_MIN: u32 = 600;
 
 pub(super) fn check(volumes: &[Volume], report: &mut Report) {
-    if volumes.len() > VOLUMES_MAX {
-        let problem = format!("has {} entries, the limit is {VOLUMES_MAX}", volumes.len());
-        report.add("spec.volumes", problem, "");
-    }
     for (index, volume) in volumes.iter().enumerate() {
         let field = format!("spec.volumes[{index}]");
         report.check(format!("{field}.name"), labels::check_name(&volume.name));
@@ -163,6 +161,7 @@ fn check_token(field: &str, token: &ServiceAccountTokenProjection, report: &mut 
 /// Keys that become files.
 fn check_files(field: &str, items: &[KeyToPath], default_mode: Option<u32>, report: &mut Report) {
     check_mode(&format!("{field}.defaultMode"), default_mode, report);
+    let mut paths = BTreeSet::new();
     for (index, item) in items.iter().enumerate() {
         let at = format!("{field}.items[{index}]");
         if let Some((problem, hint)) = wrong_config_key(&item.key) {
@@ -170,7 +169,7 @@ fn check_files(field: &str, items: &[KeyToPath], default_mode: Option<u32>, repo
         }
         check_file(&format!("{at}.path"), &item.path, report);
         check_mode(&format!("{at}.mode"), item.mode, report);
-        if items[..index].iter().any(|other| other.path == item.path) {
+        if !paths.insert(&item.path) {
             report.add(format!("{at}.path"), format!("{:?} is there twice", item.path), "");
         }
     }
@@ -190,13 +189,14 @@ pub(super) fn check_mounts(
     report: &mut Report,
 ) {
     let mounts = &container.volume_mounts;
+    let mut paths = BTreeSet::new();
     for (index, mount) in mounts.iter().enumerate() {
         let at = format!("{field}.volumeMounts[{index}]");
         if !volumes.iter().any(|volume| volume.name == mount.name) {
             let problem = format!("{:?} is no volume of the pod", mount.name);
             report.add(format!("{at}.name"), problem, "add it to spec.volumes");
         }
-        if mounts[..index].iter().any(|other| other.mount_path == mount.mount_path) {
+        if !paths.insert(&mount.mount_path) {
             let problem = format!("{:?} is there twice", mount.mount_path);
             report.add(format!("{at}.mountPath"), problem, "");
         }

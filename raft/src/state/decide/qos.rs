@@ -1,0 +1,48 @@
+//! The quality of service class of a pod, by Kubernetes' rules. Apply writes it, since the report of an agent replaces the whole
+//! status and older agents do not know the field.
+
+use boss_proto::{
+    quantity::{Bytes, MilliCpu},
+    v1::{Object, PodSpec, ResourceList, Resources, object::Body},
+};
+
+use crate::state::{registry::Registry, version::QOS_CLASSES};
+
+/// Writes `status.qosClass` of a pod; other objects stay as they are.
+pub(super) fn set_class(registry: &Registry, object: &mut Object) {
+    if let Some(Body::Pod(pod)) = &mut object.body
+        && let (Some(spec), Some(status)) = (&pod.spec, &mut pod.status)
+        && registry.apply_version() >= QOS_CLASSES
+    {
+        class_of(spec).clone_into(&mut status.qos_class);
+    }
+}
+
+fn class_of(spec: &PodSpec) -> &'static str {
+    let is_unset = |pair: &(u64, u64)| *pair == (0, 0);
+    let mut pairs = requests_and_limits(spec.resources.as_ref()).to_vec();
+    // The resources of the pod as a whole decide, if it has any.
+    if pairs.iter().all(is_unset) {
+        let containers = spec.containers.iter().chain(&spec.init_containers);
+        pairs = containers.flat_map(|it| requests_and_limits(it.resources.as_ref())).collect();
+    }
+    if pairs.iter().all(is_unset) {
+        "BestEffort"
+    } else if pairs.iter().all(|(request, limit)| *limit > 0 && request == limit) {
+        "Guaranteed"
+    } else {
+        "Burstable"
+    }
+}
+
+/// Of CPU and of memory. A missing request is the limit; a missing limit is 0.
+fn requests_and_limits(resources: Option<&Resources>) -> [(u64, u64); 2] {
+    let pair = |read: fn(&ResourceList) -> Option<u64>| {
+        let limit = resources.and_then(|it| read(it.limits.as_ref()?)).unwrap_or(0);
+        (resources.and_then(|it| read(it.requests.as_ref()?)).unwrap_or(limit), limit)
+    };
+    [
+        pair(|list| list.cpu.parse().ok().map(|MilliCpu(amount)| amount)),
+        pair(|list| list.memory.parse().ok().map(|Bytes(amount)| amount)),
+    ]
+}
