@@ -12,13 +12,17 @@ use std::{
 
 use boss_proto::{
     intent::SandboxClass,
+    key::Key,
     kind::Kind,
     limits::REPLICAS_MAX,
     object::Resource,
     percent::Count,
     v1::{Pod, PodTemplateSpec, StatefulSet, StatefulSetSpec, StatefulSetStatus},
 };
-use boss_raft::{ApplyVersion, state::Record};
+use boss_raft::{
+    ApplyVersion,
+    state::{Event, Record, View},
+};
 
 use self::order::{Health, Revision, Rules, Step};
 use super::{
@@ -67,7 +71,12 @@ struct Case<'v> {
 impl Workload for StatefulSets {
     const NAME: &'static str = "stateful-sets";
     const KIND: Kind = Kind::StatefulSet;
-    const OWNS: &'static [Kind] = &[Kind::Pod, Kind::ControllerRevision];
+    const OWNS: &'static [Kind] =
+        &[Kind::Pod, Kind::ControllerRevision, Kind::PersistentVolumeClaim];
+
+    fn concerned(view: &View, event: &Event) -> Option<Vec<Key>> {
+        volumes::concerned(view, event)
+    }
 
     fn plan(seen: Seen<'_>) -> Plan {
         let mut plan = Plan::default();

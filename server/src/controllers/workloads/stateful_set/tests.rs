@@ -87,9 +87,55 @@ fn fewer_pods_are_those_with_low_numbers_and_the_files_of_others_wait_for_them()
         retention.as_mut().unwrap().when_scaled = "Delete".to_owned();
     });
     run(&mut world);
-    assert_eq!(claims(&world), ["data-db-0"]);
+    assert_eq!(claims(&world).len(), 3, "what was retained stays retained");
     scale(&mut world, 2);
-    assert_eq!(claims(&world), ["data-db-0", "data-db-1"]);
+    scale(&mut world, 1);
+    assert_eq!(claims(&world), ["data-db-0", "data-db-2"]);
+    scale(&mut world, 2);
+    assert_eq!(claims(&world).len(), 3);
+}
+
+#[test]
+fn a_later_set_neither_deletes_nor_owns_the_claims_of_pods_that_it_never_had() {
+    let mut world = World::with(DB);
+    run(&mut world);
+    world.delete::<StatefulSet>("db");
+    for name in names(&world) {
+        world.delete::<Pod>(&name);
+    }
+    for kept in world.all::<ControllerRevision>() {
+        world.delete::<ControllerRevision>(&kept.metadata.unwrap().name);
+    }
+    let policy = "persistentVolumeClaimRetentionPolicy: {whenScaled: Delete, whenDeleted: Delete}";
+    world.create(&DB.replace("replicas: 3", &format!("replicas: 1\n  {policy}")));
+    run(&mut world);
+    let owners = |claim: PersistentVolumeClaim| claim.metadata.unwrap().owner_references.len();
+    assert_eq!(world.all().into_iter().map(owners).collect::<Vec<_>>(), [1, 0, 0]);
+}
+
+#[test]
+fn a_claim_stays_if_the_set_is_scaled_up_again_while_its_pod_terminates() {
+    let policy = "replicas: 3\n  persistentVolumeClaimRetentionPolicy: {whenScaled: Delete}";
+    let mut world = World::with(&DB.replace("replicas: 3", policy));
+    run(&mut world);
+    let before = world.get::<PersistentVolumeClaim>("data-db-2").metadata.unwrap();
+    let hold = vec!["example.com/hold".to_owned()];
+    world.edit::<Pod>("db-2", |pod| pod.metadata.as_mut().unwrap().finalizers = hold);
+    for replicas in [2, 3] {
+        world.edit::<StatefulSet>("db", |set| set.spec.as_mut().unwrap().replicas = Some(replicas));
+        world.settle();
+    }
+    let after = world.get::<PersistentVolumeClaim>("data-db-2").metadata.unwrap();
+    assert_eq!((after.uid, after.annotations), (before.uid, before.annotations));
+}
+
+#[test]
+fn a_pod_that_waits_for_a_node_gets_its_deleted_claim_anew() {
+    let mut world = World::with(DB);
+    world.settle();
+    world.delete::<PersistentVolumeClaim>("data-db-0");
+    world.settle();
+    assert_eq!(claims(&world), ["data-db-0"]);
 }
 
 #[test]

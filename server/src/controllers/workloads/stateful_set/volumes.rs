@@ -1,27 +1,31 @@
 //! The files of a stateful set's pods: each pod has a claim of its own for each template, called by both. Pure.
 
-use std::sync::Arc;
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use boss_proto::{
+    key::Key,
     kind::Kind,
     selector::{self, Selector},
     v1::{
-        ClaimRetentionPolicy, ObjectMeta, OwnerReference, PersistentVolumeClaim,
+        ClaimRetentionPolicy, Object, ObjectMeta, OwnerReference, PersistentVolumeClaim,
         PersistentVolumeClaimVolume, PodSpec, StatefulSetSpec, Volume,
     },
 };
-use boss_raft::state::Record;
+use boss_raft::state::{Event, EventKind, Record, View};
 
 use super::{
     super::{
         plan::{Action, Plan},
-        pods::{controlled_by, ordinal_of},
+        pods::{controlled_by, is_active, ordinal_of},
     },
     Case,
 };
 
-/// Before a claim that is being deleted is looked at again: nobody tells of its end.
-const LOOK_MS: u64 = 1_000;
+/// The uid of the set that is removing the claim's pod by scaling down. The claim is deleted once that pod is gone.
+const SCALED_DOWN_BY: &str = "boss.dev/scaled-down-by";
 
 /// What the claim of a pod is called.
 fn name_of(template: &PersistentVolumeClaim, pod: &str) -> String {
@@ -54,7 +58,8 @@ pub(super) fn are_there(case: &Case<'_>, number: u32, plan: &mut Plan) -> bool {
     for template in &case.spec.volume_claim_templates {
         match case.seen.view.claim(&set.key.namespace, &name_of(template, &pod)) {
             Some(claim) if !claim.is_terminating() => continue,
-            Some(_) => plan.look_again(Some(case.seen.now_ms + LOOK_MS)),
+            // Its end has the set looked at again.
+            Some(_) => {}
             None => plan.create(new_claim(case, template, &pod)),
         }
         all = false;
@@ -62,23 +67,48 @@ pub(super) fn are_there(case: &Case<'_>, number: u32, plan: &mut Plan) -> bool {
     all
 }
 
-/// Has the claims go when the set does or when there are fewer pods, if their author wants that.
+/// Applies the retention policy to the claims of the set's own pods, and creates anew those of pods that wait for a node.
 pub(super) fn keep(case: &Case<'_>, plan: &mut Plan) {
     if case.spec.volume_claim_templates.is_empty() {
         return;
     }
-    let set = case.seen.record;
-    let goes_when_scaled = retention(case).when_scaled == "Delete";
-    let goes_with_set = retention(case).when_deleted == "Delete";
-    for (record, number) in claims_of(case) {
-        let mut surplus = case.surplus.iter();
-        let has_pod = surplus.any(|pod| ordinal_of(&set.key.name, &pod.key.name) == Some(number));
-        if goes_when_scaled && !case.numbers.contains(&number) && !has_pod {
-            plan.delete(record);
-        } else if goes_with_set != is_owned(set, record) {
-            plan.add(Action::Update(record.clone(), with_owner(record, set, goes_with_set)));
+    let (set, policy) = (case.seen.record, retention(case));
+    let number_of = |pod: &&Arc<Record>| ordinal_of(&set.key.name, &pod.key.name);
+    let surplus: BTreeSet<u32> = case.surplus.iter().filter_map(number_of).collect();
+    let wanted = case.wanted.iter().filter_map(|(number, pod)| Some((*number, (*pod)?)));
+    let wanted: BTreeMap<u32, &Arc<Record>> = wanted.collect();
+    for (claim, number) in claims_of(case) {
+        let was_scaled_down =
+            claim.metadata().annotations.get(SCALED_DOWN_BY) == Some(&set.metadata().uid);
+        let is_surplus = surplus.contains(&number);
+        let is_scaled_down = policy.when_scaled == "Delete"
+            && !case.numbers.contains(&number)
+            && (is_surplus || was_scaled_down);
+        // A claim whose pod this set never had was retained by an earlier one.
+        let has_pod = is_surplus || wanted.contains_key(&number);
+        let goes_with_set = policy.when_deleted == "Delete" && (has_pod || is_owned(set, claim));
+        if is_scaled_down && !is_surplus {
+            plan.delete(claim);
+        } else if (is_scaled_down, goes_with_set) != (was_scaled_down, is_owned(set, claim)) {
+            plan.add(Action::Update(
+                claim.clone(),
+                marked(claim, set, is_scaled_down, goes_with_set),
+            ));
         }
     }
+    for (number, pod) in wanted {
+        if case.seen.may_create() && pod.bound_to().is_none() && is_active(pod) {
+            are_there(case, number, plan);
+        }
+    }
+}
+
+/// The sets that may have to create a deleted claim anew.
+pub(super) fn concerned(view: &View, event: &Event) -> Option<Vec<Key>> {
+    let claim = Some(&event.record.key).filter(|key| key.kind == Kind::PersistentVolumeClaim)?;
+    let sets = view.list(Kind::StatefulSet, Some(&claim.namespace)).map(|set| &set.key);
+    let is_named = |set: &&Key| event.kind == EventKind::Deleted && claim.name.contains(&set.name);
+    Some(sets.filter(is_named).cloned().collect())
 }
 
 fn retention(case: &Case<'_>) -> ClaimRetentionPolicy {
@@ -107,10 +137,12 @@ fn is_owned(set: &Record, claim: &Record) -> bool {
     claim.metadata().owner_references.iter().any(|reference| reference.uid == *uid)
 }
 
-/// With the set as an owner, or without.
-fn with_owner(claim: &Record, set: &Record, is_owned: bool) -> boss_proto::v1::Object {
+fn marked(claim: &Record, set: &Record, is_scaled_down: bool, is_owned: bool) -> Object {
     let mut object = claim.object.clone();
     if let Some(metadata) = object.metadata_mut() {
+        metadata.annotations.remove(SCALED_DOWN_BY);
+        let mark = (SCALED_DOWN_BY.to_owned(), set.metadata().uid.clone());
+        metadata.annotations.extend(is_scaled_down.then_some(mark));
         metadata.owner_references.retain(|reference| reference.uid != set.metadata().uid);
         metadata.owner_references.extend(is_owned.then(|| owner(set)));
     }
