@@ -188,6 +188,11 @@ pub trait Runtime: Send + Sync + 'static {
         None
     }
 
+    /// The directory with what an ended sandbox has written, unless the next one of its pod goes on with that.
+    fn ended_layer(&self, _id: &SandboxId) -> Option<PathBuf> {
+        None
+    }
+
     /// What a sandbox was made from; `None` when there is none of that id.
     fn spec<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Option<Spec>, Error>>;
 }

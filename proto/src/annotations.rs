@@ -9,6 +9,9 @@ pub const AWAITS_ATTACH: &str = "boss.dev/awaits-attach";
 /// `bossctl stop` deletes the pod, as `bossctl run --rm` has promised.
 pub const REMOVE_WHEN_STOPPED: &str = "boss.dev/remove-when-stopped";
 
+/// With `true`, the pod's claims and emptyDir volumes on disk get the image's files at their mount path while they are empty.
+pub const POPULATE_VOLUMES: &str = "boss.dev/populate-volumes";
+
 /// The container of a pod that is meant when nobody names one, as Kubernetes has it.
 pub const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
 

@@ -18,6 +18,7 @@ mod sealed;
 mod seccomp;
 mod user_namespace;
 mod users;
+mod volumes;
 
 use std::{
     fmt::{self, Display},
@@ -195,6 +196,8 @@ pub struct RootFs {
     pub users: Option<u32>,
     /// What of the host is seen inside, in this order.
     pub mounts: Vec<Mount>,
+    /// The absolute paths that the image declares with `VOLUME`.
+    pub volumes: Vec<PathBuf>,
     /// The file of the network namespace that it enters, if one was made for it.
     pub network: Option<PathBuf>,
 }
@@ -211,6 +214,9 @@ pub struct Mount {
     pub target: PathBuf,
     /// It cannot be changed from inside.
     pub read_only: bool,
+    /// While the source is empty, it gets the owner, mode and files of the image's directory at the target.
+    #[serde(default)]
+    pub populate: bool,
 }
 
 /// Says what could not be done, for people who see nothing but the message.

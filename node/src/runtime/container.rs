@@ -164,6 +164,10 @@ impl Kind for Containers {
         Some(usage.bytes())
     }
 
+    fn writable_layer(dir: &Path) -> Option<PathBuf> {
+        Some(upper(dir)).filter(|upper| upper.exists())
+    }
+
     fn has_files(dir: &Path) -> bool {
         upper(dir).exists()
     }
@@ -419,10 +423,11 @@ impl Containers {
         }
         command::complete(&mut plan.spec, &image.config)?;
         let user = if named_user.is_empty() { image.config.user } else { named_user };
+        let volumes = image.config.volumes.iter().map(|path| Path::new("/").join(path)).collect();
         let layers = image.layers;
         let image = image.digest;
         let network = network.map(|network| network.namespace);
-        plan.root = Some(RootFs { image, layers, files, user, users, mounts, network });
+        plan.root = Some(RootFs { image, layers, files, user, users, mounts, volumes, network });
         // Everything in it is the image's user's, not ours.
         plan.user = None;
         Ok(plan)

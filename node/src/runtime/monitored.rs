@@ -88,6 +88,11 @@ pub trait Kind: Send + Sync + 'static {
     /// What the files take that the sandbox in `dir` has made; `None` when they cannot be told from others.
     fn disk_usage(&self, plan: &Plan, dir: &Path) -> Option<u64>;
 
+    /// The directory with all that the sandbox in `dir` has written, if the class has one.
+    fn writable_layer(_dir: &Path) -> Option<PathBuf> {
+        None
+    }
+
     /// What the class offers here, if it works.
     fn offer(&self) -> v1::Provider;
 
@@ -535,6 +540,11 @@ impl<K: Kind> Runtime for Monitored<K> {
         let plan = self.plan_of(id).ok().flatten()?;
         let has_ended = self.read_exit(id).is_ok_and(|exit| exit.is_some());
         if has_ended { None } else { self.kind.disk_usage(&plan, &self.dir(id)) }
+    }
+
+    fn ended_layer(&self, id: &SandboxId) -> Option<PathBuf> {
+        let has_ended = self.read_exit(id).is_ok_and(|exit| exit.is_some());
+        K::writable_layer(&self.dir(id)).filter(|_| has_ended && !self.is_kept(id))
     }
 
     fn spec<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Option<Spec>, Error>> {

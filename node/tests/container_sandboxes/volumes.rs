@@ -4,10 +4,15 @@ use std::{fs, os::unix::fs::symlink, path::PathBuf};
 
 use boss_sandbox::container::Mount;
 
-use super::*;
+use super::{container_node::provider_with_data, *};
 
 fn mount(source: &Path, part: &str, target: &str) -> Mount {
-    Mount { source: source.to_owned(), part: part.into(), target: target.into(), read_only: false }
+    Mount {
+        source: source.to_owned(),
+        part: part.into(),
+        target: target.into(),
+        ..Mount::default()
+    }
 }
 
 #[tokio::test]
@@ -47,4 +52,43 @@ async fn a_part_of_a_volume_is_found_below_it_whatever_its_links_say() {
         let file = volume.path().join(folder).join("file");
         assert_eq!(fs::read_to_string(&file).unwrap_or_default(), text, "{}", file.display());
     }
+}
+
+#[tokio::test]
+async fn an_empty_volume_is_populated_from_the_image_and_no_symlink_leads_out_of_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let [new, used, linked, outside] = ["new", "used", "linked", "outside"].map(|name| {
+        fs::create_dir(dir.path().join(name)).unwrap();
+        dir.path().join(name)
+    });
+    fs::write(used.join("own"), "").unwrap();
+    fs::write(outside.join("secret"), "").unwrap();
+    fs::create_dir_all(new.join(".boss-populating/interrupted")).unwrap();
+    let text = "stat -c '%a %h' /data/seed; stat -c %a /data; cat /data/again; readlink /data/out";
+    let runtime = provider_with_data(dir.path(), &[]).await;
+    let spec = script("populated", text);
+    let populated = |source, target| Mount { populate: true, ..mount(source, "", target) };
+    let mounts = vec![
+        Mount { read_only: true, ..populated(&new, "/data") },
+        populated(&used, "/srv"),
+        populated(&linked, "/to-outside"),
+    ];
+    let (_, seen) = run_to_end(&runtime, &with(spec, |container| container.mounts = mounts)).await;
+    assert_eq!(seen, format!("640 2\n750\nseed\n{}\n", outside.display()));
+    let count = |path: &PathBuf| fs::read_dir(path).unwrap().count();
+    assert_eq!([&new, &used, &linked].map(count), [3, 1, 0]);
+}
+
+#[tokio::test]
+async fn only_the_volumes_of_an_image_are_writable_under_a_read_only_root() {
+    let dir = tempfile::tempdir().unwrap();
+    let text = "cat /data/seed; for at in /data /absent /etc ''; do touch $at/new 2>/dev/null && echo $at; done";
+    let volumes = ["/data", "absent/", "/", "/etc/passwd/x", "/etc/../etc"];
+    let runtime = provider_with_data(dir.path(), &volumes).await;
+    let spec = with(script("declared", text), |container| container.security.read_only_root = true);
+    assert_eq!(run_to_end(&runtime, &spec).await.1, "seed\n/data\n/absent\n");
+    let layer = runtime.ended_layer(&spec.id).expect("it has ended");
+    assert!(layer.join("data/new").exists(), "they count as the container's own files");
+    runtime.keep(&spec.id).await.unwrap();
+    assert_eq!(runtime.ended_layer(&spec.id), None, "a stopped pod keeps its files");
 }

@@ -28,6 +28,34 @@ pub(crate) async fn provider(root: &Path) -> ContainerRuntime {
 
 /// The same, whose containers can have networks of their own.
 pub(crate) async fn provider_with(root: &Path, networks: Option<Networks>) -> ContainerRuntime {
+    provider_of(root, networks, image(Builder::new(Vec::new()), &[])).await
+}
+
+/// The same, whose image declares these volumes, and has data in `/data` and `/srv` and symlinks to `root/outside`.
+#[allow(dead_code, reason = "used by some of the tests that include this")]
+pub(crate) async fn provider_with_data(root: &Path, volumes: &[&str]) -> ContainerRuntime {
+    let mut layer = Builder::new(Vec::new());
+    let header = |kind, mode| {
+        let mut header = Header::new_gnu();
+        header.set_entry_type(kind);
+        header.set_size(0);
+        header.set_mode(mode);
+        own(&mut header);
+        header
+    };
+    layer.append_data(&mut header(EntryType::Directory, 0o750), "data", &[][..]).unwrap();
+    add(&mut layer, "data/seed", 0o640, b"seed\n");
+    add(&mut layer, "srv/seed", 0o640, b"seed\n");
+    layer.append_link(&mut header(EntryType::Link, 0o640), "data/again", "data/seed").unwrap();
+    for link in ["data/out", "to-outside"] {
+        layer
+            .append_link(&mut header(EntryType::Symlink, 0o777), link, root.join("outside"))
+            .unwrap();
+    }
+    provider_of(root, None, image(layer, volumes)).await
+}
+
+async fn provider_of(root: &Path, networks: Option<Networks>, image: Vec<u8>) -> ContainerRuntime {
     let images = Images::open(artifacts::Settings {
         dir: root.join("images"),
         options: artifacts::Options::default(),
@@ -35,14 +63,13 @@ pub(crate) async fn provider_with(root: &Path, networks: Option<Networks>) -> Co
         clock: Arc::new(SystemClock),
     });
     let images = images.unwrap();
-    images.import(Cursor::new(image()), &[]).await.unwrap();
+    images.import(Cursor::new(image), &[]).await.unwrap();
     ContainerRuntime::new(sandboxes::settings(root), images, networks)
 }
 
 /// As `docker save` writes it.
-fn image() -> Vec<u8> {
+fn image(mut layer: Builder<Vec<u8>>, volumes: &[&str]) -> Vec<u8> {
     let program = fs::read("/bin/busybox").expect("busybox is needed: make deps installs it");
-    let mut layer = Builder::new(Vec::new());
     add(&mut layer, "bin/busybox", 0o755, &program);
     for program in PROGRAMS {
         let mut header = Header::new_gnu();
@@ -57,8 +84,10 @@ fn image() -> Vec<u8> {
     add(&mut layer, "etc/group", 0o644, b"root:x:0:\nweb:x:102:\nlogs:x:7:web\n");
     let layer = layer.into_inner().unwrap();
     let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    let volumes: serde_json::Map<_, _> =
+        volumes.iter().map(|path| ((*path).to_owned(), serde_json::json!({}))).collect();
     let config = serde_json::json!({
-        "os": "linux", "architecture": architecture, "config": { "Cmd": ["sh"] },
+        "os": "linux", "architecture": architecture, "config": { "Cmd": ["sh"], "Volumes": volumes },
         "rootfs": { "type": "layers", "diff_ids": [hash(&layer)] },
     });
     let manifest = serde_json::json!([

@@ -22,7 +22,7 @@ use super::{
     limits::Limits,
     masks,
     mounts::{self, Below, HARMLESS},
-    user_namespace,
+    user_namespace, volumes,
 };
 
 /// Makes it, and leaves this process in it.
@@ -35,6 +35,8 @@ pub(super) fn enter(parts: Parts<'_>, is_real_root: bool) -> io::Result<Inside> 
     let proc = mounts::create("proc", &[], HARMLESS)?;
     let take = |wanted| take(wanted, is_privileged && users.is_none(), users);
     let taken: Vec<(OwnedFd, &Mount)> = root.mounts.iter().map(take).collect::<Result<_, _>>()?;
+    let populated =
+        volumes::take_populated(root, |wanted| Ok(self::take(wanted, false, users)?.0))?;
     let limits = Limits::take(limits)?;
     overlay(parts, is_real_root).context("put the image's layers together")?;
     chdir(&root.files)?;
@@ -51,6 +53,7 @@ pub(super) fn enter(parts: Parts<'_>, is_real_root: bool) -> io::Result<Inside> 
     leave_host().context("leave the host's files")?;
 
     let inside = Inside::new(open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
+    volumes::prepare(&inside, root, &populated, container.security.read_only_root)?;
     for (mount, path) in [(&proc, "/proc"), (&sys, "/sys")] {
         let place = inside.find_or_make(Path::new(path), Kind::Folder)?;
         mounts::attach(mount, place).context(format_args!("mount {path}"))?;

@@ -8,7 +8,7 @@ use std::{
 use boss_proto::v1::{Container, VolumeMount};
 use boss_sandbox::{container::Mount, variables};
 
-use crate::volumes::Content;
+use crate::volumes::{Content, Medium};
 
 /// A volume that is there.
 pub(super) struct Placed {
@@ -38,12 +38,24 @@ pub(super) fn of_container(
             part,
             target: PathBuf::from(&mount.mount_path),
             read_only: mount.read_only || is_fixed,
+            populate: false,
         })
     };
     let mut mounts =
         container.volume_mounts.iter().map(read).collect::<Result<Vec<_>, String>>()?;
     mounts.sort_by_key(|mount| mount.target.components().count());
     Ok(mounts)
+}
+
+/// Has claims and emptyDir volumes filled from the image. Like Docker, leaves out host paths and volumes in memory.
+pub(super) fn populate(mounts: &mut [Mount], volumes: &[Placed]) {
+    for mount in mounts.iter_mut().filter(|mount| mount.part.as_os_str().is_empty()) {
+        let volume = volumes.iter().find(|volume| volume.source == mount.source);
+        mount.populate = matches!(
+            volume.map(|volume| &volume.content),
+            Some(Content::Claimed { .. } | Content::Empty { medium: Medium::Disk, .. })
+        );
+    }
 }
 
 /// Mounts that lie in a volume of our own files: each with the folder of that volume and its path there.

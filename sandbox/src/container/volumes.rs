@@ -1,0 +1,144 @@
+//! What volumes get from the image, as with Docker: an empty one is filled from the directory that it hides, and a path that the
+//! image declares with `VOLUME` stays writable under a read-only root.
+//!
+//! This runs after the host's files are out of reach and before anything else is mounted, so no symlink leads out of the image.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, DirBuilder, Metadata, Permissions},
+    io,
+    os::{
+        fd::OwnedFd,
+        unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown, symlink},
+    },
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    fs::{AtFlags, CWD, FlockOperation, Timespec, Timestamps, flock, fstat, utimensat},
+    process::{chdir, fchdir},
+};
+
+use super::{
+    Context, Mount, RootFs,
+    inside::{Inside, Kind, is_plain},
+    mounts::{self, Below},
+};
+
+/// Files are copied here first, so that an interrupted copy is not taken for the volume's data.
+const STAGING: &str = ".boss-populating";
+
+/// A writable mount of each volume that is to be populated, with its target. The container's own mount may be read-only.
+pub(super) fn take_populated(
+    root: &RootFs,
+    take: impl Fn(&Mount) -> io::Result<OwnedFd>,
+) -> io::Result<Vec<(OwnedFd, &Path)>> {
+    let wanted = root.mounts.iter().filter(|mount| mount.populate);
+    wanted.map(|it| Ok((take(&Mount { read_only: false, ..it.clone() })?, &*it.target))).collect()
+}
+
+/// Populates volumes and sets up those of the image. This process' root must be the image.
+pub(super) fn prepare(
+    inside: &Inside,
+    root: &RootFs,
+    populated: &[(OwnedFd, &Path)],
+    is_read_only: bool,
+) -> io::Result<()> {
+    for (volume, target) in populated {
+        fchdir(volume)?;
+        populate(target)
+            .context(format_args!("fill the volume at {} from the image", target.display()))?;
+        chdir("/")?;
+    }
+    let is_mounted = |path: &Path| root.mounts.iter().any(|mount| path.starts_with(&mount.target));
+    for path in root.volumes.iter().filter(|path| is_plain(path) && !is_mounted(path)) {
+        declare(inside, path, is_read_only)
+            .context(format_args!("make the image's volume {}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// The directory is mounted over itself: its files stay in the container's writable layer, and count towards its disk limit.
+fn declare(inside: &Inside, path: &Path, is_read_only: bool) -> io::Result<()> {
+    let place = match inside.find_or_make(path, Kind::Folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(()),
+        found => found?,
+    };
+    let identity = |place: &OwnedFd| fstat(place).map(|found| (found.st_dev, found.st_ino));
+    // An image must not undo the read-only root by declaring all of it a volume.
+    if is_read_only && identity(&place)? != identity(&inside.find(Path::new("/"))?)? {
+        mounts::attach(mounts::copy(&place, "", Below::Taken)?, &place)?;
+    }
+    Ok(())
+}
+
+/// Fills the working directory from `source`, if it is empty and that is a directory.
+fn populate(source: &Path) -> io::Result<()> {
+    let Some(found) = fs::metadata(source).ok().filter(Metadata::is_dir) else { return Ok(()) };
+    let volume = Path::new(".");
+    let is_empty =
+        || Ok::<_, io::Error>(fs::read_dir(volume)?.flatten().all(|it| it.file_name() == STAGING));
+    if !is_empty()? {
+        return Ok(());
+    }
+    // Other containers may start with the same volume now.
+    let lock = fs::File::open(volume)?;
+    flock(&lock, FlockOperation::LockExclusive)?;
+    if !is_empty()? {
+        return Ok(());
+    }
+    let staging = Path::new(STAGING);
+    if staging.symlink_metadata().is_ok() {
+        fs::remove_dir_all(staging)?;
+    }
+    copy_tree(source, staging)?;
+    for entry in fs::read_dir(staging)?.collect::<io::Result<Vec<_>>>()? {
+        fs::rename(entry.path(), entry.file_name())?;
+    }
+    fs::remove_dir(staging)?;
+    copy_attributes(&found, volume)
+}
+
+/// Copies directories, files, hard links and symlinks, which are not followed. Leaves out devices, sockets and pipes.
+fn copy_tree(source: &Path, target: &Path) -> io::Result<()> {
+    let mut pending = vec![(source.to_owned(), target.to_owned())];
+    let mut directories = Vec::new();
+    let mut linked = BTreeMap::<(u64, u64), PathBuf>::new();
+    while let Some((source, target)) = pending.pop() {
+        DirBuilder::new().mode(0o700).create(&target)?;
+        for entry in fs::read_dir(source)? {
+            let entry = entry?;
+            let (found, copy) = (entry.metadata()?, target.join(entry.file_name()));
+            if found.is_dir() {
+                pending.push((entry.path(), copy.clone()));
+                directories.push((found, copy));
+            } else if found.is_symlink() {
+                symlink(fs::read_link(entry.path())?, &copy)?;
+                copy_attributes(&found, &copy)?;
+            } else if let Some(first) = linked.get(&(found.dev(), found.ino())) {
+                fs::hard_link(first, &copy)?;
+            } else if found.is_file() {
+                fs::copy(entry.path(), &copy)?;
+                copy_attributes(&found, &copy)?;
+                linked.extend((found.nlink() > 1).then(|| ((found.dev(), found.ino()), copy)));
+            }
+        }
+    }
+    // Last: creating files in a directory changes its time.
+    directories.iter().try_for_each(|(found, copy)| copy_attributes(found, copy))
+}
+
+fn copy_attributes(found: &Metadata, path: &Path) -> io::Result<()> {
+    match lchown(path, Some(found.uid()), Some(found.gid())) {
+        // The user namespace of an agent that is not root may have no such user.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+        changed => changed?,
+    }
+    if !found.is_symlink() {
+        // After the owner, whose change clears setuid and setgid.
+        fs::set_permissions(path, Permissions::from_mode(found.mode() & 0o7777))?;
+    }
+    let modified = Timespec { tv_sec: found.mtime(), tv_nsec: found.mtime_nsec() };
+    let times = Timestamps { last_access: modified, last_modification: modified };
+    Ok(utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW)?)
+}
