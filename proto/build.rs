@@ -13,6 +13,7 @@ const FILES: &[&str] = &[
     "boss/v1/tokens.proto",
     "boss/v1/node_session.proto",
     "boss/v1/images.proto",
+    "boss/v1/volumes.proto",
     "boss/v1/placement.proto",
     "boss/raft/v1/command.proto",
     "boss/raft/v1/peer.proto",

@@ -24,6 +24,7 @@ mod secret;
 mod snapshot;
 mod token;
 mod verify;
+mod volume;
 mod wait;
 mod workload;
 mod write;
@@ -56,6 +57,7 @@ pub use self::{
     snapshot::{RestoreSnapshot, Snapshot},
     token::{CreateToken, RevokeSubject, RevokeToken, Tokens},
     verify::{Faults, Verify},
+    volume::{ListVolumes, PurgeVolumes, RestoreVolume, Volume},
     wait::{Goal, Wait},
     workload::{
         Create, CreateWorkload, Expose, New, Program, Rollout, RolloutStatus, Scale, Set, SetImage,
@@ -220,6 +222,9 @@ pub enum Command {
     /// As `image rm`
     #[command(hide = true)]
     Rmi(RemoveImages),
+    /// List, restore and purge the volumes of deleted claims
+    #[command(subcommand)]
+    Volume(Volume),
     /// Show your authenticated identity
     Whoami(Whoami),
     /// Inspect permissions (RBAC), and manage authentication

@@ -67,6 +67,7 @@ mod txn;
 mod variables;
 mod verify;
 mod version;
+mod volume;
 mod wait;
 mod watch;
 mod why;
@@ -189,6 +190,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Images(args) => image::run(Image::Ls(args), &Session::open(global)?).await,
         Command::Pull(args) => image::run(Image::Pull(args), &Session::open(global)?).await,
         Command::Rmi(args) => image::run(Image::Rm(args), &Session::open(global)?).await,
+        Command::Volume(args) => volume::run(args, &Session::open(global)?).await,
         Command::Whoami(args) => auth::whoami(&args, &Session::open(global)?).await,
         Command::Secret(args) => secret::run(args, global).await,
         Command::Token(args) => token::run(args, &Session::open(global)?).await,

@@ -163,7 +163,7 @@ fn cells(object: &v1::Object, format: Format, now: u64) -> Vec<String> {
         Some(Body::CronJob(job)) => workload::cron_job(job, wide, now),
         Some(Body::StatefulSet(set)) => workload::stateful_set(set, wide, now),
         Some(Body::ControllerRevision(kept)) => workload::revision(kept, wide, now),
-        Some(Body::PersistentVolumeClaim(claim)) => service::claim(claim, now),
+        Some(Body::PersistentVolumeClaim(claim)) => service::claim(claim, wide, now),
         Some(Body::Service(it)) => service::service(it, wide, now),
         Some(Body::PriorityClass(class)) => service::priority_class(class, now),
         Some(Body::PodDisruptionBudget(budget)) => service::disruption_budget(budget, now),

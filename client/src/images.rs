@@ -68,7 +68,7 @@ impl Client {
     }
 
     /// One attempt may take all the time: removing many files takes long, and a second one would find nothing to tell of.
-    fn for_removal(&self) -> Self {
+    pub(crate) fn for_removal(&self) -> Self {
         let deadlines = self.deadlines();
         self.with_deadlines(Deadlines { attempt: deadlines.overall, ..deadlines })
     }

@@ -27,6 +27,7 @@ mod selected;
 mod servers;
 mod session;
 mod tokens;
+mod volumes;
 pub mod watch;
 mod write_stream;
 mod writes;

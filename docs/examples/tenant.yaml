@@ -64,8 +64,12 @@ metadata:
 spec:
   limits:
     - type: Container
+      defaultRequest:
+        disk: 10Mi
       defaultLimit:
         cpu: 500m
         memory: 256Mi
+        disk: 1Gi # If a pod limits ephemeral-storage too, the lower limit applies.
       max:
         memory: 2Gi
+        disk: 10Gi

@@ -5,6 +5,7 @@ mod attach_stream;
 pub mod claim;
 mod copy_rest;
 mod copy_stream;
+mod disk_pressure;
 mod disk_watch;
 pub mod engine;
 pub mod events;
@@ -43,7 +44,7 @@ pub mod streams;
 mod surroundings;
 mod usage_stream;
 mod values;
-mod volume_claims;
+pub mod volume_claims;
 mod volume_sizes;
 pub mod volumes;
 
@@ -76,6 +77,7 @@ use crate::{
 };
 use accounts::{Accounts, Place};
 use claim::Seat;
+use disk_pressure::DiskPressure;
 use engine::{Engine, Parts};
 use events::Events;
 use providers::Providers;
@@ -208,12 +210,13 @@ pub async fn run(start: Start) -> Result<(), Error> {
         client: client.clone(),
         accounts: accounts.clone(),
         volumes: volumes.clone(),
+        trash_retention: start.config.trash_retention,
         node: start.config.name.clone(),
         host_ip: host_ip.clone(),
         clock: Arc::clone(&start.clock),
         tasks: tasks.clone(),
     });
-    volume_claims::keep(&client, &start.config.name, &volumes, &tasks);
+    pod_volumes.claims().keep();
     let sizes = Sizes {
         client: client.clone(),
         node: start.config.name.clone(),
@@ -241,6 +244,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     });
     engine.adopt().await.map_err(Error::Adopt)?;
     images.keep_room();
+    DiskPressure::watch(&start.config.state_dir, &engine, board.clone());
     networks.resume().await.map_err(Error::Networks)?;
     server_guard::start(&client, servers, &networks, &tasks);
     surroundings::start(&client, &networks, &tasks);
@@ -435,12 +439,23 @@ fn start_presence(
     let all = tasks.clone();
     let token = tasks.token();
     let images = registration.images.clone();
+    let claims = Some(engine.claims().clone());
     let presence = async move {
         let node_uid = registration.register().await?;
         let _ = claimed.send(());
         let boot_id = proc_stat::boot_id();
-        let sessions =
-            Sessions { client, node, node_uid, boot_id, running, board, images, clock, tasks: all };
+        let sessions = Sessions {
+            client,
+            node,
+            node_uid,
+            boot_id,
+            running,
+            board,
+            images,
+            claims,
+            clock,
+            tasks: all,
+        };
         tokio::select! {
             replaced = registration.keep() => Err(replaced),
             () = sessions.run() => Ok(()),

@@ -3,10 +3,12 @@
 mod images;
 pub mod keys;
 mod network;
+mod volumes;
 
 use std::{
     collections::BTreeMap,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
 use boss_base::{
@@ -68,6 +70,8 @@ pub struct Config {
     pub images: artifacts::Options,
     /// Networks of pods.
     pub network: crate::network::Options,
+    /// How long the files of deleted claims stay in the trash.
+    pub trash_retention: Duration,
     /// A clean stop of the agent stops its sandboxes too.
     pub stop_sandboxes_on_exit: bool,
     /// How log lines look.
@@ -123,6 +127,7 @@ fn read(mut root: Section, args: &Args, folder: &Path, problems: &mut Problems) 
     let process = read_process(&mut root, problems);
     let images = images::read(&mut root, folder, problems);
     let network = network::read(&mut root, problems);
+    let trash_retention = volumes::read(&mut root, problems);
     let log_format = read_log_format(&mut root, args.log_format.as_deref(), problems);
     root.finish(problems);
     Some(Config {
@@ -134,6 +139,7 @@ fn read(mut root: Section, args: &Args, folder: &Path, problems: &mut Problems) 
         process: process?,
         images,
         network,
+        trash_retention,
         stop_sandboxes_on_exit,
         log_format: log_format?,
     })
@@ -275,6 +281,20 @@ mod tests {
             fs::set_permissions(&key, fs::Permissions::from_mode(mode)).unwrap();
             let told = load(&text, Args::default()).map(drop);
             assert_eq!(told.is_ok(), is_good, "{told:?}");
+        }
+    }
+
+    #[test]
+    fn the_trash_is_kept_for_a_day_unless_a_duration_is_given() {
+        let hours = |section: &str| {
+            let config = load(&format!("{GOOD}{section}"), Args::default());
+            config.map(|config| config.trash_retention.as_secs() / 3_600)
+        };
+        assert_eq!(hours(""), Ok(24));
+        assert_eq!(hours("[volumes]\ntrash_retention = '7d'"), Ok(168));
+        for bad in ["soon", "11years"] {
+            let refused = hours(&format!("[volumes]\ntrash_retention = '{bad}'")).unwrap_err();
+            assert!(refused[0].starts_with("volumes.trash_retention: "), "{refused:?}");
         }
     }
 

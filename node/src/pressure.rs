@@ -27,9 +27,13 @@ struct Stock {
 }
 
 impl Stock {
+    fn little(self) -> u64 {
+        (self.total / LITTLE).min(self.enough)
+    }
+
     /// What was short is so until there is clearly more: else pods would come and go with each of them.
     fn is_short(self, was_short: bool) -> bool {
-        let little = (self.total / LITTLE).min(self.enough);
+        let little = self.little();
         self.total > 0 && self.free < if was_short { little + little / 2 } else { little }
     }
 }
@@ -43,13 +47,7 @@ pub fn look(state_dir: &Path, before: &Pressures) -> Pressures {
             found.entry(pressure).or_insert_with(|| say(stock.free));
         }
     };
-    if let Ok(disk) = rustix::fs::statvfs(state_dir) {
-        let space = Stock {
-            free: disk.f_bavail.saturating_mul(disk.f_frsize),
-            total: disk.f_blocks.saturating_mul(disk.f_frsize),
-            enough: DISK_BYTES_ENOUGH,
-        };
-        let inodes = Stock { free: disk.f_favail, total: disk.f_files, enough: INODES_ENOUGH };
+    if let Some((space, inodes)) = disk(state_dir) {
         check(Pressure::Disk, Some(space), |free| {
             format!("the disk of the node's state folder is full: {} MiB are left", free >> 20)
         });
@@ -60,6 +58,39 @@ pub fn look(state_dir: &Path, before: &Pressures) -> Pressures {
     check(Pressure::Memory, memory(), |free| format!("{} MiB of memory are left", free >> 20));
     check(Pressure::ProcessIds, process_ids(), |free| format!("{free} process ids are left"));
     found
+}
+
+/// What a disk under pressure lacks.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum DiskShortage {
+    /// Space.
+    Bytes {
+        /// Pressure begins when less than this is free.
+        threshold: u64,
+    },
+    /// Inodes only.
+    Inodes,
+}
+
+/// What the disk of `state_dir` lacks, by the same thresholds as the condition DiskPressure.
+#[must_use]
+pub fn disk_shortage(state_dir: &Path, was_short: bool) -> Option<DiskShortage> {
+    let (space, inodes) = disk(state_dir)?;
+    if space.is_short(was_short) {
+        return Some(DiskShortage::Bytes { threshold: space.little() });
+    }
+    inodes.is_short(was_short).then_some(DiskShortage::Inodes)
+}
+
+/// Space and inodes.
+fn disk(state_dir: &Path) -> Option<(Stock, Stock)> {
+    let disk = rustix::fs::statvfs(state_dir).ok()?;
+    let space = Stock {
+        free: disk.f_bavail.saturating_mul(disk.f_frsize),
+        total: disk.f_blocks.saturating_mul(disk.f_frsize),
+        enough: DISK_BYTES_ENOUGH,
+    };
+    Some((space, Stock { free: disk.f_favail, total: disk.f_files, enough: INODES_ENOUGH }))
 }
 
 fn memory() -> Option<Stock> {

@@ -7,6 +7,7 @@ mod files;
 mod host_path;
 mod memory;
 mod removal;
+mod store;
 mod usage;
 
 use std::{
@@ -24,9 +25,10 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
 pub use files::{File, Files};
 pub use host_path::Kind;
+pub use store::{ClaimStore, Entry, Record, uid_of as claim_uid};
 pub use usage::Full;
 
-pub(crate) use removal::open_up;
+pub(crate) use removal::{open_up, remove_contents};
 
 use memory::Memory;
 
@@ -88,6 +90,9 @@ pub enum Error {
         "the pod that had this name before still runs here with these files: this one starts when that has ended"
     )]
     Held,
+    /// The claim's directory was removed after it was looked for.
+    #[error("the directory of its claim is missing")]
+    Missing,
     /// Files cannot be given to a group.
     #[error(
         "securityContext.fsGroup needs an agent that is root: run it as root, or leave fsGroup out"
@@ -105,7 +110,7 @@ pub struct Volumes(Arc<Places>);
 #[derive(Debug)]
 struct Places {
     disk: PathBuf,
-    claims: PathBuf,
+    claims: ClaimStore,
     memory: Memory,
     id: String,
 }
@@ -115,7 +120,7 @@ impl Volumes {
     /// pods are in a folder beside `disk`.
     #[must_use]
     pub fn new(disk: PathBuf, id: &str) -> Self {
-        let claims = disk.with_file_name(CLAIMS);
+        let claims = ClaimStore::new(disk.with_file_name(CLAIMS));
         Self(Arc::new(Places { disk, claims, memory: Memory::new(id), id: id.to_owned() }))
     }
 
@@ -135,12 +140,13 @@ impl Volumes {
     ) -> Result<PathBuf, Error> {
         match content {
             Content::Claimed { claim, holder, .. } => {
-                let folder = self.0.claims.join(claim.as_str());
-                create_private_directory(&self.0.claims)?;
+                let folder = self.0.claims.directory(claim);
+                if !folder.is_dir() {
+                    return Err(Error::Missing);
+                }
                 if !claimed::hold(&folder, pod, holder)? {
                     return Err(Error::Held);
                 }
-                claimed::make(&folder)?;
                 if let Some(group) = group {
                     claimed::share(&folder, group).map_err(not_given)?;
                 }
@@ -151,7 +157,7 @@ impl Volumes {
                 Ok(path.clone())
             }
             Content::Empty { medium, bytes_max } => {
-                let folder = self.folder(pod, name, *medium)?;
+                let folder = self.place(pod, name, *medium)?;
                 empty::make(&folder, *medium, *bytes_max)?;
                 if let Some(group) = group {
                     empty::share(&folder, group).map_err(not_given)?;
@@ -159,7 +165,8 @@ impl Volumes {
                 Ok(folder)
             }
             Content::Files { medium, files } => {
-                let folder = self.folder(pod, name, *medium)?;
+                let folder = self.place(pod, name, *medium)?;
+                create_private_directory(&folder)?;
                 files::put(&folder, files, group).map_err(match group {
                     Some(_) => not_given,
                     None => Error::Io,
@@ -185,38 +192,30 @@ impl Volumes {
     pub fn remove(&self, pod: &Uid) -> io::Result<()> {
         let mut places = self.roots().map(|root| root.join(pod.as_str()));
         places.try_for_each(|folder| removal::remove(&folder))?;
-        claimed::release(&self.0.claims, |other| other != pod)
+        claimed::release(self.0.claims.root(), |other| other != pod)
     }
 
-    /// Removes the files of a claim, which no pod has any more. Blocks.
-    pub fn remove_claim(&self, claim: &Uid) -> io::Result<()> {
-        claimed::remove(&self.0.claims.join(claim.as_str()))
-    }
-
-    /// Whether a pod has the files of a claim, also one that the registry does not know any more. Blocks.
-    pub fn is_held(&self, claim: &Uid) -> io::Result<bool> {
-        claimed::is_held(&self.0.claims.join(claim.as_str()))
+    /// The directories of claims.
+    #[must_use]
+    pub fn claims(&self) -> &ClaimStore {
+        &self.0.claims
     }
 
     /// What the files of a claim take on the disk. Blocks.
     #[must_use]
     pub fn bytes_of_claim(&self, claim: &Uid) -> u64 {
-        usage::bytes_below(&self.0.claims.join(claim.as_str())).unwrap_or(0)
+        usage::bytes_below(&self.0.claims.directory(claim)).unwrap_or(0)
     }
 
-    /// The claims of which there are files here. Blocks.
-    pub fn claims(&self) -> io::Result<BTreeSet<Uid>> {
-        let names = removal::entries(&self.0.claims)?;
-        Ok(names
-            .into_iter()
-            .filter(|name| !name.contains('.'))
-            .map(|name| Uid::from(&*name))
-            .collect())
+    /// What the volumes that go with the pod take on the disk. Blocks.
+    #[must_use]
+    pub fn bytes_of_pod(&self, pod: &Uid) -> u64 {
+        usage::bytes_below(&self.0.disk.join(pod.as_str())).unwrap_or(0)
     }
 
     /// Removes the volumes of all pods but these, which went while there was no agent. Blocks.
     pub fn sweep(&self, here: &BTreeSet<Uid>) -> io::Result<()> {
-        claimed::release(&self.0.claims, |pod| here.contains(pod))?;
+        claimed::release(self.0.claims.root(), |pod| here.contains(pod))?;
         self.roots().try_for_each(|root| {
             for uid in removal::entries(&root)? {
                 if !here.contains(&Uid::from(&*uid)) {
@@ -253,12 +252,13 @@ impl Volumes {
         Some(root?.join(pod.as_str()).join(name))
     }
 
-    fn folder(&self, pod: &Uid, name: &str, medium: Medium) -> io::Result<PathBuf> {
+    /// The volume's path, with the directories above it created.
+    fn place(&self, pod: &Uid, name: &str, medium: Medium) -> io::Result<PathBuf> {
         if medium == Medium::Memory {
             self.0.memory.open()?;
         }
         let folder = self.path(pod, name, medium).ok_or(io::ErrorKind::NotFound)?;
-        create_private_directory(&folder)?;
+        folder.parent().map_or(Ok(()), create_private_directory)?;
         Ok(folder)
     }
 }

@@ -22,7 +22,7 @@ use boss_client::{
 use boss_node::{
     agent::{
         accounts::{self, Accounts, Place},
-        engine::{Engine, Parts},
+        engine::{Engine, Evictor, Parts},
         events::Events,
         intent,
         providers::Providers,
@@ -46,6 +46,7 @@ struct World {
     runtime: Arc<FakeRuntime>,
     reporter: Reporter,
     items: mpsc::Sender<Item>,
+    evictor: Evictor,
     tasks: Tasks,
 }
 
@@ -78,6 +79,7 @@ impl World {
             client: client.clone(),
             accounts: accounts.clone(),
             volumes: Volumes::new("/nowhere".into(), "test"),
+            trash_retention: Duration::ZERO,
             node: node.clone(),
             host_ip: String::new(),
             clock: clock.clone(),
@@ -99,9 +101,10 @@ impl World {
             tasks: tasks.clone(),
         });
         engine.adopt().await.unwrap();
+        let evictor = engine.evictor();
         let (items, queue) = mpsc::channel(16);
         tasks.spawn("engine", OnExit::Log, async move { engine.run(queue).await.unwrap() });
-        Self { runtime, reporter, items, tasks }
+        Self { runtime, reporter, items, evictor, tasks }
     }
 
     async fn with_pods(pods: &[v1::Pod]) -> Self {
@@ -449,6 +452,43 @@ async fn a_deleted_pod_that_a_finalizer_holds_shows_no_process_any_more() {
     world.tell(EventKind::Modified, &held).await;
     let status = world.status_when("a", |status| status.sandbox_state == "Removed").await;
     assert!(status.container_statuses.iter().all(|container| container.pid == 0), "{status:?}");
+}
+
+#[tokio::test]
+async fn under_disk_pressure_pods_beyond_their_request_are_evicted_by_priority_and_then_by_excess()
+{
+    // With priority, and request and usage in MiB.
+    let all = [
+        ("within", -5, 900, 800),
+        ("tiny", -5, 0, 1),
+        ("low", -1, 0, 10),
+        ("greedy", 0, 10, 110),
+        ("large", 0, 500, 550),
+        ("high", 7, 0, 999),
+        ("critical", 2_000_000_000, 0, 999),
+    ];
+    let pods = all.map(|(name, priority, request, _)| {
+        let mut pod = always(pod(name, &["sleep"]));
+        let requests = v1::ResourceList { disk: format!("{request}Mi"), ..Default::default() };
+        let spec = pod.spec.as_mut().unwrap();
+        spec.resources = Some(v1::Resources { requests: Some(requests), limits: None });
+        spec.priority = Some(priority);
+        pod
+    });
+    let world = World::with_pods(&pods).await;
+    let mut usage = std::collections::BTreeMap::new();
+    for (name, _, _, used) in all {
+        world.status_when(name, |status| status.phase == "Running").await;
+        usage.insert(Uid::from(name), used << 20);
+    }
+    let mut evicted = Vec::new();
+    while let Some(uid) = world.evictor.evict(usage.clone(), 2 << 20).await {
+        let status = world.status_when(uid.as_str(), |status| status.phase == "Failed").await;
+        assert_eq!(status.reason, "Evicted");
+        usage.remove(&uid);
+        evicted.push(uid.to_string());
+    }
+    assert_eq!(evicted, ["low", "greedy", "large", "high"]);
 }
 
 #[tokio::test]

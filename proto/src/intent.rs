@@ -308,6 +308,8 @@ words! {
         InsufficientResources = "InsufficientResources",
         /// Its files took more of the disk than it may have.
         DiskLimitExceeded = "DiskLimitExceeded",
+        /// The node was under disk pressure, and the pod used more than it requested.
+        Evicted = "Evicted",
         /// It was not over when the time was that it was given.
         DeadlineExceeded = "DeadlineExceeded",
         /// The host forbids it.

@@ -3,6 +3,7 @@
 
 pub mod annotations;
 pub mod audit;
+pub mod claims;
 pub mod defaults;
 pub mod disk_speed;
 pub mod encoded;

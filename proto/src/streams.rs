@@ -104,3 +104,14 @@ impl Purpose for Images {
     type ToNode = v1::ImportImagesRequest;
     type FromNode = v1::ImagesAnswer;
 }
+
+/// The volumes of the node that no claim uses.
+#[derive(Debug)]
+pub struct Volumes;
+
+impl Purpose for Volumes {
+    const NAME: &'static str = "volumes";
+    type Request = v1::VolumesStart;
+    type ToNode = ();
+    type FromNode = v1::VolumesAnswer;
+}

@@ -234,6 +234,7 @@ impl Case<'_> {
         self.renew_lease(&mut object)?;
         self.check_event(None, &mut object, &mut report);
         self.fill_service(key, None, &mut object, &mut report);
+        self.fill_claim(None, &mut object, &mut report);
         validate::new_object(None, &object, &mut report);
         validate::times(None, &object, self.now_s(), &mut report);
         limits.check(&object, &mut report);
@@ -300,6 +301,7 @@ impl Case<'_> {
         self.check_lease_end(key, old, &object)?;
         self.check_event(old, &mut object, &mut report);
         self.fill_service(key, old, &mut object, &mut report);
+        self.fill_claim(old, &mut object, &mut report);
         validate::new_object(old, &object, &mut report);
         validate::times(old, &object, self.now_s(), &mut report);
         // A pod that was created before its range stays as it is.
@@ -358,6 +360,7 @@ impl Case<'_> {
             node_restriction::update_status(self.identity, key, &stored.object)?;
             self.check_phase(&stored.object, &mut object, &mut report);
             self.date_conditions(&stored.object, &mut object);
+            self.keep_claim_status(&stored.object, &mut object);
         }
         report.finish()?;
         self.check_size(&object, stored.map(|stored| &**stored))?;

@@ -12,6 +12,7 @@ mod rights;
 mod session;
 mod streams;
 mod table;
+mod volumes;
 
 use std::{
     collections::HashMap,
@@ -27,7 +28,9 @@ use boss_proto::ids::{ClusterId, NodeName, ServerId};
 use boss_raft::Handle;
 use tokio::sync::{Notify, mpsc};
 
-pub use self::{images::ImagesService, pods::PodsService, session::NodeSessionsService};
+pub use self::{
+    images::ImagesService, pods::PodsService, session::NodeSessionsService, volumes::VolumesService,
+};
 use self::{
     liveness::{Liveness, Verdict},
     relay::Signal,
@@ -119,6 +122,12 @@ impl Sessions {
     #[must_use]
     pub fn images(self: &Arc<Self>, reads: Reads) -> ImagesService {
         ImagesService::new(Arc::clone(self), reads)
+    }
+
+    /// `boss.v1.Volumes`.
+    #[must_use]
+    pub fn volumes(self: &Arc<Self>, reads: Reads) -> VolumesService {
+        VolumesService::new(Arc::clone(self), reads)
     }
 
     /// What the leader may say about each of these nodes now.

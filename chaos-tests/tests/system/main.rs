@@ -55,6 +55,7 @@ mod signing_keys;
 mod speaking;
 mod streams;
 mod teams;
+mod volume_trash;
 mod volumes;
 
 mod bossctl;

@@ -292,7 +292,7 @@ fn familiar(name: &str) -> &str {
 }
 
 /// For people, who need no last digit.
-fn size(quantity: &str) -> String {
+pub(super) fn size(quantity: &str) -> String {
     let bytes = quantity.parse::<Bytes>().unwrap_or_default().0;
     match bytes {
         0..1_000_000 => format!("{} kB", bytes.div_ceil(1_000)),

@@ -30,7 +30,8 @@ pub fn describe(object: &v1::Object, events: &[v1::Event], now: u64) -> String {
         }
         Some(Body::PersistentVolumeClaim(it)) => {
             let status = it.status.clone().unwrap_or_default();
-            page.line("Status", &status.phase);
+            page.line("Status", super::service::claim_phase(it));
+            page.line("Reclaim", super::service::claim_reclaim(it));
             page.line("Files on node", &status.node_name);
             page.line("Capacity", &status.capacity.unwrap_or_default().storage);
         }

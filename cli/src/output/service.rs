@@ -1,6 +1,9 @@
 //! Services, claims for volumes, priority classes, and what is only stored, as rows.
 
-use boss_proto::v1;
+use boss_proto::{
+    claims::{self, Reclaim},
+    v1,
+};
 
 use super::namespace::name_and_age;
 
@@ -8,7 +11,8 @@ type Headers = (&'static [&'static str], &'static [&'static str]);
 
 pub(super) const SERVICE: Headers =
     (&["NAME", "TYPE", "CLUSTER-IP", "PORT(S)", "PODS", "AGE"], &["SELECTOR"]);
-pub(super) const CLAIM: Headers = (&["NAME", "STATUS", "NODE", "CAPACITY", "AGE"], &[]);
+pub(super) const CLAIM: Headers =
+    (&["NAME", "STATUS", "NODE", "CAPACITY", "AGE"], &["STORAGECLASS", "RECLAIM"]);
 pub(super) const PRIORITY_CLASS: Headers = (&["NAME", "VALUE", "GLOBAL-DEFAULT", "AGE"], &[]);
 pub(super) const DISRUPTION_BUDGET: Headers =
     (&["NAME", "MIN AVAILABLE", "MAX UNAVAILABLE", "ALLOWED DISRUPTIONS", "AGE"], &[]);
@@ -38,13 +42,34 @@ fn port(port: &v1::ServicePort) -> String {
     format!("{}{node_port}/{protocol}", port.port)
 }
 
-pub(super) fn claim(claim: &v1::PersistentVolumeClaim, now: u64) -> Vec<String> {
+pub(super) fn claim(claim: &v1::PersistentVolumeClaim, wide: bool, now: u64) -> Vec<String> {
     let [name, created] = name_and_age(claim.metadata.as_ref(), now);
     let status = claim.status.clone().unwrap_or_default();
     let asked = claim.spec.as_ref().and_then(|spec| spec.resources.as_ref()?.requests.clone());
     let capacity = status.capacity.or(asked).unwrap_or_default().storage;
-    let phase = if status.phase.is_empty() { "Pending".to_owned() } else { status.phase };
-    vec![name, phase, status.node_name, capacity, created]
+    let mut cells = vec![name, claim_phase(claim).to_owned(), status.node_name, capacity, created];
+    if wide {
+        let class = claim.spec.as_ref().map(|spec| spec.storage_class_name.clone());
+        cells.extend([class.unwrap_or_default(), claim_reclaim(claim).to_owned()]);
+    }
+    cells
+}
+
+pub(super) fn claim_phase(claim: &v1::PersistentVolumeClaim) -> &str {
+    if claim.metadata.as_ref().is_some_and(|metadata| metadata.deletion_timestamp.is_some()) {
+        return "Terminating";
+    }
+    let phase = claim.status.as_ref().map(|status| status.phase.as_str());
+    phase.filter(|phase| !phase.is_empty()).unwrap_or("Pending")
+}
+
+/// What becomes of the files when the claim is deleted.
+pub(super) fn claim_reclaim(claim: &v1::PersistentVolumeClaim) -> &'static str {
+    match claims::policy(claim) {
+        Reclaim::Retain => "Retain",
+        Reclaim::Trash => "Trash",
+        Reclaim::Erase => "Erase",
+    }
 }
 
 pub(super) fn priority_class(class: &v1::PriorityClass, now: u64) -> Vec<String> {

@@ -4,6 +4,7 @@
 mod adoption;
 mod containers;
 mod effects;
+mod eviction;
 
 use std::{
     collections::BTreeMap,
@@ -30,6 +31,7 @@ use boss_proto::{
 use boss_sandbox::lifecycle::{Event, Phase};
 use tokio::sync::mpsc;
 
+pub use self::eviction::Evictor;
 use crate::{
     agent::{
         accounts::Accounts,
@@ -93,6 +95,8 @@ pub struct Engine {
     news: mpsc::Receiver<Message>,
     sandbox_tasks: SandboxTasks,
     running: Arc<AtomicU32>,
+    evictor: Evictor,
+    evictions: mpsc::Receiver<eviction::Request>,
     /// What pods were kept from.
     refusals: mpsc::Receiver<Warning>,
 }
@@ -116,8 +120,11 @@ impl Engine {
             tasks: parts.tasks.clone(),
             news: sender,
         });
+        let (evictor, evictions) = mpsc::channel(1);
         Self {
             parts,
+            evictor: Evictor(evictor),
+            evictions,
             wanted: BTreeMap::new(),
             pods: BTreeMap::new(),
             list: List::Incomplete,
@@ -147,6 +154,7 @@ impl Engine {
             tokio::select! {
                 () = token.cancelled() => return Ok(()),
                 Some(item) = items.recv() => self.handle_item(item),
+                Some(request) = self.evictions.recv() => self.handle_eviction(request),
                 Some(message) = self.news.recv() => self.handle_news(message)?,
                 Some(Warning { pod, reason, message }) = self.refusals.recv() => {
                     self.emit(&pod, Severity::Warning, reason, message);
@@ -376,7 +384,9 @@ impl Engine {
                 self.emit(&uid, Severity::Warning, "FailedPreStopHook", why);
             }
             Progress::NotStarted(error @ runtime::Error::Broken(_)) => return Err(error),
-            Progress::VolumeFull(full) => self.end_for_room(&uid, full.to_string()),
+            Progress::VolumeFull(full) => {
+                self.end_for_room(&uid, Reason::DiskLimitExceeded, full.to_string())
+            }
             Progress::TooOld => self.end_for_age(&uid),
             Progress::VanishConfirmed if !self.wanted.contains_key(&uid) => {
                 tracing::info!(pod = %uid, "the pod is gone from the registry: stopping what is left of it");

@@ -32,6 +32,7 @@ use super::{
         self, Parts, Streams, from_node,
         in_session::{self, Windows},
     },
+    volume_claims::NodeClaims,
 };
 use crate::artifacts::Images;
 
@@ -63,6 +64,8 @@ pub struct Sessions {
     pub board: SandboxIndex,
     /// The store of images.
     pub images: Images,
+    /// The node's claims; a simulated node has none.
+    pub claims: Option<NodeClaims>,
     /// Time.
     pub clock: Arc<dyn Clock>,
     /// Owner of the streams of pods.
@@ -170,6 +173,7 @@ impl<'a> Open<'a> {
             parts: Parts {
                 index: sessions.board.clone(),
                 images: sessions.images.clone(),
+                claims: sessions.claims.clone(),
                 tasks: sessions.tasks.clone(),
             },
             outbound: outbound.clone(),

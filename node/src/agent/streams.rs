@@ -9,7 +9,9 @@ use std::collections::BTreeMap;
 use boss_base::tasks::{OnExit, Tasks};
 use boss_proto::{
     ids::Uid,
-    streams::{Attach, Copy, Exec, ExecWithOptions, Images, Logs, PortForward, Purpose, Usage},
+    streams::{
+        Attach, Copy, Exec, ExecWithOptions, Images, Logs, PortForward, Purpose, Usage, Volumes,
+    },
     v1::{self, from_node::Body as Out},
 };
 use futures_util::{FutureExt, future::BoxFuture};
@@ -29,11 +31,12 @@ use super::{
     sandbox_index::{Progress, SandboxIndex},
     stream_ends::Ends,
     usage_stream::UsageStream,
+    volume_claims::NodeClaims,
 };
 use crate::artifacts;
 
 /// What this agent can do in a stream.
-const PURPOSES: [&str; 8] = [
+const PURPOSES: [&str; 9] = [
     Exec::NAME,
     ExecWithOptions::NAME,
     Logs::NAME,
@@ -42,6 +45,7 @@ const PURPOSES: [&str; 8] = [
     Images::NAME,
     Attach::NAME,
     Usage::NAME,
+    Volumes::NAME,
 ];
 /// Streams at once; each holds some messages in memory.
 const STREAMS_MAX: usize = 128;
@@ -63,6 +67,8 @@ pub(super) struct Parts {
     pub(super) index: SandboxIndex,
     /// The store of images.
     pub(super) images: artifacts::Images,
+    /// The node's claims; a simulated node has none.
+    pub(super) claims: Option<NodeClaims>,
     /// Owner of what goes on beside a stream.
     pub(super) tasks: Tasks,
 }
@@ -70,7 +76,7 @@ pub(super) struct Parts {
 /// Starts what the stream is for.
 fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, String> {
     let v1::StreamStart { purpose, pod_uid, request } = start;
-    let Parts { index, images, tasks } = parts.clone();
+    let Parts { index, images, claims, tasks } = parts.clone();
     match &*purpose {
         Logs::NAME => {
             let request = read(request)?;
@@ -110,6 +116,10 @@ fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Stri
             let request = read(request)?;
             Ok(UsageStream { request, index, output: ends.output() }.run().boxed())
         }
+        Volumes::NAME => match claims {
+            Some(claims) => Ok(claims.serve(read(request)?, ends.output()).boxed()),
+            None => Ok(std::future::ready(Ok(())).boxed()),
+        },
         other => Err(format!("this agent does not know {other:?}; it is older than the servers")),
     }
 }

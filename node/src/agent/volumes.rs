@@ -19,6 +19,7 @@ use boss_base::{
 };
 use boss_client::{ACCOUNT_FOLDER_VARIABLE, Client};
 use boss_proto::{
+    annotations::POPULATE_VOLUMES,
     ids::{NodeName, Uid},
     references,
     v1::{self, ServiceAccountTokenProjection},
@@ -32,7 +33,7 @@ use crate::{
         accounts::Accounts,
         intent::{Node, container_of, containers},
         objects::{self, Found},
-        volume_claims,
+        volume_claims::{self, NodeClaims},
     },
     volumes::{self, Content, File, Files, Full, Medium, Volumes},
 };
@@ -60,6 +61,8 @@ pub struct Settings {
     pub accounts: Accounts,
     /// Where volumes are.
     pub volumes: Volumes,
+    /// How long the files of deleted claims stay in the trash.
+    pub trash_retention: Duration,
     /// This node.
     pub node: NodeName,
     /// Its address.
@@ -77,6 +80,7 @@ pub struct PodVolumes(Arc<Shared>);
 struct Shared {
     settings: Settings,
     tokens: Tokens,
+    claims: NodeClaims,
     held: Mutex<BTreeMap<Uid, Held>>,
 }
 
@@ -98,12 +102,25 @@ impl PodVolumes {
         let tokens = Tokens::new(settings.client.clone(), Arc::clone(&settings.clock));
         let tasks = settings.tasks.clone();
         let token = tasks.token();
-        let volumes = Self(Arc::new(Shared { settings, tokens, held: Mutex::default() }));
+        let claims = NodeClaims {
+            client: settings.client.clone(),
+            node: settings.node.clone(),
+            volumes: settings.volumes.clone(),
+            trash_retention: settings.trash_retention,
+            clock: Arc::clone(&settings.clock),
+            tasks: tasks.clone(),
+        };
+        let volumes = Self(Arc::new(Shared { settings, tokens, claims, held: Mutex::default() }));
         let keeper = volumes.clone();
         tasks.spawn("volumes", OnExit::Log, async move {
             token.run_until_cancelled(keeper.keep_fresh()).await;
         });
         volumes
+    }
+
+    /// The claims of this node.
+    pub(super) fn claims(&self) -> &NodeClaims {
+        &self.0.claims
     }
 
     /// What the pod's volumes are to hold now, or what is missing.
@@ -113,8 +130,8 @@ impl PodVolumes {
             let token = self.0.tokens.get(pod, wanted).await?;
             tokens.push((wanted.clone(), token));
         }
-        let Settings { client, node, host_ip, volumes, .. } = &self.0.settings;
-        let claims = volume_claims::read(client, pod, volumes.id()).await?;
+        let Settings { node, host_ip, .. } = &self.0.settings;
+        let claims = self.0.claims.of_pod(pod).await.map_err(|error| error.to_string())?;
         let node = Node { name: node.as_str(), address: host_ip };
         let sources = contents::Sources { pod, node, found, tokens: &tokens, claims: &claims };
         let mut contents = contents::of_pod(&sources)?;
@@ -148,6 +165,9 @@ impl PodVolumes {
             Some(container) => mounts::of_container(container, &placed, &variables)?,
             None => Vec::new(),
         };
+        if populates(pod) {
+            mounts::populate(&mut mounts, &placed);
+        }
         // What the container itself mounts at these places counts.
         let unasked = |name: &str, place: &str| {
             let volume = placed.iter().find(|volume| volume.name == name)?;
@@ -354,6 +374,11 @@ fn speaks(pod: &v1::Pod) -> bool {
     pod.spec.as_ref().is_some_and(|spec| {
         !spec.service_account_name.is_empty() && spec.automount_service_account_token != Some(false)
     })
+}
+
+fn populates(pod: &v1::Pod) -> bool {
+    let value = pod.metadata.as_ref().and_then(|it| it.annotations.get(POPULATE_VOLUMES));
+    value.is_some_and(|value| value == "true")
 }
 
 /// Only root can mount a file system for it, without which nothing would bound it.

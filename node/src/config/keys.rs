@@ -48,6 +48,10 @@ pub const KEYS: &[(&str, &str)] = &[
         "network.addresses",
         "their addresses, like `10.1.0.0/20`; without it the cluster gives the node a part of 10.208.0.0/12",
     ),
+    (
+        "volumes.trash_retention",
+        "how long the files of deleted claims stay in the trash, like `12h` or `7d`; default `24h`",
+    ),
     ("log.format", "`text` (default) or `json`"),
 ];
 
@@ -56,8 +60,12 @@ mod tests {
     use super::*;
 
     /// What reads the file.
-    const READERS: [&str; 3] =
-        [include_str!("../config.rs"), include_str!("images.rs"), include_str!("network.rs")];
+    const READERS: [&str; 4] = [
+        include_str!("../config.rs"),
+        include_str!("images.rs"),
+        include_str!("network.rs"),
+        include_str!("volumes.rs"),
+    ];
 
     #[test]
     fn every_key_that_is_read_is_explained_and_no_other_one() {

@@ -77,6 +77,7 @@ impl Pretended {
                 running: self.running.clone(),
                 board: SandboxIndex::default(),
                 images: self.common.images.clone(),
+                claims: None,
                 clock: self.common.clock.clone(),
                 tasks: self.common.tasks.clone(),
             };

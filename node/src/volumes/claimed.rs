@@ -26,7 +26,7 @@ const GROUP_INHERITED: u32 = 0o2000;
 /// The group may do with files what their owner may, as far as that is reading and writing.
 const GROUP_WRITES: u32 = 0o060;
 const GROUP_ENTERS: u32 = 0o070;
-/// Removed or made in part; no name of a claim's folder.
+/// Made in part; no name of a claim's folder.
 const HALF: &str = "half";
 /// Beside the folder: a file for each pod that has it, called by the pod's uid, with its name.
 const PODS: &str = "pods";
@@ -72,17 +72,6 @@ pub(super) fn release(claims: &Path, stays: impl Fn(&Uid) -> bool) -> io::Result
         let _ = fs::remove_dir(pods);
     }
     Ok(())
-}
-
-/// Removes the folder with all that is in it: none of it, or all, is found afterwards under its name.
-pub(super) fn remove(folder: &Path) -> io::Result<()> {
-    let half = folder.with_extension(HALF);
-    removal::remove(&half)?;
-    match fs::rename(folder, &half) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        renamed => renamed?,
-    }
-    removal::remove(&half)
 }
 
 /// Lets a group have all that is in the folder. Looks at all of it only when the folder itself is not the group's yet.

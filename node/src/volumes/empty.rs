@@ -12,22 +12,20 @@ use rustix::{
     mount::{MountFlags, mount},
 };
 
-use super::{Medium, give_to};
+use super::{Medium, claimed, give_to};
 
 /// Whoever the containers are, they may write.
 const OPEN_TO_ALL: u32 = 0o777;
 /// What is made in the folder is its group's.
 const GROUP_INHERITED: u32 = 0o2000;
 
-/// Makes the folder usable once; it keeps what is in it.
+/// Creates the directory once. It keeps its files, and the owner and mode that an image or a program has given it.
 pub(super) fn make(folder: &Path, medium: Medium, bytes_max: Option<u64>) -> io::Result<()> {
+    claimed::make(folder)?;
     if medium == Medium::Memory && !is_mounted(folder)? {
         mount_memory(folder, bytes_max)?;
     }
-    if fs::metadata(folder)?.permissions().mode() & OPEN_TO_ALL == OPEN_TO_ALL {
-        return Ok(());
-    }
-    fs::set_permissions(folder, Permissions::from_mode(OPEN_TO_ALL))
+    Ok(())
 }
 
 /// Lets a group have all that is made in the folder.

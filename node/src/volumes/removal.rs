@@ -28,6 +28,11 @@ pub(super) fn remove(path: &Path) -> io::Result<()> {
     }
 }
 
+/// Empties a directory, which stays.
+pub(crate) fn remove_contents(directory: &Path) -> io::Result<()> {
+    fs::read_dir(directory)?.try_for_each(|entry| remove(&entry?.path()))
+}
+
 /// The names in a folder; none if it is not there.
 pub(super) fn entries(folder: &Path) -> io::Result<Vec<String>> {
     let entries = match fs::read_dir(folder) {

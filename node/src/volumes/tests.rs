@@ -6,6 +6,7 @@ use std::{
     path::Path,
 };
 
+use boss_proto::v1::{ObjectMeta, PersistentVolumeClaim};
 use bytes::Bytes;
 
 use super::*;
@@ -25,6 +26,9 @@ fn world() -> World {
     let dir = tempfile::tempdir().unwrap();
     let id = dir.path().file_name().unwrap().to_string_lossy().into_owned();
     let volumes = Volumes::new(dir.path().join("volumes"), &id);
+    let metadata = Some(ObjectMeta { uid: "c1".to_owned(), ..ObjectMeta::default() });
+    let claim = PersistentVolumeClaim { metadata, ..PersistentVolumeClaim::default() };
+    volumes.claims().provision(&claim, true).unwrap();
     World { dir, volumes }
 }
 
@@ -201,14 +205,21 @@ fn files_of_a_claim_outlive_pods_and_agents_and_keep_the_modes_that_programs_gav
     next.sweep(&BTreeSet::new()).unwrap();
     assert_eq!(next.put(&Uid::from("u2"), "other", &content, None).unwrap(), folder);
     assert_eq!((text(&folder, "kept"), mode(&folder)), ("kept".to_owned(), 0o700));
-    assert_eq!(next.claims().unwrap(), [claim.clone()].into());
 
-    assert!(next.is_held(&claim).unwrap());
+    assert!(next.claims().is_held(&claim).unwrap());
     next.remove(&Uid::from("u2")).unwrap();
-    assert!(!next.is_held(&claim).unwrap());
-    next.remove_claim(&claim).unwrap();
-    next.remove_claim(&claim).unwrap();
-    assert!(!folder.exists() && next.claims().unwrap().is_empty());
+    assert!(!next.claims().is_held(&claim).unwrap());
+    next.claims().purge(&claim).unwrap();
+    assert!(matches!(next.put(&Uid::from("u3"), "data", &content, None), Err(Error::Missing)));
+}
+
+#[test]
+fn an_empty_dir_keeps_the_mode_that_it_was_given_when_its_container_restarts() {
+    let world = world();
+    let content = Content::Empty { medium: Medium::Disk, bytes_max: None };
+    let put = || world.volumes.put(&Uid::from("u"), "data", &content, None).unwrap();
+    fs::set_permissions(put(), fs::Permissions::from_mode(0o700)).unwrap();
+    assert_eq!(fs::metadata(put()).unwrap().mode() & 0o7777, 0o700);
 }
 
 #[test]

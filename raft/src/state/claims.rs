@@ -1,14 +1,32 @@
-//! How claims for volumes stand towards pods, in the registry as it is. What that means for a node is `feasible`'s.
+//! How claims for volumes stand towards pods and storage classes, in the registry as it is. What that means for a node is `feasible`'s.
 
 use std::sync::Arc;
 
-use boss_proto::{ids::NodeName, intent::PodPhase, key::Key, kind::Kind, references};
+use boss_proto::{
+    claims::RETAIN,
+    ids::NodeName,
+    intent::PodPhase,
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    references,
+    v1::{PersistentVolumeClaim, StorageClass},
+};
 
 use super::{
     feasible::claims::{Claim, Standing},
     record::Record,
     registry::Registry,
+    version::RECLAIMS,
 };
+
+/// Either one marks the default StorageClass.
+const DEFAULT_CLASS: [&str; 2] = [
+    "storageclass.kubernetes.io/is-default-class",
+    "storageclass.beta.kubernetes.io/is-default-class",
+];
+/// Older charts name a claim's class with this annotation. It outranks the field, as in Kubernetes.
+const CLASS_ANNOTATION: &str = "volume.beta.kubernetes.io/storage-class";
 
 impl Registry {
     /// The claims that the pod names, each with how it stands towards this pod.
@@ -41,6 +59,46 @@ impl Registry {
                     !PodPhase::of(pod).is_terminal() && pod.spec.as_ref().is_some_and(has)
                 })
         })
+    }
+
+    /// The default StorageClass; of several, the newest.
+    #[must_use]
+    pub fn default_storage_class(&self) -> Option<&Arc<Record>> {
+        let is_default = |class: &&Arc<Record>| {
+            let annotations = &class.metadata().annotations;
+            DEFAULT_CLASS.iter().any(|key| annotations.get(*key).is_some_and(|it| it == "true"))
+        };
+        let created = |class: &&Arc<Record>| {
+            class.metadata().creation_timestamp.map(|time| (time.seconds, time.nanos))
+        };
+        self.list(Kind::StorageClass, None).filter(is_default).max_by_key(created)
+    }
+
+    /// Copies into the claim's status what must outlast its StorageClass and its namespace. `Retain` is never taken back.
+    pub fn complete_claim_status(&self, claim: &mut PersistentVolumeClaim) {
+        if self.apply_version() < RECLAIMS {
+            return;
+        }
+        let is_retained = self.class_of(claim).is_some_and(|class| class.reclaim_policy == RETAIN);
+        let namespace = claim.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
+        let namespace = self.get(&Key::cluster(Kind::Namespace, namespace));
+        let status = claim.status.get_or_insert_default();
+        if is_retained {
+            RETAIN.clone_into(&mut status.reclaim_policy);
+        }
+        if let Some(namespace) = namespace {
+            status.namespace_uid.clone_from(&namespace.metadata().uid);
+        }
+    }
+
+    fn class_of(&self, claim: &PersistentVolumeClaim) -> Option<&StorageClass> {
+        let annotated = claim.metadata.as_ref().and_then(|it| it.annotations.get(CLASS_ANNOTATION));
+        let named = annotated.or(claim.spec.as_ref().map(|spec| &spec.storage_class_name));
+        let record = match named.filter(|name| !name.is_empty()) {
+            Some(name) => self.get(&Key::cluster(Kind::StorageClass, &**name)),
+            None => self.default_storage_class(),
+        };
+        StorageClass::from_object(&record?.object)
     }
 
     /// A claim by its name.

@@ -54,6 +54,10 @@ pub(super) const IMMUTABLE_CONFIG_MAPS: ApplyVersion = DISRUPTION_BUDGETS;
 /// Since this version the status of a pod has its quality of service class.
 pub(super) const QOS_CLASSES: ApplyVersion = DISRUPTION_BUDGETS;
 
+/// Since this version the status of a claim has its reclaim policy and the uid of its namespace, says whether its directory is still
+/// to be created, and a new claim can be bound for a restore.
+pub(super) const RECLAIMS: ApplyVersion = DISRUPTION_BUDGETS;
+
 /// By which rules commands are applied. Never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);

@@ -51,7 +51,7 @@ pub(super) fn update(
     }
 }
 
-/// An agent reports on its own node and on the pods that are bound to it.
+/// An agent reports on its own node and on the pods and claims that are bound to it.
 pub(super) fn update_status(
     identity: &Identity,
     key: &Key,
@@ -61,6 +61,11 @@ pub(super) fn update_status(
     match &stored.body {
         Some(Body::Node(_)) => check_own_node(node, key),
         Some(Body::Pod(pod)) => check_own_pod(node, pod),
+        Some(Body::PersistentVolumeClaim(claim))
+            if claim.status.as_ref().is_some_and(|status| status.node_name == node.as_str()) =>
+        {
+            Ok(())
+        }
         _ => Err(forbidden(node, format!("update the status of {}", key.kind.plural()))),
     }
 }

@@ -1,13 +1,17 @@
-//! What of a claim is not as elsewhere: files are on the disk of one node, whatever class of storage a manifest names. Its
-//! author is told.
+//! Admission of PersistentVolumeClaims: the default StorageClass, what an agent may write to the status, and warnings where a
+//! directory on one node differs from what a manifest expects.
 
 use boss_proto::{
+    claims::RESTORE_ON_NODE,
+    key::Key,
+    kind::Kind,
     policy::Outcome,
     raft::v1::PolicyResult,
     v1::{Object, PersistentVolumeClaim, PersistentVolumeClaimSpec, object::Body},
 };
+use boss_raft::ApplyVersion;
 
-use super::Case;
+use super::{Case, checks::Report};
 
 /// As no policy can be called.
 const TOLD_BY: &str = "system:volumes";
@@ -15,16 +19,56 @@ const TOLD_BY: &str = "system:volumes";
 const SHARED_MODES: [&str; 2] = ["ReadOnlyMany", "ReadWriteMany"];
 
 impl Case<'_> {
+    /// A new claim without a class gets the default one; a changed claim keeps the one that it has.
+    pub(super) fn fill_claim(
+        &self,
+        old: Option<&Object>,
+        object: &mut Object,
+        report: &mut Report,
+    ) {
+        let Some(Body::PersistentVolumeClaim(claim)) = &mut object.body else { return };
+        let is_restore =
+            claim.metadata.as_ref().is_some_and(|it| it.annotations.contains_key(RESTORE_ON_NODE));
+        if is_restore && self.view.apply_version() < ApplyVersion::WITH_DISRUPTION_BUDGETS {
+            let field = format!("metadata.annotations[{RESTORE_ON_NODE:?}]");
+            report.add(field, "is unknown to some servers", "upgrade all servers first");
+        }
+        let Some(spec) = claim.spec.as_mut().filter(|spec| spec.storage_class_name.is_empty())
+        else {
+            return;
+        };
+        let name = match old.map(|old| &old.body) {
+            Some(Some(Body::PersistentVolumeClaim(old))) => {
+                old.spec.as_ref().map(|spec| &spec.storage_class_name)
+            }
+            _ => self.view.default_storage_class().map(|class| &class.key.name),
+        };
+        spec.storage_class_name = name.cloned().unwrap_or_default();
+    }
+
+    /// An agent reports that it has created a claim's directory. The rest of the status stays as it is stored.
+    pub(super) fn keep_claim_status(&self, stored: &Object, object: &mut Object) {
+        if self.identity.node().is_some()
+            && let Some(Body::PersistentVolumeClaim(stored)) = &stored.body
+            && let Some(Body::PersistentVolumeClaim(claim)) = &mut object.body
+        {
+            claim.status.clone_from(&stored.status);
+            claim.status.get_or_insert_default().provisioning = false;
+        }
+    }
+
     /// For a new object: it is told once.
     pub(super) fn tell_of_claims(&self, object: &Object) {
         let specs = specs(object);
-        let classes = specs.iter().filter(|(_, spec)| !spec.storage_class_name.is_empty());
-        let classes: Vec<_> =
-            classes.map(|(field, _)| format!("{field}.storageClassName")).collect();
-        if !classes.is_empty() {
-            let verb = if classes.len() == 1 { "has" } else { "have" };
-            let names = classes.join(", ");
-            self.tell(format!("{names} {verb} no effect: files are on the disk of a node"));
+        for (field, spec) in &specs {
+            let name = &*spec.storage_class_name;
+            if !name.is_empty() && self.view.get(&Key::cluster(Kind::StorageClass, name)).is_none()
+            {
+                self.tell(format!(
+                    "{field}.storageClassName: there is no StorageClass {name}; until there is one with reclaimPolicy \
+                     Retain, the files are deleted with the claim"
+                ));
+            }
         }
         let is_shared = |spec: &PersistentVolumeClaimSpec| {
             spec.access_modes.iter().any(|mode| SHARED_MODES.contains(&&**mode))

@@ -115,6 +115,10 @@ const DOORS: &[(&str, Door)] = &[
     ("/boss.v1.Images/Pull", Door::Right { verb: "create", part: "images" }),
     ("/boss.v1.Images/Remove", Door::Right { verb: "delete", part: "images" }),
     ("/boss.v1.Images/Prune", Door::Right { verb: "delete", part: "images" }),
+    // On the claims of the namespace that the volume came from.
+    ("/boss.v1.Volumes/List", right("list")),
+    ("/boss.v1.Volumes/Restore", right("create")),
+    ("/boss.v1.Volumes/Purge", right("delete")),
     ("/grpc.health.v1.Health/Check", Door::Open),
     ("/grpc.health.v1.Health/Watch", Door::Open),
     ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Door::Identity),
@@ -189,7 +193,7 @@ pub enum Pace {
 }
 
 /// Methods that give somebody a credential or the whole registry, or do something of which the log knows nothing.
-const ALWAYS_KEPT: [&str; 13] = [
+const ALWAYS_KEPT: [&str; 15] = [
     "/boss.v1.Cluster/TransferLeader",
     "/boss.v1.Tokens/Create",
     "/boss.v1.Login/Exchange",
@@ -203,6 +207,8 @@ const ALWAYS_KEPT: [&str; 13] = [
     "/boss.v1.Images/Pull",
     "/boss.v1.Images/Remove",
     "/boss.v1.Images/Prune",
+    "/boss.v1.Volumes/Restore",
+    "/boss.v1.Volumes/Purge",
 ];
 
 /// Whether the audit keeps every answer of the method.
@@ -445,6 +451,7 @@ mod tests {
             "/boss.v1.NodeSessions/Answer",
             "/boss.v1.Pods/Logs",
             "/boss.v1.Images/List",
+            "/boss.v1.Volumes/List",
             "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
         ];
         for (method, door) in

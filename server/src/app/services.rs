@@ -18,6 +18,7 @@ use boss_proto::{
         images_server::ImagesServer, login_server::LoginServer, node_join_server::NodeJoinServer,
         node_sessions_server::NodeSessionsServer, placement_server::PlacementServer,
         pods_server::PodsServer, server_join_server::ServerJoinServer, tokens_server::TokensServer,
+        volumes_server::VolumesServer,
     },
 };
 use boss_raft::{Handle, PeerId, PeerService};
@@ -154,6 +155,10 @@ impl Services {
             )
             .add_service(
                 ImagesServer::new(self.sessions.images(self.reads.clone()))
+                    .max_decoding_message_size(REQUEST_BYTES_MAX),
+            )
+            .add_service(
+                VolumesServer::new(self.sessions.volumes(self.reads.clone()))
                     .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(HealthServer::new(HealthService::new(

@@ -9,7 +9,7 @@ use super::{Engine, is_deleting, is_held};
 use crate::agent::{events::Severity, intent::Refusal, status};
 
 /// For a pod that has more of the disk than it may: meanwhile it can write on.
-const DISK_GRACE_MAX: Duration = Duration::from_secs(5);
+pub(super) const DISK_GRACE_MAX: Duration = Duration::from_secs(5);
 
 impl Engine {
     pub(super) fn end_for_disk(&mut self, uid: &Uid, bytes: u64, bytes_max: u64) {
@@ -18,14 +18,14 @@ impl Engine {
             status::size(bytes),
             Bytes(bytes_max)
         );
-        self.end_for_room(uid, message);
+        self.end_for_room(uid, Reason::DiskLimitExceeded, message);
     }
 
     /// The pod has failed, whatever its restart policy: started again it would write on.
-    pub(super) fn end_for_room(&mut self, uid: &Uid, message: String) {
+    pub(super) fn end_for_room(&mut self, uid: &Uid, reason: Reason, message: String) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
         pod.grace = pod.grace.min(DISK_GRACE_MAX);
-        self.fail(uid, Reason::DiskLimitExceeded, message);
+        self.fail(uid, reason, message);
     }
 
     pub(super) fn end_for_age(&mut self, uid: &Uid) {

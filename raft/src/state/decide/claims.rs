@@ -1,16 +1,21 @@
 //! The claims of a pod that gets its node: where their files are is decided in the same write, so that no two pods can have
-//! one claim on two nodes.
+//! one claim on two nodes. A claim that is created for a restore gets its node at once.
 
-use boss_proto::v1::{Node, PersistentVolumeClaimStatus, PodSpec, object::Body};
+use boss_proto::{
+    claims::RESTORE_ON_NODE,
+    key::Key,
+    kind::Kind,
+    v1::{Node, PersistentVolumeClaim, PersistentVolumeClaimStatus, PodSpec, object::Body},
+};
 
-use super::{Case, Refused, bind::infeasible};
+use super::{Case, Refused, bind::infeasible, invalid};
 use crate::state::{
     feasible::{
         self,
-        claims::{Claim, Standing},
+        claims::{Claim, Standing, bytes_of},
     },
     record::Record,
-    version::ApplyVersion,
+    version::{ApplyVersion, RECLAIMS},
 };
 
 /// The claims that get their node with the pod, as they stand afterwards.
@@ -41,18 +46,55 @@ fn bound(case: &Case<'_>, name: &str, node: &Node) -> Refused<Record> {
     let stored = case.registry.claim(&case.key.namespace, name);
     let mut object = stored.map(|record| record.object.clone()).unwrap_or_default();
     if let Some(Body::PersistentVolumeClaim(claim)) = object.body.as_mut() {
-        let spec = claim.spec.clone().unwrap_or_default();
-        let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
-        claim.status = Some(PersistentVolumeClaimStatus {
-            phase: "Bound".to_owned(),
-            access_modes: spec.access_modes,
-            capacity: spec.resources.and_then(|resources| resources.requests),
-            node_name: node.metadata.as_ref().map_or("", |metadata| &metadata.name).to_owned(),
-            state_id: info.map(|info| info.state_id.clone()).unwrap_or_default(),
-            conditions: Vec::new(),
-        });
+        let provisioning = case.registry.apply_version() >= RECLAIMS;
+        claim.status = Some(PersistentVolumeClaimStatus { provisioning, ..status_on(claim, node) });
+        case.registry.complete_claim_status(claim);
     }
     case.next_record(object)
+}
+
+/// Gives a new claim its status: Pending, or bound without a directory if it is created for a restore. Then no pod can start on an
+/// empty volume before the files are back.
+pub(super) fn first_status(case: &Case<'_>, claim: &mut PersistentVolumeClaim) -> Refused<()> {
+    let phase = "Pending".to_owned();
+    claim.status = Some(PersistentVolumeClaimStatus { phase, ..Default::default() });
+    if case.registry.apply_version() < RECLAIMS {
+        return Ok(());
+    }
+    if let Some(name) =
+        claim.metadata.as_mut().and_then(|it| it.annotations.remove(RESTORE_ON_NODE))
+    {
+        let field = format!("metadata.annotations[{RESTORE_ON_NODE:?}]");
+        let node = case.registry.get(&Key::cluster(Kind::Node, &*name)).and_then(|it| it.node());
+        let Some(node) = node else {
+            return Err(invalid(&field, "names no node", "use `bossctl volume restore`"));
+        };
+        let standing = Standing::Free { bytes: bytes_of(claim) };
+        let wanted = [Claim { name: case.key.name.clone(), standing }];
+        let used = case.registry.used_on(&name.as_str().into());
+        let rejected = feasible::claims::check(&wanted, &PodSpec::default(), node, &used);
+        if !rejected.is_empty() {
+            let problem = format!("node {name} has no room: {}", feasible::explain(&rejected));
+            return Err(invalid(&field, &problem, "delete other claims or pods there"));
+        }
+        claim.status = Some(status_on(claim, node));
+    }
+    case.registry.complete_claim_status(claim);
+    Ok(())
+}
+
+fn status_on(claim: &PersistentVolumeClaim, node: &Node) -> PersistentVolumeClaimStatus {
+    let spec = claim.spec.clone().unwrap_or_default();
+    let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+    PersistentVolumeClaimStatus {
+        phase: "Bound".to_owned(),
+        access_modes: spec.access_modes,
+        capacity: spec.resources.and_then(|resources| resources.requests),
+        node_name: node.metadata.as_ref().map_or("", |metadata| &metadata.name).to_owned(),
+        state_id: info.map(|info| info.state_id.clone()).unwrap_or_default(),
+        conditions: Vec::new(),
+        ..claim.status.clone().unwrap_or_default()
+    }
 }
 
 #[cfg(test)]

@@ -5,7 +5,7 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     raft::v1::Create,
-    v1::{self, PersistentVolumeClaimStatus, PodStatus, object::Body},
+    v1::{self, PodStatus, object::Body},
 };
 
 use super::{Answer, Case, Refused, Verdict, fields, invalid, qos};
@@ -71,10 +71,7 @@ fn first_status(case: &Case<'_>, object: &mut v1::Object) -> Refused<()> {
         Some(Body::Namespace(namespace)) => {
             "Active".clone_into(&mut namespace.status.get_or_insert_default().phase)
         }
-        Some(Body::PersistentVolumeClaim(claim)) => {
-            let phase = "Pending".to_owned();
-            claim.status = Some(PersistentVolumeClaimStatus { phase, ..Default::default() });
-        }
+        Some(Body::PersistentVolumeClaim(claim)) => super::claims::first_status(case, claim)?,
         Some(Body::Ingress(ingress)) => ingress.status = None,
         Some(Body::HorizontalPodAutoscaler(scaler)) => scaler.status = None,
         _ => object.clear_status(),

@@ -122,6 +122,10 @@ fn mark(case: &Case<'_>, delete: &Delete, object: &mut v1::Object) {
             shorten_grace(metadata, seconds);
         }
     }
+    // The agent may reclaim the files before the controller has seen a new class.
+    if let Some(Body::PersistentVolumeClaim(claim)) = object.body.as_mut() {
+        case.registry.complete_claim_status(claim);
+    }
     if let Some(Body::Namespace(namespace)) = object.body.as_mut() {
         "Terminating".clone_into(&mut namespace.status.get_or_insert_default().phase);
     }

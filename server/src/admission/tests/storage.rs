@@ -93,7 +93,7 @@ fn what_is_not_as_elsewhere_is_told_and_taken() {
     assert_eq!(told(&claim(SIZE)), [""; 0]);
     let found =
         told(&claim(&format!("{SIZE}, storageClassName: fast, accessModes: [ReadWriteMany]")));
-    assert!(found[0].contains("spec.storageClassName has no effect"), "{found:?}");
+    assert!(found[0].contains("there is no StorageClass fast"), "{found:?}");
     assert!(found[1].contains("run on one node"), "{found:?}");
 }
 
@@ -110,4 +110,15 @@ fn a_stateful_set_is_scaled_by_who_may_do_no_more() {
         ..Default::default()
     });
     assert!(admit(&view, &admin(), patch, stamp()).unwrap().scale);
+}
+
+#[test]
+fn a_claim_asks_for_erasure_with_true_or_false() {
+    let erased = |value: &str| {
+        let metadata =
+            format!("{{name: data, annotations: {{boss.dev/erase-on-delete: '{value}'}}}}");
+        claim(SIZE).replace("{name: data}", &metadata)
+    };
+    check_invalid(&erased("yes"), r#"metadata.annotations["boss.dev/erase-on-delete"]"#);
+    try_create(&admin(), &erased("true")).unwrap();
 }

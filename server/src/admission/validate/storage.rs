@@ -1,6 +1,7 @@
 //! What a claim for a volume may ask for: a folder on a node's own disk can be had by one pod or by many, and has a size.
 
 use boss_proto::{
+    claims::ERASE_ON_DELETE,
     labels,
     quantity::Bytes,
     v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec, StorageAmount},
@@ -24,7 +25,17 @@ const ACCESS_MODES: [&str; 4] =
 const ONE_POD: &str = "ReadWriteOncePod";
 
 pub(super) fn check_claim(claim: &PersistentVolumeClaim, report: &mut Report) {
+    check_erasure("metadata", claim, report);
     check_spec("spec", &claim.spec.clone().unwrap_or_default(), report);
+}
+
+/// A misspelt value would leave data in the trash that was to be erased.
+fn check_erasure(field: &str, claim: &PersistentVolumeClaim, report: &mut Report) {
+    let value = claim.metadata.as_ref().and_then(|it| it.annotations.get(ERASE_ON_DELETE));
+    if let Some(value) = value.filter(|value| !matches!(value.as_str(), "true" | "false")) {
+        let field = format!("{field}.annotations[{ERASE_ON_DELETE:?}]");
+        report.add(field, format!("is {value:?}"), r#"use "true" or "false""#);
+    }
 }
 
 /// Claims of which each pod of a stateful set gets its own.
@@ -40,6 +51,7 @@ pub(super) fn check_templates(field: &str, claims: &[PersistentVolumeClaim], rep
             let problem = format!("{:?} is there twice", name(claim));
             report.add(format!("{at}.metadata.name"), problem, "");
         }
+        check_erasure(&format!("{at}.metadata"), claim, report);
         check_spec(&format!("{at}.spec"), &claim.spec.clone().unwrap_or_default(), report);
     }
 }

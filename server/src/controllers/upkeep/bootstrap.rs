@@ -237,6 +237,7 @@ fn roles() -> [Object; 6] {
         // The same of files, of those that it has.
         rule(&READ, &["persistentvolumeclaims"]),
         rule(&["delete"], &["persistentvolumeclaims"]),
+        rule(&["update"], &["persistentvolumeclaims/status"]),
         rule(&["get", "create"], &["events"]),
         // Only what containers of its own pods name: the node authorizer sees to that, too.
         rule(&["get"], &["secrets", "configmaps"]),

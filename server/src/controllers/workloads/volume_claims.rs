@@ -1,7 +1,8 @@
-//! Says of each claim whether its files can be had, and lets those go whose node is gone: nobody is left who could remove the
-//! files. Pure.
+//! Keeps the phase, capacity and reclaim policy in the status of each claim, and finishes the deletion of claims whose node is
+//! gone. Pure.
 
 use boss_proto::{key::Key, kind::Kind, object::Resource, v1::PersistentVolumeClaim};
+use boss_raft::state::{Event, View};
 
 use super::{
     plan::{Action, Plan, Seen},
@@ -14,39 +15,76 @@ pub(crate) struct VolumeClaims;
 impl Workload for VolumeClaims {
     const NAME: &'static str = "volume-claims";
     const KIND: Kind = Kind::PersistentVolumeClaim;
-    const OWNS: &'static [Kind] = &[Kind::Node];
+    const OWNS: &'static [Kind] = &[Kind::Node, Kind::StorageClass];
 
     fn plan(seen: Seen<'_>) -> Plan {
         let mut plan = Plan::default();
         let Some(claim) = PersistentVolumeClaim::from_object(&seen.record.object) else {
             return plan;
         };
-        let Some(node) = seen.record.place() else { return plan };
-        let is_there = seen.view.get(&Key::cluster(Kind::Node, node.as_str())).is_some();
-        if seen.record.is_terminating() {
-            if !is_there && seen.record.metadata().finalizers.is_empty() {
+        let mut changed = claim.clone();
+        seen.view.complete_claim_status(&mut changed);
+        if let Some(node) = seen.record.place() {
+            let is_there = seen.view.get(&Key::cluster(Kind::Node, node.as_str())).is_some();
+            let is_free =
+                seen.record.is_terminating() && seen.record.metadata().finalizers.is_empty();
+            if is_free && !is_there {
                 plan.add(Action::Delete(seen.record.clone()));
+                return plan;
             }
-            return plan;
+            let status = changed.status.get_or_insert_default();
+            status.phase = if is_there { "Bound" } else { "Lost" }.to_owned();
+            // It may ask for more than it did when it got its node.
+            status.capacity = claim.spec.as_ref().and_then(|spec| spec.resources.clone()?.requests);
         }
-        let mut status = claim.status.clone().unwrap_or_default();
-        status.phase = if is_there { "Bound" } else { "Lost" }.to_owned();
-        // It may ask for more than it did when it got its node.
-        status.capacity = claim.spec.as_ref().and_then(|spec| spec.resources.clone()?.requests);
-        if claim.status.as_ref() != Some(&status) {
-            let changed = PersistentVolumeClaim { status: Some(status), ..claim.clone() };
+        if changed != *claim {
             plan.add(Action::Status(changed.into_object()));
         }
         plan
+    }
+
+    fn concerned(view: &View, event: &Event) -> Option<Vec<Key>> {
+        let all = || view.list(Self::KIND, None).map(|claim| claim.key.clone()).collect();
+        (event.record.kind() == Kind::StorageClass).then(all)
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use boss_proto::v1::{Node, PersistentVolumeClaim};
+    use boss_proto::v1::{Node, PersistentVolumeClaim, StorageClass};
 
     use super::super::testing::World;
     use crate::controllers::leader::Write;
+
+    #[test]
+    fn retain_applies_whichever_of_class_and_claim_comes_first_and_outlasts_the_class() {
+        let default = "annotations: {storageclass.kubernetes.io/is-default-class: 'true'}";
+        let annotated = "annotations: {volume.beta.kubernetes.io/storage-class: keep}";
+        for (of_class, of_claim, in_spec, expected) in [
+            ("", "", "storageClassName: keep", "Retain"),
+            ("", annotated, "", "Retain"),
+            (default, "", "", "Retain"),
+            (default, "", "storageClassName: other", ""),
+            ("", "", "", ""),
+        ] {
+            let class = format!(
+                "kind: StorageClass\nmetadata: {{name: keep, {of_class}}}\nprovisioner: example.com/disk\nreclaimPolicy: Retain"
+            );
+            let claim = format!(
+                "kind: PersistentVolumeClaim\nmetadata: {{name: data, {of_claim}}}
+spec: {{resources: {{requests: {{storage: 1Gi}}}}, {in_spec}}}"
+            );
+            for [first, second] in [[&class, &claim], [&claim, &class]] {
+                let mut world = World::with(first);
+                world.create(second);
+                world.settle();
+                world.delete::<StorageClass>("keep");
+                world.settle();
+                let status = world.get::<PersistentVolumeClaim>("data").status.unwrap();
+                assert_eq!(status.reclaim_policy, expected, "{first}\n{second}");
+            }
+        }
+    }
 
     #[test]
     fn a_claim_is_lost_while_its_node_is_gone_and_goes_without_it() {

@@ -1,21 +1,23 @@
 //! Claims get their node with the first pod, once, and go after the last one.
 
 use boss_proto::{
+    claims::RESTORE_ON_NODE,
     key::Key,
     kind::Kind,
     object::Resource,
     v1::{
-        PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeClaimVolume, Pod, Volume,
-        object::Body,
+        PersistentVolumeClaim, PersistentVolumeClaimSpec, PersistentVolumeClaimStatus,
+        PersistentVolumeClaimVolume, Pod, StorageClass, Volume, object::Body,
     },
 };
 
 use crate::state::{
-    EventKind, Outcome, Rejection,
+    ApplyVersion, EventKind, Limits, Outcome, Rejection,
     testing::{
         Cluster, admin, agent, bind, create, delete, key, meta, node, pinned_uid, pod, proven,
         servers, update_status,
     },
+    version::RECLAIMS,
 };
 
 fn claim(mode: &str) -> PersistentVolumeClaim {
@@ -33,7 +35,10 @@ fn claim_key() -> Key {
 
 /// Two nodes, and pods `a` and `b` that have one claim.
 fn cluster(mode: &str) -> Cluster {
-    let mut cluster = Cluster::new();
+    with_pods(Cluster::new(), mode)
+}
+
+fn with_pods(mut cluster: Cluster, mode: &str) -> Cluster {
     cluster.must(servers(), create(node("n2")));
     cluster.must(admin(), create(claim(mode).into_object()));
     for name in ["a", "b"] {
@@ -124,4 +129,54 @@ fn nobody_waits_for_files_on_a_node_that_is_gone() {
     assert!(matches!(infeasible, Outcome::Rejected(Rejection::Infeasible { .. })));
     cluster.must(admin(), delete(&claim_key()));
     assert!(cluster.state.get(&claim_key()).is_none());
+}
+
+fn status(cluster: &Cluster) -> PersistentVolumeClaimStatus {
+    cluster.state.get(&claim_key()).unwrap().claim().unwrap().status.clone().unwrap()
+}
+
+fn before_reclaims() -> Cluster {
+    Cluster::of_version(ApplyVersion::from_number(RECLAIMS.number() - 1), Limits::default())
+}
+
+#[test]
+fn a_newly_bound_claim_awaits_its_directory_once_all_servers_know_of_that() {
+    let bound = |cluster| {
+        let mut cluster = with_pods(cluster, "ReadWriteOnce");
+        cluster.must(servers(), bind("a", "n1"));
+        cluster.must(admin(), delete(&claim_key()));
+        (status(&cluster).provisioning, status(&cluster).namespace_uid)
+    };
+    assert_eq!(bound(before_reclaims()), (false, String::new()));
+    assert_eq!(bound(Cluster::new()), (true, "uid--default".to_owned()));
+}
+
+#[test]
+fn a_class_that_retains_counts_for_a_claim_that_is_deleted_right_after_it_was_created() {
+    let mut cluster = cluster("ReadWriteOnce");
+    cluster.must(servers(), bind("a", "n1"));
+    let mut metadata = meta("", "keep").unwrap();
+    metadata
+        .annotations
+        .insert("storageclass.kubernetes.io/is-default-class".into(), "true".into());
+    let reclaim_policy = "Retain".to_owned();
+    let class = StorageClass { metadata: Some(metadata), reclaim_policy, ..Default::default() };
+    cluster.must(admin(), create(class.into_object()));
+    cluster.must(admin(), delete(&claim_key()));
+    assert_eq!(status(&cluster).reclaim_policy, "Retain");
+}
+
+#[test]
+fn a_claim_for_a_restore_is_bound_at_once_and_gets_no_empty_directory() {
+    let on = |node: &str| {
+        let mut claim = claim("ReadWriteOnce");
+        claim.metadata.as_mut().unwrap().annotations.insert(RESTORE_ON_NODE.into(), node.into());
+        create(claim.into_object())
+    };
+    let mut cluster = Cluster::new();
+    check_refused(&cluster.act(admin(), on("n9")), "names no node");
+    let stored = cluster.must(admin(), on("n1"));
+    assert_eq!((stored.place(), status(&cluster).provisioning), (Some("n1".into()), false));
+    assert!(stored.metadata().annotations.is_empty(), "a copy of it is an ordinary claim");
+    assert_eq!(before_reclaims().must(admin(), on("n1")).place(), None);
 }

@@ -1,0 +1,168 @@
+//! `bossctl volume`: lists, restores and purges the volumes that no claim uses.
+
+use boss_client::Error;
+use boss_proto::{
+    claims::RESTORE_ON_NODE,
+    quantity::Bytes,
+    v1::{self, PersistentVolumeClaim, ReleasedVolume},
+};
+
+use super::image::size;
+use crate::{
+    args::{self, Answer},
+    failure::{Exit, Failure},
+    output::{self, clean},
+    session::Session,
+    terminal,
+};
+
+const HEADERS: [&str; 7] = ["ID", "NAMESPACE", "CLAIM", "STATE", "SIZE", "NODE", "EXPIRES"];
+const LIST_FAILED: &str = "cannot list the volumes";
+
+pub(super) async fn run(args: args::Volume, session: &Session) -> Result<Exit, Failure> {
+    match args {
+        args::Volume::Ls(args) => list(&args, session).await,
+        args::Volume::Restore(args) => restore(&args, session).await,
+        args::Volume::Purge(args) => purge(&args, session).await,
+    }
+}
+
+async fn list(args: &args::ListVolumes, session: &Session) -> Result<Exit, Failure> {
+    let namespace = if args.all_namespaces { "" } else { &session.namespace };
+    let volumes = released(namespace, session).await?;
+    match args.output {
+        Answer::Table if volumes.is_empty() => {
+            terminal::note("no released volumes; `bossctl get pvc` lists the volumes of claims");
+        }
+        Answer::Table => terminal::print(&table(&volumes)),
+        Answer::Json => {
+            terminal::print(&format!("{:#}\n", serde_json::json!({ "items": volumes })))
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+async fn restore(args: &args::RestoreVolume, session: &Session) -> Result<Exit, Failure> {
+    const WHAT: &str = "cannot restore the volume";
+    let volume = find(WHAT, &args.volume, args.node.as_deref(), session).await?;
+    if volume.namespace != session.namespace && !session.namespace_given {
+        let why = format!("it is not from namespace {}", session.namespace);
+        return Err(Failure::bad_input(WHAT, why).or_next("name the claim's namespace with -n"));
+    }
+    let name = args.claim.as_ref().unwrap_or(&volume.claim_name);
+    if name.is_empty() {
+        let why = "the name of its claim is unknown";
+        return Err(Failure::bad_input(WHAT, why).or_next("name one with --claim"));
+    }
+    let claims = session.client.api::<PersistentVolumeClaim>(&session.namespace);
+    // A claim that exists may have lost its directory. The node refuses to replace one.
+    let claim = match claims.get(name).await {
+        Err(Error::NotFound(_)) => {
+            claims.create(claim_for(&volume, &session.namespace, name)).await
+        }
+        found => found,
+    };
+    claim.map_err(|error| Failure::from_client(WHAT, &error))?;
+    let request = v1::RestoreVolumeRequest {
+        node_name: volume.node_name.clone(),
+        id: volume.id.clone(),
+        namespace: session.namespace.clone(),
+        claim_name: name.clone(),
+    };
+    session
+        .client
+        .restore_volume(request)
+        .await
+        .map_err(|error| Failure::from_client(WHAT, &error))?;
+    terminal::print(&format!("persistentvolumeclaims/{} restored\n", clean(name)));
+    Ok(Exit::Ok)
+}
+
+async fn purge(args: &args::PurgeVolumes, session: &Session) -> Result<Exit, Failure> {
+    const WHAT: &str = "cannot purge the volume";
+    for wanted in &args.volumes {
+        let ReleasedVolume { node_name, id, .. } =
+            find(WHAT, wanted, args.node.as_deref(), session).await?;
+        let purged = session.client.purge_volume(v1::PurgeVolumeRequest { node_name, id }).await;
+        let purged = purged.map_err(|error| Failure::from_client(WHAT, &error))?;
+        terminal::print(&format!("volume {} purged\n", clean(&purged.id)));
+    }
+    Ok(Exit::Ok)
+}
+
+async fn released(namespace: &str, session: &Session) -> Result<Vec<ReleasedVolume>, Failure> {
+    let list = session.client.released_volumes(namespace).await;
+    let list = list.map_err(|error| Failure::from_client(LIST_FAILED, &error))?;
+    if list.unavailable_node_count > 0 {
+        let nodes = match &*list.unavailable_nodes {
+            [] => list.unavailable_node_count.to_string(),
+            names => clean(&names.join(", ")),
+        };
+        terminal::note(&format!("warning: the list lacks nodes that did not answer: {nodes}"));
+    }
+    Ok(list.volumes)
+}
+
+/// Names count in the current namespace, IDs wherever the caller may look.
+async fn find(
+    what: &str,
+    wanted: &str,
+    node: Option<&str>,
+    session: &Session,
+) -> Result<ReleasedVolume, Failure> {
+    let mut found = released(&session.namespace, session).await?;
+    found.retain(|volume| volume.id == wanted || volume.claim_name == wanted);
+    if found.is_empty() {
+        found = match session.client.released_volumes("").await {
+            Ok(list) => list.volumes,
+            Err(Error::Forbidden(_)) => Vec::new(),
+            Err(error) => return Err(Failure::from_client(LIST_FAILED, &error)),
+        };
+        found.retain(|volume| volume.id == wanted);
+    }
+    found.retain(|volume| node.is_none_or(|node| volume.node_name == node));
+    if found.len() > 1 {
+        terminal::note(table(&found).trim_end());
+        let why = format!("{} volumes match {wanted:?}", found.len());
+        return Err(Failure::bad_input(what, why).or_next("choose one by its ID, or with --node"));
+    }
+    found.pop().ok_or_else(|| {
+        let why =
+            format!("there is no released volume {wanted:?} in namespace {}", session.namespace);
+        Failure::new(Exit::NotFound, what, why).or_next("bossctl volume ls")
+    })
+}
+
+/// A claim like the one that the volume had, bound to its node.
+fn claim_for(volume: &ReleasedVolume, namespace: &str, name: &str) -> PersistentVolumeClaim {
+    let metadata = v1::ObjectMeta {
+        name: name.to_owned(),
+        namespace: namespace.to_owned(),
+        labels: volume.claim_labels.clone(),
+        annotations: [(RESTORE_ON_NODE.to_owned(), volume.node_name.clone())].into(),
+        ..v1::ObjectMeta::default()
+    };
+    let spec = volume.claim_spec.clone().unwrap_or_else(|| {
+        let Bytes(bytes) = volume.size.parse().unwrap_or_default();
+        let storage = Bytes(bytes.max(1).next_multiple_of(1 << 20)).to_string();
+        let requests = Some(v1::StorageAmount { storage });
+        let resources = Some(v1::VolumeResources { requests, limits: None });
+        v1::PersistentVolumeClaimSpec { resources, ..Default::default() }
+    });
+    PersistentVolumeClaim { metadata: Some(metadata), spec: Some(spec), ..Default::default() }
+}
+
+fn table(volumes: &[ReleasedVolume]) -> String {
+    let row = |volume: &ReleasedVolume| {
+        vec![
+            volume.id.clone(),
+            volume.namespace.clone(),
+            volume.claim_name.clone(),
+            volume.state.clone(),
+            size(&volume.size),
+            volume.node_name.clone(),
+            volume.expires_at.map_or_else(|| "never".to_owned(), |at| output::rfc3339(at.seconds)),
+        ]
+    };
+    output::plain(&HEADERS, &volumes.iter().map(row).collect::<Vec<_>>())
+}

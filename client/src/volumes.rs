@@ -1,0 +1,35 @@
+//! Calls about the volumes that no claim uses: trashed, retained and orphaned ones.
+
+use boss_proto::v1::{self, volumes_client::VolumesClient};
+
+use crate::{Client, Error};
+
+impl Client {
+    /// The released volumes of a namespace on all nodes; of all namespaces if it is empty.
+    pub async fn released_volumes(&self, namespace: &str) -> Result<v1::VolumeList, Error> {
+        let request = v1::ListVolumesRequest { namespace: namespace.to_owned() };
+        let send =
+            |channel, request| async move { VolumesClient::new(channel).list(request).await };
+        self.for_removal().ask(request, send).await
+    }
+
+    /// Makes a released volume the directory of a claim that is bound to its node and has none.
+    pub async fn restore_volume(
+        &self,
+        request: v1::RestoreVolumeRequest,
+    ) -> Result<v1::ReleasedVolume, Error> {
+        let send =
+            |channel, request| async move { VolumesClient::new(channel).restore(request).await };
+        self.for_removal().ask(request, send).await
+    }
+
+    /// Removes the files of a released volume for good.
+    pub async fn purge_volume(
+        &self,
+        request: v1::PurgeVolumeRequest,
+    ) -> Result<v1::ReleasedVolume, Error> {
+        let send =
+            |channel, request| async move { VolumesClient::new(channel).purge(request).await };
+        self.for_removal().ask(request, send).await
+    }
+}

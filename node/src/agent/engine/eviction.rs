@@ -1,0 +1,99 @@
+//! Chooses the pod to evict under disk pressure, in the kubelet's order: of the pods that exceed their request, the one with the
+//! lowest priority, then the one that exceeds it most.
+
+use std::{cmp::Reverse, collections::BTreeMap};
+
+use boss_proto::{ids::Uid, intent::Reason, quantity::Bytes, v1};
+use boss_sandbox::lifecycle::Phase;
+use tokio::sync::{mpsc, oneshot};
+
+use super::{Engine, effects::DISK_GRACE_MAX};
+use crate::agent::{events::Severity, status, volume_claims::NodeClaims};
+
+/// From this priority on a pod is system-critical, and never evicted.
+const PRIORITY_CRITICAL: i32 = 2_000_000_000;
+
+/// Asks the engine for evictions.
+#[derive(Clone)]
+pub struct Evictor(pub(super) mpsc::Sender<Request>);
+
+pub(super) struct Request {
+    usage: BTreeMap<Uid, u64>,
+    excess_min: u64,
+    victim: oneshot::Sender<Option<Uid>>,
+}
+
+impl Evictor {
+    /// Evicts one of the pods whose `usage` in bytes exceeds their request by more than `excess_min`, and says which. It may have
+    /// ended before: its writable layers are the caller's to remove.
+    pub async fn evict(&self, usage: BTreeMap<Uid, u64>, excess_min: u64) -> Option<Uid> {
+        let (victim, chosen) = oneshot::channel();
+        self.0.send(Request { usage, excess_min, victim }).await.ok()?;
+        chosen.await.ok().flatten()
+    }
+}
+
+impl Engine {
+    /// A handle for evictions.
+    #[must_use]
+    pub fn evictor(&self) -> Evictor {
+        self.evictor.clone()
+    }
+
+    pub(in crate::agent) fn claims(&self) -> &NodeClaims {
+        self.parts.volumes.claims()
+    }
+
+    pub(super) fn handle_eviction(&mut self, request: Request) {
+        let victim = self.evict(&request.usage, request.excess_min);
+        // The agent stops if the caller is gone.
+        let _ = request.victim.send(victim);
+    }
+
+    fn evict(&mut self, usage: &BTreeMap<Uid, u64>, excess_min: u64) -> Option<Uid> {
+        let candidates = usage.iter().filter_map(|(uid, used)| {
+            let phase = self.pods.get(uid)?.phase();
+            let spec = self.wanted.get(uid)?.spec.as_ref()?;
+            let (priority, requested) = (spec.priority.unwrap_or(0), requested(spec));
+            let excess = used.saturating_sub(requested);
+            // A stopped pod writes nothing, and was promised its files.
+            let is_evictable =
+                excess > excess_min && priority < PRIORITY_CRITICAL && !phase.is_halted();
+            // Space that is about to be free, or that no running pod needs, comes before any eviction.
+            let runs = !phase.is_leaving() && phase != Phase::Ended;
+            is_evictable
+                .then_some(((runs, priority, Reverse(excess)), (uid, phase, *used, requested)))
+        });
+        let (_, (uid, phase, used, requested)) = candidates.min_by_key(|(rank, _)| *rank)?;
+        if phase.is_leaving() {
+            // Its files go with it, but it must not write on for all of a long grace period.
+            let pod = self.pods.get_mut(uid).filter(|pod| pod.grace > DISK_GRACE_MAX)?;
+            pod.grace = DISK_GRACE_MAX;
+            self.sandbox_tasks.hasten_stop(pod);
+            return None;
+        }
+        let message = format!(
+            "the node is under disk pressure, and the pod's files take {}, more than its disk request of {}; they are removed, \
+             except for its logs and claims",
+            status::size(used),
+            Bytes(requested)
+        );
+        tracing::warn!(pod = %uid, "evicting: {message}");
+        match phase {
+            Phase::Ended => self.emit(uid, Severity::Warning, Reason::Evicted.as_str(), message),
+            _ => self.end_for_room(uid, Reason::Evicted, message),
+        }
+        Some(uid.clone())
+    }
+}
+
+/// Bytes of disk that the pod and its containers request; a limit stands in for a missing request.
+fn requested(spec: &v1::PodSpec) -> u64 {
+    let bytes = |list: &Option<v1::ResourceList>| {
+        let both = list.iter().flat_map(|list| [&list.disk, &list.ephemeral_storage]);
+        both.filter_map(|text| text.parse().ok()).map(|Bytes(bytes)| bytes).max()
+    };
+    let all = spec.containers.iter().map(|it| &it.resources).chain([&spec.resources]).flatten();
+    all.filter_map(|it| bytes(&it.requests).or_else(|| bytes(&it.limits)))
+        .fold(0, u64::saturating_add)
+}

@@ -1,0 +1,71 @@
+//! The rule that decides when the files of a PersistentVolumeClaim may be removed, and the annotations of claims. Pure.
+
+use crate::v1::PersistentVolumeClaim;
+
+/// With `true`, the files are removed with the claim instead of going to the trash.
+pub const ERASE_ON_DELETE: &str = "boss.dev/erase-on-delete";
+/// Binds a new claim to this node without a directory, so that a volume can be restored into it. It is not stored.
+pub const RESTORE_ON_NODE: &str = "boss.dev/restore-on-node";
+/// The reclaim policy under which files outlive their claim.
+pub const RETAIN: &str = "Retain";
+
+/// What becomes of the files of a deleted claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Reclaim {
+    /// They stay until they are restored or purged.
+    Retain,
+    /// They go to the node's trash.
+    Trash,
+    /// They are removed at once.
+    Erase,
+}
+
+/// What to do with the claim's files now; `None` while they must not be touched. `is_used` says whether a pod uses the claim.
+#[must_use]
+pub fn reclaim(claim: &PersistentVolumeClaim, is_used: bool) -> Option<Reclaim> {
+    let metadata = claim.metadata.as_ref()?;
+    if metadata.deletion_timestamp.is_none() || !metadata.finalizers.is_empty() || is_used {
+        return None;
+    }
+    Some(policy(claim))
+}
+
+/// What becomes of the files once [`reclaim`] allows it. The operator's `Retain` outranks the claim's annotation.
+#[must_use]
+pub fn policy(claim: &PersistentVolumeClaim) -> Reclaim {
+    let erase = claim.metadata.as_ref().and_then(|it| it.annotations.get(ERASE_ON_DELETE));
+    if claim.status.as_ref().is_some_and(|status| status.reclaim_policy == RETAIN) {
+        Reclaim::Retain
+    } else if erase.is_some_and(|value| value == "true") {
+        Reclaim::Erase
+    } else {
+        Reclaim::Trash
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn files_are_reclaimed_only_from_a_deleted_claim_without_finalizers_and_pods() {
+        let deleted = r#""deletionTimestamp": "2026-01-01T00:00:00Z""#;
+        let erase = &format!(r#"{deleted}, "annotations": {{"{ERASE_ON_DELETE}": "true"}}"#);
+        let held = &format!(r#"{erase}, "finalizers": ["example.com/backup"]"#);
+        for (metadata, policy, is_used, expected) in [
+            ("", "", false, None),
+            (deleted, "", true, None),
+            (held, "", false, None),
+            (deleted, "", false, Some(Reclaim::Trash)),
+            (erase, "", false, Some(Reclaim::Erase)),
+            (deleted, RETAIN, false, Some(Reclaim::Retain)),
+            (erase, RETAIN, false, Some(Reclaim::Retain)),
+        ] {
+            let text = format!(
+                r#"{{"metadata": {{{metadata}}}, "status": {{"reclaimPolicy": "{policy}"}}}}"#
+            );
+            let claim = serde_json::from_str(&text).unwrap();
+            assert_eq!(reclaim(&claim, is_used), expected, "{text}, used: {is_used}");
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! `boss.v1.Volumes`: lists, restores and purges the volumes that no claim uses. Authorizes the caller for the namespace that a
+//! volume came from, and leaves the files to the node's agent.
+
+use std::{sync::Arc, time::Duration};
+
+use boss_proto::{
+    ids::NodeName,
+    key::Key,
+    kind::Kind,
+    streams,
+    v1::{
+        self, NodeVolumesQuery, ReleasedVolume, VolumeList, volumes_answer::Body as Answer,
+        volumes_server::Volumes, volumes_start::Body as Asked,
+    },
+};
+use boss_raft::state::{View, rbac::Attributes};
+use futures_util::{StreamExt, stream};
+use tonic::{Request, Response, Status};
+
+use super::{Sessions, streams::Holder};
+use crate::{
+    admission::authorize,
+    audit::Subject,
+    auth::Identity,
+    error::Error,
+    reads::{Consistency, Reads},
+};
+
+/// Nodes that one list asks at a time.
+const NODES_AT_ONCE: usize = 32;
+/// A node that takes longer to list its volumes counts as unavailable.
+const LIST_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// `boss.v1.Volumes`.
+#[derive(Clone)]
+pub struct VolumesService {
+    sessions: Arc<Sessions>,
+    reads: Reads,
+}
+
+/// One call: who makes it, and the registry that it is judged by.
+struct Call {
+    identity: Arc<Identity>,
+    view: View,
+    sessions: Arc<Sessions>,
+}
+
+impl VolumesService {
+    pub(super) fn new(sessions: Arc<Sessions>, reads: Reads) -> Self {
+        Self { sessions, reads }
+    }
+
+    async fn call(&self, identity: Arc<Identity>) -> Result<Call, Error> {
+        let view = self.reads.at(Consistency::Linearizable).await?;
+        Ok(Call { identity, view, sessions: Arc::clone(&self.sessions) })
+    }
+}
+
+impl Call {
+    /// Checks a verb on the claims of a namespace; an empty one means the whole cluster.
+    fn authorize(&self, verb: &str, namespace: &str) -> Result<(), Error> {
+        let attributes = Attributes::over(verb, Kind::PersistentVolumeClaim, namespace);
+        Ok(authorize(&self.view, &self.identity, &attributes)?)
+    }
+
+    /// The namespace whose permissions apply to the volume; empty unless the very namespace of its claim still exists.
+    fn namespace_of<'v>(&self, volume: &'v ReleasedVolume) -> &'v str {
+        let namespace = self.view.get(&Key::cluster(Kind::Namespace, &*volume.namespace));
+        let is_same = namespace.is_some_and(|it| it.metadata().uid == volume.namespace_uid);
+        if is_same { &volume.namespace } else { "" }
+    }
+
+    fn may_see(&self, volume: &ReleasedVolume) -> bool {
+        self.authorize("list", self.namespace_of(volume)).is_ok()
+    }
+
+    /// A volume that the caller may not list is reported as missing, too.
+    async fn find(&self, node: &str, id: &str) -> Result<ReleasedVolume, Status> {
+        if id.is_empty() {
+            return Err(Error::invalid("id", "is missing", "see `bossctl volume ls`").into());
+        }
+        let query = NodeVolumesQuery { id: id.to_owned(), ..NodeVolumesQuery::default() };
+        let found = match self.view.get(&Key::cluster(Kind::Node, node)) {
+            Some(_) => self.ask(node, Asked::List(query)).await?,
+            None => Vec::new(),
+        };
+        let found = found.into_iter().find(|volume| volume.id == id && self.may_see(volume));
+        found.ok_or_else(|| {
+            Error::NotFound(format!("node {node} has no released volume {id}")).into()
+        })
+    }
+
+    async fn ask(&self, node: &str, asked: Asked) -> Result<Vec<ReleasedVolume>, Status> {
+        let holder = Holder { caller_uid: self.identity.uid.clone(), ..Holder::default() };
+        let start = v1::VolumesStart { body: Some(asked) };
+        let name = NodeName::new(node);
+        let input = stream::empty().boxed();
+        let mut answers =
+            self.sessions.stream::<streams::Volumes>(&name, holder, &start, input).await?;
+        let mut volumes = Vec::new();
+        while let Some(answer) = answers.next().await {
+            match answer?.body {
+                Some(Answer::Volume(volume)) => {
+                    volumes.push(ReleasedVolume { node_name: node.to_owned(), ..volume });
+                }
+                Some(Answer::Refusal(why)) => return Err(Error::Precondition(why).into()),
+                None => {}
+            }
+        }
+        Ok(volumes)
+    }
+
+    async fn list_node(
+        &self,
+        node: String,
+        namespace: &str,
+    ) -> Result<Vec<ReleasedVolume>, String> {
+        let query = NodeVolumesQuery { namespace: namespace.to_owned(), id: String::new() };
+        let listed = tokio::time::timeout(LIST_TIMEOUT, self.ask(&node, Asked::List(query))).await;
+        listed.ok().and_then(Result::ok).ok_or(node)
+    }
+}
+
+#[tonic::async_trait]
+impl Volumes for VolumesService {
+    async fn list(
+        &self,
+        request: Request<v1::ListVolumesRequest>,
+    ) -> Result<Response<VolumeList>, Status> {
+        let call = self.call(Identity::of(&request).map_err(Error::from)?).await?;
+        let namespace = request.into_inner().namespace;
+        call.authorize("list", &namespace)?;
+        let nodes = call.view.list(Kind::Node, None);
+        let asks: Vec<_> =
+            nodes.map(|it| call.list_node(it.key.name.clone(), &namespace)).collect();
+        let mut answers = stream::iter(asks).buffered(NODES_AT_ONCE);
+        let nodes = Attributes::over("list", Kind::Node, "");
+        let may_list_nodes = authorize(&call.view, &call.identity, &nodes).is_ok();
+        let mut list = VolumeList::default();
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(found) => list.volumes.extend(found.into_iter().filter(|it| call.may_see(it))),
+                Err(node) => {
+                    list.unavailable_node_count += 1;
+                    list.unavailable_nodes.extend(may_list_nodes.then_some(node));
+                }
+            }
+        }
+        Ok(Response::new(list))
+    }
+
+    async fn restore(
+        &self,
+        request: Request<v1::RestoreVolumeRequest>,
+    ) -> Result<Response<ReleasedVolume>, Status> {
+        let call = self.call(Identity::of(&request).map_err(Error::from)?).await?;
+        let v1::RestoreVolumeRequest { node_name, id, namespace, claim_name } =
+            request.get_ref().clone();
+        let key = Key::new(Kind::PersistentVolumeClaim, &*namespace, claim_name);
+        Subject::tell(&request, |_| format!("volume {id} of node {node_name} into {key}"));
+        call.authorize("create", &namespace)?;
+        let volume = call.find(&node_name, &id).await?;
+        if call.namespace_of(&volume) != namespace {
+            call.authorize("create", "")?;
+            call.authorize("delete", "")?;
+        }
+        let claim =
+            call.view.get(&key).ok_or_else(|| Error::NotFound(format!("{key} does not exist")))?;
+        let restore = v1::NodeVolumeRestore { id, claim_uid: claim.metadata().uid.clone() };
+        call.ask(&node_name, Asked::Restore(restore)).await?;
+        Ok(Response::new(volume))
+    }
+
+    async fn purge(
+        &self,
+        request: Request<v1::PurgeVolumeRequest>,
+    ) -> Result<Response<ReleasedVolume>, Status> {
+        let call = self.call(Identity::of(&request).map_err(Error::from)?).await?;
+        let v1::PurgeVolumeRequest { node_name, id } = request.get_ref().clone();
+        Subject::tell(&request, |_| format!("volume {id} of node {node_name}"));
+        let volume = call.find(&node_name, &id).await?;
+        call.authorize("delete", call.namespace_of(&volume))?;
+        call.ask(&node_name, Asked::Purge(id)).await?;
+        Ok(Response::new(volume))
+    }
+}
