@@ -148,6 +148,13 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
             ("Pull an image on all nodes", "pull debian:12"),
         ],
     ),
+    (
+        "volume",
+        &[
+            ("List the volumes of deleted claims", "ls -A"),
+            ("Restore the volume of a deleted claim", "restore data-db-0"),
+        ],
+    ),
     ("cordon", &[("Keep new pods off a node", "node-1")]),
     ("uncordon", &[("Return a node to service", "node-1")]),
     ("drain", &[("Drain a node for maintenance", "node-1 --ignore-daemonsets")]),

@@ -18,9 +18,6 @@ const GRACE_SECONDS: u32 = 10;
 /// Of a name that is made from an image's, without what makes it unique.
 const NAME_BYTES_MAX: usize = 40;
 
-/// The node copies the image's directory into a volume that is empty, as Docker does.
-const POPULATE_VOLUMES: &str = "boss.dev/populate-volumes";
-
 /// What the command line refers to.
 pub(super) struct Surroundings<'a> {
     /// The value of a variable of this process.
@@ -92,7 +89,7 @@ pub(super) fn pod(args: &args::Run, around: &Surroundings<'_>) -> Result<Pod, Fa
     let marks = [
         (!args.detach && !args.dry_run.is_dry()).then_some(annotations::AWAITS_ATTACH),
         args.rm.then_some(annotations::REMOVE_WHEN_STOPPED),
-        (!args.volume.is_empty()).then_some(POPULATE_VOLUMES),
+        (!args.volume.is_empty()).then_some(annotations::POPULATE_VOLUMES),
     ];
     let marks = marks.into_iter().flatten().map(|name| (name.to_owned(), "true".to_owned()));
     let metadata = ObjectMeta {
