@@ -1,9 +1,10 @@
 //! Files and folders as tar archives, for copies from one machine to another. Works with the rights, the root and the folder
-//! of the thread that calls: whoever unpacks for somebody else sees to those first. Links on the way to a file are read, never
+//! of the process that calls: whoever unpacks for somebody else sees to those first. Links on the way to a file are read, never
 //! followed by the kernel: some in /proc lead out of any root. Knows no machine.
 
 mod messages;
 mod pack;
+mod replace;
 mod unpack;
 
 use std::{

@@ -67,7 +67,7 @@ fn a_target_that_is_not_there_becomes_the_copy_and_one_that_is_a_file_is_replace
         ("content".into(), "content".into())
     );
     let missing = copy(&app.join("file"), &to.path().join("missing/"), Place::Named).unwrap_err();
-    assert!(missing.to_string().contains("no such folder"), "{missing}");
+    assert!(missing.to_string().contains("no such directory"), "{missing}");
     assert_eq!(fs::read_dir(to.path()).unwrap().count(), 3, "nothing else is left");
 }
 
@@ -157,4 +157,72 @@ fn an_archive_that_breaks_off_makes_no_file_of_the_target() {
     let target = to.path().join("target");
     assert!(unpack(&archive[..514], &target, Place::Named).is_err());
     assert_eq!(fs::read_dir(to.path()).unwrap().count(), 0);
+}
+
+fn names(directory: &Path) -> Vec<String> {
+    let entries = fs::read_dir(directory).unwrap();
+    let mut names: Vec<_> =
+        entries.map(|it| it.unwrap().file_name().into_string().unwrap()).collect();
+    names.sort();
+    names
+}
+
+#[test]
+fn a_directory_with_hard_links_can_be_copied_over_an_earlier_copy() {
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
+    let app = app(from.path());
+    copy(&app, to.path(), Place::Named).unwrap();
+    fs::write(app.join("file"), "newer").unwrap();
+    copy(&app, to.path(), Place::Named).unwrap();
+    let copied = to.path().join("app");
+    assert_eq!(read(copied.join("same")), "newer");
+    let inode = |name| fs::metadata(copied.join(name)).unwrap().ino();
+    assert_eq!(inode("file"), inode("same"));
+    assert_eq!(names(&copied), names(&app));
+}
+
+#[test]
+fn an_interrupted_copy_keeps_the_old_file_and_leaves_no_partial_one() {
+    let from = tempfile::tempdir().unwrap();
+    let mut archive = Vec::new();
+    pack(&app(from.path()).join("file"), &mut archive).unwrap();
+    let to = tempfile::tempdir().unwrap();
+    assert!(unpack(&archive[..514], to.path(), Place::Named).is_err());
+    assert_eq!(names(to.path()), [""; 0]);
+    let old = to.path().join("file");
+    fs::write(&old, "before").unwrap();
+    for target in [to.path(), &old] {
+        assert!(unpack(&archive[..514], target, Place::Named).is_err());
+        assert_eq!((names(to.path()), read(&old)), (vec!["file".to_owned()], "before".to_owned()));
+    }
+}
+
+#[test]
+fn a_directory_does_not_replace_a_file() {
+    let from = tempfile::tempdir().unwrap();
+    let to = tempfile::tempdir().unwrap();
+    let old = to.path().join("old");
+    fs::write(&old, "before").unwrap();
+    assert!(copy(&app(from.path()), &old, Place::Named).is_err());
+    assert_eq!((names(to.path()).len(), read(old)), (1, "before".to_owned()));
+}
+
+#[test]
+fn no_hard_link_leads_outside_of_the_directory() {
+    let outside = tempfile::tempdir().unwrap();
+    let secret = outside.path().join("secret");
+    fs::write(&secret, "secret").unwrap();
+    let to = outside.path().join("to");
+    fs::create_dir(&to).unwrap();
+    symlink(outside.path(), to.join("way")).unwrap();
+    for source in [secret.as_path(), Path::new("../secret"), Path::new("way/secret")] {
+        let mut archive = tar::Builder::new(Vec::new());
+        let mut header = tar::Header::new_gnu();
+        header.set_entry_type(tar::EntryType::Link);
+        header.set_size(0);
+        archive.append_link(&mut header, "link", source).unwrap();
+        assert!(unpack(&archive.into_inner().unwrap()[..], &to, Place::Inside).is_err());
+        assert_eq!(names(&to), ["way"], "{source:?}");
+    }
 }

@@ -1,135 +1,208 @@
-//! Makes files and folders of an archive, and nothing outside of where it is to go. A file that is there already is replaced,
-//! not written into: a program that runs can be copied over.
+//! Creates the files and directories of an archive, and nothing outside of its target.
 
 use std::{
     collections::BTreeSet,
     ffi::OsString,
-    fs,
-    io::{self, Read},
-    os::unix::ffi::OsStrExt,
+    fs::{self, DirBuilder, File, Permissions},
+    io::{self, ErrorKind, Read},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{DirBuilderExt, PermissionsExt},
+    },
     path::{Component, Path, PathBuf},
+    time::{Duration, SystemTime},
 };
 
-use tar::{Archive, EntryType};
+use rustix::fs::{Mode, OFlags, open};
+use tar::{Archive, Entry, EntryType};
 
-use super::{Error, Place, Totals, at};
+use super::{
+    Error, Place, Totals, at,
+    replace::{self, Temporary},
+};
 
-/// Unpacks into `target`, or as it. Files get modes and times of the archive and belong to whoever unpacks, which is why they lose
-/// setuid and setgid. What becomes the target is there whole, or not at all.
+/// Unpacks into `target`, or as it. Files get modes and times of the archive and belong to the caller, which is why they lose
+/// setuid and setgid. A target that did not exist is there whole, or not at all.
 pub fn unpack(archive: impl Read, target: &Path, place: Place) -> Result<Totals, Error> {
     if place == Place::Inside && !target.exists() {
         fs::create_dir(target).map_err(at(target))?;
     }
-    if place == Place::Inside || target.is_dir() {
-        let folder = fs::canonicalize(target).map_err(at(target))?;
-        return Ok(extract(archive, &folder)?.0);
+    let resolved = || fs::canonicalize(target).map_err(at(target));
+    match fs::metadata(target) {
+        Ok(found) if found.is_dir() => {
+            let Extracted { totals, directories, .. } = extract(archive, &resolved()?)?;
+            finish(directories.into_iter())?;
+            Ok(totals)
+        }
+        Ok(_) if place == Place::Inside => Err(invalid(target, "is not a directory")),
+        // A link stands for the file behind it.
+        Ok(found) if found.is_file() => overwrite(archive, &resolved()?),
+        Ok(_) => Err(invalid(target, "is neither a file nor a directory")),
+        Err(_) => create(archive, target),
     }
-    let target = &through_links(target)?;
-    let no_folder =
-        || at(target)(io::Error::new(io::ErrorKind::NotFound, "there is no such folder"));
-    let name = target.file_name().ok_or_else(no_folder)?;
+}
+
+fn invalid(path: &Path, problem: &str) -> Error {
+    at(path)(io::Error::new(ErrorKind::InvalidInput, problem))
+}
+
+/// The archive's only file takes the place of an existing one.
+fn overwrite(archive: impl Read, target: &Path) -> Result<Totals, Error> {
+    let mut is_first = true;
+    for_each_entry(archive, |entry| {
+        let is_one_file = std::mem::take(&mut is_first)
+            && !is_directory(entry)
+            && !entry.header().entry_type().is_hard_link();
+        match is_one_file {
+            true => replace::with_entry(entry, target).map_err(at(target)),
+            false => Err(invalid(target, "is a file, which a directory cannot replace")),
+        }
+    })
+}
+
+/// The archive is extracted beside a target that does not exist, and renamed.
+fn create(archive: impl Read, target: &Path) -> Result<Totals, Error> {
+    let no_directory =
+        || at(target)(io::Error::new(ErrorKind::NotFound, "there is no such directory"));
+    let name = target.file_name().ok_or_else(no_directory)?;
     let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
-    let parent = fs::canonicalize(parent.unwrap_or(Path::new("."))).map_err(at(target))?;
-    let staging = Staging::within(&parent)?;
-    let (totals, names) = extract(archive, &staging.0)?;
-    if totals.entries == 0 {
-        return Ok(totals);
-    }
+    let resolved =
+        fs::canonicalize(parent.unwrap_or(Path::new("."))).map_err(at(target))?.join(name);
+    let staging = Temporary::beside(&resolved);
+    fs::create_dir(&staging.0).map_err(at(target))?;
+    let Extracted { totals, names, directories } = extract(archive, &staging.0)?;
     let mut names = names.into_iter();
     let source = match (names.next(), names.next()) {
+        (None, _) => return Ok(totals),
         (Some(only), None) if only != "." => staging.0.join(only),
-        // The contents of a folder.
+        // The contents of a directory.
         _ => staging.0.clone(),
     };
-    let is_folder = fs::symlink_metadata(&source).is_ok_and(|found| found.is_dir());
-    if target.as_os_str().as_bytes().ends_with(b"/") && !is_folder {
-        return Err(no_folder());
+    let is_directory = fs::symlink_metadata(&source).is_ok_and(|found| found.is_dir());
+    if target.as_os_str().as_bytes().ends_with(b"/") && !is_directory {
+        return Err(no_directory());
     }
-    fs::rename(source, parent.join(name)).map_err(at(target))?;
+    fs::rename(&source, &resolved).map_err(at(target))?;
+    finish(directories.into_iter().filter_map(|directory| {
+        let path = resolved.join(directory.path.strip_prefix(&source).ok()?);
+        Some(NewDirectory { path, ..directory })
+    }))?;
     Ok(totals)
 }
 
-/// Whoever names a link means the file behind it. A device or pipe is no place for a file, and must not become one.
-fn through_links(target: &Path) -> Result<PathBuf, Error> {
-    match fs::metadata(target) {
-        Ok(found) if found.is_file() => fs::canonicalize(target).map_err(at(target)),
-        Ok(_) => {
-            let problem = "is neither a file nor a folder";
-            Err(at(target)(io::Error::new(io::ErrorKind::InvalidInput, problem)))
-        }
-        Err(_) => Ok(target.to_owned()),
-    }
+struct Extracted {
+    totals: Totals,
+    /// Those at the top; that of the directory itself is a dot.
+    names: BTreeSet<OsString>,
+    /// Parents first.
+    directories: Vec<NewDirectory>,
 }
 
-/// A folder that is gone afterwards, with all that nobody has taken out of it.
-struct Staging(PathBuf);
+/// It gets its mode and time last: a read-only one could not be filled, renamed or cleaned up.
+struct NewDirectory {
+    path: PathBuf,
+    mode: u32,
+    modified: Option<SystemTime>,
+}
 
-impl Staging {
-    fn within(parent: &Path) -> Result<Self, Error> {
-        let mut number = std::process::id();
-        loop {
-            let path = parent.join(format!(".boss-copy-{number}"));
-            match fs::create_dir(&path) {
-                Ok(()) => return Ok(Self(path)),
-                Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                    number = number.wrapping_add(1);
-                }
-                Err(error) => return Err(at(parent)(error)),
+fn extract(archive: impl Read, top: &Path) -> Result<Extracted, Error> {
+    let mut names = BTreeSet::new();
+    let mut directories = Vec::new();
+    let totals = for_each_entry(archive, |entry| {
+        let name = entry.path().map_err(Error::Archive)?.into_owned();
+        let first = name.components().find(|part| matches!(part, Component::Normal(_)));
+        names.insert(first.unwrap_or(Component::CurDir).as_os_str().to_owned());
+        let Some(path) = locate(top, &name)? else { return Ok(()) };
+        if is_directory(entry) {
+            // One that exists stays as it is.
+            if !path.is_dir() {
+                directories.push(create_directory(entry, path)?);
             }
+            return Ok(());
+        }
+        if !entry.header().entry_type().is_hard_link() {
+            return replace::with_entry(entry, &path).map_err(at(&path));
+        }
+        let source = entry.link_name().map_err(Error::Archive)?.filter(|it| it.is_relative());
+        let source = source.map(|source| locate(top, &source)).transpose()?.flatten();
+        replace::with_link(&source.ok_or(Error::Outside(name))?, &path).map_err(at(&path))
+    })?;
+    Ok(Extracted { totals, names, directories })
+}
+
+/// Where a name of the archive is below `top`, with its parents created; `None` for `top` itself.
+fn locate(top: &Path, name: &Path) -> Result<Option<PathBuf>, Error> {
+    let outside = || Error::Outside(name.to_owned());
+    let mut path = top.to_owned();
+    for part in name.components() {
+        match part {
+            Component::Normal(part) => path.push(part),
+            Component::ParentDir => return Err(outside()),
+            Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
         }
     }
-}
-
-impl Drop for Staging {
-    fn drop(&mut self) {
-        // It has become the target itself, or somebody can do nothing about it.
-        let _ = fs::remove_dir_all(&self.0);
+    let Some(parent) = path.parent().filter(|_| path != top) else { return Ok(None) };
+    let existing = parent.ancestors().find(|it| it.symlink_metadata().is_ok()).unwrap_or(top);
+    if !fs::canonicalize(existing).map_err(at(existing))?.starts_with(top) {
+        return Err(outside());
     }
+    if existing != parent {
+        fs::create_dir_all(parent).map_err(at(parent))?;
+    }
+    Ok(Some(path))
 }
 
-/// Also gives the names at the top; that of the folder itself is a dot.
-fn extract(archive: impl Read, folder: &Path) -> Result<(Totals, BTreeSet<OsString>), Error> {
+fn create_directory(entry: &Entry<'_, impl Read>, path: PathBuf) -> Result<NewDirectory, Error> {
+    // With the sticky bit: without it, users of a shared directory could remove each other's files.
+    let mode = entry.header().mode().map_or(0o755, |mode| mode & 0o7777);
+    let seconds = entry.header().mtime().ok();
+    let modified =
+        seconds.and_then(|it| SystemTime::UNIX_EPOCH.checked_add(Duration::from_secs(it)));
+    DirBuilder::new().mode(mode | 0o700).create(&path).map_err(at(&path))?;
+    Ok(NewDirectory { path, mode, modified })
+}
+
+fn finish(directories: impl DoubleEndedIterator<Item = NewDirectory>) -> Result<(), Error> {
+    directories.rev().try_for_each(|NewDirectory { path, mode, modified }| {
+        let set = || {
+            let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+            let directory = File::from(open(&path, flags, Mode::empty())?);
+            modified.map_or(Ok(()), |modified| directory.set_modified(modified))?;
+            directory.set_permissions(Permissions::from_mode(mode))
+        };
+        set().map_err(at(&path))
+    })
+}
+
+/// Hands each file, directory and link to `act`, and reads the archive to its end.
+fn for_each_entry<R: Read>(
+    archive: R,
+    mut act: impl FnMut(&mut Entry<'_, R>) -> Result<(), Error>,
+) -> Result<Totals, Error> {
     let mut archive = Archive::new(archive);
     let mut totals = Totals::default();
-    let mut names = BTreeSet::new();
-    let mut folders = Vec::new();
     for entry in archive.entries().map_err(Error::Archive)? {
         let mut entry = entry.map_err(Error::Archive)?;
-        let path = entry.path().map_err(Error::Archive)?.into_owned();
-        // It speaks of those that follow.
-        if entry.header().entry_type().is_pax_global_extensions() {
-            continue;
-        }
-        if !is_portable(entry.header().entry_type()) {
-            totals.skipped += 1;
-            continue;
-        }
-        totals.entries += 1;
-        totals.bytes += entry.size();
-        let top = path.components().find(|part| matches!(part, Component::Normal(_)));
-        names.insert(top.unwrap_or(Component::CurDir).as_os_str().to_owned());
-        if entry.header().entry_type().is_dir() {
-            // At the end: what is in it would change its time, or could not be written. One that is there stays as it is.
-            if !folder.join(&path).is_dir() {
-                // Without its sticky bit, all who may write to a folder could remove each other's files.
-                entry.set_preserve_permissions(true);
-                folders.push((path, entry));
+        match entry.header().entry_type() {
+            // They describe other entries.
+            EntryType::XGlobalHeader
+            | EntryType::XHeader
+            | EntryType::GNULongName
+            | EntryType::GNULongLink => {}
+            EntryType::Char | EntryType::Block | EntryType::Fifo => totals.skipped += 1,
+            _ => {
+                totals.entries += 1;
+                totals.bytes = totals.bytes.saturating_add(entry.size());
+                act(&mut entry)?;
             }
-        } else if !entry.unpack_in(folder).map_err(Error::Archive)? {
-            return Err(Error::Outside(path));
         }
     }
-    // Those inside come after their parents.
-    for (path, mut entry) in folders.into_iter().rev() {
-        if !entry.unpack_in(folder).map_err(Error::Archive)? {
-            return Err(Error::Outside(path));
-        }
-    }
-    // Who sent it may still say that something is missing.
+    // The sender may still report that something is missing.
     io::copy(&mut archive.into_inner(), &mut io::sink()).map_err(Error::Archive)?;
-    Ok((totals, names))
+    Ok(totals)
 }
 
-fn is_portable(kind: EntryType) -> bool {
-    !(kind.is_character_special() || kind.is_block_special() || kind.is_fifo())
+/// Old archives mark directories by their names alone.
+fn is_directory(entry: &Entry<'_, impl Read>) -> bool {
+    entry.header().entry_type().is_dir() || entry.path_bytes().ends_with(b"/")
 }

@@ -9,7 +9,10 @@ use boss_base::{
 use boss_client::{Copy, Error};
 use boss_proto::v1::{self, copy_response::Body as Answer};
 use bytes::Bytes;
-use tokio::sync::mpsc;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::mpsc,
+};
 
 use crate::{
     args::cp::{Cp, Location},
@@ -66,6 +69,7 @@ pub(super) async fn run(args: Cp, session: &Session) -> Result<Exit, Failure> {
             }
             Ok(Exit::Ok)
         }
+        Err(Stopped::Interrupted) => Ok(Exit::Interrupted),
         Err(Stopped::There(error)) => Err(Failure::from_client(what, &error)),
         Err(Stopped::Here(error)) => Err(Failure::new(Exit::Failed, what, error)),
     }
@@ -77,6 +81,8 @@ enum Stopped {
     There(Error),
     /// This machine.
     Here(archive::Error),
+    /// SIGTERM.
+    Interrupted,
 }
 
 impl From<Error> for Stopped {
@@ -101,6 +107,8 @@ async fn print(mut copy: Copy) -> Result<u64, Stopped> {
 
 /// Out of the pod, into files.
 async fn receive(mut copy: Copy, target: PathBuf) -> Result<u64, Stopped> {
+    // It would end the process before that has removed its temporary files. SIGHUP is left alone, for `nohup`.
+    let mut terminate = signal(SignalKind::terminate()).map_err(gave_up)?;
     // Nothing is the end; that there is no more message says that the rest never came.
     let (sender, mut messages) = mpsc::channel::<Option<Bytes>>(MESSAGES_MAX);
     let next = move || {
@@ -112,7 +120,11 @@ async fn receive(mut copy: Copy, target: PathBuf) -> Result<u64, Stopped> {
         .run_blocking("unpack", move || archive::unpack(Joined::new(next), &target, Place::Named));
     let receiving = async move {
         loop {
-            let (message, end) = match copy.next().await? {
+            let answer = tokio::select! {
+                answer = copy.next() => answer?,
+                _ = terminate.recv() => return Err(Stopped::Interrupted),
+            };
+            let (message, end) = match answer {
                 Answer::Archive(bytes) => (Some(bytes), None),
                 Answer::End(end) => (None, Some(end)),
             };

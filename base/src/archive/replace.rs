@@ -1,0 +1,102 @@
+//! Puts one file or link of an archive in place. It is written under a temporary name and renamed, so an interrupted copy keeps
+//! the old file, and a running program can be copied over. A file that cannot be replaced, such as a mount point, is written into.
+
+use std::{
+    error::Error as _,
+    fs::{self, File},
+    io::{self, ErrorKind, Read},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use rustix::fs::{Mode, OFlags, open};
+use tar::Entry;
+
+/// A name that is removed with all below it, unless it was renamed.
+pub(super) struct Temporary(pub(super) PathBuf);
+
+impl Temporary {
+    /// An unused name in the directory of `path`.
+    pub(super) fn beside(path: &Path) -> Self {
+        Self(path.with_file_name(format!(".boss-copy-{:016x}", rand::random::<u64>())))
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        if fs::remove_file(&self.0).is_err_and(|error| error.kind() != ErrorKind::NotFound) {
+            let _ = fs::remove_dir_all(&self.0);
+        }
+    }
+}
+
+/// Makes `target` the file or symbolic link of this entry.
+pub(super) fn with_entry(entry: &mut Entry<'_, impl Read>, target: &Path) -> io::Result<()> {
+    let temporary = Temporary::beside(target);
+    let is_file = !entry.header().entry_type().is_symlink();
+    match entry.unpack(&temporary.0) {
+        Ok(_) => rename(&temporary, target),
+        // The temporary file could not be created, so nothing of the entry has been read.
+        Err(error) if is_file && can_write_into(target, &error) && !temporary.0.exists() => {
+            let size = entry.size();
+            match write_into(target, entry)? == size {
+                true => Ok(()),
+                false => Err(ErrorKind::UnexpectedEof.into()),
+            }
+        }
+        // The library's own message names the temporary file.
+        Err(error) => Err(match error.source() {
+            Some(cause) => io::Error::new(error.kind(), cause.to_string()),
+            None => error,
+        }),
+    }
+}
+
+/// Makes `target` a hard link to `source`, or a copy of it where a mount lies between them.
+pub(super) fn with_link(source: &Path, target: &Path) -> io::Result<()> {
+    let found = fs::symlink_metadata(source)?;
+    let is_same = |other: fs::Metadata| (other.dev(), other.ino()) == (found.dev(), found.ino());
+    if fs::symlink_metadata(target).is_ok_and(is_same) {
+        return Ok(());
+    }
+    let temporary = Temporary::beside(target);
+    let made = fs::hard_link(source, &temporary.0).or_else(|error| match error.kind() {
+        ErrorKind::CrossesDevices if found.is_file() => fs::copy(source, &temporary.0).map(drop),
+        _ => Err(error),
+    });
+    match made {
+        Ok(()) => rename(&temporary, target),
+        Err(error) if found.is_file() && can_write_into(target, &error) => {
+            write_into(target, File::open(source)?).map(drop)
+        }
+        Err(error) => Err(error),
+    }
+}
+
+fn rename(temporary: &Temporary, target: &Path) -> io::Result<()> {
+    match fs::rename(&temporary.0, target) {
+        Err(error) if can_write_into(target, &error) && is_regular(&temporary.0) => {
+            write_into(target, File::open(&temporary.0)?).map(drop)
+        }
+        renamed => renamed,
+    }
+}
+
+/// Whether the error says that the name cannot be changed, which leaves the content.
+fn can_write_into(target: &Path, error: &io::Error) -> bool {
+    use ErrorKind::{PermissionDenied, ReadOnlyFilesystem, ResourceBusy};
+    matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | ResourceBusy)
+        && is_regular(target)
+}
+
+fn is_regular(path: &Path) -> bool {
+    fs::symlink_metadata(path).is_ok_and(|found| found.is_file())
+}
+
+/// The file keeps its owner and mode.
+fn write_into(target: &Path, mut content: impl Read) -> io::Result<u64> {
+    // It may have become a link or a pipe meanwhile.
+    let flags =
+        OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    io::copy(&mut content, &mut File::from(open(target, flags, Mode::empty())?))
+}
