@@ -21,6 +21,11 @@ const NAMESPACES: libc::c_int = libc::CLONE_NEWNS
 /// As a program asks for the usual behaviour of Linux, for that of 32 bits, or for the current one.
 const PERSONALITIES: [u32; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
+/// No network namespace confines them: the kernel's crypto API, and the way from a virtual machine to its host.
+const REFUSED_FAMILIES: [u32; 2] = [libc::AF_ALG.unsigned_abs(), libc::AF_VSOCK.unsigned_abs()];
+/// The operation of socketcall(2) that creates a socket.
+const CREATE_SOCKET: u32 = 1;
+
 /// Numbers that are passed over with one comparison.
 const GROUP: usize = 8;
 
@@ -43,6 +48,9 @@ pub(super) struct Calls {
     /// Whatever their arguments.
     pub(super) refused: Vec<u32>,
     pub(super) personality: u32,
+    pub(super) socket: u32,
+    /// On machines that have it.
+    pub(super) socketcall: Option<u32>,
     /// Those of clone and clone3, if they may make no namespaces.
     pub(super) clones: Option<[u32; 2]>,
 }
@@ -65,11 +73,12 @@ impl Calls {
     /// Each way through them ends in an answer.
     fn steps(mut self) -> Vec<sock_filter> {
         let mut steps = vec![plain(LOAD, NUMBER_AT), test(IF_ABOVE, X32 - 1, 0, 1), fail(ENOSYS)];
-        steps.extend([
-            test(IF_EQUAL, self.personality, 0, short(PERSONALITIES.len() + 3)),
-            plain(LOAD, ARGUMENT_AT),
-        ]);
-        steps.extend(one_of(&PERSONALITIES, allow(), fail(EPERM)));
+        steps.extend(by_argument(self.personality, &PERSONALITIES, allow(), fail(EPERM)));
+        steps.extend(by_argument(self.socket, &REFUSED_FAMILIES, fail(EPERM), allow()));
+        if let Some(socketcall) = self.socketcall {
+            // The address family is in memory, where no filter looks, so it creates no socket at all.
+            steps.extend(by_argument(socketcall, &[CREATE_SOCKET], fail(ENOSYS), allow()));
+        }
         if let Some([clone, clone3]) = self.clones {
             steps.extend([
                 // Its flags are in memory, where no filter looks: who is told that there is none uses clone instead.
@@ -90,6 +99,19 @@ impl Calls {
         steps.push(allow());
         steps
     }
+}
+
+/// Answers one call by whether its first argument is among the values; other calls pass.
+fn by_argument(
+    call: u32,
+    values: &[u32],
+    among: sock_filter,
+    other: sock_filter,
+) -> Vec<sock_filter> {
+    let mut steps =
+        vec![test(IF_EQUAL, call, 0, short(values.len() + 3)), plain(LOAD, ARGUMENT_AT)];
+    steps.extend(one_of(values, among, other));
+    steps
 }
 
 /// Answers by whether what is loaded is among the numbers: two steps more than these.

@@ -8,8 +8,10 @@ use super::{bpf::Calls, refused};
 /// As the kernel calls the machine that such a program sees.
 const I386: u32 = 0x4000_0003;
 
+const SOCKETCALL: u32 = 102;
 const CLONE: u32 = 120;
 const PERSONALITY: u32 = 136;
+const SOCKET: u32 = 359;
 const CLONE3: u32 = 435;
 
 /// add_key, io_uring_enter, io_uring_register, io_uring_setup, keyctl, nfsservctl, request_key, swapoff, swapon, userfaultfd,
@@ -55,6 +57,8 @@ pub(super) fn calls(capabilities: CapabilitySet) -> Calls {
         machine: I386,
         refused: refused(NEVER, WITH, capabilities).collect(),
         personality: PERSONALITY,
+        socket: SOCKET,
+        socketcall: Some(SOCKETCALL),
         clones: (!capabilities.contains(CapabilitySet::SYS_ADMIN)).then_some([CLONE, CLONE3]),
     }
 }
