@@ -93,7 +93,8 @@ fn empty_volumes_keep_what_is_written_until_the_pod_is_gone() {
         let put = || world.volumes.put(&uid, &name, &content, None).unwrap();
         fs::write(put().join("file"), "kept").unwrap();
         assert_eq!(text(&put(), "file"), "kept", "{medium:?}");
-        assert_eq!(fs::metadata(put()).unwrap().mode() & 0o7777, 0o777);
+        let mode = if medium == Medium::Memory { 0o1777 } else { 0o777 };
+        assert_eq!(fs::metadata(put()).unwrap().mode() & 0o7777, mode);
     }
     let memory = world.volumes.0.memory.found().unwrap();
     assert!(memory.join("u").exists() && world.dir.path().join("volumes/u").exists());
