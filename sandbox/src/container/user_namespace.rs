@@ -46,18 +46,21 @@ pub(crate) fn gain_rights() -> io::Result<()> {
         Some((users, groups)) => enter_with([(&USERS, user, users), (&GROUPS, group, groups)]),
         None => enter_new().map(|()| false),
     };
-    let has_users = entered.context(
+    // Where AppArmor restricts user namespaces, it is the mapping that fails.
+    let mapped =
+        entered.and_then(|has_users| if has_users { Ok(()) } else { map_alone(user, group) });
+    mapped.context(
         "make a user namespace, which containers need unless the agent is root: see the sysctls user.max_user_namespaces, \
          kernel.unprivileged_userns_clone and kernel.apparmor_restrict_unprivileged_userns, or run the agent as root",
-    )?;
-    if has_users {
-        return Ok(());
-    }
+    )
+}
+
+/// Makes the agent's user and group root, and the only ones, of the new namespace.
+fn map_alone(user: u32, group: u32) -> io::Result<()> {
     // Groups that are taken away could be what keeps somebody out of a file.
-    fs::write("/proc/self/setgroups", "deny").context("map the group of the agent")?;
-    fs::write("/proc/self/gid_map", format!("0 {group} 1"))
-        .context("map the group of the agent")?;
-    fs::write("/proc/self/uid_map", format!("0 {user} 1")).context("map the user of the agent")
+    fs::write("/proc/self/setgroups", "deny")?;
+    fs::write("/proc/self/gid_map", format!("0 {group} 1"))?;
+    fs::write("/proc/self/uid_map", format!("0 {user} 1"))
 }
 
 /// Whether files of containers may belong to users whom the agent itself cannot touch.
