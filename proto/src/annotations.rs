@@ -20,3 +20,7 @@ pub const DISK_BANDWIDTH: &str = "boss.dev/disk-bandwidth";
 
 /// The same in operations.
 pub const DISK_IOPS: &str = "boss.dev/disk-iops";
+
+/// With the value `kubernetes`: the object was converted from a Kubernetes manifest, and gets the defaults of one that depend on what
+/// is stored. Admission removes it.
+pub const DEFAULTS: &str = "boss.dev/defaults";

@@ -1,6 +1,7 @@
 //! What a manifest need not say. Defaults depend on the object alone, so that the same manifest always means the same: to
 //! the servers, and to who tries policies out on files.
 
+pub mod kubernetes;
 mod quantities;
 mod workload;
 

@@ -72,6 +72,9 @@ pub fn adapt(manifest: &mut Value) -> Result<Vec<String>, Refused> {
         pods::restart_always(spec);
     }
     adapt_message(kind.as_str(), manifest, "", &mut found);
+    if found.has_pods {
+        pods::ask_for_defaults(manifest);
+    }
     if !found.refused.is_empty() {
         add_impossible(kind, manifest, &mut found);
     }
@@ -96,6 +99,8 @@ fn add_impossible(kind: Kind, manifest: &Value, found: &mut Found) {
 struct Found {
     ignored: Vec<String>,
     refused: Vec<Field>,
+    /// It is a pod, or has a template of one.
+    has_pods: bool,
 }
 
 impl Found {
@@ -114,6 +119,7 @@ fn adapt_message(message: &str, value: &mut Value, path: &str, found: &mut Found
     let Value::Object(fields) = value else { return };
     // To write nothing is to leave it out.
     fields.retain(|_, value| !value.is_null());
+    found.has_pods |= message == "PodSpec";
     match message {
         "ObjectMeta" => keep_own_preconditions(fields, path),
         "PodSpec" => pods::adapt_spec(fields),

@@ -218,6 +218,7 @@ impl Case<'_> {
         key: &Key,
         manager: &merged::Manager<'_>,
     ) -> Result<Operation, Refusal> {
+        let is_of_kubernetes = defaults::kubernetes::take_mark(&mut object);
         self.check_known(&mut object)?;
         let mut report = Report::default();
         pod_security::fill_version(None, &mut object, &mut report);
@@ -227,6 +228,9 @@ impl Case<'_> {
         let limits = Limits::of(self.view, key);
         limits.fill(&mut object);
         self.mutate(policy::Operation::Create, key, &mut object, None, &mut report)?;
+        if is_of_kubernetes {
+            defaults::kubernetes::fill(None, &mut object);
+        }
         self.fill_priority(&mut object, &mut report);
         self.check_class(None, &object, &mut report);
         self.check_spares_certificates(&object)?;
@@ -276,6 +280,7 @@ impl Case<'_> {
         key: &Key,
         manager: &merged::Manager<'_>,
     ) -> Result<Operation, Refusal> {
+        let is_of_kubernetes = defaults::kubernetes::take_mark(&mut object);
         self.check_known(&mut object)?;
         let stored = self.stored(key)?;
         let stored = stored.as_ref();
@@ -296,6 +301,9 @@ impl Case<'_> {
             stored.map(|stored| &**stored),
             &mut report,
         )?;
+        if is_of_kubernetes {
+            defaults::kubernetes::fill(old, &mut object);
+        }
         self.fill_revocation(&mut object, stored.map(|stored| &*stored.object));
         self.renew_lease(&mut object)?;
         self.check_lease_end(key, old, &object)?;

@@ -199,6 +199,7 @@ kind: Pod
 metadata: {name: web, labels: {app: web}}
 spec:
   nodeSelector: {half: odd}
+  terminationGracePeriodSeconds: 1
   volumes: [{name: pages, emptyDir: {}}]
   containers:
   - name: nginx

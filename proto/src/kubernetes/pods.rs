@@ -22,6 +22,17 @@ pub(super) fn restart_always(spec: &mut Value) {
     }
 }
 
+/// Leaves to the leader what depends on the stored object. Metadata of a wrong shape stays, for the reader to name.
+pub(super) fn ask_for_defaults(manifest: &mut Value) {
+    let Some(Value::Object(metadata)) = manifest.get_mut("metadata") else { return };
+    if let Value::Object(annotations) = metadata.entry("annotations").or_insert_with(|| json!({})) {
+        annotations.insert(
+            crate::annotations::DEFAULTS.to_owned(),
+            crate::defaults::kubernetes::MARK.into(),
+        );
+    }
+}
+
 pub(super) fn adapt_spec(spec: &mut Map<String, Value>) {
     spec.entry("sandboxClass").or_insert_with(|| SandboxClass::Container.as_str().into());
     if spec.get("hostNetwork") != Some(&Value::Bool(true)) {

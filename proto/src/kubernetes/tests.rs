@@ -6,8 +6,10 @@ use crate::manifest;
 fn adapted(text: &str) -> Result<(String, Vec<String>), Refused> {
     let mut value = manifest::value_from_yaml(text).unwrap();
     let ignored = adapt(&mut value)?;
-    let object =
+    let mut object =
         manifest::from_value(value.clone()).unwrap_or_else(|error| panic!("{error}: {value}"));
+    let has_pods = references::spec_of(&object).is_some();
+    assert_eq!(crate::defaults::kubernetes::take_mark(&mut object), has_pods);
     Ok((manifest::to_yaml(&object), ignored))
 }
 

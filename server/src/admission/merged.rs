@@ -96,6 +96,8 @@ impl Case<'_> {
         let stored = stored.as_ref();
         let (version, uid) =
             object.metadata().map_or((0, String::new()), |m| (m.resource_version, m.uid.clone()));
+        // It is about this request, so no manager owns it.
+        let is_of_kubernetes = defaults::kubernetes::take_mark(&mut object);
         defaults::normalize(&mut object);
         let wanted = wanted(&said, &object);
         let mut managers =
@@ -115,6 +117,9 @@ impl Case<'_> {
             .map_err(Refusal::FieldConflicts)?;
         let owners = owners.unwrap_or(managers).write();
         let mut object = typed(merged)?;
+        if is_of_kubernetes {
+            defaults::kubernetes::mark(&mut object);
+        }
         let Some(stored) = stored else {
             return self.create_as(object, &key, &Manager::Applied(owners));
         };

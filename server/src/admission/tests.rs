@@ -10,6 +10,7 @@ mod leases;
 mod long_lists;
 mod objects;
 mod owners;
+mod pid_one;
 mod pod_phase;
 mod pod_security;
 mod pods;

@@ -1,0 +1,63 @@
+//! The default of Kubernetes manifests that only the leader can fill: the program is PID 1. Objects that an earlier release has
+//! stored lack it, and must not change when their manifest is applied again. So the conversion only marks the object.
+
+use super::workload;
+use crate::{
+    annotations::DEFAULTS,
+    intent::SandboxClass,
+    references,
+    v1::{Object, PodSpec, object::Body},
+};
+
+/// The value of [`DEFAULTS`].
+pub(crate) const MARK: &str = "kubernetes";
+
+/// Says that the object comes from a Kubernetes manifest.
+pub fn mark(object: &mut Object) {
+    if let Some(metadata) = object.metadata_mut() {
+        metadata.annotations.insert(DEFAULTS.to_owned(), MARK.to_owned());
+    }
+}
+
+/// Removes the mark; true if it was there.
+pub fn take_mark(object: &mut Object) -> bool {
+    let mark = object.metadata_mut().and_then(|metadata| metadata.annotations.remove(DEFAULTS));
+    mark.is_some_and(|mark| mark == MARK)
+}
+
+/// Sets `init: false` in new pods, and in templates that are new or change anyway. `object` has all other defaults.
+pub fn fill(stored: Option<&Object>, object: &mut Object) {
+    let template = |object: &Object| workload::template_mut(object.body.clone().as_mut()?).cloned();
+    let spec = match (stored, object.body.as_ref()) {
+        (Some(stored), Some(Body::Pod(_))) => return keep(stored, object),
+        (Some(stored), _) if template(stored) == template(object) => return,
+        _ => spec_mut(object),
+    };
+    let Some(spec) = spec.filter(|spec| spec.sandbox_class == SandboxClass::Container.as_str())
+    else {
+        return;
+    };
+    for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
+        container.init.get_or_insert(false);
+    }
+}
+
+/// A stored pod keeps the default that it was created with.
+fn keep(stored: &Object, object: &mut Object) {
+    let (Some(stored), Some(spec)) = (references::spec_of(stored), spec_mut(object)) else {
+        return;
+    };
+    for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
+        let mut before = stored.containers.iter().chain(&stored.init_containers);
+        if before.any(|before| before.name == container.name && before.init == Some(false)) {
+            container.init.get_or_insert(false);
+        }
+    }
+}
+
+fn spec_mut(object: &mut Object) -> Option<&mut PodSpec> {
+    match object.body.as_mut()? {
+        Body::Pod(pod) => pod.spec.as_mut(),
+        body => workload::template_mut(body)?.spec.as_mut(),
+    }
+}

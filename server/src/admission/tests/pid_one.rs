@@ -1,0 +1,93 @@
+//! Which containers of Kubernetes manifests become PID 1, and which stay as an earlier release has stored them.
+
+use boss_proto::references;
+
+use super::*;
+
+const POD: &str = "apiVersion: v1\nkind: Pod\nmetadata: {name: web, namespace: default}
+spec: {initContainers: [{name: first, image: a}], containers: [{name: web, image: 'a:1'}, {name: own, image: a, init: true}]}";
+const DEPLOYMENT: &str =
+    "apiVersion: apps/v1\nkind: Deployment\nmetadata: {name: web, namespace: default}
+spec: {template: {metadata: {labels: {app: web}}, spec: {initContainers: [{name: first, image: a}],
+  containers: [{name: web, image: 'a:1'}, {name: own, image: a, init: true}]}}}";
+
+const WITH_INIT: [Option<bool>; 3] = [None, None, Some(true)];
+const WITHOUT_INIT: [Option<bool>; 3] = [Some(false), Some(false), Some(true)];
+
+fn read(text: &str) -> Object {
+    manifest::from_yaml(text).unwrap().remove(0)
+}
+
+fn apply_of(object: &Object) -> Write {
+    let manifest = manifest::to_value(object).to_string().into();
+    Write::Apply(v1::ApplyRequest { manifest, field_manager: "me".into(), ..Default::default() })
+}
+
+fn replace_of(object: &Object) -> Write {
+    Write::Update(v1::UpdateRequest { object: Some(object.clone()), ..Default::default() })
+}
+
+/// What admission makes of a write.
+fn admitted(stored: Option<&Object>, write: Write) -> Object {
+    let stored = stored.map(|it| format!("---\n{}", manifest::to_yaml(it))).unwrap_or_default();
+    let view =
+        registry(&format!("{CLUSTER}{}", stored.replace("apiVersion: boss.dev/v1\nkind", "kind")));
+    match admit(&view, &admin(), write, stamp()).unwrap().action {
+        Some(
+            Proposed::Create(log::Create { object }) | Proposed::Update(log::Update { object }),
+        ) => object.unwrap(),
+        other => panic!("{other:?}"),
+    }
+}
+
+/// As the last release has stored it.
+fn stored_earlier(text: &str) -> Object {
+    let mut object = read(text);
+    defaults::kubernetes::take_mark(&mut object);
+    admitted(None, apply_of(&object))
+}
+
+fn inits(object: &Object) -> Vec<Option<bool>> {
+    let spec = references::spec_of(object).unwrap();
+    spec.init_containers.iter().chain(&spec.containers).map(|it| it.init).collect()
+}
+
+#[test]
+fn the_programs_of_a_new_kubernetes_manifest_are_pid_1() {
+    for text in [POD, DEPLOYMENT] {
+        let create = v1::CreateRequest { object: Some(read(text)), ..Default::default() };
+        for write in [apply_of(&read(text)), Write::Create(create)] {
+            let created = admitted(None, write);
+            assert_eq!(inits(&created), WITHOUT_INIT);
+            assert!(created.metadata().unwrap().annotations.is_empty());
+        }
+    }
+    let ours = try_create(&admin(), &pod("containers: [{image: a}]")).unwrap();
+    assert_eq!(inits(&ours), [None]);
+}
+
+#[test]
+fn an_unchanged_manifest_changes_nothing_whichever_release_has_stored_it() {
+    for text in [POD, DEPLOYMENT] {
+        let new = admitted(None, apply_of(&read(text)));
+        for (stored, expected) in [(stored_earlier(text), WITH_INIT), (new, WITHOUT_INIT)] {
+            let applied = admitted(Some(&stored), apply_of(&read(text)));
+            assert_eq!(
+                applied.metadata().unwrap().managed_fields,
+                stored.metadata().unwrap().managed_fields
+            );
+            for again in [applied, admitted(Some(&stored), replace_of(&read(text)))] {
+                assert_eq!(inits(&again), expected);
+                assert_eq!(references::spec_of(&again), references::spec_of(&stored));
+            }
+        }
+    }
+}
+
+#[test]
+fn a_stored_template_gets_the_default_only_with_a_rollout() {
+    let stored = stored_earlier(DEPLOYMENT);
+    let applied = |text: String| inits(&admitted(Some(&stored), apply_of(&read(&text))));
+    assert_eq!(applied(DEPLOYMENT.replace("{template:", "{replicas: 3, template:")), WITH_INIT);
+    assert_eq!(applied(DEPLOYMENT.replace("a:1", "a:2")), WITHOUT_INIT);
+}
