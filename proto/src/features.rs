@@ -128,11 +128,9 @@ words! {
 pub const NOT_YET: &[Feature] = &[
     Feature::MountPropagation,
     Feature::AppArmor,
-    Feature::Sysctls,
     Feature::ProcMount,
     Feature::HostPid,
     Feature::HostIpc,
-    Feature::SharedProcesses,
     Feature::OnPartition,
 ];
 

@@ -32,6 +32,7 @@ pub mod schema;
 pub mod security;
 pub mod selector;
 pub mod streams;
+pub mod sysctls;
 
 #[allow(
     clippy::all,

@@ -96,11 +96,9 @@ const ASKING: &[(Feature, &[(&str, &str)])] = &[
     (Feature::PreStop, &[("Lifecycle", "preStop")]),
     (Feature::ProcMount, &[("SecurityContext", "procMount")]),
     (Feature::ReadinessProbes, &[("Container", "readinessProbe")]),
-    (Feature::SharedProcesses, &[("PodSpec", "shareProcessNamespace")]),
     (Feature::Sidecars, &[("Container", "restartPolicy")]),
     (Feature::StartupProbes, &[("Container", "startupProbe")]),
     (Feature::Subdomain, &[("PodSpec", "subdomain")]),
-    (Feature::Sysctls, &[("PodSecurityContext", "sysctls")]),
     (
         Feature::TerminationMessage,
         &[("Container", "terminationMessagePath"), ("Container", "terminationMessagePolicy")],

@@ -27,20 +27,6 @@ const CAPABILITIES: [&str; 13] = [
     "SYS_CHROOT",
 ];
 
-/// What concerns the sandbox's own namespaces only.
-const SYSCTLS: [&str; 10] = [
-    "kernel.shm_rmid_forced",
-    "net.ipv4.ip_local_port_range",
-    "net.ipv4.ip_local_reserved_ports",
-    "net.ipv4.ip_unprivileged_port_start",
-    "net.ipv4.ping_group_range",
-    "net.ipv4.tcp_fin_timeout",
-    "net.ipv4.tcp_keepalive_intvl",
-    "net.ipv4.tcp_keepalive_probes",
-    "net.ipv4.tcp_keepalive_time",
-    "net.ipv4.tcp_syncookies",
-];
-
 /// Whoever runs a pod with a folder of the host has the node's files, so a namespace without a profile does not allow it:
 /// somebody must have said that this one may.
 pub(super) fn unasked_host_files(namespace: &Namespace, pod: &Pod) -> Option<Finding> {
@@ -110,7 +96,7 @@ fn check_context(restricted: bool, context: &PodSecurityContext, note: &mut Note
     check_user(restricted, field, *run_as_user, *run_as_non_root, note);
     check_confinement(field, seccomp_profile.as_ref(), app_armor_profile.as_ref(), note);
     for (index, Sysctl { name, .. }) in sysctls.iter().enumerate() {
-        if !SYSCTLS.contains(&name.as_str()) {
+        if crate::sysctls::safe(name).is_none() {
             note(&format!("{field}.sysctls[{index}]"), "concerns more than the sandbox");
         }
     }

@@ -200,6 +200,31 @@ fn security_contexts_do_not_contradict_themselves() {
 }
 
 #[test]
+fn safe_sysctls_and_a_shared_pid_namespace_are_accepted_and_other_sysctls_refused() {
+    let with = |sysctls: &str| format!("securityContext: {{sysctls: [{sysctls}]}}, {MAIN}");
+    let ports = "{name: net.ipv4.ip_local_port_range, value: '1024 65535'}";
+    let slashes = "{name: net/ipv4/ip_local_port_range, value: '1024 65535'}";
+    let memory = "{name: kernel.shm_rmid_forced, value: '1'}";
+    for fine in [
+        format!("shareProcessNamespace: true, {}", with(&format!("{ports}, {memory}"))),
+        format!("hostNetwork: true, {}", with(memory)),
+        with(slashes),
+    ] {
+        try_create(&admin(), &pod(&fine)).unwrap();
+    }
+    for (wrong, field) in [
+        (with("{name: net.core.somaxconn, value: '1'}"), "[0].name"),
+        (with(&format!("{ports}, {slashes}")), "[1].name"),
+        (format!("hostNetwork: true, {}", with(slashes)), "[0].name"),
+        (format!("network: {{mode: host}}, {}", with(ports)), "[0].name"),
+        (with("{name: net.ipv4.tcp_syncookies, value: 'on'}"), "[0].value"),
+        (with("{name: net.ipv4.tcp_syncookies}"), "[0].value"),
+    ] {
+        check_wrong(&wrong, &format!("spec.securityContext.sysctls{field}"));
+    }
+}
+
+#[test]
 fn the_rest_of_a_pod_has_words_and_addresses_that_exist() {
     for (wrong, field) in [
         ("hostname: a.b", "hostname"),

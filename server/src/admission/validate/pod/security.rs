@@ -1,15 +1,19 @@
 //! Security contexts of pods and containers: words that exist, and nothing that contradicts itself.
 
-use std::collections::BTreeSet;
+use boss_proto::{
+    intent::NetworkMode,
+    sysctls,
+    v1::{Capabilities, PodSpec, SecurityContext, Sysctl},
+};
 
-use boss_proto::v1::{Capabilities, PodSpec, SecurityContext, Sysctl};
-
-use super::{Report, check_text, volumes};
+use super::{Report, volumes};
 
 /// Ids above it are negative for programs that take them for a signed number.
 const ID_MAX: u32 = i32::MAX as u32;
 /// Of a user and a group together; each has 32 at most on Linux.
 const USER_NAME_BYTES_MAX: usize = 65;
+/// The kernel reads a page of it.
+const SYSCTL_VALUE_BYTES_MAX: usize = 4_000;
 /// What gives nearly all that `privileged` gives.
 const SYS_ADMIN: &str = "SYS_ADMIN";
 
@@ -36,7 +40,7 @@ pub(super) fn check_pod(spec: &PodSpec, report: &mut Report) {
         let at = format!("{field}.fsGroupChangePolicy");
         report.add(at, format!("is {policy:?}"), "use Always or OnRootMismatch");
     }
-    check_sysctls(field, &context.sysctls, report);
+    check_sysctls(field, spec, &context.sysctls, report);
     if let Some(profile) = &context.seccomp_profile {
         let at = format!("{field}.seccompProfile");
         check_profile(&at, &profile.r#type, &profile.localhost_profile, report);
@@ -180,22 +184,31 @@ fn check_profile(field: &str, kind: &str, localhost: &str, report: &mut Report) 
     }
 }
 
-fn check_sysctls(field: &str, sysctls: &[Sysctl], report: &mut Report) {
-    let mut names = BTreeSet::new();
-    for (index, sysctl) in sysctls.iter().enumerate() {
+fn check_sysctls(field: &str, spec: &PodSpec, all: &[Sysctl], report: &mut Report) {
+    let mode = spec.network.as_ref().map(|network| network.mode.as_str());
+    let has_host_network = spec.host_network || mode == Some(NetworkMode::Host.as_str());
+    let mut seen = Vec::new();
+    for (index, Sysctl { name, value }) in all.iter().enumerate() {
         let at = |name: &str| format!("{field}.sysctls[{index}].{name}");
-        let is_word = |part: &str| {
-            let plain =
-                |character: char| character.is_ascii_alphanumeric() || "-_".contains(character);
-            !part.is_empty() && part.chars().all(plain)
+        let Some(safe) = sysctls::safe(name) else {
+            let hint = format!("pods can set {}", sysctls::SAFE.join(", "));
+            report.add(at("name"), format!("{name:?} is not a safe sysctl"), hint);
+            continue;
         };
-        if !sysctl.name.split(['.', '/']).all(is_word) {
-            let problem = format!("{:?} is no setting of the kernel", sysctl.name);
-            report.add(at("name"), problem, "write it like net.core.somaxconn");
+        if seen.contains(&safe) {
+            report.add(at("name"), format!("{name:?} is there twice"), "keep one of them");
+        } else if has_host_network && sysctls::is_of_network(safe) {
+            let problem = format!("{name:?} would change the node, whose network the pod uses");
+            report.add(at("name"), problem, "leave it out, or give the pod its own network");
+        } else {
+            seen.push(safe);
         }
-        if !names.insert(&sysctl.name) {
-            report.add(at("name"), format!("{:?} is there twice", sysctl.name), "");
+        // All of the safe ones are numbers, or lists and ranges of them. Only the list of reserved ports can be empty.
+        let is_numeric = value.bytes().all(|it| it.is_ascii_digit() || b" \t,-".contains(&it));
+        let is_missing = value.trim().is_empty() && !safe.ends_with("reserved_ports");
+        if !is_numeric || is_missing || value.len() > SYSCTL_VALUE_BYTES_MAX {
+            let problem = format!("is not a value of {safe}");
+            report.add(at("value"), problem, "write numbers, as in \"1\" or \"1024 65535\"");
         }
-        check_text(&at("value"), &sysctl.value, report);
     }
 }
