@@ -106,6 +106,12 @@ pub fn descendants() -> Vec<Process> {
     found
 }
 
+/// Whether this process has no other child than `child`.
+#[must_use]
+pub fn is_only_child(child: Pid) -> bool {
+    children(this()) == [Process::child(child).pid]
+}
+
 /// Takes the exit status of adopted children that have ended; that of `own` is for who has started it.
 pub fn reap_orphans(own: Option<Pid>) {
     let adopted = children(this()).into_iter().filter_map(|pid| Pid::from_raw(pid.cast_signed()));

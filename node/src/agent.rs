@@ -3,7 +3,6 @@
 pub mod accounts;
 mod attach_stream;
 pub mod claim;
-mod copy_rest;
 mod copy_stream;
 mod disk_pressure;
 mod disk_watch;

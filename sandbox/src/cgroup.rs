@@ -41,6 +41,16 @@ impl Group {
         self.settings.iter().any(|(name, _)| name.starts_with("memory."))
     }
 
+    /// The file through which a process joins now. Once a privileged container has divided its group of version 2, only the
+    /// groups below take processes: the container's own are in the nearest one that has any.
+    pub(crate) fn join_file(&self) -> PathBuf {
+        let enabled = fs::read_to_string(self.dir.join("cgroup.subtree_control"));
+        let is_divided = enabled.is_ok_and(|enabled| !enabled.trim().is_empty());
+        let below =
+            is_divided.then(|| subgroups(&self.dir).into_iter().find(|it| !members(it).is_empty()));
+        below.flatten().as_ref().unwrap_or(&self.dir).join(&self.join)
+    }
+
     /// The folder of all groups with its controller on version 1; empty on version 2, where all are in one.
     pub(crate) fn hierarchy(&self) -> &str {
         let setting = self.settings.first().filter(|_| self.join == JOIN_V1);
@@ -176,6 +186,23 @@ impl Layout {
         groups
     }
 
+    /// The same for a sandbox that creates groups of its own: on version 2 it has a group with all controllers, limited or not.
+    #[must_use]
+    pub fn plan_delegated(&self, sandbox: &str, limits: &Limits) -> Vec<Group> {
+        let mut groups = self.plan(sandbox, limits);
+        if let Some((parent, controllers)) = self.v2.as_ref().filter(|_| self.v1.is_empty()) {
+            let settings = groups.pop().map(|group| group.settings).unwrap_or_default();
+            let controllers = controllers.iter().map(|it| it.as_str().to_owned()).collect();
+            groups.push(Group {
+                dir: parent.join(sandbox),
+                join: JOIN_V2.into(),
+                controllers,
+                settings,
+            });
+        }
+        groups
+    }
+
     /// The limits that were asked for and that nothing here can keep.
     #[must_use]
     pub fn missing(&self, limits: &Limits) -> Vec<Controller> {
@@ -280,7 +307,14 @@ fn count_kills(text: &str) -> u64 {
 /// Removes a group that has no members any more; one that is not there is fine. Its parent goes with the last group, so
 /// that clusters leave nothing behind.
 pub fn remove(group: &Group) -> io::Result<()> {
-    match fs::remove_dir(&group.dir) {
+    let removed = fs::remove_dir(&group.dir).or_else(|error| match error.kind() {
+        // A privileged container has left groups below it.
+        io::ErrorKind::ResourceBusy => {
+            subgroups(&group.dir).iter().rev().chain([&group.dir]).try_for_each(fs::remove_dir)
+        }
+        _ => Err(error),
+    });
+    match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
@@ -288,6 +322,21 @@ pub fn remove(group: &Group) -> io::Result<()> {
         let _ = fs::remove_dir(parent);
     }
     Ok(())
+}
+
+/// All groups below one, the nearest first.
+fn subgroups(dir: &Path) -> Vec<PathBuf> {
+    let children = |dir: &Path| {
+        let entries = fs::read_dir(dir).into_iter().flatten().flatten();
+        entries.map(|entry| entry.path()).filter(|path| path.is_dir()).collect::<Vec<_>>()
+    };
+    let mut found = children(dir);
+    let mut next = 0;
+    while let Some(group) = found.get(next) {
+        found.extend(children(group));
+        next += 1;
+    }
+    found
 }
 
 fn v1_settings(

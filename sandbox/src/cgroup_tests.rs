@@ -141,3 +141,21 @@ fn a_machine_without_groups_plans_nothing_and_says_so() {
     assert!(Layout::default().plan("s", &limits()).is_empty());
     assert_eq!(Layout::default().missing(&limits()), Controller::ALL[..3]);
 }
+
+#[test]
+fn a_delegated_group_has_all_controllers_and_is_joined_where_its_processes_have_moved() {
+    let top = tempfile::tempdir().unwrap();
+    let controllers = vec![Controller::Memory, Controller::Pids];
+    let layout = Layout { v2: Some((top.path().to_owned(), controllers)), ..Layout::default() };
+    let limited = Limits { tasks_max: Some(7), ..Limits::default() };
+    assert_eq!(files(&layout.plan_delegated("s", &limited)), files(&layout.plan("s", &limited)));
+    let [group] = &layout.plan_delegated("s", &Limits::default())[..] else { panic!("one group") };
+    assert_eq!(group.controllers, ["memory", "pids"]);
+    for (name, members) in [("docker", ""), ("docker/inner", "9\n"), ("init", "7\n")] {
+        fs::create_dir_all(group.dir.join(name)).unwrap();
+        fs::write(group.dir.join(name).join("cgroup.procs"), members).unwrap();
+    }
+    assert_eq!(group.join_file(), group.dir.join("cgroup.procs"));
+    fs::write(group.dir.join("cgroup.subtree_control"), "memory\n").unwrap();
+    assert_eq!(group.join_file(), group.dir.join("init/cgroup.procs"));
+}

@@ -1,21 +1,24 @@
 //! Containers: what a process gets beside its program to have a machine of its own. The types say what is asked for, the
 //! modules below make it, in the monitor's children. Knows no image store and no pod.
 
+mod copying;
 mod devices;
 mod fork;
 mod frame;
 mod identity;
-mod init;
+pub(crate) mod init;
 mod inside;
 mod limits;
 mod masks;
 mod mounts;
 mod network;
 mod others;
+mod pause;
 mod privileges;
 mod root;
 mod sealed;
 mod seccomp;
+mod sysctls;
 mod user_namespace;
 mod users;
 mod volumes;
@@ -30,14 +33,15 @@ use std::{
 use boss_proto::image::Credentials;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use copying::enter_for_copy;
 pub(crate) use fork::{News, Teller, hide, start};
 pub(crate) use frame::{Frame, Parts, build, failed, namespaces};
-pub(crate) use identity::Identity;
+pub use identity::Identity;
 pub(crate) use inside::change_folder;
 pub(crate) use network::enter_network;
 pub(crate) use others::Other;
+pub(crate) use pause::Pause;
 pub(crate) use privileges::Privileges;
-pub(crate) use root::enter_rest;
 pub(crate) use sealed::seal;
 pub(crate) use user_namespace::gain_rights;
 pub use user_namespace::has_ranges;
@@ -90,6 +94,10 @@ pub struct Container {
     pub speaks: bool,
     /// The program is process 1 itself, without an init beside it.
     pub without_init: bool,
+    /// The containers of its pod share one PID namespace, whose PID 1 is a pause process. It has no init then.
+    pub shares_processes: bool,
+    /// Names and values, set in the namespaces of its pod.
+    pub sysctls: Vec<(String, String)>,
     /// Who it is and what it may do.
     pub security: Security,
     /// What it sees of its pod's volumes, in this order.

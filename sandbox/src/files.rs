@@ -3,7 +3,7 @@
 //! `spec.json` (agent, before the start), `control.sock` (launcher), `state.json` (monitor, once it runs),
 //! `exit.json` (monitor, when all is over; the only one that must survive a power cut, and a full disk: its room is taken at the
 //! start), `log.N` (monitor), `last-words` (monitor, at the end, if somebody is to come for them),
-//! `termination-message` (the program, if it likes).
+//! `termination-message` (the program, if it likes), `pause` (monitor, if its pod shares a PID namespace).
 
 use std::{
     fs,
@@ -14,7 +14,10 @@ use std::{
 
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use crate::{Fence, FileGroup, Spec, User, cgroup, container::RootFs};
+use crate::{
+    Fence, FileGroup, Spec, User, cgroup,
+    container::{Identity, RootFs},
+};
 
 /// Version of all files here; a higher one was written by a newer agent.
 pub const FORMAT: u32 = 1;
@@ -51,6 +54,17 @@ pub struct Plan {
     /// What a container's root is made of.
     #[serde(default)]
     pub root: Option<RootFs>,
+}
+
+impl Plan {
+    /// Makes this process, which must have one thread, the user of a sandbox that is no container.
+    pub(crate) fn assume_process_user(&self) -> io::Result<()> {
+        match (self.user, self.file_group) {
+            (Some(user), files) => user.assume(files),
+            (None, Some(files)) => files.join(),
+            (None, None) => Ok(()),
+        }
+    }
 }
 
 /// How much of the output is kept.
@@ -90,6 +104,9 @@ pub struct State {
     pub boot_id: String,
     /// What runs.
     pub running: Running,
+    /// The user of a container, as its start has found it.
+    #[serde(default)]
+    pub identity: Option<Identity>,
 }
 
 /// `exit.json`.

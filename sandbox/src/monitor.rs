@@ -8,6 +8,7 @@ mod event_loop;
 mod inherited;
 mod main_ends;
 mod memory;
+mod pid_one;
 mod program_file;
 mod programs;
 mod recent;
@@ -116,13 +117,14 @@ fn start_and_wait(
         .map_err(|error| failed("cannot take what the sandbox is given", error))?;
     let environment = Environment::new(plan, &values);
     drop(values);
-    let child = spawn::spawn(plan, &environment)?;
+    let child = spawn::spawn(dir, plan, &environment)?;
     let running = child.running.clone();
     let state = State {
         format: FORMAT,
         fence: plan.spec.fence(),
         boot_id: proc_stat::boot_id(),
         running: running.clone(),
+        identity: child.frame.as_ref().map(|frame| frame.identity.clone()),
     };
     // Without the file an agent that lost the socket, too, cannot tell that this ran; it still finds the socket.
     let write = || drop(files::write_for_this_boot(dir, files::STATE, &state));

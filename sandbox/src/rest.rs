@@ -1,24 +1,27 @@
-//! Files of a sandbox that is over, or stopped for a while: a small process of its own sees them as the sandbox did, and packs or
-//! unpacks them. Knows no agent.
+//! The helper process of a copy: it takes on the files, user and permissions that `exec` has in a sandbox, whether that runs or
+//! not, and packs or unpacks an archive. Knows no agent.
 
 use std::{
     ffi::{OsStr, OsString},
     fs,
-    io::{self, Write},
-    path::{Path, PathBuf},
+    io::{self, Read, Write},
+    path::Path,
     process::ExitCode,
 };
 
-use boss_base::archive::{self, Place, Totals};
-use rustix::process::chdir;
+use boss_base::archive::{self, Joined, Messages, Place, Totals};
+use rustix::{
+    fs::Mode,
+    process::{chdir, umask},
+};
 
 use crate::{
     container,
-    files::{self, Plan},
+    files::{self, Plan, Running, State},
     spec::Workload,
 };
 
-/// The word that comes first on the command line; behind it the folder of the sandbox, a [`Way`] and a path there.
+/// The word that comes first on its command line.
 pub const COMMAND: &str = "files";
 
 /// Where the files go.
@@ -26,9 +29,9 @@ pub const COMMAND: &str = "files";
 pub enum Way {
     /// An archive of them to standard output.
     Out,
-    /// From an archive on standard input, as what is named.
+    /// From an archive in [`frame`]s on standard input, as what is named.
     As,
-    /// From an archive on standard input, into the folder that is named.
+    /// The same, into the directory that is named.
     Into,
     /// They go, with all that other users of the container have made.
     Away,
@@ -37,9 +40,7 @@ pub enum Way {
 impl Way {
     const ALL: [Self; 4] = [Self::Out, Self::As, Self::Into, Self::Away];
 
-    /// Its word.
-    #[must_use]
-    pub fn as_str(self) -> &'static str {
+    fn as_str(self) -> &'static str {
         match self {
             Self::Out => "out",
             Self::As => "as",
@@ -49,15 +50,38 @@ impl Way {
     }
 }
 
+/// Its command line, for `path` of the sandbox in `dir`, whose main process may be `running`.
+#[must_use]
+pub fn arguments(dir: &Path, way: Way, path: &str, running: Option<&Running>) -> [OsString; 5] {
+    let running = serde_json::to_string(&running).expect("it holds nothing but numbers");
+    [COMMAND.into(), dir.into(), way.as_str().into(), path.into(), running.into()]
+}
+
+/// A piece of an archive for standard input. An empty one ends it: an input that just closes has been interrupted.
+#[must_use]
+pub fn frame(piece: &[u8]) -> Vec<u8> {
+    [&(piece.len() as u64).to_le_bytes()[..], piece].concat()
+}
+
+fn read_frame() -> io::Result<Option<Vec<u8>>> {
+    let (mut length, mut piece) = ([0; 8], Vec::new());
+    io::stdin().read_exact(&mut length)?;
+    let length = u64::from_le_bytes(length);
+    if io::stdin().take(length).read_to_end(&mut piece)? as u64 != length {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok((length > 0).then_some(piece))
+}
+
 /// Copies, and says on the error output how much, in three numbers: entries, bytes, and entries that were left out.
 #[must_use]
 pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
-    let [dir, way, path] = &args[..] else { return ExitCode::from(2) };
-    let Some(way) = Way::ALL.into_iter().find(|it| way == OsStr::new(it.as_str())) else {
-        return ExitCode::from(2);
-    };
-    let (code, text) = match copy(Path::new(dir), way, &PathBuf::from(path)) {
+    let [dir, way, path, running] = &args[..] else { return ExitCode::from(2) };
+    let way = Way::ALL.into_iter().find(|it| way == OsStr::new(it.as_str()));
+    let running = serde_json::from_slice::<Option<Running>>(running.as_encoded_bytes());
+    let (Some(way), Ok(running)) = (way, running) else { return ExitCode::from(2) };
+    let (code, text) = match copy(Path::new(dir), way, Path::new(path), running.as_ref()) {
         Ok(Totals { entries, bytes, skipped }) => (0, format!("{entries} {bytes} {skipped}")),
         Err(problem) => (1, problem),
     };
@@ -66,39 +90,49 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     ExitCode::from(code)
 }
 
-fn copy(dir: &Path, way: Way, path: &Path) -> Result<Totals, String> {
+fn copy(dir: &Path, way: Way, path: &Path, running: Option<&Running>) -> Result<Totals, String> {
     if way == Way::Away {
         let removed = container::gain_rights().and_then(|()| fs::remove_dir_all(dir.join(path)));
         return removed.map(|()| Totals::default()).map_err(|error| error.to_string());
     }
-    enter(dir, way).map_err(|error| format!("the files of the sandbox cannot be used: {error}"))?;
+    enter(dir, way, path, running)
+        .map_err(|error| format!("the files of the sandbox cannot be used: {error}"))?;
     let copied = match way {
-        Way::Out => archive::pack(path, io::stdout().lock()),
-        Way::As => archive::unpack(io::stdin().lock(), path, Place::Named),
-        Way::Into | Way::Away => archive::unpack(io::stdin().lock(), path, Place::Inside),
+        // Standard output alone would be flushed at each line break.
+        Way::Out => archive::pack(path, Messages::new(write_piece)),
+        Way::As => archive::unpack(Joined::new(read_frame), path, Place::Named),
+        Way::Into | Way::Away => archive::unpack(Joined::new(read_frame), path, Place::Inside),
     };
     copied.map_err(|error| error.to_string())
 }
 
-/// Sees files as the sandbox did, from the folder in which it began.
-fn enter(dir: &Path, way: Way) -> io::Result<()> {
+fn write_piece(piece: Vec<u8>) -> io::Result<()> {
+    io::stdout().write_all(&piece)?;
+    io::stdout().flush()
+}
+
+fn enter(dir: &Path, way: Way, path: &Path, running: Option<&Running>) -> io::Result<()> {
     let plan: Plan = files::read(dir, files::PLAN)?.ok_or(io::ErrorKind::NotFound)?;
-    let folder = plan.spec.working_dir.as_deref();
+    // An absolute path needs no working directory, which may be gone.
+    let working_dir =
+        plan.spec.working_dir.as_deref().filter(|_| path.is_relative()).unwrap_or("/");
+    umask(Mode::WGRP | Mode::WOTH);
     match (&plan.spec.workload, &plan.root) {
-        (Workload::Container(_), Some(root)) => {
-            if root.users.is_some() && way != Way::Out {
-                let problem = "it has users of its own: start it, and copy into it then";
-                return Err(io::Error::new(io::ErrorKind::Unsupported, problem));
-            }
-            container::enter_rest(root, way != Way::Out)?;
-            Ok(chdir(folder.unwrap_or("/"))?)
+        (Workload::Container(container), Some(root)) => {
+            let state = running.and_then(|_| files::read::<State>(dir, files::STATE).ok()?);
+            let identity = state.and_then(|state| state.identity);
+            container::enter_for_copy(
+                (container.as_ref(), root),
+                running,
+                identity,
+                way != Way::Out,
+            )?;
+            container::change_folder(working_dir)
         }
         (Workload::Container(_), None) => Err(io::ErrorKind::NotFound.into()),
         (Workload::Process, _) => {
-            if let Some(user) = plan.user {
-                user.assume(plan.file_group)?;
-            }
-            Ok(chdir(folder.map_or(dir, Path::new))?)
+            plan.assume_process_user()?;
+            Ok(chdir(working_dir)?)
         }
     }
 }

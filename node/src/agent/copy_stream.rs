@@ -1,21 +1,24 @@
-//! Copies files out of a pod's sandbox or into it, without a program there: a thread that sees files as the sandbox's own
-//! process does packs or unpacks them. Knows no rights.
+//! Copies files out of a sandbox or into it. A helper process does the work, as the sandbox's user; this passes the archive on.
+//! Knows no permissions.
 
-use std::{io, path::PathBuf};
-
-use boss_base::{
-    archive::{self, Joined, Messages, Place, Totals},
-    tasks::{OnExit, Tasks},
+use std::{
+    io,
+    process::{ExitStatus, Stdio},
 };
+
+use boss_base::archive::Totals;
 use boss_proto::{
+    limits::EXEC_MESSAGE_BYTES_MAX,
     streams::Copy,
     v1::{self, copy_request::Body as Said, copy_response::Body as Answer},
 };
-use boss_sandbox::inside::Inside;
-use tokio::sync::oneshot;
+use boss_sandbox::rest::{self, Way};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
+    process::{ChildStdin, Command},
+};
 
 use crate::agent::{
-    copy_rest,
     sandbox::Sandbox,
     stream_ends::{Input, Output},
 };
@@ -30,74 +33,92 @@ pub(super) struct CopyStream {
     pub(super) input: Input<Copy>,
     /// An archive, if it comes out, and last what was copied.
     pub(super) output: Output<Copy>,
-    /// Owner of the thread.
-    pub(super) tasks: Tasks,
 }
 
 impl CopyStream {
-    /// Copies, and says how much. Dropped half-way, the thread meets the end of its messages.
+    /// Copies, and says how much. Dropped half-way, the helper's input ends early, and it cleans up.
     pub(super) async fn run(self) -> Result<(), String> {
-        if let Some(dir) = self.sandbox.rest().await? {
-            let totals = copy_rest::run(&dir, &self.start, self.input, &self.output).await?;
-            return tell(&self.output, totals).await;
-        }
-        let running = self.sandbox.main_process().await?;
-        let inside = Inside::of(&running).map_err(|error| not_entered(&error))?;
-        let (finish, finished) = oneshot::channel();
-        let Self { start, input, output, tasks, .. } = self;
-        let answers = output.clone();
-        let work = move || {
-            let copied = inside.enter_files().map_err(|error| not_entered(&error));
-            let _ = finish.send(copied.and_then(|()| copy(&start, input, &output)));
+        let Self { start, sandbox, input, output } = self;
+        let way = match (start.into_pod, start.contents) {
+            (false, _) => Way::Out,
+            (true, false) => Way::As,
+            (true, true) => Way::Into,
         };
-        tasks.spawn_thread("copy", OnExit::Log, work).map_err(|error| error.to_string())?;
-        let totals = finished.await.map_err(|_| "the copy was given up".to_owned())??;
-        tell(&answers, totals).await
+        let (dir, running) = sandbox.files().await?;
+        let failed = |error: io::Error| format!("the copy was given up: {error}");
+        let mut child = Command::new("/proc/self/exe")
+            .args(rest::arguments(&dir, way, &start.path, running.as_ref()))
+            .env_clear()
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            // Ctrl-C for the agent must not end it before it has cleaned up.
+            .process_group(0)
+            .kill_on_drop(way == Way::Out)
+            .spawn()
+            .map_err(failed)?;
+        let given = give(child.stdin.take().filter(|_| way != Way::Out), input);
+        let taken = take(child.stdout.take(), &output);
+        let said = text_of(child.stderr.take());
+        let ((), said) = tokio::select! {
+            Err(error) = given => Err(error),
+            ended = async { tokio::try_join!(taken, said) } => ended,
+        }
+        .map_err(failed)?;
+        let Totals { entries, bytes, skipped } =
+            totals(child.wait().await.map_err(failed)?, &said)?;
+        let end = Answer::End(v1::CopyEnd { entries, bytes, skipped });
+        let _ = output.send(&v1::CopyResponse { body: Some(end) }).await;
+        Ok(())
     }
 }
 
-async fn tell(output: &Output<Copy>, totals: Totals) -> Result<(), String> {
-    let Totals { entries, bytes, skipped } = totals;
-    let end = Answer::End(v1::CopyEnd { entries, bytes, skipped });
-    let _ = output.send(&v1::CopyResponse { body: Some(end) }).await;
-    Ok(())
-}
-
-fn not_entered(error: &io::Error) -> String {
-    format!("the files of the sandbox cannot be used: {error}")
-}
-
-/// On a thread that sees the sandbox's files.
-fn copy(
-    start: &v1::CopyStart,
-    input: Input<Copy>,
-    output: &Output<Copy>,
-) -> Result<Totals, String> {
-    let path = PathBuf::from(&start.path);
-    let copied = if start.into_pod {
-        let place = if start.contents { Place::Inside } else { Place::Named };
-        take(input, |archive| archive::unpack(archive, &path, place))
-    } else {
-        archive::pack(&path, Messages::new(|message| give(output, message)))
-    };
-    copied.map_err(|error| error.to_string())
-}
-
-fn take(
-    mut input: Input<Copy>,
-    unpack: impl FnOnce(&mut dyn io::Read) -> Result<Totals, archive::Error>,
-) -> Result<Totals, archive::Error> {
-    let next = || match input.blocking_next().and_then(|said| said.body) {
-        Some(Said::Archive(bytes)) => Ok(Some(bytes)),
-        Some(Said::End(_)) => Ok(None),
-        Some(Said::Start(_)) | None => {
-            Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the sender has left half-way"))
+async fn give(stdin: Option<ChildStdin>, mut input: Input<Copy>) -> io::Result<()> {
+    let Some(mut stdin) = stdin else { return Ok(()) };
+    loop {
+        let (frame, is_last) = match input.next().await.and_then(|said| said.body) {
+            Some(Said::Archive(bytes)) if bytes.is_empty() => continue,
+            Some(Said::Archive(bytes)) => (rest::frame(&bytes), false),
+            Some(Said::End(_)) => (rest::frame(&[]), true),
+            Some(Said::Start(_)) | None => {
+                let problem = "the sender has left half-way";
+                return Err(io::Error::new(io::ErrorKind::UnexpectedEof, problem));
+            }
+        };
+        // A helper that has stopped reading says why.
+        if stdin.write_all(&frame).await.is_err() || is_last {
+            return Ok(());
         }
-    };
-    unpack(&mut Joined::new(next))
+    }
 }
 
-fn give(output: &Output<Copy>, message: Vec<u8>) -> io::Result<()> {
-    let response = v1::CopyResponse { body: Some(Answer::Archive(message.into())) };
-    output.blocking_send(&response).map_err(|_| io::ErrorKind::BrokenPipe.into())
+async fn take(stdout: Option<impl AsyncRead + Unpin>, output: &Output<Copy>) -> io::Result<()> {
+    let Some(mut stdout) = stdout else { return Ok(()) };
+    let mut buffer = vec![0; EXEC_MESSAGE_BYTES_MAX];
+    loop {
+        let length = stdout.read(&mut buffer).await?;
+        if length == 0 {
+            return Ok(());
+        }
+        let body = Answer::Archive(buffer[..length].to_vec().into());
+        let sent = output.send(&v1::CopyResponse { body: Some(body) }).await;
+        sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
+    }
+}
+
+async fn text_of(stderr: Option<impl AsyncRead + Unpin>) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    if let Some(stderr) = stderr {
+        stderr.take(4_096).read_to_end(&mut bytes).await?;
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+fn totals(status: ExitStatus, said: &str) -> Result<Totals, String> {
+    let numbers: Vec<u64> = said.split(' ').map_while(|word| word.parse().ok()).collect();
+    match numbers[..] {
+        [entries, bytes, skipped] if status.success() => Ok(Totals { entries, bytes, skipped }),
+        _ if said.is_empty() => Err(format!("the copy was given up: {status}")),
+        _ => Err(said.to_owned()),
+    }
 }

@@ -31,11 +31,18 @@ impl Sandbox {
         }
     }
 
-    /// The folder with its files, if nothing of it runs.
-    pub(super) async fn rest(&self) -> Result<Option<PathBuf>, String> {
-        let status = self.runtime.status(&self.id).await.map_err(|error| error.to_string())?;
-        let is_over = matches!(status, Status::Ended(_));
-        Ok(self.runtime.log_dir(&self.id).filter(|_| is_over))
+    /// Its directory, and its main process unless it has ended.
+    pub(super) async fn files(&self) -> Result<(PathBuf, Option<Running>), String> {
+        let running =
+            match self.runtime.status(&self.id).await.map_err(|error| error.to_string())? {
+                Status::Ended(_) => None,
+                Status::Running(running) => Some(running),
+                Status::Absent | Status::Prepared => {
+                    return Err(format!("container {:?} has not started", self.container));
+                }
+            };
+        let dir = self.runtime.log_dir(&self.id).ok_or("the sandbox has no files on its node")?;
+        Ok((dir, running))
     }
 
     /// Its main process, if it runs.

@@ -57,11 +57,6 @@ impl<P: Purpose> Input<P> {
     pub async fn next(&mut self) -> Option<P::ToNode> {
         P::ToNode::decode(self.messages.recv().await?).ok()
     }
-
-    /// The same on a thread that may wait.
-    pub fn blocking_next(&mut self) -> Option<P::ToNode> {
-        P::ToNode::decode(self.messages.blocking_recv()?).ok()
-    }
 }
 
 impl<P: Purpose> Output<P> {
@@ -74,11 +69,6 @@ impl<P: Purpose> Output<P> {
     /// Sends one message, of at most some 100 KiB.
     pub async fn send(&self, message: &P::FromNode) -> Result<(), Closed> {
         self.messages.send(message.encode_to_vec().into()).await.map_err(|_| Closed)
-    }
-
-    /// The same on a thread that may wait.
-    pub fn blocking_send(&self, message: &P::FromNode) -> Result<(), Closed> {
-        self.messages.blocking_send(message.encode_to_vec().into()).map_err(|_| Closed)
     }
 
     /// Resolves when nobody listens any more.

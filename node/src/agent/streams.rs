@@ -99,7 +99,7 @@ fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Stri
             let start: v1::CopyStart = read(request)?;
             let sandbox = latest(&index, pod_uid, &start.container)?;
             let (input, output) = ends.both();
-            Ok(CopyStream { start, sandbox, input, output, tasks }.run().boxed())
+            Ok(CopyStream { start, sandbox, input, output }.run().boxed())
         }
         PortForward::NAME => {
             let start = read(request)?;

@@ -117,7 +117,7 @@ fn process(stat: &[u8], status: &str) -> Option<Process> {
         parent: fields.get(1)?.parse().ok()?,
         start_ticks: field(19)?,
         ticks: field(11)? + field(12)? + field(13)? + field(14)?,
-        // What a container's first process has is the monitor's program, which they all share.
+        // An init that an earlier release has started is a fork of its monitor, whose memory they all share.
         memory_bytes: match status.starts_with(INIT) {
             true => 0,
             false => kibibytes(status, "VmRSS:") * 1024,

@@ -44,7 +44,7 @@ use crate::{
 };
 
 /// What containers honour of a pod.
-const FEATURES: [Feature; 41] = [
+const FEATURES: &[Feature] = &[
     Feature::Containers,
     Feature::InitContainers,
     Feature::Sidecars,
@@ -71,6 +71,8 @@ const FEATURES: [Feature; 41] = [
     Feature::ReadOnlyRoot,
     Feature::NoNewPrivileges,
     Feature::Seccomp,
+    Feature::Sysctls,
+    Feature::SharedProcesses,
     Feature::Hostname,
     Feature::HostAliases,
     Feature::Dns,
@@ -269,8 +271,8 @@ impl Kind for Containers {
 /// Files of users whom only the container's root may touch.
 fn remove_as_users(dir: &Path) -> io::Result<()> {
     let mut command = std::process::Command::new("/proc/self/exe");
-    command.args([rest::COMMAND.as_ref(), dir.as_os_str(), Way::Away.as_str().as_ref()]);
-    command.arg(FILES).env_clear().stdin(Stdio::null()).stdout(Stdio::null());
+    command.args(rest::arguments(dir, Way::Away, FILES, None));
+    command.env_clear().stdin(Stdio::null()).stdout(Stdio::null());
     command.stderr(Stdio::null()).status().map(drop)
 }
 

@@ -27,7 +27,7 @@ use boss_proto::{
     v1,
 };
 use boss_sandbox::{
-    SandboxId, Spec, User, Values,
+    SandboxId, Spec, User, Values, Workload,
     cgroup::{self, Layout, Room},
     control::{self, Connection, Report, Request},
     files::{self, Ended, Exit, ExitKind, FORMAT, LogBounds, Plan, Running, State},
@@ -187,7 +187,13 @@ impl<K: Kind> Monitored<K> {
         spec.limits.tasks_max =
             spec.limits.tasks_max.or(Some(self.settings.tasks_max).filter(|tasks| *tasks > 0));
         spec.env.push((SANDBOX_ID_VARIABLE.to_owned(), spec.id.to_string()));
-        let cgroups = self.settings.cgroups.plan(&spec.id.to_string(), &spec.limits);
+        let (layout, name) = (&self.settings.cgroups, spec.id.to_string());
+        let cgroups = match &spec.workload {
+            Workload::Container(container) if container.security.privileged => {
+                layout.plan_delegated(&name, &spec.limits)
+            }
+            _ => layout.plan(&name, &spec.limits),
+        };
         let log = self.settings.log;
         let user = self.settings.user;
         Plan { format: FORMAT, spec, cgroups, log, user, file_group: None, root: None }

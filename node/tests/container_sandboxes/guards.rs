@@ -9,17 +9,12 @@ use super::*;
 /// CVE-2024-21626: a descriptor of the host's files was left open.
 #[tokio::test]
 async fn no_descriptor_of_the_host_is_open_in_a_container() {
-    // Else it could not even look at those of the init.
-    let security =
-        Security { add_capabilities: vec!["SYS_PTRACE".to_owned()], ..Security::default() };
     let script = script(
         "descriptors",
-        "ls /proc/self/fd | wc -l; readlink /proc/1/fd/*; readlink /proc/self/cwd; true",
+        "ls /proc/self/fd | wc -l; echo $(ls /proc/1/fd); readlink /proc/self/cwd; readlink /proc/1/cwd",
     );
-    let seen = say(with(script, |it| it.security = security)).await;
     // The fourth is the folder that `ls` itself has opened.
-    let of_init = if is_root() { "anon_inode:[signalfd]\n" } else { "" };
-    assert_eq!(seen, format!("4\n{of_init}/\n"));
+    assert_eq!(say(script).await, "4\n0 1 2\n/\n/\n");
 }
 
 /// CVE-2024-21626 again: a working folder that leads through a descriptor.
@@ -46,8 +41,7 @@ async fn our_own_program_cannot_be_written_from_inside() {
     let before = fs::metadata(sandboxes::BOSS_NODE).unwrap().modified().unwrap();
     let (how, seen) = run_to_end(&runtime, &with(script, |it| it.security = security)).await;
     assert_ne!(how, ExitKind::Code(0));
-    let reason = if is_root() { "Read-only file system" } else { "Permission denied" };
-    assert!(seen.contains(reason), "{seen}");
+    assert!(seen.contains("Read-only file system"), "{seen}");
     assert_eq!(fs::metadata(sandboxes::BOSS_NODE).unwrap().modified().unwrap(), before);
 }
 

@@ -5,6 +5,7 @@ use std::{fs, time::Duration};
 use boss_base::clock::{Clock, SystemClock};
 use boss_base::proc_stat::ProcStat;
 use boss_node::runtime::Status;
+use boss_sandbox::files::{self, Plan};
 
 use super::*;
 
@@ -171,4 +172,22 @@ async fn what_a_container_writes_counts_and_its_image_does_not() {
     assert!((3 << 20..4 << 20).contains(&used), "{used}");
     runtime.stop(&spec.id, GRACE).await.unwrap();
     assert_eq!(runtime.disk_usage(&spec.id), None, "it is over");
+}
+
+#[tokio::test]
+async fn only_a_privileged_container_creates_cgroups_and_they_go_with_it() {
+    if !is_root() || !can_limit_memory() {
+        return println!("skipped: this machine lets us create no cgroup");
+    }
+    let text = "cd /sys/fs/cgroup; [ -e cgroup.controllers ] || cd memory; mkdir -p a/b 2>/dev/null; echo $?";
+    for (privileged, expected) in [(false, "1\n"), (true, "0\n")] {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = provider(dir.path()).await;
+        let mut spec = with(script("nested", text), |it| it.security.privileged = privileged);
+        spec.limits.memory_bytes_max = Some(32 << 20);
+        assert_eq!(run_to_end(&runtime, &spec).await.1, expected);
+        let plan: Plan = files::read(&runtime.dir(&spec.id), files::PLAN).unwrap().unwrap();
+        runtime.remove(&spec.id).await.unwrap();
+        assert!(plan.cgroups.iter().all(|group| !group.dir.exists()));
+    }
 }

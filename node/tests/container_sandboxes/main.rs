@@ -9,18 +9,24 @@ mod container_node;
 #[path = "../support/sandboxes.rs"]
 mod sandboxes;
 
+mod copies;
 mod guards;
 mod life;
 mod normal_user;
+mod pid_one;
+mod pods;
 mod rights;
 mod surroundings;
 mod volumes;
 
-use std::path::Path;
+use std::{io, os::fd::AsFd, path::Path, time::Duration};
 
 use boss_node::runtime::{Runtime, container::ContainerRuntime};
 use boss_sandbox::{
-    SandboxId, Spec, Values, Workload, container::Container, files::ExitKind,
+    SandboxId, Spec, Values, Workload,
+    container::Container,
+    control::{Program, Report, Request},
+    files::ExitKind,
     logs::reader::LogReader,
 };
 use container_node::{provider, script, spec};
@@ -40,6 +46,34 @@ async fn say(spec: Spec) -> String {
     let (how, output) = run_to_end(&runtime, &spec).await;
     assert_eq!(how, ExitKind::Code(0), "{output}");
     output
+}
+
+/// Starts a container and waits until it has written `ready`.
+async fn start_until_ready(runtime: &ContainerRuntime, spec: &Spec) {
+    runtime.prepare(spec).await.unwrap();
+    runtime.start(&spec.id, &Values::default()).await.unwrap();
+    loop {
+        let exit = runtime.exit(&spec.id);
+        let written = output(runtime, &spec.id);
+        if written.contains("ready\n") {
+            return;
+        }
+        assert_eq!(exit, None, "{written}");
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+/// Runs a script in a running container, as `exec` does, and gives what it wrote.
+async fn exec(runtime: &ContainerRuntime, id: &SandboxId, text: &str) -> String {
+    let (input, _) = io::pipe().unwrap();
+    let (mut written, output) = io::pipe().unwrap();
+    let args = vec!["-c".to_owned(), text.to_owned()];
+    let request = Request::run(Program { program: "sh".to_owned(), args, ..Program::default() });
+    let mut monitor = runtime.connect(id).await.unwrap();
+    monitor.send_with(&request, &[input.as_fd(), output.as_fd(), output.as_fd()]).await.unwrap();
+    drop(output);
+    while !matches!(monitor.next().await.unwrap().unwrap(), Report::Ran(_)) {}
+    io::read_to_string(&mut written).unwrap()
 }
 
 fn output(runtime: &ContainerRuntime, id: &SandboxId) -> String {
@@ -66,6 +100,11 @@ fn with(mut spec: Spec, change: impl FnOnce(&mut Container)) -> Spec {
 
 fn is_root() -> bool {
     rustix::process::geteuid().is_root()
+}
+
+/// Whether containers can have other users than root here.
+fn has_users() -> bool {
+    is_root() || boss_sandbox::container::has_ranges()
 }
 
 /// Mounts of this process' namespace at or below a folder.

@@ -38,7 +38,7 @@ async fn another_user_has_the_images_groups_and_no_capability() {
         ..Security::default()
     };
     let found = rights(security).await;
-    assert_eq!(found[0], "uid=101(web) gid=102(web) groups=7(logs),55");
+    assert_eq!(found[0], "uid=101(web) gid=102(web) groups=7(logs),55,102(web)");
     let expected =
         ["CapEff: 0000000000000000", "CapBnd: 0000000000000400", "NoNewPrivs: 1", "Seccomp: 2"];
     assert_eq!(found[1..], expected);
@@ -109,22 +109,43 @@ async fn system_calls_that_change_the_machine_are_refused_unless_all_are_wanted(
     assert_eq!(run(Seccomp::Unconfined).await, "allowed\n");
 }
 
-/// A program that makes a user namespace by the system call of 32 bits, and ends with what that answered.
+/// Runs machine code in a container, and gives the error number that its system call has left in `eax`.
 #[cfg(target_arch = "x86_64")]
-#[tokio::test]
-async fn programs_of_32_bits_run_and_have_the_same_system_calls() {
-    let code = b"\xb8\x36\x01\0\0\xbb\0\0\0\x10\xcd\x80\xf7\xd8\x89\xc3\xb8\x01\0\0\0\xcd\x80";
+async fn error_of(call: &[u8], seccomp: Seccomp) -> String {
+    let exit = b"\xf7\xd8\x89\xc3\xb8\x01\0\0\0\xcd\x80";
     let header = b"\x7fELF\x02\x01\x01\0\0\0\0\0\0\0\0\0\x02\0\x3e\0\x01\0\0\0\x78\0\x40\0\0\0\0\0\x40\0\0\0\0\0\0\0\
         \0\0\0\0\0\0\0\0\0\0\0\0\x40\0\x38\0\x01\0\0\0\0\0\0\0\x01\0\0\0\x05\0\0\0\0\0\0\0\0\0\0\0\0\0\x40\0\0\0\0\0\
         \0\0\x40\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x01\0\0\0\0\0\0\0\x10\0\0\0\0\0\0";
-    let bytes: String = header.iter().chain(code).map(|byte| format!("\\{byte:03o}")).collect();
-    let run = |seccomp| {
-        let text = format!("printf '{bytes}' > /32; chmod +x /32; /32; echo $?");
-        let security = Security { seccomp, ..Security::default() };
-        say(with(script("32", &text), |it| it.security = security))
-    };
-    assert_eq!(run(Seccomp::Default).await, "1\n");
-    assert_eq!(run(Seccomp::Unconfined).await, "0\n");
+    let program = header.iter().chain(call).chain(exit);
+    let bytes: String = program.map(|byte| format!("\\{byte:03o}")).collect();
+    let text = format!("printf '{bytes}' > /32; chmod +x /32; /32; echo $?");
+    say(with(script("32", &text), |it| it.security.seccomp = seccomp)).await
+}
+
+#[cfg(target_arch = "x86_64")]
+#[tokio::test]
+async fn programs_of_32_bits_run_and_have_the_same_system_calls() {
+    let unshare_users = b"\xb8\x36\x01\0\0\xbb\0\0\0\x10\xcd\x80";
+    assert_eq!(error_of(unshare_users, Seccomp::Default).await, "1\n");
+    assert_eq!(error_of(unshare_users, Seccomp::Unconfined).await, "0\n");
+}
+
+/// Each call has an argument that the kernel rejects, so that no socket is opened whatever the filter does.
+#[cfg(target_arch = "x86_64")]
+#[tokio::test]
+async fn vsock_and_kernel_crypto_sockets_are_refused() {
+    let (refused, invalid, unknown) = ("1\n", "22\n", "38\n");
+    for (family, expected) in [(38, refused), (40, refused), (2, invalid)] {
+        // socket(family, 15), in 64 and in 32 bits.
+        let native = [0xb8, 41, 0, 0, 0, 0xbf, family, 0, 0, 0, 0xbe, 15, 0, 0, 0, 0x0f, 0x05];
+        let compat = [0xb8, 0x67, 1, 0, 0, 0xbb, family, 0, 0, 0, 0xb9, 15, 0, 0, 0, 0xcd, 0x80];
+        for call in [native, compat] {
+            assert_eq!(error_of(&call, Seccomp::Default).await, expected, "{call:x?}");
+        }
+    }
+    // socketcall(SYS_SOCKET, NULL)
+    let socketcall = b"\xb8\x66\0\0\0\xbb\x01\0\0\0\x31\xc9\xcd\x80";
+    assert_eq!(error_of(socketcall, Seccomp::Default).await, unknown);
 }
 
 #[tokio::test]

@@ -49,12 +49,10 @@ impl Teller {
         (&self.0).read_exact(&mut [0])
     }
 
-    /// Nothing of the host stays open but this. What Rust believes to be open must not be used any more.
-    pub(super) fn close_everything_else(&self) {
+    /// Nothing of the host stays open but this and standard input. What Rust believes to be open must not be used any more.
+    pub(super) fn close_all_but_stdin(&self) {
         let own = self.0.as_raw_fd().unsigned_abs();
-        if let Some(last) = own.checked_sub(1) {
-            close(0, last);
-        }
+        close(1, own.saturating_sub(1));
         close(own + 1, u32::MAX);
     }
 }
@@ -64,11 +62,28 @@ impl Teller {
 pub(crate) fn start(
     namespaces: ThreadNameSpaceType,
     act: impl FnOnce(Teller) -> i32,
+    heard: impl FnMut(Pid, News) -> io::Result<()>,
+) -> io::Result<Pid> {
+    clone(namespaces.bits(), act, heard)
+}
+
+/// Like [`start`], but the new process is a child of this one's parent.
+pub(super) fn start_sibling(
+    namespaces: ThreadNameSpaceType,
+    act: impl FnOnce(Teller) -> i32,
+    heard: impl FnMut(Pid, News) -> io::Result<()>,
+) -> io::Result<Pid> {
+    clone(namespaces.bits() | libc::CLONE_PARENT.unsigned_abs(), act, heard)
+}
+
+fn clone(
+    flags: u32,
+    act: impl FnOnce(Teller) -> i32,
     mut heard: impl FnMut(Pid, News) -> io::Result<()>,
 ) -> io::Result<Pid> {
     let (ours, theirs) = UnixStream::pair()?;
     let teller = Teller(theirs);
-    let flags = libc::c_ulong::from(namespaces.bits()) | libc::SIGCHLD as libc::c_ulong;
+    let flags = libc::c_ulong::from(flags) | libc::SIGCHLD as libc::c_ulong;
     let none: libc::c_ulong = 0;
     // SAFETY: without a stack of its own the child goes on with a copy of ours, as after fork(2); there is no other thread that
     // could hold a lock in it.

@@ -20,7 +20,6 @@ use crate::cgroup;
 use super::{
     Container, Context, Identity, Network, RootFs, Security, USERS, Users,
     fork::{self, News, Teller},
-    init,
     inside::{Inside, Kind},
     root, user_namespace,
 };
@@ -56,7 +55,9 @@ pub(crate) struct Parts<'a> {
 
 /// The namespaces that a process must be started in to make a container.
 pub(crate) fn namespaces(parts: Parts<'_>) -> ThreadNameSpaceType {
-    let own = ThreadNameSpaceType::PROCESS_ID | ThreadNameSpaceType::MOUNT;
+    let mut own = ThreadNameSpaceType::MOUNT;
+    // A shared one the monitor has entered already.
+    own.set(ThreadNameSpaceType::PROCESS_ID, !parts.container.shares_processes);
     if parts.users.is_some() {
         // The others have to belong to its users, who come later.
         return own;
@@ -75,31 +76,6 @@ pub(crate) fn namespaces(parts: Parts<'_>) -> ThreadNameSpaceType {
 }
 
 impl Frame {
-    /// Makes a container with an init in it.
-    pub(crate) fn make(parts: Parts<'_>) -> io::Result<Result<Self, News>> {
-        let act = |teller: Teller| {
-            let made = init::change_name().and_then(|()| build(parts));
-            let news = match made {
-                Ok(identity) => News::Made(identity),
-                Err(error) => failed(&error),
-            };
-            // A monitor that is gone by now does not read: then nobody needs the container.
-            let is_wanted = teller.tell(&news).is_ok() && matches!(news, News::Made(_));
-            // Until now nobody else was in the container.
-            fork::hide();
-            if is_wanted { init::serve(teller) } else { 1 }
-        };
-        let mut made = None;
-        fork::start(namespaces(parts), act, |pid, news| {
-            made = Some(match news {
-                News::Made(identity) => Ok(Self::enter_with_all(pid, identity, parts)?),
-                failed => Err(failed),
-            });
-            Ok(())
-        })?;
-        made.ok_or_else(|| io::Error::other("the container's first process ended without a word"))
-    }
-
     /// The container in which `holder` is. From now on all children of this process are in its process namespace.
     pub(crate) fn enter_with_all(
         holder: Pid,
@@ -158,6 +134,11 @@ impl Frame {
         };
         let namespaces = self.namespaces.iter().map(File::try_clone).collect::<Result<_, _>>()?;
         Ok(Self { namespaces, identity, host_uid, terminals: None })
+    }
+
+    /// Its mount namespace, by which its processes differ from those of the pod's other containers.
+    pub(crate) fn mounts(&self) -> &File {
+        self.namespaces.last().expect("every container has one, and it is entered last")
     }
 
     /// Brings this process in, to the root.

@@ -9,10 +9,10 @@ use super::{Security, inside::Inside};
 
 /// A user of a container, by numbers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Identity {
+pub struct Identity {
     pub(crate) uid: u32,
     pub(crate) gid: u32,
-    /// Beside `gid`.
+    /// The supplementary groups, with `gid`: a setgid program must not be able to shed it.
     pub(crate) groups: Vec<u32>,
     /// What HOME says unless the pod or the image does.
     pub(crate) home: String,
@@ -107,7 +107,7 @@ fn resolve(
     if let Some(entry) = known.as_ref().filter(|_| named_group.is_empty()) {
         groups.extend(groups_of(group, entry.name));
     }
-    groups.retain(|other| *other != gid);
+    groups.push(gid);
     groups.sort_unstable();
     groups.dedup();
     // To the kernel this number means "as before", which is root.
@@ -167,20 +167,20 @@ mod tests {
 
     #[test]
     fn a_user_is_found_by_name_or_number_with_its_groups() {
-        check("", Security::default(), Ok((0, 0, &[7], "/root")));
-        check("web", Security::default(), Ok((101, 102, &[7, 8], "/srv/web")));
-        check("101", Security::default(), Ok((101, 102, &[7, 8], "/srv/web")));
-        check("web:logs", Security::default(), Ok((101, 7, &[], "/srv/web")));
-        check("5000:6000", Security::default(), Ok((5000, 6000, &[], "/")));
-        check("5000", Security::default(), Ok((5000, 0, &[], "/")));
+        check("", Security::default(), Ok((0, 0, &[0, 7], "/root")));
+        check("web", Security::default(), Ok((101, 102, &[7, 8, 102], "/srv/web")));
+        check("101", Security::default(), Ok((101, 102, &[7, 8, 102], "/srv/web")));
+        check("web:logs", Security::default(), Ok((101, 7, &[7], "/srv/web")));
+        check("5000:6000", Security::default(), Ok((5000, 6000, &[6000], "/")));
+        check("5000", Security::default(), Ok((5000, 0, &[0], "/")));
     }
 
     #[test]
     fn what_the_pod_says_counts_before_the_image() {
         let said = Security { user: Some(101), groups: vec![9, 7], ..Security::default() };
-        check("root:logs", said, Ok((101, 102, &[7, 8, 9], "/srv/web")));
+        check("root:logs", said, Ok((101, 102, &[7, 8, 9, 102], "/srv/web")));
         let said = Security { group: Some(55), ..Security::default() };
-        check("web", said, Ok((101, 55, &[7, 8], "/srv/web")));
+        check("web", said, Ok((101, 55, &[7, 8, 55], "/srv/web")));
     }
 
     #[test]
@@ -189,7 +189,7 @@ mod tests {
         check("web:nogroup", Security::default(), Err("no group \"nogroup\""));
         let never_root = || Security { never_root: true, ..Security::default() };
         check("", never_root(), Err("runAsNonRoot"));
-        check("web", never_root(), Ok((101, 102, &[7, 8], "/srv/web")));
+        check("web", never_root(), Ok((101, 102, &[7, 8, 102], "/srv/web")));
         check("4294967295", never_root(), Err("the number 4294967295"));
         check("web:4294967295", never_root(), Err("the number 4294967295"));
     }

@@ -1,81 +1,52 @@
-//! Process 1 of a container: takes in orphans, passes signals on to the program, and ends with the container. It is a fork of
-//! the monitor that has let go of everything.
+//! Our init, as the monitor starts it. The program itself is `init/main.rs` of this crate.
 
-use std::{io, os::fd::OwnedFd};
-
-use nix::sys::{
-    prctl,
-    signal::{SigSet, Signal, kill},
-    signalfd::SignalFd,
+use std::{
+    fs::{File, Permissions},
+    io::{self, Write},
+    os::{
+        fd::{AsRawFd, OwnedFd},
+        unix::{fs::PermissionsExt, process::CommandExt},
+    },
+    process::Command,
 };
+
+use nix::sys::signal::SigSet;
 use rustix::{
-    event::{PollFd, PollFlags, poll},
-    io::retry_on_intr,
-    process::{Pid, PidfdFlags, WaitOptions, pidfd_open, wait},
+    fs::{Mode, OFlags, openat},
+    mount::MountAttrFlags,
+    process::Signal,
 };
 
-use super::fork::Teller;
-use crate::title;
+use super::mounts::{self, Below};
 
-/// Process 1 starts nobody, so the next one in its namespace is the program.
-const PROGRAM: i32 = 2;
+const EXECUTABLE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/boss-init"));
+/// What `ps` shows.
+const NAME: &str = "boss-init";
 
-/// What `ps` shows in the container: not the host's path of the sandbox.
-pub(super) fn change_name() -> io::Result<()> {
-    prctl::set_name(c"boss-init")?;
-    title::set(&["boss-init".as_ref()])
+/// Tells the init to exit once it has no children left.
+pub(crate) const DISMISSAL: Signal = Signal::POWER;
+
+/// The command that starts it, and a mount to keep open until then. That is read-only, because the container can open the
+/// executable through `/proc/1/exe`.
+pub(crate) fn install() -> io::Result<(OwnedFd, Command)> {
+    let mount = mounts::create("tmpfs", &[("mode", "755")], MountAttrFlags::empty())?;
+    let flags = OFlags::CREATE | OFlags::WRONLY | OFlags::CLOEXEC;
+    let mut file = File::from(openat(&mount, NAME, flags, Mode::empty())?);
+    file.write_all(EXECUTABLE)?;
+    file.set_permissions(Permissions::from_mode(0o555))?;
+    drop(file);
+    mounts::change(
+        &mount,
+        Below::Left,
+        MountAttrFlags::MOUNT_ATTR_RDONLY,
+        MountAttrFlags::empty(),
+    )?;
+    let mut command = Command::new(format!("/proc/self/fd/{}/{NAME}", mount.as_raw_fd()));
+    command.arg0(NAME).env_clear();
+    Ok((mount, command))
 }
 
-/// Serves until the container is over: somebody outside has said so, and the program has ended. Programs come when the
-/// teller is closed: they could look at whatever of the host is still open then.
-pub(super) fn serve(teller: Teller) -> i32 {
-    teller.close_everything_else();
-    let signals = take_signals();
-    drop(teller);
-    match signals.and_then(|signals| pass_on(&signals)) {
-        Ok(()) => 0,
-        Err(_) => 1,
-    }
-}
-
-fn take_signals() -> io::Result<SignalFd> {
-    let all = SigSet::all();
-    all.thread_set_mask()?;
-    Ok(SignalFd::new(&all)?)
-}
-
-fn pass_on(signals: &SignalFd) -> io::Result<()> {
-    let mut awaited = None;
-    loop {
-        if let Some(program) = &awaited
-            && ends_before_a_signal(program, signals)?
-        {
-            return Ok(());
-        }
-        let Some(told) = signals.read_signal()? else { continue };
-        let signal = i32::try_from(told.ssi_signo).ok().and_then(|it| Signal::try_from(it).ok());
-        match signal {
-            Some(Signal::SIGCHLD) => while let Ok(Some(_)) = wait(WaitOptions::NOHANG) {},
-            // Who is in no process namespace of ours has no number in it.
-            Some(Signal::SIGTERM) if told.ssi_pid == 0 => {
-                // All get it at half of the grace period, and when the machine goes down. Our end would kill the program.
-                let Some(program) = open_program() else { return Ok(()) };
-                awaited = Some(program);
-            }
-            // The program may be about to start, or over: then there is nobody to tell.
-            Some(signal) => drop(kill(nix::unistd::Pid::from_raw(PROGRAM), signal)),
-            None => {}
-        }
-    }
-}
-
-/// None when it has ended.
-fn open_program() -> Option<OwnedFd> {
-    pidfd_open(Pid::from_raw(PROGRAM)?, PidfdFlags::empty()).ok()
-}
-
-fn ends_before_a_signal(program: &OwnedFd, signals: &SignalFd) -> io::Result<bool> {
-    let mut both = [PollFd::new(program, PollFlags::IN), PollFd::new(signals, PollFlags::IN)];
-    retry_on_intr(|| poll(&mut both, None))?;
-    Ok(!both[0].revents().is_empty())
+/// Before exec: the kernel drops signals for a PID 1 that neither blocks nor handles them.
+pub(crate) fn block_signals() -> io::Result<()> {
+    Ok(SigSet::all().thread_set_mask()?)
 }

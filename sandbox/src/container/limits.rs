@@ -19,12 +19,14 @@ const READ_ONLY: MountAttrFlags = HARMLESS.union(MountAttrFlags::MOUNT_ATTR_RDON
 pub(super) struct Limits(Vec<(String, OwnedFd)>);
 
 impl Limits {
-    /// Groups that limit nothing are not made, so there is nothing to see of them.
-    pub(super) fn take(groups: &[Group]) -> io::Result<Self> {
+    /// Groups that limit nothing are not made, so there is nothing to see of them. A privileged container can create groups
+    /// below its own, as Docker in Docker and systemd do.
+    pub(super) fn take(groups: &[Group], is_privileged: bool) -> io::Result<Self> {
+        let attributes = if is_privileged { HARMLESS } else { READ_ONLY };
         let take = |group: &Group| {
             let dir = group.dir.to_str().ok_or(io::ErrorKind::InvalidInput)?;
             let mount = mounts::copy(CWD, dir, Below::Left)?;
-            mounts::change(&mount, Below::Left, READ_ONLY, MountAttrFlags::empty())?;
+            mounts::change(&mount, Below::Left, attributes, MountAttrFlags::empty())?;
             Ok((group.hierarchy().to_owned(), mount))
         };
         let taken = groups.iter().map(take).collect::<io::Result<_>>();

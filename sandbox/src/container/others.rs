@@ -10,7 +10,7 @@ use std::{
 
 use rustix::thread::{CapabilitySet, capabilities, move_into_link_name_space};
 
-use super::{Container, Context, Network};
+use super::{Container, Context, Network, Pause};
 use crate::{
     files::{self, State},
     proc_stat::{self, ProcStat},
@@ -20,6 +20,7 @@ use crate::{
 pub(crate) struct Other {
     users: File,
     shared: Vec<File>,
+    pause: Option<Pause>,
 }
 
 impl Other {
@@ -31,20 +32,24 @@ impl Other {
         let mut running = siblings.filter(|sibling| sibling != dir).filter_map(|sibling| {
             let state: State = files::read(&sibling, files::STATE).ok()??;
             let is_over = state.boot_id != boot_id || sibling.join(files::EXIT).exists();
-            (!is_over).then_some(state.running)
+            (!is_over).then_some((sibling, state.running))
         });
-        running.find_map(|running| {
+        running.find_map(|(sibling, running)| {
             let open = |name: &str| File::open(format!("/proc/{}/ns/{name}", running.pid)).ok();
             let names: &[&str] = match container.network {
                 Network::None => &["ipc", "uts", "net"],
                 // The host's is there anyway, and one of the pod's own has a name.
                 Network::Host | Network::Nat => &["ipc", "uts"],
             };
-            let shared = names.iter().map(|name| open(name)).collect::<Option<Vec<_>>>()?;
+            let names = names.iter().chain(container.shares_processes.then_some(&"pid"));
+            let shared = names.map(|name| open(name)).collect::<Option<Vec<_>>>()?;
             let users = open("user")?;
+            // Its monitor holds the pause process for as long as the check below succeeds.
+            let pause =
+                container.shares_processes.then(|| Pause::hold(&sibling, dir)).transpose().ok()?;
             // Its number may have gone to another process since somebody wrote it down.
             let stat = ProcStat::read(running.pid).ok()??;
-            (stat.start_ticks == running.start_ticks).then_some(Self { users, shared })
+            (stat.start_ticks == running.start_ticks).then_some(Self { users, shared, pause })
         })
     }
 
@@ -54,7 +59,8 @@ impl Other {
     }
 
     /// Brings this process, which is the monitor, into the shared namespaces for good: all that it starts is there.
-    pub(crate) fn join(&self) -> io::Result<()> {
+    /// Gives the pod's pause process, if it has one.
+    pub(crate) fn join(self) -> io::Result<Option<Pause>> {
         let joined = || {
             // Who is not root has rights over them only among their users.
             if !capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
@@ -62,6 +68,7 @@ impl Other {
             }
             self.shared.iter().try_for_each(|one| move_into_link_name_space(one.as_fd(), None))
         };
-        joined().context("join the other containers of the pod")
+        joined().context("join the other containers of the pod")?;
+        Ok(self.pause)
     }
 }

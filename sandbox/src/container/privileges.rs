@@ -75,7 +75,7 @@ impl Privileges {
         let gid = Gid::from_raw(identity.gid);
         match set_thread_groups(&groups) {
             // An agent with one user has no say over groups, and none count inside. Root is in many in Alpine's images.
-            Err(Errno::PERM) if groups.is_empty() || identity.uid == 0 => {}
+            Err(Errno::PERM) if groups == [gid] || identity.uid == 0 => {}
             Err(Errno::PERM) => return Err(explain(Errno::INVAL)),
             left => left.context("set the program's groups")?,
         }

@@ -22,6 +22,7 @@ use super::{
     limits::Limits,
     masks,
     mounts::{self, Below, HARMLESS},
+    sysctls::{self, Owner},
     user_namespace, volumes,
 };
 
@@ -29,15 +30,17 @@ use super::{
 pub(super) fn enter(parts: Parts<'_>, is_real_root: bool) -> io::Result<Inside> {
     let Parts { container, root, limits, users, .. } = parts;
     let is_privileged = container.security.privileged;
-    // What is mounted here must not be seen outside.
-    mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)
-        .context("keep mounts apart from the host's")?;
+    keep_apart()?;
     let proc = mounts::create("proc", &[], HARMLESS)?;
+    // The first container of the pod has set them.
+    let set_sysctls =
+        |owner| if parts.has_joined { Ok(()) } else { sysctls::set(&proc, container, owner) };
+    set_sysctls(Owner::Node)?;
     let take = |wanted| take(wanted, is_privileged && users.is_none(), users);
     let taken: Vec<(OwnedFd, &Mount)> = root.mounts.iter().map(take).collect::<Result<_, _>>()?;
     let populated =
         volumes::take_populated(root, |wanted| Ok(self::take(wanted, false, users)?.0))?;
-    let limits = Limits::take(limits)?;
+    let limits = Limits::take(limits, is_privileged)?;
     overlay(parts, is_real_root).context("put the image's layers together")?;
     chdir(&root.files)?;
     if let Some(users) = users {
@@ -47,6 +50,7 @@ pub(super) fn enter(parts: Parts<'_>, is_real_root: bool) -> io::Result<Inside> 
         mounts::attach(&files, open(".", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)?;
         fchdir(&files)?;
     }
+    set_sysctls(Owner::Container)?;
     let is_real_root = is_real_root && users.is_none();
     let sys = system_files(is_privileged)?;
     let devices = Devices::prepare(is_privileged, is_real_root)?;
@@ -67,6 +71,25 @@ pub(super) fn enter(parts: Parts<'_>, is_real_root: bool) -> io::Result<Inside> 
         put(&inside, &mount, wanted).context(format_args!("mount {}", wanted.target.display()))?;
     }
     Ok(inside)
+}
+
+/// Leaves this process in an empty, read-only root. `place` is any directory.
+pub(super) fn enter_empty(place: &Path) -> io::Result<()> {
+    keep_apart()?;
+    let empty = create_empty()?;
+    mounts::attach(&empty, open(place, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)?;
+    fchdir(&empty)?;
+    leave_host()
+}
+
+fn create_empty() -> io::Result<OwnedFd> {
+    mounts::create("tmpfs", &[("mode", "555")], HARMLESS | MountAttrFlags::MOUNT_ATTR_RDONLY)
+}
+
+/// What is mounted from now on must not be seen outside.
+fn keep_apart() -> io::Result<()> {
+    mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)
+        .context("keep mounts apart from the host's")
 }
 
 /// From now on nobody changes the image's files.
@@ -194,13 +217,18 @@ fn put_together(root: &RootFs, top: Top, flags: MountFlags, is_real_root: bool) 
 }
 
 /// Puts the files of a container together in which nothing runs, and leaves this process, which must have one thread, in them.
-pub(crate) fn enter_rest(root: &RootFs, is_written: bool) -> io::Result<()> {
+/// Its `users` see them as their own.
+pub(super) fn enter_rest(root: &RootFs, users: Option<&Users>, is_written: bool) -> io::Result<()> {
     user_namespace::gain_rights()?;
     unshare_files()?;
-    mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)
-        .context("keep mounts apart from the host's")?;
-    // What is gone meanwhile was no file of the container.
-    let taken: Vec<_> = root.mounts.iter().filter_map(|it| take(it, false, None).ok()).collect();
+    keep_apart()?;
+    // A volume that is gone must not let writes through to the layer below, where the next start would hide them.
+    let take =
+        |wanted| take(wanted, false, users).or_else(|_| create_empty().map(|it| (it, wanted)));
+    let taken: Vec<_> = root.mounts.iter().map(take).collect::<Result<_, _>>()?;
+    if let Some(users) = users {
+        root.layers.iter().try_for_each(|layer| map_layer(layer, users))?;
+    }
     let top = if is_written { Top::Written } else { Top::Read };
     if is_written {
         // The kernel's mark of an earlier mount that did not wait for the disk. What stands there is whole: the machine has not

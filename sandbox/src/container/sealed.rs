@@ -1,6 +1,5 @@
-//! Our own program, as the launcher and its forks run it: through a mount that nobody can write to. A container's
-//! init is a fork of its monitor, and what it runs can be opened through /proc/1/exe (as in
-//! CVE-2019-5736).
+//! Our own program, as the launcher and its forks run it: through a mount that nobody can write to. Each process
+//! that enters a container is such a fork until it execs, and what it runs could be opened through /proc (as in CVE-2019-5736).
 
 use std::{io, os::fd::OwnedFd, path::Path};
 

@@ -28,6 +28,7 @@ use crate::{
         control::Server,
         environment::Environment,
         memory::MemoryKills,
+        pid_one::PidOne,
         programs::{self, Programs},
         sessions::Sessions,
         spawn::Child,
@@ -44,6 +45,9 @@ const READ_BYTES: usize = 64 * 1024;
 pub(super) struct EventLoop<'a> {
     plan: &'a Plan,
     main: Pid,
+    pid_one: PidOne,
+    /// Orphans have been killed whose exit no signal will report.
+    awaits_orphans: bool,
     started_at_us: u64,
     pipes: Vec<Pipe>,
     log: LogWriter,
@@ -79,6 +83,8 @@ impl<'a> EventLoop<'a> {
         Self {
             plan,
             main: child.pid,
+            pid_one: child.pid_one,
+            awaits_orphans: false,
             started_at_us: child.running.started_at_us,
             pipes,
             log,
@@ -146,7 +152,11 @@ impl<'a> EventLoop<'a> {
             self.how = Some(tree::exit_kind(status, self.memory.has_killed(now)));
             self.ending.main_has_ended(now);
         }
-        Ok(reaped.none_left)
+        if self.how.is_some() {
+            self.pid_one.dismiss_init();
+        }
+        self.awaits_orphans = reaped.none_left && self.pid_one.kill_orphans();
+        Ok(reaped.none_left && !self.awaits_orphans)
     }
 
     fn make(&mut self, call: Call) {
@@ -196,7 +206,7 @@ impl<'a> EventLoop<'a> {
         let next = next.flatten().min();
         // What is to be killed may take a while to go.
         let next = next.map(|next| if next <= now { KILL_ROUND } else { next - now });
-        [next, self.line_due].into_iter().flatten().min()
+        [next, self.line_due, self.awaits_orphans.then_some(KILL_ROUND)].into_iter().flatten().min()
     }
 
     /// What the sandbox has written is in the pipes once nothing of it is left. Somebody outside may have been given their other

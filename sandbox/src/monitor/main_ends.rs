@@ -3,7 +3,10 @@
 use std::{
     fs::File,
     io,
-    os::fd::{AsFd, AsRawFd, FromRawFd, OwnedFd},
+    os::{
+        fd::{AsFd, AsRawFd, BorrowedFd, FromRawFd, OwnedFd},
+        unix::net::UnixStream,
+    },
 };
 
 use nix::{
@@ -17,7 +20,7 @@ use rustix::{
     termios::{Winsize, tcsetwinsize},
 };
 
-use crate::{logs::record::Stream, spec::Attachment};
+use crate::{descriptors, logs::record::Stream, spec::Attachment};
 
 /// Of a terminal whose user has not said it.
 pub(super) const ROWS: u16 = 24;
@@ -36,12 +39,34 @@ pub(super) struct Ours {
 
 /// Its ends.
 pub(super) struct Theirs {
-    /// To become its controlling terminal.
-    pub(super) terminal: Option<OwnedFd>,
+    /// All are one terminal, which becomes its controlling one.
+    pub(super) is_terminal: bool,
     /// Nothing to read when absent.
     pub(super) stdin: Option<OwnedFd>,
     pub(super) stdout: OwnedFd,
     pub(super) stderr: OwnedFd,
+}
+
+impl Theirs {
+    /// Output, error output and input.
+    pub(super) fn all(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        [&self.stdout, &self.stderr].into_iter().chain(&self.stdin).map(AsFd::as_fd)
+    }
+
+    /// For a process that was forked before they were made.
+    pub(super) fn send(&self, socket: &UnixStream) -> io::Result<()> {
+        let all: Vec<_> = self.all().collect();
+        descriptors::send_some(socket, &[u8::from(self.is_terminal)], &all).map(drop)
+    }
+
+    /// What [`Self::send`] has sent already.
+    pub(super) fn receive(socket: &UnixStream) -> io::Result<Self> {
+        let (mut is_terminal, mut all) = ([0], Vec::new());
+        descriptors::receive(socket, &mut is_terminal, &mut all)?;
+        let mut all = all.into_iter();
+        let (stdout, stderr) = all.next().zip(all.next()).ok_or(io::ErrorKind::UnexpectedEof)?;
+        Ok(Self { is_terminal: is_terminal != [0], stdin: all.next(), stdout, stderr })
+    }
 }
 
 /// Both sides of what it was asked for. `terminals` is the container's folder of them.
@@ -59,8 +84,7 @@ fn terminal(has_input: bool, terminals: Option<&OwnedFd>) -> io::Result<(Ours, T
     let (ours, slave) = open_terminal(has_input, terminals)?;
     let stdin = Some(slave.try_clone()?);
     let stdout = slave.try_clone()?;
-    let stderr = slave.try_clone()?;
-    Ok((ours, Theirs { terminal: Some(slave), stdin, stdout, stderr }))
+    Ok((ours, Theirs { is_terminal: true, stdin, stdout, stderr: slave }))
 }
 
 /// A terminal that somebody types in, and its other end.
@@ -124,7 +148,10 @@ fn pipes(has_input: bool) -> io::Result<(Ours, Theirs)> {
         false => (None, None),
     };
     let outputs = vec![(Stream::Stdout, output.into()), (Stream::Stderr, error_output.into())];
-    Ok((Ours { outputs, input, terminal: None }, Theirs { terminal: None, stdin, stdout, stderr }))
+    Ok((
+        Ours { outputs, input, terminal: None },
+        Theirs { is_terminal: false, stdin, stdout, stderr },
+    ))
 }
 
 /// As the kernel has it.

@@ -6,8 +6,9 @@ use std::{
     io::{self, Write},
     os::{
         fd::OwnedFd,
-        unix::{fs::fchown, process::CommandExt},
+        unix::{fs::fchown, net::UnixStream, process::CommandExt},
     },
+    path::Path,
     process::{Command, Stdio},
 };
 
@@ -24,7 +25,9 @@ use rustix::{
 
 use crate::{
     User, cgroup,
-    container::{self, Frame, Identity, News, Other, Parts, Privileges, Teller, Users},
+    container::{
+        self, Frame, Identity, News, Other, Parts, Pause, Privileges, Teller, Users, init,
+    },
     control::PROGRAM_NOT_FOUND,
     files::{Plan, Running},
     mark::Mark,
@@ -32,6 +35,7 @@ use crate::{
         environment::Environment,
         inherited,
         main_ends::{self, Ours, Theirs},
+        pid_one::PidOne,
         program_file::ProgramFile,
         rlimits, time,
     },
@@ -49,6 +53,7 @@ pub(super) struct Child {
     pub(super) ends: Ours,
     /// The container that it runs in, if it does.
     pub(super) frame: Option<Frame>,
+    pub(super) pid_one: PidOne,
 }
 
 /// Why nothing was started.
@@ -78,13 +83,18 @@ enum Step {
     WorkingDir,
     Privileges,
     Descriptors,
+    Init,
     Program,
 }
 
 /// Starts what the plan says. When this gives a child, exec has worked.
-pub(super) fn spawn(plan: &Plan, environment: &Environment) -> Result<Child, NotStarted> {
+pub(super) fn spawn(
+    dir: &Path,
+    plan: &Plan,
+    environment: &Environment,
+) -> Result<Child, NotStarted> {
     let groups = join_files(plan)?;
-    let other = other(plan);
+    let other = other(dir, plan);
     let first_user = plan.root.as_ref().and_then(|root| root.users);
     let users = first_user.map(|first| match &other {
         Some(other) => Users::of(other.users(), first),
@@ -93,59 +103,48 @@ pub(super) fn spawn(plan: &Plan, environment: &Environment) -> Result<Child, Not
     let users = users.transpose().map_err(not_prepared)?;
     let parts = parts(plan, &groups, users.as_ref())?
         .map(|parts| Parts { has_joined: other.is_some(), ..parts });
-    if let Some(other) = other {
-        other.join().map_err(not_prepared)?;
-    }
-    if let Some(parts) = parts {
-        container::gain_rights().map_err(not_prepared)?;
-        container::enter_network(parts).map_err(not_prepared)?;
-    }
-    let frame = match parts.filter(|parts| !parts.container.without_init) {
-        Some(parts) => Some(make_frame(parts)?),
-        None => None,
+    let pause = other.map(Other::join).transpose().map_err(not_prepared)?.flatten();
+    let setup = Setup::new(plan, (Mark::of(&plan.spec.id), environment.path()), &groups)?;
+    let command = command(plan, environment);
+    let (pid, ends, frame, pid_one) = match parts {
+        None => {
+            let (ours, theirs) = main_ends::make(&plan.spec.attachment, None).map_err(no_ends)?;
+            hand_over(plan.user, &theirs)?;
+            (setup.launch(command, &theirs, None)?, ours, None, PidOne::Unattended)
+        }
+        Some(parts) => {
+            container::gain_rights().map_err(not_prepared)?;
+            container::enter_network(parts).map_err(not_prepared)?;
+            let pause = match pause {
+                None if parts.container.shares_processes => {
+                    Some(Pause::start(dir).map_err(not_prepared)?)
+                }
+                joined => joined,
+            };
+            let (pid, ours, frame, pid_one) = setup.start_container(command, parts, pause)?;
+            (pid, ours, Some(frame), pid_one)
+        }
     };
-    let place = match (&frame, parts) {
-        (Some(frame), _) => Place::Inside(frame),
-        (None, Some(parts)) => Place::New(parts),
-        (None, None) => Place::Host,
-    };
-    let terminals = frame.as_ref().and_then(|frame| frame.terminals.as_ref());
-    let (ours, theirs) = main_ends::make(&plan.spec.attachment, terminals).map_err(no_ends)?;
-    let Theirs { terminal, stdin, stdout, stderr } = theirs;
-    let handed: Vec<&OwnedFd> = stdin.iter().chain([&stdout, &stderr]).collect();
-    hand_over(plan.user, &handed)?;
-    let ends = handed.into_iter().map(copy_of).collect::<Result<Vec<_>, _>>()?;
-    let mut command = command(plan, environment);
-    if terminal.is_some() && !environment.iter().any(|(name, _)| name == "TERM") {
-        command.env("TERM", TERMINAL_TYPE);
-    }
-    command.stdin(stdin.map_or_else(Stdio::null, Stdio::from)).stdout(stdout).stderr(stderr);
-    let (pid, made) = launch(
-        plan,
-        (Mark::of(&plan.spec.id), environment.path()),
-        command,
-        (terminal, &ends),
-        &groups,
-        place,
-    )?;
-    let frame = made.or(frame);
     let started_at_us = time::unix_micros();
     let raw = pid.as_raw_nonzero().get().unsigned_abs();
     let start_ticks = ProcStat::read(raw).ok().flatten().map_or(0, |stat| stat.start_ticks);
     let running = Running { pid: raw, start_ticks, started_at_us };
-    Ok(Child { pid, running, ends: ours, frame })
+    Ok(Child { pid, running, ends, frame, pid_one })
 }
 
 /// Another container of the pod that runs.
-fn other(plan: &Plan) -> Option<Other> {
+fn other(dir: &Path, plan: &Plan) -> Option<Other> {
     let Workload::Container(container) = &plan.spec.workload else { return None };
-    Other::beside(plan.root.as_ref()?.files.parent()?, container)
+    Other::beside(dir, container)
 }
 
 fn command(plan: &Plan, environment: &Environment) -> Command {
     let mut command = Command::new(environment.fill(&plan.spec.program));
     let args = plan.spec.args.iter().map(|arg| environment.fill(arg));
     command.args(args).env_clear().envs(environment.iter());
+    if plan.spec.attachment.terminal && !environment.iter().any(|(name, _)| name == "TERM") {
+        command.env("TERM", TERMINAL_TYPE);
+    }
     command
 }
 
@@ -164,117 +163,37 @@ pub(super) fn spawn_beside(
     frame: Option<&Frame>,
     ends: Ends,
 ) -> Result<Pid, NotStarted> {
-    let (terminal, [stdin, stdout, stderr]) = match ends {
-        Ends::Apart(ends) => (None, ends),
+    let (is_terminal, [stdin, stdout, stderr]) = match ends {
+        Ends::Apart(ends) => (false, ends),
         Ends::Terminal(terminal) => {
-            let copy = || copy_of(&terminal);
-            (Some(copy()?), [copy()?, copy()?, terminal])
+            let copy = || terminal.try_clone().map_err(no_ends);
+            (true, [copy()?, copy()?, terminal])
         }
     };
-    hand_over(plan.user, &[&stdin, &stdout, &stderr])?;
-    let ends = [copy_of(&stdin)?, copy_of(&stdout)?, copy_of(&stderr)?];
+    let ends = Theirs { is_terminal, stdin: Some(stdin), stdout, stderr };
+    hand_over(plan.user, &ends)?;
     let mut command = Command::new(&plan.spec.program);
-    command
-        .args(&plan.spec.args)
-        .env_clear()
-        .envs(environment.iter())
-        .stdin(stdin)
-        .stdout(stdout)
-        .stderr(stderr);
-    let place = frame.map_or(Place::Host, Place::Inside);
-    Ok(launch(
-        plan,
-        (mark, environment.path()),
-        command,
-        (terminal, &ends),
-        &join_files(plan)?,
-        place,
-    )?
-    .0)
+    command.args(&plan.spec.args).env_clear().envs(environment.iter());
+    Setup::new(plan, (mark, environment.path()), &join_files(plan)?)?.launch(command, &ends, frame)
 }
 
 /// Where a program runs.
+#[derive(Clone, Copy)]
 enum Place<'a> {
     /// Among the host's processes.
     Host,
     /// In a container that is there.
     Inside(&'a Frame),
-    /// As the first process of a container that it makes.
-    New(Parts<'a>),
+    /// As this user, in a container that it has just made.
+    New(&'a Identity),
 }
 
-/// Gives also the container that was made on the way.
-fn launch(
-    plan: &Plan,
-    (mark, path): (Mark, &str),
-    mut command: Command,
-    (terminal, ends): (Option<OwnedFd>, &[OwnedFd]),
-    groups: &[File],
-    place: Place<'_>,
-) -> Result<(Pid, Option<Frame>), NotStarted> {
-    let privileges = match &plan.spec.workload {
-        Workload::Process => None,
-        Workload::Container(container) => {
-            Some(Privileges::new(&container.security).map_err(not_prepared)?)
-        }
-    };
-    let setup = Setup {
-        plan,
-        groups,
-        mark,
-        rlimits: rlimits::of(plan)?,
-        terminal,
-        ends,
-        place,
-        privileges,
-    };
-    let namespaces = match &setup.place {
-        Place::New(parts) => container::namespaces(*parts),
-        _ => ThreadNameSpaceType::empty(),
-    };
-    let act = |teller: Teller| {
-        if matches!(setup.place, Place::Inside(_)) {
-            container::hide();
-        }
-        let identity = match &setup.place {
-            Place::New(parts) => match container::build(*parts) {
-                Ok(identity) => Some(identity),
-                Err(error) => {
-                    let _ = teller.tell(&container::failed(&error));
-                    return 1;
-                }
-            },
-            Place::Inside(frame) => Some(frame.identity.clone()),
-            Place::Host => None,
-        };
-        if let (Place::New(_), Some(identity)) = (&setup.place, &identity) {
-            let _ = teller.tell(&News::Made(identity.clone()));
-        }
-        let (step, error) = setup.become_program(&mut command, identity.as_ref());
-        // Here the program is looked for where the kernel has looked: in the container.
-        let NotStarted { reason, message, program } = explain(plan, path, step, &error);
-        let _ = teller.tell(&News::Failed { reason: reason.to_string(), message, program });
-        1
-    };
-    let mut frame = None;
-    let mut failure = None;
-    let started = container::start(namespaces, act, |pid, news| {
-        match (news, &setup.place) {
-            (News::Made(identity), Place::New(parts)) => {
-                let made = Frame::enter_with_all(pid, identity, *parts)?;
-                if parts.users.is_some() {
-                    give(setup.ends, made.host_uid)?;
-                }
-                frame = Some(made);
-            }
-            (news, _) => failure = Some(news),
-        }
-        Ok(())
-    });
-    match (started.map_err(not_prepared)?, failure) {
-        (pid, None) => Ok((pid, frame)),
-        (_, Some(news)) => Err(news.into()),
-    }
+/// A container with its first process.
+struct Created {
+    first: Pid,
+    frame: Frame,
+    ours: Ours,
+    theirs: Theirs,
 }
 
 impl From<News> for NotStarted {
@@ -288,30 +207,156 @@ impl From<News> for NotStarted {
     }
 }
 
-/// What the child does to itself before it becomes the program.
+/// What children of the monitor do to themselves before they become programs.
 struct Setup<'a> {
     plan: &'a Plan,
     mark: Mark,
+    /// Where programs are looked for.
+    path: &'a str,
     groups: &'a [File],
     rlimits: Vec<(Resource, Rlimit)>,
-    /// Its terminal, if it is to have one.
-    terminal: Option<OwnedFd>,
-    /// Where it reads and writes.
-    ends: &'a [OwnedFd],
-    place: Place<'a>,
     /// In a container.
     privileges: Option<Privileges>,
 }
 
-impl Setup<'_> {
+impl<'a> Setup<'a> {
+    fn new(
+        plan: &'a Plan,
+        (mark, path): (Mark, &'a str),
+        groups: &'a [File],
+    ) -> Result<Self, NotStarted> {
+        let privileges = match &plan.spec.workload {
+            Workload::Process => None,
+            Workload::Container(container) => {
+                Some(Privileges::new(&container.security).map_err(not_prepared)?)
+            }
+        };
+        Ok(Self { plan, mark, path, groups, rlimits: rlimits::of(plan)?, privileges })
+    }
+
+    /// Starts a program on the host, or in a container that is there.
+    fn launch(
+        &self,
+        mut command: Command,
+        ends: &Theirs,
+        frame: Option<&Frame>,
+    ) -> Result<Pid, NotStarted> {
+        let act = |teller: Teller| {
+            if frame.is_some() {
+                container::hide();
+            }
+            let place = frame.map_or(Place::Host, Place::Inside);
+            self.fail(&teller, self.become_program(&mut command, ends, place))
+        };
+        let mut failure = None;
+        let started = container::start(ThreadNameSpaceType::empty(), act, |_, news| {
+            failure = Some(news);
+            Ok(())
+        });
+        let pid = started.map_err(not_prepared)?;
+        failure.map_or(Ok(pid), |news| Err(news.into()))
+    }
+
+    /// Makes a container and starts its program, after an init if it has one.
+    fn start_container(
+        &self,
+        mut command: Command,
+        parts: Parts<'_>,
+        pause: Option<Pause>,
+    ) -> Result<(Pid, Ours, Frame, PidOne), NotStarted> {
+        if pause.is_none() && !parts.container.without_init {
+            let Created { first, frame, ours, theirs } =
+                self.create(parts, |ends, place| self.become_init(&command, ends, place))?;
+            let pid = self.launch(command, &theirs, Some(&frame))?;
+            return Ok((pid, ours, frame, PidOne::Init(first)));
+        }
+        let Created { first, frame, ours, .. } =
+            self.create(parts, |ends, place| self.become_program(&mut command, &ends, place))?;
+        let pid_one = match pause {
+            Some(pause) => {
+                let mounts = frame.mounts().try_clone().map_err(not_prepared)?;
+                PidOne::Shared { _pause: pause, mounts }
+            }
+            None => PidOne::Unattended,
+        };
+        Ok((first, ours, frame, pid_one))
+    }
+
+    /// Forks a process that makes the container around itself, and then runs `exec`. It gets its input and output only then: a
+    /// terminal has to be one of the container's own to have a name there.
+    fn create(
+        &self,
+        parts: Parts<'_>,
+        exec: impl FnOnce(Theirs, Place<'_>) -> (Step, io::Error),
+    ) -> Result<Created, NotStarted> {
+        let (sender, receiver) = UnixStream::pair().map_err(no_ends)?;
+        let act = |teller: Teller| {
+            let made = container::build(parts).and_then(|identity| {
+                teller.tell(&News::Made(identity.clone()))?;
+                // Other containers of the pod may see this process. Until now its capabilities have kept them out.
+                container::hide();
+                Ok((identity, Theirs::receive(&receiver)?))
+            });
+            match made {
+                Ok((identity, ends)) => self.fail(&teller, exec(ends, Place::New(&identity))),
+                Err(error) => {
+                    let _ = teller.tell(&container::failed(&error));
+                    1
+                }
+            }
+        };
+        let mut created = Err(not_prepared(io::Error::other(
+            "the container's first process ended without a word",
+        )));
+        let started = container::start(container::namespaces(parts), act, |first, news| {
+            created = match news {
+                News::Made(identity) => {
+                    let frame = Frame::enter_with_all(first, identity, parts)?;
+                    let (ours, theirs) =
+                        main_ends::make(&self.plan.spec.attachment, frame.terminals.as_ref())?;
+                    give(&theirs, frame.host_uid)?;
+                    theirs.send(&sender)?;
+                    Ok(Created { first, frame, ours, theirs })
+                }
+                failed => Err(failed.into()),
+            };
+            Ok(())
+        });
+        started.map_err(not_prepared).and(created)
+    }
+
+    /// Tells the monitor, and gives the child's exit code.
+    fn fail(&self, teller: &Teller, (step, error): (Step, io::Error)) -> i32 {
+        // Here the program is looked for where the kernel has looked: in the container.
+        let NotStarted { reason, message, program } = explain(self.plan, self.path, step, &error);
+        let _ = teller.tell(&News::Failed { reason: reason.to_string(), message, program });
+        1
+    }
+
     /// Comes back only when it failed.
     fn become_program(
         &self,
         command: &mut Command,
-        identity: Option<&Identity>,
+        ends: &Theirs,
+        place: Place<'_>,
     ) -> (Step, io::Error) {
-        match self.prepare(command, identity) {
+        match self.prepare(command, ends, place) {
             Ok(()) => (Step::Program, command.exec()),
+            Err(failed) => failed,
+        }
+    }
+
+    /// The init has the user, limits, environment and output of the `program`, as with Docker: cron jobs log to `/proc/1/fd/1`
+    /// and read `/proc/1/environ`. Comes back only when it failed.
+    fn become_init(&self, program: &Command, ends: Theirs, place: Place<'_>) -> (Step, io::Error) {
+        let (_mount, mut command) = match init::install() {
+            Ok(installed) => installed,
+            Err(error) => return (Step::Init, error),
+        };
+        command.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));
+        let output = Theirs { is_terminal: false, stdin: None, ..ends };
+        match self.prepare(&mut command, &output, place) {
+            Ok(()) => (Step::Init, init::block_signals().err().unwrap_or_else(|| command.exec())),
             Err(failed) => failed,
         }
     }
@@ -319,14 +364,21 @@ impl Setup<'_> {
     fn prepare(
         &self,
         command: &mut Command,
-        identity: Option<&Identity>,
+        ends: &Theirs,
+        place: Place<'_>,
     ) -> Result<(), (Step, io::Error)> {
+        step(Step::Descriptors, || {
+            let stdin = ends.stdin.as_ref().map(OwnedFd::try_clone).transpose()?;
+            command.stdin(stdin.map_or_else(Stdio::null, Stdio::from));
+            command.stdout(ends.stdout.try_clone()?).stderr(ends.stderr.try_clone()?);
+            Ok(())
+        })?;
         step(Step::Session, || Ok(setsid().map(|_| ())?))?;
-        if let Some(terminal) = &self.terminal {
-            step(Step::Session, || Ok(ioctl_tiocsctty(terminal)?))?;
+        if ends.is_terminal {
+            step(Step::Session, || Ok(ioctl_tiocsctty(&ends.stdout)?))?;
         }
         step(Step::Signals, reset_signals)?;
-        if !matches!(self.place, Place::New(_)) {
+        if !matches!(place, Place::New(_)) {
             step(Step::Cgroup, || self.groups.iter().try_for_each(|mut it| it.write_all(b"0")))?;
         }
         inherited::shed();
@@ -336,39 +388,31 @@ impl Setup<'_> {
             // Root of a container could not raise them.
             self.limit()?;
         }
-        if let Place::Inside(frame) = self.place {
-            // It may want to open them once more. Who is root of the host may do that anyway.
-            if frame.host_uid != 0 {
-                step(Step::User, || give(self.ends, frame.host_uid))?;
+        let identity = match place {
+            Place::Host => None,
+            Place::New(identity) => Some(identity),
+            Place::Inside(frame) => {
+                step(Step::User, || give(ends, frame.host_uid))?;
+                step(Step::Container, || frame.enter())?;
+                Some(&frame.identity)
             }
-            step(Step::Container, || frame.enter())?;
-        }
+        };
         // What follows is done as the user, who may not be allowed to; what came before needed root.
         match (&self.privileges, identity) {
             (Some(privileges), Some(identity)) => {
                 if !command.get_envs().any(|(name, _)| name == "HOME") {
                     command.env("HOME", &identity.home);
                 }
-                step(Step::User, || {
-                    let is_new = matches!(&self.place, Place::New(parts) if parts.users.is_none());
-                    if is_new && identity.uid != 0 {
-                        give(self.ends, identity.uid)?;
-                    }
-                    privileges.assume(identity)
-                })?;
+                step(Step::User, || privileges.assume(identity))?;
             }
             _ => {
-                step(Step::User, || match (self.plan.user, self.plan.file_group) {
-                    (Some(user), files) => user.assume(files),
-                    (None, Some(files)) => files.join(),
-                    (None, None) => Ok(()),
-                })?;
+                step(Step::User, || self.plan.assume_process_user())?;
                 // As the user: root could raise any limit.
                 self.limit()?;
             }
         }
         if let Some(dir) = &self.plan.spec.working_dir {
-            step(Step::WorkingDir, || match self.place {
+            step(Step::WorkingDir, || match place {
                 Place::Host => Ok(chdir(dir.as_str())?),
                 Place::Inside(_) | Place::New(_) => container::change_folder(dir),
             })?;
@@ -393,9 +437,9 @@ fn step(step: Step, act: impl FnOnce() -> io::Result<()>) -> Result<(), (Step, i
     act().map_err(|error| (step, error))
 }
 
-/// Whose what the program reads and writes is.
-fn give(ends: &[OwnedFd], uid: u32) -> io::Result<()> {
-    match ends.iter().try_for_each(|end| fchown(end, Some(uid), None)) {
+/// The program may want to open its input and output once more. Root of the host may do that anyway.
+fn give(ends: &Theirs, uid: u32) -> io::Result<()> {
+    match ends.all().filter(|_| uid != 0).try_for_each(|end| fchown(end, Some(uid), None)) {
         // There is no such user here. Becoming it fails next, with words that say what to do.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
         given => given,
@@ -414,10 +458,6 @@ fn parts<'a>(
     let working_dir = plan.spec.working_dir.as_deref();
     let limits = &plan.cgroups;
     Ok(Some(Parts { container, root, working_dir, groups, limits, users, has_joined: false }))
-}
-
-fn make_frame(parts: Parts<'_>) -> Result<Frame, NotStarted> {
-    Ok(Frame::make(parts).map_err(not_prepared)??)
 }
 
 /// Whoever started the agent may have blocked or ignored signals; a sandbox starts with none of that.
@@ -464,8 +504,8 @@ fn join_files(plan: &Plan) -> Result<Vec<File>, NotStarted> {
 }
 
 fn join_file(group: &cgroup::Group) -> Result<File, NotStarted> {
-    let made = cgroup::create(group)
-        .and_then(|()| File::options().write(true).open(group.dir.join(&group.join)));
+    let made =
+        cgroup::create(group).and_then(|()| File::options().write(true).open(group.join_file()));
     made.map_err(|error| {
         NotStarted::new(
             reason_of(&error, Reason::CreateFailed),
@@ -475,9 +515,9 @@ fn join_file(group: &cgroup::Group) -> Result<File, NotStarted> {
 }
 
 /// A program that opens /dev/stdout or its terminal once more is asked whose they are.
-fn hand_over(user: Option<User>, ends: &[&OwnedFd]) -> Result<(), NotStarted> {
+fn hand_over(user: Option<User>, ends: &Theirs) -> Result<(), NotStarted> {
     let Some(user) = user else { return Ok(()) };
-    ends.iter().try_for_each(|end| fchown(end, Some(user.uid), None)).map_err(|error| {
+    ends.all().try_for_each(|end| fchown(end, Some(user.uid), None)).map_err(|error| {
         NotStarted::new(
             reason_of(&error, Reason::CreateFailed),
             format!("cannot give user {} what the program reads and writes: {error}", user.uid),
@@ -487,12 +527,6 @@ fn hand_over(user: Option<User>, ends: &[&OwnedFd]) -> Result<(), NotStarted> {
 
 fn not_prepared(error: io::Error) -> NotStarted {
     container::failed(&error).into()
-}
-
-fn copy_of(descriptor: &OwnedFd) -> Result<OwnedFd, NotStarted> {
-    descriptor.try_clone().map_err(|error| {
-        NotStarted::new(Reason::CreateFailed, format!("cannot copy a descriptor: {error}"))
-    })
 }
 
 pub(super) fn no_ends(error: io::Error) -> NotStarted {
@@ -521,6 +555,7 @@ fn explain(plan: &Plan, path: &str, step: Step, error: &io::Error) -> NotStarted
         Step::Session | Step::Signals | Step::Container | Step::Privileges | Step::Descriptors => {
             (Reason::CreateFailed, format!("cannot prepare the process: {error}"))
         }
+        Step::Init => (Reason::CreateFailed, format!("cannot start the init: {error}")),
         Step::Program => {
             let file = ProgramFile::find(spec, path);
             let why = file.explain(error);

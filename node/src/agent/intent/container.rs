@@ -48,6 +48,8 @@ pub(super) fn container(
         speaks: !spec.service_account_name.is_empty()
             && spec.automount_service_account_token != Some(false),
         without_init: container.init == Some(false),
+        shares_processes: spec.share_process_namespace,
+        sysctls: sysctls(spec),
         security: security(spec, container)?,
         // Where the pod's volumes are is known when they are made.
         mounts: Vec::new(),
@@ -57,6 +59,11 @@ pub(super) fn container(
             path => path.into(),
         },
     })
+}
+
+fn sysctls(spec: &v1::PodSpec) -> Vec<(String, String)> {
+    let all = spec.security_context.iter().flat_map(|context| &context.sysctls);
+    all.map(|sysctl| (sysctl.name.clone(), sysctl.value.clone())).collect()
 }
 
 /// Those that have a port of the node.

@@ -1,0 +1,200 @@
+//! Copies into containers and out of them, through the helper process that the agent starts.
+
+use std::{
+    fs,
+    io::Write,
+    os::unix::fs::PermissionsExt,
+    process::{Command, Stdio},
+};
+
+use boss_sandbox::{
+    container::Mount,
+    rest::{self, Way},
+};
+
+use super::*;
+
+const IDLE: &str = "echo ready; exec sleep 1000";
+
+/// Runs the helper with this input, and gives its output or its error.
+fn helper(
+    runtime: &ContainerRuntime,
+    id: &SandboxId,
+    way: Way,
+    path: &str,
+    input: &[u8],
+) -> Result<Vec<u8>, String> {
+    let mut child = Command::new(sandboxes::BOSS_NODE)
+        .args(rest::arguments(&runtime.dir(id), way, path, runtime.running(id).as_ref()))
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    // One that refuses does not read.
+    let _ = child.stdin.take().unwrap().write_all(input);
+    let ended = child.wait_with_output().unwrap();
+    if ended.status.success() {
+        Ok(ended.stdout)
+    } else {
+        Err(String::from_utf8_lossy(&ended.stderr).into_owned())
+    }
+}
+
+/// An archive of one private file.
+fn archive(name: &str, content: &str) -> Vec<u8> {
+    let mut header = tar::Header::new_gnu();
+    header.set_mode(0o600);
+    header.set_size(content.len() as u64);
+    let mut archive = tar::Builder::new(Vec::new());
+    archive.append_data(&mut header, name, content.as_bytes()).unwrap();
+    archive.into_inner().unwrap()
+}
+
+fn copy_in(
+    runtime: &ContainerRuntime,
+    id: &SandboxId,
+    name: &str,
+    path: &str,
+) -> Result<(), String> {
+    let input = [rest::frame(&archive(name, "new")), rest::frame(&[])].concat();
+    helper(runtime, id, Way::As, path, &input).map(drop)
+}
+
+/// The owner and content of a file.
+fn copy_out(
+    runtime: &ContainerRuntime,
+    id: &SandboxId,
+    path: &str,
+) -> Result<(u64, String), String> {
+    let archive = helper(runtime, id, Way::Out, path, &[])?;
+    let mut archive = tar::Archive::new(&archive[..]);
+    let entry = archive.entries().unwrap().next().unwrap().unwrap();
+    Ok((entry.header().uid().unwrap(), io::read_to_string(entry).unwrap()))
+}
+
+fn mount(source: &Path, target: &str, read_only: bool) -> Mount {
+    Mount { source: source.to_owned(), target: target.into(), read_only, ..Mount::default() }
+}
+
+async fn stop(runtime: &ContainerRuntime, id: &SandboxId) {
+    runtime.stop(id, Duration::ZERO).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_mounted_file_is_written_into_and_stays_mounted() {
+    for read_only_root in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = provider(dir.path()).await;
+        let [state, fixed] = ["state", "fixed"].map(|name| dir.path().join(name));
+        fs::write(&state, "old").unwrap();
+        fs::write(&fixed, "old").unwrap();
+        let spec = with(script("mounted", IDLE), |it| {
+            it.mounts = vec![mount(&state, "/etc/state", false), mount(&fixed, "/etc/fixed", true)];
+            it.security.read_only_root = read_only_root;
+        });
+        start_until_ready(&runtime, &spec).await;
+        let check = || {
+            for (name, path) in [("other", "/etc/state"), ("state", "/etc")] {
+                fs::write(&state, "longer and older").unwrap();
+                copy_in(&runtime, &spec.id, name, path).unwrap();
+                assert_eq!(fs::read_to_string(&state).unwrap(), "new");
+            }
+            let refused = copy_in(&runtime, &spec.id, "fixed", "/etc/fixed").unwrap_err();
+            assert!(refused.contains("/etc/fixed: Read-only"), "{refused}");
+            assert_eq!(copy_out(&runtime, &spec.id, "/etc/fixed").unwrap().1, "old");
+            assert_eq!(copy_in(&runtime, &spec.id, "a", "/a").is_err(), read_only_root);
+        };
+        check();
+        let left = "echo $(grep -c -E '/etc/(state|fixed)' /proc/mounts; ls -a / /etc | grep -c boss-copy)";
+        assert_eq!(exec(&runtime, &spec.id, left).await, "2 0\n");
+        stop(&runtime, &spec.id).await;
+        check();
+    }
+}
+
+#[tokio::test]
+async fn a_copy_has_the_containers_user_whether_that_runs_or_not() {
+    if !has_users() {
+        return println!("skipped: this user has no others in /etc/subuid");
+    }
+    for own_users in [false, true] {
+        let dir = tempfile::tempdir().unwrap();
+        let runtime = provider(dir.path()).await;
+        let mut spec = with(script("user", IDLE), |it| {
+            it.security.user = Some(101);
+            it.own_users = own_users;
+        });
+        spec.working_dir = Some("/tmp".to_owned());
+        runtime.prepare(&spec).await.unwrap();
+        let tmp = runtime.dir(&spec.id).join("files/upper/tmp");
+        fs::create_dir(&tmp).unwrap();
+        fs::set_permissions(&tmp, fs::Permissions::from_mode(0o1777)).unwrap();
+        fs::write(tmp.join("secret"), "of root").unwrap();
+        fs::set_permissions(tmp.join("secret"), fs::Permissions::from_mode(0o600)).unwrap();
+        if own_users && is_root() {
+            let plan: boss_sandbox::files::Plan =
+                boss_sandbox::files::read(&runtime.dir(&spec.id), boss_sandbox::files::PLAN)
+                    .unwrap()
+                    .unwrap();
+            let root = plan.root.unwrap().users;
+            std::os::unix::fs::chown(&tmp, root, root).unwrap();
+        }
+        start_until_ready(&runtime, &spec).await;
+        let check = |name: &str| {
+            copy_in(&runtime, &spec.id, "db", name).unwrap();
+            let copied = copy_out(&runtime, &spec.id, &format!("/tmp/{name}"));
+            assert_eq!(copied, Ok((101, "new".to_owned())));
+            for refused in [
+                copy_in(&runtime, &spec.id, "db", "/etc").err(),
+                copy_out(&runtime, &spec.id, "secret").err(),
+            ] {
+                assert!(
+                    refused.as_ref().is_some_and(|it| it.contains("Permission denied")),
+                    "{refused:?}"
+                );
+            }
+        };
+        check("running");
+        stop(&runtime, &spec.id).await;
+        check("stopped");
+    }
+}
+
+#[tokio::test]
+async fn a_copy_is_roots_after_the_entrypoint_has_dropped_root() {
+    if !has_users() {
+        return println!("skipped: this user has no others in /etc/subuid");
+    }
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = provider(dir.path()).await;
+    let text = "exec busybox su web -c 'echo ready; exec sleep 1000'";
+    let spec = with(script("dropped", text), |it| it.without_init = true);
+    start_until_ready(&runtime, &spec).await;
+    copy_in(&runtime, &spec.id, "conf", "/etc").unwrap();
+    assert_eq!(copy_out(&runtime, &spec.id, "/etc/conf"), Ok((0, "new".to_owned())));
+    stop(&runtime, &spec.id).await;
+}
+
+#[tokio::test]
+async fn an_interrupted_copy_leaves_nothing_behind() {
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = provider(dir.path()).await;
+    let spec = script("interrupted", "mkdir /data; echo ready; exec sleep 1000");
+    start_until_ready(&runtime, &spec).await;
+    let archive = archive("file", "content");
+    let check = || {
+        // In a file, and behind one, where the archive alone would pass for a whole one.
+        for (length, path) in [(514, "/data"), (514, "/data/new"), (1_024, "/data/new")] {
+            helper(&runtime, &spec.id, Way::As, path, &rest::frame(&archive[..length]))
+                .unwrap_err();
+            assert_eq!(
+                fs::read_dir(runtime.dir(&spec.id).join("files/upper/data")).unwrap().count(),
+                0
+            );
+        }
+    };
+    check();
+    stop(&runtime, &spec.id).await;
+    check();
+}

@@ -1,0 +1,121 @@
+//! `boss-init`, PID 1 of containers that have an init: reaps orphans and forwards signals to the program.
+//!
+//! It runs as the container's user, who can therefore read its memory and open its executable. So it is a static program of its
+//! own that holds nothing of the node. `build.rs` compiles it, without libc, and `src/container/init.rs` starts it with all
+//! signals blocked.
+
+#![no_std]
+#![no_main]
+
+use core::{
+    arch::{asm, global_asm},
+    mem::MaybeUninit,
+};
+
+/// The init starts nothing, so the next process in its namespace is the program.
+const PROGRAM: usize = 2;
+
+const SIGTERM: isize = 15;
+const SIGCHLD: isize = 17;
+/// From the monitor: the program has exited. The same as `DISMISSAL` in `src/container/init.rs`.
+const SIGPWR: isize = 30;
+const ANY_CHILD: usize = usize::MAX;
+const WNOHANG: usize = 1;
+
+/// Where `siginfo_t`, as 32 integers, has the sender's PID.
+const SENDER: usize = 4;
+
+extern "C" fn main() -> ! {
+    let all_signals = u64::MAX;
+    // Zeroing it could call `memset`, which nothing provides.
+    let mut info = MaybeUninit::<[i32; 32]>::uninit();
+    let mut is_dismissed = false;
+    loop {
+        let arguments = [&raw const all_signals as usize, info.as_mut_ptr() as usize, 0, 8];
+        // SAFETY: the kernel reads a signal set of 8 bytes and writes a `siginfo_t` of 128.
+        let signal = unsafe { call(number::RT_SIGTIMEDWAIT, arguments) };
+        // SAFETY: the kernel has filled it if there was a signal. A sender outside the container has no PID in it.
+        let is_from_outside = signal > 0 && unsafe { info.assume_init_ref() }[SENDER] == 0;
+        match signal {
+            ..=0 | SIGCHLD => {}
+            SIGPWR if is_from_outside => is_dismissed = true,
+            // Every process gets it when the container or the machine stops: the program has had its own.
+            SIGTERM if is_from_outside => {}
+            // SAFETY: takes two numbers.
+            _ => _ = unsafe { call(number::KILL, [PROGRAM, signal as usize, 0, 0]) },
+        }
+        // Our exit kills all that is left, which may still be saving its work or writing the log.
+        if !reap() && is_dismissed {
+            exit(0);
+        }
+    }
+}
+
+/// Reaps the children that have exited; true if others still run.
+fn reap() -> bool {
+    loop {
+        // SAFETY: no memory is passed.
+        match unsafe { call(number::WAIT4, [ANY_CHILD, 0, WNOHANG, 0]) } {
+            1.. => {}
+            0 => return true,
+            _ => return false,
+        }
+    }
+}
+
+fn exit(code: usize) -> ! {
+    loop {
+        // SAFETY: takes a number.
+        unsafe { call(number::EXIT, [code, 0, 0, 0]) };
+    }
+}
+
+#[panic_handler]
+fn panic(_: &core::panic::PanicInfo<'_>) -> ! {
+    exit(1)
+}
+
+#[cfg(target_arch = "x86_64")]
+mod number {
+    pub const EXIT: usize = 60;
+    pub const WAIT4: usize = 61;
+    pub const KILL: usize = 62;
+    pub const RT_SIGTIMEDWAIT: usize = 128;
+}
+
+#[cfg(target_arch = "x86_64")]
+global_asm!(".globl _start", "_start:", "call {}", sym main);
+
+/// Makes a system call; errors are negative.
+#[cfg(target_arch = "x86_64")]
+unsafe fn call(number: usize, [a, b, c, d]: [usize; 4]) -> isize {
+    let result;
+    // SAFETY: the caller vouches for the arguments.
+    unsafe {
+        asm!("syscall", inlateout("rax") number => result, in("rdi") a, in("rsi") b, in("rdx") c, in("r10") d,
+            lateout("rcx") _, lateout("r11") _, options(nostack));
+    }
+    result
+}
+
+#[cfg(target_arch = "aarch64")]
+mod number {
+    pub const EXIT: usize = 93;
+    pub const KILL: usize = 129;
+    pub const RT_SIGTIMEDWAIT: usize = 137;
+    pub const WAIT4: usize = 260;
+}
+
+#[cfg(target_arch = "aarch64")]
+global_asm!(".globl _start", "_start:", "bl {}", sym main);
+
+/// Makes a system call; errors are negative.
+#[cfg(target_arch = "aarch64")]
+unsafe fn call(number: usize, [a, b, c, d]: [usize; 4]) -> isize {
+    let result;
+    // SAFETY: the caller vouches for the arguments.
+    unsafe {
+        asm!("svc 0", in("x8") number, inlateout("x0") a => result, in("x1") b, in("x2") c, in("x3") d, options(nostack));
+    }
+    result
+}

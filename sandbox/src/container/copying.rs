@@ -1,0 +1,50 @@
+//! Gives the process of a copy the files, user and permissions that `exec` has in a container, also in one that has ended. It
+//! stays outside the PID namespace, where the container cannot reach it, and `/proc/self` leads nowhere.
+
+use std::{fs::File, io, os::fd::AsFd};
+
+use rustix::thread::{CapabilitySet, capabilities, move_into_link_name_space};
+
+use super::{Container, Context, Identity, Privileges, RootFs, Users, inside::Inside, root};
+use crate::{files::Running, inside};
+
+/// This process must have one thread. `identity` is what the start of the container has found; without it the user is looked up
+/// as the next start would.
+pub(crate) fn enter_for_copy(
+    (container, root): (&Container, &RootFs),
+    running: Option<&Running>,
+    identity: Option<Identity>,
+    is_written: bool,
+) -> io::Result<()> {
+    match running {
+        Some(running) => join(root, running).context("enter the container")?,
+        None => {
+            let users = root.users.map(Users::make).transpose()?;
+            root::enter_rest(root, users.as_ref(), is_written)?;
+            if container.security.read_only_root {
+                root::freeze().context("make the root read-only")?;
+            }
+            if let Some(users) = users {
+                move_into_link_name_space(users.namespace().as_fd(), None)?;
+            }
+        }
+    }
+    let identity = match identity {
+        Some(identity) => identity,
+        None => {
+            Identity::find(&Inside::new(File::open("/")?.into()), &root.user, &container.security)?
+        }
+    };
+    Privileges::new(&container.security)?.assume(&identity)
+}
+
+/// Only inside a mount namespace does the kernel protect its mount points from being replaced.
+fn join(root: &RootFs, running: &Running) -> io::Result<()> {
+    let open = |name: &str| File::open(format!("/proc/{}/ns/{name}", running.pid));
+    let (users, mounts) = (open("user")?, open("mnt")?);
+    inside::check(running)?;
+    if root.users.is_some() || !capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
+        move_into_link_name_space(users.as_fd(), None)?;
+    }
+    Ok(move_into_link_name_space(mounts.as_fd(), None)?)
+}

@@ -1,0 +1,46 @@
+//! Sets a pod's sysctls in the namespaces that this process is in.
+
+use std::{
+    fs::File,
+    io::{self, Write},
+    os::fd::OwnedFd,
+};
+
+use boss_proto::sysctls;
+use rustix::fs::{Mode, OFlags, openat};
+
+use super::{Container, Context, Network};
+
+/// When a sysctl can be set: by the root that owns its namespace.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Owner {
+    /// The node has created the namespace.
+    Node,
+    /// The container has, in its own user namespace if it has one.
+    Container,
+}
+
+/// Sets those of `owner` through `proc`, which is still writable.
+pub(super) fn set(proc: &OwnedFd, container: &Container, owner: Owner) -> io::Result<()> {
+    container.sysctls.iter().try_for_each(|(name, value)| {
+        let set = || {
+            let refused = |why| io::Error::new(io::ErrorKind::InvalidInput, why);
+            let safe = sysctls::safe(name).ok_or_else(|| refused("it is not a safe sysctl"))?;
+            let owned_by = match (sysctls::is_of_network(safe), container.network) {
+                (true, Network::Host) => return Err(refused("the pod uses the node's network")),
+                (true, Network::Nat) => Owner::Node,
+                (true, Network::None) | (false, _) => Owner::Container,
+            };
+            if owned_by != owner {
+                return Ok(());
+            }
+            let path = format!("sys/{}", safe.replace('.', "/"));
+            let file = openat(proc, path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
+            // One write: the kernel ignores what a second one adds.
+            File::from(file).write(format!("{value}\n").as_bytes()).map(drop)
+        };
+        set().context(format_args!(
+            "set the sysctl {name} to {value:?} (see securityContext.sysctls)"
+        ))
+    })
+}

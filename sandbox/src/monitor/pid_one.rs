@@ -1,0 +1,58 @@
+//! Who adopts the orphans of a sandbox, and what the monitor has to do about that when the sandbox ends.
+
+use std::{fs, fs::File, os::unix::fs::MetadataExt};
+
+use boss_base::{
+    proc_stat,
+    process_tree::{self, Process},
+};
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+
+use crate::container::{Pause, init};
+
+/// PID 1 of a sandbox.
+pub(super) enum PidOne {
+    /// The node's, the program, or an init that has been dismissed: nothing is to be done.
+    Unattended,
+    /// Our init, a child of the monitor.
+    Init(Pid),
+    /// The pause process of the pod. What it adopts is out of the monitor's sight.
+    Shared {
+        _pause: Pause,
+        /// The container's mount namespace.
+        mounts: File,
+    },
+}
+
+impl PidOne {
+    /// The program has exited. Once those of `exec` have, too, the init exits with the last orphan: at once, if there is none.
+    pub(super) fn dismiss_init(&mut self) {
+        if let Self::Init(pid) = *self
+            && process_tree::is_only_child(pid)
+        {
+            Process::child(pid).signal(init::DISMISSAL);
+            *self = Self::Unattended;
+        }
+    }
+
+    /// Kills what the pause process has adopted of this container; false once there is nothing.
+    pub(super) fn kill_orphans(&self) -> bool {
+        let Self::Shared { mounts, .. } = self else { return false };
+        let Ok(mounts) = mounts.metadata() else { return false };
+        let is_inside = |pid: u32| {
+            let found = fs::metadata(format!("/proc/{pid}/ns/mnt"));
+            found.is_ok_and(|found| (found.dev(), found.ino()) == (mounts.dev(), mounts.ino()))
+        };
+        let mut orphans = proc_stat::all_pids().unwrap_or_default();
+        orphans.retain(|pid| is_inside(*pid));
+        for &pid in &orphans {
+            let pidfd = Pid::from_raw(pid.cast_signed())
+                .and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
+            // The PID may have been reused before the pidfd was opened.
+            if let Some(pidfd) = pidfd.filter(|_| is_inside(pid)) {
+                let _ = pidfd_send_signal(pidfd, Signal::KILL);
+            }
+        }
+        !orphans.is_empty()
+    }
+}
