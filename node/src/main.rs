@@ -21,7 +21,7 @@ use boss_node::{
     simulate,
     state_dir::StateDir,
 };
-use boss_sandbox::{launcher, rest, user};
+use boss_sandbox::{copy, launcher, user};
 use clap::Parser;
 
 /// Bad configuration or arguments.
@@ -33,7 +33,7 @@ fn main() -> ExitCode {
     let mut args = env::args_os().skip(1);
     match args.next().as_deref().and_then(|first| first.to_str()) {
         Some("launcher") => return launcher::run(),
-        Some(rest::COMMAND) => return rest::run(args),
+        Some(copy::COMMAND) => return copy::run(args),
         Some(names::COMMAND) => {
             let folder = args.next().map(PathBuf::from);
             let table = args.next().and_then(|table| table.into_string().ok());

@@ -11,11 +11,11 @@ pub mod variables;
 
 pub mod attach;
 pub mod control;
+pub mod copy;
 mod descriptors;
 pub mod inside;
 pub mod launcher;
 mod monitor;
-pub mod rest;
 pub mod stdio;
 mod title;
 pub mod wire;

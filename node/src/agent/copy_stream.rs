@@ -12,7 +12,7 @@ use boss_proto::{
     streams::Copy,
     v1::{self, copy_request::Body as Said, copy_response::Body as Answer},
 };
-use boss_sandbox::rest::{self, Way};
+use boss_sandbox::copy::{self, Way};
 use tokio::{
     io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
     process::{ChildStdin, Command},
@@ -47,7 +47,7 @@ impl CopyStream {
         let (dir, running) = sandbox.files().await?;
         let failed = |error: io::Error| format!("the copy was given up: {error}");
         let mut child = Command::new("/proc/self/exe")
-            .args(rest::arguments(&dir, way, &start.path, running.as_ref()))
+            .args(copy::arguments(&dir, way, &start.path, running.as_ref()))
             .env_clear()
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -78,8 +78,8 @@ async fn give(stdin: Option<ChildStdin>, mut input: Input<Copy>) -> io::Result<(
     loop {
         let (frame, is_last) = match input.next().await.and_then(|said| said.body) {
             Some(Said::Archive(bytes)) if bytes.is_empty() => continue,
-            Some(Said::Archive(bytes)) => (rest::frame(&bytes), false),
-            Some(Said::End(_)) => (rest::frame(&[]), true),
+            Some(Said::Archive(bytes)) => (copy::frame(&bytes), false),
+            Some(Said::End(_)) => (copy::frame(&[]), true),
             Some(Said::Start(_)) | None => {
                 let problem = "the sender has left half-way";
                 return Err(io::Error::new(io::ErrorKind::UnexpectedEof, problem));

@@ -9,7 +9,7 @@ use std::{
 
 use boss_sandbox::{
     container::Mount,
-    rest::{self, Way},
+    copy::{self, Way},
 };
 
 use super::*;
@@ -25,7 +25,7 @@ fn helper(
     input: &[u8],
 ) -> Result<Vec<u8>, String> {
     let mut child = Command::new(sandboxes::BOSS_NODE)
-        .args(rest::arguments(&runtime.dir(id), way, path, runtime.running(id).as_ref()))
+        .args(copy::arguments(&runtime.dir(id), way, path, runtime.running(id).as_ref()))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -57,7 +57,7 @@ fn copy_in(
     name: &str,
     path: &str,
 ) -> Result<(), String> {
-    let input = [rest::frame(&archive(name, "new")), rest::frame(&[])].concat();
+    let input = [copy::frame(&archive(name, "new")), copy::frame(&[])].concat();
     helper(runtime, id, Way::As, path, &input).map(drop)
 }
 
@@ -186,7 +186,7 @@ async fn an_interrupted_copy_leaves_nothing_behind() {
     let check = || {
         // In a file, and behind one, where the archive alone would pass for a whole one.
         for (length, path) in [(514, "/data"), (514, "/data/new"), (1_024, "/data/new")] {
-            helper(&runtime, &spec.id, Way::As, path, &rest::frame(&archive[..length]))
+            helper(&runtime, &spec.id, Way::As, path, &copy::frame(&archive[..length]))
                 .unwrap_err();
             assert_eq!(
                 fs::read_dir(runtime.dir(&spec.id).join("files/upper/data")).unwrap().count(),
