@@ -15,10 +15,8 @@ use crate::{
 /// Messages that wait for the transport.
 const MESSAGES_MAX: usize = 4;
 
-/// For programs of others to end, when there are too many.
-const ROOM_WAIT_MAX: Duration = Duration::from_secs(30);
-/// Between two questions whether there is room.
-const ROOM_PAUSE: Duration = Duration::from_millis(300);
+/// Between two questions to a node that is busy.
+const BUSY_PAUSE: Duration = Duration::from_millis(300);
 
 /// Both ends of one.
 pub(crate) struct Conversation<Q, A> {
@@ -27,7 +25,8 @@ pub(crate) struct Conversation<Q, A> {
 }
 
 impl Client {
-    /// Opens one. Another server is asked only when the one before has surely not begun.
+    /// Opens one, and waits for a busy node until the overall deadline. It is asked for again only when it has surely not begun; a
+    /// server that dies meanwhile is noticed by the connection's pings.
     pub(crate) async fn converse<Q, A, F, Fut>(
         &self,
         first: Q,
@@ -41,8 +40,11 @@ impl Client {
         let shared = self.shared();
         let mut left = shared.servers.len();
         let mut renewed = false;
-        let patience = self.clock().boottime() + ROOM_WAIT_MAX;
+        let overall = self.overall_deadline();
+        let deadline = self.clock().boottime().saturating_add(overall);
+        let mut is_slow = false;
         loop {
+            let asked_at = self.clock().boottime();
             let mut server = shared.servers.pick(Usage::Sending);
             let (said, messages) = mpsc::channel(MESSAGES_MAX);
             // There is room, and somebody who takes it.
@@ -50,19 +52,23 @@ impl Client {
             let mut request = Request::new(ReceiverStream::new(messages));
             server.sign(&shared.shown, &mut request);
             let opened = Box::pin(send(server.connection(), request));
-            let status = match tokio::time::timeout(self.attempt_deadline(), opened).await {
+            let status = match tokio::time::timeout(deadline.saturating_sub(asked_at), opened).await
+            {
                 Ok(Ok(response)) => {
                     return Ok(Conversation { said, answers: response.into_inner() });
                 }
                 Ok(Err(status)) => status,
                 Err(_elapsed) => {
                     shared.servers.leave(&server);
-                    return Err(Error::Timeout(Detail::new(
-                        "nobody said in time whether it has begun",
-                    )));
+                    return Err(Error::Timeout(Detail::new(format!(
+                        "the node has not answered within {overall:?}, and the request is withdrawn"
+                    ))));
                 }
             };
             let failed = server.judge(&status);
+            let now = self.clock().boottime();
+            is_slow |= now.saturating_sub(asked_at) >= self.attempt_deadline();
+            let has_time = |after: &Duration| now.saturating_add(BUSY_PAUSE.max(*after)) < deadline;
             let may_ask_again = match &failed {
                 // Only once: a newer credential that is refused too will not get better.
                 Failed::Refused { error: Error::Unauthenticated(_), .. }
@@ -72,10 +78,17 @@ impl Client {
                     continue;
                 }
                 // The node runs too many programs, and some will end.
-                Failed::Refused { error: Error::Overloaded(_), after, .. }
-                    if self.clock().boottime() < patience =>
+                Failed::Refused { error: Error::Overloaded(_), after, .. } if has_time(after) => {
+                    tokio::time::sleep(BUSY_PAUSE.max(*after)).await;
+                    continue;
+                }
+                // The server gave up waiting for the node, which may even have lost its session for a moment. A node that was not
+                // connected from the start is not waited for.
+                Failed::Refused { error: Error::Unavailable(_), retry: true, after }
+                    if is_slow && has_time(after) =>
                 {
-                    tokio::time::sleep(ROOM_PAUSE.max(*after)).await;
+                    shared.servers.leave(&server);
+                    tokio::time::sleep(BUSY_PAUSE.max(*after)).await;
                     continue;
                 }
                 Failed::NotReached { .. } => true,

@@ -192,8 +192,11 @@ pub const LOG_BATCH_BYTES_MAX: usize = 64 * 1024;
 pub const EXEC_MESSAGE_BYTES_MAX: usize = 64 * 1024;
 /// Messages of input that a server may send ahead of the program. Few: they share the session with heartbeats.
 pub const EXEC_INPUT_WINDOW: u32 = 2;
-/// The program's name and all arguments of one that somebody runs in a sandbox.
-pub const EXEC_COMMAND_BYTES_MAX: usize = 32 * 1024;
+/// The program's name and all arguments of an exec, each with its terminating zero byte; the same again for its variables. It
+/// fits into one message to a monitor, also of earlier releases.
+pub const EXEC_COMMAND_BYTES_MAX: usize = 512 * 1024;
+/// One argument or variable of an exec with its terminating zero byte: Linux's `MAX_ARG_STRLEN`.
+pub const EXEC_ARGUMENT_BYTES_MAX: usize = 128 * 1024;
 /// Batches an agent may send ahead of a log's reader: 1 MiB in flight hides the round trip and bounds the buffer.
 pub const LOG_WINDOW_BATCHES: u32 = 16;
 

@@ -58,6 +58,8 @@ pub(crate) enum Step {
     /// A stream that stays open.
     Open(Vec<v1::WatchResponse>),
     Refuse(Box<Status>),
+    /// The same for an exec, after this time.
+    RefuseAfter(Duration, Box<Status>),
     Hang,
 }
 
@@ -488,6 +490,10 @@ impl Pods for FakeRegistry {
                 }),
             ))),
             Step::Refuse(status) => Err(*status),
+            Step::RefuseAfter(time, status) => {
+                tokio::time::sleep(time).await;
+                Err(*status)
+            }
             step => panic!("{step:?} is no answer here"),
         }
     }

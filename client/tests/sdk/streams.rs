@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use boss_client::{Client, Query};
+use boss_client::{Client, Deadlines, Error, Query};
 use boss_proto::{key::Key, kind::Kind, limits::STREAMS_PER_CONNECTION_MAX, v1};
+use tonic::Code;
 
-use crate::fake::{Cluster, SOON, Step, answer, listed};
+use crate::fake::{Cluster, SOON, Step, answer, listed, refusal};
 
 /// As many as fill any window.
 const READERS: usize = 16;
@@ -58,4 +59,39 @@ async fn more_streams_than_a_connection_takes_hold_up_no_call() {
         watches.push(watch);
     }
     check_call(&cluster, &client).await;
+}
+
+/// Longer than one attempt of [`impatient`] may take.
+const BUSY: Duration = Duration::from_millis(300);
+
+fn impatient(cluster: &Cluster, overall: Duration) -> Client {
+    cluster.client().with_deadlines(Deadlines { connect: SOON, attempt: BUSY / 3, overall })
+}
+
+#[tokio::test]
+async fn exec_waits_for_a_busy_node_also_while_it_reconnects() {
+    let unavailable = || refusal(Code::Unavailable, "UNAVAILABLE", 0, true);
+    let steps = [
+        Step::RefuseAfter(BUSY, unavailable()),
+        Step::Refuse(unavailable()),
+        Step::Open(Vec::new()),
+    ];
+    let cluster = Cluster::start(1, steps);
+    impatient(&cluster, SOON).exec(v1::ExecStart::default()).await.unwrap();
+    assert_eq!(cluster.seen().len(), 3);
+}
+
+#[tokio::test]
+async fn exec_is_not_repeated_when_it_may_have_started_and_ends_at_the_deadline() {
+    let unknown = || refusal(Code::DeadlineExceeded, "OUTCOME_UNKNOWN", 0, false);
+    let cluster = Cluster::start(2, [Step::RefuseAfter(BUSY, unknown())]);
+    let failed = impatient(&cluster, SOON).exec(v1::ExecStart::default()).await.err().unwrap();
+    assert_eq!((&*failed.detail().reason, cluster.seen().len()), ("OUTCOME_UNKNOWN", 1));
+
+    cluster.add(Step::RefuseAfter(SOON, unknown()));
+    let failed = impatient(&cluster, BUSY).exec(v1::ExecStart::default()).await.err().unwrap();
+    assert!(
+        matches!(failed, Error::Timeout(_)) && failed.to_string().contains("300ms"),
+        "{failed}"
+    );
 }

@@ -10,7 +10,7 @@ use boss_proto::{
     intent::PodPhase,
     key::Key,
     kind::Kind,
-    limits::{EXEC_COMMAND_BYTES_MAX, EXEC_MESSAGE_BYTES_MAX},
+    limits::{EXEC_ARGUMENT_BYTES_MAX, EXEC_COMMAND_BYTES_MAX, EXEC_MESSAGE_BYTES_MAX},
     streams::{self, Purpose},
     v1::{
         self, AttachRequest, AttachResponse, CopyRequest, CopyResponse, ExecRequest, ExecResponse,
@@ -50,6 +50,9 @@ const START_MAX: Duration = Duration::from_secs(10);
 /// The node is told once that the caller is away, and once to end the program.
 const ORDERS_MAX: usize = 2;
 const SESSION_BYTES_MAX: usize = 63;
+
+/// Command, variables and working directory as JSON. Monitors take messages of 832 KiB, and those that run cannot be changed.
+const ESCAPED_BYTES_MAX: usize = 768 * 1024;
 
 /// SIGSYS.
 const SIGNAL_MAX: u32 = 31;
@@ -458,6 +461,14 @@ fn check_command(start: &ExecStart) -> Result<(), Error> {
         _ if bytes > EXEC_COMMAND_BYTES_MAX => {
             format!("has {bytes} bytes, the limit is {EXEC_COMMAND_BYTES_MAX}")
         }
+        _ if start.command.iter().any(|word| word.len() >= EXEC_ARGUMENT_BYTES_MAX) => {
+            format!(
+                "has an argument of {EXEC_ARGUMENT_BYTES_MAX} bytes or more, which Linux refuses"
+            )
+        }
+        _ if escaped_bytes(start) > ESCAPED_BYTES_MAX => {
+            format!("has more than {ESCAPED_BYTES_MAX} bytes with its variables, written as JSON")
+        }
         _ if start.command.iter().any(|word| word.contains('\0')) => {
             "has a zero byte in it".to_owned()
         }
@@ -468,6 +479,13 @@ fn check_command(start: &ExecStart) -> Result<(), Error> {
         problem,
         "say the program and its arguments; more can go to its input",
     ))
+}
+
+fn escaped_bytes(start: &ExecStart) -> usize {
+    let options = start.options.iter().flat_map(|it| it.env.iter().chain([&it.working_dir]));
+    let quoted = |text: &String| serde_json::to_vec(text).map_or(0, |json| json.len()) + 1;
+    // A variable travels as a pair of texts.
+    start.command.iter().map(quoted).chain(options.map(|text| quoted(text) + 4)).sum()
 }
 
 fn stored<'v>(view: &'v View, key: &Key) -> Result<&'v Arc<Record>, Error> {

@@ -1,7 +1,7 @@
 //! What the options of a program that is run in a sandbox may say. Pure; knows no rights.
 
 use boss_proto::{
-    limits::EXEC_COMMAND_BYTES_MAX,
+    limits::{EXEC_ARGUMENT_BYTES_MAX, EXEC_COMMAND_BYTES_MAX},
     v1::{ExecOptions, ExecStart},
 };
 
@@ -25,6 +25,12 @@ pub(super) fn check(start: &ExecStart) -> Result<(), Error> {
     if bytes > EXEC_COMMAND_BYTES_MAX {
         let problem =
             format!("has {bytes} bytes with the folder, the limit is {EXEC_COMMAND_BYTES_MAX}");
+        return refuse("env", &problem, "give large values to the program's input");
+    }
+    if env.iter().any(|variable| variable.len() >= EXEC_ARGUMENT_BYTES_MAX) {
+        let problem = format!(
+            "has a variable of {EXEC_ARGUMENT_BYTES_MAX} bytes or more, which Linux refuses"
+        );
         return refuse("env", &problem, "give large values to the program's input");
     }
     if !working_dir.is_empty() && (!working_dir.starts_with('/') || working_dir.contains('\0')) {
@@ -65,13 +71,15 @@ mod tests {
 
     #[test]
     fn options_that_no_node_could_honour_are_refused_by_their_field() {
-        let largest = format!("A={}", "x".repeat(EXEC_COMMAND_BYTES_MAX - 3));
+        let largest = format!("A={}", "x".repeat(EXEC_ARGUMENT_BYTES_MAX - 3));
+        let (larger, deep) = (format!("{largest}x"), "/".repeat(EXEC_COMMAND_BYTES_MAX));
         assert_eq!(refusal(&largest, "", ""), None);
         assert_eq!(refusal("A=b=c", "/srv", "web:7"), None);
         for (env, working_dir, user, field) in [
             ("A", "", "", "env"),
             ("=secret", "", "", "env"),
-            (&*largest, "/", "", "env"),
+            (&*larger, "", "", "env"),
+            ("A=", &*deep, "", "env"),
             ("A=", "srv", "", "workingDir"),
             ("A=", "", ":7", "user"),
             ("A=", "", "a:b:c", "user"),

@@ -1,24 +1,29 @@
 //! What people run in a sandbox and send to it, each at its limit and a byte above.
 
-use boss_proto::limits::EXEC_MESSAGE_BYTES_MAX;
+use boss_proto::limits::{EXEC_ARGUMENT_BYTES_MAX, EXEC_MESSAGE_BYTES_MAX};
 
 use super::*;
 
 #[test]
 fn a_command_at_the_limit_is_run_and_a_byte_more_is_refused_with_the_limit() {
-    let with_argument = |bytes: usize| {
-        let command = vec!["cat".to_owned(), "x".repeat(bytes)];
+    let check = |lengths: &[usize]| {
+        // Each word takes one byte more than it has.
+        let command = lengths.iter().map(|bytes| "x".repeat(bytes - 1)).collect();
         check_command(&ExecStart { command, ..ExecStart::default() })
     };
-    // Each word takes one byte more than it has.
-    let room = EXEC_COMMAND_BYTES_MAX - "cat".len() - 2;
-    assert_eq!(with_argument(room), Ok(()));
-    let refused = with_argument(room + 1).unwrap_err().to_string();
-    assert!(
-        refused.starts_with("start.command")
-            && refused.contains(&EXEC_COMMAND_BYTES_MAX.to_string()),
-        "{refused}"
-    );
+    let longest = [EXEC_ARGUMENT_BYTES_MAX; EXEC_COMMAND_BYTES_MAX / EXEC_ARGUMENT_BYTES_MAX];
+    assert_eq!(check(&longest), Ok(()));
+    for (lengths, limit) in [
+        ([&longest[..], &[1]].concat(), EXEC_COMMAND_BYTES_MAX),
+        (vec![2; EXEC_COMMAND_BYTES_MAX / 2], ESCAPED_BYTES_MAX),
+        (vec![4, EXEC_ARGUMENT_BYTES_MAX + 1], EXEC_ARGUMENT_BYTES_MAX),
+    ] {
+        let refused = check(&lengths).unwrap_err().to_string();
+        assert!(
+            refused.starts_with("start.command") && refused.contains(&limit.to_string()),
+            "{refused}"
+        );
+    }
 }
 
 #[test]

@@ -7,7 +7,7 @@ use boss_proto::{
         ExecOpening, ForwardLogsRequest, ForwardedExec, ForwardedStream, ForwardedStreamOpening,
         LocateRequest, forwarded_exec, forwarded_stream,
     },
-    streams::{Exec, Logs, Purpose},
+    streams::{Exec, ExecWithOptions, Logs, Purpose},
     v1::{ExecRequest, ExecStart, LogBatch, LogsRequest, StreamFrame, stream_frame},
 };
 use bytes::Bytes;
@@ -18,7 +18,12 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Code, Status};
 
 use super::{Input, Output, Wanted, not_connected};
-use crate::{api::status, error::Error, sessions::Sessions, writes::PeerClient};
+use crate::{
+    api::status,
+    error::Error,
+    sessions::Sessions,
+    writes::{self, PeerClient},
+};
 
 impl Sessions {
     /// Asks the server that holds the node's session.
@@ -100,7 +105,7 @@ async fn pass_on(
             Ok(Passed::On(answer.into_inner().filter_map(async |frame| message(frame)).boxed()))
         }
         Err(refusal) if refusal.code() == Code::Unimplemented => Ok(Passed::NotKnown(input)),
-        Err(refusal) => Err(said_or_gone(refusal)),
+        Err(refusal) => Err(not_opened(&wanted.start.purpose, refusal)),
     }
 }
 
@@ -138,7 +143,8 @@ async fn pass_on_as_before(
             let input = input.filter_map(async |message| ExecRequest::decode(message).ok());
             let bodies = opening.chain(input.map(forwarded_exec::Body::Request));
             let question = sendable(bodies.map(|body| ForwardedExec { body: Some(body) }));
-            let output = peer.exec(question).await.map_err(said_or_gone)?.into_inner();
+            let output = peer.exec(question).await;
+            let output = output.map_err(|refusal| not_opened(Exec::NAME, refusal))?.into_inner();
             Ok(output.map(|response| Ok(response?.encode_to_vec().into())).boxed())
         }
         other => Err(Error::Precondition(format!(
@@ -164,5 +170,38 @@ fn said_or_gone(said: Status) -> Status {
             Error::Unavailable(format!("another server has gone meanwhile: {}", said.message()))
                 .into()
         }
+    }
+}
+
+/// A server that has gone while it opened an exec may have had the program started: clients must not ask again by themselves.
+fn not_opened(purpose: &str, said: Status) -> Status {
+    let runs_program = [Exec::NAME, ExecWithOptions::NAME].contains(&purpose);
+    if !runs_program || status::read_refusal(&said).is_some() {
+        return said_or_gone(said);
+    }
+    let unknown = Error::Write(writes::Error::Unknown { retryable: false });
+    let mut refusal = status::to_refusal(&unknown);
+    refusal.message = format!(
+        "another server has gone meanwhile, and the program may have been started: {}",
+        said.message()
+    );
+    refusal.info.get_or_insert_default().hint =
+        "find out whether it ran before you repeat it".into();
+    Error::Write(writes::Error::Forwarded(Box::new(refusal))).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_exec_whose_server_has_gone_is_not_to_be_repeated() {
+        let may_repeat = |purpose, said| {
+            status::read_refusal(&not_opened(purpose, said)).unwrap().info.unwrap().retryable
+        };
+        let gone = || Status::from(std::io::Error::from(std::io::ErrorKind::ConnectionReset));
+        assert!(!may_repeat(Exec::NAME, gone()));
+        assert!(may_repeat(Logs::NAME, gone()));
+        assert!(may_repeat(Exec::NAME, not_connected(&NodeName::new("n1")).into()));
     }
 }

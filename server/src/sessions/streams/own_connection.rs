@@ -50,7 +50,7 @@ impl Session {
     ) -> Result<Outcome, Error> {
         let secret = sealing::random::<SECRET_LEN>()
             .map_err(|error| Error::Unavailable(error.to_string()))?;
-        let (caller, answered) = oneshot::channel();
+        let (caller, mut answered) = oneshot::channel();
         let way = Way::Called(Called { secret, input, caller });
         let opened = self.register(wanted.holder.clone(), way).await?;
         let order = OpenStream {
@@ -61,7 +61,12 @@ impl Session {
             start: Some(wanted.start.clone()),
         };
         self.order(to_node::Body::OpenStream(order)).await?;
-        match tokio::time::timeout(ANSWER_MAX, answered).await {
+        let answer = tokio::time::timeout(ANSWER_MAX, &mut answered).await.or_else(|elapsed| {
+            // An agent that was let in at this very moment starts the program, so the caller must not be told to try again.
+            answered.close();
+            answered.try_recv().map(Ok).map_err(|_| elapsed)
+        });
+        match answer {
             Ok(Ok(Ok(frames))) => Ok(Outcome::Answered(messages(frames, opened))),
             Ok(Ok(Err(Refused { end: StreamEnd { not_reached: true, error, .. }, input }))) => {
                 tracing::warn!(problem = error, "a node cannot dial for a stream");
