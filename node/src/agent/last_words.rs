@@ -25,7 +25,7 @@ fn end_of(mut log: LogReader) -> String {
     {
         for record in records {
             bytes.extend_from_slice(&record.content);
-            if !record.header.partial {
+            if !record.header.partial && !record.header.unterminated {
                 bytes.push(b'\n');
             }
         }
@@ -66,5 +66,8 @@ mod tests {
         let told = words(1, true);
         assert!(told.ends_with("x\nno such table\n"), "{told}");
         assert_eq!(told.lines().count(), LOG_LINES_MAX);
+        log.append(Stream::Stdout, b"DONE", 1);
+        log.finish(2);
+        assert!(words(1, true).ends_with("table\nDONE"), "no line break is added");
     }
 }

@@ -278,6 +278,7 @@ mod tests {
             header: Header {
                 stream: Stream::Stdout,
                 partial: false,
+                unterminated: false,
                 length: 0,
                 sequence: 0,
                 time_us: 0,

@@ -8,6 +8,7 @@ pub const HEADER_BYTES: usize = 22;
 const MAGIC: u8 = 0xB5;
 const FLAG_STDERR: u8 = 1;
 const FLAG_PARTIAL: u8 = 2;
+const FLAG_UNTERMINATED: u8 = 4;
 
 /// Where output came from.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -36,6 +37,8 @@ pub struct Header {
     pub stream: Stream,
     /// The line goes on in this stream's next record.
     pub partial: bool,
+    /// The output ended here without a line break.
+    pub unterminated: bool,
     /// Length of the content in bytes.
     pub length: u32,
     /// Position in the pod's log, strictly increasing over all attempts.
@@ -49,7 +52,8 @@ impl Header {
     pub fn write(&self, out: &mut Vec<u8>) {
         let stderr = if self.stream == Stream::Stderr { FLAG_STDERR } else { 0 };
         let partial = if self.partial { FLAG_PARTIAL } else { 0 };
-        out.extend_from_slice(&[MAGIC, stderr | partial]);
+        let unterminated = if self.unterminated { FLAG_UNTERMINATED } else { 0 };
+        out.extend_from_slice(&[MAGIC, stderr | partial | unterminated]);
         out.extend_from_slice(&self.length.to_le_bytes());
         out.extend_from_slice(&self.sequence.to_le_bytes());
         out.extend_from_slice(&self.time_us.to_le_bytes());
@@ -65,6 +69,7 @@ impl Header {
         Some(Self {
             stream: if bytes[1] & FLAG_STDERR == 0 { Stream::Stdout } else { Stream::Stderr },
             partial: bytes[1] & FLAG_PARTIAL != 0,
+            unterminated: bytes[1] & FLAG_UNTERMINATED != 0,
             length: u32::from_le_bytes(*bytes[2..].first_chunk()?),
             sequence: u64::from_le_bytes(*bytes[6..].first_chunk()?),
             time_us: u64::from_le_bytes(*bytes[14..].first_chunk()?),
@@ -109,6 +114,7 @@ mod tests {
             let header = Header {
                 stream,
                 partial,
+                unterminated: !partial,
                 length: 9,
                 sequence: first_sequence(3) + 5,
                 time_us: 1 << 50,

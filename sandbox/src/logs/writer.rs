@@ -52,6 +52,15 @@ struct Held {
     time_us: u64,
 }
 
+/// What ends with a record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum End {
+    Part,
+    Line,
+    /// All output, in the middle of a line.
+    Output,
+}
+
 /// A line without its end is shown after this time: a question, or what a program does while it hangs.
 const UNFINISHED_MAX: Duration = Duration::from_millis(500);
 /// More than this waits for no line.
@@ -123,8 +132,9 @@ impl LogWriter {
     pub fn finish(&mut self, time_us: u64) {
         self.release_held();
         for stream in [Stream::Stdout, Stream::Stderr] {
-            if !self.unfinished(stream).bytes.is_empty() {
-                self.end_line(stream, time_us);
+            let rest = std::mem::take(self.unfinished(stream)).bytes;
+            if !rest.is_empty() {
+                self.record(stream, End::Output, &rest, time_us);
             }
         }
         self.flush();
@@ -143,7 +153,7 @@ impl LogWriter {
         let part = std::mem::take(&mut self.unfinished(stream).bytes);
         self.unfinished(stream).is_in_parts = false;
         if !part.is_empty() {
-            self.record(stream, true, &part, now_us);
+            self.record(stream, End::Part, &part, now_us);
         }
         self.release_held();
     }
@@ -178,21 +188,23 @@ impl LogWriter {
             unfinished.is_in_parts = true;
             bytes = &bytes[room..];
             let part = std::mem::take(&mut unfinished.bytes);
-            self.record(stream, true, &part, time_us);
+            self.record(stream, End::Part, &part, time_us);
         }
     }
 
     fn end_line(&mut self, stream: Stream, time_us: u64) {
         let mut line = std::mem::take(&mut self.unfinished(stream).bytes);
-        self.record(stream, false, &line, time_us);
+        self.record(stream, End::Line, &line, time_us);
         line.clear();
         let unfinished = self.unfinished(stream);
         (unfinished.bytes, unfinished.is_in_parts) = (line, false);
     }
 
-    fn record(&mut self, stream: Stream, partial: bool, content: &[u8], time_us: u64) {
+    fn record(&mut self, stream: Stream, end: End, content: &[u8], time_us: u64) {
         let length = u32::try_from(content.len()).expect("bounded by LOG_LINE_BYTES_MAX");
-        Header { stream, partial, length, sequence: self.sequence, time_us }.write(&mut self.batch);
+        let (partial, unterminated) = (end == End::Part, end == End::Output);
+        Header { stream, partial, unterminated, length, sequence: self.sequence, time_us }
+            .write(&mut self.batch);
         self.batch.extend_from_slice(content);
         self.sequence += 1;
         self.batch_lines += 1;
@@ -243,6 +255,7 @@ impl LogWriter {
         let header = Header {
             stream: Stream::Stderr,
             partial: false,
+            unterminated: false,
             length: u32::try_from(text.len()).expect("a short text"),
             // The number of the last lost line, which nothing else bears.
             sequence: Header::read(&self.batch)

@@ -47,6 +47,7 @@ fn notice(missing: u64, next: &Header) -> Record {
     let header = Header {
         stream: Stream::Stderr,
         partial: false,
+        unterminated: false,
         length: u32::try_from(text.len()).unwrap_or(u32::MAX),
         sequence: next.sequence - 1,
         time_us: next.time_us,
@@ -59,8 +60,14 @@ mod tests {
     use super::*;
 
     fn record(sequence: u64, time_us: u64) -> Record {
-        let header =
-            Header { stream: Stream::Stdout, partial: false, length: 1, sequence, time_us };
+        let header = Header {
+            stream: Stream::Stdout,
+            partial: false,
+            unterminated: false,
+            length: 1,
+            sequence,
+            time_us,
+        };
         Record { header, content: vec![b'x'] }
     }
 
