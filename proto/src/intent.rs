@@ -298,7 +298,7 @@ words! {
         UnsupportedArtifact = "UnsupportedArtifact",
         /// Nothing isolates as far as asked.
         IsolationMismatch = "IsolationMismatch",
-        /// The provider is not healthy.
+        /// The node cannot start such sandboxes now, whatever the pod says: the only reason that counts against a node.
         ProviderUnavailable = "ProviderUnavailable",
         /// The artifact could not be had.
         ArtifactFetchFailed = "ArtifactFetchFailed",

@@ -218,13 +218,19 @@ async fn a_job_completes_as_many_pods_as_it_wants_whoever_leads() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_on_which_nothing_starts_leaves_the_rotation_and_says_why() {
-    let cluster = Cluster::start(Spec { servers: 1, ..Spec::default() }).await;
+    // The last node that takes pods is never tainted.
+    let cluster = Cluster::start(Spec { servers: 1, nodes: 2, ..Spec::default() }).await;
     let bossctl = Bossctl::of(&cluster);
     let sandboxes = cluster.state_of(0).join("sandboxes");
     std::fs::remove_dir_all(&sandboxes).expect("the agent has made it");
     std::fs::write(&sandboxes, "no folder").expect("the state folder is ours");
     for name in ["one", "two", "three"] {
-        bossctl.succeed(&["create", "deployment", name, "--", "/bin/sleep", "6003"]).await;
+        let manifest = format!(
+            "apiVersion: boss.dev/v1\nkind: Pod\nmetadata: {{name: {name}}}\nspec: {{sandboxClass: process, \
+             nodeSelector: {{kubernetes.io/hostname: {}}}, containers: [{{command: [/bin/sleep, '6003']}}]}}\n",
+            cluster.node_name(0)
+        );
+        assert_eq!(bossctl.run_with_input(&["apply", "-f", "-"], &manifest).await.code, 0);
     }
     cluster
         .wait("the node has the taint and an event", async || {

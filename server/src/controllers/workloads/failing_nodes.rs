@@ -1,5 +1,6 @@
 //! Takes nodes out of the rotation on which nothing starts any more, with a taint that says why, and lets them try again after a
-//! pause that grows. A node that fails every start at once looks idle, and would get all new pods.
+//! pause that grows. A node that fails every start at once looks idle, and would get all new pods. The last node that takes pods is
+//! never tainted: there, pods at least say why they do not start, and start as soon as they can.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -10,12 +11,12 @@ use std::{
 use boss_base::clock::Clock;
 use boss_proto::{
     ids::NodeName,
-    intent::{PodPhase, Reason, TaintEffect},
+    intent::{PodPhase, Pressure, Reason, TaintEffect},
     kind::Kind,
     selector::Selector,
-    v1::{Node, Pod, Taint},
+    v1::{Node, Pod, PodSpec, Taint},
 };
-use boss_raft::state::{Record, View};
+use boss_raft::state::{Record, View, feasible};
 
 use super::{
     claims::controller_of,
@@ -41,13 +42,6 @@ const WINDOW_MS: u64 = 10 * 60 * 1_000;
 /// Before a node is tried again; each time that it fails again at once, twice as long.
 const PAUSE_FIRST_MS: u64 = 60 * 1_000;
 const PAUSE_MAX_MS: u64 = 16 * PAUSE_FIRST_MS;
-/// Why a start fails that worked before. What a pod alone is to blame for counts too, which is why several owners must fail.
-const REASONS: [Reason; 4] = [
-    Reason::CreateFailed,
-    Reason::NetworkUnavailable,
-    Reason::ProviderUnavailable,
-    Reason::StartFailed,
-];
 
 /// Watches over starts.
 pub(crate) struct FailingNodes {
@@ -134,6 +128,8 @@ impl Controller for FailingNodes {
 
 fn plan(view: &View, pauses: &mut BTreeMap<String, Pause>, now_ms: u64) -> Vec<(Arc<Record>, Act)> {
     let suspects = suspects(view);
+    let nodes = view.list(Kind::Node, None).filter_map(|record| record.node());
+    let mut open = nodes.filter(|node| takes_pods(node)).count();
     let mut acts = Vec::new();
     for record in view.list(Kind::Node, None) {
         let Some(node) = record.node() else { continue };
@@ -142,13 +138,17 @@ fn plan(view: &View, pauses: &mut BTreeMap<String, Pause>, now_ms: u64) -> Vec<(
         if is_out(node) {
             // A leader that has just begun cannot know since when.
             let first = Pause { until_ms: now_ms + PAUSE_FIRST_MS, length_ms: PAUSE_FIRST_MS };
-            let pause = *pauses.entry(name.clone()).or_insert(first);
+            let pause = pauses.entry(name.clone()).or_insert(first);
+            if open == 0 && takes_pods(&with_taint(node, None)) {
+                pause.until_ms = pause.until_ms.min(now_ms);
+            }
             if pause.until_ms <= now_ms {
                 acts.push((record.clone(), Act::BringBack));
             }
             continue;
         }
-        if !suspects.contains(&**name) {
+        let others = open - usize::from(takes_pods(node));
+        if others == 0 || !suspects.contains(&**name) {
             continue;
         }
         let tried_ms = pause.map_or(0, |pause| pause.until_ms.min(now_ms));
@@ -160,9 +160,19 @@ fn plan(view: &View, pauses: &mut BTreeMap<String, Pause>, now_ms: u64) -> Vec<(
         let length_ms =
             again.map_or(PAUSE_FIRST_MS, |pause| (pause.length_ms * 2).min(PAUSE_MAX_MS));
         pauses.insert(name.clone(), Pause { until_ms: now_ms + length_ms, length_ms });
+        open = others;
         acts.push((record.clone(), act));
     }
     acts
+}
+
+/// Whether a pod without tolerations can be scheduled to the node.
+fn takes_pods(node: &Node) -> bool {
+    let Some(status) = &node.status else { return false };
+    let mut providers = status.runtime_capabilities.iter().flat_map(|all| &all.providers);
+    feasible::is_for(&PodSpec::default(), node)
+        && providers.any(|provider| provider.healthy)
+        && status.conditions.iter().all(|condition| Pressure::told_by(condition).is_none())
 }
 
 /// The nodes with pods that they failed to start.
@@ -218,11 +228,11 @@ fn judge<'a>(pods: impl Iterator<Item = &'a Arc<Record>>, since_ms: u64) -> Opti
     Some(Act::TakeOut { reason: status.reason, message, stuck: stuck.collect() })
 }
 
-/// Whether the node failed to start the pod, and it has never run.
+/// Whether the pod has never run, and the node is at fault. A pod can cause every other reason by itself, and agents of earlier
+/// releases do not tell the two apart.
 fn is_failing(pod: &Pod) -> bool {
     let Some(status) = &pod.status else { return false };
-    let has_reason = REASONS.iter().any(|reason| reason.as_str() == status.reason);
-    has_reason && status.runtime_ready_at.is_none()
+    status.reason == Reason::ProviderUnavailable.as_str() && status.runtime_ready_at.is_none()
 }
 
 /// When the node is known to have worked because the pod has run: times of the leader's clock, as those of the failures.

@@ -1,12 +1,18 @@
 //! When a node leaves the rotation, and when it returns.
 
 use boss_proto::{
+    key::Key,
+    manifest,
     object::Resource,
+    raft::v1::{Bind, Create, Update, UpdateStatus, operation::Action},
     v1::{ObjectMeta, OwnerReference, PodStatus},
 };
 
 use super::*;
-use crate::controllers::{conditions::timestamp, testing::registry_of};
+use crate::controllers::{
+    conditions::timestamp,
+    testing::{after, registry_of},
+};
 
 /// `web failed 10`: a pod of that owner, and when it came to the node, in seconds. Those that run began a second later.
 fn pod(text: &str) -> Arc<Record> {
@@ -20,9 +26,10 @@ fn pod(text: &str) -> Arc<Record> {
         ..Default::default()
     };
     let (phase, reason) = match how {
-        "failed" => ("Pending", "CreateFailed"),
+        "failed" => ("Pending", "ProviderUnavailable"),
         "waits" => ("Pending", "ConfigMissing"),
-        _ => ("Running", ""),
+        "runs" => ("Running", ""),
+        reason => ("Pending", reason),
     };
     let status = PodStatus {
         phase: phase.into(),
@@ -45,7 +52,7 @@ fn stuck(pods: &str, since_s: u64) -> Option<usize> {
     let pods: Vec<_> = pods.split(',').map(pod).collect();
     match judge(pods.iter(), since_s * 1_000)? {
         Act::TakeOut { reason, message, stuck } => {
-            assert_eq!(reason, "CreateFailed");
+            assert_eq!(reason, "ProviderUnavailable");
             assert!(message.contains("no space left"), "{message}");
             Some(stuck.len())
         }
@@ -73,18 +80,98 @@ fn a_node_is_out_when_nothing_starts_there_whoever_it_belongs_to() {
 }
 
 #[test]
-fn a_node_that_is_out_returns_after_its_pause() {
-    let mut node = Node {
-        metadata: Some(ObjectMeta { name: "n1".into(), ..ObjectMeta::default() }),
-        ..Node::default()
+fn failures_that_a_pod_can_cause_never_count_against_a_node() {
+    for reason in ["StartFailed", "CreateFailed", "NetworkUnavailable", "PermissionDenied"] {
+        let pods = format!("web {reason} 10, db {reason} 11, web {reason} 12");
+        let pods: Vec<_> = pods.split(',').map(pod).collect();
+        assert_eq!(judge(pods.iter(), 0), None, "{reason}");
+    }
+}
+
+fn object(yaml: &str) -> boss_proto::v1::Object {
+    manifest::from_yaml(&format!("apiVersion: boss.dev/v1\n{yaml}")).unwrap().remove(0)
+}
+
+fn node(name: &str, spec: &str, ready: &str) -> boss_proto::v1::Object {
+    object(&format!(
+        "kind: Node\nmetadata: {{name: {name}}}\nspec: {{{spec}}}\nstatus: {{conditions: [{{type: Ready, status: '{ready}'}}], \
+         runtimeCapabilities: {{providers: [{{name: process, classes: [process], healthy: true}}]}}}}"
+    ))
+}
+
+fn nodes(names: &[&str]) -> View {
+    let namespace = object("kind: Namespace\nmetadata: {name: d}");
+    registry_of(names.iter().map(|name| node(name, "", "True")).chain([namespace]).collect())
+}
+
+fn changed(view: &View, name: &str, spec: &str, ready: &str) -> View {
+    let object = Some(node(name, spec, ready));
+    let view = after(view, Action::Update(Update { object: object.clone() }));
+    after(&view, Action::UpdateStatus(UpdateStatus { object }))
+}
+
+/// With three pods that the node has failed to start.
+fn failing(mut view: View, node: &str) -> View {
+    for number in 0..3 {
+        let name = format!("{node}-{number}");
+        let object = Some(object(&format!(
+            "kind: Pod\nmetadata: {{name: {name}, namespace: d, uid: {name}}}\nspec: {{sandboxClass: process}}\n\
+             status: {{phase: Pending, reason: ProviderUnavailable, scheduledAt: '1970-01-01T00:00:01Z'}}"
+        )));
+        view = after(&view, Action::Create(Create { object: object.clone() }));
+        let pod = Some(Key::new(Kind::Pod, "d", &*name).to_proto());
+        let bind = Bind { pod, pod_uid: name, node_name: node.into(), ..Bind::default() };
+        view = after(&view, Action::Bind(bind));
+        view = after(&view, Action::UpdateStatus(UpdateStatus { object }));
+    }
+    view
+}
+
+/// `-n1` for a node that is tainted, `+n1` for one whose taint is removed.
+fn planned(view: &View, pauses: &mut BTreeMap<String, Pause>, now_ms: u64) -> Vec<String> {
+    let word = |(node, act): (Arc<Record>, Act)| {
+        format!("{}{}", if act == Act::BringBack { '+' } else { '-' }, node.key.name)
     };
-    let view = |node: &Node| registry_of(vec![node.clone().into_object()]);
+    plan(view, pauses, now_ms).into_iter().map(word).collect()
+}
+
+const TAINTED: &str = "taints: [{key: node.boss.dev/starts-fail, effect: NoSchedule}]";
+/// Ways in which a node takes no ordinary pods.
+const CLOSED: [(&str, &str); 3] = [
+    ("unschedulable: true", "True"),
+    ("", "Unknown"),
+    ("taints: [{key: gpu, effect: NoSchedule}]", "True"),
+];
+
+#[test]
+fn the_last_node_that_takes_pods_is_never_tainted() {
+    let first_look = |view: &View| planned(view, &mut BTreeMap::new(), 2_000);
+    assert_eq!(first_look(&failing(nodes(&["n1"]), "n1")), [""; 0]);
+    let view = failing(nodes(&["n1", "n2"]), "n1");
+    assert_eq!(first_look(&view), ["-n1"]);
+    for (spec, ready) in CLOSED.into_iter().chain([(TAINTED, "True")]) {
+        assert_eq!(first_look(&changed(&view, "n2", spec, ready)), [""; 0], "{spec} {ready}");
+    }
+    assert_eq!(first_look(&failing(view, "n2")), ["-n1"], "both fail at once");
+}
+
+#[test]
+fn a_tainted_node_returns_at_once_when_no_other_takes_pods() {
+    let view = changed(&nodes(&["n1", "n2"]), "n1", TAINTED, "True");
+    for (spec, ready) in CLOSED {
+        let view = changed(&view, "n2", spec, ready);
+        assert_eq!(planned(&view, &mut BTreeMap::new(), 0), ["+n1"], "{spec} {ready}");
+    }
+}
+
+#[test]
+fn a_node_that_is_out_returns_after_its_pause() {
+    let view = nodes(&["n1", "n2"]);
     let mut pauses = BTreeMap::new();
-    assert_eq!(plan(&view(&node), &mut pauses, 0), []);
-    node = with_taint(&node, Some("CreateFailed"));
-    assert!(is_out(&node));
-    assert_eq!(plan(&view(&node), &mut pauses, 1_000), [], "it is new to this leader");
-    let acts = plan(&view(&node), &mut pauses, 1_000 + PAUSE_FIRST_MS);
-    assert!(matches!(&acts[..], [(_, Act::BringBack)]), "{acts:?}");
-    assert!(!is_out(&with_taint(&node, None)));
+    assert_eq!(plan(&view, &mut pauses, 0), []);
+    let view = changed(&view, "n1", TAINTED, "True");
+    assert_eq!(plan(&view, &mut pauses, 1_000), [], "it is new to this leader");
+    assert_eq!(planned(&view, &mut pauses, 1_000 + PAUSE_FIRST_MS), ["+n1"]);
+    let tainted = with_taint(&Node::default(), Some("ProviderUnavailable"));
+    assert!(is_out(&tainted) && !is_out(&with_taint(&tainted, None)));
 }
