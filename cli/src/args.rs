@@ -125,7 +125,7 @@ pub enum Command {
     Ps(Ps),
     /// Stop pods, keeping their files for `start`
     Stop(Stop),
-    /// Start stopped pods
+    /// Start pods that are stopped or have exited
     Start(Start),
     /// Restart pods
     Restart(Stop),

@@ -106,6 +106,8 @@ words! {
         NoInit = "init",
         /// Pods that stop and start without being made anew.
         Stop = "stop",
+        /// Pods that have exited and are started again with their files.
+        Restart = "restart",
         /// Pods that may run for so long.
         ActiveDeadline = "activeDeadlineSeconds",
         /// What a node does that has lost the cluster.

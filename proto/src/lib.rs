@@ -21,6 +21,7 @@ pub mod limits;
 pub mod manifest;
 pub mod object;
 pub mod percent;
+pub mod pod_restart;
 #[cfg(feature = "policy")]
 pub mod policy;
 pub mod prefix;

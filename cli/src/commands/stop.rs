@@ -5,11 +5,11 @@ use std::time::Duration;
 use boss_client::{DeleteOptions, Error, PatchOptions, WriteOptions};
 use boss_proto::{
     annotations,
-    intent::{PodPhase, RunState},
+    intent::{PodPhase, RunState, SandboxState},
     key::Key,
     kind::Kind,
     limits::GRACE_PERIOD_SECONDS_MAX,
-    v1,
+    pod_restart, v1,
 };
 use serde_json::json;
 
@@ -153,24 +153,44 @@ async fn halt(key: &Key, grace: Option<u32>, session: &Session) -> Result<v1::Ob
     }
 }
 
-/// Returns when its program runs, and says whether it stood still before.
+/// Returns when its program runs, and says whether it was stopped or had exited before.
 async fn go_on(key: &Key, output: Output, session: &Session) -> Result<bool, Failure> {
     let what = || format!("cannot start {key}");
     let failed = |error: Error| Failure::from_client(what(), &error);
     let name = &key.name;
     let known = get::fetch(key, session).await?;
     let pod = observe::pod_of(&known).cloned().unwrap_or_default();
-    if PodPhase::of(&pod).is_terminal() {
-        let why = "its program has ended, and only pods that `bossctl stop` has stopped run again";
-        let next = format!(
-            "save its files with `bossctl cp {name}:PATH .`, then `bossctl rm {name}` and run it anew; \
-             leave a shell that you want back with Ctrl-P Ctrl-Q"
-        );
-        return Err(Failure::new(Exit::Conflict, what(), why).or_next(next));
+    let has_exited = PodPhase::of(&pod).is_terminal();
+    let final_exit = |why: String| {
+        let next = format!("`bossctl cp {name}:PATH .` still gets its files");
+        Err(Failure::new(Exit::Conflict, what(), why).or_next(next))
+    };
+    if has_exited {
+        if let Some(owner) = pod_restart::workload(&pod) {
+            let v1::OwnerReference { kind, name, .. } = owner;
+            return final_exit(format!("it has exited, and pods of {kind} {name} never run twice"));
+        }
+        // The servers restart it when its run state changes from Stopped to Running. With the precondition, this cannot stop a run
+        // that another `start` has begun meanwhile.
+        let resource_version = known.metadata().map(|metadata| metadata.resource_version);
+        let preconditions = Some(v1::Preconditions { resource_version, ..Default::default() });
+        let options = PatchOptions { preconditions, ..patch_options() };
+        let patch = json!({ "spec": { "runState": RunState::Stopped.as_str() } });
+        let stopped = terminal::waiting("writing", session.client.patch(key, &patch, &options));
+        stopped.await.map_err(failed)?;
     }
     let started = write(key, RunState::Running, (None, output), session).await.map_err(failed)?;
+    if has_exited && observe::pod_of(&started).is_some_and(|pod| PodPhase::of(pod).is_terminal()) {
+        return final_exit(
+            "it has exited, and not all servers are new enough to restart it".to_owned(),
+        );
+    }
     let runs = observe::until(key, &started, session, |pod| match Stage::of(pod) {
         _ if is_stopped(pod) => None,
+        // Its container still shows the exit of the run before.
+        Stage::Runs if has_exited && has_failed_to_start(pod) => {
+            Some(Err(output::clean(&pod.status.as_ref()?.message)))
+        }
         Stage::Waits(_) => None,
         Stage::Runs => Some(Ok(())),
         Stage::Refused { why, .. } => Some(Err(output::clean(&why))),
@@ -178,7 +198,7 @@ async fn go_on(key: &Key, output: Output, session: &Session) -> Result<bool, Fai
     let runs = tokio::time::timeout(START_MAX, runs);
     let (exit, why) = match terminal::waiting(&format!("waiting until {key} runs"), runs).await {
         Ok(seen) => match seen.map_err(failed)? {
-            Some(Ok(())) => return Ok(is_stopped(&pod)),
+            Some(Ok(())) => return Ok(has_exited || is_stopped(&pod)),
             Some(Err(why)) => (Exit::Failed, why),
             None => (Exit::NotFound, "it has been deleted".to_owned()),
         },
@@ -216,13 +236,20 @@ async fn write(
         "metadata": { "annotations": { annotations::GRACE: grace, annotations::AWAITS_ATTACH: awaits } },
         "spec": { "runState": state.as_str() },
     });
+    terminal::waiting("writing", session.client.patch(key, &patch, &patch_options())).await
+}
+
+fn patch_options() -> PatchOptions {
     let write = WriteOptions { dry_run: false, field_manager: "bossctl".to_owned() };
-    let options = PatchOptions { write, ..PatchOptions::default() };
-    terminal::waiting("writing", session.client.patch(key, &patch, &options)).await
+    PatchOptions { write, ..PatchOptions::default() }
 }
 
 fn is_stopped(pod: &v1::Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.reason == STOPPED)
+}
+
+fn has_failed_to_start(pod: &v1::Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| status.sandbox_state == SandboxState::Failed.as_str())
 }
 
 /// Whether there was one to delete.

@@ -10,6 +10,7 @@ mod credentials;
 mod delete;
 mod fields;
 mod qos;
+mod restart;
 mod txn;
 mod update;
 

@@ -58,6 +58,9 @@ pub(super) const QOS_CLASSES: ApplyVersion = DISRUPTION_BUDGETS;
 /// to be created, and a new claim can be bound for a restore.
 pub(super) const RECLAIMS: ApplyVersion = DISRUPTION_BUDGETS;
 
+/// Since this version a pod that has exited is Pending again when its `spec.runState` changes from Stopped to Running.
+pub(super) const POD_RESTARTS: ApplyVersion = DISRUPTION_BUDGETS;
+
 /// By which rules commands are applied. Never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);

@@ -1,7 +1,8 @@
-//! Who may say that a pod has ended. Quotas count what has not, and nothing runs again that has.
+//! Who may say that a pod has ended. Quotas count what has not, and no status makes a pod run again that has.
 
 use boss_proto::{
     intent::PodPhase,
+    pod_restart,
     v1::{Object, Pod, object::Body},
 };
 
@@ -15,6 +16,11 @@ impl Case<'_> {
         else {
             return;
         };
+        let observed = new.status.as_ref().map_or(0, |status| status.observed_generation);
+        if self.identity.node().is_some() && observed < pod_restart::generation(stored) {
+            // A late report of the run before the restart.
+            new.status.clone_from(&stored.status);
+        }
         let before = PodPhase::of(stored);
         let now = PodPhase::of(new);
         if before == now || self.is_server() {

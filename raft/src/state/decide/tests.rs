@@ -3,6 +3,7 @@
 mod given;
 mod immutable;
 mod qos;
+mod restart;
 
 use boss_proto::{
     ids::{NodeName, Revision, Uid},

@@ -8,7 +8,7 @@ use boss_proto::{
     v1::{self, PodSpec, object::Body},
 };
 
-use super::{Answer, Case, Refused, Verdict, delete, fields, invalid, qos, uid_mismatch};
+use super::{Answer, Case, Refused, Verdict, delete, fields, invalid, qos, restart, uid_mismatch};
 use crate::state::{
     annotations,
     feasible::{self, is_halted},
@@ -31,7 +31,10 @@ pub(super) fn decide(case: &Case<'_>, update: &Update) -> Refused<Verdict> {
     if case.registry.apply_version() >= IMMUTABLE_CONFIG_MAPS {
         check_config_map(stored, &object)?;
     }
-    check_room(case, stored, &object)?;
+    let restarts = restart::is_asked(case, stored, &object);
+    if !restarts {
+        check_room(case, stored, &object)?;
+    }
     check_finalizers(stored, &object)?;
     if case.operation.scale {
         check_scale(stored, &object)?;
@@ -42,6 +45,9 @@ pub(super) fn decide(case: &Case<'_>, update: &Update) -> Refused<Verdict> {
     }
     if !same_spec && let Some(metadata) = object.metadata_mut() {
         metadata.generation = metadata.generation.saturating_add(1);
+    }
+    if restarts {
+        restart::decide(case, stored, &mut object)?;
     }
     if stored.is_terminating() && delete::may_go_now(case.registry, &object) {
         return case.remove(object);

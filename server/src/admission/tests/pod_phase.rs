@@ -11,6 +11,11 @@ spec: {nodeName: n1, sandboxClass: process, containers: [{name: main, command: [
 
 /// The cluster with a pod of n1 that a server gave up.
 fn view() -> View {
+    let message = "node n1 no longer exists".to_owned();
+    view_with(v1::PodStatus { phase: "Failed".into(), message, ..Default::default() })
+}
+
+fn view_with(status: v1::PodStatus) -> View {
     let mut state = registry(&format!("{}{ENDED}", CLUSTER.trim_end())).to_state();
     let servers = log::Caller {
         uid: "server:1".into(),
@@ -20,8 +25,7 @@ fn view() -> View {
     let mut ended = object(ENDED.trim_start_matches("\n---\n"));
     bound_node(&mut ended);
     if let Some(v1::object::Body::Pod(pod)) = &mut ended.body {
-        let message = "node n1 no longer exists".to_owned();
-        pod.status = Some(v1::PodStatus { phase: "Failed".into(), message, ..Default::default() });
+        pod.status = Some(status);
     }
     let action = Proposed::UpdateStatus(log::UpdateStatus { object: Some(ended) });
     let index = state.applied_index() + 1;
@@ -69,4 +73,21 @@ fn a_pod_that_has_ended_does_not_run_again_whoever_says_so() {
             "the rest of what it sees is taken"
         );
     }
+}
+
+#[test]
+fn a_late_report_of_the_previous_run_does_not_end_a_restarted_pod() {
+    let restarted = v1::Condition {
+        r#type: boss_proto::pod_restart::CONDITION.into(),
+        reason: boss_proto::pod_restart::REASON.into(),
+        status: "True".into(),
+        observed_generation: 3,
+        ..Default::default()
+    };
+    let conditions = vec![restarted];
+    let view =
+        view_with(v1::PodStatus { phase: "Pending".into(), conditions, ..Default::default() });
+    let after = |said: &str| say(&view, &agent(), "ended", said).unwrap().phase;
+    assert_eq!(after("Failed, observedGeneration: 2"), "Pending");
+    assert_eq!(after("Failed, observedGeneration: 3"), "Failed");
 }

@@ -1,0 +1,126 @@
+//! Starting a pod again that has exited, as `docker start` does. It gave up its room when it exited, so it must fit its node as a
+//! new pod would. The update that asks for it checks the quota.
+
+use boss_proto::{
+    features::Feature,
+    intent::{PodPhase, RunState, SandboxState},
+    key::Key,
+    kind::Kind,
+    pod_restart,
+    v1::{self, Pod, PodSpec, object::Body},
+};
+
+use super::{Case, Refused, apart, claims, fields, invalid};
+use crate::state::{
+    annotations, feasible,
+    outcome::{Outcome, Rejection},
+    record::Record,
+    version::POD_RESTARTS,
+};
+
+/// Whether the update asks for it. Only the change from Stopped to an explicit Running does, so that no manifest that is applied
+/// once more runs a finished pod twice.
+pub(super) fn is_asked(case: &Case<'_>, stored: &Record, object: &v1::Object) -> bool {
+    let (Some(before), Some(Body::Pod(now))) = (stored.pod(), &object.body) else { return false };
+    let is = |pod: &Pod, state: RunState| {
+        pod.spec.as_ref().is_some_and(|spec| spec.run_state == state.as_str())
+    };
+    case.registry.apply_version() >= POD_RESTARTS
+        && PodPhase::of(before).is_terminal()
+        && is(before, RunState::Stopped)
+        && is(now, RunState::Running)
+}
+
+/// Makes the pod in `object` Pending, or says why it cannot run again.
+pub(super) fn decide(case: &Case<'_>, stored: &Record, object: &mut v1::Object) -> Refused<()> {
+    let (Some(before), Some(Body::Pod(pod))) = (stored.pod(), object.body.as_mut()) else {
+        return Ok(());
+    };
+    if let Some(owner) = pod_restart::workload(before).or(pod_restart::workload(pod)) {
+        let problem = format!("the pod belongs to {} {}", owner.kind, owner.name);
+        return Err(refusal(&problem, "a workload replaces its pods by itself"));
+    }
+    if stored.is_terminating() {
+        return Err(refusal("the pod is being deleted", "create it anew when it is gone"));
+    }
+    if case.in_txn {
+        // Several of them would each find the same room.
+        return Err(refusal("a transaction cannot restart a pod", "update the pod by itself"));
+    }
+    check_node(case, stored, &pod.spec.clone().unwrap_or_default())?;
+    make_pending(case, pod);
+    Ok(())
+}
+
+fn check_node(case: &Case<'_>, stored: &Record, spec: &PodSpec) -> Refused<()> {
+    const ANEW: &str = "delete the pod and create it anew";
+    let name = stored.bound_to().ok_or_else(|| refusal("the pod never had a node", ANEW))?;
+    let node = case.registry.get(&Key::cluster(Kind::Node, name.as_str()));
+    let node = node.and_then(|record| record.node());
+    let node = node.ok_or_else(|| refusal(&format!("node {name} no longer exists"), ANEW))?;
+    let unfit = |why: &str| {
+        let hint = "try again when that has changed, or delete the pod and create it anew";
+        refusal(&format!("the pod does not fit node {name} ({why})"), hint)
+    };
+    let providers = feasible::providers_for(spec, node, &case.registry.used_on(&name))
+        .map_err(|rejected| unfit(&feasible::explain(&rejected)))?;
+    let own = stored.metadata().annotations.get(annotations::PROVIDER);
+    let provider = providers.into_iter().find(|provider| Some(&provider.name) == own);
+    let provider = provider.ok_or_else(|| unfit("its provider cannot run it"))?;
+    if !provider.features.iter().any(|feature| feature == Feature::Restart.as_str()) {
+        let problem = format!("the agent of node {name} cannot restart pods that have exited");
+        return Err(refusal(&problem, "upgrade it first"));
+    }
+    apart::check(case.registry, stored, node).map_err(|why| unfit(&why))?;
+    match claims::bind(case, stored, node) {
+        Ok(unbound) if unbound.is_empty() => Ok(()),
+        Ok(_) => Err(refusal("a PersistentVolumeClaim of the pod was created anew", ANEW)),
+        Err(Outcome::Rejected(Rejection::Infeasible { reason })) => Err(unfit(&reason)),
+        Err(other) => Err(other),
+    }
+}
+
+/// The status of a pod that was just bound, with the restart counts and last exits of its containers.
+fn make_pending(case: &Case<'_>, pod: &mut Pod) {
+    let now = Some(fields::timestamp(case.registry.object_time_ms()));
+    let before = pod.status.take().unwrap_or_default();
+    let scheduled = before.conditions.into_iter().find(|it| it.r#type == pod_restart::CONDITION);
+    let restarted = v1::Condition {
+        r#type: pod_restart::CONDITION.to_owned(),
+        status: "True".to_owned(),
+        reason: pod_restart::REASON.to_owned(),
+        message: scheduled.map(|condition| condition.message).unwrap_or_default(),
+        last_transition_time: now,
+        observed_generation: pod.metadata.as_ref().map_or(0, |metadata| metadata.generation),
+    };
+    pod.status = Some(v1::PodStatus {
+        phase: PodPhase::Pending.to_string(),
+        sandbox_state: SandboxState::Pending.to_string(),
+        class: before.class,
+        provider: before.provider,
+        qos_class: before.qos_class,
+        host_ip: before.host_ip,
+        attempt: before.attempt,
+        scheduled_at: now,
+        conditions: vec![restarted],
+        container_statuses: before.container_statuses.into_iter().map(waiting).collect(),
+        init_container_statuses: before.init_container_statuses.into_iter().map(waiting).collect(),
+        ..v1::PodStatus::default()
+    });
+}
+
+fn waiting(before: v1::ContainerStatus) -> v1::ContainerStatus {
+    let waiting = Some(v1::ContainerWaiting::default());
+    v1::ContainerStatus {
+        state: Some(v1::ContainerState { waiting, ..v1::ContainerState::default() }),
+        last_state: before.state.filter(|state| state.terminated.is_some()).or(before.last_state),
+        pid: 0,
+        ready: false,
+        started: Some(false),
+        ..before
+    }
+}
+
+fn refusal(problem: &str, hint: &str) -> Outcome {
+    invalid("spec.runState", &format!("cannot be Running: {problem}"), hint)
+}

@@ -1,0 +1,127 @@
+//! Pods that have exited and are started again.
+
+use boss_proto::{features::Feature, pod_restart};
+
+use super::*;
+use crate::state::ApplyVersion;
+
+/// With a node whose agent can restart pods.
+fn cluster(version: ApplyVersion) -> Cluster {
+    let mut cluster = Cluster::of_version(version, Limits::default());
+    let mut node = v1::Node::try_from_object(node("n1")).unwrap();
+    let capabilities = node.status.as_mut().unwrap().runtime_capabilities.as_mut().unwrap();
+    capabilities.providers[0].features.push(Feature::Restart.to_string());
+    cluster.must(servers(), update_status(node.into_object()));
+    cluster
+}
+
+fn exit(cluster: &mut Cluster, pod: &Record) {
+    let terminated = Some(v1::ContainerTerminated { exit_code: 3, ..Default::default() });
+    let state = Some(v1::ContainerState { terminated, ..Default::default() });
+    let failed = edited(pod, |pod| {
+        let status = pod.status.as_mut().unwrap();
+        (status.phase, status.pod_ip, status.attempt) = ("Failed".into(), "10.0.0.2".into(), 1);
+        status.container_statuses = vec![v1::ContainerStatus { state, ..Default::default() }];
+    });
+    cluster.must(agent(), update_status(failed));
+}
+
+/// What `bossctl start` writes; the outcome of its second write.
+fn start(cluster: &mut Cluster, pod: &Record) -> Outcome {
+    let to =
+        |state: &str| update(edited(pod, |it| it.spec.as_mut().unwrap().run_state = state.into()));
+    cluster.must(admin(), to("Stopped"));
+    cluster.act(admin(), to("Running"))
+}
+
+fn stored(cluster: &Cluster, name: &str) -> v1::Pod {
+    cluster.state.get(&key(name)).unwrap().pod().unwrap().clone()
+}
+
+fn problem(outcome: Outcome) -> String {
+    rejection(outcome).to_string()
+}
+
+#[test]
+fn a_pod_that_has_exited_is_pending_again_and_takes_its_room_since_version_8() {
+    for (version, phase, pods) in
+        [(ApplyVersion::WITH_SERVICES, "Failed", 0), (ApplyVersion::NEWEST, "Pending", 1)]
+    {
+        let mut cluster = cluster(version);
+        let pod = bind_large_pod(&mut cluster, "a");
+        exit(&mut cluster, &pod);
+        assert!(matches!(start(&mut cluster, &pod), Outcome::Written { .. }), "{version}");
+        assert_eq!(stored(&cluster, "a").status.unwrap().phase, phase, "{version}");
+        assert_eq!(cluster.state.used_on(&NodeName::new("n1")).pods, pods, "{version}");
+    }
+}
+
+#[test]
+fn a_restarted_pod_keeps_its_last_exit_and_not_its_address() {
+    let mut cluster = cluster(ApplyVersion::NEWEST);
+    let pod = cluster.bound_pod("a");
+    exit(&mut cluster, &pod);
+    start(&mut cluster, &pod);
+    let pod = stored(&cluster, "a");
+    assert_eq!(pod_restart::generation(&pod), pod.metadata.as_ref().unwrap().generation);
+    let status = pod.status.unwrap();
+    assert_eq!((&*status.pod_ip, status.attempt), ("", 1));
+    let last = status.container_statuses[0].last_state.as_ref().unwrap();
+    assert_eq!(last.terminated.as_ref().unwrap().exit_code, 3);
+}
+
+#[test]
+fn no_other_update_restarts_a_pod() {
+    let mut cluster = cluster(ApplyVersion::NEWEST);
+    let pod = cluster.bound_pod("a");
+    exit(&mut cluster, &pod);
+    for state in ["Running", "Stopped", ""] {
+        let changed = edited(&pod, |pod| pod.spec.as_mut().unwrap().run_state = state.into());
+        cluster.must(admin(), update(changed));
+        assert_eq!(stored(&cluster, "a").status.unwrap().phase, "Failed", "{state}");
+    }
+}
+
+#[test]
+fn a_pod_of_a_workload_is_never_restarted() {
+    let mut cluster = cluster(ApplyVersion::NEWEST);
+    let pod = cluster.bound_pod("a");
+    let owner = v1::OwnerReference {
+        kind: "Job".into(),
+        name: "migrate".into(),
+        uid: "j".into(),
+        controller: true,
+        ..Default::default()
+    };
+    let owned = edited(&pod, |pod| pod.metadata.as_mut().unwrap().owner_references = vec![owner]);
+    let pod = cluster.must(admin(), update(owned));
+    exit(&mut cluster, &pod);
+    let refused = problem(start(&mut cluster, &pod));
+    assert!(refused.contains("Job migrate"), "{refused}");
+}
+
+#[test]
+fn a_restart_needs_room_on_the_node_and_in_the_quota() {
+    let mut cluster = cluster(ApplyVersion::NEWEST);
+    let large = bind_large_pod(&mut cluster, "large");
+    exit(&mut cluster, &large);
+    let small = cluster.bound_pod("small");
+    exit(&mut cluster, &small);
+    bind_large_pod(&mut cluster, "other");
+    let refused = problem(start(&mut cluster, &large));
+    assert!(refused.contains("cpu"), "{refused}");
+
+    let spec = Some(v1::ResourceQuotaSpec { hard: [("pods".into(), "1".into())].into() });
+    let quota = v1::ResourceQuota { metadata: meta("default", "q"), spec, ..Default::default() };
+    cluster.must(admin(), create(quota.into_object()));
+    assert!(matches!(rejection(start(&mut cluster, &small)), Rejection::QuotaExceeded { .. }));
+}
+
+#[test]
+fn an_agent_that_cannot_restart_pods_is_not_asked_to() {
+    let mut cluster = Cluster::new();
+    let pod = cluster.bound_pod("a");
+    exit(&mut cluster, &pod);
+    let refused = problem(start(&mut cluster, &pod));
+    assert!(refused.contains("agent of node n1 cannot restart"), "{refused}");
+}
