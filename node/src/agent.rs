@@ -61,13 +61,14 @@ use boss_base::{
     tasks::{Failure, OnExit, Tasks},
 };
 use boss_client::{Client, Query, Source, Watch, watch::Item};
-use boss_proto::{ids::ClusterId, kind::Kind};
+use boss_proto::{ids::ClusterId, kind::Kind, quantity::Amounts};
 use boss_sandbox::{cgroup::Layout, files::LogBounds, launcher::Launcher, proc_stat};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
     artifacts::{self, Images},
     config::Config,
+    host,
     network::{self, Networks},
     pressure::{self, Pressures},
     runtime::{self, container::ContainerRuntime, monitored::EndedLogs, process::ProcessRuntime},
@@ -205,6 +206,8 @@ pub async fn run(start: Start) -> Result<(), Error> {
     });
     let host_ip = address.as_ref().map(ToString::to_string).unwrap_or_default();
     let volumes = Volumes::new(start.config.state_dir.join(VOLUMES), start.state.id());
+    let allocatable =
+        Amounts::try_from(&host::capacity(&start.config.state_dir, &room)).unwrap_or_default();
     let pod_volumes = PodVolumes::start(volumes::Settings {
         client: client.clone(),
         accounts: accounts.clone(),
@@ -212,6 +215,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
         trash_retention: start.config.trash_retention,
         node: start.config.name.clone(),
         host_ip: host_ip.clone(),
+        allocatable,
         clock: Arc::clone(&start.clock),
         tasks: tasks.clone(),
     });
@@ -229,6 +233,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     let mut engine = Engine::new(Parts {
         node: start.config.name.clone(),
         host_ip,
+        allocatable,
         providers: providers.clone(),
         reporter,
         events,

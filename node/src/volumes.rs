@@ -190,7 +190,13 @@ impl Volumes {
 
     /// Removes all that the pod had, of which nothing runs any more. Blocks.
     pub fn remove(&self, pod: &Uid) -> io::Result<()> {
-        let mut places = self.roots().map(|root| root.join(pod.as_str()));
+        removal::remove(&self.0.disk.join(pod.as_str()))?;
+        self.release(pod)
+    }
+
+    /// Removes the pod's volumes in memory, secrets among them, and releases its claims. Blocks.
+    pub fn release(&self, pod: &Uid) -> io::Result<()> {
+        let mut places = self.0.memory.all().map(|root| root.join(pod.as_str()));
         places.try_for_each(|folder| removal::remove(&folder))?;
         claimed::release(self.0.claims.root(), |other| other != pod)
     }

@@ -5,6 +5,9 @@
 )]
 #![expect(clippy::unwrap_used, reason = "a test may stop at what it does not expect")]
 
+#[path = "engine/starts.rs"]
+mod starts;
+
 use std::{
     sync::{Arc, OnceLock},
     time::Duration,
@@ -82,6 +85,7 @@ impl World {
             trash_retention: Duration::ZERO,
             node: node.clone(),
             host_ip: String::new(),
+            allocatable: Default::default(),
             clock: clock.clone(),
             tasks: tasks.clone(),
         });
@@ -89,6 +93,7 @@ impl World {
             events: Events::start(client.clone(), &node, clock.clone(), &tasks),
             node,
             host_ip: "10.0.0.1".to_owned(),
+            allocatable: Default::default(),
             providers,
             reporter: reporter.clone(),
             board: SandboxIndex::default(),
@@ -218,7 +223,7 @@ async fn start(runtime: &FakeRuntime, pod: &v1::Pod, attempt: u32, container: &s
     let id = id(&pod.metadata().unwrap().uid, attempt);
     let execution =
         intent::Execution { id: id.clone(), container, restarts: 0, failures_before: 0 };
-    let node = intent::Node { name: "n1", address: "" };
+    let node = intent::Node { name: "n1", address: "", allocatable: Default::default() };
     let spec = intent::sandbox(pod, execution, node).unwrap();
     runtime.prepare(&spec).await.unwrap();
     runtime.start(&id, &Values::default()).await.unwrap();

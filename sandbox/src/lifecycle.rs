@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! Waiting -> Preparing -> Starting -> Running -> Ended          (or -> BackingOff -> Preparing ...)
-//!                   any of these but Ended -> Halting -> Halted -> Preparing ...
+//!                   any of these -> Halting -> Halted -> Preparing ...
 //!        any of these -> Stopping -> Removing -> Gone
 //! ```
 
@@ -19,7 +19,7 @@ pub enum Phase {
     Running,
     /// It ended and will be started again after a wait.
     BackingOff,
-    /// It ended and stays ended. Its folder, with its output, is kept until the pod is deleted.
+    /// It ended, and runs again only if a user restarts it. Its directory, with its output, is kept until the pod is deleted.
     Ended,
     /// It is being stopped, and keeps its files.
     Halting,
@@ -140,7 +140,7 @@ pub fn step(phase: Phase, event: Event) -> (Phase, Vec<Effect>) {
             (Phase::Halted, vec![Report])
         }
         (
-            Phase::Preparing | Phase::Starting | Phase::Running | Phase::BackingOff,
+            Phase::Preparing | Phase::Starting | Phase::Running | Phase::BackingOff | Phase::Ended,
             Event::HaltWanted,
         )
         | (Phase::Halting, Event::RetryDue) => (Phase::Halting, vec![Halt]),
@@ -203,7 +203,7 @@ mod tests {
             Phase::BackingOff,
             "- - - Ended:Report - Preparing:Prepare Halting:Halt Stopping:Stop - - -",
         ),
-        (Phase::Ended, "- - - - - - - Stopping:Stop - - -"),
+        (Phase::Ended, "- - - - - - Halting:Halt Stopping:Stop - - -"),
         (Phase::Halting, "- - - - - - - Stopping:Stop Halted:Report - Halting:Halt"),
         (Phase::Halted, "Preparing:Prepare - - - - - - Stopping:Stop - - -"),
         (Phase::Stopping, "- - - - - - - - Removing:Remove - Stopping:Stop"),

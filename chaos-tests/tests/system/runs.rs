@@ -103,9 +103,9 @@ async fn pods_are_listed_stopped_started_killed_and_removed_by_their_names() {
     bossctl.succeed(&["kill", "-s", "TERM", "pods/web"]).await;
     status("Exited (143)").await;
     assert!(bossctl.succeed(&["inspect", "web"]).await.contains("\"exitCode\": 143"));
-    let refused = bossctl.run(&["start", "web"]).await;
-    assert!(refused.code == 6 && refused.stderr.contains("bossctl cp web:"), "{refused:?}");
-    assert_eq!(bossctl.succeed(&["rm", "web"]).await, "web\n");
+    bossctl.succeed(&["start", "web"]).await;
+    status("Up ").await;
+    assert_eq!(bossctl.succeed(&["rm", "-f", "web"]).await, "web\n");
     assert_eq!(bossctl.run(&["inspect", "web"]).await.code, 3);
 
     let script = "[ -e /ran ] && { echo again; exit 4; }; echo > /ran; exec sleep 300";
@@ -126,6 +126,57 @@ async fn pods_are_listed_stopped_started_killed_and_removed_by_their_names() {
     bossctl.succeed(&["stop", "brief"]).await;
     bossctl.succeed(&["run", "-d", "--rm", "--name", "brief", IMAGE, "echo"]).await;
     cluster.wait_until_gone::<v1::Pod>("default", "brief").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_that_has_exited_is_started_again_with_its_files_and_volumes() {
+    let mut cluster = cluster().await;
+    let manifest = format!(
+        "apiVersion: boss.dev/v1\nkind: Pod\nmetadata: {{name: count}}\nspec:\n  \
+         restartPolicy: Never\n  volumes: [{{name: data, emptyDir: {{}}}}]\n  containers:\n  \
+         - {{image: {IMAGE}, imagePullPolicy: Never, volumeMounts: [{{name: data, mountPath: /data}}], \
+         command: [sh, -c, 'echo a >> /root-file; echo b >> /data/file; cat /root-file /data/file; exit 3']}}\n"
+    );
+    assert_eq!(
+        Bossctl::of(&cluster).run_with_input(&["apply", "-f", "-"], &manifest).await.code,
+        0
+    );
+    for expected in ["a\na\nb\nb\n", "a\na\na\nb\nb\nb\n"] {
+        cluster.wait_for_phase("count", "Failed").await;
+        let told = Bossctl::of(&cluster).run(&["start", "-a", "count"]).await;
+        assert_eq!((told.code, &*told.stdout), (3, expected), "{}", told.stderr);
+        cluster.kill_node(0);
+        cluster.start_node(0);
+        cluster.wait_for_node(0).await;
+        cluster
+            .wait("the agent has its session", async || {
+                let told = Bossctl::of(&cluster).run(&["logs", "count"]).await;
+                wait::holds(told.stdout == expected, told.stderr)
+            })
+            .await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exec_takes_long_arguments_and_what_timed_out_does_not_run_later() {
+    let cluster = cluster().await;
+    let bossctl = Bossctl::of(&cluster);
+    bossctl.succeed(&["run", "-d", "--name", "web", IMAGE, "sleep", "300"]).await;
+    let long = "x".repeat(120_000);
+    let args = ["exec", "web", "sh", "-c", "echo ${#0} ${#3}", &long, &long, &long, &long];
+    assert_eq!(bossctl.succeed(&args).await, "120000 120000\n");
+    let refused = bossctl.run(&[&args[..], &[&long]].concat()).await;
+    assert!(refused.stderr.contains("the limit is 524288"), "{}", refused.stderr);
+
+    let agent = cluster.node(0).expect("it runs");
+    agent.signal(Signal::SIGSTOP);
+    let waiting = bossctl.start(&["--timeout", "60s", "exec", "web", "echo", "ran"], None);
+    let late = bossctl.run(&["--timeout", "4s", "exec", "web", "sh", "-c", "echo > /late"]).await;
+    agent.signal(Signal::SIGCONT);
+    assert_eq!(late.code, 5, "{late:?}");
+    let told = waiting.end().await;
+    assert_eq!(told.stdout, "ran\n", "{told:?}");
+    assert_eq!(bossctl.run(&["exec", "web", "cat", "/late"]).await.code, 1);
 }
 
 async fn until_file(cluster: &Cluster, pod: &str, path: &str) {

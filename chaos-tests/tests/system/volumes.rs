@@ -152,20 +152,21 @@ async fn volumes_follow_the_registry_outlive_containers_and_agents_and_go_with_t
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn volumes_go_with_a_pod_that_has_ended_while_its_agent_was_away() {
+async fn volumes_in_memory_go_with_a_pod_that_has_ended_while_its_agent_was_away() {
+    // Those on disk stay for `bossctl start`.
     const ONCE: &str = "
 apiVersion: boss.dev/v1
 kind: Pod
 metadata: {name: once}
 spec:
   restartPolicy: Never
-  volumes: [{name: disk, emptyDir: {}}]
-  containers: [{name: main, image: localhost/shell, imagePullPolicy: Never, command: [sleep, '600'], volumeMounts: [{name: disk, mountPath: PLACE}]}]
+  volumes: [{name: data, emptyDir: {medium: Memory}}]
+  containers: [{name: main, image: localhost/shell, imagePullPolicy: Never, command: [sleep, '600'], volumeMounts: [{name: data, mountPath: PLACE}]}]
 ";
     let mut cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
     let bossctl = Bossctl::of(&cluster);
     let wrong = ONCE.replace("once", "wrong").replace("PLACE", "/etc/hosts");
-    let both = format!("{}---{wrong}", ONCE.replace("PLACE", "/disk"));
+    let both = format!("{}---{wrong}", ONCE.replace("PLACE", "/data"));
     assert_eq!(bossctl.run_with_input(&["apply", "-f", "-"], &both).await.code, 0);
     let told = cluster.wait_for_phase("wrong", "Failed").await.status.unwrap_or_default().message;
     assert!(told.contains("a file is there, and the volume gives a folder"), "{told}");

@@ -26,6 +26,7 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     object::Resource,
+    quantity::Amounts,
     v1,
 };
 use boss_sandbox::lifecycle::{Event, Phase};
@@ -61,6 +62,8 @@ pub struct Parts {
     pub node: NodeName,
     /// Its address, as statuses show it.
     pub host_ip: String,
+    /// What it has for pods.
+    pub allocatable: Amounts,
     /// Who runs pods.
     pub providers: Providers,
     /// Where statuses go.
@@ -115,6 +118,7 @@ impl Engine {
         let sandbox_tasks = SandboxTasks::new(sandbox_tasks::Settings {
             client: parts.client.clone(),
             sources,
+            providers: parts.providers.clone(),
             host_address: parts.host_ip.parse().ok(),
             clock: Arc::clone(&parts.clock),
             tasks: parts.tasks.clone(),
@@ -202,6 +206,7 @@ impl Engine {
                 self.learn_all();
                 let uids: Vec<Uid> = self.wanted.keys().chain(self.pods.keys()).cloned().collect();
                 for uid in uids {
+                    self.restart_if_asked(&uid);
                     self.reconcile_one(&uid);
                 }
                 self.watch_adopted();
@@ -234,6 +239,7 @@ impl Engine {
     fn handle_changed(&mut self, uid: Uid, pod: Arc<v1::Pod>) {
         self.wanted.insert(uid.clone(), Arc::clone(&pod));
         self.parts.volumes.learn(&pod);
+        self.restart_if_asked(&uid);
         if let Some(here) = self.pods.get_mut(&uid) {
             here.learn(&pod);
             let shorter = intent::grace(&pod);
@@ -312,6 +318,7 @@ impl Engine {
         let is_lost = !self.pods.contains_key(uid) && !self.only_waited(&wanted);
         let pod = self.pods.entry(uid.clone()).or_insert_with(|| Pod::new(uid.clone()));
         pod.learn(&wanted);
+        pod.take_restart(&wanted);
         // Attempts go on where the registry knows them to be, also when this node lost its state.
         pod.learn_attempts(wanted.status.as_ref());
         if is_lost && pod.attempt > 0 && pod.restart_policy == RestartPolicy::Never {
@@ -322,6 +329,17 @@ impl Engine {
         pod.begin();
         self.watch_age(uid);
         self.go_on(uid);
+    }
+
+    /// A pod that has exited is started again like one that was stopped: so it is stopped first, which keeps its files.
+    fn restart_if_asked(&mut self, uid: &Uid) {
+        let (Some(wanted), Some(pod)) = (self.wanted.get(uid), self.pods.get_mut(uid)) else {
+            return;
+        };
+        let Wanted { deleting, terminal, .. } = wanted_of(wanted);
+        if !deleting && !terminal && pod.take_restart(wanted) {
+            self.apply(uid, Event::HaltWanted);
+        }
     }
 
     /// Whether the agent before this one never came to start the pod, since it waited for an image or for configuration.
@@ -335,6 +353,7 @@ impl Engine {
         let Some(wanted) = self.wanted.get(uid).cloned() else { return };
         let pod = self.pods.entry(uid.clone()).or_insert_with(|| Pod::new(uid.clone()));
         pod.learn(&wanted);
+        pod.take_restart(&wanted);
         pod.learn_attempts(wanted.status.as_ref());
         if pod.is_running() {
             let message = "stopping the sandbox: the pod is to stand still and keeps its files";

@@ -8,6 +8,7 @@ mod grpc;
 mod http;
 mod judge;
 mod sockets;
+mod url;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -16,6 +17,7 @@ use boss_sandbox::files::Running;
 use tokio::sync::mpsc;
 
 use super::sandbox::Sandbox;
+use ask::Failure;
 use checks::{Kind, Probe};
 use judge::{Judge, Verdict};
 
@@ -32,6 +34,8 @@ pub(super) struct Health {
     pub(super) is_ready: bool,
     /// It has come up.
     pub(super) has_started: bool,
+    /// Its postStart hook runs.
+    pub(super) is_in_hook: bool,
     /// What keeps it from one of them, or has.
     pub(super) problem: Option<String>,
 }
@@ -48,6 +52,8 @@ pub(super) struct Subject {
 /// What has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum News {
+    /// Its postStart hook has succeeded.
+    HookEnded,
     /// It has come up.
     Started,
     /// It takes requests from now on.
@@ -82,11 +88,14 @@ impl Health {
     /// That of a container that has just been started.
     pub(super) fn at_start(checks: &Checks) -> Self {
         let has_started = checks.post_start.is_none() && checks.startup.is_none();
-        Self { is_ready: has_started && checks.readiness.is_none(), has_started, problem: None }
+        let is_ready = has_started && checks.readiness.is_none();
+        Self { is_ready, has_started, is_in_hook: checks.has_post_start(), problem: None }
     }
 
     /// Takes over what was found out.
     pub(super) fn learn(&mut self, news: &News, checks: &Checks) {
+        // Nothing is found out while the hook runs.
+        self.is_in_hook = false;
         match news {
             News::Started => {
                 self.has_started = true;
@@ -96,7 +105,7 @@ impl Health {
             News::Ready => (self.is_ready, self.problem) = (true, None),
             News::Unready(why) => (self.is_ready, self.problem) = (false, Some(why.clone())),
             News::Sick { why, .. } => (self.is_ready, self.problem) = (false, Some(why.clone())),
-            News::Failed(_) => {}
+            News::HookEnded | News::Failed(_) => {}
         }
     }
 }
@@ -112,12 +121,14 @@ impl Examination {
 
     async fn has_come_up(&self, news: &mpsc::Sender<News>) -> bool {
         // Of one that an earlier agent has begun nobody knows how far it came.
-        if let Some(hook) = self.checks.post_start.as_ref().filter(|_| !self.is_adopted)
-            && let Err(why) = self.asker.act(hook, &self.subject, POST_START_MAX).await
-        {
-            let why = format!("postStart hook failed: {why}");
-            let _ = news.send(News::Sick { reason: "FailedPostStartHook", why, grace: None }).await;
-            return false;
+        if let Some(hook) = self.checks.post_start.as_ref().filter(|_| !self.is_adopted) {
+            if let Err(why) = self.asker.act(hook, &self.subject, POST_START_MAX).await {
+                let why = format!("postStart hook failed: {why}");
+                let sick = News::Sick { reason: "FailedPostStartHook", why, grace: None };
+                let _ = news.send(sick).await;
+                return false;
+            }
+            let _ = news.send(News::HookEnded).await;
         }
         if let Some(probe) = &self.checks.startup
             && let Verdict::Failed(why) = self.rounds(probe).next(news).await
@@ -178,7 +189,8 @@ struct Rounds<'a> {
 impl Rounds<'_> {
     /// Asks until the answer is another one than before.
     async fn next(&mut self, news: &mpsc::Sender<News>) -> Verdict {
-        let Examination { subject, asker, clock, .. } = self.examination;
+        let Examination { subject, asker, clock, known, .. } = self.examination;
+        let mut is_told = false;
         loop {
             // A sleep of nothing takes a millisecond, too.
             if !self.pause.is_zero() {
@@ -187,7 +199,19 @@ impl Rounds<'_> {
             let began = clock.monotonic();
             let answer = asker.act(&self.probe.action, subject, self.probe.timeout).await;
             self.pause = self.probe.period.saturating_sub(clock.monotonic().saturating_sub(began));
-            let heard = self.judge.hear(answer);
+            if let Err(Failure::NotRun(why)) = &answer {
+                if !std::mem::replace(&mut is_told, true) {
+                    let why = format!("{} probe could not be run: {why}", self.probe.kind);
+                    let _ = news.send(News::Failed(why.clone())).await;
+                    let passes = self.judge.has_passed().unwrap_or(known.is_ready);
+                    if self.probe.kind != Kind::Liveness && !passes {
+                        let _ = news.send(News::Unready(why)).await;
+                    }
+                }
+                continue;
+            }
+            is_told = false;
+            let heard = self.judge.hear(answer.map_err(|why| why.to_string()));
             if let Some(why) = self.judge.first_failure() {
                 let _ = news.send(News::Failed(self.probe.failed(why))).await;
             }

@@ -26,7 +26,7 @@ pub const DELETION_GRACE_ANNOTATION: &str = annotations::GRACE;
 /// Where programs are looked up unless the pod says otherwise.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-/// Why this node cannot run a pod, whatever the policy: the pod has failed.
+/// Why this node cannot run a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Refusal {
     /// A stable word.
@@ -39,6 +39,16 @@ impl Refusal {
     fn new(reason: Reason, message: impl Into<String>) -> Self {
         Self { reason, message: message.into() }
     }
+
+    /// Whether it is about the node's present state: a pod whose restart policy allows it waits until that has changed.
+    pub(super) fn is_temporary(&self) -> bool {
+        is_temporary(self.reason)
+    }
+}
+
+/// See [`Refusal::is_temporary`].
+pub(super) fn is_temporary(reason: Reason) -> bool {
+    matches!(reason, Reason::ProviderUnavailable | Reason::InsufficientResources)
 }
 
 /// The class that the pod asks for.
@@ -63,14 +73,15 @@ pub fn check_provider(spec: &v1::PodSpec, provider: &v1::Provider) -> Result<(),
     check_isolation(spec, provider)?;
     let mode = spec.network.as_ref().map(|network| network.mode.as_str()).unwrap_or_default();
     if !mode.is_empty() && !provider.network_modes.iter().any(|found| found == mode) {
-        let problem = match mode.parse::<NetworkMode>() {
-            Ok(_) => format!(
-                "provider {name} has no network mode {mode}, only {}",
-                provider.network_modes.join(", ")
-            ),
-            Err(error) => error.to_string(),
-        };
-        return Err(Refusal::new(Reason::InvalidSpec, problem));
+        return Err(match mode.parse::<NetworkMode>() {
+            // The node had it when the pod was bound.
+            Ok(_) => {
+                let modes = provider.network_modes.join(", ");
+                let problem = format!("provider {name} has no network mode {mode}, only {modes}");
+                Refusal::new(Reason::ProviderUnavailable, problem)
+            }
+            Err(error) => Refusal::new(Reason::InvalidSpec, error.to_string()),
+        });
     }
     Ok(())
 }
@@ -137,6 +148,8 @@ pub struct Node<'a> {
     pub name: &'a str,
     /// Its address; empty when it has none.
     pub address: &'a str,
+    /// What it has for pods.
+    pub allocatable: Amounts,
 }
 
 /// One run of a container.

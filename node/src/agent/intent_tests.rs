@@ -2,7 +2,11 @@
 
 use super::*;
 
-const NODE: Node<'_> = Node { name: "n1", address: "10.0.0.1" };
+fn node() -> Node<'static> {
+    let (cpu, memory, ephemeral_storage) = ("4".into(), "8Gi".into(), "100Gi".into());
+    let list = v1::ResourceList { cpu, memory, ephemeral_storage, ..Default::default() };
+    Node { name: "n1", address: "10.0.0.1", allocatable: Amounts::try_from(&list).unwrap() }
+}
 
 fn pod(spec: v1::PodSpec) -> v1::Pod {
     let metadata = v1::ObjectMeta {
@@ -35,7 +39,7 @@ fn with(container: v1::Container) -> v1::Pod {
 fn first_run(pod: &v1::Pod, failures_before: u32) -> Result<Spec, Refusal> {
     let spec = pod.spec.as_ref().unwrap();
     let container = spec.containers.first().map_or("", |container| &container.name);
-    sandbox(pod, Execution { id: id(), container, restarts: 1, failures_before }, NODE)
+    sandbox(pod, Execution { id: id(), container, restarts: 1, failures_before }, node())
 }
 
 fn process() -> v1::Provider {
@@ -154,7 +158,7 @@ fn each_container_of_a_pod_is_made_and_whichever_is_first_makes_the_network_of_a
     let pod = pod(spec);
     for (container, policy) in [("setup", "OnFailure"), ("proxy", "Always"), ("web", "Always")] {
         let execution = Execution { id: id(), container, restarts: 1, failures_before: 0 };
-        let made = sandbox(&pod, execution, NODE).unwrap();
+        let made = sandbox(&pod, execution, node()).unwrap();
         assert_eq!((&*made.container, &*made.restart_policy), (container, policy));
         let Workload::Container(made) = made.workload else { panic!("it is a container") };
         assert!(made.has_others);
@@ -184,7 +188,10 @@ fn a_provider_is_checked_part_by_part() {
         network: Some(v1::Network { mode: "nat".into(), ..Default::default() }),
         ..v1::PodSpec::default()
     };
-    assert_eq!(check_provider(&network, &process()).unwrap_err().reason, Reason::InvalidSpec);
+    assert_eq!(
+        check_provider(&network, &process()).unwrap_err().reason,
+        Reason::ProviderUnavailable
+    );
     let wasm = v1::PodSpec { artifact: artifact("WasmModule"), ..v1::PodSpec::default() };
     assert_eq!(check_provider(&wasm, &process()).unwrap_err().reason, Reason::UnsupportedArtifact);
 }
@@ -266,13 +273,39 @@ fn variables_take_their_values_from_the_containers_amounts() {
         ("limits.cpu", "1m", "1500"),
         ("limits.memory", "", "67108864"),
         ("limits.memory", "1Mi", "64"),
-        ("requests.cpu", "", "0"),
+        ("requests.cpu", "1m", "1500"),
+        ("limits.ephemeral-storage", "1Gi", "100"),
+        ("requests.ephemeral-storage", "", "0"),
     ] {
         assert_eq!(resource(name, divisor).as_deref(), Ok(expected), "{name} {divisor}");
     }
     for (name, divisor) in [("limits.light", ""), ("cpu", ""), ("limits.cpu", "x")] {
         assert_eq!(resource(name, divisor).unwrap_err().reason, Reason::InvalidSpec);
     }
+}
+
+#[test]
+fn a_limit_that_a_container_lacks_is_the_pods_or_what_the_node_can_allocate() {
+    let limits = |cpu: &str, memory: &str| {
+        let list =
+            v1::ResourceList { cpu: cpu.into(), memory: memory.into(), ..Default::default() };
+        Some(v1::Resources { limits: Some(list), requests: None })
+    };
+    let read = |pod: &v1::Pod| {
+        ["limits.cpu", "limits.memory", "requests.memory"].map(|resource| {
+            let (resource, container_name) = (resource.to_owned(), "main".to_owned());
+            let wanted =
+                v1::ResourceFieldReference { resource, container_name, ..Default::default() };
+            let file =
+                v1::DownwardApiFile { resource_field_ref: Some(wanted), ..Default::default() };
+            field_of_file(pod, node(), &file).unwrap()
+        })
+    };
+    assert_eq!(read(&with(container())), ["4", "8589934592", "0"]);
+    let mut pod = with(v1::Container { resources: limits("2", ""), ..container() });
+    assert_eq!(read(&pod), ["2", "8589934592", "0"]);
+    pod.spec.as_mut().unwrap().resources = limits("3", "1Ki");
+    assert_eq!(read(&pod), ["2", "1024", "0"]);
 }
 
 #[test]

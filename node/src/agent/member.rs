@@ -13,6 +13,7 @@ use tokio_util::sync::DropGuard;
 use crate::{
     agent::{
         health::{Checks, Health},
+        intent::is_temporary,
         order::{Role, Standing},
     },
     runtime::Lack,
@@ -109,11 +110,17 @@ impl Member {
         container: &v1::Container,
         role: Role,
         restart_policy: RestartPolicy,
+        is_container: bool,
     ) {
         self.role = role;
         self.policy = role.restart_policy(restart_policy);
         if !std::mem::replace(&mut self.is_known, true) {
-            self.checks = Arc::new(Checks::of(container));
+            let mut checks = Checks::of(container);
+            // Commands of process pods are taken literally.
+            if is_container {
+                checks.expand_variables(&container.env);
+            }
+            self.checks = Arc::new(checks);
             self.tells_by_log = container.termination_message_policy == "FallbackToLogsOnError";
         }
     }
@@ -124,14 +131,13 @@ impl Member {
         self.has_started = false;
     }
 
-    /// It is about to run, as the execution of this number. Says how often it has run before.
-    pub(super) fn begin_execution(&mut self, attempt: u32) -> u32 {
+    /// It is about to run, as the execution of this number.
+    pub(super) fn begin_execution(&mut self, attempt: u32) {
         self.attempt = attempt;
         self.ending = None;
         self.health = Health::default();
         self.is_unwatched = false;
         self.runs += 1;
-        self.runs - 1
     }
 
     pub(super) fn standing(&self) -> Standing {
@@ -141,11 +147,25 @@ impl Member {
             has_started: self.has_started,
             has_failed: self.last_exit.as_ref().is_none_or(|exit| !exit.is_success()),
             is_ending: self.ending == Some(Ending::ForGood),
+            holds_back: self.holds_back(),
         }
+    }
+
+    /// Whether its postStart hook runs, or is about to. As with the kubelet, a container that cannot start holds back no other.
+    pub(super) fn holds_back(&self) -> bool {
+        self.checks.has_post_start()
+            && match self.phase {
+                Phase::Waiting | Phase::Starting => true,
+                Phase::Preparing => self.missing.is_none(),
+                Phase::Running => self.health.is_in_hook,
+                _ => false,
+            }
     }
 
     /// Whether it takes something of the machine.
     pub(super) fn is_active(&self) -> bool {
+        let waits_for_provider = self.missing.as_ref().is_some_and(|it| is_temporary(it.reason));
         matches!(self.phase, Phase::Preparing | Phase::Starting | Phase::Running)
+            && !waits_for_provider
     }
 }

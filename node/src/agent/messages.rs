@@ -28,6 +28,8 @@ pub(super) enum Progress {
     Prepared(Values),
     /// What the sandbox needs is not there yet.
     Unready(runtime::Lack),
+    /// It is time to look again whether a provider can run it.
+    ProviderDue,
     Started(Running),
     /// Preparing or starting failed.
     NotStarted(runtime::Error),

@@ -1,7 +1,8 @@
 //! In which order the containers of a pod begin and end. Pure.
 //!
 //! Init containers run one after the other, each to its end. Sidecars, which are init containers that stay, have to be up before the
-//! next one begins. Then all others run together; once they are over, sidecars end, the last one first.
+//! next one begins. Then all others run together, except that a postStart hook holds back those after its container; once they are
+//! over, sidecars end, the last one first.
 
 use boss_proto::{intent::RestartPolicy, v1};
 use boss_sandbox::lifecycle::Phase;
@@ -28,6 +29,8 @@ pub(super) struct Standing {
     pub(super) has_failed: bool,
     /// It was asked to end, and will not run again.
     pub(super) is_ending: bool,
+    /// Its postStart hook has yet to end.
+    pub(super) holds_back: bool,
 }
 
 /// What is due.
@@ -90,7 +93,8 @@ fn go_on(all: &[Standing]) -> Next {
         }
     }
     let is_due = |it: &Standing| it.phase == Phase::Waiting && it.role != Role::Init;
-    match indices(all, is_due) {
+    let holder = all.iter().position(|it| it.role == Role::Main && it.holds_back);
+    match indices(holder.map_or(all, |holder| &all[..=holder]), is_due) {
         due if due.is_empty() => Next::Wait,
         due => Next::Begin(due),
     }
@@ -137,6 +141,7 @@ mod tests {
                 has_started: false,
                 has_failed: false,
                 is_ending: false,
+                holds_back: false,
             };
             match phase {
                 "." => of(Phase::Waiting),

@@ -8,8 +8,8 @@ use std::{
 
 use boss_proto::{
     ids::Uid,
-    intent::{NetworkMode, RestartPolicy},
-    v1,
+    intent::{NetworkMode, RestartPolicy, SandboxClass},
+    pod_restart, v1,
 };
 use boss_sandbox::{SandboxId, lifecycle::Phase};
 use tokio::sync::Mutex;
@@ -36,6 +36,8 @@ pub(super) struct Pod {
     pub(super) members: Vec<Member>,
     /// The latest execution of any of them; 0 before the first.
     pub(super) attempt: u32,
+    /// Restarts up to this generation of the pod have been carried out, or are under way.
+    pub(super) generation: u32,
     /// Who runs it; the choice is made anew for each execution.
     pub(super) runtime: Option<Arc<dyn Runtime>>,
     pub(super) refusal: Option<Refusal>,
@@ -62,6 +64,7 @@ impl Pod {
             whole: None,
             members: Vec::new(),
             attempt: 0,
+            generation: 0,
             runtime: None,
             refusal: None,
             first_started_at_us: 0,
@@ -79,6 +82,17 @@ impl Pod {
     pub(super) fn begin(&mut self) {
         self.whole = None;
         self.members.iter_mut().for_each(Member::begin_life);
+    }
+
+    /// Whether the registry asks for a restart that is new here. If so, forgets why the previous run has ended.
+    pub(super) fn take_restart(&mut self, wanted: &v1::Pod) -> bool {
+        let generation = pod_restart::generation(wanted);
+        if generation <= self.generation {
+            return false;
+        }
+        self.generation = generation;
+        (self.refusal, self.is_given_up, self.first_started_at_us) = (None, false, 0);
+        true
     }
 
     /// From now on it stands somewhere as a whole, and nothing is done about single containers.
@@ -164,9 +178,10 @@ impl Pod {
             let found = known.iter().position(|member| member.name == name);
             found.map(|found| known.remove(found))
         };
+        let is_container = intent::class(spec) == Ok(SandboxClass::Container);
         for (role, container) in intent::containers(spec) {
             let mut member = take(&container.name).unwrap_or_else(|| Member::new(&container.name));
-            member.learn(container, role, self.restart_policy);
+            member.learn(container, role, self.restart_policy, is_container);
             self.members.push(member);
         }
         if self.members.is_empty() {
@@ -222,7 +237,8 @@ impl Pod {
             name: metadata.map_or("", |metadata| &metadata.name),
             attempt: self.attempt,
             generation: generation
-                .unwrap_or_else(|| metadata.map_or(0, |metadata| metadata.generation)),
+                .unwrap_or_else(|| metadata.map_or(0, |metadata| metadata.generation))
+                .max(self.generation),
             class,
             provider: self.runtime.as_ref().map_or("", |runtime| runtime.name()),
             host_ip: host_ip.to_owned(),

@@ -1,12 +1,24 @@
 //! The providers of this node and what they last said of themselves.
 
-use std::sync::{Arc, RwLock};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc, RwLock,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
-use boss_proto::{intent::Reason, v1};
+use boss_proto::{
+    features::Feature,
+    intent::{NetworkMode, Reason},
+    v1,
+};
+use boss_sandbox::SandboxId;
+use tokio::sync::Mutex;
 
 use crate::{
     agent::intent::{self, Refusal},
-    runtime::{Runtime, absent},
+    runtime::{Error, Lack, Runtime, absent},
 };
 
 /// All of them. Clones share the reports.
@@ -14,13 +26,22 @@ use crate::{
 pub struct Providers {
     runtimes: Vec<Arc<dyn Runtime>>,
     reports: Arc<RwLock<Vec<v1::Provider>>>,
+    trials: Arc<Trials>,
+}
+
+/// Trial runs of the providers, one at a time.
+#[derive(Default)]
+struct Trials {
+    begun: AtomicU64,
+    /// The number and the result of each provider's latest trial.
+    latest: Mutex<BTreeMap<&'static str, (u64, v1::Provider)>>,
 }
 
 impl Providers {
     /// Those that this build can drive; nothing is known of them before the first probe.
     #[must_use]
     pub fn new(runtimes: Vec<Arc<dyn Runtime>>) -> Self {
-        Self { runtimes, reports: Arc::default() }
+        Self { runtimes, reports: Arc::default(), trials: Arc::default() }
     }
 
     /// Those that this build can drive.
@@ -33,7 +54,7 @@ impl Providers {
     pub async fn probe(&self) {
         let mut reports = Vec::new();
         for runtime in &self.runtimes {
-            reports.push(runtime.probe().await);
+            reports.push(self.trial(&**runtime).await);
         }
         reports.extend(absent::probe_all());
         for report in reports.iter().filter(|report| !report.healthy) {
@@ -49,18 +70,78 @@ impl Providers {
     /// Asks those again that were not healthy: what a machine lacks for a moment keeps it out of use for a moment.
     pub async fn probe_sick(&self) {
         for runtime in &self.runtimes {
-            let is_sick = |report: &v1::Provider| report.name == runtime.name() && !report.healthy;
-            if !self.reports().iter().any(is_sick) {
-                continue;
+            let known = self.reports().into_iter().find(|report| report.name == runtime.name());
+            let Some(known) = known else { continue };
+            let latest = self.trials.latest.lock().await.get(runtime.name()).cloned();
+            if !known.healthy {
+                self.store(self.trial(&**runtime).await);
+            } else if latest.is_some_and(|(_, it)| it.network_modes != known.network_modes) {
+                // The provider goes by its latest trial of the network, which may have failed by chance.
+                self.trial(&**runtime).await;
             }
-            let fresh = runtime.probe().await;
-            if fresh.healthy {
+        }
+    }
+
+    /// Asks the providers of a waiting pod's class whether they can run it by now.
+    pub(super) async fn probe_for(&self, spec: &v1::PodSpec) {
+        let class = intent::class(spec).ok();
+        for runtime in self.runtimes.iter().filter(|runtime| Some(runtime.class()) == class) {
+            if self.choose(spec).is_ok() {
+                return;
+            }
+            let fresh = self.trial(&**runtime).await;
+            if intent::check_provider(spec, &fresh).is_ok() {
+                self.store(fresh);
+            }
+        }
+    }
+
+    /// Gives a failed start the reason `ProviderUnavailable` if the node is at fault, which it is when a trial sandbox fails, too.
+    /// Error codes cannot tell: a pod can cause nearly each of them with its own mounts, user, ports and limits.
+    pub(super) async fn blame(&self, runtime: &dyn Runtime, id: &SandboxId, error: Error) -> Error {
+        match error {
+            Error::Sandbox { reason, message } => {
+                let is_of_pod = reason == Reason::InvalidSpec
+                    || runtime.exit(id).is_some_and(|exit| exit.program.is_some())
+                    || self.trial(runtime).await.healthy;
+                let reason = if is_of_pod { reason } else { Reason::ProviderUnavailable };
+                Error::Sandbox { reason, message }
+            }
+            Error::NotYet(lack) if lack.reason == Reason::NetworkUnavailable => {
+                let modes = self.trial(runtime).await.network_modes;
+                let is_of_pod = modes.iter().any(|mode| mode == NetworkMode::Nat.as_str());
+                let reason = if is_of_pod { lack.reason } else { Reason::ProviderUnavailable };
+                Error::NotYet(Lack { reason, ..lack })
+            }
+            Error::NotYet(_) | Error::Broken(_) => error,
+        }
+    }
+
+    /// The result of a trial that began after this call. Callers that wait together share one.
+    async fn trial(&self, runtime: &dyn Runtime) -> v1::Provider {
+        let before = self.trials.begun.load(Ordering::SeqCst);
+        let mut latest = self.trials.latest.lock().await;
+        if let Some((_, report)) = latest.get(runtime.name()).filter(|(number, _)| *number > before)
+        {
+            return report.clone();
+        }
+        let number = self.trials.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        let mut report = runtime.probe().await;
+        // The engine does it for every provider that keeps the files of stopped pods.
+        if report.features.iter().any(|feature| feature == Feature::Stop.as_str()) {
+            report.features.push(Feature::Restart.to_string());
+        }
+        latest.insert(runtime.name(), (number, report.clone()));
+        report
+    }
+
+    fn store(&self, fresh: v1::Provider) {
+        let mut reports = self.reports.write().expect("no holder panics");
+        if let Some(report) = reports.iter_mut().find(|report| report.name == fresh.name) {
+            if fresh.healthy && !report.healthy {
                 tracing::info!(provider = fresh.name, "provider is healthy again");
             }
-            let mut reports = self.reports.write().expect("no holder panics");
-            if let Some(report) = reports.iter_mut().find(|report| report.name == fresh.name) {
-                *report = fresh;
-            }
+            *report = fresh;
         }
     }
 

@@ -128,6 +128,8 @@ impl Registration {
                 () = tokio::time::sleep(LOOK_INTERVAL) => self.providers.probe_sick().await,
                 pressures = other_pressures(&self.state_dir, &self.pressures) => {
                     self.pressures = pressures;
+                    // A provider that failed for lack of room may work again.
+                    self.providers.probe_sick().await;
                 }
                 () = changed(&mut watch) => {}
                 // The store lives as long as this does.

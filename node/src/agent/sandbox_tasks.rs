@@ -23,6 +23,7 @@ use crate::{
         leaving::{self, Leaving},
         messages::{Message, Progress},
         pod::Pod,
+        providers::Providers,
         sources::Sources,
     },
     runtime::{self, Runtime, Status},
@@ -34,6 +35,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const PATIENCE: Duration = Duration::from_secs(1);
 /// ... and again after each of these: every time is a write to the registry.
 const NEWS_PAUSE: Duration = Duration::from_secs(5);
+/// Between two trials of a provider for which pods wait.
+const PROVIDER_PAUSE_MS: u64 = 2_000;
 
 /// Starts them.
 pub(super) struct SandboxTasks {
@@ -46,6 +49,7 @@ pub(super) struct SandboxTasks {
 pub(super) struct Settings {
     pub(super) client: Client,
     pub(super) sources: Sources,
+    pub(super) providers: Providers,
     /// Of this machine, where containers with its network listen.
     pub(super) host_address: Option<IpAddr>,
     pub(super) clock: Arc<dyn Clock>,
@@ -96,6 +100,7 @@ impl SandboxTasks {
         let reply = self.reply(pod, member.attempt);
         let serial = Arc::clone(&pod.serial);
         let sources = self.settings.sources.clone();
+        let providers = self.settings.providers.clone();
         self.spawn("prepare", async move {
             let read = async {
                 // A sleep of nothing takes a millisecond, too.
@@ -120,7 +125,13 @@ impl SandboxTasks {
                 Ok((values, secrets)) => {
                     // An image may take long to come.
                     let preparing = prepare_and_tell(&*runtime, &spec, &reply);
-                    match called_off.run_until_cancelled(preparing).await {
+                    let prepared = match called_off.run_until_cancelled(preparing).await {
+                        Some(Err(error)) => {
+                            Some(Err(providers.blame(&*runtime, &spec.id, error).await))
+                        }
+                        other => other,
+                    };
+                    match prepared {
                         None => return,
                         Some(Ok(())) => Progress::Prepared(values),
                         Some(Err(runtime::Error::NotYet(mut lack))) => {
@@ -137,16 +148,36 @@ impl SandboxTasks {
         });
     }
 
+    /// Tells when it is worth looking again whether a provider can run the container.
+    pub(super) fn wait_for_provider(&self, pod: &mut Pod, index: usize, spec: v1::PodSpec) {
+        let reply = self.reply(pod, pod.members[index].attempt);
+        let providers = self.settings.providers.clone();
+        let called_off = CancellationToken::new();
+        pod.members[index].preparing = Some(called_off.clone().drop_guard());
+        // All waiting pods wake at the same moment, so that they share a trial.
+        let pause_ms = PROVIDER_PAUSE_MS - self.settings.clock.unix_millis() % PROVIDER_PAUSE_MS;
+        self.spawn("wait for provider", async move {
+            let pause = tokio::time::sleep(Duration::from_millis(pause_ms));
+            if called_off.run_until_cancelled(pause).await.is_some() {
+                providers.probe_for(&spec).await;
+                reply.send(Progress::ProviderDue).await;
+            }
+        });
+    }
+
     pub(super) fn start(&self, pod: &mut Pod, index: usize) {
         let values = std::mem::take(&mut pod.members[index].values);
         let Some(sandbox) = pod.sandbox(index) else { return };
         let reply = self.reply(pod, sandbox.id.attempt);
         let serial = Arc::clone(&pod.serial);
+        let providers = self.settings.providers.clone();
         self.spawn("start", async move {
             let _turn = serial.lock().await;
             let news = match sandbox.runtime.start(&sandbox.id, &values).await {
                 Ok(running) => Progress::Started(running),
-                Err(error) => Progress::NotStarted(error),
+                Err(error) => Progress::NotStarted(
+                    providers.blame(&*sandbox.runtime, &sandbox.id, error).await,
+                ),
             };
             reply.send(news).await;
         });
@@ -357,14 +388,18 @@ impl SandboxTasks {
         });
     }
 
-    /// The pod has ended for good: only its output is kept.
-    pub(super) fn remove_volumes(&self, pod: &Pod) {
+    /// The pod has ended. If it may be restarted, what it has written to volumes on the disk stays.
+    pub(super) fn remove_volumes(&self, pod: &Pod, may_restart: bool) {
         let volumes = self.settings.sources.volumes.clone();
         let serial = Arc::clone(&pod.serial);
         let uid = pod.uid.clone();
         self.spawn("remove volumes", async move {
             let _turn = serial.lock().await;
-            if let Err(error) = volumes.remove(&uid).await {
+            let removed = match may_restart {
+                true => volumes.release(&uid).await,
+                false => volumes.remove(&uid).await,
+            };
+            if let Err(error) = removed {
                 tracing::warn!(pod = %uid, %error, "volumes cannot be removed before the pod is deleted");
             }
         });

@@ -24,6 +24,8 @@ use crate::runtime::Reached;
 const STOPPED: &str = "Stopped";
 /// Why a pod does not run that has ended and is to be started again after a pause.
 const CRASH_LOOP: &str = "CrashLoopBackOff";
+/// Why a container that runs is not ready.
+const IN_HOOK: &str = "its postStart hook has not ended yet";
 
 /// Everything that a status is made from.
 pub(super) struct Facts<'a> {
@@ -226,6 +228,9 @@ fn reason_of(member: &Member) -> Option<(String, String)> {
             Phase::Ended | Phase::BackingOff,
             Some(Exit { how: ExitKind::NotStarted { reason, message }, .. }),
         ) => Some((reason.clone(), message.clone())),
+        (Phase::Running, _) if member.health.is_in_hook => {
+            Some((String::new(), IN_HOOK.to_owned()))
+        }
         // Nothing of it runs, whatever the phase says.
         (Phase::BackingOff, _) => Some((CRASH_LOOP.to_owned(), told().unwrap_or_default())),
         // An ordinary exit code needs no stable reason beside the container's own.

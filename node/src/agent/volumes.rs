@@ -21,6 +21,7 @@ use boss_client::{ACCOUNT_FOLDER_VARIABLE, Client};
 use boss_proto::{
     annotations::POPULATE_VOLUMES,
     ids::{NodeName, Uid},
+    quantity::Amounts,
     references,
     v1::{self, ServiceAccountTokenProjection},
 };
@@ -67,6 +68,8 @@ pub struct Settings {
     pub node: NodeName,
     /// Its address.
     pub host_ip: String,
+    /// What it has for pods.
+    pub allocatable: Amounts,
     /// Time.
     pub clock: Arc<dyn Clock>,
     /// Owner of the work.
@@ -132,7 +135,11 @@ impl PodVolumes {
         }
         let Settings { node, host_ip, .. } = &self.0.settings;
         let claims = self.0.claims.of_pod(pod).await.map_err(|error| error.to_string())?;
-        let node = Node { name: node.as_str(), address: host_ip };
+        let node = Node {
+            name: node.as_str(),
+            address: host_ip,
+            allocatable: self.0.settings.allocatable,
+        };
         let sources = contents::Sources { pod, node, found, tokens: &tokens, claims: &claims };
         let mut contents = contents::of_pod(&sources)?;
         if speaks(pod) {
@@ -253,6 +260,15 @@ impl PodVolumes {
         self.on_disk(move || volumes.remove(&uid)).await
     }
 
+    /// The same for a pod that may be restarted, which keeps its volumes on the disk.
+    pub(super) async fn release(&self, uid: &Uid) -> io::Result<()> {
+        self.lock().remove(uid);
+        self.0.tokens.forget(uid);
+        let volumes = self.0.settings.volumes.clone();
+        let uid = uid.clone();
+        self.on_disk(move || volumes.release(&uid)).await
+    }
+
     /// Removes what pods have left that went while there was no agent: all but `here`. Only before any pod is given
     /// anything.
     pub(super) async fn sweep(&self, here: BTreeSet<Uid>) {
@@ -304,7 +320,11 @@ impl PodVolumes {
             }
         }
         let Settings { node, host_ip, .. } = &self.0.settings;
-        let node = Node { name: node.as_str(), address: host_ip };
+        let node = Node {
+            name: node.as_str(),
+            address: host_ip,
+            allocatable: self.0.settings.allocatable,
+        };
         let claims = &BTreeMap::new();
         let mut contents =
             contents::files(&contents::Sources { pod, node, found, tokens: &tokens, claims });

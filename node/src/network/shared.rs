@@ -270,6 +270,10 @@ impl Shared {
             // Few have one.
             let _ = fs::remove_file(self.folder.join(hosts::FOLDER).join(name));
         }
+        // A pod that was restarted meanwhile has a new network under the same uid.
+        if self.lock().held.contains_key(uid) {
+            return Ok(());
+        }
         fs::remove_file(self.folder.join(PODS).join(uid.as_str()))
     }
 

@@ -32,6 +32,8 @@ pub struct FakeRuntime {
     changes: watch::Sender<u64>,
     /// Whether the next probe finds something wrong.
     is_sick: AtomicBool,
+    /// Whether nothing can be prepared, as with a full disk.
+    is_broken: AtomicBool,
     /// What the files of each sandbox take on the disk.
     disk_bytes: AtomicU64,
     /// Where logs are, by the number of the execution, if there are any.
@@ -52,6 +54,7 @@ impl Default for FakeRuntime {
             sandboxes: Mutex::default(),
             changes: watch::Sender::new(0),
             is_sick: AtomicBool::new(false),
+            is_broken: AtomicBool::new(false),
             disk_bytes: AtomicU64::new(0),
             logs: None,
         }
@@ -73,6 +76,11 @@ impl FakeRuntime {
     /// Has the next probe find something wrong, and only that one.
     pub fn fail_next_probe(&self) {
         self.is_sick.store(true, Ordering::Relaxed);
+    }
+
+    /// While this is set, no sandbox can be prepared and probes say so.
+    pub fn set_broken(&self, is_broken: bool) {
+        self.is_broken.store(is_broken, Ordering::Relaxed);
     }
 
     /// Ends a running sandbox as if by itself.
@@ -152,7 +160,8 @@ impl Runtime for FakeRuntime {
             v1::Provider {
                 name: "fake".to_owned(),
                 classes: vec![SandboxClass::Process.to_string()],
-                healthy: !self.is_sick.swap(false, Ordering::Relaxed),
+                healthy: !self.is_sick.swap(false, Ordering::Relaxed)
+                    && !self.is_broken.load(Ordering::Relaxed),
                 artifact_types: vec![ArtifactType::Executable.to_string()],
                 network_modes: vec![NetworkMode::Host.to_string()],
                 isolation_levels: vec![Isolation::SharedHost.to_string()],
@@ -163,6 +172,9 @@ impl Runtime for FakeRuntime {
 
     fn prepare<'a>(&'a self, spec: &'a Spec) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
+            if self.is_broken.load(Ordering::Relaxed) {
+                return Err(Error::sandbox(Reason::CreateFailed, "no space left on device"));
+            }
             let fresh = || Sandbox {
                 spec: spec.clone(),
                 status: Status::Prepared,

@@ -51,6 +51,7 @@ impl Engine {
         self.parts.board.begin(&uid, &spec.container, sandbox);
         let pod = self.pods.entry(uid.clone()).or_insert_with(|| Pod::new(uid));
         pod.attempt = pod.attempt.max(id.attempt);
+        pod.generation = pod.generation.max(spec.generation);
         pod.runtime = Some(Arc::clone(runtime));
         let known = pod.members.iter().position(|member| member.name == spec.container);
         let index = known.unwrap_or_else(|| {
@@ -118,7 +119,8 @@ impl Engine {
         let Some(pod) = self.pods.get_mut(uid) else { return };
         let status = self.wanted.get(uid).and_then(|pod| pod.status.as_ref());
         let member = &mut pod.members[index];
-        member.health = Health::at_start(&member.checks);
+        // A hook that still ran has ended with the earlier agent's connection.
+        member.health = Health { is_in_hook: false, ..Health::at_start(&member.checks) };
         let said = status.into_iter().flat_map(|status| {
             status.container_statuses.iter().chain(&status.init_container_statuses)
         });

@@ -30,7 +30,7 @@ use crate::{
     runtime::{self, Lack},
 };
 
-/// Longest pause between two looks for what a container names.
+/// Longest pause between two looks for what a container names, and between two starts that fail by the fault of the node.
 const LOOK_PAUSE_MAX: Duration = Duration::from_secs(10);
 /// What a container shows whose image could not be had just now.
 const PULL_FAILED: &str = "ErrImagePull";
@@ -136,6 +136,7 @@ impl Engine {
                 self.step(uid, index, Event::Prepared);
             }
             Progress::Unready(missing) if is_prepared => self.wait_for(uid, index, missing),
+            Progress::ProviderDue if is_prepared => self.plan(uid, index),
             Progress::Started(running) => self.handle_start(uid, index, running),
             Progress::NotStarted(runtime::Error::Sandbox { reason, message }) => {
                 let how = ExitKind::NotStarted { reason: reason.to_string(), message };
@@ -188,7 +189,7 @@ impl Engine {
         member.has_started |= member.health.has_started;
         let name = member.name.clone();
         match news {
-            News::Started | News::Ready | News::Unready(_) => pod.has_news = true,
+            News::HookEnded | News::Started | News::Ready | News::Unready(_) => pod.has_news = true,
             News::Failed(why) => {
                 self.emit(uid, Severity::Warning, "Unhealthy", format!("container {name}: {why}"));
             }
@@ -244,6 +245,8 @@ impl Engine {
                 }
             }
             Verdict::Restart { after, failures } => {
+                let is_of_node = matches!(&exit.how, ExitKind::NotStarted { reason, .. } if reason == Reason::ProviderUnavailable.as_str());
+                let after = if is_of_node { after.min(LOOK_PAUSE_MAX) } else { after };
                 member.failures = failures;
                 member.backoff = after;
                 self.step(uid, index, Event::EndedForNow);
@@ -253,19 +256,31 @@ impl Engine {
         }
     }
 
-    /// Makes the next execution. What the node cannot do at all ends the pod here.
+    /// Makes the next execution.
     fn prepare(&mut self, uid: &Uid, index: usize) {
+        let pod = self.pods.get_mut(uid).filter(|_| self.wanted.contains_key(uid));
+        let Some(pod) = pod else { return };
+        pod.attempt += 1;
+        pod.members[index].begin_execution(pod.attempt);
+        self.plan(uid, index);
+    }
+
+    /// Hands the current execution to a provider. What the node cannot do at all ends the pod here.
+    fn plan(&mut self, uid: &Uid, index: usize) {
         let Some(wanted) = self.wanted.get(uid).cloned() else { return };
         let refused = self.check_room(uid, index, &wanted).err();
         let Some(pod) = self.pods.get_mut(uid) else { return };
-        pod.attempt += 1;
         let main = pod.main().to_owned();
         let member = &mut pod.members[index];
-        let restarts = member.begin_execution(pod.attempt);
+        let restarts = member.runs.saturating_sub(1);
         let spec = wanted.spec.clone().unwrap_or_default();
         let planned =
             refused.map_or_else(|| self.parts.providers.choose(&spec), Err).and_then(|runtime| {
-                let node = Node { name: self.parts.node.as_str(), address: &self.parts.host_ip };
+                let node = Node {
+                    name: self.parts.node.as_str(),
+                    address: &self.parts.host_ip,
+                    allocatable: self.parts.allocatable,
+                };
                 let execution = Execution {
                     id: SandboxId::new(uid, member.attempt),
                     container: &member.name,
@@ -277,11 +292,24 @@ impl Engine {
         match planned {
             Ok((runtime, sandbox)) => {
                 member.spec = Some(sandbox);
+                member.missing = None;
                 pod.runtime = Some(runtime);
                 if let Some(sandbox) = pod.sandbox(index) {
                     self.parts.board.begin(uid, &main, sandbox);
                 }
                 self.prepare_after(uid, index, &wanted, Duration::ZERO);
+            }
+            Err(refusal)
+                if refusal.is_temporary() && pod.restart_policy != RestartPolicy::Never =>
+            {
+                let Refusal { reason, message } = refusal;
+                let missing = Lack { reason, waiting: reason.as_str(), message: message.clone() };
+                let is_news = member.missing.replace(missing.clone()) != Some(missing);
+                pod.has_news |= is_news;
+                self.sandbox_tasks.wait_for_provider(pod, index, spec);
+                if is_news {
+                    self.emit(uid, Severity::Warning, reason.as_str(), message);
+                }
             }
             Err(refusal) => {
                 let message = format!("{}: {}", refusal.reason, refusal.message);
@@ -312,7 +340,8 @@ impl Engine {
         let is_config = missing.reason == Reason::ConfigMissing;
         let after = restart::backoff(member.looks);
         // A registry is not asked as often as our own servers.
-        let after = if is_config { after.min(LOOK_PAUSE_MAX) } else { after };
+        let is_cheap = is_config || missing.reason == Reason::ProviderUnavailable;
+        let after = if is_cheap { after.min(LOOK_PAUSE_MAX) } else { after };
         let is_news = member.missing.as_ref() != Some(&missing);
         member.missing = Some(missing.clone());
         pod.has_news |= is_news;

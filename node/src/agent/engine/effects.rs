@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use boss_proto::{ids::Uid, intent::Reason, quantity::Bytes};
+use boss_proto::{ids::Uid, intent::Reason, pod_restart, quantity::Bytes};
 use boss_sandbox::lifecycle::{Effect, Event, Phase, step};
 
 use super::{Engine, is_deleting, is_held};
@@ -89,7 +89,7 @@ impl Engine {
         }
     }
 
-    /// Nothing of the pod will run any more; its output stays until it is deleted.
+    /// Nothing of the pod runs any more; its output and its files stay until it is deleted.
     pub(super) fn finish(&mut self, uid: &Uid) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
         pod.settle(Phase::Ended);
@@ -100,7 +100,13 @@ impl Engine {
             runtime.settle(uid);
         }
         if self.parts.volumes.has(uid) {
-            self.sandbox_tasks.remove_volumes(pod);
+            let is_alone =
+                self.wanted.get(uid).is_some_and(|it| pod_restart::workload(it).is_none());
+            // A pod that was ended for the disk space that it takes must give that back.
+            let may_keep = pod.refusal.as_ref().is_none_or(|refusal| {
+                refusal.is_temporary() || refusal.reason == Reason::DeadlineExceeded
+            });
+            self.sandbox_tasks.remove_volumes(pod, is_alone && may_keep);
         }
     }
 

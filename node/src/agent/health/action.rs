@@ -6,6 +6,8 @@ use boss_proto::v1::{
     ContainerPort, ExecAction, HttpGetAction, LifecycleHandler, Probe, TcpSocketAction,
 };
 
+use super::url;
+
 /// One thing.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Action {
@@ -32,7 +34,10 @@ pub(super) struct Port {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Get {
     pub(super) port: Port,
+    /// Path and query, as they are sent.
     pub(super) path: String,
+    /// Any answer will do, and HTTP will do for HTTPS.
+    pub(super) is_hook: bool,
     pub(super) has_tls: bool,
     pub(super) headers: Vec<(String, String)>,
 }
@@ -45,7 +50,7 @@ impl Action {
             let port = Port { host: String::new(), number: number(grpc.port) };
             Self::Check(port, grpc.service.clone())
         });
-        common(exec.as_ref(), http_get.as_ref(), tcp_socket.as_ref(), ports).or(grpc)
+        common(exec.as_ref(), http_get.as_ref(), tcp_socket.as_ref(), ports, false).or(grpc)
     }
 
     /// What the hook does.
@@ -53,7 +58,7 @@ impl Action {
         let LifecycleHandler { exec, http_get, tcp_socket, sleep } = hook;
         let sleep =
             sleep.as_ref().map(|sleep| Self::Sleep(Duration::from_secs(sleep.seconds.into())));
-        common(exec.as_ref(), http_get.as_ref(), tcp_socket.as_ref(), ports).or(sleep)
+        common(exec.as_ref(), http_get.as_ref(), tcp_socket.as_ref(), ports, true).or(sleep)
     }
 }
 
@@ -62,12 +67,14 @@ fn common(
     http: Option<&HttpGetAction>,
     tcp: Option<&TcpSocketAction>,
     ports: &[ContainerPort],
+    is_hook: bool,
 ) -> Option<Action> {
     let exec = exec.map(|exec| Action::Run(exec.command.clone()));
     let http = http.map(|http| {
         Action::Get(Get {
             port: Port { host: http.host.clone(), number: named(&http.port, ports) },
-            path: if http.path.is_empty() { "/".to_owned() } else { http.path.clone() },
+            path: url::target(&http.path),
+            is_hook,
             has_tls: http.scheme == "HTTPS",
             headers: http
                 .http_headers

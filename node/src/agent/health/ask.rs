@@ -33,6 +33,23 @@ const OUTPUT_BYTES_MAX: usize = 256;
 /// What the program has left behind may still hold its output.
 const DRAIN_MAX: Duration = Duration::from_millis(100);
 
+/// Why a probe or a hook has not succeeded.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// The container answered badly, or not at all.
+    #[error("{0}")]
+    Failed(String),
+    /// The command could not be run, which says nothing of the container: as with the kubelet, a probe counts it neither way.
+    #[error("{0}")]
+    NotRun(String),
+}
+
+impl From<String> for Failure {
+    fn from(why: String) -> Self {
+        Self::Failed(why)
+    }
+}
+
 /// Asks containers. Clones share what it takes.
 #[derive(Clone)]
 pub(in crate::agent) struct Asker {
@@ -53,7 +70,7 @@ impl Asker {
         within: Duration,
     ) -> Result<(), String> {
         match &checks.pre_stop {
-            Some(hook) => self.act(hook, subject, within).await,
+            Some(hook) => self.act(hook, subject, within).await.map_err(|why| why.to_string()),
             None => Ok(()),
         }
     }
@@ -63,19 +80,19 @@ impl Asker {
         action: &Action,
         subject: &Subject,
         within: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), Failure> {
         // Each of them is large, and every container with probes has a place for one.
         let acting = async {
             match action {
                 Action::Run(command) => Box::pin(run(&subject.sandbox, command)).await,
                 Action::Get(get) => {
                     let stream = self.connect(subject, &get.port).await?;
-                    Box::pin(http::ask(stream, get)).await
+                    Ok(Box::pin(http::ask(stream, get, (&self.sockets, &subject.running))).await?)
                 }
-                Action::Connect(port) => self.connect(subject, port).await.map(drop),
+                Action::Connect(port) => Ok(self.connect(subject, port).await.map(drop)?),
                 Action::Check(port, service) => {
                     let stream = self.connect(subject, port).await?;
-                    Box::pin(grpc::ask(stream, service)).await
+                    Ok(Box::pin(grpc::ask(stream, service)).await?)
                 }
                 Action::Sleep(time) => {
                     tokio::time::sleep(*time).await;
@@ -85,9 +102,12 @@ impl Asker {
         };
         let done = match tokio::time::timeout(within, acting).await {
             Ok(done) => done,
-            Err(_) => Err(format!("no answer within {} s", within.as_secs())),
+            Err(_) => Err(format!("no answer within {} s", within.as_secs()).into()),
         };
-        done.map_err(|why| format!("{action}: {why}"))
+        done.map_err(|failure| match failure {
+            Failure::Failed(why) => Failure::Failed(format!("{action}: {why}")),
+            Failure::NotRun(why) => Failure::NotRun(format!("{action}: {why}")),
+        })
     }
 
     /// To the first of its addresses that takes the connection.
@@ -115,7 +135,7 @@ async fn addresses(subject: &Subject, port: &Port) -> Result<Vec<SocketAddr>, St
     Ok(found.map_err(|error| format!("the host is not known: {error}"))?.collect())
 }
 
-fn explain(error: &io::Error) -> String {
+pub(super) fn explain(error: &io::Error) -> String {
     match error.kind() {
         io::ErrorKind::ConnectionRefused => "nothing listens there".to_owned(),
         _ => error.to_string(),
@@ -123,10 +143,11 @@ fn explain(error: &io::Error) -> String {
 }
 
 /// Runs a program in the container, which is ended if nobody waits for it any more.
-async fn run(sandbox: &Sandbox, command: &[String]) -> Result<(), String> {
-    let failed = |error: io::Error| error.to_string();
+async fn run(sandbox: &Sandbox, command: &[String]) -> Result<(), Failure> {
+    let failed = |error: io::Error| Failure::NotRun(error.to_string());
     let monitor = sandbox.connect().await.map_err(failed)?;
-    let mut monitor = monitor.ok_or_else(|| "the container has ended".to_owned())?;
+    let mut monitor =
+        monitor.ok_or_else(|| Failure::NotRun("the container has ended".to_owned()))?;
     let (Plumbing { input, output, error_output }, theirs) = Plumbing::new(None).map_err(failed)?;
     drop(input);
     let mut words = command.iter().cloned();
@@ -163,11 +184,15 @@ async fn run(sandbox: &Sandbox, command: &[String]) -> Result<(), String> {
     let said = String::from_utf8_lossy(&said);
     let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
     let said = if said.is_empty() { said } else { format!(": {said}") };
-    match how.map_err(|error| error.to_string())? {
+    match how.map_err(|error| Failure::NotRun(error.to_string()))? {
         ExitKind::Code(0) => Ok(()),
-        ExitKind::Code(code) => Err(format!("it ends with code {code}{said}")),
-        ExitKind::Signal { number, .. } => Err(format!("it is ended by signal {number}{said}")),
-        ExitKind::NotStarted { message, .. } | ExitKind::Lost { message } => Err(message),
+        ExitKind::Code(code) => Err(format!("it ends with code {code}{said}").into()),
+        ExitKind::Signal { number, .. } => {
+            Err(format!("it is ended by signal {number}{said}").into())
+        }
+        ExitKind::NotStarted { message, .. } | ExitKind::Lost { message } => {
+            Err(Failure::NotRun(message))
+        }
     }
 }
 

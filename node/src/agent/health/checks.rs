@@ -3,6 +3,7 @@
 use std::{fmt, time::Duration};
 
 use boss_proto::v1;
+use boss_sandbox::variables;
 
 use super::action::Action;
 
@@ -64,6 +65,23 @@ impl Checks {
             readiness: probe(Kind::Readiness, &container.readiness_probe),
             liveness: probe(Kind::Liveness, &container.liveness_probe),
         }
+    }
+
+    /// Replaces `$(NAME)` in the commands of probes, not of hooks. As with the kubelet, only the literal values in `env` count, so
+    /// no secret gets into a command line or an event; a variable with `valueFrom` is empty.
+    pub(in crate::agent) fn expand_variables(&mut self, env: &[v1::EnvVar]) {
+        let values = env.iter().map(|it| (it.name.clone(), it.value.clone())).collect();
+        let probes = [&mut self.startup, &mut self.readiness, &mut self.liveness];
+        for probe in probes.into_iter().flatten() {
+            if let Action::Run(command) = &mut probe.action {
+                command.iter_mut().for_each(|word| *word = variables::fill(word, &values));
+            }
+        }
+    }
+
+    /// Whether something is to be done after the container has started.
+    pub(in crate::agent) fn has_post_start(&self) -> bool {
+        self.post_start.is_some()
     }
 
     /// Whether something is to be done before the container ends.

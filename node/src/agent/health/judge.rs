@@ -47,6 +47,11 @@ impl Judge {
         Some(verdict)
     }
 
+    /// The latest verdict, if there has been one.
+    pub(super) fn has_passed(&self) -> Option<bool> {
+        self.has_passed
+    }
+
     /// Why the latest answer was none, if the one before was one.
     pub(super) fn first_failure(&self) -> Option<&str> {
         let why = self.latest.as_ref()?.as_ref().err()?;

@@ -1,6 +1,8 @@
 //! Probes of real servers on this machine's loopback address, which the tests start.
 #![expect(clippy::disallowed_methods, reason = "servers of a test end with its runtime")]
 
+mod requests;
+
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use axum::{http::StatusCode, routing::get};
@@ -52,7 +54,7 @@ fn over_http(port: u16, path: &str) -> v1::Probe {
 async fn ask(probe: &v1::Probe) -> Result<(), String> {
     let asker = Asker::start(&Tasks::new());
     let action = action::Action::of_probe(probe, &[]).unwrap();
-    asker.act(&action, &subject(), LONG).await
+    asker.act(&action, &subject(), LONG).await.map_err(|why| why.to_string())
 }
 
 #[tokio::test]
@@ -177,7 +179,7 @@ async fn a_container_starts_is_ready_is_not_and_is_sick() {
                 status.store(200, Ordering::Relaxed);
                 "startup"
             }
-            News::Failed(_) => continue,
+            News::HookEnded | News::Failed(_) => continue,
             News::Sick { grace, .. } => {
                 assert_eq!(*grace, Some(Duration::from_secs(3)));
                 seen.push("sick");
@@ -203,7 +205,7 @@ async fn what_an_earlier_agent_knew_still_holds() {
     let examination = Examination {
         subject: subject(),
         checks: often(Checks::of(&container)),
-        known: Health { is_ready: true, has_started: true, problem: None },
+        known: Health { is_ready: true, has_started: true, ..Health::default() },
         is_adopted: true,
         asker: Asker::start(&Tasks::new()),
         clock: Arc::new(SystemClock),
@@ -211,4 +213,53 @@ async fn what_an_earlier_agent_knew_still_holds() {
     tokio::spawn(examination.run(sender));
     assert!(matches!(told.recv().await, Some(News::Failed(_))));
     assert!(matches!(told.recv().await, Some(News::Unready(_))), "after two failures");
+}
+
+#[tokio::test]
+async fn a_liveness_probe_that_cannot_be_run_restarts_nothing() {
+    // The fake provider has no monitor to run it.
+    let exec = Some(v1::ExecAction { command: vec!["true".to_owned()] });
+    let probe = v1::Probe { exec, failure_threshold: 1, ..Default::default() };
+    let container = v1::Container {
+        liveness_probe: Some(probe.clone()),
+        readiness_probe: Some(v1::Probe { initial_delay_seconds: 1, ..probe }),
+        ..Default::default()
+    };
+    let checks = often(Checks::of(&container));
+    let mut subject = subject();
+    subject.running.started_at_us = SystemClock.unix_millis() * 1_000;
+    let (sender, mut told) = mpsc::channel(1);
+    let examination = Examination {
+        subject,
+        known: Health::at_start(&checks),
+        checks,
+        is_adopted: false,
+        asker: Asker::start(&Tasks::new()),
+        clock: Arc::new(SystemClock),
+    };
+    tokio::spawn(examination.run(sender));
+    // Until the readiness probe says why it does not pass, the other has been tried many times.
+    loop {
+        match told.recv().await.unwrap() {
+            News::Unready(_) => break,
+            news => assert!(matches!(news, News::Failed(_)), "{news:?}"),
+        }
+    }
+}
+
+#[test]
+fn variables_are_expanded_in_probes_and_not_in_hooks() {
+    const COMMAND: &str = "$(A)|$(B)|$(SECRET)|$(HOSTNAME)|$$|$$(A)";
+    let exec = Some(v1::ExecAction { command: vec![COMMAND.to_owned()] });
+    let post_start = Some(v1::LifecycleHandler { exec: exec.clone(), ..Default::default() });
+    let mut checks = Checks::of(&v1::Container {
+        readiness_probe: Some(v1::Probe { exec, ..Default::default() }),
+        lifecycle: Some(v1::Lifecycle { post_start, ..Default::default() }),
+        ..Default::default()
+    });
+    checks.expand_variables(&[("A", "a"), ("B", "$(A)b"), ("SECRET", "")].map(|(name, value)| {
+        v1::EnvVar { name: name.into(), value: value.into(), ..Default::default() }
+    }));
+    assert_eq!(checks.readiness.unwrap().action.to_string(), "a|$(A)b||$(HOSTNAME)|$|$(A)");
+    assert_eq!(checks.post_start.unwrap().to_string(), COMMAND);
 }

@@ -69,7 +69,7 @@ impl Subject<'_> {
         Ok(value.to_owned())
     }
 
-    /// Limits that are not set are those of the whole node in Kubernetes; here they read 0, which means none.
+    /// As in Kubernetes, a missing limit is the pod's, else what the node can allocate; a missing request is the container's limit.
     fn resource(&self, wanted: &ResourceFieldReference) -> Result<String, Refusal> {
         let container = match &*wanted.container_name {
             "" => self.container,
@@ -79,22 +79,30 @@ impl Subject<'_> {
                 ))
             })?,
         };
-        let resources =
-            container.resources.clone().or_else(|| self.spec.resources.clone()).unwrap_or_default();
-        let (list, name) = match wanted.resource.split_once('.') {
-            Some(("limits", name)) => (resources.limits, name),
-            Some(("requests", name)) => (resources.requests, name),
+        let (list, name) = wanted.resource.split_once('.').unwrap_or_default();
+        // Thousandths for all, so that one division serves cores and bytes.
+        let pick: fn(Amounts) -> u128 = match name {
+            "cpu" => |it| it.cpu.0.into(),
+            "memory" => |it| u128::from(it.memory.0) * 1_000,
+            "ephemeral-storage" => |it| {
+                let named = [it.ephemeral_storage.0, it.disk.0].into_iter().find(|it| *it > 0);
+                u128::from(named.unwrap_or_default()) * 1_000
+            },
             _ => return Err(unknown(&wanted.resource)),
         };
-        let amounts = Amounts::try_from(&list.unwrap_or_default())
-            .map_err(|error| invalid(format!("resources: {error}")))?;
-        // Thousandths for both, so that one division serves cores and bytes.
-        let (amount, unit) = match name {
-            "cpu" => (u128::from(amounts.cpu.0), 1_000),
-            "memory" => (u128::from(amounts.memory.0) * 1_000, 1_000),
+        let read = |list: Option<v1::ResourceList>| {
+            Amounts::try_from(&list.unwrap_or_default())
+                .map_err(|error| invalid(format!("resources: {error}")))
+        };
+        let own = container.resources.clone().unwrap_or_default();
+        let of_pod = self.spec.resources.clone().unwrap_or_default();
+        let sources = match list {
+            "limits" => [read(own.limits)?, read(of_pod.limits)?, self.node.allocatable],
+            "requests" => [read(own.requests)?, read(own.limits)?, read(of_pod.requests)?],
             _ => return Err(unknown(&wanted.resource)),
         };
-        let divisor = divisor(&wanted.divisor, unit)?;
+        let amount = sources.into_iter().map(pick).find(|amount| *amount > 0).unwrap_or_default();
+        let divisor = divisor(&wanted.divisor, 1_000)?;
         Ok(amount.div_ceil(divisor).to_string())
     }
 }

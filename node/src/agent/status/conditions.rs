@@ -3,7 +3,7 @@
 use boss_proto::{intent::PodPhase, v1::Condition};
 use boss_sandbox::lifecycle::Phase;
 
-use super::{Facts, Role, Seen, has_run, timestamp};
+use super::{Facts, IN_HOOK, Role, Seen, has_run, timestamp};
 
 const INITIALIZED: &str = "Initialized";
 const CONTAINERS_READY: &str = "ContainersReady";
@@ -82,7 +82,9 @@ fn unready(facts: &Facts<'_>, phase: PodPhase) -> Option<Why> {
     };
     let unready: Vec<&Seen<'_>> = facts.containers.iter().filter(is_unready).collect();
     let problems = unready.iter().filter_map(|seen| {
-        let problem = seen.member.health.problem.as_ref().filter(|_| has_run(seen.member))?;
+        let health = &seen.member.health;
+        let in_hook = (health.is_in_hook && seen.member.running.is_some()).then_some(IN_HOOK);
+        let problem = in_hook.or(health.problem.as_deref()).filter(|_| has_run(seen.member))?;
         Some(format!("; {}: {problem}", seen.member.name))
     });
     let names = names(unready.iter().copied());

@@ -13,7 +13,7 @@ use boss_sandbox::{
 
 use super::{CRASH_LOOP, Facts, Member, Role, Seen, reason_of, timestamp};
 
-/// Why a container does not run whose image is on its way.
+/// Why a container does not run whose image is on its way, or that waits for the hook of another.
 const CREATING: &str = "ContainerCreating";
 /// Why a container does not run that cannot be made.
 const NOT_MADE: &str = "CreateContainerError";
@@ -21,6 +21,8 @@ const NOT_MADE: &str = "CreateContainerError";
 const NOT_STARTED: &str = "RunContainerError";
 /// Why a container does not run that others come before.
 const INITIALIZING: &str = "PodInitializing";
+/// Why a container has ended that failed after the kernel had killed a process of it at its memory limit.
+const OOM_KILLED: &str = "OOMKilled";
 /// Bytes of the programs' own words in one status; an object has a bound of its own.
 const MESSAGES_BYTES_MAX: usize = 12 << 10;
 /// What of them stands beside the pod's own reason.
@@ -68,9 +70,21 @@ fn waiting(facts: &Facts<'_>, member: &Member) -> ContainerState {
         Some(refusal) => (refusal.reason.to_string(), refusal.message.clone()),
         None => reason_of(member).unwrap_or_default(),
     };
-    let reason = waiting_reason(facts, member, &reason).to_owned();
+    let (reason, message) = match holder_of(facts, member) {
+        Some(holder) => {
+            (CREATING.to_owned(), format!("it waits for the postStart hook of container {holder}"))
+        }
+        None => (waiting_reason(facts, member, &reason).to_owned(), message),
+    };
     let waiting = Some(ContainerWaiting { reason, message });
     ContainerState { waiting, ..ContainerState::default() }
+}
+
+/// The container whose postStart hook holds this one back.
+fn holder_of<'a>(facts: &Facts<'a>, member: &Member) -> Option<&'a str> {
+    let mut all = facts.containers.iter().map(|seen| seen.member);
+    let holder = all.find(|it| it.role == Role::Main && it.is_active() && it.holds_back())?;
+    (member.phase == Phase::Waiting && !facts.phase.is_halted()).then_some(&holder.name)
 }
 
 /// Processes keep those words that they had before there were containers.
@@ -104,11 +118,12 @@ fn follows_others(facts: &Facts<'_>, member: &Member) -> bool {
 fn terminated(exit: &Exit, said: &str) -> ContainerTerminated {
     let (exit_code, signal, reason) = match &exit.how {
         ExitKind::Code(0) => (0, 0, "Completed"),
+        ExitKind::Code(code) if exit.memory_kills > 0 => (*code, 0, OOM_KILLED),
         ExitKind::Code(code) => (*code, 0, "Error"),
         ExitKind::Signal { number, out_of_memory } => {
             let number = u32::try_from(*number).unwrap_or(0);
             let code = 128 + i32::try_from(number).unwrap_or(0);
-            (code, number, if *out_of_memory { "OutOfMemory" } else { "Signalled" })
+            (code, number, if *out_of_memory { OOM_KILLED } else { "Signalled" })
         }
         ExitKind::NotStarted { reason, .. } => (-1, 0, reason.as_str()),
         ExitKind::Lost { .. } => (-1, 0, "Lost"),
@@ -191,6 +206,19 @@ mod tests {
         assert_eq!(told(ExitKind::Code(1), 0), "exited with code 1");
         let itself = ExitKind::Signal { number: 9, out_of_memory: true };
         assert_eq!(told(itself, 1), "killed by the kernel: it reached its memory limit");
+    }
+
+    #[test]
+    fn a_container_that_fails_after_a_kill_at_its_memory_limit_is_oom_killed() {
+        for (how, memory_kills, reason) in [
+            (ExitKind::Signal { number: 9, out_of_memory: true }, 1, "OOMKilled"),
+            (ExitKind::Code(137), 1, "OOMKilled"),
+            (ExitKind::Code(137), 0, "Error"),
+            (ExitKind::Code(0), 1, "Completed"),
+        ] {
+            let exit = Exit { memory_kills, ..Exit::new(how, 1, 2) };
+            assert_eq!(terminated(&exit, "").reason, reason, "{exit:?}");
+        }
     }
 
     #[test]

@@ -193,7 +193,7 @@ fn what_the_server_owns_is_kept() {
 
 #[test]
 fn a_pod_is_ready_once_all_its_containers_are() {
-    let healthy = |ready| Health { is_ready: ready, has_started: true, problem: None };
+    let healthy = |ready| Health { is_ready: ready, has_started: true, ..Health::default() };
     let pod = |ready| {
         let web = Member { health: healthy(true), ..member("web", Role::Main, Phase::Running) };
         let db = Member { health: healthy(ready), ..member("db", Role::Main, Phase::Running) };
@@ -210,7 +210,7 @@ fn a_pod_is_ready_once_all_its_containers_are() {
 #[test]
 fn a_probe_that_never_succeeds_is_told_in_the_condition() {
     let problem = Some("GET /ready: it answers 503".to_owned());
-    let health = Health { is_ready: false, has_started: true, problem };
+    let health = Health { is_ready: false, has_started: true, is_in_hook: false, problem };
     let web = Member { health, ..member("web", Role::Main, Phase::Running) };
     let status = Here::of(Phase::Running, vec![web]).status();
     let (_, message) = condition(&status, "Ready");

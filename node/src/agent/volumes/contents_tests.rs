@@ -41,7 +41,7 @@ fn read(volume: &str) -> Result<Content, String> {
     let wanted = ServiceAccountTokenProjection { path: "jwt".to_owned(), ..Default::default() };
     let sources = Sources {
         pod: &pod,
-        node: Node { name: "node-1", address: "10.0.0.1" },
+        node: Node { name: "node-1", address: "10.0.0.1", allocatable: Default::default() },
         found: &found(),
         tokens: &[(wanted, "x.y.z".to_owned())],
         claims: &[("data".to_owned(), Uid::from("u1"))].into(),
