@@ -164,7 +164,7 @@ const READ: [&str; 3] = ["get", "list", "watch"];
 const WRITE: [&str; 4] = ["create", "update", "patch", "delete"];
 const REVOCATIONS: &str = "revocations";
 /// What people who run workloads work with.
-const WORKLOADS: [&str; 15] = [
+const WORKLOADS: [&str; 16] = [
     "pods",
     "configmaps",
     "serviceaccounts",
@@ -180,11 +180,13 @@ const WORKLOADS: [&str; 15] = [
     "persistentvolumeclaims",
     "ingresses",
     "horizontalpodautoscalers",
+    "poddisruptionbudgets",
 ];
 /// To run something in pods. Whoever does so must also hold what the pod was given.
 const INSIDE: [&str; 2] = ["pods/exec", "pods/attach"];
 /// What the roles lacked before apply version 8.
-const ADDED_FOR_TENANTS: &[&str] = &["secrets", "resourcequotas", "limitranges"];
+const ADDED_FOR_TENANTS: &[&str] =
+    &["secrets", "resourcequotas", "limitranges", "poddisruptionbudgets", "storageclasses"];
 /// Of these, what came with services.
 const SERVED: &[&str] = &[
     "statefulsets",
@@ -206,7 +208,7 @@ const SCALE: [&str; 3] = ["deployments/scale", "replicasets/scale", "statefulset
 /// The state of the control plane. No more than that: the path beside it gives the whole registry away in a file.
 const CLUSTER_STATUS: &str = "/cluster/status";
 /// What they look at besides.
-const AROUND: [&str; 7] = [
+const AROUND: [&str; 8] = [
     "pods/status",
     "events",
     "namespaces",
@@ -214,6 +216,7 @@ const AROUND: [&str; 7] = [
     "priorityclasses",
     "resourcequotas",
     "limitranges",
+    "storageclasses",
 ];
 
 fn roles() -> [Object; 6] {
@@ -470,6 +473,8 @@ mod tests {
         assert_eq!(verbs("secrets"), WRITE);
         assert_eq!(verbs("resourcequotas"), READ);
         assert_eq!(verbs("limitranges"), READ);
+        assert_eq!(verbs("storageclasses"), READ);
+        assert_eq!(verbs("poddisruptionbudgets"), [&READ[..], &WRITE].concat());
 
         for rule in &mut edit.rules {
             rule.resources.retain(|resource| !ADDED_FOR_TENANTS.contains(&&**resource));
