@@ -63,6 +63,8 @@ pub struct Joining {
     request: Vec<u8>,
     /// What this run has made, and takes away again when the cluster refuses.
     made: Vec<PathBuf>,
+    /// The directory is that of a server or node of the same cluster, whose CA bundle stays as it is.
+    is_shared: bool,
 }
 
 /// What the cluster answered, with what was known before.
@@ -80,9 +82,8 @@ pub struct Welcome<'a> {
 impl Joining {
     /// Makes key and certificate request in `directory`. Those of an attempt whose answer was lost are used again:
     /// with them the token lets the same server in.
-    pub fn begin(directory: &Path, name: &str) -> Result<Self, Error> {
-        check_free(&SERVER, directory)?;
-        Self::begin_as(SERVER, directory, name)
+    pub fn begin(directory: &Path, cluster_id: &str, name: &str) -> Result<Self, Error> {
+        Self::begin_first(SERVER, NODE, directory, cluster_id, name)
     }
 
     /// The same for a node. The folder may be that of this very node: then only its key and certificates are replaced, and it
@@ -91,8 +92,21 @@ impl Joining {
         if is_of_node(directory, cluster_id, name) {
             return Self::begin_as(NODE_AGAIN, directory, name);
         }
-        check_free(&NODE, directory)?;
-        Self::begin_as(NODE, directory, name)
+        Self::begin_first(NODE, SERVER, directory, cluster_id, name)
+    }
+
+    /// A server and a node of one cluster may share a directory.
+    fn begin_first(
+        shape: Shape,
+        other: Shape,
+        directory: &Path,
+        cluster_id: &str,
+        name: &str,
+    ) -> Result<Self, Error> {
+        let cluster = format!("boss://{cluster_id}/");
+        let is_shared = identities(&other, directory).iter().any(|uri| uri.starts_with(&cluster));
+        check_free(&shape, directory, is_shared)?;
+        Ok(Self { is_shared, ..Self::begin_as(shape, directory, name)? })
     }
 
     /// Whether the folder is that of a node that has joined before.
@@ -102,8 +116,13 @@ impl Joining {
     }
 
     fn begin_as(shape: Shape, directory: &Path, name: &str) -> Result<Self, Error> {
-        let mut joining =
-            Self { shape, directory: directory.to_owned(), request: Vec::new(), made: Vec::new() };
+        let mut joining = Self {
+            shape,
+            directory: directory.to_owned(),
+            request: Vec::new(),
+            made: Vec::new(),
+            is_shared: false,
+        };
         let key = directory.join(shape.key);
         let request = directory.join(shape.request);
         if key.exists() && request.exists() {
@@ -132,7 +151,7 @@ impl Joining {
             let keys = files::read_bounded(path, FILE_BYTES_MAX).map_err(Error::io(path))?;
             self.write(SEALING_KEYS, &keys, files::PRIVATE)?;
         }
-        self.write(AUTHORITY, authorities_pem(token).as_bytes(), files::PUBLIC)?;
+        self.write_authorities(&authorities_pem(token))?;
         self.write(self.shape.certificate, answer.certificate_pem.as_bytes(), files::PUBLIC)?;
         let mut token_keys = Vec::new();
         for (number, key) in (1..).zip(&answer.token_keys) {
@@ -167,7 +186,7 @@ impl Joining {
         answer: &JoinNodeResponse,
         labels: &BTreeMap<String, String>,
     ) -> Result<PathBuf, Error> {
-        self.write(AUTHORITY, answer.authorities_pem.as_bytes(), files::PUBLIC)?;
+        self.write_authorities(&answer.authorities_pem)?;
         if self.is_again() {
             return self.replace_certificate(&answer.certificate_pem);
         }
@@ -196,6 +215,13 @@ impl Joining {
             fs::remove_file(&used).map_err(Error::io(&used))?;
         }
         Ok(path(self.shape.config))
+    }
+
+    fn write_authorities(&mut self, pem: &str) -> Result<(), Error> {
+        if self.is_shared && self.directory.join(AUTHORITY).exists() {
+            return Ok(());
+        }
+        self.write(AUTHORITY, pem.as_bytes(), files::PUBLIC)
     }
 
     fn write_config(&mut self, text: &str) -> Result<PathBuf, Error> {
@@ -237,16 +263,20 @@ pub fn authorities_pem(token: &JoinTokenContents) -> String {
 
 /// Whether the folder is complete, and its certificate, good or not, is of this node of this cluster.
 fn is_of_node(directory: &Path, cluster_id: &str, name: &str) -> bool {
-    let uri = format!("boss://{cluster_id}/node/{name}");
-    let pem = fs::read_to_string(directory.join(NODE.certificate)).unwrap_or_default();
-    let der = pki::certificate_der(&pem).ok();
+    identities(&NODE, directory).contains(&format!("boss://{cluster_id}/node/{name}"))
+}
+
+/// The URIs in the certificate of the server or node in this directory; none unless it has a configuration.
+fn identities(shape: &Shape, directory: &Path) -> Vec<String> {
+    let pem = fs::read_to_string(directory.join(shape.certificate)).unwrap_or_default();
+    let der = pki::certificate_der(&pem).ok().filter(|_| directory.join(shape.config).exists());
     let certificate = der.and_then(|der| PeerCertificate::from_der(&der.into()).ok());
-    directory.join(NODE.config).exists() && certificate.is_some_and(|it| it.uris.contains(&uri))
+    certificate.map(|certificate| certificate.uris).unwrap_or_default()
 }
 
 /// Whether a server or node can be made in this folder: there is none, nor anything that one would overwrite, but perhaps what
 /// an attempt has left whose answer was lost.
-fn check_free(shape: &Shape, directory: &Path) -> Result<(), Error> {
+fn check_free(shape: &Shape, directory: &Path, is_shared: bool) -> Result<(), Error> {
     let in_use = |found: String| Err(Error::InUse { path: directory.to_owned(), found });
     for name in [shape.config, shape.state] {
         if directory.join(name).exists() {
@@ -255,6 +285,11 @@ fn check_free(shape: &Shape, directory: &Path) -> Result<(), Error> {
     }
     if directory.join(shape.request).exists() {
         return Ok(());
+    }
+    if is_shared {
+        let own = [shape.key, shape.certificate].map(|name| directory.join(name));
+        let found = own.iter().find(|path| path.exists());
+        return found.map_or(Ok(()), |path| in_use(path.display().to_string()));
     }
     let tls = directory.join("tls");
     let mut entries = match fs::read_dir(&tls) {

@@ -32,7 +32,7 @@ pub(super) async fn run(args: &args::Join, global: &Global) -> Result<Exit, Fail
         KeyRing::load(path).map_err(|problem| Failure::bad_input(WHAT, problem))?;
     }
     let client = client(&token, global)?;
-    let joining = Joining::begin(&args.dir, &server.name)?;
+    let joining = Joining::begin(&args.dir, &token.cluster_id, &server.name)?;
     let request = JoinRequest {
         token_id: token.token_id.clone(),
         secret: token.secret.clone(),

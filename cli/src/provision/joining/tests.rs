@@ -20,8 +20,11 @@ fn server() -> Server {
 fn finish(joining: Joining) -> PathBuf {
     let authority = CertificateAuthority::generate("test").unwrap();
     let ca = pki::certificate_der(authority.cert_pem()).unwrap();
-    let subject =
-        pki::Subject { lifetime: std::time::Duration::from_secs(60), ..pki::Subject::default() };
+    let subject = pki::Subject {
+        lifetime: std::time::Duration::from_secs(60),
+        uris: vec!["boss://c1/server/4".to_owned()],
+        ..pki::Subject::default()
+    };
     let certificate_pem = authority.sign(joining.certificate_request(), &subject).unwrap();
     let token = JoinTokenContents {
         cluster_id: "c1".to_owned(),
@@ -60,7 +63,7 @@ fn names(directory: &Path) -> Vec<String> {
 #[test]
 fn a_joined_server_has_a_complete_folder_with_a_key_for_its_owner_only() {
     let directory = tempfile::tempdir().unwrap();
-    let config = finish(Joining::begin(directory.path(), "new").unwrap());
+    let config = finish(Joining::begin(directory.path(), "c1", "new").unwrap());
     let tls = directory.path().join("tls");
     assert_eq!(names(&tls), ["ca.crt", "server.crt", "server.key", "token-2.pub", "token.pub"]);
     let mode = fs::metadata(tls.join("server.key")).unwrap().permissions().mode() & 0o777;
@@ -78,8 +81,8 @@ fn a_joined_server_has_a_complete_folder_with_a_key_for_its_owner_only() {
 #[test]
 fn an_attempt_without_an_answer_is_taken_up_with_the_same_request() {
     let directory = tempfile::tempdir().unwrap();
-    let first = Joining::begin(directory.path(), "new").unwrap();
-    let second = Joining::begin(directory.path(), "new").unwrap();
+    let first = Joining::begin(directory.path(), "c1", "new").unwrap();
+    let second = Joining::begin(directory.path(), "c1", "new").unwrap();
     assert_eq!(first.certificate_request(), second.certificate_request());
     // It was refused: what the earlier attempt may have been let in with stays.
     second.discard();
@@ -91,11 +94,11 @@ fn an_attempt_without_an_answer_is_taken_up_with_the_same_request() {
 fn a_refused_attempt_leaves_nothing_behind() {
     let directory = tempfile::tempdir().unwrap();
     let folder = directory.path().join("deep/er");
-    Joining::begin(&folder, "new").unwrap().discard();
+    Joining::begin(&folder, "c1", "new").unwrap().discard();
     assert_eq!(names(directory.path()), Vec::<String>::new());
     fs::create_dir_all(&folder).unwrap();
     fs::write(folder.join("mine"), "x").unwrap();
-    Joining::begin(&folder, "new").unwrap().discard();
+    Joining::begin(&folder, "c1", "new").unwrap().discard();
     assert_eq!(names(&folder), ["mine"]);
 }
 
@@ -106,9 +109,25 @@ fn a_folder_with_anything_of_a_server_is_refused_and_not_touched() {
         let path = directory.path().join(taken);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(&path, "mine").unwrap();
-        let refused = Joining::begin(directory.path(), "new").err().unwrap();
+        let refused = Joining::begin(directory.path(), "c1", "new").err().unwrap();
         assert!(matches!(&refused, Error::InUse { .. }), "{taken}: {refused}");
         assert_eq!(fs::read(&path).unwrap(), b"mine");
         assert_eq!(names(directory.path()).len(), 1);
     }
+}
+
+#[test]
+fn a_node_joins_beside_a_server_of_its_cluster_and_leaves_its_files_alone() {
+    let directory = tempfile::tempdir().unwrap();
+    finish(Joining::begin(directory.path(), "c1", "new").unwrap());
+    let authority = fs::read(directory.path().join(AUTHORITY)).unwrap();
+    let refused = Joining::begin_node(directory.path(), "other", "n1").err().unwrap();
+    assert!(matches!(&refused, Error::InUse { .. }), "{refused}");
+    Joining::begin_node(directory.path(), "c1", "n1").unwrap().discard();
+    let answer = JoinNodeResponse { name: "n1".to_owned(), ..JoinNodeResponse::default() };
+    let joining = Joining::begin_node(directory.path(), "c1", "n1").unwrap();
+    joining.finish_node(&answer, &BTreeMap::new()).unwrap();
+    assert_eq!(names(directory.path()), ["node.toml", "server.toml", "tls"]);
+    assert_eq!(fs::read(directory.path().join(AUTHORITY)).unwrap(), authority);
+    assert!(directory.path().join(SERVER.key).exists());
 }
