@@ -17,6 +17,7 @@ use boss_proto::{
 pub use self::{
     amounts::{Amounts, Used, is_halted},
     neighbours::{HOSTNAME_LABEL, LabelsOf, Neighbour, kept_apart, means, place_of, selects},
+    ports::common_port,
     rejected::Rejected,
     selectors::term_matches,
 };

@@ -15,7 +15,7 @@ use boss_proto::{
     v1::{Node, NodeImage, Pod, PodAffinityTerm, PodSpec},
 };
 use boss_raft::state::{
-    Record, View, annotations,
+    ApplyVersion, Record, View, annotations,
     feasible::{
         Used,
         claims::{Claim, bytes_of},
@@ -30,6 +30,8 @@ use super::{
 /// Nodes and what is taken of them.
 #[derive(Debug, Default)]
 pub struct Cluster {
+    /// By whose rules apply checks a binding.
+    version: ApplyVersion,
     nodes: BTreeMap<NodeName, Arc<Record>>,
     /// By node name, whether the node exists or not: a pod may be heard of before its node.
     usage: HashMap<NodeName, Usage>,
@@ -95,7 +97,7 @@ impl Cluster {
 
     /// The same without the pods.
     pub(super) fn without_pods(view: &View) -> Self {
-        let mut cluster = Self::default();
+        let mut cluster = Self { version: view.apply_version(), ..Self::default() };
         view.list(Kind::Node, None).for_each(|node| cluster.set_node(node.clone()));
         for claim in view.list(Kind::PersistentVolumeClaim, None) {
             cluster.set_claim(&claim.key, Some(claim.clone()));
@@ -320,10 +322,7 @@ impl Cluster {
         node: &NodeName,
         used: &'a Used,
     ) -> Cow<'a, Used> {
-        if self.reserved.is_empty() {
-            return Cow::Borrowed(used);
-        }
-        let mut sum = Cow::Borrowed(used);
+        let mut sum = used.at_version(self.version);
         for (key, reserved) in &self.reserved {
             let counts = *key != pod.key && priority_of(&reserved.pod) >= priority_of(pod);
             if let Some(spec) = spec_of(&reserved.pod).filter(|_| counts && reserved.node == *node)

@@ -60,6 +60,7 @@ fn check_fit(case: &Case<'_>, spec: &PodSpec, node: &Node, bind: &Bind) -> Refus
         return Err(infeasible(feasible::Rejected::Unschedulable.to_string()));
     }
     let used = case.registry.used_on(&NodeName::new(&*bind.node_name));
+    let used = used.at_version(case.registry.apply_version());
     let fitting = feasible::providers_for(spec, node, &used)
         .map_err(|rejected| infeasible(feasible::explain(&rejected)))?;
     let chosen =

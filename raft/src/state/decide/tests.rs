@@ -1,6 +1,7 @@
 //! Every rule by an example: a small cluster, one operation, what became of it.
 
 mod given;
+mod host_ports;
 mod immutable;
 mod qos;
 mod restart;

@@ -1,7 +1,8 @@
 //! Replacing an object's wanted part, or its status alone.
 
 use boss_proto::{
-    intent::SandboxClass,
+    ids::NodeName,
+    intent::{PodPhase, SandboxClass},
     key::Key,
     kind::Kind,
     raft::v1::{Update, UpdateStatus},
@@ -15,6 +16,7 @@ use crate::state::{
     outcome::Outcome,
     record::Record,
     version::IMMUTABLE_CONFIG_MAPS,
+    version::STOP_FREES_PORTS,
 };
 
 /// Agents of nodes.
@@ -133,6 +135,9 @@ fn check_room(case: &Case<'_>, stored: &Record, object: &v1::Object) -> Refused<
     };
     let provider =
         stored.metadata().annotations.get(annotations::PROVIDER).map_or("", String::as_str);
+    if case.registry.apply_version() >= STOP_FREES_PORTS {
+        check_ports(case, stored, spec, &name)?;
+    }
     let mut used = case.registry.used_on(&name);
     used.release(pod, provider);
     feasible::has_room(spec, node, &used, provider).map_err(|rejected| {
@@ -141,6 +146,22 @@ fn check_room(case: &Case<'_>, stored: &Record, object: &v1::Object) -> Refused<
         let hint = "stop or delete other pods there, or delete this one and create it anew";
         invalid("spec.runState", &problem, hint)
     })
+}
+
+/// Pods of other namespaces are not named: the caller may not be allowed to see them.
+fn check_ports(case: &Case<'_>, stored: &Record, spec: &PodSpec, node: &NodeName) -> Refused<()> {
+    let taken = case.registry.pods_on_node(node).find_map(|other| {
+        let pod = other.pod().filter(|pod| !is_halted(pod) && !PodPhase::of(pod).is_terminal())?;
+        Some((feasible::common_port(spec, pod.spec.as_ref()?)?, &other.key))
+    });
+    let Some((port, key)) = taken else { return Ok(()) };
+    let holder = match key.namespace == stored.key.namespace {
+        true => format!("pod {}", key.name),
+        false => "a pod of another namespace".to_owned(),
+    };
+    let problem =
+        format!("cannot be Running now: port {port} of node {node} is in use by {holder}");
+    Err(invalid("spec.runState", &problem, "stop that pod, or delete this one and create it anew"))
 }
 
 fn check_finalizers(stored: &Record, object: &v1::Object) -> Refused<()> {

@@ -1,6 +1,6 @@
 //! Resources as whole numbers: what a pod asks for, what a node has, what is taken.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use boss_proto::{
     intent::PodPhase,
@@ -9,6 +9,7 @@ use boss_proto::{
 };
 
 use super::{Rejected, ports::Ports};
+use crate::state::version::{ApplyVersion, STOP_FREES_PORTS};
 
 /// Resources as plain numbers, for sums over many pods.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -122,6 +123,8 @@ pub struct Used {
     pub sandboxes: BTreeMap<String, u32>,
     /// Ports of the node that lead to them.
     pub ports: Ports,
+    /// Those that stopped pods ask for.
+    pub stopped_ports: Ports,
 }
 
 impl Used {
@@ -131,8 +134,7 @@ impl Used {
             (true, Some(spec)) => {
                 let files = Amounts::requested(spec).of_files();
                 self.amounts = self.amounts.zip(files, u64::wrapping_add);
-                // It comes back to this node, and needs them then.
-                self.ports.add(spec);
+                self.stopped_ports.add(spec);
             }
             (false, Some(spec)) => self.add(spec, provider),
             (_, None) => {}
@@ -145,11 +147,21 @@ impl Used {
             (true, Some(spec)) => {
                 let files = Amounts::requested(spec).of_files();
                 self.amounts = self.amounts.zip(files, u64::wrapping_sub);
-                self.ports.remove(spec);
+                self.stopped_ports.remove(spec);
             }
             (false, Some(spec)) => self.remove(spec, provider),
             (_, None) => {}
         }
+    }
+
+    /// The same by the rules of this version: before version 8, stopped pods keep their host ports.
+    #[must_use]
+    pub fn at_version(&self, version: ApplyVersion) -> Cow<'_, Self> {
+        let mut used = Cow::Borrowed(self);
+        if version < STOP_FREES_PORTS && self.stopped_ports != Ports::default() {
+            used.to_mut().ports.include(&self.stopped_ports);
+        }
+        used
     }
 
     /// Files that stay whether a pod uses them or not.

@@ -54,6 +54,12 @@ impl Ports {
         }
     }
 
+    pub(super) fn include(&mut self, other: &Self) {
+        for (port, count) in &other.0 {
+            *self.0.entry(port.clone()).or_default() += count;
+        }
+    }
+
     pub(super) fn check(&self, pod: &PodSpec, rejected: &mut Vec<Rejected>) {
         if self.0.is_empty() {
             return;
@@ -62,6 +68,13 @@ impl Ports {
             rejected.push(Rejected::Port { number: port.number, protocol: port.protocol });
         }
     }
+}
+
+/// The first host port that both pods ask for, like `80/TCP`.
+#[must_use]
+pub fn common_port(one: &PodSpec, other: &PodSpec) -> Option<String> {
+    let port = of(one).find(|port| of(other).any(|taken| taken.meets(port)))?;
+    Some(format!("{}/{}", port.number, port.protocol))
 }
 
 fn of(pod: &PodSpec) -> impl Iterator<Item = Port> {

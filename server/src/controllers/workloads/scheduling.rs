@@ -16,7 +16,7 @@ use boss_proto::{
     v1::Pod,
 };
 use boss_raft::{
-    WatchError, Watcher,
+    ApplyVersion, WatchError, Watcher,
     state::{Event, EventKind, Outcome, Record, Rejection, annotations},
 };
 
@@ -54,6 +54,8 @@ pub(crate) struct Scheduling {
 
 /// The cursors that keep the board.
 struct Watching {
+    /// That of the registry when the board was read.
+    version: ApplyVersion,
     nodes: Watcher,
     pods: Watcher,
     claims: Watcher,
@@ -77,6 +79,10 @@ impl Scheduling {
 
     /// Takes in what has happened; begins with a fresh look when nothing is known.
     fn catch_up(&mut self) {
+        let version = self.leader.view().apply_version();
+        if self.watching.as_ref().is_some_and(|watching| watching.version != version) {
+            self.start_afresh();
+        }
         let watching =
             self.watching.get_or_insert_with(|| Watching::begin(&self.leader, &self.placing));
         let arrived = std::mem::take(&mut watching.arrived);
@@ -158,6 +164,7 @@ impl Watching {
             binder.operation(Write::bind(binding(pod, placement)))
         });
         Self {
+            version: view.apply_version(),
             nodes: leader.watch(Kind::Node, view.revision()),
             pods: leader.watch(Kind::Pod, view.revision()),
             claims: leader.watch(Kind::PersistentVolumeClaim, view.revision()),

@@ -1,0 +1,61 @@
+//! Who has a host port while its pod is stopped, by the older and the newer rules.
+
+use boss_proto::features::Feature;
+
+use super::*;
+use crate::state::ApplyVersion;
+
+/// A cluster in which the stopped pod `old` has asked for port 80 of the only node.
+fn with_stopped_pod(version: ApplyVersion) -> (Cluster, Record) {
+    let mut cluster = Cluster::of_version(version, Limits::default());
+    let mut node = v1::Node::try_from_object(node("n1")).unwrap();
+    let capabilities = node.status.as_mut().unwrap().runtime_capabilities.as_mut().unwrap();
+    capabilities.providers[0].features.push(Feature::HostPorts.to_string());
+    cluster.must(servers(), update_status(node.into_object()));
+    cluster.must(admin(), create(publishing("default", "old")));
+    let old = cluster.must(servers(), bind("old", "n1"));
+    cluster.must(admin(), set_run_state(&old, "Stopped"));
+    (cluster, old)
+}
+
+fn publishing(namespace: &str, name: &str) -> v1::Object {
+    let mut pod = v1::Pod::try_from_object(pod(name)).unwrap();
+    pod.metadata = meta(namespace, name);
+    let port = v1::ContainerPort { container_port: 80, host_port: 80, ..Default::default() };
+    pod.spec.as_mut().unwrap().containers =
+        vec![v1::Container { ports: vec![port], ..Default::default() }];
+    pod.into_object()
+}
+
+fn set_run_state(pod: &Record, state: &str) -> Action {
+    update(edited(pod, |pod| pod.spec.as_mut().unwrap().run_state = state.to_owned()))
+}
+
+#[test]
+fn a_stopped_pod_kept_its_host_port_by_the_older_rules() {
+    let (mut cluster, old) = with_stopped_pod(ApplyVersion::WITH_SERVICES);
+    cluster.must(admin(), create(publishing("default", "new")));
+    let refused = rejection(cluster.act(servers(), bind("new", "n1"))).to_string();
+    assert!(refused.contains("port 80/TCP"), "{refused}");
+    cluster.must(admin(), set_run_state(&old, "Running"));
+}
+
+#[test]
+fn a_stopped_pod_gives_up_its_host_port_and_learns_who_has_it_in_its_namespace() {
+    for (space, holder) in [("default", "pod new"), ("other", "a pod of another namespace")] {
+        let (mut cluster, old) = with_stopped_pod(ApplyVersion::NEWEST);
+        cluster.must(admin(), create(namespace("other")));
+        let new = cluster.must(admin(), create(publishing(space, "new")));
+        let Action::Bind(mut binding) = bind("new", "n1") else { panic!("it is a binding") };
+        binding.pod = Some(new.key.to_proto());
+        binding.pod_uid.clone_from(&new.metadata().uid);
+        let new = cluster.must(servers(), Action::Bind(binding));
+        let refused = rejection(cluster.act(admin(), set_run_state(&old, "Running"))).to_string();
+        assert!(
+            refused.contains(&format!("port 80/TCP of node n1 is in use by {holder}")),
+            "{refused}"
+        );
+        cluster.must(admin(), set_run_state(&new, "Stopped"));
+        cluster.must(admin(), set_run_state(&old, "Running"));
+    }
+}
