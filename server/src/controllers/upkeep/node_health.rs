@@ -1,12 +1,13 @@
-//! Writes each node's Ready condition from what the leader heard of it; only when it changes.
+//! Writes each node's Ready condition from what the leader heard of it, and what its agent says of its network; only when it changes.
 
 use std::{collections::HashSet, sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
 use boss_proto::{
     ids::NodeName,
+    intent::Reason,
     kind::Kind,
-    v1::{Node, ObjectReference},
+    v1::{Condition, Node, ObjectReference},
 };
 use boss_raft::state::Record;
 
@@ -95,12 +96,12 @@ const LOST: Said<'static> = Said {
 };
 
 /// What is to be written about a node, if anything.
-fn judge(record: &Record, verdict: Verdict, now_ms: u64) -> Option<(Said<'static>, Node)> {
+fn judge(record: &Record, verdict: Verdict, now_ms: u64) -> Option<(Said<'_>, Node)> {
     let stored = record.node()?;
-    let before = stored.status.iter().flat_map(|status| &status.conditions);
+    let mut before = stored.status.iter().flat_map(|status| &status.conditions);
     let known = before.clone().any(|condition| condition.r#type == READY.r#type);
     let said = match verdict {
-        Verdict::Alive { .. } => READY,
+        Verdict::Alive { .. } => before.find_map(without_network).unwrap_or(READY),
         // A node that has only registered has not missed anything yet: it becomes ready with its first heartbeat.
         Verdict::Lost if known => LOST,
         Verdict::Lost | Verdict::Undecided { .. } => return None,
@@ -110,12 +111,18 @@ fn judge(record: &Record, verdict: Verdict, now_ms: u64) -> Option<(Said<'static
     conditions::set(conditions, said, record.metadata().generation, now_ms).then_some((said, node))
 }
 
+/// Such a node gets no new pods. Those that it has stay: it is not lost.
+fn without_network(condition: &Condition) -> Option<Said<'_>> {
+    let reason = Reason::NetworkUnavailable.as_str();
+    let said = Said { r#type: READY.r#type, status: "False", reason, message: &condition.message };
+    (condition.r#type == reason && condition.status == "True").then_some(said)
+}
+
 fn note(record: &Record, said: Said<'_>) -> Note {
-    let (reason, tone) =
-        if said == READY { ("NodeReady", Tone::Normal) } else { ("NodeLost", Tone::Warning) };
-    let message = match tone {
-        Tone::Normal => said.message.to_owned(),
-        Tone::Warning => format!("{} of {} s", said.message, LEASE.as_secs()),
+    let (reason, tone, message) = match said.status {
+        "True" => ("NodeReady", Tone::Normal, said.message.to_owned()),
+        "False" => ("NodeNotReady", Tone::Warning, said.message.to_owned()),
+        _ => ("NodeLost", Tone::Warning, format!("{} of {} s", said.message, LEASE.as_secs())),
     };
     Note { about: reference(record), source: NodeHealth::NAME, reason, message, tone }
 }
@@ -134,7 +141,7 @@ pub(crate) fn reference(record: &Record) -> ObjectReference {
 mod tests {
     use boss_proto::{
         object::Resource,
-        v1::{Condition, NodeStatus, ObjectMeta},
+        v1::{NodeStatus, ObjectMeta},
     };
 
     use super::*;
@@ -157,6 +164,26 @@ mod tests {
     }
 
     #[test]
+    fn a_node_whose_network_is_unavailable_is_not_ready_and_says_why() {
+        let alive = Verdict::Alive { until: Duration::from_secs(1) };
+        let with = |ready: &str, unavailable: &str| {
+            let mut node = node(ready).node().cloned().unwrap();
+            node.status.as_mut().unwrap().conditions.push(Condition {
+                r#type: "NetworkUnavailable".into(),
+                status: unavailable.into(),
+                message: "nft is missing".into(),
+                ..Default::default()
+            });
+            Record::new(node.into_object()).unwrap()
+        };
+        let record = with("True", "True");
+        let (said, _) = judge(&record, alive, 5).unwrap();
+        assert_eq!((said.status, said.message), ("False", "nft is missing"));
+        assert_eq!(judge(&record, Verdict::Lost, 5).unwrap().0, LOST);
+        assert_eq!(judge(&with("False", "False"), alive, 5).unwrap().0, READY);
+    }
+
+    #[test]
     fn ready_is_written_only_when_it_changes() {
         let soon = Duration::from_secs(1);
         let alive = Verdict::Alive { until: soon };
@@ -172,7 +199,8 @@ mod tests {
             ("True", Verdict::Lost, Some("Unknown")),
             ("Unknown", Verdict::Lost, None),
         ] {
-            let got = judge(&node(before), verdict, 5);
+            let record = node(before);
+            let got = judge(&record, verdict, 5);
             assert_eq!(
                 got.as_ref().map(|(said, _)| said.status),
                 written,
