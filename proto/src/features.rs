@@ -235,6 +235,8 @@ fn of_pod(spec: &PodSpec, found: &mut Found) {
         topology_spread_constraints: _,
         priority: _,
         preemption_policy: _,
+        // Every pod from a Kubernetes manifest has it: a feature would keep them all from older agents.
+        enable_service_links: _,
     } = spec;
     let limits_egress = network.as_ref().is_some_and(|network| !network.egress.is_empty());
     let leaves_later = tolerations.iter().any(|toleration| toleration.toleration_seconds.is_some());

@@ -232,6 +232,7 @@ impl Case<'_> {
             defaults::kubernetes::fill(None, &mut object);
         }
         self.fill_priority(&mut object, &mut report);
+        self.fill_service_links(&mut object);
         self.check_class(None, &object, &mut report);
         self.check_spares_certificates(&object)?;
         self.fill_revocation(&mut object, None);

@@ -41,7 +41,6 @@ const FATES: &[(&str, Fate, &[&str])] = &[
         "PodSpec",
         Fate::Ignored,
         &[
-            "enableServiceLinks",
             "evictionResponders",
             "os",
             "overhead",

@@ -145,6 +145,10 @@ fn asks_the_same(stored: &PodSpec, spec: &PodSpec) -> bool {
 pub(super) fn check_change(stored: &Pod, new: &mut Pod, report: &mut Report) {
     let (Some(stored), Some(new)) = (&stored.spec, &mut new.spec) else { return };
     keep_priority(stored, new, report);
+    // Manifests leave the default out, and earlier releases dropped what they say.
+    if new.enable_service_links.is_none() || stored.enable_service_links.is_none() {
+        new.enable_service_links = stored.enable_service_links;
+    }
     if new.node_name.is_empty() {
         // Manifests do not say where the pod was placed.
         new.node_name.clone_from(&stored.node_name);

@@ -62,7 +62,7 @@ impl Controller for PodAddresses {
 fn gifts(view: &View) -> Vec<Write> {
     let nodes: Vec<_> =
         view.list(Kind::Node, None).filter_map(|record| Some((record, record.node()?))).collect();
-    let mut given: Vec<Prefix> = nodes.iter().flat_map(|(_, node)| of_spec(node)).collect();
+    let mut given: Vec<Prefix> = nodes.iter().flat_map(|(_, node)| pod_cidrs(node)).collect();
     let mut writes = Vec::new();
     for (record, node) in nodes.iter().filter(|(record, _)| !record.is_terminating()) {
         let Some(next) = next(node, &given) else { continue };
@@ -76,7 +76,7 @@ fn gifts(view: &View) -> Vec<Write> {
 
 /// Other addresses for this node; `None` when it keeps what it has.
 fn next(node: &Node, given: &[Prefix]) -> Option<Prefix> {
-    let own = of_spec(node);
+    let own = pod_cidrs(node);
     let is_free = |prefix: &Prefix| !given.iter().any(|other| other.meets(*prefix));
     // Its pods had addresses before it was given any, or its machine cannot have those that it was given. What lies outside of
     // the pool is for administrators to say, and so is more than other nodes get: an agent could have others send it what is
@@ -91,7 +91,8 @@ fn next(node: &Node, given: &[Prefix]) -> Option<Prefix> {
     }
 }
 
-fn of_spec(node: &Node) -> Vec<Prefix> {
+/// The ranges that the node was given.
+pub(crate) fn pod_cidrs(node: &Node) -> Vec<Prefix> {
     let texts = node.spec.iter().flat_map(|spec| &spec.pod_cidrs);
     texts.filter_map(|text| text.parse().ok()).collect()
 }

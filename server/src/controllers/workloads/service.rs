@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use boss_proto::{
-    intent::PodPhase,
+    intent::{NetworkMode, PodPhase},
     key::Key,
     kind::Kind,
     object::Resource,
+    prefix::{PODS, Prefix},
     selector::{self, Selector},
     v1::{
         ContainerPort, Endpoint, LabelSelector, Pod, PodSpec, Service, ServicePort, ServiceSpec,
@@ -22,7 +23,10 @@ use super::{
     pods::{is_active, is_ready},
     reconciler::Workload,
 };
-use crate::controllers::conditions::{self, Said};
+use crate::controllers::{
+    conditions::{self, Said},
+    upkeep::pod_addresses::pod_cidrs,
+};
 
 /// Of all endpoints together: the service itself must fit beside them. Connections go to as many pods as that leaves, which are
 /// some six hundred.
@@ -36,7 +40,7 @@ pub(crate) struct Services;
 impl Workload for Services {
     const NAME: &'static str = "services";
     const KIND: Kind = Kind::Service;
-    const OWNS: &'static [Kind] = &[Kind::Pod];
+    const OWNS: &'static [Kind] = &[Kind::Pod, Kind::Node];
 
     fn plan(seen: Seen<'_>) -> Plan {
         let mut plan = Plan::default();
@@ -44,7 +48,7 @@ impl Workload for Services {
         let Some(spec) = &service.spec else { return plan };
         let mut status = service.status.clone().unwrap_or_default();
         let pods = selected(seen.view, &seen.record.key.namespace, spec);
-        status.endpoints = endpoints(&seen.record.key.name, spec, &pods);
+        status.endpoints = endpoints(seen, spec, &pods);
         tell(seen, spec, &pods, &mut status);
         if service.status.as_ref() != Some(&status) {
             let changed = Service { status: Some(status), ..service.clone() };
@@ -55,6 +59,13 @@ impl Workload for Services {
 
     /// A pod concerns those services that find it by the labels that it has, or had.
     fn concerned(view: &View, event: &Event) -> Option<Vec<Key>> {
+        if event.record.kind() == Kind::Node {
+            let cidrs = |record: &Record| record.node().map(pod_cidrs);
+            let is_same = event.kind == EventKind::Modified
+                && event.previous.as_deref().and_then(cidrs) == cidrs(&event.record);
+            // Otherwise all of them.
+            return is_same.then(Vec::new);
+        }
         let now = (event.kind != EventKind::Deleted).then_some(&*event.record);
         let before = event.previous.as_deref();
         if now.map(face) == before.map(face) {
@@ -108,13 +119,30 @@ fn selected<'v>(view: &'v View, namespace: &str, spec: &ServiceSpec) -> Vec<&'v 
     found.filter(|record| serves(record) && record.matches(&selector)).collect()
 }
 
-fn endpoints(name: &str, spec: &ServiceSpec, pods: &[&Arc<Record>]) -> Vec<Endpoint> {
+/// Whether connections to the address that a pod reports would reach another one, or none: its node has been given another range.
+/// Addresses outside the cluster's pool are those of machines, or from a node's own configuration.
+fn is_foreign(view: &View, pod: &Pod) -> bool {
+    let address = pod.status.as_ref().and_then(|status| status.pod_ip.parse().ok());
+    let (Some(address), Some(spec)) = (address, &pod.spec) else { return false };
+    let has = |cidrs: &[Prefix]| cidrs.iter().any(|cidr| cidr.contains(address));
+    let node = view.get(&Key::cluster(Kind::Node, &*spec.node_name));
+    let own = node.and_then(|record| record.node()).map(pod_cidrs).unwrap_or_default();
+    let is_of_host = spec.network.as_ref().is_some_and(|it| it.mode == NetworkMode::Host.as_str());
+    if has(&own) {
+        return false;
+    }
+    let mut nodes = view.list(Kind::Node, None).filter_map(|record| record.node());
+    (!is_of_host && !own.is_empty() && PODS.contains(address))
+        || nodes.any(|it| has(&pod_cidrs(it)))
+}
+
+fn endpoints(seen: Seen<'_>, spec: &ServiceSpec, pods: &[&Arc<Record>]) -> Vec<Endpoint> {
     let all = pods.iter().filter_map(|record| {
         let pod = record.pod()?;
-        let ready = is_ready(pod);
         let ip = &pod.status.as_ref()?.pod_ip;
-        let is_found = !ip.is_empty() && (ready || spec.publish_not_ready_addresses);
-        is_found.then(|| endpoint(name, spec, pod, ip, ready))
+        let is_wanted = is_ready(pod) || spec.publish_not_ready_addresses;
+        let is_found = is_wanted && !ip.is_empty() && !is_foreign(seen.view, pod);
+        is_found.then(|| endpoint(&seen.record.key.name, spec, pod, ip))
     });
     let mut bytes = 0;
     all.take_while(|endpoint| {
@@ -124,7 +152,7 @@ fn endpoints(name: &str, spec: &ServiceSpec, pods: &[&Arc<Record>]) -> Vec<Endpo
     .collect()
 }
 
-fn endpoint(name: &str, spec: &ServiceSpec, pod: &Pod, ip: &str, ready: bool) -> Endpoint {
+fn endpoint(name: &str, spec: &ServiceSpec, pod: &Pod, ip: &str) -> Endpoint {
     let of_pod = pod.spec.clone().unwrap_or_default();
     Endpoint {
         ip: ip.to_owned(),
@@ -132,7 +160,7 @@ fn endpoint(name: &str, spec: &ServiceSpec, pod: &Pod, ip: &str, ready: bool) ->
         hostname: if of_pod.subdomain == name { of_pod.hostname.clone() } else { String::new() },
         ports: spec.ports.iter().map(|port| target(port, &of_pod)).collect(),
         node_name: of_pod.node_name,
-        ready,
+        ready: true,
     }
 }
 
@@ -159,7 +187,7 @@ fn tell(seen: Seen<'_>, spec: &ServiceSpec, pods: &[&Arc<Record>], status: &mut 
         status.conditions.retain(|condition| condition.r#type != READY);
         return;
     }
-    let (reason, message) = match obstacle(spec, pods, &status.endpoints) {
+    let (reason, message) = match obstacle(seen.view, spec, pods, &status.endpoints) {
         None => ("Answers", String::new()),
         Some(obstacle) => obstacle,
     };
@@ -169,6 +197,7 @@ fn tell(seen: Seen<'_>, spec: &ServiceSpec, pods: &[&Arc<Record>], status: &mut 
 }
 
 fn obstacle(
+    view: &View,
     spec: &ServiceSpec,
     pods: &[&Arc<Record>],
     endpoints: &[Endpoint],
@@ -178,7 +207,15 @@ fn obstacle(
     if pods.is_empty() {
         return Some(("NoPods", format!("no pod of this namespace has the labels {labels}")));
     }
-    if !endpoints.iter().any(|endpoint| endpoint.ready) {
+    if endpoints.is_empty() {
+        if let Some(record) = pods.iter().find(|it| it.pod().is_some_and(|it| is_foreign(view, it)))
+        {
+            let name = &record.key.name;
+            let message = format!(
+                "the address of pod {name} is outside spec.podCIDRs of its node: see bossctl describe node"
+            );
+            return Some(("ForeignAddress", message));
+        }
         let has_no_network = |record: &&&Arc<Record>| {
             let pod = record.pod();
             pod.is_some_and(|pod| {
