@@ -20,6 +20,7 @@ mod leaving;
 pub mod log_stream;
 mod member;
 mod messages;
+mod node_address;
 mod objects;
 mod order;
 mod pod;
@@ -170,7 +171,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
         tasks: tasks.clone(),
     };
     renewal.start();
-    let address = servers::own_address(&client, &tasks).await;
+    let address = node_address::follow(start.config.network.node_ip, &client, &tasks).await;
     let settings = sandbox_settings(&start)?;
     let images = open_images(&start, &tasks).await?;
     images.preload().await;
@@ -204,7 +205,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
         clock: Arc::clone(&start.clock),
         tasks: tasks.clone(),
     });
-    let host_ip = address.as_ref().map(ToString::to_string).unwrap_or_default();
+    let host_ip = address.borrow().as_ref().map(ToString::to_string).unwrap_or_default();
     let volumes = Volumes::new(start.config.state_dir.join(VOLUMES), start.state.id());
     let allocatable =
         Amounts::try_from(&host::capacity(&start.config.state_dir, &room)).unwrap_or_default();
@@ -252,7 +253,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     networks.resume().await.map_err(Error::Networks)?;
     server_guard::start(&client, servers, &networks, &tasks);
     surroundings::start(&client, &networks, &tasks);
-    engine.tell_refusals(networks.watch_refusals());
+    engine.follow_network(networks.watch_refusals(), address.clone());
 
     let registration = Registration {
         client: client.clone(),

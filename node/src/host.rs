@@ -2,7 +2,7 @@
 
 use std::{
     fs,
-    net::{IpAddr, ToSocketAddrs, UdpSocket},
+    net::{IpAddr, SocketAddr, ToSocketAddrs, UdpSocket},
     path::Path,
 };
 
@@ -63,6 +63,31 @@ pub fn address_towards<'a>(servers: impl IntoIterator<Item = &'a str>) -> Option
     })
 }
 
+/// The address at which other nodes reach this one: that from which it reaches `servers`. Beside a server, whose name often means a
+/// loopback address there, it is that of the default route's link. Blocks while names are resolved.
+#[must_use]
+pub fn node_address(servers: &[&str]) -> Option<IpAddr> {
+    let towards = servers.iter().filter_map(|server| Some((*server, address_towards([*server])?)));
+    choose_address(towards, || crate::network::uplink_address().map(IpAddr::from))
+}
+
+fn choose_address<'a>(
+    towards: impl Iterator<Item = (&'a str, IpAddr)>,
+    of_uplink: impl FnOnce() -> Option<IpAddr>,
+) -> Option<IpAddr> {
+    let mut loopback = None;
+    let mut is_local_cluster = true;
+    for (server, address) in towards {
+        if !address.is_loopback() {
+            return Some(address);
+        }
+        loopback = loopback.or(Some(address));
+        is_local_cluster &=
+            server.starts_with("localhost:") || server.parse::<SocketAddr>().is_ok();
+    }
+    if is_local_cluster { loopback } else { of_uplink().or(loopback) }
+}
+
 fn operating_system(os_release: &str) -> String {
     let name = os_release.lines().find_map(|line| line.strip_prefix("PRETTY_NAME="));
     name.map_or_else(|| "Linux".to_owned(), |name| name.trim_matches('"').to_owned())
@@ -100,6 +125,18 @@ mod tests {
         assert_eq!(meminfo_bytes(meminfo, "MemTotal:"), Some(16_384));
         assert_eq!(meminfo_bytes("", "MemTotal:"), None);
         assert_eq!(operating_system("NAME=x\nPRETTY_NAME=\"Debian 12\"\n"), "Debian 12");
+    }
+
+    #[test]
+    fn only_a_cluster_on_loopback_addresses_has_nodes_with_one() {
+        let [local, near, uplink] =
+            ["127.0.0.1", "192.0.2.1", "192.0.2.9"].map(|it| it.parse::<IpAddr>().unwrap());
+        let chosen =
+            |towards: &[(&str, IpAddr)]| choose_address(towards.iter().copied(), || Some(uplink));
+        assert_eq!(chosen(&[("own:7400", local), ("other:7400", near)]), Some(near));
+        assert_eq!(chosen(&[("127.0.0.1:7400", local), ("own:7400", local)]), Some(uplink));
+        assert_eq!(chosen(&[("127.0.0.1:7400", local), ("localhost:7410", local)]), Some(local));
+        assert_eq!(chosen(&[]), None);
     }
 
     #[test]

@@ -7,20 +7,31 @@
 mod addresses;
 mod conntrack;
 pub mod directory;
+mod enforcement;
+mod firewall;
+mod health;
 mod host;
 mod hosts;
 mod loopback;
 pub mod names;
 mod netlink;
+mod nftables;
 mod overlay;
 mod peers;
+mod pod_cidr;
 mod pool;
+mod raw_netlink;
+mod reconciler;
 mod refusals;
+pub(crate) mod resolv_conf;
 mod rules;
+mod service_links;
 mod services;
 mod shared;
+mod snapshot;
 mod space;
 mod upkeep;
+mod upstream;
 mod wish;
 
 use std::{
@@ -44,6 +55,8 @@ use pool::Pool;
 use shared::{Held, Shared};
 
 pub use addresses::{Addresses, Range};
+pub use health::{Problem, Problems, write_conditions};
+pub use host::{MTUS, uplink_address};
 pub use peers::Peers;
 pub use upkeep::Warning;
 pub use wish::{Policy, Wish};
@@ -61,11 +74,15 @@ pub struct Options {
     pub nat: bool,
     /// Their addresses; chosen by the agent when absent.
     pub range: Option<Range>,
+    /// The MTU of their links; that of the host's default route when absent.
+    pub mtu: Option<u32>,
+    /// The address at which other nodes reach this one; found by the agent when absent.
+    pub node_ip: Option<IpAddr>,
 }
 
 impl Default for Options {
     fn default() -> Self {
-        Self { nat: true, range: None }
+        Self { nat: true, range: None, mtu: None, node_ip: None }
     }
 }
 
@@ -152,6 +169,7 @@ impl Networks {
 
     /// The network of a pod: the one that it has, else the next that is ready, made as the pod wishes.
     pub async fn claim(&self, uid: &Uid, wish: Wish) -> io::Result<Network> {
+        self.0.lock().check_available()?;
         let held = self.0.lock().held.get(uid).cloned();
         let found = self.0.find(uid).filter(|found| space::is_there(&found.namespace));
         if let (Some(held), Some(network)) = (held, found) {
@@ -165,50 +183,51 @@ impl Networks {
             Some(pool) => pool,
             none => none.insert(Pool::start(&self.0)?),
         };
-        let number = pool.take().await?;
+        let made = pool.take(&self.0).await?;
         let (group, is_new) = self.0.group_of(&wish.policy);
         let needs_rules = is_new || !wish.ports.is_empty();
         let names = hosts::Hosts::of(&wish.policy).map(|hosts| hosts.names()).unwrap_or_default();
-        let held = Held { number, group, wish };
-        self.0.keep(uid, held.clone())?;
-        let gone = || io::Error::other("the networks were taken away meanwhile");
-        let network = self.0.find(uid).ok_or_else(gone)?;
-        let named = (!names.is_empty()).then_some(network.addresses);
-        if needs_rules || named.is_some() {
-            let enforced = self.change(move |shared| {
-                shared.enforce()?;
-                named.map_or(Ok(()), |pod| hosts::forget(&shared.name(), pod))
-            });
-            if let Err(error) = enforced.await {
-                if is_new {
-                    self.0.lock().policies.remove(&group);
-                }
-                self.release(uid);
-                return Err(error);
+        let held = Held { number: made.number, group, wish };
+        let give = async {
+            self.0.keep(uid, &held, made)?;
+            let gone = || io::Error::other("the networks were taken away meanwhile");
+            let network = self.0.find(uid).ok_or_else(gone)?;
+            let named = (!names.is_empty()).then_some(network.addresses);
+            if needs_rules || named.is_some() {
+                let enforced = self.change(move |shared| {
+                    shared.enforce()?;
+                    named.map_or(Ok(()), |pod| hosts::forget(&shared.name(), pod))
+                });
+                enforced.await?;
             }
-        }
+            Ok::<_, io::Error>(network)
+        };
+        let network = give.await.inspect_err(|_| {
+            if is_new {
+                self.0.lock().policies.remove(&group);
+            }
+            self.release(uid);
+        })?;
         self.0.admit(&held)?;
         self.0.lock().unchecked.extend(names.into_iter().map(|name| (uid.clone(), name)));
         Ok(network)
     }
 
-    /// The addresses of a pod that has a network.
+    /// The addresses of a pod that runs in a network of its own.
     #[must_use]
     pub fn addresses(&self, uid: &Uid) -> Option<Addresses> {
-        self.0.find(uid).map(|network| network.addresses)
+        let is_used = !self.0.lock().held.get(uid)?.wish.only_for_dns;
+        self.0.find(uid).filter(|_| is_used).map(|network| network.addresses)
     }
 
     /// The pod needs its network no more. It is taken away after this returns.
     pub fn release(&self, uid: &Uid) {
-        let Some(held) = self.0.lock().held.remove(uid) else { return };
-        self.0.lock().released.insert(held.number, uid.clone());
-        self.0.addresses.send_replace(());
+        let Some(held) = self.0.forget(uid) else { return };
         let shared = Arc::clone(&self.0);
-        let uid = uid.clone();
         let tasks = &self.0.settings.tasks;
         let work = tasks.clone();
         tasks.spawn("network removal", OnExit::Log, async move {
-            let removed = work.run_blocking("network removal", move || shared.remove(&uid, &held));
+            let removed = work.run_blocking("network removal", move || shared.remove(&held));
             if let Ok(Err(error)) = removed.await {
                 tracing::warn!(%error, "the network of a pod cannot be taken away");
             }
@@ -249,24 +268,40 @@ impl Networks {
         .await;
     }
 
+    /// The variables for the services of a namespace; none before a server has told them.
+    #[must_use]
+    pub fn service_links(&self, namespace: &str) -> Option<Vec<(String, String)>> {
+        let state = self.0.lock();
+        let is_meant =
+            |it: &&Arc<Service>| it.metadata.as_ref().is_some_and(|it| it.namespace == namespace);
+        let services = state.services.as_ref()?.iter().filter(is_meant);
+        Some(services.flat_map(|service| service_links::variables(service)).collect())
+    }
+
     /// Tells all nodes of the cluster, by which pods reach those of others.
     pub async fn meet(&self, nodes: &[Arc<Node>]) {
         let own = &self.0.settings.node;
         let is_own = |node: &&Arc<Node>| node.metadata.as_ref().is_some_and(|it| it.name == *own);
-        let given = nodes.iter().find(is_own).and_then(|node| Range::of(peers::given(node)?));
-        self.0.given.send_if_modified(|before| std::mem::replace(before, given) != given);
+        let node = nodes.iter().find(is_own);
+        let given = node.and_then(|node| Range::of(peers::given(node)?));
         let peers = Peers::of(nodes.iter().map(|node| &**node), own, is_here);
-        {
+        let unreachable = node.and_then(|node| peers.cannot_reach(node));
+        let has_changed = {
             let mut state = self.0.lock();
-            if state.others == peers {
-                return;
-            }
+            self.0.given.send_if_modified(|before| std::mem::replace(before, given) != given);
+            state.has_nodes = true;
+            let has_changed = state.others != peers;
             state.others = peers;
+            has_changed
+        };
+        self.0.check_pod_cidr();
+        self.0.report(Problem::LoopbackAddress, unreachable);
+        if has_changed {
+            self.apply("the ways to pods of other nodes", Shared::catch_up).await;
         }
-        self.apply("the ways to pods of other nodes", Shared::catch_up).await;
     }
 
-    /// What fails is tried again by the upkeep.
+    /// What fails is tried again by the next round of reconciliation.
     async fn apply(
         &self,
         what: &str,
@@ -313,7 +348,13 @@ impl Networks {
         self.0.addresses_in_use()
     }
 
-    /// Changes whenever one of the last two does.
+    /// What is wrong with the node's network.
+    #[must_use]
+    pub fn problems(&self) -> Problems {
+        self.0.lock().problems.clone()
+    }
+
+    /// Changes whenever one of the last three does.
     #[must_use]
     pub fn changes(&self) -> watch::Receiver<()> {
         self.0.addresses.subscribe()
@@ -337,6 +378,6 @@ impl Networks {
 }
 
 /// Whether the address is one of this machine's.
-fn is_here(address: IpAddr) -> bool {
+pub(crate) fn is_here(address: IpAddr) -> bool {
     UdpSocket::bind((address, 0)).is_ok()
 }

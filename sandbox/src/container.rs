@@ -82,6 +82,10 @@ pub struct Container {
     pub without_host_resolver: bool,
     /// Names of services are not found by their short forms.
     pub without_services: bool,
+    /// It uses the cluster's DNS although it has the host's network.
+    pub with_services: bool,
+    /// It gets variables with the addresses of its namespace's services.
+    pub service_links: bool,
     /// Which network it has.
     pub network: Network,
     /// Its users are nobody on the host.

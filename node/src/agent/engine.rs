@@ -5,9 +5,11 @@ mod adoption;
 mod containers;
 mod effects;
 mod eviction;
+mod network;
 
 use std::{
     collections::BTreeMap,
+    net::IpAddr,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU32, Ordering},
@@ -30,7 +32,7 @@ use boss_proto::{
     v1,
 };
 use boss_sandbox::lifecycle::{Event, Phase};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 
 pub use self::eviction::Evictor;
 use crate::{
@@ -102,6 +104,8 @@ pub struct Engine {
     evictions: mpsc::Receiver<eviction::Request>,
     /// What pods were kept from.
     refusals: mpsc::Receiver<Warning>,
+    /// The node's address, when it changes.
+    address: watch::Receiver<Option<IpAddr>>,
 }
 
 impl Engine {
@@ -137,12 +141,8 @@ impl Engine {
             running: Arc::default(),
             // Nobody tells of any.
             refusals: mpsc::channel(1).1,
+            address: watch::channel(None).1,
         }
-    }
-
-    /// Tells pods' authors from now on what their pods were kept from.
-    pub fn tell_refusals(&mut self, refusals: mpsc::Receiver<Warning>) {
-        self.refusals = refusals;
     }
 
     /// How many sandboxes run, for heartbeats.
@@ -160,9 +160,8 @@ impl Engine {
                 Some(item) = items.recv() => self.handle_item(item),
                 Some(request) = self.evictions.recv() => self.handle_eviction(request),
                 Some(message) = self.news.recv() => self.handle_news(message)?,
-                Some(Warning { pod, reason, message }) = self.refusals.recv() => {
-                    self.emit(&pod, Severity::Warning, reason, message);
-                }
+                Some(warning) = self.refusals.recv() => self.handle_warning(warning),
+                Ok(()) = self.address.changed() => self.handle_address(),
             }
             self.count_running();
         }
@@ -414,6 +413,10 @@ impl Engine {
             Progress::Absent => {
                 for member in self.pods.get_mut(&uid).into_iter().flat_map(|pod| &mut pod.members) {
                     member.running = None;
+                }
+                // A second stop may be done only after the pod has begun again.
+                if self.pods.get(&uid).is_some_and(|pod| pod.whole.is_some()) {
+                    self.release_network(&uid);
                 }
                 self.apply(&uid, Event::Absent);
                 // It may be wanted again by now.

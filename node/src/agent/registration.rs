@@ -29,7 +29,7 @@ use crate::{
     },
     artifacts::Images,
     host,
-    network::Networks,
+    network::{self, Networks},
     pressure::{self, Pressures},
 };
 
@@ -55,7 +55,7 @@ pub struct Registration {
     /// What of the machine pods can have.
     pub room: Room,
     /// Its address.
-    pub address: Option<IpAddr>,
+    pub address: watch::Receiver<Option<IpAddr>>,
     /// What it can run.
     pub providers: Providers,
     /// What it need not fetch.
@@ -123,6 +123,8 @@ impl Registration {
         let mut watch = self.client.watch(Query::all(Kind::Node).named(self.name.as_str()));
         let mut images = self.images.changes();
         let mut addresses = self.networks.changes();
+        // Something may have changed since the first write.
+        addresses.mark_changed();
         loop {
             tokio::select! {
                 () = tokio::time::sleep(LOOK_INTERVAL) => self.providers.probe_sick().await,
@@ -135,6 +137,7 @@ impl Registration {
                 // The store lives as long as this does.
                 _ = images.changed() => {}
                 () = other_addresses(&mut addresses) => {}
+                Ok(()) = self.address.changed() => {}
             }
             match self.write().await {
                 Ok(_) => {}
@@ -173,6 +176,7 @@ impl Registration {
         let mut status = merge(self.status(claim), standing.status.as_ref());
         let now_seconds = i64::try_from(self.clock.unix_millis() / 1_000).unwrap_or(i64::MAX);
         pressure::write(&mut status.conditions, &self.pressures, now_seconds);
+        network::write_conditions(&mut status.conditions, &self.networks.problems(), now_seconds);
         if standing.status.as_ref() != Some(&status) {
             let node = v1::Node { status: Some(status), ..standing };
             self.client.update_status(node.into_object()).await?;
@@ -242,7 +246,7 @@ impl Registration {
             }),
             conditions: Vec::new(),
             node_info: Some(v1::NodeInfo { state_id, boot_id, claim, ..host::info() }),
-            addresses: self.address.iter().map(ToString::to_string).collect(),
+            addresses: self.address.borrow().iter().map(ToString::to_string).collect(),
             images: images::reported(&self.images.list()),
             pod_cidrs: self.networks.addresses_of_pods().iter().map(ToString::to_string).collect(),
             pod_addresses: self.networks.addresses_in_use(),

@@ -328,6 +328,11 @@ impl SandboxTasks {
         });
     }
 
+    /// The machine has got another address.
+    pub(super) fn set_host_address(&mut self, address: Option<IpAddr>) {
+        self.settings.host_address = address;
+    }
+
     /// A later deletion with less grace shortens the stop that is under way.
     pub(super) fn hasten_stop(&self, pod: &Pod) {
         let grace = pod.grace;

@@ -3,9 +3,7 @@
 
 use std::{
     io,
-    net::IpAddr,
     path::{Path, PathBuf},
-    time::Duration,
 };
 
 use boss_base::{
@@ -15,14 +13,10 @@ use boss_base::{
 use boss_client::{Client, Endpoint};
 use tokio::sync::watch;
 
-use crate::host;
-
 /// One address a line.
 const FILE: &str = "servers";
 /// Several times the addresses of any cluster.
 const FILE_BYTES_MAX: usize = 16 << 10;
-/// Nothing tells when a name becomes known.
-const ROUTE_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// What was configured, and then what an earlier agent has learned.
 pub(super) fn with_remembered(configured: &[Endpoint], state_dir: &Path) -> Vec<Endpoint> {
@@ -55,25 +49,6 @@ pub(super) fn keep(
         }
     });
     learned
-}
-
-/// The address by which this machine reaches the servers, which others reach its pods at. After a boot the network or the
-/// resolver may come later than the agent, so this waits for them; none when the agent is stopped meanwhile.
-pub(super) async fn own_address(client: &Client, tasks: &Tasks) -> Option<IpAddr> {
-    let find = || host::address_towards(client.servers().iter().map(Endpoint::as_str));
-    if let Some(address) = find() {
-        return Some(address);
-    }
-    tracing::warn!("no server has a name that is known and a route: the agent waits for that");
-    let found = async {
-        loop {
-            tokio::time::sleep(ROUTE_RETRY_DELAY).await;
-            if let Some(address) = find() {
-                return address;
-            }
-        }
-    };
-    tasks.token().run_until_cancelled(found).await
 }
 
 /// Nothing depends on it while the agent lives, so a failure is only worth a line.

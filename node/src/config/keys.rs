@@ -49,6 +49,14 @@ pub const KEYS: &[(&str, &str)] = &[
         "their addresses, like `10.1.0.0/20`; without it the cluster gives the node a part of 10.208.0.0/12",
     ),
     (
+        "network.mtu",
+        "the MTU of their links, 1280 to 65535; without it that of the link with the host's default route",
+    ),
+    (
+        "network.node_ip",
+        "the address at which other nodes reach this one; without it the one from which it reaches the servers",
+    ),
+    (
         "volumes.trash_retention",
         "how long the files of deleted claims stay in the trash, like `12h` or `7d`; default `24h`",
     ),

@@ -1,8 +1,10 @@
-//! The section `[network]`: whether pods can have networks of their own, and with which addresses.
+//! The section `[network]`: whether pods can have networks of their own, with which addresses, and how the node is reached.
+
+use std::net::IpAddr;
 
 use boss_base::config::{Problems, Section};
 
-use crate::network::{Options, Range};
+use crate::network::{MTUS, Options, Range};
 
 pub(super) fn read(root: &mut Section, problems: &mut Problems) -> Options {
     let mut section = root.section("network", problems);
@@ -11,6 +13,17 @@ pub(super) fn read(root: &mut Section, problems: &mut Problems) -> Options {
         Ok(range) => Some(range),
         Err(problem) => problems.none(section.path("addresses"), problem),
     });
+    let mtu = section.number("mtu", problems).and_then(|number| {
+        let problem = format!("is {number}: use {} to {}", MTUS.start(), MTUS.end());
+        let mtu = u32::try_from(number).ok().filter(|mtu| MTUS.contains(mtu));
+        mtu.or_else(|| problems.none(section.path("mtu"), problem))
+    });
+    let node_ip = section.text("node_ip", problems).and_then(|text| {
+        let problem = format!("{text:?} is no address of a machine: write one like 192.0.2.10");
+        let address = text.parse::<IpAddr>().ok();
+        let address = address.filter(|it| !it.is_unspecified() && !it.is_multicast());
+        address.or_else(|| problems.none(section.path("node_ip"), problem))
+    });
     section.finish(problems);
-    Options { nat, range }
+    Options { nat, range, mtu, node_ip }
 }

@@ -7,8 +7,10 @@ use std::{
     net::{IpAddr, SocketAddr},
 };
 
-use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP, NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
-use netlink_sys::{Socket, protocols::NETLINK_NETFILTER};
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
+use netlink_sys::protocols::NETLINK_NETFILTER;
+
+use super::raw_netlink::{self, attribute, request};
 
 /// Types of messages, and of their attributes, from linux/netfilter/nfnetlink_conntrack.h.
 const GET: u16 = 0x0101;
@@ -20,10 +22,7 @@ const PORTS: u16 = 2;
 const PROTOCOL: u16 = 1;
 const SOURCE: End = End { v4: 1, v6: 3, port: 2 };
 const DESTINATION: End = End { v4: 2, v6: 4, port: 3 };
-/// The type of an attribute without its flags.
-const TYPE_MASK: u16 = 0x3fff;
 const UDP: u8 = 17;
-const HEADER_BYTES: usize = 16;
 /// Before the attributes of each message; as a question it means all address families.
 const FAMILY: [u8; 4] = [0; 4];
 
@@ -53,9 +52,7 @@ pub(super) fn remove_stale(before: &Targets, now: &Targets) -> io::Result<()> {
     if changed.is_empty() {
         return Ok(());
     }
-    let mut socket = Socket::new(NETLINK_NETFILTER)?;
-    socket.bind_auto()?;
-    socket.connect(&netlink_sys::SocketAddr::new(0, 0))?;
+    let socket = raw_netlink::connect(NETLINK_NETFILTER)?;
     let mut stale = Vec::new();
     request(&socket, (GET, NLM_F_DUMP), &FAMILY, |entry| {
         if Flow::of(entry).is_some_and(|flow| flow.is_stale(&changed, super::is_here)) {
@@ -107,49 +104,6 @@ impl End {
         };
         let port = attribute(attribute(tuple, PORTS)?, self.port)?;
         Some(SocketAddr::new(address, u16::from_be_bytes(port.try_into().ok()?)))
-    }
-}
-
-/// The value of the first attribute of this type.
-fn attribute(mut bytes: &[u8], wanted: u16) -> Option<&[u8]> {
-    loop {
-        let [a, b, c, d] = *bytes.first_chunk()?;
-        let length = usize::from(u16::from_ne_bytes([a, b]));
-        let value = bytes.get(4..length)?;
-        if u16::from_ne_bytes([c, d]) & TYPE_MASK == wanted {
-            return Some(value);
-        }
-        bytes = bytes.get(length.next_multiple_of(4)..)?;
-    }
-}
-
-/// Sends one message, and shows each entry of the answer.
-fn request(
-    socket: &Socket,
-    (kind, flags): (u16, u16),
-    body: &[u8],
-    mut show: impl FnMut(&[u8]),
-) -> io::Result<()> {
-    let length = u32::try_from(HEADER_BYTES + body.len()).map_err(io::Error::other)?;
-    let flags = NLM_F_REQUEST | flags;
-    let parts: [&[u8]; 5] =
-        [&length.to_ne_bytes(), &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body];
-    socket.send(&parts.concat(), 0)?;
-    loop {
-        let (bytes, _) = socket.recv_from_full()?;
-        let mut rest = &bytes[..];
-        while let Some(&[a, b, c, d, e, f]) = rest.first_chunk() {
-            let length = u32::from_ne_bytes([a, b, c, d]) as usize;
-            let body = rest.get(HEADER_BYTES..length).ok_or(io::ErrorKind::InvalidData)?;
-            if matches!(u16::from_ne_bytes([e, f]), NLMSG_DONE | NLMSG_ERROR) {
-                return match body.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code)) {
-                    0 => Ok(()),
-                    code => Err(io::Error::from_raw_os_error(code.saturating_neg())),
-                };
-            }
-            show(body);
-            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
-        }
     }
 }
 

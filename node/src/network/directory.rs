@@ -10,7 +10,10 @@ use std::{
     sync::{Arc, Mutex, PoisonError},
 };
 
-use boss_proto::v1::{Endpoint, Service};
+use boss_proto::{
+    prefix::SERVICES,
+    v1::{Endpoint, Service},
+};
 use serde::{Deserialize, Serialize};
 use simple_dns::{
     CLASS, Name, Packet, PacketFlag, QTYPE, RCODE, ResourceRecord, TYPE,
@@ -21,6 +24,8 @@ use simple_dns::{
 pub const DOMAIN: &str = "svc.cluster.local";
 /// Nobody else is asked for names that end with it.
 const ZONE: &str = "cluster.local";
+/// Of reverse lookups.
+const REVERSE_ZONE: &str = "in-addr.arpa";
 /// In the folder of the networks.
 const FILE: &str = "services.json";
 /// Seconds for which an answer is good: pods come and go.
@@ -75,7 +80,12 @@ pub(super) enum Answer {
 enum Meaning {
     Unknown,
     Alias(String),
-    Known { addresses: Vec<Ipv4Addr>, places: Vec<(u16, String)> },
+    /// Those of an address.
+    Names(Vec<String>),
+    Known {
+        addresses: Vec<Ipv4Addr>,
+        places: Vec<(u16, String)>,
+    },
 }
 
 impl Directory {
@@ -98,10 +108,14 @@ impl Directory {
         let Ok(asked) = Packet::parse(question) else { return Answer::Elsewhere };
         let Some(first) = asked.questions.first() else { return Answer::Elsewhere };
         let name = first.qname.to_string().trim_end_matches('.').to_ascii_lowercase();
-        let Some(local) = below(&name, ZONE) else { return Answer::Elsewhere };
-        let meaning = match self.find(local) {
-            Meaning::Alias(to) => return Answer::Alias(to),
-            meaning => meaning,
+        let (zone, meaning) = match below(&name, ZONE) {
+            Some(local) => (ZONE, Some(self.find(local))),
+            None => (REVERSE_ZONE, below(&name, REVERSE_ZONE).and_then(|it| self.reverse(it))),
+        };
+        let meaning = match meaning {
+            None => return Answer::Elsewhere,
+            Some(Meaning::Alias(to)) => return Answer::Alias(to),
+            Some(meaning) => meaning,
         };
         let mut reply = reply_to(&asked);
         reply.set_flags(PacketFlag::AUTHORITATIVE_ANSWER);
@@ -109,10 +123,16 @@ impl Directory {
             Meaning::Known { addresses, places } => {
                 add_answers(&mut reply, first.qtype, &name, &addresses, &places);
             }
+            Meaning::Names(names) => {
+                let wants = matches!(first.qtype, QTYPE::TYPE(TYPE::PTR) | QTYPE::ANY);
+                let names = names.iter().filter(|_| wants).filter_map(|it| Name::new(it).ok());
+                let data = names.map(|to| RData::PTR(to.into_owned().into()));
+                reply.answers.extend(data.map(|data| record(&name, data)));
+            }
             Meaning::Unknown | Meaning::Alias(_) => *reply.rcode_mut() = RCODE::NameError,
         }
         if reply.answers.is_empty() {
-            reply.name_servers.push(record(ZONE, authority()));
+            reply.name_servers.push(record(zone, authority()));
         }
         let room = match (is_connection, asked.opt()) {
             (true, _) => usize::from(u16::MAX),
@@ -122,9 +142,35 @@ impl Directory {
         fit(reply, room).map_or(Answer::Elsewhere, Answer::Here)
     }
 
+    /// The names of an address whose numbers stand in reverse order; none for an address that the cluster knows nothing of.
+    fn reverse(&self, numbers: &str) -> Option<Meaning> {
+        let address = Ipv4Addr::from_bits(numbers.parse::<Ipv4Addr>().ok()?.to_bits().swap_bytes());
+        let mut names = Vec::new();
+        for (service, entry) in &self.0 {
+            if entry.address == Some(address) {
+                names.push(format!("{service}.{DOMAIN}"));
+            }
+            let pods = entry.pods.iter().filter(|pod| pod.address == address);
+            names.extend(pods.map(|pod| format!("{}.{service}.{DOMAIN}", pod.name)));
+        }
+        match names.is_empty() {
+            true => SERVICES.contains(address).then_some(Meaning::Unknown),
+            false => Some(Meaning::Names(names)),
+        }
+    }
+
     /// By the labels before the zone.
     fn find(&self, local: &str) -> Meaning {
         let nothing = || Meaning::Known { addresses: Vec::new(), places: Vec::new() };
+        if let Some(name) = below(local, "pod") {
+            let Some((address, namespace)) = name.split_once('.') else { return nothing() };
+            return match address.replace('-', ".").parse::<Ipv4Addr>() {
+                Ok(address) if !namespace.contains('.') => {
+                    Meaning::Known { addresses: vec![address], places: Vec::new() }
+                }
+                _ => Meaning::Unknown,
+            };
+        }
         // What others are below is there, though it means nothing itself.
         let Some(name) = below(local, "svc") else {
             return if local.is_empty() { nothing() } else { Meaning::Unknown };
@@ -239,6 +285,14 @@ pub(super) fn under_alias(question: &[u8], alias: &str, answer: &[u8]) -> Option
     let to = Name::new(alias).ok()?.into_owned();
     reply.answers.push(record(name.trim_end_matches('.'), RData::CNAME(to.into())));
     reply.answers.extend(found.answers.into_iter().map(ResourceRecord::into_owned));
+    reply.build_bytes_vec_compressed().ok()
+}
+
+/// A reply with nothing but this code; none for a message that is no query.
+pub(super) fn failure(query: &[u8], code: RCODE) -> Option<Vec<u8>> {
+    let asked = Packet::parse(query).ok().filter(|it| !it.has_flags(PacketFlag::RESPONSE))?;
+    let mut reply = reply_to(&asked);
+    *reply.rcode_mut() = code;
     reply.build_bytes_vec_compressed().ok()
 }
 

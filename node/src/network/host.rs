@@ -5,11 +5,12 @@ use std::{
     fs, io,
     io::Write,
     net::{Ipv4Addr, TcpListener, UdpSocket},
+    ops::RangeInclusive,
     path::Path,
     process::{Command, Stdio},
 };
 
-use boss_proto::prefix::{Prefix, SERVICES};
+use boss_proto::prefix::SERVICES;
 use boss_sandbox::container::Port;
 use serde_json::Value;
 
@@ -17,10 +18,15 @@ use super::{
     addresses::Range,
     netlink::{self, Netlink},
     overlay, rules, services,
+    snapshot::Snapshot,
 };
 
 /// Flag of a route that a router has told.
 const ROUTE_OF_ROUTER: u32 = 0x0004_0000;
+/// Of Ethernet.
+pub(super) const MTU: u32 = 1_500;
+/// The MTUs that links of pods can have; below the smallest a link loses IPv6.
+pub const MTUS: RangeInclusive<u32> = 1_280..=65_535;
 
 /// The machine, once it is ready for pods.
 pub(super) struct Host {
@@ -31,30 +37,56 @@ pub(super) struct Host {
     pub(super) has_v6: bool,
     /// With which the names of links begin.
     pub(super) name: String,
+    /// Of the links of pods.
+    pub(super) mtu: u32,
 }
 
 impl Host {
     /// Makes what is missing; what is there stays, as do connections.
-    pub(super) fn set_up(name: &str, range: Range) -> io::Result<Self> {
-        let netlink = Netlink::new()?;
-        let has_v6 = has_v6();
+    pub(super) fn set_up(name: &str, range: Range, mtu: Option<u32>) -> io::Result<Self> {
+        let (netlink, name) = (Netlink::new()?, name.to_owned());
+        let mut host = Self { netlink, range, has_v6: has_v6(), name, mtu: MTU };
+        host.forward()?;
+        host.reconcile(&Snapshot::take()?, mtu)?;
+        Ok(host)
+    }
+
+    /// Switches forwarding on where it is off.
+    pub(super) fn forward(&mut self) -> io::Result<()> {
         set("net/ipv4/ip_forward")?;
-        if has_v6 {
-            set("net/ipv6/conf/all/forwarding")?;
-        }
-        match netlink.apply([netlink::add_holder(name)]) {
-            Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-            _ => {}
-        }
-        let holder = index_of(name, &here()?)?;
-        let own = range.gateway().each(has_v6);
-        netlink.apply(own.map(|address| netlink::add_address(holder, address)))?;
+        self.has_v6 = self.has_v6 && has_v6();
+        if self.has_v6 { set("net/ipv6/conf/all/forwarding") } else { Ok(()) }
+    }
+
+    /// Adds what the link with the node's address lacks, and follows the uplink's MTU unless one is configured.
+    pub(super) fn reconcile(&mut self, found: &Snapshot, mtu: Option<u32>) -> io::Result<()> {
+        let of_uplink = found.uplink().map(|(_, link)| link.mtu);
+        self.mtu = mtu.or(of_uplink).unwrap_or(MTU).clamp(*MTUS.start(), *MTUS.end());
+        let holder = match found.link(&self.name) {
+            Some(link) if link.is_up() => link.index,
+            Some(link) => {
+                self.netlink.apply([netlink::start_link(link.index)]).map(|()| link.index)?
+            }
+            None => {
+                self.netlink.apply([netlink::add_holder(&self.name)])?;
+                index_of(&self.name, &here()?)?
+            }
+        };
+        let gateway = self.range.gateway();
+        let own = gateway.each(self.has_v6).map(|address| netlink::add_address(holder, address));
         // Programs of the host speak to services, too. Another agent of this machine may have such a route of its own.
-        let source = range.gateway().v4.into();
         let services = (SERVICES.first().into(), SERVICES.bits());
-        let rank = overlay::number(range.prefix());
-        netlink.apply([netlink::add_own_route(holder, services, source, rank)])?;
-        Ok(Self { netlink, range, has_v6, name: name.to_owned() })
+        let rank = overlay::number(self.range.prefix());
+        let route = netlink::add_own_route(holder, services, gateway.v4.into(), rank);
+        self.netlink.apply(own.chain([route]).filter(|change| found.lacks(change)))
+    }
+
+    /// Removes the links of all pods, whose network namespaces stay.
+    pub(super) fn disconnect_pods(&self, found: &Snapshot) {
+        let begin = format!("{}-", self.name);
+        let of_pods = found.names().filter(|name| name.starts_with(&begin));
+        // Some may have gone with their namespaces meanwhile.
+        let _ = self.netlink.apply(of_pods.map(netlink::remove_link));
     }
 
     /// Takes everything away again.
@@ -95,18 +127,6 @@ pub(super) fn elements<'a>(listed: &'a Value, sets: &'a str) -> impl Iterator<It
     elements.filter_map(|element| Some(&element["elem"]["val"]["concat"].as_array()?[..]))
 }
 
-/// Chains of others that drop what is forwarded unless a rule allows it, as Docker's: ours cannot overrule them.
-pub(super) fn obstacles() -> Vec<String> {
-    let answer = list(&["chains"]).unwrap_or_default();
-    let parts = answer["nftables"].as_array().into_iter().flatten().map(|part| &part["chain"]);
-    let drops = |chain: &&Value| chain["hook"] == "forward" && chain["policy"] == "drop";
-    let name = |chain: &Value| {
-        let text = |field: &str| chain[field].as_str().unwrap_or_default().to_owned();
-        format!("{} {} {}", text("family"), text("table"), text("name"))
-    };
-    parts.filter(drops).map(name).collect()
-}
-
 /// Whether no program of this host has the port.
 pub(super) fn check_free(port: &Port) -> io::Result<()> {
     let address = port.address.unwrap_or(Ipv4Addr::UNSPECIFIED.into());
@@ -130,17 +150,11 @@ pub(super) fn check_free(port: &Port) -> io::Result<()> {
     })
 }
 
-/// The networks that this machine has routes to, but for the one to everywhere.
-pub(super) fn routes() -> Vec<Prefix> {
-    let text = fs::read_to_string("/proc/thread-self/net/route").unwrap_or_default();
-    let route = |line: &str| {
-        let mut words = line.split_ascii_whitespace().skip(1);
-        let number = |word: Option<&str>| u32::from_str_radix(word?, 16).ok();
-        let to = Ipv4Addr::from_bits(number(words.next())?.swap_bytes());
-        let mask = number(words.nth(5))?;
-        (mask != 0).then(|| Prefix::around(to, mask.count_ones() as u8))
-    };
-    text.lines().skip(1).filter_map(route).collect()
+/// The address of the link that the default route uses.
+#[must_use]
+pub fn uplink_address() -> Option<Ipv4Addr> {
+    let found = Snapshot::take().ok()?;
+    found.address_of(found.uplink()?.1)
 }
 
 /// Puts rules in place, all at once.
@@ -155,10 +169,10 @@ pub(super) fn enforce(text: &str) -> io::Result<()> {
     command.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut nft = command.spawn().map_err(failed)?;
     // Dropped at the end of the line, which ends its input.
-    nft.stdin.take().map_or(Ok(()), |mut input| input.write_all(text.as_bytes()))?;
+    let sent = nft.stdin.take().map_or(Ok(()), |mut input| input.write_all(text.as_bytes()));
     let output = nft.wait_with_output()?;
     if output.status.success() {
-        return Ok(());
+        return sent;
     }
     let told = String::from_utf8_lossy(&output.stderr);
     let first = told.lines().next().unwrap_or("it says nothing");
@@ -181,8 +195,8 @@ pub(super) fn has_v6() -> bool {
     let read = |name: &str| fs::read_to_string(Path::new("/proc/sys/net/ipv6/conf/all").join(name));
     let is_on = read("disable_ipv6").is_ok_and(|text| text.trim() == "0");
     let forwards = read("forwarding").is_ok_and(|text| text.trim() == "1");
-    let routes = fs::read_to_string("/proc/thread-self/net/ipv6_route").unwrap_or_default();
-    is_on && (forwards || !routes.lines().any(is_of_router))
+    let routes = || fs::read_to_string("/proc/thread-self/net/ipv6_route").unwrap_or_default();
+    is_on && (forwards || !routes().lines().any(is_of_router))
 }
 
 fn is_of_router(line: &str) -> bool {

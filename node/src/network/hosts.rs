@@ -1,7 +1,9 @@
-//! Names that a pod may connect to. What they mean is what the node's resolver answers to this very pod: the process that passes
-//! the answer on allows the addresses in it first.
+//! Names that a pod may resolve and connect to. What they mean is what the node's resolver answers to this very pod: the process
+//! that passes the answer on allows the addresses in it first. A pod that may not reach the internet resolves no other names
+//! outside the cluster, since a query carries data to the name's servers.
 
 use std::{
+    borrow::Cow,
     collections::BTreeSet,
     fs, io,
     net::{IpAddr, Ipv4Addr, Ipv6Addr},
@@ -11,7 +13,10 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use simple_dns::{Packet, rdata::RData};
+use simple_dns::{
+    Packet, PacketFlag,
+    rdata::{OPT, RData},
+};
 use tokio::{io::AsyncWriteExt, process::Command};
 
 use super::{
@@ -20,7 +25,7 @@ use super::{
     wish::{Policy, Target},
 };
 
-/// A file for each pod with such names, called by its address.
+/// A file for each pod with such limits, called by its address.
 pub(super) const FOLDER: &str = "hosts";
 
 /// The names that a pod may connect to.
@@ -30,17 +35,31 @@ pub(super) struct Hosts {
     v6: Option<Ipv6Addr>,
     /// Each with a port, or for all.
     names: Vec<(String, Option<u16>)>,
+    /// It may resolve no others.
+    #[serde(default)]
+    is_exclusive: bool,
 }
 
 impl Hosts {
     /// None for a pod that is bound to no names.
     pub(super) fn of(policy: &Policy) -> Option<Self> {
+        let targets = policy.targets();
+        let is_open = |target: &Target| matches!(target, Target::Internet | Target::Network(_, 0));
+        let is_exclusive = !targets.iter().any(is_open);
         let name = |target| match target {
             Target::Name(name, port) => Some((name, port)),
             _ => None,
         };
-        let names: Vec<_> = policy.targets().into_iter().filter_map(name).collect();
-        (!names.is_empty()).then_some(Self { v6: None, names })
+        let names: Vec<_> = targets.into_iter().filter_map(name).collect();
+        (is_exclusive || !names.is_empty()).then_some(Self { v6: None, names, is_exclusive })
+    }
+
+    /// Those of the pod with this address.
+    pub(super) fn read(folder: &Path, pod: IpAddr) -> io::Result<Option<Self>> {
+        match fs::read(folder.join(FOLDER).join(pod.to_string())) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            text => Ok(Some(serde_json::from_slice(&text?)?)),
+        }
     }
 
     /// The names alone.
@@ -52,10 +71,34 @@ impl Hosts {
         Self { v6: Some(addresses.v6), ..self }
     }
 
-    /// What an answer allows: addresses, with a port or for all. A pod that asks for a name may be given one that is below a domain
-    /// of its host.
-    fn allowed(&self, answer: &[u8], domains: &[String]) -> Vec<(IpAddr, Option<u16>)> {
-        let Ok(packet) = Packet::parse(answer) else { return Vec::new() };
+    /// What the host's resolvers may get of a query, if anything. It is built anew, because further questions, records and options
+    /// can carry data as well.
+    pub(super) fn query_for_upstream<'q>(
+        &self,
+        query: &'q [u8],
+        domains: &[String],
+    ) -> Option<Cow<'q, [u8]>> {
+        if !self.is_exclusive {
+            return Some(query.into());
+        }
+        let asked = Packet::parse(query).ok()?;
+        if self.ports(&asked, domains).is_empty() {
+            return None;
+        }
+        let mut bare = Packet::new_query(asked.id());
+        bare.set_flags(PacketFlag::RECURSION_DESIRED);
+        bare.questions.extend(asked.questions.first().cloned());
+        *bare.opt_mut() = asked.opt().map(|opt| OPT {
+            opt_codes: Vec::new(),
+            udp_packet_size: opt.udp_packet_size,
+            version: 0,
+        });
+        bare.build_bytes_vec().ok().map(Cow::from)
+    }
+
+    /// Of the entries that the packet's question means. A pod that asks for a name may be given one that is below a domain of its
+    /// host.
+    fn ports(&self, packet: &Packet<'_>, domains: &[String]) -> Vec<Option<u16>> {
         let Some(question) = packet.questions.first() else { return Vec::new() };
         let asked = question.qname.to_string().trim_end_matches('.').to_ascii_lowercase();
         let is_meant = |name: &str| {
@@ -64,7 +107,13 @@ impl Hosts {
                 rest.is_empty() || domain.is_some_and(|it| domains.iter().any(|known| known == it))
             })
         };
-        let ports = self.names.iter().filter(|(name, _)| is_meant(name)).map(|(_, port)| *port);
+        self.names.iter().filter(|(name, _)| is_meant(name)).map(|(_, port)| *port).collect()
+    }
+
+    /// What an answer allows: addresses, with a port or for all.
+    fn allowed(&self, answer: &[u8], domains: &[String]) -> Vec<(IpAddr, Option<u16>)> {
+        let Ok(packet) = Packet::parse(answer) else { return Vec::new() };
+        let ports = self.ports(&packet, domains).into_iter();
         let address = |data: &RData<'_>| match data {
             RData::A(found) => Some(IpAddr::from(Ipv4Addr::from(found.address))),
             RData::AAAA(found) => Some(IpAddr::from(Ipv6Addr::from(found.address))),
@@ -74,46 +123,56 @@ impl Hosts {
             packet.answers.iter().filter_map(|record| address(&record.rdata)).collect();
         ports.flat_map(|port| found.iter().map(move |address| (*address, port))).collect()
     }
-}
 
-/// Allows the pod that asked what the answer names, if it is bound to names. `table` is that of the rules.
-pub(super) async fn learn(
-    folder: &Path,
-    table: &str,
-    pod: IpAddr,
-    answer: &[u8],
-    domains: &[String],
-) -> io::Result<()> {
-    let Ok(text) = fs::read(folder.join(FOLDER).join(pod.to_string())) else { return Ok(()) };
-    let hosts: Hosts = serde_json::from_slice(&text)?;
-    let allowed = hosts.allowed(answer, domains).into_iter().filter_map(|(address, port)| {
-        let from = if address.is_ipv4() { pod } else { hosts.v6?.into() };
-        Some(rules::allow(table, from, address, port))
-    });
-    let text: String = allowed.collect();
-    if text.is_empty() {
-        return Ok(());
+    /// Allows the pod that asked what the answer names. `table` is that of the rules.
+    pub(super) async fn learn(
+        &self,
+        table: &str,
+        pod: IpAddr,
+        answer: &[u8],
+        domains: &[String],
+    ) -> io::Result<()> {
+        let allowed = self.allowed(answer, domains).into_iter().filter_map(|(address, port)| {
+            let from = if address.is_ipv4() { pod } else { self.v6?.into() };
+            Some(rules::allow(table, from, address, port))
+        });
+        let text: String = allowed.collect();
+        if text.is_empty() {
+            return Ok(());
+        }
+        let mut command = Command::new("nft");
+        command.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
+        let mut nft = command.spawn()?;
+        if let Some(mut input) = nft.stdin.take() {
+            input.write_all(text.as_bytes()).await?;
+        }
+        nft.wait().await.map(drop)
     }
-    let mut command = Command::new("nft");
-    command.args(["-f", "-"]).stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null());
-    let mut nft = command.spawn()?;
-    if let Some(mut input) = nft.stdin.take() {
-        input.write_all(text.as_bytes()).await?;
-    }
-    nft.wait().await.map(drop)
 }
 
 /// Takes back what names have allowed to an earlier pod with these addresses. Blocks.
 pub(super) fn forget(table: &str, pod: Addresses) -> io::Result<()> {
-    let listed = host::list(&["table", "inet", table])?;
-    let forbid = |parts: &[Value]| {
-        let address = |index: usize| parts.get(index)?.as_str()?.parse::<IpAddr>().ok();
-        let from = address(0).filter(|from| *from == pod.v4 || *from == pod.v6)?;
-        let port = parts.get(2).and_then(|port| port.as_u64()?.try_into().ok());
-        Some(rules::forbid(table, from, address(1)?, port))
-    };
-    let text: String = host::elements(&listed, "named_").filter_map(forbid).collect();
+    let own = learned(table)?.into_iter().filter(|(from, ..)| *from == pod.v4 || *from == pod.v6);
+    let text: String = own.map(|(from, to, port)| rules::forbid(table, from, to, port)).collect();
     if text.is_empty() { Ok(()) } else { host::enforce(&text) }
+}
+
+/// The commands that allow again what names have allowed so far, for a table that is created anew. Blocks.
+pub(super) fn resolved(table: &str) -> String {
+    // The table may be gone.
+    let all = learned(table).unwrap_or_default().into_iter();
+    all.map(|(from, to, port)| rules::allow(table, from, to, port)).collect()
+}
+
+/// Each as the pod, the address and the port.
+fn learned(table: &str) -> io::Result<Vec<(IpAddr, IpAddr, Option<u16>)>> {
+    let listed = host::list(&["table", "inet", table])?;
+    let read = |parts: &[Value]| {
+        let address = |index: usize| parts.get(index)?.as_str()?.parse::<IpAddr>().ok();
+        let port = parts.get(2).and_then(|port| port.as_u64()?.try_into().ok());
+        Some((address(0)?, address(1)?, port))
+    };
+    Ok(host::elements(&listed, "named_").filter_map(read).collect())
 }
 
 #[cfg(test)]

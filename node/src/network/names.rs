@@ -3,8 +3,8 @@
 //! with the folder of the networks.
 
 use std::{
-    fs, io,
-    net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, UdpSocket},
+    io,
+    net::{IpAddr, Ipv4Addr, TcpListener, UdpSocket},
     os::{
         fd::{AsFd, OwnedFd},
         unix::process::CommandExt,
@@ -16,37 +16,27 @@ use std::{
 };
 
 use boss_base::tasks::{OnExit, Tasks};
-use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net,
-    sync::Semaphore,
-};
+use simple_dns::RCODE;
+use tokio::{net, sync::Semaphore};
 
 use super::{
     directory::{self, Answer, Reader},
-    hosts,
+    hosts::Hosts,
     loopback::Forwards,
+    resolv_conf::ResolvConf,
+    upstream::{self, MESSAGE_BYTES_MAX, PORT, Transport, receive, send},
 };
 
 /// The first word of its command line.
 pub const COMMAND: &str = "network";
 /// Raised with each change of what this process can do: the next agent then starts another one beside it, and has pods ask that.
-pub(super) const VERSION: u32 = 2;
-/// Read anew for each question: a host that moves to another network writes others.
-const OF_HOST: &str = "/etc/resolv.conf";
-/// Where names are asked for.
-const PORT: u16 = 53;
-/// For one resolver to answer; a pod's program asks again after five seconds.
-const ANSWER_MAX: Duration = Duration::from_secs(2);
+pub(super) const VERSION: u32 = 3;
 /// For the next question on a connection.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 /// Between two looks into the folder.
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 /// Questions under way; more are dropped, which who asks takes for a lost packet.
 const QUESTIONS_MAX: usize = 1_024;
-/// The longest message there is.
-const MESSAGE_BYTES_MAX: usize = 65_535;
 /// Ports that are tried when the usual one is taken.
 const TRIES: usize = 16;
 
@@ -151,7 +141,7 @@ async fn serve(folder: &Path, table: &str) -> io::Result<()> {
                 let back = Arc::clone(&questions);
                 let desk = Arc::clone(&desk);
                 tasks.spawn("question", OnExit::Log, async move {
-                    if let Some(answer) = desk.answer(&question, from.ip(), Over::Datagrams).await {
+                    if let Some(answer) = desk.answer(&question, from.ip(), Transport::Udp).await {
                         // Who asks hears it, or asks again.
                         let _ = back.send_to(&answer, from).await;
                     }
@@ -177,13 +167,6 @@ fn is_gone(address: IpAddr) -> bool {
     bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
-/// How somebody asks. Long answers come over connections.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Over {
-    Datagrams,
-    Connection,
-}
-
 /// What answers are made from.
 struct Desk {
     folder: PathBuf,
@@ -192,141 +175,55 @@ struct Desk {
 }
 
 impl Desk {
-    async fn answer(&self, question: &[u8], from: IpAddr, over: Over) -> Option<Vec<u8>> {
+    /// None for a message that is no query.
+    async fn answer(&self, query: &[u8], from: IpAddr, over: Transport) -> Option<Vec<u8>> {
+        let found = self.resolve(query, from, over).await;
+        found.or_else(|| directory::failure(query, RCODE::ServerFailure))
+    }
+
+    async fn resolve(&self, query: &[u8], from: IpAddr, over: Transport) -> Option<Vec<u8>> {
         let services = self.services.look(&self.folder);
-        let is_connection = over == Over::Connection;
-        match services.answer(question, is_connection) {
+        let is_connection = over == Transport::Tcp;
+        match services.answer(query, is_connection) {
             Answer::Here(answer) => Some(answer),
-            Answer::Elsewhere => self.pass_on(question, from, over).await,
+            Answer::Elsewhere => self.pass_on(query, from, over).await,
             Answer::Alias(name) => {
-                let instead = directory::ask_instead(question, &name)?;
+                let instead = directory::ask_instead(query, &name)?;
                 let answer = match services.answer(&instead, is_connection) {
                     Answer::Here(answer) => answer,
                     Answer::Elsewhere => self.pass_on(&instead, from, over).await?,
                     // Names that stand for each other in turn mean nothing.
                     Answer::Alias(_) => return None,
                 };
-                directory::under_alias(question, &name, &answer)
+                directory::under_alias(query, &name, &answer)
             }
         }
     }
 
-    /// Asks one resolver after the other.
-    async fn pass_on(&self, question: &[u8], from: IpAddr, over: Over) -> Option<Vec<u8>> {
-        let of_host = fs::read_to_string(OF_HOST).unwrap_or_default();
-        for resolver in resolvers(&of_host) {
-            let asked = async {
-                match over {
-                    Over::Datagrams => ask(resolver, question).await,
-                    Over::Connection => ask_connected(resolver, question).await,
-                }
-            };
-            if let Ok(Ok(answer)) = tokio::time::timeout(ANSWER_MAX, asked).await {
-                // What it does not come to reach is refused: the safe side.
-                let _ = hosts::learn(&self.folder, &self.table, from, &answer, &domains(&of_host))
-                    .await;
-                return Some(answer);
-            }
-        }
-        None
+    /// Asks the host's resolvers, as far as the pod's egress list allows it.
+    async fn pass_on(&self, query: &[u8], from: IpAddr, over: Transport) -> Option<Vec<u8>> {
+        let host = ResolvConf::of_host();
+        let Some(hosts) = Hosts::read(&self.folder, from).ok()? else {
+            return upstream::ask(&host, query, over).await;
+        };
+        let Some(allowed) = hosts.query_for_upstream(query, &host.domains) else {
+            // With any other code, resolvers do not try the next search domain.
+            return directory::failure(query, RCODE::NameError);
+        };
+        let answer = upstream::ask(&host, &allowed, over).await?;
+        // What it does not come to reach is refused: the safe side.
+        let _ = hosts.learn(&self.table, from, &answer, &host.domains).await;
+        Some(answer)
     }
 
     /// Answers one question after the other.
     async fn converse(&self, mut connection: net::TcpStream, from: IpAddr) -> io::Result<()> {
         loop {
-            let question = tokio::time::timeout(SILENCE_MAX, receive(&mut connection)).await??;
-            let Some(answer) = self.answer(&question, from, Over::Connection).await else {
+            let query = tokio::time::timeout(SILENCE_MAX, receive(&mut connection)).await??;
+            let Some(answer) = self.answer(&query, from, Transport::Tcp).await else {
                 return Ok(());
             };
             send(&mut connection, &answer).await?;
         }
-    }
-}
-
-/// Whether the host's resolver knows the name, by itself or below a domain of the host; none when it does not answer.
-pub(super) async fn is_known(name: &str) -> Option<bool> {
-    let of_host = fs::read_to_string(OF_HOST).unwrap_or_default();
-    let resolver = *resolvers(&of_host).first()?;
-    let longer = domains(&of_host).into_iter().map(|domain| format!("{name}.{domain}"));
-    for name in std::iter::once(name.to_owned()).chain(longer) {
-        let mut packet = Packet::new_query(1);
-        packet.set_flags(PacketFlag::RECURSION_DESIRED);
-        let name = Name::new(&name).ok()?;
-        packet.questions.push(Question::new(name, TYPE::A.into(), CLASS::IN.into(), false));
-        let question = packet.build_bytes_vec().ok()?;
-        let answer = tokio::time::timeout(ANSWER_MAX, ask(resolver, &question)).await.ok()?.ok()?;
-        if Packet::parse(&answer).ok()?.rcode() != RCODE::NameError {
-            return Some(true);
-        }
-    }
-    Some(false)
-}
-
-async fn ask(resolver: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let any = if resolver.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
-    let socket = net::UdpSocket::bind(any).await?;
-    socket.connect(resolver).await?;
-    socket.send(question).await?;
-    let mut answer = vec![0; MESSAGE_BYTES_MAX];
-    let length = socket.recv(&mut answer).await?;
-    answer.truncate(length);
-    Ok(answer)
-}
-
-async fn ask_connected(resolver: SocketAddr, question: &[u8]) -> io::Result<Vec<u8>> {
-    let mut connection = net::TcpStream::connect(resolver).await?;
-    send(&mut connection, question).await?;
-    receive(&mut connection).await
-}
-
-/// A message on a connection has its length before it.
-async fn receive(connection: &mut net::TcpStream) -> io::Result<Vec<u8>> {
-    let length = connection.read_u16().await?;
-    let mut message = vec![0; usize::from(length)];
-    connection.read_exact(&mut message).await?;
-    Ok(message)
-}
-
-async fn send(connection: &mut net::TcpStream, message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
-    connection.write_all(&[&length.to_be_bytes(), message].concat()).await
-}
-
-/// Whom the host asks, in its order.
-fn resolvers(text: &str) -> Vec<SocketAddr> {
-    let named = text.lines().filter_map(|line| {
-        let address = line.trim().strip_prefix("nameserver")?.trim();
-        // Of an address of one link only, its name is beside it: those are for the host alone.
-        Some(SocketAddr::new(address.parse().ok()?, PORT))
-    });
-    let named: Vec<SocketAddr> = named.collect();
-    match named.is_empty() {
-        // As resolvers take it.
-        true => vec![SocketAddr::new(IpAddr::from(Ipv4Addr::LOCALHOST), PORT)],
-        false => named,
-    }
-}
-
-/// Below which the host looks for short names.
-fn domains(text: &str) -> Vec<String> {
-    let lists = text.lines().filter_map(|line| line.trim().strip_prefix("search "));
-    let domains = lists.flat_map(str::split_ascii_whitespace);
-    domains.map(|domain| domain.trim_end_matches('.').to_ascii_lowercase()).collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_hosts_resolvers_are_asked_in_their_order() {
-        let asked = |text: &str| {
-            resolvers(text).iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
-        };
-        assert_eq!(
-            asked("search x\nnameserver 127.0.0.53\nnameserver ::1\n"),
-            "127.0.0.53:53 [::1]:53"
-        );
-        assert_eq!(asked("# nameserver 1.1.1.1\nnameserver fe80::1%eth0\n"), "127.0.0.1:53");
     }
 }

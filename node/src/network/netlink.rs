@@ -2,7 +2,7 @@
 
 use std::{
     io,
-    net::IpAddr,
+    net::{IpAddr, Ipv4Addr},
     os::fd::{AsRawFd, BorrowedFd},
 };
 
@@ -24,7 +24,12 @@ use netlink_packet_route::{
         RouteScope, RouteType,
     },
 };
-use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
+use netlink_sys::{Socket, protocols::NETLINK_ROUTE};
+
+use super::raw_netlink;
+
+/// Changes in one message: the answers to many more would overflow the socket's buffer.
+const BATCH_MAX: usize = 64;
 
 /// A connection to the network in which its thread was when it was made.
 pub(super) struct Netlink(Socket);
@@ -36,11 +41,22 @@ pub(super) struct Change {
     message: RouteNetlinkMessage,
 }
 
+impl Change {
+    /// The whole message.
+    pub(super) fn encode(&self) -> Vec<u8> {
+        let mut header = NetlinkHeader::default();
+        header.flags = NLM_F_REQUEST | NLM_F_ACK | self.flags;
+        let mut message = NetlinkMessage::new(header, NetlinkPayload::from(self.message.clone()));
+        message.finalize();
+        let mut bytes = vec![0; message.buffer_len().next_multiple_of(4)];
+        message.serialize(&mut bytes);
+        bytes
+    }
+}
+
 impl Netlink {
     pub(super) fn new() -> io::Result<Self> {
-        let mut socket = Socket::new(NETLINK_ROUTE)?;
-        socket.bind_auto()?;
-        socket.connect(&SocketAddr::new(0, 0))?;
+        let socket = raw_netlink::connect(NETLINK_ROUTE)?;
         // Answers without the questions.
         socket.set_cap_ack(true)?;
         Ok(Self(socket))
@@ -48,26 +64,15 @@ impl Netlink {
 
     /// Makes all changes, in order. The first that fails is told; those after it may have been made.
     pub(super) fn apply(&self, changes: impl IntoIterator<Item = Change>) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        let mut whats = Vec::new();
-        for Change { what, flags, message } in changes {
-            let mut header = NetlinkHeader::default();
-            header.flags = NLM_F_REQUEST | NLM_F_ACK | flags;
-            let mut message = NetlinkMessage::new(header, NetlinkPayload::from(message));
-            message.finalize();
-            let start = bytes.len();
-            bytes.resize((start + message.buffer_len()).next_multiple_of(4), 0);
-            message.serialize(&mut bytes[start..]);
-            whats.push(what);
-        }
-        self.0.send(&bytes, 0)?;
+        let changes: Vec<Change> = changes.into_iter().collect();
         let mut failed = Ok(());
-        for what in whats {
-            let result = self
-                .answer()
-                .map_err(|error| io::Error::new(error.kind(), format!("cannot {what}: {error}")));
-            if failed.is_ok() {
-                failed = result;
+        for batch in changes.chunks(BATCH_MAX) {
+            self.0.send(&batch.iter().flat_map(Change::encode).collect::<Vec<_>>(), 0)?;
+            for Change { what, .. } in batch {
+                let result = self.answer().map_err(|error| {
+                    io::Error::new(error.kind(), format!("cannot {what}: {error}"))
+                });
+                failed = failed.and(result);
             }
         }
         failed
@@ -92,6 +97,7 @@ pub(super) struct Pair<'a> {
     pub(super) peer_name: &'a str,
     pub(super) peer_link: [u8; 6],
     pub(super) peer_network: BorrowedFd<'a>,
+    pub(super) mtu: u32,
 }
 
 pub(super) fn add_pair(pair: &Pair<'_>) -> Change {
@@ -100,12 +106,14 @@ pub(super) fn add_pair(pair: &Pair<'_>) -> Change {
         LinkAttribute::IfName(pair.peer_name.to_owned()),
         LinkAttribute::Address(pair.peer_link.to_vec()),
         LinkAttribute::NetNsFd(pair.peer_network.as_raw_fd()),
+        LinkAttribute::Mtu(pair.mtu),
     ];
     let kind =
         [LinkInfo::Kind(InfoKind::Veth), LinkInfo::Data(InfoData::Veth(InfoVeth::Peer(peer)))];
     let mut change = add_link("connect the pod", pair.name, kind.into());
     if let RouteNetlinkMessage::NewLink(link) = &mut change.message {
         link.attributes.push(LinkAttribute::Address(pair.link.to_vec()));
+        link.attributes.push(LinkAttribute::Mtu(pair.mtu));
     }
     change
 }
@@ -116,8 +124,15 @@ pub(super) fn add_holder(name: &str) -> Change {
 }
 
 /// A link that wraps what it is given into datagrams to other machines. It takes in those with its number.
-pub(super) fn add_overlay(name: &str, own: [u8; 6], number: u32, port: u16) -> Change {
-    let data = vec![InfoVxlan::Id(number), InfoVxlan::Port(port), InfoVxlan::Learning(false)];
+pub(super) fn add_overlay(
+    name: &str,
+    own: [u8; 6],
+    number: u32,
+    port: u16,
+    source: Option<Ipv4Addr>,
+) -> Change {
+    let mut data = vec![InfoVxlan::Id(number), InfoVxlan::Port(port), InfoVxlan::Learning(false)];
+    data.extend(source.map(InfoVxlan::Local));
     let info = vec![LinkInfo::Kind(InfoKind::Vxlan), LinkInfo::Data(InfoData::Vxlan(data))];
     let mut change = add_link("make a link to other nodes", name, info);
     if let RouteNetlinkMessage::NewLink(link) = &mut change.message {
@@ -146,7 +161,7 @@ pub(super) fn add_machine(link: u32, at: [u8; 6], machine: IpAddr, number: u32) 
 pub(super) fn set_mtu(name: &str, bytes: u32) -> Change {
     let mut link = LinkMessage::default();
     link.attributes = vec![LinkAttribute::IfName(name.to_owned()), LinkAttribute::Mtu(bytes)];
-    Change { what: "bound packets", flags: 0, message: RouteNetlinkMessage::SetLink(link) }
+    Change { what: "set the MTU", flags: 0, message: RouteNetlinkMessage::SetLink(link) }
 }
 
 fn add_link(what: &'static str, name: &str, info: Vec<LinkInfo>) -> Change {

@@ -4,7 +4,7 @@
 use std::{
     collections::BTreeSet,
     fs, io,
-    net::{Ipv4Addr, UdpSocket},
+    net::{IpAddr, Ipv4Addr, UdpSocket},
     path::Path,
 };
 
@@ -12,18 +12,18 @@ use boss_proto::prefix::Prefix;
 use nix::sys::socket::{getsockopt, sockopt::IpMtu};
 
 use super::{
+    Options,
     addresses::{Addresses, Range},
-    host::{has_v6, here, index_of},
+    host::{MTU, MTUS, has_v6, here, index_of},
     netlink::{self, Netlink},
     services::overlay_link,
+    snapshot::Snapshot,
 };
 
 /// Where nodes listen for each other's packets, as Linux does it by itself.
 pub(super) const PORT: u16 = 8472;
 /// What the wrapping takes of each packet.
 const WRAPPING_BYTES: u32 = 50;
-/// Of most networks.
-const MTU: u32 = 1_500;
 
 /// A node's pods, and its machine.
 pub(super) type Way = (Prefix, Ipv4Addr);
@@ -33,46 +33,57 @@ pub(super) fn number(prefix: Prefix) -> u32 {
     (prefix.first().to_bits() >> 4) & 0x00ff_ffff
 }
 
-/// Whether there is such a link.
-pub(super) fn is_there(name: &str) -> bool {
-    here().and_then(|socket| index_of(&overlay_link(name), &socket)).is_ok()
-}
-
-/// Makes the ways that are missing, and takes away those that are wanted no more.
+/// Makes the ways that are missing, and takes away those that are wanted no more. Changes nothing when all is there.
 pub(super) fn follow(
-    name: &str,
-    range: Range,
+    (name, range, options): (&str, Range, &Options),
+    found: &Snapshot,
     ways: &BTreeSet<Way>,
     before: &BTreeSet<Way>,
 ) -> io::Result<()> {
     let netlink = Netlink::new()?;
-    let link = overlay_link(name);
-    if ways.is_empty() {
-        // There may be none.
-        let _ = netlink.apply([netlink::remove_link(&link)]);
+    let name = overlay_link(name);
+    // Other nodes accept packets only from the address that this one reports. One behind NAT is not on the machine.
+    let source = match options.node_ip {
+        Some(address @ IpAddr::V4(v4)) if super::is_here(address) => Some(v4),
+        _ => None,
+    };
+    let mut link = found.link(&name);
+    if link.take_if(|link| ways.is_empty() || link.source != source).is_some() {
+        netlink.apply([netlink::remove_link(&name)])?;
+    }
+    let Some(towards) = ways.iter().map(|(_, machine)| mtu_towards(*machine)).min() else {
         return Ok(());
-    }
+    };
     let own = range.gateway();
-    match netlink.apply([netlink::add_overlay(&link, own.link(), number(range.prefix()), PORT)]) {
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => return Err(error),
-        _ => {}
+    if link.is_none() {
+        let number = number(range.prefix());
+        netlink.apply([netlink::add_overlay(&name, own.link(), number, PORT, source)])?;
+        // Who comes to a port of this node may come from it itself.
+        fs::write(Path::new("/proc/sys/net/ipv4/conf").join(&name).join("route_localnet"), "1")?;
     }
-    let index = index_of(&link, &here()?)?;
-    // Who comes to a port of this node may come from it itself.
-    fs::write(Path::new("/proc/sys/net/ipv4/conf").join(&link).join("route_localnet"), "1")?;
-    let mtu = ways.iter().map(|(_, machine)| mtu_towards(*machine)).min().unwrap_or(MTU);
-    netlink.apply([netlink::set_mtu(&link, mtu - WRAPPING_BYTES)])?;
-    for way in before.difference(ways) {
-        // The kernel may have taken some of it away with the link.
-        let _ = netlink.apply(changes(index, &own, *way).into_iter().map(netlink::undo));
-    }
-    netlink.apply(ways.iter().flat_map(|way| changes(index, &own, *way)))
+    let index = index_of(&name, &here()?)?;
+    let mtu = options.mtu.map_or(towards, |mtu| mtu.min(towards)) - WRAPPING_BYTES;
+    let resize = link.is_none_or(|link| link.mtu != mtu).then(|| netlink::set_mtu(&name, mtu));
+    let start = link.is_some_and(|link| !link.is_up()).then(|| netlink::start_link(index));
+    netlink.apply(resize.into_iter().chain(start))?;
+    let has_v6 = has_v6() && MTUS.contains(&mtu);
+    let changes = |way: &Way| changes(index, &own, *way, has_v6);
+    let gone: Vec<_> = before.difference(ways).flat_map(changes).map(netlink::undo).collect();
+    // A node that has moved to another machine keeps its routes, which are removed here.
+    let is_stale = !gone.is_empty();
+    // The kernel may have taken some of it away with the link.
+    let _ = netlink.apply(gone);
+    netlink.apply(ways.iter().flat_map(changes).filter(|it| is_stale || found.lacks(it)))
 }
 
-fn changes(link: u32, own: &Addresses, (prefix, machine): Way) -> Vec<netlink::Change> {
+fn changes(
+    link: u32,
+    own: &Addresses,
+    (prefix, machine): Way,
+    has_v6: bool,
+) -> Vec<netlink::Change> {
     let Some(range) = Range::of(prefix) else { return Vec::new() };
     let node = range.gateway();
-    let has_v6 = has_v6();
     let mut changes = vec![netlink::add_machine(link, node.link(), machine.into(), number(prefix))];
     let all = [(prefix.first().into(), prefix.bits()), range.first_v6()];
     let next_hops = node.each(has_v6).zip(own.each(has_v6)).zip(all);

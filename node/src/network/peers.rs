@@ -54,6 +54,16 @@ impl Peers {
         elsewhere.filter_map(|peer| Some((peer.prefix, peer.machine?)))
     }
 
+    /// Why they cannot reach this node's pods, if its address is the reason.
+    pub(super) fn cannot_reach(&self, own: &Node) -> Option<String> {
+        let address: IpAddr = own.status.as_ref()?.addresses.first()?.parse().ok()?;
+        (address.is_loopback() && self.elsewhere().next().is_some()).then(|| {
+            format!(
+                "other nodes cannot reach this node at {address}: set network.node_ip in node.toml"
+            )
+        })
+    }
+
     /// The pods of a namespace that they have.
     pub(super) fn pods_in(&self, namespace: &str) -> impl Iterator<Item = Ipv4Addr> {
         self.0.iter().filter_map(move |peer| peer.pods.get(namespace)).flatten().copied()

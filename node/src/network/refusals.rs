@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, io, net::IpAddr};
 
 use serde_json::Value;
 
-use super::host;
+use super::{host, nftables};
 
 /// A connection that a pod was kept from.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -33,7 +33,9 @@ impl Refusal {
 pub(super) fn read(table: &str) -> io::Result<BTreeSet<Refusal>> {
     let mut found = BTreeSet::new();
     for set in ["refused_v4", "refused_v6"] {
-        found.extend(parse(&host::list(&["set", "inet", table, set])?));
+        if nftables::has_elements(table, set)? {
+            found.extend(parse(&host::list(&["set", "inet", table, set])?));
+        }
     }
     Ok(found)
 }

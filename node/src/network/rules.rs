@@ -30,6 +30,7 @@ const PRIVATE_V4: &str = "0.0.0.0/8, 10.0.0.0/8, 100.64.0.0/10, 127.0.0.0/8, 169
 const PRIVATE_V6: &str = "::/96, ::ffff:0:0/96, 64:ff9b:1::/48, fc00::/7, fe80::/10, ff00::/8";
 /// Notes it, for the pod's author, and refuses it.
 const REFUSE: &str = "goto refuse";
+const CLAMP_MSS: &str = "tcp flags syn tcp option maxseg size set rt mtu";
 
 /// What the table is made from.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -118,13 +119,15 @@ impl Rules {
         text
     }
 
-    /// The pods that published UDP ports lead to.
+    /// The pods that published UDP ports lead to, and the DNS process.
     pub(super) fn udp_targets(&self) -> Targets {
         let targets = |(port, pod): &(Port, Addresses)| {
             let both = [(pod.v4, port.container).into(), (pod.v6, port.container).into()];
             ((port.address, port.host), BTreeSet::from(both))
         };
-        self.ports.iter().filter(|(port, _)| port.is_udp).map(targets).collect()
+        let gateway = self.range.gateway().v4;
+        let dns = ((Some(gateway.into()), 53), BTreeSet::from([(gateway, self.names).into()]));
+        self.ports.iter().filter(|(port, _)| port.is_udp).map(targets).chain([dns]).collect()
     }
 
     /// No pod sends in the name of others, nor to what listens for the host alone.
@@ -141,15 +144,20 @@ impl Rules {
         let Self { name, range, names, .. } = self;
         let range_v6 = range.v6();
         let node = range.gateway();
-        let questions = format!(
-            "iifname \"{name}-*\" ip daddr {0} meta l4proto {{ tcp, udp }} th dport 53 dnat ip to {0}:{names}",
+        let queries = format!(
+            "ip daddr {0} meta l4proto {{ tcp, udp }} th dport 53 dnat ip to {0}:{names}",
             node.v4
         );
         // A port that is published on the loopback address is for this machine alone.
-        let mut arriving = vec![questions, "ip daddr 127.0.0.0/8 accept".to_owned()];
+        let mut arriving = vec![
+            format!("iifname \"{name}-*\" {queries}"),
+            "ip daddr 127.0.0.0/8 accept".to_owned(),
+        ];
         arriving.extend(self.published());
         chain(text, "arriving", "type nat hook prerouting priority dstnat", &arriving);
-        chain(text, "of_node", "type nat hook output priority -100", &self.published());
+        // Pods with the host's network send their DNS queries from here.
+        let of_node: Vec<String> = std::iter::once(queries).chain(self.published()).collect();
+        chain(text, "of_node", "type nat hook output priority -100", &of_node);
         // Pods of other nodes know this one's by their own addresses.
         let beyond = |family| {
             let others = self.pods_of_others(family);
@@ -233,8 +241,10 @@ impl Rules {
             Some(format!("iifname \"boss*\" {family} saddr {all} oifname \"{name}-*\" accept"))
         });
         let through = [
-            // Packets between nodes have less room.
-            format!("oifname \"{overlay}\" tcp flags syn tcp option maxseg size set rt mtu"),
+            // The overlay and tunnels of the host have a smaller MTU than pods, and path MTU discovery is often blocked.
+            format!("oifname \"{overlay}\" {CLAMP_MSS}"),
+            format!("iifname \"{name}-*\" {CLAMP_MSS}"),
+            format!("oifname \"{name}-*\" {CLAMP_MSS}"),
             "ct state established,related accept".to_owned(),
             format!("iifname \"{name}-*\" goto from_pod"),
         ];
@@ -251,6 +261,11 @@ impl Rules {
             format!("iifname \"{overlay}\" ct state established,related accept"),
             format!("iifname \"{overlay}\" meta l4proto {{ 1, 58 }} accept"),
             format!("iifname \"{overlay}\" drop"),
+            // A connection to the DNS process of an earlier release, which ignores egress lists.
+            format!(
+                "iifname \"{name}-*\" ip daddr {gateway} tcp dport != {names} ct original proto-dst 53 \
+                 reject with tcp reset"
+            ),
             format!("iifname \"{name}-*\" ct state established,related accept"),
             format!(
                 "iifname \"{name}-*\" ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport {names} accept"

@@ -15,17 +15,17 @@ use boss_proto::{
 };
 use boss_sandbox::container::Port;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::{
-    Network, Peers, Policy, Range, Servers, Settings, Wish,
-    conntrack::{self, Targets},
-    directory::Directory,
-    host, hosts, loopback,
+    Network, Peers, Policy, Problem, Problems, Range, Servers, Settings, Wish,
+    enforcement::InForce,
+    host, hosts,
     netlink::{self, Netlink},
     overlay,
-    pool::Pool,
-    rules, services, space,
+    pod_cidr::Claims,
+    pool::{Made, Pool},
+    space,
 };
 
 /// The files of namespaces, in the folder.
@@ -37,9 +37,9 @@ pub(super) const CHOICE: &str = "choice.json";
 /// Where pods may not connect to: known before a server has told.
 pub(super) const SERVERS: &str = "servers.json";
 /// The cluster's other nodes: known before a server has told.
-const OTHERS: &str = "others.json";
+pub(super) const OTHERS: &str = "others.json";
 /// The ways to other nodes that were made.
-const WAYS: &str = "ways.json";
+pub(super) const WAYS: &str = "ways.json";
 
 /// Policies that are kept in the rules without a pod that has them.
 const POLICIES_MAX: usize = 64;
@@ -49,24 +49,19 @@ pub(super) struct Shared {
     pub(super) settings: Settings,
     pub(super) folder: PathBuf,
     state: Mutex<State>,
-    enforcing: Mutex<InForce>,
+    pub(super) enforcing: Mutex<InForce>,
     /// Taken by who waits for the next one that is ready.
     pub(super) pool: tokio::sync::Mutex<Option<Pool>>,
     /// The addresses that the servers have given this node for its pods.
     pub(super) given: watch::Sender<Option<Range>>,
     /// The pods to which new connections of services go, as far as this node decides.
     pub(super) answering: watch::Sender<BTreeSet<Ipv4Addr>>,
-    /// Told whenever a pod gets or loses its address.
+    /// Told whenever a pod gets or loses its address, or a problem begins or ends.
     pub(super) addresses: watch::Sender<()>,
-}
-
-/// What the kernel was told last: it is not told again.
-#[derive(Default)]
-struct InForce {
-    rules: String,
-    services: String,
-    udp_of_ports: Targets,
-    udp_of_services: Targets,
+    /// Starts a round of reconciliation at once.
+    pub(super) wake: Notify,
+    /// Told in each round while pods must give up their networks, so that the node can move to another range.
+    pub(super) moving: Notify,
 }
 
 /// What changes.
@@ -88,9 +83,24 @@ pub(super) struct State {
     /// A change of rules or routes has failed, and is to be tried again.
     pub(super) is_behind: bool,
     /// Those to which ways were made.
-    ways: BTreeSet<overlay::Way>,
+    pub(super) ways: BTreeSet<overlay::Way>,
+    /// Whether a server has sent the nodes to this agent.
+    pub(super) has_nodes: bool,
+    /// How often the node has moved to another range: networks that were made before are gone.
+    pub(super) epoch: u32,
+    /// Networks that are being taken away.
+    pub(super) removals: usize,
+    pub(super) problems: Problems,
     /// None before a server has told them.
     pub(super) services: Option<Vec<Arc<Service>>>,
+}
+
+impl State {
+    /// Fails while no pod may get a network.
+    pub(super) fn check_available(&self) -> io::Result<()> {
+        let fatal = self.problems.iter().find(|(problem, _)| problem.is_fatal());
+        fatal.map_or(Ok(()), |(_, message)| Err(io::Error::other(message.clone())))
+    }
 }
 
 /// The network that a pod has.
@@ -127,6 +137,8 @@ impl Shared {
             given: watch::Sender::default(),
             answering: watch::Sender::default(),
             addresses: watch::Sender::default(),
+            wake: Notify::new(),
+            moving: Notify::new(),
         };
         let choice: Option<Choice> = read(&shared.folder.join(CHOICE))?;
         let choice = choice.filter(|choice| choice.boot_id == proc_stat::boot_id());
@@ -203,8 +215,16 @@ impl Shared {
         all.find(|(number, _)| has_address(**number)).map(|(_, uid)| uid.clone())
     }
 
-    fn link(&self, number: u32) -> String {
-        format!("{}-{number}", self.name())
+    /// The numbers of all network namespaces: those of pods, and those that are ready.
+    pub(super) fn spaces(&self) -> io::Result<Vec<u32>> {
+        let all = files(&self.folder.join(SPACES))?.into_iter();
+        Ok(all.filter_map(|(name, _)| name.parse().ok()).collect())
+    }
+
+    /// Whether a service lists the address of this network, although no pod has it: the status of the last one is out of date.
+    pub(super) fn is_endpoint(&self, number: u32) -> bool {
+        let range = self.lock().choice.as_ref().map(|choice| choice.range);
+        range.is_some_and(|range| self.answering.borrow().contains(&range.pod(number).v4))
     }
 
     /// Another program of the host, or another pod, may have one of them.
@@ -238,43 +258,66 @@ impl Shared {
         (group, true)
     }
 
-    /// Writes down what a pod has, for the next agent.
-    pub(super) fn keep(&self, uid: &Uid, held: Held) -> io::Result<()> {
-        let write = |folder: &str, name: &str, bytes: Vec<u8>| {
-            let path = self.folder.join(folder).join(name);
-            // Not synced, which would be most of a start where /run is on a disk: it counts for this boot only.
-            let new = self.folder.join(format!("{name}.new"));
-            fs::write(&new, bytes).and_then(|()| fs::rename(new, path))
-        };
-        write(PODS, uid.as_str(), serde_json::to_vec(&held)?)?;
-        let hosts = hosts::Hosts::of(&held.wish.policy);
-        self.lock().held.insert(uid.clone(), held);
-        self.addresses.send_replace(());
-        if let (Some(hosts), Some(network)) = (hosts, self.find(uid)) {
-            let hosts = hosts.for_pod(network.addresses);
-            write(hosts::FOLDER, &network.addresses.v4.to_string(), serde_json::to_vec(&hosts)?)?;
+    /// Gives a pod the network that was made, and writes that down for the next agent.
+    pub(super) fn keep(&self, uid: &Uid, held: &Held, made: Made) -> io::Result<()> {
+        {
+            let mut state = self.lock();
+            state.check_available()?;
+            if state.epoch != made.epoch {
+                return Err(io::Error::other("the node has just moved to another pod range"));
+            }
+            state.held.insert(uid.clone(), held.clone());
         }
-        Ok(())
+        self.addresses.send_replace(());
+        self.write(PODS, uid.as_str(), &serde_json::to_vec(held)?)?;
+        self.write_hosts(held)
     }
 
-    pub(super) fn remove(&self, uid: &Uid, held: &Held) -> io::Result<()> {
+    /// Tells the DNS process which names the pod may resolve and connect to.
+    pub(super) fn write_hosts(&self, held: &Held) -> io::Result<()> {
+        let range = self.lock().choice.as_ref().map(|choice| choice.range);
+        let Some(pod) = range.map(|range| range.pod(held.number)) else { return Ok(()) };
+        let name = pod.v4.to_string();
+        match hosts::Hosts::of(&held.wish.policy) {
+            Some(hosts) => {
+                self.write(hosts::FOLDER, &name, &serde_json::to_vec(&hosts.for_pod(pod))?)
+            }
+            // An earlier pod with this address may have had one.
+            None => remove_file(&self.folder.join(hosts::FOLDER).join(name)),
+        }
+    }
+
+    fn write(&self, directory: &str, name: &str, bytes: &[u8]) -> io::Result<()> {
+        // Not synced, which would be most of a start where /run is on a disk: it counts for this boot only.
+        let new = self.folder.join(format!("{name}.new"));
+        fs::write(&new, bytes)
+            .and_then(|()| fs::rename(new, self.folder.join(directory).join(name)))
+    }
+
+    /// Takes the network from a pod, which can get another one at once. [`Shared::remove`] must follow.
+    pub(super) fn forget(&self, uid: &Uid) -> Option<Held> {
+        let mut state = self.lock();
+        let held = state.held.remove(uid)?;
+        state.released.insert(held.number, uid.clone());
+        state.removals += 1;
+        if let Err(error) = remove_file(&self.folder.join(PODS).join(uid.as_str())) {
+            tracing::warn!(%error, "the record of a pod's network cannot be removed");
+        }
+        self.addresses.send_replace(());
+        Some(held)
+    }
+
+    pub(super) fn remove(&self, held: &Held) -> io::Result<()> {
         if !held.wish.ports.is_empty()
             && let Err(error) = self.enforce()
         {
             tracing::warn!(%error, "ports still lead to a pod that is gone");
             self.lock().is_behind = true;
         }
-        space::remove(&self.space(held.number))?;
-        if let Some(choice) = &self.lock().choice {
-            let name = choice.range.pod(held.number).v4.to_string();
-            // Few have one.
-            let _ = fs::remove_file(self.folder.join(hosts::FOLDER).join(name));
-        }
-        // A pod that was restarted meanwhile has a new network under the same uid.
-        if self.lock().held.contains_key(uid) {
-            return Ok(());
-        }
-        fs::remove_file(self.folder.join(PODS).join(uid.as_str()))
+        // The file with its hosts stays for the next pod to replace: a process that is still there keeps its limits.
+        let removed = space::remove(&self.space(held.number));
+        self.lock().removals -= 1;
+        removed
     }
 
     /// All files, with what is kept in them.
@@ -289,97 +332,46 @@ impl Shared {
         }
     }
 
-    /// Puts the rules for pods in place, if there are networks. What the kernel was told already it is not told again.
-    pub(super) fn enforce(&self) -> io::Result<()> {
-        // One after the other: the last has seen what all others have.
-        let mut in_force = self.in_force();
-        let Some(rules) = self.rules() else { return Ok(()) };
-        let text = rules.text();
-        if text != in_force.rules {
-            host::enforce(&text)?;
-            in_force.rules = text;
-            redirect_flows(&mut in_force.udp_of_ports, rules.udp_targets());
-            let servers = serde_json::to_vec(&Servers { api: rules.api, peers: rules.peers })?;
-            fs::write(self.folder.join(SERVERS), servers)?;
-            fs::write(self.folder.join(OTHERS), serde_json::to_vec(&rules.others)?)?;
-        }
-        let mut forwards = loopback::Forward::all(&rules.ports);
-        let services = self.lock().services.clone().unwrap_or_default();
-        forwards.extend(
-            services::node_ports(&services)
-                .into_iter()
-                .map(|(is_udp, port, to)| loopback::Forward { is_udp, port, to: to.into() }),
-        );
-        loopback::write(&self.folder, &forwards)
-    }
-
-    /// The same for services, once a server has told them.
-    pub(super) fn translate(&self) -> io::Result<()> {
-        let mut in_force = self.in_force();
-        let Some((translation, services)) = self.translation() else { return Ok(()) };
-        Directory::of(&services).write(&self.folder)?;
-        let text = translation.text();
-        if text != in_force.services {
-            host::enforce(&text)?;
-            in_force.services = text;
-            redirect_flows(&mut in_force.udp_of_services, translation.udp_targets());
-        }
-        self.answering.send_replace(services::answering(&services));
-        Ok(())
-    }
-
-    /// Both, also what the kernel was told before: somebody may have taken it away.
-    pub(super) fn begin_anew(&self) -> io::Result<()> {
-        *self.in_force() = InForce::default();
-        self.enforce()?;
-        self.translate()
-    }
-
-    /// All that the kernel has not been told yet.
-    pub(super) fn catch_up(&self) -> io::Result<()> {
-        self.enforce()?;
-        self.translate()?;
-        self.connect()
-    }
-
     /// Gives a pod's link the rules of its group.
     pub(super) fn admit(&self, held: &Held) -> io::Result<()> {
-        Netlink::new()?.apply([netlink::set_group(&self.link(held.number), held.group)])
+        let link = space::link_name(&self.name(), held.number);
+        Netlink::new()?.apply([netlink::set_group(&link, held.group)])
     }
 
-    /// Makes the ways to the pods of other nodes.
-    pub(super) fn connect(&self) -> io::Result<()> {
-        let _turn = self.in_force();
-        let (range, ways, before) = {
-            let state = self.lock();
-            let Some(choice) = &state.choice else { return Ok(()) };
-            let ways: BTreeSet<overlay::Way> = state.others.elsewhere().collect();
-            (choice.range, ways, state.ways.clone())
-        };
-        if ways == before && (ways.is_empty() || overlay::is_there(&self.name())) {
-            return Ok(());
+    /// Notes that a problem has begun, changed or ended: for the log and the Node object.
+    pub(super) fn report(&self, problem: Problem, message: Option<String>) {
+        let problems = &mut self.lock().problems;
+        if problems.get(&problem) == message.as_ref() {
+            return;
         }
-        overlay::follow(&self.name(), range, &ways, &before)?;
-        fs::write(self.folder.join(WAYS), serde_json::to_vec(&ways)?)?;
-        self.lock().ways = ways;
-        Ok(())
+        if let Some(message) = message {
+            tracing::warn!(?problem, "{message}");
+            problems.insert(problem, message);
+        } else {
+            tracing::info!(?problem, "a problem of the node's network is over");
+            problems.remove(&problem);
+        }
+        self.addresses.send_replace(());
     }
 
-    fn in_force(&self) -> MutexGuard<'_, InForce> {
-        self.enforcing.lock().unwrap_or_else(PoisonError::into_inner)
+    pub(super) fn claims(&self, state: &State) -> Claims {
+        let others = state.others.prefixes().collect();
+        Claims { configured: self.settings.options.range, given: *self.given.borrow(), others }
     }
 
-    fn translation(&self) -> Option<(services::Translation, Vec<Arc<Service>>)> {
-        let state = self.lock();
-        let services = state.services.clone()?;
-        let translation = services::Translation {
-            name: self.name(),
-            node: self.settings.node.clone(),
-            range: state.choice.as_ref()?.range,
-            others: state.others.prefixes().collect(),
-            services: services.clone(),
+    /// Compares the range in use with those of the cluster's nodes.
+    pub(super) fn check_pod_cidr(&self) {
+        let conflict = {
+            let state = self.lock();
+            // What an earlier agent knew of them may be out of date.
+            let used = state.choice.as_ref().filter(|_| state.has_nodes);
+            used.and_then(|choice| self.claims(&state).conflict(choice.range))
         };
-        Some((translation, services))
+        let is_conflict = conflict.is_some();
+        self.report(Problem::PodCidrConflict, conflict);
+        if is_conflict {
+            self.wake.notify_one();
+        }
     }
 
     /// Which addresses the pods of each namespace have.
@@ -397,33 +389,13 @@ impl Shared {
         };
         found.into_iter().map(namespace).collect()
     }
-
-    fn rules(&self) -> Option<rules::Rules> {
-        let state = self.lock();
-        let choice = state.choice.as_ref()?;
-        let ports = state.held.values().flat_map(|held| {
-            let pod = choice.range.pod(held.number);
-            held.wish.ports.iter().map(move |port| (port.clone(), pod))
-        });
-        Some(rules::Rules {
-            name: self.name(),
-            range: choice.range,
-            names: choice.names,
-            api: state.servers.api.clone(),
-            peers: state.servers.peers.clone(),
-            policies: state.policies.clone(),
-            ports: ports.collect(),
-            others: state.others.clone(),
-        })
-    }
 }
 
-/// UDP flows follow rules that have changed. New clients are served all the same if that fails.
-fn redirect_flows(in_force: &mut Targets, now: Targets) {
-    if let Err(error) = conntrack::remove_stale(in_force, &now) {
-        tracing::warn!(%error, "UDP clients may go on sending to pods that are gone");
+fn remove_file(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
     }
-    *in_force = now;
 }
 
 /// The files of a folder with their names; none when there is no folder.

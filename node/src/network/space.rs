@@ -18,6 +18,7 @@ use super::{
     addresses::Addresses,
     host::{Host, here, index_of},
     netlink::{self, Netlink, Pair},
+    snapshot::Snapshot,
 };
 
 const THIS: &str = "/proc/thread-self/ns/net";
@@ -39,6 +40,36 @@ pub(super) fn make(host: &Host, number: u32, pin: &Path) -> io::Result<()> {
         remove(pin)?;
     }
     made
+}
+
+/// Restores what the namespace's link has lost on the host, or the whole link. `group` is that of the pod that has it.
+pub(super) fn repair(
+    host: &Host,
+    found: &Snapshot,
+    number: u32,
+    pin: &Path,
+    group: Option<u32>,
+) -> io::Result<()> {
+    let name = link_name(&host.name, number);
+    let link = found.link(&name);
+    if let Some(link) = link {
+        if link.mtu != host.mtu {
+            enter(pin)?.netlink.apply([netlink::set_mtu(NAME, host.mtu)])?;
+            host.netlink.apply([netlink::set_mtu(&name, host.mtu)])?;
+        }
+        let start = (!link.is_up()).then(|| netlink::start_link(link.index));
+        let missing = outer_changes(host, number, link.index).filter(|it| found.lacks(it));
+        host.netlink.apply(start.into_iter().chain(missing))?;
+    } else {
+        connect(host, number, &enter(pin)?)?;
+    }
+    let group = group.filter(|group| link.is_none_or(|link| link.group != *group));
+    host.netlink.apply(group.map(|group| netlink::set_group(&name, group)))
+}
+
+/// Of the host's end.
+pub(super) fn link_name(name: &str, number: u32) -> String {
+    format!("{name}-{number}")
 }
 
 /// Lets it go; it ends with the last process in it.
@@ -65,42 +96,58 @@ struct Inside {
 }
 
 fn enter_new(pin: &Path) -> io::Result<Inside> {
-    let host = File::open(THIS)?;
-    unshare(CloneFlags::CLONE_NEWNET)?;
-    let inside = || {
+    visit(|| {
+        unshare(CloneFlags::CLONE_NEWNET)?;
         for (name, value) in SETTINGS {
             fs::write(Path::new("/proc/sys/net/ipv4").join(name), value)?;
         }
-        mount_bind(THIS, pin)?;
+        Ok(mount_bind(THIS, pin)?)
+    })
+}
+
+fn enter(pin: &Path) -> io::Result<Inside> {
+    let kind = Some(LinkNameSpaceType::Network);
+    visit(|| Ok(move_into_link_name_space(File::open(pin)?.as_fd(), kind)?))
+}
+
+/// Opens the namespace that `go` moves this thread into, and comes back.
+fn visit(go: impl FnOnce() -> io::Result<()>) -> io::Result<Inside> {
+    let host = File::open(THIS)?;
+    let inside = go().and_then(|()| {
         Ok(Inside { namespace: File::open(THIS)?, netlink: Netlink::new()?, socket: here()? })
-    };
-    let made = inside();
+    });
     move_into_link_name_space(host.as_fd(), Some(LinkNameSpaceType::Network))
         .expect("whoever may leave a network may come back");
-    made
+    inside
 }
 
 fn connect(host: &Host, number: u32, inside: &Inside) -> io::Result<()> {
     let pod = host.range.pod(number);
     let node = host.range.gateway();
-    let name = format!("{}-{number}", host.name);
+    let name = link_name(&host.name, number);
     host.netlink.apply([netlink::add_pair(&Pair {
         name: &name,
         link: node.link(),
         peer_name: NAME,
         peer_link: pod.link(),
         peer_network: inside.namespace.as_fd(),
+        mtu: host.mtu,
     })])?;
     let link = index_of(&name, &here()?)?;
     // Programs of the host reach published ports at 127.0.0.1, too; the rules keep pods from what listens there.
     let conf = Path::new("/proc/sys/net/ipv4/conf").join(&name);
     fs::write(conf.join("route_localnet"), "1")?;
-    let pairs = pod.each(host.has_v6).zip(node.each(host.has_v6));
-    host.netlink.apply(pairs.flat_map(|(to, (source, _))| {
-        [netlink::add_host_route(link, to, source), netlink::add_neighbour(link, to.0, pod.link())]
-    }))?;
+    host.netlink.apply(outer_changes(host, number, link))?;
     let inner = index_of(NAME, &inside.socket)?;
     inside.netlink.apply(inner_changes(inner, &pod, &node, host.has_v6))
+}
+
+fn outer_changes(host: &Host, number: u32, link: u32) -> impl Iterator<Item = netlink::Change> {
+    let pod = host.range.pod(number);
+    let pairs = pod.each(host.has_v6).zip(host.range.gateway().each(host.has_v6));
+    pairs.flat_map(move |(to, (source, _))| {
+        [netlink::add_host_route(link, to, source), netlink::add_neighbour(link, to.0, pod.link())]
+    })
 }
 
 fn inner_changes(

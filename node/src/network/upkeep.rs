@@ -1,5 +1,4 @@
-//! What is done for the networks every few seconds: rules that are missing are made again, and pods' authors are told what their
-//! pods were kept from.
+//! Tells the engine what concerns single pods: connections that were refused, unknown hosts, and networks that must be given up.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -11,11 +10,10 @@ use boss_proto::ids::Uid;
 use tokio::sync::mpsc;
 
 use super::{
-    Networks,
+    Networks, Problem,
     directory::DOMAIN,
-    names,
     refusals::{self, Refusal},
-    shared::Shared,
+    upstream,
 };
 
 /// Between two rounds.
@@ -32,10 +30,12 @@ pub struct Warning {
     pub reason: &'static str,
     /// What has happened, and what to do.
     pub message: String,
+    /// The pod must end its containers and release its network; repeated until it has.
+    pub must_restart: bool,
 }
 
 impl Networks {
-    /// Keeps the rules in place from now on, and tells what pods were kept from.
+    /// Tells from now on what pods were kept from, and which must give up their networks.
     pub fn watch_refusals(&self) -> mpsc::Receiver<Warning> {
         let (sender, told) = mpsc::channel(WARNINGS_MAX);
         let networks = self.clone();
@@ -49,15 +49,16 @@ impl Networks {
     async fn keep_up(&self, sender: mpsc::Sender<Warning>) {
         let mut known = BTreeSet::new();
         loop {
-            tokio::time::sleep(INTERVAL).await;
-            if self.addresses_of_pods().is_none() {
-                continue;
-            }
-            if std::mem::take(&mut self.0.lock().is_behind) {
-                self.apply("rules and routes for pods", Shared::catch_up).await;
-            }
-            let refused = self.new_refusals(&mut known).await;
-            for warning in refused.into_iter().chain(self.unknown_hosts().await) {
+            let warnings = tokio::select! {
+                () = self.0.moving.notified() => self.restarts(),
+                () = tokio::time::sleep(INTERVAL) => {
+                    if self.addresses_of_pods().is_none() {
+                        continue;
+                    }
+                    [self.new_refusals(&mut known).await, self.unknown_hosts().await].concat()
+                }
+            };
+            for warning in warnings {
                 if sender.send(warning).await.is_err() {
                     return;
                 }
@@ -65,19 +66,34 @@ impl Networks {
         }
     }
 
+    fn restarts(&self) -> Vec<Warning> {
+        let state = self.0.lock();
+        let Some(message) = state.problems.get(&Problem::PodCidrConflict) else {
+            return Vec::new();
+        };
+        let warning = |pod: &Uid| Warning {
+            pod: pod.clone(),
+            reason: "SandboxChanged",
+            message: message.clone(),
+            must_restart: true,
+        };
+        state.held.keys().map(warning).collect()
+    }
+
     async fn new_refusals(&self, known: &mut BTreeSet<Refusal>) -> Vec<Warning> {
         let table = self.0.name();
         let tasks = &self.0.settings.tasks;
         let read = tasks.run_blocking("network refusals", move || refusals::read(&table)).await;
-        let Ok(Ok(found)) = read else {
-            // Somebody has removed all rules of the host, also those of others.
-            tracing::warn!("the rules for pods' networks were gone");
-            self.apply("the rules for pods' networks", Shared::begin_anew).await;
-            return Vec::new();
-        };
+        // The table may be missing until the next round of reconciliation.
+        let Ok(Ok(found)) = read else { return Vec::new() };
         let warning = |refusal: &Refusal| {
             let pod = self.0.pod_at(refusal.pod)?;
-            Some(Warning { pod, reason: "ConnectionRefused", message: refusal.message() })
+            Some(Warning {
+                pod,
+                reason: "ConnectionRefused",
+                message: refusal.message(),
+                must_restart: false,
+            })
         };
         let warnings = found.difference(known).filter_map(warning).collect();
         *known = found;
@@ -93,7 +109,7 @@ impl Networks {
         }
         let mut warnings = Vec::new();
         for (name, pods) in pods_by_name {
-            match names::is_known(&name).await {
+            match upstream::is_known(&name).await {
                 Some(true) => continue,
                 Some(false) => {}
                 // Each further name would hold up the round as long.
@@ -103,7 +119,12 @@ impl Networks {
                 "spec.network.egress names the host {name}, which the node's resolver does not know: correct the name, or allow \
                  its address"
             );
-            let warning = |pod| Warning { pod, reason: "UnknownHost", message: message.clone() };
+            let warning = |pod| Warning {
+                pod,
+                reason: "UnknownHost",
+                message: message.clone(),
+                must_restart: false,
+            };
             warnings.extend(pods.into_iter().map(warning));
         }
         warnings

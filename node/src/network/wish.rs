@@ -4,7 +4,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use boss_sandbox::{
     Spec,
-    container::{Container, Port},
+    container::{Container, Network, Port},
 };
 use serde::{Deserialize, Serialize};
 
@@ -15,6 +15,9 @@ pub struct Wish {
     pub policy: Policy,
     /// Ports of the node.
     pub ports: Vec<Port>,
+    /// The pod runs in the host's network. It holds this one unused, so that the node's DNS stays up for as long as it runs.
+    #[serde(default)]
+    pub only_for_dns: bool,
 }
 
 /// What a pod may do; many pods have the same.
@@ -45,6 +48,10 @@ impl Wish {
     /// Of the container in this sandbox.
     #[must_use]
     pub fn of(spec: &Spec, container: &Container) -> Self {
+        if container.network == Network::Host {
+            let policy = Policy { namespace: spec.namespace.clone(), ..Policy::default() };
+            return Self { policy, ports: Vec::new(), only_for_dns: true };
+        }
         Self {
             policy: Policy {
                 namespace: spec.namespace.clone(),
@@ -52,6 +59,7 @@ impl Wish {
                 speaks: container.speaks,
             },
             ports: container.ports.clone(),
+            only_for_dns: false,
         }
     }
 }

@@ -361,6 +361,30 @@ impl Containers {
         self.reached.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
+    fn service_links(
+        &self,
+        spec: &Spec,
+        container: &Container,
+    ) -> Result<Vec<(String, String)>, Error> {
+        let Some(networks) = self.networks.as_ref().filter(|_| container.service_links) else {
+            return Ok(Vec::new());
+        };
+        networks.service_links(&spec.namespace).ok_or_else(|| {
+            let message =
+                "the node has not yet received the services, which enableServiceLinks needs";
+            let reason = Reason::ConfigMissing;
+            Error::NotYet(Lack {
+                reason,
+                waiting: "ContainerCreating",
+                message: message.to_owned(),
+            })
+        })
+    }
+
+    fn has_nat(&self) -> bool {
+        self.networks.as_ref().is_some_and(|networks| networks.obstacle().is_none())
+    }
+
     async fn connect(&self, spec: &Spec, container: &Container) -> Result<Network, Error> {
         let wish = Wish::of(spec, container);
         let claimed = match &self.networks {
@@ -400,12 +424,18 @@ impl Containers {
                 image
             }
         };
+        let links = self.service_links(&plan.spec, container)?;
+        let is_nat = container.network == container::Network::Nat;
         let network = match container.network {
             container::Network::Nat => {
                 let network = self.connect(&plan.spec, container).await?;
                 self.all_reached().entry(plan.spec.id.clone()).or_default().network_us =
                     self.images.now_us();
                 Some(network)
+            }
+            // A node without networks for pods has no DNS of the cluster either.
+            container::Network::Host if container.with_services && self.has_nat() => {
+                Some(self.connect(&plan.spec, container).await?)
             }
             container::Network::None | container::Network::Host => None,
         };
@@ -420,6 +450,10 @@ impl Containers {
             false => None,
         };
         let named_user = container.security.user_name.clone();
+        let network = network.filter(|_| is_nat);
+        surroundings::name_host(&mut plan.spec);
+        // The pod's own variables override them, and may refer to them.
+        plan.spec.env.splice(..0, links);
         if let Some(network) = &network {
             name_address(&mut plan.spec, network);
         }

@@ -10,7 +10,8 @@ async fn reaches(node: &Node, uid: &str, egress: &[&str], url: &str) -> bool {
     let egress = egress.iter().map(|target| (*target).to_owned()).collect();
     let said = node.say(&pod(uid, &text, |it| it.egress = egress)).await;
     if let Err(why) = &said {
-        assert!(why.contains("Connection refused"), "it is refused at once: {why}");
+        let is_refused = why.contains("Connection refused") || why.contains("bad address");
+        assert!(is_refused, "it is refused at once: {why}");
     }
     said.is_ok()
 }

@@ -9,10 +9,14 @@ mod container_node;
 #[path = "../support/sandboxes.rs"]
 mod sandboxes;
 
+mod dns;
 mod egress;
+mod firewall;
 mod machine;
+mod pod_cidrs;
 mod ports;
 mod reaching;
+mod repair;
 mod services;
 mod survival;
 
@@ -30,7 +34,7 @@ use boss_base::{
     tasks::Tasks,
 };
 use boss_node::{
-    network::{Networks, Options, Range, Settings, Wish},
+    network::{Networks, Options, Problem, Range, Settings, Wish},
     runtime::{Runtime, container::ContainerRuntime},
 };
 use boss_sandbox::{
@@ -62,6 +66,11 @@ impl Node {
 
     /// Several on one machine differ by these.
     async fn start_as(dir: &Path, id: &str, range: &str) -> Self {
+        let options = Options { range: Some(Range::parse(range).unwrap()), ..Options::default() };
+        Self::start_with(dir, id, options).await
+    }
+
+    async fn start_with(dir: &Path, id: &str, options: Options) -> Self {
         let tasks = Tasks::new();
         let settings = Settings {
             id: id.to_owned(),
@@ -69,7 +78,7 @@ impl Node {
             run: dir.join("run"),
             program: sandboxes::BOSS_NODE.into(),
             sandboxes: dir.join("sandboxes"),
-            options: Options { range: Some(Range::parse(range).unwrap()), ..Options::default() },
+            options,
             tasks: tasks.clone(),
         };
         std::fs::create_dir_all(&settings.run).unwrap();
@@ -217,5 +226,14 @@ async fn ask_until_there(address: &str) -> String {
             None if clock.monotonic() - began > PATIENCE => panic!("nothing answers at {address}"),
             None => tokio::time::sleep(Duration::from_millis(10)).await,
         }
+    }
+}
+
+/// Waits until the condition holds.
+async fn until(what: &str, mut holds: impl FnMut() -> bool) {
+    let began = SystemClock.monotonic();
+    while !holds() {
+        assert!(SystemClock.monotonic() - began < PATIENCE, "timed out: {what}");
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
 }

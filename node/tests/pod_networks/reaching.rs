@@ -52,3 +52,33 @@ fn variables_tell_a_pod_its_address() {
         assert_eq!(Some(said), node.runtime.address(&spec.id.pod_uid()).map(|it| it.to_string()));
     });
 }
+
+#[test]
+fn any_user_binds_low_ports_in_every_network_namespace_of_a_pod() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(dir.path()).await;
+        let text = "cat /proc/sys/net/ipv4/ip_unprivileged_port_start";
+        for (uid, network, own_users, expected) in [
+            ("none", Network::None, false, "0"),
+            ("users", Network::None, true, "0"),
+            ("nat", Network::Nat, false, "0"),
+            ("host", Network::Host, false, "1024"),
+        ] {
+            let spec = pod(uid, text, |it| (it.network, it.own_users) = (network, own_users));
+            assert_eq!(node.say(&spec).await.as_deref(), Ok(expected), "{uid}");
+        }
+    });
+}
+
+#[test]
+fn the_files_in_etc_are_readable_whatever_the_umask_of_the_agent() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
+        let node = Node::start(dir.path()).await;
+        let text = "echo $(stat -c %a / /etc/hostname /etc/hosts /etc/resolv.conf)";
+        let said = node.say(&pod("reads", text, |it| it.security.user = Some(101))).await;
+        assert_eq!(said.as_deref(), Ok("755 644 644 644"));
+    });
+}

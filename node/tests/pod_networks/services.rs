@@ -11,7 +11,7 @@ use boss_proto::{
 use super::*;
 
 /// A service with these pods, each its address and whether it is ready.
-fn service(name: &str, spec: &str, pods: &[IpAddr]) -> Arc<Service> {
+pub(super) fn service(name: &str, spec: &str, pods: &[IpAddr]) -> Arc<Service> {
     let pods: Vec<String> =
         pods.iter().map(|ip| format!("{{ip: {ip}, ports: [80], ready: true}}")).collect();
     let text = format!(
@@ -23,7 +23,7 @@ fn service(name: &str, spec: &str, pods: &[IpAddr]) -> Arc<Service> {
     Arc::new(Service::try_from_object(object).unwrap())
 }
 
-fn node_object(name: &str, range: &str, address: &str) -> Arc<NodeObject> {
+pub(super) fn node_object(name: &str, range: &str, address: &str) -> Arc<NodeObject> {
     let text = format!(
         "apiVersion: boss.dev/v1\nkind: Node\nmetadata: {{name: {name}}}\nspec: {{podCIDRs: [{range}]}}\n\
          status: {{addresses: ['{address}']}}"
@@ -32,7 +32,7 @@ fn node_object(name: &str, range: &str, address: &str) -> Arc<NodeObject> {
     Arc::new(NodeObject::try_from_object(object).unwrap())
 }
 
-const WEB: &str =
+pub(super) const WEB: &str =
     "clusterIP: 10.207.0.9, type: NodePort, ports: [{port: 8000, nodePort: 30080, protocol: TCP}]";
 
 #[test]
@@ -185,5 +185,35 @@ fn rules_that_could_not_be_written_are_tried_again() {
         assert_eq!(ask_until_there("10.207.0.9:8000").await, "web");
         let rules = machine::run("nft", &["list", "table", "inet", "bossf00d"]);
         assert!(rules.contains("goto group_1"), "the pod that runs keeps its rules: {rules}");
+    });
+}
+
+#[test]
+fn service_links_name_the_services_of_the_pods_namespace() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(dir.path()).await;
+        let spec = "clusterIP: 10.207.0.9, ports: [{name: a-b, port: 80, protocol: TCP}]";
+        let services = vec![service("my-db", spec, &[]), service("my-set", "clusterIP: None", &[])];
+        node.networks.serve(services).await;
+        let text = "env | grep ^MY_ | busybox sort";
+        let mut linked = pod("linked", text, |it| it.service_links = true);
+        linked.env.push(("MY_DB_PORT".to_owned(), "own:$(MY_DB_SERVICE_PORT)".to_owned()));
+        let expected = [
+            "MY_DB_PORT=own:80",
+            "MY_DB_PORT_80_TCP=tcp://10.207.0.9:80",
+            "MY_DB_PORT_80_TCP_ADDR=10.207.0.9",
+            "MY_DB_PORT_80_TCP_PORT=80",
+            "MY_DB_PORT_80_TCP_PROTO=tcp",
+            "MY_DB_SERVICE_HOST=10.207.0.9",
+            "MY_DB_SERVICE_PORT=80",
+            "MY_DB_SERVICE_PORT_A_B=80",
+        ];
+        assert_eq!(node.say(&linked).await.unwrap(), expected.join("\n"));
+        let mut other = pod("other", text, |it| it.service_links = true);
+        other.namespace = "elsewhere".to_owned();
+        for spec in [other, pod("plain", text, |_| {})] {
+            assert_eq!(node.say(&spec).await.as_deref(), Ok(""));
+        }
     });
 }

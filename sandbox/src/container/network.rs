@@ -4,16 +4,17 @@
 use std::{
     fs::File,
     io,
-    os::fd::{AsFd, AsRawFd},
+    os::fd::{AsFd, AsRawFd, OwnedFd},
 };
 
 use nix::libc;
 use rustix::{
+    fs::{Mode, OFlags, openat},
     net::{AddressFamily, SocketFlags, SocketType, socket_with},
     thread::{LinkNameSpaceType, move_into_link_name_space},
 };
 
-use super::{Context, Network, Parts};
+use super::{Context, Network, Parts, USERS};
 
 /// Brings this process, which is the monitor, into the network that was made for its pod, for good: all that it starts is there,
 /// also what has users of its own and could not enter it.
@@ -30,6 +31,20 @@ pub(crate) fn enter_network(parts: Parts<'_>) -> io::Result<()> {
         )?)
     };
     entered().context("enter the network of the pod")
+}
+
+/// Lets every user bind ports below 1024 and send pings in the new network namespace of this process, as in that of a pod.
+/// `proc` is a mount of procfs. The container runs without it where the host's security policy forbids the change.
+pub(super) fn open_to_all_users(proc: &OwnedFd) {
+    let set = |name: &str, value: &str| {
+        let flags = OFlags::WRONLY | OFlags::CLOEXEC;
+        let file = openat(proc, format!("sys/net/ipv4/{name}"), flags, Mode::empty());
+        file.and_then(|file| rustix::io::write(file, value.as_bytes())).is_ok()
+    };
+    set("ip_unprivileged_port_start", "0");
+    // Both ends of the range must exist in the user namespace.
+    let mut last_groups = [i32::MAX.unsigned_abs(), USERS - 1, 0].into_iter();
+    last_groups.any(|last| set("ping_group_range", &format!("0 {last}")));
 }
 
 /// A new namespace has the device, but it is off.

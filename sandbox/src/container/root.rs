@@ -50,6 +50,9 @@ pub(super) fn enter(parts: Parts<'_>, is_real_root: bool) -> io::Result<Inside> 
         mounts::attach(&files, open(".", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)?;
         fchdir(&files)?;
     }
+    if container.network == super::Network::None && !parts.has_joined {
+        super::network::open_to_all_users(&proc);
+    }
     set_sysctls(Owner::Container)?;
     let is_real_root = is_real_root && users.is_none();
     let sys = system_files(is_privileged)?;

@@ -25,6 +25,9 @@ impl Engine {
                 self.adopt_one(&runtime, id).await?;
             }
         }
+        // Agents of earlier releases left stopped pods their networks and host ports.
+        let stopped = self.pods.values().filter(|pod| pod.phase() == Phase::Halted);
+        stopped.for_each(|pod| self.release_network(&pod.uid));
         self.parts.accounts.sweep(self.pods.keys().cloned().collect()).await;
         self.parts.volumes.sweep(self.pods.keys().cloned().collect()).await;
         self.count_running();

@@ -40,6 +40,8 @@ pub(super) fn container(
         resolver: resolver(&spec.dns_config.clone().unwrap_or_default()),
         without_host_resolver: spec.dns_policy == "None",
         without_services: spec.dns_policy == "Default",
+        with_services: spec.dns_policy == "ClusterFirstWithHostNet",
+        service_links: spec.enable_service_links == Some(true),
         network: network(spec),
         own_users: spec.host_users == Some(false),
         // Whichever container starts first makes the network of all.
@@ -94,7 +96,11 @@ fn ports(spec: &v1::PodSpec) -> Result<Vec<Port>, Refusal> {
     published.map(read).collect()
 }
 
+/// Empty for the node's.
 fn hostname(metadata: &v1::ObjectMeta, spec: &v1::PodSpec) -> String {
+    if spec.hostname.is_empty() && network(spec) == Network::Host {
+        return String::new();
+    }
     let name = if spec.hostname.is_empty() { &metadata.name } else { &spec.hostname };
     let mut end = name.len().min(HOSTNAME_BYTES_MAX);
     while !name.is_char_boundary(end) {

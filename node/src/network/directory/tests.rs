@@ -40,6 +40,7 @@ fn told(answer: &[u8]) -> String {
     let text = |record: &ResourceRecord<'_>| match &record.rdata {
         RData::A(found) => Ipv4Addr::from_bits(found.address).to_string(),
         RData::SRV(found) => format!("{}:{}", found.target, found.port),
+        RData::PTR(found) => found.0.to_string(),
         RData::CNAME(found) => format!("={}", found.0),
         other => panic!("{other:?}"),
     };
@@ -118,4 +119,24 @@ fn a_service_that_stands_for_another_name_has_its_addresses() {
     answer.answers.push(record("db.example", RData::A(A { address: 0xc000_0201 })));
     let answer = answer.build_bytes_vec().unwrap();
     assert_eq!(told(&under_alias(&asked, "db.example", &answer).unwrap()), "=db.example 192.0.2.1");
+}
+
+#[test]
+fn addresses_of_services_and_their_named_pods_have_reverse_records() {
+    check("9.0.207.10.in-addr.arpa", TYPE::PTR, "web.default.svc.cluster.local");
+    check("3.0.208.10.in-addr.arpa", TYPE::PTR, "db-0.db.shop.svc.cluster.local");
+    check("9.0.207.10.in-addr.arpa", TYPE::A, "empty");
+    check("8.0.207.10.in-addr.arpa", TYPE::PTR, "NameError");
+    for name in ["7.2.0.192.in-addr.arpa", "207.10.in-addr.arpa", "x.0.207.10.in-addr.arpa"] {
+        check(name, TYPE::PTR, "Elsewhere");
+    }
+}
+
+#[test]
+fn a_name_in_the_pod_zone_means_the_address_that_it_spells() {
+    check("10-208-0-7.shop.pod.cluster.local", TYPE::A, "10.208.0.7");
+    check("shop.pod.cluster.local", TYPE::A, "empty");
+    for name in ["10-208-0.shop", "10.208.0.7.shop", "x.10-208-0-7.shop"] {
+        check(&format!("{name}.pod.cluster.local"), TYPE::A, "NameError");
+    }
 }

@@ -15,8 +15,7 @@ use crate::state::{
     feasible::{self, is_halted},
     outcome::Outcome,
     record::Record,
-    version::IMMUTABLE_CONFIG_MAPS,
-    version::STOP_FREES_PORTS,
+    version::{IMMUTABLE_CONFIG_MAPS, STOP_FREES_PORTS},
 };
 
 /// Agents of nodes.

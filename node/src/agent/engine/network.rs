@@ -1,0 +1,80 @@
+//! What changes of the node's network mean for its pods.
+
+use std::{net::IpAddr, time::Duration};
+
+use boss_proto::ids::Uid;
+use boss_sandbox::lifecycle::Phase;
+use tokio::sync::{mpsc, watch};
+
+use super::Engine;
+use crate::{
+    agent::{
+        events::Severity,
+        member::{Ending, Member},
+        pod::Pod,
+    },
+    network::Warning,
+};
+
+/// For a pod that is disconnected: the node is not Ready until it has ended.
+const DISCONNECTED_GRACE_MAX: Duration = Duration::from_secs(10);
+
+impl Engine {
+    /// Acts from now on on what the network says of pods, and on changes of the node's address.
+    pub fn follow_network(
+        &mut self,
+        warnings: mpsc::Receiver<Warning>,
+        address: watch::Receiver<Option<IpAddr>>,
+    ) {
+        self.refusals = warnings;
+        self.address = address;
+    }
+
+    pub(super) fn handle_warning(&mut self, warning: Warning) {
+        let Warning { pod, reason, message, must_restart } = warning;
+        if !must_restart || self.leave_network(&pod) {
+            self.emit(&pod, Severity::Warning, reason, message);
+        }
+    }
+
+    /// Every pod's `hostIP` changes, and the `podIP` of those with the host's network.
+    pub(super) fn handle_address(&mut self) {
+        let address = *self.address.borrow_and_update();
+        self.parts.host_ip = address.map(|address| address.to_string()).unwrap_or_default();
+        self.sandbox_tasks.set_host_address(address);
+        let is_watched = |pod: &&Pod| pod.members.iter().all(|member| !member.is_unwatched);
+        let running = self.pods.values().filter(|pod| pod.is_running()).filter(is_watched);
+        running.for_each(|pod| self.report(&pod.uid));
+    }
+
+    /// Nothing of the pod runs: its address and host ports are free for others.
+    pub(super) fn release_network(&self, uid: &Uid) {
+        self.parts.providers.runtimes().iter().for_each(|runtime| runtime.settle(uid));
+    }
+
+    /// Ends the pod's containers, which start again as their restart policy says, or releases its network once none runs. Returns
+    /// whether it has begun to end one.
+    fn leave_network(&mut self, uid: &Uid) -> bool {
+        let runs = |member: &Member| member.phase == Phase::Starting || member.running.is_some();
+        let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.members.iter().any(runs)) else {
+            self.release_network(uid);
+            return false;
+        };
+        let mut has_begun = false;
+        for index in 0..pod.members.len() {
+            let member = &mut pod.members[index];
+            let is_ending = member.ending.is_some() || pod.whole.is_some();
+            if member.phase == Phase::Running && !member.is_unwatched && !is_ending {
+                member.ending = Some(Ending::Unhealthy);
+                member.probing = None;
+                self.sandbox_tasks.end(pod, index, pod.grace.min(DISCONNECTED_GRACE_MAX));
+                has_begun = true;
+            }
+        }
+        if pod.whole == Some(Phase::Stopping) && pod.grace > DISCONNECTED_GRACE_MAX {
+            pod.grace = DISCONNECTED_GRACE_MAX;
+            self.sandbox_tasks.hasten_stop(pod);
+        }
+        has_begun
+    }
+}

@@ -1,0 +1,105 @@
+//! What is wrong with the node's network, and the conditions of the Node object that say so. Pure.
+
+use std::collections::BTreeMap;
+
+use boss_proto::{intent::Reason, v1::Condition};
+use pbjson_types::Timestamp;
+
+/// The condition for problems that keep no pod away.
+const DEGRADED: &str = "NetworkDegraded";
+
+/// The worst first. The names are the reasons of the conditions.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Problem {
+    /// The addresses of this node's pods are not those that the cluster has for it.
+    PodCidrConflict,
+    /// The table with the egress rules cannot be written.
+    EgressNotEnforced,
+    /// Forwarding, or the link with the node's address, cannot be restored.
+    HostNetworkFailed,
+    /// No pod has a network yet, and none can be made.
+    SetupFailed,
+    /// The table of services cannot be written.
+    ServicesFailed,
+    /// The routes to other nodes cannot be made.
+    OverlayFailed,
+    /// The link of a pod cannot be restored.
+    PodLinkFailed,
+    /// The DNS process cannot be started.
+    DnsFailed,
+    /// Other nodes cannot reach the address that this one reports.
+    LoopbackAddress,
+    /// Rules of another program drop packets of pods.
+    HostFirewall,
+}
+
+/// Each with its message.
+pub type Problems = BTreeMap<Problem, String>;
+
+impl Problem {
+    /// Whether no pod may get a network meanwhile, and the node is not Ready.
+    #[must_use]
+    pub fn is_fatal(self) -> bool {
+        matches!(self, Self::PodCidrConflict | Self::EgressNotEnforced | Self::HostNetworkFailed)
+    }
+}
+
+/// Brings the conditions up to date. One that never held is not mentioned.
+pub fn write_conditions(conditions: &mut Vec<Condition>, problems: &Problems, now_seconds: i64) {
+    for (kind, is_fatal) in [(Reason::NetworkUnavailable.as_str(), true), (DEGRADED, false)] {
+        let own = || problems.iter().filter(|(problem, _)| problem.is_fatal() == is_fatal);
+        let worst = own().next().map(|(problem, _)| format!("{problem:?}"));
+        let known = conditions.iter().position(|known| known.r#type == kind);
+        if worst.is_none() && known.is_none() {
+            continue;
+        }
+        let status = if worst.is_some() { "True" } else { "False" };
+        let unchanged = known.map(|index| &conditions[index]).filter(|it| it.status == status);
+        let now = Timestamp { seconds: now_seconds, nanos: 0 };
+        let condition = Condition {
+            r#type: kind.to_owned(),
+            status: status.to_owned(),
+            reason: worst.unwrap_or_else(|| "Reconciled".to_owned()),
+            message: own().map(|(_, message)| &**message).collect::<Vec<_>>().join("; "),
+            last_transition_time: unchanged.map_or(Some(now), |it| it.last_transition_time),
+            ..Condition::default()
+        };
+        match known {
+            Some(index) => conditions[index] = condition,
+            None => conditions.push(condition),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_condition_appears_with_its_first_problem_and_keeps_its_time_until_it_ends() {
+        let mut conditions = Vec::new();
+        let mut write = |problems: &[(Problem, &str)], now| {
+            let problems = problems.iter().map(|(it, text)| (*it, (*text).to_owned())).collect();
+            write_conditions(&mut conditions, &problems, now);
+            let line = |it: &Condition| {
+                let since = it.last_transition_time.unwrap().seconds;
+                format!("{}={} {} [{}] {since}", it.r#type, it.status, it.reason, it.message)
+            };
+            conditions.iter().map(line).collect::<Vec<_>>()
+        };
+        assert_eq!(write(&[], 1), [""; 0]);
+        let firewall = (Problem::HostFirewall, "ufw");
+        assert_eq!(write(&[firewall], 2), ["NetworkDegraded=True HostFirewall [ufw] 2"]);
+        assert_eq!(
+            write(&[firewall, (Problem::DnsFailed, "dns"), (Problem::EgressNotEnforced, "nft")], 3),
+            [
+                "NetworkDegraded=True DnsFailed [dns; ufw] 2",
+                "NetworkUnavailable=True EgressNotEnforced [nft] 3"
+            ]
+        );
+        assert_eq!(
+            write(&[], 4),
+            ["NetworkDegraded=False Reconciled [] 4", "NetworkUnavailable=False Reconciled [] 4"]
+        );
+    }
+}

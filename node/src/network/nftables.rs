@@ -1,0 +1,163 @@
+//! Keeps an nftables table as it was written. The kernel counts the changes of the whole ruleset: while that generation stays the
+//! same, one netlink request shows that a table is intact. After a change, the table is compared with a hash that was taken
+//! right after it was written. Blocks; knows no rule.
+
+use std::{
+    hash::{DefaultHasher, Hash, Hasher},
+    io,
+};
+
+use netlink_packet_core::{NLM_F_ACK, NLM_F_DUMP};
+use netlink_sys::protocols::NETLINK_NETFILTER;
+
+use super::{
+    host,
+    raw_netlink::{attribute, connect, request},
+    rules,
+};
+
+/// Types of messages and attributes, from linux/netfilter/nf_tables.h.
+const GET_TABLE: u16 = 0x0a01;
+const GET_CHAIN: u16 = 0x0a04;
+const GET_RULE: u16 = 0x0a07;
+const GET_ELEMENTS: u16 = 0x0a0d;
+const GET_GENERATION: u16 = 0x0a10;
+const GENERATION: u16 = 1;
+/// The same in tables, chains, rules and lists of elements.
+const TABLE: u16 = 1;
+const SET: u16 = 2;
+const ELEMENTS: u16 = 3;
+/// Before the attributes of each message: the family `inet`.
+const INET: [u8; 4] = [1, 0, 0, 0];
+
+/// One table of the family `inet`.
+#[derive(Default)]
+pub(super) struct Table {
+    /// What was written last; empty before the first write.
+    text: String,
+    known: Known,
+}
+
+/// What is known of the table in the kernel.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+enum Known {
+    /// It may hold anything.
+    #[default]
+    Damaged,
+    /// A write has failed, or another program wrote at the same time.
+    Unverified,
+    Intact {
+        generation: u32,
+        hash: u64,
+    },
+}
+
+/// What [`Table::ensure`] has done.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Written {
+    Nothing,
+    Updated,
+    /// The table was deleted and created again.
+    Recreated,
+}
+
+impl Table {
+    /// Whether the kernel has what was written last, if anything was.
+    pub(super) fn is_intact(&mut self, name: &str) -> bool {
+        self.text.is_empty() || generation().and_then(|now| self.verify(name, now)).unwrap_or(false)
+    }
+
+    /// Runs `text` unless it is in force. A damaged table is deleted in the same transaction, with whatever others have added;
+    /// `kept` gives the commands that bring back what must survive that.
+    pub(super) fn ensure(
+        &mut self,
+        name: &str,
+        text: String,
+        kept: impl FnOnce() -> String,
+    ) -> io::Result<Written> {
+        let before = generation()?;
+        if self.verify(name, before)? && text == self.text {
+            return Ok(Written::Nothing);
+        }
+        let written = if self.known == Known::Damaged {
+            host::enforce(&format!("{}{text}{}", rules::removal(name), kept()))?;
+            if !self.text.is_empty() {
+                tracing::warn!(
+                    table = name,
+                    "restored an nftables table that another program had changed"
+                );
+            }
+            Written::Recreated
+        } else {
+            self.known = Known::Unverified;
+            host::enforce(&text)?;
+            Written::Updated
+        };
+        self.text = text;
+        self.known = Known::Unverified;
+        let (hash, generation) = (hash(name)?, generation()?);
+        if generation == before.wrapping_add(1) {
+            self.known = Known::Intact { generation, hash };
+        }
+        Ok(written)
+    }
+
+    fn verify(&mut self, name: &str, now: u32) -> io::Result<bool> {
+        let Known::Intact { generation, hash: expected } = self.known else { return Ok(false) };
+        let is_intact = generation == now || hash(name)? == expected;
+        self.known = match is_intact {
+            true => Known::Intact { generation: now, hash: expected },
+            false => Known::Damaged,
+        };
+        Ok(is_intact)
+    }
+}
+
+/// Grows by one with each transaction on any table of this network namespace.
+pub(super) fn generation() -> io::Result<u32> {
+    let mut found = None;
+    request(&connect(NETLINK_NETFILTER)?, (GET_GENERATION, NLM_F_ACK), &INET, |body| {
+        found = field(body, GENERATION).and_then(|id| id.try_into().ok()).map(u32::from_be_bytes);
+    })?;
+    found.ok_or_else(|| io::Error::other("the kernel reports no generation of nftables"))
+}
+
+/// Whether a set has elements; much cheaper than to run `nft list`.
+pub(super) fn has_elements(table: &str, set: &str) -> io::Result<bool> {
+    let query = [INET.to_vec(), text_attribute(TABLE, table), text_attribute(SET, set)].concat();
+    let mut found = false;
+    request(&connect(NETLINK_NETFILTER)?, (GET_ELEMENTS, NLM_F_DUMP), &query, |body| {
+        found |= field(body, ELEMENTS).is_some_and(|elements| !elements.is_empty());
+    })?;
+    Ok(found)
+}
+
+/// Of the table's flags, chains and rules. Anonymous sets cannot be changed, and the named ones change in normal operation.
+fn hash(table: &str) -> io::Result<u64> {
+    let socket = connect(NETLINK_NETFILTER)?;
+    let query = [INET.to_vec(), text_attribute(TABLE, table)].concat();
+    let mut hasher = DefaultHasher::new();
+    for kind in [GET_TABLE, GET_CHAIN, GET_RULE] {
+        request(&socket, (kind, NLM_F_DUMP), &query, |body| {
+            // The kernel applies the filter to rules only.
+            if field(body, TABLE).and_then(|name| name.strip_suffix(b"\0"))
+                == Some(table.as_bytes())
+            {
+                body.get(INET.len()..).hash(&mut hasher);
+            }
+        })?;
+    }
+    Ok(hasher.finish())
+}
+
+fn field(body: &[u8], kind: u16) -> Option<&[u8]> {
+    attribute(body.get(INET.len()..)?, kind)
+}
+
+fn text_attribute(kind: u16, text: &str) -> Vec<u8> {
+    let length = 4 + text.len() + 1;
+    let mut bytes = [(length as u16).to_ne_bytes(), kind.to_ne_bytes()].concat();
+    bytes.extend(text.bytes());
+    bytes.resize(length.next_multiple_of(4), 0);
+    bytes
+}

@@ -1,0 +1,98 @@
+//! Which addresses a node's pods get, and when the node must stop using those that it has. Pure.
+
+use boss_proto::prefix::{PODS, Prefix};
+
+use super::Range;
+
+/// Who has a say.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Claims {
+    /// `network.addresses` of node.toml.
+    pub(super) configured: Option<Range>,
+    /// `spec.podCIDRs` of the Node object.
+    pub(super) given: Option<Range>,
+    /// Those of all other nodes.
+    pub(super) others: Vec<Prefix>,
+}
+
+impl Claims {
+    /// The configured range, else the given one unless the host has routes to it, else a free one, which the servers adopt.
+    pub(super) fn choose(&self, routed: &[Prefix], seed: u32) -> Option<Range> {
+        let given = self.given.filter(|given| is_by_hand(*given) || given.is_free(routed));
+        self.configured.or(given).or_else(|| Range::free(&[routed, &self.others].concat(), seed))
+    }
+
+    /// Why pods must not have addresses of `used`. A range that merely differs from the given one is no conflict: the servers
+    /// adopt it while it is free.
+    pub(super) fn conflict(&self, used: Range) -> Option<String> {
+        if self.given == Some(used) {
+            return None;
+        }
+        let next = match self.target(used) {
+            Some(target) => format!("its pods are restarted to leave it for {target}"),
+            None if self.configured.is_some() => {
+                "correct network.addresses in node.toml".to_owned()
+            }
+            None => "the node waits for a range in spec.podCIDRs".to_owned(),
+        };
+        if !used.is_free(&self.others) {
+            return Some(format!(
+                "the pod range {used} of this node belongs to another node: {next}"
+            ));
+        }
+        let is_ordered = self.given.is_some_and(is_by_hand) && self.target(used) == self.given;
+        is_ordered
+            .then(|| format!("the pod range {used} of this node is not in spec.podCIDRs: {next}"))
+    }
+
+    /// The range that the node can move to after a conflict.
+    pub(super) fn target(&self, used: Range) -> Option<Range> {
+        self.configured.or(self.given).filter(|target| *target != used)
+    }
+}
+
+/// The servers neither give nor change a range outside their pool.
+fn is_by_hand(range: Range) -> bool {
+    !PODS.meets(range.prefix())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const FIRST: &str = "10.208.0.0/22";
+    const SECOND: &str = "10.208.4.0/22";
+    const OWN: &str = "10.1.0.0/20";
+
+    fn claims(configured: &str, given: &str, other: &str) -> Claims {
+        let [configured, given] = [configured, given].map(|text| Range::parse(text).ok());
+        Claims { configured, given, others: other.parse().into_iter().collect() }
+    }
+
+    #[test]
+    fn a_node_leaves_a_range_only_for_another_node_or_an_administrator() {
+        for (claims, used, expected) in [
+            (claims("", FIRST, SECOND), FIRST, None),
+            (claims("", SECOND, ""), FIRST, None),
+            (claims("", "", SECOND), FIRST, None),
+            (claims(OWN, FIRST, SECOND), OWN, None),
+            (claims("", SECOND, FIRST), FIRST, Some(SECOND)),
+            (claims("", "", FIRST), FIRST, Some("spec.podCIDRs")),
+            (claims("", OWN, ""), FIRST, Some(OWN)),
+            (claims(FIRST, SECOND, FIRST), FIRST, Some("node.toml")),
+        ] {
+            let conflict = claims.conflict(Range::parse(used).unwrap());
+            assert_eq!(conflict.is_some(), expected.is_some(), "{claims:?}: {conflict:?}");
+            assert!(
+                conflict.zip(expected).is_none_or(|(said, end)| said.ends_with(end)),
+                "{claims:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn a_range_of_the_agents_own_choice_avoids_those_of_other_nodes() {
+        let chosen = claims("", FIRST, SECOND).choose(&[FIRST.parse().unwrap()], 0);
+        assert_eq!(chosen.unwrap().to_string(), "10.208.8.0/22");
+    }
+}

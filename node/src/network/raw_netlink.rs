@@ -1,0 +1,62 @@
+//! Netlink requests whose replies are read attribute by attribute, for dumps of which only a few fields matter. Blocks.
+
+use std::io;
+
+use netlink_packet_core::{NLM_F_REQUEST, NLMSG_DONE, NLMSG_ERROR};
+use netlink_sys::{Socket, SocketAddr};
+
+/// Of each message.
+pub(super) const HEADER_BYTES: usize = 16;
+/// The type of an attribute without its flags.
+const TYPE_MASK: u16 = 0x3fff;
+
+/// A socket to the kernel, in the network namespace of the calling thread.
+pub(super) fn connect(protocol: isize) -> io::Result<Socket> {
+    let mut socket = Socket::new(protocol)?;
+    socket.bind_auto()?;
+    socket.connect(&SocketAddr::new(0, 0))?;
+    Ok(socket)
+}
+
+/// The value of the first attribute of this type.
+pub(super) fn attribute(mut bytes: &[u8], wanted: u16) -> Option<&[u8]> {
+    loop {
+        let [a, b, c, d] = *bytes.first_chunk()?;
+        let length = usize::from(u16::from_ne_bytes([a, b]));
+        let value = bytes.get(4..length)?;
+        if u16::from_ne_bytes([c, d]) & TYPE_MASK == wanted {
+            return Some(value);
+        }
+        bytes = bytes.get(length.next_multiple_of(4)..)?;
+    }
+}
+
+/// Sends one message, and shows each entry of the answer.
+pub(super) fn request(
+    socket: &Socket,
+    (kind, flags): (u16, u16),
+    body: &[u8],
+    mut show: impl FnMut(&[u8]),
+) -> io::Result<()> {
+    let length = u32::try_from(HEADER_BYTES + body.len()).map_err(io::Error::other)?;
+    let flags = NLM_F_REQUEST | flags;
+    let parts: [&[u8]; 5] =
+        [&length.to_ne_bytes(), &kind.to_ne_bytes(), &flags.to_ne_bytes(), &[0; 8], body];
+    socket.send(&parts.concat(), 0)?;
+    loop {
+        let (bytes, _) = socket.recv_from_full()?;
+        let mut rest = &bytes[..];
+        while let Some(&[a, b, c, d, e, f]) = rest.first_chunk() {
+            let length = u32::from_ne_bytes([a, b, c, d]) as usize;
+            let body = rest.get(HEADER_BYTES..length).ok_or(io::ErrorKind::InvalidData)?;
+            if matches!(u16::from_ne_bytes([e, f]), NLMSG_DONE | NLMSG_ERROR) {
+                return match body.first_chunk().map_or(0, |code| i32::from_ne_bytes(*code)) {
+                    0 => Ok(()),
+                    code => Err(io::Error::from_raw_os_error(code.saturating_neg())),
+                };
+            }
+            show(body);
+            rest = rest.get(length.next_multiple_of(4)..).unwrap_or_default();
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! Sets the host up for pods, and keeps it so: each round compares what the kernel has with what it should have, restores the
+//! difference and reports what it cannot restore. A round in which nothing has changed starts no process and writes nothing.
+//! Blocks.
+
+use std::{collections::BTreeMap, io, process::Child, sync::Arc};
+
+use boss_base::{files, proc_stat};
+
+use super::{
+    Problem, Range,
+    enforcement::InForce,
+    firewall,
+    host::Host,
+    hosts, names, nftables,
+    shared::{CHOICE, Choice, Held, PODS, SPACES, Shared},
+    snapshot::{Changes, Snapshot},
+    space,
+};
+
+/// Between two looks at the rules of other programs, which run `nft`.
+const FIREWALL_ROUNDS: u32 = 5;
+
+/// Lives on the thread that makes networks.
+pub(super) struct Reconciler {
+    shared: Arc<Shared>,
+    /// None until it is set up.
+    host: Option<(Host, Changes)>,
+    /// The DNS process, if this agent has started it.
+    names: Option<Child>,
+    /// Links and routes are compared in the next round, even if the kernel reports no change.
+    is_due: bool,
+    /// The rules could not be written in the last round.
+    has_failed: bool,
+    /// The generation of the ruleset at the last look at the firewall, and the rounds since then.
+    firewall: (Option<u32>, u32),
+}
+
+impl Reconciler {
+    pub(super) fn new(shared: Arc<Shared>) -> Self {
+        Self {
+            shared,
+            host: None,
+            names: None,
+            is_due: true,
+            has_failed: false,
+            firewall: (None, 0),
+        }
+    }
+
+    /// The host, set up if it was not.
+    pub(super) fn host(&mut self) -> io::Result<&Host> {
+        let host = match self.host.take() {
+            Some(host) => host,
+            None => {
+                let host = self.set_up();
+                let message = failure("the host cannot be set up for pod networks", &host);
+                // A node without such pods can still run all others.
+                let has_pods = !self.shared.lock().held.is_empty();
+                self.shared
+                    .report(Problem::EgressNotEnforced, message.clone().filter(|_| has_pods));
+                self.shared.report(Problem::SetupFailed, message.filter(|_| !has_pods));
+                host?
+            }
+        };
+        Ok(&self.host.insert(host).0)
+    }
+
+    pub(super) fn round(&mut self) {
+        if let Err(error) = self.leave_foreign_range() {
+            tracing::warn!(%error, "the node cannot leave its pod range yet");
+        }
+        // Without a choice the agent is stopping, and has taken everything away.
+        if self.host().is_err() || self.shared.lock().choice.is_none() {
+            return;
+        }
+        self.reconcile_tables();
+        self.reconcile_links();
+        self.reconcile_dns();
+        self.firewall.1 = self.firewall.1.saturating_add(1);
+        if self.firewall.1 >= FIREWALL_ROUNDS {
+            self.look_at_firewall();
+        }
+    }
+
+    fn set_up(&mut self) -> io::Result<(Host, Changes)> {
+        let shared = Arc::clone(&self.shared);
+        let range = shared.range_in_use().map_or_else(|| self.choose(), Ok)?;
+        let before = shared.lock().choice.clone();
+        if before.as_ref().is_some_and(|before| before.range != range) {
+            // Nothing uses what an earlier agent has left.
+            self.clear()?;
+        }
+        for directory in [SPACES, PODS, hosts::FOLDER] {
+            files::create_private_directory(&shared.folder.join(directory))?;
+        }
+        // Earlier releases wrote them only for pods whose egress list has hosts.
+        let held: Vec<Held> = shared.lock().held.values().cloned().collect();
+        held.iter().try_for_each(|held| shared.write_hosts(held))?;
+        let changes = Changes::subscribe()?;
+        let host = Host::set_up(&shared.name(), range, shared.settings.options.mtu)?;
+        let current = before.filter(|it| it.range == range && it.names_version == names::VERSION);
+        let names = self.ensure_dns(range, current.map(|choice| choice.names))?;
+        let boot_id = proc_stat::boot_id();
+        let choice = Choice { boot_id, range, names, names_version: names::VERSION };
+        let text = serde_json::to_vec(&choice)?;
+        files::write_atomic(&shared.folder.join(CHOICE), &text, files::PRIVATE)?;
+        shared.lock().choice = Some(choice);
+        shared.check_pod_cidr();
+        shared.enforce()?;
+        // The next round repeats and reports what fails here.
+        if shared.translate().and(shared.connect()).is_err() {
+            shared.lock().is_behind = true;
+        }
+        shared.addresses.send_replace(());
+        tracing::info!(%range, mtu = host.mtu, "pods can have networks of their own");
+        self.look_at_firewall();
+        Ok((host, changes))
+    }
+
+    fn choose(&self) -> io::Result<Range> {
+        let routed = Snapshot::take()?.routed(&self.shared.name());
+        let id = &self.shared.settings.id;
+        let seed = id.get(..8).and_then(|digits| u32::from_str_radix(digits, 16).ok());
+        let claims = self.shared.claims(&self.shared.lock());
+        claims.choose(&routed, seed.unwrap_or_default()).ok_or_else(|| {
+            io::Error::other(
+                "this host has routes to all addresses that pods usually get: name others with network.addresses in the agent's \
+                 configuration",
+            )
+        })
+    }
+
+    /// Takes away all that belongs to the range in use.
+    fn clear(&self) -> io::Result<()> {
+        let mut in_force = self.shared.in_force();
+        *in_force = InForce::default();
+        Host::tear_down(&self.shared.name())?;
+        self.shared.clear()?;
+        self.shared.lock().choice = None;
+        Ok(())
+    }
+
+    /// Pods with addresses of another node would answer for its pods, so they are disconnected at once. The node moves when the
+    /// last of them has given up its network.
+    fn leave_foreign_range(&mut self) -> io::Result<()> {
+        let Some((host, _)) = self.host.as_ref().filter(|_| self.has_conflict()) else {
+            return Ok(());
+        };
+        host.disconnect_pods(&Snapshot::take()?);
+        {
+            let mut state = self.shared.lock();
+            if self.shared.claims(&state).target(host.range).is_none() {
+                return Ok(());
+            }
+            if !state.held.is_empty() || state.removals > 0 {
+                self.shared.moving.notify_one();
+                return Ok(());
+            }
+            state.epoch += 1;
+            state.released.clear();
+        }
+        self.clear()?;
+        self.host = None;
+        Ok(())
+    }
+
+    fn has_conflict(&self) -> bool {
+        self.shared.lock().problems.contains_key(&Problem::PodCidrConflict)
+    }
+
+    fn reconcile_tables(&mut self) {
+        let shared = &self.shared;
+        let is_behind = std::mem::take(&mut shared.lock().is_behind);
+        if !is_behind && shared.are_tables_intact() {
+            return;
+        }
+        let rules = failure("egress rules cannot be enforced", &shared.enforce());
+        let services = failure("the rules for services cannot be written", &shared.translate());
+        shared.lock().is_behind |= rules.is_some() || services.is_some();
+        // Only the second failure in a row counts: the first may be due to one pod, whose start fails and takes its rules back.
+        let has_failed_before = std::mem::replace(&mut self.has_failed, rules.is_some());
+        shared.report(Problem::EgressNotEnforced, rules.filter(|_| has_failed_before));
+        shared.report(Problem::ServicesFailed, services);
+        self.is_due |= is_behind;
+    }
+
+    fn reconcile_links(&mut self) {
+        let has_conflict = self.has_conflict();
+        let Some((host, changes)) = &mut self.host else { return };
+        let shared = &self.shared;
+        let is_due = changes.take() || self.is_due;
+        let found = host.forward().and_then(|()| {
+            let found = is_due.then(Snapshot::take).transpose()?;
+            found.iter().try_for_each(|it| host.reconcile(it, shared.settings.options.mtu))?;
+            Ok(found)
+        });
+        shared.report(Problem::HostNetworkFailed, failure("pods have no network", &found));
+        self.is_due = found.is_err() || has_conflict;
+        let (Ok(Some(found)), false) = (found, has_conflict) else { return };
+        let pods =
+            failure("the link of a pod cannot be restored", &repair_pods(shared, host, &found));
+        let overlay = failure("pods do not reach those of other nodes", &shared.connect());
+        self.is_due = pods.is_some() || overlay.is_some();
+        shared.report(Problem::PodLinkFailed, pods);
+        shared.report(Problem::OverlayFailed, overlay);
+    }
+
+    /// The process is started again should it have ended.
+    fn reconcile_dns(&mut self) {
+        let Some(choice) = self.shared.lock().choice.clone() else { return };
+        let running = self.ensure_dns(choice.range, Some(choice.names));
+        self.shared.report(Problem::DnsFailed, failure("pods have no DNS", &running));
+    }
+
+    fn ensure_dns(&mut self, range: Range, port: Option<u16>) -> io::Result<u16> {
+        // One that has ended must be reaped.
+        self.names.take_if(|child| matches!(child.try_wait(), Ok(Some(_))));
+        let table = self.shared.name();
+        let program = &self.shared.settings.program;
+        let start = names::Start { program, folder: &self.shared.folder, table: &table };
+        let (bound, child) = names::ensure(range.gateway().v4, port, start)?;
+        if child.is_some() && port.is_some() {
+            tracing::warn!("the DNS process for pods had ended: started it again");
+        }
+        if let Some(mut former) = child.and_then(|child| self.names.replace(child)) {
+            // It served the range that the node has left.
+            let _ = former.kill().and_then(|()| former.wait());
+        }
+        Ok(bound)
+    }
+
+    fn look_at_firewall(&mut self) {
+        let generation = nftables::generation().ok();
+        if generation == self.firewall.0 {
+            return;
+        }
+        self.firewall = (generation, 0);
+        let uplink = Snapshot::take().ok().and_then(|it| Some(it.uplink()?.0.to_owned()));
+        let node = {
+            let state = self.shared.lock();
+            state.choice.as_ref().map(|choice| firewall::Node {
+                name: self.shared.name(),
+                uplink: uplink.unwrap_or_default(),
+                range: choice.range,
+                dns_port: choice.names,
+                peer: state.others.elsewhere().next().map(|(_, machine)| machine),
+            })
+        };
+        if let Some(node) = node {
+            self.shared.report(Problem::HostFirewall, firewall::look(&node));
+        }
+    }
+}
+
+/// Goes on after a failure, and returns the first.
+fn repair_pods(shared: &Shared, host: &Host, found: &Snapshot) -> io::Result<()> {
+    let groups: BTreeMap<u32, u32> =
+        shared.lock().held.values().map(|held| (held.number, held.group)).collect();
+    let mut repaired = Ok(());
+    for number in shared.spaces()? {
+        let pin = shared.space(number);
+        let result = space::repair(host, found, number, &pin, groups.get(&number).copied());
+        // Its pod may have ended meanwhile.
+        if result.is_err() && space::is_there(&pin) {
+            repaired = repaired.and(result);
+        }
+    }
+    repaired
+}
+
+fn failure<T>(consequence: &str, result: &io::Result<T>) -> Option<String> {
+    result.as_ref().err().map(|error| format!("{consequence}: {error}"))
+}

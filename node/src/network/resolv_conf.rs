@@ -1,0 +1,71 @@
+//! The file resolv.conf: the host's, and those written for containers.
+
+use std::{fmt::Write, fs, time::Duration};
+
+/// As the C libraries have it.
+const TIMEOUT_SECONDS_DEFAULT: u64 = 5;
+const TIMEOUT_SECONDS_MAX: u64 = 30;
+
+/// What it says. Several search lists become one, since resolvers take only the last.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ResolvConf {
+    pub(crate) servers: Vec<String>,
+    pub(crate) domains: Vec<String>,
+    /// Each as `name` or `name:value`.
+    options: Vec<String>,
+}
+
+impl ResolvConf {
+    /// Read anew each time: a host that moves to another network writes another one.
+    pub(crate) fn of_host() -> Self {
+        Self::inherited(&fs::read_to_string("/etc/resolv.conf").unwrap_or_default())
+    }
+
+    /// From the host's text. Leaves out the root domain, which systemd-resolved writes and older musl cannot handle.
+    pub(crate) fn inherited(text: &str) -> Self {
+        let mut read = Self::default();
+        read.add(text);
+        let domains = read.domains.iter().map(|it| it.trim_end_matches('.').to_ascii_lowercase());
+        read.domains = domains.filter(|domain| !domain.is_empty()).collect();
+        read
+    }
+
+    pub(crate) fn add(&mut self, text: &str) {
+        for line in text.lines() {
+            let line = line.split(['#', ';']).next().unwrap_or_default();
+            let mut words = line.split_ascii_whitespace().map(str::to_owned);
+            match words.next().as_deref() {
+                Some("nameserver") => self.servers.extend(words.take(1)),
+                Some("search" | "domain") => self.domains.extend(words),
+                Some("options") => words.for_each(|option| self.set(option)),
+                _ => {}
+            }
+        }
+    }
+
+    /// The last word about an option counts.
+    pub(crate) fn set(&mut self, option: String) {
+        let name = |option: &str| option.split(':').next().map(str::to_owned);
+        self.options.retain(|other| name(other) != name(&option));
+        self.options.push(option);
+    }
+
+    /// How long a program waits for an answer before it asks again.
+    pub(super) fn timeout(&self) -> Duration {
+        let said = self.options.iter().find_map(|it| it.strip_prefix("timeout:")?.parse().ok());
+        Duration::from_secs(said.unwrap_or(TIMEOUT_SECONDS_DEFAULT).clamp(1, TIMEOUT_SECONDS_MAX))
+    }
+
+    pub(crate) fn text(&self) -> String {
+        let mut text = String::new();
+        for server in &self.servers {
+            let _ = writeln!(text, "nameserver {server}");
+        }
+        for (word, list) in [("search", &self.domains), ("options", &self.options)] {
+            if !list.is_empty() {
+                let _ = writeln!(text, "{word} {}", list.join(" "));
+            }
+        }
+        text
+    }
+}

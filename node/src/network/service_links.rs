@@ -1,0 +1,36 @@
+//! The variables with which Kubernetes tells containers the addresses of services. Pure.
+
+use std::net::Ipv4Addr;
+
+use boss_proto::v1::Service;
+
+/// None for a service without a cluster IP.
+pub(super) fn variables(service: &Service) -> Vec<(String, String)> {
+    let (Some(metadata), Some(spec)) = (&service.metadata, &service.spec) else {
+        return Vec::new();
+    };
+    let Ok(address) = spec.cluster_ip.parse::<Ipv4Addr>() else { return Vec::new() };
+    let word = |name: &str| name.to_ascii_uppercase().replace(['-', '.'], "_");
+    let mut all = Vec::new();
+    let mut set = |end: &str, value: &dyn ToString| {
+        all.push((format!("{}_{end}", word(&metadata.name)), value.to_string()));
+    };
+    set("SERVICE_HOST", &address);
+    for (index, port) in spec.ports.iter().enumerate() {
+        let protocol = port.protocol.to_ascii_lowercase();
+        let url = format!("{protocol}://{address}:{}", port.port);
+        if index == 0 {
+            set("SERVICE_PORT", &port.port);
+            set("PORT", &url);
+        }
+        if !port.name.is_empty() {
+            set(&format!("SERVICE_PORT_{}", word(&port.name)), &port.port);
+        }
+        let link = format!("PORT_{}_{}", port.port, port.protocol);
+        set(&link, &url);
+        set(&format!("{link}_PROTO"), &protocol);
+        set(&format!("{link}_PORT"), &port.port);
+        set(&format!("{link}_ADDR"), &address);
+    }
+    all
+}

@@ -1,0 +1,257 @@
+//! The links, addresses, routes and neighbours that the kernel has now, and a subscription that tells when to look again.
+//! Blocks; changes nothing.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    io,
+    net::Ipv4Addr,
+};
+
+use boss_proto::prefix::Prefix;
+use netlink_packet_core::NLM_F_DUMP;
+use netlink_sys::{Socket, SocketAddr, protocols::NETLINK_ROUTE};
+
+use super::{
+    netlink::Change,
+    raw_netlink::{HEADER_BYTES, attribute, connect, request},
+};
+
+/// Types of messages, from linux/rtnetlink.h; that of the matching dump request is larger by two.
+const LINK: u16 = 16;
+const ADDRESS: u16 = 20;
+const ROUTE: u16 = 24;
+const NEIGHBOUR: u16 = 28;
+const ALL_FAMILIES: u8 = 0;
+/// Its neighbours are the forwarding database, which says where the other nodes are.
+const BRIDGE: u8 = 7;
+const MAIN_TABLE: u8 = 254;
+/// Flags of links.
+const UP: u32 = 0x1;
+const LOOPBACK: u32 = 0x8;
+const CARRIER: u32 = 0x1_0000;
+/// State of a neighbour.
+const PERMANENT: u16 = 0x80;
+/// Multicast groups: links, neighbours, and the addresses and routes of both families.
+const GROUPS: u32 = 0x1 | 0x4 | 0x10 | 0x40 | 0x100 | 0x400;
+
+/// Types of attributes, from linux/if_link.h, if_addr.h, rtnetlink.h and neighbour.h.
+const IFLA_IFNAME: u16 = 3;
+const IFLA_MTU: u16 = 4;
+const IFLA_LINKINFO: u16 = 18;
+const IFLA_GROUP: u16 = 27;
+const IFLA_INFO_DATA: u16 = 2;
+const IFLA_VXLAN_LOCAL: u16 = 4;
+const IFA_ADDRESS: u16 = 1;
+const IFA_LOCAL: u16 = 2;
+const RTA_DST: u16 = 1;
+const RTA_OIF: u16 = 4;
+const RTA_GATEWAY: u16 = 5;
+const RTA_PRIORITY: u16 = 6;
+const NDA_DST: u16 = 1;
+const NDA_LLADDR: u16 = 2;
+
+/// The network namespace of the calling thread.
+#[derive(Default)]
+pub(super) struct Snapshot {
+    links: BTreeMap<String, Link>,
+    /// Those of IPv4 in the main table.
+    routes: Vec<Route>,
+    /// The first IPv4 address of each link.
+    addresses: BTreeMap<u32, Ipv4Addr>,
+    entries: HashSet<Entry>,
+}
+
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Link {
+    pub(super) index: u32,
+    flags: u32,
+    pub(super) mtu: u32,
+    pub(super) group: u32,
+    /// The fixed source address, if it is a vxlan link with one.
+    pub(super) source: Option<Ipv4Addr>,
+}
+
+struct Route {
+    to: Prefix,
+    /// None for a blackhole, or several next hops.
+    link: Option<u32>,
+    metric: u32,
+}
+
+/// What identifies an address, a route or a neighbour: its type, its link and its addresses.
+type Entry = (u16, u32, Vec<u8>);
+
+impl Snapshot {
+    pub(super) fn take() -> io::Result<Self> {
+        let socket = connect(NETLINK_ROUTE)?;
+        let mut snapshot = Self::default();
+        for (kind, family) in [
+            (LINK, ALL_FAMILIES),
+            (ADDRESS, ALL_FAMILIES),
+            (ROUTE, ALL_FAMILIES),
+            (NEIGHBOUR, ALL_FAMILIES),
+            (NEIGHBOUR, BRIDGE),
+        ] {
+            let mut query = vec![family];
+            query.resize(header_bytes(kind), 0);
+            request(&socket, (kind + 2, NLM_F_DUMP), &query, |body| {
+                snapshot.entries.extend(entry(kind, body));
+                // What lacks a field is none of ours.
+                let _ = snapshot.add(kind, body);
+            })?;
+        }
+        Ok(snapshot)
+    }
+
+    pub(super) fn link(&self, name: &str) -> Option<Link> {
+        self.links.get(name).copied()
+    }
+
+    /// The names of all links.
+    pub(super) fn names(&self) -> impl Iterator<Item = &str> {
+        self.links.keys().map(String::as_str)
+    }
+
+    /// Whether the address, route or neighbour that the change adds is missing.
+    pub(super) fn lacks(&self, change: &Change) -> bool {
+        let bytes = change.encode();
+        let added = || {
+            let kind = u16::from_ne_bytes(*bytes.get(4..)?.first_chunk()?);
+            entry(kind, bytes.get(HEADER_BYTES..)?)
+        };
+        added().is_none_or(|entry| !self.entries.contains(&entry))
+    }
+
+    /// The link of the default route. Without one, the narrowest of the host's own links that has a route.
+    pub(super) fn uplink(&self) -> Option<(&str, Link)> {
+        let is_usable = |name: &str, link: &Link| {
+            !name.starts_with("boss") && link.flags & (LOOPBACK | CARRIER) == CARRIER
+        };
+        let usable = self.links.iter().filter(|(name, link)| is_usable(name, link));
+        let routed = usable.flat_map(|(name, link)| {
+            let own = self.routes.iter().filter(|route| route.link == Some(link.index));
+            own.map(move |route| (route, name.as_str(), *link))
+        });
+        let rank = |(route, _, link): &(&Route, &str, Link)| match route.to.bits() {
+            0 => (0, route.metric),
+            _ => (1, link.mtu),
+        };
+        routed.min_by_key(rank).map(|(_, name, link)| (name, link))
+    }
+
+    pub(super) fn address_of(&self, link: Link) -> Option<Ipv4Addr> {
+        self.addresses.get(&link.index).copied()
+    }
+
+    /// The networks that the host has routes to, except the default route and those over links whose names begin with `own`.
+    pub(super) fn routed(&self, own: &str) -> Vec<Prefix> {
+        let own = self.links.iter().filter(|(name, _)| name.starts_with(own));
+        let own: HashSet<Option<u32>> = own.map(|(_, link)| Some(link.index)).collect();
+        let others = self.routes.iter().filter(|it| it.to.bits() > 0 && !own.contains(&it.link));
+        others.map(|route| route.to).collect()
+    }
+
+    fn add(&mut self, kind: u16, body: &[u8]) -> Option<()> {
+        let attributes = body.get(header_bytes(kind)..)?;
+        let field = |wanted| attribute(attributes, wanted);
+        let is_v4 = i32::from(*body.first()?) == nix::libc::AF_INET;
+        match kind {
+            LINK => {
+                let name = String::from_utf8_lossy(field(IFLA_IFNAME)?.strip_suffix(b"\0")?);
+                let data = field(IFLA_LINKINFO).and_then(|info| attribute(info, IFLA_INFO_DATA));
+                let link = Link {
+                    index: number(body.get(4..)?)?,
+                    flags: number(body.get(8..)?)?,
+                    mtu: number(field(IFLA_MTU)?)?,
+                    group: field(IFLA_GROUP).and_then(number).unwrap_or_default(),
+                    source: data.and_then(|data| address(attribute(data, IFLA_VXLAN_LOCAL)?)),
+                };
+                self.links.insert(name.into_owned(), link);
+            }
+            ADDRESS if is_v4 => {
+                let own = address(field(IFA_LOCAL)?)?;
+                self.addresses.entry(number(body.get(4..)?)?).or_insert(own);
+            }
+            ROUTE if is_v4 && *body.get(4)? == MAIN_TABLE => {
+                let to = field(RTA_DST).and_then(address).unwrap_or(Ipv4Addr::UNSPECIFIED);
+                self.routes.push(Route {
+                    to: Prefix::around(to, *body.get(1)?),
+                    link: field(RTA_OIF).and_then(number),
+                    metric: field(RTA_PRIORITY).and_then(number).unwrap_or_default(),
+                });
+            }
+            _ => {}
+        }
+        Some(())
+    }
+}
+
+impl Link {
+    pub(super) fn is_up(self) -> bool {
+        self.flags & UP != 0
+    }
+}
+
+/// The kernel's notifications of changes.
+pub(super) struct Changes(Socket);
+
+impl Changes {
+    pub(super) fn subscribe() -> io::Result<Self> {
+        let mut socket = Socket::new(NETLINK_ROUTE)?;
+        socket.bind(&SocketAddr::new(0, GROUPS))?;
+        socket.set_non_blocking(true)?;
+        Ok(Self(socket))
+    }
+
+    /// Whether anything has changed since the last call. Neighbours that the kernel learns and forgets do not count.
+    pub(super) fn take(&self) -> bool {
+        let mut has_changed = false;
+        loop {
+            match self.0.recv_from_full() {
+                Ok((message, _)) => has_changed |= !is_learned_neighbour(&message),
+                // Any other error means that notifications were lost.
+                Err(error) => return has_changed || error.kind() != io::ErrorKind::WouldBlock,
+            }
+        }
+    }
+}
+
+/// The kernel marks a deleted neighbour as failed first, so only new ones can be told from permanent ones.
+fn is_learned_neighbour(message: &[u8]) -> bool {
+    message.get(4..6) == Some(&NEIGHBOUR.to_ne_bytes()[..])
+        && message.get(HEADER_BYTES..).is_some_and(|body| entry(NEIGHBOUR, body).is_none())
+}
+
+/// Before the attributes of a message.
+fn header_bytes(kind: u16) -> usize {
+    match kind {
+        LINK => 16,
+        ADDRESS => 8,
+        _ => 12,
+    }
+}
+
+fn entry(kind: u16, body: &[u8]) -> Option<Entry> {
+    let attributes = body.get(header_bytes(kind)..)?;
+    let field = |wanted| attribute(attributes, wanted).unwrap_or_default();
+    let state = body.get(8..).and_then(<[u8]>::first_chunk).copied().map(u16::from_ne_bytes);
+    let (link, key) = match kind {
+        ADDRESS => (body.get(4..)?, field(IFA_ADDRESS).to_vec()),
+        ROUTE if *body.get(4)? == MAIN_TABLE => {
+            (field(RTA_OIF), [body.get(..2)?, field(RTA_DST), field(RTA_GATEWAY)].concat())
+        }
+        NEIGHBOUR if state? & PERMANENT != 0 => {
+            (body.get(4..)?, [field(NDA_DST), field(NDA_LLADDR)].concat())
+        }
+        _ => return None,
+    };
+    Some((kind, number(link)?, key))
+}
+
+fn number(bytes: &[u8]) -> Option<u32> {
+    bytes.first_chunk().copied().map(u32::from_ne_bytes)
+}
+
+fn address(bytes: &[u8]) -> Option<Ipv4Addr> {
+    <[u8; 4]>::try_from(bytes).ok().map(Ipv4Addr::from)
+}

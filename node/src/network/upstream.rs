@@ -1,0 +1,165 @@
+//! Sends a DNS query to the host's resolvers. Pods have the node as their only resolver and the host's timeout, so all of the
+//! host's must be tried within that one timeout.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    net::{Ipv4Addr, SocketAddr, SocketAddrV6},
+    pin::pin,
+    time::Duration,
+};
+
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, TYPE};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpStream, UdpSocket},
+    time::sleep,
+};
+
+use super::{host, resolv_conf::ResolvConf};
+
+/// Of DNS.
+pub(super) const PORT: u16 = 53;
+/// The longest message there is.
+pub(super) const MESSAGE_BYTES_MAX: usize = 65_535;
+/// After so long without an answer, the next resolver is asked as well.
+const STAGGER_MAX: Duration = Duration::from_secs(1);
+/// With a short timeout a program asks several times, and takes a late answer to an earlier query.
+const WAIT_MIN: Duration = Duration::from_secs(5);
+/// For a failure to reach the program before its own timeout.
+const WAIT_MARGIN: Duration = Duration::from_millis(200);
+/// Response codes that are an answer; with all others the next resolver is asked.
+const NO_ERROR: u8 = 0;
+const NAME_ERROR: u8 = 3;
+
+/// How a query travels. Long answers need TCP.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Transport {
+    Udp,
+    Tcp,
+}
+
+/// The first answer, else the last failure; none when no resolver replies. That a name does not exist is believed only when the
+/// resolvers before have had their time: a slow first one may know internal names.
+pub(super) async fn ask(host: &ResolvConf, query: &[u8], over: Transport) -> Option<Vec<u8>> {
+    let mut waiting = (0..).zip(resolvers(host)).peekable();
+    let count = u32::try_from(host.servers.len()).ok()?;
+    let stagger = STAGGER_MAX.min(host.timeout() / (count + 1));
+    let mut patience = pin!(sleep(host.timeout() * 3 / 5));
+    let mut deadline = pin!(sleep(host.timeout().max(WAIT_MIN).saturating_sub(WAIT_MARGIN)));
+    let mut replies = FuturesUnordered::new();
+    let mut open = BTreeSet::<u32>::new();
+    let mut negative: Option<(u32, Vec<u8>)> = None;
+    let mut failure = None;
+    loop {
+        if let Some((from, _)) = &negative {
+            if open.first().is_none_or(|first| first > from) {
+                break;
+            }
+        } else if let Some((index, resolver)) = waiting.next() {
+            open.insert(index);
+            replies.push(async move { (index, ask_one(resolver, query, over).await) });
+        }
+        let has_next = negative.is_none() && waiting.peek().is_some();
+        tokio::select! {
+            reply = replies.next() => {
+                let Some((index, reply)) = reply else { break };
+                open.remove(&index);
+                let Ok(reply) = reply else { continue };
+                match code(&reply) {
+                    Some(NO_ERROR) => return Some(reply),
+                    Some(NAME_ERROR) => negative = Some((index, reply)),
+                    Some(_) => failure = Some(reply),
+                    None => {}
+                }
+            }
+            () = sleep(stagger), if has_next => {}
+            () = &mut patience, if negative.is_some() => break,
+            () = &mut deadline => break,
+        }
+    }
+    negative.map(|(_, reply)| reply).or(failure)
+}
+
+/// Whether the host's resolvers know the name, by itself or below a search domain; none when they do not answer.
+pub(super) async fn is_known(name: &str) -> Option<bool> {
+    let host = ResolvConf::of_host();
+    let longer = host.domains.iter().map(|domain| format!("{name}.{domain}"));
+    for name in std::iter::once(name.to_owned()).chain(longer).collect::<Vec<_>>() {
+        let mut packet = Packet::new_query(1);
+        packet.set_flags(PacketFlag::RECURSION_DESIRED);
+        let name = Name::new(&name).ok()?;
+        packet.questions.push(Question::new(name, TYPE::A.into(), CLASS::IN.into(), false));
+        let query = packet.build_bytes_vec().ok()?;
+        if code(&ask(&host, &query, Transport::Udp).await?)? != NAME_ERROR {
+            return Some(true);
+        }
+    }
+    Some(false)
+}
+
+fn code(reply: &[u8]) -> Option<u8> {
+    reply.get(3).map(|flags| flags & 0x0f)
+}
+
+async fn ask_one(resolver: SocketAddr, query: &[u8], over: Transport) -> io::Result<Vec<u8>> {
+    if over == Transport::Tcp {
+        let mut connection = TcpStream::connect(resolver).await?;
+        send(&mut connection, query).await?;
+        return receive(&mut connection).await;
+    }
+    let socket = UdpSocket::bind(if resolver.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" }).await?;
+    socket.connect(resolver).await?;
+    socket.send(query).await?;
+    let mut reply = vec![0; MESSAGE_BYTES_MAX];
+    let length = socket.recv(&mut reply).await?;
+    reply.truncate(length);
+    Ok(reply)
+}
+
+/// A message on a connection has its length before it.
+pub(super) async fn receive(connection: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let length = connection.read_u16().await?;
+    let mut message = vec![0; usize::from(length)];
+    connection.read_exact(&mut message).await?;
+    Ok(message)
+}
+
+pub(super) async fn send(connection: &mut TcpStream, message: &[u8]) -> io::Result<()> {
+    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
+    connection.write_all(&[&length.to_be_bytes(), message].concat()).await
+}
+
+/// In the host's order. Without any, the C libraries ask the host itself.
+fn resolvers(host: &ResolvConf) -> Vec<SocketAddr> {
+    let read = |text: &String| match text.split_once('%') {
+        Some((address, link)) => {
+            let index = || host::index_of(link, &host::here().ok()?).ok();
+            let scope = link.parse().ok().or_else(index)?;
+            Some(SocketAddrV6::new(address.parse().ok()?, PORT, 0, scope).into())
+        }
+        None => Some(SocketAddr::new(text.parse().ok()?, PORT)),
+    };
+    let named: Vec<SocketAddr> = host.servers.iter().filter_map(read).collect();
+    if named.is_empty() { vec![(Ipv4Addr::LOCALHOST, PORT).into()] } else { named }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_hosts_resolvers_are_asked_in_their_order() {
+        let asked = |text: &str| {
+            let all = resolvers(&ResolvConf::inherited(text));
+            all.iter().map(ToString::to_string).collect::<Vec<_>>().join(" ")
+        };
+        assert_eq!(
+            asked("search x\nnameserver 127.0.0.53 # office\nnameserver ::1;own\n"),
+            "127.0.0.53:53 [::1]:53"
+        );
+        assert_eq!(asked("nameserver fe80::1%lo\n"), "[fe80::1%1]:53");
+        assert_eq!(asked("# nameserver 192.0.2.1\nnameserver nonsense\n"), "127.0.0.1:53");
+    }
+}

@@ -1,0 +1,150 @@
+//! Which DNS queries of pods leave the node, and which upstream answers come back.
+
+use std::{
+    net::{Ipv4Addr, TcpListener, UdpSocket},
+    sync::Mutex,
+};
+
+use simple_dns::{CLASS, Name, Packet, Question, RCODE, TYPE};
+
+use super::*;
+
+fn use_resolvers(dir: &Path, text: &str) {
+    let file = dir.join("own-resolv.conf");
+    std::fs::write(&file, text).unwrap();
+    rustix::mount::mount_bind(&file, "/etc/resolv.conf").unwrap();
+}
+
+/// An upstream resolver that answers everything with this code. Returns what it has received, over UDP and TCP.
+fn resolver(address: &str, code: RCODE) -> Arc<Mutex<Vec<u8>>> {
+    let received = Arc::new(Mutex::new(Vec::new()));
+    let socket = UdpSocket::bind((address, 53)).unwrap();
+    let listener = TcpListener::bind((address, 53)).unwrap();
+    let (over_udp, over_tcp) = (Arc::clone(&received), Arc::clone(&received));
+    std::thread::spawn(move || {
+        let mut query = [0; 512];
+        while let Ok((length, from)) = socket.recv_from(&mut query) {
+            over_udp.lock().unwrap().extend(&query[..length]);
+            let Ok(packet) = Packet::parse(&query[..length]) else { continue };
+            let mut reply = packet.into_reply();
+            *reply.rcode_mut() = code;
+            socket.send_to(&reply.build_bytes_vec().unwrap(), from).unwrap();
+        }
+    });
+    std::thread::spawn(move || {
+        for mut connection in listener.incoming().flatten() {
+            let mut query = [0; 512];
+            let length = connection.read(&mut query).unwrap();
+            over_tcp.lock().unwrap().extend(&query[..length]);
+        }
+    });
+    received
+}
+
+fn query(names: &[&str]) -> Vec<u8> {
+    let mut packet = Packet::new_query(7);
+    for name in names {
+        let name = Name::new(name).unwrap();
+        packet.questions.push(Question::new(name, TYPE::A.into(), CLASS::IN.into(), false));
+    }
+    packet.build_bytes_vec().unwrap()
+}
+
+/// Sends each message from the pod's network namespace, over UDP and over TCP, and waits for the replies.
+async fn send_from(node: &Node, spec: &Spec, messages: Vec<Vec<u8>>) {
+    let Workload::Container(container) = &spec.workload else { panic!("it is a container") };
+    let network = node.networks.claim(&spec.id.pod_uid(), Wish::of(spec, container)).await.unwrap();
+    let namespace = std::fs::File::open(network.namespace).unwrap();
+    let send = move || {
+        move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Network)).unwrap();
+        let socket = UdpSocket::bind("0.0.0.0:0").unwrap();
+        socket.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+        for message in messages {
+            let mut stream = TcpStream::connect((network.resolver, 53)).unwrap();
+            let length = u16::try_from(message.len()).unwrap().to_be_bytes();
+            stream.write_all(&[&length, &message[..]].concat()).unwrap();
+            let _ = stream.read(&mut [0; 512]);
+            socket.send_to(&message, (network.resolver, 53)).unwrap();
+            // What is no query gets no reply.
+            let _ = socket.recv(&mut [0; 512]);
+        }
+    };
+    std::thread::spawn(send).join().unwrap();
+}
+
+#[test]
+fn a_pod_with_an_egress_list_sends_only_the_listed_names_upstream() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        use_resolvers(dir.path(), "nameserver 127.0.0.54\n");
+        let received = resolver("127.0.0.54", RCODE::NameError);
+        let has = |word: &str| String::from_utf8_lossy(&received.lock().unwrap()).contains(word);
+        let node = Node::start(dir.path()).await;
+        let messages = vec![
+            query(&["private.example"]),
+            query(&["private.listed.example"]),
+            query(&["listed.example", "private.example"]),
+            [query(&["listed.example"]), b"private".to_vec()].concat(),
+            b"private".to_vec(),
+            query(&["listed.example"]),
+        ];
+        for (uid, target, is_listed) in [
+            ("none", "none", false),
+            ("net", "10.1.0.0/16", false),
+            ("host", "listed.example", true),
+        ] {
+            let spec = pod(uid, "true", |it| it.egress = vec![target.to_owned()]);
+            send_from(&node, &spec, messages.clone()).await;
+            assert_eq!((has("private"), has("listed")), (false, is_listed), "{target}");
+        }
+        send_from(&node, &pod("open", "true", |_| {}), vec![query(&["private.example"])]).await;
+        assert!(has("private"), "a pod that may reach the internet resolves every name");
+    });
+}
+
+#[test]
+fn pods_resolve_through_the_next_resolver_when_one_fails() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        machine::resolve_all_to(dir.path(), Ipv4Addr::new(192, 0, 2, 7));
+        resolver("127.0.0.54", RCODE::ServerFailure);
+        resolver("127.0.0.55", RCODE::Refused);
+        let _silent = UdpSocket::bind("127.0.0.56:53").unwrap();
+        let node = Node::start(dir.path()).await;
+        let good = "nameserver 127.0.0.53";
+        let files = [
+            format!("nameserver 127.0.0.54\nnameserver 127.0.0.55\n{good}\n"),
+            format!("{good} # office\n"),
+            format!("nameserver 127.0.0.56\n{good}\noptions timeout:1\n"),
+        ];
+        for (number, file) in files.iter().enumerate() {
+            std::fs::write(dir.path().join("resolv.conf"), file).unwrap();
+            let text = "busybox nslookup -type=a www.example.";
+            let said = node.say(&pod(&format!("asks-{number}"), text, |_| {})).await;
+            assert!(said.as_ref().is_ok_and(|it| it.contains("192.0.2.7")), "{file}: {said:?}");
+        }
+    });
+}
+
+#[test]
+fn a_pod_with_the_hosts_network_can_use_the_clusters_dns_and_has_the_nodes_name() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        use_resolvers(dir.path(), "nameserver 127.0.0.54\n");
+        // A resolver of the host has port 53 on all addresses.
+        let _taken = UdpSocket::bind("0.0.0.0:53").unwrap();
+        let node = Node::start(dir.path()).await;
+        let web = node.run(&server("web", |_| {})).await;
+        ask_until_there(&format!("{web}:80")).await;
+        node.networks.serve(vec![services::service("web", services::WEB, &[web])]).await;
+        let text = "hostname; busybox wget -qO- http://web:8000/hostname";
+        let spec = pod("host", text, |it| {
+            (it.network, it.with_services, it.hostname) = (Network::Host, true, String::new());
+        });
+        node.runtime.prepare(&spec).await.unwrap();
+        node.runtime.start(&spec.id, &Values::default()).await.unwrap();
+        node.runtime.wait(&spec.id).await.unwrap();
+        assert_eq!(node.output(&spec), format!("{}web", machine::run("uname", &["-n"])));
+        assert_eq!(node.runtime.address(&spec.id.pod_uid()), None);
+    });
+}

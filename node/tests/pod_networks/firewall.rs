@@ -1,0 +1,75 @@
+//! Firewalls of the host that are in the way of pods, with rulesets shaped like those of the real programs.
+
+use super::*;
+
+const FIREWALLD: &str = r#"table inet firewalld {
+  chain filter_FWD_trusted { accept; }
+  chain filter_FWD_public { reject with icmpx admin-prohibited; }
+  chain filter_FORWARD_ZONES { ZONE; goto filter_FWD_public; }
+  chain filter_FORWARD {
+    type filter hook forward priority filter + 10; policy accept;
+    ct state { established, related } accept; ct status dnat accept; iifname "lo" accept; ct state invalid drop
+    jump filter_FORWARD_ZONES; reject with icmpx admin-prohibited
+  }
+}"#;
+const UFW: &str = r#"table ip filter {
+  chain ufw-user-input { tcp dport 22 accept; }
+  chain ufw-not-local { fib daddr type local return; drop; }
+  chain INPUT { type filter hook input priority filter; policy drop; iifname "lo" accept; jump ufw-not-local; counter jump ufw-user-input; }
+  chain FORWARD { type filter hook forward priority filter; policy drop; ip saddr 10.99.0.0/16 accept; }
+}"#;
+const DOCKER: &str = "table ip filter {
+  chain DOCKER-USER { return; }
+  chain FORWARD { type filter hook forward priority filter; policy drop; jump DOCKER-USER; }
+}";
+const OWN: &str = "table inet own {
+  chain input {
+    type filter hook input priority filter; policy drop;
+    ct state vmap { established : accept, invalid : drop }
+  }
+}";
+
+/// What a new agent reports on a host with this ruleset.
+async fn start_behind(dir: &Path, ruleset: &str) -> (Node, Option<String>) {
+    let file = dir.join("ruleset");
+    std::fs::write(&file, format!("{ruleset}\n")).unwrap();
+    machine::run("nft", &["-f", &file.to_string_lossy()]);
+    let node = Node::start(dir).await;
+    node.say(&pod("first", "true", |_| {})).await.unwrap();
+    let reported = node.networks.problems().remove(&Problem::HostFirewall);
+    (node, reported)
+}
+
+#[test]
+fn a_chain_in_the_way_is_named_with_the_command_of_its_firewall() {
+    let trusted = r#"iifname "boss*" goto filter_FWD_trusted"#;
+    for (ruleset, expected) in [
+        (FIREWALLD.replace("ZONE;", ""), Some("inet firewalld filter_FORWARD: run `firewall-cmd ")),
+        (FIREWALLD.replace("ZONE;", &format!("{trusted};")), None),
+        (UFW.to_owned(), Some("ip filter INPUT: run `ufw allow in on boss+`")),
+        (UFW.replace("tcp dport 22", r#"iifname "boss*""#), None),
+        (DOCKER.to_owned(), Some("ip filter FORWARD: run `iptables -I DOCKER-USER -i boss+ ")),
+    ] {
+        on_own_machine(async || {
+            let dir = tempfile::tempdir().unwrap();
+            let (_node, reported) = start_behind(dir.path(), &ruleset).await;
+            let chains: Vec<&str> =
+                reported.iter().flat_map(|it| it.split(" in chain ").skip(1)).collect();
+            assert_eq!(chains.len(), expected.iter().len(), "{reported:?}");
+            assert!(
+                chains.iter().zip(expected).all(|(it, begin)| it.starts_with(begin)),
+                "{reported:?}"
+            );
+        });
+    }
+}
+
+#[test]
+fn the_report_ends_when_the_operator_has_run_its_command() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        let (node, reported) = start_behind(dir.path(), OWN).await;
+        machine::run("sh", &["-c", reported.unwrap().split('`').nth(1).unwrap()]);
+        until("no report", || node.networks.problems().is_empty()).await;
+    });
+}

@@ -1,0 +1,52 @@
+//! Which addresses a node hands out when the cluster gives its range to another node.
+
+use super::{
+    services::{WEB, node_object, service},
+    *,
+};
+
+#[test]
+fn a_node_whose_range_went_to_another_node_moves_to_its_new_one() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        let _outside = Outside::connect();
+        let node = Node::start_with(dir.path(), "f00dface", Options::default()).await;
+        let mut warnings = node.networks.watch_refusals();
+        node.networks.meet(&[node_object("f00dface", "10.208.0.0/22", machine::HERE)]).await;
+        let old = server("old", |_| {});
+        let address = node.run(&old).await;
+        assert_eq!(ask_until_there(&format!("{address}:80")).await, "old");
+
+        let nodes = [
+            node_object("f00dface", "10.208.4.0/22", machine::HERE),
+            node_object("new", "10.208.0.0/22", machine::OUTSIDE),
+        ];
+        node.networks.meet(&nodes).await;
+        let next = server("next", |_| {});
+        let refused = node.runtime.prepare(&next).await.unwrap_err().to_string();
+        assert!(refused.contains("10.208.0.0/22"), "{refused}");
+        let warning = tokio::time::timeout(PATIENCE, warnings.recv()).await.unwrap().unwrap();
+        assert_eq!((warning.pod.as_str(), warning.reason), ("old", "SandboxChanged"));
+        let links = machine::run("ip", &["link"]);
+        assert!(!links.contains("bossf00d-"), "the old pod is disconnected: {links}");
+
+        node.remove(&old).await;
+        let range = || node.networks.addresses_of_pods().map(|range| range.to_string());
+        until("the new range", || range().as_deref() == Some("10.208.4.0/22")).await;
+        let address = node.run(&server("moved", |_| {})).await;
+        assert!(address.to_string().starts_with("10.208.4."), "{address}");
+        assert_eq!(ask_until_there(&format!("{address}:80")).await, "moved");
+    });
+}
+
+#[test]
+fn an_address_that_a_service_still_lists_is_not_given_to_a_new_pod() {
+    on_own_machine(async || {
+        let dir = tempfile::tempdir().unwrap();
+        let node = Node::start(dir.path()).await;
+        // As after a reboot, before the former pod's status has changed.
+        let stale = IpAddr::from([10, 99, 0, 2]);
+        node.networks.serve(vec![service("web", WEB, &[stale])]).await;
+        assert_ne!(node.run(&server("stranger", |_| {})).await, stale);
+    });
+}
