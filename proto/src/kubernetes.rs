@@ -14,7 +14,6 @@ use std::fmt;
 use serde_json::{Map, Value, json};
 
 use self::fields::Fate;
-pub use self::pods::has_its_network;
 pub use self::{
     kinds::{LeftOut, left_out, why_idle},
     reference::{Becomes, Row, kinds, messages, rows, what_becomes},

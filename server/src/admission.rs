@@ -229,10 +229,9 @@ impl Case<'_> {
         limits.fill(&mut object);
         self.mutate(policy::Operation::Create, key, &mut object, None, &mut report)?;
         if is_of_kubernetes {
-            defaults::kubernetes::fill(None, &mut object);
+            defaults::kubernetes::fill(None, &mut object, self.has_service_links());
         }
         self.fill_priority(&mut object, &mut report);
-        self.fill_service_links(&mut object);
         self.check_class(None, &object, &mut report);
         self.check_spares_certificates(&object)?;
         self.fill_revocation(&mut object, None);
@@ -303,7 +302,7 @@ impl Case<'_> {
             &mut report,
         )?;
         if is_of_kubernetes {
-            defaults::kubernetes::fill(old, &mut object);
+            defaults::kubernetes::fill(old, &mut object, self.has_service_links());
         }
         self.fill_revocation(&mut object, stored.map(|stored| &*stored.object));
         self.renew_lease(&mut object)?;

@@ -1,5 +1,6 @@
-//! The default of Kubernetes manifests that only the leader can fill: the program is PID 1. Objects that an earlier release has
-//! stored lack it, and must not change when their manifest is applied again. So the conversion only marks the object.
+//! The defaults of Kubernetes manifests that only the leader can fill: the program is PID 1, and gets service links. Objects that an
+//! earlier release has stored lack them, and must not change when their manifest is applied again. So the conversion only marks the
+//! object.
 
 use super::workload;
 use crate::{
@@ -25,8 +26,9 @@ pub fn take_mark(object: &mut Object) -> bool {
     mark.is_some_and(|mark| mark == MARK)
 }
 
-/// Sets `init: false` in new pods, and in templates that are new or change anyway. `object` has all other defaults.
-pub fn fill(stored: Option<&Object>, object: &mut Object) {
+/// Sets `init: false` in new pods, and in templates that are new or change anyway; `enableServiceLinks` as well if all servers know
+/// that field. `object` has all other defaults.
+pub fn fill(stored: Option<&Object>, object: &mut Object, has_service_links: bool) {
     let template = |object: &Object| workload::template_mut(object.body.clone().as_mut()?).cloned();
     let spec = match (stored, object.body.as_ref()) {
         (Some(stored), Some(Body::Pod(_))) => return keep(stored, object),
@@ -39,6 +41,10 @@ pub fn fill(stored: Option<&Object>, object: &mut Object) {
     };
     for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
         container.init.get_or_insert(false);
+    }
+    let is_changed = stored.is_none_or(|stored| template(stored) != template(object));
+    if let Some(spec) = spec_mut(object).filter(|_| has_service_links && is_changed) {
+        spec.enable_service_links.get_or_insert(true);
     }
 }
 

@@ -10,8 +10,6 @@ use crate::intent::{NetworkMode, RestartPolicy, SandboxClass};
 /// What it calls resources, and what we do.
 const RESOURCES: [(&str, &str); 3] =
     [("ephemeral-storage", "ephemeralStorage"), ("nvidia.com/gpu", "gpu"), ("amd.com/gpu", "gpu")];
-/// The egress list of its pods.
-const EVERYWHERE: [&str; 2] = ["0.0.0.0/0", "::/0"];
 const TOKEN_SECONDS_MAX: u64 = 3_600;
 /// Those that are called the same.
 const SAME_RESOURCES: [&str; 2] = ["cpu", "memory"];
@@ -39,7 +37,7 @@ pub(super) fn adapt_spec(spec: &mut Map<String, Value>) {
     spec.entry("sandboxClass").or_insert_with(|| SandboxClass::Container.as_str().into());
     if spec.get("hostNetwork") != Some(&Value::Bool(true)) {
         // Each pod has an address there, and reaches everything until somebody forbids it.
-        let network = json!({ "mode": NetworkMode::Nat.as_str(), "egress": EVERYWHERE });
+        let network = json!({ "mode": NetworkMode::Nat.as_str(), "egress": ["0.0.0.0/0", "::/0"] });
         spec.entry("network").or_insert(network);
     }
     // The older name.
@@ -47,12 +45,6 @@ pub(super) fn adapt_spec(spec: &mut Map<String, Value>) {
     if let Some(said) = spec.remove("affinity") {
         spec.extend(affinity(said).map(|affinity| ("affinity".to_owned(), affinity)));
     }
-}
-
-/// Whether the pod has its network as a Kubernetes manifest gives it. Nothing else of a stored pod or template shows its origin.
-#[must_use]
-pub fn has_its_network(spec: &crate::v1::PodSpec) -> bool {
-    spec.host_network || spec.network.as_ref().is_some_and(|network| network.egress == EVERYWHERE)
 }
 
 /// What must hold when a pod is placed, and what had better: their words, and ours.

@@ -25,15 +25,9 @@ struct Taken {
 }
 
 impl Case<'_> {
-    /// Kubernetes' default, for new pods only: in a template it would start a rollout when an unchanged manifest is applied.
-    pub(super) fn fill_service_links(&self, object: &mut Object) {
-        if self.view.apply_version() >= boss_raft::ApplyVersion::WITH_DISRUPTION_BUDGETS
-            && let Some(Body::Pod(pod)) = &mut object.body
-            && let Some(spec) = &mut pod.spec
-            && boss_proto::kubernetes::has_its_network(spec)
-        {
-            spec.enable_service_links.get_or_insert(true);
-        }
+    /// Whether all servers know `enableServiceLinks`.
+    pub(super) fn has_service_links(&self) -> bool {
+        self.view.apply_version() >= boss_raft::ApplyVersion::WITH_DISRUPTION_BUDGETS
     }
 
     /// Fills what the manifest leaves to the cluster; what the service has stays. Names what another service has.

@@ -91,3 +91,14 @@ fn a_stored_template_gets_the_default_only_with_a_rollout() {
     assert_eq!(applied(DEPLOYMENT.replace("{template:", "{replicas: 3, template:")), WITH_INIT);
     assert_eq!(applied(DEPLOYMENT.replace("a:1", "a:2")), WITHOUT_INIT);
 }
+
+#[test]
+fn service_links_are_on_by_default_for_the_same_manifests() {
+    let links = |object: &Object| references::spec_of(object).unwrap().enable_service_links;
+    for text in [POD, DEPLOYMENT] {
+        let declines = text.replace("initContainers", "enableServiceLinks: false, initContainers");
+        assert_eq!(links(&admitted(None, apply_of(&read(text)))), Some(true));
+        assert_eq!(links(&admitted(None, apply_of(&read(&declines)))), Some(false));
+        assert_eq!(links(&admitted(Some(&stored_earlier(text)), apply_of(&read(text)))), None);
+    }
+}

@@ -109,19 +109,3 @@ fn a_service_drops_an_address_once_another_node_has_its_range() {
     world.settle();
     assert_eq!((answers(&world).len(), why(&world)), (0, "ForeignAddress".to_owned()));
 }
-
-#[test]
-fn new_pods_with_the_network_of_kubernetes_get_service_links_unless_they_decline() {
-    let pod = |name: &str, spec: &str| {
-        format!(
-            "kind: Pod\nmetadata: {{name: {name}}}\nspec: {{containers: [{{image: web}}], {spec}}}\n"
-        )
-    };
-    let theirs = "network: {mode: nat, egress: [0.0.0.0/0, '::/0']}";
-    let declines = format!("{theirs}, enableServiceLinks: false");
-    let all =
-        [pod("theirs", theirs), pod("declines", &declines), pod("ours", "network: {mode: nat}")];
-    let world = World::with(&all.join("---\n"));
-    let links = |name: &str| world.get::<Pod>(name).spec.unwrap().enable_service_links;
-    assert_eq!(["theirs", "declines", "ours"].map(links), [Some(true), Some(false), None]);
-}
