@@ -5,7 +5,7 @@ use std::time::Duration;
 use boss_client::{DeleteOptions, Error, PatchOptions, WriteOptions};
 use boss_proto::{
     annotations,
-    intent::{PodPhase, RunState, SandboxState},
+    intent::{PodPhase, Reason, RunState, SandboxState},
     key::Key,
     kind::Kind,
     limits::GRACE_PERIOD_SECONDS_MAX,
@@ -169,6 +169,11 @@ async fn go_on(key: &Key, output: Output, session: &Session) -> Result<bool, Fai
         if let Some(owner) = pod_restart::workload(&pod) {
             let v1::OwnerReference { kind, name, .. } = owner;
             return final_exit(format!("it has exited, and pods of {kind} {name} never run twice"));
+        }
+        if pod.status.as_ref().is_some_and(|status| status.reason == Reason::Evicted.as_str()) {
+            terminal::note(&format!(
+                "{key} was evicted: it starts without the files that it had written"
+            ));
         }
         // The servers restart it when its run state changes from Stopped to Running. With the precondition, this cannot stop a run
         // that another `start` has begun meanwhile.

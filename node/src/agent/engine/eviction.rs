@@ -80,7 +80,11 @@ impl Engine {
         );
         tracing::warn!(pod = %uid, "evicting: {message}");
         match phase {
-            Phase::Ended => self.emit(uid, Severity::Warning, Reason::Evicted.as_str(), message),
+            Phase::Ended => {
+                // It may have kept them for a restart.
+                self.sandbox_tasks.remove_volumes(self.pods.get(uid)?, false);
+                self.emit(uid, Severity::Warning, Reason::Evicted.as_str(), message);
+            }
             _ => self.end_for_room(uid, Reason::Evicted, message),
         }
         Some(uid.clone())
