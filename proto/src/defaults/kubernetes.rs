@@ -2,7 +2,6 @@
 //! earlier release has stored lack them, and must not change when their manifest is applied again. So the conversion only marks the
 //! object.
 
-use super::workload;
 use crate::{
     annotations::DEFAULTS,
     intent::SandboxClass,
@@ -29,10 +28,9 @@ pub fn take_mark(object: &mut Object) -> bool {
 /// Sets `init: false` in new pods, and in templates that are new or change anyway; `enableServiceLinks` as well if all servers know
 /// that field. `object` has all other defaults.
 pub fn fill(stored: Option<&Object>, object: &mut Object, has_service_links: bool) {
-    let template = |object: &Object| workload::template_mut(object.body.clone().as_mut()?).cloned();
     let spec = match (stored, object.body.as_ref()) {
         (Some(stored), Some(Body::Pod(_))) => return keep(stored, object),
-        (Some(stored), _) if template(stored) == template(object) => return,
+        (Some(stored), _) if stored.template() == object.template() => return,
         _ => spec_mut(object),
     };
     let Some(spec) = spec.filter(|spec| spec.sandbox_class == SandboxClass::Container.as_str())
@@ -42,7 +40,7 @@ pub fn fill(stored: Option<&Object>, object: &mut Object, has_service_links: boo
     for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
         container.init.get_or_insert(false);
     }
-    let is_changed = stored.is_none_or(|stored| template(stored) != template(object));
+    let is_changed = stored.is_none_or(|stored| stored.template() != object.template());
     if let Some(spec) = spec_mut(object).filter(|_| has_service_links && is_changed) {
         spec.enable_service_links.get_or_insert(true);
     }
@@ -64,6 +62,6 @@ fn keep(stored: &Object, object: &mut Object) {
 fn spec_mut(object: &mut Object) -> Option<&mut PodSpec> {
     match object.body.as_mut()? {
         Body::Pod(pod) => pod.spec.as_mut(),
-        body => workload::template_mut(body)?.spec.as_mut(),
+        body => body.template_mut()?.spec.as_mut(),
     }
 }
