@@ -42,6 +42,8 @@ const POD_INDEX: &str = "apps.kubernetes.io/pod-index";
 const PAUSE_MS: u64 = 10_000;
 /// A pod that is unready for so long is not expected to recover with the template that it has.
 const STUCK_MS: u64 = 60_000;
+/// Each restart resets that time. The pauses before so many restarts add up to it.
+const STUCK_RESTARTS: u32 = 7;
 /// Pods that one plan makes or deletes; others' writes go in between.
 const PODS_PER_PLAN: usize = 512;
 
@@ -215,7 +217,7 @@ impl<'v> Case<'v> {
         if health == Health::Unready && revision == Revision::Old {
             let changed_ms = record.pod().map_or(0, pods::ready_since_ms);
             let at = changed_ms.max(created_ms(record)) + STUCK_MS;
-            is_stuck = at <= self.seen.now_ms;
+            is_stuck = at <= self.seen.now_ms || record.pod().is_some_and(is_crash_looping);
             plan.look_again((!is_stuck).then_some(at));
         }
         order::Pod { health, revision, is_stuck }
@@ -318,6 +320,14 @@ fn assigned<'v>(
         _ => recorded.get(number).copied().or_else(|| pod.map(|pod| hash_label(pod))),
     };
     wanted.iter().filter_map(|(number, pod)| Some((*number, hash_of(number, *pod)?))).collect()
+}
+
+fn is_crash_looping(pod: &Pod) -> bool {
+    let Some(status) = &pod.status else { return false };
+    status.init_container_statuses.iter().chain(&status.container_statuses).any(|container| {
+        let waits = container.state.as_ref().is_some_and(|state| state.waiting.is_some());
+        waits && container.restart_count >= STUCK_RESTARTS
+    })
 }
 
 fn say_failure(seen: Seen<'_>, status: &mut StatefulSetStatus) {

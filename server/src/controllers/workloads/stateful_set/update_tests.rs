@@ -150,6 +150,17 @@ fn a_pod_that_blocks_an_update_for_long_is_updated_first() {
 }
 
 #[test]
+fn a_pod_in_a_long_crash_loop_does_not_block_an_update() {
+    for (restarts, expected) in [(6, "v1"), (7, "v2")] {
+        let mut world = available(3, "OrderedReady", 1);
+        let container = format!("{{restartCount: {restarts}, state: {{waiting: {{}}}}}}");
+        world.report_yaml("db-0", &format!("{{phase: Running, containerStatuses: [{container}]}}"));
+        edit(&mut world, |spec| set_image(spec, "v2"));
+        assert_eq!(images(&world), [expected, "v1", "v1"]);
+    }
+}
+
+#[test]
 fn an_ordered_scale_down_halts_while_pods_are_unhealthy() {
     let mut world = available(3, "OrderedReady", 1);
     let names = ["db-0", "db-1", "db-2"];
