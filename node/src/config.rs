@@ -299,6 +299,19 @@ mod tests {
     }
 
     #[test]
+    fn the_mtu_and_the_nodes_address_are_checked() {
+        let network = |lines: &str| {
+            load(&format!("{GOOD}[network]\n{lines}"), Args::default()).map(|config| config.network)
+        };
+        let set = network("mtu = 1280\nnode_ip = '192.0.2.10'").unwrap();
+        assert_eq!((set.mtu, set.node_ip), (Some(1_280), Some([192, 0, 2, 10].into())));
+        for bad in ["mtu = 1279", "mtu = 65536", "node_ip = 'eth0'", "node_ip = '0.0.0.0'"] {
+            let key = bad.split(' ').next().unwrap();
+            assert!(network(bad).unwrap_err()[0].starts_with(&format!("network.{key}: ")), "{bad}");
+        }
+    }
+
+    #[test]
     fn flags_win_over_the_file() {
         let args = Args { name: Some("n2".into()), servers: vec!["x:1".into()], ..Args::default() };
         let config = load(GOOD, args).unwrap();
