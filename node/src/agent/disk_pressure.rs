@@ -81,6 +81,8 @@ impl DiskPressure {
 
     async fn evict(&mut self, excess_min: u64) {
         let NodeClaims { volumes, clock, tasks, .. } = self.claims.clone();
+        // A pod that was started again writes again.
+        self.evicted.retain(|uid| self.index.follow(uid).is_some_and(|it| it.borrow().over));
         let mut pods = BTreeMap::new();
         for uid in self.index.latest().iter().map(|sandbox| sandbox.id.pod_uid()) {
             if !self.evicted.contains(&uid) {

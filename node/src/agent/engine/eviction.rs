@@ -59,10 +59,9 @@ impl Engine {
             // A stopped pod writes nothing, and was promised its files.
             let is_evictable =
                 excess > excess_min && priority < PRIORITY_CRITICAL && !phase.is_halted();
-            // Space that is about to be free, or that no running pod needs, comes before any eviction.
-            let runs = !phase.is_leaving() && phase != Phase::Ended;
-            is_evictable
-                .then_some(((runs, priority, Reverse(excess)), (uid, phase, *used, requested)))
+            // Space that is about to be free comes before any eviction.
+            let rank = (!phase.is_leaving(), priority, Reverse(excess));
+            is_evictable.then_some((rank, (uid, phase, *used, requested)))
         });
         let (_, (uid, phase, used, requested)) = candidates.min_by_key(|(rank, _)| *rank)?;
         if phase.is_leaving() {
@@ -79,13 +78,11 @@ impl Engine {
             Bytes(requested)
         );
         tracing::warn!(pod = %uid, "evicting: {message}");
-        match phase {
-            Phase::Ended => {
-                // It may have kept them for a restart.
-                self.sandbox_tasks.remove_volumes(self.pods.get(uid)?, false);
-                self.emit(uid, Severity::Warning, Reason::Evicted.as_str(), message);
-            }
-            _ => self.end_for_room(uid, Reason::Evicted, message),
+        if phase == Phase::Ended {
+            self.emit(uid, Severity::Warning, Reason::Evicted.as_str(), message);
+            self.sandbox_tasks.remove_volumes(self.pods.get(uid)?, false);
+        } else {
+            self.end_for_room(uid, Reason::Evicted, message);
         }
         Some(uid.clone())
     }
