@@ -141,10 +141,8 @@ fn a_pod_with_the_hosts_network_can_use_the_clusters_dns_and_has_the_nodes_name(
         let spec = pod("host", text, |it| {
             (it.network, it.with_services, it.hostname) = (Network::Host, true, String::new());
         });
-        node.runtime.prepare(&spec).await.unwrap();
-        node.runtime.start(&spec.id, &Values::default()).await.unwrap();
-        node.runtime.wait(&spec.id).await.unwrap();
-        assert_eq!(node.output(&spec), format!("{}web", machine::run("uname", &["-n"])));
+        let expected = format!("{}web", machine::run("uname", &["-n"]));
+        assert_eq!(node.say(&spec).await, Ok(expected));
         assert_eq!(node.runtime.address(&spec.id.pod_uid()), None);
     });
 }

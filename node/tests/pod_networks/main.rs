@@ -96,16 +96,20 @@ impl Node {
         self.tasks.stop(PATIENCE).await.unwrap();
     }
 
-    /// Starts it, and gives its address.
-    async fn run(&self, spec: &Spec) -> IpAddr {
+    async fn launch(&self, spec: &Spec) {
         self.runtime.prepare(spec).await.unwrap();
         self.runtime.start(&spec.id, &Values::default()).await.unwrap();
+    }
+
+    /// Starts it, and gives its address.
+    async fn run(&self, spec: &Spec) -> IpAddr {
+        self.launch(spec).await;
         self.runtime.address(&spec.id.pod_uid()).unwrap()
     }
 
     /// Runs it to its end, and gives what it said; the container says with its exit code whether it worked.
     async fn say(&self, spec: &Spec) -> Result<String, String> {
-        self.run(spec).await;
+        self.launch(spec).await;
         let exit = self.runtime.wait(&spec.id).await.unwrap();
         let said = self.output(spec);
         match exit.how {
