@@ -134,7 +134,7 @@ async fn programs_of_32_bits_run_and_have_the_same_system_calls() {
 #[cfg(target_arch = "x86_64")]
 #[tokio::test]
 async fn vsock_and_kernel_crypto_sockets_are_refused() {
-    let (refused, invalid, unknown) = ("1\n", "22\n", "38\n");
+    let (refused, invalid, bad_address) = ("1\n", "22\n", "14\n");
     for (family, expected) in [(38, refused), (40, refused), (2, invalid)] {
         // socket(family, 15), in 64 and in 32 bits.
         let native = [0xb8, 41, 0, 0, 0, 0xbf, family, 0, 0, 0, 0xbe, 15, 0, 0, 0, 0x0f, 0x05];
@@ -143,9 +143,9 @@ async fn vsock_and_kernel_crypto_sockets_are_refused() {
             assert_eq!(error_of(&call, Seccomp::Default).await, expected, "{call:x?}");
         }
     }
-    // socketcall(SYS_SOCKET, NULL)
+    // socketcall(SYS_SOCKET, NULL) reaches the kernel: 32-bit programs create all their sockets with it.
     let socketcall = b"\xb8\x66\0\0\0\xbb\x01\0\0\0\x31\xc9\xcd\x80";
-    assert_eq!(error_of(socketcall, Seccomp::Default).await, unknown);
+    assert_eq!(error_of(socketcall, Seccomp::Default).await, bad_address);
 }
 
 #[tokio::test]

@@ -102,7 +102,6 @@ fn machines(capabilities: CapabilitySet) -> impl Iterator<Item = Calls> {
         refused: refused(NEVER, WITH, capabilities).map(number).collect(),
         personality: number(libc::SYS_personality),
         socket: number(libc::SYS_socket),
-        socketcall: None,
         clones: (!capabilities.contains(CapabilitySet::SYS_ADMIN)).then_some(clones),
     };
     [

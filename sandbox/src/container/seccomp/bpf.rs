@@ -23,8 +23,6 @@ const PERSONALITIES: [u32; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
 /// No network namespace confines them: the kernel's crypto API, and the way from a virtual machine to its host.
 const REFUSED_FAMILIES: [u32; 2] = [libc::AF_ALG.unsigned_abs(), libc::AF_VSOCK.unsigned_abs()];
-/// The operation of socketcall(2) that creates a socket.
-const CREATE_SOCKET: u32 = 1;
 
 /// Numbers that are passed over with one comparison.
 const GROUP: usize = 8;
@@ -49,8 +47,6 @@ pub(super) struct Calls {
     pub(super) refused: Vec<u32>,
     pub(super) personality: u32,
     pub(super) socket: u32,
-    /// On machines that have it.
-    pub(super) socketcall: Option<u32>,
     /// Those of clone and clone3, if they may make no namespaces.
     pub(super) clones: Option<[u32; 2]>,
 }
@@ -75,10 +71,6 @@ impl Calls {
         let mut steps = vec![plain(LOAD, NUMBER_AT), test(IF_ABOVE, X32 - 1, 0, 1), fail(ENOSYS)];
         steps.extend(by_argument(self.personality, &PERSONALITIES, allow(), fail(EPERM)));
         steps.extend(by_argument(self.socket, &REFUSED_FAMILIES, fail(EPERM), allow()));
-        if let Some(socketcall) = self.socketcall {
-            // The address family is in memory, where no filter looks, so it creates no socket at all.
-            steps.extend(by_argument(socketcall, &[CREATE_SOCKET], fail(ENOSYS), allow()));
-        }
         if let Some([clone, clone3]) = self.clones {
             steps.extend([
                 // Its flags are in memory, where no filter looks: who is told that there is none uses clone instead.

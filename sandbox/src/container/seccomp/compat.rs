@@ -8,7 +8,6 @@ use super::{bpf::Calls, refused};
 /// As the kernel calls the machine that such a program sees.
 const I386: u32 = 0x4000_0003;
 
-const SOCKETCALL: u32 = 102;
 const CLONE: u32 = 120;
 const PERSONALITY: u32 = 136;
 const SOCKET: u32 = 359;
@@ -58,7 +57,6 @@ pub(super) fn calls(capabilities: CapabilitySet) -> Calls {
         refused: refused(NEVER, WITH, capabilities).collect(),
         personality: PERSONALITY,
         socket: SOCKET,
-        socketcall: Some(SOCKETCALL),
         clones: (!capabilities.contains(CapabilitySet::SYS_ADMIN)).then_some([CLONE, CLONE3]),
     }
 }
