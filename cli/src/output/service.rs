@@ -15,7 +15,7 @@ pub(super) const CLAIM: Headers =
     (&["NAME", "STATUS", "NODE", "CAPACITY", "AGE"], &["STORAGECLASS", "RECLAIM"]);
 pub(super) const PRIORITY_CLASS: Headers = (&["NAME", "VALUE", "GLOBAL-DEFAULT", "AGE"], &[]);
 pub(super) const DISRUPTION_BUDGET: Headers =
-    (&["NAME", "MIN AVAILABLE", "MAX UNAVAILABLE", "ALLOWED DISRUPTIONS", "AGE"], &[]);
+    (&["NAME", "MIN-AVAILABLE", "MAX-UNAVAILABLE", "ALLOWED-DISRUPTIONS", "AGE"], &[]);
 pub(super) const STORAGE_CLASS: Headers = (&["NAME", "PROVISIONER", "RECLAIMPOLICY", "AGE"], &[]);
 pub(super) const INGRESS: Headers = (&["NAME", "CLASS", "HOSTS", "AGE"], &[]);
 pub(super) const AUTOSCALER: Headers = (&["NAME", "REFERENCE", "MINPODS", "MAXPODS", "AGE"], &[]);

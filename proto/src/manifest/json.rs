@@ -41,6 +41,7 @@ const TIMES: &[&str] = &[
     "retiredFrom",
     "removedFrom",
     "expiresAt",
+    "scheduleChangeTime",
 ];
 
 /// Maps whose keys are the user's own words, never ours.
@@ -56,6 +57,7 @@ const USER_MAPS: &[&str] = &[
     "hard",
     "used",
     "parameters",
+    "ordinalsByRevision",
 ];
 
 /// Reads JSON text; a field that is there twice is an error, which plain serde_json does not see.

@@ -1,5 +1,7 @@
 //! What a claim for a volume may ask for: a folder on a node's own disk can be had by one pod or by many, and has a size.
 
+use std::collections::BTreeSet;
+
 use boss_proto::{
     claims::ERASE_ON_DELETE,
     labels,
@@ -43,11 +45,12 @@ pub(super) fn check_templates(field: &str, claims: &[PersistentVolumeClaim], rep
     let name = |claim: &PersistentVolumeClaim| {
         claim.metadata.as_ref().map(|metadata| metadata.name.clone()).unwrap_or_default()
     };
+    let mut names = BTreeSet::new();
     for (index, claim) in claims.iter().enumerate() {
         let at = format!("{field}[{index}]");
         // It is the name of a volume, too.
         report.check(format!("{at}.metadata.name"), labels::check_name(&name(claim)));
-        if claims[..index].iter().any(|other| name(other) == name(claim)) {
+        if !names.insert(name(claim)) {
             let problem = format!("{:?} is there twice", name(claim));
             report.add(format!("{at}.metadata.name"), problem, "");
         }
