@@ -71,7 +71,13 @@ impl Profile {
     /// slip of the pen must not open what was to be closed.
     #[must_use]
     pub fn of(namespace: &Namespace, label: &str) -> Option<Self> {
-        let said = namespace.metadata.as_ref()?.labels.get(label)?;
+        let labels = &namespace.metadata.as_ref()?.labels;
+        // Kubernetes' label of the same name can only restrict: policies that guard ours know nothing of it.
+        let of_kubernetes = || {
+            let said = labels.get(&label.replace("boss.dev/", "pod-security.kubernetes.io/"))?;
+            (Version::of(namespace) == Version::Current && said != "privileged").then_some(said)
+        };
+        let said = labels.get(label).or_else(of_kubernetes)?;
         Some(said.parse().unwrap_or(Self::Restricted))
     }
 }

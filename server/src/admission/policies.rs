@@ -175,11 +175,16 @@ impl Case<'_> {
     /// What the profiles will say of the pods of a workload. Its author is told now: the pods are refused only later, when
     /// nobody looks. Access to the node depends on the author's permissions, so it is decided now.
     fn of_template(&self, asked: &Asked<'_>) -> Review {
-        let spec = |object: Option<&Object>| object.and_then(references::spec_of).cloned();
-        let Some(mut pod) = spec(asked.object).filter(|new| Some(new) != spec(asked.old).as_ref())
-        else {
+        let Some(object) = asked.object else { return Review::default() };
+        let Some(mut pod) = references::spec_of(object).cloned() else { return Review::default() };
+        // The template's labels and annotations reach its containers through the downward API.
+        let is_changed = asked.old.is_none_or(|old| old.template() != object.template());
+        // A Deployment's former ReplicaSets keep templates that its author has taken back.
+        let is_revived = asked.key.kind == Kind::ReplicaSet
+            && asked.old.is_some_and(|old| old.replicas() < object.replicas());
+        if !is_changed && !is_revived {
             return Review::default();
-        };
+        }
         defaults::fill_pod(&mut pod);
         let pod = Pod { spec: Some(pod), ..Pod::default() };
         let mut review = self.profiles(&asked.key.namespace, &pod);

@@ -127,9 +127,38 @@ fn a_tenant_scales_a_privileged_workload_and_does_not_change_what_it_runs() {
     attempt(patch_of(&key, r#"{"spec":{"replicas":3}}"#)).unwrap();
     let other = workload("Deployment", &PRIVILEGED.replace("image: a", "image: b"));
     let patch = r#"{"spec":{"template":{"spec":{"hostname":"b"}}}}"#;
-    for write in [update_of(&other), apply_of(&other), patch_of(&key, patch)] {
+    let annotate = r#"{"spec":{"template":{"metadata":{"annotations":{"word":"b"}}}}}"#;
+    for write in
+        [update_of(&other), apply_of(&other), patch_of(&key, patch), patch_of(&key, annotate)]
+    {
         check_denied(attempt(write), "privileged: is true");
     }
+}
+
+#[test]
+fn a_tenant_cannot_scale_a_privileged_replica_set_up() {
+    let view = cluster(CURRENT);
+    let created = admit(&view, &admin(), create_of(&workload("ReplicaSet", PRIVILEGED)), stamp());
+    let view = committed(&view, created.unwrap());
+    let key = Key::new(Kind::ReplicaSet, "default", "web");
+    let attempt = |text| admit(&view, &tenant(), patch_of(&key, text), stamp());
+    attempt(r#"{"spec":{"replicas":0}}"#).unwrap();
+    check_denied(attempt(r#"{"spec":{"replicas":2}}"#), "privileged: is true");
+}
+
+#[test]
+fn the_labels_of_kubernetes_restrict_a_current_namespace_and_open_none() {
+    let attempt = |labels: &str, spec: &str| {
+        admit(&cluster(labels), &tenant(), create_of(&pod(spec)), stamp())
+    };
+    let label = "pod-security.kubernetes.io/enforce";
+    check_denied(attempt(&format!("{CURRENT}, {label}: restricted"), PLAIN), "runAsNonRoot");
+    check_denied(
+        attempt(&format!("{CURRENT}, {label}: privileged"), PRIVILEGED),
+        "privileged: is true",
+    );
+    attempt(&format!("{CURRENT}, {label}: restricted, boss.dev/enforce: baseline"), PLAIN).unwrap();
+    attempt(&format!("{label}: restricted"), PLAIN).unwrap();
 }
 
 #[test]
