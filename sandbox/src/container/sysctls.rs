@@ -34,6 +34,10 @@ pub(super) fn set(proc: &OwnedFd, container: &Container, owner: Owner) -> io::Re
             if owned_by != owner {
                 return Ok(());
             }
+            // Its numbers would be read as the node's groups.
+            if owner == Owner::Node && container.own_users && safe == "net.ipv4.ping_group_range" {
+                return Err(refused("it is not possible with hostUsers: false"));
+            }
             let path = format!("sys/{}", safe.replace('.', "/"));
             let file = openat(proc, path, OFlags::WRONLY | OFlags::CLOEXEC, Mode::empty())?;
             // One write: the kernel ignores what a second one adds.
