@@ -133,7 +133,7 @@ pub struct ContainerSettings {
     /// Drop a Linux capability
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     pub cap_drop: Vec<String>,
-    /// Security option: no-new-privileges or seccomp=unconfined
+    /// Security option: no-new-privileges, run-as-non-root, seccomp=builtin or seccomp=unconfined
     #[arg(long, value_name = "OPTION")]
     pub security_opt: Vec<String>,
     /// Add a supplementary group ID

@@ -270,7 +270,7 @@ fn volume(index: usize, text: &str) -> Result<(Volume, VolumeMount), Failure> {
         }
         Some(claim) => {
             volume.persistent_volume_claim =
-                Some(PersistentVolumeClaimVolume { claim_name: claim.to_owned(), read_only });
+                Some(PersistentVolumeClaimVolume { claim_name: claim_name(claim), read_only });
         }
     }
     let mount = VolumeMount {
@@ -280,6 +280,17 @@ fn volume(index: usize, text: &str) -> Result<(Volume, VolumeMount), Failure> {
         ..VolumeMount::default()
     };
     Ok((volume, mount))
+}
+
+/// Docker's volume names may have capitals and underscores, and a claim's may not. The hash keeps `my_data` and `my-data` apart.
+fn claim_name(volume: &str) -> String {
+    let plain = volume.to_ascii_lowercase().replace('_', "-");
+    if plain == volume {
+        return plain;
+    }
+    let digest = ring::digest::digest(&ring::digest::SHA256, volume.as_bytes());
+    let hash = digest.as_ref().iter().take(4).fold(0, |hash, byte| hash << 8 | u32::from(*byte));
+    format!("{plain}-{hash:08x}")
 }
 
 #[cfg(test)]

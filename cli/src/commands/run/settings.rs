@@ -54,18 +54,20 @@ fn security(
         capabilities.add = settings.cap_add.iter().map(plain).collect();
         capabilities.drop = settings.cap_drop.iter().map(plain).collect();
     }
+    let seccomp =
+        |name: &str| Some(SeccompProfile { r#type: name.to_owned(), ..Default::default() });
     for option in &settings.security_opt {
         match &*option.replace(':', "=") {
             "no-new-privileges" | "no-new-privileges=true" => {
                 context.allow_privilege_escalation = Some(false);
             }
-            "seccomp=unconfined" => {
-                let r#type = "Unconfined".to_owned();
-                context.seccomp_profile = Some(SeccompProfile { r#type, ..Default::default() });
-            }
+            "seccomp=unconfined" => context.seccomp_profile = seccomp("Unconfined"),
+            "seccomp=builtin" => context.seccomp_profile = seccomp("RuntimeDefault"),
+            "run-as-non-root" => context.run_as_non_root = Some(true),
             _ => {
-                let why = format!("{option:?} is neither no-new-privileges nor seccomp=unconfined");
-                return Err(bad("--security-opt", why));
+                let next =
+                    "use no-new-privileges, run-as-non-root, seccomp=builtin or seccomp=unconfined";
+                return Err(bad("--security-opt", format!("{option:?} is unknown")).or_next(next));
             }
         }
     }

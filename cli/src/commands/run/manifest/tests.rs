@@ -135,6 +135,24 @@ fn volumes_are_folders_of_the_node_claims_or_the_pods_own() {
 }
 
 #[test]
+fn volume_names_of_docker_become_claim_names_that_never_collide() {
+    for (volume, expected) in
+        [("pg-data", "pg-data"), ("pg_data", "pg-data-637efa87"), ("PG_data", "pg-data-657a6113")]
+    {
+        let spec = made(&format!("bossctl run -v {volume}:/data debian")).unwrap().spec.unwrap();
+        assert_eq!(spec.volumes[0].persistent_volume_claim.clone().unwrap().claim_name, expected);
+    }
+}
+
+#[test]
+fn security_options_can_say_what_the_restricted_profile_requires() {
+    let line = "bossctl run --security-opt run-as-non-root --security-opt seccomp=builtin debian";
+    let security = container(line).security_context.unwrap();
+    assert_eq!(security.run_as_non_root, Some(true));
+    assert_eq!(security.seccomp_profile.unwrap().r#type, "RuntimeDefault");
+}
+
+#[test]
 fn ports_are_written_as_people_know_them() {
     for (text, expected) in [
         ("8080:80", Some((8080, 80, "", "TCP"))),
