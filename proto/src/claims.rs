@@ -6,6 +6,10 @@ use crate::v1::PersistentVolumeClaim;
 pub const ERASE_ON_DELETE: &str = "boss.dev/erase-on-delete";
 /// Binds a new claim to this node without a directory, so that a volume can be restored into it. It is not stored.
 pub const RESTORE_ON_NODE: &str = "boss.dev/restore-on-node";
+/// Beside [`RESTORE_ON_NODE`]: the volume was retained, and so is the new claim, whatever its class. It is not stored.
+pub const RESTORE_RETAINED: &str = "boss.dev/restore-retained";
+/// Kubernetes keeps a claim that pods use with this finalizer, and exported claims have it.
+pub const PROTECTION_FINALIZER: &str = "kubernetes.io/pvc-protection";
 /// The reclaim policy under which files outlive their claim.
 pub const RETAIN: &str = "Retain";
 

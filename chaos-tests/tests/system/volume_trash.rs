@@ -186,7 +186,10 @@ async fn retained_files_outlive_their_namespace_and_are_hidden_from_the_next_one
     let refused = alice.restore_volume(restore).await.unwrap_err();
     assert!(refused.to_string().contains("has no released volume"), "{refused}");
 
+    shop.bossctl.succeed(&["delete", "storageclass", "keep"]).await;
     shop.succeed(&["volume", "restore", &id]).await;
+    let claim = shop.succeed(&["get", "pvc", "data", "-o", "wide"]).await;
+    assert!(claim.contains("Retain"), "it stays retained without its class: {claim}");
     shop.apply(POD).await;
     assert_eq!(shop.exec("cat /data/rows").await, "orders\n");
     shop.succeed(&["delete", "pod", "db"]).await;

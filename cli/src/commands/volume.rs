@@ -1,8 +1,11 @@
 //! `bossctl volume`: lists, restores and purges the volumes that no claim uses.
 
-use boss_client::Error;
+use boss_client::{DeleteOptions, Error};
 use boss_proto::{
-    claims::RESTORE_ON_NODE,
+    claims::{RESTORE_ON_NODE, RESTORE_RETAINED},
+    ids::Uid,
+    key::Key,
+    kind::Kind,
     quantity::Bytes,
     v1::{self, PersistentVolumeClaim, ReleasedVolume},
 };
@@ -16,7 +19,8 @@ use crate::{
     terminal,
 };
 
-const HEADERS: [&str; 7] = ["ID", "NAMESPACE", "CLAIM", "STATE", "SIZE", "NODE", "EXPIRES"];
+const HEADERS: [&str; 8] =
+    ["ID", "NAMESPACE", "CLAIM", "STATE", "SIZE", "NODE", "DELETED", "EXPIRES"];
 const LIST_FAILED: &str = "cannot list the volumes";
 
 pub(super) async fn run(args: args::Volume, session: &Session) -> Result<Exit, Failure> {
@@ -56,24 +60,37 @@ async fn restore(args: &args::RestoreVolume, session: &Session) -> Result<Exit, 
     }
     let claims = session.client.api::<PersistentVolumeClaim>(&session.namespace);
     // A claim that exists may have lost its directory. The node refuses to replace one.
-    let claim = match claims.get(name).await {
-        Err(Error::NotFound(_)) => {
-            claims.create(claim_for(&volume, &session.namespace, name)).await
+    let created = match claims.get(name).await {
+        Ok(claim) if claim.status.as_ref().is_none_or(|status| status.node_name.is_empty()) => {
+            let why = format!("claim {} exists, is Pending and has no files", clean(name));
+            let next = "delete it first, or restore as another claim with --claim";
+            return Err(Failure::new(Exit::Conflict, WHAT, why).or_next(next));
         }
-        found => found,
+        Err(Error::NotFound(_)) => {
+            claims.create(claim_for(&volume, &session.namespace, name)).await.map(Some)
+        }
+        found => found.map(|_| None),
     };
-    claim.map_err(|error| Failure::from_client(WHAT, &error))?;
+    let created = created.map_err(|error| Failure::from_client(WHAT, &error))?;
     let request = v1::RestoreVolumeRequest {
         node_name: volume.node_name.clone(),
         id: volume.id.clone(),
         namespace: session.namespace.clone(),
         claim_name: name.clone(),
     };
-    session
-        .client
-        .restore_volume(request)
-        .await
-        .map_err(|error| Failure::from_client(WHAT, &error))?;
+    if let Err(error) = session.client.restore_volume(request).await {
+        let is_refused =
+            matches!(error, Error::NotFound(_) | Error::Forbidden(_) | Error::Precondition(_));
+        if let Some(metadata) = created.and_then(|claim| claim.metadata).filter(|_| is_refused) {
+            let key = Key::new(Kind::PersistentVolumeClaim, metadata.namespace, metadata.name);
+            let options =
+                DeleteOptions { uid: Some(Uid::new(metadata.uid)), ..DeleteOptions::default() };
+            if let Err(error) = session.client.delete(&key, &options).await {
+                terminal::note(&format!("warning: {key} stays, without files: {error}"));
+            }
+        }
+        return Err(Failure::from_client(WHAT, &error));
+    }
     terminal::print(&format!("persistentvolumeclaims/{} restored\n", clean(name)));
     Ok(Exit::Ok)
 }
@@ -92,7 +109,8 @@ async fn purge(args: &args::PurgeVolumes, session: &Session) -> Result<Exit, Fai
 
 async fn released(namespace: &str, session: &Session) -> Result<Vec<ReleasedVolume>, Failure> {
     let list = session.client.released_volumes(namespace).await;
-    let list = list.map_err(|error| Failure::from_client(LIST_FAILED, &error))?;
+    let mut list = list.map_err(|error| Failure::from_client(LIST_FAILED, &error))?;
+    list.volumes.sort_by_key(|volume| volume.released_at.map(|at| at.seconds));
     if list.unavailable_node_count > 0 {
         let nodes = match &*list.unavailable_nodes {
             [] => list.unavailable_node_count.to_string(),
@@ -135,13 +153,16 @@ async fn find(
 
 /// A claim like the one that the volume had, bound to its node.
 fn claim_for(volume: &ReleasedVolume, namespace: &str, name: &str) -> PersistentVolumeClaim {
-    let metadata = v1::ObjectMeta {
+    let mut metadata = v1::ObjectMeta {
         name: name.to_owned(),
         namespace: namespace.to_owned(),
         labels: volume.claim_labels.clone(),
         annotations: [(RESTORE_ON_NODE.to_owned(), volume.node_name.clone())].into(),
         ..v1::ObjectMeta::default()
     };
+    if volume.state == "Retained" {
+        metadata.annotations.insert(RESTORE_RETAINED.to_owned(), "true".to_owned());
+    }
     let spec = volume.claim_spec.clone().unwrap_or_else(|| {
         let Bytes(bytes) = volume.size.parse().unwrap_or_default();
         let storage = Bytes(bytes.max(1).next_multiple_of(1 << 20)).to_string();
@@ -161,6 +182,7 @@ fn table(volumes: &[ReleasedVolume]) -> String {
             volume.state.clone(),
             size(&volume.size),
             volume.node_name.clone(),
+            volume.released_at.map(|at| output::rfc3339(at.seconds)).unwrap_or_default(),
             volume.expires_at.map_or_else(|| "never".to_owned(), |at| output::rfc3339(at.seconds)),
         ]
     };

@@ -2,7 +2,7 @@
 //! one claim on two nodes. A claim that is created for a restore gets its node at once.
 
 use boss_proto::{
-    claims::RESTORE_ON_NODE,
+    claims::{RESTORE_ON_NODE, RESTORE_RETAINED, RETAIN},
     key::Key,
     kind::Kind,
     v1::{Node, PersistentVolumeClaim, PersistentVolumeClaimStatus, PodSpec, object::Body},
@@ -77,7 +77,12 @@ pub(super) fn first_status(case: &Case<'_>, claim: &mut PersistentVolumeClaim) -
             let problem = format!("node {name} has no room: {}", feasible::explain(&rejected));
             return Err(invalid(&field, &problem, "delete other claims or pods there"));
         }
-        claim.status = Some(status_on(claim, node));
+        let mut status = status_on(claim, node);
+        if claim.metadata.as_mut().and_then(|it| it.annotations.remove(RESTORE_RETAINED)).is_some()
+        {
+            RETAIN.clone_into(&mut status.reclaim_policy);
+        }
+        claim.status = Some(status);
     }
     case.registry.complete_claim_status(claim);
     Ok(())

@@ -1,7 +1,9 @@
 //! Keeps the phase, capacity and reclaim policy in the status of each claim, and finishes the deletion of claims whose node is
 //! gone. Pure.
 
-use boss_proto::{key::Key, kind::Kind, object::Resource, v1::PersistentVolumeClaim};
+use boss_proto::{
+    claims::PROTECTION_FINALIZER, key::Key, kind::Kind, object::Resource, v1::PersistentVolumeClaim,
+};
 use boss_raft::state::{Event, View};
 
 use super::{
@@ -23,6 +25,13 @@ impl Workload for VolumeClaims {
             return plan;
         };
         let mut changed = claim.clone();
+        let finalizers = &mut changed.metadata.get_or_insert_default().finalizers;
+        // A claim that pods use is kept without it.
+        if seen.record.is_terminating() && finalizers.iter().any(|it| it == PROTECTION_FINALIZER) {
+            finalizers.retain(|finalizer| finalizer != PROTECTION_FINALIZER);
+            plan.add(Action::Update(seen.record.clone(), changed.into_object()));
+            return plan;
+        }
         seen.view.complete_claim_status(&mut changed);
         if let Some(node) = seen.record.place() {
             let is_there = seen.view.get(&Key::cluster(Kind::Node, node.as_str())).is_some();
@@ -84,6 +93,19 @@ spec: {{resources: {{requests: {{storage: 1Gi}}}}, {in_spec}}}"
                 assert_eq!(status.reclaim_policy, expected, "{first}\n{second}");
             }
         }
+    }
+
+    #[test]
+    fn a_claim_that_was_exported_from_kubernetes_can_be_deleted() {
+        let mut world = World::with(
+            "kind: PersistentVolumeClaim
+metadata: {name: data, finalizers: [kubernetes.io/pvc-protection]}
+spec: {resources: {requests: {storage: 1Gi}}}",
+        );
+        world.settle();
+        world.delete::<PersistentVolumeClaim>("data");
+        world.settle();
+        assert_eq!(world.all::<PersistentVolumeClaim>().len(), 0);
     }
 
     #[test]
