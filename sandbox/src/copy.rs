@@ -5,7 +5,7 @@ use std::{
     ffi::{OsStr, OsString},
     fs,
     io::{self, Read, Write},
-    path::Path,
+    path::{Path, PathBuf},
     process::ExitCode,
 };
 
@@ -111,6 +111,20 @@ fn write_piece(piece: Vec<u8>) -> io::Result<()> {
     io::stdout().flush()
 }
 
+/// An empty directory stands for such a volume, and a copy of that would look like a good backup.
+fn refuse_gone_volume(path: &Path, gone: &[PathBuf]) -> io::Result<()> {
+    let resolved = |path: &Path| path.ancestors().find_map(|it| fs::canonicalize(it).ok());
+    let path = resolved(&Path::new(".").join(path)).unwrap_or_default();
+    let holds_path =
+        |mount: &&PathBuf| fs::canonicalize(mount).is_ok_and(|it| path.starts_with(it));
+    match gone.iter().find(holds_path) {
+        Some(mount) => {
+            Err(io::Error::other(format!("the volume at {} no longer exists", mount.display())))
+        }
+        None => Ok(()),
+    }
+}
+
 fn enter(dir: &Path, way: Way, path: &Path, running: Option<&Running>) -> io::Result<()> {
     let plan: Plan = files::read(dir, files::PLAN)?.ok_or(io::ErrorKind::NotFound)?;
     // An absolute path needs no working directory, which may be gone.
@@ -121,13 +135,14 @@ fn enter(dir: &Path, way: Way, path: &Path, running: Option<&Running>) -> io::Re
         (Workload::Container(container), Some(root)) => {
             let state = running.and_then(|_| files::read::<State>(dir, files::STATE).ok()?);
             let identity = state.and_then(|state| state.identity);
-            container::enter_for_copy(
+            let gone = container::enter_for_copy(
                 (container.as_ref(), root),
                 running,
                 identity,
                 way != Way::Out,
             )?;
-            container::change_folder(working_dir)
+            container::change_folder(working_dir)?;
+            refuse_gone_volume(path, &gone)
         }
         (Workload::Container(_), None) => Err(io::ErrorKind::NotFound.into()),
         (Workload::Process, _) => {

@@ -9,7 +9,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use rustix::fs::{Mode, OFlags, open};
+use rustix::{
+    fs::{FallocateFlags, Mode, OFlags, fallocate, open},
+    io::Errno,
+};
 use tar::Entry;
 
 /// A name that is removed with all below it, unless it was renamed.
@@ -39,7 +42,7 @@ pub(super) fn with_entry(entry: &mut Entry<'_, impl Read>, target: &Path) -> io:
         // The temporary file could not be created, so nothing of the entry has been read.
         Err(error) if is_file && can_write_into(target, &error) && !temporary.0.exists() => {
             let size = entry.size();
-            match write_into(target, entry)? == size {
+            match write_into(target, entry, size)? == size {
                 true => Ok(()),
                 false => Err(ErrorKind::UnexpectedEof.into()),
             }
@@ -67,7 +70,7 @@ pub(super) fn with_link(source: &Path, target: &Path) -> io::Result<()> {
     match made {
         Ok(()) => rename(&temporary, target),
         Err(error) if found.is_file() && can_write_into(target, &error) => {
-            write_into(target, File::open(source)?).map(drop)
+            copy_into(target, source)
         }
         Err(error) => Err(error),
     }
@@ -76,7 +79,7 @@ pub(super) fn with_link(source: &Path, target: &Path) -> io::Result<()> {
 fn rename(temporary: &Temporary, target: &Path) -> io::Result<()> {
     match fs::rename(&temporary.0, target) {
         Err(error) if can_write_into(target, &error) && is_regular(&temporary.0) => {
-            write_into(target, File::open(&temporary.0)?).map(drop)
+            copy_into(target, &temporary.0)
         }
         renamed => renamed,
     }
@@ -93,10 +96,23 @@ fn is_regular(path: &Path) -> bool {
     fs::symlink_metadata(path).is_ok_and(|found| found.is_file())
 }
 
-/// The file keeps its owner and mode.
-fn write_into(target: &Path, mut content: impl Read) -> io::Result<u64> {
+fn copy_into(target: &Path, source: &Path) -> io::Result<()> {
+    let source = File::open(source)?;
+    write_into(target, &source, source.metadata()?.len()).map(drop)
+}
+
+/// The file keeps its owner and mode, and its content if there is no room for `size` bytes.
+fn write_into(target: &Path, mut content: impl Read, size: u64) -> io::Result<u64> {
     // It may have become a link or a pipe meanwhile.
-    let flags =
-        OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
-    io::copy(&mut content, &mut File::from(open(target, flags, Mode::empty())?))
+    let flags = OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
+    let mut file = File::from(open(target, flags, Mode::empty())?);
+    // Other errors only say that the file system cannot reserve room.
+    if let Err(full @ (Errno::NOSPC | Errno::DQUOT | Errno::FBIG)) =
+        fallocate(&file, FallocateFlags::KEEP_SIZE, 0, size)
+    {
+        return Err(full.into());
+    }
+    let written = io::copy(&mut content, &mut file)?;
+    file.set_len(written)?;
+    Ok(written)
 }

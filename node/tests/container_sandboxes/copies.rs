@@ -114,6 +114,24 @@ async fn a_mounted_file_is_written_into_and_stays_mounted() {
 }
 
 #[tokio::test]
+async fn a_copy_from_a_volume_that_is_gone_fails() {
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = provider(dir.path()).await;
+    let volume = dir.path().join("volume");
+    fs::create_dir(&volume).unwrap();
+    let spec = with(script("gone", IDLE), |it| it.mounts = vec![mount(&volume, "/data", false)]);
+    start_until_ready(&runtime, &spec).await;
+    copy_in(&runtime, &spec.id, "a", "/a").unwrap();
+    stop(&runtime, &spec.id).await;
+    fs::remove_dir(&volume).unwrap();
+    for path in ["/data", "data/.", "/data/rows"] {
+        let refused = helper(&runtime, &spec.id, Way::Out, path, &[]).unwrap_err();
+        assert!(refused.contains("the volume at /data no longer exists"), "{path}: {refused}");
+    }
+    assert_eq!(copy_out(&runtime, &spec.id, "/a").unwrap().1, "new");
+}
+
+#[tokio::test]
 async fn a_copy_has_the_containers_user_whether_that_runs_or_not() {
     if !has_users() {
         return println!("skipped: this user has no others in /etc/subuid");

@@ -1,7 +1,7 @@
 //! Gives the process of a copy the files, user and permissions that `exec` has in a container, also in one that has ended. It
 //! stays outside the PID namespace, where the container cannot reach it, and `/proc/self` leads nowhere.
 
-use std::{fs::File, io, os::fd::AsFd};
+use std::{fs::File, io, os::fd::AsFd, path::PathBuf};
 
 use rustix::thread::{CapabilitySet, capabilities, move_into_link_name_space};
 
@@ -9,18 +9,21 @@ use super::{Container, Context, Identity, Privileges, RootFs, Users, inside::Ins
 use crate::{files::Running, inside};
 
 /// This process must have one thread. `identity` is what the start of the container has found; without it the user is looked up
-/// as the next start would.
+/// as the next start would. Returns the mount paths of the volumes that no longer exist.
 pub(crate) fn enter_for_copy(
     (container, root): (&Container, &RootFs),
     running: Option<&Running>,
     identity: Option<Identity>,
     is_written: bool,
-) -> io::Result<()> {
+) -> io::Result<Vec<PathBuf>> {
+    let mut gone = Vec::new();
     match running {
         Some(running) => join(root, running).context("enter the container")?,
         None => {
             let users = root.users.map(Users::make).transpose()?;
-            root::enter_rest(root, users.as_ref(), is_written)?;
+            gone.extend(
+                root::enter_rest(root, users.as_ref(), is_written)?.into_iter().map(Into::into),
+            );
             if container.security.read_only_root {
                 root::freeze().context("make the root read-only")?;
             }
@@ -35,7 +38,8 @@ pub(crate) fn enter_for_copy(
             Identity::find(&Inside::new(File::open("/")?.into()), &root.user, &container.security)?
         }
     };
-    Privileges::new(&container.security)?.assume(&identity)
+    Privileges::new(&container.security)?.assume(&identity)?;
+    Ok(gone)
 }
 
 /// Only inside a mount namespace does the kernel protect its mount points from being replaced.

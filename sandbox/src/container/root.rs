@@ -220,15 +220,23 @@ fn put_together(root: &RootFs, top: Top, flags: MountFlags, is_real_root: bool) 
 }
 
 /// Puts the files of a container together in which nothing runs, and leaves this process, which must have one thread, in them.
-/// Its `users` see them as their own.
-pub(super) fn enter_rest(root: &RootFs, users: Option<&Users>, is_written: bool) -> io::Result<()> {
+/// Its `users` see them as their own. Returns the mount paths of the volumes that no longer exist.
+pub(super) fn enter_rest<'r>(
+    root: &'r RootFs,
+    users: Option<&Users>,
+    is_written: bool,
+) -> io::Result<Vec<&'r Path>> {
     user_namespace::gain_rights()?;
     unshare_files()?;
     keep_apart()?;
     // A volume that is gone must not let writes through to the layer below, where the next start would hide them.
-    let take =
-        |wanted| take(wanted, false, users).or_else(|_| create_empty().map(|it| (it, wanted)));
-    let taken: Vec<_> = root.mounts.iter().map(take).collect::<Result<_, _>>()?;
+    let (mut taken, mut gone) = (Vec::new(), Vec::new());
+    for wanted in &root.mounts {
+        taken.push(take(wanted, false, users).or_else(|_| {
+            gone.push(&*wanted.target);
+            create_empty().map(|empty| (empty, wanted))
+        })?);
+    }
     if let Some(users) = users {
         root.layers.iter().try_for_each(|layer| map_layer(layer, users))?;
     }
@@ -246,7 +254,7 @@ pub(super) fn enter_rest(root: &RootFs, users: Option<&Users>, is_written: bool)
     for (mount, wanted) in taken {
         let _ = put(&inside, &mount, wanted);
     }
-    Ok(())
+    Ok(gone)
 }
 
 #[expect(unsafe_code, reason = "unshare is unsafe for what it does with descriptors")]
