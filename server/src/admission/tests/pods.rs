@@ -28,6 +28,23 @@ fn an_alias_becomes_the_class_that_it_means() {
 }
 
 #[test]
+fn a_pod_that_a_job_runs_once_cannot_be_stopped() {
+    for (owner, policy, is_refused) in
+        [("Job", "Never", true), ("Job", "OnFailure", false), ("ReplicaSet", "Always", false)]
+    {
+        let with = |state: &str| {
+            object(&format!(
+                "kind: Pod\nmetadata: {{name: web, ownerReferences: [{{kind: {owner}, name: o, controller: true}}]}}\n\
+                 spec: {{restartPolicy: {policy}, runState: {state}}}"
+            ))
+        };
+        let mut report = crate::admission::checks::Report::default();
+        crate::admission::validate::change(&with("Running"), &mut with("Stopped"), &mut report);
+        assert_eq!(!report.is_empty(), is_refused, "{owner} {policy}");
+    }
+}
+
+#[test]
 fn defaults_are_the_same_the_second_time() {
     let mut once =
         try_create(&admin(), &pod("containers: [{command: [sleep]}], tolerations: [{key: a}]"))

@@ -19,8 +19,10 @@ use boss_proto::{
         ArtifactType, ClassProblem, Isolation, NetworkMode, OnPartition, PodPhase, Reason,
         RestartPolicy, RunState, SandboxClass, SandboxState,
     },
+    kind::Kind,
     labels,
     limits::{CONTAINERS_MAX, GRACE_PERIOD_SECONDS_MAX, VOLUMES_MAX},
+    pod_restart,
     quantity::Amounts,
     v1::{self, Pod, PodSpec, PodStatus, Resources, Security},
 };
@@ -143,6 +145,7 @@ fn asks_the_same(stored: &PodSpec, spec: &PodSpec) -> bool {
 /// A bound pod is what it was created as: its node has begun to make it real. Only whether it runs, and for how long,
 /// may change.
 pub(super) fn check_change(stored: &Pod, new: &mut Pod, report: &mut Report) {
+    check_stop_of_job_pod(stored, new, report);
     let (Some(stored), Some(new)) = (&stored.spec, &mut new.spec) else { return };
     keep_priority(stored, new, report);
     // Manifests leave the default out, and earlier releases dropped what they say.
@@ -157,6 +160,22 @@ pub(super) fn check_change(stored: &Pod, new: &mut Pod, report: &mut Report) {
         report.add("spec.nodeName", "is set by binding only and never changes", "leave it out");
     } else if !stored.node_name.is_empty() {
         check_bound_change(stored, new, report);
+    }
+}
+
+/// A start after the stop would run the program again, and the Job would count nothing.
+fn check_stop_of_job_pod(stored: &Pod, new: &Pod, report: &mut Report) {
+    let (Some(before), Some(now)) = (&stored.spec, &new.spec) else { return };
+    let job = pod_restart::workload(stored).filter(|owner| owner.kind == Kind::Job.as_str());
+    if let Some(job) = job
+        && now.run_state == RunState::Stopped.as_str()
+        && now.run_state != before.run_state
+        && before.restart_policy == RestartPolicy::Never.as_str()
+        && !PodPhase::of(stored).is_terminal()
+    {
+        let problem =
+            format!("cannot be Stopped: the pod belongs to Job {} and runs once", job.name);
+        report.add("spec.runState", problem, "delete the pod, or suspend the Job");
     }
 }
 
