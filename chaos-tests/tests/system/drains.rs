@@ -72,6 +72,8 @@ async fn a_drain_keeps_one_replica_until_the_replacement_of_the_other_is_ready()
     assert_eq!(blocked.code, 5, "{blocked:?}");
     assert!(blocked.stderr.contains("needs 1 healthy pods and has 1"), "{blocked:?}");
     assert_eq!(ready_on(&cluster).await, [old]);
+    let dry = bossctl.run(&["drain", old, "--dry-run"]).await;
+    assert!(dry.code == 6 && !dry.stderr.contains("drained"), "{dry:?}");
 
     std::fs::write(&gate, "").expect("the directory is ours");
     bossctl.succeed(&["drain", old]).await;

@@ -41,10 +41,10 @@ pub(super) async fn all(
             match answer {
                 Ok(deleted) => evicted.push(Asked { key, uid, gone: deleted.gone }),
                 Err(error) if is_gone(&error) => evicted.push(Asked { key, uid, gone: true }),
-                Err(error) if error.detail().reason != "DISRUPTION_BUDGET" => {
+                Err(error) if is_dry || error.detail().reason != "DISRUPTION_BUDGET" => {
                     failures.push(Failure::from_client(format!("cannot evict {key}"), &error));
                 }
-                Err(error) if is_last && !is_dry => {
+                Err(error) if is_last => {
                     let next = "the node stays cordoned: make more pods ready, change the budget, \
                                 or use --disable-eviction";
                     let what = format!("cannot evict {key} in time");
@@ -54,7 +54,7 @@ pub(super) async fn all(
                     if reported.insert(uid) {
                         terminal::note(&format!("waiting: {error}"));
                     }
-                    pending.extend((!is_dry).then_some(pod));
+                    pending.push(pod);
                 }
             }
         }
