@@ -1,6 +1,9 @@
 //! Waits until the workloads of evicted pods have as many ready pods as before, so that the next node can be drained.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use boss_base::clock::{Clock, SystemClock};
 use boss_client::{Error, Query};
@@ -22,26 +25,22 @@ use crate::{
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// The workloads that lose a ready pod, with their number of ready pods before the drain.
-pub(super) struct Replacements(BTreeMap<Key, usize>);
+/// The workloads that lose a ready pod, with their pods before the drain.
+pub(super) struct Replacements(BTreeMap<Key, Replicas>);
 
 impl Replacements {
-    /// Counts the ready pods of the workloads that `leaving` belong to.
+    /// Counts the pods of the workloads that `leaving` belong to.
     pub(super) async fn expect(leaving: &[Pod], session: &Session) -> Self {
-        let mut workloads: BTreeMap<Key, usize> = leaving
-            .iter()
-            .filter(|pod| is_ready(pod))
-            .filter_map(owner)
-            .map(|key| (key, 0))
-            .collect();
-        for (key, ready) in &mut workloads {
-            match Replicas::of(key, session).await {
-                Ok(replicas) => *ready = replicas.ready,
+        let keys: BTreeSet<Key> =
+            leaving.iter().filter(|pod| is_ready(pod)).filter_map(owner).collect();
+        let mut workloads = BTreeMap::new();
+        for key in keys {
+            match Replicas::of(&key, session).await {
+                Ok(replicas) => drop(workloads.insert(key, replicas)),
                 Err(Error::NotFound(_)) => {}
                 Err(error) => terminal::note(&format!("warning: not waiting for {key}: {error}")),
             }
         }
-        workloads.retain(|_, ready| *ready > 0);
         Self(workloads)
     }
 
@@ -49,7 +48,7 @@ impl Replacements {
     pub(super) async fn wait(self, deadline: Duration, session: &Session) -> Result<(), Failure> {
         for (key, before) in self.0 {
             let what = format!("waiting for the new pods of {key}");
-            terminal::waiting(&what, wait_for(&key, before, deadline, session)).await?;
+            terminal::waiting(&what, wait_for(&key, &before, deadline, session)).await?;
         }
         Ok(())
     }
@@ -57,7 +56,7 @@ impl Replacements {
 
 async fn wait_for(
     key: &Key,
-    before: usize,
+    before: &Replicas,
     deadline: Duration,
     session: &Session,
 ) -> Result<(), Failure> {
@@ -67,15 +66,21 @@ async fn wait_for(
             Err(Error::NotFound(_)) => return Ok(()),
             replicas => replicas.map_err(|error| Failure::from_client(what(), &error))?,
         };
-        if replicas.ready >= before.min(replicas.wanted) {
+        // A pod that was not ready before the drain may never be.
+        let is_starting = !replicas.starting.is_subset(&before.starting);
+        let count = |it: &Replicas| it.ready + it.starting.len();
+        if !is_starting
+            && replicas.ready >= before.ready.min(replicas.wanted)
+            && count(&replicas) >= count(before).min(replicas.wanted)
+        {
             return Ok(());
         }
-        if let Some(why) = replicas.unschedulable.filter(|_| replicas.starting == 0) {
+        if let Some(why) = replicas.unschedulable.filter(|_| !is_starting) {
             terminal::note(&format!("warning: {why}"));
             return Ok(());
         }
         if SystemClock.monotonic() >= deadline {
-            let why = format!("{} of its pods are ready, {before} were before", replicas.ready);
+            let why = format!("{} of its {} pods are ready", replicas.ready, replicas.wanted);
             let next = format!("bossctl -n {} get pods shows which is not", key.namespace);
             return Err(Failure::new(Exit::Unavailable, what(), why).or_next(next));
         }
@@ -87,8 +92,8 @@ async fn wait_for(
 struct Replicas {
     wanted: usize,
     ready: usize,
-    /// Pods that have a node, or may yet get one, and are not ready.
-    starting: usize,
+    /// The uids of the pods that have a node, or may yet get one, and are not ready.
+    starting: BTreeSet<String>,
     /// The first pod that fits no node, and why.
     unschedulable: Option<String>,
 }
@@ -100,7 +105,8 @@ impl Replicas {
         let query = Query::all(Kind::Pod).in_namespace(&*key.namespace).labels(labels);
         let listed = session.client.list(&query).await?;
         let wanted = workload.replicas().unwrap_or_default() as usize;
-        let mut replicas = Self { wanted, ready: 0, starting: 0, unschedulable: None };
+        let mut replicas =
+            Self { wanted, ready: 0, starting: BTreeSet::new(), unschedulable: None };
         let pods = listed.objects.iter().filter_map(Pod::from_object);
         for pod in pods.filter(|pod| owner(pod).as_ref() == Some(key) && is_active(pod)) {
             match condition(pod, "PodScheduled").filter(|it| it.status == "False") {
@@ -109,7 +115,7 @@ impl Replicas {
                     replicas.unschedulable.get_or_insert_with(why);
                 }
                 None if is_ready(pod) => replicas.ready += 1,
-                None => replicas.starting += 1,
+                None => replicas.starting.extend(pod.metadata().map(|it| it.uid.clone())),
             }
         }
         Ok(replicas)
