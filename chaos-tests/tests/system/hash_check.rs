@@ -17,7 +17,8 @@ fn namespace(name: &str) -> v1::Namespace {
 
 async fn labels_at(cluster: &Cluster, id: u64) -> usize {
     let found: v1::Namespace = cluster.admin_at(id).get("", "a").await.expect("it answers");
-    found.metadata().map_or(0, |metadata| metadata.labels.len())
+    let labels = found.metadata.unwrap_or_default().labels;
+    labels.keys().filter(|key| *key != "boss.dev/enforce-version").count()
 }
 
 /// The server's line in the status that `through` gives.

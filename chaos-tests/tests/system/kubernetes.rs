@@ -116,7 +116,7 @@ spec:
 kind: PodDisruptionBudget
 metadata: {name: web, namespace: shop}
 spec: {minAvailable: 1, selector: {matchLabels: {app: web}}}",
-        "PodDisruptionBudget web was left out",
+        "",
     ),
     (
         "apiVersion: batch/v1
@@ -183,7 +183,7 @@ roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: reader}",
         "",
     ),
     (include_str!("kubernetes/rights.yaml"), ""),
-    (include_str!("kubernetes/database.yaml"), "storageClassName has no effect"),
+    (include_str!("kubernetes/database.yaml"), "there is no StorageClass fast"),
     (include_str!("kubernetes/hardened.yaml"), ""),
     (include_str!("kubernetes/node-agent.yaml"), ""),
 ];
