@@ -180,7 +180,7 @@ async fn retained_files_outlive_their_namespace_and_are_hidden_from_the_next_one
     assert_eq!(alice.released_volumes("shop").await.unwrap().volumes, []);
     let node_name = volume.node_name;
     let purge = v1::PurgeVolumeRequest { node_name: node_name.clone(), id: id.clone() };
-    assert!(matches!(alice.purge_volume(purge).await, Err(Error::NotFound(_))));
+    assert!(matches!(alice.purge_volume(purge).await, Err(Error::Forbidden(_))));
     let (namespace, claim_name) = ("shop".to_owned(), "data".to_owned());
     let restore = v1::RestoreVolumeRequest { node_name, id: id.clone(), namespace, claim_name };
     let refused = alice.restore_volume(restore).await.unwrap_err();

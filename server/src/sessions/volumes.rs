@@ -178,8 +178,10 @@ impl Volumes for VolumesService {
         let call = self.call(Identity::of(&request).map_err(Error::from)?).await?;
         let v1::PurgeVolumeRequest { node_name, id } = request.get_ref().clone();
         Subject::tell(&request, |_| format!("volume {id} of node {node_name}"));
-        let volume = call.find(&node_name, &id).await?;
-        call.authorize("delete", call.namespace_of(&volume))?;
+        let found = call.find(&node_name, &id).await;
+        // Only a caller who may purge every volume learns that there is none.
+        call.authorize("delete", found.as_ref().map_or("", |volume| call.namespace_of(volume)))?;
+        let volume = found?;
         call.ask(&node_name, Asked::Purge(id)).await?;
         Ok(Response::new(volume))
     }
