@@ -41,6 +41,7 @@ const CLUSTER: &str = "test-cluster";
 
 pub(crate) struct Cluster {
     dir: TempDir,
+    pub(crate) id: ClusterId,
     authority: CertificateAuthority,
     pub(crate) members: Vec<Member>,
     servers: BTreeMap<ServerId, Server>,
@@ -83,6 +84,7 @@ impl Cluster {
         });
         Self {
             dir: TempDir::new().unwrap(),
+            id: cluster_id(),
             authority: CertificateAuthority::generate(CLUSTER).unwrap(),
             members: members.collect(),
             servers: BTreeMap::new(),
@@ -144,7 +146,7 @@ impl Cluster {
             .build()
             .unwrap();
         let member = self.members.iter().find(|member| member.id == id).unwrap();
-        let mut config = Config::new(id, CLUSTER.into(), self.data_dir(id));
+        let mut config = Config::new(id, self.id.clone(), self.data_dir(id));
         config.limits = self.limits.clone();
         config.profile = self.profile;
         config.reads =
@@ -152,7 +154,7 @@ impl Cluster {
         if self.older.contains(&id) {
             config.apply_version_max = ApplyVersion::FIRST;
         }
-        let identity = self.identity(id, &server_uri(&CLUSTER.into(), id));
+        let identity = self.identity(id, &server_uri(&self.id, id));
         let cut_off = self.cut_off.clone();
         let address = member.peer.parse().unwrap();
         let clock = self.clocks.entry(id).or_default().clone();

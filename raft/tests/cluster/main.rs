@@ -8,6 +8,7 @@ mod full_disks;
 mod harness;
 mod leases;
 mod members;
+mod released;
 mod states;
 mod stops;
 mod transfers;
