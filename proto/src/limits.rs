@@ -1,17 +1,13 @@
 //! Every bound of the API and the registry, with its reason. Knows no code that keeps them.
 
+pub use boss_messages::limits::*;
+
 use std::time::Duration;
 
 /// Encoded size of one object. sled never syncs blobs above about 128 KB, so values stay below that.
 pub const OBJECT_BYTES_MAX: usize = 96 * 1024;
-/// Names are DNS labels, so that they can become host names.
-pub const NAME_LEN_MAX: usize = 63;
-/// Names of kinds that become no host names, as Kubernetes has them: a DNS name.
-pub const DNS_NAME_LEN_MAX: usize = 253;
 /// A label key: prefix of at most 253, a slash, a name of at most 63.
 pub const LABEL_KEY_LEN_MAX: usize = 253 + 1 + 63;
-/// A label value.
-pub const LABEL_VALUE_LEN_MAX: usize = 63;
 /// Labels of one object.
 pub const LABELS_MAX: usize = 64;
 /// All annotations of one object together.
@@ -152,8 +148,6 @@ pub const REQUEST_ID_AGE_MAX_MS: u64 = 5 * 60 * 1_000;
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// A request of a client: far above an object, so that one that is a little too large gets its own clear error.
 pub const REQUEST_BYTES_MAX: usize = 16 * OBJECT_BYTES_MAX;
-/// Elements of all lists and maps in one request: an empty one is sent in two bytes, and takes hundreds once it is read.
-pub const REQUEST_PARTS_MAX: usize = 32 * 1024;
 /// Header list of one request, names and values and 32 bytes for each, as HTTP/2 counts them: a token is at most 8 KiB.
 pub const HEADER_LIST_BYTES_MAX: u32 = 16 * 1024;
 /// Above it the connection refuses by itself, without a word of ours.

@@ -1,6 +1,9 @@
 //! What messages are made of: their fields with types and comments, from the descriptors that the build leaves. Knows no
 //! value.
 
+#[cfg(test)]
+mod kind_tests;
+
 use std::{collections::HashMap, sync::LazyLock};
 
 use prost::Message as _;

@@ -1,4 +1,4 @@
-//! The table of kinds. Every match over all kinds in this crate is generated from it.
+//! The table of kinds. Every match over all kinds is generated from it.
 
 /// Passes the table to another macro. The rows are sorted by name, which is the order of keys in the registry.
 ///
@@ -13,6 +13,7 @@
 /// | `scale` | optional: the field of `spec` that the scale subresource writes |
 /// | `selector` | optional: the field of `spec` that selects the pods that it owns |
 /// | `template` | optional: the path to its pod template |
+#[macro_export]
 macro_rules! with_kinds {
     ($make:ident) => {
         $make! {
@@ -207,4 +208,3 @@ macro_rules! with_kinds {
         }
     };
 }
-pub(crate) use with_kinds;

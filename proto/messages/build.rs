@@ -60,8 +60,8 @@ const ENCODED: &[(&str, &str)] = &[
 const BRINGING: &[&str] = &["Create", "Update", "UpdateStatus"];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=proto");
-    let descriptors = protox::compile(FILES, ["proto"])?;
+    println!("cargo:rerun-if-changed=../proto");
+    let descriptors = protox::compile(FILES, ["../proto"])?;
     check_secrets_are_hidden(&descriptors)?;
     let encoded = descriptors.encode_to_vec();
     fs::write(PathBuf::from(env::var("OUT_DIR")?).join("descriptors.bin"), &encoded)?;

@@ -4,7 +4,7 @@ mod table;
 
 use std::{fmt, str::FromStr};
 
-pub(crate) use self::table::with_kinds;
+pub use crate::with_kinds;
 use crate::{
     labels::{self, BadText},
     limits::{DNS_NAME_LEN_MAX, NAME_LEN_MAX},

@@ -1,0 +1,1 @@
+//! The HTTP APIs. Each request becomes calls of the client SDK with the caller's own credential.

@@ -1,0 +1,1 @@
+//! Translates between Kubernetes objects and Boss objects. Pure: no network, storage or clock.

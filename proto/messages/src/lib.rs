@@ -1,0 +1,60 @@
+//! The generated messages and services, and what Rust requires to be in their crate: methods and trait implementations.
+//! It is separate so that an edit of the object model does not recompile them. Use it through `boss-proto`.
+
+pub mod encoded;
+pub mod ids;
+pub mod key;
+pub mod kind;
+pub mod labels;
+pub mod limits;
+pub mod object;
+mod redacted;
+
+#[allow(
+    clippy::all,
+    clippy::allow_attributes_without_reason,
+    unreachable_pub,
+    rustdoc::all,
+    reason = "generated code"
+)]
+pub mod v1 {
+    //! Messages and services of the public API.
+    tonic::include_proto!("boss.v1");
+    include!(concat!(env!("OUT_DIR"), "/boss.v1.serde.rs"));
+}
+
+pub mod raft {
+    //! What servers say to each other and keep in their logs.
+    #[allow(
+        clippy::all,
+        clippy::allow_attributes_without_reason,
+        unreachable_pub,
+        rustdoc::all,
+        reason = "generated code"
+    )]
+    pub mod v1 {
+        //! Commands, first format.
+        tonic::include_proto!("boss.raft.v1");
+    }
+}
+
+pub mod peer {
+    //! What servers do for each other besides consensus.
+    #[allow(
+        clippy::all,
+        clippy::allow_attributes_without_reason,
+        unreachable_pub,
+        rustdoc::all,
+        reason = "generated code"
+    )]
+    pub mod v1 {
+        //! Forwarded writes, relayed heartbeats and logs, first format.
+        tonic::include_proto!("boss.peer.v1");
+    }
+}
+
+/// Every service and message, for reflection and for tests that enumerate them.
+pub const FILE_DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descriptors.bin"));
+
+/// The only `apiVersion` there is.
+pub const API_VERSION: &str = "boss.dev/v1";
