@@ -16,13 +16,14 @@ use prost_types::{DescriptorProto, FileDescriptorSet, field_descriptor_proto::La
 use crate::v1::Object;
 
 /// The apply versions before the newest, and what servers of each know.
-const RELEASED: [(u32, &str); 3] = [
+const RELEASED: [(u32, &str); 4] = [
     (5, include_str!("released/5.txt")),
     (6, include_str!("released/6.txt")),
     (7, include_str!("released/7.txt")),
+    (8, include_str!("released/8.txt")),
 ];
 /// Servers of this apply version know every field.
-pub const NEWEST: u32 = 8;
+pub const NEWEST: u32 = 9;
 const PACKAGE: &str = "boss.v1";
 
 static MESSAGES: LazyLock<BTreeMap<String, Message>> = LazyLock::new(messages);

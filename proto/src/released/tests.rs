@@ -75,6 +75,9 @@ fn each_version_knows_what_came_with_it() {
     );
     let object = object("kind: Service\nmetadata: {name: p}\nspec: {ports: [{port: 80}]}");
     assert_eq!(newer_fields(&object, 6), ["kind Service"]);
+    let immutable = "kind: ConfigMap\nmetadata: {name: p}\nimmutable: true";
+    check_at(7, immutable, &["immutable"]);
+    check_at(8, immutable, &[]);
 }
 
 /// Numbers of fields and the names of messages are for ever.

@@ -64,6 +64,10 @@ pub(super) const POD_RESTARTS: ApplyVersion = DISRUPTION_BUDGETS;
 /// Since this version a stopped pod gives up its host ports, and starts again only while they are free.
 pub(super) const STOP_FREES_PORTS: ApplyVersion = DISRUPTION_BUDGETS;
 
+/// Since this version secrets and config maps hold up to 1 MiB, and annotations up to 256 KiB. Older servers cannot read the log
+/// records and rows of such objects.
+const LARGE_OBJECTS: ApplyVersion = ApplyVersion(9);
+
 /// By which rules commands are applied. Never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -72,7 +76,7 @@ impl ApplyVersion {
     /// That of states and servers that know of no versions.
     pub const FIRST: Self = Self(1);
     /// The newest one that this build can apply.
-    pub const NEWEST: Self = DISRUPTION_BUDGETS;
+    pub const NEWEST: Self = LARGE_OBJECTS;
     /// The first one with leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first one with volumes, ports, probes and all else that containers need, and with workloads.
@@ -81,6 +85,8 @@ impl ApplyVersion {
     pub const WITH_SERVICES: Self = SERVICES;
     /// The first one with pod disruption budgets, evictions and storage classes.
     pub const WITH_DISRUPTION_BUDGETS: Self = DISRUPTION_BUDGETS;
+    /// The first one with secrets and config maps of up to 1 MiB, and annotations of up to 256 KiB.
+    pub const WITH_LARGE_OBJECTS: Self = LARGE_OBJECTS;
     /// The first one whose servers know every field and kind that objects have.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 
