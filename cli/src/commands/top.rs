@@ -105,8 +105,11 @@ async fn ask(
     session: &Session,
 ) -> (Vec<(String, v1::UsageResponse)>, Exit) {
     let asked = nodes.into_iter().map(async |node_name| {
-        let request =
-            v1::UsageRequest { node_name: node_name.clone(), namespace: namespace.to_owned() };
+        let request = v1::UsageRequest {
+            node_name: node_name.clone(),
+            namespace: namespace.to_owned(),
+            window_seconds_max: 0,
+        };
         (node_name, session.client.usage(request).await)
     });
     let mut answers = Vec::new();

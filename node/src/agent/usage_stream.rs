@@ -49,8 +49,12 @@ impl UsageStream {
                 sum.memory_bytes += used.memory_bytes;
             }
         }
-        let usage =
-            |((namespace, name), usage)| v1::PodUsage { namespace, name, usage: Some(usage) };
+        let usage = |((namespace, name), usage)| v1::PodUsage {
+            namespace,
+            name,
+            usage: Some(usage),
+            ..Default::default()
+        };
         let pods = pods.into_iter().map(usage).collect();
         let node = request.namespace.is_empty().then(|| of_machine(&before, &after));
         let _ = output.send(&v1::UsageResponse { pods, node }).await;
