@@ -1,51 +1,19 @@
 //! The agent: wires providers, engine, registration and session together, and takes them down again.
 
-pub mod accounts;
-mod attach_stream;
-pub mod claim;
-mod copy_stream;
-mod disk_pressure;
-mod disk_watch;
 pub mod engine;
-pub mod events;
-mod exec_session;
-mod exec_stream;
-mod health;
-mod image_events;
-mod image_stream;
-mod images;
+pub mod identity;
 pub mod intent;
-mod last_words;
-mod leaving;
-pub mod log_stream;
-mod member;
-mod messages;
-mod node_address;
+mod network;
 mod objects;
-mod order;
-mod pod;
-mod port_stream;
+mod probes;
 pub mod providers;
-mod pull_secrets;
 pub mod registration;
-pub mod renewal;
-pub mod reporter;
 pub mod sandbox;
 pub mod sandbox_index;
-mod sandbox_tasks;
-mod server_guard;
-mod servers;
 pub mod session;
 mod shutdown;
-mod sources;
 pub mod status;
-pub mod stream_ends;
 pub mod streams;
-mod surroundings;
-mod usage_stream;
-mod values;
-pub mod volume_claims;
-mod volume_sizes;
 pub mod volumes;
 
 use std::{
@@ -70,25 +38,25 @@ use crate::{
     artifacts::{self, Images},
     config::Config,
     host,
-    network::{self, Networks},
+    network::Networks,
     pressure::{self, Pressures},
     runtime::{self, container::ContainerRuntime, monitored::EndedLogs, process::ProcessRuntime},
     state_dir::StateDir,
     volumes::Volumes,
 };
-use accounts::{Accounts, Place};
-use claim::Seat;
-use disk_pressure::DiskPressure;
+use engine::disk_pressure::DiskPressure;
 use engine::{Engine, Parts};
-use events::Events;
+use identity::renewal::Renewal;
+use identity::service_accounts::{Accounts, Place};
 use providers::Providers;
+use registration::claim::Seat;
 use registration::{Registration, Replaced};
-use renewal::Renewal;
-use reporter::Reporter;
 use sandbox_index::SandboxIndex;
 use session::Sessions;
-use volume_sizes::Sizes;
+use status::events::Events;
+use status::reporter::Reporter;
 use volumes::PodVolumes;
+use volumes::sizes::Sizes;
 
 /// The newest incarnation of the cluster that was seen, in the state folder.
 const INCARNATION: &str = "incarnation";
@@ -162,7 +130,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     let tasks = Tasks::new();
     boss_base::signals::shutdown(&tasks).map_err(Error::Signals)?;
     let client = connect(&start.config, &start.cluster_id, &tasks)?;
-    let servers = servers::keep(&client, &start.config.state_dir, &tasks);
+    let servers = identity::servers::keep(&client, &start.config.state_dir, &tasks);
     let renewal = Renewal {
         client: client.clone(),
         files: start.config.tls.clone(),
@@ -171,7 +139,8 @@ pub async fn run(start: Start) -> Result<(), Error> {
         tasks: tasks.clone(),
     };
     renewal.start();
-    let address = node_address::follow(start.config.network.node_ip, &client, &tasks).await;
+    let address =
+        registration::node_address::follow(start.config.network.node_ip, &client, &tasks).await;
     let settings = sandbox_settings(&start)?;
     let images = open_images(&start, &tasks).await?;
     images.preload().await;
@@ -193,10 +162,10 @@ pub async fn run(start: Start) -> Result<(), Error> {
     reporter.start(client.clone(), Arc::clone(&start.clock), &tasks);
     let events =
         Events::start(client.clone(), &start.config.name, Arc::clone(&start.clock), &tasks);
-    image_events::start(&images, &client, &start.config.name, &events, &tasks);
+    status::image_events::start(&images, &client, &start.config.name, &events, &tasks);
     let (place, former_root) = account_places(&start);
     let accounts_root = place.root.clone();
-    let accounts = Accounts::start(accounts::Settings {
+    let accounts = Accounts::start(identity::service_accounts::Settings {
         client: client.clone(),
         cluster_id: start.cluster_id.clone(),
         place,
@@ -251,8 +220,8 @@ pub async fn run(start: Start) -> Result<(), Error> {
     images.keep_room();
     DiskPressure::watch(&start.config.state_dir, &engine, board.clone());
     networks.resume().await.map_err(Error::Networks)?;
-    server_guard::start(&client, servers, &networks, &tasks);
-    surroundings::start(&client, &networks, &tasks);
+    network::server_guard::start(&client, servers, &networks, &tasks);
+    network::services::start(&client, &networks, &tasks);
     engine.follow_network(networks.watch_refusals(), address.clone());
 
     let registration = Registration {
@@ -323,7 +292,7 @@ pub(crate) fn connect(
         key: config.tls.key.clone(),
     };
     let ca = Source::File(config.tls.ca.clone());
-    let servers = servers::with_remembered(&config.servers, &config.state_dir);
+    let servers = identity::servers::with_remembered(&config.servers, &config.state_dir);
     let mut client = boss_client::Config::new(servers, ca, credentials);
     client.cluster_id = Some(cluster_id.clone());
     client.incarnation_file = Some(config.state_dir.join(INCARNATION));
@@ -370,7 +339,7 @@ async fn open_images(start: &Start, tasks: &Tasks) -> Result<Images, Error> {
 
 /// Blocks while it takes away what no pod uses.
 async fn open_networks(start: &Start, tasks: &Tasks) -> Result<Networks, Error> {
-    let settings = network::Settings {
+    let settings = crate::network::Settings {
         id: start.state.id().to_owned(),
         node: start.config.name.to_string(),
         run: PathBuf::from("/run"),

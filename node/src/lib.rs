@@ -5,7 +5,6 @@ pub mod identity;
 pub mod state_dir;
 
 pub mod agent;
-pub mod reconcile;
 
 pub mod artifacts;
 pub mod network;

@@ -23,7 +23,7 @@ use tokio::sync::Semaphore;
 
 use self::node::Pretended;
 use crate::{
-    agent::{self, renewal::Renewal},
+    agent::{self, identity::renewal::Renewal},
     artifacts::{self, Images},
 };
 

@@ -1,8 +1,6 @@
 //! Makes and holds one sandbox on this machine. Knows no pod, no node and no registry. This file is the map.
 
 pub mod files;
-pub mod lifecycle;
-pub mod restart;
 pub mod spec;
 pub mod stop_signal;
 pub mod user;

@@ -2,10 +2,25 @@
 //! has it done by helpers that report back. Knows no provider's inside.
 
 mod adoption;
-mod containers;
+pub(crate) mod container;
+mod container_sync;
+mod disk_limit;
+pub(crate) mod disk_pressure;
 mod effects;
+mod env;
 mod eviction;
+pub mod lifecycle;
+mod messages;
 mod network;
+pub(crate) mod order;
+mod pod;
+mod pull_secrets;
+pub mod reconcile;
+pub mod restart;
+mod sandbox_tasks;
+mod sources;
+mod termination;
+mod termination_message;
 
 use std::{
     collections::BTreeMap,
@@ -31,26 +46,30 @@ use boss_proto::{
     quantity::Amounts,
     v1,
 };
-use boss_sandbox::lifecycle::{Event, Phase};
 use tokio::sync::{mpsc, watch};
 
 pub use self::eviction::Evictor;
+use self::{
+    lifecycle::{Event, Phase},
+    messages::{Message, Progress},
+    pod::Pod,
+    reconcile::{Action, List, Wanted, reconcile},
+    sandbox_tasks::SandboxTasks,
+    sources::Sources,
+};
 use crate::{
     agent::{
-        accounts::Accounts,
-        events::{Events, Severity},
+        identity::service_accounts::Accounts,
         intent::{self, Refusal},
-        messages::{Message, Progress},
-        pod::Pod,
         providers::Providers,
-        reporter::Reporter,
         sandbox_index::SandboxIndex,
-        sandbox_tasks::{self, SandboxTasks},
-        sources::Sources,
+        status::{
+            events::{Events, Severity},
+            reporter::Reporter,
+        },
         volumes::PodVolumes,
     },
     network::Warning,
-    reconcile::{Action, List, Wanted, reconcile},
     runtime,
     state_dir::Format,
 };

@@ -17,7 +17,7 @@ use boss_sandbox::{
 };
 use std::{collections::BTreeMap, time::Duration};
 
-use super::order::Role;
+use super::engine::order::Role;
 use fields::Subject;
 
 /// The grace that a deletion asked for, in seconds; it overrides the pod's own.
@@ -41,13 +41,13 @@ impl Refusal {
     }
 
     /// Whether it is about the node's present state: a pod whose restart policy allows it waits until that has changed.
-    pub(super) fn is_temporary(&self) -> bool {
+    pub(crate) fn is_temporary(&self) -> bool {
         is_temporary(self.reason)
     }
 }
 
 /// See [`Refusal::is_temporary`].
-pub(super) fn is_temporary(reason: Reason) -> bool {
+pub(crate) fn is_temporary(reason: Reason) -> bool {
     matches!(reason, Reason::ProviderUnavailable | Reason::InsufficientResources)
 }
 
@@ -166,13 +166,13 @@ pub struct Execution<'a> {
 }
 
 /// The containers of a pod in the order in which they begin.
-pub(super) fn containers(spec: &v1::PodSpec) -> impl Iterator<Item = (Role, &v1::Container)> {
+pub(crate) fn containers(spec: &v1::PodSpec) -> impl Iterator<Item = (Role, &v1::Container)> {
     let before = spec.init_containers.iter().map(|it| (Role::of_init(it), it));
     before.chain(spec.containers.iter().map(|it| (Role::Main, it)))
 }
 
 /// The container of that name.
-pub(super) fn container_of<'a>(spec: &'a v1::PodSpec, name: &str) -> Option<&'a v1::Container> {
+pub(crate) fn container_of<'a>(spec: &'a v1::PodSpec, name: &str) -> Option<&'a v1::Container> {
     containers(spec).map(|(_, container)| container).find(|container| container.name == name)
 }
 
@@ -359,5 +359,4 @@ fn limits(
 }
 
 #[cfg(test)]
-#[path = "intent_tests.rs"]
 mod tests;

@@ -12,30 +12,30 @@ use boss_proto::{
 use bytes::Bytes;
 
 /// What an object holds by its keys.
-pub(super) type Content = BTreeMap<String, Bytes>;
+pub(crate) type Content = BTreeMap<String, Bytes>;
 
 /// Objects by their names; `None` for one that is not there.
-pub(super) type Found = BTreeMap<Key, Option<Content>>;
+pub(crate) type Found = BTreeMap<Key, Option<Content>>;
 
 /// One reference, whatever it names.
-pub(super) struct Reference<'a> {
-    pub(super) kind: Kind,
-    pub(super) name: &'a str,
+pub(crate) struct Reference<'a> {
+    pub(crate) kind: Kind,
+    pub(crate) name: &'a str,
     /// Absent for the whole object.
-    pub(super) key: Option<&'a str>,
-    pub(super) optional: bool,
+    pub(crate) key: Option<&'a str>,
+    pub(crate) optional: bool,
 }
 
 impl Reference<'_> {
     /// What is wrong when the object has no such key.
-    pub(super) fn lacks_key(&self, key: &str) -> String {
+    pub(crate) fn lacks_key(&self, key: &str) -> String {
         let Self { kind, name, .. } = self;
         format!("{kind} {name} has no key {key:?}: add it, and the pod starts by itself")
     }
 }
 
 /// Reads all that the pod names.
-pub(super) async fn read(client: &Client, pod: &v1::Pod) -> Result<Found, String> {
+pub(crate) async fn read(client: &Client, pod: &v1::Pod) -> Result<Found, String> {
     let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
     let Some(spec) = &pod.spec else { return Ok(Found::new()) };
     let mut found = Found::new();
@@ -62,7 +62,7 @@ fn content(object: Object) -> Content {
 }
 
 /// What a reference names; nothing if it is not there and need not be.
-pub(super) fn look<'f>(
+pub(crate) fn look<'f>(
     namespace: &str,
     reference: &Reference<'_>,
     found: &'f Found,

@@ -83,7 +83,7 @@ impl Providers {
     }
 
     /// Asks the providers of a waiting pod's class whether they can run it by now.
-    pub(super) async fn probe_for(&self, spec: &v1::PodSpec) {
+    pub(crate) async fn probe_for(&self, spec: &v1::PodSpec) {
         let class = intent::class(spec).ok();
         for runtime in self.runtimes.iter().filter(|runtime| Some(runtime.class()) == class) {
             if self.choose(spec).is_ok() {
@@ -98,7 +98,7 @@ impl Providers {
 
     /// Gives a failed start the reason `ProviderUnavailable` if the node is at fault, which it is when a trial sandbox fails, too.
     /// Error codes cannot tell: a pod can cause nearly each of them with its own mounts, user, ports and limits.
-    pub(super) async fn blame(&self, runtime: &dyn Runtime, id: &SandboxId, error: Error) -> Error {
+    pub(crate) async fn blame(&self, runtime: &dyn Runtime, id: &SandboxId, error: Error) -> Error {
         match error {
             Error::Sandbox { reason, message } => {
                 let is_of_pod = reason == Reason::InvalidSpec

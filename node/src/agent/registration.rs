@@ -1,6 +1,10 @@
 //! Keeps the Node object: makes it, claims it for this agent, and writes its status when something about the machine has
 //! changed.
 
+pub mod claim;
+pub(crate) mod images;
+pub(crate) mod node_address;
+
 use std::{
     collections::BTreeMap,
     net::IpAddr,
@@ -23,9 +27,8 @@ use tokio::sync::watch;
 
 use crate::{
     agent::{
-        claim::{self, Seat, Standing},
-        images,
         providers::Providers,
+        registration::claim::{Seat, Standing},
     },
     artifacts::Images,
     host,

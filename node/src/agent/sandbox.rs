@@ -23,7 +23,7 @@ pub struct Sandbox {
 
 impl Sandbox {
     /// Speaks with whoever holds it; `None` when nothing of it runs.
-    pub(super) async fn connect(&self) -> io::Result<Option<Connection>> {
+    pub(crate) async fn connect(&self) -> io::Result<Option<Connection>> {
         match self.runtime.connect(&self.id).await {
             Ok(connection) => Ok(Some(connection)),
             Err(error) if control::means_no_monitor(&error) => Ok(None),
@@ -32,7 +32,7 @@ impl Sandbox {
     }
 
     /// Its directory, and its main process unless it has ended.
-    pub(super) async fn files(&self) -> Result<(PathBuf, Option<Running>), String> {
+    pub(crate) async fn files(&self) -> Result<(PathBuf, Option<Running>), String> {
         let running =
             match self.runtime.status(&self.id).await.map_err(|error| error.to_string())? {
                 Status::Ended(_) => None,
@@ -46,7 +46,7 @@ impl Sandbox {
     }
 
     /// Its main process, if it runs.
-    pub(super) async fn main_process(&self) -> Result<Running, String> {
+    pub(crate) async fn main_process(&self) -> Result<Running, String> {
         let nothing_runs = || format!("nothing of container {:?} runs", self.container);
         let connected = self.connect().await;
         let connected =

@@ -34,7 +34,7 @@ pub struct SandboxIndex {
 
 impl Progress {
     /// The executions of a container, oldest first.
-    pub(super) fn of<'a>(
+    pub(crate) fn of<'a>(
         &'a self,
         container: &'a str,
     ) -> impl DoubleEndedIterator<Item = &'a Sandbox> {
@@ -43,7 +43,7 @@ impl Progress {
     }
 
     /// Whether no more will come of it.
-    pub(super) fn is_over(&self, container: &str) -> bool {
+    pub(crate) fn is_over(&self, container: &str) -> bool {
         let name = if container.is_empty() { &self.main } else { container };
         self.over || self.ended.contains(name)
     }
@@ -67,7 +67,7 @@ impl SandboxIndex {
     }
 
     /// The container will not run again.
-    pub(super) fn end_container(&self, uid: &Uid, container: &str) {
+    pub(crate) fn end_container(&self, uid: &Uid, container: &str) {
         self.change(uid, |progress| {
             progress.ended.insert(container.to_owned());
         });

@@ -32,7 +32,7 @@ use super::{
         self, Parts, Streams, from_node,
         in_session::{self, Windows},
     },
-    volume_claims::NodeClaims,
+    volumes::claims::NodeClaims,
 };
 use crate::artifacts::Images;
 

@@ -5,14 +5,14 @@ use std::{env, process::Stdio, time::Duration};
 use tokio::process::Command;
 
 /// What a pod has at most when the machine goes down: systemd waits for 90 s, and then kills the agent.
-pub(super) const GRACE_MAX: Duration = Duration::from_secs(60);
+pub(crate) const GRACE_MAX: Duration = Duration::from_secs(60);
 /// For systemd's answer.
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// systemd sets it for what it starts.
 const VARIABLE: &str = "INVOCATION_ID";
 
 /// Whether systemd is taking the machine down. It would leave pods until the very end, when networks and disks are gone.
-pub(super) async fn is_under_way() -> bool {
+pub(crate) async fn is_under_way() -> bool {
     if env::var_os(VARIABLE).is_none() {
         return false;
     }

@@ -2,6 +2,9 @@
 
 mod conditions;
 mod container;
+pub mod events;
+pub(crate) mod image_events;
+pub mod reporter;
 
 use boss_proto::{
     ids::Uid,
@@ -11,14 +14,16 @@ use boss_proto::{
 use boss_sandbox::{
     SandboxId,
     files::{Exit, ExitKind},
-    lifecycle::Phase,
 };
 use pbjson_types::Timestamp;
 
 pub use container::killed_for_memory;
 
-use super::{intent::Refusal, member::Member, order::Role};
-use crate::runtime::Reached;
+use super::{
+    engine::{container::Member, order::Role},
+    intent::Refusal,
+};
+use crate::{agent::engine::lifecycle::Phase, runtime::Reached};
 
 /// The reason of a pod that stands still because that is wanted.
 const STOPPED: &str = "Stopped";
@@ -28,46 +33,46 @@ const CRASH_LOOP: &str = "CrashLoopBackOff";
 const IN_HOOK: &str = "its postStart hook has not ended yet";
 
 /// Everything that a status is made from.
-pub(super) struct Facts<'a> {
+pub(crate) struct Facts<'a> {
     /// Where the pod stands.
-    pub(super) phase: Phase,
-    pub(super) uid: &'a Uid,
-    pub(super) name: &'a str,
+    pub(crate) phase: Phase,
+    pub(crate) uid: &'a Uid,
+    pub(crate) name: &'a str,
     /// The latest execution of any container; 0 before the first.
-    pub(super) attempt: u32,
+    pub(crate) attempt: u32,
     /// Generation of the spec that it was made from.
-    pub(super) generation: u32,
+    pub(crate) generation: u32,
     /// Class and provider that run it.
-    pub(super) class: String,
-    pub(super) provider: &'a str,
+    pub(crate) class: String,
+    pub(crate) provider: &'a str,
     /// Address of this node.
-    pub(super) host_ip: String,
+    pub(crate) host_ip: String,
     /// Its own address, if it has one.
-    pub(super) pod_ip: String,
+    pub(crate) pod_ip: String,
     /// Why nothing is run at all.
-    pub(super) refusal: Option<&'a Refusal>,
+    pub(crate) refusal: Option<&'a Refusal>,
     /// When the first execution that this agent knows of started, Unix microseconds.
-    pub(super) first_started_at_us: u64,
+    pub(crate) first_started_at_us: u64,
     /// When the current execution had what it needs.
-    pub(super) reached: Reached,
+    pub(crate) reached: Reached,
     /// Its containers, in the order in which they begin.
-    pub(super) containers: Vec<Seen<'a>>,
+    pub(crate) containers: Vec<Seen<'a>>,
     /// Unix time.
-    pub(super) now_ms: u64,
+    pub(crate) now_ms: u64,
 }
 
 /// One container of it.
-pub(super) struct Seen<'a> {
-    pub(super) member: &'a Member,
+pub(crate) struct Seen<'a> {
+    pub(crate) member: &'a Member,
     /// The image, as the pod names it.
-    pub(super) image: &'a str,
+    pub(crate) image: &'a str,
     /// The digest of the image that runs.
-    pub(super) image_id: String,
+    pub(crate) image_id: String,
 }
 
 /// The status. What the server owns (times of scheduling, its condition) is left empty: see [`merge`].
 #[must_use]
-pub(super) fn pod_status(facts: &Facts<'_>) -> v1::PodStatus {
+pub(crate) fn pod_status(facts: &Facts<'_>) -> v1::PodStatus {
     let (phase, state) = phases(facts);
     let (reason, message) = reason(facts);
     let statuses = |are_first: bool| {

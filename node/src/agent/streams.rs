@@ -1,8 +1,17 @@
 //! The streams that a server has asked for in a session: what each is for, and for how long. How they travel is below.
 //! To add a purpose, name it in `PURPOSES` and say in `begin` who does the work.
 
+mod attach;
+mod copy;
+pub mod ends;
+pub(super) mod exec;
+mod exec_session;
+mod images;
 pub(super) mod in_session;
+pub mod logs;
 mod own_connection;
+mod port_forward;
+mod usage;
 
 use std::collections::BTreeMap;
 
@@ -19,19 +28,15 @@ use prost::Message;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use self::{in_session::Pipe, own_connection::Dialling};
+use self::{
+    attach::AttachStream, copy::CopyStream, ends::Ends, exec::ExecStream, images::ImageStream,
+    in_session::Pipe, logs::LogStream, own_connection::Dialling, port_forward::PortStream,
+    usage::UsageStream,
+};
 use super::{
-    attach_stream::AttachStream,
-    copy_stream::CopyStream,
-    exec_stream::ExecStream,
-    image_stream::ImageStream,
-    log_stream::LogStream,
-    port_stream::PortStream,
     sandbox::Sandbox,
     sandbox_index::{Progress, SandboxIndex},
-    stream_ends::Ends,
-    usage_stream::UsageStream,
-    volume_claims::NodeClaims,
+    volumes::claims::NodeClaims,
 };
 use crate::artifacts;
 

@@ -1,8 +1,10 @@
 //! The volumes of this node's pods: reads what they hold from the registry, has it written down, and keeps files that follow objects
 //! as those are. Runs nothing.
 
+pub mod claims;
 mod contents;
 mod mounts;
+pub(crate) mod sizes;
 mod tokens;
 
 use std::{
@@ -31,10 +33,10 @@ use tokio::sync::Mutex as Turn;
 
 use crate::{
     agent::{
-        accounts::Accounts,
+        identity::service_accounts::Accounts,
         intent::{Node, container_of, containers},
         objects::{self, Found},
-        volume_claims::{self, NodeClaims},
+        volumes::claims::NodeClaims,
     },
     volumes::{self, Content, File, Files, Full, Medium, Volumes},
 };
@@ -96,7 +98,7 @@ struct Held {
 }
 
 /// What a pod's volumes are to hold, by their names.
-pub(super) type Contents = Vec<(String, Content)>;
+pub(crate) type Contents = Vec<(String, Content)>;
 
 impl PodVolumes {
     /// Of no pod yet. Keeps fresh what is added, for as long as the tasks live.
@@ -122,12 +124,12 @@ impl PodVolumes {
     }
 
     /// The claims of this node.
-    pub(super) fn claims(&self) -> &NodeClaims {
+    pub(crate) fn claims(&self) -> &NodeClaims {
         &self.0.claims
     }
 
     /// What the pod's volumes are to hold now, or what is missing.
-    pub(super) async fn read(&self, pod: &v1::Pod, found: &Found) -> Result<Contents, String> {
+    pub(crate) async fn read(&self, pod: &v1::Pod, found: &Found) -> Result<Contents, String> {
         let mut tokens = Vec::new();
         for wanted in pod.spec.iter().flat_map(references::tokens) {
             let token = self.0.tokens.get(pod, wanted).await?;
@@ -154,7 +156,7 @@ impl PodVolumes {
     }
 
     /// Makes the volumes, and says where the container `spec` sees them. Only in the pod's turn.
-    pub(super) async fn place(
+    pub(crate) async fn place(
         &self,
         (pod, turn): (&Arc<v1::Pod>, &Arc<Turn<()>>),
         contents: Contents,
@@ -200,7 +202,7 @@ impl PodVolumes {
     }
 
     /// Keeps the pod's files as its objects are, also if an earlier agent has started it.
-    pub(super) fn adopt(&self, pod: &Arc<v1::Pod>, turn: &Arc<Turn<()>>) {
+    pub(crate) fn adopt(&self, pod: &Arc<v1::Pod>, turn: &Arc<Turn<()>>) {
         if has_volumes(pod) {
             let held = Held { pod: Arc::clone(pod), turn: Arc::clone(turn) };
             self.lock().insert(uid_of(pod), held);
@@ -208,7 +210,7 @@ impl PodVolumes {
     }
 
     /// The pod has changed: its labels may stand in its files.
-    pub(super) fn learn(&self, pod: &Arc<v1::Pod>) {
+    pub(crate) fn learn(&self, pod: &Arc<v1::Pod>) {
         let uid = uid_of(pod);
         let mut held = self.lock();
         let Some(known) = held.get_mut(&uid) else { return };
@@ -225,19 +227,19 @@ impl PodVolumes {
     }
 
     /// Whether the pod has any.
-    pub(super) fn has(&self, uid: &Uid) -> bool {
+    pub(crate) fn has(&self, uid: &Uid) -> bool {
         self.lock().contains_key(uid)
     }
 
     /// The pods that have the files of this claim, or may still have them.
-    pub(super) fn with_claim(&self, namespace: &str, name: &str) -> Vec<Arc<v1::Pod>> {
+    pub(crate) fn with_claim(&self, namespace: &str, name: &str) -> Vec<Arc<v1::Pod>> {
         let held = self.lock();
         let pods = held.values().map(|held| &held.pod);
-        pods.filter(|pod| volume_claims::names(pod, namespace, name)).cloned().collect()
+        pods.filter(|pod| claims::names(pod, namespace, name)).cloned().collect()
     }
 
     /// Whether any pod has files of a claim.
-    pub(super) fn have_claims(&self) -> bool {
+    pub(crate) fn have_claims(&self) -> bool {
         let has = |held: &Held| {
             held.pod.spec.as_ref().is_some_and(|spec| !references::claims(spec).is_empty())
         };
@@ -245,14 +247,14 @@ impl PodVolumes {
     }
 
     /// Waits until the pod holds more in a volume than it may.
-    pub(super) async fn until_full(&self, uid: &Uid) -> Full {
+    pub(crate) async fn until_full(&self, uid: &Uid) -> Full {
         let held = self.lock().get(uid).cloned();
         let bounded = held.map(|held| contents::empty(&held.pod)).unwrap_or_default();
         self.0.settings.volumes.until_full(uid, &bounded).await
     }
 
     /// Removes all that the pod had; nothing of it runs any more. Only in the pod's turn.
-    pub(super) async fn remove(&self, uid: &Uid) -> io::Result<()> {
+    pub(crate) async fn remove(&self, uid: &Uid) -> io::Result<()> {
         self.lock().remove(uid);
         self.0.tokens.forget(uid);
         let volumes = self.0.settings.volumes.clone();
@@ -261,7 +263,7 @@ impl PodVolumes {
     }
 
     /// The same for a pod that may be restarted, which keeps its volumes on the disk.
-    pub(super) async fn release(&self, uid: &Uid) -> io::Result<()> {
+    pub(crate) async fn release(&self, uid: &Uid) -> io::Result<()> {
         self.lock().remove(uid);
         self.0.tokens.forget(uid);
         let volumes = self.0.settings.volumes.clone();
@@ -271,7 +273,7 @@ impl PodVolumes {
 
     /// Removes what pods have left that went while there was no agent: all but `here`. Only before any pod is given
     /// anything.
-    pub(super) async fn sweep(&self, here: BTreeSet<Uid>) {
+    pub(crate) async fn sweep(&self, here: BTreeSet<Uid>) {
         let volumes = self.0.settings.volumes.clone();
         if let Err(error) = self.on_disk(move || volumes.sweep(&here)).await {
             tracing::warn!(%error, "volumes of pods that are gone cannot be removed");

@@ -30,10 +30,10 @@ use super::{
 };
 use crate::{
     agent::{
-        claim::{self, Seat, Standing},
-        reporter::Reporter,
+        registration::claim::{self, Seat, Standing},
         sandbox_index::SandboxIndex,
         session::Sessions,
+        status::reporter::Reporter,
     },
     config::Config,
     host,

@@ -4,11 +4,15 @@ use std::{sync::Arc, time::Duration};
 
 use boss_base::bugs::{self, Bug};
 use boss_proto::{ids::Uid, intent::RestartPolicy};
-use boss_sandbox::{SandboxId, Workload, lifecycle::Phase};
+use boss_sandbox::{SandboxId, Workload};
 
 use super::Engine;
 use crate::{
-    agent::{health::Health, member::Member, pod::Pod, sandbox::Sandbox},
+    agent::{
+        engine::{container::Member, lifecycle::Phase, pod::Pod},
+        probes::Health,
+        sandbox::Sandbox,
+    },
     runtime::{self, Runtime, Status},
 };
 

@@ -3,10 +3,13 @@
 use std::time::Duration;
 
 use boss_proto::{ids::Uid, intent::Reason, pod_restart, quantity::Bytes};
-use boss_sandbox::lifecycle::{Effect, Event, Phase, step};
 
 use super::{Engine, is_deleting, is_held};
-use crate::agent::{events::Severity, intent::Refusal, status};
+use crate::agent::{
+    engine::lifecycle::{Effect, Event, Phase, step},
+    intent::Refusal,
+    status::{self, events::Severity},
+};
 
 /// For a pod that has more of the disk than it may: meanwhile it can write on.
 pub(super) const DISK_GRACE_MAX: Duration = Duration::from_secs(5);

@@ -4,11 +4,14 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use boss_proto::{ids::Uid, intent::Reason, quantity::Bytes, v1};
-use boss_sandbox::lifecycle::Phase;
 use tokio::sync::{mpsc, oneshot};
 
 use super::{Engine, effects::DISK_GRACE_MAX};
-use crate::agent::{events::Severity, status, volume_claims::NodeClaims};
+use crate::agent::{
+    engine::lifecycle::Phase,
+    status::{self, events::Severity},
+    volumes::claims::NodeClaims,
+};
 
 /// From this priority on a pod is system-critical, and never evicted.
 const PRIORITY_CRITICAL: i32 = 2_000_000_000;
@@ -40,7 +43,7 @@ impl Engine {
         self.evictor.clone()
     }
 
-    pub(in crate::agent) fn claims(&self) -> &NodeClaims {
+    pub(crate) fn claims(&self) -> &NodeClaims {
         self.parts.volumes.claims()
     }
 

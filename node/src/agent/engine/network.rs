@@ -3,15 +3,17 @@
 use std::{net::IpAddr, time::Duration};
 
 use boss_proto::ids::Uid;
-use boss_sandbox::lifecycle::Phase;
 use tokio::sync::{mpsc, watch};
 
 use super::Engine;
 use crate::{
     agent::{
-        events::Severity,
-        member::{Ending, Member},
-        pod::Pod,
+        engine::{
+            container::{Ending, Member},
+            lifecycle::Phase,
+            pod::Pod,
+        },
+        status::events::Severity,
     },
     network::Warning,
 };

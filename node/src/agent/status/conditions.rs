@@ -1,9 +1,9 @@
 //! The conditions of a pod that its agent knows, as Kubernetes has them. Rollouts and services count pods by them.
 
 use boss_proto::{intent::PodPhase, v1::Condition};
-use boss_sandbox::lifecycle::Phase;
 
 use super::{Facts, IN_HOOK, Role, Seen, has_run, timestamp};
+use crate::agent::engine::lifecycle::Phase;
 
 const INITIALIZED: &str = "Initialized";
 const CONTAINERS_READY: &str = "ContainersReady";

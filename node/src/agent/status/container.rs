@@ -6,12 +6,10 @@ use boss_proto::{
         ContainerRunning, ContainerState, ContainerStatus, ContainerTerminated, ContainerWaiting,
     },
 };
-use boss_sandbox::{
-    files::{Exit, ExitKind},
-    lifecycle::Phase,
-};
+use boss_sandbox::files::{Exit, ExitKind};
 
 use super::{CRASH_LOOP, Facts, Member, Role, Seen, reason_of, timestamp};
+use crate::agent::engine::lifecycle::Phase;
 
 /// Why a container does not run whose image is on its way, or that waits for the hook of another.
 const CREATING: &str = "ContainerCreating";

@@ -5,7 +5,7 @@ use boss_sandbox::files::Running;
 
 use super::*;
 use crate::{
-    agent::{health::Health, member::Ending},
+    agent::{engine::container::Ending, probes::Health},
     runtime::Lack,
 };
 

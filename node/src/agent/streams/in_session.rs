@@ -15,23 +15,23 @@ use super::{Ends, Parts, begin, from_node};
 const INPUT_MAX: usize = 16;
 
 /// What both sides may send before the first credit.
-pub(in crate::agent) struct Windows {
+pub(crate) struct Windows {
     /// To the server.
-    pub(in crate::agent) output: u32,
+    pub(crate) output: u32,
     /// To the node.
-    pub(in crate::agent) input: u32,
+    pub(crate) input: u32,
     /// How an answer is said in the session.
-    pub(in crate::agent) wrap: fn(u64, Bytes) -> Option<Out>,
+    pub(crate) wrap: fn(u64, Bytes) -> Option<Out>,
 }
 
 /// A batch of a log.
-pub(in crate::agent) fn log_batch(stream_id: u64, message: Bytes) -> Option<Out> {
+pub(crate) fn log_batch(stream_id: u64, message: Bytes) -> Option<Out> {
     let batch = v1::LogBatch::decode(message).ok()?;
     Some(Out::LogBatch(v1::LogBatch { stream_id, ..batch }))
 }
 
 /// What a program writes.
-pub(in crate::agent) fn exec_output(stream_id: u64, message: Bytes) -> Option<Out> {
+pub(crate) fn exec_output(stream_id: u64, message: Bytes) -> Option<Out> {
     let response = Some(v1::ExecResponse::decode(message).ok()?);
     Some(Out::ExecOutput(v1::ExecOutput { stream_id, response }))
 }

@@ -247,5 +247,4 @@ fn clash(path: &Path, above: &Path) -> String {
 }
 
 #[cfg(test)]
-#[path = "contents_tests.rs"]
 mod tests;

@@ -106,5 +106,4 @@ fn check_part(volume: &Placed, part: &Path) -> Result<(), String> {
 }
 
 #[cfg(test)]
-#[path = "mounts_tests.rs"]
 mod tests;

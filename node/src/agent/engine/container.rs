@@ -1,0 +1,173 @@
+//! What the engine keeps of one container of a pod. Decides nothing.
+
+use std::{sync::Arc, time::Duration};
+
+use boss_proto::{intent::RestartPolicy, v1};
+use boss_sandbox::{
+    Spec, Values,
+    files::{Exit, Running},
+};
+use tokio_util::sync::DropGuard;
+
+use crate::{
+    agent::{
+        engine::{
+            lifecycle::Phase,
+            order::{Role, Standing},
+        },
+        intent::is_temporary,
+        probes::{Checks, Health},
+    },
+    runtime::Lack,
+};
+
+/// One container.
+pub(crate) struct Member {
+    pub(crate) name: String,
+    pub(crate) role: Role,
+    pub(crate) policy: RestartPolicy,
+    pub(crate) phase: Phase,
+    /// Its current execution, by the pod's count; 0 before the first.
+    pub(crate) attempt: u32,
+    /// How many executions it has had, the current one included.
+    pub(crate) runs: u32,
+    /// Quick failures in a row before the current execution.
+    pub(crate) failures: u32,
+    pub(crate) spec: Option<Spec>,
+    /// What the next execution is given, from when it is ready until it is started.
+    pub(crate) values: Values,
+    /// What it needs and is not there; the pod waits for it.
+    pub(crate) missing: Option<Lack>,
+    /// How often that was looked for in vain.
+    pub(crate) looks: u32,
+    /// What takes a while before it can start.
+    pub(crate) doing: Option<String>,
+    /// Calls the preparing off when it is dropped.
+    pub(crate) preparing: Option<DropGuard>,
+    pub(crate) running: Option<Running>,
+    pub(crate) last_exit: Option<Exit>,
+    /// Why that was, in the program's own words.
+    pub(crate) last_message: String,
+    /// Without any, the end of its log counts as such if it has failed.
+    pub(crate) tells_by_log: bool,
+    /// Wait before the next execution.
+    pub(crate) backoff: Duration,
+    /// What its pod wants to be asked and done.
+    pub(crate) checks: Arc<Checks>,
+    pub(crate) health: Health,
+    /// It has been up in this life of the pod.
+    pub(crate) has_started: bool,
+    /// Ends the probes when it is dropped.
+    pub(crate) probing: Option<DropGuard>,
+    pub(crate) ending: Option<Ending>,
+    /// Found on disk at the start of the agent, and nobody waits for its end yet.
+    pub(crate) is_unwatched: bool,
+    /// Its pod's object has been seen.
+    pub(crate) is_known: bool,
+}
+
+/// Why a container was asked to end.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ending {
+    /// It is not needed any more.
+    ForGood,
+    /// It does not do its work: its restart policy decides, and it counts as a failure.
+    Unhealthy,
+}
+
+impl Member {
+    pub(crate) fn new(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            role: Role::Main,
+            policy: RestartPolicy::Never,
+            phase: Phase::Waiting,
+            attempt: 0,
+            runs: 0,
+            failures: 0,
+            spec: None,
+            values: Values::default(),
+            missing: None,
+            looks: 0,
+            doing: None,
+            preparing: None,
+            running: None,
+            last_exit: None,
+            last_message: String::new(),
+            tells_by_log: false,
+            backoff: Duration::ZERO,
+            checks: Arc::default(),
+            health: Health::default(),
+            has_started: false,
+            probing: None,
+            ending: None,
+            is_unwatched: false,
+            is_known: false,
+        }
+    }
+
+    /// Takes over what its pod says of it, which does not change while the pod is here.
+    pub(crate) fn learn(
+        &mut self,
+        container: &v1::Container,
+        role: Role,
+        restart_policy: RestartPolicy,
+        is_container: bool,
+    ) {
+        self.role = role;
+        self.policy = role.restart_policy(restart_policy);
+        if !std::mem::replace(&mut self.is_known, true) {
+            let mut checks = Checks::of(container);
+            // Commands of process pods are taken literally.
+            if is_container {
+                checks.expand_variables(&container.env);
+            }
+            self.checks = Arc::new(checks);
+            self.tells_by_log = container.termination_message_policy == "FallbackToLogsOnError";
+        }
+    }
+
+    /// Nothing of it has run since its pod has begun.
+    pub(crate) fn begin_life(&mut self) {
+        self.phase = Phase::Waiting;
+        self.has_started = false;
+    }
+
+    /// It is about to run, as the execution of this number.
+    pub(crate) fn begin_execution(&mut self, attempt: u32) {
+        self.attempt = attempt;
+        self.ending = None;
+        self.health = Health::default();
+        self.is_unwatched = false;
+        self.runs += 1;
+    }
+
+    pub(crate) fn standing(&self) -> Standing {
+        Standing {
+            role: self.role,
+            phase: self.phase,
+            has_started: self.has_started,
+            has_failed: self.last_exit.as_ref().is_none_or(|exit| !exit.is_success()),
+            is_ending: self.ending == Some(Ending::ForGood),
+            holds_back: self.holds_back(),
+        }
+    }
+
+    /// Whether its postStart hook runs, or is about to. As with the kubelet, a container that cannot start holds back no other.
+    pub(crate) fn holds_back(&self) -> bool {
+        self.checks.has_post_start()
+            && match self.phase {
+                Phase::Waiting | Phase::Starting => true,
+                Phase::Preparing => self.missing.is_none(),
+                Phase::Running => self.health.is_in_hook,
+                _ => false,
+            }
+    }
+
+    /// Whether it takes something of the machine.
+    pub(crate) fn is_active(&self) -> bool {
+        let waits_for_provider = self.missing.as_ref().is_some_and(|it| is_temporary(it.reason));
+        matches!(self.phase, Phase::Preparing | Phase::Starting | Phase::Running)
+            && !waits_for_provider
+    }
+}

@@ -1,0 +1,53 @@
+//! Finds out when the files of a sandbox take more of the disk than it may have. All sandboxes of a node take turns, and each
+//! count is followed by a rest that is longer than itself: large trees cost the machine no more than small ones.
+
+use std::{sync::Arc, time::Duration};
+
+use boss_base::clock::Clock;
+use boss_sandbox::SandboxId;
+use tokio::sync::Mutex;
+
+use crate::runtime::Runtime;
+
+/// Between two counts of one sandbox.
+const PAUSE: Duration = Duration::from_secs(2);
+/// How much longer the node rests than it counts.
+const REST: u32 = 20;
+
+/// Whose turn it is.
+#[derive(Clone)]
+pub(crate) struct DiskWatch {
+    turn: Arc<Mutex<()>>,
+    clock: Arc<dyn Clock>,
+}
+
+impl DiskWatch {
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { turn: Arc::default(), clock }
+    }
+
+    /// Resolves with the bytes that the sandbox's files take, once they are more than `bytes_max`; with nothing when it has
+    /// ended, or its files cannot be counted.
+    pub(crate) async fn until_over(
+        &self,
+        runtime: Arc<dyn Runtime>,
+        id: SandboxId,
+        bytes_max: u64,
+    ) -> Option<u64> {
+        loop {
+            tokio::time::sleep(PAUSE).await;
+            let _turn = self.turn.lock().await;
+            let began = self.clock.monotonic();
+            let counted = {
+                let runtime = Arc::clone(&runtime);
+                let id = id.clone();
+                tokio::task::spawn_blocking(move || runtime.disk_usage(&id)).await
+            };
+            let bytes = counted.ok().flatten()?;
+            if bytes > bytes_max {
+                return Some(bytes);
+            }
+            tokio::time::sleep(self.clock.monotonic().saturating_sub(began) * REST).await;
+        }
+    }
+}

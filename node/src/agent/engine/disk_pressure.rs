@@ -1,0 +1,130 @@
+//! Frees disk space while the node is under disk pressure: empties the trash first, then has the engine evict one pod at a time
+//! and removes what its containers wrote. Never touches the directory of a claim.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use boss_base::tasks::OnExit;
+use boss_proto::ids::Uid;
+use boss_sandbox::disk_usage::DiskUsage;
+use tokio::time::timeout;
+
+use super::{Engine, Evictor};
+use crate::agent::{sandbox::Sandbox, sandbox_index::SandboxIndex, volumes::claims::NodeClaims};
+use crate::{
+    pressure::{DiskShortage, disk_shortage},
+    volumes::{Volumes, remove_contents},
+};
+
+const LOOK_INTERVAL: Duration = Duration::from_secs(3);
+/// Measuring is followed by a rest that is so many times as long.
+const REST: u32 = 20;
+/// For an evicted pod to end, and for the servers to say which claims exist.
+const WAIT_MAX: Duration = Duration::from_secs(30);
+/// A pod is evicted only if it exceeds its request by this fraction of the pressure threshold. Otherwise a disk that claims or
+/// the host have filled would cost every pod, and free nothing.
+const EXCESS_DIVISOR: u64 = 10;
+
+/// The watch over the disk of the state directory.
+pub(crate) struct DiskPressure {
+    state_dir: PathBuf,
+    claims: NodeClaims,
+    index: SandboxIndex,
+    evictor: Evictor,
+    /// Since the pressure began. Files that cannot be removed must not keep their pod first in line.
+    evicted: BTreeSet<Uid>,
+}
+
+impl DiskPressure {
+    /// Watches for as long as the agent's tasks live.
+    pub(crate) fn watch(state_dir: &Path, engine: &Engine, index: SandboxIndex) {
+        let claims = engine.claims().clone();
+        let (tasks, token) = (claims.tasks.clone(), claims.tasks.token());
+        let state_dir = state_dir.to_owned();
+        let watch =
+            Self { state_dir, claims, index, evictor: engine.evictor(), evicted: BTreeSet::new() };
+        tasks.spawn("disk pressure", OnExit::Log, async move {
+            Box::pin(token.run_until_cancelled(watch.run())).await;
+        });
+    }
+
+    async fn run(mut self) {
+        let mut was_short = false;
+        loop {
+            let shortage = disk_shortage(&self.state_dir, was_short);
+            was_short = shortage.is_some();
+            if was_short && self.purge_from_trash().await {
+                continue;
+            }
+            match shortage {
+                Some(DiskShortage::Bytes { threshold }) => {
+                    self.evict(threshold / EXCESS_DIVISOR).await
+                }
+                Some(DiskShortage::Inodes) => {}
+                None => self.evicted.clear(),
+            }
+            tokio::time::sleep(LOOK_INTERVAL).await;
+        }
+    }
+
+    async fn purge_from_trash(&self) -> bool {
+        let purge = self.claims.purge_oldest("the node is under disk pressure", |_| true);
+        timeout(WAIT_MAX, purge).await.unwrap_or(false)
+    }
+
+    async fn evict(&mut self, excess_min: u64) {
+        let NodeClaims { volumes, clock, tasks, .. } = self.claims.clone();
+        // A pod that was started again writes again.
+        self.evicted.retain(|uid| self.index.follow(uid).is_some_and(|it| it.borrow().over));
+        let mut pods = BTreeMap::new();
+        for uid in self.index.latest().iter().map(|sandbox| sandbox.id.pod_uid()) {
+            if !self.evicted.contains(&uid) {
+                pods.insert(uid.clone(), self.sandboxes(&uid));
+            }
+        }
+        let began = clock.monotonic();
+        let measure = move || {
+            pods.iter().map(|(uid, all)| (uid.clone(), usage(uid, all, &volumes))).collect()
+        };
+        let Ok(usage) = tasks.run_blocking("measure pods", measure).await else { return };
+        let took = clock.monotonic().saturating_sub(began);
+        let Some(uid) = self.evictor.evict(usage, excess_min).await else {
+            return tokio::time::sleep(took * REST).await;
+        };
+        let Some(mut progress) = self.index.follow(&uid) else { return };
+        // If it has not ended by then, it is chosen again.
+        if timeout(WAIT_MAX, progress.wait_for(|progress| progress.over)).await.is_err() {
+            return;
+        }
+        let sandboxes = self.sandboxes(&uid);
+        let remove = move || {
+            let mut layers = sandboxes.iter().filter_map(|it| it.runtime.ended_layer(&it.id));
+            layers.try_for_each(|layer| remove_contents(&layer))
+        };
+        if let Ok(Err(error)) = tasks.run_blocking("remove evicted files", remove).await {
+            tracing::warn!(pod = %uid, %error, "the files of an evicted pod stay until it is deleted");
+        }
+        self.evicted.insert(uid);
+    }
+
+    fn sandboxes(&self, pod: &Uid) -> Vec<Sandbox> {
+        let progress = self.index.follow(pod);
+        progress.map(|progress| progress.borrow().attempts.clone()).unwrap_or_default()
+    }
+}
+
+/// The pod's writable layers and the volumes that go with it. Blocks.
+fn usage(pod: &Uid, sandboxes: &[Sandbox], volumes: &Volumes) -> u64 {
+    let mut ended = DiskUsage::default();
+    let mut running = 0;
+    for Sandbox { runtime, id, .. } in sandboxes {
+        match runtime.ended_layer(id) {
+            Some(layer) => ended.add_folder(&layer),
+            None => running += runtime.disk_usage(id).unwrap_or(0),
+        }
+    }
+    running + ended.bytes() + volumes.bytes_of_pod(pod)
+}

@@ -1,0 +1,274 @@
+//! What the engine keeps of one pod. Decides nothing.
+
+use std::{
+    net::{IpAddr, Ipv4Addr, Ipv6Addr},
+    sync::Arc,
+    time::Duration,
+};
+
+use boss_proto::{
+    ids::Uid,
+    intent::{NetworkMode, RestartPolicy, SandboxClass},
+    pod_restart, v1,
+};
+use boss_sandbox::SandboxId;
+use tokio::sync::Mutex;
+use tokio_util::sync::DropGuard;
+
+use crate::{
+    agent::{
+        engine::{
+            container::Member,
+            lifecycle::Phase,
+            order::{Role, Standing},
+        },
+        intent::{self, Refusal},
+        probes::Subject,
+        sandbox::Sandbox,
+        status::{Facts, Seen},
+    },
+    runtime::{Reached, Runtime},
+};
+
+/// One pod on this node.
+pub(crate) struct Pod {
+    pub(crate) uid: Uid,
+    /// Where it stands once that is one thing for all of it: it is over, stands still, or leaves.
+    pub(crate) whole: Option<Phase>,
+    /// Its containers in the order in which they begin.
+    pub(crate) members: Vec<Member>,
+    /// The latest execution of any of them; 0 before the first.
+    pub(crate) attempt: u32,
+    /// Restarts up to this generation of the pod have been carried out, or are under way.
+    pub(crate) generation: u32,
+    /// Who runs it; the choice is made anew for each execution.
+    pub(crate) runtime: Option<Arc<dyn Runtime>>,
+    pub(crate) refusal: Option<Refusal>,
+    pub(crate) first_started_at_us: u64,
+    /// How long it may take to end; of the stop that is under way, if one is.
+    pub(crate) grace: Duration,
+    pub(crate) restart_policy: RestartPolicy,
+    /// The registry has given it up, and it is being stopped here.
+    pub(crate) is_given_up: bool,
+    /// Looks whether its volumes hold too much; called off when dropped.
+    pub(crate) volume_watch: Option<DropGuard>,
+    /// Looks whether it has had its time.
+    pub(crate) age_watch: Option<(u32, DropGuard)>,
+    /// The registry does not know yet how it stands.
+    pub(crate) has_news: bool,
+    /// What the provider does for this pod is done one after the other.
+    pub(crate) serial: Arc<Mutex<()>>,
+}
+
+impl Pod {
+    pub(crate) fn new(uid: Uid) -> Self {
+        Self {
+            uid,
+            whole: None,
+            members: Vec::new(),
+            attempt: 0,
+            generation: 0,
+            runtime: None,
+            refusal: None,
+            first_started_at_us: 0,
+            grace: Duration::from_secs(boss_proto::limits::GRACE_PERIOD_SECONDS_DEFAULT.into()),
+            restart_policy: RestartPolicy::Never,
+            is_given_up: false,
+            volume_watch: None,
+            age_watch: None,
+            has_news: false,
+            serial: Arc::default(),
+        }
+    }
+
+    /// It begins, or begins again after it has stood still: with all of its containers.
+    pub(crate) fn begin(&mut self) {
+        self.whole = None;
+        self.members.iter_mut().for_each(Member::begin_life);
+    }
+
+    /// Whether the registry asks for a restart that is new here. If so, forgets why the previous run has ended.
+    pub(crate) fn take_restart(&mut self, wanted: &v1::Pod) -> bool {
+        let generation = pod_restart::generation(wanted);
+        if generation <= self.generation {
+            return false;
+        }
+        self.generation = generation;
+        (self.refusal, self.is_given_up, self.first_started_at_us) = (None, false, 0);
+        true
+    }
+
+    /// From now on it stands somewhere as a whole, and nothing is done about single containers.
+    pub(crate) fn settle(&mut self, phase: Phase) {
+        self.whole = Some(phase);
+        (self.volume_watch, self.age_watch) = (None, None);
+        for member in &mut self.members {
+            (member.preparing, member.probing) = (None, None);
+        }
+    }
+
+    /// Where it stands. As long as nothing holds for all of it, the busiest container says so.
+    pub(crate) fn phase(&self) -> Phase {
+        const BUSIEST_FIRST: [Phase; 5] = [
+            Phase::Running,
+            Phase::Starting,
+            Phase::Preparing,
+            Phase::BackingOff,
+            // Between two of its containers nothing runs, and it goes on.
+            Phase::Ended,
+        ];
+        let has = |phase: &&Phase| self.members.iter().any(|member| member.phase == **phase);
+        let busiest = || BUSIEST_FIRST.iter().find(has).copied();
+        self.whole.or_else(busiest).unwrap_or(Phase::Waiting)
+    }
+
+    /// Whether it must not go on, whatever its restart policy.
+    pub(crate) fn must_end(&self) -> bool {
+        self.is_given_up || self.refusal.is_some()
+    }
+
+    pub(crate) fn is_running(&self) -> bool {
+        self.members.iter().any(|member| member.running.is_some())
+    }
+
+    pub(crate) fn standings(&self) -> Vec<Standing> {
+        self.members.iter().map(Member::standing).collect()
+    }
+
+    /// The container whose execution this is.
+    pub(crate) fn index_of(&self, attempt: u32) -> Option<usize> {
+        self.members.iter().position(|member| member.attempt == attempt && attempt > 0)
+    }
+
+    /// One of its containers, as others use it.
+    pub(crate) fn sandbox(&self, index: usize) -> Option<Sandbox> {
+        let member = self.members.get(index)?;
+        let id = SandboxId::new(&self.uid, member.attempt);
+        Some(Sandbox { runtime: self.runtime.clone()?, id, container: member.name.clone() })
+    }
+
+    /// One that runs, for those who speak with it.
+    pub(crate) fn subject(&self, index: usize, host: Option<IpAddr>) -> Option<Subject> {
+        let running = self.members.get(index)?.running.clone()?;
+        let own = self.runtime.as_ref().and_then(|runtime| runtime.address(&self.uid));
+        let addresses = match own {
+            Some(own) => vec![own],
+            // The node's network, or one that leads nowhere.
+            None => {
+                let local = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()];
+                local.into_iter().chain(host).collect()
+            }
+        };
+        Some(Subject { sandbox: self.sandbox(index)?, running, addresses })
+    }
+
+    /// The container that is meant when nobody names one.
+    pub(crate) fn main(&self) -> &str {
+        let main = self.members.iter().find(|member| member.role == Role::Main);
+        main.map_or("", |member| &member.name)
+    }
+
+    /// Takes over what the pod's object says of its containers, of stopping and restarting.
+    pub(crate) fn learn(&mut self, pod: &v1::Pod) {
+        let none = v1::PodSpec::default();
+        let spec = pod.spec.as_ref().unwrap_or(&none);
+        self.restart_policy = intent::restart_policy(spec);
+        if !self.phase().is_leaving() {
+            self.grace = intent::grace(pod);
+        }
+        let mut known = std::mem::take(&mut self.members);
+        let mut take = |name: &str| {
+            let found = known.iter().position(|member| member.name == name);
+            found.map(|found| known.remove(found))
+        };
+        let is_container = intent::class(spec) == Ok(SandboxClass::Container);
+        for (role, container) in intent::containers(spec) {
+            let mut member = take(&container.name).unwrap_or_else(|| Member::new(&container.name));
+            member.learn(container, role, self.restart_policy, is_container);
+            self.members.push(member);
+        }
+        if self.members.is_empty() {
+            // It runs what its artifact says.
+            let policy = self.restart_policy;
+            let member = take("").unwrap_or_else(|| Member::new(""));
+            self.members.push(Member { policy, ..member });
+        }
+    }
+
+    /// The registry may know of executions that this node has lost.
+    pub(crate) fn learn_attempts(&mut self, status: Option<&v1::PodStatus>) {
+        let Some(status) = status else { return };
+        self.attempt = self.attempt.max(status.attempt);
+        if let [only] = &mut self.members[..] {
+            only.runs = self.attempt;
+            return;
+        }
+        let said = status.init_container_statuses.iter().chain(&status.container_statuses);
+        for said in said {
+            let has_run = said.last_state.is_some()
+                || said.state.as_ref().is_some_and(|state| state.waiting.is_none());
+            let member = self.members.iter_mut().find(|member| member.name == said.name);
+            if let Some(member) = member.filter(|_| has_run) {
+                member.runs = member.runs.max(said.restart_count + 1);
+            }
+        }
+    }
+
+    /// A pod with the node's network has the node's address.
+    pub(crate) fn address(&self, pod: &v1::Pod, host_ip: &str) -> String {
+        let network = pod.spec.as_ref().and_then(|spec| spec.network.as_ref());
+        if network.is_some_and(|network| network.mode == NetworkMode::Host.as_str()) {
+            return host_ip.to_owned();
+        }
+        let own = self.runtime.as_ref().and_then(|runtime| runtime.address(&self.uid));
+        own.map(|address| address.to_string()).unwrap_or_default()
+    }
+
+    pub(crate) fn facts<'a>(&'a self, pod: &'a v1::Pod, host_ip: &str, now_ms: u64) -> Facts<'a> {
+        let class = match &self.runtime {
+            Some(runtime) => runtime.class().to_string(),
+            None => {
+                let said = pod.spec.as_ref().map(intent::class);
+                said.and_then(Result::ok).map(|class| class.to_string()).unwrap_or_default()
+            }
+        };
+        let generation = self.members.iter().find_map(|it| Some(it.spec.as_ref()?.generation));
+        let metadata = pod.metadata.as_ref();
+        Facts {
+            phase: self.phase(),
+            uid: &self.uid,
+            name: metadata.map_or("", |metadata| &metadata.name),
+            attempt: self.attempt,
+            generation: generation
+                .unwrap_or_else(|| metadata.map_or(0, |metadata| metadata.generation))
+                .max(self.generation),
+            class,
+            provider: self.runtime.as_ref().map_or("", |runtime| runtime.name()),
+            host_ip: host_ip.to_owned(),
+            pod_ip: self.address(pod, host_ip),
+            refusal: self.refusal.as_ref(),
+            first_started_at_us: self.first_started_at_us,
+            reached: self.reached(),
+            containers: self.members.iter().map(|member| self.seen(member, pod)).collect(),
+            now_ms,
+        }
+    }
+
+    /// When the latest execution had what it needs.
+    fn reached(&self) -> Reached {
+        let id = SandboxId::new(&self.uid, self.attempt);
+        self.runtime.as_ref().map(|runtime| runtime.reached(&id)).unwrap_or_default()
+    }
+
+    fn seen<'a>(&'a self, member: &'a Member, pod: &'a v1::Pod) -> Seen<'a> {
+        let spec = pod.spec.as_ref();
+        let container = spec.and_then(|spec| intent::container_of(spec, &member.name));
+        let id = SandboxId::new(&self.uid, member.attempt);
+        let image_id = self.runtime.as_ref().and_then(|runtime| runtime.image_id(&id));
+        Seen {
+            member,
+            image: container.map_or("", |container| &container.image),
+            image_id: image_id.unwrap_or_default(),
+        }
+    }
+}

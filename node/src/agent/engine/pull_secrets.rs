@@ -1,0 +1,112 @@
+//! With which logins the images of a pod are pulled: those in the secrets that it names. They stay in memory, and errors name
+//! objects, never what is in them.
+
+use boss_client::{Client, Error as ClientError};
+use boss_proto::{
+    image::Credentials,
+    key::Key,
+    references,
+    v1::{self, Object, Secret, object::Body},
+};
+use futures_util::future::join_all;
+
+/// In secrets of the type kubernetes.io/dockerconfigjson.
+const CONFIG: &str = ".dockerconfigjson";
+/// In secrets of the older type kubernetes.io/dockercfg, which have no frame around the logins.
+const OLD_CONFIG: &str = ".dockercfg";
+
+/// What was found.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct PullSecrets {
+    /// One for each secret that can be used, in the pod's order.
+    pub(crate) logins: Vec<Credentials>,
+    /// What is wrong with the others. Many images need none, so that this is told only when an image cannot be had.
+    pub(crate) problems: Vec<String>,
+}
+
+/// Reads the secrets that the pod names.
+pub(crate) async fn read(client: &Client, pod: &v1::Pod) -> PullSecrets {
+    let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
+    let Some(spec) = &pod.spec else { return PullSecrets::default() };
+    let read = references::pull_secrets(namespace, spec).map(|key| async move {
+        let found = client.get(&key).await;
+        logins(&key, found)
+    });
+    let mut secrets = PullSecrets::default();
+    for read in join_all(read).await {
+        match read {
+            Ok(logins) => secrets.logins.push(logins),
+            Err(problem) => secrets.problems.push(problem),
+        }
+    }
+    secrets
+}
+
+impl PullSecrets {
+    /// Why an image cannot be had, with what may be the cause.
+    pub(crate) fn explain(&self, message: String) -> String {
+        if self.problems.is_empty() {
+            return message;
+        }
+        format!("{message}; of imagePullSecrets, {}", self.problems.join(", "))
+    }
+}
+
+fn logins(key: &Key, found: Result<Object, ClientError>) -> Result<Credentials, String> {
+    let name = &key.name;
+    let secret = match found.map(|object| object.body) {
+        Ok(Some(Body::Secret(secret))) => secret,
+        Ok(_) | Err(ClientError::NotFound(_)) => {
+            return Err(format!("the secret {name} does not exist"));
+        }
+        Err(error) => return Err(format!("the secret {name} cannot be read: {error}")),
+    };
+    let text = config(&secret).ok_or_else(|| {
+        format!("the secret {name} has no key {CONFIG}: make it of the type kubernetes.io/dockerconfigjson")
+    })?;
+    Credentials::parse(&text).map_err(|problem| format!("the secret {name} is useless: {problem}"))
+}
+
+fn config(secret: &Secret) -> Option<Vec<u8>> {
+    if let Some(text) = secret.data.get(CONFIG) {
+        return Some(text.to_vec());
+    }
+    let old = secret.data.get(OLD_CONFIG)?;
+    Some([b"{\"auths\":", &old[..], b"}"].concat())
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_proto::{kind::Kind, object::Resource};
+
+    use super::*;
+
+    fn check(key: &'static str, text: &'static str) -> Result<Option<String>, String> {
+        let data = [(key.to_owned(), text.into())].into();
+        let secret = Secret { data, ..Secret::default() };
+        let logins = logins(&Key::new(Kind::Secret, "n", "mine"), Ok(secret.into_object()))?;
+        let login = logins.find(&"host:5000/app".parse().unwrap());
+        Ok(login.map(|login| login.username.clone()))
+    }
+
+    #[test]
+    fn both_types_of_kubernetes_are_read() {
+        let login = r#"{"host:5000":{"username":"u","password":"hunter2"}}"#;
+        assert_eq!(check(OLD_CONFIG, login), Ok(Some("u".to_owned())));
+        let framed = r#"{"auths":{"host:5000":{"username":"u","password":"hunter2"}}}"#;
+        assert_eq!(check(CONFIG, framed), Ok(Some("u".to_owned())));
+        assert_eq!(check(CONFIG, "{}"), Ok(None));
+    }
+
+    #[test]
+    fn what_cannot_be_used_is_named_without_its_contents() {
+        let no_key = check("password", "hunter2").unwrap_err();
+        assert!(no_key.contains("the secret mine has no key .dockerconfigjson"), "{no_key}");
+        let no_config = check(CONFIG, "hunter2").unwrap_err();
+        assert!(no_config.contains("the secret mine") && !no_config.contains("hunter2"));
+        let problems = vec![no_key];
+        let told = PullSecrets { problems, ..PullSecrets::default() }.explain("no".to_owned());
+        assert!(told.starts_with("no; of imagePullSecrets, the secret mine"), "{told}");
+        assert_eq!(PullSecrets::default().explain("no".to_owned()), "no");
+    }
+}

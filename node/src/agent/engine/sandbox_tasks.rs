@@ -1,0 +1,589 @@
+//! What the engine has done to sandboxes: each piece of work is a task of its own, which tells the engine what came of it.
+
+use std::{net::IpAddr, sync::Arc, time::Duration};
+
+use boss_base::{
+    clock::Clock,
+    tasks::{OnExit, Tasks},
+};
+use boss_client::{Client, DeleteOptions, Error as ClientError};
+use boss_proto::{ids::Uid, intent::Reason, key::Key, object::Resource, v1};
+use boss_sandbox::{
+    SandboxId, Spec, Workload,
+    files::{Exit, ExitKind},
+};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+
+use crate::{
+    agent::{
+        engine::{
+            disk_limit::DiskWatch,
+            messages::{Message, Progress},
+            pod::Pod,
+            sources::Sources,
+            termination::{self, Leaving},
+            termination_message,
+        },
+        probes::{Asker, Examination, News},
+        providers::Providers,
+    },
+    runtime::{self, Runtime, Status},
+};
+
+/// Before something that failed on this machine is tried again.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A pod that is not ready by then says what it waits for ...
+const PATIENCE: Duration = Duration::from_secs(1);
+/// ... and again after each of these: every time is a write to the registry.
+const NEWS_PAUSE: Duration = Duration::from_secs(5);
+/// Between two trials of a provider for which pods wait.
+const PROVIDER_PAUSE_MS: u64 = 2_000;
+
+/// Starts them.
+pub(crate) struct SandboxTasks {
+    settings: Settings,
+    disk: DiskWatch,
+    asker: Asker,
+}
+
+/// What they work with.
+pub(crate) struct Settings {
+    pub(crate) client: Client,
+    pub(crate) sources: Sources,
+    pub(crate) providers: Providers,
+    /// Of this machine, where containers with its network listen.
+    pub(crate) host_address: Option<IpAddr>,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) tasks: Tasks,
+    pub(crate) news: mpsc::Sender<Message>,
+}
+
+/// Where one of them reports to.
+#[derive(Clone)]
+pub(crate) struct Reply {
+    uid: Uid,
+    attempt: u32,
+    news: mpsc::Sender<Message>,
+}
+
+impl Reply {
+    async fn send(self, progress: Progress) {
+        self.tell(progress).await;
+    }
+
+    pub(crate) async fn tell(&self, progress: Progress) {
+        // The engine is gone when the agent stops: then nobody needs to know.
+        let message = Message { uid: self.uid.clone(), attempt: self.attempt, progress };
+        let _ = self.news.send(message).await;
+    }
+}
+
+impl SandboxTasks {
+    pub(crate) fn new(settings: Settings) -> Self {
+        let disk = DiskWatch::new(Arc::clone(&settings.clock));
+        let asker = Asker::start(&settings.tasks);
+        Self { settings, disk, asker }
+    }
+
+    /// Makes the current execution of a container ready after a wait, unless it is called off before, and removes what no one
+    /// needs any more of earlier ones.
+    pub(crate) fn prepare(
+        &self,
+        (pod, index): (&Pod, usize),
+        wanted: Arc<v1::Pod>,
+        after: Duration,
+        called_off: CancellationToken,
+    ) {
+        let member = &pod.members[index];
+        let (Some(runtime), Some(mut spec)) = (pod.runtime.clone(), member.spec.clone()) else {
+            return;
+        };
+        let reply = self.reply(pod, member.attempt);
+        let serial = Arc::clone(&pod.serial);
+        let sources = self.settings.sources.clone();
+        let providers = self.settings.providers.clone();
+        self.spawn("prepare", async move {
+            let read = async {
+                // A sleep of nothing takes a millisecond, too.
+                if !after.is_zero() {
+                    tokio::time::sleep(after).await;
+                }
+                sources.read(&wanted, &spec).await
+            };
+            let Some(read) = called_off.run_until_cancelled(read).await else { return };
+            let _turn = serial.lock().await;
+            if called_off.is_cancelled() {
+                return;
+            }
+            let given = match read {
+                Ok(given) => sources.place((&wanted, &serial), given, &mut spec).await,
+                Err(problem) => Err(problem),
+            };
+            let news = match given {
+                Err(message) => {
+                    return reply.send(Progress::Unready(lacks(message, &spec))).await;
+                }
+                Ok((values, secrets)) => {
+                    // An image may take long to come.
+                    let preparing = prepare_and_tell(&*runtime, &spec, &reply);
+                    let prepared = match called_off.run_until_cancelled(preparing).await {
+                        Some(Err(error)) => {
+                            Some(Err(providers.blame(&*runtime, &spec.id, error).await))
+                        }
+                        other => other,
+                    };
+                    match prepared {
+                        None => return,
+                        Some(Ok(())) => Progress::Prepared(values),
+                        Some(Err(runtime::Error::NotYet(mut lack))) => {
+                            lack.message = secrets.explain(lack.message);
+                            return reply.send(Progress::Unready(lack)).await;
+                        }
+                        Some(Err(error)) => Progress::NotStarted(error),
+                    }
+                }
+            };
+            reply.send(news).await;
+            // Not on the way of the start; the execution before this one keeps its log.
+            remove_older(&*runtime, &spec).await;
+        });
+    }
+
+    /// Tells when it is worth looking again whether a provider can run the container.
+    pub(crate) fn wait_for_provider(&self, pod: &mut Pod, index: usize, spec: v1::PodSpec) {
+        let reply = self.reply(pod, pod.members[index].attempt);
+        let providers = self.settings.providers.clone();
+        let called_off = CancellationToken::new();
+        pod.members[index].preparing = Some(called_off.clone().drop_guard());
+        // All waiting pods wake at the same moment, so that they share a trial.
+        let pause_ms = PROVIDER_PAUSE_MS - self.settings.clock.unix_millis() % PROVIDER_PAUSE_MS;
+        self.spawn("wait for provider", async move {
+            let pause = tokio::time::sleep(Duration::from_millis(pause_ms));
+            if called_off.run_until_cancelled(pause).await.is_some() {
+                providers.probe_for(&spec).await;
+                reply.send(Progress::ProviderDue).await;
+            }
+        });
+    }
+
+    pub(crate) fn start(&self, pod: &mut Pod, index: usize) {
+        let values = std::mem::take(&mut pod.members[index].values);
+        let Some(sandbox) = pod.sandbox(index) else { return };
+        let reply = self.reply(pod, sandbox.id.attempt);
+        let serial = Arc::clone(&pod.serial);
+        let providers = self.settings.providers.clone();
+        self.spawn("start", async move {
+            let _turn = serial.lock().await;
+            let news = match sandbox.runtime.start(&sandbox.id, &values).await {
+                Ok(running) => Progress::Started(running),
+                Err(error) => Progress::NotStarted(
+                    providers.blame(&*sandbox.runtime, &sandbox.id, error).await,
+                ),
+            };
+            reply.send(news).await;
+        });
+    }
+
+    pub(crate) fn watch_for_end(&self, pod: &Pod, index: usize) {
+        let Some(sandbox) = pod.sandbox(index) else { return };
+        let reply = self.reply(pod, sandbox.id.attempt);
+        let tells_by_log = pod.members[index].tells_by_log;
+        self.spawn("watch for end", async move {
+            let exit = wait_for_end(&*sandbox.runtime, &sandbox.id).await;
+            let words = termination_message::of(&sandbox, &exit, tells_by_log);
+            reply.send(Progress::Exited(exit, words)).await;
+        });
+    }
+
+    /// Tells how a container is for as long as it runs, if its pod wants to know.
+    pub(crate) fn examine(&self, pod: &mut Pod, index: usize, is_adopted: bool) {
+        let Some(subject) = pod.subject(index, self.settings.host_address) else { return };
+        let member = &pod.members[index];
+        if member.checks.are_none() {
+            return;
+        }
+        let reply = self.reply(pod, member.attempt);
+        let examination = Examination {
+            subject,
+            checks: Arc::clone(&member.checks),
+            known: member.health.clone(),
+            is_adopted,
+            asker: self.asker.clone(),
+            clock: Arc::clone(&self.settings.clock),
+        };
+        let over = CancellationToken::new();
+        pod.members[index].probing = Some(over.clone().drop_guard());
+        self.spawn("probes", async move {
+            let (sender, mut told) = mpsc::channel::<News>(1);
+            let passing = async {
+                while let Some(news) = told.recv().await {
+                    reply.tell(Progress::Health(news)).await;
+                }
+            };
+            let working = async { tokio::join!(examination.run(sender), passing) };
+            over.run_until_cancelled(working).await;
+        });
+    }
+
+    /// Tells when its files take more of the disk than it may have.
+    pub(crate) fn watch_disk(&self, pod: &Pod, index: usize) {
+        let spec = pod.members[index].spec.as_ref();
+        let bytes_max = spec.and_then(|spec| spec.limits.disk_bytes_max);
+        let (Some(sandbox), Some(bytes_max)) = (pod.sandbox(index), bytes_max) else { return };
+        let reply = self.reply(pod, sandbox.id.attempt);
+        let disk = self.disk.clone();
+        self.spawn("watch disk", async move {
+            if let Some(bytes) = disk.until_over(sandbox.runtime, sandbox.id, bytes_max).await {
+                reply.send(Progress::DiskOver { bytes, bytes_max }).await;
+            }
+        });
+    }
+
+    /// Tells when a volume of the pod holds more than it may.
+    pub(crate) fn watch_volumes(&self, pod: &mut Pod) {
+        if pod.volume_watch.is_some() {
+            return;
+        }
+        let reply = self.reply(pod, pod.attempt);
+        let volumes = self.settings.sources.volumes.clone();
+        let over = CancellationToken::new();
+        pod.volume_watch = Some(over.clone().drop_guard());
+        self.spawn("watch volumes", async move {
+            let watching = volumes.until_full(&reply.uid);
+            if let Some(full) = over.run_until_cancelled(watching).await {
+                reply.send(Progress::VolumeFull(full)).await;
+            }
+        });
+    }
+
+    /// Tells when the pod has had its time. Another `deadline_s` replaces the timer.
+    pub(crate) fn watch_age(&self, pod: &mut Pod, deadline_s: u32, left: Duration) {
+        if pod.age_watch.as_ref().is_some_and(|(armed, _)| *armed == deadline_s) {
+            return;
+        }
+        let reply = self.reply(pod, pod.attempt);
+        let over = CancellationToken::new();
+        pod.age_watch = Some((deadline_s, over.clone().drop_guard()));
+        self.spawn("watch age", async move {
+            if over.run_until_cancelled(tokio::time::sleep(left)).await.is_some() {
+                reply.send(Progress::TooOld).await;
+            }
+        });
+    }
+
+    pub(crate) fn wait_for_backoff(&self, pod: &Pod, index: usize) {
+        let member = &pod.members[index];
+        let reply = self.reply(pod, member.attempt);
+        let backoff = member.backoff;
+        self.spawn("back-off", async move {
+            tokio::time::sleep(backoff).await;
+            reply.send(Progress::BackoffOver).await;
+        });
+    }
+
+    /// Has one container end; whoever waits for its end hears of it.
+    pub(crate) fn end(&self, pod: &Pod, index: usize, grace: Duration) {
+        let Some(leaving) = self.leaving(pod, index) else { return };
+        let reply = self.reply(pod, pod.members[index].attempt);
+        self.spawn("end container", async move {
+            while let Err(error) = leaving.end(grace, &reply).await {
+                tracing::warn!(pod = %reply.uid, %error, "a container does not end, trying again");
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        });
+    }
+
+    /// Stops every execution that any provider has of the pod: there should be one of each container, but only absence counts.
+    pub(crate) fn stop(&self, pod: &Pod, runtimes: &[Arc<dyn Runtime>]) {
+        let runtimes = runtimes.to_vec();
+        let grace = pod.grace;
+        let uid = pod.uid.clone();
+        let reply = self.reply(pod, pod.attempt);
+        let all = self.all_leaving(pod);
+        self.until_done(pod, "stop", Progress::Absent, async move {
+            termination::end_all(all, grace, &reply).await?;
+            each(runtimes, &uid, |runtime, id| async move { runtime.stop(&id, grace).await }).await
+        });
+    }
+
+    /// The same, for a pod that will run again: its containers go on with the files of their latest executions.
+    pub(crate) fn halt(&self, pod: &Pod, runtimes: &[Arc<dyn Runtime>]) {
+        let runtimes = runtimes.to_vec();
+        let grace = pod.grace;
+        let uid = pod.uid.clone();
+        let reply = self.reply(pod, pod.attempt);
+        let all = self.all_leaving(pod);
+        let current: Vec<_> = (0..pod.members.len()).filter_map(|it| pod.sandbox(it)).collect();
+        self.until_done(pod, "halt", Progress::Absent, async move {
+            for sandbox in &current {
+                sandbox.runtime.keep(&sandbox.id).await?;
+            }
+            termination::end_all(all, grace, &reply).await?;
+            each(runtimes, &uid, |runtime, id| async move { runtime.stop(&id, grace).await })
+                .await?;
+            // Once more, now that they write nothing any more.
+            for sandbox in &current {
+                sandbox.runtime.keep(&sandbox.id).await?;
+            }
+            Ok(())
+        });
+    }
+
+    /// The machine has got another address.
+    pub(crate) fn set_host_address(&mut self, address: Option<IpAddr>) {
+        self.settings.host_address = address;
+    }
+
+    /// A later deletion with less grace shortens the stop that is under way.
+    pub(crate) fn hasten_stop(&self, pod: &Pod) {
+        let grace = pod.grace;
+        let running = (0..pod.members.len()).filter(|index| pod.members[*index].running.is_some());
+        for sandbox in running.filter_map(|index| pod.sandbox(index)) {
+            self.spawn("hasten stop", async move {
+                // The stop that is under way tells what came of it.
+                let _ = sandbox.runtime.stop(&sandbox.id, grace).await;
+            });
+        }
+    }
+
+    /// Ends what runs of these pods, with their hooks, also when the agent's tasks have been stopped.
+    pub(crate) async fn end_all(&self, pods: impl Iterator<Item = &Pod>, grace_max: Duration) {
+        let tasks = Tasks::new();
+        let asker = Asker::start(&tasks);
+        let ends = pods.map(|pod| {
+            let all = self.all_leaving(pod).into_iter();
+            let all = all.map(|one| Leaving { asker: asker.clone(), ..one }).collect();
+            let (grace, reply) = (pod.grace.min(grace_max), self.reply(pod, pod.attempt));
+            async move {
+                if let Err(error) = termination::end_all(all, grace, &reply).await {
+                    tracing::warn!(pod = %reply.uid, %error, "the pod does not end");
+                }
+            }
+        });
+        futures_util::future::join_all(ends).await;
+        tasks.cancel();
+    }
+
+    /// Those that run.
+    fn all_leaving(&self, pod: &Pod) -> Vec<Leaving> {
+        (0..pod.members.len()).filter_map(|index| self.leaving(pod, index)).collect()
+    }
+
+    fn leaving(&self, pod: &Pod, index: usize) -> Option<Leaving> {
+        let member = pod.members.get(index)?;
+        Some(Leaving {
+            subject: pod.subject(index, self.settings.host_address)?,
+            checks: Arc::clone(&member.checks),
+            role: member.role,
+            asker: self.asker.clone(),
+            clock: Arc::clone(&self.settings.clock),
+        })
+    }
+
+    /// Removes all that the pod has left here: its executions, then its volumes.
+    pub(crate) fn remove(&self, pod: &Pod, runtimes: &[Arc<dyn Runtime>]) {
+        let runtimes = runtimes.to_vec();
+        let volumes = self.settings.sources.volumes.clone();
+        let uid = pod.uid.clone();
+        self.until_done(pod, "remove", Progress::Removed, async move {
+            each(runtimes, &uid, |runtime, id| async move { runtime.remove(&id).await }).await?;
+            volumes.remove(&uid).await.map_err(|error| {
+                let message = format!("cannot remove the pod's volumes: {error}");
+                runtime::Error::sandbox(Reason::RemoveFailed, message)
+            })
+        });
+    }
+
+    /// The pod has ended. If it may be restarted, what it has written to volumes on the disk stays.
+    pub(crate) fn remove_volumes(&self, pod: &Pod, may_restart: bool) {
+        let volumes = self.settings.sources.volumes.clone();
+        let serial = Arc::clone(&pod.serial);
+        let uid = pod.uid.clone();
+        self.spawn("remove volumes", async move {
+            let _turn = serial.lock().await;
+            let removed = match may_restart {
+                true => volumes.release(&uid).await,
+                false => volumes.remove(&uid).await,
+            };
+            if let Err(error) = removed {
+                tracing::warn!(pod = %uid, %error, "volumes cannot be removed before the pod is deleted");
+            }
+        });
+    }
+
+    /// Tells the registry that nothing of a deleted pod is left here.
+    pub(crate) fn release(&self, uid: &Uid, pod: &v1::Pod) {
+        let metadata = pod.metadata().cloned().unwrap_or_default();
+        let key = Key::new(v1::Pod::KIND, metadata.namespace, metadata.name);
+        let options = DeleteOptions {
+            uid: Some(uid.clone()),
+            absence_proven: true,
+            ..DeleteOptions::default()
+        };
+        let client = self.settings.client.clone();
+        let uid = uid.clone();
+        self.spawn("release", async move {
+            loop {
+                match client.delete(&key, &options).await {
+                    // Gone, or another pod of that name by now.
+                    Ok(_) | Err(ClientError::NotFound(_) | ClientError::Precondition(_)) => return,
+                    Err(error) => {
+                        tracing::warn!(pod = %uid, %error, "the registry does not take the end of the pod yet")
+                    }
+                }
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        });
+    }
+
+    /// Asks the registry, linearizably, until it has said yes or no.
+    pub(crate) fn confirm_vanished(&self, pod: &Pod, key: Key) {
+        let client = self.settings.client.clone();
+        let reply = self.reply(pod, pod.attempt);
+        self.spawn("confirm vanished", async move {
+            loop {
+                match says_gone(&client.get(&key).await, &reply.uid) {
+                    Some(true) => return reply.send(Progress::VanishConfirmed).await,
+                    // The watch will tell of it.
+                    Some(false) => return,
+                    None => tokio::time::sleep(RETRY_DELAY).await,
+                }
+            }
+        });
+    }
+
+    /// In the pod's turn. Tells when it is time to try again if it does not work.
+    fn until_done(
+        &self,
+        pod: &Pod,
+        name: &'static str,
+        done: Progress,
+        work: impl Future<Output = Result<(), runtime::Error>> + Send + 'static,
+    ) {
+        let reply = self.reply(pod, pod.attempt);
+        let serial = Arc::clone(&pod.serial);
+        self.spawn(name, async move {
+            let _turn = serial.lock().await;
+            match work.await {
+                Ok(()) => reply.send(done).await,
+                Err(error) => {
+                    tracing::warn!(pod = %reply.uid, %error, "{name} failed, trying again");
+                    tokio::time::sleep(RETRY_DELAY).await;
+                    reply.send(Progress::RetryDue).await;
+                }
+            }
+        });
+    }
+
+    fn reply(&self, pod: &Pod, attempt: u32) -> Reply {
+        Reply { uid: pod.uid.clone(), attempt, news: self.settings.news.clone() }
+    }
+
+    /// Ends with the agent: sandboxes do not need it.
+    fn spawn(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+        let token = self.settings.tasks.token();
+        self.settings.tasks.spawn(name, OnExit::Log, async move {
+            token.run_until_cancelled_owned(work).await;
+        });
+    }
+}
+
+/// Makes the sandbox ready, and says now and then what takes so long.
+async fn prepare_and_tell(
+    runtime: &dyn Runtime,
+    spec: &Spec,
+    reply: &Reply,
+) -> Result<(), runtime::Error> {
+    let mut preparing = runtime.prepare(spec);
+    let mut told = None;
+    let mut pause = PATIENCE;
+    loop {
+        tokio::select! {
+            prepared = &mut preparing => {
+                prepared?;
+                break;
+            }
+            () = tokio::time::sleep(pause) => pause = NEWS_PAUSE,
+        }
+        let news = runtime.fetch(&spec.id).map(|fetch| fetch.to_string());
+        if news != told {
+            told.clone_from(&news);
+            reply.tell(Progress::Preparing(news.unwrap_or_default())).await;
+        }
+    }
+    if let Some(fetch) = runtime.fetch(&spec.id) {
+        reply.tell(Progress::Fetched(fetch.to_string())).await;
+    }
+    Ok(())
+}
+
+async fn each<F, A>(
+    runtimes: Vec<Arc<dyn Runtime>>,
+    uid: &Uid,
+    act: A,
+) -> Result<(), runtime::Error>
+where
+    A: Fn(Arc<dyn Runtime>, SandboxId) -> F,
+    F: Future<Output = Result<(), runtime::Error>>,
+{
+    for runtime in runtimes {
+        for id in runtime.executions(uid).await? {
+            act(Arc::clone(&runtime), id).await?;
+        }
+    }
+    Ok(())
+}
+
+/// A secret or config map is not there. Processes show the word that they always have.
+fn lacks(message: String, spec: &Spec) -> runtime::Lack {
+    let waiting = match spec.workload {
+        Workload::Process => Reason::ConfigMissing.as_str(),
+        Workload::Container(_) => "CreateContainerConfigError",
+    };
+    runtime::Lack { reason: Reason::ConfigMissing, waiting, message }
+}
+
+/// Until it is really over. What cannot be told now is asked again.
+async fn wait_for_end(runtime: &dyn Runtime, id: &SandboxId) -> Exit {
+    loop {
+        match runtime.wait(id).await {
+            Ok(exit) => return exit,
+            Err(error) => {
+                tracing::warn!(sandbox = %id, %error, "cannot tell how the sandbox stands")
+            }
+        }
+        if matches!(runtime.status(id).await, Ok(Status::Absent | Status::Prepared)) {
+            let message = "the sandbox's folder was removed".to_owned();
+            return Exit::new(ExitKind::Lost { message }, 0, 0);
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+/// All of the container but the newest two: the current one, and the one before for its log.
+async fn remove_older(runtime: &dyn Runtime, current: &Spec) {
+    let Ok(ids) = runtime.executions(&current.id.pod_uid()).await else { return };
+    let mut older = Vec::new();
+    for id in ids.into_iter().filter(|id| id.attempt < current.id.attempt) {
+        let spec = runtime.spec(&id).await.ok().flatten();
+        if spec.is_none_or(|spec| spec.container == current.container) {
+            older.push(id);
+        }
+    }
+    older.pop();
+    for id in older.into_iter().filter(|id| !runtime.is_kept(id)) {
+        if let Err(error) = runtime.remove(&id).await {
+            tracing::warn!(sandbox = %id, %error, "an old execution cannot be removed");
+        }
+    }
+}
+
+/// Whether the registry says that there is no such pod any more.
+fn says_gone(answer: &Result<v1::Object, ClientError>, uid: &Uid) -> Option<bool> {
+    match answer {
+        Ok(object) => Some(object.metadata().is_none_or(|metadata| metadata.uid != uid.as_str())),
+        Err(ClientError::NotFound(_)) => Some(true),
+        Err(_) => None,
+    }
+}

@@ -1,0 +1,73 @@
+//! Why a program ended, in its own words: what it has left for people, else the end of its log if its pod says so.
+
+use boss_sandbox::{files::Exit, logs::reader::LogReader};
+
+use crate::agent::sandbox::Sandbox;
+
+/// As with Kubernetes.
+const LOG_LINES_MAX: usize = 80;
+const LOG_BYTES_MAX: usize = 2_048;
+
+pub(crate) fn of(sandbox: &Sandbox, exit: &Exit, tells_by_log: bool) -> String {
+    let left = sandbox.runtime.termination_message(&sandbox.id).unwrap_or_default();
+    if !left.is_empty() || !tells_by_log || exit.is_success() {
+        return left;
+    }
+    let dir = sandbox.runtime.log_dir(&sandbox.id);
+    let log = dir.and_then(|dir| LogReader::from_tail(&dir, LOG_LINES_MAX).ok());
+    log.map(|(reader, _)| end_of(reader)).unwrap_or_default()
+}
+
+fn end_of(mut log: LogReader) -> String {
+    let mut bytes = Vec::new();
+    while let Ok(records) = log.read()
+        && !records.is_empty()
+    {
+        for record in records {
+            bytes.extend_from_slice(&record.content);
+            if !record.header.partial && !record.header.unterminated {
+                bytes.push(b'\n');
+            }
+        }
+        let surplus = bytes.len().saturating_sub(LOG_BYTES_MAX);
+        bytes.drain(..surplus);
+    }
+    String::from_utf8_lossy(&bytes).into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use boss_sandbox::{
+        SandboxId,
+        files::{ExitKind, LogBounds},
+        logs::{record::Stream, writer::LogWriter},
+    };
+
+    use super::*;
+    use crate::runtime::fake::FakeRuntime;
+
+    #[test]
+    fn the_end_of_the_log_counts_only_if_it_is_to_and_the_program_has_failed() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join("1")).unwrap();
+        let mut log = LogWriter::create(dir.path().join("1"), 1, LogBounds::default()).unwrap();
+        log.append(Stream::Stderr, b"x\n".repeat(2_000).as_slice(), 1);
+        log.append(Stream::Stderr, b"no such table\n", 1);
+        let sandbox = Sandbox {
+            runtime: Arc::new(FakeRuntime::with_logs(dir.path().to_owned())),
+            id: SandboxId { uid: "u".to_owned(), attempt: 1 },
+            container: "main".to_owned(),
+        };
+        let words =
+            |code, tells_by_log| of(&sandbox, &Exit::new(ExitKind::Code(code), 1, 2), tells_by_log);
+        assert_eq!([words(0, true), words(1, false)], ["", ""]);
+        let told = words(1, true);
+        assert!(told.ends_with("x\nno such table\n"), "{told}");
+        assert_eq!(told.lines().count(), LOG_LINES_MAX);
+        log.append(Stream::Stdout, b"DONE", 1);
+        log.finish(2);
+        assert!(words(1, true).ends_with("table\nDONE"), "no line break is added");
+    }
+}

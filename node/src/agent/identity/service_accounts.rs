@@ -1,0 +1,407 @@
+//! For whom pods speak: each pod that names a service account has a folder with a token that ends with the pod. Gets the
+//! tokens, renews them long before their end, and tells pods when the cluster's servers or authorities change. Runs
+//! nothing.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs, io,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use boss_base::{
+    clock::Clock,
+    files,
+    tasks::{OnExit, Tasks},
+};
+use boss_client::{ACCOUNT_FOLDER_VARIABLE, AccountFolder, Client, Surroundings};
+use boss_proto::{
+    ids::{ClusterId, Uid},
+    references,
+    v1::{self, CreateTokenRequest, TokenServiceAccount, create_token_request::Subject},
+};
+use futures_util::{StreamExt, stream};
+use tokio::sync::Notify;
+
+/// Whoever copies a token out of its pod has it for no longer than this.
+const TOKEN_LIFETIME: Duration = Duration::from_secs(3_600);
+/// Half of a life: servers may be away for the other half.
+const RENEW_AFTER: Duration = Duration::from_secs(1_800);
+/// Between two looks at what is due, and at the cluster's servers and authorities.
+const LOOK_INTERVAL: Duration = Duration::from_secs(15);
+/// Tokens that are asked for at once.
+const RENEWALS_MAX: usize = 8;
+/// Some hundred authorities are a tenth of this.
+const AUTHORITIES_BYTES_MAX: usize = 4 << 20;
+
+/// What they are made from.
+pub struct Settings {
+    /// Asks for tokens, and knows the servers.
+    pub client: Client,
+    /// As pods must know it.
+    pub cluster_id: ClusterId,
+    /// Where the folders are, and as whom pods read them if not as the agent.
+    pub place: Place,
+    /// Where the folders were if the configuration has named another user since: what runs still looks there.
+    pub former_root: PathBuf,
+    /// The file with whom this node believes.
+    pub authorities: PathBuf,
+    /// Time.
+    pub clock: Arc<dyn Clock>,
+    /// Owner of the work.
+    pub tasks: Tasks,
+}
+
+/// The folders' folder.
+#[derive(Debug, Clone)]
+pub struct Place {
+    /// Its path.
+    pub root: PathBuf,
+    /// The number of the user that pods run as; none for the agent's own.
+    pub reader: Option<u32>,
+}
+
+/// The accounts of this node's pods. Clones are the same.
+#[derive(Clone)]
+pub struct Accounts(Arc<Shared>);
+
+struct Shared {
+    settings: Settings,
+    held: Mutex<BTreeMap<Uid, Held>>,
+    news: Notify,
+}
+
+#[derive(Clone)]
+struct Held {
+    account: TokenServiceAccount,
+    /// On the monotonic clock.
+    renew_at: Duration,
+}
+
+/// When a token is written down.
+#[derive(Debug, Clone, Copy)]
+enum Occasion {
+    /// The pod is about to start, as whom the configuration says.
+    Start,
+    /// It runs, as whom it was started.
+    Renewal,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("{0}")]
+    Client(#[from] boss_client::Error),
+    #[error("cannot write it down: {0}")]
+    Disk(#[from] io::Error),
+    #[error("the agent stops")]
+    Stopping,
+}
+
+impl Accounts {
+    /// Of no pod yet. Keeps fresh what is added, for as long as the tasks live.
+    #[must_use]
+    pub fn start(settings: Settings) -> Self {
+        let tasks = settings.tasks.clone();
+        let token = settings.tasks.token();
+        let accounts =
+            Self(Arc::new(Shared { settings, held: Mutex::default(), news: Notify::new() }));
+        let keeper = accounts.clone();
+        tasks.spawn("service accounts", OnExit::Log, async move {
+            token.run_until_cancelled(keeper.keep_fresh()).await;
+        });
+        accounts
+    }
+
+    /// Has a pod speak for the account that it names: the variable that tells its program where to look. Nothing for a
+    /// pod that names none; an error says what it waits for.
+    pub(crate) async fn give(&self, pod: &v1::Pod) -> Result<Option<(String, String)>, String> {
+        let Some((uid, account)) = account_of(pod) else { return Ok(None) };
+        let name = account.name.clone();
+        self.hold(uid.clone(), account.clone());
+        match self.renew(&uid, account, Occasion::Start).await {
+            Ok(()) => {
+                let [folder, _] = self.folders(&uid);
+                let path = folder.path().display().to_string();
+                Ok(Some((ACCOUNT_FOLDER_VARIABLE.to_owned(), path)))
+            }
+            Err(error) => Err(format!("no token for ServiceAccount {name}: {error}")),
+        }
+    }
+
+    /// A pod that an earlier agent has started: its token is renewed at once, for nobody knows its age.
+    pub(crate) fn adopt(&self, pod: &v1::Pod) {
+        if let Some((uid, account)) = account_of(pod) {
+            self.lock().insert(uid, Held { account, renew_at: Duration::ZERO });
+            self.0.news.notify_one();
+        }
+    }
+
+    /// Nothing of the pod runs any more.
+    pub(crate) fn forget(&self, uid: &Uid) {
+        // An earlier agent may have made the folder.
+        if self.lock().remove(uid).is_some()
+            || self.folders(uid).iter().any(|folder| folder.path().exists())
+        {
+            self.remove_folders(uid);
+        }
+    }
+
+    /// Removes what pods have left that went while there was no agent: all but `here`. Only before any pod is given
+    /// anything.
+    pub(crate) async fn sweep(&self, here: BTreeSet<Uid>) {
+        let Settings { place, former_root, .. } = &self.0.settings;
+        let roots = [place.root.clone(), former_root.clone()];
+        let swept =
+            self.on_disk(move || roots.iter().try_for_each(|root| remove_all_but(&here, root)));
+        if let Err(error) = swept.await {
+            tracing::warn!(%error, "what earlier pods spoke with cannot be removed; their tokens have ended");
+        }
+    }
+
+    /// What a pod of this namespace is told of the cluster, with the token that it speaks with, as files by their names.
+    pub(crate) async fn files(
+        &self,
+        namespace: &str,
+        token: &str,
+    ) -> Result<Vec<(&'static str, String)>, String> {
+        let surroundings = self.surroundings().await.map_err(|error| error.to_string())?;
+        Ok(surroundings.files(namespace, token).into())
+    }
+
+    async fn keep_fresh(&self) {
+        let mut told = None;
+        loop {
+            if let Ok(surroundings) = self.surroundings().await
+                && told.as_ref() != Some(&surroundings)
+            {
+                self.tell(surroundings.clone()).await;
+                told = Some(surroundings);
+            }
+            let due = due(&self.lock(), self.0.settings.clock.monotonic());
+            stream::iter(due)
+                .for_each_concurrent(RENEWALS_MAX, |(uid, account)| self.renew_or_log(uid, account))
+                .await;
+            // Whichever is first.
+            let _ = tokio::time::timeout(LOOK_INTERVAL, self.0.news.notified()).await;
+        }
+    }
+
+    async fn renew_or_log(&self, uid: Uid, account: TokenServiceAccount) {
+        if let Err(error) = self.renew(&uid, account, Occasion::Renewal).await {
+            tracing::warn!(pod = %uid, %error, "the token of the pod's service account cannot be renewed yet");
+        }
+    }
+
+    async fn renew(
+        &self,
+        uid: &Uid,
+        account: TokenServiceAccount,
+        occasion: Occasion,
+    ) -> Result<(), Error> {
+        let namespace = account.namespace.clone();
+        let request = CreateTokenRequest {
+            subject: Some(Subject::ServiceAccount(account.clone())),
+            lifetime_seconds: u32::try_from(TOKEN_LIFETIME.as_secs()).unwrap_or(u32::MAX),
+            audience: String::new(),
+        };
+        let token = self.0.settings.client.create_token(request).await?.token;
+        let [folder, former] = self.folders(uid);
+        let surroundings = self.surroundings().await?;
+        let place = self.0.settings.place.clone();
+        self.on_disk(move || {
+            // Whatever changed while the folder was made is right in it after the next renewal at the latest.
+            let write = |folder: &AccountFolder| {
+                folder.create(&namespace, &surroundings)?;
+                folder.renew(&token)
+            };
+            match occasion {
+                Occasion::Renewal if folder.path().exists() || former.path().exists() => {
+                    [folder, former]
+                        .iter()
+                        .filter(|folder| folder.path().exists())
+                        .try_for_each(write)
+                }
+                // A running pod has lost its folder, or none is running.
+                Occasion::Renewal | Occasion::Start => {
+                    remove_if_there(former.path())?;
+                    place.open()?;
+                    write(&folder.read_by(place.reader))
+                }
+            }
+        })
+        .await?;
+        // Somebody may have forgotten the pod meanwhile, and what was there of its folder.
+        let is_held =
+            self.lock().get_mut(uid).map(|held| held.renew_at = self.next_renewal()).is_some();
+        if !is_held {
+            self.remove_folders(uid);
+        }
+        Ok(())
+    }
+
+    /// Pods that were started together do not ask together for ever.
+    fn next_renewal(&self) -> Duration {
+        let clock = &self.0.settings.clock;
+        let spread = u32::try_from(clock.random_u64() % 256).unwrap_or(0);
+        clock.monotonic() + RENEW_AFTER - RENEW_AFTER / 4 * spread / 256
+    }
+
+    async fn surroundings(&self) -> Result<Surroundings, Error> {
+        let path = self.0.settings.authorities.clone();
+        let read = self.on_disk(move || files::read_bounded(&path, AUTHORITIES_BYTES_MAX)).await?;
+        let authorities_pem = String::from_utf8_lossy(&read).into_owned();
+        let servers = self.0.settings.client.servers();
+        Ok(Surroundings {
+            cluster_id: self.0.settings.cluster_id.clone(),
+            authorities_pem,
+            servers,
+        })
+    }
+
+    /// Tells every pod who the servers are, and whom to believe.
+    async fn tell(&self, surroundings: Surroundings) {
+        let folders: Vec<AccountFolder> =
+            self.lock().keys().flat_map(|uid| self.folders(uid)).collect();
+        let told = self.on_disk(move || {
+            let there = folders.iter().filter(|folder| folder.path().exists());
+            there.map(|folder| folder.tell(&surroundings)).collect::<io::Result<Vec<()>>>()
+        });
+        if let Err(error) = told.await {
+            tracing::warn!(%error, "pods cannot be told of the cluster's servers and authorities");
+        }
+    }
+
+    fn hold(&self, uid: Uid, account: TokenServiceAccount) {
+        // The first token is asked for by whoever starts the pod.
+        let renew_at = self.next_renewal();
+        self.lock().insert(uid, Held { account, renew_at });
+    }
+
+    /// Where the pod looks if it is started now, and where it may still look if it was started before.
+    fn folders(&self, uid: &Uid) -> [AccountFolder; 2] {
+        let Settings { place, former_root, .. } = &self.0.settings;
+        [&place.root, former_root].map(|root| AccountFolder::new(root.join(uid.as_str())))
+    }
+
+    fn remove_folders(&self, uid: &Uid) {
+        let folders = self.folders(uid);
+        let tasks = self.0.settings.tasks.clone();
+        let uid = uid.clone();
+        self.0.settings.tasks.spawn("service account folder", OnExit::Log, async move {
+            let remove = move || folders.iter().try_for_each(|folder| remove_if_there(folder.path()));
+            if let Ok(Err(error)) = tasks.run_blocking("service account folder", remove).await {
+                tracing::warn!(pod = %uid, %error, "what the pod spoke with cannot be removed; its token has ended");
+            }
+        });
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Result<T, Error> {
+        match self.0.settings.tasks.run_blocking("service account files", work).await {
+            Ok(done) => Ok(done?),
+            Err(_) => Err(Error::Stopping),
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<Uid, Held>> {
+        self.0.held.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Place {
+    /// Lets pods of another user pass through to their own folder. They see no others.
+    fn open(&self) -> io::Result<()> {
+        if self.reader.is_none() {
+            return Ok(());
+        }
+        files::create_private_directory(&self.root)?;
+        fs::set_permissions(&self.root, fs::Permissions::from_mode(0o711))
+    }
+}
+
+fn remove_all_but(here: &BTreeSet<Uid>, root: &Path) -> io::Result<()> {
+    let folders = match fs::read_dir(root) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        folders => folders?,
+    };
+    for folder in folders {
+        let folder = folder?;
+        if !here.contains(&Uid::from(&*folder.file_name().to_string_lossy())) {
+            fs::remove_dir_all(folder.path())?;
+        }
+    }
+    Ok(())
+}
+
+fn remove_if_there(folder: &Path) -> io::Result<()> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        removed => removed,
+    }
+}
+
+/// Whose token the pod's folder is to hold: one that ends with this very pod.
+fn account_of(pod: &v1::Pod) -> Option<(Uid, TokenServiceAccount)> {
+    let metadata = pod.metadata.as_ref()?;
+    let spec = pod.spec.as_ref()?;
+    let account = TokenServiceAccount {
+        namespace: metadata.namespace.clone(),
+        name: spec.service_account_name.clone(),
+        pod_name: metadata.name.clone(),
+        pod_uid: metadata.uid.clone(),
+    };
+    let speaks = references::service_account(&metadata.namespace, spec).is_some();
+    speaks.then(|| (Uid::from(&*metadata.uid), account))
+}
+
+fn due(held: &BTreeMap<Uid, Held>, now: Duration) -> Vec<(Uid, TokenServiceAccount)> {
+    let due = held.iter().filter(|(_, held)| held.renew_at <= now);
+    due.map(|(uid, held)| (uid.clone(), held.account.clone())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pod(uid: &str, account: &str) -> v1::Pod {
+        let metadata = v1::ObjectMeta {
+            name: "p".into(),
+            namespace: "n".into(),
+            uid: uid.into(),
+            ..Default::default()
+        };
+        let spec = v1::PodSpec { service_account_name: account.into(), ..Default::default() };
+        v1::Pod { metadata: Some(metadata), spec: Some(spec), ..Default::default() }
+    }
+
+    #[test]
+    fn a_token_is_bound_to_the_very_pod_and_who_names_nobody_gets_none() {
+        let (uid, account) = account_of(&pod("u", "robot")).unwrap();
+        let expected = TokenServiceAccount {
+            namespace: "n".into(),
+            name: "robot".into(),
+            pod_name: "p".into(),
+            pod_uid: "u".into(),
+        };
+        assert_eq!((uid, account), (Uid::from("u"), expected));
+        assert!(account_of(&pod("u", "")).is_none());
+    }
+
+    #[test]
+    fn what_is_due_is_renewed_and_nothing_else() {
+        let held = |seconds| {
+            let account = account_of(&pod("u", "robot")).unwrap().1;
+            Held { account, renew_at: Duration::from_secs(seconds) }
+        };
+        let all = [("a", 5), ("b", 10), ("c", 11)]
+            .map(|(uid, seconds)| (Uid::from(uid), held(seconds)))
+            .into();
+        let names: Vec<_> =
+            due(&all, Duration::from_secs(10)).into_iter().map(|(uid, _)| uid).collect();
+        assert_eq!(names, [Uid::from("a"), Uid::from("b")]);
+    }
+}

@@ -1,0 +1,4 @@
+//! Feeds the pod network with what it needs from the cluster: Services, Nodes, and the addresses of the servers.
+
+pub(crate) mod server_guard;
+pub(crate) mod services;

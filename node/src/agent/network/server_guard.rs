@@ -1,0 +1,46 @@
+//! Keeps pods from the ports of the cluster's servers, whoever those are by now.
+
+use std::collections::BTreeSet;
+
+use boss_base::tasks::{OnExit, Tasks};
+use boss_client::{Client, Endpoint};
+use boss_proto::v1::Member;
+use tokio::sync::watch;
+
+use crate::network::{Networks, Servers};
+
+/// Looks whenever the servers have changed.
+pub(crate) fn start(
+    client: &Client,
+    mut told: watch::Receiver<Vec<Endpoint>>,
+    networks: &Networks,
+    tasks: &Tasks,
+) {
+    let client = client.clone();
+    let networks = networks.clone();
+    let token = tasks.token();
+    tasks.spawn("server guard", OnExit::Log, async move {
+        while let Some(Ok(())) = token.run_until_cancelled(told.changed()).await {
+            match client.members().await {
+                Ok(told) => networks.guard(servers(&told.members).await).await,
+                Err(error) => {
+                    tracing::debug!(%error, "cannot ask where the cluster's servers listen")
+                }
+            }
+        }
+    });
+}
+
+async fn servers(members: &[Member]) -> Servers {
+    let mut servers = Servers::default();
+    for member in members {
+        for (address, found) in
+            [(&member.api_address, &mut servers.api), (&member.peer_address, &mut servers.peers)]
+        {
+            // A name that means nothing now is not reached by pods either.
+            let resolved = tokio::net::lookup_host(address.as_str()).await;
+            found.extend(resolved.into_iter().flatten().collect::<BTreeSet<_>>());
+        }
+    }
+    servers
+}

@@ -1,0 +1,116 @@
+//! What is asked of a container and done with it, as its pod says. Pure.
+
+use std::{fmt, time::Duration};
+
+use boss_proto::v1;
+use boss_sandbox::variables;
+
+use super::action::Action;
+
+/// All of it.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Checks {
+    pub(super) post_start: Option<Action>,
+    pub(super) pre_stop: Option<Action>,
+    pub(super) startup: Option<Probe>,
+    pub(super) readiness: Option<Probe>,
+    pub(super) liveness: Option<Probe>,
+}
+
+/// One question that is asked again and again.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Probe {
+    pub(super) kind: Kind,
+    pub(super) action: Action,
+    /// After the container's start.
+    pub(super) initial_delay: Duration,
+    pub(super) period: Duration,
+    pub(super) timeout: Duration,
+    /// Answers of one kind in a row that count.
+    pub(super) successes: u32,
+    pub(super) failures: u32,
+    /// How long the container may take to end when it has failed.
+    pub(super) grace: Option<Duration>,
+}
+
+/// What a probe finds out.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    Startup,
+    Readiness,
+    Liveness,
+}
+
+impl fmt::Display for Kind {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Startup => "Startup",
+            Self::Readiness => "Readiness",
+            Self::Liveness => "Liveness",
+        })
+    }
+}
+
+impl Checks {
+    /// Those of a container.
+    pub(crate) fn of(container: &v1::Container) -> Self {
+        let ports = &container.ports;
+        let lifecycle = container.lifecycle.clone().unwrap_or_default();
+        let hook = |hook: Option<v1::LifecycleHandler>| Action::of_hook(&hook?, ports);
+        let probe = |kind, probe: &Option<v1::Probe>| Probe::of(kind, probe.as_ref()?, ports);
+        Self {
+            post_start: hook(lifecycle.post_start),
+            pre_stop: hook(lifecycle.pre_stop),
+            startup: probe(Kind::Startup, &container.startup_probe),
+            readiness: probe(Kind::Readiness, &container.readiness_probe),
+            liveness: probe(Kind::Liveness, &container.liveness_probe),
+        }
+    }
+
+    /// Replaces `$(NAME)` in the commands of probes, not of hooks. As with the kubelet, only the literal values in `env` count, so
+    /// no secret gets into a command line or an event; a variable with `valueFrom` is empty.
+    pub(crate) fn expand_variables(&mut self, env: &[v1::EnvVar]) {
+        let values = env.iter().map(|it| (it.name.clone(), it.value.clone())).collect();
+        let probes = [&mut self.startup, &mut self.readiness, &mut self.liveness];
+        for probe in probes.into_iter().flatten() {
+            if let Action::Run(command) = &mut probe.action {
+                command.iter_mut().for_each(|word| *word = variables::fill(word, &values));
+            }
+        }
+    }
+
+    /// Whether something is to be done after the container has started.
+    pub(crate) fn has_post_start(&self) -> bool {
+        self.post_start.is_some()
+    }
+
+    /// Whether something is to be done before the container ends.
+    pub(crate) fn has_pre_stop(&self) -> bool {
+        self.pre_stop.is_some()
+    }
+
+    /// Whether there is nothing to do while the container runs.
+    pub(crate) fn are_none(&self) -> bool {
+        let probes = [&self.startup, &self.readiness, &self.liveness];
+        self.post_start.is_none() && probes.into_iter().all(Option::is_none)
+    }
+}
+
+impl Probe {
+    fn of(kind: Kind, probe: &v1::Probe, ports: &[v1::ContainerPort]) -> Option<Self> {
+        // Admission has filled them in; nothing would be asked all the time.
+        let seconds = |count: u32| Duration::from_secs(count.max(1).into());
+        Some(Self {
+            kind,
+            action: Action::of_probe(probe, ports)?,
+            initial_delay: Duration::from_secs(probe.initial_delay_seconds.into()),
+            period: seconds(probe.period_seconds),
+            timeout: seconds(probe.timeout_seconds),
+            successes: probe.success_threshold.max(1),
+            failures: probe.failure_threshold.max(1),
+            grace: probe
+                .termination_grace_period_seconds
+                .map(|count| Duration::from_secs(count.into())),
+        })
+    }
+}

@@ -1,0 +1,182 @@
+//! Asks a container by HTTP, or by HTTPS without a look at its certificate, as Kubernetes does: whoever asks knows already whom.
+
+use std::{io, net::SocketAddr, pin::pin, sync::Arc};
+
+use boss_sandbox::files::Running;
+use http::{HeaderMap, HeaderName, HeaderValue, Request, header, response::Parts};
+use http_body_util::Empty;
+use hyper_util::rt::TokioIo;
+use rustls::{
+    ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::{CryptoProvider, ring::default_provider},
+};
+use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+};
+
+use super::{action::Get, prober::explain, sockets::Sockets, url::Url};
+
+/// All but those that say that something is wrong.
+const FINE: std::ops::Range<u16> = 200..400;
+const REDIRECTS: [u16; 5] = [301, 302, 303, 307, 308];
+const REQUESTS_MAX: usize = 10;
+/// Servers and proxies know probes by the kubelet's name: they do not log them, or let them pass without a login.
+const PROBE_AGENT: &str = concat!("kube-probe/1.34 boss-probe/", env!("CARGO_PKG_VERSION"));
+const HOOK_AGENT: &str = concat!("kube-lifecycle/1.34 boss-probe/", env!("CARGO_PKG_VERSION"));
+
+/// Sends the request, follows redirects on the same host, and looks at the status of the last answer. Further connections go to the
+/// address of the first, whatever a name resolves to by then.
+pub(super) async fn ask(
+    mut stream: TcpStream,
+    get: &Get,
+    (sockets, from): (&Sockets, &Running),
+) -> Result<(), String> {
+    let peer = stream.peer_addr().map_err(|error| error.to_string())?;
+    let mut url = Url::of(get, peer);
+    let mut headers = headers(get)?;
+    for _ in 0..REQUESTS_MAX {
+        match send(stream, &url, headers.clone()).await? {
+            Sent::Answered(answer) => match redirect(&answer).and_then(|to| url.follow(&to)) {
+                Some(next) => url = next,
+                None if get.is_hook || FINE.contains(&answer.status.as_u16()) => return Ok(()),
+                None => return Err(format!("it answers {}", answer.status.as_u16())),
+            },
+            Sent::NoTls(error) if get.is_hook && speaks_no_tls(&error) => {
+                url.has_tls = false;
+                headers.remove(header::AUTHORIZATION);
+            }
+            Sent::NoTls(error) => return Err(format!("no TLS: {error}")),
+        }
+        let connected = sockets.connect(from, SocketAddr::new(peer.ip(), url.port)).await;
+        stream = connected.map_err(|error| format!("port {}: {}", url.port, explain(&error)))?;
+    }
+    Err(format!("stopped after {REQUESTS_MAX} redirects"))
+}
+
+/// What came of one request.
+enum Sent {
+    Answered(Parts),
+    /// The handshake failed.
+    NoTls(io::Error),
+}
+
+async fn send(stream: TcpStream, url: &Url, mut headers: HeaderMap) -> Result<Sent, String> {
+    let host = HeaderValue::from_str(&url.authority).map_err(|error| error.to_string())?;
+    headers.insert(header::HOST, host);
+    let request = Request::get(&*url.target).body(Empty::new());
+    let mut request = request.map_err(|error| format!("this is no path: {error}"))?;
+    *request.headers_mut() = headers;
+    if !url.has_tls {
+        return exchange(stream, request).await.map(Sent::Answered);
+    }
+    let name = ServerName::try_from(url.host.clone()).map_err(|error| error.to_string())?;
+    let connector = tokio_rustls::TlsConnector::from(Arc::new(trusting()?));
+    match connector.connect(name, stream).await {
+        Ok(stream) => exchange(stream, request).await.map(Sent::Answered),
+        Err(error) => Ok(Sent::NoTls(error)),
+    }
+}
+
+fn redirect(answer: &Parts) -> Option<String> {
+    let location = answer.headers.get(header::LOCATION).filter(|it| !it.is_empty())?;
+    REDIRECTS
+        .contains(&answer.status.as_u16())
+        .then(|| String::from_utf8_lossy(location.as_bytes()).into_owned())
+}
+
+fn speaks_no_tls(error: &io::Error) -> bool {
+    matches!(error.get_ref().and_then(|it| it.downcast_ref()), Some(Error::InvalidMessage(_)))
+}
+
+/// The pod's headers replace the defaults, and an empty one removes its default.
+fn headers(get: &Get) -> Result<HeaderMap, String> {
+    let mut headers = HeaderMap::new();
+    for (name, value) in &get.headers {
+        let name: HeaderName = name.parse().map_err(|_| format!("{name:?} is no header"))?;
+        headers.append(name, HeaderValue::from_str(value).map_err(|error| error.to_string())?);
+    }
+    let agent = if get.is_hook { HOOK_AGENT } else { PROBE_AGENT };
+    for (name, default) in
+        [(header::USER_AGENT, agent), (header::ACCEPT, "*/*"), (header::CONNECTION, "close")]
+    {
+        match headers.get(&name).map(HeaderValue::is_empty) {
+            None => drop(headers.insert(name, HeaderValue::from_static(default))),
+            Some(true) => drop(headers.remove(name)),
+            Some(false) => {}
+        }
+    }
+    Ok(headers)
+}
+
+async fn exchange(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    request: Request<Empty<&'static [u8]>>,
+) -> Result<Parts, String> {
+    let failed = |error: hyper::Error| format!("no answer that makes sense: {error}");
+    let mut builder = hyper::client::conn::http1::Builder::new();
+    // Small servers compare the names of headers as most clients write them.
+    let opened = builder.title_case_headers(true).handshake(TokioIo::new(stream)).await;
+    let (mut sender, connection) = opened.map_err(failed)?;
+    let mut connection = pin!(connection);
+    let mut answer = pin!(sender.send_request(request));
+    let mut is_closed = false;
+    let answer = loop {
+        tokio::select! {
+            biased;
+            answer = &mut answer => break answer.map_err(failed)?,
+            _ = &mut connection, if !is_closed => is_closed = true,
+        }
+    };
+    Ok(answer.into_parts().0)
+}
+
+/// Believes everybody.
+fn trusting() -> Result<ClientConfig, String> {
+    let provider = Arc::new(default_provider());
+    let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
+        .with_safe_default_protocol_versions()
+        .map_err(|error| error.to_string())?;
+    let verifier = Arc::new(Anybody(provider));
+    Ok(config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
+}
+
+#[derive(Debug)]
+struct Anybody(Arc<CryptoProvider>);
+
+impl ServerCertVerifier for Anybody {
+    fn verify_server_cert(
+        &self,
+        _end_entity: &CertificateDer<'_>,
+        _intermediates: &[CertificateDer<'_>],
+        _server_name: &ServerName<'_>,
+        _ocsp_response: &[u8],
+        _now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        Ok(ServerCertVerified::assertion())
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        _message: &[u8],
+        _certificate: &CertificateDer<'_>,
+        _signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, Error> {
+        Ok(HandshakeSignatureValid::assertion())
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.0.signature_verification_algorithms.supported_schemes()
+    }
+}

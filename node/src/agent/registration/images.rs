@@ -1,0 +1,71 @@
+//! What the Node object says of this node's images. Pure.
+
+use boss_proto::{quantity::Bytes, v1::NodeImage};
+use prost::Message;
+
+use crate::artifacts::Image;
+
+/// More would make the object large that every scheduler reads, for images that few pods want.
+const IMAGES_MAX: usize = 50;
+const NAMES_MAX: usize = 5;
+const BYTES_MAX: usize = 24 * 1024;
+
+/// An image as people and the scheduler see it.
+#[must_use]
+pub(crate) fn to_proto(image: &Image) -> NodeImage {
+    NodeImage {
+        names: image.names.clone(),
+        digest: image.digest.to_string(),
+        size: Bytes(image.size_bytes).to_string(),
+    }
+}
+
+/// Those that have room of a list that begins with the most recently used. Their order says nothing, so that the use of
+/// an image alone is no change.
+#[must_use]
+pub(crate) fn reported(images: &[Image]) -> Vec<NodeImage> {
+    let mut bytes = 0;
+    let mut reported: Vec<_> = images.iter().take(IMAGES_MAX).map(short).collect();
+    reported.retain(|image| {
+        bytes += image.encoded_len();
+        bytes <= BYTES_MAX
+    });
+    reported.sort_by(|one, other| one.digest.cmp(&other.digest));
+    reported
+}
+
+/// Tags come before digests: pods mostly name those.
+fn short(image: &Image) -> NodeImage {
+    let mut image = to_proto(image);
+    image.names.sort_by_key(|name| name.contains('@'));
+    image.names.truncate(NAMES_MAX);
+    image
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::artifacts::ImageConfig;
+
+    fn image(number: usize) -> Image {
+        let name = |tag: usize| format!("docker.io/library/{}:{tag}", "a".repeat(100));
+        Image {
+            digest: format!("sha256:{number:064x}").parse().unwrap(),
+            names: (0..number).map(name).collect(),
+            config: ImageConfig::default(),
+            layers: Vec::new(),
+            size_bytes: 1 << 20,
+        }
+    }
+
+    #[test]
+    fn what_is_reported_has_bounds_and_an_order_of_its_own() {
+        let images: Vec<_> = (0..100).rev().map(image).collect();
+        let all = reported(&images);
+        assert!(all.len() > 10 && all.len() <= IMAGES_MAX);
+        assert!(all.iter().map(Message::encoded_len).sum::<usize>() <= BYTES_MAX);
+        assert!(all.iter().all(|image| image.names.len() <= NAMES_MAX && image.size == "1Mi"));
+        let few = [image(1), image(2)];
+        assert_eq!(reported(&few), reported(&[few[1].clone(), few[0].clone()]));
+    }
+}

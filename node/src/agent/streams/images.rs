@@ -1,0 +1,152 @@
+//! What people ask of the images on this node. Knows no rights.
+
+use std::time::Duration;
+
+use boss_proto::{
+    quantity::Bytes,
+    streams::Images as Purpose,
+    v1::{
+        self, images_answer::Body as Answer, images_refusal::Kind as Why,
+        images_start::Body as Asked, import_images_request::Body as Said,
+        pull_image_response::Body as Pulled,
+    },
+};
+use tokio::io::{AsyncWriteExt, DuplexStream};
+
+use super::ends::{Input, Output};
+use crate::agent::registration::images::to_proto;
+use crate::artifacts::{
+    Credentials, Error, Image, Images, Progress, PullPolicy, Reference, Removed, Seen,
+};
+
+/// Often enough for a moving bar.
+const PROGRESS_EVERY: Duration = Duration::from_millis(200);
+/// Of an archive, between the network and the store.
+const PIPE_BYTES: usize = 1024 * 1024;
+
+/// One question.
+pub(crate) struct ImageStream {
+    /// What is asked.
+    pub(crate) start: v1::ImagesStart,
+    /// An archive, if one comes.
+    pub(crate) input: Input<Purpose>,
+    /// The answer; for a pull, how far it is before that.
+    pub(crate) output: Output<Purpose>,
+    /// The store.
+    pub(crate) images: Images,
+}
+
+impl ImageStream {
+    /// Answers. Dropped half-way, nothing half done stays.
+    pub(crate) async fn run(self) -> Result<(), String> {
+        let Self { start, input, output, images } = self;
+        let answered = match start.body {
+            Some(Asked::List(_)) => Ok(list(&images.list())),
+            Some(Asked::Import(start)) => import(&images, start, input).await,
+            Some(Asked::Pull(asked)) => pull(&images, asked, &output).await,
+            Some(Asked::Remove(asked)) => images.remove(&asked.image).await.map(removed),
+            Some(Asked::Prune(_)) => images.prune().await.map(removed),
+            None => {
+                return Err("this agent does not know what is asked: it is older than the servers"
+                    .to_owned());
+            }
+        };
+        let answer = answered.unwrap_or_else(|error| Answer::Refusal(refusal(&error)));
+        // Who has left needs no answer.
+        let _ = output.send(&v1::ImagesAnswer { body: Some(answer) }).await;
+        Ok(())
+    }
+}
+
+async fn import(
+    images: &Images,
+    start: v1::ImportImagesStart,
+    input: Input<Purpose>,
+) -> Result<Answer, Error> {
+    let names: Vec<Reference> =
+        start.names.iter().map(|name| name.parse()).collect::<Result<_, _>>()?;
+    let (sender, archive) = tokio::io::duplex(PIPE_BYTES);
+    let (images, ()) = tokio::try_join!(images.import(archive, &names), pass_on(input, sender))?;
+    Ok(list(&images))
+}
+
+async fn pull(
+    images: &Images,
+    asked: v1::PullImageRequest,
+    output: &Output<Purpose>,
+) -> Result<Answer, Error> {
+    let name: Reference = asked.image.parse()?;
+    let credentials = match &asked.docker_config[..] {
+        [] => Vec::new(),
+        text => vec![Credentials::parse(text)?],
+    };
+    let progress = Progress::default();
+    let pulling = images.ensure(&name, PullPolicy::Always, &credentials, &progress);
+    tokio::pin!(pulling);
+    let mut told = Seen::default();
+    loop {
+        tokio::select! {
+            held = &mut pulling => return Ok(pulled(Pulled::Image(to_proto(&*held?)))),
+            () = tokio::time::sleep(PROGRESS_EVERY) => {}
+        }
+        let seen = progress.look();
+        if seen != told {
+            told = seen;
+            let answer = pulled(Pulled::Progress(progress_to_proto(seen)));
+            if output.send(&v1::ImagesAnswer { body: Some(answer) }).await.is_err() {
+                return Err(Error::Ending);
+            }
+        }
+    }
+}
+
+fn refusal(error: &Error) -> v1::ImagesRefusal {
+    let kind = match error {
+        Error::NotFound(_) | Error::NoSuchImage { .. } => Why::NotFound,
+        Error::InvalidName(_) | Error::BadCredentials(_) => Why::Invalid,
+        _ => Why::Failed,
+    };
+    v1::ImagesRefusal { kind: kind.into(), message: error.to_string() }
+}
+
+fn pulled(body: Pulled) -> Answer {
+    Answer::Pull(v1::PullImageResponse { body: Some(body) })
+}
+
+fn progress_to_proto(seen: Seen) -> v1::PullProgress {
+    let count = |number: u64| u32::try_from(number).unwrap_or(u32::MAX);
+    v1::PullProgress {
+        layers: count(seen.layers),
+        layers_done: count(seen.layers_done),
+        bytes: seen.bytes,
+        bytes_done: seen.bytes_done,
+    }
+}
+
+fn list(images: &[Image]) -> Answer {
+    Answer::Images(v1::ImageList { images: images.iter().map(to_proto).collect() })
+}
+
+fn removed(removed: Removed) -> Answer {
+    Answer::Removed(v1::RemovedImages {
+        names: removed.names,
+        digests: removed.images.iter().map(ToString::to_string).collect(),
+        size: Bytes(removed.bytes).to_string(),
+    })
+}
+
+/// Pieces of an archive on their way into the store. A sender who leaves half-way leaves no image.
+async fn pass_on(mut input: Input<Purpose>, mut archive: DuplexStream) -> Result<(), Error> {
+    loop {
+        match input.next().await.and_then(|said| said.body) {
+            Some(Said::Archive(bytes)) => {
+                if archive.write_all(&bytes).await.is_err() {
+                    // The store has its own reason, and says it.
+                    return Ok(());
+                }
+            }
+            Some(Said::End(_)) => return Ok(()),
+            Some(Said::Start(_)) | None => return Err(Error::CutOff),
+        }
+    }
+}

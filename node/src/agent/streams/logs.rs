@@ -1,0 +1,337 @@
+//! Answers one request for a pod's log: from the segments on disk, following while more is written.
+
+mod gaps;
+
+use std::{io, path::PathBuf, time::Duration};
+
+use boss_proto::{limits::LOG_BATCH_BYTES_MAX, streams::Logs, v1};
+use boss_sandbox::{
+    SandboxId,
+    control::{Connection, Request},
+    logs::{reader::LogReader, record::Record},
+};
+use tokio::sync::watch;
+
+use crate::agent::{
+    sandbox::Sandbox, sandbox_index::Progress, status::timestamp, streams::ends::Output,
+};
+use gaps::Gaps;
+
+/// Bytes of a record besides its content, roughly, as it travels.
+const RECORD_OVERHEAD_BYTES: usize = 64;
+/// Between two looks for the monitor of an execution that is about to start.
+const START_PAUSE: Duration = Duration::from_millis(100);
+
+/// One stream.
+pub struct LogStream {
+    /// What was asked.
+    pub request: v1::LogsRequest,
+    /// The pod's executions.
+    pub progress: watch::Receiver<Progress>,
+    /// Where batches go.
+    pub output: Output<Logs>,
+}
+
+/// Why a stream stops.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The log cannot be read.
+    #[error("the log cannot be read: {0}")]
+    Read(#[from] io::Error),
+    /// Nobody listens.
+    #[error("nobody listens any more")]
+    Closed,
+}
+
+impl LogStream {
+    /// Sends the log.
+    pub async fn run(mut self) -> Result<(), String> {
+        self.send_log().await.map_err(|error| error.to_string())
+    }
+
+    async fn send_log(&mut self) -> Result<(), Error> {
+        let progress = self.progress.borrow_and_update().clone();
+        let mut done: Option<SandboxId> = None;
+        for (sandbox, mut reader, gaps) in self.open(&progress)? {
+            self.send_attempt(&sandbox, &mut reader, gaps).await?;
+            done = Some(sandbox.id);
+        }
+        while self.request.follow {
+            let progress = self.progress.borrow_and_update().clone();
+            let is_new = |id: &SandboxId| done.as_ref().is_none_or(|done| id > done);
+            let container = &self.request.container;
+            match progress.of(container).find(|sandbox| is_new(&sandbox.id)) {
+                Some(sandbox) => {
+                    let gaps = Gaps::from_start(&sandbox.id);
+                    let mut reader = LogReader::from_start(&log_of(sandbox));
+                    self.send_attempt(sandbox, &mut reader, gaps).await?;
+                    done = Some(sandbox.id.clone());
+                }
+                None if progress.is_over(container) => return Ok(()),
+                // The pod is gone when its sender is.
+                None => {
+                    if self.progress.changed().await.is_err() {
+                        return Ok(());
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The executions to send, oldest first, each from where it is to start.
+    fn open(&self, progress: &Progress) -> io::Result<Vec<(Sandbox, LogReader, Gaps)>> {
+        let count = if self.request.previous { 2 } else { 1 };
+        let mut missing = self.request.tail_lines.map(|lines| lines as usize);
+        let mut readers = Vec::new();
+        for sandbox in progress.of(&self.request.container).rev().take(count) {
+            let dir = log_of(sandbox);
+            let (reader, gaps) = match &mut missing {
+                None => (LogReader::from_start(&dir), Gaps::from_start(&sandbox.id)),
+                Some(0) if !readers.is_empty() => break,
+                Some(missing) => {
+                    let (reader, found) = LogReader::from_tail(&dir, *missing)?;
+                    *missing -= found;
+                    (reader, Gaps::from_tail())
+                }
+            };
+            readers.push((sandbox.clone(), reader, gaps));
+        }
+        readers.reverse();
+        Ok(readers)
+    }
+
+    /// Everything there is of one execution, and while it runs what comes, if that was asked for.
+    async fn send_attempt(
+        &self,
+        sandbox: &Sandbox,
+        reader: &mut LogReader,
+        mut gaps: Gaps,
+    ) -> Result<(), Error> {
+        // Subscribe before reading: then nothing written in between is missed.
+        let mut news = if self.request.follow { self.subscribe(sandbox).await? } else { None };
+        loop {
+            self.send_available(&sandbox.id, reader, &mut gaps).await?;
+            let Some(connection) = &mut news else { return Ok(()) };
+            tokio::select! {
+                report = connection.next() => match report? {
+                    Some(_) => {}
+                    // The monitor has written all and is gone: one more look.
+                    None => news = None,
+                },
+                () = self.output.closed() => return Err(Error::Closed),
+            }
+        }
+    }
+
+    /// What tells that the log grew; none when the execution is over and its log complete.
+    async fn subscribe(&self, sandbox: &Sandbox) -> Result<Option<Connection>, Error> {
+        loop {
+            // First: whoever has ended since is found by what it has left.
+            let is_over = self.is_over(sandbox);
+            if let Some(mut connection) = sandbox.connect().await? {
+                // It may be over just now; the end of the stream then says so.
+                let _ = connection.send(&Request::Follow).await;
+                return Ok(Some(connection));
+            }
+            if is_over {
+                return Ok(None);
+            }
+            tokio::select! {
+                () = tokio::time::sleep(START_PAUSE) => {}
+                () = self.output.closed() => return Err(Error::Closed),
+            }
+        }
+    }
+
+    /// An execution is known before it starts, and may wait long for what its container names.
+    fn is_over(&self, sandbox: &Sandbox) -> bool {
+        let progress = self.progress.borrow();
+        let latest = progress.of(&sandbox.container).next_back();
+        progress.is_over(&sandbox.container)
+            || latest.is_none_or(|latest| latest.id != sandbox.id)
+            || sandbox.runtime.exit(&sandbox.id).is_some()
+    }
+
+    async fn send_available(
+        &self,
+        id: &SandboxId,
+        reader: &mut LogReader,
+        gaps: &mut Gaps,
+    ) -> Result<(), Error> {
+        loop {
+            let records = gaps.tell(reader.read()?);
+            if records.is_empty() {
+                return Ok(());
+            }
+            for batch in batches(records) {
+                let records = batch.into_iter().map(|record| to_proto(record, id)).collect();
+                let batch = v1::LogBatch { stream_id: 0, records };
+                self.output.send(&batch).await.map_err(|_| Error::Closed)?;
+            }
+        }
+    }
+}
+
+/// Where there is none, nothing is found.
+fn log_of(sandbox: &Sandbox) -> PathBuf {
+    sandbox.runtime.log_dir(&sandbox.id).unwrap_or_default()
+}
+
+fn batches(records: Vec<Record>) -> Vec<Vec<Record>> {
+    let mut batches = Vec::new();
+    let mut batch = Vec::new();
+    let mut bytes = 0;
+    for record in records {
+        let length = record.content.len() + RECORD_OVERHEAD_BYTES;
+        if bytes + length > LOG_BATCH_BYTES_MAX && !batch.is_empty() {
+            batches.push(std::mem::take(&mut batch));
+            bytes = 0;
+        }
+        bytes += length;
+        batch.push(record);
+    }
+    if !batch.is_empty() {
+        batches.push(batch);
+    }
+    batches
+}
+
+fn to_proto(record: Record, id: &SandboxId) -> v1::LogRecord {
+    v1::LogRecord {
+        time: timestamp(record.header.time_us),
+        stream: record.header.stream.as_str().to_owned(),
+        content: record.content.into(),
+        sandbox_id: id.to_string(),
+        partial: record.header.partial,
+        sequence: record.header.sequence,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use prost::Message;
+    use tokio::sync::mpsc;
+
+    use super::*;
+    use crate::runtime::fake::FakeRuntime;
+    use boss_sandbox::{
+        files::LogBounds,
+        logs::{
+            record::{Header, Stream},
+            writer::LogWriter,
+        },
+    };
+
+    struct Pod {
+        dir: tempfile::TempDir,
+        runtime: Arc<FakeRuntime>,
+        progress: watch::Sender<Progress>,
+    }
+
+    impl Pod {
+        fn with(attempts: &[(u32, usize)]) -> Self {
+            let dir = tempfile::tempdir().unwrap();
+            let runtime = Arc::new(FakeRuntime::with_logs(dir.path().to_owned()));
+            let mut progress = Progress { over: true, ..Progress::default() };
+            for (attempt, lines) in attempts {
+                let folder = dir.path().join(attempt.to_string());
+                std::fs::create_dir(&folder).unwrap();
+                let mut writer =
+                    LogWriter::create(folder.clone(), *attempt, LogBounds::default()).unwrap();
+                for line in 0..*lines {
+                    writer.append(Stream::Stdout, format!("{attempt}.{line}\n").as_bytes(), 1);
+                }
+                progress.attempts.push(sandbox(&runtime, *attempt));
+            }
+            Self { dir, runtime, progress: watch::Sender::new(progress) }
+        }
+
+        async fn log(&self, request: v1::LogsRequest) -> Vec<String> {
+            let (output, mut sent) = mpsc::channel(64);
+            let progress = self.progress.subscribe();
+            LogStream { request, progress, output: Output::new(output) }.run().await.unwrap();
+            let mut lines = Vec::new();
+            while let Some(message) = sent.recv().await {
+                let batch = v1::LogBatch::decode(message).unwrap();
+                let contents = batch.records.into_iter().map(|record| record.content.to_vec());
+                lines.extend(contents.map(|content| String::from_utf8(content).unwrap()));
+            }
+            lines
+        }
+    }
+
+    fn sandbox(runtime: &Arc<FakeRuntime>, attempt: u32) -> Sandbox {
+        let id = SandboxId { uid: "u".into(), attempt };
+        Sandbox { runtime: runtime.clone(), id, container: String::new() }
+    }
+
+    fn request() -> v1::LogsRequest {
+        v1::LogsRequest::default()
+    }
+
+    #[test]
+    fn a_batch_is_as_large_as_the_limit_and_no_larger() {
+        let record = |bytes: usize| Record {
+            header: Header {
+                stream: Stream::Stdout,
+                partial: false,
+                unterminated: false,
+                length: 0,
+                sequence: 0,
+                time_us: 0,
+            },
+            content: vec![b'x'; bytes - RECORD_OVERHEAD_BYTES],
+        };
+        let half = LOG_BATCH_BYTES_MAX / 2;
+        assert_eq!(batches(vec![record(half), record(half)]).len(), 1);
+        assert_eq!(batches(vec![record(half), record(half + 1)]).len(), 2);
+    }
+
+    #[tokio::test]
+    async fn the_current_execution_is_sent_and_the_one_before_on_request() {
+        let pod = Pod::with(&[(1, 2), (2, 1)]);
+        assert_eq!(pod.log(request()).await, ["2.0"]);
+        assert_eq!(
+            pod.log(v1::LogsRequest { previous: true, ..request() }).await,
+            ["1.0", "1.1", "2.0"]
+        );
+    }
+
+    #[tokio::test]
+    async fn a_tail_reaches_back_into_the_execution_before() {
+        let pod = Pod::with(&[(1, 5), (2, 2)]);
+        let tail =
+            |lines, previous| v1::LogsRequest { tail_lines: Some(lines), previous, ..request() };
+        assert_eq!(pod.log(tail(1, true)).await, ["2.1"]);
+        assert_eq!(pod.log(tail(3, true)).await, ["1.4", "2.0", "2.1"]);
+        assert_eq!(pod.log(tail(3, false)).await, ["2.0", "2.1"]);
+        assert!(pod.log(tail(0, false)).await.is_empty());
+    }
+
+    #[tokio::test]
+    async fn following_a_pod_that_is_over_ends() {
+        let pod = Pod::with(&[(1, 3)]);
+        assert_eq!(pod.log(v1::LogsRequest { follow: true, ..request() }).await.len(), 3);
+        assert!(pod.dir.path().exists());
+    }
+
+    #[tokio::test]
+    async fn an_execution_that_has_not_started_yet_is_waited_for() {
+        let pod = Pod::with(&[(1, 1)]);
+        let mut progress = pod.progress.borrow().clone();
+        let next = pod.dir.path().join("2");
+        progress.attempts.push(sandbox(&pod.runtime, 2));
+        progress.over = false;
+        pod.progress.send_replace(progress);
+        let mut following = std::pin::pin!(pod.log(v1::LogsRequest { follow: true, ..request() }));
+        assert!(futures_util::poll!(&mut following).is_pending());
+        std::fs::create_dir(&next).unwrap();
+        let mut writer = LogWriter::create(next, 2, LogBounds::default()).unwrap();
+        writer.append(Stream::Stdout, b"2.0\n", 1);
+        pod.progress.send_modify(|progress| progress.over = true);
+        assert_eq!(following.await, ["2.0"]);
+    }
+}

@@ -1,0 +1,332 @@
+//! The PersistentVolumeClaims that are bound to this node: creates the directory of a new one, refuses to replace one that is
+//! missing, and releases the files of a deleted one when [`boss_proto::claims::reclaim`] allows it.
+
+mod released;
+
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
+
+use boss_base::{
+    clock::Clock,
+    tasks::{OnExit, Tasks},
+};
+use boss_client::{
+    Client, DeleteOptions, Error as ClientError, Query,
+    watch::{EventKind, Item},
+};
+use boss_proto::{
+    claims::reclaim,
+    ids::{NodeName, Uid},
+    intent::PodPhase,
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    references,
+    v1::{self, PersistentVolumeClaim},
+};
+
+use crate::volumes::{ClaimStore, Volumes, claim_uid};
+
+/// Before a deleted claim is looked at again. Doubles up to the longest pause: its pods may run for long.
+const PAUSE_FIRST: Duration = Duration::from_millis(500);
+const PAUSE_MAX: Duration = Duration::from_secs(2);
+
+/// The claims of this node. Clones are the same.
+#[derive(Clone)]
+pub struct NodeClaims {
+    /// The registry.
+    pub client: Client,
+    /// This node.
+    pub node: NodeName,
+    /// Where the directories are.
+    pub volumes: Volumes,
+    /// How long released files stay in the trash.
+    pub trash_retention: Duration,
+    /// Time.
+    pub clock: Arc<dyn Clock>,
+    /// Owner of the work.
+    pub tasks: Tasks,
+}
+
+/// Why something cannot be done with a claim or its volume.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("PersistentVolumeClaim {0} does not exist: create it anew")]
+    NoClaim(String),
+    #[error(
+        "the files of PersistentVolumeClaim {0} are in another state directory that this node had: give the agent that directory \
+         back, or delete the claim and its pods to begin without them"
+    )]
+    OtherDisk(String),
+    #[error(
+        "the directory of PersistentVolumeClaim {0} is missing on its node: put it back, restore a volume of `bossctl volume ls`, \
+         or delete the claim and its pods to begin without its files"
+    )]
+    Missing(String),
+    #[error(
+        "the directory of PersistentVolumeClaim {name} is missing, and its files are in the node's trash: get them back with \
+         `bossctl volume restore {id}`, or delete the claim and its pods to begin without them"
+    )]
+    Trashed { name: String, id: Uid },
+    #[error(
+        "the claim has a directory of its own, or is not bound to the volume's node: stop its pods and delete it first, or restore \
+         as another claim"
+    )]
+    Occupied,
+    #[error("volume {0} is not released any more, or a pod still uses it")]
+    InUse(String),
+    #[error("cannot ask the servers about claims: {0}")]
+    Registry(#[from] ClientError),
+    #[error("cannot use the node's directory of claims: {0}")]
+    Disk(#[from] io::Error),
+}
+
+/// Deleted claims whose files are not released yet.
+type Terminating = BTreeMap<Uid, Key>;
+
+/// Whether the pod names the claim.
+pub(crate) fn names(pod: &v1::Pod, namespace: &str, name: &str) -> bool {
+    let own = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
+    let claims = pod.spec.as_ref().map(references::claims).unwrap_or_default();
+    own == namespace && claims.contains(name)
+}
+
+impl NodeClaims {
+    /// The pod's claims by their names, each with its directory in place.
+    pub(crate) async fn of_pod(&self, pod: &v1::Pod) -> Result<BTreeMap<String, Uid>, Error> {
+        let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
+        let names = pod.spec.as_ref().map(references::claims).unwrap_or_default();
+        let mut claims = BTreeMap::new();
+        for name in names {
+            let claim = self.get(&Key::new(Kind::PersistentVolumeClaim, namespace, name)).await?;
+            let claim = claim.ok_or_else(|| Error::NoClaim(name.to_owned()))?;
+            // One write binds a claim and its first pod.
+            let is_just_bound = claim.metadata().map(|it| it.resource_version)
+                == pod.metadata().map(|it| it.resource_version);
+            self.provision(&claim, is_just_bound).await?;
+            claims.insert(name.to_owned(), claim_uid(&claim));
+        }
+        Ok(claims)
+    }
+
+    /// Follows the claims and empties the trash, for as long as the tasks live.
+    pub(crate) fn keep(&self) {
+        let (claims, token) = (self.clone(), self.tasks.token());
+        self.tasks.spawn("volume claims", OnExit::Log, async move {
+            let both = async { tokio::join!(claims.follow(), claims.expire()) };
+            Box::pin(token.run_until_cancelled(both)).await;
+        });
+    }
+
+    async fn follow(&self) {
+        let mut watch = self.client.watch(self.query());
+        let mut terminating = Terminating::new();
+        let mut pause = PAUSE_FIRST;
+        loop {
+            tokio::select! {
+                item = watch.next() => match item {
+                    Ok(item) => {
+                        self.learn(item, &mut terminating).await;
+                        pause = PAUSE_FIRST;
+                    }
+                    // Servers of an earlier build know no claims.
+                    Err(error) => {
+                        tracing::debug!(%error, "the claims of this node cannot be watched");
+                        tokio::time::sleep(PAUSE_MAX).await;
+                    }
+                },
+                () = tokio::time::sleep(pause), if !terminating.is_empty() => {
+                    pause = (pause * 2).min(PAUSE_MAX);
+                }
+            }
+            for (uid, key) in terminating.clone() {
+                match self.release(&uid, &key).await {
+                    Ok(true) => drop(terminating.remove(&uid)),
+                    Ok(false) => {}
+                    Err(error) => {
+                        tracing::warn!(claim = %key, %error, "the files cannot be released yet")
+                    }
+                }
+            }
+        }
+    }
+
+    async fn learn(&self, item: Item, terminating: &mut Terminating) {
+        let (objects, is_just_bound) = match item {
+            Item::Restarted { objects, .. } => (objects, false),
+            Item::Event { kind: EventKind::Deleted, .. }
+            | Item::Bookmark(_)
+            | Item::Interrupted(_) => return,
+            Item::Event { kind, object, .. } => (vec![object], kind == EventKind::Added),
+        };
+        for claim in objects.into_iter().filter_map(typed) {
+            let Some(metadata) = &claim.metadata else { continue };
+            let key = Key::new(Kind::PersistentVolumeClaim, &*metadata.namespace, &*metadata.name);
+            if metadata.deletion_timestamp.is_some() {
+                terminating.insert(claim_uid(&claim), key);
+            } else if let Err(error) = self.provision(&claim, is_just_bound).await {
+                tracing::warn!(claim = %key, %error, "pods cannot use the claim");
+            }
+        }
+    }
+
+    /// The registry knows of the directory before any pod writes to it: from then on, an empty one never takes its place.
+    async fn provision(
+        &self,
+        claim: &PersistentVolumeClaim,
+        is_just_bound: bool,
+    ) -> Result<(), Error> {
+        let name = claim.metadata.as_ref().map_or("", |metadata| &metadata.name).to_owned();
+        if !is_on_disk(claim, self.volumes.id()) {
+            return Err(Error::OtherDisk(name));
+        }
+        let (own, is_new, id) = (claim.clone(), is_new(claim, is_just_bound), claim_uid(claim));
+        let provision = move |store: &ClaimStore| {
+            Ok((store.provision(&own, is_new)?, store.is_trashed(&claim_uid(&own))))
+        };
+        match self.on_disk(provision).await? {
+            (false, true) => return Err(Error::Trashed { name, id }),
+            (false, false) => return Err(Error::Missing(name)),
+            (true, _) => {}
+        }
+        if claim.status.as_ref().is_some_and(|status| status.provisioning) {
+            let mut claim = claim.clone();
+            claim.status.get_or_insert_default().provisioning = false;
+            // Servers take nothing else from an agent, so it cannot undo a newer write.
+            claim.metadata.get_or_insert_default().resource_version = 0;
+            self.client.update_status(claim.into_object()).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether nothing is left to do. No pod can get the claim any more: once none uses it, that stays so.
+    async fn release(&self, uid: &Uid, key: &Key) -> Result<bool, Error> {
+        // The watch may lag, or be of a registry that was restored since.
+        let claim = self.get(key).await?.filter(|claim| claim_uid(claim) == *uid);
+        let is_deleted = |claim: &PersistentVolumeClaim| {
+            claim.metadata.as_ref().is_some_and(|it| it.deletion_timestamp.is_some())
+        };
+        let Some(claim) = claim.filter(is_deleted) else { return Ok(true) };
+        // A finalizer may hold it for long: pods are not listed meanwhile.
+        let is_held = reclaim(&claim, false).is_none() || self.is_used(uid, key).await?;
+        let Some(reclaim) = reclaim(&claim, is_held) else {
+            return Ok(false);
+        };
+        if !self.owns_node().await? {
+            return Ok(false);
+        }
+        let now = self.now();
+        self.on_disk(move |store| store.release(&claim, reclaim, now)).await?;
+        tracing::info!(claim = %key, volume = %uid, ?reclaim, "released the files of a deleted claim");
+        let options = DeleteOptions {
+            uid: Some(uid.clone()),
+            absence_proven: true,
+            ..DeleteOptions::default()
+        };
+        match self.client.delete(key, &options).await {
+            Ok(_) | Err(ClientError::NotFound(_) | ClientError::Precondition(_)) => Ok(true),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Counts pods that only the disk knows, and pods that only the registry knows yet.
+    async fn is_used(&self, uid: &Uid, claim: &Key) -> Result<bool, Error> {
+        let uid = uid.clone();
+        if self.on_disk(move |store| store.is_held(&uid)).await? {
+            return Ok(true);
+        }
+        let query = Query::all(Kind::Pod).fields(format!("spec.nodeName={}", self.node));
+        let pods = self.client.list(&query).await?.objects;
+        Ok(pods.into_iter().filter_map(|object| v1::Pod::try_from_object(object).ok()).any(|pod| {
+            !PodPhase::of(&pod).is_terminal() && names(&pod, &claim.namespace, &claim.name)
+        }))
+    }
+
+    /// Another agent with this node's certificate would find nothing, and say so of files that are there.
+    async fn owns_node(&self) -> Result<bool, Error> {
+        let node = self.client.api::<v1::Node>("").get(self.node.as_str()).await?;
+        let info = node.status.as_ref().and_then(|status| status.node_info.as_ref());
+        Ok(info.is_some_and(|info| info.state_id == self.volumes.id()))
+    }
+
+    async fn get(&self, key: &Key) -> Result<Option<PersistentVolumeClaim>, Error> {
+        match self.client.get(key).await {
+            Ok(object) => Ok(typed(object)),
+            Err(ClientError::NotFound(_)) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn query(&self) -> Query {
+        Query::all(Kind::PersistentVolumeClaim).fields(format!("status.nodeName={}", self.node))
+    }
+
+    async fn on_disk<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&ClaimStore) -> io::Result<T> + Send + 'static,
+    ) -> io::Result<T> {
+        let volumes = self.volumes.clone();
+        let done = self.tasks.run_blocking("files of claims", move || work(volumes.claims())).await;
+        done.map_err(|_| io::Error::other("the agent stops"))?
+    }
+
+    /// In seconds since the Unix epoch.
+    fn now(&self) -> i64 {
+        i64::try_from(self.clock.unix_millis() / 1_000).unwrap_or(i64::MAX)
+    }
+}
+
+fn typed(object: v1::Object) -> Option<PersistentVolumeClaim> {
+    PersistentVolumeClaim::try_from_object(object).ok()
+}
+
+/// Whether the claim was bound while the node had this state directory.
+fn is_on_disk(claim: &PersistentVolumeClaim, state_id: &str) -> bool {
+    claim
+        .status
+        .as_ref()
+        .is_none_or(|status| status.state_id.is_empty() || status.state_id == state_id)
+}
+
+/// Whether the claim has never had a directory. Servers below apply version 8 do not say so, and write no namespace uid: their
+/// claims are new only to an agent that sees them being bound.
+fn is_new(claim: &PersistentVolumeClaim, is_just_bound: bool) -> bool {
+    let status = claim.status.as_ref();
+    status.is_some_and(|status| {
+        status.provisioning || (is_just_bound && status.namespace_uid.is_empty())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_proto::v1::PersistentVolumeClaimStatus as Status;
+
+    use super::*;
+
+    fn claim(status: Status) -> PersistentVolumeClaim {
+        PersistentVolumeClaim { status: Some(status), ..PersistentVolumeClaim::default() }
+    }
+
+    #[test]
+    fn files_are_not_begun_anew_on_another_disk() {
+        let on =
+            |state_id: &str| claim(Status { state_id: state_id.to_owned(), ..Status::default() });
+        assert!(is_on_disk(&on("ours"), "ours"));
+        assert!(!is_on_disk(&on("former"), "ours"));
+    }
+
+    #[test]
+    fn a_claim_is_new_if_the_servers_say_so_or_older_servers_have_just_bound_it() {
+        for (provisioning, namespace_uid, is_just_bound, expected) in [
+            (true, "n", false, true),
+            (false, "n", false, false),
+            // Created for a restore.
+            (false, "n", true, false),
+            (false, "", true, true),
+            (false, "", false, false),
+        ] {
+            let namespace_uid = namespace_uid.to_owned();
+            let claim = claim(Status { provisioning, namespace_uid, ..Status::default() });
+            assert_eq!(is_new(&claim, is_just_bound), expected, "{claim:?} {is_just_bound}");
+        }
+    }
+}

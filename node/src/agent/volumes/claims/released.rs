@@ -1,0 +1,185 @@
+//! The volumes that no claim uses: lists, restores and purges them for a server, and empties the trash. Knows no permissions.
+
+use std::{collections::BTreeMap, io, time::Duration};
+
+use boss_proto::{
+    ids::Uid,
+    quantity::Bytes,
+    streams::Volumes as Purpose,
+    v1::{
+        self, NodeVolumesQuery, PersistentVolumeClaim, ReleasedVolume,
+        volumes_answer::Body as Answer, volumes_start::Body as Asked,
+    },
+};
+use pbjson_types::Timestamp;
+
+use super::{Error, NodeClaims, is_on_disk, typed};
+use crate::{
+    agent::streams::ends::Output,
+    volumes::{ClaimStore, Entry, Record, claim_uid},
+};
+
+/// Between two looks for expired volumes; a shorter retention shortens it.
+const EXPIRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
+const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
+
+type Claims = BTreeMap<Uid, PersistentVolumeClaim>;
+
+impl NodeClaims {
+    /// Answers one request of a server.
+    pub(crate) async fn serve(
+        self,
+        start: v1::VolumesStart,
+        output: Output<Purpose>,
+    ) -> Result<(), String> {
+        let done = match start.body {
+            Some(Asked::List(query)) => self.list(&query).await,
+            Some(Asked::Restore(restore)) => self.restore(&restore).await.map(|()| Vec::new()),
+            Some(Asked::Purge(id)) => self.purge(&id).await.map(|()| Vec::new()),
+            None => return Err("this agent does not know the request: upgrade it".to_owned()),
+        };
+        let answers = match done {
+            Ok(volumes) => volumes.into_iter().map(Answer::Volume).collect(),
+            Err(error) => vec![Answer::Refusal(error.to_string())],
+        };
+        for answer in answers {
+            output
+                .send(&v1::VolumesAnswer { body: Some(answer) })
+                .await
+                .map_err(|it| it.to_string())?;
+        }
+        Ok(())
+    }
+
+    /// Purges what has been in the trash for long enough, from now on.
+    pub(super) async fn expire(&self) {
+        let retention = self.trash_retention;
+        if let Err(error) = self.on_disk(ClaimStore::finish_purges).await {
+            tracing::warn!(%error, "cannot remove the rest of purged volumes");
+        }
+        loop {
+            tokio::time::sleep(retention.clamp(EXPIRY_INTERVAL_MIN, EXPIRY_INTERVAL_MAX)).await;
+            let now = self.now();
+            let is_expired =
+                |entry: &Entry| expires_at(entry, retention).is_some_and(|at| at <= now);
+            while self.purge_oldest("it has expired", is_expired).await {}
+        }
+    }
+
+    /// Purges the oldest of the chosen volumes in the trash, and says whether there was one.
+    pub(crate) async fn purge_oldest(&self, why: &str, is_chosen: impl Fn(&Entry) -> bool) -> bool {
+        let purge = async {
+            let mut entries = self.on_disk(ClaimStore::entries).await?;
+            entries.retain(|entry| entry.is_trashed && is_chosen(entry));
+            if entries.is_empty() {
+                return Ok::<_, Error>(false);
+            }
+            // After a restore of the registry, the claim of a trashed volume may exist again.
+            let claims = self.claims().await?;
+            entries.retain(|entry| !claims.contains_key(&entry.id));
+            let oldest = entries.into_iter().min_by_key(|entry| entry.record.released_at);
+            let Some(Entry { id, record, .. }) = oldest else { return Ok(false) };
+            tracing::info!(volume = %id, namespace = record.namespace, claim = record.name, "purging a volume from the trash: {why}");
+            self.on_disk(move |store| store.purge_trashed(&id)).await?;
+            Ok(true)
+        };
+        purge.await.unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot empty the trash");
+            false
+        })
+    }
+
+    async fn list(&self, query: &NodeVolumesQuery) -> Result<Vec<ReleasedVolume>, Error> {
+        let retention = self.trash_retention;
+        let (mut entries, claims) = self.released().await?;
+        let matches = |wanted: &str, found: &str| wanted.is_empty() || wanted == found;
+        entries.retain(|it| {
+            matches(&query.namespace, &it.record.namespace) && matches(&query.id, it.id.as_str())
+        });
+        let described = self.on_disk(move |store| {
+            let describe = |entry: Entry| {
+                let expires_at =
+                    expires_at(&entry, retention).filter(|_| !claims.contains_key(&entry.id));
+                describe(Bytes(store.bytes_of(&entry)), expires_at, entry)
+            };
+            Ok(entries.into_iter().map(describe).collect())
+        });
+        Ok(described.await?)
+    }
+
+    async fn restore(&self, restore: &v1::NodeVolumeRestore) -> Result<(), Error> {
+        let (entry, mut claims) = self.unused(&restore.id).await?;
+        let claim = claims.remove(&Uid::from(&*restore.claim_uid)).filter(|claim| {
+            is_on_disk(claim, self.volumes.id())
+                && claim.metadata.as_ref().is_some_and(|it| it.deletion_timestamp.is_none())
+        });
+        let claim = claim.ok_or(Error::Occupied)?;
+        match self.on_disk(move |store| store.restore(&entry, &claim)).await {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Err(Error::Occupied),
+            restored => Ok(restored?),
+        }
+    }
+
+    async fn purge(&self, id: &str) -> Result<(), Error> {
+        let (Entry { id, is_trashed, .. }, _) = self.unused(id).await?;
+        let purged =
+            self.on_disk(
+                move |store| if is_trashed { store.purge_trashed(&id) } else { store.purge(&id) },
+            );
+        Ok(purged.await?)
+    }
+
+    /// A released volume that no pod uses: after a restore of the registry, a pod may outlive its claim for a moment.
+    async fn unused(&self, id: &str) -> Result<(Entry, Claims), Error> {
+        let (entries, claims) = self.released().await?;
+        let entry = entries.into_iter().find(|entry| entry.id.as_str() == id);
+        let entry = entry.ok_or_else(|| Error::InUse(id.to_owned()))?;
+        let uid = entry.id.clone();
+        if self.on_disk(move |store| store.is_held(&uid)).await? {
+            return Err(Error::InUse(id.to_owned()));
+        }
+        Ok((entry, claims))
+    }
+
+    /// The disk is read before the registry: a directory that is created in between is not taken for an orphan.
+    async fn released(&self) -> Result<(Vec<Entry>, Claims), Error> {
+        let mut entries = self.on_disk(ClaimStore::entries).await?;
+        let claims = self.claims().await?;
+        entries.retain(|entry| entry.is_trashed || !claims.contains_key(&entry.id));
+        Ok((entries, claims))
+    }
+
+    async fn claims(&self) -> Result<Claims, Error> {
+        let claims = self.client.list(&self.query()).await?.objects.into_iter().filter_map(typed);
+        Ok(claims.map(|claim| (claim_uid(&claim), claim)).collect())
+    }
+}
+
+fn expires_at(entry: &Entry, retention: Duration) -> Option<i64> {
+    let released_at = entry.record.released_at.filter(|_| entry.is_trashed)?;
+    Some(released_at.saturating_add_unsigned(retention.as_secs()))
+}
+
+fn describe(size: Bytes, expires_at: Option<i64>, entry: Entry) -> ReleasedVolume {
+    let Record { namespace, namespace_uid, name, labels, spec, released_at } = entry.record;
+    let state = match (entry.is_trashed, released_at) {
+        (true, _) => "Trashed",
+        (false, Some(_)) => "Retained",
+        (false, None) => "Orphaned",
+    };
+    let timestamp = |seconds| Timestamp { seconds, nanos: 0 };
+    ReleasedVolume {
+        id: entry.id.to_string(),
+        // The server knows whom it has asked.
+        node_name: String::new(),
+        state: state.to_owned(),
+        namespace,
+        namespace_uid,
+        claim_name: name,
+        claim_labels: labels,
+        claim_spec: spec,
+        size: size.to_string(),
+        released_at: released_at.map(timestamp),
+        expires_at: expires_at.map(timestamp),
+    }
+}

@@ -1,0 +1,92 @@
+//! Tells pods whose claims hold more than they asked for. Nothing keeps programs from that, and on the node their files are in each
+//! other's way.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use boss_base::tasks::{OnExit, Tasks};
+use boss_client::{Client, Query};
+use boss_proto::{
+    ids::{NodeName, Uid},
+    kind::Kind,
+    object::Resource,
+    quantity::Bytes,
+    v1::PersistentVolumeClaim,
+};
+
+use super::PodVolumes;
+use crate::agent::status::events::{Events, Severity};
+use crate::volumes::Volumes;
+
+/// Between two looks; longer where a look takes long, so that it never takes more than a hundredth of the time.
+const LOOK_INTERVAL: Duration = Duration::from_secs(60);
+const LOOK_SHARE: u32 = 100;
+
+/// Who looks, and whom it tells.
+pub(crate) struct Sizes {
+    pub(crate) client: Client,
+    pub(crate) node: NodeName,
+    pub(crate) pods: PodVolumes,
+    pub(crate) volumes: Volumes,
+    pub(crate) events: Events,
+    pub(crate) tasks: Tasks,
+}
+
+impl Sizes {
+    /// For as long as the tasks live.
+    pub(crate) fn watch(self) {
+        let token = self.tasks.token();
+        let tasks = self.tasks.clone();
+        tasks.spawn("sizes of volumes", OnExit::Log, async move {
+            token.run_until_cancelled_owned(self.run()).await;
+        });
+    }
+
+    async fn run(self) {
+        let mut told = BTreeSet::new();
+        let mut pause = LOOK_INTERVAL;
+        loop {
+            tokio::time::sleep(pause).await;
+            let began = tokio::time::Instant::now();
+            if self.pods.have_claims() {
+                self.look(&mut told).await;
+            }
+            pause = LOOK_INTERVAL.max(began.elapsed() * LOOK_SHARE);
+        }
+    }
+
+    /// Each claim is told of once, until it holds less again.
+    async fn look(&self, told: &mut BTreeSet<Uid>) {
+        let query = Query::all(Kind::PersistentVolumeClaim);
+        let query = query.fields(format!("status.nodeName={}", self.node));
+        let Ok(listed) = self.client.list(&query).await else { return };
+        for object in listed.objects {
+            let Ok(claim) = PersistentVolumeClaim::try_from_object(object) else { continue };
+            let metadata = claim.metadata.clone().unwrap_or_default();
+            let uid = Uid::from(&*metadata.uid);
+            let Some((bytes, bytes_max)) = self.size_of(&claim, &uid).await else { continue };
+            if bytes <= bytes_max {
+                told.remove(&uid);
+            } else if told.insert(uid) {
+                let message = format!(
+                    "PersistentVolumeClaim {} holds {}, more than the {} that it asks for: let the program write less, or raise \
+                     spec.resources.requests.storage of the claim",
+                    metadata.name,
+                    Bytes(bytes),
+                    Bytes(bytes_max)
+                );
+                for pod in self.pods.with_claim(&metadata.namespace, &metadata.name) {
+                    self.events.emit(&pod, Severity::Warning, "VolumeOverSize", message.clone());
+                }
+            }
+        }
+    }
+
+    async fn size_of(&self, claim: &PersistentVolumeClaim, uid: &Uid) -> Option<(u64, u64)> {
+        let asked = claim.spec.as_ref()?.resources.as_ref()?.requests.as_ref()?;
+        let Bytes(bytes_max) = asked.storage.parse().ok()?;
+        let volumes = self.volumes.clone();
+        let uid = uid.clone();
+        let measured = move || volumes.bytes_of_claim(&uid);
+        Some((self.tasks.run_blocking("measure a volume", measured).await.ok()?, bytes_max))
+    }
+}
