@@ -12,7 +12,7 @@ use boss_node::{
 use boss_sandbox::{Spec, Workload, container::Container};
 use tar::{Builder, EntryType, Header};
 
-use crate::sandboxes;
+use crate::support::sandboxes;
 
 /// The programs that tests use, besides those that the shell has itself.
 const PROGRAMS: [&str; 22] = [

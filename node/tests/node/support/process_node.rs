@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use boss_node::runtime::process::{ProcessRuntime, Settings};
 use boss_sandbox::{Spec, User};
 
-use crate::sandboxes::settings;
-pub(crate) use crate::sandboxes::spec;
+use crate::support::sandboxes::settings;
+pub(crate) use crate::support::sandboxes::spec;
 
 /// A provider that keeps its sandboxes below `root`. Dropping it ends its launcher, as the end of an agent does.
 pub(crate) fn provider(root: &Path) -> ProcessRuntime {

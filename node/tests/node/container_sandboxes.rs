@@ -1,13 +1,7 @@
 //! Real containers under real monitors: what they see, who they are, what they may do, and that nothing of the host is within
 //! their reach. Run as root they have the host's user namespace, else one of their own.
 
-#![expect(clippy::unwrap_used, reason = "a test may stop at what it does not expect")]
 #![expect(clippy::print_stdout, reason = "what was skipped")]
-
-#[path = "../support/container_node.rs"]
-mod container_node;
-#[path = "../support/sandboxes.rs"]
-mod sandboxes;
 
 mod copies;
 mod guards;
@@ -29,7 +23,11 @@ use boss_sandbox::{
     files::ExitKind,
     logs::reader::LogReader,
 };
-use container_node::{provider, script, spec};
+
+use crate::support::{
+    container_node::{self, provider, script, spec},
+    sandboxes,
+};
 
 /// What the program wrote, and how it ended.
 async fn run_to_end(runtime: &ContainerRuntime, spec: &Spec) -> (ExitKind, String) {

@@ -3,9 +3,7 @@
     clippy::disallowed_methods,
     reason = "the server of a test refuses what a test wants refused"
 )]
-#![expect(clippy::unwrap_used, reason = "a test may stop at what it does not expect")]
 
-#[path = "engine/starts.rs"]
 mod starts;
 
 use std::{
@@ -24,13 +22,12 @@ use boss_client::{
 };
 use boss_node::{
     agent::{
-        accounts::{self, Accounts, Place},
         engine::{Engine, Evictor, Parts},
-        events::Events,
+        identity::service_accounts::{self, Accounts, Place},
         intent,
         providers::Providers,
-        reporter::Reporter,
         sandbox_index::SandboxIndex,
+        status::{events::Events, reporter::Reporter},
         volumes::{self, PodVolumes},
     },
     runtime::{Runtime, Status, fake::FakeRuntime},
@@ -69,7 +66,7 @@ impl World {
         let client = unreachable_client();
         let clock = Arc::new(SystemClock);
         let node = NodeName::from("n1");
-        let accounts = Accounts::start(accounts::Settings {
+        let accounts = Accounts::start(service_accounts::Settings {
             client: client.clone(),
             cluster_id: ClusterId::from("c"),
             place: Place { root: "/nowhere".into(), reader: None },

@@ -1,13 +1,7 @@
 //! Containers with networks of their own, on a machine of the test's own as far as network and mounts go: what they reach, who
 //! reaches them, what they may not do, and that nothing is left. Needs root.
 
-#![expect(clippy::unwrap_used, reason = "a test may stop at what it does not expect")]
 #![expect(clippy::print_stdout, reason = "what was skipped")]
-
-#[path = "../support/container_node.rs"]
-mod container_node;
-#[path = "../support/sandboxes.rs"]
-mod sandboxes;
 
 mod dns;
 mod egress;
@@ -43,7 +37,11 @@ use boss_sandbox::{
     files::ExitKind,
     logs::reader::LogReader,
 };
-use container_node::script;
+
+use crate::support::{
+    container_node::{self, script},
+    sandboxes,
+};
 use machine::{Outside, on_own_machine};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 

@@ -1,13 +1,7 @@
 //! Real processes under real monitors: output, signals, trees, limits, crashes. Runs as root or not; what needs
 //! control groups is skipped, with a word, where there are none.
 
-#![expect(clippy::unwrap_used, reason = "a test may stop at what it does not expect")]
 #![expect(clippy::print_stdout, reason = "what was skipped, and figures for whoever looks")]
-
-#[path = "../support/process_node.rs"]
-mod process_node;
-#[path = "../support/sandboxes.rs"]
-mod sandboxes;
 
 mod disk;
 mod ends;
@@ -26,7 +20,11 @@ use boss_sandbox::{
     files::{self, ExitKind, Running, State},
     logs::reader::LogReader,
 };
-use process_node::{provider, script, spec};
+
+use crate::support::{
+    process_node::{provider, script, spec},
+    sandboxes,
+};
 
 const GRACE: Duration = Duration::from_secs(20);
 

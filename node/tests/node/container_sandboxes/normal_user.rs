@@ -26,7 +26,11 @@ HOME=$dir/home TMPDIR=$dir/home exec setpriv --reuid daemon --regid daemon --cle
 
 #[test]
 fn a_normal_user_with_more_users_makes_the_same_containers() {
-    test_as_normal_user("daemon", "rights:: surroundings:: pid_one:: pods:: copies::");
+    test_as_normal_user(
+        "daemon",
+        "container_sandboxes::rights:: container_sandboxes::surroundings:: \
+         container_sandboxes::pid_one:: container_sandboxes::pods:: container_sandboxes::copies::",
+    );
 }
 
 #[tokio::test]

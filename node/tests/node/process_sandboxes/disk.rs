@@ -5,7 +5,7 @@ use std::{os::unix::fs::PermissionsExt, path::Path, process::Command};
 use boss_sandbox::{FileGroup, User};
 
 use super::*;
-use crate::process_node::provider_as;
+use crate::support::process_node::provider_as;
 
 /// A file system of one MiB in a folder.
 struct Small(tempfile::TempDir);

@@ -5,7 +5,7 @@ use std::{os::unix::fs::PermissionsExt, path::Path};
 use boss_sandbox::{User, user::check_agent};
 
 use super::*;
-use crate::process_node::provider_as;
+use crate::support::process_node::provider_as;
 
 const OTHER: User = User { uid: 65_534, gid: 65_534 };
 

@@ -1,19 +1,12 @@
 //! What every provider must do, run against each. A new provider joins by one line per case.
 
-#![expect(clippy::unwrap_used, reason = "a test may stop at what it does not expect")]
-
-#[path = "support/container_node.rs"]
-mod container_node;
-#[path = "support/process_node.rs"]
-mod process_node;
-#[path = "support/sandboxes.rs"]
-mod sandboxes;
-
 use std::time::Duration;
 
 use boss_node::runtime::{Error, Runtime, Status, fake::FakeRuntime};
 use boss_proto::intent::Reason;
 use boss_sandbox::{SandboxId, Spec, Values, files::ExitKind};
+
+use crate::support::{container_node, process_node};
 
 /// What a provider calls these programs.
 struct Programs {
