@@ -75,7 +75,7 @@ test: deps ## Everything that must pass, the whole-system tests too
 
 upgrade: deps ## Upgrade a cluster of the last release to this build, under load
 	release=$$(./.ci/release) && BOSS_RELEASE=$$release $(CARGO) nextest run --locked --workspace \
-	    --ignore-default-filter -E 'binary(upgrade)'
+	    --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^upgrade::/)'
 
 check: fmt security clippy doc ## Formatting, lints and documentation, without writing anything
 
@@ -92,7 +92,7 @@ doc: ## Build the documentation, warnings are errors
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 
 reference: deps ## Write docs/reference and the tables of docs/metrics.md from the code, which a test compares
-	BOSS_WRITE_REFERENCE=1 $(CARGO) nextest run --locked -p boss-chaos-tests --test manual the_reference_is_what_the_code_says
+	BOSS_WRITE_REFERENCE=1 $(CARGO) nextest run --locked --workspace the_reference_is_what_the_code_says
 
 fix: ## Format, and apply what clippy can repair
 	$(CARGO) clippy --fix --locked --workspace --all-targets --allow-dirty --allow-staged

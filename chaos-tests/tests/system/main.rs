@@ -22,6 +22,7 @@ mod joining;
 mod leases;
 mod linearizability;
 mod load;
+mod manual;
 mod many_watches;
 mod node_joining;
 mod placing;
@@ -30,8 +31,10 @@ mod restarts;
 mod restore;
 mod shutdown;
 mod simulated_nodes;
+mod simulation;
 mod sprint;
 mod stateful_sets;
+mod upgrade;
 mod workloads;
 mod writes;
 

@@ -1,7 +1,5 @@
 //! The leader's controllers on a real registry: one server in this process that leads alone.
 
-#![expect(clippy::unwrap_used, reason = "a test ends at the first surprise")]
-
 use std::{sync::Arc, time::Duration};
 
 use boss_base::{

@@ -1,5 +1,4 @@
 //! What every store behind the registry must do: sled and memory run through the same suite.
-#![expect(clippy::unwrap_used, reason = "a failed step is a failed test")]
 
 use std::collections::BTreeMap;
 

@@ -3,7 +3,6 @@
     clippy::disallowed_methods,
     reason = "the servers of a test refuse what no test asks of them"
 )]
-#![expect(clippy::unwrap_used, reason = "a test ends at the first surprise")]
 
 mod agent;
 mod cluster;

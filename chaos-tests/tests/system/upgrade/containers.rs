@@ -12,7 +12,7 @@ use boss_chaos_tests::{
 use boss_proto::v1;
 use bossctl::dev::shell_image;
 
-use crate::{release, wait_for_newest_rules};
+use super::{release, wait_for_newest_rules};
 
 /// Kubernetes manifests get other defaults in this build. Its pod is privileged, which a namespace of this build refuses.
 const KUBERNETES: &str = "apiVersion: apps/v1

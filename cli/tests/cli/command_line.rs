@@ -1,5 +1,4 @@
 //! What `bossctl` says and how it exits where no cluster is needed.
-#![expect(clippy::unwrap_used, reason = "a test fails where something is not as it set it up")]
 
 use std::{
     fs,

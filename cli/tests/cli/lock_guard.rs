@@ -1,7 +1,5 @@
 //! The guard of `bossctl lock`: nothing of a program is left when the guard has ended, or its starter. Needs no cluster.
 
-#![expect(clippy::unwrap_used, reason = "a test may stop at what it does not expect")]
-
 use std::{
     io::{BufRead, BufReader},
     process::{Child, Command, Stdio},

@@ -19,7 +19,7 @@ use boss_chaos_tests::{
 };
 use bossctl::dev::shell_image;
 
-use crate::page::{DESK, Step};
+use super::page::{DESK, Step};
 
 const TOOLS: [(&str, &str); 3] = [
     ("ssh", include_str!("ssh")),

@@ -19,7 +19,7 @@ use boss_chaos_tests::{
     run_folder::{self, RunFolder},
 };
 
-use crate::machines::Machines;
+use self::machines::Machines;
 
 /// It makes the cluster on which all others go on.
 const FIRST: &str = "first-cluster";

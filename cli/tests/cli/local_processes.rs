@@ -1,5 +1,4 @@
 //! Starting, watching and stopping the processes of a local cluster, with scripts in place of the real programs.
-#![expect(clippy::unwrap_used, reason = "a test fails where something is not as it set it up")]
 
 use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt, path::Path, time::Duration};
 

@@ -1,7 +1,5 @@
-//! The definitions of metrics and what a real server shows are the same. A process of its own: metrics are collected
-//! once for each process.
-
-#![expect(clippy::unwrap_used, reason = "a test ends at the first surprise")]
+//! The definitions of metrics and what a real server shows are the same. Metrics are collected once for each
+//! process, so this relies on nextest, which runs each test in its own.
 
 use std::collections::BTreeSet;
 
@@ -17,11 +15,7 @@ use tokio::{
     net::TcpStream,
 };
 
-#[allow(dead_code, reason = "each test crate uses another part of it")]
-#[path = "api/support.rs"]
-mod support;
-
-use support::*;
+use crate::support::*;
 
 fn defined() -> BTreeSet<&'static str> {
     raft::ALL.iter().chain(server::ALL).map(|metric| metric.name).collect()

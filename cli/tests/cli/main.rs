@@ -1,0 +1,8 @@
+//! Tests that run `bossctl` without a cluster.
+#![expect(clippy::unwrap_used, reason = "a test fails at the first surprise")]
+
+mod command_line;
+mod documented_commands;
+mod local_processes;
+mod lock_guard;
+mod production_profile;
