@@ -1,12 +1,12 @@
 //! Comparing secrets, and their digests. Knows no secret.
 
 use sha2::{Digest, Sha256};
+use subtle::ConstantTimeEq;
 
 /// Whether two texts are the same, in a time that does not tell where they differ.
 #[must_use]
 pub fn equal(left: &[u8], right: &[u8]) -> bool {
-    left.len() == right.len()
-        && left.iter().zip(right).fold(0, |differ, (left, right)| differ | (left ^ right)) == 0
+    left.ct_eq(right).into()
 }
 
 /// What may be kept of a secret with many random bits.

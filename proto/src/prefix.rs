@@ -2,6 +2,7 @@
 
 use std::{fmt, net::Ipv4Addr, str::FromStr};
 
+use ipnet::Ipv4Net;
 use serde::{Deserialize, Serialize};
 
 /// The addresses of services. No machine has them: nodes translate them into those of pods.
@@ -13,18 +14,20 @@ pub const BITS_OF_NODE: u8 = 22;
 /// Ports that services can have on every node: the first and the last.
 pub const NODE_PORTS: (u16, u16) = (30_000, 32_767);
 
-/// All addresses that begin with the same bits.
+/// An IPv4 network without host bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct Prefix {
+    // Nodes store these two fields, so they stay in place of an `Ipv4Net`.
     first: Ipv4Addr,
     bits: u8,
 }
 
 impl Prefix {
-    /// The network of so many bits that the address is in.
+    /// The network with this prefix length that contains the address.
     #[must_use]
     pub const fn around(address: Ipv4Addr, bits: u8) -> Self {
-        Self { first: Ipv4Addr::from_bits(address.to_bits() & mask(bits)), bits }
+        let host_bits = if bits < 32 { u32::MAX >> bits } else { 0 };
+        Self { first: Ipv4Addr::from_bits(address.to_bits() & !host_bits), bits }
     }
 
     /// Its first address.
@@ -33,37 +36,41 @@ impl Prefix {
         self.first
     }
 
-    /// How many bits all have in common.
+    /// Its prefix length.
     #[must_use]
     pub const fn bits(self) -> u8 {
         self.bits
     }
 
-    /// How many addresses there are.
+    /// How many addresses it has.
     #[must_use]
     pub const fn size(self) -> u64 {
         1 << (32 - self.bits)
     }
 
-    /// Whether the address is one of them.
+    /// Whether it contains the address.
     #[must_use]
-    pub const fn contains(self, address: Ipv4Addr) -> bool {
-        address.to_bits() & mask(self.bits) == self.first.to_bits()
+    pub fn contains(self, address: Ipv4Addr) -> bool {
+        self.net().contains(&address)
     }
 
-    /// Whether the two have an address in common.
+    /// Whether the two overlap.
     #[must_use]
-    pub const fn meets(self, other: Self) -> bool {
-        if self.bits < other.bits { self.contains(other.first) } else { other.contains(self.first) }
+    pub fn meets(self, other: Self) -> bool {
+        self.contains(other.first) || other.contains(self.first)
     }
 
-    /// All parts of it that have so many bits, in order.
+    /// Its subnets with this prefix length, in order.
     pub fn parts(self, bits: u8) -> impl Iterator<Item = Self> {
-        let count = 1_u32 << bits.saturating_sub(self.bits).min(31);
-        (0..count).map(move |index| {
-            let offset = index.checked_shl(32 - u32::from(bits)).unwrap_or(0);
-            Self { first: Ipv4Addr::from_bits(self.first.to_bits() | offset), bits }
-        })
+        self.net().subnets(bits.max(self.bits)).into_iter().flatten().map(Self::from_net)
+    }
+
+    fn net(self) -> Ipv4Net {
+        Ipv4Net::new_assert(self.first, self.bits.min(32))
+    }
+
+    fn from_net(net: Ipv4Net) -> Self {
+        Self { first: net.network(), bits: net.prefix_len() }
     }
 }
 
@@ -78,13 +85,10 @@ impl FromStr for Prefix {
     type Err = BadPrefix;
 
     fn from_str(text: &str) -> Result<Self, BadPrefix> {
-        let parse = || {
-            let (first, bits) = text.split_once('/')?;
-            let first: Ipv4Addr = first.parse().ok()?;
-            let bits: u8 = bits.parse().ok().filter(|bits| *bits <= 32)?;
-            Some(Self::around(first, bits)).filter(|prefix| prefix.first == first)
-        };
-        parse().ok_or_else(|| BadPrefix { text: text.to_owned() })
+        // ipnet alone would read `010` as ten, where other programs read eight.
+        let is_address = text.split('/').next().is_some_and(|it| it.parse::<Ipv4Addr>().is_ok());
+        let net = text.parse::<Ipv4Net>().ok().filter(|net| is_address && *net == net.trunc());
+        net.map(Self::from_net).ok_or_else(|| BadPrefix { text: text.to_owned() })
     }
 }
 
@@ -92,10 +96,6 @@ impl fmt::Display for Prefix {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.first, self.bits)
     }
-}
-
-const fn mask(bits: u8) -> u32 {
-    if bits == 0 { 0 } else { u32::MAX << (32 - bits) }
 }
 
 #[cfg(test)]
@@ -111,7 +111,7 @@ mod tests {
         for text in ["0.0.0.0/0", "10.1.4.0/22", "10.0.0.1/32"] {
             assert_eq!(prefix(text).to_string(), text);
         }
-        for text in ["", "10.0.0.0", "10.0.0.0/33", "10.0.0.1/24", "x/24", "::/64"] {
+        for text in ["", "10.0.0.0", "10.0.0.0/33", "10.0.0.1/24", "x/24", "010.0.0.0/8", "::/64"] {
             let told = text.parse::<Prefix>().expect_err(text).to_string();
             assert!(told.contains(&format!("{text:?}")), "{told}");
         }

@@ -1,99 +1,62 @@
-//! Counts of durations by size, fine enough for percentiles: each bucket is at most 0.8 % wide. Knows no clock.
+//! Latency percentiles, with an error of at most 0.8 %.
 
 use std::time::Duration;
 
-/// Each power of two is cut into this many buckets.
-const STEPS_BITS: u32 = 7;
-const STEPS: u64 = 1 << STEPS_BITS;
+/// Two decimal digits give 128 buckets for each power of two.
+const SIGNIFICANT_DIGITS: u8 = 2;
+/// The histogram cannot grow to hold larger values.
+const MICROS_MAX: u64 = u64::MAX / 4;
 
 /// Durations in buckets of microseconds.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Histogram {
-    counts: Vec<u64>,
-    total: u64,
+    micros: hdrhistogram::Histogram<u64>,
     max: Duration,
 }
 
+impl Default for Histogram {
+    fn default() -> Self {
+        let micros = hdrhistogram::Histogram::new(SIGNIFICANT_DIGITS);
+        Self { micros: micros.expect("up to five digits are valid"), max: Duration::ZERO }
+    }
+}
+
 impl Histogram {
-    /// Counts one duration.
+    /// Records one duration.
     pub fn record(&mut self, duration: Duration) {
-        let bucket = bucket_of(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX));
-        if self.counts.len() <= bucket {
-            self.counts.resize(bucket + 1, 0);
-        }
-        self.counts[bucket] += 1;
-        self.total += 1;
+        let micros = u64::try_from(duration.as_micros()).unwrap_or(u64::MAX).min(MICROS_MAX);
+        self.micros.record(micros).expect("the histogram grows as needed");
         self.max = self.max.max(duration);
     }
 
-    /// Takes in all that another one counted.
+    /// Adds everything that another histogram has recorded.
     pub fn merge(&mut self, other: &Self) {
-        if self.counts.len() < other.counts.len() {
-            self.counts.resize(other.counts.len(), 0);
-        }
-        self.counts.iter_mut().zip(&other.counts).for_each(|(count, other)| *count += other);
-        self.total += other.total;
+        self.micros.add(&other.micros).expect("the histogram grows as needed");
         self.max = self.max.max(other.max);
     }
 
-    /// How many were counted.
+    /// How many durations were recorded.
     #[must_use]
     pub fn total(&self) -> u64 {
-        self.total
+        self.micros.len()
     }
 
-    /// The longest one.
+    /// The longest duration.
     #[must_use]
     pub fn max(&self) -> Duration {
         self.max
     }
 
-    /// The duration that `share` (0 to 1) of all do not exceed, rounded up to the end of its bucket; zero when nothing
-    /// was counted.
+    /// The duration that `share` (0 to 1) of all do not exceed; zero when nothing was recorded.
     #[must_use]
     pub fn quantile(&self, share: f64) -> Duration {
-        let rank = ((self.total as f64 * share).ceil() as u64).clamp(1, self.total.max(1));
-        let mut seen = 0;
-        for (bucket, count) in self.counts.iter().enumerate() {
-            seen += count;
-            if seen >= rank {
-                return Duration::from_micros(last_of(bucket)).min(self.max);
-            }
-        }
-        Duration::ZERO
+        Duration::from_micros(self.micros.value_at_quantile(share)).min(self.max)
     }
-}
-
-/// Below two times [`STEPS`] every microsecond has its own; above, the highest bits decide.
-fn bucket_of(micros: u64) -> usize {
-    let shift = (u64::BITS - micros.leading_zeros()).saturating_sub(STEPS_BITS + 1);
-    let bucket = u64::from(shift) * STEPS + (micros >> shift);
-    usize::try_from(bucket).unwrap_or(usize::MAX)
-}
-
-/// The largest number of microseconds in the bucket.
-fn last_of(bucket: usize) -> u64 {
-    let bucket = bucket as u64;
-    let shift = (bucket / STEPS).saturating_sub(1);
-    let first = (bucket - shift * STEPS) << shift;
-    first + ((1 << shift) - 1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn buckets_follow_each_other_without_a_gap_and_are_narrow() {
-        let mut next = 0;
-        for bucket in 0..bucket_of(1 << 40) {
-            let last = last_of(bucket);
-            assert!(last >= next, "{bucket}");
-            assert_eq!((bucket_of(next), bucket_of(last)), (bucket, bucket));
-            assert!((last - next) as f64 <= next as f64 * 0.008, "{bucket}: {next} to {last}");
-            next = last + 1;
-        }
-    }
 
     #[test]
     fn quantiles_are_those_of_the_sorted_durations() {
@@ -118,7 +81,8 @@ mod tests {
             if micros < 10 { &mut one } else { &mut other }.record(Duration::from_micros(micros));
         }
         one.merge(&other);
-        assert_eq!(one, both);
+        let seen = |it: &Histogram| (it.total(), [0.25, 0.5, 0.75, 1.0].map(|q| it.quantile(q)));
+        assert_eq!(seen(&one), seen(&both));
     }
 
     #[test]

@@ -1,8 +1,13 @@
-//! What images consist of on paper: indexes, manifests and configurations, of OCI and of Docker. Knows no transport.
+//! Reads indexes, manifests and configurations of OCI and Docker images. oci-spec reads the runtime configuration; its other
+//! types require `mediaType` and `schemaVersion`, which usable layouts omit.
 
 use std::collections::BTreeMap;
 
-use serde::{Deserialize, de::DeserializeOwned};
+use serde::{
+    Deserialize, Deserializer,
+    de::{self, DeserializeOwned},
+};
+use serde_json::{Map, Value};
 
 use super::{Digest, Error, ImageConfig, platform::Platform};
 
@@ -64,8 +69,8 @@ pub(super) enum Document {
 pub(super) struct Configuration {
     #[serde(flatten)]
     platform: Platform,
-    #[serde(default)]
-    config: Option<Container>,
+    #[serde(default, deserialize_with = "runtime_config")]
+    config: Option<oci_spec::image::Config>,
     rootfs: RootFs,
 }
 
@@ -73,21 +78,6 @@ pub(super) struct Configuration {
 struct RootFs {
     #[serde(default)]
     diff_ids: Vec<Digest>,
-}
-
-/// Everything may be absent or null.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(rename_all = "PascalCase", default)]
-struct Container {
-    user: Option<String>,
-    exposed_ports: Option<BTreeMap<String, serde_json::Value>>,
-    env: Option<Vec<String>>,
-    entrypoint: Option<Vec<String>>,
-    cmd: Option<Vec<String>>,
-    volumes: Option<BTreeMap<String, serde_json::Value>>,
-    working_dir: Option<String>,
-    labels: Option<BTreeMap<String, String>>,
-    stop_signal: Option<String>,
 }
 
 /// One image of `manifest.json` in an archive of `docker save`.
@@ -105,8 +95,8 @@ impl Document {
     pub(super) fn parse(what: &str, bytes: &[u8]) -> Result<Self, Error> {
         #[derive(Deserialize)]
         struct Either {
-            manifests: Option<serde::de::IgnoredAny>,
-            layers: Option<serde::de::IgnoredAny>,
+            manifests: Option<de::IgnoredAny>,
+            layers: Option<de::IgnoredAny>,
             #[serde(rename = "schemaVersion")]
             schema: Option<u32>,
         }
@@ -156,23 +146,29 @@ impl Configuration {
     }
 
     pub(super) fn into_image_config(self) -> ImageConfig {
-        let container = self.config.unwrap_or_default();
-        let keys = |map: Option<BTreeMap<String, _>>| map.unwrap_or_default().into_keys().collect();
-        let pairs =
-            container.env.unwrap_or_default().into_iter().map(|pair| match pair.split_once('=') {
-                Some((name, value)) => (name.to_owned(), value.to_owned()),
-                None => (pair, String::new()),
-            });
+        let config = self.config.unwrap_or_default();
+        let text = |text: &Option<String>| text.clone().unwrap_or_default();
+        let list = |list: &Option<Vec<String>>| list.clone().unwrap_or_default();
+        // These are keys of JSON objects, which oci-spec returns in random order.
+        let sorted = |keys: &Option<Vec<String>>| {
+            let mut keys = list(keys);
+            keys.sort();
+            keys
+        };
+        let pairs = config.env().iter().flatten().map(|pair| {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            (name.to_owned(), value.to_owned())
+        });
         ImageConfig {
-            entrypoint: container.entrypoint.unwrap_or_default(),
-            command: container.cmd.unwrap_or_default(),
+            entrypoint: list(config.entrypoint()),
+            command: list(config.cmd()),
             env: pairs.collect(),
-            working_dir: container.working_dir.unwrap_or_default(),
-            user: container.user.unwrap_or_default(),
-            stop_signal: container.stop_signal.unwrap_or_default(),
-            exposed_ports: keys(container.exposed_ports),
-            volumes: keys(container.volumes),
-            labels: container.labels.unwrap_or_default(),
+            working_dir: text(config.working_dir()),
+            user: text(config.user()),
+            stop_signal: text(config.stop_signal()),
+            exposed_ports: sorted(config.exposed_ports()),
+            volumes: sorted(config.volumes()),
+            labels: config.labels().clone().into_iter().flatten().collect(),
         }
     }
 }
@@ -229,6 +225,19 @@ impl Index {
 /// Reads a document; the error names it and the place in it.
 pub(super) fn parse<T: DeserializeOwned>(what: &str, bytes: &[u8]) -> Result<T, Error> {
     serde_json::from_slice(bytes).map_err(|error| Error::malformed(what, error))
+}
+
+/// Docker takes `null` for the values of `ExposedPorts` and `Volumes`, and oci-spec only `{}`.
+fn runtime_config<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<Option<oci_spec::image::Config>, D::Error> {
+    let mut config = Value::deserialize(from)?;
+    for set in ["ExposedPorts", "Volumes"] {
+        if let Some(Value::Object(set)) = config.get_mut(set) {
+            set.values_mut().for_each(|value| *value = Value::Object(Map::new()));
+        }
+    }
+    serde_json::from_value(config).map_err(de::Error::custom)
 }
 
 fn check_layer_count(what: &str, count: usize) -> Result<(), Error> {
@@ -303,7 +312,7 @@ mod tests {
     fn absent_and_null_settings_are_empty_ones() {
         let text = format!(
             "{{\"os\":\"linux\",\"architecture\":\"amd64\",\"rootfs\":{{\"diff_ids\":[\"sha256:{HEX}\"]}},\
-             \"config\":{{\"Cmd\":null,\"Env\":[\"A=b=c\",\"D\"],\"ExposedPorts\":{{\"80/tcp\":{{}}}}}}}}"
+             \"config\":{{\"Cmd\":null,\"Env\":[\"A=b=c\",\"D\"],\"ExposedPorts\":{{\"80/tcp\":{{}},\"53/udp\":null}}}}}}"
         );
         let read: Configuration = parse("c", text.as_bytes()).unwrap();
         assert!(read.diff_ids("c", 2).is_err());
@@ -311,7 +320,7 @@ mod tests {
         let config = read.into_image_config();
         let env = [("A".to_owned(), "b=c".to_owned()), ("D".to_owned(), String::new())];
         assert_eq!(config.env, env);
-        assert_eq!(config.exposed_ports, ["80/tcp"]);
+        assert_eq!(config.exposed_ports, ["53/udp", "80/tcp"]);
         assert!(config.command.is_empty() && config.user.is_empty());
     }
 }
