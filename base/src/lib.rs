@@ -25,6 +25,7 @@ pub mod proc_stat;
 pub mod process_tree;
 pub mod sealing;
 pub mod signals;
+pub mod skip;
 pub mod tasks;
 pub mod telemetry;
 pub mod text;

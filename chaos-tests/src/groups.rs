@@ -398,7 +398,7 @@ mod tests {
     #[tokio::test]
     async fn a_frozen_process_uses_no_time_until_it_is_let_go() {
         if !nix::unistd::geteuid().is_root() {
-            return;
+            return boss_base::skip::missing("only root can freeze a cgroup");
         }
         // Machines with both versions have two freezers.
         let top = Path::new(TOP);

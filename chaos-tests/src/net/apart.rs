@@ -142,7 +142,7 @@ mod tests {
     fn a_machine_of_its_own_sees_no_network_of_others() {
         if let Some(why) = why_not() {
             assert!(!nix::unistd::geteuid().is_root(), "root must be able to test this: {why}");
-            return;
+            return boss_base::skip::missing(why);
         }
         let links = on_own_machine(async || std::fs::read_to_string("/proc/thread-self/net/dev"));
         let links = links.expect("root may do this").expect("it can be read");

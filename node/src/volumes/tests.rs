@@ -121,7 +121,7 @@ fn volumes_of_pods_that_went_without_an_agent_are_swept() {
 #[test]
 fn memory_is_bounded_by_its_own_file_system() {
     if !rustix::process::geteuid().is_root() {
-        return;
+        return boss_base::skip::missing("it needs root");
     }
     let world = world();
     let content = Content::Empty { medium: Medium::Memory, bytes_max: Some(64 << 10) };
@@ -226,7 +226,7 @@ fn an_empty_dir_keeps_the_mode_that_it_was_given_when_its_container_restarts() {
 #[test]
 fn a_group_gets_all_files_of_a_claim_and_nothing_that_links_lead_to() {
     if !rustix::process::geteuid().is_root() {
-        return;
+        return boss_base::skip::missing("it needs root");
     }
     let world = world();
     let content = claimed("c1", "n/p");

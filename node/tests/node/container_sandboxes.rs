@@ -1,7 +1,7 @@
 //! Real containers under real monitors: what they see, who they are, what they may do, and that nothing of the host is within
 //! their reach. Run as root they have the host's user namespace, else one of their own.
 
-#![expect(clippy::print_stdout, reason = "what was skipped")]
+#![expect(clippy::print_stdout, reason = "measurements for whoever reads the output")]
 
 mod copies;
 mod guards;

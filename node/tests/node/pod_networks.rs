@@ -1,7 +1,7 @@
 //! Containers with networks of their own, on a machine of the test's own as far as network and mounts go: what they reach, who
 //! reaches them, what they may not do, and that nothing is left. Needs root.
 
-#![expect(clippy::print_stdout, reason = "what was skipped")]
+#![expect(clippy::print_stdout, reason = "measurements for whoever reads the output")]
 
 mod dns;
 mod egress;

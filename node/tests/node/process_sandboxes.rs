@@ -1,7 +1,7 @@
 //! Real processes under real monitors: output, signals, trees, limits, crashes. Runs as root or not; what needs
 //! control groups is skipped, with a word, where there are none.
 
-#![expect(clippy::print_stdout, reason = "what was skipped, and figures for whoever looks")]
+#![expect(clippy::print_stdout, reason = "measurements for whoever reads the output")]
 
 mod disk;
 mod ends;

@@ -55,7 +55,7 @@ async fn cluster_on_small_disks() -> Option<(Cluster, Vec<SmallDisk>)> {
     let disks: Option<Vec<_>> =
         cluster.ids().into_iter().map(|id| SmallDisk::under(&cluster.data_dir(id))).collect();
     let Some(disks) = disks else {
-        drop(writeln!(std::io::stderr(), "skipped: mounting a small disk needs root"));
+        boss_base::skip::missing("mounting a small disk needs root");
         return None;
     };
     cluster.form().await;

@@ -132,14 +132,10 @@ impl Drop for Real {
 }
 
 #[test]
-#[expect(
-    clippy::print_stderr,
-    reason = "whoever reads the tests' output is to know what was not tried"
-)]
 fn the_kernel_lets_a_group_be_divided_once_what_is_in_it_has_moved_and_pods_be_put_below() {
     let mut real = match Real::make() {
         Ok(real) => real,
-        Err(why) => return eprintln!("skipped: {why}"),
+        Err(why) => return boss_base::skip::unsupported(why),
     };
     let group = real.group.clone();
     let controller = real.controller;

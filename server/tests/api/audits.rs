@@ -332,7 +332,7 @@ impl<'p> SmallDisk<'p> {
         if mounted.is_ok_and(|output| output.status.success()) {
             return Some(Self(folder));
         }
-        drop(writeln!(std::io::stderr(), "skipped: mounting a small disk needs root"));
+        boss_base::skip::missing("mounting a small disk needs root");
         None
     }
 

@@ -1,7 +1,5 @@
 //! What happens on a disk that is nearly full: nothing half done stays, and unused images go in time.
 
-#![expect(clippy::print_stdout, reason = "what was skipped")]
-
 use std::{fs, path::Path, process::Command, time::Duration};
 
 use boss_base::clock::testing::ManualClock;
@@ -32,7 +30,7 @@ impl SmallDisk {
             .output()
             .unwrap();
         if !mounted.status.success() {
-            println!("skipped: only root may mount a small disk");
+            boss_base::skip::missing("only root may mount a small disk");
             return None;
         }
         Some(Self(dir))

@@ -1,8 +1,6 @@
 //! A tree of real Debian packages comes out as another tool unpacks it: each file with its type, mode, owner, time, contents,
 //! links and extended attributes.
 
-#![expect(clippy::print_stdout, reason = "what was skipped")]
-
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     ffi::CString,
@@ -56,7 +54,9 @@ struct Seen {
 async fn a_tree_of_debian_packages_is_as_umoci_unpacks_it() {
     let has = |tool: &str| Command::new(tool).arg("--version").output().is_ok();
     if !rustix::process::geteuid().is_root() || !has("umoci") || !has("dpkg-query") {
-        return println!("skipped: it needs root, Debian and umoci, which make deps installs");
+        return boss_base::skip::missing(
+            "it needs root, Debian and umoci, which make deps installs",
+        );
     }
     let dir = tempfile::tempdir().unwrap();
     let layout = dir.path().join("layout");

@@ -134,7 +134,7 @@ async fn a_copy_from_a_volume_that_is_gone_fails() {
 #[tokio::test]
 async fn a_copy_has_the_containers_user_whether_that_runs_or_not() {
     if !has_users() {
-        return println!("skipped: this user has no others in /etc/subuid");
+        return boss_base::skip::missing("this user has no others in /etc/subuid");
     }
     for own_users in [false, true] {
         let dir = tempfile::tempdir().unwrap();
@@ -182,7 +182,7 @@ async fn a_copy_has_the_containers_user_whether_that_runs_or_not() {
 #[tokio::test]
 async fn a_copy_is_roots_after_the_entrypoint_has_dropped_root() {
     if !has_users() {
-        return println!("skipped: this user has no others in /etc/subuid");
+        return boss_base::skip::missing("this user has no others in /etc/subuid");
     }
     let dir = tempfile::tempdir().unwrap();
     let runtime = provider(dir.path()).await;

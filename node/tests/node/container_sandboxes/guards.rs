@@ -82,7 +82,7 @@ async fn what_tells_of_the_host_is_hidden_and_what_changes_it_is_fixed() {
 #[tokio::test]
 async fn a_device_that_is_made_inside_cannot_be_opened() {
     if !is_root() {
-        return println!("skipped: a normal user's containers can make no devices");
+        return boss_base::skip::missing("a normal user's containers can make no devices");
     }
     let seen = say(script(
         "device",

@@ -108,7 +108,7 @@ async fn without_an_init_the_program_is_process_1() {
 #[tokio::test]
 async fn a_program_finds_out_how_much_memory_it_has() {
     if !can_limit_memory() {
-        return println!("skipped: this machine lets us limit no memory");
+        return boss_base::skip::missing("this machine lets us limit no memory");
     }
     let mut spec = script(
         "seen",
@@ -126,7 +126,7 @@ fn can_limit_memory() -> bool {
 #[tokio::test]
 async fn memory_beyond_the_limit_ends_the_container() {
     if !can_limit_memory() {
-        return println!("skipped: this machine lets us limit no memory");
+        return boss_base::skip::missing("this machine lets us limit no memory");
     }
     let dir = tempfile::tempdir().unwrap();
     let runtime = provider(dir.path()).await;
@@ -177,7 +177,7 @@ async fn what_a_container_writes_counts_and_its_image_does_not() {
 #[tokio::test]
 async fn only_a_privileged_container_creates_cgroups_and_they_go_with_it() {
     if !is_root() || !can_limit_memory() {
-        return println!("skipped: this machine lets us create no cgroup");
+        return boss_base::skip::missing("this machine lets us create no cgroup");
     }
     let text = "cd /sys/fs/cgroup; [ -e cgroup.controllers ] || cd memory; mkdir -p a/b 2>/dev/null; echo $?";
     for (privileged, expected) in [(false, "1\n"), (true, "0\n")] {

@@ -39,7 +39,7 @@ async fn a_normal_user_without_more_users_runs_root_and_is_told_what_others_need
         return test_as_normal_user("nobody", "without_more_users");
     }
     if boss_sandbox::container::has_ranges() {
-        return println!("skipped: this user has others in /etc/subuid");
+        return boss_base::skip::unsupported("this user has others in /etc/subuid");
     }
     let in_groups = with(script("groups", "id -u"), |it| it.security.groups = vec![4]);
     assert_eq!(say(in_groups).await, "0\n");
@@ -55,7 +55,7 @@ async fn a_normal_user_without_more_users_runs_root_and_is_told_what_others_need
 /// Runs `tests` of this program as the user daemon, on a machine where `owner` alone has more users.
 fn test_as_normal_user(owner: &str, tests: &str) {
     if !is_root() {
-        return println!("skipped: only root can give somebody users");
+        return boss_base::skip::missing("only root can give somebody users");
     }
     let dir = tempfile::tempdir().unwrap();
     let program = std::env::current_exe().unwrap();

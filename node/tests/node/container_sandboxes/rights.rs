@@ -25,8 +25,8 @@ async fn by_default_root_has_the_usual_capabilities_and_system_calls() {
 #[tokio::test]
 async fn another_user_has_the_images_groups_and_no_capability() {
     if !is_root() && !container::has_ranges() {
-        return println!(
-            "skipped: this user has no others in /etc/subuid, or there is no newuidmap"
+        return boss_base::skip::missing(
+            "this user has no others in /etc/subuid, or there is no newuidmap",
         );
     }
     let security = Security {
@@ -47,8 +47,8 @@ async fn another_user_has_the_images_groups_and_no_capability() {
 #[tokio::test]
 async fn the_output_belongs_to_whoever_writes_it() {
     if !is_root() && !container::has_ranges() {
-        return println!(
-            "skipped: this user has no others in /etc/subuid, or there is no newuidmap"
+        return boss_base::skip::missing(
+            "this user has no others in /etc/subuid, or there is no newuidmap",
         );
     }
     let script = script("reopened", "echo again > /dev/stdout");

@@ -27,7 +27,7 @@ pub(crate) const HERE: &str = "192.0.2.1";
 /// Runs this on a thread of such a machine, with all that it starts. Does nothing for who is not root.
 pub(crate) fn on_own_machine(work: impl AsyncFnOnce() + Send) {
     if !rustix::process::geteuid().is_root() {
-        return println!("skipped: networks of one's own need root");
+        return boss_base::skip::missing("networks of one's own need root");
     }
     let done = thread::scope(|scope| {
         let own = || {

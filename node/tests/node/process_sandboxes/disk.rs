@@ -32,7 +32,7 @@ impl Drop for Small {
 #[tokio::test]
 async fn a_sandbox_that_has_filled_the_disk_with_its_log_is_stopped_and_removed() {
     let Some(disk) = Small::mount() else {
-        println!("skipped: only root can mount a small disk");
+        boss_base::skip::missing("only root can mount a small disk");
         return;
     };
     let runtime = provider(disk.path());
@@ -57,7 +57,7 @@ async fn a_sandbox_that_has_filled_the_disk_with_its_log_is_stopped_and_removed(
 #[tokio::test]
 async fn all_that_a_sandbox_has_written_counts_and_nothing_of_others() {
     if !FileGroup::is_possible() {
-        println!("skipped: only root can tell a process' files from others");
+        boss_base::skip::missing("only root can tell a process' files from others");
         return;
     }
     let root = tempfile::tempdir().unwrap();

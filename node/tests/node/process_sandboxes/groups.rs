@@ -12,7 +12,7 @@ fn skip_without(controller: Controller) -> bool {
     let is_there = layout.controllers().contains(&controller);
     if !is_there {
         let why = layout.obstacle().map(ToString::to_string).unwrap_or_default();
-        println!("skipped: no limits for {} here: {why}", controller.as_str());
+        boss_base::skip::missing(format!("no limits for {} here: {why}", controller.as_str()));
     }
     !is_there
 }
@@ -67,7 +67,7 @@ async fn a_bound_of_the_disks_speed_slows_writes() {
     spec.limits.disk_bytes_per_second_max = Some(1 << 20);
     let layout = Layout::probe(&format!("boss-test-{}", std::process::id()));
     if !layout.for_disk_of(dir.path()).missing(&spec.limits).is_empty() {
-        println!("skipped: the speed of this disk cannot be bounded");
+        boss_base::skip::unsupported("the speed of this disk cannot be bounded");
         return;
     }
     let runtime = provider(dir.path());
@@ -103,7 +103,7 @@ async fn a_sandbox_in_a_group_of_version_2_is_killed_with_it_and_leaves_nothing(
     let Some(parent) =
         top.map(|top| top.join(&name)).filter(|parent| fs::create_dir(parent).is_ok())
     else {
-        println!("skipped: no groups of version 2 can be made here");
+        boss_base::skip::unsupported("no groups of version 2 can be made here");
         return;
     };
     let dir = tempfile::tempdir().unwrap();

@@ -12,7 +12,7 @@ const OTHER: User = User { uid: 65_534, gid: 65_534 };
 fn skip() -> bool {
     let why = check_agent().err();
     if let Some(why) = &why {
-        println!("skipped: {why}");
+        boss_base::skip::missing(why);
     }
     why.is_some()
 }

@@ -16,7 +16,7 @@ impl SmallDisk {
         if mounted.is_ok_and(|output| output.status.success()) {
             return Some(Self(dir));
         }
-        writeln!(io::stderr(), "skipped: mounting a small disk needs root").unwrap();
+        boss_base::skip::missing("mounting a small disk needs root");
         None
     }
 
