@@ -44,8 +44,9 @@ TOOLS := $(PROGRAMS) --package boss-chaos-tests
 build: deps ## Build the three programs with optimisation
 	$(CARGO) build --locked --release $(PROGRAMS)
 
+# With --workspace, dependencies get the same features as in `make test`, so they are built once for both.
 programs: deps ## Build the three programs without optimisation, which is quick
-	$(CARGO) build --locked $(PROGRAMS)
+	$(CARGO) build --locked --workspace --bin boss-server --bin boss-node --bin bossctl
 
 tools: deps ## Build the programs and the tools for benchmarks and chaos
 	$(CARGO) build --locked --release $(TOOLS)
@@ -67,11 +68,16 @@ production: deps ## Build the binaries for clusters that are to be fast, into th
 run: programs ## Start 3 servers and a node here, run the example pod, stay up until Ctrl-C
 	$(DEBUG)/bossctl dev up --dir $(BOSS_DEV_DIR) --servers 3 --nodes 1 --example $(EXAMPLE)
 
+# Tests that cannot run on this machine append their name and the reason to this file.
+export BOSS_SKIPPED := $(CARGO_TARGET_DIR)/skipped-tests
+
 test: deps ## Everything that must pass, the whole-system tests too
 	./.ci/test-tools
-	$(CARGO) test --locked --workspace --doc
+	rm -f $(BOSS_SKIPPED)
 	$(CARGO) nextest run --locked --workspace
+	$(CARGO) test --locked --workspace --doc
 	$(MAKE) upgrade
+	@test ! -s $(BOSS_SKIPPED) || { echo "Skipped on this machine, though counted as passed above:"; sort -u $(BOSS_SKIPPED); }
 
 upgrade: deps ## Upgrade a cluster of the last release to this build, under load
 	release=$$(./.ci/release) && BOSS_RELEASE=$$release $(CARGO) nextest run --locked --workspace \
