@@ -13,7 +13,7 @@ mod system;
 pub mod testing;
 mod write_coalescing;
 
-pub use connection_limits::{Counts, Slots};
+pub use connection_limits::{Bound, Counts, Slot, Slots};
 pub use connections::OpenConnections;
 pub use connector::{
     ClientStream, ConnectError, Connector, Dialled, Expected, connector, is_by_the_clock, refusal,

@@ -37,10 +37,10 @@ impl PortOutput {
     pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
         loop {
             match self.0.message().await {
-                Ok(Some(v1::PortForwardResponse { body: Some(Answer::Data(bytes)) })) => {
+                Ok(Some(v1::PortForwardResponse { body: Some(Answer::Data(bytes)), .. })) => {
                     return Ok(Some(bytes));
                 }
-                Ok(Some(v1::PortForwardResponse { body: Some(Answer::End(_)) }) | None) => {
+                Ok(Some(v1::PortForwardResponse { body: Some(Answer::End(_)), .. }) | None) => {
                     return Ok(None);
                 }
                 Ok(Some(_)) => {}

@@ -193,6 +193,18 @@ pub const EXEC_COMMAND_BYTES_MAX: usize = 512 * 1024;
 pub const EXEC_ARGUMENT_BYTES_MAX: usize = 128 * 1024;
 /// Batches an agent may send ahead of a log's reader: 1 MiB in flight hides the round trip and bounds the buffer.
 pub const LOG_WINDOW_BATCHES: u32 = 16;
+/// Bytes of one connection to a pod that a sender may be ahead of the receiver, on each hop and in each direction.
+pub const POD_CONNECTION_WINDOW_BYTES: u32 = 256 * 1024;
+/// Connections to pods that one caller has through one server. The Ingresses of a namespace count as one caller.
+pub const POD_CONNECTIONS_PER_CALLER_MAX: usize = 2_048;
+/// Connections to one pod through one server: one caller cannot use them all.
+pub const POD_CONNECTIONS_PER_POD_MAX: usize = 3_072;
+/// Connections to the pods of one namespace through one server: one namespace cannot use all of a node's.
+pub const POD_CONNECTIONS_PER_NAMESPACE_MAX: usize = 4_096;
+/// Connections to the pods of one node through one server: all their windows fit into that of one HTTP/2 connection.
+pub const POD_CONNECTIONS_PER_NODE_MAX: usize = 6_144;
+/// Connections to pods that one server carries, and that one agent carries for all servers.
+pub const POD_CONNECTIONS_MAX: usize = 16_384;
 
 /// Mutations and validations of one policy.
 pub const POLICY_EXPRESSIONS_MAX: usize = 32;

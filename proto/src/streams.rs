@@ -1,9 +1,17 @@
 //! What streams between servers and nodes can be for, and which messages each purpose has. Whoever only passes a stream on
 //! sees bytes. Knows no connection.
 
+use bytes::Bytes;
 use prost::Message;
 
 use crate::v1;
+
+/// The request header, with its value, by which a caller of `Pods.PortForward` asks for flow control.
+pub const FLOW_CONTROL_HEADER: (&str, &str) = ("boss-flow-control", "credit");
+/// The reason of an error: nothing in the pod accepts connections on the port.
+pub const PORT_CLOSED: &str = "PORT_CLOSED";
+/// The reason of an error: a limit of connections to pods is reached.
+pub const TOO_MANY_CONNECTIONS: &str = "TOO_MANY_CONNECTIONS";
 
 /// One use of a stream with a node. A new one needs no change of what carries streams.
 pub trait Purpose: Send + Sync + 'static {
@@ -72,7 +80,7 @@ impl Purpose for Copy {
     type FromNode = v1::CopyResponse;
 }
 
-/// One connection to a port of a pod.
+/// One connection to a port of a pod, for servers and agents that have no [`Tunnel`].
 #[derive(Debug)]
 pub struct PortForward;
 
@@ -81,6 +89,17 @@ impl Purpose for PortForward {
     type Request = v1::PortForwardStart;
     type ToNode = v1::PortForwardRequest;
     type FromNode = v1::PortForwardResponse;
+}
+
+/// An HTTP/2 connection from a server to the node, whose streams are connections to pods. The messages are its bytes.
+#[derive(Debug)]
+pub struct Tunnel;
+
+impl Purpose for Tunnel {
+    const NAME: &'static str = "tunnel";
+    type Request = ();
+    type ToNode = Bytes;
+    type FromNode = Bytes;
 }
 
 /// What the node and its pods use.

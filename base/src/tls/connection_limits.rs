@@ -30,7 +30,7 @@ struct Open {
 
 /// Which bound refused a connection.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Bound {
+pub enum Bound {
     /// Of the port.
     InAll,
     /// Of the address that it came from.
@@ -50,13 +50,15 @@ pub struct Counts {
 
 /// The place of one connection.
 #[derive(Debug)]
-pub(super) struct Slot {
+pub struct Slot {
     slots: Slots,
     source: IpAddr,
 }
 
 impl Slots {
-    pub(super) fn new(max: usize, per_source_max: usize) -> Self {
+    /// For `max` connections in all, and `per_source_max` from one address.
+    #[must_use]
+    pub fn new(max: usize, per_source_max: usize) -> Self {
         Self(Arc::new(Shared {
             max,
             per_source_max,
@@ -66,7 +68,8 @@ impl Slots {
         }))
     }
 
-    pub(super) fn take(&self, source: IpAddr) -> Result<Slot, Bound> {
+    /// A slot for one more connection from this address, or the limit that is reached.
+    pub fn take(&self, source: IpAddr) -> Result<Slot, Bound> {
         // An IPv4 client of a port for both is one source, however it is written.
         let source = source.to_canonical();
         let mut open = self.0.open.lock().unwrap_or_else(PoisonError::into_inner);

@@ -61,6 +61,9 @@ pub(super) const RECLAIMS: ApplyVersion = DISRUPTION_BUDGETS;
 /// Since this version a pod that has exited is Pending again when its `spec.runState` changes from Stopped to Running.
 pub(super) const POD_RESTARTS: ApplyVersion = DISRUPTION_BUDGETS;
 
+/// Since this version ingresses and autoscalers have the status subresource: an update keeps their status.
+pub(super) const INGRESS_AND_AUTOSCALER_STATUS: ApplyVersion = LARGE_OBJECTS;
+
 /// Since this version a stopped pod gives up its host ports, and starts again only while they are free.
 pub(super) const STOP_FREES_PORTS: ApplyVersion = DISRUPTION_BUDGETS;
 

@@ -86,7 +86,7 @@ async fn one_running(sandboxes: &[Sandbox]) -> Result<Running, String> {
 }
 
 async fn say(output: &Output<PortForward>, body: Answer) {
-    let _ = output.send(&v1::PortForwardResponse { body: Some(body) }).await;
+    let _ = output.send(&v1::PortForwardResponse { body: Some(body), credit: 0 }).await;
 }
 
 /// The program may go on after the caller has said all, and the other way round.

@@ -90,6 +90,7 @@ macro_rules! with_kinds {
             Ingress {
                 plural: "ingresses", short: ["ing"], scope: Namespace, name: DnsSubdomain,
                 groups: ["networking.k8s.io"], imported: true,
+                status: status,
             }
             /// Runs pods of a template until enough have succeeded.
             Job {

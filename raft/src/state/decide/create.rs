@@ -72,7 +72,6 @@ fn first_status(case: &Case<'_>, object: &mut v1::Object) -> Refused<()> {
             "Active".clone_into(&mut namespace.status.get_or_insert_default().phase)
         }
         Some(Body::PersistentVolumeClaim(claim)) => super::claims::first_status(case, claim)?,
-        Some(Body::Ingress(ingress)) => ingress.status = None,
         Some(Body::HorizontalPodAutoscaler(scaler)) => scaler.status = None,
         _ => object.clear_status(),
     }

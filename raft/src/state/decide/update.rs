@@ -15,7 +15,7 @@ use crate::state::{
     feasible::{self, is_halted},
     outcome::Outcome,
     record::Record,
-    version::{IMMUTABLE_CONFIG_MAPS, STOP_FREES_PORTS},
+    version::{IMMUTABLE_CONFIG_MAPS, INGRESS_AND_AUTOSCALER_STATUS, STOP_FREES_PORTS},
 };
 
 /// Agents of nodes.
@@ -27,6 +27,9 @@ pub(super) fn decide(case: &Case<'_>, update: &Update) -> Refused<Verdict> {
     check_uid(stored, &object)?;
     object.fill_type_meta();
     fields::clear_computed(&mut object);
+    if has_status(case) {
+        object.copy_status_from(&stored.object);
+    }
     keep_what_updates_do_not_touch(stored, &mut object);
     check_immutable(stored, &object)?;
     if case.registry.apply_version() >= IMMUTABLE_CONFIG_MAPS {
@@ -58,12 +61,19 @@ pub(super) fn decide(case: &Case<'_>, update: &Update) -> Refused<Verdict> {
     case.put(object, Answer::Written)
 }
 
+/// Whether the kind has the status subresource at this apply version. Without it, an update writes the status too.
+fn has_status(case: &Case<'_>) -> bool {
+    let is_recent = matches!(case.key.kind, Kind::Ingress | Kind::HorizontalPodAutoscaler);
+    case.key.kind.has_status()
+        && (!is_recent || case.registry.apply_version() >= INGRESS_AND_AUTOSCALER_STATUS)
+}
+
 pub(super) fn decide_status(case: &Case<'_>, update: &UpdateStatus) -> Refused<Verdict> {
     let stored = case.stored()?;
     let wanted = update.object.as_ref().ok_or_else(|| invalid("object", "is missing", ""))?;
     check_uid(stored, wanted)?;
     let mut object = stored.object.clone();
-    if !object.copy_status_from(wanted) {
+    if !has_status(case) || !object.copy_status_from(wanted) {
         return Err(invalid("status", &format!("{} has no status", case.key.kind), "use update"));
     }
     if case.caller_is_in(NODES_GROUP) {
@@ -84,7 +94,6 @@ fn check_uid(stored: &Record, wanted: &v1::Object) -> Refused<()> {
 }
 
 fn keep_what_updates_do_not_touch(stored: &Record, object: &mut v1::Object) {
-    object.copy_status_from(&stored.object);
     if let Some(metadata) = object.metadata_mut() {
         fields::keep_owned_metadata(stored.metadata(), metadata);
     }

@@ -144,3 +144,32 @@ fn what_is_created_after_a_leader_with_a_clock_ahead_bears_its_own_time() {
     let before = ApplyVersion::from_number(OWN_TIMES.number() - 1);
     assert_eq!([before, OWN_TIMES].map(created), [false, true]);
 }
+
+#[test]
+fn an_ingress_has_the_status_subresource_only_by_the_newer_rules() {
+    use boss_proto::{
+        object::Resource,
+        v1::{Condition, Ingress, IngressStatus},
+    };
+
+    use crate::state::{Outcome, version::INGRESS_AND_AUTOSCALER_STATUS as NEWER};
+
+    let metadata = pod("web").metadata().cloned();
+    let bare = Ingress { metadata, ..Ingress::default() };
+    let conditions = vec![Condition { r#type: "Ready".into(), ..Condition::default() }];
+    let status = Some(IngressStatus { conditions, ..IngressStatus::default() });
+    let with_status = Ingress { status, ..bare.clone() }.into_object();
+    for version in [ApplyVersion::from_number(NEWER.number() - 1), NEWER] {
+        let mut cluster = Cluster::of_version(version, Limits::default());
+        let key = cluster.must(admin(), create(bare.clone().into_object())).key;
+        let has_status = |cluster: &Cluster| {
+            Ingress::from_object(&cluster.state.get(&key).unwrap().object).unwrap().status.is_some()
+        };
+        let outcome = cluster.act(servers(), update_status(with_status.clone()));
+        assert_eq!(matches!(outcome, Outcome::Written { .. }), version == NEWER, "{outcome:?}");
+        cluster.act(admin(), update(bare.clone().into_object()));
+        assert_eq!(has_status(&cluster), version == NEWER, "an update keeps it");
+        cluster.act(admin(), update(with_status.clone()));
+        assert!(has_status(&cluster), "an update wrote it by the older rules");
+    }
+}
