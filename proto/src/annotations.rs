@@ -9,6 +9,9 @@ pub const AWAITS_ATTACH: &str = "boss.dev/awaits-attach";
 /// `bossctl stop` deletes the pod, as `bossctl run --rm` has promised.
 pub const REMOVE_WHEN_STOPPED: &str = "boss.dev/remove-when-stopped";
 
+/// The pod's `activeDeadlineSeconds` may be raised while it runs. It cannot be added once the pod is bound to a node.
+pub const EXTENDABLE: &str = "boss.dev/extendable";
+
 /// With `true`, the pod's claims and emptyDir volumes on disk get the image's files at their mount path while they are empty.
 pub const POPULATE_VOLUMES: &str = "boss.dev/populate-volumes";
 

@@ -192,6 +192,27 @@ fn the_deadline_of_a_bound_pod_can_be_set_and_lowered() {
 }
 
 #[test]
+fn a_deadline_can_be_raised_only_if_the_pod_was_created_extendable() {
+    let patch = |view: &View, patch: &str| {
+        admit(view, &admin(), patch_of(&Key::new(Kind::Pod, "default", "web"), patch), stamp())
+    };
+    let view = |annotations: &str| {
+        let view = registry(&format!(
+            "{CLUSTER}---\nkind: Pod\nmetadata: {{name: web, namespace: default, annotations: {{{annotations}}}}}\n\
+             spec: {{nodeName: n1, sandboxClass: process, isolation: sharedHost, network: {{mode: host}}, restartPolicy: Never, \
+             terminationGracePeriodSeconds: 30, containers: [{{name: main, command: [a]}}]}}"
+        ));
+        committed(&view, patch(&view, r#"{"spec":{"activeDeadlineSeconds":100}}"#).unwrap())
+    };
+    let extendable = view("boss.dev/extendable: 'true'");
+    patch(&extendable, r#"{"spec":{"activeDeadlineSeconds":101}}"#).unwrap();
+    let removed = patch(&extendable, r#"{"spec":{"activeDeadlineSeconds":null}}"#);
+    assert_eq!(invalid_fields(removed), ["spec.activeDeadlineSeconds"]);
+    let added = patch(&view(""), r#"{"metadata":{"annotations":{"boss.dev/extendable":"true"}}}"#);
+    assert_eq!(invalid_fields(added), [r#"metadata.annotations["boss.dev/extendable"]"#]);
+}
+
+#[test]
 fn a_pod_that_predates_a_quota_keeps_its_limit_of_zero() {
     let of = |name: &str, memory: &str| {
         let resources = format!("{{limits: {{memory: {memory}}}}}");

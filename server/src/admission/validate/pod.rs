@@ -12,7 +12,7 @@ mod sources;
 mod volumes;
 
 use boss_proto::{
-    defaults,
+    annotations, defaults,
     disk_speed::DiskSpeed,
     features,
     intent::{
@@ -146,6 +146,7 @@ fn asks_the_same(stored: &PodSpec, spec: &PodSpec) -> bool {
 /// may change.
 pub(super) fn check_change(stored: &Pod, new: &mut Pod, report: &mut Report) {
     check_stop_of_job_pod(stored, new, report);
+    let (was_extendable, is_extendable) = (is_extendable(stored), is_extendable(new));
     let (Some(stored), Some(new)) = (&stored.spec, &mut new.spec) else { return };
     keep_priority(stored, new, report);
     // Manifests leave the default out, and earlier releases dropped what they say.
@@ -159,8 +160,18 @@ pub(super) fn check_change(stored: &Pod, new: &mut Pod, report: &mut Report) {
     if new.node_name != stored.node_name {
         report.add("spec.nodeName", "is set by binding only and never changes", "leave it out");
     } else if !stored.node_name.is_empty() {
+        if is_extendable && !was_extendable {
+            let field = format!("metadata.annotations[{:?}]", annotations::EXTENDABLE);
+            let problem = "cannot be added once the pod is bound to a node";
+            report.add(field, problem, "create the pod with it");
+        }
+        check_deadline_change(stored, new, was_extendable, report);
         check_bound_change(stored, new, report);
     }
+}
+
+fn is_extendable(pod: &Pod) -> bool {
+    pod.metadata.as_ref().is_some_and(|it| it.annotations.contains_key(annotations::EXTENDABLE))
 }
 
 /// A start after the stop would run the program again, and the Job would count nothing.
@@ -179,13 +190,22 @@ fn check_stop_of_job_pod(stored: &Pod, new: &Pod, report: &mut Report) {
     }
 }
 
-fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
+/// As in Kubernetes a deadline is only lowered, unless the pod's creator allowed more.
+fn check_deadline_change(
+    stored: &PodSpec,
+    new: &PodSpec,
+    is_extendable: bool,
+    report: &mut Report,
+) {
     if let Some(before) = stored.active_deadline_seconds
-        && new.active_deadline_seconds.is_none_or(|now| now > before)
+        && new.active_deadline_seconds.is_none_or(|now| now > before && !is_extendable)
     {
         let problem = "cannot be raised or removed once the pod is bound to a node";
         report.add("spec.activeDeadlineSeconds", problem, format!("use {before} or less"));
     }
+}
+
+fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
     let rest = PodSpec {
         run_state: stored.run_state.clone(),
         active_deadline_seconds: stored.active_deadline_seconds,
