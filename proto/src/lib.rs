@@ -34,6 +34,10 @@ pub use boss_messages::{
 /// Header of an answer with what policies want the caller to be told: a line of text in each.
 pub const WARNING_HEADER: &str = "boss-warning-bin";
 
+/// Header of a request for a pod's log, commands, files or ports: the uid that the pod must have. Another pod of the same name is
+/// then not found.
+pub const POD_UID_HEADER: &str = "boss-pod-uid";
+
 /// DNS name in the certificate of every server, whatever its address: what clients and peers verify. Which server it
 /// is stands in its URI, `boss://<cluster-id>/server/<id>`.
 pub const SERVER_DNS_NAME: &str = "boss-server";

@@ -5,7 +5,7 @@ mod exec_options;
 use std::{future, sync::Arc, time::Duration};
 
 use boss_proto::{
-    annotations,
+    POD_UID_HEADER, annotations,
     ids::NodeName,
     intent::PodPhase,
     key::Key,
@@ -89,7 +89,7 @@ impl Pods for PodsService {
         &self,
         request: Request<LogsRequest>,
     ) -> Result<Response<Self::LogsStream>, Status> {
-        let identity = Identity::of(&request).map_err(Error::from)?;
+        let Caller { identity, pod_uid } = Caller::of(&request)?;
         let mut asked = request.into_inner();
         // Linearizable: a log must not be shown under a right that was revoked, nor the log of a pod before this one.
         let view = self.view().await?;
@@ -97,7 +97,8 @@ impl Pods for PodsService {
         let caller_uid = identity.uid.clone();
         let mut rights = Rights::new(identity, key.clone(), Access::Log);
         rights.check(&view).map_err(Error::from)?;
-        let (node, pod_uid) = target(stored(&view, &key)?, &key, &mut asked.container)?;
+        let (node, pod_uid) =
+            target(stored_pod(&view, &key, pod_uid.as_deref())?, &key, &mut asked.container)?;
         let holder = Holder { caller_uid, namespace: key.namespace.clone(), pod_uid };
         let batches = self.stream::<streams::Logs>(&node, holder, &key, &asked, stream::empty());
         let batches = until_lost(self.sessions.tasks(), self.lost(rights), batches.await?);
@@ -108,7 +109,7 @@ impl Pods for PodsService {
         &self,
         mut request: Request<Streaming<ExecRequest>>,
     ) -> Result<Response<Self::ExecStream>, Status> {
-        let identity = Identity::of(&request).map_err(Error::from)?;
+        let caller = Caller::of(&request)?;
         let start = first(request.get_mut(), |request| match request.body {
             Some(
                 exec_request::Body::Start(start) | exec_request::Body::StartWithOptions(start),
@@ -124,7 +125,7 @@ impl Pods for PodsService {
             "" => format!("{pod} {program}"),
             user => format!("{pod} {program} as {user}"),
         });
-        let allowed = self.allow(identity, &pod, &mut start.container, EXEC).await?;
+        let allowed = self.allow(caller, &pod, &mut start.container, EXEC).await?;
         check_session(&start)?;
         check_command(&start)?;
         exec_options::check(&start)?;
@@ -142,7 +143,7 @@ impl Pods for PodsService {
         &self,
         mut request: Request<Streaming<AttachRequest>>,
     ) -> Result<Response<Self::AttachStream>, Status> {
-        let identity = Identity::of(&request).map_err(Error::from)?;
+        let caller = Caller::of(&request)?;
         let start = first(request.get_mut(), |request| match request.body {
             Some(attach_request::Body::Start(start)) => Some(start),
             _ => None,
@@ -153,7 +154,7 @@ impl Pods for PodsService {
             0 => pod.to_string(),
             signal => format!("{pod} signal {signal}"),
         });
-        let allowed = self.allow(identity, &pod, &mut start.container, ATTACH).await?;
+        let allowed = self.allow(caller, &pod, &mut start.container, ATTACH).await?;
         check_signal(start.signal)?;
         let input = rest(request.into_inner(), |said| match &said.body {
             Some(attach_request::Body::Input(bytes)) => bytes.len() <= EXEC_MESSAGE_BYTES_MAX,
@@ -172,7 +173,7 @@ impl Pods for PodsService {
         &self,
         mut request: Request<Streaming<CopyRequest>>,
     ) -> Result<Response<Self::CopyStream>, Status> {
-        let identity = Identity::of(&request).map_err(Error::from)?;
+        let caller = Caller::of(&request)?;
         let start = first(request.get_mut(), |request| match request.body {
             Some(copy_request::Body::Start(start)) => Some(start),
             _ => None,
@@ -183,7 +184,7 @@ impl Pods for PodsService {
         Subject::tell(&request, |_| format!("{pod} {way} {}", start.path));
         // Files are there until the pod is deleted.
         let wanted = Wanted { part: "exec", runs: false };
-        let allowed = self.allow(identity, &pod, &mut start.container, wanted).await?;
+        let allowed = self.allow(caller, &pod, &mut start.container, wanted).await?;
         if start.path.is_empty() || start.path.contains('\0') {
             let problem = "is empty or has a zero byte in it";
             return Err(Error::invalid("start.path", problem, "name a file or a folder").into());
@@ -200,7 +201,7 @@ impl Pods for PodsService {
         &self,
         mut request: Request<Streaming<PortForwardRequest>>,
     ) -> Result<Response<Self::PortForwardStream>, Status> {
-        let identity = Identity::of(&request).map_err(Error::from)?;
+        let caller = Caller::of(&request)?;
         let start = first(request.get_mut(), |request| match request.body {
             Some(port_forward_request::Body::Start(start)) => Some(start),
             _ => None,
@@ -209,7 +210,7 @@ impl Pods for PodsService {
         let pod = Key::new(Kind::Pod, &*start.namespace, &*start.name);
         Subject::tell(&request, |_| format!("{pod} port {}", start.port));
         // All containers have the same ports.
-        let allowed = self.allow(identity, &pod, &mut String::new(), EXEC).await?;
+        let allowed = self.allow(caller, &pod, &mut String::new(), EXEC).await?;
         if !(1..=u32::from(u16::MAX)).contains(&start.port) {
             let problem = format!("{} is no port", start.port);
             return Err(Error::invalid("start.port", problem, "say one from 1 to 65535").into());
@@ -248,6 +249,20 @@ impl Pods for PodsService {
     }
 }
 
+/// Who asks, and which pod of a name they mean.
+struct Caller {
+    identity: Arc<Identity>,
+    /// `None`: whichever has the name now.
+    pod_uid: Option<Vec<u8>>,
+}
+
+impl Caller {
+    fn of<T>(request: &Request<T>) -> Result<Self, Error> {
+        let pod_uid = request.metadata().get(POD_UID_HEADER).map(|uid| uid.as_bytes().to_vec());
+        Ok(Self { identity: Identity::of(request)?, pod_uid })
+    }
+}
+
 /// What a caller needs of a pod.
 #[derive(Debug, Clone, Copy)]
 struct Wanted {
@@ -279,7 +294,7 @@ impl PodsService {
     /// Whether the caller may act in the pod's sandbox, as a program there would. Names the container that is meant.
     async fn allow(
         &self,
-        identity: Arc<Identity>,
+        Caller { identity, pod_uid }: Caller,
         key: &Key,
         container: &mut String,
         Wanted { part, runs }: Wanted,
@@ -289,7 +304,7 @@ impl PodsService {
         let access = Access::Act { part, pod: view.get(key).cloned() };
         let mut rights = Rights::new(identity, key.clone(), access);
         rights.check(&view)?;
-        let record = stored(&view, key)?;
+        let record = stored_pod(&view, key, pod_uid.as_deref())?;
         let (node, pod_uid) = target(record, key, container)?;
         if runs {
             check_not_over(record, key)?;
@@ -490,6 +505,15 @@ fn escaped_bytes(start: &ExecStart) -> usize {
 
 fn stored<'v>(view: &'v View, key: &Key) -> Result<&'v Arc<Record>, Error> {
     view.get(key).ok_or_else(|| Error::NotFound(format!("{key} does not exist")))
+}
+
+/// The pod of this name, if it has the uid that the caller named.
+fn stored_pod<'v>(view: &'v View, key: &Key, uid: Option<&[u8]>) -> Result<&'v Arc<Record>, Error> {
+    let record = stored(view, key)?;
+    if uid.is_some_and(|uid| uid != record.metadata().uid.as_bytes()) {
+        return Err(Error::NotFound(format!("{key} was deleted, and another pod has its name")));
+    }
+    Ok(record)
 }
 
 /// Where the pod runs and which pod it is. Names the container if the caller did not.
