@@ -21,6 +21,11 @@ impl Default for RetryBudget {
 }
 
 impl RetryBudget {
+    /// With nothing saved up.
+    pub(crate) fn empty() -> Self {
+        Self(AtomicU64::new(0))
+    }
+
     /// A call succeeded.
     pub(crate) fn earn(&self) {
         // Full nearly always: then nothing is written, and no other call waits for the cache line.

@@ -148,7 +148,10 @@ impl<'a> Call<'a> {
                 self.shared.warn_of(answer.metadata());
                 return Ok(answer.into_inner());
             }
-            Ok(Err(status)) => picked.judge(&status),
+            Ok(Err(status)) => {
+                self.shared.warn_of(status.metadata());
+                picked.judge(&status)
+            }
             Err(_elapsed) => {
                 let waited = self.deadlines.attempt;
                 Failed::Lost(Detail::new(format!(

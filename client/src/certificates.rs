@@ -1,16 +1,19 @@
 //! Calls about certificates: of nodes that join and renew, of people who renew, and of those who look after them. Makes no key.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use boss_base::{
     tasks::{OnExit, Tasks},
-    tls::PeerCertificate,
+    tls::{Identity, PeerCertificate},
 };
 use boss_proto::v1::{
     self, certificates_client::CertificatesClient, node_join_client::NodeJoinClient,
 };
 
 use crate::{Client, Error};
+
+/// How often certificate files are looked at.
+const CERTIFICATE_LOOK_INTERVAL: Duration = Duration::from_secs(10);
 
 impl Client {
     /// Uses a join token for a node. The same request again finds what the first one did.
@@ -85,8 +88,9 @@ impl Client {
     /// over fresh connections, which show the new certificate; streams that are open stay where they are.
     pub fn keep_credentials_fresh(&self, tasks: &Tasks) {
         let shared = self.shared_owned();
-        shared.shown.keep_fresh(tasks);
-        let mut changes = shared.shown.identity().changes();
+        let Some(identity) = shared.shown.identity() else { return };
+        identity.reload_on_change(tasks, CERTIFICATE_LOOK_INTERVAL);
+        let mut changes = identity.changes();
         let token = tasks.token();
         tasks.spawn("fresh-connections", OnExit::Log, async move {
             while let Some(Ok(())) = token.run_until_cancelled(changes.changed()).await {
@@ -98,13 +102,13 @@ impl Client {
     /// The certificate that we show to new connections, if we show one.
     #[must_use]
     pub fn certificate(&self) -> Option<Arc<PeerCertificate>> {
-        self.shared().shown.identity().certificate()
+        self.shared().shown.identity()?.certificate()
     }
 
     /// The authorities that we believe, PEM.
     #[must_use]
     pub fn authorities_pem(&self) -> String {
-        self.shared().shown.identity().authorities_pem()
+        self.shared().shown.identity().map(Identity::authorities_pem).unwrap_or_default()
     }
 
     /// Reads certificate files again now; whether they had changed.

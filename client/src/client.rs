@@ -19,13 +19,14 @@ use tokio::sync::Notify;
 use tonic::{Request, Response, Status, Streaming, metadata::MetadataMap};
 
 use crate::{
-    Api, Config, Deadlines, Error, Session, Watch,
+    Api, Config, Deadlines, Error, PageOptions, Session, Watch,
     budget::RetryBudget,
     call::{Answer, Call, CallFailed},
     config::OnWarning,
     credential_errors::Refusals,
     credentials::Shown,
     error::Detail,
+    in_process::LocalRevision,
     last_revision::Seen,
     servers::{Connection, Picked, Servers},
 };
@@ -42,15 +43,19 @@ pub struct Client {
     deadlines: Deadlines,
 }
 
+/// What a client knows. Clones for other callers share the servers, and have their own credential, retries and last revision.
+#[derive(Clone)]
 pub(crate) struct Shared {
-    pub(crate) servers: Servers,
-    pub(crate) shown: Shown,
+    pub(crate) servers: Arc<Servers>,
     pub(crate) clock: Arc<dyn Clock>,
-    pub(crate) retries: RetryBudget,
     /// A whole round of servers has failed somebody.
-    pub(crate) trouble: Notify,
-    pub(crate) seen: Seen,
-    on_warning: Option<OnWarning>,
+    pub(crate) trouble: Arc<Notify>,
+    pub(crate) shown: Shown,
+    pub(crate) retries: Arc<RetryBudget>,
+    pub(crate) seen: Arc<Seen>,
+    pub(crate) on_warning: Option<OnWarning>,
+    /// In process: the server's own revision, which a caller need not ask for.
+    pub(crate) local_revision: Option<LocalRevision>,
 }
 
 impl Shared {
@@ -105,7 +110,7 @@ pub enum Read {
 }
 
 impl Read {
-    fn to_proto(self) -> (i32, u64) {
+    pub(crate) fn to_proto(self) -> (i32, u64) {
         match self {
             Self::Linearizable => (v1::Consistency::Linearizable.into(), 0),
             Self::Local { at_least } => (v1::Consistency::Local.into(), at_least.0),
@@ -113,7 +118,7 @@ impl Read {
         }
     }
 
-    fn at_revision(self) -> Option<u64> {
+    pub(crate) fn at_revision(self) -> Option<u64> {
         match self {
             Self::At(revision) => Some(revision.0),
             Self::Linearizable | Self::Local { .. } => None,
@@ -212,21 +217,22 @@ impl Client {
     /// # Errors
     /// When the configuration cannot work: no server, unreadable or unusable certificates or token.
     pub fn connect(config: Config) -> Result<Self, Error> {
-        let shown = Shown::load(&config)?;
-        let servers = Servers::new(&config, &shown)?;
-        let retries = RetryBudget::default();
-        let trouble = Notify::new();
-        let seen = Seen::default();
+        let (shown, identity) = Shown::load(&config)?;
         let shared = Shared {
-            servers,
-            shown,
+            servers: Arc::new(Servers::new(&config, identity)?),
             clock: config.clock,
-            retries,
-            trouble,
-            seen,
+            trouble: Arc::default(),
+            shown,
+            retries: Arc::default(),
+            seen: Arc::default(),
             on_warning: config.on_warning,
+            local_revision: None,
         };
-        Ok(Self { shared: Arc::new(shared), deadlines: config.deadlines })
+        Ok(Self::new(shared, config.deadlines))
+    }
+
+    pub(crate) fn new(shared: Shared, deadlines: Deadlines) -> Self {
+        Self { shared: Arc::new(shared), deadlines }
     }
 
     /// The same connection with other deadlines.
@@ -348,17 +354,15 @@ impl Client {
     }
 
     async fn list_pages(&self, query: &Query, read: Read) -> Result<Objects, Error> {
-        let mut request = list_request(query, read);
+        let mut options = PageOptions { read, ..PageOptions::default() };
         let mut objects = Vec::new();
         loop {
-            let send = |channel, request| async move { registry(channel).list(request).await };
-            let page = self.ask(request.clone(), send).await?;
-            self.saw(page.revision);
-            objects.extend(page.items);
-            if page.next_page_token.is_empty() {
-                return Ok(Objects { objects, revision: Revision(page.revision) });
+            let page = self.list_page(query, &options).await?;
+            objects.extend(page.objects);
+            match page.continue_token {
+                Some(token) => options.continue_token = token,
+                None => return Ok(Objects { objects, revision: page.revision }),
             }
-            request.page_token = page.next_page_token;
         }
     }
 
@@ -521,7 +525,11 @@ impl Client {
     /// # Errors
     /// When no server answers. Nothing was written then.
     pub(crate) async fn catch_up(&self) -> Result<Deadlines, Error> {
-        let Shared { seen, clock, .. } = &*self.shared;
+        let Shared { seen, clock, local_revision, .. } = &*self.shared;
+        if let Some(revision) = local_revision {
+            self.saw(revision().0);
+            return Ok(self.deadlines);
+        }
         if seen.is_fresh(&**clock) {
             return Ok(self.deadlines);
         }
@@ -556,20 +564,6 @@ impl Client {
 
 pub(crate) fn registry(connection: Connection) -> RegistryClient<Connection> {
     RegistryClient::new(connection).max_decoding_message_size(MESSAGE_BYTES_MAX)
-}
-
-fn list_request(query: &Query, read: Read) -> v1::ListRequest {
-    let (consistency, min_revision) = read.to_proto();
-    v1::ListRequest {
-        kind: query.kind.to_string(),
-        namespace: query.namespace.clone(),
-        label_selector: query.labels.clone(),
-        field_selector: query.fields.clone(),
-        consistency,
-        min_revision,
-        at_revision: read.at_revision(),
-        ..v1::ListRequest::default()
-    }
 }
 
 fn delete_request(key: &Key, options: &DeleteOptions, request_id: RequestId) -> v1::DeleteRequest {

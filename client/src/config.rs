@@ -66,6 +66,11 @@ impl Config {
 pub struct Endpoint(String);
 
 impl Endpoint {
+    /// Stands for the server of this process in messages; never dialled.
+    pub(crate) fn in_process() -> Self {
+        Self("this server".to_owned())
+    }
+
     /// `host:port`.
     #[must_use]
     pub fn as_str(&self) -> &str {

@@ -55,6 +55,7 @@ impl Client {
             let status = match tokio::time::timeout(deadline.saturating_sub(asked_at), opened).await
             {
                 Ok(Ok(response)) => {
+                    shared.warn_of(response.metadata());
                     return Ok(Conversation { said, answers: response.into_inner() });
                 }
                 Ok(Err(status)) => status,
@@ -65,6 +66,7 @@ impl Client {
                     ))));
                 }
             };
+            shared.warn_of(status.metadata());
             let failed = server.judge(&status);
             let now = self.clock().boottime();
             is_slow |= now.saturating_sub(asked_at) >= self.attempt_deadline();

@@ -1,52 +1,78 @@
 //! What each call and each connection shows of who we are. Sends nothing.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
-use boss_base::{
-    tasks::Tasks,
-    tls::{Document, Documents, Error as TlsError, Identity, Reloaded},
-};
+use boss_base::tls::{Document, Documents, Error as TlsError, Identity, Reloaded};
+use boss_proto::POD_UID_HEADER;
+use http::{Extensions, HeaderMap, header::AUTHORIZATION};
 use tonic::{
     Request,
-    metadata::{Ascii, MetadataValue},
+    metadata::{Ascii, MetadataMap, MetadataValue},
 };
 
-use crate::{Config, Credentials, Error, Source};
+use crate::{Caller, Config, Credentials, Error, Source};
 
 /// A bearer token as calls show it.
 pub(crate) type TokenHeader = MetadataValue<Ascii>;
 
-/// How often certificate files are looked at.
-const CERTIFICATE_LOOK_INTERVAL: Duration = Duration::from_secs(10);
-
 /// The caller's identity, with what it was read from.
+#[derive(Clone, Default)]
 pub(crate) struct Shown {
-    identity: Identity,
-    token: Option<Token>,
+    /// `None` in process, where there is no TLS.
+    identity: Option<Identity>,
+    token: Option<Arc<Token>>,
+    /// What a server in this process knows of the caller's connection.
+    extensions: Extensions,
+    /// Calls about a pod mean the one with this uid.
+    pod_uid: Option<MetadataValue<Ascii>>,
 }
 
 struct Token {
-    source: Source,
+    /// `None` for one that is passed on for somebody else: there is never a newer one.
+    source: Option<Source>,
     header: ArcSwapOption<TokenHeader>,
 }
 
 impl Shown {
-    pub(crate) fn load(config: &Config) -> Result<Self, Error> {
+    pub(crate) fn load(config: &Config) -> Result<(Self, Identity), Error> {
         let identity = load_identity(config).map_err(|error| unusable(&error))?;
         let token = match &config.credentials {
-            Credentials::Token(source) => Some(Token::load(source.clone())?),
+            Credentials::Token(source) => Some(Arc::new(Token::load(source.clone())?)),
             Credentials::Anonymous | Credentials::Certificate { .. } => None,
         };
-        Ok(Self { identity, token })
+        Ok((Self { identity: Some(identity.clone()), token, ..Self::default() }, identity))
     }
 
-    pub(crate) fn identity(&self) -> Identity {
-        self.identity.clone()
+    /// Over the same connections, with this token.
+    pub(crate) fn with_token(&self, token: &str) -> Result<Self, Error> {
+        let token = Token::load(Source::Inline(token.to_owned()))?;
+        Ok(Self { token: Some(Arc::new(token)), ..self.clone() })
+    }
+
+    /// Over the same connections, with nothing of the caller before.
+    pub(crate) fn for_caller(&self, caller: Caller) -> Self {
+        let token = caller.authorization.and_then(|mut header| {
+            header.set_sensitive(true);
+            let headers =
+                MetadataMap::from_headers(HeaderMap::from_iter([(AUTHORIZATION, header)]));
+            let header = ArcSwapOption::from_pointee(headers.get("authorization")?.clone());
+            Some(Arc::new(Token { source: None, header }))
+        });
+        let identity = self.identity.clone();
+        Self { identity, token, extensions: caller.extensions, pod_uid: None }
+    }
+
+    pub(crate) fn identity(&self) -> Option<&Identity> {
+        self.identity.as_ref()
     }
 
     /// Adds the token, if that is how we identify ourselves; which one that is.
     pub(crate) fn sign<T>(&self, request: &mut Request<T>) -> Option<Arc<TokenHeader>> {
+        request.extensions_mut().extend(self.extensions.clone());
+        if let Some(uid) = &self.pod_uid {
+            request.metadata_mut().insert(POD_UID_HEADER, uid.clone());
+        }
         let header = self.token.as_ref()?.header.load_full()?;
         request.metadata_mut().insert("authorization", TokenHeader::clone(&header));
         Some(header)
@@ -60,7 +86,7 @@ impl Shown {
 
     /// Counts the changes of what lies in files.
     pub(crate) fn generation(&self) -> u64 {
-        *self.identity.changes().borrow()
+        self.identity.as_ref().map_or(0, |identity| *identity.changes().borrow())
     }
 
     /// Looks for other certificates and authorities after a server and we did not believe each other; whether there are any
@@ -70,23 +96,20 @@ impl Shown {
     }
 
     pub(crate) fn reload(&self) -> Result<bool, Error> {
-        let reloaded = self.identity.reload().map_err(|error| unusable(&error))?;
+        let Some(identity) = &self.identity else { return Ok(false) };
+        let reloaded = identity.reload().map_err(|error| unusable(&error))?;
         Ok(reloaded == Reloaded::Changed)
-    }
-
-    pub(crate) fn keep_fresh(&self, tasks: &Tasks) {
-        self.identity.reload_on_change(tasks, CERTIFICATE_LOOK_INTERVAL);
     }
 }
 
 impl Token {
     fn load(source: Source) -> Result<Self, Error> {
         let header = ArcSwapOption::from_pointee(read_header(&source)?);
-        Ok(Self { source, header })
+        Ok(Self { source: Some(source), header })
     }
 
     fn renew(&self, refused: Option<&TokenHeader>) -> bool {
-        if let Ok(header) = read_header(&self.source) {
+        if let Some(Ok(header)) = self.source.as_ref().map(read_header) {
             self.header.store(Some(Arc::new(header)));
         }
         self.header.load_full().as_deref() != refused

@@ -22,9 +22,10 @@ use crate::{Config, Endpoint, config::OnWarning};
 const FILE_BYTES_MAX: usize = 4 << 10;
 
 /// See the file's head. Clones share what they know.
-#[derive(Clone)]
+#[derive(Clone, Default)]
 pub(crate) struct Incarnations(Arc<Inner>);
 
+#[derive(Default)]
 struct Inner {
     newest: ArcSwapOption<Newest>,
     /// Remembers the newest one for later processes.

@@ -16,7 +16,9 @@ use std::{
 
 use arc_swap::ArcSwap;
 
-use boss_base::tls::{self, ClientStream, ConnectError, Connector, Expected, PeerCertificate};
+use boss_base::tls::{
+    self, ClientStream, ConnectError, Connector, Expected, Identity, PeerCertificate,
+};
 use boss_proto::{SERVER_DNS_NAME, ids::ClusterId, limits::STREAMS_PER_CONNECTION_MAX};
 use http::Uri;
 use hyper_util::rt::TokioIo;
@@ -29,6 +31,7 @@ use crate::{
     Config, Error,
     credentials::{Shown, TokenHeader},
     error::{Detail, Failed, judge},
+    in_process,
     incarnations::Incarnations,
 };
 pub use connections::Connection;
@@ -62,9 +65,25 @@ struct List {
 
 /// How a server is dialled.
 struct Dialling {
-    connector: Connector,
+    route: Route,
     timeout: Duration,
     incarnations: Incarnations,
+}
+
+/// How requests reach a server.
+enum Route {
+    Network(Connector),
+    InProcess(in_process::Service),
+}
+
+impl Dialling {
+    /// `None` in process.
+    fn connector(&self) -> Option<Connector> {
+        match &self.route {
+            Route::Network(connector) => Some(connector.clone()),
+            Route::InProcess(_) => None,
+        }
+    }
 }
 
 struct Server {
@@ -119,16 +138,17 @@ impl Picked {
 }
 
 impl Servers {
-    pub(crate) fn new(config: &Config, shown: &Shown) -> Result<Self, Error> {
+    pub(crate) fn new(config: &Config, identity: Identity) -> Result<Self, Error> {
         if config.servers.is_empty() {
             return Err(Error::config("there is no server address"));
         }
         let expected = expected(config.cluster_id.clone())
             .map_err(|error| Error::config(format!("the servers' name is not usable: {error}")))?;
-        let connector = tls::connector(shown.identity(), expected).over(config.network.clone());
+        let connector = tls::connector(identity, expected).over(config.network.clone());
         let timeout = config.deadlines.connect;
         let incarnations = Incarnations::new(config);
-        let dialling = Arc::new(Dialling { connector, timeout, incarnations });
+        let dialling =
+            Arc::new(Dialling { route: Route::Network(connector), timeout, incarnations });
         let all =
             config.servers.iter().map(|address| Server::new(address, &dialling).map(Arc::new));
         let all = all.collect::<Result<Vec<_>, _>>()?;
@@ -137,6 +157,19 @@ impl Servers {
         let first = if config.begin_at_first { 0 } else { any() };
         let list = ArcSwap::from_pointee(List { all, preferred: AtomicUsize::new(first) });
         Ok(Self { list, dialling, known: Mutex::new(Known::new(config.servers.clone())) })
+    }
+
+    /// The one server of this process.
+    pub(crate) fn in_process(service: in_process::Service) -> Self {
+        let route = Route::InProcess(service.clone());
+        let incarnations = Incarnations::default();
+        let dialling = Arc::new(Dialling { route, timeout: Duration::ZERO, incarnations });
+        let address = crate::Endpoint::in_process();
+        let connections = Connections::in_process(&address, &dialling, service);
+        let known = Mutex::new(Known::new(vec![address.clone()]));
+        let all = vec![Arc::new(Server { address, connections })];
+        let list = ArcSwap::from_pointee(List { all, preferred: AtomicUsize::new(0) });
+        Self { list, dialling, known }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -241,11 +274,10 @@ impl Server {
 /// A channel that connects when it is first used.
 fn dial(
     address: &crate::Endpoint,
-    dialling: &Dialling,
+    connector: Connector,
+    timeout: Duration,
     refusal: &Refusal,
 ) -> Result<Channel, Error> {
-    let connector = dialling.connector.clone();
-    let timeout = dialling.timeout;
     let refusal = refusal.clone();
     let dial = tower::service_fn(move |uri: Uri| {
         let connector = connector.clone();

@@ -30,7 +30,7 @@ impl Session {
         self.picked.connection()
     }
 
-    /// The bare channel, for any generated client.
+    /// The bare channel, for any generated client. That of an in-process client connects to nobody.
     #[must_use]
     pub fn channel(&self) -> Channel {
         self.picked.channel()

@@ -1,5 +1,6 @@
 //! Watches that go on: over servers that die and connections that break, without a gap or a repeat.
 
+mod events;
 mod resume;
 
 use std::sync::Arc;
@@ -21,6 +22,7 @@ use crate::{
     error::{Detail, Failed},
     servers::{Picked, Usage},
 };
+pub use events::{Event, Events, Start};
 use resume::Resume;
 
 /// What a watch tells.

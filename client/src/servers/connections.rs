@@ -7,14 +7,16 @@ use std::{
     task::{Context, Poll},
 };
 
-use futures_util::{TryFutureExt, future::BoxFuture};
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use http::{Request, Response};
 use tonic::{body::Body, transport::Channel};
+use tower::ServiceExt;
 
-use super::{Dialling, Refusal, dial};
+use super::{Dialling, Refusal, Route, dial};
 use crate::{
     Endpoint, Error,
     error::refused_by_us,
+    in_process,
     incarnations::{Incarnations, OfLife},
 };
 
@@ -46,12 +48,18 @@ const SENDING: Sharing = Sharing { streams: 1, connections: 16 };
 /// One connection. It opens when it is first used, and again when it broke.
 #[derive(Clone)]
 pub struct Connection {
-    channel: Channel,
+    transport: Transport,
     server: Endpoint,
     pub(super) incarnations: Incarnations,
     pub(super) refusal: Refusal,
     /// Held by each that uses it.
     users: Arc<()>,
+}
+
+#[derive(Clone)]
+enum Transport {
+    Network(Channel),
+    InProcess(in_process::Service),
 }
 
 /// All connections to one server.
@@ -74,8 +82,29 @@ impl Connections {
         })
     }
 
+    pub(super) fn in_process(
+        address: &Endpoint,
+        dialling: &Arc<Dialling>,
+        service: in_process::Service,
+    ) -> Self {
+        Self {
+            address: address.clone(),
+            dialling: Arc::clone(dialling),
+            calls: Connection::new(
+                Transport::InProcess(service),
+                address,
+                dialling,
+                Refusal::default(),
+            ),
+            receiving: Mutex::default(),
+            sending: Mutex::default(),
+        }
+    }
+
     pub(super) fn pick(&self, usage: Usage) -> Connection {
         match usage {
+            // In process no stream holds up another.
+            _ if matches!(self.calls.transport, Transport::InProcess(_)) => self.calls.clone(),
             Usage::Call => self.calls.clone(),
             Usage::Receiving if self.calls.users() < BESIDE_CALLS_MAX => self.calls.clone(),
             Usage::Receiving => self.pick_among(&self.receiving, &RECEIVING),
@@ -108,17 +137,21 @@ fn choose(users: impl ExactSizeIterator<Item = usize>, sharing: &Sharing) -> Opt
 
 pub(super) fn connection(address: &Endpoint, dialling: &Dialling) -> Result<Connection, Error> {
     let refusal = Refusal::default();
-    let channel = dial(address, dialling, &refusal)?;
-    Ok(Connection {
-        channel,
-        server: address.clone(),
-        incarnations: dialling.incarnations.clone(),
-        refusal,
-        users: Arc::default(),
-    })
+    let transport = match &dialling.route {
+        Route::Network(connector) => {
+            Transport::Network(dial(address, connector.clone(), dialling.timeout, &refusal)?)
+        }
+        Route::InProcess(service) => Transport::InProcess(service.clone()),
+    };
+    Ok(Connection::new(transport, address, dialling, refusal))
 }
 
 impl Connection {
+    fn new(transport: Transport, server: &Endpoint, dialling: &Dialling, refusal: Refusal) -> Self {
+        let incarnations = dialling.incarnations.clone();
+        Self { transport, server: server.clone(), incarnations, refusal, users: Arc::default() }
+    }
+
     /// Besides the one that holds it for others.
     fn users(&self) -> usize {
         Arc::strong_count(&self.users) - 1
@@ -126,7 +159,10 @@ impl Connection {
 
     /// For callers who make their own calls.
     pub(super) fn channel(&self) -> Channel {
-        self.channel.clone()
+        match &self.transport {
+            Transport::Network(channel) => channel.clone(),
+            Transport::InProcess(_) => in_process::no_channel(),
+        }
     }
 }
 
@@ -137,14 +173,24 @@ impl tower::Service<Request<Body>> for Connection {
     type Future = BoxFuture<'static, Result<Response<Body>, tonic::transport::Error>>;
 
     fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Self::Error>> {
-        tower::Service::poll_ready(&mut self.channel, cx)
+        match &mut self.transport {
+            Transport::Network(channel) => tower::Service::poll_ready(channel, cx),
+            // Each call waits for its own clone.
+            Transport::InProcess(_) => Poll::Ready(Ok(())),
+        }
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let channel = match &mut self.transport {
+            Transport::Network(channel) => channel,
+            Transport::InProcess(service) => {
+                return service.clone().oneshot(request).map_err(|never| match never {}).boxed();
+            }
+        };
         let user = Arc::clone(&self.users);
         let server = self.server.clone();
         let incarnations = self.incarnations.clone();
-        let answer = tower::Service::call(&mut self.channel, request);
+        let answer = tower::Service::call(channel, request);
         Box::pin(answer.map_ok(
             move |response| match incarnations.hear(&server, response.headers()) {
                 Ok(life) => response.map(|body| Body::new(Used { body, life, _user: user })),

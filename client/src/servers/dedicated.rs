@@ -11,7 +11,9 @@ use crate::{Endpoint, Error, error::Detail};
 impl Servers {
     /// Connects to the server of this id, if it is the one that answers there.
     pub(crate) async fn dial(&self, address: &Endpoint, id: ServerId) -> Result<Channel, Error> {
-        let connector = self.dialling.connector.clone();
+        let connector = self.dialling.connector();
+        let connector =
+            connector.ok_or_else(|| Error::config("an in-process client dials nobody"))?;
         let connector = connector.with_check(move |certificate| check_id(id, certificate));
         let timeout = self.dialling.timeout;
         let dial = tower::service_fn(move |uri: Uri| {

@@ -394,7 +394,12 @@ async fn no_living_server_is_unavailable_and_a_lost_answer_is_a_timeout() {
 
 fn page(revision: u64, name: &str, next: &'static [u8]) -> Step {
     let next_page_token = bytes::Bytes::from_static(next);
-    Step::Page(v1::ListResponse { items: vec![object(name)], revision, next_page_token })
+    Step::Page(v1::ListResponse {
+        items: vec![object(name)],
+        revision,
+        next_page_token,
+        remaining: 0,
+    })
 }
 
 #[tokio::test]

@@ -97,6 +97,9 @@ pub struct ListResponse {
     /// Empty on the last page.
     #[prost(bytes = "bytes", tag = "3")]
     pub next_page_token: Bytes,
+    /// Objects after this page; 0 when they were not counted.
+    #[prost(uint64, tag = "4")]
+    pub remaining: u64,
 }
 
 /// [`v1::WatchResponse`] with its object encoded.

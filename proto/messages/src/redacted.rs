@@ -178,6 +178,7 @@ impl fmt::Debug for ListResponse {
             .field("items", &self.items.iter().map(|item| Bytes(item.len())).collect::<Vec<_>>())
             .field("revision", &self.revision)
             .field("next_page_token", &Bytes(self.next_page_token.len()))
+            .field("remaining", &self.remaining)
             .finish()
     }
 }

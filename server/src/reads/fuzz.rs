@@ -19,6 +19,7 @@ pub fn page_token(input: &[u8]) {
         page_token: Bytes::copy_from_slice(input),
         consistency: Consistency::Linearizable,
         at: None,
+        count_remaining: false,
     };
     drop(token.check(&query, HERE.0, HERE.1));
 }

@@ -49,6 +49,8 @@ pub struct ListQuery {
     pub consistency: Consistency,
     /// As it was after this revision; a page token says it too, and first.
     pub at: Option<Revision>,
+    /// Count the objects after the page, unless there is a selector.
+    pub count_remaining: bool,
 }
 
 /// One page of a list.
@@ -60,6 +62,8 @@ pub struct Page {
     pub revision: Revision,
     /// Empty on the last page.
     pub next: Bytes,
+    /// Objects after this page; 0 when they were not counted.
+    pub remaining: u64,
 }
 
 impl Reads {
@@ -108,7 +112,7 @@ impl Reads {
             }
             page.next = Token::new(&query, view.incarnation(), revision, last.key.clone()).encode();
         }
-        Ok(Page { items: page.items, revision, next: page.next })
+        Ok(Page { items: page.items, revision, next: page.next, remaining: page.remaining })
     }
 }
 
@@ -121,13 +125,16 @@ impl ListQuery {
 struct Selected {
     items: Vec<Arc<Record>>,
     more: bool,
+    remaining: u64,
     next: Bytes,
 }
 
 fn select(candidates: Candidates<'_>, query: &ListQuery) -> Selected {
-    let mut selected = Selected { items: Vec::new(), more: false, next: Bytes::new() };
+    let mut selected =
+        Selected { items: Vec::new(), more: false, remaining: 0, next: Bytes::new() };
     let mut bytes = 0;
-    for record in candidates.filter(|record| record.matches(&query.selector)) {
+    let mut matching = candidates.filter(|record| record.matches(&query.selector));
+    for record in matching.by_ref() {
         let growth = if query.kind == Kind::ResourceQuota { QUOTA_GROWTH } else { 1 };
         bytes += record.encoded().len() * growth + FRAME_BYTES;
         if selected.items.len() >= query.limit()
@@ -137,6 +144,10 @@ fn select(candidates: Candidates<'_>, query: &ListQuery) -> Selected {
             break;
         }
         selected.items.push(record.clone());
+    }
+    if selected.more && query.count_remaining && query.selector.is_empty() {
+        // The one that did not fit is among them.
+        selected.remaining = 1 + matching.count() as u64;
     }
     selected
 }

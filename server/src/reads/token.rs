@@ -128,6 +128,7 @@ mod tests {
             page_token: Bytes::new(),
             consistency: Consistency::Linearizable,
             at: None,
+            count_remaining: false,
         }
     }
 

@@ -33,9 +33,14 @@ fn an_answer_of_stored_bytes_looks_like_the_public_one() {
         items: vec![a.clone(), b.clone()],
         revision: 9,
         next_page_token: token.clone(),
+        remaining: 3,
     };
-    let encoded =
-        ListResponse { items: vec![bytes(&a), bytes(&b)], revision: 9, next_page_token: token };
+    let encoded = ListResponse {
+        items: vec![bytes(&a), bytes(&b)],
+        revision: 9,
+        next_page_token: token,
+        remaining: 3,
+    };
     assert_eq!(list.encode_to_vec(), encoded.encode_to_vec());
 }
 

@@ -48,7 +48,12 @@ pub(super) async fn list(
 ) -> Result<ListResponse, Error> {
     let page = reads.list(identity, list_query(request)?).await?;
     let items = page.items.iter().map(|record| reads.shown(record)).collect::<Result<_, _>>()?;
-    Ok(ListResponse { items, revision: page.revision.0, next_page_token: page.next })
+    Ok(ListResponse {
+        items,
+        revision: page.revision.0,
+        next_page_token: page.next,
+        remaining: page.remaining,
+    })
 }
 
 /// Ends with an error when `stopping` is cancelled, so that the client moves on.
@@ -73,12 +78,13 @@ pub(super) async fn watch(
 fn list_query(request: ListRequest) -> Result<ListQuery, Refusal> {
     let consistency = Consistency::from_proto(request.consistency(), request.min_revision);
     let at = request.at_revision.map(Revision);
+    let count_remaining = request.count_remaining;
     let ListRequest { kind, namespace, label_selector, field_selector, limit, page_token, .. } =
         request;
     let (kind, selector) = reads::parse_selection(&kind, &label_selector, &field_selector)?;
     let namespace = check_namespace(kind, namespace)?;
     let limit = usize::try_from(limit).unwrap_or(usize::MAX);
-    Ok(ListQuery { kind, namespace, selector, limit, page_token, consistency, at })
+    Ok(ListQuery { kind, namespace, selector, limit, page_token, consistency, at, count_remaining })
 }
 
 fn watch_query(request: WatchRequest) -> Result<WatchQuery, Refusal> {

@@ -1,0 +1,71 @@
+//! A client of a server in the same process: requests go to its gRPC service, not over the network.
+
+use std::{convert::Infallible, io, sync::Arc};
+
+use boss_base::clock::Clock;
+use boss_proto::ids::Revision;
+use bytes::Bytes;
+use http::{Request, Response, Uri};
+use hyper_util::rt::TokioIo;
+use tokio::io::Empty;
+use tonic::{
+    body::Body,
+    transport::{Channel, Endpoint},
+};
+use tower::{BoxError, ServiceExt, util::BoxCloneSyncService};
+
+use crate::{
+    Client, Deadlines, budget::RetryBudget, client::Shared, credentials::Shown, servers::Servers,
+};
+
+pub(crate) type Service = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
+
+/// Tells the revision that the server has applied.
+pub type LocalRevision = Arc<dyn Fn() -> Revision + Send + Sync>;
+
+/// A server in this process.
+pub struct InProcess<S> {
+    /// Its gRPC service, with authentication and limits in front.
+    pub service: S,
+    /// Randomness for ids and delays.
+    pub clock: Arc<dyn Clock>,
+    /// Request ids carry it. Without it each caller's first write would have to ask.
+    pub revision: LocalRevision,
+}
+
+impl Client {
+    /// A client without an identity: use it through [`Client::for_caller`]. An overloaded server is not asked again, because the
+    /// caller behind this client decides that.
+    #[must_use]
+    pub fn in_process<S, B>(server: InProcess<S>) -> Self
+    where
+        S: tower::Service<Request<Body>, Response = Response<B>, Error = Infallible>,
+        S: Clone + Send + Sync + 'static,
+        S::Future: Send + 'static,
+        B: http_body::Body<Data = Bytes> + Send + 'static,
+        B::Error: Into<BoxError>,
+    {
+        let service = server.service.map_response(|response: Response<B>| response.map(Body::new));
+        let shared = Shared {
+            servers: Arc::new(Servers::in_process(Service::new(service))),
+            clock: server.clock,
+            trouble: Arc::default(),
+            shown: Shown::default(),
+            retries: Arc::new(RetryBudget::empty()),
+            seen: Arc::default(),
+            on_warning: None,
+            local_revision: Some(server.revision),
+        };
+        // There is no other server to ask when this one is slow.
+        let deadlines = Deadlines::default();
+        Self::new(shared, Deadlines { attempt: deadlines.overall, ..deadlines })
+    }
+}
+
+/// A channel on which every call fails.
+pub(crate) fn no_channel() -> Channel {
+    let refuse = tower::service_fn(|_: Uri| async {
+        Err::<TokioIo<Empty>, _>(io::Error::other("an in-process client has no channel"))
+    });
+    Endpoint::from_static("http://in-process.invalid").connect_with_connector_lazy(refuse)
+}

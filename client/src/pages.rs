@@ -1,0 +1,63 @@
+//! Lists, one page at a time.
+
+use boss_proto::{ids::Revision, v1};
+use bytes::Bytes;
+
+use crate::{Client, Error, Query, Read, client::registry};
+
+/// Which page of a list is wanted.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct PageOptions {
+    /// Objects at most; 0 leaves it to the server. A page may be shorter without being the last.
+    pub limit: u32,
+    /// From the page before; empty for the first page.
+    pub continue_token: Bytes,
+    /// How fresh the list must be.
+    pub read: Read,
+    /// Fill in [`Page::remaining`].
+    pub count_remaining: bool,
+}
+
+/// One page of a list.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Page {
+    /// In key order.
+    pub objects: Vec<v1::Object>,
+    /// The same for all pages of a list: a watch after it misses nothing.
+    pub revision: Revision,
+    /// Names the next page, on any server; `None` on the last page.
+    pub continue_token: Option<Bytes>,
+    /// Objects after this page, if that was asked for. `None` on the last page, and for a query with a selector.
+    pub remaining: Option<u64>,
+}
+
+impl Client {
+    /// One page of a list.
+    ///
+    /// # Errors
+    /// [`Error::Expired`] when the revision of the first page is no longer kept: start again without a token.
+    pub async fn list_page(&self, query: &Query, options: &PageOptions) -> Result<Page, Error> {
+        let (consistency, min_revision) = options.read.to_proto();
+        let request = v1::ListRequest {
+            kind: query.kind.to_string(),
+            namespace: query.namespace.clone(),
+            label_selector: query.labels.clone(),
+            field_selector: query.fields.clone(),
+            limit: options.limit,
+            page_token: options.continue_token.clone(),
+            consistency,
+            min_revision,
+            at_revision: options.read.at_revision(),
+            count_remaining: options.count_remaining,
+        };
+        let send = |channel, request| async move { registry(channel).list(request).await };
+        let page = self.ask(request, send).await?;
+        self.saw(page.revision);
+        Ok(Page {
+            objects: page.items,
+            revision: Revision(page.revision),
+            continue_token: Some(page.next_page_token).filter(|token| !token.is_empty()),
+            remaining: Some(page.remaining).filter(|remaining| *remaining > 0),
+        })
+    }
+}
