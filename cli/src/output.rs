@@ -168,6 +168,7 @@ fn cells(object: &v1::Object, format: Format, now: u64) -> Vec<String> {
         Some(Body::PriorityClass(class)) => service::priority_class(class, now),
         Some(Body::PodDisruptionBudget(budget)) => service::disruption_budget(budget, now),
         Some(Body::StorageClass(class)) => service::storage_class(class, now),
+        Some(Body::NetworkPolicy(policy)) => service::network_policy(policy, now),
         Some(Body::Ingress(ingress)) => service::ingress(ingress, now),
         Some(Body::HorizontalPodAutoscaler(scaler)) => service::autoscaler(scaler, now),
         None => Vec::new(),

@@ -12,6 +12,7 @@ const FILES: &[&str] = &[
     "boss/v1/certificate.proto",
     "boss/v1/tokens.proto",
     "boss/v1/node_session.proto",
+    "boss/v1/network_rules.proto",
     "boss/v1/images.proto",
     "boss/v1/volumes.proto",
     "boss/v1/placement.proto",

@@ -71,6 +71,7 @@ pub fn fill(object: &mut Object) {
         Some(Body::PersistentVolumeClaim(claim)) => fill_claim(claim),
         Some(Body::StorageClass(class)) => default(&mut class.reclaim_policy, "Delete"),
         Some(Body::Service(service)) => fill_service(service),
+        Some(Body::NetworkPolicy(policy)) => fill_network_policy(policy),
         Some(Body::PriorityClass(class)) => {
             default(&mut class.preemption_policy, "PreemptLowerPriority");
         }
@@ -83,6 +84,19 @@ fn fill_claim(claim: &mut v1::PersistentVolumeClaim) {
         spec.access_modes.push("ReadWriteOnce".to_owned());
     }
     default(&mut spec.volume_mode, "Filesystem");
+}
+
+fn fill_network_policy(policy: &mut v1::NetworkPolicy) {
+    let spec = policy.spec.get_or_insert_default();
+    spec.pod_selector.get_or_insert_default();
+    if spec.policy_types.is_empty() {
+        spec.policy_types.push("Ingress".to_owned());
+        spec.policy_types.extend((!spec.egress.is_empty()).then(|| "Egress".to_owned()));
+    }
+    let ingress = spec.ingress.iter_mut().flat_map(|rule| &mut rule.ports);
+    for port in ingress.chain(spec.egress.iter_mut().flat_map(|rule| &mut rule.ports)) {
+        default(&mut port.protocol, "TCP");
+    }
 }
 
 fn fill_service(service: &mut v1::Service) {

@@ -90,6 +90,8 @@ words! {
         Dns = "dnsConfig",
         /// Bounds for connections to the outside.
         Egress = "network.egress",
+        /// Network policies. No pod asks for it: a policy's status names the nodes that lack it.
+        NetworkPolicy = "networkPolicy",
         /// Variables that say what the pod is.
         FieldVariables = "env.fieldRef",
         /// Variables that say what a container may use.

@@ -3,6 +3,7 @@
 
 pub mod annotations;
 pub mod audit;
+pub mod autoscaling;
 pub mod claims;
 pub mod defaults;
 pub mod disk_speed;

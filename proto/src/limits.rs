@@ -56,6 +56,8 @@ pub const CONTAINERS_MAX: usize = 32;
 pub const VOLUMES_MAX: usize = 64;
 /// Pods that one workload may want at once.
 pub const REPLICAS_MAX: u32 = 100_000;
+/// Rules, peers and ports of one network policy: each is a rule in the kernel of every node with a selected pod.
+pub const NETWORK_POLICY_ENTRIES_MAX: usize = 2_048;
 /// Pods that one job may want to succeed.
 pub const COMPLETIONS_MAX: u32 = 10_000_000;
 /// The same of a job whose pods have numbers: its status lists those that have succeeded.

@@ -2,6 +2,7 @@
 //! view, caller and write give the same operation. Knows no transport and no log.
 
 mod accounts;
+mod autoscalers;
 mod built_in;
 mod checks;
 mod collection;
@@ -15,6 +16,7 @@ mod limits;
 mod merged;
 mod metadata;
 mod names;
+mod network_policies;
 mod node_restriction;
 mod owners;
 pub(crate) mod parts;
@@ -248,6 +250,8 @@ impl Case<'_> {
         self.add_denials(key, &object, &mut report);
         report.finish()?;
         escalation::check(self.view, self.identity, None, &object)?;
+        self.activate_autoscaler(key, None, &mut object)?;
+        self.warn_of_unenforced_policies(key, &object, true);
         self.check_critical(None, &object)?;
         self.judge(Asked {
             operation: policy::Operation::Create,
@@ -326,6 +330,8 @@ impl Case<'_> {
         owners::check(self, old, &object, &mut report)?;
         report.finish()?;
         escalation::check(self.view, self.identity, old, &object)?;
+        self.activate_autoscaler(key, old, &mut object)?;
+        self.warn_of_unenforced_policies(key, &object, false);
         self.check_critical(old, &object)?;
         self.judge(Asked {
             operation: policy::Operation::Update,

@@ -37,6 +37,7 @@ use crate::{
             sealing::Sealing, signing_keys::SigningKeys,
         },
         workloads::{
+            autoscaler::Autoscalers,
             cron_job::CronJobs,
             daemon_set::DaemonSets,
             deployment::Deployments,
@@ -46,6 +47,7 @@ use crate::{
             finished_pods::FinishedPods,
             job::{Jobs, OrphanedPods},
             lost_pods::LostPods,
+            network_policies::NetworkPolicies,
             reconciler::Reconciler,
             replica_set::ReplicaSets,
             scheduling::Scheduling,
@@ -113,6 +115,8 @@ pub fn start(parts: &Parts) {
     parts.spawn(&events, Reconciler::<StatefulSets>::new);
     parts.spawn(&events, Reconciler::<VolumeClaims>::new);
     parts.spawn(&events, Reconciler::<Services>::new);
+    parts.spawn(&events, Reconciler::<NetworkPolicies>::new);
+    parts.spawn(&events, Autoscalers::new);
     parts.spawn(&events, |kit| DisruptionBudgets::new(kit.leader, kit.clock));
     parts.spawn(&events, |kit| Evictions::new(kit.leader, kit.clock, kit.events));
     parts.spawn(&events, |kit| FailingNodes::new(kit.leader, kit.clock, kit.events));

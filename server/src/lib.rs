@@ -25,6 +25,7 @@ pub mod sealing;
 pub mod writes;
 
 pub mod controllers;
+pub mod network_policy;
 pub mod scheduler;
 pub mod sessions;
 

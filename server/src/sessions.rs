@@ -12,6 +12,7 @@ mod rights;
 mod session;
 mod streams;
 mod table;
+mod usage;
 mod volumes;
 
 use std::{
@@ -114,7 +115,7 @@ impl Sessions {
         PodsService::new(Arc::clone(self), reads, ends, authenticator)
     }
 
-    fn tasks(&self) -> &Tasks {
+    pub(crate) fn tasks(&self) -> &Tasks {
         &self.parts.tasks
     }
 

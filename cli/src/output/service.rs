@@ -1,8 +1,9 @@
 //! Services, claims for volumes, priority classes, and what is only stored, as rows.
 
 use boss_proto::{
+    autoscaling,
     claims::{self, Reclaim},
-    v1,
+    selector, v1,
 };
 
 use super::namespace::name_and_age;
@@ -18,7 +19,10 @@ pub(super) const DISRUPTION_BUDGET: Headers =
     (&["NAME", "MIN-AVAILABLE", "MAX-UNAVAILABLE", "ALLOWED-DISRUPTIONS", "AGE"], &[]);
 pub(super) const STORAGE_CLASS: Headers = (&["NAME", "PROVISIONER", "RECLAIMPOLICY", "AGE"], &[]);
 pub(super) const INGRESS: Headers = (&["NAME", "CLASS", "HOSTS", "AGE"], &[]);
-pub(super) const AUTOSCALER: Headers = (&["NAME", "REFERENCE", "MINPODS", "MAXPODS", "AGE"], &[]);
+pub(super) const AUTOSCALER: Headers =
+    (&["NAME", "REFERENCE", "MINPODS", "MAXPODS", "AGE", "TARGETS", "REPLICAS"], &[]);
+pub(super) const NETWORK_POLICY: Headers =
+    (&["NAME", "POD-SELECTOR", "AGE", "TYPES", "ENFORCED"], &[]);
 
 pub(super) fn service(service: &v1::Service, wide: bool, now: u64) -> Vec<String> {
     let [name, created] = name_and_age(service.metadata.as_ref(), now);
@@ -102,8 +106,45 @@ pub(super) fn ingress(ingress: &v1::Ingress, now: u64) -> Vec<String> {
 pub(super) fn autoscaler(scaler: &v1::HorizontalPodAutoscaler, now: u64) -> Vec<String> {
     let [name, created] = name_and_age(scaler.metadata.as_ref(), now);
     let spec = scaler.spec.clone().unwrap_or_default();
-    let target = spec.scale_target_ref.unwrap_or_default();
+    let status = scaler.status.clone().unwrap_or_default();
+    let target = spec.scale_target_ref.clone().unwrap_or_default();
     let target = format!("{}/{}", target.kind, target.name);
-    let least = spec.min_replicas.unwrap_or(1).to_string();
-    vec![name, target, least, spec.max_replicas.to_string(), created]
+    let [min, max, replicas] =
+        [autoscaling::min_replicas(&spec), spec.max_replicas, status.current_replicas]
+            .map(|count| count.to_string());
+    let metrics = autoscaling::metrics(&spec);
+    let targets = metrics.iter().enumerate();
+    let targets = targets.map(|(index, it)| metric(it, status.current_metrics.get(index)));
+    vec![name, target, min, max, created, targets.collect::<Vec<_>>().join(", "), replicas]
+}
+
+/// The current value and the target: `cpu: 45%/80%`.
+fn metric(spec: &v1::MetricSpec, status: Option<&v1::MetricStatus>) -> String {
+    const UNKNOWN: &str = "<unknown>";
+    let of_pods = spec.resource.as_ref().map(|it| (&it.name, &it.target));
+    let of_containers = spec.container_resource.as_ref().map(|it| (&it.name, &it.target));
+    let Some((name, Some(target))) = of_pods.or(of_containers) else {
+        return format!("{}: {UNKNOWN}", spec.r#type);
+    };
+    let current = status.and_then(|status| {
+        let of_pods = status.resource.as_ref().map(|it| &it.current);
+        of_pods.or(status.container_resource.as_ref().map(|it| &it.current))?.as_ref()
+    });
+    let (current, target) = if target.average_value.is_empty() {
+        let percent = current.and_then(|it| it.average_utilization).map(|it| format!("{it}%"));
+        (percent, format!("{}%", target.average_utilization))
+    } else {
+        (current.map(|it| it.average_value.clone()), target.average_value.clone())
+    };
+    format!("{name}: {}/{target}", current.as_deref().unwrap_or(UNKNOWN))
+}
+
+pub(super) fn network_policy(policy: &v1::NetworkPolicy, now: u64) -> Vec<String> {
+    let [name, created] = name_and_age(policy.metadata.as_ref(), now);
+    let spec = policy.spec.clone().unwrap_or_default();
+    let selector = selector::of_workload(spec.pod_selector.as_ref());
+    let selector = selector.map_or_else(|| "<none>".to_owned(), |it| it.to_string());
+    let mut conditions = policy.status.iter().flat_map(|status| &status.conditions);
+    let enforced = conditions.find(|it| it.r#type == "Enforced").map_or("Unknown", |it| &it.status);
+    vec![name, selector, created, spec.policy_types.join(","), enforced.to_owned()]
 }

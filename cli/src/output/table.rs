@@ -175,6 +175,7 @@ fn kind_headers(kind: Kind, wide: bool) -> Vec<&'static str> {
         Kind::PriorityClass => service::PRIORITY_CLASS,
         Kind::PodDisruptionBudget => service::DISRUPTION_BUDGET,
         Kind::StorageClass => service::STORAGE_CLASS,
+        Kind::NetworkPolicy => service::NETWORK_POLICY,
         Kind::Ingress => service::INGRESS,
         Kind::HorizontalPodAutoscaler => service::AUTOSCALER,
     };

@@ -12,7 +12,9 @@ pub(super) enum Fate {
 }
 
 /// Fields that hold a number or a text, as one likes.
-const NUMBERS_OR_TEXTS: [(&str, &str); 11] = [
+const NUMBERS_OR_TEXTS: [(&str, &str); 13] = [
+    ("HpaScalingRules", "tolerance"),
+    ("NetworkPolicyPort", "port"),
     ("HttpGetAction", "port"),
     ("MetricTarget", "averageValue"),
     ("MetricTarget", "value"),
@@ -129,8 +131,6 @@ const FATES: &[(&str, Fate, &[&str])] = &[
     ),
     ("StorageClass", Fate::Ignored, &["allowedTopologies", "mountOptions"]),
     ("IngressBackend", Fate::Ignored, &["resource"]),
-    ("HorizontalPodAutoscalerSpec", Fate::Ignored, &["behavior"]),
-    ("MetricSpec", Fate::Ignored, &["containerResource", "external", "object", "pods"]),
     (
         "ServiceSpec",
         Fate::Ignored,

@@ -12,13 +12,10 @@ pub(super) fn imported() -> impl Iterator<Item = Kind> {
 }
 
 /// Kinds that are stored and do nothing yet, with why.
-const IDLE: [(Kind, &str); 2] = [
-    (Kind::HorizontalPodAutoscaler, "nothing scales by itself yet: use bossctl scale"),
-    (
-        Kind::Ingress,
-        "nothing answers HTTP from the outside yet: a Service of type NodePort is reached there",
-    ),
-];
+const IDLE: [(Kind, &str); 1] = [(
+    Kind::Ingress,
+    "nothing answers HTTP from the outside yet: a Service of type NodePort is reached there",
+)];
 
 /// Why objects of a kind do nothing yet, if so.
 #[must_use]
@@ -31,17 +28,12 @@ pub(super) const LEFT_OUT: [(&str, &str); 1] =
     [("IngressClass", "nothing answers HTTP from the outside yet")];
 
 /// Kinds that would be missed, with what to use instead.
-pub(super) const REFUSED: [(&str, &str); 8] = [
+pub(super) const REFUSED: [(&str, &str); 7] = [
     ("APIService", "the API cannot be extended"),
     ("CustomResourceDefinition", "no kinds can be added: a ConfigMap holds any text"),
     (
         "MutatingWebhookConfiguration",
         "no policy is asked over the network: write an AdmissionPolicy",
-    ),
-    (
-        "NetworkPolicy",
-        "left out, it would open what it closes: say in spec.network.egress of the pods where they may connect to (none, \
-         internet, HOST:PORT or CIDR), and publish only the ports that others are to reach",
     ),
     (
         "PersistentVolume",

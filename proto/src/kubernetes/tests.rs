@@ -148,7 +148,6 @@ spec:
         ],
     );
     for (version, kind, told) in [
-        ("networking.k8s.io/v1", "NetworkPolicy", "spec.network.egress"),
         ("extensions/v1beta1", "Ingress", "write it as networking.k8s.io/v1"),
         ("v1", "PersistentVolume", "PersistentVolumeClaim"),
         ("v1", "Endpoints", "does not exist here"),
@@ -209,7 +208,8 @@ spec:
   targetCPUUtilizationPercentage: 80";
     check(first, ours, &[]);
     let second = ours.replace("kind: Horizontal", "apiVersion: autoscaling/v2\nkind: Horizontal");
-    check(&format!("{second}\n  behavior: {{scaleDown: {{}}}}"), ours, &["spec.behavior"]);
+    let behavior = "\n  behavior: {scaleDown: {}}";
+    check(&format!("{second}{behavior}"), &format!("{ours}{behavior}"), &[]);
 }
 
 #[test]

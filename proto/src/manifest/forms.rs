@@ -22,6 +22,8 @@ const AMOUNTS: &[&str] = &[
     "port",
     "size",
     "targetPort",
+    "averageValue",
+    "tolerance",
 ];
 /// All of whose texts are amounts.
 const AMOUNTS_MESSAGE: &str = "ResourceList";

@@ -10,7 +10,8 @@ use boss_proto::{
 use super::{Case, checks::Report};
 
 /// Who tells of something on a server, beside the agents of nodes.
-const SERVER_SOURCES: [&str; 19] = [
+const SERVER_SOURCES: [&str; 21] = [
+    "autoscaler",
     "bootstrap",
     "cron-jobs",
     "daemon-sets",
@@ -24,6 +25,7 @@ const SERVER_SOURCES: [&str; 19] = [
     "lost-pods",
     "membership",
     "namespaces",
+    "network-policies",
     "node-health",
     "replica-sets",
     "scheduler",

@@ -1,7 +1,9 @@
 //! What the objects of each kind may say. Each rule names the field that breaks it.
 
+mod autoscaler;
 mod disruption_budget;
 mod limits;
+mod network_policy;
 mod node;
 mod pod;
 mod policy;
@@ -79,13 +81,14 @@ pub(super) fn new_object(stored: Option<&Object>, object: &Object, report: &mut 
         )
         | None => {}
         Some(Body::PodDisruptionBudget(budget)) => disruption_budget::check(budget, report),
+        Some(Body::NetworkPolicy(policy)) => network_policy::check(policy, report),
+        Some(Body::HorizontalPodAutoscaler(scaler)) => autoscaler::check(scaler, report),
         Some(Body::StorageClass(class)) => storage::check_class(class, report),
         Some(Body::StatefulSet(set)) => stateful_set::check(set, report),
         Some(Body::PersistentVolumeClaim(claim)) => storage::check_claim(claim, report),
         Some(
             Body::PriorityClass(_)
             | Body::Ingress(_)
-            | Body::HorizontalPodAutoscaler(_)
             // Made of templates that were looked at.
             | Body::ControllerRevision(_),
         ) => {}

@@ -100,6 +100,7 @@ const DOORS: &[(&str, Door)] = &[
     ("/boss.v1.NodeSessions/Session", Door::Agent),
     // It shows besides that a session of the node was told of it.
     ("/boss.v1.NodeSessions/Answer", Door::Agent),
+    ("/boss.v1.NetworkRules/Watch", Door::Agent),
     ("/boss.v1.Pods/Logs", Door::Right { verb: "get", part: "log" }),
     // And whoever runs something in a sandbox needs a right to all that the pod was given.
     ("/boss.v1.Pods/Exec", Door::Right { verb: "create", part: "exec" }),
@@ -218,7 +219,8 @@ pub fn is_always_kept(method: &str) -> bool {
 }
 
 /// Methods whose answers last: the middleware ends them with their caller's credential.
-const STREAMS: [&str; 14] = [
+const STREAMS: [&str; 15] = [
+    "/boss.v1.NetworkRules/Watch",
     "/boss.v1.Registry/Watch",
     "/boss.v1.Registry/WriteStream",
     "/boss.v1.NodeSessions/Session",
@@ -449,6 +451,7 @@ mod tests {
             "/boss.v1.Audit/Read",
             "/boss.v1.NodeSessions/Session",
             "/boss.v1.NodeSessions/Answer",
+            "/boss.v1.NetworkRules/Watch",
             "/boss.v1.Pods/Logs",
             "/boss.v1.Images/List",
             "/boss.v1.Volumes/List",

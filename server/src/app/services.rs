@@ -15,7 +15,8 @@ use boss_proto::{
     v1::{
         audit_server::AuditServer, auth_server::AuthServer,
         certificates_server::CertificatesServer, cluster_server::ClusterServer,
-        images_server::ImagesServer, login_server::LoginServer, node_join_server::NodeJoinServer,
+        images_server::ImagesServer, login_server::LoginServer,
+        network_rules_server::NetworkRulesServer, node_join_server::NodeJoinServer,
         node_sessions_server::NodeSessionsServer, placement_server::PlacementServer,
         pods_server::PodsServer, server_join_server::ServerJoinServer, tokens_server::TokensServer,
         volumes_server::VolumesServer,
@@ -37,6 +38,7 @@ use crate::{
     audit::Audit,
     auth::{Authenticator, Ends, oidc::Provider},
     members::Members,
+    network_policy::NetworkRulesService,
     pki::standing::Standing,
     reads::Reads,
     sealing::Vault,
@@ -144,6 +146,11 @@ impl Services {
             )
             .add_service(TokensServer::new(tokens).max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(AuditServer::new(audit).max_decoding_message_size(REQUEST_BYTES_MAX))
+            .add_service(NetworkRulesServer::new(NetworkRulesService::new(
+                self.raft.clone(),
+                self.reads.clone(),
+                self.sessions.tasks().clone(),
+            )))
             .add_service(NodeSessionsServer::new(self.sessions.node_sessions()))
             .add_service(
                 PodsServer::new(self.sessions.pods(

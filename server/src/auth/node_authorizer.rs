@@ -18,7 +18,8 @@ use super::Identity;
 /// Services that ask for themselves what is an agent's, or speak of the caller only.
 const SERVICES: [&str; 3] = ["/boss.v1.Registry/", "/boss.v1.Auth/", "/boss.v1.Tokens/"];
 /// What agents call of others.
-const METHODS: [&str; 5] = [
+const METHODS: [&str; 6] = [
+    "/boss.v1.NetworkRules/Watch",
     "/boss.v1.NodeSessions/Session",
     "/boss.v1.NodeSessions/Answer",
     "/boss.v1.Certificates/Renew",

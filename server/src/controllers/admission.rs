@@ -6,9 +6,10 @@ use std::sync::Arc;
 use boss_base::clock::Clock;
 use boss_proto::{
     ids::Uid,
-    v1::{CreateRequest, Object},
+    v1::{CreateRequest, Object, PatchRequest, Preconditions},
 };
-use boss_raft::state::View;
+use boss_raft::state::{Record, View};
+use serde_json::json;
 
 use super::leader::Write;
 use crate::{
@@ -40,6 +41,28 @@ impl Admission {
     /// The write that creates an object, or why it may not be.
     pub(crate) fn create(&self, view: &View, object: Object) -> Result<Write, Refusal> {
         let request = CreateRequest { object: Some(object), ..CreateRequest::default() };
+        self.admit(view, admission::Write::Create(request))
+    }
+
+    /// The write that sets the replicas of a workload unless it has changed since `seen`, or why it may not be.
+    pub(crate) fn scale(
+        &self,
+        view: &View,
+        seen: &Record,
+        replicas: u32,
+    ) -> Result<Write, Refusal> {
+        let uid = Some(seen.uid().to_string());
+        let request = PatchRequest {
+            key: Some(seen.key.to_proto()),
+            merge_patch: json!({ "spec": { "replicas": replicas } }).to_string().into(),
+            preconditions: Some(Preconditions { uid, resource_version: Some(seen.revision.0) }),
+            scale: true,
+            ..PatchRequest::default()
+        };
+        self.admit(view, admission::Write::Patch(request))
+    }
+
+    fn admit(&self, view: &View, write: admission::Write) -> Result<Write, Refusal> {
         let stamp = Stamp {
             uid: &Uid::random,
             now_ms: self.clock.unix_millis(),
@@ -47,8 +70,6 @@ impl Admission {
             policies: &self.policies,
             vault: &self.vault,
         };
-        let admitted =
-            admission::admit(view, &self.identity, admission::Write::Create(request), stamp)?;
-        Ok(Write::admitted(admitted))
+        admission::admit(view, &self.identity, write, stamp).map(Write::admitted)
     }
 }

@@ -1,5 +1,6 @@
 //! Loops that see to workloads and their pods. This file is the list.
 
+pub(crate) mod autoscaler;
 pub(crate) mod cron_job;
 pub(crate) mod daemon_set;
 pub(crate) mod deployment;
@@ -9,6 +10,7 @@ pub(crate) mod failing_nodes;
 pub(crate) mod finished_pods;
 pub(crate) mod job;
 pub(crate) mod lost_pods;
+pub(crate) mod network_policies;
 pub(crate) mod reconciler;
 pub(crate) mod replica_set;
 pub(crate) mod scheduling;

@@ -85,6 +85,7 @@ macro_rules! with_kinds {
             HorizontalPodAutoscaler {
                 plural: "horizontalpodautoscalers", short: ["hpa"], scope: Namespace, name: DnsSubdomain,
                 groups: ["autoscaling"], imported: true,
+                status: status,
             }
             /// Routes for HTTP requests from outside the cluster to services.
             Ingress {
@@ -112,6 +113,12 @@ macro_rules! with_kinds {
             Namespace {
                 plural: "namespaces", short: ["ns"], scope: Cluster, name: DnsLabel,
                 groups: [""], imported: true,
+                status: status,
+            }
+            /// Limits the connections of the selected pods.
+            NetworkPolicy {
+                plural: "networkpolicies", short: ["netpol"], scope: Namespace, name: DnsSubdomain,
+                groups: ["networking.k8s.io"], imported: true,
                 status: status,
             }
             /// A machine that runs sandboxes.

@@ -126,6 +126,9 @@ impl Counted {
     /// Whether servers limit it at this apply version.
     #[must_use]
     pub fn is_enforced_at(self, version: ApplyVersion) -> bool {
+        if self == Self::Objects(Kind::NetworkPolicy) {
+            return version >= ApplyVersion::WITH_LARGE_OBJECTS;
+        }
         version >= STORAGE_AND_PORT_QUOTAS
             || !matches!(self, Self::Storage | Self::NodePorts | Self::LoadBalancers)
     }

@@ -6,7 +6,7 @@ mod downward;
 mod lifecycle;
 mod network;
 mod placement;
-mod ports;
+pub(super) mod ports;
 mod security;
 mod sources;
 mod volumes;

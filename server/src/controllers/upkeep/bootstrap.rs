@@ -102,14 +102,15 @@ fn repair(view: &View, mut object: Object) -> Option<Write> {
 
 /// Whether it is a role for people just as an earlier build made it: nobody has changed it, so it gets what it would have now.
 fn is_of_an_earlier_build(found: &ClusterRole, wanted: &ClusterRole) -> bool {
-    let without = |names: &[&str]| {
+    let lacking = |names: &[&str]| {
         let mut rules = wanted.rules.clone();
         for resources in rules.iter_mut().map(|rule| &mut rule.resources) {
-            resources.retain(|it| !names.contains(&&**it) && !ADDED_FOR_TENANTS.contains(&&**it));
+            resources.retain(|it| !names.contains(&&**it) && it != NETWORK_POLICIES);
         }
         rules.retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
         rules
     };
+    let without = |names: &[&str]| lacking(&[names, ADDED_FOR_TENANTS].concat());
     let before_tenants = without(&[]);
     // Until there were services.
     let unserved = without(SERVED);
@@ -130,7 +131,8 @@ fn is_of_an_earlier_build(found: &ClusterRole, wanted: &ClusterRole) -> bool {
     for rule in reviving.iter_mut().filter(|rule| rule.resources == [REVOCATIONS]) {
         rule.verbs = owned(&WRITE);
     }
-    [before_tenants, unserved, single_pods, rules, wider, reviving].contains(&found.rules)
+    [lacking(&[]), before_tenants, unserved, single_pods, rules, wider, reviving]
+        .contains(&found.rules)
 }
 
 fn builtin() -> Vec<Object> {
@@ -162,9 +164,11 @@ fn named(name: &str) -> ObjectMeta {
 
 const READ: [&str; 3] = ["get", "list", "watch"];
 const WRITE: [&str; 4] = ["create", "update", "patch", "delete"];
+/// What the roles lacked before apply version 9.
+const NETWORK_POLICIES: &str = "networkpolicies";
 const REVOCATIONS: &str = "revocations";
 /// What people who run workloads work with.
-const WORKLOADS: [&str; 16] = [
+const WORKLOADS: [&str; 17] = [
     "pods",
     "configmaps",
     "serviceaccounts",
@@ -181,6 +185,7 @@ const WORKLOADS: [&str; 16] = [
     "ingresses",
     "horizontalpodautoscalers",
     "poddisruptionbudgets",
+    NETWORK_POLICIES,
 ];
 /// To run something in pods. Whoever does so must also hold what the pod was given.
 const INSIDE: [&str; 2] = ["pods/exec", "pods/attach"];
@@ -415,6 +420,7 @@ mod tests {
             .iter()
             .copied()
             .filter(|name| !SERVED.contains(name) && !ADDED_FOR_TENANTS.contains(name))
+            .filter(|name| *name != NETWORK_POLICIES)
             .collect();
         assert_eq!(
             repairs_of(view_with(&unserved, &["/cluster/status"], &["get"])),
@@ -475,7 +481,10 @@ mod tests {
         assert_eq!(verbs("limitranges"), READ);
         assert_eq!(verbs("storageclasses"), READ);
         assert_eq!(verbs("poddisruptionbudgets"), [&READ[..], &WRITE].concat());
+        assert_eq!(verbs("networkpolicies"), [&READ[..], &WRITE].concat());
 
+        edit.rules.iter_mut().for_each(|rule| rule.resources.retain(|it| it != NETWORK_POLICIES));
+        assert_eq!(repairs(&registry_with([edit.clone()])).len() - repairs_without("edit"), 1);
         for rule in &mut edit.rules {
             rule.resources.retain(|resource| !ADDED_FOR_TENANTS.contains(&&**resource));
         }

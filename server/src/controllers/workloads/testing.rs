@@ -25,6 +25,7 @@ use super::{
     daemon_set::DaemonSets,
     deployment::Deployments,
     job::{Jobs, OrphanedPods},
+    network_policies::NetworkPolicies,
     plan::{Plan, Refused, Seen},
     reconciler::{Workload, write_of},
     replica_set::ReplicaSets,
@@ -54,6 +55,7 @@ const PLANNERS: &[(Kind, Planner)] = &[
     (StatefulSets::KIND, StatefulSets::plan),
     (VolumeClaims::KIND, VolumeClaims::plan),
     (Services::KIND, Services::plan),
+    (NetworkPolicies::KIND, NetworkPolicies::plan),
 ];
 /// More rounds than any test needs: a plan that never ends is a controller that never rests.
 const ROUNDS_MAX: usize = 500;

@@ -8,7 +8,7 @@ use super::Report;
 
 /// Names of services, by the rules of IANA.
 const NAME_LEN_MAX: usize = 15;
-const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
+pub(in crate::admission::validate) const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 
 pub(super) fn check(field: &str, ports: &[ContainerPort], report: &mut Report) {
     let mut names = BTreeSet::new();
@@ -99,7 +99,7 @@ fn protocol(port: &ContainerPort) -> &str {
     if port.protocol.is_empty() { "TCP" } else { &port.protocol }
 }
 
-fn wrong_name(name: &str) -> Option<&'static str> {
+pub(in crate::admission::validate) fn wrong_name(name: &str) -> Option<&'static str> {
     let plain = |character: char| character.is_ascii_lowercase() || character.is_ascii_digit();
     if name.len() > NAME_LEN_MAX {
         Some("is too long")

@@ -1,0 +1,122 @@
+//! The defaults of a HorizontalPodAutoscaler, which are not stored, and its quantities. Pure.
+
+use crate::{
+    key::Key,
+    kind::Kind,
+    v1::{
+        HorizontalPodAutoscalerBehavior, HorizontalPodAutoscalerSpec, HpaScalingPolicy,
+        HpaScalingRules, MetricSpec, MetricTarget, ResourceMetric,
+    },
+};
+
+/// For how long the metrics must ask for fewer replicas, unless `behavior` says otherwise.
+pub const SCALE_DOWN_WINDOW_SECONDS: u32 = 300;
+/// The longest stabilization window.
+pub const WINDOW_SECONDS_MAX: u32 = 3_600;
+/// The longest period of a scaling policy.
+pub const PERIOD_SECONDS_MAX: u32 = 1_800;
+
+/// The workload that an autoscaler of the namespace scales; `None` unless it names a kind with a scale.
+#[must_use]
+pub fn target(namespace: &str, spec: &HorizontalPodAutoscalerSpec) -> Option<Key> {
+    let target = spec.scale_target_ref.as_ref()?;
+    let kind = target.kind.parse::<Kind>().ok().filter(|kind| kind.has_scale())?;
+    // A custom resource may have the name of one of ours.
+    let group = target.api_version.split_once('/').map(|(group, _)| group);
+    let is_ours = matches!(group, None | Some("apps" | "extensions" | "boss.dev"));
+    is_ours.then(|| Key::new(kind, namespace, &*target.name))
+}
+
+/// `spec.minReplicas`, or its default.
+#[must_use]
+pub fn min_replicas(spec: &HorizontalPodAutoscalerSpec) -> u32 {
+    spec.min_replicas.unwrap_or(1)
+}
+
+/// `spec.metrics`, or their default.
+#[must_use]
+pub fn metrics(spec: &HorizontalPodAutoscalerSpec) -> Vec<MetricSpec> {
+    if spec.metrics.is_empty() { vec![utilization("cpu", 80)] } else { spec.metrics.clone() }
+}
+
+/// The metric that keeps the usage of a resource at a percentage of the pods' requests.
+#[must_use]
+pub fn utilization(resource: &str, percent: u32) -> MetricSpec {
+    let target = MetricTarget {
+        r#type: "Utilization".to_owned(),
+        average_utilization: percent,
+        ..MetricTarget::default()
+    };
+    MetricSpec {
+        r#type: "Resource".to_owned(),
+        resource: Some(ResourceMetric { name: resource.to_owned(), target: Some(target) }),
+        ..MetricSpec::default()
+    }
+}
+
+/// `spec.behavior` with both directions filled in, if it is set. As in Kubernetes, the window for scaling down stays unset.
+#[must_use]
+pub fn behavior(spec: &HorizontalPodAutoscalerSpec) -> Option<HorizontalPodAutoscalerBehavior> {
+    let fill = |rules: Option<HpaScalingRules>, policies: &[(&str, u32)]| {
+        let mut rules = rules.unwrap_or_default();
+        if rules.select_policy.is_empty() {
+            "Max".clone_into(&mut rules.select_policy);
+        }
+        if rules.policies.is_empty() {
+            rules.policies.extend(policies.iter().map(|(kind, value)| HpaScalingPolicy {
+                r#type: (*kind).to_owned(),
+                value: *value,
+                period_seconds: 15,
+            }));
+        }
+        rules
+    };
+    let given = spec.behavior.clone()?;
+    let mut up = fill(given.scale_up, &[("Pods", 4), ("Percent", 100)]);
+    up.stabilization_window_seconds.get_or_insert(0);
+    let down = fill(given.scale_down, &[("Percent", 100)]);
+    Some(HorizontalPodAutoscalerBehavior { scale_up: Some(up), scale_down: Some(down) })
+}
+
+/// The value of a quantity that has no unit of its own: `500m`, `1.5`, `200Mi`, `1e3`. `None` if it is negative or no quantity.
+#[must_use]
+pub fn quantity(text: &str) -> Option<f64> {
+    const DECIMAL: [(&str, i32); 9] = [
+        ("n", -3),
+        ("u", -2),
+        ("m", -1),
+        ("k", 1),
+        ("M", 2),
+        ("G", 3),
+        ("T", 4),
+        ("P", 5),
+        ("E", 6),
+    ];
+    const BINARY: [(&str, i32); 6] =
+        [("Ki", 1), ("Mi", 2), ("Gi", 3), ("Ti", 4), ("Pi", 5), ("Ei", 6)];
+    let scaled = |suffixes: &[(&str, i32)], base: f64| {
+        suffixes.iter().find_map(|(suffix, power)| {
+            let number: f64 = text.strip_suffix(suffix)?.parse().ok()?;
+            // A division keeps 100m exactly 0.1.
+            let factor = base.powi(power.abs());
+            Some(if *power < 0 { number / factor } else { number * factor })
+        })
+    };
+    let value = scaled(&BINARY, 1_024.0).or_else(|| scaled(&DECIMAL, 1_000.0));
+    value.or_else(|| text.parse().ok()).filter(|value| value.is_finite() && *value >= 0.0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn quantities_have_decimal_and_binary_suffixes() {
+        for (text, value) in [("100m", 0.1), ("1.5", 1.5), ("2Ki", 2_048.0), ("1e3", 1_000.0)] {
+            assert_eq!(quantity(text), Some(value), "{text}");
+        }
+        for text in ["", "m", "-1", "1Qi", "inf", "NaN", "1 k"] {
+            assert_eq!(quantity(text), None, "{text}");
+        }
+    }
+}

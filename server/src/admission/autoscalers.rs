@@ -1,0 +1,48 @@
+//! Admission of horizontal pod autoscalers: a write activates one, and its author must be allowed to scale the target.
+
+use boss_proto::{
+    autoscaling,
+    key::Key,
+    object::Resource,
+    v1::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec, Object, object::Body},
+};
+use boss_raft::{ApplyVersion, state::rbac::Attributes};
+
+use super::{Case, Refusal};
+
+impl Case<'_> {
+    /// Sets `spec.active`. The controller scales with the servers' permissions, so the caller's are checked here.
+    pub(super) fn activate_autoscaler(
+        &self,
+        key: &Key,
+        stored: Option<&Object>,
+        object: &mut Object,
+    ) -> Result<(), Refusal> {
+        let Some(Body::HorizontalPodAutoscaler(scaler)) = &mut object.body else { return Ok(()) };
+        let Some(spec) = &mut scaler.spec else { return Ok(()) };
+        spec.active = self.view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS;
+        if !spec.active || stored.and_then(spec_of) == Some(&*spec) {
+            return Ok(());
+        }
+        let Some(target) = autoscaling::target(&key.namespace, spec) else { return Ok(()) };
+        // Who may write the whole workload may write its replicas.
+        let is_allowed = ["patch", "update"].into_iter().any(|verb| {
+            let whole = || Attributes::on(verb, &target);
+            [whole().part("scale"), whole()]
+                .iter()
+                .any(|attributes| self.view.authorize(self.caller, attributes).allowed)
+        });
+        if is_allowed {
+            return Ok(());
+        }
+        let reason = format!(
+            "the autoscaler scales {target}, which needs the permission to patch {}/scale",
+            target.kind.plural()
+        );
+        Err(Refusal::Forbidden { reason })
+    }
+}
+
+fn spec_of(object: &Object) -> Option<&HorizontalPodAutoscalerSpec> {
+    HorizontalPodAutoscaler::from_object(object)?.spec.as_ref()
+}

@@ -1,0 +1,176 @@
+//! The loop of horizontal pod autoscalers: gathers the usage of their pods, has each one evaluated at intervals, and writes the
+//! results. Decides nothing.
+
+mod behavior;
+mod evaluation;
+mod replicas;
+#[cfg(test)]
+mod tests;
+mod usage;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use boss_base::clock::Clock;
+use boss_proto::{ids::NodeName, key::Key, kind::Kind};
+use boss_raft::{
+    ApplyVersion,
+    state::{Outcome, Record},
+};
+
+use self::{
+    behavior::History,
+    evaluation::{Evaluation, Input, Rescale},
+    usage::Collector,
+};
+use crate::controllers::{
+    Kit,
+    admission::Admission,
+    driver::{Controller, Error, NextRun},
+    events::{Note, Recorder, Tone},
+    leader::{Changes, Leader, Write},
+    upkeep::node_health::reference,
+    was_written,
+};
+
+/// Between two evaluations of one autoscaler, as in Kubernetes.
+const SYNC_PERIOD: Duration = Duration::from_secs(15);
+/// For the nodes of an autoscaler's pods to answer. After that their pods count as pods without metrics.
+const USAGE_WAIT_MAX: Duration = Duration::from_secs(4);
+/// Between two checks whether they have.
+const USAGE_POLL: Duration = Duration::from_millis(200);
+
+/// Keeps all autoscalers.
+pub(crate) struct Autoscalers {
+    leader: Leader,
+    clock: Arc<dyn Clock>,
+    events: Recorder,
+    admission: Admission,
+    changes: Changes,
+    usage: Collector,
+    /// By uid.
+    tracked: BTreeMap<String, Tracked>,
+}
+
+/// What this leader remembers of one autoscaler.
+#[derive(Default)]
+struct Tracked {
+    generation: u32,
+    /// The next evaluation, or the end of the wait for `awaited`.
+    due: Duration,
+    /// The nodes that were asked for this evaluation.
+    awaited: Option<BTreeSet<NodeName>>,
+    history: History,
+}
+
+impl Autoscalers {
+    /// For one term.
+    pub(in crate::controllers) fn new(kit: Kit) -> Self {
+        let Kit { leader, clock, events, vault, sessions, .. } = kit;
+        Self {
+            admission: Admission::new(Self::NAME, vault, clock.clone()),
+            changes: leader.changes(&[Kind::HorizontalPodAutoscaler]),
+            usage: Collector::new(sessions, clock.clone()),
+            tracked: BTreeMap::new(),
+            leader,
+            clock,
+            events,
+        }
+    }
+
+    /// The autoscalers to evaluate now. Asks the nodes of those whose turn has come.
+    fn take_due(&mut self) -> Vec<Key> {
+        let (view, now) = (self.leader.view(), self.clock.monotonic());
+        let mut before = std::mem::take(&mut self.tracked);
+        let mut due = Vec::new();
+        for record in view.list(Kind::HorizontalPodAutoscaler, None) {
+            let metadata = record.metadata();
+            let mut tracked = before.remove(&metadata.uid).unwrap_or_default();
+            let is_changed = tracked.generation != metadata.generation;
+            if is_changed || (tracked.awaited.is_none() && tracked.due <= now) {
+                let nodes = evaluation::nodes(&view, record);
+                nodes.iter().for_each(|node| self.usage.request(node));
+                (tracked.generation, tracked.due) = (metadata.generation, now + USAGE_WAIT_MAX);
+                tracked.awaited = Some(nodes);
+            }
+            let is_over = |nodes: &mut BTreeSet<NodeName>| {
+                tracked.due <= now || !nodes.iter().any(|node| self.usage.is_pending(node))
+            };
+            if tracked.awaited.take_if(is_over).is_some() {
+                tracked.due = now + SYNC_PERIOD;
+                due.push(record.key.clone());
+            }
+            self.tracked.insert(metadata.uid.clone(), tracked);
+        }
+        due
+    }
+
+    /// Scales the target if need be, and returns the write of the new status.
+    async fn sync(&mut self, key: &Key) -> Result<Option<Write>, Error> {
+        let (view, now_ms) = (self.leader.view(), self.clock.unix_millis());
+        let Some(record) = view.get(key).filter(|it| !it.is_terminating()) else { return Ok(None) };
+        let Some(tracked) = self.tracked.get_mut(&record.metadata().uid) else { return Ok(None) };
+        let input = Input { view: &view, record, samples: self.usage.samples(), now_ms };
+        let Some(mut evaluation) = Evaluation::of(input, &mut tracked.history) else {
+            return Ok(None);
+        };
+        if let Some(Rescale { target, replicas, .. }) = evaluation.rescale.clone() {
+            let refusal = match self.admission.scale(&view, &target, replicas) {
+                Err(refusal) => Some(refusal.to_string()),
+                Ok(write) => match self.leader.write(vec![write]).await?.pop() {
+                    Some(outcome) if matches!(was_written(&outcome, key), Ok(false)) => {
+                        // The target has changed meanwhile.
+                        tracked.due = self.clock.monotonic() + USAGE_POLL;
+                        return Ok(None);
+                    }
+                    Some(Outcome::Rejected(rejection)) => Some(rejection.to_string()),
+                    _ => None,
+                },
+            };
+            evaluation.finish_rescale(refusal, &mut tracked.history);
+        }
+        for (tone, reason, message) in std::mem::take(&mut evaluation.events) {
+            self.note(record, tone, reason, message);
+        }
+        Ok(evaluation.changed().map(|scaler| Write::status(record, scaler)))
+    }
+
+    fn note(&self, about: &Record, tone: Tone, reason: &'static str, message: String) {
+        let about = reference(about);
+        self.events.note(Note { about, source: Self::NAME, reason, message, tone });
+    }
+}
+
+impl Controller for Autoscalers {
+    const NAME: &'static str = "autoscaler";
+
+    async fn reconcile(&mut self) -> Result<NextRun, Error> {
+        if self.leader.view().apply_version() < ApplyVersion::WITH_LARGE_OBJECTS {
+            return Ok(NextRun::Within(SYNC_PERIOD));
+        }
+        self.usage.expire();
+        let mut statuses = Vec::new();
+        for key in self.take_due() {
+            statuses.extend(self.sync(&key).await?);
+            tokio::task::yield_now().await;
+        }
+        // A status that comes too late is replaced by the next one.
+        self.leader.write(statuses).await?;
+        let now = self.clock.monotonic();
+        let pauses = self.tracked.values().map(|tracked| match tracked.awaited {
+            Some(_) => USAGE_POLL,
+            None => tracked.due.saturating_sub(now).max(USAGE_POLL),
+        });
+        Ok(pauses.min().map_or(NextRun::OnChange, NextRun::Within))
+    }
+
+    async fn changed(&mut self) {
+        tokio::select! {
+            () = self.changes.next() => {}
+            () = self.usage.receive() => {}
+        }
+    }
+}

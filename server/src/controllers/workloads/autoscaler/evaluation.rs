@@ -1,0 +1,295 @@
+//! One evaluation of an autoscaler: the replicas to set, its new status and its events. Reasons are Kubernetes'. Pure.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use boss_proto::{
+    autoscaling,
+    ids::NodeName,
+    kind::Kind,
+    object::Resource,
+    selector::{self, Selector},
+    v1::{
+        ContainerResourceMetricStatus, HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec,
+        HorizontalPodAutoscalerStatus, HpaScalingRules, MetricSpec, MetricStatus,
+        ResourceMetricStatus,
+    },
+};
+use boss_raft::state::{Record, View};
+
+use super::{
+    super::pods::{is_active, millis},
+    behavior::{History, Normalized, Proposal},
+    replicas::{Metric, Observed, Tolerance, Unavailable},
+    usage::Samples,
+};
+use crate::controllers::{
+    conditions::{self, Said},
+    events::Tone,
+};
+
+const ABLE: &str = "AbleToScale";
+const ACTIVE: &str = "ScalingActive";
+const LIMITED: &str = "ScalingLimited";
+const TOLERANCE_DEFAULT: f64 = 0.1;
+
+#[derive(Clone, Copy)]
+pub(super) struct Input<'a> {
+    pub(super) view: &'a View,
+    /// The autoscaler.
+    pub(super) record: &'a Record,
+    pub(super) samples: &'a Samples,
+    pub(super) now_ms: u64,
+}
+
+pub(super) struct Evaluation {
+    stored: HorizontalPodAutoscaler,
+    status: HorizontalPodAutoscalerStatus,
+    now_ms: u64,
+    /// If set, [`Evaluation::finish_rescale`] must follow.
+    pub(super) rescale: Option<Rescale>,
+    pub(super) events: Vec<(Tone, &'static str, String)>,
+}
+
+#[derive(Clone)]
+pub(super) struct Rescale {
+    pub(super) target: Arc<Record>,
+    pub(super) replicas: u32,
+    why: String,
+}
+
+/// The nodes whose usage the autoscaler needs.
+pub(super) fn nodes(view: &View, record: &Record) -> BTreeSet<NodeName> {
+    let target = active_spec(record)
+        .and_then(|spec| view.get(&autoscaling::target(&record.key.namespace, spec)?));
+    let pods = target.map(|target| pods_of(view, target)).unwrap_or_default();
+    pods.into_iter().filter_map(Record::bound_to).collect()
+}
+
+fn active_spec(record: &Record) -> Option<&HorizontalPodAutoscalerSpec> {
+    HorizontalPodAutoscaler::from_object(&record.object)?.spec.as_ref().filter(|spec| spec.active)
+}
+
+fn pods_of<'v>(view: &'v View, target: &Record) -> Vec<&'v Record> {
+    let Some(labels) = selector::of_workload(target.object.selector()) else { return Vec::new() };
+    let selector = Selector { labels, ..Selector::default() };
+    let found = view.candidates(Kind::Pod, Some(&target.key.namespace), &selector, None);
+    found.filter(|pod| is_active(pod) && pod.matches(&selector)).map(|pod| &**pod).collect()
+}
+
+impl Evaluation {
+    pub(super) fn of(input: Input<'_>, history: &mut History) -> Option<Self> {
+        let stored = HorizontalPodAutoscaler::from_object(&input.record.object)?.clone();
+        let mut status = stored.status.clone().unwrap_or_default();
+        status.observed_generation = input.record.metadata().generation;
+        status.current_metrics.clear();
+        let now_ms = input.now_ms;
+        let mut new = Self { stored, status, now_ms, rescale: None, events: Vec::new() };
+        match active_spec(input.record) {
+            Some(spec) => new.evaluate(input, spec, history),
+            None => {
+                let message = "an earlier release stored this autoscaler without effect: apply it \
+                               again to activate it";
+                new.set(ACTIVE, false, "NotActivated", message);
+            }
+        }
+        Some(new)
+    }
+
+    /// Notes how the write of the replicas has ended.
+    pub(super) fn finish_rescale(&mut self, refusal: Option<String>, history: &mut History) {
+        let Some(Rescale { replicas, why, .. }) = self.rescale.take() else { return };
+        let message = format!("new size: {replicas}; reason: {why}");
+        if let Some(refusal) = refusal {
+            self.set(ABLE, false, "FailedUpdateScale", &refusal);
+            let message = format!("{message}; error: {refusal}");
+            return self.events.push((Tone::Warning, "FailedRescale", message));
+        }
+        history.record_change(self.status.current_replicas, replicas, self.now_ms);
+        self.status.desired_replicas = replicas;
+        self.status.last_scale_time = Some(conditions::timestamp(self.now_ms));
+        self.set(ABLE, true, "SucceededRescale", &format!("the target was scaled to {replicas}"));
+        self.events.push((Tone::Normal, "SuccessfulRescale", message));
+    }
+
+    /// The autoscaler with its new status; `None` if it has that already.
+    pub(super) fn changed(self) -> Option<HorizontalPodAutoscaler> {
+        let status = Some(self.status);
+        (status != self.stored.status).then_some(HorizontalPodAutoscaler { status, ..self.stored })
+    }
+
+    fn evaluate(
+        &mut self,
+        input: Input<'_>,
+        spec: &HorizontalPodAutoscalerSpec,
+        history: &mut History,
+    ) {
+        let Some(target) = self.find_target(input, spec) else { return };
+        let current = target.object.replicas().unwrap_or(1);
+        (self.status.current_replicas, self.status.desired_replicas) = (current, current);
+        self.set(ABLE, true, "SucceededGetScale", "the target's scale was read");
+        if current == 0 {
+            return self.set(ACTIVE, false, "ScalingDisabled", "the target has no replicas");
+        }
+        history.start(current, self.status.last_scale_time.as_ref().map(millis), self.now_ms);
+        let min = autoscaling::min_replicas(spec);
+        let (replicas, why) = if current > spec.max_replicas {
+            (spec.max_replicas, "the replicas are above spec.maxReplicas".to_owned())
+        } else if current < min {
+            (min, "the replicas are below spec.minReplicas".to_owned())
+        } else {
+            let Some((desired, name)) = self.read_metrics(input, spec, target) else { return };
+            let proposal = Proposal { current, desired, now_ms: self.now_ms };
+            let normalized = history.normalize(spec, proposal);
+            self.explain(normalized);
+            let why = match normalized.replicas > current {
+                true => format!("{name} above target"),
+                false => "all metrics below target".to_owned(),
+            };
+            (normalized.replicas, why)
+        };
+        self.rescale =
+            (replicas != current).then(|| Rescale { target: Arc::clone(target), replicas, why });
+    }
+
+    fn find_target<'v>(
+        &mut self,
+        Input { view, record, .. }: Input<'v>,
+        spec: &HorizontalPodAutoscalerSpec,
+    ) -> Option<&'v Arc<Record>> {
+        let namespace = &record.key.namespace;
+        let key = autoscaling::target(namespace, spec);
+        let Some(target) = key.as_ref().and_then(|key| view.get(key)) else {
+            let message = key.map_or_else(
+                || "spec.scaleTargetRef must name a Deployment, ReplicaSet or StatefulSet".into(),
+                |key| format!("{key} does not exist"),
+            );
+            self.fail(ABLE, "FailedGetScale", message);
+            return None;
+        };
+        let mut others = view.list(Kind::HorizontalPodAutoscaler, Some(namespace));
+        let rival = others.find(|other| {
+            let target = active_spec(other).and_then(|spec| autoscaling::target(namespace, spec));
+            other.key != record.key && target == key
+        });
+        if let Some(rival) = rival {
+            let message = format!("{} scales the same target: delete one of them", rival.key);
+            self.fail(ACTIVE, "AmbiguousSelector", message);
+            return None;
+        }
+        Some(target)
+    }
+
+    /// The most replicas that a metric asks for, and its name. A metric without a value prevents scaling down.
+    fn read_metrics(
+        &mut self,
+        Input { view, samples, now_ms, .. }: Input<'_>,
+        spec: &HorizontalPodAutoscalerSpec,
+        target: &Record,
+    ) -> Option<(u32, String)> {
+        let pods = pods_of(view, target);
+        let replicas = self.status.current_replicas;
+        let observed =
+            Observed { pods: &pods, samples, replicas, tolerance: tolerance(spec), now_ms };
+        let mut proposals = Vec::new();
+        let mut first_failure = None;
+        for metric in autoscaling::metrics(spec) {
+            match read_metric(&metric, observed) {
+                Ok((proposal, status)) => {
+                    proposals.push(proposal);
+                    self.status.current_metrics.push(status);
+                }
+                Err(error) => {
+                    let reason = failure_reason(&metric);
+                    self.events.push((Tone::Warning, reason, error.to_string()));
+                    first_failure.get_or_insert((reason, error));
+                    self.status.current_metrics.push(MetricStatus::default());
+                }
+            }
+        }
+        let best = proposals.into_iter().max();
+        let best = best.filter(|(desired, _)| first_failure.is_none() || *desired >= replicas);
+        if let Some((_, name)) = &best {
+            self.set(ACTIVE, true, "ValidMetricFound", &format!("the replicas follow {name}"));
+        } else if let Some((reason, error)) = first_failure {
+            self.set(ACTIVE, false, reason, &error.to_string());
+        }
+        best
+    }
+
+    fn explain(&mut self, Normalized { stabilized, limited, .. }: Normalized) {
+        match stabilized {
+            Some(reason) => self.set(ABLE, true, reason, "waiting for the stabilization window"),
+            None => self.set(ABLE, true, "ReadyForNewScale", "no stabilization window applies"),
+        }
+        match limited {
+            Some(reason) => {
+                let message = "minReplicas, maxReplicas or a scaling policy limits the replicas";
+                self.set(LIMITED, true, reason, message);
+            }
+            None => self.set(LIMITED, false, "DesiredWithinRange", "no limit applies"),
+        }
+    }
+
+    fn fail(&mut self, condition: &str, reason: &'static str, message: String) {
+        self.set(condition, false, reason, &message);
+        self.events.push((Tone::Warning, reason, message));
+    }
+
+    fn set(&mut self, r#type: &str, holds: bool, reason: &str, message: &str) {
+        let status = if holds { "True" } else { "False" };
+        let conditions = &mut self.status.conditions;
+        // It may be set several times in one evaluation: only the difference to the stored one counts.
+        let mut stored = self.stored.status.iter().flat_map(|status| &status.conditions);
+        let stored = stored.find(|condition| condition.r#type == r#type);
+        if let Some((stored, now)) =
+            stored.zip(conditions.iter_mut().find(|it| it.r#type == r#type))
+        {
+            now.clone_from(stored);
+        }
+        let said = Said { r#type, status, reason, message };
+        conditions::set(conditions, said, self.status.observed_generation, self.now_ms);
+    }
+}
+
+/// The replicas with the metric's name, and its status.
+fn read_metric(
+    spec: &MetricSpec,
+    observed: Observed<'_>,
+) -> Result<((u32, String), MetricStatus), Unavailable> {
+    let (name, container, target) = match (&spec.resource, &spec.container_resource) {
+        (Some(it), _) => (&it.name, None, &it.target),
+        (None, Some(it)) => (&it.name, Some(&*it.container), &it.target),
+        (None, None) => return Err(Unavailable::Type(spec.r#type.clone())),
+    };
+    let metric = Metric { name, container, target: target.clone().unwrap_or_default() };
+    let (replicas, current) = metric.replicas(observed)?;
+    let mut status = MetricStatus { r#type: spec.r#type.clone(), ..MetricStatus::default() };
+    let (name, current) = (name.clone(), Some(current));
+    let proposal = (replicas, format!("{name} usage"));
+    match container.map(str::to_owned) {
+        None => status.resource = Some(ResourceMetricStatus { name, current }),
+        Some(container) => {
+            status.container_resource =
+                Some(ContainerResourceMetricStatus { name, current, container });
+        }
+    }
+    Ok((proposal, status))
+}
+
+fn failure_reason(metric: &MetricSpec) -> &'static str {
+    match metric.r#type.as_str() {
+        "Resource" => "FailedGetResourceMetric",
+        "ContainerResource" => "FailedGetContainerResourceMetric",
+        "Pods" => "FailedGetPodsMetric",
+        "Object" => "FailedGetObjectMetric",
+        _ => "FailedGetExternalMetric",
+    }
+}
+
+fn tolerance(spec: &HorizontalPodAutoscalerSpec) -> Tolerance {
+    let behavior = spec.behavior.clone().unwrap_or_default();
+    let of = |rules: Option<HpaScalingRules>| {
+        rules.and_then(|rules| autoscaling::quantity(&rules.tolerance)).unwrap_or(TOLERANCE_DEFAULT)
+    };
+    Tolerance { down: of(behavior.scale_down), up: of(behavior.scale_up) }
+}

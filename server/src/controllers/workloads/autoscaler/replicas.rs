@@ -1,0 +1,257 @@
+//! How many replicas one metric asks for, by Kubernetes' algorithm. Pure.
+
+use boss_proto::{
+    autoscaling,
+    intent::PodPhase,
+    quantity::{Bytes, MilliCpu},
+    v1::{MetricTarget, MetricValueStatus, Pod, Resources},
+};
+use boss_raft::state::{Record, feasible::Amounts};
+
+use super::{
+    super::pods::{is_ready, millis, ready_since_ms},
+    usage::Samples,
+};
+
+/// For so long after its start, a pod's CPU usage counts only if it was ready for all of the sample.
+const CPU_INITIALIZATION_MS: u64 = 300_000;
+/// A pod whose readiness last changed so soon after its start has never been ready.
+const INITIAL_READINESS_MS: u64 = 30_000;
+/// Of the samples of older agents.
+const WINDOW_MS_DEFAULT: u32 = 1_000;
+
+/// Amounts are thousandths of a core, or bytes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Resource {
+    Cpu,
+    Memory,
+}
+
+/// Why a metric has no value.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Unavailable {
+    #[error("there is no metrics API for metrics of type {0}: use Resource or ContainerResource")]
+    Type(String),
+    #[error("nodes do not measure {0:?}: use cpu or memory")]
+    Resource(String),
+    #[error("the target has no pods")]
+    NoPods,
+    #[error("no metrics were received for any ready pod")]
+    NoMetrics,
+    #[error("missing request for {resource} in pod {pod}: set it for each container")]
+    NoRequest { resource: String, pod: String },
+}
+
+/// By which fractions the usage may be below and above its target without effect.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Tolerance {
+    pub(super) down: f64,
+    pub(super) up: f64,
+}
+
+/// A metric of type Resource, or with a container of type ContainerResource.
+pub(super) struct Metric<'a> {
+    pub(super) name: &'a str,
+    pub(super) container: Option<&'a str>,
+    pub(super) target: MetricTarget,
+}
+
+/// The workload as it is now.
+#[derive(Clone, Copy)]
+pub(super) struct Observed<'a> {
+    pub(super) pods: &'a [&'a Record],
+    pub(super) samples: &'a Samples,
+    pub(super) replicas: u32,
+    pub(super) tolerance: Tolerance,
+    pub(super) now_ms: u64,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Reading {
+    Ready(u64),
+    Unready,
+    Missing,
+}
+
+/// Sums over pods.
+#[derive(Debug, Clone, Copy, Default)]
+struct Total {
+    pods: u32,
+    usage: u64,
+    requests: u64,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum Target {
+    Percent(u32),
+    Average(u64),
+}
+
+impl Metric<'_> {
+    /// The replicas, and the value that the ready pods have.
+    pub(super) fn replicas(
+        &self,
+        observed: Observed<'_>,
+    ) -> Result<(u32, MetricValueStatus), Unavailable> {
+        let resource = match self.name {
+            "cpu" => Resource::Cpu,
+            "memory" => Resource::Memory,
+            other => return Err(Unavailable::Resource(other.to_owned())),
+        };
+        if observed.pods.is_empty() {
+            return Err(Unavailable::NoPods);
+        }
+        let target = Target::of(&self.target, resource);
+        let mut readings = Vec::new();
+        for (record, pod) in observed.pods.iter().filter_map(|it| Some((*it, it.pod()?))) {
+            let request = match target {
+                Target::Average(_) => 0,
+                Target::Percent(_) => self.request(pod, resource).ok_or_else(|| {
+                    let (resource, pod) = (self.name.to_owned(), record.key.name.clone());
+                    Unavailable::NoRequest { resource, pod }
+                })?,
+            };
+            readings.push((self.read(record, pod, resource, observed), request));
+        }
+        let ready = Total::of(&readings, |reading, _| match reading {
+            Reading::Ready(usage) => Some(usage),
+            Reading::Unready | Reading::Missing => None,
+        });
+        if ready.pods == 0 {
+            return Err(Unavailable::NoMetrics);
+        }
+        let average_value = match resource {
+            Resource::Cpu => MilliCpu(ready.average()).to_string(),
+            Resource::Memory => Bytes(ready.average()).to_string(),
+        };
+        let average_utilization = matches!(target, Target::Percent(_)).then(|| ready.percent());
+        let replicas = propose(&readings, ready, target, observed);
+        Ok((replicas, MetricValueStatus { average_value, average_utilization }))
+    }
+
+    fn read(&self, record: &Record, pod: &Pod, resource: Resource, seen: Observed<'_>) -> Reading {
+        if PodPhase::of(pod) == PodPhase::Pending {
+            return Reading::Unready;
+        }
+        let Some((sample, at_ms)) = seen.samples.of(record) else { return Reading::Missing };
+        let usage = match self.container {
+            None => sample.usage,
+            Some(name) => {
+                sample.containers.iter().find(|it| it.name == name).and_then(|it| it.usage)
+            }
+        };
+        let Some(usage) = usage else { return Reading::Missing };
+        if resource == Resource::Memory {
+            return Reading::Ready(usage.memory_bytes);
+        }
+        let window =
+            if sample.window_millis == 0 { WINDOW_MS_DEFAULT } else { sample.window_millis };
+        let started = pod.status.as_ref().and_then(|it| it.start_time.as_ref()).map(millis);
+        let changed = ready_since_ms(pod);
+        let is_warming_up = started.is_none_or(|started| {
+            if seen.now_ms < started + CPU_INITIALIZATION_MS {
+                !is_ready(pod) || at_ms < changed + u64::from(window)
+            } else {
+                !is_ready(pod) && changed < started + INITIAL_READINESS_MS
+            }
+        });
+        if is_warming_up { Reading::Unready } else { Reading::Ready(usage.cpu_millis.into()) }
+    }
+
+    /// As for the scheduler, a limit stands in for a missing request, and the pod's own request comes on top of its containers'.
+    fn request(&self, pod: &Pod, resource: Resource) -> Option<u64> {
+        let amount = |resources: &Option<Resources>| {
+            let resources = resources.as_ref()?;
+            let lists = resources.requests.iter().chain(&resources.limits).map(Amounts::read);
+            let mut amounts = lists.map(|amounts| match resource {
+                Resource::Cpu => amounts.cpu_millis,
+                Resource::Memory => amounts.memory,
+            });
+            amounts.find(|amount| *amount > 0)
+        };
+        let spec = pod.spec.as_ref()?;
+        let sidecars = spec.init_containers.iter().filter(|it| it.restart_policy == "Always");
+        let mut containers = spec.containers.iter().chain(sidecars);
+        if let Some(name) = self.container {
+            return amount(&containers.find(|container| container.name == name)?.resources);
+        }
+        let mut amounts = containers.map(|container| amount(&container.resources));
+        match amount(&spec.resources) {
+            Some(own) => Some(amounts.flatten().fold(own, u64::saturating_add)),
+            None => amounts.try_fold(0, |sum: u64, it| Some(sum.saturating_add(it?))),
+        }
+    }
+}
+
+/// Pods without a usable sample are assumed to be on the side that dampens the change.
+fn propose(readings: &[(Reading, u64)], ready: Total, target: Target, seen: Observed<'_>) -> u32 {
+    let ratio = target.ratio(ready);
+    let assumed = Total::of(readings, |reading, request| match reading {
+        Reading::Ready(usage) => Some(usage),
+        Reading::Unready | Reading::Missing if ratio > 1.0 => Some(0),
+        Reading::Missing if ratio < 1.0 => Some(target.busy(request)),
+        Reading::Unready | Reading::Missing => None,
+    });
+    let dampened = target.ratio(assumed);
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
+    let replicas = (dampened * f64::from(assumed.pods)).ceil() as u32;
+    let Tolerance { down, up } = seen.tolerance;
+    let is_tolerated = (1.0 - down..=1.0 + up).contains(&dampened);
+    let is_reversed = assumed.pods != ready.pods
+        && if ratio > 1.0 {
+            dampened < 1.0 || replicas < seen.replicas
+        } else {
+            dampened > 1.0 || replicas > seen.replicas
+        };
+    if is_tolerated || is_reversed { seen.replicas } else { replicas }
+}
+
+impl Total {
+    /// Of the pods for which `usage` gives one.
+    fn of(readings: &[(Reading, u64)], usage: impl Fn(Reading, u64) -> Option<u64>) -> Self {
+        let counted =
+            readings.iter().filter_map(|(it, request)| Some((usage(*it, *request)?, *request)));
+        counted.fold(Self::default(), |total, (usage, request)| Self {
+            pods: total.pods + 1,
+            usage: total.usage.saturating_add(usage),
+            requests: total.requests.saturating_add(request),
+        })
+    }
+
+    fn average(self) -> u64 {
+        self.usage / u64::from(self.pods.max(1))
+    }
+
+    fn percent(self) -> u32 {
+        let percent = u128::from(self.usage) * 100 / u128::from(self.requests.max(1));
+        percent.try_into().unwrap_or(u32::MAX)
+    }
+}
+
+impl Target {
+    #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "it saturates")]
+    fn of(target: &MetricTarget, resource: Resource) -> Self {
+        let Some(value) = autoscaling::quantity(&target.average_value) else {
+            return Self::Percent(target.average_utilization.max(1));
+        };
+        let unit = if resource == Resource::Cpu { 1_000.0 } else { 1.0 };
+        Self::Average(((value * unit).round() as u64).max(1))
+    }
+
+    /// Above 1 when the pods use more than they should.
+    #[expect(clippy::cast_precision_loss, reason = "a ratio needs few digits")]
+    fn ratio(self, total: Total) -> f64 {
+        match self {
+            Self::Percent(percent) => f64::from(total.percent()) / f64::from(percent),
+            Self::Average(average) => total.average() as f64 / average as f64,
+        }
+    }
+
+    /// The usage of a fully loaded pod.
+    fn busy(self, request: u64) -> u64 {
+        match self {
+            Self::Percent(percent) => request.saturating_mul(percent.max(100).into()) / 100,
+            Self::Average(average) => average,
+        }
+    }
+}

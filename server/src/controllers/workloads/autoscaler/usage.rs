@@ -1,0 +1,109 @@
+//! Asks nodes what their pods use, each apart from the others, and keeps the latest answers.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use boss_base::clock::Clock;
+use boss_proto::{ids::NodeName, v1::PodUsage};
+use boss_raft::state::Record;
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use tokio::sync::Semaphore;
+
+use crate::sessions::Sessions;
+
+/// A node is asked no more often, however many autoscalers have pods there.
+const FRESH_MS: u64 = 10_000;
+/// An older answer counts as none.
+const AGE_MS_MAX: u64 = 45_000;
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+/// Each request has a connection of its own.
+const REQUESTS_MAX: usize = 512;
+
+/// The latest answer of each node.
+#[derive(Default)]
+pub(super) struct Samples(BTreeMap<NodeName, Sample>);
+
+struct Sample {
+    at_ms: u64,
+    /// By namespace and name.
+    pods: BTreeMap<(String, String), PodUsage>,
+}
+
+impl Samples {
+    pub(super) fn insert(&mut self, node: NodeName, pods: Vec<PodUsage>, at_ms: u64) {
+        let pods = pods.into_iter().map(|pod| ((pod.namespace.clone(), pod.name.clone()), pod));
+        self.0.insert(node, Sample { at_ms, pods: pods.collect() });
+    }
+
+    /// What the pod's own node has reported of it, and when.
+    pub(super) fn of(&self, pod: &Record) -> Option<(&PodUsage, u64)> {
+        let sample = self.0.get(&pod.bound_to()?)?;
+        let usage = sample.pods.get(&(pod.key.namespace.clone(), pod.key.name.clone()))?;
+        // Older agents send no uid.
+        let is_same = usage.uid.is_empty() || usage.uid == pod.metadata().uid;
+        is_same.then_some((usage, sample.at_ms))
+    }
+}
+
+type Answer = (NodeName, Option<Vec<PodUsage>>);
+
+pub(super) struct Collector {
+    sessions: Arc<Sessions>,
+    clock: Arc<dyn Clock>,
+    samples: Samples,
+    pending: BTreeSet<NodeName>,
+    requests: FuturesUnordered<BoxFuture<'static, Answer>>,
+    permits: Arc<Semaphore>,
+}
+
+impl Collector {
+    pub(super) fn new(sessions: Arc<Sessions>, clock: Arc<dyn Clock>) -> Self {
+        let (samples, pending, requests) = Default::default();
+        let permits = Arc::new(Semaphore::new(REQUESTS_MAX));
+        Self { sessions, clock, samples, pending, requests, permits }
+    }
+
+    /// Asks the node, unless it has just answered or is being asked.
+    pub(super) fn request(&mut self, node: &NodeName) {
+        let now_ms = self.clock.unix_millis();
+        let known = self.samples.0.get(node);
+        let is_fresh = known.is_some_and(|sample| now_ms.abs_diff(sample.at_ms) < FRESH_MS);
+        if is_fresh || !self.pending.insert(node.clone()) {
+            return;
+        }
+        let (node, sessions, permits) = (node.clone(), self.sessions.clone(), self.permits.clone());
+        let request = async move {
+            let _permit = permits.acquire().await;
+            let answer = tokio::time::timeout(ANSWER_MAX, sessions.usage(&node)).await;
+            (node, answer.ok().flatten())
+        };
+        self.requests.push(request.boxed());
+    }
+
+    pub(super) fn is_pending(&self, node: &NodeName) -> bool {
+        self.pending.contains(node)
+    }
+
+    pub(super) fn samples(&self) -> &Samples {
+        &self.samples
+    }
+
+    pub(super) fn expire(&mut self) {
+        let now_ms = self.clock.unix_millis();
+        self.samples.0.retain(|_, sample| now_ms.abs_diff(sample.at_ms) < AGE_MS_MAX);
+    }
+
+    /// Drives the requests and stores their answers. Never resolves, and loses nothing when it is dropped.
+    pub(super) async fn receive(&mut self) {
+        while let Some((node, pods)) = self.requests.next().await {
+            self.pending.remove(&node);
+            if let Some(pods) = pods {
+                self.samples.insert(node, pods, self.clock.unix_millis());
+            }
+        }
+        std::future::pending().await
+    }
+}

@@ -1,0 +1,91 @@
+//! Says in the status of a network policy whether it has effect on all pods that it selects. Nodes get their rules elsewhere. Pure.
+
+use boss_proto::{
+    intent::PodPhase,
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    v1::{NetworkPolicy, NetworkPolicySpec},
+};
+use boss_raft::state::{Event, EventKind, Record, View, feasible::selects};
+
+use super::{
+    plan::{Action, Plan, Seen},
+    reconciler::Workload,
+};
+use crate::{
+    controllers::conditions::{self, Said},
+    network_policy::{has_host_network, has_own_network, ignores_policies},
+};
+
+/// Keeps the condition `Enforced`.
+pub(crate) struct NetworkPolicies;
+
+impl Workload for NetworkPolicies {
+    const NAME: &'static str = "network-policies";
+    const KIND: Kind = Kind::NetworkPolicy;
+    const OWNS: &'static [Kind] = &[Kind::Pod, Kind::Node];
+
+    fn plan(seen: Seen<'_>) -> Plan {
+        let mut plan = Plan::default();
+        let Some(policy) = NetworkPolicy::from_object(&seen.record.object) else { return plan };
+        let Some(spec) = &policy.spec else { return plan };
+        let gap = first_gap(seen.view, &seen.record.key.namespace, spec);
+        let (status, reason, message) = match &gap {
+            Some((reason, message)) => ("False", *reason, message.as_str()),
+            None => ("True", "Enforced", ""),
+        };
+        let said = Said { r#type: "Enforced", status, reason, message };
+        let mut policy = policy.clone();
+        let conditions = &mut policy.status.get_or_insert_default().conditions;
+        if conditions::set(conditions, said, seen.record.metadata().generation, seen.now_ms) {
+            plan.add(Action::Status(policy.into_object()));
+        }
+        plan
+    }
+
+    fn concerned(view: &View, event: &Event) -> Option<Vec<Key>> {
+        let is_pod = event.record.kind() == Kind::Pod;
+        let namespace = is_pod.then_some(&*event.key().namespace);
+        let mut policies = view.list(Kind::NetworkPolicy, namespace).peekable();
+        let now = (event.kind != EventKind::Deleted).then_some(&*event.record);
+        let mut both = [now, event.previous.as_deref()].into_iter();
+        let matters = policies.peek().is_some()
+            && if is_pod {
+                both.flatten().any(|pod| gap(view, pod).is_some())
+            } else {
+                let mut ignores = || both.next().flatten()?.node().map(ignores_policies);
+                ignores().unwrap_or_default() != ignores().unwrap_or_default()
+            };
+        Some(if matters { policies.map(|it| it.key.clone()).collect() } else { Vec::new() })
+    }
+}
+
+fn first_gap(
+    view: &View,
+    namespace: &str,
+    spec: &NetworkPolicySpec,
+) -> Option<(&'static str, String)> {
+    let pods = view.list(Kind::Pod, Some(namespace));
+    pods.filter(|pod| selects(spec.pod_selector.as_ref(), &pod.metadata().labels))
+        .find_map(|pod| gap(view, pod))
+}
+
+/// Why no policy has effect on the pod, as a reason and a message.
+fn gap(view: &View, record: &Record) -> Option<(&'static str, String)> {
+    let pod = record.pod().filter(|pod| !PodPhase::of(pod).is_terminal())?;
+    let name = &record.key.name;
+    if has_host_network(pod) {
+        let message = format!("pod {name} uses the host's network, where no policy applies");
+        return Some(("HostNetwork", message));
+    }
+    let node = record.bound_to().filter(|_| has_own_network(pod))?;
+    let is_outdated = ignores_policies(view.get(&Key::cluster(Kind::Node, node.as_str()))?.node()?);
+    is_outdated.then(|| {
+        let message = format!(
+            "pod {name} is not isolated: the agent of node {node} is too old for network \
+             policies; upgrade it"
+        );
+        ("OutdatedAgent", message)
+    })
+}

@@ -1,0 +1,96 @@
+//! Network policies, resolved for each node: a node learns the rules of its own pods and the addresses that they name, and nothing
+//! else. Every server does this from its own copy of the registry, so a change of pods costs no write.
+
+mod feed;
+mod peers;
+mod rules;
+mod shared;
+mod stale;
+mod stream;
+#[cfg(test)]
+mod tests;
+
+use std::sync::Arc;
+
+use boss_base::tasks::Tasks;
+use boss_proto::{
+    features::Feature,
+    intent::NetworkMode,
+    v1::{
+        NetworkRulesUpdate, Node, Pod, WatchNetworkRulesRequest, network_rules_server::NetworkRules,
+    },
+};
+use boss_raft::Handle;
+use futures_util::stream::BoxStream;
+use tonic::{Request, Response, Status};
+
+pub(crate) use self::rules::selecting;
+use self::{peers::Peer, shared::SharedQueries, stale::Stale, stream::NodeStream};
+use crate::{
+    auth::Identity,
+    error::Error,
+    reads::{Consistency, Reads},
+};
+
+/// `boss.v1.NetworkRules`.
+#[derive(Clone)]
+pub struct NetworkRulesService(Arc<Sources>);
+
+/// What the streams of all nodes share.
+struct Sources {
+    handle: Handle,
+    reads: Reads,
+    tasks: Tasks,
+    peers: SharedQueries<Peer>,
+    stale: SharedQueries<Stale>,
+}
+
+impl NetworkRulesService {
+    /// Starts no task until a policy selects a pod.
+    #[must_use]
+    pub fn new(handle: Handle, reads: Reads, tasks: Tasks) -> Self {
+        let peers = SharedQueries::new(handle.clone(), tasks.clone());
+        let stale = SharedQueries::new(handle.clone(), tasks.clone());
+        Self(Arc::new(Sources { handle, reads, tasks, peers, stale }))
+    }
+}
+
+#[tonic::async_trait]
+impl NetworkRules for NetworkRulesService {
+    type WatchStream = BoxStream<'static, Result<NetworkRulesUpdate, Status>>;
+
+    async fn watch(
+        &self,
+        request: Request<WatchNetworkRulesRequest>,
+    ) -> Result<Response<Self::WatchStream>, Status> {
+        let identity = Identity::of(&request).map_err(Error::from)?;
+        let forbidden = || Error::Forbidden("only the agent of a node may do that".to_owned());
+        let node = identity.node().cloned().ok_or_else(forbidden)?;
+        // A server that lags would take back what the node has learned from another one.
+        let view = self.0.reads.at(Consistency::Linearizable).await.map_err(Error::from)?;
+        Ok(Response::new(NodeStream::open(Arc::clone(&self.0), node, &view)))
+    }
+}
+
+/// Whether the pod has a network of its own, to which policies apply.
+pub(crate) fn has_own_network(pod: &Pod) -> bool {
+    network_mode(pod) == NetworkMode::Nat.as_str()
+}
+
+/// Whether the pod uses its node's network, where no policy applies.
+pub(crate) fn has_host_network(pod: &Pod) -> bool {
+    network_mode(pod) == NetworkMode::Host.as_str()
+}
+
+fn network_mode(pod: &Pod) -> &str {
+    pod.spec.as_ref().and_then(|spec| spec.network.as_ref()).map_or("", |network| &network.mode)
+}
+
+/// Whether the node gives pods networks without enforcing policies on them, as agents of earlier releases do.
+pub(crate) fn ignores_policies(node: &Node) -> bool {
+    let capabilities = node.status.iter().flat_map(|status| &status.runtime_capabilities);
+    capabilities.flat_map(|it| &it.providers).any(|provider| {
+        provider.network_modes.iter().any(|mode| mode == NetworkMode::Nat.as_str())
+            && !provider.features.iter().any(|feature| feature == Feature::NetworkPolicy.as_str())
+    })
+}

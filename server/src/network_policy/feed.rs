@@ -1,0 +1,102 @@
+//! What one node has been told of its pods, and what it must be told next. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use boss_proto::{
+    ids::NodeName,
+    key::Key,
+    kind::Kind,
+    v1::{NetworkRulesUpdate, PodNetworkRules},
+};
+use boss_raft::state::{Event, View};
+
+use super::{
+    peers::{Peer, PeerKey},
+    rules,
+    shared::Query,
+};
+
+pub(super) struct Feed {
+    node: NodeName,
+    pods: BTreeMap<Key, PodNetworkRules>,
+    /// The sets of pods that those rules name, with their ids.
+    groups: BTreeMap<PeerKey, (u32, Peer)>,
+    next_id: u32,
+    has_policies: bool,
+}
+
+impl Feed {
+    /// With the first update, which lacks the members of the groups.
+    pub(super) fn new(node: NodeName, view: &View) -> (Self, NetworkRulesUpdate) {
+        let keys = view.pods_on_node(&node).map(|record| record.key.clone()).collect();
+        let (pods, groups) = Default::default();
+        let has_policies = rules::has_policies(view);
+        let mut feed = Self { node, pods, groups, next_id: 0, has_policies };
+        let update = feed.refresh(view, keys);
+        (feed, update)
+    }
+
+    /// What these events of the node's pods and of policies change.
+    pub(super) fn update<'e>(
+        &mut self,
+        view: &View,
+        events: impl Iterator<Item = &'e Event>,
+    ) -> NetworkRulesUpdate {
+        let had_policies = std::mem::replace(&mut self.has_policies, rules::has_policies(view));
+        let (pods, policies): (Vec<&Key>, Vec<&Key>) =
+            events.map(Event::key).partition(|key| key.kind == Kind::Pod);
+        let mut keys: BTreeSet<Key> = pods.into_iter().cloned().collect();
+        let is_for_all = had_policies != self.has_policies;
+        if is_for_all || !policies.is_empty() {
+            let is_affected =
+                |pod: &&Key| is_for_all || policies.iter().any(|it| it.namespace == pod.namespace);
+            keys.extend(self.pods.keys().filter(is_affected).cloned());
+        }
+        self.refresh(view, keys)
+    }
+
+    pub(super) fn groups(&self) -> impl Iterator<Item = &(u32, Peer)> {
+        self.groups.values()
+    }
+
+    pub(super) fn has_policies(&self) -> bool {
+        self.has_policies
+    }
+
+    fn refresh(&mut self, view: &View, keys: BTreeSet<Key>) -> NetworkRulesUpdate {
+        let mut update = NetworkRulesUpdate::default();
+        for key in keys {
+            let record = view.get(&key).filter(|it| it.bound_to().as_ref() == Some(&self.node));
+            let now = record.map(|record| rules::of_pod(view, record, &mut |it| self.id_of(it)));
+            let before = self.pods.remove(&key);
+            if now != before {
+                let is_gone = |uid: &String| now.as_ref().is_none_or(|now| now.uid != *uid);
+                update.removed_pod_uids.extend(before.map(|before| before.uid).filter(is_gone));
+                update.pods.extend(now.clone());
+            }
+            self.pods.extend(now.map(|now| (key, now)));
+        }
+        if !self.groups.is_empty() && update != NetworkRulesUpdate::default() {
+            update.removed_group_ids = self.remove_unused_groups();
+        }
+        update
+    }
+
+    fn id_of(&mut self, peer: Peer) -> u32 {
+        let new = |next_id: &mut u32| {
+            *next_id += 1;
+            *next_id
+        };
+        self.groups.entry(peer.key()).or_insert_with(|| (new(&mut self.next_id), peer)).0
+    }
+
+    fn remove_unused_groups(&mut self) -> Vec<u32> {
+        let lists = self.pods.values().flat_map(|pod| pod.ingress.iter().chain(&pod.egress));
+        let used: BTreeSet<&u32> =
+            lists.flat_map(|list| &list.rules).flat_map(|rule| &rule.group_ids).collect();
+        let unused = self.groups.values().map(|(id, _)| *id).filter(|id| !used.contains(id));
+        let unused = unused.collect();
+        self.groups.retain(|_, (id, _)| used.contains(id));
+        unused
+    }
+}

@@ -1,0 +1,157 @@
+//! Which pods a peer of a network policy selects, and their addresses. Pure.
+
+use std::{collections::BTreeMap, net::Ipv4Addr};
+
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    prefix::Prefix,
+    v1::{IpBlock, LabelSelector, NetworkPolicyPeer, Pod},
+};
+use boss_raft::{
+    Interest,
+    state::{Event, EventKind, Record, View, feasible::selects},
+};
+use prost::Message;
+
+use super::{has_own_network, shared::Query};
+
+/// Every namespace has this label, with its name as the value.
+const NAME_LABEL: &str = "kubernetes.io/metadata.name";
+
+/// The port of a container.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct NamedPort {
+    pub(super) name: String,
+    pub(super) protocol: String,
+}
+
+/// A set of pods.
+#[derive(Debug, Clone)]
+pub(super) struct Peer {
+    /// `None` for those that the namespace selector selects.
+    namespace: Option<String>,
+    /// Without a pod selector, every pod. With a block, only pods inside it.
+    selectors: NetworkPolicyPeer,
+    /// Only pods that have this port.
+    port: Option<NamedPort>,
+}
+
+/// Equal for peers that are written the same, in whichever policy.
+pub(super) type PeerKey = (Option<String>, Vec<u8>, Option<NamedPort>);
+
+/// An address, with the number of the named port or 0.
+pub(super) type Member = (u32, u32);
+
+impl Peer {
+    /// As a policy of the namespace means it. A block means the pods of all namespaces that are in it.
+    pub(super) fn new(namespace: &str, peer: &NetworkPolicyPeer, port: Option<NamedPort>) -> Self {
+        let mut selectors = peer.clone();
+        if selectors.ip_block.is_some() {
+            selectors.namespace_selector = Some(LabelSelector::default());
+        }
+        let namespace = selectors.namespace_selector.is_none().then(|| namespace.to_owned());
+        Self { namespace, selectors, port }
+    }
+
+    fn selects_namespace(&self, view: &View, name: &str) -> bool {
+        if let Some(own) = &self.namespace {
+            return own == name;
+        }
+        let stored = view.get(&Key::cluster(Kind::Namespace, name));
+        let mut labels: BTreeMap<_, _> =
+            stored.map(|record| record.metadata().labels.clone()).unwrap_or_default();
+        // It overrides a stored label, with which one namespace could pose as another.
+        labels.insert(NAME_LABEL.to_owned(), name.to_owned());
+        selects(self.selectors.namespace_selector.as_ref(), &labels)
+    }
+
+    /// For a pod of a selected namespace.
+    fn member(&self, view: &View, record: &Record) -> Option<Member> {
+        let NetworkPolicyPeer { pod_selector, ip_block, .. } = &self.selectors;
+        if pod_selector.is_some() && !selects(pod_selector.as_ref(), &record.metadata().labels) {
+            return None;
+        }
+        let pod = record.pod()?;
+        let address = address(view, pod)?;
+        if ip_block.as_ref().is_some_and(|block| !contains(block, address)) {
+            return None;
+        }
+        let port = self.port.as_ref().map_or(Some(0), |port| port.number_in(pod))?;
+        Some((address.to_bits(), port))
+    }
+}
+
+impl Query for Peer {
+    type Key = PeerKey;
+    type Answer = Vec<Member>;
+
+    fn key(&self) -> PeerKey {
+        (self.namespace.clone(), self.selectors.encode_to_vec(), self.port.clone())
+    }
+
+    fn interests(&self) -> Vec<Interest> {
+        let pods = Interest { namespace: self.namespace.clone(), ..Interest::in_kind(Kind::Pod) };
+        let namespaces = self.namespace.is_none().then(|| Interest::in_kind(Kind::Namespace));
+        [pods].into_iter().chain(namespaces).collect()
+    }
+
+    fn is_changed_by(&self, view: &View, event: &Event) -> bool {
+        let now = (event.kind != EventKind::Deleted).then_some(&*event.record);
+        let before = event.previous.as_deref();
+        if event.record.kind() == Kind::Namespace {
+            return now.map(|it| &it.metadata().labels) != before.map(|it| &it.metadata().labels);
+        }
+        let member = |record: Option<&Record>| self.member(view, record?);
+        member(now) != member(before) && self.selects_namespace(view, &event.key().namespace)
+    }
+
+    fn answer(&self, view: &View) -> Vec<Member> {
+        let namespaces: Vec<&str> = match &self.namespace {
+            Some(own) => vec![own],
+            None => {
+                let all = view.list(Kind::Namespace, None).map(|record| &*record.key.name);
+                all.filter(|name| self.selects_namespace(view, name)).collect()
+            }
+        };
+        let pods = namespaces.into_iter().flat_map(|name| view.list(Kind::Pod, Some(name)));
+        let mut members: Vec<Member> = pods.filter_map(|pod| self.member(view, pod)).collect();
+        members.sort_unstable();
+        members.dedup();
+        members
+    }
+}
+
+impl NamedPort {
+    pub(super) fn number_in(&self, pod: &Pod) -> Option<u32> {
+        let spec = pod.spec.as_ref()?;
+        let containers = spec.containers.iter().chain(&spec.init_containers);
+        let found = containers.flat_map(|container| &container.ports).find(|port| {
+            let protocol = if port.protocol.is_empty() { "TCP" } else { &port.protocol };
+            port.name == self.name && protocol == self.protocol
+        });
+        found.map(|port| port.container_port)
+    }
+}
+
+/// The address that a pod certainly has. `status.podIP` alone is not enough: it outlasts the pod's network, which another pod may
+/// have by now, and a node could report an address of another node.
+pub(super) fn address(view: &View, pod: &Pod) -> Option<Ipv4Addr> {
+    let status = pod.status.as_ref().filter(|_| has_own_network(pod))?;
+    let mut containers = status.container_statuses.iter().chain(&status.init_container_statuses);
+    if !containers.any(|it| it.state.as_ref().is_some_and(|state| state.running.is_some())) {
+        return None;
+    }
+    let address = status.pod_ip.parse().ok()?;
+    let node = view.get(&Key::cluster(Kind::Node, &*pod.spec.as_ref()?.node_name));
+    let ranges = node.and_then(|record| record.node()?.spec.as_ref()).map(|spec| &spec.pod_cidrs);
+    // The pods of a deleted node keep their addresses until they are removed.
+    let Some(ranges) = ranges.filter(|ranges| !ranges.is_empty()) else { return Some(address) };
+    let mut ranges = ranges.iter().filter_map(|range| range.parse::<Prefix>().ok());
+    ranges.any(|range| range.contains(address)).then_some(address)
+}
+
+fn contains(block: &IpBlock, address: Ipv4Addr) -> bool {
+    let has = |cidr: &String| cidr.parse().is_ok_and(|it: ipnet::Ipv4Net| it.contains(&address));
+    has(&block.cidr) && !block.except.iter().any(has)
+}

@@ -1,0 +1,133 @@
+//! What the policies that select a pod allow it, as rules for its node. Pure.
+
+use boss_proto::{
+    kind::Kind,
+    object::Resource,
+    v1::{
+        AllowList, AllowRule, LabelSelector, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort,
+        NetworkPolicySpec, Pod, PodNetworkRules, PortRange,
+    },
+};
+use boss_raft::state::{Record, View, feasible::selects};
+
+use super::{
+    has_own_network,
+    peers::{self, NamedPort, Peer},
+};
+
+const PORT_MAX: u32 = u16::MAX as u32;
+
+/// The policies that select a pod, each with its spec.
+pub(crate) fn selecting<'v>(
+    view: &'v View,
+    pod: &Record,
+) -> Vec<(&'v Record, &'v NetworkPolicySpec)> {
+    let all = view.list(Kind::NetworkPolicy, Some(&pod.key.namespace));
+    all.filter_map(|record| {
+        let spec = NetworkPolicy::from_object(&record.object)?.spec.as_ref()?;
+        selects(spec.pod_selector.as_ref(), &pod.metadata().labels).then_some((&**record, spec))
+    })
+    .collect()
+}
+
+pub(super) fn has_policies(view: &View) -> bool {
+    view.list(Kind::NetworkPolicy, None).next().is_some()
+}
+
+/// `group` gives each set of pods its id.
+pub(super) fn of_pod(
+    view: &View,
+    record: &Record,
+    group: &mut dyn FnMut(Peer) -> u32,
+) -> PodNetworkRules {
+    let mut rules =
+        PodNetworkRules { uid: record.metadata().uid.clone(), ..PodNetworkRules::default() };
+    let Some(pod) = record.pod().filter(|pod| has_own_network(pod) && has_policies(view)) else {
+        return rules;
+    };
+    rules.address = peers::address(view, pod).map_or(0, |address| address.to_bits());
+    let mut resolver = Resolver { namespace: &record.key.namespace, pod, group };
+    for (_, spec) in selecting(view, record) {
+        let isolates = |direction: &str| spec.policy_types.iter().any(|it| it == direction);
+        if isolates("Ingress") {
+            let allowed =
+                spec.ingress.iter().filter_map(|it| resolver.ingress(&it.from, &it.ports));
+            rules.ingress.get_or_insert_with(AllowList::default).rules.extend(allowed);
+        }
+        if isolates("Egress") {
+            let allowed = spec.egress.iter().flat_map(|it| resolver.egress(&it.to, &it.ports));
+            rules.egress.get_or_insert_with(AllowList::default).rules.extend(allowed);
+        }
+    }
+    rules
+}
+
+struct Resolver<'a> {
+    namespace: &'a str,
+    pod: &'a Pod,
+    group: &'a mut dyn FnMut(Peer) -> u32,
+}
+
+impl Resolver<'_> {
+    /// A named port is one of the pod itself.
+    fn ingress(
+        &mut self,
+        from: &[NetworkPolicyPeer],
+        ports: &[NetworkPolicyPort],
+    ) -> Option<AllowRule> {
+        let own = |port: &NetworkPolicyPort| {
+            let number = named(port)?.number_in(self.pod)?;
+            Some(PortRange { protocol: port.protocol.clone(), first: number, last: number })
+        };
+        let ranges: Vec<_> =
+            ports.iter().filter_map(|port| numbered(port).or_else(|| own(port))).collect();
+        (ports.is_empty() || !ranges.is_empty()).then(|| self.rule(from, ranges))
+    }
+
+    /// A named port is one of each destination, so it gets a rule of its own.
+    fn egress(&mut self, to: &[NetworkPolicyPeer], ports: &[NetworkPolicyPort]) -> Vec<AllowRule> {
+        let ranges: Vec<_> = ports.iter().filter_map(numbered).collect();
+        let mut rules = Vec::new();
+        if ports.is_empty() || !ranges.is_empty() {
+            rules.push(self.rule(to, ranges));
+        }
+        let every_pod = [NetworkPolicyPeer {
+            namespace_selector: Some(LabelSelector::default()),
+            ..NetworkPolicyPeer::default()
+        }];
+        let peers = if to.is_empty() { &every_pod } else { to };
+        for port in ports.iter().filter_map(named) {
+            let group = |peer| (self.group)(Peer::new(self.namespace, peer, Some(port.clone())));
+            let group_ids = peers.iter().map(group).collect();
+            let ports = vec![PortRange { protocol: port.protocol, first: 0, last: PORT_MAX }];
+            rules.push(AllowRule { group_ids, ip_blocks: Vec::new(), ports });
+        }
+        rules
+    }
+
+    fn rule(&mut self, peers: &[NetworkPolicyPeer], ports: Vec<PortRange>) -> AllowRule {
+        let mut rule = AllowRule { ports, ..AllowRule::default() };
+        for peer in peers {
+            match &peer.ip_block {
+                Some(block) => rule.ip_blocks.push(block.clone()),
+                None => rule.group_ids.push((self.group)(Peer::new(self.namespace, peer, None))),
+            }
+        }
+        rule
+    }
+}
+
+fn numbered(port: &NetworkPolicyPort) -> Option<PortRange> {
+    let (first, last) = if port.port.is_empty() {
+        (0, PORT_MAX)
+    } else {
+        let first = port.port.parse().ok()?;
+        (first, port.end_port.unwrap_or(first))
+    };
+    Some(PortRange { protocol: port.protocol.clone(), first, last })
+}
+
+fn named(port: &NetworkPolicyPort) -> Option<NamedPort> {
+    let is_named = numbered(port).is_none();
+    is_named.then(|| NamedPort { name: port.port.clone(), protocol: port.protocol.clone() })
+}

@@ -1,0 +1,51 @@
+//! The nodes whose rules may be out of date, because their agents do not report. Pure.
+
+use boss_proto::{
+    ids::NodeName,
+    kind::Kind,
+    v1::{StaleNode, StaleNodes},
+};
+use boss_raft::{
+    Interest,
+    state::{Event, EventKind, Record, View},
+};
+
+use super::{peers, selecting, shared::Query};
+
+/// Asks for all of them.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Stale;
+
+impl Query for Stale {
+    type Key = ();
+    type Answer = StaleNodes;
+
+    fn key(&self) {}
+
+    fn interests(&self) -> Vec<Interest> {
+        vec![Interest::in_kind(Kind::Node)]
+    }
+
+    fn is_changed_by(&self, _: &View, event: &Event) -> bool {
+        let is = event.kind != EventKind::Deleted && is_lost(&event.record);
+        is != event.previous.as_deref().is_some_and(is_lost)
+    }
+
+    fn answer(&self, view: &View) -> StaleNodes {
+        let lost = view.list(Kind::Node, None).filter(|node| is_lost(node));
+        let nodes = lost.filter_map(|node| {
+            let name = NodeName::new(&*node.key.name);
+            let isolated = view.pods_on_node(&name).filter(|pod| !selecting(view, pod).is_empty());
+            let addresses = isolated.filter_map(|pod| peers::address(view, pod.pod()?));
+            let addresses: Vec<u32> = addresses.map(|address| address.to_bits()).collect();
+            (!addresses.is_empty()).then(|| StaleNode { name: name.to_string(), addresses })
+        });
+        StaleNodes { nodes: nodes.collect() }
+    }
+}
+
+fn is_lost(node: &Record) -> bool {
+    let status = node.node().and_then(|node| node.status.as_ref());
+    let mut conditions = status.into_iter().flat_map(|status| &status.conditions);
+    conditions.any(|condition| condition.r#type == "Ready" && condition.status == "Unknown")
+}

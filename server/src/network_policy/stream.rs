@@ -1,0 +1,141 @@
+//! One node's stream of rules. It has no queue: a node that reads slowly gets fewer, larger updates.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use boss_proto::{
+    ids::NodeName,
+    kind::Kind,
+    v1::{AddressGroup, NetworkRulesUpdate, StaleNodes},
+};
+use boss_raft::{Interest, WatchError, state::View};
+use futures_util::{
+    FutureExt, StreamExt,
+    future::{BoxFuture, pending, select_all},
+    stream::{self, BoxStream},
+};
+use tonic::Status;
+
+use super::{
+    Sources,
+    feed::Feed,
+    peers::Member,
+    shared::{Subscription, Watchers},
+    stale::Stale,
+};
+use crate::error::Error;
+
+pub(super) struct NodeStream {
+    sources: Arc<Sources>,
+    feed: Feed,
+    first: Option<NetworkRulesUpdate>,
+    watchers: Watchers,
+    groups: BTreeMap<u32, Followed<Vec<Member>>>,
+    /// Followed while the cluster has policies.
+    stale: Option<Followed<StaleNodes>>,
+}
+
+/// The answer to a shared query, and what the node has of it.
+struct Followed<A> {
+    subscription: Subscription<A>,
+    sent: Option<Arc<A>>,
+}
+
+impl<A: Send + Sync> Followed<A> {
+    fn new(subscription: Subscription<A>) -> Self {
+        Self { subscription, sent: None }
+    }
+
+    /// The answer, unless the node has it. Waits only for the first one.
+    async fn unsent(&mut self) -> Option<Arc<A>> {
+        let now = self.subscription.wait_for(Option::is_some).await.ok()?.clone()?;
+        let before = self.sent.replace(Arc::clone(&now));
+        before.is_none_or(|before| !Arc::ptr_eq(&before, &now)).then_some(now)
+    }
+
+    fn changed(&mut self) -> BoxFuture<'_, ()> {
+        async {
+            if self.subscription.changed().await.is_err() {
+                pending::<()>().await;
+            }
+        }
+        .boxed()
+    }
+}
+
+impl NodeStream {
+    /// Ends with an error when this server stops or loses contact with the leader.
+    pub(super) fn open(
+        sources: Arc<Sources>,
+        node: NodeName,
+        view: &View,
+    ) -> BoxStream<'static, Result<NetworkRulesUpdate, Status>> {
+        let pods = Interest { node: Some(node.clone()), ..Interest::in_kind(Kind::Pod) };
+        let interests = vec![pods, Interest::in_kind(Kind::NetworkPolicy)];
+        let watchers = Watchers::new(&sources.handle, interests, view);
+        let (feed, first) = Feed::new(node, view);
+        let (reads, stopping) = (sources.reads.clone(), sources.tasks.token());
+        let end = async move { stopping.run_until_cancelled(reads.lost_contact()).await };
+        let groups = BTreeMap::new();
+        let this = Self { sources, feed, first: Some(first), watchers, groups, stale: None };
+        let updates = stream::unfold(this, |mut this| async move {
+            let update = this.next().await.ok()?;
+            Some((Ok(update), this))
+        });
+        let error = Error::Unavailable("this server cannot follow the registry".to_owned());
+        updates.take_until(end).chain(stream::once(async { Err(error.into()) })).boxed()
+    }
+
+    async fn next(&mut self) -> Result<NetworkRulesUpdate, WatchError> {
+        if let Some(first) = self.first.take() {
+            return Ok(self.complete(first).await);
+        }
+        loop {
+            self.changed().await?;
+            let update = {
+                let view = self.sources.handle.view();
+                let events = self.watchers.take(&view)?;
+                self.feed.update(&view, events.iter().map(|event| &**event))
+            };
+            let update = self.complete(update).await;
+            if update != NetworkRulesUpdate::default() {
+                return Ok(update);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    async fn changed(&mut self) -> Result<(), WatchError> {
+        let groups = self.groups.values_mut().map(Followed::changed);
+        let stale = self.stale.iter_mut().map(Followed::changed);
+        let answers = select_all(groups.chain(stale).chain([pending().boxed()]));
+        tokio::select! {
+            news = self.watchers.news() => news,
+            _ = answers => Ok(()),
+        }
+    }
+
+    /// Adds the answers that the node lacks.
+    async fn complete(&mut self, mut update: NetworkRulesUpdate) -> NetworkRulesUpdate {
+        self.groups.retain(|id, _| !update.removed_group_ids.contains(id));
+        for (id, peer) in self.feed.groups() {
+            let subscribe = || Followed::new(self.sources.peers.subscribe(peer));
+            self.groups.entry(*id).or_insert_with(subscribe);
+        }
+        for (id, followed) in &mut self.groups {
+            update.groups.extend(followed.unsent().await.map(|members| group(*id, &members)));
+        }
+        update.stale_nodes = if self.feed.has_policies() {
+            let subscribe = || Followed::new(self.sources.stale.subscribe(&Stale));
+            self.stale.get_or_insert_with(subscribe).unsent().await.map(Arc::unwrap_or_clone)
+        } else {
+            self.stale.take().map(|_| StaleNodes::default())
+        };
+        update
+    }
+}
+
+pub(super) fn group(id: u32, members: &[Member]) -> AddressGroup {
+    let addresses = members.iter().map(|(address, _)| *address).collect();
+    let ports = members.iter().map(|(_, port)| *port).filter(|port| *port != 0).collect();
+    AddressGroup { id, addresses, ports }
+}

@@ -1,0 +1,27 @@
+//! The usage of a node's pods, for the servers' own controllers.
+
+use boss_proto::{
+    ids::NodeName,
+    streams,
+    v1::{PodUsage, UsageRequest},
+};
+use futures_util::{StreamExt, stream};
+
+use super::{Sessions, streams::Holder};
+
+/// CPU usage is averaged since the previous request, if that is at most so long ago.
+const WINDOW_SECONDS_MAX: u32 = 60;
+
+impl Sessions {
+    /// What the node's pods use; `None` if the node cannot be asked.
+    pub(crate) async fn usage(&self, node: &NodeName) -> Option<Vec<PodUsage>> {
+        let request = UsageRequest {
+            node_name: node.to_string(),
+            window_seconds_max: WINDOW_SECONDS_MAX,
+            ..UsageRequest::default()
+        };
+        let input = stream::empty().boxed();
+        let opened = self.stream::<streams::Usage>(node, Holder::default(), &request, input);
+        Some(opened.await.ok()?.next().await?.ok()?.pods)
+    }
+}
