@@ -2,7 +2,6 @@
 
 pub mod middleware;
 pub mod permissions;
-pub mod status;
 
 mod audit;
 mod auth;
@@ -28,6 +27,6 @@ pub use self::{
     registry::RegistryService,
     tokens::{LoginService, TokensParts, TokensService},
 };
-pub use crate::error::Error;
+pub use crate::error::{Error, status};
 #[cfg(any(test, fuzzing))]
 pub use registry::fuzz_requests;

@@ -1,8 +1,12 @@
 //! Everything that a call can be refused with. `status` makes the words on the wire of it.
 
+pub(crate) mod read;
+pub mod status;
+pub(crate) mod write;
+
 use boss_proto::{ids::Incarnation, intent::PodPhase, key::Key};
 
-use crate::{admission, auth, flow_control, reads, writes};
+use crate::{admission, auth, flow_control};
 
 /// Why a call is refused.
 #[derive(Debug, Clone, PartialEq, thiserror::Error)]
@@ -15,10 +19,10 @@ pub enum Error {
     Refused(#[from] admission::Refusal),
     /// A write did not happen, or may have.
     #[error(transparent)]
-    Write(#[from] writes::Error),
+    Write(#[from] write::Error),
     /// Nothing could be read.
     #[error(transparent)]
-    Read(#[from] reads::Error),
+    Read(#[from] read::Error),
     /// The caller may not do this, whatever roles say.
     #[error("{0}")]
     Forbidden(String),

@@ -6,12 +6,17 @@ pub(crate) mod calls;
 pub(crate) mod changes;
 pub(crate) mod control_plane;
 pub(crate) mod joining;
+pub(crate) mod keeper;
+mod node_certificates;
 pub(crate) mod on_behalf_of;
 pub(crate) mod quorum;
 pub(crate) mod revocations;
+mod rotation;
+mod signers;
 pub(crate) mod store;
 pub(crate) mod tokens;
 mod upkeep;
+mod user_certificates;
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -27,8 +32,8 @@ pub(crate) use self::{
     calls::Call,
     control_plane::{CANCELLED, CANCELLING, finish, spec_of},
     quorum::{check_quorum, voters_after},
+    signers::{ToSign, answer_for_user},
 };
-pub(crate) use crate::pki::signers::{ToSign, answer_for_user};
 pub use crate::pki::signing::{Lifetimes, Signer};
 use crate::{audit::Audit, auth::Authenticator, writes::Peers};
 
@@ -96,17 +101,6 @@ pub(crate) fn member(wire: &boss_proto::v1::Member) -> Member {
     let peer = wire.peer_address.clone();
     let api = wire.api_address.clone();
     Member { id: ServerId(wire.id), name, peer, api }
-}
-
-/// An error with its causes, in one line.
-pub(crate) fn chain(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(cause) = source {
-        text = format!("{text}: {cause}");
-        source = cause.source();
-    }
-    text
 }
 
 #[cfg(test)]

@@ -1,7 +1,6 @@
 //! Gets, lists and watches: each at one known revision, authorised there. Knows no transport.
 
 mod contact;
-mod error;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
 mod list;
@@ -35,12 +34,12 @@ use metrics::Counter;
 
 use self::{contact::Contact, open::OpenWatches, pages::Pages, past::Past, watch::Departures};
 pub use self::{
-    error::Error,
     list::{GetQuery, ListQuery, Page},
     placement::{Explanation, Verdict},
     rights::Rights,
     watch::{Delivery, Watch, WatchQuery},
 };
+pub use crate::error::read::Error;
 use crate::{
     admission::{Refusal, authorize},
     auth::{

@@ -2,7 +2,6 @@
 //! caller's own credential. Knows no transport of callers.
 
 mod batching;
-mod error;
 mod forward_stream;
 mod forwarded;
 mod forwarding;
@@ -29,13 +28,13 @@ use boss_raft::{
 };
 
 use self::{batching::Entries, forward_stream::ForwardStreams};
+pub(crate) use self::{forwarding::never_arrived, wire::key_of};
 pub use self::{
-    error::Error,
     incarnation::{OfIncarnation, check_incarnation},
     peers::{PeerClient, Peers, Unreachable},
     wire::{Answer, Reply, Sent},
 };
-pub(crate) use self::{forwarding::never_arrived, wire::key_of};
+pub use crate::error::write::Error;
 use crate::{
     admission::{self, Collection, Policies, Refusal, Stamp, Write},
     auth::{Authenticator, Identity},
@@ -219,7 +218,7 @@ impl Writes {
             let outcome = match self.decide_one(&view, write, operations).await {
                 Ok(outcome) => outcome,
                 Err(ProposeError::NotLeader { .. }) => return Ok(Attempt::NoLeader),
-                Err(error) => return Err(Error::from_propose(error, write)),
+                Err(error) => return Err(Error::from_propose(error, write.is_repeatable())),
             };
             match outcome {
                 Some(Outcome::Readmit) => metrics::counter!(metric::WRITES_READMITTED).increment(1),
@@ -336,7 +335,7 @@ impl Writes {
         let outcomes = match self.decide(&view, write, operations).await {
             Ok(outcomes) => outcomes,
             Err(ProposeError::NotLeader { .. }) => return Ok(Attempt::NoLeader),
-            Err(error) => return Err(Error::from_propose(error, write)),
+            Err(error) => return Err(Error::from_propose(error, write.is_repeatable())),
         };
         let mut items = Vec::with_capacity(keys.len());
         let mut last = view.revision();

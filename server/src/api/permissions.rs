@@ -4,6 +4,8 @@ use boss_raft::state::{View, rbac::Attributes};
 
 use crate::{admission, auth::Identity, error::Error};
 
+pub use crate::members::calls::CLUSTER_HASHES_PATH;
+
 /// What a method asks of its caller before it runs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Door {
@@ -41,8 +43,6 @@ const CONTROL: Door = right("update");
 pub const CLUSTER_STATUS_PATH: &str = "/cluster/status";
 /// What a role must let somebody get to take the whole registry away in a file.
 pub const CLUSTER_SNAPSHOT_PATH: &str = "/cluster/snapshot";
-/// What a role must let somebody get to have the members' states compared.
-pub const CLUSTER_HASHES_PATH: &str = "/cluster/hashes";
 
 /// What a role must let somebody get to read who did what, on every server.
 pub const AUDIT_PATH: &str = "/audit";

@@ -322,7 +322,7 @@ fn a_certificate_that_only_the_leader_s_clock_refuses_may_be_shown_again() {
         clock.set_unix_millis(second * 1_000);
         let refused = leader.authenticate_forwarded(&credential).unwrap_err();
         assert_eq!(refused, problem);
-        let told = crate::api::status::to_refusal(&refused.into()).info.unwrap();
+        let told = crate::error::status::to_refusal(&refused.into()).info.unwrap();
         assert!(told.retryable, "{told:?}");
     }
     clock.set_unix_millis(NOW * 1_000);

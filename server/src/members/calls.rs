@@ -18,11 +18,13 @@ use tonic::Code;
 use super::{Members, on_behalf_of::Order};
 use crate::{
     admission::authorize,
-    api::{permissions::CLUSTER_HASHES_PATH, status},
     auth::Identity,
-    error::Error,
+    error::{Error, status},
     writes,
 };
+
+/// The path that a role must allow for comparing the members' states.
+pub const CLUSTER_HASHES_PATH: &str = "/cluster/hashes";
 
 /// A call that finds no leader waits for one this long, as writes do.
 const LEADER_WAIT: Duration = Duration::from_millis(2_500);

@@ -14,14 +14,13 @@ use bytes::Bytes;
 use super::{
     Members,
     control_plane::{self, Standing},
+    node_certificates,
     on_behalf_of::Order,
+    signers::ToSign,
     store::own_caller,
     tokens::{self, Presented},
 };
-use crate::{
-    error::Error,
-    pki::{node_certificates, signers::ToSign},
-};
+use crate::error::Error;
 
 /// As long as the random part of a session key.
 const SECRET_WORDS: usize = 4;

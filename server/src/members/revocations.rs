@@ -17,8 +17,8 @@ use boss_raft::state::{
 };
 use pbjson_types::Timestamp;
 
-use super::{Members, on_behalf_of::Order, store::EDITS_MAX};
-use crate::{error::Error, pki::node_certificates::put, writes};
+use super::{Members, node_certificates::put, on_behalf_of::Order, store::EDITS_MAX};
+use crate::{error::Error, writes};
 
 impl Members {
     /// Has a revocation that stands last longer, or end more of a subject's credentials. Whoever may make one may have that,

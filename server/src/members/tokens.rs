@@ -409,7 +409,7 @@ mod tests {
             add(&mut spec, describe("more".to_owned(), vec![1], "admin", 1_000, 60_000), 1_000)
                 .unwrap_err();
         assert!(full.to_string().contains("revoke some"), "{full}");
-        let told = crate::api::status::to_refusal(&full).info.unwrap();
+        let told = crate::error::status::to_refusal(&full).info.unwrap();
         assert!(!told.retryable, "waiting does not help: {told:?}");
     }
 }

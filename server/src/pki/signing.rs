@@ -92,7 +92,7 @@ impl Signer {
 
     /// The certificate that says exactly what `subject` does, for the key of the request.
     pub(crate) fn sign(&self, request: &[u8], subject: &Subject) -> Result<String, String> {
-        self.authority()?.sign(request, subject).map_err(|error| crate::members::chain(&error))
+        self.authority()?.sign(request, subject).map_err(|error| chain(&error))
     }
 }
 
@@ -139,6 +139,17 @@ fn push_new<T: PartialEq>(list: &mut Vec<T>, item: T) {
     if !list.contains(&item) {
         list.push(item);
     }
+}
+
+/// An error with its causes, in one line.
+fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    let mut source = error.source();
+    while let Some(cause) = source {
+        text = format!("{text}: {cause}");
+        source = cause.source();
+    }
+    text
 }
 
 #[cfg(test)]

@@ -37,10 +37,9 @@ use super::{
 };
 use crate::{
     admission::{ExecUser, authorize},
-    api::status,
     audit::Subject,
     auth::{Authenticator, Ends, Identity},
-    error::Error,
+    error::{Error, status},
     reads::{Consistency, Reads},
 };
 

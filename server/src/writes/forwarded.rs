@@ -18,7 +18,7 @@ use futures_util::{
 use prost::Message;
 
 use super::{Answer, Error, Writes};
-use crate::{api::status, auth::Identity};
+use crate::{auth::Identity, error::status};
 
 /// Writes of one stream on their way, those that wait for their turn included; above it no more is read.
 const RUNNING_MAX: usize = 4 * WRITES_IN_FLIGHT_MAX;

@@ -20,8 +20,8 @@ use super::{
 };
 use crate::{
     admission::{Write, upgrade::check_before_passing_on},
-    api::status,
     auth::Identity,
+    error::status,
     flow_control::Purpose,
     metric_definitions as metric,
 };

@@ -26,8 +26,8 @@ use self::{backlog::Backlog, draft::Draft, entrance::Entrance};
 use super::{Answer, Attempt, Error, Reply, Sent, Writes, generates_name, wire};
 use crate::{
     admission::{self, Refusal, Write},
-    api::status,
     auth::Identity,
+    error::status,
     flow_control::{Full, Permit, Purpose},
     scheduler::place_on_create::Placed,
 };

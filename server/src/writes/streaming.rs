@@ -15,7 +15,7 @@ use futures_util::{
 
 use super::{Error, LEADER_WAIT, Writes, stream::WriteStream, wire::streamed};
 use crate::{
-    admission::upgrade::check_before_passing_on, api::status, auth::Identity,
+    admission::upgrade::check_before_passing_on, auth::Identity, error::status,
     metric_definitions as metric,
 };
 

@@ -19,8 +19,7 @@ use tonic::{Code, Status};
 
 use super::{Input, Output, Wanted, not_connected};
 use crate::{
-    api::status,
-    error::Error,
+    error::{Error, status},
     sessions::Sessions,
     writes::{self, PeerClient},
 };

@@ -24,12 +24,15 @@ use boss_raft::{
 use futures_util::future::join_all;
 use pbjson_types::Timestamp;
 
+use super::{
+    Members, check_quorum, control_plane,
+    node_certificates::{node_record, node_records},
+    on_behalf_of::Order,
+};
 use crate::{
     auth::{Identity, Role},
     error::Error,
-    members::{Members, check_quorum, control_plane, on_behalf_of::Order},
     pki::{
-        node_certificates::{node_record, node_records},
         record,
         trust::{self, InUse},
     },

@@ -13,14 +13,12 @@ use boss_proto::{
 use bytes::Bytes;
 use tonic::Status;
 
+use super::{Members, node_certificates::read_request};
 use crate::{
-    api::status,
-    error::Error,
-    members::{Members, Signer},
+    error::{Error, status},
     pki::{
         approver,
-        node_certificates::read_request,
-        signing::{Lifetimes, joined, server_subject},
+        signing::{Lifetimes, Signer, joined, server_subject},
     },
     writes::{self, PeerClient},
 };

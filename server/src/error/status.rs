@@ -15,7 +15,8 @@ use tonic::{
     metadata::{BinaryMetadataValue, MetadataMap},
 };
 
-use crate::{admission::Refusal, audit::cut, auth, error::Error, flow_control, reads, writes};
+use super::{Error, read, write};
+use crate::{admission::Refusal, audit::cut, auth, flow_control};
 
 /// Trailer that carries the encoded [`ErrorInfo`].
 pub const ERROR_INFO: &str = "boss-error-bin";
@@ -223,23 +224,23 @@ fn describe_refusal(refusal: &Refusal) -> (Code, ErrorInfo) {
     }
 }
 
-fn describe_write(error: &writes::Error) -> (Code, ErrorInfo) {
+fn describe_write(error: &write::Error) -> (Code, ErrorInfo) {
     const AGAIN: &str = "try again in a moment";
     match error {
-        writes::Error::Unauthenticated(error) => describe_auth(error),
-        writes::Error::Refused(refusal) => describe_refusal(refusal),
-        writes::Error::Rejected { rejection, .. } => describe_rejection(rejection),
-        writes::Error::Forwarded(refusal) => {
+        write::Error::Unauthenticated(error) => describe_auth(error),
+        write::Error::Refused(refusal) => describe_refusal(refusal),
+        write::Error::Rejected { rejection, .. } => describe_rejection(rejection),
+        write::Error::Forwarded(refusal) => {
             (Code::from_i32(refusal.code), refusal.info.clone().unwrap_or_default())
         }
-        writes::Error::NoLeader => (Code::Unavailable, retryable("NO_LEADER", AGAIN)),
-        writes::Error::NotLeader => (Code::Unavailable, retryable(NOT_LEADER, AGAIN)),
-        writes::Error::Busy => (
+        write::Error::NoLeader => (Code::Unavailable, retryable("NO_LEADER", AGAIN)),
+        write::Error::NotLeader => (Code::Unavailable, retryable(NOT_LEADER, AGAIN)),
+        write::Error::Busy => (
             Code::ResourceExhausted,
             ErrorInfo { retry_after_ms: BUSY_RETRY_AFTER_MS, ..retryable("BUSY", AGAIN) },
         ),
-        writes::Error::Full(full) => (Code::ResourceExhausted, busy(full)),
-        writes::Error::DiskFull(_) => {
+        write::Error::Full(full) => (Code::ResourceExhausted, busy(full)),
+        write::Error::DiskFull(_) => {
             let hint =
                 "free space on the file systems of these servers' data folders; reads still work";
             let info = ErrorInfo {
@@ -248,11 +249,11 @@ fn describe_write(error: &writes::Error) -> (Code, ErrorInfo) {
             };
             (Code::ResourceExhausted, info)
         }
-        writes::Error::TooLarge(_) => {
+        write::Error::TooLarge(_) => {
             (Code::InvalidArgument, info("TOO_LARGE", "make the object smaller"))
         }
-        writes::Error::Unsettled => (Code::Aborted, retryable("UNSETTLED", AGAIN)),
-        writes::Error::Unknown { retryable } => {
+        write::Error::Unsettled => (Code::Aborted, retryable("UNSETTLED", AGAIN)),
+        write::Error::Unknown { retryable } => {
             let hint = if *retryable {
                 "send the same request again"
             } else {
@@ -263,7 +264,7 @@ fn describe_write(error: &writes::Error) -> (Code, ErrorInfo) {
                 ErrorInfo { retryable: *retryable, ..info("OUTCOME_UNKNOWN", hint) },
             )
         }
-        writes::Error::BadMessage(_) => {
+        write::Error::BadMessage(_) => {
             (Code::Internal, info("INTERNAL", "are all servers of compatible versions?"))
         }
     }
@@ -326,24 +327,22 @@ fn describe_rejection(rejection: &Rejection) -> (Code, ErrorInfo) {
     }
 }
 
-fn describe_read(error: &reads::Error) -> (Code, ErrorInfo) {
+fn describe_read(error: &read::Error) -> (Code, ErrorInfo) {
     const AGAIN: &str = "try again in a moment, or ask another server";
     match error {
-        reads::Error::Unauthenticated(error) => describe_auth(error),
-        reads::Error::Refused(refusal) => describe_refusal(refusal),
-        reads::Error::NotFound { .. } => (Code::NotFound, info("NOT_FOUND", "")),
-        reads::Error::NoLeader => (Code::Unavailable, retryable("NO_LEADER", AGAIN)),
-        reads::Error::Behind { applied } => (
+        read::Error::Unauthenticated(error) => describe_auth(error),
+        read::Error::Refused(refusal) => describe_refusal(refusal),
+        read::Error::NotFound { .. } => (Code::NotFound, info("NOT_FOUND", "")),
+        read::Error::NoLeader => (Code::Unavailable, retryable("NO_LEADER", AGAIN)),
+        read::Error::Behind { applied } => (
             Code::Unavailable,
             ErrorInfo { current_revision: applied.0, ..retryable("BEHIND", AGAIN) },
         ),
-        reads::Error::Aside => {
-            (Code::Unavailable, retryable("STATE_DIFFERS", "ask another server"))
-        }
-        reads::Error::ShuttingDown => {
+        read::Error::Aside => (Code::Unavailable, retryable("STATE_DIFFERS", "ask another server")),
+        read::Error::ShuttingDown => {
             (Code::Unavailable, retryable("SHUTTING_DOWN", "ask another server"))
         }
-        reads::Error::Expired { current } => (
+        read::Error::Expired { current } => (
             Code::OutOfRange,
             ErrorInfo {
                 current_revision: current.0,
@@ -351,7 +350,7 @@ fn describe_read(error: &reads::Error) -> (Code, ErrorInfo) {
             },
         ),
         // Without a time, too.
-        reads::Error::TooManyWatches | reads::Error::WatchGivenUp => {
+        read::Error::TooManyWatches | read::Error::WatchGivenUp => {
             (Code::ResourceExhausted, retryable("BUSY", "ask another server"))
         }
     }

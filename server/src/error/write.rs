@@ -5,7 +5,6 @@ use boss_raft::{ProposeError, state::Rejection};
 
 use tonic::Code;
 
-use super::Sent;
 use crate::{admission, auth, flow_control};
 
 /// Why a write did not happen, or may have.
@@ -77,7 +76,7 @@ impl Error {
 
     /// Whether it also tells that no earlier attempt of the same request did anything: the registry had looked for its effect
     /// before it said so. Rights, limits and full disks come before that look.
-    pub(super) fn settles_earlier(&self) -> bool {
+    pub(crate) fn settles_earlier(&self) -> bool {
         match self {
             Self::Rejected { rejection, .. } => !matches!(
                 **rejection,
@@ -93,10 +92,10 @@ impl Error {
         }
     }
 
-    pub(super) fn from_propose(error: ProposeError, write: &Sent) -> Self {
+    pub(crate) fn from_propose(error: ProposeError, is_repeatable: bool) -> Self {
         match error {
             ProposeError::Timeout | ProposeError::ShuttingDown => {
-                Self::Unknown { retryable: write.is_repeatable() }
+                Self::Unknown { retryable: is_repeatable }
             }
             other => other.into(),
         }

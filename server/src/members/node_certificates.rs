@@ -25,21 +25,21 @@ use boss_proto::{
 use boss_raft::state::{Record, View};
 use bytes::Bytes;
 
+use super::{
+    Members,
+    on_behalf_of::{Order, in_the_name_of},
+    revocations::Made,
+    signers::ToSign,
+    store::{EDITS_MAX, own_caller},
+    tokens,
+};
 use crate::{
     auth::Identity,
     error::Error,
-    members::{
-        Members,
-        on_behalf_of::{Order, in_the_name_of},
-        revocations::Made,
-        store::{EDITS_MAX, own_caller},
-        tokens,
-    },
     pki::{
         approver::{self, Denied, node_subject},
         record,
         serials::{self, Known},
-        signers::ToSign,
     },
     writes,
 };

@@ -12,10 +12,8 @@ use boss_base::{
 };
 use boss_proto::{peer::v1::RenewServerRequest, v1::ControlPlaneSpec};
 
-use crate::{
-    members::{Members, ToSign},
-    pki::{standing::Standing, trust},
-};
+use super::{Members, ToSign};
+use crate::pki::{standing::Standing, trust};
 
 /// Between two looks: how long the others may go by an old list.
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);

@@ -11,15 +11,15 @@ use boss_proto::{
     v1::RenewUserCertificateRequest,
 };
 
+use super::{
+    Members,
+    node_certificates::{read_certificate, read_request},
+    signers::ToSign,
+};
 use crate::{
     auth::{self, Identity},
     error::Error,
-    members::Members,
-    pki::{
-        approver,
-        node_certificates::{read_certificate, read_request},
-        signers::ToSign,
-    },
+    pki::approver,
 };
 
 impl Members {
