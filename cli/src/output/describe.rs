@@ -1,12 +1,13 @@
 //! One object in full, with what happened to it lately.
 
+use boss_kubernetes::columns::{credentials, event, node, pod, service, workload};
 use boss_proto::{
     manifest,
     v1::{self, object::Body},
 };
 use serde_json::Value;
 
-use super::{age, clean, event, node, pod, rfc3339, table, workload};
+use super::{age, clean, rfc3339, table};
 
 /// Where `bossctl apply` notes which fields the last manifest spoke of; their values are not kept.
 pub const APPLIED_FIELDS: &str = "boss.dev/applied-fields";
@@ -30,8 +31,8 @@ pub fn describe(object: &v1::Object, events: &[v1::Event], now: u64) -> String {
         }
         Some(Body::PersistentVolumeClaim(it)) => {
             let status = it.status.clone().unwrap_or_default();
-            page.line("Status", super::service::claim_phase(it));
-            page.line("Reclaim", super::service::claim_reclaim(it));
+            page.line("Status", service::claim_phase(it));
+            page.line("Reclaim", service::claim_reclaim(it));
             page.line("Files on node", &status.node_name);
             page.line("Capacity", &status.capacity.unwrap_or_default().storage);
         }
@@ -224,7 +225,7 @@ fn conditions(conditions: &[v1::Condition]) -> String {
 /// Everything but what stands above: spec, rules, subjects.
 fn contents(object: &v1::Object) -> String {
     if let Some(Body::Secret(secret)) = &object.body {
-        let sizes = super::credentials::sizes(secret).join("\n");
+        let sizes = credentials::sizes(secret).join("\n");
         return format!("type: {}\n{sizes}", secret.r#type);
     }
     let mut value = manifest::to_value(object);

@@ -1,11 +1,9 @@
 //! Columns that line up, also when rows come one by one. Knows no kind's cells.
 
+use boss_kubernetes::columns;
 use boss_proto::{kind::Kind, v1};
 
-use super::{
-    Format, cells, certificate, clean, config_map, control_plane, credentials, event, lease,
-    namespace, node, pod, policy, quota, rbac, service, workload,
-};
+use super::{Format, clean};
 
 const GAP: &str = "   ";
 
@@ -38,7 +36,7 @@ impl Columns {
         let namespaced = scope == Scope::AllNamespaces && kind.is_namespaced();
         let mut headers: Vec<&'static str> = first.into_iter().collect();
         headers.extend(namespaced.then_some("NAMESPACE"));
-        headers.extend(kind_headers(kind, format == Format::Wide));
+        headers.extend(columns::headers(kind, format == Format::Wide));
         let mut widths: Vec<usize> = headers.iter().map(|header| header.len()).collect();
         if first.is_some() {
             widths[0] = FIRST_WIDTH;
@@ -56,7 +54,7 @@ impl Columns {
                 object.metadata().map_or_else(String::new, |metadata| metadata.namespace.clone()),
             );
         }
-        row.extend(cells(object, self.format, now));
+        row.extend(columns::cells(object, self.format == Format::Wide, now));
         row.into_iter()
             .map(|cell| if cell.is_empty() { "-".to_owned() } else { clean(&cell) })
             .collect()
@@ -140,44 +138,4 @@ pub fn plain(headers: &[&str], rows: &[Vec<String>]) -> String {
         format!("{}\n", padded.join(GAP).trim_end())
     };
     std::iter::once(&header).chain(&rows).map(line).collect()
-}
-
-fn kind_headers(kind: Kind, wide: bool) -> Vec<&'static str> {
-    let (always, more) = match kind {
-        Kind::Pod => return pod::headers(wide),
-        Kind::Node => node::HEADERS,
-        Kind::Namespace => namespace::HEADERS,
-        Kind::ServiceAccount => namespace::ACCOUNT_HEADERS,
-        Kind::CertificateSigningRequest => certificate::HEADERS,
-        Kind::Secret => credentials::SECRET_HEADERS,
-        Kind::SigningKey => credentials::SIGNING_KEY_HEADERS,
-        Kind::SealingKey => credentials::SEALING_KEY_HEADERS,
-        Kind::Revocation => credentials::REVOCATION_HEADERS,
-        Kind::ControlPlane => control_plane::HEADERS,
-        Kind::Event => event::HEADERS,
-        Kind::ConfigMap => config_map::HEADERS,
-        Kind::Lease => lease::HEADERS,
-        Kind::ResourceQuota => quota::HEADERS,
-        Kind::LimitRange => quota::LIMIT_HEADERS,
-        Kind::AdmissionPolicy => policy::HEADERS,
-        Kind::AuditHead => policy::HEAD_HEADERS,
-        Kind::Role | Kind::ClusterRole => rbac::ROLE_HEADERS,
-        Kind::RoleBinding | Kind::ClusterRoleBinding => rbac::BINDING_HEADERS,
-        Kind::ReplicaSet => workload::REPLICA_SET,
-        Kind::Deployment => workload::DEPLOYMENT,
-        Kind::Job => workload::JOB,
-        Kind::DaemonSet => workload::DAEMON_SET,
-        Kind::CronJob => workload::CRON_JOB,
-        Kind::StatefulSet => workload::STATEFUL_SET,
-        Kind::ControllerRevision => workload::REVISION,
-        Kind::PersistentVolumeClaim => service::CLAIM,
-        Kind::Service => service::SERVICE,
-        Kind::PriorityClass => service::PRIORITY_CLASS,
-        Kind::PodDisruptionBudget => service::DISRUPTION_BUDGET,
-        Kind::StorageClass => service::STORAGE_CLASS,
-        Kind::NetworkPolicy => service::NETWORK_POLICY,
-        Kind::Ingress => service::INGRESS,
-        Kind::HorizontalPodAutoscaler => service::AUTOSCALER,
-    };
-    always.iter().chain(if wide { more } else { &[] }).copied().collect()
 }

@@ -1,6 +1,6 @@
 //! What tables show, case by case.
 
-use boss_proto::{kind::Kind, manifest};
+use boss_proto::{kind::Kind, manifest, v1::object::Body};
 
 use super::*;
 

@@ -108,7 +108,8 @@ pub(super) fn cron_job(job: &v1::CronJob, wide: bool, now: u64) -> Vec<String> {
 }
 
 /// What is said of how a workload does.
-pub(super) fn conditions(body: &Body) -> &[Condition] {
+#[must_use]
+pub fn conditions(body: &Body) -> &[Condition] {
     let conditions = match body {
         Body::ReplicaSet(set) => set.status.as_ref().map(|status| &status.conditions),
         Body::Deployment(it) => it.status.as_ref().map(|status| &status.conditions),

@@ -59,7 +59,9 @@ pub(super) fn claim(claim: &v1::PersistentVolumeClaim, wide: bool, now: u64) -> 
     cells
 }
 
-pub(super) fn claim_phase(claim: &v1::PersistentVolumeClaim) -> &str {
+/// The phase of a claim, or Terminating.
+#[must_use]
+pub fn claim_phase(claim: &v1::PersistentVolumeClaim) -> &str {
     if claim.metadata.as_ref().is_some_and(|metadata| metadata.deletion_timestamp.is_some()) {
         return "Terminating";
     }
@@ -68,7 +70,8 @@ pub(super) fn claim_phase(claim: &v1::PersistentVolumeClaim) -> &str {
 }
 
 /// What becomes of the files when the claim is deleted.
-pub(super) fn claim_reclaim(claim: &v1::PersistentVolumeClaim) -> &'static str {
+#[must_use]
+pub fn claim_reclaim(claim: &v1::PersistentVolumeClaim) -> &'static str {
     match claims::policy(claim) {
         Reclaim::Retain => "Retain",
         Reclaim::Trash => "Trash",

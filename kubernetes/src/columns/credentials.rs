@@ -18,7 +18,8 @@ pub(super) fn secret_cells(secret: &v1::Secret, now: u64) -> Vec<String> {
 }
 
 /// `password=8B`: what may be shown of each value.
-pub(super) fn sizes(secret: &v1::Secret) -> Vec<String> {
+#[must_use]
+pub fn sizes(secret: &v1::Secret) -> Vec<String> {
     secret.data.iter().map(|(key, value)| format!("{key}={}B", value.len())).collect()
 }
 

@@ -51,7 +51,8 @@ fn ready_status(node: &v1::Node) -> Option<&str> {
 }
 
 /// Ready, NotReady or Unknown, and what keeps new pods away.
-pub(super) fn state(node: &v1::Node) -> String {
+#[must_use]
+pub fn state(node: &v1::Node) -> String {
     let word = match ready_status(node) {
         Some("True") => "Ready",
         Some("False") => "NotReady",
@@ -81,6 +82,8 @@ fn providers(status: &v1::NodeStatus) -> String {
     providers_of(status).iter().map(mark).collect::<Vec<_>>().join(",")
 }
 
-pub(super) fn providers_of(status: &v1::NodeStatus) -> &[v1::Provider] {
+/// The providers that the node reports.
+#[must_use]
+pub fn providers_of(status: &v1::NodeStatus) -> &[v1::Provider] {
     status.runtime_capabilities.as_ref().map_or(&[], |capabilities| &capabilities.providers)
 }

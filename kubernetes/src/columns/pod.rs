@@ -61,7 +61,8 @@ fn exit_code(pod: &v1::Pod) -> String {
 }
 
 /// The phase, or that it is about to go, or why nothing of it runs although it is to.
-pub(super) fn state(pod: &v1::Pod) -> String {
+#[must_use]
+pub fn state(pod: &v1::Pod) -> String {
     let leaving =
         pod.metadata.as_ref().is_some_and(|metadata| metadata.deletion_timestamp.is_some());
     if leaving {
@@ -131,7 +132,9 @@ pub(super) fn restarts(status: &v1::PodStatus) -> u32 {
     all.map(|container| container.restart_count).sum()
 }
 
-pub(super) fn class(spec: &v1::PodSpec) -> String {
+/// The sandbox class that the spec asks for; empty if it is invalid.
+#[must_use]
+pub fn class(spec: &v1::PodSpec) -> String {
     SandboxClass::resolve(spec).map_or_else(|_| String::new(), |class| class.to_string())
 }
 
