@@ -55,4 +55,4 @@ pub use servers::Connection;
 pub use session::Session;
 pub use watch::Watch;
 pub use write_stream::{PendingWrite, WriteStream, WriteStreamOptions};
-pub use writes::{CollectionOptions, PatchOptions, WriteOptions};
+pub use writes::{CollectionOptions, PatchOptions, Subresource, WriteOptions};

@@ -31,6 +31,17 @@ pub struct PatchOptions {
     pub write: WriteOptions,
 }
 
+/// The part of an object that a write changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Subresource {
+    /// The object itself, without its status.
+    None,
+    /// The status.
+    Status,
+    /// The number of replicas.
+    Scale,
+}
+
 /// What to delete, and how.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct CollectionOptions {
@@ -104,6 +115,7 @@ impl Client {
             dry_run: options.write.dry_run,
             field_manager: options.write.field_manager.clone(),
             scale: false,
+            kubernetes: None,
         };
         self.written(
             self.write(
@@ -112,6 +124,28 @@ impl Client {
             )
             .await?,
         )
+    }
+
+    /// Patches, applies or replaces the Kubernetes form of an object. Needs apply version 9.
+    pub async fn patch_kubernetes(
+        &self,
+        key: &Key,
+        patch: v1::KubernetesPatch,
+        subresource: Subresource,
+        options: &WriteOptions,
+    ) -> Result<v1::Object, Error> {
+        let make = |id| v1::PatchRequest {
+            key: Some(key.to_proto()),
+            request_id: Some(id),
+            kubernetes: Some(patch.clone()),
+            status: subresource == Subresource::Status,
+            scale: subresource == Subresource::Scale,
+            dry_run: options.dry_run,
+            field_manager: options.field_manager.clone(),
+            ..v1::PatchRequest::default()
+        };
+        let send = |channel, request| async move { registry(channel).patch(request).await };
+        self.written(self.write(make, send).await?)
     }
 
     /// Changes how many pods a workload wants, and nothing else. Needs the right to its part `scale` only.
@@ -132,6 +166,7 @@ impl Client {
             dry_run: options.dry_run,
             field_manager: options.field_manager.clone(),
             scale: true,
+            kubernetes: None,
         };
         self.written(
             self.write(
@@ -157,6 +192,7 @@ impl Client {
             field_manager: options.field_manager.clone(),
             force,
             dry_run: options.dry_run,
+            ..v1::ApplyRequest::default()
         };
         self.written(
             self.write(

@@ -31,6 +31,7 @@ const SECRET: &[&str] = &[
     "boss.v1.JoinRequest",
     "boss.v1.JoinNodeRequest",
     "boss.v1.PatchRequest",
+    "boss.v1.KubernetesPatch",
     "boss.v1.ApplyRequest",
     "boss.v1.OpenStream",
     "boss.v1.StreamAnswer",

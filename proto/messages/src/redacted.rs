@@ -210,11 +210,24 @@ impl fmt::Debug for PatchRequest {
             .field("key", &self.key)
             .field("request_id", &self.request_id)
             .field("merge_patch", &Bytes(self.merge_patch.len()))
+            .field("kubernetes", &self.kubernetes)
             .field("status", &self.status)
             .field("scale", &self.scale)
             .field("preconditions", &self.preconditions)
             .field("dry_run", &self.dry_run)
             .field("field_manager", &self.field_manager)
+            .finish()
+    }
+}
+
+impl fmt::Debug for crate::v1::KubernetesPatch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KubernetesPatch")
+            .field("type", &self.r#type())
+            .field("api_version", &self.api_version)
+            .field("body", &Bytes(self.body.len()))
+            .field("field_validation", &self.field_validation())
+            .field("force", &self.force)
             .finish()
     }
 }

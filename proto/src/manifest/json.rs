@@ -48,6 +48,7 @@ const TIMES: &[&str] = &[
 const USER_MAPS: &[&str] = &[
     "labels",
     "annotations",
+    "preservedFields",
     "nodeSelector",
     "selector",
     "matchLabels",

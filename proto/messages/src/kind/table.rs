@@ -55,7 +55,7 @@ macro_rules! with_kinds {
             /// A template that pods of a workload have had.
             ControllerRevision {
                 plural: "controllerrevisions", short: [], scope: Namespace, name: DnsSubdomain,
-                groups: ["apps"], imported: false,
+                groups: ["apps"], imported: true,
                 template: template,
             }
             /// Makes a job whenever its schedule says so.
@@ -79,7 +79,7 @@ macro_rules! with_kinds {
             /// Something that happened to an object.
             Event {
                 plural: "events", short: ["ev"], scope: Namespace, name: DnsLabel,
-                groups: ["", "events.k8s.io"], imported: false,
+                groups: ["", "events.k8s.io"], imported: true,
             }
             /// Scales a workload by its load.
             HorizontalPodAutoscaler {
@@ -102,7 +102,7 @@ macro_rules! with_kinds {
             /// A lock that expires unless its holder renews it.
             Lease {
                 plural: "leases", short: [], scope: Namespace, name: DnsLabel,
-                groups: ["coordination.k8s.io"], imported: false,
+                groups: ["coordination.k8s.io"], imported: true,
             }
             /// Default and maximum resources for the pods of a namespace.
             LimitRange {
@@ -124,7 +124,7 @@ macro_rules! with_kinds {
             /// A machine that runs sandboxes.
             Node {
                 plural: "nodes", short: ["no"], scope: Cluster, name: DnsLabel,
-                groups: [""], imported: false,
+                groups: [""], imported: true,
                 status: status,
             }
             /// A volume that outlives pods.
