@@ -25,7 +25,7 @@ BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(DEBUG)/bossctl
 CARGO := cargo
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build programs tools production run test upgrade check reference fix fmt security clippy doc run-server run-node \
+.PHONY: help deps build programs tools production run test test-long upgrade check reference fix fmt security clippy doc run-server run-node \
         apply-example get-example get-pods watch-pods delete-example bench bench-etcd bench-log bench-judging chaos test-systemd simulate soak bugs bugged simulated-bugs points fuzz clean-dev
 
 help: ## Show this list
@@ -82,6 +82,10 @@ test: deps ## Everything that must pass, the whole-system tests too
 upgrade: deps ## Upgrade a cluster of the last release to this build, under load
 	release=$$(./.ci/release) && BOSS_RELEASE=$$release $(CARGO) nextest run --locked --workspace \
 	    --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^upgrade::/)'
+
+test-long: deps ## Compare the REST API with a real kube-apiserver; needs root
+	./.ci/kubernetes
+	$(CARGO) nextest run --locked --workspace --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^differential::/)'
 
 check: fmt security clippy doc ## Formatting, lints and documentation, without writing anything
 

@@ -10,8 +10,8 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 use boss_chaos_tests::{
     bench::{
         By, ContainerLoad, NetworkLoad, PlacingLoad, measure_containers, measure_failover,
-        measure_idle, measure_judging, measure_networks, measure_overload, measure_placing,
-        measure_pod_start, measure_restarting, measure_revoking,
+        measure_idle, measure_judging, measure_kubernetes, measure_networks, measure_overload,
+        measure_placing, measure_pod_start, measure_restarting, measure_revoking,
     },
     cluster::Spec,
     versus::{self, Load},
@@ -105,6 +105,13 @@ enum What {
         /// Containers of the idle agent.
         #[arg(long, default_value_t = 500)]
         idle: usize,
+    },
+    /// The REST API, scheduling, pod starts and Helm beside a real Kubernetes, with one server each. Needs root and what
+    /// .ci/kubernetes, .ci/clients and .ci/test-tools install.
+    Kubernetes {
+        /// Runs of each measurement on each side.
+        #[arg(long, default_value_t = 5)]
+        runs: usize,
     },
     /// Memory, processor time and disk writes of a cluster without work.
     Idle {
@@ -265,6 +272,9 @@ async fn measure(what: What, spec: Spec) -> Result<(String, serde_json::Value), 
         What::Networks { runs, rounds, idle } => {
             let load = NetworkLoad { runs, rounds, idle };
             text_only(tokio::task::block_in_place(|| measure_networks(spec, load))?.to_string())
+        }
+        What::Kubernetes { runs } => {
+            text_only(tokio::task::block_in_place(|| measure_kubernetes(runs))?.to_string())
         }
         What::Idle { minutes } => {
             text_only(measure_idle(spec, Duration::from_secs(60 * minutes)).await.to_string())

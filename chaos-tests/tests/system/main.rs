@@ -12,6 +12,7 @@ mod clocks;
 mod cluster_operations;
 mod copied_agents;
 mod diff;
+mod differential;
 mod disks;
 mod drains;
 mod durability;

@@ -1,0 +1,133 @@
+//! Sends the same requests to Boss and to a real kube-apiserver, and compares the answers. `make test-long` runs it.
+//! differential/requests.yaml has the requests, and every accepted difference with its reason.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+};
+
+use boss_chaos_tests::{
+    cluster::{Cluster, Spec},
+    kube::{self, Kube, Parts},
+    needs, net,
+    rest::{Api, Call},
+};
+use boss_proto::manifest;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Script {
+    /// Names of fields whose values differ from run to run; only their types are compared.
+    volatile: BTreeSet<String>,
+    accepted: Vec<Accepted>,
+    requests: Vec<Request>,
+}
+
+/// Differences at paths that start with one of `paths`, in the answers to the requests whose names start with `request`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Accepted {
+    #[serde(default)]
+    request: String,
+    paths: Vec<String>,
+    reason: String,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Request {
+    name: String,
+    /// Method and path.
+    send: String,
+    #[serde(default)]
+    headers: BTreeMap<String, String>,
+    /// A string is sent as it is, anything else as JSON. `$VERSION` is the last resourceVersion that the server answered.
+    #[serde(default)]
+    body: Value,
+}
+
+/// The answers in the order of the requests. A watch is a list of its events.
+async fn answers(api: &Api, requests: &[Request]) -> Vec<Value> {
+    let (mut answers, mut version) = (Vec::new(), String::new());
+    for request in requests {
+        let send = request.send.replace("$VERSION", &version);
+        let (method, path) = send.split_once(' ').expect("a method and a path");
+        let body = match &request.body {
+            Value::Null => String::new(),
+            Value::String(text) => text.clone(),
+            other => other.to_string(),
+        };
+        let headers = request.headers.iter().map(|(name, value)| (&**name, &**value)).collect();
+        let call = Call { method, path, headers, body: body.replace("$VERSION", &version).into() };
+        let answer = api.connect().await.expect("it listens").send(call).await.expect("it answers");
+        let values = serde_json::Deserializer::from_slice(&answer.body).into_iter::<Value>();
+        let body = match values.collect::<Result<Vec<_>, _>>() {
+            Ok(mut one) if one.len() == 1 && !path.contains("watch=") => one.remove(0),
+            Ok(events) => events.into(),
+            Err(_) => String::from_utf8_lossy(&answer.body).into(),
+        };
+        if let Some(newer) = body["metadata"]["resourceVersion"].as_str() {
+            newer.clone_into(&mut version);
+        }
+        answers.push(json!({"code": answer.code, "body": body}));
+    }
+    answers
+}
+
+/// Each path at which two values differ, with both values. Paths have `[]` in place of indexes.
+fn differences(path: &str, [ours, theirs]: [&Value; 2], script: &Script) -> Vec<(String, String)> {
+    let field = path.rsplit('.').next().unwrap_or_default();
+    match (ours, theirs) {
+        (Value::Object(a), Value::Object(b)) => {
+            let keys: BTreeSet<_> = a.keys().chain(b.keys()).collect();
+            let at = |key: &String| {
+                differences(&format!("{path}.{key}"), [&ours[key], &theirs[key]], script)
+            };
+            keys.into_iter().flat_map(at).collect()
+        }
+        (Value::Array(a), Value::Array(b)) if a.len() == b.len() => {
+            let path = format!("{path}[]");
+            a.iter().zip(b).flat_map(|pair| differences(&path, pair.into(), script)).collect()
+        }
+        (Value::String(_), Value::String(_)) if script.volatile.contains(field) => Vec::new(),
+        _ if ours == theirs => Vec::new(),
+        _ => vec![(path.to_owned(), format!("Boss {ours}, Kubernetes {theirs}"))],
+    }
+}
+
+#[test]
+fn boss_answers_as_kube_apiserver_does_except_where_a_reason_is_listed() {
+    if !needs::are_met(&[]) {
+        return;
+    }
+    let file = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/differential/requests.yaml");
+    let script = manifest::value_from_yaml(&fs::read_to_string(file).expect("it exists"));
+    let script: Script =
+        serde_json::from_value(script.expect("it is YAML")).expect("it is a script");
+    let (ours, theirs) = net::on_own_machine(async || {
+        kube::prepare_network().expect("the namespace is ours");
+        let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
+        let kube = Kube::start(Parts::Api, &[]).await.expect("Kubernetes starts");
+        let apis = [Api::of(&cluster), kube.api()].map(|api| api.expect("it has a CA"));
+        tokio::join!(answers(&apis[0], &script.requests), answers(&apis[1], &script.requests))
+    })
+    .expect("root may have a network");
+    let (mut problems, mut used) = (Vec::new(), BTreeSet::new());
+    for ((request, ours), theirs) in script.requests.iter().zip(&ours).zip(&theirs) {
+        for (path, values) in differences("", [ours, theirs], &script) {
+            let accepts = |it: &&Accepted| {
+                request.name.starts_with(&it.request)
+                    && it.paths.iter().any(|start| path.starts_with(start))
+            };
+            match script.accepted.iter().find(accepts) {
+                Some(accepted) => drop(used.insert(&accepted.reason)),
+                None => problems.push(format!("{}: {path}: {values:.400}", request.name)),
+            }
+        }
+    }
+    let unused = script.accepted.iter().filter(|it| !used.contains(&it.reason));
+    problems.extend(unused.map(|it| format!("no longer differs: {}", it.reason)));
+    assert!(problems.is_empty(), "{} differences:\n{}", problems.len(), problems.join("\n"));
+}
