@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use boss_proto::streams::TOO_MANY_CONNECTIONS;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
@@ -25,10 +26,25 @@ pub(crate) struct Conversation<Q, A> {
 }
 
 impl Client {
-    /// Opens one, and waits for a busy node until the overall deadline. It is asked for again only when it has surely not begun; a
-    /// server that dies meanwhile is noticed by the connection's pings.
+    /// As [`Client::converse_on`], on a connection that it rarely shares.
     pub(crate) async fn converse<Q, A, F, Fut>(
         &self,
+        first: Q,
+        send: F,
+    ) -> Result<Conversation<Q, A>, Error>
+    where
+        Q: Clone + Send + 'static,
+        F: Fn(Connection, Request<ReceiverStream<Q>>) -> Fut,
+        Fut: Future<Output = Result<Response<Streaming<A>>, Status>>,
+    {
+        self.converse_on(Usage::Sending, first, send).await
+    }
+
+    /// Opens one, and waits for a busy node until the overall deadline. It is asked for again only when it has surely not begun; a
+    /// server that dies meanwhile is noticed by the connection's pings.
+    pub(crate) async fn converse_on<Q, A, F, Fut>(
+        &self,
+        usage: Usage,
         first: Q,
         send: F,
     ) -> Result<Conversation<Q, A>, Error>
@@ -45,7 +61,7 @@ impl Client {
         let mut is_slow = false;
         loop {
             let asked_at = self.clock().boottime();
-            let mut server = shared.servers.pick(Usage::Sending);
+            let mut server = shared.servers.pick(usage);
             let (said, messages) = mpsc::channel(MESSAGES_MAX);
             // There is room, and somebody who takes it.
             let _ = said.try_send(first.clone());
@@ -78,6 +94,10 @@ impl Client {
                 {
                     renewed = true;
                     continue;
+                }
+                // Connections to pods may stay open for days.
+                Failed::Refused { error, .. } if error.detail().reason == TOO_MANY_CONNECTIONS => {
+                    false
                 }
                 // The node runs too many programs, and some will end.
                 Failed::Refused { error: Error::Overloaded(_), after, .. } if has_time(after) => {

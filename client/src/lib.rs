@@ -30,6 +30,8 @@ mod selected;
 mod servers;
 mod session;
 mod tokens;
+#[doc(hidden)]
+pub mod tunnel;
 mod volumes;
 pub mod watch;
 mod write_stream;

@@ -1,73 +1,96 @@
 //! A connection to a port of a pod, through the servers. Listens nowhere.
 
-use boss_proto::v1::{
-    self, pods_client::PodsClient, port_forward_request::Body as Said,
-    port_forward_response::Body as Answer,
+mod responses;
+
+use std::{future::poll_fn, sync::Arc};
+
+use boss_proto::{
+    limits::EXEC_MESSAGE_BYTES_MAX,
+    streams::FLOW_CONTROL_HEADER,
+    v1::{self, pods_client::PodsClient, port_forward_request::Body as Said},
 };
 use bytes::Bytes;
-use tokio::sync::mpsc;
-use tonic::Streaming;
+use futures_util::StreamExt;
+use tokio::sync::{Mutex, mpsc};
+use tonic::{Request, metadata::MetadataValue};
 
+use self::responses::Responses;
 use crate::{Client, Error, conversation::Conversation, error::Detail};
 
-/// What is sent to the pod. The pod sees the end when this is dropped.
-pub struct PortInput(mpsc::Sender<v1::PortForwardRequest>);
-
-/// What comes from the pod. Dropped, the connection ends.
-pub struct PortOutput(Streaming<v1::PortForwardResponse>);
-
-impl PortInput {
-    /// At most 64 KiB. Waits until there is room for it; false once the connection has ended.
-    pub async fn write(&self, bytes: impl Into<Bytes>) -> bool {
-        self.say(Said::Data(bytes.into())).await
-    }
-
-    /// There is no more.
-    pub async fn finish(&self) {
-        self.say(Said::End(v1::PortForwardEnd {})).await;
-    }
-
-    async fn say(&self, body: Said) -> bool {
-        self.0.send(v1::PortForwardRequest { body: Some(body) }).await.is_ok()
-    }
+/// What is sent to the pod. The pod sees the end when this is dropped; what is still on its way is safe only after
+/// [`PortInput::finish`].
+pub struct PortInput {
+    /// Locked for a whole write: one task at a time waits for credit.
+    requests: Mutex<mpsc::Sender<v1::PortForwardRequest>>,
+    responses: Arc<Responses>,
 }
 
-impl PortOutput {
-    /// The next bytes; `None` when the pod sends no more.
-    pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
-        loop {
-            match self.0.message().await {
-                Ok(Some(v1::PortForwardResponse { body: Some(Answer::Data(bytes)), .. })) => {
-                    return Ok(Some(bytes));
-                }
-                Ok(Some(v1::PortForwardResponse { body: Some(Answer::End(_)), .. }) | None) => {
-                    return Ok(None);
-                }
-                Ok(Some(_)) => {}
-                Err(status) => return Err(Error::from_status(&status)),
-            }
+/// What comes from the pod. The connection ends when both this and the [`PortInput`] are dropped.
+pub struct PortOutput(Arc<Responses>);
+
+impl PortInput {
+    /// Waits until there is room for the bytes; false once the connection has ended. Writes also wait while more than 1 MiB
+    /// of output is unread.
+    pub async fn write(&self, bytes: impl Into<Bytes>) -> bool {
+        let mut bytes = bytes.into();
+        let requests = self.requests.lock().await;
+        while !bytes.is_empty() {
+            let Ok(slot) = requests.reserve().await else { return false };
+            let wanted = bytes.len().min(EXEC_MESSAGE_BYTES_MAX);
+            let credit = poll_fn(|cx| self.responses.poll_credit(cx, wanted)).await;
+            let Some(credit) = credit else { return false };
+            slot.send(v1::PortForwardRequest { body: Some(Said::Data(bytes.split_to(credit))) });
+        }
+        !requests.is_closed()
+    }
+
+    /// There is no more. Waits until the server has what was written.
+    pub async fn finish(&self) {
+        let requests = self.requests.lock().await;
+        let end = v1::PortForwardRequest { body: Some(Said::End(v1::PortForwardEnd {})) };
+        if requests.send(end).await.is_ok() {
+            poll_fn(|cx| self.responses.poll_acknowledged(cx)).await;
         }
     }
 }
 
+impl PortOutput {
+    /// The next bytes; `None` when the pod sends no more. Cancel-safe.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
+        poll_fn(|cx| self.0.poll_data(cx)).await
+    }
+}
+
+impl Drop for PortOutput {
+    fn drop(&mut self) {
+        self.0.discard_data();
+    }
+}
+
 impl Client {
-    /// Connects to a port of a pod, as its own processes would.
+    /// Connects to a port of a pod, as its own processes would. Past a limit of connections the error is
+    /// [`Error::Overloaded`] with the reason `TOO_MANY_CONNECTIONS`, at once.
     pub async fn port_forward(
         &self,
         start: v1::PortForwardStart,
     ) -> Result<(PortInput, PortOutput), Error> {
         let first = v1::PortForwardRequest { body: Some(Said::Start(start)) };
-        let send = |connection, request| async move {
+        let send = |connection, mut request: Request<_>| async move {
+            let (name, value) = FLOW_CONTROL_HEADER;
+            request.metadata_mut().insert(name, MetadataValue::from_static(value));
             PodsClient::new(connection).port_forward(request).await
         };
-        let Conversation { said, mut answers } = self.converse(first, send).await?;
+        let servers = &self.shared().servers;
+        let Conversation { said, mut answers } =
+            self.converse_on(servers.port_forward_usage(), first, send).await?;
         // Nothing came before it: if nobody takes the connection, that is heard here.
-        match answers.message().await {
-            Ok(Some(_)) => Ok((PortInput(said), PortOutput(answers))),
-            Ok(None) => {
-                Err(Error::Unavailable(Detail::new("the pod ended the connection at once")))
-            }
-            Err(status) => Err(Error::from_status(&status)),
-        }
+        let connected = answers.message().await.map_err(|status| Error::from_status(&status))?;
+        let connected = connected.ok_or_else(|| {
+            Error::Unavailable(Detail::new("the pod ended the connection at once"))
+        })?;
+        servers.note_flow_control(connected.credit > 0);
+        let responses = Arc::new(Responses::new(answers.boxed(), connected.credit));
+        let input = PortInput { requests: Mutex::new(said), responses: Arc::clone(&responses) };
+        Ok((input, PortOutput(responses)))
     }
 }

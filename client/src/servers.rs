@@ -9,7 +9,7 @@ use std::{
     io,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -55,6 +55,8 @@ pub(crate) struct Servers {
     list: ArcSwap<List>,
     dialling: Arc<Dialling>,
     known: Mutex<Known>,
+    /// The latest port forward had no flow control: its server or agent is of an earlier release.
+    lacks_flow_control: AtomicBool,
 }
 
 /// The servers of one moment, and which of them is used.
@@ -156,7 +158,12 @@ impl Servers {
             || usize::try_from(config.clock.random_u64() % all.len() as u64).unwrap_or_default();
         let first = if config.begin_at_first { 0 } else { any() };
         let list = ArcSwap::from_pointee(List { all, preferred: AtomicUsize::new(first) });
-        Ok(Self { list, dialling, known: Mutex::new(Known::new(config.servers.clone())) })
+        Ok(Self {
+            list,
+            dialling,
+            known: Mutex::new(Known::new(config.servers.clone())),
+            lacks_flow_control: AtomicBool::new(false),
+        })
     }
 
     /// The one server of this process.
@@ -169,7 +176,7 @@ impl Servers {
         let known = Mutex::new(Known::new(vec![address.clone()]));
         let all = vec![Arc::new(Server { address, connections })];
         let list = ArcSwap::from_pointee(List { all, preferred: AtomicUsize::new(0) });
-        Self { list, dialling, known }
+        Self { list, dialling, known, lacks_flow_control: AtomicBool::new(false) }
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -182,6 +189,19 @@ impl Servers {
         let server = Arc::clone(&list.all[list.preferred.load(Ordering::Relaxed)]);
         let connection = server.connections.pick(usage);
         Picked { server, connection, token: None }
+    }
+
+    /// Port forwards share connections only where a stalled one cannot hold up the others.
+    pub(crate) fn port_forward_usage(&self) -> Usage {
+        match self.lacks_flow_control.load(Ordering::Relaxed) {
+            true => Usage::Sending,
+            false => Usage::Credited,
+        }
+    }
+
+    /// Whether the latest port forward has flow control.
+    pub(crate) fn note_flow_control(&self, has_it: bool) {
+        self.lacks_flow_control.store(!has_it, Ordering::Relaxed);
     }
 
     /// Prefers the next one from now on, unless somebody has moved on already.

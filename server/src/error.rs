@@ -51,6 +51,12 @@ pub enum Error {
     /// The node of a pod cannot do what is asked of it there, or not yet; these are its words.
     #[error("{0}")]
     NodeRefused(String),
+    /// Nothing in the pod listens on the port.
+    #[error("nothing in the pod takes a connection to port {0}: connection refused")]
+    PortClosed(u16),
+    /// A limit of connections to pods is reached.
+    #[error("{0}")]
+    TooManyConnections(String),
     /// Nothing will run in the pod any more.
     #[error("nothing of {key} runs any more: it has ended as {phase}")]
     PodEnded {

@@ -23,6 +23,10 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Streams that a peer opened and reset before they were looked at; more is an attack.
 const PENDING_RESETS_MAX: usize = 64;
 
+/// Receive window of one connection. `h2` ends a connection whose unread small frames, at 256 bytes each, pass half of it; a
+/// tunnel may bring many thousands while the server is busy for a moment.
+const CONNECTION_WINDOW_BYTES: u32 = 8 * 1024 * 1024;
+
 /// What a port allows before it knows who is there.
 const LIMITS: Limits = Limits {
     connections_max: CONNECTIONS_MAX,
@@ -83,6 +87,7 @@ impl Bound {
 pub fn grpc_server() -> Server {
     Server::builder()
         .max_concurrent_streams(STREAMS_PER_CONNECTION_MAX)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
         .http2_keepalive_interval(Some(KEEPALIVE_INTERVAL))
         .http2_keepalive_timeout(Some(KEEPALIVE_TIMEOUT))
         .http2_max_header_list_size(HEADER_LIST_BYTES_HARD_MAX)

@@ -12,6 +12,7 @@ mod rights;
 mod session;
 mod streams;
 mod table;
+pub(crate) mod tunnels;
 mod usage;
 mod volumes;
 
@@ -36,6 +37,7 @@ use self::{
     liveness::{Liveness, Verdict},
     relay::Signal,
     table::Table,
+    tunnels::Tunnels,
 };
 use crate::{
     auth::{Authenticator, Ends},
@@ -69,6 +71,7 @@ pub struct Parts {
 pub struct Sessions {
     parts: Parts,
     table: Table,
+    tunnels: Tunnels,
     liveness: Mutex<Liveness>,
     /// A node appeared or came back.
     returned: Notify,
@@ -87,6 +90,7 @@ impl Sessions {
         let sessions = Arc::new(Self {
             parts,
             table: Table::default(),
+            tunnels: Tunnels::default(),
             liveness: Mutex::default(),
             returned: Notify::new(),
             signals,

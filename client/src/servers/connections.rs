@@ -29,6 +29,8 @@ pub(crate) enum Usage {
     Receiving,
     /// A stream into which we send.
     Sending,
+    /// A stream into which we send no more than the server has given credit for, so that it always reads.
+    Credited,
 }
 
 /// How streams share connections.
@@ -44,6 +46,7 @@ const BESIDE_CALLS_MAX: usize = 512;
 const RECEIVING: Sharing = Sharing { streams: 1_000, connections: 64 };
 /// Most programs have no more of them at once.
 const SENDING: Sharing = Sharing { streams: 1, connections: 16 };
+const CREDITED: Sharing = Sharing { streams: 512, connections: 16 };
 
 /// One connection. It opens when it is first used, and again when it broke.
 #[derive(Clone)]
@@ -69,6 +72,7 @@ pub(super) struct Connections {
     calls: Connection,
     receiving: Mutex<Vec<Connection>>,
     sending: Mutex<Vec<Connection>>,
+    credited: Mutex<Vec<Connection>>,
 }
 
 impl Connections {
@@ -79,6 +83,7 @@ impl Connections {
             calls: connection(address, dialling)?,
             receiving: Mutex::default(),
             sending: Mutex::default(),
+            credited: Mutex::default(),
         })
     }
 
@@ -98,6 +103,7 @@ impl Connections {
             ),
             receiving: Mutex::default(),
             sending: Mutex::default(),
+            credited: Mutex::default(),
         }
     }
 
@@ -109,6 +115,7 @@ impl Connections {
             Usage::Receiving if self.calls.users() < BESIDE_CALLS_MAX => self.calls.clone(),
             Usage::Receiving => self.pick_among(&self.receiving, &RECEIVING),
             Usage::Sending => self.pick_among(&self.sending, &SENDING),
+            Usage::Credited => self.pick_among(&self.credited, &CREDITED),
         }
     }
 

@@ -22,7 +22,7 @@ use std::{
 use boss_base::{cached, clock::Clock, tls::PeerInfo};
 use boss_proto::{
     ids::{ClusterId, ServerId},
-    limits::{STREAMS_PER_SUBJECT_MAX, WATCHES_PER_SUBJECT_MAX},
+    limits::{POD_CONNECTIONS_PER_CALLER_MAX, STREAMS_PER_SUBJECT_MAX, WATCHES_PER_SUBJECT_MAX},
 };
 use http::{Extensions, HeaderMap, Request};
 
@@ -33,7 +33,7 @@ use self::{
     life::Lives,
     request_body::Messages,
     stale_state::StaleState,
-    stream_limits::{HEALTH, Place, Places, has_many_messages},
+    stream_limits::{HEALTH, PORT_FORWARD, Place, Places, has_many_messages},
     unauthenticated::UnauthenticatedCalls,
     unread_answers::{Answers, Room},
 };
@@ -72,6 +72,8 @@ pub struct AuthorizeLayer {
     flow_control: FlowControl,
     watches: Places,
     streams: Places,
+    /// Apart from other streams, and above the limit of connections, which has an error of its own.
+    port_forwards: Places,
     /// Of questions for the health, which anybody may ask: by address.
     health: Places,
     calls: Calls,
@@ -141,6 +143,7 @@ impl AuthorizeLayer {
             flow_control,
             watches: Places::new("watches", WATCHES_PER_SUBJECT_MAX),
             streams: Places::new("streams", STREAMS_PER_SUBJECT_MAX),
+            port_forwards: Places::new("port forwards", 2 * POD_CONNECTIONS_PER_CALLER_MAX),
             health: Places::within("calls for its health", HEALTH),
             calls: Calls::new(),
             messages: Messages::new(),
@@ -279,6 +282,9 @@ impl AuthorizeLayer {
                 Admitted { waits: waits(&self.flow_control.reads, Purpose::Other), ..admitted }
             }
             Pace::Watch => Admitted { lasting: Some(self.open_watch(identity)?), ..admitted },
+            Pace::Free if method == PORT_FORWARD => {
+                Admitted { lasting: Some(self.port_forwards.open(&identity.uid)?), ..admitted }
+            }
             // It may come without a message, and stay.
             Pace::Free if has_many_messages(method) => {
                 Admitted { lasting: Some(self.streams.open(&identity.uid)?), ..admitted }

@@ -5,7 +5,11 @@
 )]
 
 use boss_proto::{
-    key::Key, life::OLDER_INCARNATION, peer::v1::Refusal as ForwardedRefusal, v1::ErrorInfo,
+    key::Key,
+    life::OLDER_INCARNATION,
+    peer::v1::Refusal as ForwardedRefusal,
+    streams::{PORT_CLOSED, TOO_MANY_CONNECTIONS},
+    v1::ErrorInfo,
 };
 use boss_raft::state::Rejection;
 use bytes::Bytes;
@@ -81,7 +85,7 @@ pub fn says_not_leader(refusal: &ForwardedRefusal) -> bool {
 #[must_use]
 pub fn in_pod(status: Status, pod: &Key) -> Status {
     match error_info(&status) {
-        Some(info) if [NODE_REFUSED, POD_ENDED].contains(&&*info.reason) => {
+        Some(info) if [NODE_REFUSED, POD_ENDED, PORT_CLOSED].contains(&&*info.reason) => {
             let hint = look_first(pod);
             make(status.code(), status.message(), &ErrorInfo { hint, ..info })
         }
@@ -124,6 +128,11 @@ fn describe(error: &Error) -> (Code, ErrorInfo) {
         Error::NodeRefused(_) => {
             (Code::Unavailable, retryable(NODE_REFUSED, "the agent's log on the node may say more"))
         }
+        Error::PortClosed(_) => (Code::Unavailable, info(PORT_CLOSED, "")),
+        Error::TooManyConnections(_) => (
+            Code::ResourceExhausted,
+            info(TOO_MANY_CONNECTIONS, "close some, or use another server"),
+        ),
         Error::PodEnded { key, .. } => {
             (Code::FailedPrecondition, info(POD_ENDED, &look_first(key)))
         }

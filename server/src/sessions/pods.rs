@@ -1,9 +1,11 @@
 //! `boss.v1.Pods`: what people ask of running pods. Checks the right, finds the node, leaves the rest to the session.
 
 mod exec_options;
+mod port_forward;
 
 use std::{future, sync::Arc, time::Duration};
 
+use boss_client::tunnel::Target;
 use boss_proto::{
     POD_UID_HEADER, annotations,
     ids::NodeName,
@@ -11,7 +13,7 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     limits::{EXEC_ARGUMENT_BYTES_MAX, EXEC_COMMAND_BYTES_MAX, EXEC_MESSAGE_BYTES_MAX},
-    streams::{self, Purpose},
+    streams::{self, FLOW_CONTROL_HEADER, Purpose},
     v1::{
         self, AttachRequest, AttachResponse, CopyRequest, CopyResponse, ExecRequest, ExecResponse,
         ExecStart, LogBatch, LogRecord, LogsRequest, PortForwardRequest, PortForwardResponse,
@@ -29,11 +31,13 @@ use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status, Streaming};
 
+use self::port_forward::PortForward;
 use super::{
     Sessions,
     kept::Kept,
     rights::{Access, Rights, until_lost},
     streams::Holder,
+    tunnels::{Dial, DialError},
 };
 use crate::{
     admission::{ExecUser, authorize},
@@ -210,16 +214,28 @@ impl Pods for PodsService {
         Subject::tell(&request, |_| format!("{pod} port {}", start.port));
         // All containers have the same ports.
         let allowed = self.allow(caller, &pod, &mut String::new(), EXEC).await?;
-        if !(1..=u32::from(u16::MAX)).contains(&start.port) {
+        let Ok(port @ 1..) = u16::try_from(start.port) else {
             let problem = format!("{} is no port", start.port);
             return Err(Error::invalid("start.port", problem, "say one from 1 to 65535").into());
-        }
+        };
+        let (header, credit) = FLOW_CONTROL_HEADER;
+        let has_flow_control = request.metadata().get(header).is_some_and(|it| it == credit);
         let input = rest(request.into_inner(), |said| match &said.body {
             Some(port_forward_request::Body::Data(bytes)) => bytes.len() <= EXEC_MESSAGE_BYTES_MAX,
             Some(port_forward_request::Body::End(_)) => true,
             Some(port_forward_request::Body::Start(_)) | None => false,
         });
-        self.open::<streams::PortForward>(allowed, &start, input).await
+        match self.sessions.dial(&allowed.dial(port)).await {
+            Ok(connection) => {
+                let lost = self.lost(allowed.rights);
+                let call = PortForward { connection, requests: input, has_flow_control, lost };
+                Ok(Response::new(call.start(self.sessions.tasks())))
+            }
+            Err(DialError::Unsupported(_)) => {
+                self.open::<streams::PortForward>(allowed, &start, input).await
+            }
+            Err(error) => Err(port_forward::refusal(error, &pod, port)),
+        }
     }
 
     async fn usage(
@@ -281,6 +297,15 @@ struct Allowed {
     pod: Key,
     node: NodeName,
     holder: Holder,
+}
+
+impl Allowed {
+    /// A connection to this port on the pod's loopback.
+    fn dial(&self, port: u16) -> Dial {
+        let Holder { caller_uid, namespace, pod_uid } = self.holder.clone();
+        let target = Target { pod_uid, address: None, port };
+        Dial { caller: caller_uid, namespace, node: self.node.clone(), target }
+    }
 }
 
 type Answers<T> = BoxStream<'static, Result<T, Status>>;

@@ -21,6 +21,9 @@ use crate::error::Error;
 pub(super) const HEALTH: Bounds =
     Bounds { of_one: HEALTH_CALLS_PER_SOURCE_MAX, in_all: HEALTH_CALLS_MAX, always: 4 };
 
+/// One call for each connection to a pod.
+pub(super) const PORT_FORWARD: &str = "/boss.v1.Pods/PortForward";
+
 /// Methods whose callers send as long as they like, and may wait with their first message.
 const STREAMS_OF_MESSAGES: [&str; 9] = [
     "/boss.v1.Registry/WriteStream",
@@ -29,7 +32,7 @@ const STREAMS_OF_MESSAGES: [&str; 9] = [
     "/boss.v1.Pods/Exec",
     "/boss.v1.Pods/Attach",
     "/boss.v1.Pods/Copy",
-    "/boss.v1.Pods/PortForward",
+    PORT_FORWARD,
     "/boss.v1.Images/Import",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];

@@ -86,7 +86,7 @@ impl Session {
         let order = order(&wanted.start)?;
         let (pipe, parts) = Pipe::new();
         let room = Arc::clone(&pipe.room);
-        let opened = self.register(wanted.holder.clone(), Way::InSession(pipe)).await?;
+        let opened = self.register(wanted, Way::InSession(pipe)).await?;
         self.order(order(opened.id)).await?;
         let passing = Passing { stream_id: opened.id, outbound: self.outbound.clone(), room };
         let token = CancellationToken::new();

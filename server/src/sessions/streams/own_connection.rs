@@ -52,7 +52,7 @@ impl Session {
             .map_err(|error| Error::Unavailable(error.to_string()))?;
         let (caller, mut answered) = oneshot::channel();
         let way = Way::Called(Called { secret, input, caller });
-        let opened = self.register(wanted.holder.clone(), way).await?;
+        let opened = self.register(wanted, way).await?;
         let order = OpenStream {
             stream_id: opened.id,
             secret: Bytes::copy_from_slice(&secret),

@@ -7,13 +7,16 @@ use std::{
 };
 
 use boss_base::constant_time;
-use boss_proto::v1::{CloseStream, StreamAnswer, StreamEnd, StreamFrame, ToNode, to_node};
+use boss_proto::{
+    streams::{Purpose, Tunnel},
+    v1::{CloseStream, StreamAnswer, StreamEnd, StreamFrame, ToNode, to_node},
+};
 use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, Streaming};
 
 use super::{
-    Input,
+    Input, Wanted,
     in_session::{Part, Pipe, Unwanted},
     places::{self, Holder, TooMany},
 };
@@ -50,7 +53,8 @@ pub(super) struct Refused {
 }
 
 struct Stream {
-    holder: Holder,
+    /// `None` for a tunnel, which neither takes the place of another stream nor loses its own.
+    holder: Option<Holder>,
     way: Way,
     slot: Slot,
     /// Why it was closed here. Dropped without a word when the session has ended.
@@ -101,8 +105,9 @@ pub(super) fn session_ended() -> Error {
 
 impl Session {
     /// A new stream of this session.
-    pub(super) async fn register(&self, holder: Holder, way: Way) -> Result<Opened, Error> {
+    pub(super) async fn register(&self, wanted: &Wanted, way: Way) -> Result<Opened, Error> {
         let slot = self.slot().await?;
+        let holder = (wanted.start.purpose != Tunnel::NAME).then(|| wanted.holder.clone());
         self.streams
             .open(holder, slot, way)
             .map_err(|refused| Error::Exhausted(refused.to_string()))
@@ -113,13 +118,16 @@ impl Streams {
     /// A new stream, for which somebody else may have to lose one.
     pub(super) fn open(
         self: &Arc<Self>,
-        holder: Holder,
+        holder: Option<Holder>,
         slot: Slot,
         way: Way,
     ) -> Result<Opened, TooMany> {
         let mut open = self.lock();
-        let holders = open.by_id.iter().map(|(id, stream)| (*id, &stream.holder));
-        if let Some(loser) = places::find(holders, &holder)? {
+        let holders =
+            open.by_id.iter().filter_map(|(id, stream)| Some((*id, stream.holder.as_ref()?)));
+        if let Some(holder) = &holder
+            && let Some(loser) = places::find(holders, holder)?
+        {
             open.close(loser, Some(made_room()));
         }
         open.last_id += 1;

@@ -1,0 +1,205 @@
+//! The responses of one port forward. They carry data for the reader and credit for the writer, so whichever of both waits
+//! reads them: neither needs the other to be polled, and there is no task.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    task::{Context, Poll, Wake, Waker, ready},
+};
+
+use boss_proto::v1::{PortForwardResponse, port_forward_response::Body};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream::BoxStream, task::AtomicWaker};
+use tonic::Status;
+
+use crate::Error;
+
+/// Data that the writer sets aside for the reader while it looks for credit.
+const UNREAD_BYTES_MAX: usize = 1024 * 1024;
+
+type Messages = BoxStream<'static, Result<PortForwardResponse, Status>>;
+
+pub(super) struct Responses {
+    state: Mutex<State>,
+    wakers: Arc<Wakers>,
+}
+
+struct State {
+    messages: Messages,
+    unread: VecDeque<Bytes>,
+    unread_bytes: usize,
+    /// The pod sends no more, or the reader is gone.
+    is_output_over: bool,
+    /// How the call has ended.
+    outcome: Option<Result<(), Error>>,
+    /// The first credit; 0 without flow control.
+    window: usize,
+    credit: usize,
+}
+
+#[derive(Default)]
+struct Wakers {
+    reader: AtomicWaker,
+    writer: AtomicWaker,
+}
+
+impl Wake for Wakers {
+    fn wake(self: Arc<Self>) {
+        self.reader.wake();
+        self.writer.wake();
+    }
+}
+
+impl Responses {
+    pub(super) fn new(messages: Messages, window: u32) -> Self {
+        let state = State {
+            messages,
+            unread: VecDeque::new(),
+            unread_bytes: 0,
+            is_output_over: false,
+            outcome: None,
+            window: window as usize,
+            credit: window as usize,
+        };
+        Self { state: Mutex::new(state), wakers: Arc::default() }
+    }
+
+    /// The next data; `None` when the pod sends no more.
+    pub(super) fn poll_data(&self, cx: &Context<'_>) -> Poll<Result<Option<Bytes>, Error>> {
+        let mut state = self.lock();
+        self.wakers.reader.register(cx.waker());
+        loop {
+            if let Some(data) = state.unread.pop_front() {
+                state.unread_bytes -= data.len();
+                self.wakers.writer.wake();
+                return Poll::Ready(Ok(Some(data)));
+            }
+            if state.is_output_over {
+                return Poll::Ready(Ok(None));
+            }
+            if let Some(outcome) = &state.outcome {
+                return Poll::Ready(outcome.clone().map(|()| None));
+            }
+            ready!(self.poll_message(&mut state, &self.wakers.writer));
+        }
+    }
+
+    /// Takes credit for at most `wanted` bytes; `None` when the call has ended.
+    pub(super) fn poll_credit(&self, cx: &Context<'_>, wanted: usize) -> Poll<Option<usize>> {
+        let mut state = self.lock();
+        self.wakers.writer.register(cx.waker());
+        while state.outcome.is_none() {
+            if state.window == 0 {
+                return Poll::Ready(Some(wanted));
+            }
+            if state.credit > 0 {
+                let taken = wanted.min(state.credit);
+                state.credit -= taken;
+                return Poll::Ready(Some(taken));
+            }
+            if state.unread_bytes >= UNREAD_BYTES_MAX {
+                return Poll::Pending;
+            }
+            ready!(self.poll_message(&mut state, &self.wakers.reader));
+        }
+        Poll::Ready(None)
+    }
+
+    /// Ready when all credit is back, which the server sends when it has the end of the input. Does not wait for the reader,
+    /// which may begin only after this.
+    pub(super) fn poll_acknowledged(&self, cx: &Context<'_>) -> Poll<()> {
+        let mut state = self.lock();
+        self.wakers.writer.register(cx.waker());
+        while state.outcome.is_none()
+            && state.credit < state.window
+            && state.unread_bytes < UNREAD_BYTES_MAX
+        {
+            ready!(self.poll_message(&mut state, &self.wakers.reader));
+        }
+        Poll::Ready(())
+    }
+
+    /// The reader is gone.
+    pub(super) fn discard_data(&self) {
+        let mut state = self.lock();
+        state.is_output_over = true;
+        state.unread.clear();
+        state.unread_bytes = 0;
+        self.wakers.writer.wake();
+    }
+
+    /// Takes in one message, which may be what the `other` side waits for.
+    fn poll_message(&self, state: &mut State, other: &AtomicWaker) -> Poll<()> {
+        let both = Waker::from(Arc::clone(&self.wakers));
+        match ready!(state.messages.poll_next_unpin(&mut Context::from_waker(&both))) {
+            Some(Ok(PortForwardResponse { body, credit })) => {
+                state.credit = state.credit.saturating_add(credit as usize);
+                match body {
+                    Some(Body::Data(data)) if !state.is_output_over => {
+                        state.unread_bytes += data.len();
+                        state.unread.push_back(data);
+                    }
+                    Some(Body::End(_)) => state.is_output_over = true,
+                    Some(Body::Data(_) | Body::Connected(_)) | None => {}
+                }
+            }
+            Some(Err(status)) => state.outcome = Some(Err(Error::from_status(&status))),
+            None => state.outcome = Some(Ok(())),
+        }
+        other.wake();
+        Poll::Ready(())
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::stream;
+
+    use super::*;
+
+    fn responses(window: u32, messages: Vec<(Option<Body>, u32)>) -> Responses {
+        let messages =
+            messages.into_iter().map(|(body, credit)| Ok(PortForwardResponse { body, credit }));
+        Responses::new(stream::iter(messages).chain(stream::pending()).boxed(), window)
+    }
+
+    fn data(length: usize) -> (Option<Body>, u32) {
+        (Some(Body::Data(vec![7; length].into())), 0)
+    }
+
+    #[test]
+    fn the_writer_finds_its_credit_behind_data_that_the_reader_gets_later() {
+        let cx = Context::from_waker(Waker::noop());
+        let end = Some(Body::End(boss_proto::v1::PortForwardEnd {}));
+        let responses = responses(10, vec![data(3), (end, 0), (None, 4)]);
+        assert_eq!(responses.poll_credit(&cx, 99), Poll::Ready(Some(10)));
+        assert_eq!(responses.poll_credit(&cx, 99), Poll::Ready(Some(4)));
+        assert_eq!(responses.poll_credit(&cx, 99), Poll::Pending);
+        assert_eq!(responses.poll_acknowledged(&cx), Poll::Pending);
+        assert_eq!(responses.poll_data(&cx), Poll::Ready(Ok(Some(vec![7; 3].into()))));
+        assert_eq!(responses.poll_data(&cx), Poll::Ready(Ok(None)));
+    }
+
+    #[test]
+    fn the_writer_sets_aside_no_more_than_the_limit() {
+        let cx = Context::from_waker(Waker::noop());
+        let responses = responses(1, vec![data(UNREAD_BYTES_MAX), (None, 1)]);
+        assert_eq!(responses.poll_credit(&cx, 1), Poll::Ready(Some(1)));
+        assert_eq!(responses.poll_credit(&cx, 1), Poll::Pending);
+        assert_eq!(responses.poll_acknowledged(&cx), Poll::Ready(()));
+        assert!(responses.poll_data(&cx).is_ready());
+        assert_eq!(responses.poll_credit(&cx, 1), Poll::Ready(Some(1)));
+    }
+
+    #[test]
+    fn a_server_without_flow_control_is_not_waited_for() {
+        let cx = Context::from_waker(Waker::noop());
+        let responses = responses(0, Vec::new());
+        assert_eq!(responses.poll_credit(&cx, 99), Poll::Ready(Some(99)));
+        assert_eq!(responses.poll_acknowledged(&cx), Poll::Ready(()));
+    }
+}

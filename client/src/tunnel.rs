@@ -1,0 +1,203 @@
+//! The protocol of tunnels, for servers and agents: HTTP/2 in which the server is the client, and each stream is one TCP
+//! connection to a pod. The path of a request names its target, so other kinds of streams can have other paths.
+
+mod stream;
+
+use std::{
+    fmt,
+    net::{IpAddr, SocketAddr},
+};
+
+use boss_proto::limits::{POD_CONNECTION_WINDOW_BYTES, POD_CONNECTIONS_PER_NODE_MAX};
+use bytes::Bytes;
+use http::{HeaderValue, Request, Response, StatusCode};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+pub use self::stream::Stream;
+
+/// The windows of all streams together, so that no stream waits for the reader of another.
+const CONNECTION_WINDOW_BYTES: u32 =
+    POD_CONNECTIONS_PER_NODE_MAX as u32 * POD_CONNECTION_WINDOW_BYTES;
+const _: () = assert!(CONNECTION_WINDOW_BYTES <= i32::MAX as u32);
+/// What one stream may have queued for the transport.
+const SEND_BUFFER_BYTES: usize = 64 * 1024;
+/// Carries the text of [`Refusal::Failed`].
+const PROBLEM_HEADER: &str = "boss-problem";
+
+/// A port of a pod.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Target {
+    /// The pod.
+    pub pod_uid: String,
+    /// The address to connect to from inside the pod's network; `None` is loopback.
+    pub address: Option<IpAddr>,
+    /// The TCP port.
+    pub port: u16,
+}
+
+impl fmt::Display for Target {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { pod_uid, address, port } = self;
+        match address {
+            Some(address) => write!(f, "/pods/{pod_uid}/{}", SocketAddr::new(*address, *port)),
+            None => write!(f, "/pods/{pod_uid}/{port}"),
+        }
+    }
+}
+
+impl Target {
+    fn from_path(path: &str) -> Option<Self> {
+        let (pod_uid, last) = path.strip_prefix("/pods/")?.split_once('/')?;
+        let (address, port) = match last.parse::<SocketAddr>() {
+            Ok(address) => (Some(address.ip()), address.port()),
+            Err(_) => (None, last.parse().ok()?),
+        };
+        Some(Self { pod_uid: pod_uid.to_owned(), address, port })
+    }
+}
+
+/// Why an agent has not connected to a pod.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// No container of the pod runs on the node.
+    #[error("no container of the pod is running")]
+    NotRunning,
+    /// Nothing listens on the port.
+    #[error("connection refused")]
+    PortClosed,
+    /// The pod has not accepted the connection in time.
+    #[error("connection timed out")]
+    TimedOut,
+    /// The agent has all the connections that it can have.
+    #[error("the node has too many connections to pods")]
+    TooMany,
+    /// Any other error.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl Refusal {
+    fn to_response(&self) -> Response<()> {
+        let mut response = Response::new(());
+        *response.status_mut() = match self {
+            Self::NotRunning => StatusCode::GONE,
+            Self::PortClosed => StatusCode::BAD_GATEWAY,
+            Self::TimedOut => StatusCode::GATEWAY_TIMEOUT,
+            Self::TooMany => StatusCode::TOO_MANY_REQUESTS,
+            Self::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
+        };
+        if let Ok(problem) = HeaderValue::try_from(self.to_string()) {
+            response.headers_mut().insert(PROBLEM_HEADER, problem);
+        }
+        response
+    }
+
+    fn from_response<B>(response: &Response<B>) -> Option<Self> {
+        Some(match response.status() {
+            StatusCode::OK => return None,
+            StatusCode::GONE => Self::NotRunning,
+            StatusCode::BAD_GATEWAY => Self::PortClosed,
+            StatusCode::GATEWAY_TIMEOUT => Self::TimedOut,
+            StatusCode::TOO_MANY_REQUESTS => Self::TooMany,
+            other => Self::Failed(match response.headers().get(PROBLEM_HEADER) {
+                Some(problem) => String::from_utf8_lossy(problem.as_bytes()).into_owned(),
+                None => format!("the agent answered {other}"),
+            }),
+        })
+    }
+}
+
+/// The tunnel or one of its streams has ended before its time.
+#[derive(Debug, thiserror::Error)]
+#[error("the tunnel between server and node broke: {0}")]
+pub struct Broken(#[from] h2::Error);
+
+/// The server's end of a tunnel. Clones share it.
+#[derive(Clone)]
+pub struct Dialer(h2::client::SendRequest<Bytes>);
+
+impl Dialer {
+    /// Starts a tunnel on `transport`. The future carries its traffic, and resolves when it has ended.
+    pub async fn handshake<T: AsyncRead + AsyncWrite + Unpin>(
+        transport: T,
+    ) -> Result<(Self, impl Future<Output = Result<(), Broken>>), Broken> {
+        let handshake = h2::client::Builder::new()
+            .initial_window_size(POD_CONNECTION_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_send_buffer_size(SEND_BUFFER_BYTES)
+            .enable_push(false)
+            // One caller that drops all its connections must not end the tunnel of the others.
+            .max_concurrent_reset_streams(POD_CONNECTIONS_PER_NODE_MAX)
+            .max_local_error_reset_streams(None)
+            .handshake(transport);
+        let (requests, connection) = handshake.await?;
+        Ok((Self(requests), async { Ok(connection.await?) }))
+    }
+
+    /// Has the agent connect to the target.
+    pub async fn dial(self, target: &Target) -> Result<Result<Stream, Refusal>, Broken> {
+        let request = match Request::post(format!("http://node{target}")).body(()) {
+            Ok(request) => request,
+            Err(error) => return Ok(Err(Refusal::Failed(error.to_string()))),
+        };
+        let (response, send) = self.0.ready().await?.send_request(request, false)?;
+        let response = response.await?;
+        Ok(match Refusal::from_response(&response) {
+            Some(refusal) => Err(refusal),
+            None => Ok(Stream::new(send, response.into_body())),
+        })
+    }
+}
+
+/// The agent's end of a tunnel.
+pub struct Listener<T>(h2::server::Connection<T, Bytes>);
+
+/// A connection that a server asks for.
+pub struct Incoming {
+    request: Request<h2::RecvStream>,
+    respond: h2::server::SendResponse<Bytes>,
+}
+
+impl<T: AsyncRead + AsyncWrite + Unpin> Listener<T> {
+    /// Starts a tunnel on `transport`.
+    pub async fn handshake(transport: T) -> Result<Self, Broken> {
+        let handshake = h2::server::Builder::new()
+            .initial_window_size(POD_CONNECTION_WINDOW_BYTES)
+            .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
+            .max_send_buffer_size(SEND_BUFFER_BYTES)
+            .max_concurrent_reset_streams(POD_CONNECTIONS_PER_NODE_MAX)
+            .max_pending_accept_reset_streams(POD_CONNECTIONS_PER_NODE_MAX)
+            .max_local_error_reset_streams(None)
+            .handshake(transport);
+        Ok(Self(handshake.await?))
+    }
+
+    /// The next request; `None` when the tunnel has ended. Traffic flows only while this is awaited.
+    pub async fn accept(&mut self) -> Option<Incoming> {
+        let (request, respond) = self.0.accept().await?.ok()?;
+        Some(Incoming { request, respond })
+    }
+}
+
+impl Incoming {
+    /// `None` for a kind of stream that this release does not know.
+    #[must_use]
+    pub fn target(&self) -> Option<Target> {
+        Target::from_path(self.request.uri().path())
+    }
+
+    /// Tells the server that the connection is there.
+    pub fn accept(mut self) -> Result<Stream, Broken> {
+        let send = self.respond.send_response(Response::new(()), false)?;
+        Ok(Stream::new(send, self.request.into_body()))
+    }
+
+    /// Tells the server why it is not.
+    pub fn refuse(mut self, refusal: &Refusal) {
+        // The server may have given up.
+        let _ = self.respond.send_response(refusal.to_response(), true);
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,134 @@
+//! Copies between one stream of a tunnel and a socket, in both directions, with half-close.
+
+use std::{
+    future::poll_fn,
+    pin::Pin,
+    task::{Poll, ready},
+};
+
+use bytes::{Buf, Bytes, BytesMut};
+use h2::{Reason, RecvStream, SendStream};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite},
+    sync::oneshot,
+};
+
+use super::Broken;
+
+/// What is read from a socket at once.
+const READ_BYTES: usize = 32 * 1024;
+
+/// One connection in a tunnel. Dropping it resets the connection.
+pub struct Stream {
+    send: SendStream<Bytes>,
+    receive: RecvStream,
+}
+
+impl Stream {
+    pub(super) fn new(send: SendStream<Bytes>, receive: RecvStream) -> Self {
+        Self { send, receive }
+    }
+
+    /// Copies until both directions have ended. An error of the socket ends its own direction only: a program may send its
+    /// answer and close without having read the whole request.
+    pub async fn bridge(self, socket: impl AsyncRead + AsyncWrite) -> Result<(), Broken> {
+        let Self { mut send, receive } = self;
+        let (reader, writer) = tokio::io::split(socket);
+        let (done, received) = oneshot::channel();
+        let receiving = async {
+            copy_to_socket(receive, writer).await?;
+            let _ = done.send(());
+            Ok::<_, Broken>(())
+        };
+        let sending = async {
+            if !copy_from_socket(reader, &mut send).await {
+                return reset(&mut send).await;
+            }
+            tokio::select! {
+                biased;
+                _ = received => Ok(()),
+                reset = reset(&mut send) => reset,
+            }
+        };
+        tokio::try_join!(receiving, sending).map(drop)
+    }
+}
+
+/// Resolves when the other end has reset the stream. Without an error if it has sent everything and only reads no more.
+async fn reset(send: &mut SendStream<Bytes>) -> Result<(), Broken> {
+    match poll_fn(|cx| send.poll_reset(cx)).await? {
+        Reason::NO_ERROR => Ok(()),
+        reason => Err(h2::Error::from(reason).into()),
+    }
+}
+
+/// Sends what the socket has, and then its end; `false` if the stream was reset first.
+async fn copy_from_socket(
+    mut socket: impl AsyncRead + Unpin,
+    send: &mut SendStream<Bytes>,
+) -> bool {
+    let mut buffer = Vec::with_capacity(READ_BYTES);
+    loop {
+        buffer.clear();
+        let read = tokio::select! {
+            biased;
+            _ = reset(send) => return false,
+            read = socket.read_buf(&mut buffer) => read,
+        };
+        if !matches!(read, Ok(1..)) {
+            return send.send_data(Bytes::new(), true).is_ok();
+        }
+        if send_all(send, Bytes::copy_from_slice(&buffer)).await.is_none() {
+            return false;
+        }
+    }
+}
+
+/// Waits for the window; `None` if the stream was reset.
+async fn send_all(send: &mut SendStream<Bytes>, mut data: Bytes) -> Option<()> {
+    while !data.is_empty() {
+        send.reserve_capacity(data.len());
+        let capacity = match send.capacity() {
+            0 => poll_fn(|cx| send.poll_capacity(cx)).await?.ok()?,
+            capacity => capacity,
+        };
+        send.send_data(data.split_to(capacity.min(data.len())), false).ok()?;
+    }
+    Some(())
+}
+
+/// Takes frames as they come, also while the socket is full, and opens the window as the socket takes their bytes. Left in
+/// `h2`, many tiny frames would cost far more memory than their window, and end the whole tunnel.
+async fn copy_to_socket(
+    mut receive: RecvStream,
+    mut socket: impl AsyncWrite + Unpin,
+) -> Result<(), Broken> {
+    let mut buffer = BytesMut::new();
+    let mut has_ended = false;
+    poll_fn(move |cx| {
+        loop {
+            while !has_ended && let Poll::Ready(frame) = receive.poll_data(cx) {
+                match frame {
+                    Some(data) => buffer.extend_from_slice(&data?),
+                    None => has_ended = true,
+                }
+            }
+            let socket = Pin::new(&mut socket);
+            if buffer.is_empty() {
+                // An idle connection keeps no buffer.
+                buffer = BytesMut::new();
+                if has_ended {
+                    return socket.poll_shutdown(cx).map(|_| Ok::<_, Broken>(()));
+                }
+                let _ = socket.poll_flush(cx);
+                return Poll::Pending;
+            }
+            let Ok(written @ 1..) = ready!(socket.poll_write(cx, &buffer)) else {
+                return Poll::Ready(Ok(()));
+            };
+            buffer.advance(written);
+            let _ = receive.flow_control().release_capacity(written);
+        }
+    })
+    .await
+}

@@ -1,0 +1,149 @@
+//! Both ends of a tunnel over a pipe, with pipes as sockets.
+
+use boss_base::tasks::{OnExit, Tasks};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex},
+    sync::{mpsc, oneshot},
+};
+
+use super::*;
+
+struct Tunnel {
+    tasks: Tasks,
+    dialer: Dialer,
+    incoming: mpsc::UnboundedReceiver<Incoming>,
+}
+
+/// A socket, and how its bridge has ended.
+type End = (DuplexStream, oneshot::Receiver<Result<(), Broken>>);
+
+fn target(address: Option<&str>) -> Target {
+    Target { pod_uid: "u-1".into(), address: address.map(|it| it.parse().unwrap()), port: 80 }
+}
+
+impl Tunnel {
+    async fn new() -> Self {
+        let tasks = Tasks::new();
+        let (server, node) = duplex(64 * 1024);
+        let (accepted, incoming) = mpsc::unbounded_channel();
+        tasks.spawn("node", OnExit::Log, async move {
+            let mut listener = Listener::handshake(node).await.unwrap();
+            while let Some(request) = listener.accept().await {
+                let _ = accepted.send(request);
+            }
+        });
+        let (dialer, traffic) = Dialer::handshake(server).await.unwrap();
+        tasks.spawn("server", OnExit::Log, async move { drop(traffic.await) });
+        Self { tasks, dialer, incoming }
+    }
+
+    /// The streams of the server and of the agent.
+    async fn streams(&mut self) -> (Stream, Stream) {
+        let target = target(None);
+        let accept = async { self.incoming.recv().await.unwrap().accept().unwrap() };
+        let (dialled, accepted) = tokio::join!(self.dialer.clone().dial(&target), accept);
+        (dialled.unwrap().unwrap(), accepted)
+    }
+
+    fn bridge(&self, stream: Stream) -> End {
+        let (ours, theirs) = duplex(1024);
+        let (end, ended) = oneshot::channel();
+        let bridge = async move { drop(end.send(stream.bridge(theirs).await)) };
+        self.tasks.spawn("bridge", OnExit::Log, bridge);
+        (ours, ended)
+    }
+
+    /// The ends of the caller and of the pod.
+    async fn connect(&mut self) -> (End, End) {
+        let (dialled, accepted) = self.streams().await;
+        (self.bridge(dialled), self.bridge(accepted))
+    }
+}
+
+async fn pass(from: &mut DuplexStream, to: &mut DuplexStream, data: &[u8]) {
+    let mut received = Vec::new();
+    let send = async {
+        from.write_all(data).await.unwrap();
+        from.shutdown().await.unwrap();
+    };
+    tokio::join!(send, to.read_to_end(&mut received)).1.unwrap();
+    assert!(received == data, "{} of {} bytes", received.len(), data.len());
+}
+
+#[tokio::test]
+async fn the_agent_reads_the_target_and_the_server_the_refusal() {
+    let mut tunnel = Tunnel::new().await;
+    for (address, refusal) in [
+        (None, Refusal::NotRunning),
+        (Some("10.0.0.7"), Refusal::PortClosed),
+        (Some("fd00::7"), Refusal::TimedOut),
+        (None, Refusal::TooMany),
+        (None, Refusal::Failed("too many open files".into())),
+    ] {
+        let target = target(address);
+        let refuse = async {
+            let request = tunnel.incoming.recv().await.unwrap();
+            assert_eq!(request.target().as_ref(), Some(&target));
+            request.refuse(&refusal);
+        };
+        let (dialled, ()) = tokio::join!(tunnel.dialer.clone().dial(&target), refuse);
+        assert_eq!(dialled.unwrap().err(), Some(refusal));
+    }
+    assert_eq!(Target::from_path("/blobs/sha256:00"), None);
+}
+
+#[tokio::test]
+async fn each_direction_goes_on_after_the_other_has_ended() {
+    let mut tunnel = Tunnel::new().await;
+    let data: Vec<u8> = (0..3 * POD_CONNECTION_WINDOW_BYTES).map(|it| (it % 251) as u8).collect();
+    for caller_first in [true, false] {
+        let (caller, pod) = tunnel.connect().await;
+        let (mut first, mut second) = if caller_first { (caller, pod) } else { (pod, caller) };
+        pass(&mut first.0, &mut second.0, &data).await;
+        pass(&mut second.0, &mut first.0, &data).await;
+        first.1.await.unwrap().unwrap();
+        second.1.await.unwrap().unwrap();
+    }
+}
+
+#[tokio::test]
+async fn stalled_connections_take_one_window_each_and_hold_up_no_other() {
+    let mut tunnel = Tunnel::new().await;
+    let window = vec![0; POD_CONNECTION_WINDOW_BYTES as usize];
+    let mut stalled = Vec::new();
+    for _ in 0..8 {
+        let (mut caller, mut pod) = tunnel.connect().await;
+        caller.0.write_all(&window).await.unwrap();
+        pod.0.write_all(&window).await.unwrap();
+        stalled.push((caller, pod));
+    }
+    let (mut caller, mut pod) = tunnel.connect().await;
+    let data = window.repeat(8);
+    tokio::select! {
+        _ = stalled[0].0.0.write_all(&window) => panic!("a second window was taken"),
+        () = pass(&mut caller.0, &mut pod.0, &data) => {}
+    }
+}
+
+#[tokio::test]
+async fn an_answer_arrives_whole_although_the_pod_has_not_read_the_request() {
+    let mut tunnel = Tunnel::new().await;
+    let ((caller, ended), (mut pod, _)) = tunnel.connect().await;
+    let (mut reader, mut writer) = tokio::io::split(caller);
+    pod.write_all(b"too large").await.unwrap();
+    drop(pod);
+    while writer.write_all(&[0; 4096]).await.is_ok() {}
+    let mut answer = String::new();
+    reader.read_to_string(&mut answer).await.unwrap();
+    assert_eq!(answer, "too large");
+    ended.await.unwrap().unwrap();
+}
+
+#[tokio::test]
+async fn a_dropped_stream_ends_the_bridge_of_a_pod_that_is_silent() {
+    let mut tunnel = Tunnel::new().await;
+    let (dialled, accepted) = tunnel.streams().await;
+    let (_pod, ended) = tunnel.bridge(accepted);
+    drop(dialled);
+    assert!(ended.await.unwrap().is_err());
+}

@@ -1,0 +1,197 @@
+//! Carries one `PortForward` call to a connection with the pod. The caller's data is taken off its HTTP/2 connection at once,
+//! up to the credit that it was given: a pod that does not read then holds up no other call there.
+
+use std::{
+    sync::atomic::{AtomicUsize, Ordering},
+    time::Duration,
+};
+
+use boss_base::tasks::{OnExit, Tasks};
+use boss_client::tunnel::Refusal;
+use boss_proto::{
+    key::Key,
+    limits::POD_CONNECTION_WINDOW_BYTES,
+    v1::{
+        PortConnected, PortForwardEnd, PortForwardRequest, PortForwardResponse,
+        port_forward_request::Body as Said, port_forward_response::Body as Answer,
+    },
+};
+use bytes::Bytes;
+use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, DuplexStream},
+    sync::mpsc,
+};
+use tokio_stream::wrappers::ReceiverStream;
+use tonic::Status;
+
+use super::Answers;
+use crate::{
+    error::{Error, status},
+    sessions::tunnels::{DialError, PodConnection},
+};
+
+const WINDOW_BYTES: usize = POD_CONNECTION_WINDOW_BYTES as usize;
+/// Credit is returned in steps of at least this.
+const CREDIT_STEP_BYTES: usize = WINDOW_BYTES / 4;
+/// What is read at once, and so the largest response.
+const READ_BYTES: usize = 32 * 1024;
+/// After the caller has gone, for the pod to take what the caller has sent.
+const LINGER: Duration = Duration::from_secs(5);
+
+/// A call whose connection is there.
+pub(super) struct PortForward {
+    pub(super) connection: PodConnection,
+    pub(super) requests: BoxStream<'static, PortForwardRequest>,
+    /// Whether the caller has asked for credit.
+    pub(super) has_flow_control: bool,
+    /// Resolves when the caller's permissions or credential have ended.
+    pub(super) lost: BoxFuture<'static, Error>,
+}
+
+/// The way back to the caller.
+struct Responder {
+    responses: mpsc::Sender<Result<PortForwardResponse, Status>>,
+    has_flow_control: bool,
+    /// Bytes that the caller has sent, and for which it has no new credit yet.
+    owed: AtomicUsize,
+}
+
+impl PortForward {
+    /// The responses. The connection ends with the permissions, also while nobody reads them.
+    pub(super) fn start(self, tasks: &Tasks) -> Answers<PortForwardResponse> {
+        let Self { connection, requests, has_flow_control, lost } = self;
+        let (responses, taken) = mpsc::channel(1);
+        let credit = if has_flow_control { POD_CONNECTION_WINDOW_BYTES } else { 0 };
+        let body = Some(Answer::Connected(PortConnected {}));
+        // The channel is empty.
+        let _ = responses.try_send(Ok(PortForwardResponse { body, credit }));
+        let responder = Responder { responses, has_flow_control, owed: AtomicUsize::new(0) };
+        let stopping = tasks.token();
+        tasks.spawn("port forward", OnExit::Log, async move {
+            let ended = tokio::select! {
+                biased;
+                refusal = lost => Err(refusal),
+                () = stopping.cancelled() => Err(Error::Unavailable("this server is stopping".to_owned())),
+                ended = responder.carry(requests, connection) => ended,
+            };
+            if let Err(error) = ended {
+                let _ = responder.responses.send(Err(error.into())).await;
+            }
+        });
+        ReceiverStream::new(taken).boxed()
+    }
+}
+
+impl Responder {
+    async fn carry(
+        &self,
+        requests: BoxStream<'static, PortForwardRequest>,
+        connection: PodConnection,
+    ) -> Result<(), Error> {
+        let (from_pod, to_pod) = tokio::io::split(connection);
+        let (queue, queued) = tokio::io::duplex(WINDOW_BYTES);
+        let upload = async {
+            let mut drain = std::pin::pin!(self.drain(queued, to_pod));
+            tokio::select! {
+                () = self.receive(requests, queue) => drain.await,
+                // The pod takes no more.
+                () = &mut drain => {}
+            }
+            Ok::<_, Error>(())
+        };
+        let download = async {
+            tokio::select! {
+                ended = self.download(from_pod) => ended,
+                () = self.responses.closed() => Ok(()),
+            }
+        };
+        let abandoned = async {
+            self.responses.closed().await;
+            tokio::time::sleep(LINGER).await;
+        };
+        tokio::select! {
+            ended = async { tokio::try_join!(upload, download) } => ended.map(drop),
+            () = abandoned => Ok(()),
+        }
+    }
+
+    /// Queues the caller's data. Waits for room only if the caller sends more than its credit.
+    async fn receive(
+        &self,
+        mut requests: BoxStream<'static, PortForwardRequest>,
+        mut queue: DuplexStream,
+    ) {
+        while let Some(Said::Data(data)) = requests.next().await.and_then(|it| it.body) {
+            self.owed.fetch_add(data.len(), Ordering::Relaxed);
+            if queue.write_all(&data).await.is_err() {
+                return;
+            }
+        }
+        drop(queue);
+        // Tells the caller that everything is here.
+        self.give_credit(usize::MAX).await;
+    }
+
+    /// Passes queued data to the pod, and then its end.
+    async fn drain(&self, mut queued: DuplexStream, mut to_pod: impl AsyncWrite + Unpin) {
+        let mut buffer = Vec::with_capacity(READ_BYTES);
+        let mut passed = 0;
+        while let Ok(length @ 1..) = queued.read_buf(&mut buffer).await {
+            if to_pod.write_all(&buffer).await.is_err() {
+                return;
+            }
+            buffer.clear();
+            passed += length;
+            if passed >= CREDIT_STEP_BYTES {
+                self.give_credit(std::mem::take(&mut passed)).await;
+            }
+        }
+        let _ = to_pod.shutdown().await;
+        self.give_credit(usize::MAX).await;
+    }
+
+    async fn download(&self, mut from_pod: impl AsyncRead + Unpin) -> Result<(), Error> {
+        let mut buffer = Vec::with_capacity(READ_BYTES);
+        loop {
+            buffer.clear();
+            let read = from_pod.read_buf(&mut buffer).await;
+            let length = read.map_err(|error| Error::Unavailable(error.to_string()))?;
+            let body = match length {
+                0 => Answer::End(PortForwardEnd {}),
+                _ => Answer::Data(Bytes::copy_from_slice(&buffer)),
+            };
+            let response = PortForwardResponse { body: Some(body), credit: 0 };
+            if self.responses.send(Ok(response)).await.is_err() || length == 0 {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Returns what is owed, up to `max`. Cancel-safe.
+    async fn give_credit(&self, max: usize) {
+        if !self.has_flow_control || self.owed.load(Ordering::Relaxed) == 0 {
+            return;
+        }
+        let Ok(slot) = self.responses.reserve().await else { return };
+        let credit = self.owed.load(Ordering::Relaxed).min(max);
+        self.owed.fetch_sub(credit, Ordering::Relaxed);
+        let credit = u32::try_from(credit).unwrap_or(u32::MAX);
+        slot.send(Ok(PortForwardResponse { body: None, credit }));
+    }
+}
+
+/// What the caller is told when there is no connection.
+pub(super) fn refusal(error: DialError, pod: &Key, port: u16) -> Status {
+    let error = match error {
+        DialError::Unsupported(status) | DialError::Unreachable(status) => return status,
+        DialError::Limit(_) | DialError::Refused(Refusal::TooMany) => {
+            Error::TooManyConnections(error.to_string())
+        }
+        DialError::Refused(Refusal::PortClosed) => Error::PortClosed(port),
+        DialError::Refused(Refusal::NotRunning | Refusal::TimedOut | Refusal::Failed(_)) => {
+            Error::NodeRefused(format!("cannot connect to port {port} of the pod: {error}"))
+        }
+    };
+    status::in_pod(error.into(), pod)
+}

@@ -1,0 +1,220 @@
+//! Connections to pods. Those to one node share a tunnel: one stream with the node, opened for the first of them and closed
+//! when it is idle. Checks no permissions.
+
+mod budget;
+mod connection;
+
+use std::{
+    collections::HashMap,
+    io,
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
+
+use boss_base::tasks::OnExit;
+use boss_client::tunnel::{Broken, Dialer, Refusal, Stream, Target};
+use boss_proto::{ids::NodeName, limits::EXEC_MESSAGE_BYTES_MAX, streams};
+use futures_util::{StreamExt, TryStreamExt};
+use tokio::sync::watch;
+use tokio_util::io::{ReaderStream, StreamReader};
+use tonic::{Code, Status};
+
+use self::budget::{Budget, LimitReached};
+pub(crate) use self::connection::PodConnection;
+use super::{Sessions, streams::Holder};
+use crate::error::Error;
+
+/// A tunnel is closed when it has no connection, and none was opened for this long.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+/// For a connection, with the tunnel if there is none yet. Agents give a pod 5 s on each of two addresses.
+const DIAL_MAX: Duration = Duration::from_secs(15);
+
+/// A connection that a caller wants.
+pub(crate) struct Dial {
+    /// Whose budget it counts against.
+    pub(crate) caller: String,
+    /// Of the pod.
+    pub(crate) namespace: String,
+    /// Where the pod runs.
+    pub(crate) node: NodeName,
+    pub(crate) target: Target,
+}
+
+/// Why there is no connection.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DialError {
+    #[error(transparent)]
+    Limit(#[from] LimitReached),
+    /// The agent is of a release without tunnels.
+    #[error("{}", .0.message())]
+    Unsupported(Status),
+    #[error("{}", .0.message())]
+    Unreachable(Status),
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+}
+
+/// The tunnels of this server.
+#[derive(Default)]
+pub(super) struct Tunnels {
+    by_node: Mutex<HashMap<NodeName, Arc<Tunnel>>>,
+    budget: Budget,
+}
+
+/// Held by the table, by its task, and by each connection.
+struct Tunnel {
+    /// `None` while it is being opened.
+    dialer: watch::Receiver<Option<Result<Dialer, Status>>>,
+    was_used: AtomicBool,
+}
+
+impl Sessions {
+    /// Connects to a port of a pod. The caller has been authorized.
+    pub(crate) async fn dial(self: &Arc<Self>, dial: &Dial) -> Result<PodConnection, DialError> {
+        let permit = self.tunnels.budget.take(dial)?;
+        let opened = tokio::time::timeout(DIAL_MAX, self.open_in_tunnel(dial)).await;
+        let (stream, tunnel) = opened.map_err(|_| Refusal::TimedOut)??;
+        Ok(PodConnection::start(self.tasks(), stream, (permit, tunnel)))
+    }
+
+    async fn open_in_tunnel(
+        self: &Arc<Self>,
+        dial: &Dial,
+    ) -> Result<(Stream, Arc<Tunnel>), DialError> {
+        // A tunnel may have ended a moment ago, and the pod has been sent nothing yet.
+        let mut may_retry = true;
+        loop {
+            let tunnel = self.tunnel_to(&dial.node);
+            match tunnel.dialer().await?.dial(&dial.target).await {
+                Ok(opened) => return Ok((opened?, tunnel)),
+                Err(broken) => {
+                    self.tunnels.forget(&dial.node, &tunnel);
+                    if !std::mem::take(&mut may_retry) {
+                        return Err(DialError::Unreachable(unavailable(&broken)));
+                    }
+                }
+            }
+        }
+    }
+
+    fn tunnel_to(self: &Arc<Self>, node: &NodeName) -> Arc<Tunnel> {
+        let mut by_node = self.tunnels.lock();
+        if let Some(tunnel) = by_node.get(node) {
+            tunnel.was_used.store(true, Ordering::Relaxed);
+            return Arc::clone(tunnel);
+        }
+        let (opened, dialer) = watch::channel(None);
+        let tunnel = Arc::new(Tunnel { dialer, was_used: AtomicBool::new(false) });
+        by_node.insert(node.clone(), Arc::clone(&tunnel));
+        let (sessions, node, own) = (Arc::clone(self), node.clone(), Arc::clone(&tunnel));
+        self.tasks().spawn("tunnel", OnExit::Log, async move {
+            let failure = tokio::select! {
+                () = sessions.tasks().token().cancelled_owned() => None,
+                () = sessions.tunnels.until_idle(&node, &own) => None,
+                ended = sessions.run_tunnel(&node, &opened) => ended.err(),
+            };
+            sessions.tunnels.forget(&node, &own);
+            if let Some(failure) = failure {
+                opened.send_replace(Some(Err(failure)));
+            }
+        });
+        tunnel
+    }
+
+    /// Opens a tunnel and carries its traffic. An error says why it could not be opened.
+    async fn run_tunnel(
+        &self,
+        node: &NodeName,
+        opened: &watch::Sender<Option<Result<Dialer, Status>>>,
+    ) -> Result<(), Status> {
+        let (writer, written) = tokio::io::duplex(EXEC_MESSAGE_BYTES_MAX);
+        let input = ReaderStream::with_capacity(written, EXEC_MESSAGE_BYTES_MAX);
+        let input = input.filter_map(|bytes| std::future::ready(bytes.ok())).boxed();
+        let output = self.stream::<streams::Tunnel>(node, Holder::default(), &(), input);
+        let output = tokio::time::timeout(DIAL_MAX, output).await.map_err(|_| {
+            Error::Unavailable(format!("node {node} has not opened a tunnel in time; try again"))
+        })??;
+        let reader = StreamReader::new(output.map_err(io::Error::other));
+        let handshake = Dialer::handshake(tokio::io::join(reader, writer)).await;
+        let (dialer, traffic) = handshake.map_err(|broken| unavailable(&broken))?;
+        opened.send_replace(Some(Ok(dialer)));
+        if let Err(error) = traffic.await {
+            tracing::info!(%node, %error, "tunnel closed");
+        }
+        Ok(())
+    }
+}
+
+impl Tunnel {
+    async fn dialer(&self) -> Result<Dialer, DialError> {
+        let mut dialer = self.dialer.clone();
+        let opened = dialer.wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        let stopping = || Err(Error::Unavailable("this server is stopping".to_owned()).into());
+        opened.unwrap_or_else(stopping).map_err(|refusal: Status| match refusal.code() {
+            Code::FailedPrecondition => DialError::Unsupported(refusal),
+            _ => DialError::Unreachable(refusal),
+        })
+    }
+}
+
+impl Tunnels {
+    async fn until_idle(&self, node: &NodeName, tunnel: &Arc<Tunnel>) {
+        loop {
+            tokio::time::sleep(IDLE_MAX).await;
+            if self.forget_if_idle(node, tunnel) {
+                return;
+            }
+        }
+    }
+
+    /// Whether it has no connection, and had no new one since the last call.
+    fn forget_if_idle(&self, node: &NodeName, tunnel: &Arc<Tunnel>) -> bool {
+        let mut by_node = self.lock();
+        let is_listed = by_node.get(node).is_some_and(|listed| Arc::ptr_eq(listed, tunnel));
+        let connections = Arc::strong_count(tunnel) - 1 - usize::from(is_listed);
+        let is_idle = !tunnel.was_used.swap(false, Ordering::Relaxed) && connections == 0;
+        if is_idle && is_listed {
+            by_node.remove(node);
+        }
+        is_idle
+    }
+
+    /// The next connection to the node gets a new tunnel.
+    fn forget(&self, node: &NodeName, tunnel: &Arc<Tunnel>) {
+        let mut by_node = self.lock();
+        if by_node.get(node).is_some_and(|listed| Arc::ptr_eq(listed, tunnel)) {
+            by_node.remove(node);
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<NodeName, Arc<Tunnel>>> {
+        self.by_node.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn unavailable(broken: &Broken) -> Status {
+    Error::Unavailable(format!("{broken}; try again")).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_tunnel_is_closed_when_it_has_been_idle_and_not_while_it_has_a_connection() {
+        let (tunnels, node) = (Tunnels::default(), NodeName::new("n1"));
+        let dialer = watch::channel(None).1;
+        let tunnel = Arc::new(Tunnel { dialer, was_used: AtomicBool::new(false) });
+        tunnels.lock().insert(node.clone(), Arc::clone(&tunnel));
+        let connection = Arc::clone(&tunnel);
+        assert!(!tunnels.forget_if_idle(&node, &tunnel));
+        drop(connection);
+        tunnel.was_used.store(true, Ordering::Relaxed);
+        assert!(!tunnels.forget_if_idle(&node, &tunnel));
+        assert!(tunnels.forget_if_idle(&node, &tunnel));
+        assert!(tunnels.lock().is_empty());
+    }
+}

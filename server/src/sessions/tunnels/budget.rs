@@ -1,0 +1,122 @@
+//! Counts the connections to pods through this server against their limits. None is ever closed to make room for another.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use boss_proto::limits::{
+    POD_CONNECTIONS_MAX, POD_CONNECTIONS_PER_CALLER_MAX, POD_CONNECTIONS_PER_NAMESPACE_MAX,
+    POD_CONNECTIONS_PER_NODE_MAX, POD_CONNECTIONS_PER_POD_MAX,
+};
+
+use super::Dial;
+
+/// Which limit of connections is reached.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
+pub(crate) enum LimitReached {
+    #[error("you have {} connections to pods through this server, which is the limit", self.max())]
+    Caller,
+    #[error("the pod has {} connections through this server, which is the limit", self.max())]
+    Pod,
+    #[error("the namespace has {} connections through this server, which is the limit", self.max())]
+    Namespace,
+    #[error("the pod's node has {} connections through this server, which is the limit", self.max())]
+    Node,
+    #[error("this server has {} connections to pods, which is the limit", self.max())]
+    Server,
+}
+
+impl LimitReached {
+    fn max(self) -> usize {
+        match self {
+            Self::Caller => POD_CONNECTIONS_PER_CALLER_MAX,
+            Self::Pod => POD_CONNECTIONS_PER_POD_MAX,
+            Self::Namespace => POD_CONNECTIONS_PER_NAMESPACE_MAX,
+            Self::Node => POD_CONNECTIONS_PER_NODE_MAX,
+            Self::Server => POD_CONNECTIONS_MAX,
+        }
+    }
+}
+
+/// A limit, and the name of what it applies to.
+type Counter = (LimitReached, String);
+
+/// Open connections. A counter at zero is removed.
+#[derive(Clone, Default)]
+pub(super) struct Budget(Arc<Mutex<HashMap<Counter, usize>>>);
+
+/// One connection's part of the budget, until it is dropped.
+pub(super) struct Permit {
+    budget: Budget,
+    counters: [Counter; 5],
+}
+
+impl Budget {
+    pub(super) fn take(&self, dial: &Dial) -> Result<Permit, LimitReached> {
+        let counters = [
+            (LimitReached::Caller, dial.caller.clone()),
+            (LimitReached::Pod, dial.target.pod_uid.clone()),
+            (LimitReached::Namespace, dial.namespace.clone()),
+            (LimitReached::Node, dial.node.to_string()),
+            (LimitReached::Server, String::new()),
+        ];
+        let mut counts = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let is_full = |it: &&Counter| counts.get(*it).is_some_and(|count| *count >= it.0.max());
+        if let Some((limit, _)) = counters.iter().find(is_full) {
+            return Err(*limit);
+        }
+        for counter in &counters {
+            *counts.entry(counter.clone()).or_default() += 1;
+        }
+        Ok(Permit { budget: self.clone(), counters })
+    }
+}
+
+impl Drop for Permit {
+    fn drop(&mut self) {
+        let mut counts = self.budget.0.lock().unwrap_or_else(PoisonError::into_inner);
+        for counter in &self.counters {
+            match counts.get_mut(counter) {
+                Some(count @ 2..) => *count -= 1,
+                _ => drop(counts.remove(counter)),
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_client::tunnel::Target;
+    use boss_proto::ids::NodeName;
+
+    use super::*;
+
+    /// The connections of one test have in common only what `limit` counts.
+    fn dial(limit: LimitReached, number: usize) -> Dial {
+        let name = |of| if of == limit { "shared".to_owned() } else { number.to_string() };
+        Dial {
+            caller: name(LimitReached::Caller),
+            namespace: name(LimitReached::Namespace),
+            node: NodeName::new(name(LimitReached::Node)),
+            target: Target { pod_uid: name(LimitReached::Pod), address: None, port: 80 },
+        }
+    }
+
+    #[test]
+    fn one_connection_above_each_limit_is_refused_until_another_ends() {
+        use LimitReached::{Caller, Namespace, Node, Pod, Server};
+        for limit in [Caller, Pod, Namespace, Node, Server] {
+            let budget = Budget::default();
+            let max = limit.max();
+            let mut open: Vec<_> =
+                (0..max).map(|n| budget.take(&dial(limit, n)).unwrap()).collect();
+            assert_eq!(budget.take(&dial(limit, max)).err(), Some(limit));
+            assert_eq!(budget.take(&dial(Server, max)).is_ok(), limit != Server, "{limit:?}");
+            open.pop();
+            assert!(budget.take(&dial(limit, max)).is_ok());
+            drop(open);
+            assert!(budget.0.lock().unwrap().is_empty());
+        }
+    }
+}
