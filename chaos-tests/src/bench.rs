@@ -15,6 +15,7 @@ mod revoking;
 mod setting;
 mod spread;
 mod starts;
+mod tunnels;
 mod whole_command;
 
 pub use containers::{ContainerLoad, Containers, measure_containers};
@@ -30,3 +31,4 @@ pub use restarting::{Restarting, measure_restarting};
 pub use revoking::{Revoking, measure_revoking};
 pub use setting::Setting;
 pub use spread::Spread;
+pub use tunnels::{Tunnels, measure_tunnels};

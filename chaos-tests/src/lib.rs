@@ -4,6 +4,7 @@
 pub mod clock;
 pub mod cluster;
 pub mod disk;
+pub mod echo_server;
 pub(crate) mod groups;
 pub mod net;
 

@@ -11,7 +11,7 @@ use boss_chaos_tests::{
     bench::{
         By, ContainerLoad, NetworkLoad, PlacingLoad, measure_containers, measure_failover,
         measure_idle, measure_judging, measure_kubernetes, measure_networks, measure_overload,
-        measure_placing, measure_pod_start, measure_restarting, measure_revoking,
+        measure_placing, measure_pod_start, measure_restarting, measure_revoking, measure_tunnels,
     },
     cluster::Spec,
     versus::{self, Load},
@@ -111,6 +111,15 @@ enum What {
     Kubernetes {
         /// Runs of each measurement on each side.
         #[arg(long, default_value_t = 5)]
+        runs: usize,
+    },
+    /// One more connection to a pod and its first byte while many are open, through each server, beside a direct connection.
+    Tunnels {
+        /// Connections that stay open.
+        #[arg(long, default_value_t = 1_000)]
+        open: usize,
+        /// Further connections, one after the other, in turns.
+        #[arg(long, default_value_t = 1_000)]
         runs: usize,
     },
     /// Memory, processor time and disk writes of a cluster without work.
@@ -275,6 +284,9 @@ async fn measure(what: What, spec: Spec) -> Result<(String, serde_json::Value), 
         }
         What::Kubernetes { runs } => {
             text_only(tokio::task::block_in_place(|| measure_kubernetes(runs))?.to_string())
+        }
+        What::Tunnels { open, runs } => {
+            text_only(Box::pin(measure_tunnels(spec, open, runs)).await?.to_string())
         }
         What::Idle { minutes } => {
             text_only(measure_idle(spec, Duration::from_secs(60 * minutes)).await.to_string())

@@ -59,6 +59,7 @@ mod signing_keys;
 mod speaking;
 mod streams;
 mod teams;
+mod tunnels;
 mod volume_trash;
 mod volumes;
 

@@ -1,0 +1,148 @@
+//! Connections to pods share a tunnel: there can be many, through any server, and none holds up another.
+
+use std::time::Duration;
+
+use boss_chaos_tests::{
+    cluster::{Cluster, Spec},
+    echo_server::EchoServer,
+    manifests::{role_for, shell_pod},
+};
+use boss_client::{Client, Error, PortInput, PortOutput};
+use boss_proto::{limits::POD_CONNECTIONS_PER_CALLER_MAX, v1};
+use futures_util::{StreamExt, stream};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+    time::timeout,
+};
+
+const POD: &str = "host";
+/// A sender that gets nowhere for this long has met a full window.
+const STALLED: Duration = Duration::from_secs(1);
+/// More than all buffers on the way to a pod and back hold.
+const FLOOD_BYTES: usize = 64 << 20;
+
+type Connection = (PortInput, PortOutput);
+
+async fn cluster(servers: usize) -> (Cluster, EchoServer) {
+    let echo = EchoServer::start().expect("loopback has a free port");
+    let cluster = Cluster::start(Spec { servers, ..Spec::default() }).await;
+    let pod = shell_pod(POD, "echo started; exec sleep 600");
+    cluster.admin().create(pod).await.expect("the administrator may");
+    cluster.wait_for_phase(POD, "Running").await;
+    (cluster, echo)
+}
+
+async fn open(client: &Client, echo: &EchoServer, count: usize) -> Vec<Connection> {
+    let one = async |_| client.port_forward(echo.through(POD)).await.expect("there is room");
+    stream::iter(0..count).map(one).buffer_unordered(64).collect().await
+}
+
+/// Sends, half-closes, and expects the same back.
+async fn assert_echo((input, mut output): Connection, data: Vec<u8>) {
+    let send = async {
+        assert!(input.write(data.clone()).await, "the connection has ended");
+        input.finish().await;
+    };
+    let mut back = Vec::new();
+    let receive = async {
+        while let Some(bytes) = output.next().await.expect("the connection holds") {
+            back.extend(bytes);
+        }
+    };
+    tokio::join!(send, receive);
+    assert!(back == data, "{} of {} bytes came back", back.len(), data.len());
+}
+
+/// Writes without reading until nothing goes any more.
+async fn stall((input, _): &Connection) {
+    for _ in 0..FLOOD_BYTES >> 16 {
+        match timeout(STALLED, input.write(vec![0; 1 << 16])).await {
+            Ok(taken) => assert!(taken, "the connection has ended"),
+            Err(_stalled) => return,
+        }
+    }
+    panic!("{FLOOD_BYTES} bytes that nobody reads are held in memory");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn every_server_carries_connections_that_stalled_ones_do_not_hold_up() {
+    let (cluster, echo) = cluster(3).await;
+    let data: Vec<u8> = (0..2_000_000_u32).map(|it| (it % 251) as u8).collect();
+    for id in cluster.server_ids() {
+        let client = cluster.client(id);
+        let stalled = open(&client, &echo, 2).await;
+        tokio::join!(stall(&stalled[0]), stall(&stalled[1]));
+        for connection in open(&client, &echo, 2).await {
+            assert_echo(connection, data.clone()).await;
+        }
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_caller_has_thousands_of_connections_beside_a_log_and_one_more_is_refused_at_once() {
+    let (cluster, echo) = cluster(1).await;
+    let client = cluster.client(1);
+    let (namespace, name) = ("default".to_owned(), POD.to_owned());
+    let follow = v1::LogsRequest { namespace, name, follow: true, ..Default::default() };
+    let mut log = client.logs(follow).await.expect("the administrator may");
+    log.message().await.expect("there is a log");
+
+    let connections = open(&client, &echo, POD_CONNECTIONS_PER_CALLER_MAX).await;
+    let refused = timeout(STALLED * 10, client.port_forward(echo.through(POD))).await;
+    let refused = refused.expect("it does not wait").err().expect("the limit is reached");
+    assert!(matches!(refused, Error::Overloaded(_)), "{refused:?}");
+    assert_eq!(refused.detail().reason, "TOO_MANY_CONNECTIONS");
+
+    let each = stream::iter(connections.into_iter().enumerate());
+    each.for_each_concurrent(None, |(n, it)| assert_echo(it, n.to_string().into_bytes())).await;
+    cluster
+        .wait("there is room again", async || client.port_forward(echo.through(POD)).await)
+        .await;
+    assert!(timeout(Duration::ZERO, log.message()).await.is_err(), "the log was ended");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_connection_ends_with_the_permission_or_the_agent_and_not_with_a_half_close() {
+    let (mut cluster, echo) = cluster(1).await;
+    let (admin, client) = (cluster.admin(), cluster.client(1));
+
+    // The pod ends its direction first.
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
+    let port = listener.local_addr().expect("it is bound").port().into();
+    let start = v1::PortForwardStart { port, ..echo.through(POD) };
+    let (input, mut output) = client.port_forward(start.clone()).await.expect("it listens");
+    let (mut pod, _) = listener.accept().await.expect("it was connected");
+    pod.shutdown().await.expect("it is open");
+    assert_eq!(output.next().await, Ok(None));
+    drop(output);
+    let upload = async move {
+        assert!(input.write(vec![1; 1 << 20]).await);
+        input.finish().await;
+    };
+    let mut received = Vec::new();
+    let ((), read) = tokio::join!(upload, pod.read_to_end(&mut received));
+    assert_eq!(read.expect("it ends cleanly"), 1 << 20);
+
+    drop(listener);
+    let refused = client.port_forward(start).await.err().expect("nothing listens any more");
+    assert_eq!(refused.detail().reason, "PORT_CLOSED", "{refused}");
+
+    let (role, binding) = role_for("ann", &["create"], &["pods/exec"]);
+    admin.create(role).await.expect("the administrator may");
+    admin.create(binding).await.expect("the administrator may");
+    let mut of_ann = open(&cluster.client_of("ann", 1), &echo, 1).await.remove(0);
+    let mut of_admin = open(&client, &echo, 1).await.remove(0);
+    admin.delete::<v1::RoleBinding>("default", "ann").await.expect("it is there");
+    let ended = of_ann.1.next().await;
+    assert!(matches!(ended, Err(Error::Forbidden(_))), "{ended:?}");
+    assert!(of_admin.0.write("x").await);
+    assert_eq!(of_admin.1.next().await, Ok(Some("x".into())));
+
+    cluster.kill_node(0);
+    let ended = of_admin.1.next().await;
+    assert!(matches!(ended, Err(Error::Unavailable(_))), "not a clean end: {ended:?}");
+    cluster.start_node(0);
+    let again = async || client.port_forward(echo.through(POD)).await;
+    assert_echo(cluster.wait("there is a new tunnel", again).await, b"again".to_vec()).await;
+}
