@@ -2,6 +2,7 @@
 //! of the process that calls: whoever unpacks for somebody else sees to those first. Links on the way to a file are read, never
 //! followed by the kernel: some in /proc lead out of any root. Knows no machine.
 
+mod destination;
 mod messages;
 mod pack;
 mod replace;
@@ -15,7 +16,7 @@ use std::{
 pub use self::{
     messages::{Joined, Messages},
     pack::pack,
-    unpack::unpack,
+    unpack::{unpack, unpack_in_sandbox},
 };
 
 /// What a copy was made of.

@@ -124,7 +124,9 @@ fn this() -> u32 {
     std::process::id()
 }
 
-fn children(parent: u32) -> Vec<u32> {
+/// The children of a process; none if it has ended.
+#[must_use]
+pub fn children(parent: u32) -> Vec<u32> {
     let Ok(threads) = fs::read_dir(format!("/proc/{parent}/task")) else { return Vec::new() };
     let mut found = Vec::new();
     for thread in threads.flatten() {

@@ -149,6 +149,24 @@ fn no_archive_writes_outside_of_the_folder_that_it_is_for() {
 }
 
 #[test]
+fn in_a_sandbox_existing_links_are_followed_and_those_of_the_archive_are_not() {
+    let [from, to, outside] = [(); 3].map(|()| tempfile::tempdir().unwrap());
+    symlink(outside.path(), to.path().join("app")).unwrap();
+    let mut archive = Vec::new();
+    pack(&app(from.path()), &mut archive).unwrap();
+    let refused = unpack(&archive[..], to.path(), Place::Named);
+    assert!(matches!(refused, Err(Error::Outside(_))), "{refused:?}");
+    unpack_in_sandbox(&archive[..], to.path(), Place::Named).unwrap();
+    assert_eq!(read(outside.path().join("same")), "content");
+    assert!(to.path().join("app").is_symlink());
+
+    let archive = archive_through(outside.path().to_str().unwrap());
+    let refused = unpack_in_sandbox(&archive[..], to.path(), Place::Named);
+    assert!(matches!(refused, Err(Error::Outside(_))), "{refused:?}");
+    assert_eq!(read(outside.path().join("file")), "content");
+}
+
+#[test]
 fn an_archive_that_breaks_off_makes_no_file_of_the_target() {
     let from = tempfile::tempdir().unwrap();
     let to = tempfile::tempdir().unwrap();

@@ -18,19 +18,30 @@ use tar::{Archive, Entry, EntryType};
 
 use super::{
     Error, Place, Totals, at,
+    destination::{Destination, Links},
     replace::{self, Temporary},
 };
 
 /// Unpacks into `target`, or as it. Files get modes and times of the archive and belong to the caller, which is why they lose
 /// setuid and setgid. A target that did not exist is there whole, or not at all.
 pub fn unpack(archive: impl Read, target: &Path, place: Place) -> Result<Totals, Error> {
+    unpack_with(archive, target, place, Links::Confined)
+}
+
+/// Like [`unpack`], but follows the symbolic links to directories that are below `target` already, wherever they lead. Only for a
+/// process that has the root directory and the user of a sandbox. Links from the archive still cannot lead outside.
+pub fn unpack_in_sandbox(archive: impl Read, target: &Path, place: Place) -> Result<Totals, Error> {
+    unpack_with(archive, target, place, Links::FollowExisting)
+}
+
+fn unpack_with(archive: impl Read, target: &Path, place: Place, links: Links) -> Result<Totals, Error> {
     if place == Place::Inside && !target.exists() {
         fs::create_dir(target).map_err(at(target))?;
     }
     let resolved = || fs::canonicalize(target).map_err(at(target));
     match fs::metadata(target) {
         Ok(found) if found.is_dir() => {
-            let Extracted { totals, directories, .. } = extract(archive, &resolved()?)?;
+            let Extracted { totals, directories, .. } = extract(archive, &resolved()?, links)?;
             finish(directories.into_iter())?;
             Ok(totals)
         }
@@ -70,7 +81,7 @@ fn create(archive: impl Read, target: &Path) -> Result<Totals, Error> {
         fs::canonicalize(parent.unwrap_or(Path::new("."))).map_err(at(target))?.join(name);
     let staging = Temporary::beside(&resolved);
     fs::create_dir(&staging.0).map_err(at(target))?;
-    let Extracted { totals, names, directories } = extract(archive, &staging.0)?;
+    let Extracted { totals, names, directories } = extract(archive, &staging.0, Links::Confined)?;
     let mut names = names.into_iter();
     let source = match (names.next(), names.next()) {
         (None, _) => return Ok(totals),
@@ -105,14 +116,15 @@ struct NewDirectory {
     modified: Option<SystemTime>,
 }
 
-fn extract(archive: impl Read, top: &Path) -> Result<Extracted, Error> {
+fn extract(archive: impl Read, top: &Path, links: Links) -> Result<Extracted, Error> {
+    let mut destination = Destination::new(top, links);
     let mut names = BTreeSet::new();
     let mut directories = Vec::new();
     let totals = for_each_entry(archive, |entry| {
         let name = entry.path().map_err(Error::Archive)?.into_owned();
         let first = name.components().find(|part| matches!(part, Component::Normal(_)));
         names.insert(first.unwrap_or(Component::CurDir).as_os_str().to_owned());
-        let Some(path) = locate(top, &name)? else { return Ok(()) };
+        let Some(path) = destination.locate(&name)? else { return Ok(()) };
         if is_directory(entry) {
             // One that exists stays as it is.
             if !path.is_dir() {
@@ -120,36 +132,19 @@ fn extract(archive: impl Read, top: &Path) -> Result<Extracted, Error> {
             }
             return Ok(());
         }
-        if !entry.header().entry_type().is_hard_link() {
+        let kind = entry.header().entry_type();
+        // A hard link to a symbolic link is one, too.
+        if kind.is_symlink() || kind.is_hard_link() {
+            destination.add_link(&path);
+        }
+        if !kind.is_hard_link() {
             return replace::with_entry(entry, &path).map_err(at(&path));
         }
         let source = entry.link_name().map_err(Error::Archive)?.filter(|it| it.is_relative());
-        let source = source.map(|source| locate(top, &source)).transpose()?.flatten();
+        let source = source.map(|source| destination.locate(&source)).transpose()?.flatten();
         replace::with_link(&source.ok_or(Error::Outside(name))?, &path).map_err(at(&path))
     })?;
     Ok(Extracted { totals, names, directories })
-}
-
-/// Where a name of the archive is below `top`, with its parents created; `None` for `top` itself.
-fn locate(top: &Path, name: &Path) -> Result<Option<PathBuf>, Error> {
-    let outside = || Error::Outside(name.to_owned());
-    let mut path = top.to_owned();
-    for part in name.components() {
-        match part {
-            Component::Normal(part) => path.push(part),
-            Component::ParentDir => return Err(outside()),
-            Component::CurDir | Component::RootDir | Component::Prefix(_) => {}
-        }
-    }
-    let Some(parent) = path.parent().filter(|_| path != top) else { return Ok(None) };
-    let existing = parent.ancestors().find(|it| it.symlink_metadata().is_ok()).unwrap_or(top);
-    if !fs::canonicalize(existing).map_err(at(existing))?.starts_with(top) {
-        return Err(outside());
-    }
-    if existing != parent {
-        fs::create_dir_all(parent).map_err(at(parent))?;
-    }
-    Ok(Some(path))
 }
 
 fn create_directory(entry: &Entry<'_, impl Read>, path: PathBuf) -> Result<NewDirectory, Error> {
