@@ -315,6 +315,7 @@ fn sandbox_settings(start: &Start) -> Result<runtime::monitored::Settings, Error
     Ok(runtime::monitored::Settings {
         root: start.sandboxes.clone(),
         launcher: Arc::new(launcher),
+        helper: "/proc/self/exe".into(),
         cgroups,
         log: LogBounds::default(),
         tasks_max: start.config.process.tasks_max,

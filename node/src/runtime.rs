@@ -4,11 +4,12 @@ pub mod absent;
 pub mod container;
 pub mod fake;
 mod fetch;
+pub mod guest;
 pub mod monitored;
 pub mod process;
 mod reached;
 
-use std::{io, net::IpAddr, path::PathBuf, time::Duration};
+use std::{io, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use boss_proto::{
     ids::Uid,
@@ -141,24 +142,17 @@ pub trait Runtime: Send + Sync + 'static {
     /// How it stands.
     fn status<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Status, Error>>;
 
-    /// Speaks with whoever holds a sandbox that runs: to run programs in it, to join its program, to hear that its log grew. See
+    /// Speaks with whoever holds a sandbox that runs: to hear that its log grew. See
     /// [`boss_sandbox::control::means_no_monitor`] for the errors.
     fn connect<'a>(&'a self, _id: &'a SandboxId) -> BoxFuture<'a, io::Result<Connection>> {
         Box::pin(async { Err(io::ErrorKind::NotFound.into()) })
     }
 
-    /// Its main process, if it runs, as it was written down: asks nobody.
-    fn running(&self, _id: &SandboxId) -> Option<Running> {
-        None
-    }
+    /// The inside of a sandbox, whether that exists or not. Does no I/O.
+    fn guest(&self, id: &SandboxId) -> Arc<dyn guest::Guest>;
 
     /// How it ended, if it has, as it was written down: asks nobody.
     fn exit(&self, _id: &SandboxId) -> Option<Exit> {
-        None
-    }
-
-    /// The end of what its program has written, in pieces of [`boss_sandbox::attach`], if somebody was to come for it.
-    fn last_words(&self, _id: &SandboxId) -> Option<Vec<u8>> {
         None
     }
 

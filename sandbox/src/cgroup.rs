@@ -3,11 +3,12 @@
 //!
 //! Joining costs: writing to `cgroup.procs` takes a global lock that waits for an RCU grace period (about 18 ms
 //! per group, measured). A single thread that writes itself into v1's `tasks` skips that lock (0.5 ms).
-//! So sandboxes join only groups that limit something, and v1 groups through `tasks`.
+//! So sandboxes join only groups that limit something or count their CPU and memory, and v1 groups through `tasks`.
 
 mod disk;
 mod room;
 mod unified;
+mod usage;
 
 use std::{
     fs, io,
@@ -19,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use crate::spec::Limits;
 pub use room::Room;
 pub use unified::Obstacle;
+pub use usage::{Usage, usage};
 
 /// One group to make and join, with what to write into it before.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,6 +41,11 @@ impl Group {
     #[must_use]
     pub fn limits_memory(&self) -> bool {
         self.settings.iter().any(|(name, _)| name.starts_with("memory."))
+    }
+
+    /// Whether it is a group of version 2.
+    pub(crate) fn is_unified(&self) -> bool {
+        self.join == JOIN_V2
     }
 
     /// The file through which a process joins now. Once a privileged container has divided its group of version 2, only the
@@ -103,6 +110,8 @@ impl Controller {
 pub struct Layout {
     /// One parent per v1 controller.
     v1: Vec<(Controller, PathBuf)>,
+    /// The parent in the v1 hierarchy that counts CPU time, which may be that of the CPU controller.
+    cpuacct: Option<PathBuf>,
     /// The parent on v2, with the controllers that work there.
     v2: Option<(PathBuf, Vec<Controller>)>,
     /// Why some controllers work in neither.
@@ -156,30 +165,39 @@ impl Layout {
             || self.v2.as_ref().is_some_and(|(_, found)| found.contains(&controller))
     }
 
-    /// The groups that keep `sandbox` within `limits`, as far as this machine can.
+    /// The groups that keep `sandbox` within `limits` and count its [`Usage`], as far as this machine can.
     #[must_use]
     pub fn plan(&self, sandbox: &str, limits: &Limits) -> Vec<Group> {
+        let disk = self.disk.as_deref();
+        let group = |parent: &Path, join: &str, settings| Group {
+            dir: parent.join(sandbox),
+            join: join.into(),
+            controllers: Vec::new(),
+            settings,
+        };
         let mut groups = Vec::new();
         for (controller, parent) in &self.v1 {
-            let settings = v1_settings(*controller, limits, self.disk.as_deref());
-            if !settings.is_empty() {
-                let dir = parent.join(sandbox);
-                let join = JOIN_V1.into();
-                groups.push(Group { dir, join, controllers: Vec::new(), settings });
+            let settings = v1_settings(*controller, limits, disk);
+            if !settings.is_empty() || *controller == Controller::Memory {
+                groups.push(group(parent, JOIN_V1, settings));
             }
         }
+        if let Some(parent) = &self.cpuacct
+            && groups.iter().all(|group| group.dir.parent() != Some(parent))
+        {
+            groups.push(group(parent, JOIN_V1, Vec::new()));
+        }
         if let Some((parent, controllers)) = &self.v2 {
-            let dir = parent.join(sandbox);
-            let join = JOIN_V2.into();
-            let mut group = Group { dir, join, controllers: Vec::new(), settings: Vec::new() };
+            // It counts CPU time without the CPU controller.
+            let mut group = group(parent, JOIN_V2, Vec::new());
             for controller in controllers {
-                let settings = v2_settings(*controller, limits, self.disk.as_deref());
-                if !settings.is_empty() {
+                let settings = v2_settings(*controller, limits, disk);
+                if !settings.is_empty() || *controller == Controller::Memory {
                     group.controllers.push(controller.as_str().to_owned());
                     group.settings.extend(settings);
                 }
             }
-            if !group.settings.is_empty() {
+            if !group.controllers.is_empty() {
                 groups.push(group);
             }
         }
@@ -218,6 +236,10 @@ impl Layout {
     }
 
     fn probe_v1(&mut self, mount: &Mount, own: &str, name: &str) {
+        if mount.options.split(',').any(|option| option == "cpuacct") {
+            let base = existing_base(mount, own_path(own, "cpuacct"));
+            self.cpuacct = try_out(&base.join(trial_name(name))).ok().map(|()| base.join(name));
+        }
         for controller in Controller::ALL {
             if mount.options.split(',').any(|option| option == controller.name_in_v1()) {
                 let base = existing_base(mount, own_path(own, controller.name_in_v1()));

@@ -54,7 +54,21 @@ fn v1_makes_a_group_per_controller() {
     ];
     assert_eq!(files(&layout.plan("s", &limits())), wanted);
     assert_eq!(layout.missing(&limits()), [Controller::Pids]);
-    assert!(layout.plan("s", &Limits::default()).is_empty());
+}
+
+#[test]
+fn a_sandbox_without_limits_has_the_groups_that_count_its_usage() {
+    let dirs = |layout: &Layout, limits: &Limits| -> Vec<String> {
+        layout.plan("s", limits).iter().map(|group| group.dir.display().to_string()).collect()
+    };
+    let v1 = vec![(Controller::Cpu, "/c".into()), (Controller::Memory, "/m".into())];
+    let apart = Layout { v1, cpuacct: Some("/a".into()), ..Layout::default() };
+    assert_eq!(dirs(&apart, &Limits::default()), ["/m/s", "/a/s"]);
+    let together = Layout { cpuacct: Some("/c".into()), ..apart };
+    assert_eq!(dirs(&together, &Limits::default()), ["/m/s", "/c/s"]);
+    assert_eq!(dirs(&together, &limits()), ["/c/s", "/m/s"]);
+    let v2 = Layout { v2: Some(("/u".into(), Controller::ALL.into())), ..Layout::default() };
+    assert_eq!(v2.plan("s", &Limits::default())[0].controllers, ["memory"]);
 }
 
 #[test]
@@ -76,12 +90,6 @@ fn v2_makes_one_group_for_what_v1_does_not_have() {
     assert_eq!(
         (&*groups[1].join, &*groups[1].controllers),
         ("cgroup.procs", &["memory".to_owned(), "pids".to_owned()][..])
-    );
-    let one = layout.plan("s", &Limits { tasks_max: Some(7), ..Limits::default() });
-    assert_eq!(
-        (one.len(), &*one[0].controllers),
-        (1, &["pids".to_owned()][..]),
-        "it has no more than it needs"
     );
 }
 

@@ -2,6 +2,11 @@
 //!
 //! On connecting, the monitor says how things stand; then each change, and for followers that the log grew.
 //! The end of the stream means that the monitor is gone: `exit.json` then tells the rest.
+//!
+//! Monitors outlive upgrades. A monitor closes the connection on a request that it does not know, and an agent fails on a report
+//! that it does not know; both ignore unknown fields. So a new request needs a [`Feature`], and a new report may only answer one.
+
+mod handshake;
 
 use std::{
     io,
@@ -17,9 +22,11 @@ use tokio::{
 
 use crate::{
     descriptors,
-    files::{self, Exit, ExitKind, Running},
+    files::{self, Exit, ExitKind},
+    stdio::TerminalSize,
     wire,
 };
+pub use handshake::{Feature, Greeting};
 
 /// Descriptors that may come with one request: a program's input, output and error output.
 pub const DESCRIPTORS_MAX: usize = 3;
@@ -62,7 +69,7 @@ pub struct Session {
     /// What to run if there is no such session yet.
     pub program: Option<Program>,
     /// Lines and characters of the terminal.
-    pub size: (u16, u16),
+    pub size: TerminalSize,
     /// Milliseconds that it is kept when nobody is there.
     pub keep_ms: u64,
     /// So many bytes of its output are known to whoever asks.
@@ -104,7 +111,7 @@ pub enum Request {
         /// Its name.
         session: String,
         /// Lines, and characters in each.
-        size: (u16, u16),
+        size: TerminalSize,
     },
     /// Hang up on the program of a session.
     HangUp {
@@ -166,7 +173,7 @@ pub enum Report {
     /// The monitor is there, the sandbox not yet.
     Starting,
     /// It runs.
-    Running(Running),
+    Running(Greeting),
     /// It is over, nothing of it is left, and the exit file says so too.
     Ended(Exit),
     /// The log grew.
@@ -208,6 +215,17 @@ impl Connection {
         descriptors: &[BorrowedFd<'_>],
     ) -> io::Result<()> {
         descriptors::send(&mut self.stream, &wire::encode(request)?, descriptors).await
+    }
+
+    /// Reads the first reports of a connection, up to the start of the sandbox; `None` if that has ended.
+    pub async fn greeting(&mut self) -> io::Result<Option<Greeting>> {
+        loop {
+            match self.next().await? {
+                Some(Report::Running(greeting)) => return Ok(Some(greeting)),
+                Some(Report::Ended(_)) | None => return Ok(None),
+                Some(Report::Starting | Report::LogGrew | Report::Ran(_)) => {}
+            }
+        }
     }
 
     /// The next report; `None` once the monitor is gone. Safe to drop half-way.
@@ -255,7 +273,7 @@ mod tests {
             let session = Session {
                 name: "a".to_owned(),
                 program: Some(program.clone()),
-                size: (24, 80),
+                size: TerminalSize::default(),
                 keep_ms: 0,
                 after: None,
             };

@@ -101,7 +101,9 @@ fn copy(dir: &Path, way: Way, path: &Path, running: Option<&Running>) -> Result<
         // Standard output alone would be flushed at each line break.
         Way::Out => archive::pack(path, Messages::new(write_piece)),
         Way::As => archive::unpack_in_sandbox(Joined::new(read_frame), path, Place::Named),
-        Way::Into | Way::Away => archive::unpack_in_sandbox(Joined::new(read_frame), path, Place::Inside),
+        Way::Into | Way::Away => {
+            archive::unpack_in_sandbox(Joined::new(read_frame), path, Place::Inside)
+        }
     };
     copied.map_err(|error| error.to_string())
 }

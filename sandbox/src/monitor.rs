@@ -41,7 +41,7 @@ use rustix::process::setsid;
 
 use crate::{
     Values, Workload, cgroup,
-    control::Report,
+    control::{Greeting, Report},
     files::{self, Ended, Exit, ExitKind, FORMAT, Plan, State},
     logs::writer::LogWriter,
     proc_stat,
@@ -135,7 +135,7 @@ fn start_and_wait(
         write();
     }
     // Else the report goes first: whoever waits for it can also learn it from this process, as long as it lives.
-    server.broadcast(Report::Running(running));
+    server.broadcast(Report::Running(Greeting::new(running)));
     if !is_looked_for {
         write();
     }

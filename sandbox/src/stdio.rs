@@ -11,10 +11,39 @@ use rustix::{
     pipe::{PipeFlags, pipe_with},
     termios::{Winsize, tcsetwinsize},
 };
+use serde::{Deserialize, Serialize};
 use tokio::{io::AsyncWriteExt, net::unix::pipe};
 
 /// What a terminal takes for the end of its input.
 const END_OF_INPUT: u8 = 4;
+
+/// The size of a terminal, in characters. On the wire it is a pair.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(from = "(u16, u16)", into = "(u16, u16)")]
+pub struct TerminalSize {
+    /// Its height.
+    pub rows: u16,
+    /// Its width.
+    pub columns: u16,
+}
+
+impl Default for TerminalSize {
+    fn default() -> Self {
+        Self { rows: 24, columns: 80 }
+    }
+}
+
+impl From<(u16, u16)> for TerminalSize {
+    fn from((rows, columns): (u16, u16)) -> Self {
+        Self { rows, columns }
+    }
+}
+
+impl From<TerminalSize> for (u16, u16) {
+    fn from(size: TerminalSize) -> Self {
+        (size.rows, size.columns)
+    }
+}
 
 /// Our ends.
 pub struct Plumbing {
@@ -29,16 +58,16 @@ pub struct Plumbing {
 impl Plumbing {
     /// Both sides: ours, and the program's descriptors, one for a terminal of these rows and columns, else three. Needs a
     /// runtime.
-    pub fn new(terminal: Option<(u16, u16)>) -> io::Result<(Self, Vec<OwnedFd>)> {
+    pub fn new(terminal: Option<TerminalSize>) -> io::Result<(Self, Vec<OwnedFd>)> {
         match terminal {
-            Some((rows, columns)) => Self::terminal(rows, columns),
+            Some(size) => Self::terminal(size),
             None => Self::pipes(),
         }
     }
 
-    fn terminal(rows: u16, columns: u16) -> io::Result<(Self, Vec<OwnedFd>)> {
+    fn terminal(size: TerminalSize) -> io::Result<(Self, Vec<OwnedFd>)> {
         let OpenptyResult { master, slave } = openpty(None, None)?;
-        tcsetwinsize(&master, winsize(rows, columns))?;
+        tcsetwinsize(&master, winsize(size))?;
         for end in [&master, &slave] {
             fcntl_setfd(end, FdFlags::CLOEXEC)?;
         }
@@ -91,10 +120,10 @@ impl Inlet {
     }
 
     /// Gives a terminal another size.
-    pub fn resize(&self, (rows, columns): (u16, u16)) {
+    pub fn resize(&self, size: TerminalSize) {
         if self.is_terminal {
             // A program that does not hear of it draws badly, no more.
-            let _ = tcsetwinsize(&self.pipe, winsize(rows, columns));
+            let _ = tcsetwinsize(&self.pipe, winsize(size));
         }
     }
 }
@@ -104,6 +133,6 @@ fn outlet(end: OwnedFd) -> io::Result<pipe::Receiver> {
     pipe::Receiver::from_owned_fd_unchecked(end)
 }
 
-fn winsize(rows: u16, columns: u16) -> Winsize {
+fn winsize(TerminalSize { rows, columns }: TerminalSize) -> Winsize {
     Winsize { ws_row: rows, ws_col: columns, ws_xpixel: 0, ws_ypixel: 0 }
 }

@@ -34,7 +34,12 @@ pub fn unpack_in_sandbox(archive: impl Read, target: &Path, place: Place) -> Res
     unpack_with(archive, target, place, Links::FollowExisting)
 }
 
-fn unpack_with(archive: impl Read, target: &Path, place: Place, links: Links) -> Result<Totals, Error> {
+fn unpack_with(
+    archive: impl Read,
+    target: &Path,
+    place: Place,
+    links: Links,
+) -> Result<Totals, Error> {
     if place == Place::Inside && !target.exists() {
         fs::create_dir(target).map_err(at(target))?;
     }

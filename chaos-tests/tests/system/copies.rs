@@ -71,6 +71,21 @@ async fn files_and_folders_go_into_a_pod_and_come_out_again() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_copy_into_a_pod_follows_a_link_to_a_directory_in_its_destination() {
+    let cluster = with_pod().await;
+    let [source, work, data] = ["app", "work", "data"].map(|name| cluster.folder().join(name));
+    for directory in [&source, &data] {
+        fs::create_dir(directory).expect("the directory is ours");
+    }
+    fs::write(source.join("file"), "content").expect("the directory is ours");
+    std::os::unix::fs::symlink(&data, work.join("app")).expect("the directory is ours");
+    let copied = Bossctl::of(&cluster).run(&["cp", &source.display().to_string(), "host:."]).await;
+    assert_eq!(copied.code, 0, "{copied:?}");
+    assert_eq!(fs::read_to_string(data.join("file")).expect("it is there"), "content");
+    assert!(work.join("app").is_symlink());
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_port_of_a_pod_is_used_from_here_and_its_end_is_seen_on_both_sides() {
     let cluster = with_pod().await;
     // A pod of the host's network has the ports of its node: this one stands for its program.

@@ -6,23 +6,21 @@ mod checks;
 mod grpc;
 mod http;
 mod prober;
-mod sockets;
 mod thresholds;
 mod url;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
-use boss_sandbox::files::Running;
 use tokio::sync::mpsc;
 
-use super::sandbox::Sandbox;
+use crate::runtime::guest::Guest;
 use checks::{Kind, Probe};
 use prober::Failure;
 use thresholds::{Judge, Verdict};
 
 pub(crate) use checks::Checks;
-pub(crate) use prober::Asker;
+pub(crate) use prober::pre_stop;
 
 /// A hook that takes longer hangs, whatever the pod's author has thought.
 const POST_START_MAX: Duration = Duration::from_secs(3_600);
@@ -43,8 +41,9 @@ pub(crate) struct Health {
 /// A container that runs, for those who speak with it.
 #[derive(Clone)]
 pub(crate) struct Subject {
-    pub(crate) sandbox: Sandbox,
-    pub(crate) running: Running,
+    pub(crate) guest: Arc<dyn Guest>,
+    /// Unix time in microseconds.
+    pub(crate) started_at_us: u64,
     /// Where it listens, from where it is itself.
     pub(crate) addresses: Vec<IpAddr>,
 }
@@ -80,7 +79,6 @@ pub(crate) struct Examination {
     pub(crate) known: Health,
     /// An earlier agent has started it.
     pub(crate) is_adopted: bool,
-    pub(crate) asker: Asker,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
@@ -122,7 +120,7 @@ impl Examination {
     async fn has_come_up(&self, news: &mpsc::Sender<News>) -> bool {
         // Of one that an earlier agent has begun nobody knows how far it came.
         if let Some(hook) = self.checks.post_start.as_ref().filter(|_| !self.is_adopted) {
-            if let Err(why) = self.asker.act(hook, &self.subject, POST_START_MAX).await {
+            if let Err(why) = prober::run(hook, &self.subject, POST_START_MAX).await {
                 let why = format!("postStart hook failed: {why}");
                 let sick = News::Sick { reason: "FailedPostStartHook", why, grace: None };
                 let _ = news.send(sick).await;
@@ -165,8 +163,7 @@ impl Examination {
     }
 
     fn rounds<'a>(&'a self, probe: &'a Probe) -> Rounds<'a> {
-        let age_ms =
-            self.clock.unix_millis().saturating_sub(self.subject.running.started_at_us / 1_000);
+        let age_ms = self.clock.unix_millis().saturating_sub(self.subject.started_at_us / 1_000);
         let wait = probe.initial_delay.saturating_sub(Duration::from_millis(age_ms));
         // A new agent would else ask all of its node's containers at once.
         let spread = match self.is_adopted {
@@ -189,7 +186,7 @@ struct Rounds<'a> {
 impl Rounds<'_> {
     /// Asks until the answer is another one than before.
     async fn next(&mut self, news: &mpsc::Sender<News>) -> Verdict {
-        let Examination { subject, asker, clock, known, .. } = self.examination;
+        let Examination { subject, clock, known, .. } = self.examination;
         let mut is_told = false;
         loop {
             // A sleep of nothing takes a millisecond, too.
@@ -197,7 +194,7 @@ impl Rounds<'_> {
                 tokio::time::sleep(self.pause).await;
             }
             let began = clock.monotonic();
-            let answer = asker.act(&self.probe.action, subject, self.probe.timeout).await;
+            let answer = prober::run(&self.probe.action, subject, self.probe.timeout).await;
             self.pause = self.probe.period.saturating_sub(clock.monotonic().saturating_sub(began));
             if let Err(Failure::NotRun(why)) = &answer {
                 if !std::mem::replace(&mut is_told, true) {

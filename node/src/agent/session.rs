@@ -174,6 +174,7 @@ impl<'a> Open<'a> {
                 index: sessions.board.clone(),
                 images: sessions.images.clone(),
                 claims: sessions.claims.clone(),
+                usage: Default::default(),
                 tasks: sessions.tasks.clone(),
             },
             outbound: outbound.clone(),

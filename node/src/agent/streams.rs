@@ -4,8 +4,8 @@
 mod attach;
 mod copy;
 pub mod ends;
-pub(super) mod exec;
-mod exec_session;
+mod exec;
+mod guest;
 mod images;
 pub(super) mod in_session;
 pub mod logs;
@@ -23,11 +23,12 @@ use boss_proto::{
     },
     v1::{self, from_node::Body as Out},
 };
-use futures_util::{FutureExt, future::BoxFuture};
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use prost::Message;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
+pub(super) use self::usage::UsageHistory;
 use self::{
     attach::AttachStream, copy::CopyStream, ends::Ends, exec::ExecStream, images::ImageStream,
     in_session::Pipe, logs::LogStream, own_connection::Dialling, port_forward::PortStream,
@@ -74,6 +75,8 @@ pub(super) struct Parts {
     pub(super) images: artifacts::Images,
     /// The node's claims; a simulated node has none.
     pub(super) claims: Option<NodeClaims>,
+    /// The samples of earlier requests for usage.
+    pub(super) usage: UsageHistory,
     /// Owner of what goes on beside a stream.
     pub(super) tasks: Tasks,
 }
@@ -81,7 +84,7 @@ pub(super) struct Parts {
 /// Starts what the stream is for.
 fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, String> {
     let v1::StreamStart { purpose, pod_uid, request } = start;
-    let Parts { index, images, claims, tasks } = parts.clone();
+    let Parts { index, images, claims, usage: history, .. } = parts.clone();
     match &*purpose {
         Logs::NAME => {
             let request = read(request)?;
@@ -92,25 +95,25 @@ fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Stri
             let start: v1::ExecStart = read(request)?;
             let sandbox = latest(&index, pod_uid, &start.container)?;
             let (input, output) = ends.both();
-            Ok(ExecStream { start, sandbox, input, output }.run().boxed())
+            Ok(work(ExecStream { start, sandbox, input, output }.run()))
         }
         Attach::NAME => {
             let start: v1::AttachStart = read(request)?;
             let sandbox = latest(&index, pod_uid, &start.container)?;
             let (input, output) = ends.both();
-            Ok(AttachStream { start, sandbox, input, output }.run().boxed())
+            Ok(work(AttachStream { start, sandbox, input, output }.run()))
         }
         Copy::NAME => {
             let start: v1::CopyStart = read(request)?;
             let sandbox = latest(&index, pod_uid, &start.container)?;
             let (input, output) = ends.both();
-            Ok(CopyStream { start, sandbox, input, output }.run().boxed())
+            Ok(work(CopyStream { start, sandbox, input, output }.run()))
         }
         PortForward::NAME => {
             let start = read(request)?;
             let sandboxes = all_latest(&index, pod_uid)?;
             let (input, output) = ends.both();
-            Ok(PortStream { start, sandboxes, input, output, tasks }.run().boxed())
+            Ok(PortStream { start, sandboxes, input, output }.run().boxed())
         }
         Images::NAME => {
             let start = read(request)?;
@@ -119,7 +122,7 @@ fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Stri
         }
         Usage::NAME => {
             let request = read(request)?;
-            Ok(UsageStream { request, index, output: ends.output() }.run().boxed())
+            Ok(work(UsageStream { request, index, history, output: ends.output() }.run()))
         }
         Volumes::NAME => match claims {
             Some(claims) => Ok(claims.serve(read(request)?, ends.output()).boxed()),
@@ -127,6 +130,11 @@ fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Stri
         },
         other => Err(format!("this agent does not know {other:?}; it is older than the servers")),
     }
+}
+
+/// The caller gets the error as text.
+fn work<E: ToString + 'static>(run: impl Future<Output = Result<(), E>> + Send + 'static) -> Work {
+    run.map_err(|error| error.to_string()).boxed()
 }
 
 /// The latest execution of a container of the pod.

@@ -5,7 +5,7 @@ use std::{
     collections::BTreeMap,
     path::PathBuf,
     sync::{
-        Mutex,
+        Arc, Mutex,
         atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
@@ -22,7 +22,10 @@ use boss_sandbox::{
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::runtime::{Error, Runtime, Status};
+use crate::runtime::{
+    Error, Runtime, Status,
+    guest::{Guest, NoGuest},
+};
 
 /// The provider.
 #[derive(Debug)]
@@ -147,6 +150,10 @@ impl FakeRuntime {
 }
 
 impl Runtime for FakeRuntime {
+    fn guest(&self, _id: &SandboxId) -> Arc<dyn Guest> {
+        Arc::new(NoGuest)
+    }
+
     fn name(&self) -> &'static str {
         "fake"
     }

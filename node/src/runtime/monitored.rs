@@ -36,7 +36,10 @@ use boss_sandbox::{
 };
 use futures_util::future::BoxFuture;
 
-use crate::runtime::{Error, Fetch, Reached, Runtime, Status};
+use crate::runtime::{
+    Error, Fetch, Reached, Runtime, Status,
+    guest::{Guest, NamespaceGuest},
+};
 pub use ended_logs::EndedLogs;
 pub(super) use kept::predecessor;
 
@@ -55,6 +58,8 @@ pub struct Settings {
     pub root: PathBuf,
     /// Starts its monitors.
     pub launcher: Arc<Launcher>,
+    /// The `boss-node` program, which copies files into sandboxes and out of them.
+    pub helper: PathBuf,
     /// Where limits can be set.
     pub cgroups: Layout,
     /// Bounds of each sandbox's log.
@@ -249,7 +254,7 @@ impl<K: Kind> Monitored<K> {
             Err(error) => return Err(unknown(error)),
         };
         match news {
-            Some(Report::Running(running)) => Ok(running),
+            Some(Report::Running(greeting)) => Ok(greeting.running),
             Some(Report::Ended(exit)) => self.started_and_ended(id, exit),
             _ => match self.read_exit(id)? {
                 Some(exit) => self.started_and_ended(id, exit),
@@ -296,7 +301,7 @@ impl<K: Kind> Monitored<K> {
         }
         match Connection::open(&dir).await {
             Ok(mut connection) => match standing(&mut connection).await.map_err(unknown)? {
-                Some(Report::Running(running)) => return Ok(Status::Running(running)),
+                Some(Report::Running(greeting)) => return Ok(Status::Running(greeting.running)),
                 Some(Report::Ended(exit)) => return Ok(Status::Ended(exit)),
                 _ => {}
             },
@@ -513,17 +518,12 @@ impl<K: Kind> Runtime for Monitored<K> {
         Box::pin(async move { Connection::open(&self.dir(id)).await })
     }
 
-    fn running(&self, id: &SandboxId) -> Option<Running> {
-        let state: State = files::read(&self.dir(id), files::STATE).ok()??;
-        self.exit(id).is_none().then_some(state.running)
+    fn guest(&self, id: &SandboxId) -> Arc<dyn Guest> {
+        Arc::new(NamespaceGuest::new(self.dir(id), self.settings.helper.clone()))
     }
 
     fn exit(&self, id: &SandboxId) -> Option<Exit> {
         self.read_exit(id).ok()?
-    }
-
-    fn last_words(&self, id: &SandboxId) -> Option<Vec<u8>> {
-        fs::read(self.dir(id).join(files::LAST_WORDS)).ok()
     }
 
     fn termination_message(&self, id: &SandboxId) -> Option<String> {

@@ -20,7 +20,7 @@ use boss_sandbox::{
     SandboxId, Spec, Values, Workload,
     container::Container,
     control::{Program, Report, Request},
-    files::ExitKind,
+    files::{self, ExitKind, Running, State},
     logs::reader::LogReader,
 };
 
@@ -72,6 +72,13 @@ async fn exec(runtime: &ContainerRuntime, id: &SandboxId, text: &str) -> String 
     drop(output);
     while !matches!(monitor.next().await.unwrap().unwrap(), Report::Ran(_)) {}
     io::read_to_string(&mut written).unwrap()
+}
+
+/// The main process of a container, unless that has ended.
+fn main_process(runtime: &ContainerRuntime, id: &SandboxId) -> Option<Running> {
+    let dir = runtime.dir(id);
+    let state: State = files::read(&dir, files::STATE).unwrap()?;
+    (!dir.join(files::EXIT).exists()).then_some(state.running)
 }
 
 fn output(runtime: &ContainerRuntime, id: &SandboxId) -> String {

@@ -19,7 +19,7 @@ const READ_ONLY: MountAttrFlags = HARMLESS.union(MountAttrFlags::MOUNT_ATTR_RDON
 pub(super) struct Limits(Vec<(String, OwnedFd)>);
 
 impl Limits {
-    /// Groups that limit nothing are not made, so there is nothing to see of them. A privileged container can create groups
+    /// Groups that only count usage are left out. A privileged container can create groups
     /// below its own, as Docker in Docker and systemd do.
     pub(super) fn take(groups: &[Group], is_privileged: bool) -> io::Result<Self> {
         let attributes = if is_privileged { HARMLESS } else { READ_ONLY };
@@ -29,7 +29,9 @@ impl Limits {
             mounts::change(&mount, Below::Left, attributes, MountAttrFlags::empty())?;
             Ok((group.hierarchy().to_owned(), mount))
         };
-        let taken = groups.iter().map(take).collect::<io::Result<_>>();
+        let is_delegated = is_privileged && groups.iter().all(Group::is_unified);
+        let shown = groups.iter().filter(|group| is_delegated || !group.settings.is_empty());
+        let taken = shown.map(take).collect::<io::Result<_>>();
         Ok(Self(taken.context("take the control groups into the container")?))
     }
 

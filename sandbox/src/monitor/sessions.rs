@@ -28,6 +28,7 @@ use crate::{
         tree,
     },
     spec::Attachment,
+    stdio::TerminalSize,
 };
 
 /// In one sandbox.
@@ -93,7 +94,7 @@ impl Sessions {
         };
         let session = &mut self.0[at];
         session.keep = Some(Duration::from_millis(keep_ms));
-        session.attached.resize(size.0, size.1);
+        session.attached.resize(size.rows, size.columns);
         let joining = Joining { asked_by, after, screen: true, is_vital: false };
         session.attached.join(&joining, socket);
     }
@@ -107,7 +108,7 @@ impl Sessions {
     }
 
     /// Gives the terminal of one another size.
-    pub(super) fn resize(&mut self, name: &str, (rows, columns): (u16, u16)) {
+    pub(super) fn resize(&mut self, name: &str, TerminalSize { rows, columns }: TerminalSize) {
         if let Some(session) = self.0.iter_mut().find(|session| session.name == name) {
             session.attached.resize(rows, columns);
         }
@@ -189,7 +190,7 @@ impl Session {
     fn begin(
         name: String,
         program: control::Program,
-        (rows, columns): (u16, u16),
+        TerminalSize { rows, columns }: TerminalSize,
         (plan, programs): (&Plan, &mut Programs),
         now: Duration,
     ) -> Result<Self, NotStarted> {

@@ -159,7 +159,11 @@ impl Pod {
                 local.into_iter().chain(host).collect()
             }
         };
-        Some(Subject { sandbox: self.sandbox(index)?, running, addresses })
+        Some(Subject {
+            guest: self.sandbox(index)?.guest(),
+            started_at_us: running.started_at_us,
+            addresses,
+        })
     }
 
     /// The container that is meant when nobody names one.

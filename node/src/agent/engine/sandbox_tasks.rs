@@ -25,7 +25,7 @@ use crate::{
             termination::{self, Leaving},
             termination_message,
         },
-        probes::{Asker, Examination, News},
+        probes::{Examination, News},
         providers::Providers,
     },
     runtime::{self, Runtime, Status},
@@ -44,7 +44,6 @@ const PROVIDER_PAUSE_MS: u64 = 2_000;
 pub(crate) struct SandboxTasks {
     settings: Settings,
     disk: DiskWatch,
-    asker: Asker,
 }
 
 /// What they work with.
@@ -82,8 +81,7 @@ impl Reply {
 impl SandboxTasks {
     pub(crate) fn new(settings: Settings) -> Self {
         let disk = DiskWatch::new(Arc::clone(&settings.clock));
-        let asker = Asker::start(&settings.tasks);
-        Self { settings, disk, asker }
+        Self { settings, disk }
     }
 
     /// Makes the current execution of a container ready after a wait, unless it is called off before, and removes what no one
@@ -209,7 +207,6 @@ impl SandboxTasks {
             checks: Arc::clone(&member.checks),
             known: member.health.clone(),
             is_adopted,
-            asker: self.asker.clone(),
             clock: Arc::clone(&self.settings.clock),
         };
         let over = CancellationToken::new();
@@ -349,11 +346,8 @@ impl SandboxTasks {
 
     /// Ends what runs of these pods, with their hooks, also when the agent's tasks have been stopped.
     pub(crate) async fn end_all(&self, pods: impl Iterator<Item = &Pod>, grace_max: Duration) {
-        let tasks = Tasks::new();
-        let asker = Asker::start(&tasks);
         let ends = pods.map(|pod| {
-            let all = self.all_leaving(pod).into_iter();
-            let all = all.map(|one| Leaving { asker: asker.clone(), ..one }).collect();
+            let all = self.all_leaving(pod);
             let (grace, reply) = (pod.grace.min(grace_max), self.reply(pod, pod.attempt));
             async move {
                 if let Err(error) = termination::end_all(all, grace, &reply).await {
@@ -362,7 +356,6 @@ impl SandboxTasks {
             }
         });
         futures_util::future::join_all(ends).await;
-        tasks.cancel();
     }
 
     /// Those that run.
@@ -373,10 +366,10 @@ impl SandboxTasks {
     fn leaving(&self, pod: &Pod, index: usize) -> Option<Leaving> {
         let member = pod.members.get(index)?;
         Some(Leaving {
+            sandbox: pod.sandbox(index)?,
             subject: pod.subject(index, self.settings.host_address)?,
             checks: Arc::clone(&member.checks),
             role: member.role,
-            asker: self.asker.clone(),
             clock: Arc::clone(&self.settings.clock),
         })
     }

@@ -6,7 +6,10 @@ use boss_base::clock::Clock;
 use futures_util::future::join_all;
 
 use super::{messages::Progress, order::Role, sandbox_tasks::Reply};
-use crate::agent::probes::{Asker, Checks, Subject};
+use crate::agent::{
+    probes::{self, Checks, Subject},
+    sandbox::Sandbox,
+};
 use crate::runtime;
 
 /// What a program has at least after its hook, whatever that has taken. As with Kubernetes.
@@ -14,10 +17,10 @@ const AFTER_HOOK: Duration = Duration::from_secs(2);
 
 /// A container that is to end.
 pub(crate) struct Leaving {
+    pub(crate) sandbox: Sandbox,
     pub(crate) subject: Subject,
     pub(crate) checks: Arc<Checks>,
     pub(crate) role: Role,
-    pub(crate) asker: Asker,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
@@ -27,15 +30,15 @@ impl Leaving {
         let began = self.clock.monotonic();
         let mut left = grace;
         if self.checks.has_pre_stop() && !grace.is_zero() {
-            let hook = self.asker.before_stop(&self.subject, &self.checks, grace).await;
+            let hook = probes::pre_stop(&self.subject, &self.checks, grace).await;
             if let Err(why) = hook {
-                let name = &self.subject.sandbox.container;
+                let name = &self.sandbox.container;
                 reply.tell(Progress::HookFailed(format!("preStop hook of {name}: {why}"))).await;
             }
             let took = self.clock.monotonic().saturating_sub(began);
             left = grace.saturating_sub(took).max(AFTER_HOOK);
         }
-        let sandbox = &self.subject.sandbox;
+        let sandbox = &self.sandbox;
         sandbox.runtime.stop(&sandbox.id, left).await
     }
 }

@@ -2,19 +2,20 @@
 
 use std::{
     io,
+    net::SocketAddr,
     sync::{Mutex, PoisonError},
 };
 
 use http::Uri;
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpStream;
 use tonic::transport::Endpoint;
 use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
-pub(super) async fn ask(stream: TcpStream, service: &str) -> Result<(), String> {
-    let peer = stream.peer_addr().map_err(|error| error.to_string())?;
+use crate::runtime::guest::Connection;
+
+pub(super) async fn ask(stream: Connection, peer: SocketAddr, service: &str) -> Result<(), String> {
     let endpoint =
         Endpoint::try_from(format!("http://{peer}")).map_err(|error| error.to_string())?;
     // There is one connection, and it has been made.

@@ -2,7 +2,6 @@
 
 use std::{io, net::SocketAddr, pin::pin, sync::Arc};
 
-use boss_sandbox::files::Running;
 use http::{HeaderMap, HeaderName, HeaderValue, Request, header, response::Parts};
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
@@ -12,12 +11,10 @@ use rustls::{
     crypto::{CryptoProvider, ring::default_provider},
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::TcpStream,
-};
+use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{action::Get, prober::explain, sockets::Sockets, url::Url};
+use super::{action::Get, url::Url};
+use crate::runtime::guest::{Connection, Guest};
 
 /// All but those that say that something is wrong.
 const FINE: std::ops::Range<u16> = 200..400;
@@ -30,11 +27,11 @@ const HOOK_AGENT: &str = concat!("kube-lifecycle/1.34 boss-probe/", env!("CARGO_
 /// Sends the request, follows redirects on the same host, and looks at the status of the last answer. Further connections go to the
 /// address of the first, whatever a name resolves to by then.
 pub(super) async fn ask(
-    mut stream: TcpStream,
+    mut stream: Connection,
+    peer: SocketAddr,
     get: &Get,
-    (sockets, from): (&Sockets, &Running),
+    guest: &dyn Guest,
 ) -> Result<(), String> {
-    let peer = stream.peer_addr().map_err(|error| error.to_string())?;
     let mut url = Url::of(get, peer);
     let mut headers = headers(get)?;
     for _ in 0..REQUESTS_MAX {
@@ -50,8 +47,8 @@ pub(super) async fn ask(
             }
             Sent::NoTls(error) => return Err(format!("no TLS: {error}")),
         }
-        let connected = sockets.connect(from, SocketAddr::new(peer.ip(), url.port)).await;
-        stream = connected.map_err(|error| format!("port {}: {}", url.port, explain(&error)))?;
+        let connected = guest.dial(SocketAddr::new(peer.ip(), url.port)).await;
+        stream = connected.map_err(|error| format!("port {}: {error}", url.port))?;
     }
     Err(format!("stopped after {REQUESTS_MAX} redirects"))
 }
@@ -63,7 +60,7 @@ enum Sent {
     NoTls(io::Error),
 }
 
-async fn send(stream: TcpStream, url: &Url, mut headers: HeaderMap) -> Result<Sent, String> {
+async fn send(stream: Connection, url: &Url, mut headers: HeaderMap) -> Result<Sent, String> {
     let host = HeaderValue::from_str(&url.authority).map_err(|error| error.to_string())?;
     headers.insert(header::HOST, host);
     let request = Request::get(&*url.target).body(Empty::new());

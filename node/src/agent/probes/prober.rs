@@ -1,41 +1,26 @@
-//! Does what a probe or a hook says, in time. An error says what was done and what came of it.
+//! Runs the action of a probe or a hook in a container, within its timeout.
 
 use std::{
-    io,
     net::{IpAddr, SocketAddr},
-    os::fd::{AsFd, OwnedFd},
-    pin::pin,
-    sync::{Mutex, PoisonError},
     time::Duration,
 };
 
-use boss_base::tasks::Tasks;
-use boss_sandbox::{
-    control::{Program, Request},
-    files::ExitKind,
-    stdio::Plumbing,
-};
-use tokio::{
-    io::AsyncReadExt,
-    net::{TcpStream, unix::pipe},
-};
+use futures_util::{StreamExt, stream};
+use tokio::sync::mpsc;
 
 use super::{
-    Subject,
+    Checks, Subject,
     action::{Action, Port},
     grpc, http,
-    sockets::Sockets,
 };
-use crate::agent::{sandbox::Sandbox, streams::exec::end_of};
+use crate::runtime::guest::{Command, Connection, Guest, Io, Outcome, Output};
 
-/// What is kept of a program's output, to say why it has failed.
+/// What is kept of a command's output, to say why it has failed.
 const OUTPUT_BYTES_MAX: usize = 256;
-/// What the program has left behind may still hold its output.
-const DRAIN_MAX: Duration = Duration::from_millis(100);
 
 /// Why a probe or a hook has not succeeded.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Failure {
+pub(crate) enum Failure {
     /// The container answered badly, or not at all.
     #[error("{0}")]
     Failed(String),
@@ -50,80 +35,66 @@ impl From<String> for Failure {
     }
 }
 
-/// Asks containers. Clones share what it takes.
-#[derive(Clone)]
-pub(crate) struct Asker {
-    sockets: Sockets,
-}
-
-impl Asker {
-    /// One that works for as long as the tasks do.
-    pub(crate) fn start(tasks: &Tasks) -> Self {
-        Self { sockets: Sockets::start(tasks) }
-    }
-
-    /// What the container is to do before it ends, if it is to do anything.
-    pub(crate) async fn before_stop(
-        &self,
-        subject: &Subject,
-        checks: &super::Checks,
-        within: Duration,
-    ) -> Result<(), String> {
-        match &checks.pre_stop {
-            Some(hook) => self.act(hook, subject, within).await.map_err(|why| why.to_string()),
-            None => Ok(()),
-        }
-    }
-
-    pub(super) async fn act(
-        &self,
-        action: &Action,
-        subject: &Subject,
-        within: Duration,
-    ) -> Result<(), Failure> {
-        // Each of them is large, and every container with probes has a place for one.
-        let acting = async {
-            match action {
-                Action::Run(command) => Box::pin(run(&subject.sandbox, command)).await,
-                Action::Get(get) => {
-                    let stream = self.connect(subject, &get.port).await?;
-                    Ok(Box::pin(http::ask(stream, get, (&self.sockets, &subject.running))).await?)
-                }
-                Action::Connect(port) => Ok(self.connect(subject, port).await.map(drop)?),
-                Action::Check(port, service) => {
-                    let stream = self.connect(subject, port).await?;
-                    Ok(Box::pin(grpc::ask(stream, service)).await?)
-                }
-                Action::Sleep(time) => {
-                    tokio::time::sleep(*time).await;
-                    Ok(())
-                }
-            }
-        };
-        let done = match tokio::time::timeout(within, acting).await {
-            Ok(done) => done,
-            Err(_) => Err(format!("no answer within {} s", within.as_secs()).into()),
-        };
-        done.map_err(|failure| match failure {
-            Failure::Failed(why) => Failure::Failed(format!("{action}: {why}")),
-            Failure::NotRun(why) => Failure::NotRun(format!("{action}: {why}")),
-        })
-    }
-
-    /// To the first of its addresses that takes the connection.
-    async fn connect(&self, subject: &Subject, port: &Port) -> Result<TcpStream, String> {
-        let mut refusal = None;
-        for address in addresses(subject, port).await? {
-            match self.sockets.connect(&subject.running, address).await {
-                Ok(stream) => return Ok(stream),
-                Err(error) => drop(refusal.get_or_insert(error)),
-            }
-        }
-        Err(refusal.map_or_else(|| "it has no address".to_owned(), |error| explain(&error)))
+/// Runs the container's preStop hook, if it has one.
+pub(crate) async fn pre_stop(
+    subject: &Subject,
+    checks: &Checks,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    match &checks.pre_stop {
+        Some(hook) => run(hook, subject, timeout).await,
+        None => Ok(()),
     }
 }
 
-async fn addresses(subject: &Subject, port: &Port) -> Result<Vec<SocketAddr>, String> {
+/// An error names the action and its result.
+pub(super) async fn run(
+    action: &Action,
+    subject: &Subject,
+    timeout: Duration,
+) -> Result<(), Failure> {
+    // Each of these futures is large, and every container with probes has room for one.
+    let running = async {
+        match action {
+            Action::Run(command) => Box::pin(exec(&*subject.guest, command)).await,
+            Action::Get(get) => {
+                let (stream, peer) = connect(subject, &get.port).await?;
+                Ok(Box::pin(http::ask(stream, peer, get, &*subject.guest)).await?)
+            }
+            Action::Connect(port) => connect(subject, port).await.map(drop),
+            Action::Check(port, service) => {
+                let (stream, peer) = connect(subject, port).await?;
+                Ok(Box::pin(grpc::ask(stream, peer, service)).await?)
+            }
+            Action::Sleep(time) => {
+                tokio::time::sleep(*time).await;
+                Ok(())
+            }
+        }
+    };
+    let done = match tokio::time::timeout(timeout, running).await {
+        Ok(done) => done,
+        Err(_) => Err(format!("no answer within {} s", timeout.as_secs()).into()),
+    };
+    done.map_err(|failure| match failure {
+        Failure::Failed(why) => Failure::Failed(format!("{action}: {why}")),
+        Failure::NotRun(why) => Failure::NotRun(format!("{action}: {why}")),
+    })
+}
+
+/// Connects to the first address that accepts.
+async fn connect(subject: &Subject, port: &Port) -> Result<(Connection, SocketAddr), Failure> {
+    let mut refusal = None;
+    for address in addresses(subject, port).await? {
+        match subject.guest.dial(address).await {
+            Ok(stream) => return Ok((stream, address)),
+            Err(error) => drop(refusal.get_or_insert(error)),
+        }
+    }
+    Err(refusal.map_or_else(|| "it has no address".to_owned(), |error| error.to_string()).into())
+}
+
+async fn addresses(subject: &Subject, port: &Port) -> Result<Vec<SocketAddr>, Failure> {
     let at = |address: &IpAddr| SocketAddr::new(*address, port.number);
     if port.host.is_empty() {
         return Ok(subject.addresses.iter().map(at).collect());
@@ -135,73 +106,29 @@ async fn addresses(subject: &Subject, port: &Port) -> Result<Vec<SocketAddr>, St
     Ok(found.map_err(|error| format!("the host is not known: {error}"))?.collect())
 }
 
-pub(super) fn explain(error: &io::Error) -> String {
-    match error.kind() {
-        io::ErrorKind::ConnectionRefused => "nothing listens there".to_owned(),
-        _ => error.to_string(),
+/// Runs a command in the container. Dropping this ends it.
+async fn exec(guest: &dyn Guest, argv: &[String]) -> Result<(), Failure> {
+    let (output, received) = mpsc::channel(1);
+    let command = Command { argv: argv.to_vec(), ..Command::default() };
+    let running = guest.exec(command, Io { input: stream::empty().boxed(), output });
+    let (outcome, text) = tokio::join!(running, summarize(received));
+    match outcome.map_err(|error| Failure::NotRun(error.to_string()))? {
+        Outcome::Exited(0) => Ok(()),
+        Outcome::Exited(code) => Err(format!("it ends with code {code}{text}").into()),
+        Outcome::Signaled(number) => Err(format!("it is ended by signal {number}{text}").into()),
+        Outcome::NotStarted(_, message) | Outcome::Lost(message) => Err(Failure::NotRun(message)),
+        Outcome::Detached => Err(Failure::NotRun("it has no exit status".to_owned())),
     }
 }
 
-/// Runs a program in the container, which is ended if nobody waits for it any more.
-async fn run(sandbox: &Sandbox, command: &[String]) -> Result<(), Failure> {
-    let failed = |error: io::Error| Failure::NotRun(error.to_string());
-    let monitor = sandbox.connect().await.map_err(failed)?;
-    let mut monitor =
-        monitor.ok_or_else(|| Failure::NotRun("the container has ended".to_owned()))?;
-    let (Plumbing { input, output, error_output }, theirs) = Plumbing::new(None).map_err(failed)?;
-    drop(input);
-    let mut words = command.iter().cloned();
-    let program = Program {
-        program: words.next().unwrap_or_default(),
-        args: words.collect(),
-        ..Program::default()
-    };
-    let descriptors: Vec<_> = theirs.iter().map(OwnedFd::as_fd).collect();
-    monitor.send_with(&Request::Run(program), &descriptors).await.map_err(failed)?;
-    drop(theirs);
-    let said = Mutex::new(Vec::new());
-    let how = {
-        let errors = async {
-            if let Some(errors) = error_output {
-                keep(errors, &said).await;
-            }
-        };
-        let mut reading = pin!(async { tokio::join!(keep(output, &said), errors) });
-        let mut ended = pin!(end_of(&mut monitor));
-        let mut has_read = false;
-        let how = loop {
-            tokio::select! {
-                how = &mut ended => break how,
-                _ = &mut reading, if !has_read => has_read = true,
-            }
-        };
-        if !has_read {
-            let _ = tokio::time::timeout(DRAIN_MAX, &mut reading).await;
-        }
-        how
-    };
-    let said = said.into_inner().unwrap_or_else(PoisonError::into_inner);
-    let said = String::from_utf8_lossy(&said);
-    let said = said.split_whitespace().collect::<Vec<_>>().join(" ");
-    let said = if said.is_empty() { said } else { format!(": {said}") };
-    match how.map_err(|error| Failure::NotRun(error.to_string()))? {
-        ExitKind::Code(0) => Ok(()),
-        ExitKind::Code(code) => Err(format!("it ends with code {code}{said}").into()),
-        ExitKind::Signal { number, .. } => {
-            Err(format!("it is ended by signal {number}{said}").into())
-        }
-        ExitKind::NotStarted { message, .. } | ExitKind::Lost { message } => {
-            Err(Failure::NotRun(message))
+/// Reads all output, and returns its beginning on one line, after a colon.
+async fn summarize(mut received: mpsc::Receiver<Output>) -> String {
+    let mut kept = Vec::new();
+    while let Some(output) = received.recv().await {
+        if let Output::Stdout(bytes) | Output::Stderr(bytes) = output {
+            kept.extend(bytes.iter().take(OUTPUT_BYTES_MAX - kept.len()));
         }
     }
-}
-
-/// Reads all, and keeps the beginning.
-async fn keep(mut from: pipe::Receiver, said: &Mutex<Vec<u8>>) {
-    let mut buffer = [0; 4_096];
-    while let Ok(length @ 1..) = from.read(&mut buffer).await {
-        let mut said = said.lock().unwrap_or_else(PoisonError::into_inner);
-        let room = OUTPUT_BYTES_MAX.saturating_sub(said.len());
-        said.extend_from_slice(&buffer[..length.min(room)]);
-    }
+    let text = String::from_utf8_lossy(&kept).split_whitespace().collect::<Vec<_>>().join(" ");
+    if text.is_empty() { text } else { format!(": {text}") }
 }

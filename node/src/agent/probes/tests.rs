@@ -6,27 +6,37 @@ mod requests;
 use std::sync::atomic::{AtomicU16, Ordering};
 
 use axum::{http::StatusCode, routing::get};
-use boss_base::{clock::SystemClock, proc_stat::ProcStat, tasks::Tasks};
+use boss_base::{
+    clock::SystemClock,
+    proc_stat::{self, ProcStat},
+};
 use boss_proto::v1;
-use boss_sandbox::SandboxId;
+use boss_sandbox::{
+    Fence,
+    files::{self, Running},
+};
+use tempfile::TempDir;
 use tokio::net::TcpListener;
 
 use super::*;
-use crate::runtime::fake::FakeRuntime;
+use crate::runtime::guest::NamespaceGuest;
 
 const LONG: Duration = Duration::from_secs(10);
 
-/// This process, as if it were a container.
-fn subject() -> Subject {
+/// This process, as if it were a container without a monitor, and its directory.
+fn subject() -> (Subject, TempDir) {
     let pid = std::process::id();
     let start_ticks = ProcStat::read(pid).unwrap().unwrap().start_ticks;
-    let id = SandboxId { uid: "u".to_owned(), attempt: 1 };
-    let runtime = Arc::new(FakeRuntime::default());
-    Subject {
-        sandbox: Sandbox { runtime, id, container: "main".to_owned() },
-        running: Running { pid, start_ticks, started_at_us: 1 },
-        addresses: vec!["127.0.0.1".parse().unwrap()],
-    }
+    let state = serde_json::json!({
+        "format": files::FORMAT,
+        "fence": Fence { uid: "u".to_owned(), generation: 1, attempt: 1 },
+        "boot_id": proc_stat::boot_id(),
+        "running": Running { pid, start_ticks, started_at_us: 1 },
+    });
+    let dir = tempfile::tempdir().unwrap();
+    files::write_for_this_boot(dir.path(), files::STATE, &state).unwrap();
+    let guest = Arc::new(NamespaceGuest::new(dir.path().to_owned(), "boss-node".into()));
+    (Subject { guest, started_at_us: 1, addresses: vec!["127.0.0.1".parse().unwrap()] }, dir)
 }
 
 /// A server that answers with whatever status is wanted.
@@ -52,9 +62,9 @@ fn over_http(port: u16, path: &str) -> v1::Probe {
 }
 
 async fn ask(probe: &v1::Probe) -> Result<(), String> {
-    let asker = Asker::start(&Tasks::new());
+    let (subject, _dir) = subject();
     let action = action::Action::of_probe(probe, &[]).unwrap();
-    asker.act(&action, &subject(), LONG).await.map_err(|why| why.to_string())
+    prober::run(&action, &subject, LONG).await.map_err(|why| why.to_string())
 }
 
 #[tokio::test]
@@ -159,12 +169,12 @@ async fn a_container_starts_is_ready_is_not_and_is_sick() {
     let mut health = Health::at_start(&checks);
     assert_eq!((health.has_started, health.is_ready), (false, false));
     let (sender, mut told) = mpsc::channel(1);
+    let (subject, _dir) = subject();
     let examination = Examination {
-        subject: subject(),
+        subject,
         checks: checks.clone(),
         known: health.clone(),
         is_adopted: false,
-        asker: Asker::start(&Tasks::new()),
         clock: Arc::new(SystemClock),
     };
     tokio::spawn(examination.run(sender));
@@ -202,12 +212,12 @@ async fn what_an_earlier_agent_knew_still_holds() {
     let container =
         v1::Container { readiness_probe: Some(over_http(port, "/ready")), ..Default::default() };
     let (sender, mut told) = mpsc::channel(1);
+    let (subject, _dir) = subject();
     let examination = Examination {
-        subject: subject(),
+        subject,
         checks: often(Checks::of(&container)),
         known: Health { is_ready: true, has_started: true, ..Health::default() },
         is_adopted: true,
-        asker: Asker::start(&Tasks::new()),
         clock: Arc::new(SystemClock),
     };
     tokio::spawn(examination.run(sender));
@@ -217,7 +227,7 @@ async fn what_an_earlier_agent_knew_still_holds() {
 
 #[tokio::test]
 async fn a_liveness_probe_that_cannot_be_run_restarts_nothing() {
-    // The fake provider has no monitor to run it.
+    // There is no monitor to run it.
     let exec = Some(v1::ExecAction { command: vec!["true".to_owned()] });
     let probe = v1::Probe { exec, failure_threshold: 1, ..Default::default() };
     let container = v1::Container {
@@ -226,15 +236,14 @@ async fn a_liveness_probe_that_cannot_be_run_restarts_nothing() {
         ..Default::default()
     };
     let checks = often(Checks::of(&container));
-    let mut subject = subject();
-    subject.running.started_at_us = SystemClock.unix_millis() * 1_000;
+    let (mut subject, _dir) = subject();
+    subject.started_at_us = SystemClock.unix_millis() * 1_000;
     let (sender, mut told) = mpsc::channel(1);
     let examination = Examination {
         subject,
         known: Health::at_start(&checks),
         checks,
         is_adopted: false,
-        asker: Asker::start(&Tasks::new()),
         clock: Arc::new(SystemClock),
     };
     tokio::spawn(examination.run(sender));

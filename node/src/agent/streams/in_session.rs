@@ -165,9 +165,10 @@ mod tests {
             ..v1::StreamStart::default()
         };
         let images = images(&dir.path().join("images"));
-        let mut running = Box::pin(
-            carrier.run(Parts { index, images, claims: None, tasks: Tasks::new() }, start),
-        );
+        let mut running = Box::pin(carrier.run(
+            Parts { index, images, claims: None, usage: Default::default(), tasks: Tasks::new() },
+            start,
+        ));
         assert!(futures_util::poll!(&mut running).is_pending());
         assert!(sent.try_recv().is_err());
         pipe.add_credit(1);

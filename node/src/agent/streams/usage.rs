@@ -1,225 +1,253 @@
-//! Answers one question for what this machine and its sandboxes use now: looks twice, a second apart, at what the kernel counts of
-//! each process. Works with and without control groups.
+//! The usage stream: the CPU and memory of the node and of its containers. CPU is a rate between two samples of a counter.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::BTreeMap,
     fs, io,
-    path::PathBuf,
+    sync::{Arc, Mutex},
     time::Duration,
 };
 
-use boss_base::proc_stat;
-use boss_proto::{streams::Usage, v1};
+use boss_proto::{streams::Usage as UsagePurpose, v1};
+use boss_sandbox::SandboxId;
+use futures_util::{StreamExt, stream};
+use tokio::time::Instant;
 
-use crate::agent::{sandbox::Sandbox, sandbox_index::SandboxIndex, streams::ends::Output};
+use super::ends::Output;
+use crate::{
+    agent::{sandbox::Sandbox, sandbox_index::SandboxIndex},
+    runtime::guest::Usage,
+};
 
-/// Between two looks.
-const WINDOW: Duration = Duration::from_secs(1);
-/// Of the times in /proc, on every Linux that programs see.
-const TICKS_PER_SECOND: u64 = 100;
+/// The shortest time over which CPU is averaged.
+const WINDOW_MIN: Duration = Duration::from_secs(1);
+/// A guest that takes longer is left out.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+/// Guests that are asked at once.
+const CONCURRENCY: usize = 8;
+/// The unit of the times in /proc.
+const TICK_MILLIS: u64 = 10;
 
-/// How the status of a container's first process begins.
-const INIT: &str = "Name:\tboss-init\n";
-
-/// One question.
+/// One request.
 pub(crate) struct UsageStream {
     /// What is asked.
     pub(crate) request: v1::UsageRequest,
-    /// Where sandboxes are.
+    /// The node's sandboxes.
     pub(crate) index: SandboxIndex,
+    /// The samples of earlier requests.
+    pub(crate) history: UsageHistory,
     /// Where the answer goes.
-    pub(crate) output: Output<Usage>,
+    pub(crate) output: Output<UsagePurpose>,
+}
+
+/// The latest sample of the node and of each sandbox. Clones share it.
+#[derive(Clone, Default)]
+pub(crate) struct UsageHistory(Arc<Mutex<Samples>>);
+
+#[derive(Debug, thiserror::Error)]
+#[error("cannot measure: {0}")]
+pub(super) struct Error(#[from] io::Error);
+
+type Samples = BTreeMap<Source, Sample>;
+
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+enum Source {
+    Node,
+    Sandbox(SandboxId),
+}
+
+#[derive(Debug, Clone, Copy)]
+struct Sample {
+    at: Instant,
+    usage: Usage,
+}
+
+/// A container that the request is about.
+struct Container {
+    namespace: String,
+    pod: String,
+    sandbox: Sandbox,
 }
 
 impl UsageStream {
     /// Measures and answers.
-    pub(crate) async fn run(self) -> Result<(), String> {
-        let Self { request, index, output } = self;
-        let failed = |error: io::Error| format!("cannot measure: {error}");
-        let before = look_aside().await.map_err(failed)?;
-        tokio::time::sleep(WINDOW).await;
-        let after = look_aside().await.map_err(failed)?;
-        let mut pods: BTreeMap<(String, String), v1::Usage> = BTreeMap::new();
-        for sandbox in index.latest() {
-            let Some((pod, main)) = find(&sandbox).await else { continue };
-            if request.namespace.is_empty() || request.namespace == pod.0 {
-                let used = of_tree(main, &before, &after);
-                let sum = pods.entry(pod).or_default();
-                sum.cpu_millis += used.cpu_millis;
-                sum.memory_bytes += used.memory_bytes;
-            }
+    pub(super) async fn run(self) -> Result<(), Error> {
+        let sandboxes = self.index.latest();
+        let containers = self.containers(&sandboxes).await;
+        let mut after = self.sample(&containers).await?;
+        let window_max = Duration::from_secs(self.request.window_seconds_max.into());
+        let before = self.history.baselines(&after, window_max);
+        if before.iter().any(|(source, sample)| after[source].at - sample.at < WINDOW_MIN) {
+            tokio::time::sleep(WINDOW_MIN).await;
+            after = self.sample(&containers).await?;
         }
-        let usage = |((namespace, name), usage)| v1::PodUsage {
-            namespace,
-            name,
-            usage: Some(usage),
-            ..Default::default()
-        };
-        let pods = pods.into_iter().map(usage).collect();
-        let node = request.namespace.is_empty().then(|| of_machine(&before, &after));
-        let _ = output.send(&v1::UsageResponse { pods, node }).await;
+        self.history.record(&after, &sandboxes);
+        let mut answer = response(containers, &before, &after);
+        if let Some(node) = &mut answer.node {
+            // Whole ticks can add up to a little more than there is.
+            let stat = fs::read_to_string("/proc/stat")?;
+            let cpus = stat.lines().skip(1).take_while(|line| line.starts_with("cpu")).count();
+            node.cpu_millis = node.cpu_millis.min(u32::try_from(cpus * 1_000).unwrap_or(u32::MAX));
+        }
+        let _ = self.output.send(&answer).await;
         Ok(())
     }
-}
 
-/// Namespace and name of the pod, and the main process, if it runs.
-async fn find(sandbox: &Sandbox) -> Option<((String, String), u32)> {
-    let Sandbox { runtime, id, .. } = sandbox;
-    let running = runtime.running(id)?;
-    let spec = runtime.spec(id).await.ok()??;
-    Some(((spec.namespace, spec.name), running.pid))
-}
-
-/// What the kernel had counted at one moment.
-#[derive(Debug, Default)]
-struct Look {
-    processes: HashMap<u32, Process>,
-    /// Ticks of all processors since boot, and those of them in which something was done.
-    ticks: u64,
-    busy_ticks: u64,
-    processors: u64,
-    memory_bytes: u64,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct Process {
-    parent: u32,
-    start_ticks: u64,
-    /// Its own, and those of its children that it has buried.
-    ticks: u64,
-    memory_bytes: u64,
-}
-
-async fn look_aside() -> io::Result<Look> {
-    tokio::task::spawn_blocking(look).await.map_err(io::Error::other)?
-}
-
-fn look() -> io::Result<Look> {
-    let mut look = Look::default();
-    for pid in proc_stat::all_pids()? {
-        let of = PathBuf::from(format!("/proc/{pid}"));
-        // What has ended meanwhile uses nothing.
-        let Ok(stat) = fs::read(of.join("stat")) else { continue };
-        let status = fs::read_to_string(of.join("status")).unwrap_or_default();
-        if let Some(process) = process(&stat, &status) {
-            look.processes.insert(pid, process);
+    async fn containers(&self, sandboxes: &[Sandbox]) -> Vec<Container> {
+        let mut containers = Vec::new();
+        for sandbox in sandboxes {
+            let Ok(Some(spec)) = sandbox.runtime.spec(&sandbox.id).await else { continue };
+            if self.request.namespace.is_empty() || self.request.namespace == spec.namespace {
+                let sandbox = sandbox.clone();
+                containers.push(Container { namespace: spec.namespace, pod: spec.name, sandbox });
+            }
         }
+        containers
     }
-    let stat = fs::read_to_string("/proc/stat")?;
-    let memory = fs::read_to_string("/proc/meminfo")?;
-    add_machine(&stat, &memory, &mut look);
-    Ok(look)
+
+    /// Leaves out the containers that do not run.
+    async fn sample(&self, containers: &[Container]) -> io::Result<Samples> {
+        let asked: Vec<_> = containers.iter().map(|it| sample_sandbox(&it.sandbox)).collect();
+        let answers: Vec<_> = stream::iter(asked).buffer_unordered(CONCURRENCY).collect().await;
+        let mut samples: Samples = answers.into_iter().flatten().collect();
+        if self.request.namespace.is_empty() {
+            let usage = node_usage(
+                &fs::read_to_string("/proc/stat")?,
+                &fs::read_to_string("/proc/meminfo")?,
+            );
+            samples.insert(Source::Node, Sample { at: Instant::now(), usage });
+        }
+        Ok(samples)
+    }
 }
 
-fn process(stat: &[u8], status: &str) -> Option<Process> {
-    // The name stands in parentheses and may hold any bytes: fields count from the last one.
-    let name_end = stat.iter().rposition(|byte| *byte == b')')?;
-    let fields: Vec<&str> =
-        str::from_utf8(stat.get(name_end + 2..)?).ok()?.split_ascii_whitespace().collect();
-    let field = |at: usize| fields.get(at)?.parse::<u64>().ok();
-    Some(Process {
-        parent: fields.get(1)?.parse().ok()?,
-        start_ticks: field(19)?,
-        ticks: field(11)? + field(12)? + field(13)? + field(14)?,
-        // An init that an earlier release has started is a fork of its monitor, whose memory they all share.
-        memory_bytes: match status.starts_with(INIT) {
-            true => 0,
-            false => kibibytes(status, "VmRSS:") * 1024,
-        },
-    })
+impl UsageHistory {
+    /// For each current sample, the one to measure from: an earlier one that is recent enough, else itself.
+    fn baselines(&self, current: &Samples, window_max: Duration) -> Samples {
+        let earlier = self.0.lock().expect("no holder panics");
+        let baseline = |(source, now): (&Source, &Sample)| {
+            let recent = earlier
+                .get(source)
+                .filter(|then| then.at <= now.at && now.at - then.at <= window_max);
+            (source.clone(), *recent.unwrap_or(now))
+        };
+        current.iter().map(baseline).collect()
+    }
+
+    /// Also forgets the sandboxes that the node no longer has.
+    fn record(&self, samples: &Samples, sandboxes: &[Sandbox]) {
+        let mut kept = self.0.lock().expect("no holder panics");
+        let sandboxes = sandboxes.iter().map(|sandbox| Source::Sandbox(sandbox.id.clone()));
+        let latest = sandboxes.chain([Source::Node]).filter_map(|source| {
+            let sample = *samples.get(&source).or_else(|| kept.get(&source))?;
+            Some((source, sample))
+        });
+        *kept = latest.collect();
+    }
 }
 
-fn kibibytes(text: &str, name: &str) -> u64 {
-    let line = text.lines().find_map(|line| line.strip_prefix(name));
-    line.and_then(|line| line.split_ascii_whitespace().next()?.parse().ok()).unwrap_or_default()
+async fn sample_sandbox(sandbox: &Sandbox) -> Option<(Source, Sample)> {
+    let usage = tokio::time::timeout(ANSWER_MAX, sandbox.guest().usage()).await.ok()?.ok()?;
+    Some((Source::Sandbox(sandbox.id.clone()), Sample { at: Instant::now(), usage }))
 }
 
-fn add_machine(stat: &str, memory: &str, look: &mut Look) {
-    let all = stat.lines().next().unwrap_or_default();
-    // User, nice, system, idle, waiting for a disk, interrupts...; the guests at the end are in the first ones.
-    let ticks: Vec<u64> =
-        all.split_ascii_whitespace().skip(1).take(8).filter_map(|it| it.parse().ok()).collect();
-    look.ticks = ticks.iter().sum();
-    look.busy_ticks = look.ticks - ticks.iter().skip(3).take(2).sum::<u64>();
-    let processors = stat.lines().skip(1).take_while(|line| line.starts_with("cpu")).count();
-    look.processors = processors as u64;
-    let used = kibibytes(memory, "MemTotal:").saturating_sub(kibibytes(memory, "MemAvailable:"));
-    look.memory_bytes = used * 1024;
-}
-
-fn of_machine(before: &Look, after: &Look) -> v1::Usage {
-    let busy = after.busy_ticks.saturating_sub(before.busy_ticks);
-    let all = after.ticks.saturating_sub(before.ticks).max(1);
-    usage(busy * 1000 * after.processors / all, after.memory_bytes)
-}
-
-/// Of a main process and all that its monitor, which is its parent, takes care of.
-fn of_tree(main: u32, before: &Look, after: &Look) -> v1::Usage {
-    let Some(monitor) = after.processes.get(&main).map(|process| process.parent) else {
-        return v1::Usage::default();
+/// The whole machine, from /proc/stat and /proc/meminfo.
+fn node_usage(stat: &str, meminfo: &str) -> Usage {
+    // User, nice, system, idle, iowait, irq, softirq, steal; the time of VMs is part of the first two.
+    let ticks = stat.lines().next().unwrap_or_default().split_ascii_whitespace().skip(1).take(8);
+    let busy = ticks.enumerate().filter(|(at, _)| !matches!(at, 3 | 4));
+    let busy: u64 = busy.filter_map(|(_, ticks)| ticks.parse::<u64>().ok()).sum();
+    let kibibytes = |name: &str| -> u64 {
+        let line = meminfo.lines().find_map(|line| line.strip_prefix(name));
+        line.and_then(|line| line.split_ascii_whitespace().next()?.parse().ok()).unwrap_or_default()
     };
-    let mut children: HashMap<u32, Vec<u32>> = HashMap::new();
-    for (pid, process) in &after.processes {
-        children.entry(process.parent).or_default().push(*pid);
+    Usage {
+        cpu_time: Duration::from_millis(busy * TICK_MILLIS),
+        memory_bytes: kibibytes("MemTotal:").saturating_sub(kibibytes("MemAvailable:")) * 1024,
     }
-    let mut left = children.remove(&monitor).unwrap_or_default();
-    let mut ticks = 0;
-    let mut memory_bytes = 0;
-    while let Some(pid) = left.pop() {
-        left.extend(children.remove(&pid).unwrap_or_default());
-        let Some(now) = after.processes.get(&pid) else { continue };
-        memory_bytes += now.memory_bytes;
-        let then = before.processes.get(&pid).filter(|then| then.start_ticks == now.start_ticks);
-        ticks += now.ticks.saturating_sub(then.map_or(0, |then| then.ticks));
-    }
-    usage(ticks * 1000 / (TICKS_PER_SECOND * WINDOW.as_secs()), memory_bytes)
 }
 
-fn usage(cpu_millis: u64, memory_bytes: u64) -> v1::Usage {
-    v1::Usage { cpu_millis: u32::try_from(cpu_millis).unwrap_or(u32::MAX), memory_bytes }
+fn response(containers: Vec<Container>, before: &Samples, after: &Samples) -> v1::UsageResponse {
+    let measure = |source: &Source| Some(rate(before.get(source)?, after.get(source)?));
+    let mut pods = BTreeMap::new();
+    for Container { namespace, pod: name, sandbox: Sandbox { id, container, .. } } in containers {
+        let uid = id.uid.clone();
+        let Some((used, window)) = measure(&Source::Sandbox(id)) else { continue };
+        let key = (namespace.clone(), name.clone(), uid.clone());
+        let pod =
+            pods.entry(key).or_insert(v1::PodUsage { namespace, name, uid, ..Default::default() });
+        let sum = pod.usage.get_or_insert_default();
+        sum.cpu_millis = sum.cpu_millis.saturating_add(used.cpu_millis);
+        sum.memory_bytes = sum.memory_bytes.saturating_add(used.memory_bytes);
+        pod.window_millis =
+            pod.window_millis.max(u32::try_from(window.as_millis()).unwrap_or(u32::MAX));
+        pod.containers.push(v1::ContainerUsage { name: container, usage: Some(used) });
+    }
+    let node = measure(&Source::Node).map(|(used, _)| used);
+    v1::UsageResponse { pods: pods.into_values().collect(), node }
+}
+
+/// The usage between two samples, and the time between them. A guest's counter may go back or be absurd.
+fn rate(before: &Sample, after: &Sample) -> (v1::Usage, Duration) {
+    let window = after.at - before.at;
+    let spent = after.usage.cpu_time.saturating_sub(before.usage.cpu_time);
+    let cpu_millis = u32::try_from(spent.as_micros() * 1_000 / window.as_micros().max(1));
+    let memory_bytes = after.usage.memory_bytes;
+    (v1::Usage { cpu_millis: cpu_millis.unwrap_or(u32::MAX), memory_bytes }, window)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::runtime::fake::FakeRuntime;
 
-    #[test]
-    fn a_process_is_read_as_the_kernel_writes_it() {
-        let stat = b"42 (a) b) S 7 42 42 0 -1 4194304 1 0 0 0 10 20 3 4 20 0 1 0 555 1000 1";
-        let found = process(stat, "Name:\ta\nVmRSS:\t   12 kB\n").unwrap();
-        let expected = Process { parent: 7, start_ticks: 555, ticks: 37, memory_bytes: 12 * 1024 };
-        assert_eq!(found, expected);
-        assert_eq!(process(b"42 (a) S", ""), None);
+    fn container(name: &str, attempt: u32) -> Container {
+        let id = SandboxId { uid: "u".to_owned(), attempt };
+        let runtime = Arc::new(FakeRuntime::default());
+        let sandbox = Sandbox { runtime, id, container: name.to_owned() };
+        Container { namespace: "default".to_owned(), pod: "web".to_owned(), sandbox }
+    }
+
+    /// The CPU time in milliseconds of attempt 1, 2 and so on.
+    fn samples(at: Instant, cpu_millis: &[u64]) -> Samples {
+        let sample = |(attempt, millis): (u32, &u64)| {
+            let usage = Usage { cpu_time: Duration::from_millis(*millis), memory_bytes: 100 };
+            (Source::Sandbox(container("", attempt).sandbox.id), Sample { at, usage })
+        };
+        (1..).zip(cpu_millis).map(sample).collect()
     }
 
     #[test]
-    fn a_sandbox_uses_what_all_below_its_monitor_do() {
-        let look = |ticks: u64| {
-            let of = |parent, share| Process {
-                parent,
-                start_ticks: 1,
-                ticks: ticks * share,
-                memory_bytes: 100,
-            };
-            // 5 is the monitor, 6 the program, 7 its child, 8 an orphan of it, 9 somebody else's.
-            let processes =
-                [(5, of(1, 9)), (6, of(5, 1)), (7, of(6, 2)), (8, of(5, 1)), (9, of(1, 9))];
-            Look { processes: processes.into_iter().collect(), ..Look::default() }
-        };
-        let found = of_tree(6, &look(10), &look(20));
-        assert_eq!((found.cpu_millis, found.memory_bytes), (400, 300));
-        assert_eq!(of_tree(77, &look(10), &look(20)), v1::Usage::default());
+    fn a_pod_uses_the_sum_of_its_running_containers() {
+        let start = Instant::now();
+        let before = samples(start, &[1_000, 0, 900, 0]);
+        let after = samples(start + Duration::from_secs(2), &[2_000, 200, 0]);
+        let containers = (1..).zip(["a", "b", "went-back", "ended"]);
+        let containers = containers.map(|(attempt, name)| container(name, attempt)).collect();
+        let [pod] = &response(containers, &before, &after).pods[..] else { panic!("one pod") };
+        let cpu: Vec<u32> = pod.containers.iter().map(|it| it.usage.unwrap().cpu_millis).collect();
+        assert_eq!((cpu, pod.window_millis), (vec![500, 100, 0], 2_000));
+        assert_eq!(pod.usage, Some(v1::Usage { cpu_millis: 600, memory_bytes: 300 }));
     }
 
     #[test]
-    fn the_machine_uses_what_is_neither_idle_nor_free() {
-        let look = |busy: u64, idle: u64| {
-            let mut look = Look::default();
-            let stat = format!("cpu {busy} 0 0 {idle} 0 0 0 0 0 0\ncpu0 1\ncpu1 1\nintr 1\n");
-            add_machine(&stat, "MemTotal: 10 kB\nMemAvailable: 4 kB\n", &mut look);
-            look
+    fn an_earlier_sample_counts_while_it_is_recent_and_its_sandbox_exists() {
+        let (start, history) = (Instant::now(), UsageHistory::default());
+        let later = start + Duration::from_secs(15);
+        history.record(&samples(start, &[1, 1]), &[container("a", 1).sandbox]);
+        let times = |window_max| -> Vec<Instant> {
+            let found =
+                history.baselines(&samples(later, &[2, 2]), Duration::from_secs(window_max));
+            found.values().map(|sample| sample.at).collect()
         };
-        let found = of_machine(&look(0, 0), &look(50, 150));
-        assert_eq!((found.cpu_millis, found.memory_bytes), (500, 6 * 1024));
+        assert_eq!((times(60), times(0)), (vec![start, later], vec![later, later]));
+    }
+
+    #[test]
+    fn the_node_uses_what_is_neither_idle_nor_available() {
+        let found = node_usage(
+            "cpu 50 1 2 150 9 3 4 5 7 7\ncpu0 1\n",
+            "MemTotal: 10 kB\nMemAvailable: 4 kB\n",
+        );
+        assert_eq!(found, Usage { cpu_time: Duration::from_millis(650), memory_bytes: 6 * 1024 });
     }
 }

@@ -25,7 +25,7 @@ fn helper(
     input: &[u8],
 ) -> Result<Vec<u8>, String> {
     let mut child = Command::new(sandboxes::BOSS_NODE)
-        .args(copy::arguments(&runtime.dir(id), way, path, runtime.running(id).as_ref()))
+        .args(copy::arguments(&runtime.dir(id), way, path, main_process(runtime, id).as_ref()))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())

@@ -75,7 +75,7 @@ async fn containers_share_a_pid_namespace_that_outlives_each_and_ends_with_the_l
     start_until_ready(&runtime, &first).await;
     start_until_ready(&runtime, &second).await;
     let namespace =
-        fs::File::open(format!("/proc/{}/ns/pid", runtime.running(&second.id).unwrap().pid))
+        fs::File::open(format!("/proc/{}/ns/pid", main_process(&runtime, &second.id).unwrap().pid))
             .unwrap();
     let sleeping = async |id: &SandboxId, expected: &str| {
         // The shells may not have come to their `exec` yet.

@@ -13,7 +13,7 @@ use super::*;
 /// Asks the monitor to run a program. Whoever drops the connection has gone.
 async fn ask(runtime: &ProcessRuntime, id: &SandboxId, program: Program) -> (Connection, Plumbing) {
     let mut monitor = Connection::open(&runtime.dir(id)).await.unwrap();
-    let (ours, theirs) = Plumbing::new(program.terminal.then_some((24, 80))).unwrap();
+    let (ours, theirs) = Plumbing::new(program.terminal.then(Default::default)).unwrap();
     let descriptors: Vec<_> = theirs.iter().map(OwnedFd::as_fd).collect();
     monitor.send_with(&Request::Run(program), &descriptors).await.unwrap();
     (monitor, ours)

@@ -129,7 +129,8 @@ async fn a_hook_takes_any_answer_and_falls_back_to_http_without_its_credentials(
         http_get.http_headers = headers(&[("Authorization", "hunter2")]);
         let hook = v1::LifecycleHandler { http_get: Some(http_get), ..Default::default() };
         let action = action::Action::of_hook(&hook, &[]).unwrap();
-        Asker::start(&Tasks::new()).act(&action, &subject(), LONG).await.unwrap();
+        let (subject, _dir) = subject();
+        prober::run(&action, &subject, LONG).await.unwrap();
         assert_eq!(server.last().contains("hunter2"), scheme == "HTTP");
     }
 }

@@ -1,0 +1,91 @@
+//! What the streams into a sandbox share: their errors, and the forwarding of a guest's output in messages of a bounded size.
+
+use boss_proto::{limits::EXEC_MESSAGE_BYTES_MAX, streams::Purpose, v1};
+use bytes::Bytes;
+use tokio::sync::mpsc;
+
+use super::ends::Output;
+use crate::runtime::guest::{self, TerminalSize};
+
+/// Of a message from a guest that is shown to the caller.
+const TEXT_CHARS_MAX: usize = 4_096;
+
+/// What the caller is told instead of a result.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Error {
+    #[error("nothing of container {0:?} runs")]
+    NotRunning(String),
+    #[error("container {0:?} has not started")]
+    NotStarted(String),
+    #[error("the program has ended: `bossctl logs` shows what it has written")]
+    NothingToAttach,
+    #[error("{}", shorten(.0))]
+    Guest(String),
+}
+
+impl Error {
+    /// The error of the guest of this container.
+    pub(super) fn of(container: &str, error: guest::Error) -> Self {
+        use guest::Error::{Copy, Ended, Io, NotRunning, NotStarted, Unsupported};
+        match error {
+            NotRunning => Self::NotRunning(container.to_owned()),
+            NotStarted => Self::NotStarted(container.to_owned()),
+            Ended | Unsupported(_) | Copy(_) | Io(_) => Self::Guest(error.to_string()),
+        }
+    }
+}
+
+pub(super) fn shorten(text: &str) -> String {
+    text.chars().take(TEXT_CHARS_MAX).collect()
+}
+
+pub(super) fn terminal_size(size: &v1::TerminalSize) -> TerminalSize {
+    let side = |length: u32| u16::try_from(length).unwrap_or(u16::MAX);
+    TerminalSize { rows: side(size.rows), columns: side(size.columns) }
+}
+
+/// Splits bytes into parts that fit a message.
+pub(super) fn chunks(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
+    std::iter::from_fn(move || {
+        (!bytes.is_empty()).then(|| bytes.split_to(bytes.len().min(EXEC_MESSAGE_BYTES_MAX)))
+    })
+}
+
+/// Sends a guest's output to the caller until it ends. If the caller has left, the whole stream is dropped.
+pub(super) async fn forward<P: Purpose>(
+    mut from: mpsc::Receiver<guest::Output>,
+    to: &Output<P>,
+    response: fn(guest::Output) -> P::FromNode,
+) {
+    while let Some(output) = from.recv().await {
+        for output in bounded(output) {
+            let _ = to.send(&response(output)).await;
+        }
+    }
+}
+
+fn bounded(output: guest::Output) -> Vec<guest::Output> {
+    match output {
+        guest::Output::Attached(mut attached) => {
+            attached.screen.truncate(EXEC_MESSAGE_BYTES_MAX);
+            vec![guest::Output::Attached(attached)]
+        }
+        guest::Output::Stdout(bytes) => chunks(bytes).map(guest::Output::Stdout).collect(),
+        guest::Output::Stderr(bytes) => chunks(bytes).map(guest::Output::Stderr).collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_a_guest_sends_is_bounded_and_its_output_stays_complete() {
+        let bytes = Bytes::from_iter((0..=u8::MAX).cycle().take(2 * EXEC_MESSAGE_BYTES_MAX + 1));
+        let parts: Vec<Bytes> = chunks(bytes.clone()).collect();
+        assert_eq!((parts.len(), parts.concat()), (3, bytes.to_vec()));
+        assert_eq!(bounded(guest::Output::Stderr(bytes)).len(), 3);
+        let error = Error::of("main", guest::Error::Copy("é".repeat(2 * TEXT_CHARS_MAX)));
+        assert_eq!(error.to_string().chars().count(), TEXT_CHARS_MAX);
+    }
+}

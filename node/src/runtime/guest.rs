@@ -1,0 +1,147 @@
+//! What the agent can do inside one sandbox: run commands, connect to ports, copy files, read usage.
+//!
+//! Nothing here names a host process, path or namespace, so that an implementation can speak a protocol instead. Callers treat
+//! what a guest returns as untrusted: they bound its size, and do not count on an answer.
+
+mod namespaces;
+mod none;
+mod process;
+
+use std::{
+    io,
+    net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr},
+    time::Duration,
+};
+
+pub use boss_base::archive::{Place, Totals};
+pub use boss_sandbox::{cgroup::Usage, control::Feature, stdio::TerminalSize};
+use bytes::Bytes;
+use futures_util::{future::BoxFuture, stream::BoxStream};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::mpsc,
+};
+
+pub use self::{
+    namespaces::NamespaceGuest,
+    none::NoGuest,
+    process::{
+        AttachOptions, Attached, Command, Input, Io, Outcome, Output, Session, StartError, Terminal,
+    },
+};
+
+/// For a server in the sandbox to accept a connection.
+const DIAL_MAX: Duration = Duration::from_secs(5);
+
+/// The inside of one sandbox. No method has a default, so that a provider cannot run anything on the host by omission.
+pub trait Guest: Send + Sync + 'static {
+    /// Runs a command beside the main process, under the sandbox's limits. Dropping the future hangs up on the command.
+    fn exec<'a>(&'a self, command: Command, io: Io<'a>) -> BoxFuture<'a, Result<Outcome, Error>>;
+
+    /// Starts a session or resumes it. Dropping the future leaves it running for [`Session::keep`]. [`Error::Unsupported`] comes
+    /// before anything has run or any input was read.
+    fn open_session<'a>(
+        &'a self,
+        session: Session,
+        io: Io<'a>,
+    ) -> BoxFuture<'a, Result<Outcome, Error>>;
+
+    /// Ends the command of a session, as closing its terminal would.
+    fn hang_up<'a>(&'a self, session: &'a str) -> BoxFuture<'a, Result<(), Error>>;
+
+    /// Attaches to the main process. If that has ended, replays its final output, if any was kept.
+    fn attach<'a>(
+        &'a self,
+        options: AttachOptions,
+        io: Io<'a>,
+    ) -> BoxFuture<'a, Result<Outcome, Error>>;
+
+    /// Sends a signal to the main process.
+    fn signal(&self, number: i32) -> BoxFuture<'_, Result<(), Error>>;
+
+    /// Opens a TCP connection as a process in the sandbox would. The caller sets the timeout.
+    fn dial(&self, address: SocketAddr) -> BoxFuture<'_, Result<Connection, DialError>>;
+
+    /// Sends a tar archive of a path in the sandbox, which may have ended. Reads with the permissions of [`Guest::exec`].
+    fn pack<'a>(
+        &'a self,
+        path: &'a str,
+        archive: mpsc::Sender<Bytes>,
+    ) -> BoxFuture<'a, Result<Totals, Error>>;
+
+    /// Extracts a tar archive at a path in the sandbox, which may have ended. An error in `archive`, or dropping the future, leaves
+    /// no partial file.
+    fn unpack<'a>(
+        &'a self,
+        path: &'a str,
+        place: Place,
+        archive: BoxStream<'a, io::Result<Bytes>>,
+    ) -> BoxFuture<'a, Result<Totals, Error>>;
+
+    /// The CPU time and memory of all its processes.
+    fn usage(&self) -> BoxFuture<'_, Result<Usage, Error>>;
+}
+
+impl dyn Guest {
+    /// Connects to a port on the sandbox's loopback interface: by IPv4, else by IPv6.
+    pub async fn dial_port(&self, port: u16) -> Result<Connection, DialError> {
+        let dial = |address: IpAddr| async move {
+            let dialled = tokio::time::timeout(DIAL_MAX, self.dial(SocketAddr::new(address, port)));
+            dialled.await.unwrap_or(Err(DialError::TimedOut))
+        };
+        match dial(Ipv4Addr::LOCALHOST.into()).await {
+            Err(DialError::NotRunning) => Err(DialError::NotRunning),
+            // The sandbox may have no IPv6, so the first error says more.
+            Err(error) => dial(Ipv6Addr::LOCALHOST.into()).await.map_err(|_| error),
+            Ok(connection) => Ok(connection),
+        }
+    }
+}
+
+/// Bytes in both directions. A shutdown closes only the sending half.
+pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> ByteStream for T {}
+
+/// A connection from [`Guest::dial`].
+pub type Connection = Box<dyn ByteStream>;
+
+/// Why a guest did not do what it was asked.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The sandbox does not run.
+    #[error("the container is not running")]
+    NotRunning,
+    /// The sandbox has never started, so it has no files.
+    #[error("the container has not started")]
+    NotStarted,
+    /// The sandbox ended during the call.
+    #[error("the sandbox has ended")]
+    Ended,
+    /// The sandbox is older than the feature.
+    #[error("the sandbox was started by an older agent and does not support {0}: restart the pod")]
+    Unsupported(Feature),
+    /// A copy failed; the message is the guest's.
+    #[error("{0}")]
+    Copy(String),
+    /// The way to the guest failed.
+    #[error("the sandbox cannot be reached: {0}")]
+    Io(#[from] io::Error),
+}
+
+/// Why there is no connection.
+#[derive(Debug, thiserror::Error)]
+pub enum DialError {
+    /// The sandbox does not run.
+    #[error("the container is not running")]
+    NotRunning,
+    /// The connection was refused.
+    #[error("nothing listens there")]
+    PortClosed,
+    /// The connection was neither accepted nor refused.
+    #[error("the connection timed out")]
+    TimedOut,
+    /// Any other failure, such as an unreachable network.
+    #[error(transparent)]
+    Failed(io::Error),
+}

@@ -1,0 +1,98 @@
+//! The guest of a sandbox whose processes run on the node's kernel. Its monitor starts commands; connections and copies enter
+//! its namespaces.
+
+mod attach;
+mod copy;
+mod dial;
+mod exec;
+mod monitor;
+mod session;
+mod usage;
+
+use std::{io, net::SocketAddr, path::PathBuf};
+
+use boss_sandbox::control::{Feature, Request};
+use bytes::Bytes;
+use futures_util::{future::BoxFuture, stream::BoxStream};
+use tokio::sync::mpsc;
+
+use self::monitor::Monitor;
+use super::{
+    AttachOptions, Command, Connection, DialError, Error, Guest, Io, Outcome, Place, Session,
+    Totals, Usage,
+};
+
+/// The guest of a process or container under a monitor.
+#[derive(Debug, Clone)]
+pub struct NamespaceGuest {
+    monitor: Monitor,
+    helper: PathBuf,
+}
+
+impl NamespaceGuest {
+    /// The guest of the sandbox in `dir`. `helper` is the `boss-node` program, which copies files.
+    #[must_use]
+    pub fn new(dir: PathBuf, helper: PathBuf) -> Self {
+        Self { monitor: Monitor { dir }, helper }
+    }
+
+    fn copier(&self) -> copy::Copier<'_> {
+        copy::Copier { monitor: &self.monitor, helper: &self.helper }
+    }
+}
+
+impl Guest for NamespaceGuest {
+    fn exec<'a>(&'a self, command: Command, io: Io<'a>) -> BoxFuture<'a, Result<Outcome, Error>> {
+        Box::pin(exec::run(&self.monitor, command, io))
+    }
+
+    fn open_session<'a>(
+        &'a self,
+        session: Session,
+        io: Io<'a>,
+    ) -> BoxFuture<'a, Result<Outcome, Error>> {
+        Box::pin(session::open(&self.monitor, session, io))
+    }
+
+    fn hang_up<'a>(&'a self, session: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        let request = Request::HangUp { session: session.to_owned() };
+        Box::pin(self.monitor.notify(request, Feature::Sessions))
+    }
+
+    fn attach<'a>(
+        &'a self,
+        options: AttachOptions,
+        io: Io<'a>,
+    ) -> BoxFuture<'a, Result<Outcome, Error>> {
+        Box::pin(attach::run(&self.monitor, options, io))
+    }
+
+    fn signal(&self, number: i32) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(self.monitor.notify(Request::Signal { number }, Feature::Attach))
+    }
+
+    fn dial(&self, address: SocketAddr) -> BoxFuture<'_, Result<Connection, DialError>> {
+        Box::pin(dial::connect(&self.monitor, address))
+    }
+
+    fn pack<'a>(
+        &'a self,
+        path: &'a str,
+        archive: mpsc::Sender<Bytes>,
+    ) -> BoxFuture<'a, Result<Totals, Error>> {
+        Box::pin(self.copier().pack(path, archive))
+    }
+
+    fn unpack<'a>(
+        &'a self,
+        path: &'a str,
+        place: Place,
+        archive: BoxStream<'a, io::Result<Bytes>>,
+    ) -> BoxFuture<'a, Result<Totals, Error>> {
+        Box::pin(self.copier().unpack(path, place, archive))
+    }
+
+    fn usage(&self) -> BoxFuture<'_, Result<Usage, Error>> {
+        Box::pin(usage::read(&self.monitor))
+    }
+}

@@ -1,0 +1,126 @@
+//! Packs and unpacks archives through a helper process that has the sandbox's files and user.
+
+use std::{io, path::Path, process::Stdio};
+
+use boss_sandbox::copy::{self, Way};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream::BoxStream};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    process::{Child, ChildStdin, ChildStdout, Command},
+    sync::mpsc,
+};
+
+use super::monitor::Monitor;
+use crate::runtime::guest::{Error, Place, Totals};
+
+/// What a pipe holds.
+const READ_BYTES: usize = 64 * 1024;
+/// Of the helper's standard error.
+const REPORT_BYTES_MAX: u64 = 4_096;
+
+/// One copy.
+pub(super) struct Copier<'a> {
+    pub(super) monitor: &'a Monitor,
+    pub(super) helper: &'a Path,
+}
+
+impl Copier<'_> {
+    pub(super) async fn pack(
+        self,
+        path: &str,
+        archive: mpsc::Sender<Bytes>,
+    ) -> Result<Totals, Error> {
+        let mut child = self.spawn(Way::Out, path).await?;
+        drop(child.stdin.take());
+        let stdout = child.stdout.take().expect("it is piped");
+        read_archive(stdout, archive).await?;
+        finish(child).await
+    }
+
+    pub(super) async fn unpack(
+        self,
+        path: &str,
+        place: Place,
+        archive: BoxStream<'_, io::Result<Bytes>>,
+    ) -> Result<Totals, Error> {
+        let way = match place {
+            Place::Named => Way::As,
+            Place::Inside => Way::Into,
+        };
+        let mut child = self.spawn(way, path).await?;
+        let stdin = child.stdin.take().expect("it is piped");
+        tokio::select! {
+            biased;
+            Err(error) = write_archive(stdin, archive) => Err(interrupted(error)),
+            totals = finish(child) => totals,
+        }
+    }
+
+    async fn spawn(&self, way: Way, path: &str) -> Result<Child, Error> {
+        let running = match self.monitor.ask_main_process().await {
+            Ok(running) => Some(running),
+            Err(Error::NotRunning) if self.monitor.has_ended() => None,
+            Err(Error::NotRunning) => return Err(Error::NotStarted),
+            Err(error) => return Err(error),
+        };
+        Command::new(self.helper)
+            .args(copy::arguments(&self.monitor.dir, way, path, running.as_ref()))
+            .env_clear()
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .stderr(Stdio::piped())
+            // Ctrl-C for the agent must not end it before it has cleaned up.
+            .process_group(0)
+            // One that unpacks cleans up when its input ends early.
+            .kill_on_drop(way == Way::Out)
+            .spawn()
+            .map_err(interrupted)
+    }
+}
+
+async fn write_archive(
+    mut stdin: ChildStdin,
+    mut archive: BoxStream<'_, io::Result<Bytes>>,
+) -> io::Result<()> {
+    // An empty frame ends the archive. A helper that has stopped reading reports why.
+    while let Some(bytes) = archive.next().await.transpose()? {
+        if !bytes.is_empty() && stdin.write_all(&copy::frame(&bytes)).await.is_err() {
+            return Ok(());
+        }
+    }
+    let _ = stdin.write_all(&copy::frame(&[])).await;
+    Ok(())
+}
+
+async fn read_archive(mut stdout: ChildStdout, archive: mpsc::Sender<Bytes>) -> Result<(), Error> {
+    let mut buffer = vec![0; READ_BYTES];
+    loop {
+        let length = stdout.read(&mut buffer).await.map_err(interrupted)?;
+        if length == 0 {
+            return Ok(());
+        }
+        let sent = archive.send(Bytes::copy_from_slice(&buffer[..length])).await;
+        sent.map_err(|_| interrupted("the receiver has left"))?;
+    }
+}
+
+/// Waits for the helper, which reports three numbers or an error.
+async fn finish(mut child: Child) -> Result<Totals, Error> {
+    let mut report = Vec::new();
+    let mut stderr = child.stderr.take().expect("it is piped").take(REPORT_BYTES_MAX);
+    stderr.read_to_end(&mut report).await.map_err(interrupted)?;
+    drop(stderr);
+    let status = child.wait().await.map_err(interrupted)?;
+    let report = String::from_utf8_lossy(&report);
+    let numbers: Vec<u64> = report.split(' ').map_while(|word| word.parse().ok()).collect();
+    match numbers[..] {
+        [entries, bytes, skipped] if status.success() => Ok(Totals { entries, bytes, skipped }),
+        _ if report.is_empty() => Err(interrupted(status)),
+        _ => Err(Error::Copy(report.into_owned())),
+    }
+}
+
+fn interrupted(reason: impl std::fmt::Display) -> Error {
+    Error::Copy(format!("the copy was given up: {reason}"))
+}

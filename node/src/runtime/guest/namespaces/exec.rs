@@ -1,0 +1,113 @@
+//! Runs one command: the agent creates its pipes or terminal, and the monitor starts it with them.
+
+use std::{
+    os::fd::{AsFd, OwnedFd},
+    pin::pin,
+    time::Duration,
+};
+
+use boss_sandbox::{
+    control::{Feature, Request},
+    stdio::{Inlet, Plumbing},
+};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream::BoxStream};
+use tokio::{io::AsyncReadExt, net::unix::pipe, sync::mpsc};
+use tokio_util::sync::CancellationToken;
+
+use super::monitor::{self, Monitor};
+use crate::runtime::guest::{Command, Error, Input, Io, Outcome, Output};
+
+/// The command's children may keep its output open; they are not waited for longer than this.
+const DRAIN_MAX: Duration = Duration::from_millis(500);
+/// What a pipe holds.
+const READ_BYTES: usize = 64 * 1024;
+
+pub(super) async fn run(monitor: &Monitor, command: Command, io: Io<'_>) -> Result<Outcome, Error> {
+    let mut connection = monitor.connect().await?;
+    let (ours, theirs) = Plumbing::new(command.terminal.as_ref().map(|terminal| terminal.size))?;
+    let request = Request::run(monitor::program(command));
+    let descriptors: Vec<_> = theirs.iter().map(OwnedFd::as_fd).collect();
+    connection.send_with(&request, &descriptors).await?;
+    drop(theirs);
+    if matches!(request, Request::RunWithOptions(_)) {
+        monitor.require(&mut connection, Feature::ExecOptions).await?;
+    }
+
+    let overdue = CancellationToken::new();
+    let Plumbing { input: stdin, output: stdout, error_output: stderr } = ours;
+    let stdout = forward(Some(stdout), &io.output, &overdue, Output::Stdout);
+    let stderr = forward(stderr, &io.output, &overdue, Output::Stderr);
+    let mut forwarding = pin!(async { tokio::join!(stdout, stderr) });
+    let mut feeding = pin!(feed(stdin, io.input));
+    let (mut has_forwarded, mut has_fed) = (false, false);
+    let outcome = loop {
+        tokio::select! {
+            outcome = monitor::wait(&mut connection) => break outcome?,
+            _ = &mut forwarding, if !has_forwarded => has_forwarded = true,
+            detached = &mut feeding, if !has_fed => {
+                has_fed = true;
+                if let Some(stdin) = detached {
+                    // This connection's greeting has been read past.
+                    monitor.require(&mut monitor.connect().await?, Feature::Detach).await?;
+                    let terminal: Vec<_> = stdin.terminal().into_iter().collect();
+                    connection.send_with(&Request::Release, &terminal).await?;
+                    return Ok(Outcome::Detached);
+                }
+            }
+        }
+    };
+    if !has_forwarded && tokio::time::timeout(DRAIN_MAX, &mut forwarding).await.is_err() {
+        overdue.cancel();
+        forwarding.await;
+    }
+    Ok(outcome)
+}
+
+/// Writes the caller's input until it ends. Returns the terminal if the caller detaches.
+async fn feed(stdin: Inlet, mut input: BoxStream<'_, Input>) -> Option<Inlet> {
+    let mut stdin = Some(stdin);
+    while let Some(next) = input.next().await {
+        match next {
+            Input::Data(bytes) => {
+                if let Some(open) = &mut stdin
+                    && open.write_all(&bytes).await.is_err()
+                {
+                    // A command that does not read its input may still write.
+                    stdin = None;
+                }
+            }
+            Input::End => {
+                if let Some(open) = stdin.take() {
+                    stdin = open.finish().await;
+                }
+            }
+            Input::Resize(size) => stdin.iter().for_each(|open| open.resize(size)),
+            Input::Detach => return stdin.filter(|open| open.terminal().is_some()),
+        }
+    }
+    None
+}
+
+/// Forwards a pipe until it is closed; once that is overdue, only what it holds already.
+async fn forward(
+    from: Option<pipe::Receiver>,
+    to: &mpsc::Sender<Output>,
+    overdue: &CancellationToken,
+    wrap: fn(Bytes) -> Output,
+) {
+    let Some(mut from) = from else { return };
+    let mut buffer = vec![0; READ_BYTES];
+    loop {
+        let length = tokio::select! {
+            biased;
+            length = from.read(&mut buffer) => length.unwrap_or(0),
+            () = overdue.cancelled() => 0,
+        };
+        if length == 0 {
+            return;
+        }
+        // A caller that has stopped reading may still want the exit status.
+        let _ = to.send(wrap(Bytes::copy_from_slice(&buffer[..length]))).await;
+    }
+}

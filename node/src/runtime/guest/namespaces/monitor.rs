@@ -1,0 +1,210 @@
+//! The monitor of one sandbox: its socket, its files, and its messages in the terms of a guest.
+
+use std::{
+    io,
+    os::{fd::AsFd, unix::net::UnixStream as StdUnixStream},
+    path::PathBuf,
+    sync::LazyLock,
+    time::Duration,
+};
+
+use boss_base::proc_stat;
+use boss_sandbox::{
+    attach::{Decoder, Piece},
+    control::{self, Connection, Feature, Options, Program, Report, Request},
+    files::{self, Ended, Exit, ExitKind, Running, State},
+    logs::record::Stream,
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{
+        UnixStream,
+        unix::{OwnedReadHalf, OwnedWriteHalf},
+    },
+    sync::mpsc,
+};
+
+use crate::runtime::guest::{Attached, Command, Error, Outcome, Output, StartError};
+
+/// A monitor answers from memory; one that takes longer hangs.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+const READ_BYTES: usize = 32 * 1024;
+
+static BOOT_ID: LazyLock<String> = LazyLock::new(proc_stat::boot_id);
+
+/// A monitor, whether it runs or not.
+#[derive(Debug, Clone)]
+pub(super) struct Monitor {
+    /// The sandbox's directory.
+    pub(super) dir: PathBuf,
+}
+
+impl Monitor {
+    pub(super) async fn connect(&self) -> Result<Connection, Error> {
+        // The socket of an exiting monitor still takes connections, and never answers them.
+        if self.has_ended() {
+            return Err(Error::NotRunning);
+        }
+        Connection::open(&self.dir).await.map_err(|error| match control::means_no_monitor(&error) {
+            true => Error::NotRunning,
+            false => Error::Io(error),
+        })
+    }
+
+    /// Reads the greeting, which must be the next report, and fails unless the monitor has the feature.
+    pub(super) async fn require(
+        &self,
+        connection: &mut Connection,
+        feature: Feature,
+    ) -> Result<(), Error> {
+        let greeting = connection.greeting().await?.ok_or(Error::NotRunning)?;
+        match greeting.supports(feature, &self.dir).await? {
+            true => Ok(()),
+            false => Err(Error::Unsupported(feature)),
+        }
+    }
+
+    /// Sends a request that has no answer.
+    pub(super) async fn notify(&self, request: Request, feature: Feature) -> Result<(), Error> {
+        let mut connection = self.connect().await?;
+        self.require(&mut connection, feature).await?;
+        Ok(connection.send(&request).await?)
+    }
+
+    /// The main process as it was recorded, unless the sandbox has ended. Its PID may have been reused since.
+    pub(super) async fn main_process(&self) -> Result<Running, Error> {
+        if self.has_ended() {
+            return Err(Error::NotRunning);
+        }
+        match files::read::<State>(&self.dir, files::STATE) {
+            Ok(Some(state)) if state.boot_id == *BOOT_ID => Ok(state.running),
+            // The monitor reports the start before it writes the file, and goes on if the disk is full.
+            Ok(_) | Err(_) => self.ask_main_process().await,
+        }
+    }
+
+    /// The main process as the monitor reports it.
+    pub(super) async fn ask_main_process(&self) -> Result<Running, Error> {
+        let mut connection = self.connect().await?;
+        let hangs = |_| io::Error::new(io::ErrorKind::TimedOut, "its monitor does not answer");
+        let greeting =
+            tokio::time::timeout(ANSWER_MAX, connection.greeting()).await.map_err(hangs)??;
+        Ok(greeting.ok_or(Error::NotRunning)?.running)
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.dir.join(files::EXIT).exists()
+    }
+
+    pub(super) fn exit(&self) -> Option<Exit> {
+        Some(files::read::<Ended>(&self.dir, files::EXIT).ok()??.exit)
+    }
+}
+
+/// Waits for the end of the command that was started over this connection.
+pub(super) async fn wait(connection: &mut Connection) -> Result<Outcome, Error> {
+    loop {
+        match connection.next().await? {
+            Some(Report::Ran(how)) => return Ok(outcome(how, None)),
+            Some(Report::Ended(_)) | None => return Err(Error::Ended),
+            Some(Report::Starting | Report::Running(_) | Report::LogGrew) => {}
+        }
+    }
+}
+
+/// `program` is [`Exit::program`] of a main process; a command has the same word as its reason.
+pub(super) fn outcome(how: ExitKind, program: Option<&str>) -> Outcome {
+    match how {
+        ExitKind::Code(code) => Outcome::Exited(code),
+        ExitKind::Signal { number, .. } => Outcome::Signaled(number),
+        ExitKind::NotStarted { reason, message } => {
+            let error = match program.unwrap_or(&reason) {
+                control::PROGRAM_NOT_FOUND => StartError::NotFound,
+                control::PROGRAM_NOT_RUNNABLE => StartError::NotExecutable,
+                _ => StartError::Other,
+            };
+            Outcome::NotStarted(error, message)
+        }
+        ExitKind::Lost { message } => Outcome::Lost(message),
+    }
+}
+
+pub(super) fn program(command: Command) -> Program {
+    let Command { argv, terminal, env, working_dir, user, background } = command;
+    let mut words = argv.into_iter();
+    Program {
+        program: words.next().unwrap_or_default(),
+        args: words.collect(),
+        terminal: terminal.is_some(),
+        terminal_type: terminal.map(|terminal| terminal.term).unwrap_or_default(),
+        options: Options { env, working_dir, user, background },
+    }
+}
+
+/// Sends a request with a new socket, over which the monitor then exchanges [`Piece`]s.
+pub(super) async fn send_with_socket(
+    connection: &mut Connection,
+    request: &Request,
+) -> io::Result<(OwnedReadHalf, OwnedWriteHalf)> {
+    let (ours, theirs) = StdUnixStream::pair()?;
+    connection.send_with(request, &[theirs.as_fd()]).await?;
+    ours.set_nonblocking(true)?;
+    Ok(UnixStream::from_std(ours)?.into_split())
+}
+
+pub(super) async fn write_piece(writer: &mut OwnedWriteHalf, piece: &Piece) -> io::Result<()> {
+    let mut bytes = Vec::new();
+    piece.write(&mut bytes);
+    writer.write_all(&bytes).await
+}
+
+/// Forwards pieces until the monitor closes the socket. True if there were any.
+pub(super) async fn forward_pieces(mut reader: OwnedReadHalf, to: &mpsc::Sender<Output>) -> bool {
+    let mut decoder = Decoder::default();
+    let mut has_any = false;
+    let mut buffer = vec![0; READ_BYTES];
+    loop {
+        while let Ok(Some(piece)) = decoder.decode() {
+            has_any = true;
+            forward_piece(piece, to).await;
+        }
+        match reader.read(&mut buffer).await {
+            // A monitor that exits with unread input resets the socket.
+            Ok(0) | Err(_) => return has_any,
+            Ok(length) => decoder.push(&buffer[..length]),
+        }
+    }
+}
+
+pub(super) async fn forward_piece(piece: Piece, to: &mpsc::Sender<Output>) {
+    let output = match piece {
+        Piece::Begun(begun) => Output::Attached(Attached {
+            offset: begun.offset,
+            terminal: begun.terminal,
+            input: begun.input,
+            screen: begun.screen.into(),
+        }),
+        Piece::Output(Stream::Stdout, bytes) => Output::Stdout(bytes.into()),
+        Piece::Output(Stream::Stderr, bytes) => Output::Stderr(bytes.into()),
+        Piece::Input(_) | Piece::InputEnd => return,
+    };
+    // A caller that has stopped reading may still want the exit status.
+    let _ = to.send(output).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_program_that_cannot_be_run_has_the_exit_code_of_a_shell() {
+        let code = |reason: &str, program| {
+            let how = ExitKind::NotStarted { reason: reason.into(), message: "no".into() };
+            let Outcome::NotStarted(error, _) = outcome(how, program) else { panic!("it ran") };
+            error.shell_code()
+        };
+        assert_eq!(code("StartFailed", Some(control::PROGRAM_NOT_FOUND)), Some(127));
+        assert_eq!(code(control::PROGRAM_NOT_RUNNABLE, None), Some(126));
+        assert_eq!(code("StartFailed", None), None);
+    }
+}

@@ -1,0 +1,130 @@
+//! The feature handshake: a monitor lists its features in the report that opens every connection.
+//!
+//! The agent need not wait for the list before it sends a request, since a monitor does nothing for one that it does not know.
+
+use std::{fmt, io, path::Path};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Connection, Report, Request, Session, means_no_monitor};
+use crate::{files::Running, stdio::TerminalSize};
+
+/// What a monitor can do beyond [`Request::Stop`], [`Request::Follow`] and [`Request::Run`]. The names are on the wire.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Feature {
+    /// [`Request::Attach`], [`Request::Resize`] and [`Request::Signal`].
+    Attach,
+    /// [`Request::Release`].
+    Detach,
+    /// [`Request::Open`], [`Request::OpenWithOptions`], [`Request::ResizeSession`] and [`Request::HangUp`].
+    Sessions,
+    /// [`Request::RunWithOptions`].
+    ExecOptions,
+    /// One of a newer release, after the agent was rolled back.
+    #[serde(other)]
+    Unknown,
+}
+
+impl Feature {
+    /// Those of this release.
+    const ALL: [Self; 4] = [Self::Attach, Self::Detach, Self::Sessions, Self::ExecOptions];
+    /// Those of release 0.2.0, which lists none. Never add to these.
+    const OF_0_2: [Self; 4] = [Self::Attach, Self::Detach, Self::Sessions, Self::ExecOptions];
+}
+
+impl fmt::Display for Feature {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(match self {
+            Self::Attach => "attach",
+            Self::Detach => "detaching from a command",
+            Self::Sessions => "resumable sessions",
+            Self::ExecOptions => "the options of exec",
+            Self::Unknown => "this request",
+        })
+    }
+}
+
+/// The report that the sandbox runs. Older agents read it as a [`Running`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Greeting {
+    /// The main process.
+    #[serde(flatten)]
+    pub running: Running,
+    /// Absent before release 0.3.0.
+    #[serde(default)]
+    features: Option<Vec<Feature>>,
+}
+
+impl Greeting {
+    /// That of a monitor of this release.
+    pub(crate) fn new(running: Running) -> Self {
+        Self { running, features: Some(Feature::ALL.into()) }
+    }
+
+    /// Whether the monitor, which is that of the sandbox in `dir`, has a feature. Only one that lists none has to be asked.
+    pub async fn supports(&self, feature: Feature, dir: &Path) -> io::Result<bool> {
+        match &self.features {
+            Some(features) => Ok(features.contains(&feature)),
+            None => Ok(Feature::OF_0_2.contains(&feature) && !is_older_than_0_2(dir).await?),
+        }
+    }
+}
+
+/// Asks to resume the session without a name, which never exists. A monitor of 0.2.0 answers that it is not found; an older one
+/// closes this connection, and no other. False if the sandbox has ended: the caller finds that out on its own connection.
+async fn is_older_than_0_2(dir: &Path) -> io::Result<bool> {
+    let mut connection = match Connection::open(dir).await {
+        Err(error) if means_no_monitor(&error) => return Ok(false),
+        opened => opened?,
+    };
+    if connection.greeting().await?.is_none() {
+        return Ok(false);
+    }
+    let size = TerminalSize::default();
+    let session = Session { name: String::new(), program: None, size, keep_ms: 0, after: None };
+    // If the monitor has exited, its last report is still there to read.
+    let _ = connection.send(&Request::OpenWithOptions(session)).await;
+    loop {
+        match connection.next().await? {
+            Some(Report::Ran(_) | Report::Ended(_)) => return Ok(false),
+            Some(Report::Starting | Report::Running(_) | Report::LogGrew) => {}
+            None => return Ok(true),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const RUNNING: Running = Running { pid: 7, start_ticks: 8, started_at_us: 9 };
+
+    #[test]
+    fn an_older_agent_reads_the_greeting() {
+        #[derive(Debug, PartialEq, Deserialize)]
+        enum OlderReport {
+            Running(Running),
+        }
+        let sent = serde_json::to_vec(&Report::Running(Greeting::new(RUNNING))).unwrap();
+        let read: OlderReport = serde_json::from_slice(&sent).unwrap();
+        assert_eq!(read, OlderReport::Running(RUNNING));
+    }
+
+    #[test]
+    fn the_greetings_of_older_and_newer_monitors_are_read() {
+        for (more, features) in [
+            ("", None),
+            (r#","features":["Attach","Later"]"#, Some(vec![Feature::Attach, Feature::Unknown])),
+        ] {
+            let sent =
+                format!(r#"{{"Running":{{"pid":7,"start_ticks":8,"started_at_us":9{more}}}}}"#);
+            let read: Report = serde_json::from_str(&sent).unwrap();
+            assert_eq!(read, Report::Running(Greeting { running: RUNNING, features }));
+        }
+    }
+
+    #[test]
+    fn a_terminal_size_is_a_pair_on_the_wire() {
+        assert_eq!(serde_json::to_string(&TerminalSize::default()).unwrap(), "[24,80]");
+    }
+}
