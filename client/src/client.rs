@@ -324,7 +324,23 @@ impl Client {
             consistency,
             min_revision,
             at_revision: read.at_revision(),
+            subresource: String::new(),
         };
+        self.send_get(request).await
+    }
+
+    /// One object, for callers who may get only its subresource `status` or `scale`. With `scale`, it has no pod template.
+    pub async fn get_subresource(&self, key: &Key, subresource: &str) -> Result<v1::Object, Error> {
+        let key = Some(key.to_proto());
+        self.send_get(v1::GetRequest {
+            key,
+            subresource: subresource.to_owned(),
+            ..Default::default()
+        })
+        .await
+    }
+
+    async fn send_get(&self, request: v1::GetRequest) -> Result<v1::Object, Error> {
         let answer = self
             .ask(request, |channel, request| async move { registry(channel).get(request).await })
             .await?;

@@ -400,7 +400,15 @@ impl Case<'_> {
             ..
         } = delete;
         let key = checks::key(key)?;
-        self.authorize(&Attributes::on("delete", &key))?;
+        match self.authorize(&Attributes::on("delete", &key)) {
+            Err(_)
+                if evict
+                    && self.view.apply_version() >= boss_raft::ApplyVersion::WITH_LARGE_OBJECTS =>
+            {
+                self.authorize(&Attributes::to_evict(&key))?;
+            }
+            decision => decision?,
+        }
         built_in::check_delete(&key)?;
         let stored = self.view.get(&key);
         checks::grace_period(grace_period_seconds)?;

@@ -170,10 +170,13 @@ impl Reads {
         identity: &Identity,
         query: GetQuery,
     ) -> Result<(Arc<Record>, Revision), Error> {
-        let GetQuery { key, consistency, at } = query;
+        let GetQuery { key, consistency, at, subresource } = query;
         let wanted = Wanted { field: "atRevision", revision: at.unwrap_or_default() };
         let view = self.reaching(consistency, wanted).await?;
-        let right = Attributes::on("get", &key);
+        let mut right = Attributes::on("get", &key);
+        if !subresource.is_empty() && authorize(&view, identity, &right).is_err() {
+            right = right.part(subresource);
+        }
         authorize(&view, identity, &right)?;
         let revision = at.unwrap_or_else(|| view.revision());
         Past { now: &view, kept: &view, revision }.check(identity, right)?;

@@ -178,6 +178,12 @@ fn check_rights(
     {
         return Ok(());
     }
+    if matches!(&operation.action, Some(Action::Delete(delete)) if delete.evict)
+        && registry.apply_version() >= super::version::EVICTION_PERMISSION
+        && registry.authorize(caller, &Attributes::to_evict(key)).allowed
+    {
+        return Ok(());
+    }
     let decision = registry.authorize(caller, &attributes);
     if !decision.allowed {
         return Err(forbidden(&decision.reason));

@@ -81,6 +81,12 @@ impl<'a> Attributes<'a> {
         }
     }
 
+    /// An eviction, by a caller who may not delete the pod.
+    #[must_use]
+    pub fn to_evict(key: &'a Key) -> Self {
+        Self::on("create", key).part("eviction")
+    }
+
     /// A path outside the registry.
     #[must_use]
     pub fn path(verb: &'a str, path: &'a str) -> Self {

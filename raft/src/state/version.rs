@@ -71,6 +71,9 @@ pub(super) const STOP_FREES_PORTS: ApplyVersion = DISRUPTION_BUDGETS;
 /// records and rows of such objects.
 const LARGE_OBJECTS: ApplyVersion = ApplyVersion(9);
 
+/// Since this version the permission to create `pods/eviction` allows an eviction, as the permission to delete the pod does.
+pub(super) const EVICTION_PERMISSION: ApplyVersion = LARGE_OBJECTS;
+
 /// By which rules commands are applied. Never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);

@@ -30,6 +30,8 @@ pub struct GetQuery {
     pub consistency: Consistency,
     /// As it was after this revision.
     pub at: Option<Revision>,
+    /// A subresource whose permission is enough; empty for none.
+    pub subresource: &'static str,
 }
 
 /// What a caller wants to see.

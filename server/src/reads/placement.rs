@@ -17,7 +17,12 @@ impl Reads {
         identity: &Identity,
         pod: Key,
     ) -> Result<(Arc<Record>, Explanation), Error> {
-        let query = GetQuery { key: pod, consistency: Consistency::Linearizable, at: None };
+        let query = GetQuery {
+            key: pod,
+            consistency: Consistency::Linearizable,
+            at: None,
+            subresource: "",
+        };
         let (record, _) = self.get(identity, query).await?;
         let view = self.view();
         let may =

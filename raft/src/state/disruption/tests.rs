@@ -7,8 +7,10 @@ use boss_proto::{
 
 use super::*;
 use crate::state::{
-    Outcome,
-    testing::{Cluster, admin, bind, create, delete, key, meta, node, pod, servers, update_status},
+    ApplyVersion, Outcome,
+    testing::{
+        Cluster, admin, bind, caller, create, delete, key, meta, node, pod, servers, update_status,
+    },
 };
 
 /// A cluster with ReplicaSet `web`, which wants `replicas` pods, and budget `web` with this spec.
@@ -166,4 +168,28 @@ fn a_transaction_cannot_evict() {
     let txn = Txn { success: ["a", "b"].map(inner).to_vec(), ..Txn::default() };
     let Outcome::Rejected(refusal) = cluster.act(admin(), Action::Txn(txn)) else { panic!() };
     assert!(refusal.to_string().contains("evict: is not possible"), "{refusal}");
+}
+
+#[test]
+fn the_permission_on_evictions_allows_no_deletion_and_counts_from_version_9() {
+    for (version, is_allowed) in
+        [(ApplyVersion::WITH_DISRUPTION_BUDGETS, false), (ApplyVersion::WITH_LARGE_OBJECTS, true)]
+    {
+        let mut cluster = Cluster::of_version(version, Default::default());
+        for fields in [
+            "kind: ClusterRole, rules: [{verbs: [create], resources: [pods/eviction]}]",
+            "kind: ClusterRoleBinding, roleRef: {kind: ClusterRole, name: drain}, subjects: [{kind: User, name: ann}]",
+        ] {
+            let text =
+                format!("{{apiVersion: boss.dev/v1, metadata: {{name: drain, uid: u}}, {fields}}}");
+            let object = manifest::from_yaml(&text).unwrap().remove(0);
+            cluster.must(admin(), create(object));
+        }
+        cluster.bound_pod("a");
+        let ann = || caller("user:ann", "ann", &[]);
+        let is_forbidden =
+            |outcome| matches!(outcome, Outcome::Rejected(Rejection::Forbidden { .. }));
+        assert!(is_forbidden(cluster.act(ann(), delete(&key("a")))));
+        assert_eq!(is_forbidden(cluster.act(ann(), eviction("a"))), !is_allowed, "{version}");
+    }
 }

@@ -7,9 +7,13 @@ use boss_proto::{
     ids::Revision,
     key::Key,
     kind::Kind,
-    v1::{Bookmark, Consistency as WireConsistency, GetRequest, ListRequest, WatchRequest},
+    v1::{
+        Bookmark, Consistency as WireConsistency, GetRequest, ListRequest, Object, ObjectMeta,
+        WatchRequest, object::Body,
+    },
 };
 use futures_util::{Stream, StreamExt};
+use prost::Message;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
@@ -36,9 +40,42 @@ pub(super) async fn get(
         .ok_or_else(|| Error::invalid("key", "is missing", "name the object"))?;
     let key = Key::try_from(key)
         .map_err(|bad| Error::invalid(format!("key.{}", bad.field), bad.problem, ""))?;
-    let query = GetQuery { key, consistency, at: request.at_revision.map(Revision) };
+    let subresource = match &*request.subresource {
+        "" => "",
+        "status" if key.kind.has_status() => "status",
+        "scale" if key.kind.has_scale() => "scale",
+        _ => {
+            let problem = format!("is not one that {} has", key.kind);
+            return Err(Error::invalid("subresource", problem, "leave it out"));
+        }
+    };
+    let query = GetQuery { key, consistency, at: request.at_revision.map(Revision), subresource };
     let (record, revision) = reads.get(identity, query).await?;
-    Ok(GetResponse { object: reads.shown(&record)?, revision: revision.0 })
+    let object = match subresource {
+        "scale" => scale_only((*record.object).clone()).encode_to_vec().into(),
+        _ => reads.shown(&record)?,
+    };
+    Ok(GetResponse { object, revision: revision.0 })
+}
+
+/// Removes what the permission on `scale` does not cover. Annotations may hold a copy of the manifest.
+fn scale_only(mut object: Object) -> Object {
+    if let Some(template) = object.body.as_mut().and_then(Body::template_mut) {
+        template.clear();
+    }
+    if let Some(metadata) = object.metadata_mut() {
+        let ObjectMeta { name, namespace, uid, resource_version, creation_timestamp, .. } =
+            std::mem::take(metadata);
+        *metadata = ObjectMeta {
+            name,
+            namespace,
+            uid,
+            resource_version,
+            creation_timestamp,
+            ..ObjectMeta::default()
+        };
+    }
+    object
 }
 
 pub(super) async fn list(
@@ -124,7 +161,6 @@ fn to_message(reads: &Reads, delivery: Delivery) -> Result<WatchResponse, reads:
 /// Lists and watches as they travel, with their selectors, page tokens and revisions to go on from. For fuzzers.
 #[cfg(any(test, fuzzing))]
 pub fn fuzz_requests(input: &[u8]) {
-    use prost::Message;
     if let Ok(request) = ListRequest::decode(input) {
         drop(list_query(request));
     }
