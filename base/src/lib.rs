@@ -24,6 +24,7 @@ pub mod pki;
 pub mod proc_stat;
 pub mod process_tree;
 pub mod sealing;
+pub mod shares;
 pub mod signals;
 pub mod skip;
 pub mod tasks;

@@ -22,6 +22,7 @@ use axum::{
 };
 use boss_base::{
     net::{Connection, Port},
+    shares::{Bounds, Share, Shares},
     telemetry::Metrics,
 };
 use boss_proto::{
@@ -36,10 +37,7 @@ use tokio::{
 use tokio_util::sync::CancellationToken;
 
 use crate::{
-    api::{
-        middleware::shares::{Bounds, Share, Shares},
-        permissions::{HTTP_ROUTES, KEY_SET_PATH},
-    },
+    api::permissions::{HTTP_ROUTES, KEY_SET_PATH},
     auth::Authenticator,
     gauges::Gauges,
     pki::standing::Standing,

@@ -8,7 +8,6 @@ mod credential_expiry;
 mod life;
 mod message_size;
 mod request_body;
-pub(crate) mod shares;
 mod stale_state;
 mod stream_limits;
 mod unauthenticated;

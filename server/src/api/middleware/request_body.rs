@@ -12,6 +12,7 @@ use std::{
 };
 
 use axum::body::HttpBody;
+use boss_base::shares::{Bounds, Share, Shares};
 use boss_proto::limits::{
     MESSAGE_WAIT_MAX, QUEUED_PER_SUBJECT_MAX, REQUEST_BYTES_MAX, WAITING_BYTES_MAX,
     WAITING_BYTES_PER_SUBJECT_MAX,
@@ -21,11 +22,7 @@ use http::{Extensions, Request};
 use http_body::Frame;
 use tonic::{Status, body::Body};
 
-use super::{
-    Error, message_size,
-    shares::{Bounds, Share, Shares},
-    source,
-};
+use super::{Error, message_size, source};
 use crate::auth::Identity;
 
 /// The largest message, with what gRPC puts before it.

@@ -7,13 +7,13 @@ use std::{
 };
 
 use axum::body::HttpBody;
+use boss_base::shares::{Bounds, Share, Shares};
 use boss_proto::limits::{HEALTH_CALLS_MAX, HEALTH_CALLS_PER_SOURCE_MAX};
 use bytes::Bytes;
 use http::Response;
 use http_body::{Frame, SizeHint};
 use tonic::{Status, body::Body};
 
-use super::shares::{Bounds, Share, Shares};
 use crate::error::Error;
 
 /// Of questions for the health. They come from strangers, who may have many addresses; but whoever asks once in a while

@@ -8,6 +8,7 @@ use std::{
 };
 
 use axum::body::HttpBody;
+use boss_base::shares::{Bounds, Share, Shares};
 use boss_proto::limits::{
     MESSAGE_BYTES_MAX, OBJECT_BYTES_MAX, UNREAD_BYTES_MAX, UNREAD_BYTES_PER_SUBJECT_MAX,
 };
@@ -16,10 +17,7 @@ use http::Response;
 use http_body::Frame;
 use tonic::{Status, body::Body};
 
-use super::{
-    Error,
-    shares::{Bounds, Share, Shares},
-};
+use super::Error;
 use crate::writes;
 
 const LIST: &str = "/boss.v1.Registry/List";

@@ -7,18 +7,18 @@ use std::{
 
 /// How much of it there is.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct Bounds {
+pub struct Bounds {
     /// For one subject.
-    pub(crate) of_one: usize,
+    pub of_one: usize,
     /// For all together.
-    pub(crate) in_all: usize,
+    pub in_all: usize,
     /// For each subject, however much the others have.
-    pub(crate) always: usize,
+    pub always: usize,
 }
 
 /// All shares. Clones are the same ones.
 #[derive(Clone)]
-pub(crate) struct Shares(Arc<Shared>);
+pub struct Shares(Arc<Shared>);
 
 struct Shared {
     bounds: Bounds,
@@ -33,19 +33,22 @@ struct Taken {
 }
 
 /// What one call has of its subject's share, until it is dropped.
-pub(crate) struct Share {
+pub struct Share {
     shares: Shares,
     subject: String,
     amount: usize,
 }
 
 impl Shares {
-    pub(crate) fn new(bounds: Bounds) -> Self {
+    /// Nothing is taken yet.
+    #[must_use]
+    pub fn new(bounds: Bounds) -> Self {
         Self(Arc::new(Shared { bounds, taken: Mutex::default() }))
     }
 
     /// For one more call of the subject: nothing yet.
-    pub(crate) fn of(&self, subject: &str) -> Share {
+    #[must_use]
+    pub fn of(&self, subject: &str) -> Share {
         Share { shares: self.clone(), subject: subject.to_owned(), amount: 0 }
     }
 
@@ -57,7 +60,7 @@ impl Shares {
 
 impl Share {
     /// Has so much from now on; `false` when there is not so much left, and nothing has changed.
-    pub(crate) fn grow_to(&mut self, amount: usize) -> bool {
+    pub fn grow_to(&mut self, amount: usize) -> bool {
         let more = amount.saturating_sub(self.amount);
         if more == 0 {
             return true;
