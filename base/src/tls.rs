@@ -38,8 +38,10 @@ pub enum ClientAuth {
     Optional,
 }
 
-/// HTTP/2 is all that we speak over TLS.
+/// What our own programs speak over TLS.
 const ALPN: &[u8] = b"h2";
+/// Offered too where no certificate is required: WebSockets and many HTTP clients need it.
+const ALPN_HTTP1: &[u8] = b"http/1.1";
 
 /// Handed to each configuration, so that no process-wide default can differ from it.
 fn provider() -> Arc<CryptoProvider> {

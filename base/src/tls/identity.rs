@@ -18,8 +18,8 @@ use rustls_pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject};
 use tokio::sync::watch;
 
 use super::{
-    ALPN, BadCertificate, ClientAuth, Document, Documents, PeerCertificate, documents::Labels,
-    provider,
+    ALPN, ALPN_HTTP1, BadCertificate, ClientAuth, Document, Documents, PeerCertificate,
+    documents::Labels, provider,
 };
 use crate::tasks::{OnExit, Tasks};
 
@@ -287,7 +287,10 @@ fn server_config(
         .with_client_cert_verifier(verifier)
         .with_single_cert(own.chain.clone(), own.key.clone_key())
         .map_err(|error| unusable(&labels.key, error))?;
-    config.alpn_protocols = vec![ALPN.to_vec()];
+    config.alpn_protocols = match client_auth {
+        ClientAuth::Required => vec![ALPN.to_vec()],
+        ClientAuth::Optional => vec![ALPN.to_vec(), ALPN_HTTP1.to_vec()],
+    };
     // As with clients: no session outlives the trust that it began under.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;

@@ -148,6 +148,12 @@ impl TlsStream {
     pub fn peer(&self) -> &PeerInfo {
         &self.info
     }
+
+    /// Whether the handshake chose HTTP/2.
+    #[must_use]
+    pub fn is_http2(&self) -> bool {
+        self.tls.get_ref().1.alpn_protocol() == Some(super::ALPN)
+    }
 }
 
 impl Connected for TlsStream {
