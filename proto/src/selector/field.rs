@@ -35,14 +35,28 @@ pub enum Field {
     InvolvedName,
     /// `involvedObject.uid` of events.
     InvolvedUid,
-    /// `type` of events: Normal or Warning.
+    /// `type` of events and secrets.
     Type,
     /// `reason` of events.
     Reason,
+    /// `source` of events: the component that reported it.
+    Source,
+    /// `spec.restartPolicy` of pods.
+    RestartPolicy,
+    /// `spec.serviceAccountName` of pods.
+    ServiceAccountName,
+    /// `status.podIP` of pods.
+    PodIp,
+    /// `spec.unschedulable` of nodes: true or false.
+    Unschedulable,
+    /// `spec.type` of services.
+    ServiceType,
+    /// `spec.clusterIP` of services.
+    ClusterIp,
 }
 
 impl Field {
-    const ALL: [Field; 13] = [
+    const ALL: [Field; 20] = [
         Field::Name,
         Field::Namespace,
         Field::OwnerUid,
@@ -56,6 +70,13 @@ impl Field {
         Field::InvolvedUid,
         Field::Type,
         Field::Reason,
+        Field::Source,
+        Field::RestartPolicy,
+        Field::ServiceAccountName,
+        Field::PodIp,
+        Field::Unschedulable,
+        Field::ServiceType,
+        Field::ClusterIp,
     ];
 
     /// As selectors write it.
@@ -75,6 +96,13 @@ impl Field {
             Field::InvolvedUid => "involvedObject.uid",
             Field::Type => "type",
             Field::Reason => "reason",
+            Field::Source => "source",
+            Field::RestartPolicy => "spec.restartPolicy",
+            Field::ServiceAccountName => "spec.serviceAccountName",
+            Field::PodIp => "status.podIP",
+            Field::Unschedulable => "spec.unschedulable",
+            Field::ServiceType => "spec.type",
+            Field::ClusterIp => "spec.clusterIP",
         }
     }
 
@@ -84,14 +112,21 @@ impl Field {
         match self {
             Field::Name | Field::OwnerUid => true,
             Field::Namespace => kind.is_namespaced(),
-            Field::NodeName | Field::Class => kind == Kind::Pod,
+            Field::NodeName
+            | Field::Class
+            | Field::RestartPolicy
+            | Field::ServiceAccountName
+            | Field::PodIp => kind == Kind::Pod,
+            Field::Unschedulable => kind == Kind::Node,
+            Field::ServiceType | Field::ClusterIp => kind == Kind::Service,
+            Field::Type => matches!(kind, Kind::Event | Kind::Secret),
             Field::FilesOn => kind == Kind::PersistentVolumeClaim,
             Field::Phase => matches!(kind, Kind::Pod | Kind::Namespace),
             Field::InvolvedKind
             | Field::InvolvedNamespace
             | Field::InvolvedName
             | Field::InvolvedUid
-            | Field::Type
+            | Field::Source
             | Field::Reason => kind == Kind::Event,
         }
     }
@@ -128,6 +163,29 @@ impl Field {
             (Field::Phase, Some(Body::Pod(pod))) => PodPhase::of(pod).as_str(),
             (Field::Phase, Some(Body::Namespace(namespace))) => namespace_phase(namespace),
             (Field::Class, Some(Body::Pod(pod))) => class(pod),
+            (Field::RestartPolicy, Some(Body::Pod(pod))) => {
+                pod.spec.as_ref().map_or("", |spec| &spec.restart_policy)
+            }
+            (Field::ServiceAccountName, Some(Body::Pod(pod))) => {
+                pod.spec.as_ref().map_or("", |spec| &spec.service_account_name)
+            }
+            (Field::PodIp, Some(Body::Pod(pod))) => {
+                pod.status.as_ref().map_or("", |status| &status.pod_ip)
+            }
+            (Field::Unschedulable, Some(Body::Node(node))) => {
+                if node.spec.as_ref().is_some_and(|spec| spec.unschedulable) {
+                    "true"
+                } else {
+                    "false"
+                }
+            }
+            (Field::ServiceType, Some(Body::Service(service))) => {
+                service.spec.as_ref().map_or("", |spec| &spec.r#type)
+            }
+            (Field::ClusterIp, Some(Body::Service(service))) => {
+                service.spec.as_ref().map_or("", |spec| &spec.cluster_ip)
+            }
+            (Field::Type, Some(Body::Secret(secret))) => &secret.r#type,
             (field, Some(Body::Event(event))) => event_value(field, event),
             _ => "",
         }
@@ -157,6 +215,7 @@ fn event_value(field: Field, event: &v1::Event) -> &str {
         Field::InvolvedUid => involved.map_or("", |object| &object.uid),
         Field::Type => &event.r#type,
         Field::Reason => &event.reason,
+        Field::Source => &event.source,
         _ => "",
     }
 }
@@ -355,6 +414,25 @@ mod tests {
         );
         check(&event, "involvedObject.uid=u3", false);
         check(&event, "type=Warning,reason!=Started", true);
+    }
+
+    #[test]
+    fn the_fields_that_kubernetes_clients_select_by_are_known() {
+        for (fields, selector) in [
+            ("kind: Secret, type: a", "type=a"),
+            ("kind: Event, source: a", "source=a"),
+            ("kind: Node, spec: {unschedulable: true}", "spec.unschedulable=true"),
+            ("kind: Service, spec: {type: a, clusterIP: b}", "spec.type=a,spec.clusterIP=b"),
+            (
+                "kind: Pod, spec: {restartPolicy: a, serviceAccountName: b}, status: {podIp: c}",
+                "spec.restartPolicy=a,spec.serviceAccountName=b,status.podIP=c",
+            ),
+        ] {
+            let text = format!("{{apiVersion: boss.dev/v1, {fields}}}");
+            let object = crate::manifest::from_yaml(&text).unwrap().remove(0);
+            check(&object, selector, true);
+            check(&v1::Object::empty(object.kind().unwrap()), selector, false);
+        }
     }
 
     #[test]
