@@ -415,6 +415,7 @@ fn start_presence(
     let token = tasks.token();
     let images = registration.images.clone();
     let claims = Some(engine.claims().clone());
+    let connected = network::services::follow_session(&registration.networks, tasks);
     let presence = async move {
         let node_uid = registration.register().await?;
         let _ = claimed.send(());
@@ -428,6 +429,7 @@ fn start_presence(
             board,
             images,
             claims,
+            connected,
             clock,
             tasks: all,
         };

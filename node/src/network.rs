@@ -5,6 +5,7 @@
 //! namespaces away.
 
 mod addresses;
+mod api_service;
 mod conntrack;
 pub mod directory;
 mod enforcement;
@@ -244,6 +245,13 @@ impl Networks {
             state.servers = servers;
         }
         self.apply("the rules for pods' networks", Shared::enforce).await;
+    }
+
+    /// Tells to which server the service `kubernetes.default` leads.
+    pub async fn lead_to_api(&self, server: std::net::SocketAddrV4) {
+        if self.0.lock().api_server.replace(server) != Some(server) {
+            self.apply("the rules for services", Shared::translate).await;
+        }
     }
 
     /// Tells all services of the cluster: pods and this machine reach them from now on, and find their names.

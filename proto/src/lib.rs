@@ -2,6 +2,7 @@
 //! Knows no network, no storage, no clock.
 
 pub mod annotations;
+pub mod api_service;
 pub mod audit;
 pub mod autoscaling;
 pub mod claims;

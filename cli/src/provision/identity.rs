@@ -135,6 +135,10 @@ pub(super) fn server_subject(cluster_id: &ClusterId, server: &Server) -> Result<
             Host::Name(name) => push_new(&mut subject.dns_names, name),
         }
     }
+    for name in boss_proto::api_service::DNS_NAMES {
+        push_new(&mut subject.dns_names, name.to_owned());
+    }
+    push_new(&mut subject.ip_addresses, boss_proto::api_service::ADDRESS.into());
     Ok(subject)
 }
 

@@ -66,6 +66,8 @@ pub struct Sessions {
     pub images: Images,
     /// The node's claims; a simulated node has none.
     pub claims: Option<NodeClaims>,
+    /// Gets the server of each session that opens.
+    pub connected: tokio::sync::watch::Sender<Option<boss_client::Endpoint>>,
     /// Time.
     pub clock: Arc<dyn Clock>,
     /// Owner of the streams of pods.
@@ -128,6 +130,7 @@ impl Sessions {
         match self.welcome(inbound).await {
             Ok((welcome, inbound)) => {
                 tracing::info!(server = %session.server(), server_id = welcome.server_id, "session open");
+                self.connected.send_replace(Some(session.server().clone()));
                 Open::new(self, session.clone(), outbound, &welcome).run(inbound).await
             }
             Err(ended) => ended,

@@ -188,6 +188,9 @@ impl PodVolumes {
         if let Some(account) = unasked(ACCOUNT, ACCOUNT_PLACE) {
             mounts.push(Mount { read_only: true, ..account });
             values.extend([(ACCOUNT_FOLDER_VARIABLE.to_owned(), ACCOUNT_PLACE.to_owned())]);
+            let api = self.0.settings.accounts.api_variables(pod).await?;
+            // The container's own variables win.
+            values.extend(api.into_iter().filter(|(name, _)| !variables.contains_key(name)));
         }
         if let Some(memory) = memory {
             // Before all that may be mounted in it.

@@ -118,7 +118,7 @@ impl Shared {
             node: self.settings.node.clone(),
             range: state.choice.as_ref()?.range,
             others: state.others.prefixes().collect(),
-            services: state.services.clone()?,
+            services: super::api_service::with(state.api_server, state.services.as_ref()?),
         })
     }
 

@@ -78,6 +78,8 @@ pub(super) struct State {
     pub(super) policies: BTreeMap<u32, Policy>,
     pub(super) choice: Option<Choice>,
     pub(super) servers: Servers,
+    /// Where `kubernetes.default` leads.
+    pub(super) api_server: Option<std::net::SocketAddrV4>,
     /// The cluster's other nodes.
     pub(super) others: Peers,
     /// A change of rules or routes has failed, and is to be tried again.

@@ -78,6 +78,7 @@ impl Pretended {
                 board: SandboxIndex::default(),
                 images: self.common.images.clone(),
                 claims: None,
+                connected: Default::default(),
                 clock: self.common.clock.clone(),
                 tasks: self.common.tasks.clone(),
             };

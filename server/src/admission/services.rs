@@ -58,6 +58,7 @@ impl Case<'_> {
 
     fn taken(&self, but: &Key) -> Taken {
         let mut taken = Taken::default();
+        taken.addresses.insert(boss_proto::api_service::ADDRESS.to_string());
         for record in self.view.list(Kind::Service, None).filter(|record| record.key != *but) {
             let Some(spec) = Service::from_object(&record.object).and_then(|it| it.spec.as_ref())
             else {

@@ -10,7 +10,8 @@ use boss_base::{
     tasks::{OnExit, Tasks},
     tls::{self, Files, PeerCertificate, renewal},
 };
-use boss_proto::{peer::v1::RenewServerRequest, v1::ControlPlaneSpec};
+use boss_proto::{api_service, peer::v1::RenewServerRequest, v1::ControlPlaneSpec};
+use boss_raft::ApplyVersion;
 
 use super::{Members, ToSign};
 use crate::pki::{standing::Standing, trust};
@@ -19,6 +20,8 @@ use crate::pki::{standing::Standing, trust};
 const LOOK_INTERVAL: Duration = Duration::from_secs(5);
 /// The same of a certificate that lives so short that this would be late.
 const LOOK_INTERVAL_MIN: Duration = Duration::from_millis(500);
+/// Between two attempts to get the names of `kubernetes.default`: a cluster may have no server that signs.
+const NAMES_RETRY_INTERVAL: Duration = Duration::from_secs(10 * 60);
 
 /// What it looks after.
 pub(crate) struct Keeper {
@@ -57,6 +60,7 @@ impl Keeper {
 
     async fn run(self) {
         let Some(files) = self.identity.files() else { return };
+        let mut next_try_for_names = Duration::ZERO;
         loop {
             tokio::time::sleep(self.until_next_look()).await;
             if let Err(error) = self.choose(&files).await {
@@ -67,6 +71,14 @@ impl Keeper {
             }
             if let Err(error) = self.renew_if_due(&files).await {
                 tracing::warn!(%error, "this server's certificate is not renewed yet");
+            }
+            if self.clock.monotonic() >= next_try_for_names
+                && let Some(own) = self.without_api_names()
+            {
+                next_try_for_names = self.clock.monotonic() + NAMES_RETRY_INTERVAL;
+                if let Err(error) = self.renew(&files, own).await {
+                    tracing::warn!(%error, "this server's certificate is not valid for kubernetes.default: issue a new one (bossctl certs issue)");
+                }
             }
         }
     }
@@ -121,6 +133,20 @@ impl Keeper {
         {
             return Ok(());
         }
+        self.renew(files, own).await
+    }
+
+    /// The own certificate, if an earlier release issued it and all signers now add the names by which pods reach the API.
+    fn without_api_names(&self) -> Option<Arc<PeerCertificate>> {
+        let own = self.identity.certificate()?;
+        let has_names =
+            api_service::DNS_NAMES.iter().all(|name| own.dns_names.iter().any(|it| it == name));
+        let is_upgraded =
+            self.members.0.raft.view().apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS;
+        (!has_names && is_upgraded && self.standing.lost().is_none()).then_some(own)
+    }
+
+    async fn renew(&self, files: &Files, own: Arc<PeerCertificate>) -> Result<(), Error> {
         let request = CertificateRequest::generate(&own.common_name, &[])?;
         let asked = RenewServerRequest { certificate_request: request.der.into() };
         let pem = self.members.signed(&ToSign::Own(asked, own)).await?;

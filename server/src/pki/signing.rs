@@ -15,7 +15,7 @@ use boss_base::{
     text,
 };
 use boss_proto::{
-    SERVER_DNS_NAME,
+    SERVER_DNS_NAME, api_service,
     ids::{ClusterId, ServerId},
     limits::{NODE_CERTIFICATE_LIFETIME, SERVER_CERTIFICATE_LIFETIME, USER_CERTIFICATE_LIFETIME},
     v1::JoinToken,
@@ -104,7 +104,8 @@ pub(crate) fn joined(token: &JoinToken) -> Member {
     Member { id: ServerId(token.server_id), name, peer, api }
 }
 
-/// Exactly these names: its role, the name that all servers have, its own name and the hosts that it is reached by.
+/// Exactly these names: its role, the name that all servers have, its own name, the hosts that it is reached by, and
+/// what pods call the API.
 pub(crate) fn server_subject(
     cluster_id: &ClusterId,
     server: &Member,
@@ -132,6 +133,10 @@ pub(crate) fn server_subject(
             Err(_) => push_new(&mut subject.dns_names, bare.to_owned()),
         }
     }
+    for name in api_service::DNS_NAMES {
+        push_new(&mut subject.dns_names, name.to_owned());
+    }
+    push_new(&mut subject.ip_addresses, api_service::ADDRESS.into());
     subject
 }
 
@@ -195,7 +200,8 @@ mod tests {
         let der = pki::certificate_der(&certificate).unwrap();
         let found = PeerCertificate::from_der(&der.into()).unwrap();
         assert_eq!(found.uris, ["boss://c1/server/4"]);
-        assert_eq!(found.dns_names, [SERVER_DNS_NAME, "new", "new.example"]);
+        assert_eq!(found.dns_names[..3], [SERVER_DNS_NAME, "new", "new.example"]);
+        assert_eq!(found.dns_names[3..], api_service::DNS_NAMES);
     }
 
     #[test]

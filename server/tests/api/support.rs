@@ -277,7 +277,14 @@ fn subject(role: &str, name: &str, groups: &[&str]) -> Subject {
         common_name: name.to_owned(),
         organizations: groups.iter().map(ToString::to_string).collect(),
         uris: vec![format!("boss://{CLUSTER}/{role}/{name}")],
-        dns_names: if is_server { vec![SERVER_DNS_NAME.to_owned()] } else { vec![] },
+        dns_names: if is_server {
+            std::iter::once(SERVER_DNS_NAME)
+                .chain(boss_proto::api_service::DNS_NAMES)
+                .map(str::to_owned)
+                .collect()
+        } else {
+            vec![]
+        },
         server_auth: is_server,
         client_auth: true,
         lifetime: Duration::from_secs(3_600),

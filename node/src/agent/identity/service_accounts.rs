@@ -18,7 +18,9 @@ use boss_base::{
 };
 use boss_client::{ACCOUNT_FOLDER_VARIABLE, AccountFolder, Client, Surroundings};
 use boss_proto::{
+    api_service,
     ids::{ClusterId, Uid},
+    intent::NetworkMode,
     references,
     v1::{self, CreateTokenRequest, TokenServiceAccount, create_token_request::Subject},
 };
@@ -168,6 +170,28 @@ impl Accounts {
     ) -> Result<Vec<(&'static str, String)>, String> {
         let surroundings = self.surroundings().await.map_err(|error| error.to_string())?;
         Ok(surroundings.files(namespace, token).into())
+    }
+
+    /// The variables by which Kubernetes clients find the API. A pod in the host's network dials a server itself: its node may
+    /// have no rules for services.
+    pub(crate) async fn api_variables(
+        &self,
+        pod: &v1::Pod,
+    ) -> Result<[(String, String); 3], String> {
+        let is_host = |network: &v1::Network| network.mode == NetworkMode::Host.as_str();
+        let mut address = format!("{}:{}", api_service::ADDRESS, api_service::PORT);
+        if pod
+            .spec
+            .as_ref()
+            .is_some_and(|spec| spec.host_network || spec.network.as_ref().is_some_and(is_host))
+        {
+            let surroundings = self.surroundings().await.map_err(|error| error.to_string())?;
+            address = surroundings.servers.first().map_or(address, ToString::to_string);
+        }
+        let (host, port) = address.rsplit_once(':').unwrap_or_default();
+        let variables =
+            [("HOST", host.trim_matches(['[', ']'])), ("PORT", port), ("PORT_HTTPS", port)];
+        Ok(variables.map(|(name, value)| (format!("KUBERNETES_SERVICE_{name}"), value.to_owned())))
     }
 
     async fn keep_fresh(&self) {

@@ -1,11 +1,14 @@
 //! Follows what pods find around them, the services and nodes of the cluster, and tells it to their networks.
 
+use std::net::SocketAddr;
+
 use boss_base::tasks::{OnExit, Tasks};
-use boss_client::{Client, Informer, Query};
+use boss_client::{Client, Endpoint, Informer, Query};
 use boss_proto::{
     object::Resource,
     v1::{Node, Service},
 };
+use tokio::{net::lookup_host, sync::watch};
 
 use crate::network::Networks;
 
@@ -29,6 +32,28 @@ pub(crate) fn start(client: &Client, networks: &Networks, tasks: &Tasks) {
             nodes.changed().await;
         }
     });
+}
+
+/// Leads `kubernetes.default` to the server of each new session: that one is known to work.
+pub(crate) fn follow_session(
+    networks: &Networks,
+    tasks: &Tasks,
+) -> watch::Sender<Option<Endpoint>> {
+    let (connected, mut servers) = watch::channel(None::<Endpoint>);
+    let networks = networks.clone();
+    follow("API service", tasks, async move {
+        while servers.changed().await.is_ok() {
+            let Some(server) = servers.borrow_and_update().clone() else { continue };
+            let mut addresses = lookup_host(server.as_str()).await.into_iter().flatten();
+            match addresses.find(SocketAddr::is_ipv4) {
+                Some(SocketAddr::V4(address)) => networks.lead_to_api(address).await,
+                _ => {
+                    tracing::warn!(%server, "kubernetes.default cannot lead to a server without an IPv4 address")
+                }
+            }
+        }
+    });
+    connected
 }
 
 fn follow(what: &'static str, tasks: &Tasks, following: impl Future<Output = ()> + Send + 'static) {

@@ -1,0 +1,60 @@
+//! The service `kubernetes.default`, which leads pods to the server that the agent is connected to. Pure.
+
+use std::{net::SocketAddrV4, sync::Arc};
+
+use boss_proto::{
+    api_service::{ADDRESS, NAME, NAMESPACE, PORT},
+    v1::{Endpoint, ObjectMeta, Service, ServicePort, ServiceSpec, ServiceStatus},
+};
+
+/// The stored services, after this one. A service that an earlier release gave its address keeps it, and a stored one of the same
+/// name keeps the name.
+pub(super) fn with(server: Option<SocketAddrV4>, stored: &[Arc<Service>]) -> Vec<Arc<Service>> {
+    let address = ADDRESS.to_string();
+    let is_free =
+        stored.iter().flat_map(|service| &service.spec).all(|spec| spec.cluster_ip != address);
+    let own = server.filter(|_| is_free).map(|server| Arc::new(service(server)));
+    own.into_iter().chain(stored.iter().cloned()).collect()
+}
+
+fn service(server: SocketAddrV4) -> Service {
+    let port = ServicePort {
+        name: "https".to_owned(),
+        protocol: "TCP".to_owned(),
+        port: PORT.into(),
+        ..ServicePort::default()
+    };
+    let endpoint = Endpoint {
+        ip: server.ip().to_string(),
+        ports: vec![server.port().into()],
+        ready: true,
+        ..Endpoint::default()
+    };
+    Service {
+        metadata: Some(ObjectMeta {
+            name: NAME.to_owned(),
+            namespace: NAMESPACE.to_owned(),
+            ..ObjectMeta::default()
+        }),
+        spec: Some(ServiceSpec {
+            cluster_ip: ADDRESS.to_string(),
+            ports: vec![port],
+            ..ServiceSpec::default()
+        }),
+        status: Some(ServiceStatus { endpoints: vec![endpoint], ..ServiceStatus::default() }),
+        ..Service::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stored_service_keeps_the_address() {
+        let server = "192.0.2.1:7400".parse().unwrap();
+        assert_eq!(with(Some(server), &[]), [Arc::new(service(server))]);
+        let stored = [Arc::new(service("192.0.2.2:80".parse().unwrap()))];
+        assert_eq!(with(Some(server), &stored), stored);
+    }
+}
