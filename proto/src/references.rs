@@ -13,6 +13,9 @@ use crate::{
     },
 };
 
+/// The service account of pods that are written through the Kubernetes API and name none.
+pub const DEFAULT_SERVICE_ACCOUNT: &str = "default";
+
 /// The secrets and config maps that containers of a pod in this namespace name, each once.
 #[must_use]
 pub fn of(namespace: &str, spec: &PodSpec) -> BTreeSet<Key> {

@@ -11,6 +11,7 @@ pub mod oidc;
 pub(crate) mod token;
 
 pub use authenticator::Authenticator;
+pub use boss_raft::state::rbac::service_account_groups;
 pub use certificate::{Principal, Problem as CertificateProblem};
 pub use ends::Ends;
 pub use identity::{Identity, Method, Role};
@@ -65,12 +66,6 @@ pub enum Error {
 #[must_use]
 pub fn service_account_uid(object_uid: &str) -> String {
     format!("serviceaccount:{object_uid}")
-}
-
-/// Every service account is in the first, those of a namespace in the second.
-#[must_use]
-pub fn service_account_groups(namespace: &str) -> Vec<String> {
-    vec!["system:serviceaccounts".to_owned(), format!("system:serviceaccounts:{namespace}")]
 }
 
 /// A name or group that only Boss gives, in a credential of a user.

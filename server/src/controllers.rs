@@ -40,6 +40,7 @@ use crate::{
             autoscaler::Autoscalers,
             cron_job::CronJobs,
             daemon_set::DaemonSets,
+            default_accounts::DefaultAccounts,
             deployment::Deployments,
             disruption_budgets::DisruptionBudgets,
             evictions::Evictions,
@@ -117,6 +118,7 @@ pub fn start(parts: &Parts) {
     parts.spawn(&events, Reconciler::<Services>::new);
     parts.spawn(&events, Reconciler::<NetworkPolicies>::new);
     parts.spawn(&events, Autoscalers::new);
+    parts.spawn(&events, Reconciler::<DefaultAccounts>::new);
     parts.spawn(&events, |kit| DisruptionBudgets::new(kit.leader, kit.clock));
     parts.spawn(&events, |kit| Evictions::new(kit.leader, kit.clock, kit.events));
     parts.spawn(&events, |kit| FailingNodes::new(kit.leader, kit.clock, kit.events));

@@ -210,7 +210,7 @@ fn check_given(
     let stored = registry.get(key).map(|record| &*record.object);
     for given in references::newly_given(stored, pod) {
         let decision = registry.authorize(caller, &Attributes::to_give(&given));
-        if !decision.allowed {
+        if !decision.allowed && !registry.is_free_to_give(&given) {
             return Err(forbidden(&format!("the pod is given {given}: {}", decision.reason)));
         }
     }

@@ -157,6 +157,12 @@ pub fn service_account_username(namespace: &str, name: &str) -> String {
     format!("system:serviceaccount:{namespace}:{name}")
 }
 
+/// The groups of the service accounts of a namespace.
+#[must_use]
+pub fn service_account_groups(namespace: &str) -> Vec<String> {
+    vec!["system:serviceaccounts".to_owned(), format!("system:serviceaccounts:{namespace}")]
+}
+
 /// Namespace and name of the service account that acts under a username.
 #[must_use]
 pub fn service_account_of(username: &str) -> Option<(&str, &str)> {
@@ -224,6 +230,13 @@ impl Rules {
                 self.roles.rules_of(&grant.role).map(move |(source, rule)| grant.held(source, rule))
             },
         )
+    }
+
+    /// Whether any binding applies to a service account, by its name or by one of its groups.
+    pub(super) fn is_bound(&self, account: &Key) -> bool {
+        let username = service_account_username(&account.namespace, &account.name);
+        let groups = service_account_groups(&account.namespace);
+        Who::all_of(Names { username: &username, groups: &groups }).any(|who| self.grants.has(who))
     }
 
     /// Every rule by which the caller may do something.

@@ -318,6 +318,15 @@ impl Registry {
         self.rules.authorize(caller, attributes)
     }
 
+    /// Whether a pod may be given this object without a permission: a `default` service account whose token allows nothing.
+    #[must_use]
+    pub fn is_free_to_give(&self, key: &Key) -> bool {
+        key.kind == Kind::ServiceAccount
+            && key.name == boss_proto::references::DEFAULT_SERVICE_ACCOUNT
+            && self.apply_version() >= super::version::FREE_DEFAULT_ACCOUNT
+            && !self.rules.is_bound(key)
+    }
+
     pub(super) fn revocations(&self) -> &Revocations {
         &self.revocations
     }

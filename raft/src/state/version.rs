@@ -74,6 +74,9 @@ const LARGE_OBJECTS: ApplyVersion = ApplyVersion(9);
 /// Since this version the permission to create `pods/eviction` allows an eviction, as the permission to delete the pod does.
 pub(super) const EVICTION_PERMISSION: ApplyVersion = LARGE_OBJECTS;
 
+/// Since this version a pod may use the service account `default` without a permission, while no binding applies to that account.
+pub(super) const FREE_DEFAULT_ACCOUNT: ApplyVersion = LARGE_OBJECTS;
+
 /// By which rules commands are applied. Never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);

@@ -85,7 +85,7 @@ impl Giving<'_> {
         for given in references::newly_given(old, object) {
             let decision =
                 self.view.authorize(&self.identity.caller(), &Attributes::to_give(&given));
-            if !decision.allowed {
+            if !decision.allowed && !self.view.is_free_to_give(&given) {
                 let reason = format!("the pod is given {given}: {}", decision.reason);
                 return Err(Refusal::Forbidden { reason });
             }

@@ -10,11 +10,12 @@ use boss_proto::{
 use super::{Case, checks::Report};
 
 /// Who tells of something on a server, beside the agents of nodes.
-const SERVER_SOURCES: [&str; 21] = [
+const SERVER_SOURCES: [&str; 22] = [
     "autoscaler",
     "bootstrap",
     "cron-jobs",
     "daemon-sets",
+    "default-accounts",
     "deployments",
     "event-retention",
     "evictions",

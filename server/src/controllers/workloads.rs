@@ -3,6 +3,7 @@
 pub(crate) mod autoscaler;
 pub(crate) mod cron_job;
 pub(crate) mod daemon_set;
+pub(crate) mod default_accounts;
 pub(crate) mod deployment;
 pub(crate) mod disruption_budgets;
 pub(crate) mod evictions;

@@ -1,5 +1,6 @@
 //! Random commands: what must hold whatever they are.
 
+mod default_account;
 mod params;
 mod processes;
 mod versions;

@@ -151,6 +151,14 @@ impl Grants {
         self.places(who, namespace).find_map(|place| place.allowing(roles, question))
     }
 
+    /// Whether a binding in any namespace names the subject.
+    pub(super) fn has(&self, who: Who<'_>) -> bool {
+        match who {
+            Who::User(name) => self.users.contains_key(name),
+            Who::Group(name) => self.groups.contains_key(name),
+        }
+    }
+
     /// What a subject was given for everywhere and for a namespace.
     pub(super) fn of<'a>(
         &'a self,

@@ -23,6 +23,7 @@ use boss_raft::{
 use super::{
     cron_job::CronJobs,
     daemon_set::DaemonSets,
+    default_accounts::DefaultAccounts,
     deployment::Deployments,
     job::{Jobs, OrphanedPods},
     network_policies::NetworkPolicies,
@@ -56,6 +57,7 @@ const PLANNERS: &[(Kind, Planner)] = &[
     (VolumeClaims::KIND, VolumeClaims::plan),
     (Services::KIND, Services::plan),
     (NetworkPolicies::KIND, NetworkPolicies::plan),
+    (DefaultAccounts::KIND, DefaultAccounts::plan),
 ];
 /// More rounds than any test needs: a plan that never ends is a controller that never rests.
 const ROUNDS_MAX: usize = 500;

@@ -1,0 +1,48 @@
+//! Who may give a pod the service account `default`.
+
+use boss_proto::manifest;
+
+use crate::state::{
+    ApplyVersion, Outcome,
+    testing::{Cluster, admin, caller, create},
+};
+
+fn object(name: &str, fields: &str) -> boss_proto::v1::Object {
+    let namespace = if fields.contains("kind: Pod") { "default" } else { "''" };
+    let metadata = format!("{{name: {name}, namespace: {namespace}, uid: {name}}}");
+    let text = format!("{{apiVersion: boss.dev/v1, metadata: {metadata}, {fields}}}");
+    manifest::from_yaml(&text).unwrap().remove(0)
+}
+
+fn bind(cluster: &mut Cluster, name: &str, subject: &str) {
+    let fields = format!(
+        "kind: ClusterRoleBinding, roleRef: {{kind: ClusterRole, name: pods}}, subjects: [{{{subject}}}]"
+    );
+    cluster.must(admin(), create(object(name, &fields)));
+}
+
+/// Whether a user who may only create pods can give one this account.
+fn may_give(version: ApplyVersion, account: &str, bound: Option<&str>) -> bool {
+    let mut cluster = Cluster::of_version(version, Default::default());
+    let role = object("pods", "kind: ClusterRole, rules: [{verbs: [create], resources: [pods]}]");
+    cluster.must(admin(), create(role));
+    bind(&mut cluster, "ann", "kind: User, name: ann");
+    bound.into_iter().for_each(|subject| bind(&mut cluster, "other", subject));
+    let pod = object("a", &format!("kind: Pod, spec: {{serviceAccountName: {account}}}"));
+    matches!(cluster.act(caller("user:ann", "ann", &[]), create(pod)), Outcome::Written { .. })
+}
+
+#[test]
+fn the_default_account_is_free_from_version_9_while_no_binding_applies_to_it() {
+    let version = ApplyVersion::WITH_LARGE_OBJECTS;
+    assert!(may_give(version, "default", None));
+    assert!(!may_give(ApplyVersion::WITH_DISRUPTION_BUDGETS, "default", None));
+    assert!(!may_give(version, "robot", None));
+    for subject in [
+        "kind: ServiceAccount, name: default, namespace: default",
+        "kind: Group, name: 'system:serviceaccounts:default'",
+        "kind: Group, name: 'system:serviceaccounts'",
+    ] {
+        assert!(!may_give(version, "default", Some(subject)), "{subject}");
+    }
+}

@@ -1,0 +1,85 @@
+//! Creates the service account `default` of a namespace when a pod needs it. Pure.
+
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    references::{self, DEFAULT_SERVICE_ACCOUNT},
+    v1::{ObjectMeta, ServiceAccount},
+};
+use boss_raft::{
+    ApplyVersion,
+    state::{Event, Record, View},
+};
+
+use super::{
+    plan::{Plan, Seen},
+    reconciler::Workload,
+};
+
+/// Keeps the `default` service accounts.
+pub(crate) struct DefaultAccounts;
+
+impl Workload for DefaultAccounts {
+    const NAME: &'static str = "default-accounts";
+    const KIND: Kind = Kind::Namespace;
+    const OWNS: &'static [Kind] = &[Kind::Pod, Kind::ServiceAccount];
+
+    fn plan(seen: Seen<'_>) -> Plan {
+        let mut plan = Plan::default();
+        let namespace = &*seen.record.key.name;
+        if is_missing(seen.view, namespace)
+            && !seen.record.is_terminating()
+            && seen.view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS
+            && seen.view.list(Kind::Pod, Some(namespace)).any(|pod| uses_default(pod))
+        {
+            let metadata = ObjectMeta {
+                name: DEFAULT_SERVICE_ACCOUNT.to_owned(),
+                namespace: namespace.to_owned(),
+                ..ObjectMeta::default()
+            };
+            plan.create(ServiceAccount { metadata: Some(metadata), ..ServiceAccount::default() });
+        }
+        plan
+    }
+
+    fn concerned(view: &View, event: &Event) -> Option<Vec<Key>> {
+        let Key { kind, namespace, name } = &event.record.key;
+        let is_about_default = if *kind == Kind::Pod {
+            uses_default(&event.record)
+        } else {
+            name == DEFAULT_SERVICE_ACCOUNT
+        };
+        let is_concerned = is_about_default && is_missing(view, namespace);
+        Some(
+            is_concerned.then(|| Key::cluster(Kind::Namespace, &**namespace)).into_iter().collect(),
+        )
+    }
+}
+
+fn is_missing(view: &View, namespace: &str) -> bool {
+    view.get(&Key::new(Kind::ServiceAccount, namespace, DEFAULT_SERVICE_ACCOUNT)).is_none()
+}
+
+fn uses_default(pod: &Record) -> bool {
+    references::spec_of(&pod.object)
+        .is_some_and(|spec| spec.service_account_name == DEFAULT_SERVICE_ACCOUNT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::testing::World, *};
+
+    #[test]
+    fn the_account_appears_with_the_first_pod_that_names_it_and_comes_back() {
+        let mut world =
+            World::with("kind: Pod\nmetadata: {name: a}\nspec: {containers: [{image: web}]}");
+        world.settle();
+        assert!(world.all::<ServiceAccount>().is_empty());
+        world.create("kind: Pod\nmetadata: {name: b}\nspec: {serviceAccountName: default, containers: [{image: web}]}");
+        for _ in 0..2 {
+            world.settle();
+            assert_eq!(world.all::<ServiceAccount>().len(), 1);
+            world.delete::<ServiceAccount>("default");
+        }
+    }
+}
