@@ -29,11 +29,20 @@ pub fn find_bugged(program: &'static str) -> Result<PathBuf, NotBuilt> {
 /// What `make test` has put into the target folder, which is above those of the profiles.
 #[must_use]
 pub fn find_tool(path: &str) -> PathBuf {
-    let own = env::current_exe().unwrap_or_default();
-    let mut there = own.ancestors().skip(2).take(2).map(|folder| folder.join(path));
-    there.find(|path| path.is_file()).unwrap_or_else(|| {
-        panic!("there is no {path} above {}: run `.ci/test-tools`", own.display())
+    tool(path).unwrap_or_else(|| {
+        panic!("there is no {path} in the target directory: run `.ci/test-tools`")
     })
+}
+
+/// Whether [`find_tool`] would find it.
+#[must_use]
+pub fn has_tool(path: &str) -> bool {
+    tool(path).is_some()
+}
+
+fn tool(path: &str) -> Option<PathBuf> {
+    let own = env::current_exe().unwrap_or_default();
+    own.ancestors().skip(2).take(2).map(|folder| folder.join(path)).find(|path| path.is_file())
 }
 
 /// Set it to take the programs from elsewhere: from a release, or from another build.

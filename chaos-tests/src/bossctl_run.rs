@@ -44,6 +44,7 @@ pub struct Bossctl {
     scratch: tempfile::TempDir,
     config: PathBuf,
     program: PathBuf,
+    variables: Vec<(&'static str, PathBuf)>,
 }
 
 impl Bossctl {
@@ -52,13 +53,25 @@ impl Bossctl {
     pub fn with_config(run: &Path, config: &Path) -> Self {
         let scratch = tempfile::tempdir_in(run).expect("the run's folder is writable");
         let program = binaries::find("bossctl").unwrap_or_else(|error| panic!("{error}"));
-        Self { run: run.to_owned(), scratch, config: config.to_owned(), program }
+        Self {
+            run: run.to_owned(),
+            scratch,
+            config: config.to_owned(),
+            program,
+            variables: Vec::new(),
+        }
     }
 
     /// The same with the `bossctl` of the release whose programs are in this directory.
     #[must_use]
     pub fn of_release(self, directory: &Path) -> Self {
         Self { program: directory.join("bossctl"), ..self }
+    }
+
+    /// The same for another program, with these environment variables.
+    #[must_use]
+    pub fn of_program(self, program: PathBuf, variables: Vec<(&'static str, PathBuf)>) -> Self {
+        Self { program, variables, ..self }
     }
 
     /// The home of its commands, in which they also run.
@@ -80,7 +93,8 @@ impl Bossctl {
     /// Runs a command that must succeed, and gives its standard output.
     pub async fn succeed<S: AsRef<OsStr> + std::fmt::Debug>(&self, args: &[S]) -> String {
         let output = self.run(args).await;
-        assert_eq!(output.code, 0, "bossctl {args:?} failed: {}{}", output.stdout, output.stderr);
+        let program = self.program.file_name().unwrap_or_default().display();
+        assert_eq!(output.code, 0, "{program} {args:?} failed: {}{}", output.stdout, output.stderr);
         output.stdout
     }
 
@@ -99,6 +113,7 @@ impl Bossctl {
             .env("BOSS_CONFIG", &self.config)
             .env("HOME", self.scratch.path())
             .env(proc::RUN_VARIABLE, &self.run)
+            .envs(self.variables.iter().cloned())
             .current_dir(self.scratch.path())
             .stdin(self.input(input))
             .stdout(stdout)

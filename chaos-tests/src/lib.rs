@@ -26,6 +26,7 @@ pub mod typing;
 pub mod workload;
 
 pub mod bugs;
+pub mod kubernetes_clients;
 pub mod life;
 pub mod nemesis;
 pub mod report;

@@ -36,21 +36,25 @@ impl Typing {
     /// Starts a command as the administrator of the cluster.
     #[must_use]
     pub fn begin(cluster: &Cluster, args: &[&str]) -> Self {
+        let program = binaries::find("bossctl").unwrap_or_else(|error| panic!("{error}"));
+        Self::of(cluster, Command::new(program).args(args))
+    }
+
+    /// Starts any command.
+    #[must_use]
+    pub fn of(cluster: &Cluster, command: &mut Command) -> Self {
         let size = Winsize { ws_row: 33, ws_col: 101, ws_xpixel: 0, ws_ypixel: 0 };
         let OpenptyResult { master, slave } =
             openpty(&size, None).expect("this machine has terminals");
         let end = || Stdio::from(slave.try_clone().expect("there are descriptors left"));
-        let program = binaries::find("bossctl").unwrap_or_else(|error| panic!("{error}"));
-        let mut command = Command::new(program);
-        without_boss_variables(&mut command)
-            .args(args)
+        without_boss_variables(command)
             .env("BOSS_CONFIG", cluster.layout().context_path())
             .env("TERM", "xterm")
             .env(proc::RUN_VARIABLE, cluster.folder())
             .stdin(end())
             .stdout(end())
             .stderr(end());
-        let process = Process::spawn(&mut command)
+        let process = Process::spawn(command)
             .unwrap_or_else(|error| panic!("bossctl does not start: {error}"));
         let screen = Arc::new(Mutex::new(Vec::new()));
         let mut shown = File::from(master.try_clone().expect("there are descriptors left"));

@@ -14,6 +14,11 @@ use super::Cluster;
 impl Cluster {
     /// Gives a server another certificate that is good for so long, in place of the one that it has.
     pub fn certify(&self, id: u64, lifetime: Duration) {
+        self.certify_names(id, lifetime, |_| true);
+    }
+
+    /// The same, with only some of its DNS names.
+    pub fn certify_names(&self, id: u64, lifetime: Duration, keeps: fn(&String) -> bool) {
         let pki = self.layout().directory().join("pki");
         let authority =
             CertificateAuthority::load(&read(pki.join("ca.crt")), &read(pki.join("ca.key")));
@@ -25,7 +30,7 @@ impl Cluster {
         let subject = Subject {
             common_name: old.common_name,
             uris: old.uris,
-            dns_names: old.dns_names,
+            dns_names: old.dns_names.into_iter().filter(keeps).collect(),
             ip_addresses: vec![address.ip()],
             server_auth: true,
             client_auth: true,

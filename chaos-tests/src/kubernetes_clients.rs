@@ -1,0 +1,84 @@
+//! Runs the real Kubernetes clients against a cluster, with the kubeconfig that `bossctl` exports.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use boss_base::{files, skip};
+
+use crate::{binaries, bossctl_run::Bossctl, cluster::Cluster, typing::Typing};
+
+const DIRECTORY: &str = "tools/clients/bin";
+
+/// The clients, as the cluster's administrator.
+pub struct Clients {
+    /// kubectl.
+    pub kubectl: Bossctl,
+    /// Helm 3.
+    pub helm3: Bossctl,
+    /// Helm 4.
+    pub helm4: Bossctl,
+    /// Python, with the package `kubernetes`.
+    pub python: Bossctl,
+    home: PathBuf,
+}
+
+impl Clients {
+    /// Whether they are installed. If not, the test is reported as skipped.
+    #[must_use]
+    pub fn are_installed() -> bool {
+        let are_there = binaries::has_tool(&format!("{DIRECTORY}/kubectl"));
+        if !are_there {
+            skip::missing("the Kubernetes clients are not installed: run `make deps`");
+        }
+        are_there
+    }
+
+    /// The path of `kubectl`, `helm3`, `helm4`, `k9s` or `python`.
+    #[must_use]
+    pub fn path(name: &str) -> PathBuf {
+        binaries::find_tool(&format!("{DIRECTORY}/{name}"))
+    }
+
+    /// For this cluster.
+    pub async fn of(cluster: &Cluster) -> Self {
+        let home = cluster.folder().join("kubernetes-clients");
+        fs::create_dir_all(home.join("k9s")).expect("the run's directory is writable");
+        let kubeconfig = Bossctl::of(cluster).succeed(&["context", "export", "--kubeconfig"]).await;
+        // k9s would ask the internet for its latest release.
+        for (name, text) in
+            [("kubeconfig", &*kubeconfig), ("k9s/config.yaml", "k9s: {skipLatestRevCheck: true}")]
+        {
+            files::write_atomic(&home.join(name), text.as_bytes(), files::PRIVATE)
+                .expect("the run's directory is writable");
+        }
+        let [kubectl, helm3, helm4, python] = ["kubectl", "helm3", "helm4", "python"]
+            .map(|name| Bossctl::of(cluster).of_program(Self::path(name), variables(&home)));
+        Self { kubectl, helm3, helm4, python, home }
+    }
+
+    /// Runs kubectl with the words of a line, which must succeed, and returns its output.
+    pub async fn kubectl(&self, line: &str) -> String {
+        self.kubectl.succeed(&line.split(' ').collect::<Vec<_>>()).await
+    }
+
+    /// Starts a client in a terminal that is its controlling terminal.
+    #[must_use]
+    pub fn in_terminal(&self, cluster: &Cluster, name: &str, args: &[&str]) -> Typing {
+        let mut command = Command::new("setsid");
+        command.args(["--wait", "--ctty"]).arg(Self::path(name)).args(args);
+        Typing::of(cluster, command.env("HOME", &self.home).envs(variables(&self.home)))
+    }
+}
+
+/// Keeps the clients from the configuration and the proxy of the user who runs the tests.
+fn variables(home: &Path) -> Vec<(&'static str, PathBuf)> {
+    let homes = ["XDG_CACHE_HOME", "XDG_CONFIG_HOME", "XDG_DATA_HOME", "XDG_STATE_HOME"];
+    let unset = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"];
+    let mut variables = vec![("KUBECONFIG", home.join("kubeconfig"))];
+    variables.extend(homes.map(|name| (name, home.to_owned())));
+    variables.extend(unset.map(|name| (name, PathBuf::new())));
+    variables
+}
