@@ -1,0 +1,106 @@
+//! Clones for other callers, and the client of a server in the same process.
+#![expect(clippy::disallowed_methods, reason = "a test plays the server")]
+
+use std::{convert::Infallible, sync::Arc};
+
+use boss_base::clock::SystemClock;
+use boss_client::{
+    Caller, Client, Error, InProcess, Query,
+    watch::{Event, EventKind, Start},
+};
+use boss_proto::{WARNING_HEADER, ids::Revision, kind::Kind};
+use futures_util::future::join_all;
+use http::{Extensions, HeaderValue, Request};
+use tonic::{Code, Status, body::Body, metadata::MetadataValue};
+
+use crate::fake::{Cluster, Step, answer, listed, object, refusal};
+
+/// What a server knows of a connection.
+#[derive(Debug, Clone)]
+struct Address(u8);
+
+/// Refuses every call, with a warning that says who made it.
+fn in_process(code: Code) -> Client {
+    let service = tower::service_fn(move |request: Request<Body>| async move {
+        let token = request.headers().get("authorization").map(|it| it.to_str().unwrap());
+        let address = request.extensions().get::<Address>().map(|address| address.0);
+        let said = format!("{} {token:?} {address:?}", request.uri().path());
+        let mut status = Status::new(code, "no");
+        status
+            .metadata_mut()
+            .append_bin(WARNING_HEADER, MetadataValue::from_bytes(said.as_bytes()));
+        tokio::task::yield_now().await;
+        Ok::<_, Infallible>(status.into_http::<Body>())
+    });
+    let revision = Arc::new(|| Revision(7));
+    Client::in_process(InProcess { service, clock: Arc::new(SystemClock), revision })
+}
+
+#[tokio::test]
+async fn concurrent_callers_have_their_own_credentials_and_warnings_also_when_they_fail() {
+    let base = in_process(Code::PermissionDenied);
+    let call = async |client: Client| {
+        let (client, warnings) = client.collect_warnings();
+        assert!(matches!(client.create(object("web")).await, Err(Error::Forbidden(_))));
+        warnings.take()
+    };
+    let caller = |number: u8| {
+        let mut extensions = Extensions::new();
+        extensions.insert(Address(number));
+        base.for_caller(Caller { authorization: Some(u16::from(number).into()), extensions })
+    };
+    let all = join_all((0..8).map(|number| call(caller(number)))).await;
+    for (number, warnings) in all.into_iter().enumerate() {
+        let own = format!("/boss.v1.Registry/Create Some(\"{number}\") Some({number})");
+        assert_eq!(warnings, [own], "and no question before the write");
+    }
+    let nobody = ["/boss.v1.Registry/Create None None"];
+    assert_eq!(call(base.clone()).await, nobody);
+    assert_eq!(call(caller(1).for_caller(Caller::default())).await, nobody);
+}
+
+#[tokio::test]
+async fn an_overloaded_server_in_this_process_is_not_asked_again() {
+    let authorization = Some(HeaderValue::from_static("Bearer a"));
+    let caller = Caller { authorization, ..Caller::default() };
+    let client = in_process(Code::ResourceExhausted).for_caller(caller);
+    let refused = tokio::time::timeout(crate::fake::SOON, client.who_am_i()).await.unwrap();
+    assert!(matches!(refused, Err(Error::Overloaded(_))), "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_clone_with_another_token_shares_neither_the_token_nor_the_last_revision() {
+    let refused = Step::Refuse(refusal(Code::Unauthenticated, "UNAUTHENTICATED", 0, false));
+    let cluster = Cluster::start(1, [answer("a", 90), answer("b", 5), refused, answer("c", 91)]);
+    cluster.be_at(3);
+    let client = cluster.client();
+    client.create(object("a")).await.unwrap();
+    let other = client.with_token("other").unwrap();
+    other.create(object("b")).await.unwrap();
+    // The first client's token file is no newer token for the clone.
+    assert!(matches!(other.create(object("b")).await, Err(Error::Unauthenticated(_))));
+    client.create(object("c")).await.unwrap();
+    let seen = cluster.seen();
+    let seen = seen.iter().map(|it| (&*it.token, it.request_id.as_ref().unwrap().seen_revision));
+    assert_eq!(
+        seen.collect::<Vec<_>>(),
+        [("token-1", 3), ("other", 3), ("other", 5), ("token-1", 90)]
+    );
+    assert!(matches!(client.with_token(" "), Err(Error::Config(_))));
+}
+
+#[tokio::test]
+async fn a_stream_of_events_tells_of_expired_history_and_does_not_list_again() {
+    let expired = refusal(Code::OutOfRange, "EXPIRED", 9, false);
+    let cluster = Cluster::start(1, [Step::Broken(listed(5, &["a"]), expired)]);
+    let client = cluster.client();
+    let mut events =
+        client.watch_stream(&Query::all(Kind::Pod), Start::InitialEvents).await.unwrap();
+    let revision = Revision(5);
+    let added = Event::Changed { kind: EventKind::Added, object: object("a"), revision };
+    assert_eq!(events.next().await, Ok(Some(added)));
+    let end = Event::Bookmark { revision, initial_events_end: true };
+    assert_eq!(events.next().await, Ok(Some(end)));
+    assert!(matches!(events.next().await, Err(Error::Expired { .. })));
+    assert_eq!(cluster.seen().len(), 1);
+}
