@@ -74,7 +74,7 @@ command was not found, 126 that it cannot be executed. When `run` itself fails, 
 pub const NOT_RUN: u8 = 125;
 
 /// The servers' words for what cannot be done in a pod, or not now: somebody did answer.
-pub(crate) const NODE_REFUSED: &str = "NODE_REFUSED";
+const NODE_REFUSED: &str = "NODE_REFUSED";
 const POD_ENDED: &str = "POD_ENDED";
 
 /// The end of a command that could not do its work.
@@ -169,6 +169,29 @@ impl Failure {
             _ => error.to_string(),
         };
         Self { exit, what: what.into(), why, next }
+    }
+
+    /// What a call on a pod's sandbox failed with.
+    #[must_use]
+    pub fn from_sandbox(what: impl Into<String>, error: &boss_client::sandbox::Error) -> Self {
+        use boss_client::sandbox::Error;
+        let exit = match error {
+            Error::NotFound(cause)
+            | Error::NotRunning(cause)
+            | Error::PortClosed(cause)
+            | Error::FileNotFound(cause)
+            | Error::ConnectionLost(cause)
+            | Error::PermissionDenied(cause)
+            | Error::Api(cause) => return Self::from_client(what, cause),
+            Error::NotRestartable(_) => Exit::Conflict,
+            Error::TimedOut(_) => Exit::Unavailable,
+            Error::Cancelled => Exit::Interrupted,
+            Error::NotStarted(_)
+            | Error::NoExitCode(_)
+            | Error::TooLarge { .. }
+            | Error::Archive(_) => Exit::Failed,
+        };
+        Self::new(exit, what, clean(&error.to_string()))
     }
 }
 

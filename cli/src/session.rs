@@ -11,7 +11,11 @@ use boss_base::{
     clock::{Clock, SystemClock},
     tasks::Tasks,
 };
-use boss_client::{AccountFolder, Client, Config, Credentials, Deadlines, Endpoint, Source};
+use boss_client::{
+    AccountFolder, Client, Config, Credentials, Deadlines, Endpoint, Sandbox, Source,
+    sandbox::Progress,
+};
+use boss_proto::v1;
 
 use crate::{
     args::Global,
@@ -24,6 +28,9 @@ use crate::{
 
 /// The namespace of those who name none.
 pub const NAMESPACE_DEFAULT: &str = "default";
+
+/// Who owns the fields of pods that `run`, `stop` and `start` write.
+pub const FIELD_MANAGER: &str = "bossctl";
 
 /// A connection to a cluster.
 #[derive(Clone)]
@@ -88,11 +95,22 @@ impl Session {
         })
     }
 
-    /// The same over a connection of its own that prints no warnings of the servers.
-    pub fn without_warnings(&self) -> Result<Self, Failure> {
-        let mut config = self.config.clone();
-        config.on_warning = Some(Arc::new(|_| {}));
-        Ok(Self { client: connect(config)?, ..self.clone() })
+    /// The same, printing no warnings of the servers.
+    #[must_use]
+    pub fn without_warnings(&self) -> Self {
+        Self { client: self.client.collect_warnings().0, ..self.clone() }
+    }
+
+    /// Whichever pod has this name: commands that act in a pod need no permission to get it.
+    #[must_use]
+    pub fn sandbox(&self, name: &str) -> Sandbox {
+        as_bossctl(Sandbox::named(&self.client, &self.namespace, name))
+    }
+
+    /// This very pod.
+    #[must_use]
+    pub fn sandbox_of(&self, pod: &v1::Pod) -> Sandbox {
+        as_bossctl(Sandbox::of(&self.client, pod.clone()))
     }
 
     /// Learns who the cluster's servers are, for the rest of the command and, in its context, for later ones. Best
@@ -120,6 +138,17 @@ impl Session {
     #[must_use]
     pub fn now(&self) -> u64 {
         SystemClock.unix_millis()
+    }
+}
+
+fn as_bossctl(sandbox: Sandbox) -> Sandbox {
+    sandbox.field_manager(FIELD_MANAGER).on_progress(note_interruption)
+}
+
+/// Tells that no server answers, while a command goes on trying.
+pub fn note_interruption(progress: Progress<'_>) {
+    if let Progress::Interrupted(error) = progress {
+        terminal::note(&format!("interrupted: {error}; trying again"));
     }
 }
 

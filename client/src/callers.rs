@@ -2,7 +2,10 @@
 
 use std::sync::{Arc, Mutex, PoisonError};
 
-use boss_proto::v1::{self, create_token_request::Subject};
+use boss_proto::{
+    ids::Uid,
+    v1::{self, create_token_request::Subject},
+};
 use http::{Extensions, HeaderValue};
 
 use crate::{Client, Error, budget::RetryBudget, client::Shared, credentials::Shown};
@@ -87,6 +90,12 @@ impl Client {
             ..self.shared().clone()
         };
         (Self::new(shared, self.deadlines()), warnings)
+    }
+
+    /// The same client, whose calls about a pod mean the one with this uid.
+    pub(crate) fn about_pod(&self, uid: &Uid) -> Self {
+        let shown = self.shared().shown.about_pod(uid);
+        Self::new(Shared { shown, ..self.shared().clone() }, self.deadlines())
     }
 
     /// With another credential, and nothing that was learnt under this one.

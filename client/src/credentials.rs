@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use arc_swap::ArcSwapOption;
 use boss_base::tls::{Document, Documents, Error as TlsError, Identity, Reloaded};
-use boss_proto::POD_UID_HEADER;
+use boss_proto::{POD_UID_HEADER, ids::Uid};
 use http::{Extensions, HeaderMap, header::AUTHORIZATION};
 use tonic::{
     Request,
@@ -61,6 +61,13 @@ impl Shown {
         });
         let identity = self.identity.clone();
         Self { identity, token, extensions: caller.extensions, pod_uid: None }
+    }
+
+    /// The same caller, about one pod.
+    pub(crate) fn about_pod(&self, uid: &Uid) -> Self {
+        // What cannot stand in a header is the uid of no pod.
+        let uid = uid.as_str().parse().unwrap_or(MetadataValue::from_static("-"));
+        Self { pod_uid: Some(uid), ..self.clone() }
     }
 
     pub(crate) fn identity(&self) -> Option<&Identity> {

@@ -54,6 +54,7 @@ mod networks;
 mod renewals;
 mod revoked_servers;
 mod runs;
+mod sdk;
 mod sessions;
 mod signing_keys;
 mod speaking;

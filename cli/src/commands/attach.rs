@@ -3,8 +3,10 @@
 
 use std::{io::IsTerminal, time::Duration};
 
-use boss_client::{AttachInput, Attached, Error};
-use boss_proto::v1::{self, attach_response::Body as Answer};
+use boss_client::{
+    Sandbox,
+    sandbox::{AttachOptions, Error, Event, ExitStatus, Input, Process},
+};
 use tokio::sync::watch;
 
 use super::{
@@ -25,10 +27,8 @@ use crate::{
 const RELEASE_MAX: Duration = Duration::from_secs(5);
 
 /// How to be attached.
-pub(super) struct Attaching<'a> {
-    pub(super) session: &'a Session,
-    pub(super) pod: &'a str,
-    pub(super) container: &'a str,
+pub(super) struct Attaching {
+    pub(super) sandbox: Sandbox,
     pub(super) detach_keys: DetachKeys,
     /// What is typed or piped here goes to the program, if it reads anything.
     pub(super) stdin: bool,
@@ -42,7 +42,7 @@ pub(super) struct Attaching<'a> {
 
 /// Why nobody is attached any more.
 pub(super) enum Outcome {
-    Ended(v1::AttachEnd),
+    Ended(ExitStatus),
     Detached,
     /// By a signal to this command that the program did not get.
     Signalled(u32),
@@ -52,7 +52,7 @@ pub(super) enum Outcome {
 
 /// What outlasts a connection to the program.
 struct State {
-    program: Option<Attached>,
+    program: Option<Process>,
     keyboard: Option<Keyboard>,
     /// Bytes of output so far.
     seen: Option<u64>,
@@ -65,9 +65,7 @@ pub(super) async fn run(mut args: args::Attach, session: &Session) -> Result<Exi
     }
     let pod = target::running_pod(&args.pod, session).await?;
     let attaching = Attaching {
-        session,
-        pod: &pod,
-        container: &args.container,
+        sandbox: session.sandbox(&pod).container(args.container),
         detach_keys: args.detach_keys,
         stdin: !args.no_stdin,
         passes_signals: args.sig_proxy,
@@ -78,14 +76,11 @@ pub(super) async fn run(mut args: args::Attach, session: &Session) -> Result<Exi
 }
 
 /// Says what a program has ended with, as a shell would.
-pub(super) fn exit(end: &v1::AttachEnd) -> Exit {
-    if !end.message.is_empty() {
-        terminal::note(&crate::output::clean(&end.message));
+pub(super) fn exit(end: &ExitStatus) -> Exit {
+    if !end.message().is_empty() {
+        terminal::note(&crate::output::clean(end.message()));
     }
-    match end.signal {
-        0 => Exit::Program(u8::try_from(end.exit_code).unwrap_or(NOT_RUN)),
-        number => signals::exit(number),
-    }
+    Exit::Program(end.code().unwrap_or(NOT_RUN))
 }
 
 /// Says that the program goes on.
@@ -94,14 +89,18 @@ pub(super) fn leave(pod: &str, exit: Exit) -> Exit {
     exit
 }
 
-impl Attaching<'_> {
+impl Attaching {
+    fn pod(&self) -> &str {
+        &self.sandbox.key().name
+    }
+
     /// All of a command that has nothing to clean up.
     pub(super) async fn until_exit(&self) -> Result<Exit, Failure> {
         let handled = if self.passes_signals { signals::FORWARDED } else { signals::TERMINATING };
         match self.run(&mut Signals::listen(handled)).await? {
             Outcome::Ended(end) => Ok(exit(&end)),
-            Outcome::Detached => Ok(leave(self.pod, Exit::Ok)),
-            Outcome::Signalled(number) => Ok(leave(self.pod, signals::exit(number))),
+            Outcome::Detached => Ok(leave(self.pod(), Exit::Ok)),
+            Outcome::Signalled(number) => Ok(leave(self.pod(), signals::exit(number))),
             Outcome::Unread => Ok(Exit::Ok),
         }
     }
@@ -128,7 +127,7 @@ impl Attaching<'_> {
             let _ = tokio::time::timeout(RELEASE_MAX, released).await;
         }
         outcome.map_err(|error| {
-            Failure::from_client(format!("cannot follow pods/{}", self.pod), &error)
+            Failure::from_sandbox(format!("cannot follow pods/{}", self.pod()), &error)
         })
     }
 
@@ -155,20 +154,14 @@ impl Attaching<'_> {
     }
 
     /// In raw mode keys do what signals would, and a window that closes must not take the program with it.
-    fn recipient(&self, is_raw: bool, input: Option<AttachInput>) -> Option<Recipient> {
-        let start = v1::AttachStart { end_when_lost: false, ..self.start(None) };
-        let client = self.session.client.clone();
-        (self.passes_signals && !is_raw).then_some(Recipient { client, start, input })
+    fn recipient(&self, is_raw: bool, input: Option<Input>) -> Option<Recipient> {
+        (self.passes_signals && !is_raw).then(|| Recipient { sandbox: self.sandbox.clone(), input })
     }
 
-    fn start(&self, seen: Option<u64>) -> v1::AttachStart {
-        v1::AttachStart {
-            namespace: self.session.namespace.clone(),
-            name: self.pod.to_owned(),
-            container: self.container.to_owned(),
+    fn options(&self, seen: Option<u64>) -> AttachOptions {
+        AttachOptions {
             size: keyboard::size(),
             after: seen.or(self.is_first.then_some(0)),
-            signal: 0,
             screen: std::io::stdout().is_terminal(),
             end_when_lost: self.on_disconnect == OnDisconnect::Kill,
         }
@@ -177,12 +170,8 @@ impl Attaching<'_> {
     /// Over one connection.
     async fn converse(&self, state: &mut State) -> Result<Outcome, Error> {
         let State { program, keyboard, seen, recipient } = state;
-        let program = program.insert(self.session.client.attach(self.start(*seen)).await?);
-        let begun = match program.next().await? {
-            Answer::Begun(begun) => begun,
-            Answer::End(end) => return Ok(Outcome::Ended(end)),
-            Answer::Output(_) | Answer::ErrorOutput(_) => v1::AttachBegun::default(),
-        };
+        let program = program.insert(self.sandbox.attach(self.options(*seen)).await?);
+        let Some(begun) = program.begun().await? else { return print_output(program, seen).await };
         terminal::print_bytes(&begun.screen);
         if let Some(missing) = seen
             .and_then(|seen| begun.offset.checked_sub(seen))
@@ -190,7 +179,7 @@ impl Attaching<'_> {
         {
             terminal::note(&format!(
                 "\r\n{missing} bytes of output came meanwhile: bossctl logs {} has them\r",
-                self.pod
+                self.pod()
             ));
         }
         *seen = Some(begun.offset);
@@ -208,24 +197,23 @@ impl Attaching<'_> {
     }
 }
 
-async fn print_output(program: &mut Attached, seen: &mut Option<u64>) -> Result<Outcome, Error> {
+async fn print_output(program: &mut Process, seen: &mut Option<u64>) -> Result<Outcome, Error> {
     let mut count = |bytes: usize| *seen.get_or_insert(0) += bytes as u64;
     loop {
         // Output can arrive faster than it is printed, and keys and signals must still get their turn.
         tokio::task::yield_now().await;
         match program.next().await? {
-            Answer::Output(bytes) => {
+            Event::Stdout(bytes) => {
                 count(bytes.len());
                 if !terminal::is_read(&bytes) {
                     return Ok(Outcome::Unread);
                 }
             }
-            Answer::ErrorOutput(bytes) => {
+            Event::Stderr(bytes) => {
                 count(bytes.len());
                 terminal::note_bytes(&bytes);
             }
-            Answer::End(end) => return Ok(Outcome::Ended(end)),
-            Answer::Begun(_) => {}
+            Event::Exited(end) => return Ok(Outcome::Ended(end)),
         }
     }
 }

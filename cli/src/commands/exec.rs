@@ -4,8 +4,10 @@
 use std::time::Duration;
 
 use boss_base::clock::{Clock, SystemClock};
-use boss_client::{Error, Exec};
-use boss_proto::v1::{self, exec_response::Body as Answer};
+use boss_client::{
+    Sandbox,
+    sandbox::{Command, Error, Event, ExitStatus, Process, Terminal, TerminalSession},
+};
 
 use super::{
     interruption::{Interruption, OnDisconnect},
@@ -20,8 +22,6 @@ use crate::{
     terminal,
 };
 
-/// What a shell adds to the number of a signal.
-const SIGNAL_BASE: u32 = 128;
 /// The signal for a program whose output nobody reads.
 const PIPE: u32 = 13;
 /// For the node to let a program go on alone, or to hang up on it.
@@ -35,38 +35,26 @@ pub(super) async fn run(args: args::Exec, session: &Session) -> Result<Exit, Fai
     // Scripts ask for a terminal, too, to get colours.
     let is_typed_in = tty && keyboard::is_terminal();
     let has_session = tty && args.on_disconnect != OnDisconnect::Kill;
-    let options = options(&args)?;
+    let of_files = variables::read_files(&args.env_file)?;
+    let env = variables::merge(&of_files, &args.env, &variables::own)?;
     let running = Running {
-        session,
+        sandbox: session.sandbox(&pod).container(args.container),
         what,
-        start: v1::ExecStart {
-            namespace: session.namespace.clone(),
-            name: pod,
-            container: args.container,
-            command: args.command,
-            terminal: tty,
-            options,
-            session: if has_session { new_name() } else { String::new() },
-            ..v1::ExecStart::default()
+        command: Command {
+            args: args.command,
+            env,
+            working_dir: args.workdir.unwrap_or_default(),
+            user: args.user.unwrap_or_default(),
+            terminal: None,
+            background: args.detach,
         },
+        tty,
+        session: has_session.then(new_name),
         on_disconnect: args.on_disconnect,
         stdin: (args.stdin && !args.detach) || is_typed_in,
         detach_keys: args.detach_keys,
     };
     running.run().await
-}
-
-/// `None` without any: older servers and nodes run such a program, too.
-fn options(args: &args::Exec) -> Result<Option<v1::ExecOptions>, Failure> {
-    let of_files = variables::read_files(&args.env_file)?;
-    let env = variables::merge(&of_files, &args.env, &variables::own)?;
-    let options = v1::ExecOptions {
-        env: env.iter().map(|(name, value)| format!("{name}={value}")).collect(),
-        working_dir: args.workdir.clone().unwrap_or_default(),
-        user: args.user.clone().unwrap_or_default(),
-        background: args.detach,
-    };
-    Ok(Some(options).filter(|options| *options != v1::ExecOptions::default()))
 }
 
 /// Goes on with a program that somebody has left, or whose connection was lost.
@@ -79,16 +67,11 @@ pub(super) async fn join(
     let what = format!("cannot go on with session {name} of pods/{pod}");
     refuse_without_terminal(true, &what)?;
     let running = Running {
-        session,
+        sandbox: session.sandbox(&pod).container(args.container),
         what,
-        start: v1::ExecStart {
-            namespace: session.namespace.clone(),
-            name: pod,
-            container: args.container,
-            terminal: true,
-            session: name,
-            ..v1::ExecStart::default()
-        },
+        command: Command::default(),
+        tty: true,
+        session: Some(name),
         on_disconnect: args.on_disconnect,
         stdin: !args.no_stdin,
         detach_keys: args.detach_keys,
@@ -110,10 +93,14 @@ fn new_name() -> String {
 }
 
 /// A program, over one connection after the other.
-struct Running<'a> {
-    session: &'a Session,
+struct Running {
+    sandbox: Sandbox,
     what: String,
-    start: v1::ExecStart,
+    /// Without its terminal, which is described anew for each connection.
+    command: Command,
+    tty: bool,
+    /// The name of its terminal session.
+    session: Option<String>,
     on_disconnect: OnDisconnect,
     stdin: bool,
     detach_keys: DetachKeys,
@@ -121,18 +108,18 @@ struct Running<'a> {
 
 /// Why this command is done.
 enum Outcome {
-    Ended(v1::ExecEnd),
+    Ended(ExitStatus),
     /// The program goes on.
     Left,
     /// By a signal to this command.
     HungUp(u32),
 }
 
-impl Running<'_> {
+impl Running {
     async fn run(self) -> Result<Exit, Failure> {
         // Before anything runs: a signal that comes first must not leave a session behind.
         let mut signals = Signals::listen(signals::TERMINATING);
-        if !self.start.session.is_empty() {
+        if self.session.is_some() {
             return self.follow(Some(signals)).await;
         }
         // Without a session the program ends with the connection.
@@ -143,13 +130,13 @@ impl Running<'_> {
     }
 
     async fn follow(&self, mut hangups: Option<Signals>) -> Result<Exit, Failure> {
-        let failed = |error: &Error| Failure::from_client(self.what.clone(), error);
+        let failed = |error: &Error| Failure::from_sandbox(self.what.clone(), error);
         let mut keyboard = None;
         let mut interruption = Interruption::new(self.on_disconnect);
         let mut seen = None;
         let outcome = loop {
             let before = seen;
-            let opened = self.session.client.exec(self.start(seen));
+            let opened = self.sandbox.spawn(self.command(seen));
             let error = match terminal::waiting("asking", opened).await {
                 Ok(program) => {
                     let said = self.converse(program, &mut keyboard, &mut hangups, &mut seen);
@@ -178,36 +165,32 @@ impl Running<'_> {
         Ok(self.exit(&outcome, seen.is_some()))
     }
 
-    fn start(&self, after: Option<u64>) -> v1::ExecStart {
-        v1::ExecStart {
-            size: self.start.terminal.then(keyboard::size).flatten(),
-            terminal_type: std::env::var("TERM").unwrap_or_default(),
-            keep_seconds: u32::try_from(self.on_disconnect.patience().as_secs())
-                .unwrap_or(u32::MAX),
-            after,
-            ..self.start.clone()
-        }
+    fn command(&self, after: Option<u64>) -> Command {
+        let keep = self.on_disconnect.patience();
+        let terminal = self.tty.then(|| Terminal {
+            size: keyboard::size(),
+            term: std::env::var("TERM").unwrap_or_default(),
+            session: self.session.clone().map(|name| TerminalSession { name, keep, after }),
+        });
+        Command { terminal, ..self.command.clone() }
     }
 
     /// Over one connection. Counts what has been `seen` of a program with a session.
     async fn converse(
         &self,
-        mut program: Exec,
+        mut program: Process,
         keyboard: &mut Option<Keyboard>,
         hangups: &mut Option<Signals>,
         seen: &mut Option<u64>,
     ) -> Result<Outcome, Error> {
-        if !self.start.session.is_empty()
-            && let Some(begun) = program.begun().await?
-        {
+        if let Some(begun) = program.begun().await? {
             terminal::print_bytes(&begun.screen);
             *seen = Some(begun.offset);
         }
-        let is_raw = self.start.terminal;
         let keyboard = keyboard.get_or_insert_with(|| {
             Keyboard::open(Options {
                 stdin: self.stdin,
-                raw: is_raw,
+                raw: self.tty,
                 detach_keys: self.detach_keys.clone(),
             })
         });
@@ -239,34 +222,32 @@ impl Running<'_> {
     }
 
     fn exit(&self, outcome: &Outcome, has_session: bool) -> Exit {
-        let code = match outcome {
-            Outcome::Ended(end) if end.signal > 0 => SIGNAL_BASE + end.signal,
-            Outcome::Ended(end) => end.exit_code.unsigned_abs(),
-            Outcome::HungUp(number) => SIGNAL_BASE + number,
+        match outcome {
+            Outcome::Ended(status) => Exit::Program(status.code().unwrap_or(u8::MAX)),
+            Outcome::HungUp(number) => signals::exit(*number),
             Outcome::Left => {
-                let v1::ExecStart { name, session, .. } = &self.start;
-                if has_session {
+                if let Some(session) = self.session.as_ref().filter(|_| has_session) {
+                    let name = &self.sandbox.key().name;
                     terminal::note(&format!(
                         "\nit runs on: bossctl attach {name} --session {session}"
                     ));
                 }
-                return Exit::Ok;
+                Exit::Ok
             }
-        };
-        Exit::Program(u8::try_from(code).unwrap_or(u8::MAX))
+        }
     }
 }
 
 /// `None` when nobody reads standard output any more, as behind `head`.
 async fn print_output(
-    program: &mut Exec,
+    program: &mut Process,
     seen: &mut Option<u64>,
-) -> Result<Option<v1::ExecEnd>, Error> {
+) -> Result<Option<ExitStatus>, Error> {
     loop {
         // Output can arrive faster than it is printed, and keys and signals must still get their turn.
         tokio::task::yield_now().await;
         match program.next().await? {
-            Answer::Output(bytes) => {
+            Event::Stdout(bytes) => {
                 if let Some(seen) = seen {
                     *seen += bytes.len() as u64;
                 }
@@ -274,8 +255,8 @@ async fn print_output(
                     return Ok(None);
                 }
             }
-            Answer::ErrorOutput(bytes) => terminal::note_bytes(&bytes),
-            Answer::End(end) => return Ok(Some(end)),
+            Event::Stderr(bytes) => terminal::note_bytes(&bytes),
+            Event::Exited(end) => return Ok(Some(end)),
         }
     }
 }

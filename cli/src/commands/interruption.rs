@@ -4,7 +4,7 @@
 use std::{str::FromStr, time::Duration};
 
 use boss_base::clock::{Clock, SystemClock};
-use boss_client::Error;
+use boss_client::sandbox::Error;
 
 use super::keyboard::Keyboard;
 use crate::terminal;
@@ -76,7 +76,7 @@ impl Interruption {
         let now = SystemClock.boottime();
         let lost_for = now.saturating_sub(*self.lost_at.get_or_insert(now));
         let patience = if has_begun { self.patience } else { FIRST_MAX };
-        if !is_interruption(&error) || lost_for > patience {
+        if !error.is_transient() || lost_for > patience {
             return Err(error);
         }
         if has_begun && !self.has_told {
@@ -90,10 +90,6 @@ impl Interruption {
         };
         Ok(tokio::time::timeout(PAUSE, keyboard.detached()).await.is_ok())
     }
-}
-
-fn is_interruption(error: &Error) -> bool {
-    matches!(error, Error::Unavailable(_) | Error::Timeout(_) | Error::Overloaded(_))
 }
 
 #[cfg(test)]

@@ -8,7 +8,7 @@ use std::{
 };
 
 use boss_base::tasks::{OnExit, Tasks};
-use boss_client::{AttachInput, ExecInput};
+use boss_client::sandbox::Input;
 use boss_proto::{limits::EXEC_MESSAGE_BYTES_MAX, v1};
 use bytes::Bytes;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
@@ -51,41 +51,6 @@ enum Event {
     Detached,
 }
 
-/// Where it all goes.
-pub(super) trait Program: Clone {
-    async fn write(&self, bytes: Bytes) -> bool;
-    async fn finish(&self);
-    async fn resize(&self, size: v1::TerminalSize);
-}
-
-impl Program for ExecInput {
-    async fn write(&self, bytes: Bytes) -> bool {
-        Self::write(self, bytes).await
-    }
-
-    async fn finish(&self) {
-        Self::finish(self).await;
-    }
-
-    async fn resize(&self, size: v1::TerminalSize) {
-        Self::resize(self, size.rows, size.columns).await;
-    }
-}
-
-impl Program for AttachInput {
-    async fn write(&self, bytes: Bytes) -> bool {
-        Self::write(self, bytes).await
-    }
-
-    async fn finish(&self) {
-        Self::finish(self).await;
-    }
-
-    async fn resize(&self, size: v1::TerminalSize) {
-        Self::resize(self, size.rows, size.columns).await;
-    }
-}
-
 impl Keyboard {
     /// Begins to listen.
     pub(super) fn open(options: Options) -> Self {
@@ -115,21 +80,23 @@ impl Keyboard {
     }
 
     /// Passes everything on, until the user detaches. May be dropped and called again, for another connection.
-    pub(super) async fn pass_on(&mut self, program: impl Program) {
+    pub(super) async fn pass_on(&mut self, program: Input) {
         let Self { input, events, .. } = self;
         let typing = async {
             while let Some(bytes) = input.recv().await {
                 // Who does not read may still write.
                 program.write(bytes).await;
             }
-            program.finish().await;
+            program.close().await;
             std::future::pending().await
         };
         let happening = async {
             while let Some(event) = events.recv().await {
                 let Event::Resized(size) = event else { return };
                 // A program that reads nothing must not keep the user from detaching.
-                let _ = tokio::time::timeout(EVENT_WAIT_MAX, program.resize(size)).await;
+                let _ =
+                    tokio::time::timeout(EVENT_WAIT_MAX, program.resize(size.rows, size.columns))
+                        .await;
             }
             std::future::pending().await
         };

@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use boss_proto::{key::Key, v1};
+use boss_client::Sandbox;
+use boss_proto::v1;
 
-use super::{observe, stop};
+use super::stop;
 use crate::{
     args,
     failure::{Exit, Failure},
@@ -39,19 +40,13 @@ pub(super) async fn run(args: &args::Kill, session: &Session) -> Result<Exit, Fa
     let signal = number(&args.signal)?;
     let send = async |pod: &str| {
         let key = stop::key(pod, session)?;
-        let start = v1::AttachStart {
-            namespace: key.namespace.clone(),
-            name: key.name.clone(),
-            signal,
-            ..v1::AttachStart::default()
-        };
+        let sandbox = session.sandbox(&key.name);
         // Who may not look at pods can still signal them.
-        let before = session.client.get(&key).await.ok().filter(|_| signal == KILL);
-        let sent = async { session.client.attach(start).await?.next().await };
-        let sent = terminal::waiting("asking", sent).await;
-        sent.map_err(|error| Failure::from_client(format!("cannot signal {key}"), &error))?;
+        let before = sandbox.pod().await.ok().filter(|_| signal == KILL);
+        let sent = terminal::waiting("asking", sandbox.signal(signal)).await;
+        sent.map_err(|error| Failure::from_sandbox(format!("cannot signal {key}"), &error))?;
         if let Some(before) = before {
-            until_known(&key, &before, session).await;
+            until_known(&sandbox, &before).await;
         }
         Ok(())
     };
@@ -59,10 +54,10 @@ pub(super) async fn run(args: &args::Kill, session: &Session) -> Result<Exit, Fa
 }
 
 /// Waits until the pod tells of the end of its program: the `rm` that follows would find that it runs.
-async fn until_known(key: &Key, before: &v1::Object, session: &Session) {
-    let ran = observe::pod_of(before).map(running).unwrap_or_default();
+async fn until_known(sandbox: &Sandbox, before: &v1::Pod) {
+    let ran = running(before);
     let is_over = |pod: &v1::Pod| (ran.is_empty() || running(pod) != ran).then_some(());
-    let _ = tokio::time::timeout(REPORT_MAX, observe::until(key, before, session, is_over)).await;
+    let _ = tokio::time::timeout(REPORT_MAX, sandbox.watch_until(before, is_over)).await;
 }
 
 /// Since when each container runs that does.

@@ -3,7 +3,10 @@
 mod lines;
 mod several;
 
-use boss_client::{Error, Query};
+use boss_client::{
+    Error, Query, Sandbox,
+    sandbox::{self, LogOptions},
+};
 use boss_proto::{kind::Kind, object::Resource, v1};
 use futures_util::future::try_join_all;
 
@@ -14,8 +17,7 @@ use self::{
 use super::{get, pods_of, target};
 use crate::{
     args,
-    failure::{Exit, Failure, NODE_REFUSED},
-    output,
+    failure::{Exit, Failure},
     session::Session,
     terminal,
 };
@@ -30,19 +32,8 @@ pub(super) async fn run(args: &args::Logs, session: &Session) -> Result<Exit, Fa
     }
     let pod = target::pod(args.pod.as_deref().unwrap_or_default())?;
     let printer = Printer { timestamps: args.timestamps, since, ..Printer::default() };
-    show(request(args, &pod, &args.container, session), printer, session).await?;
+    show(session.sandbox(&pod).container(&*args.container), args, printer).await?;
     Ok(Exit::Ok)
-}
-
-fn request(args: &args::Logs, pod: &str, container: &str, session: &Session) -> v1::LogsRequest {
-    v1::LogsRequest {
-        namespace: session.namespace.clone(),
-        name: pod.to_owned(),
-        container: container.to_owned(),
-        follow: args.follow,
-        tail_lines: args.tail,
-        previous: args.previous,
-    }
 }
 
 /// One container after the other, or all at once while they go on.
@@ -58,7 +49,7 @@ async fn all_containers(
         let prefix = format!("[{}] ", container.name);
         let timestamps = args.timestamps;
         let printer = Printer { timestamps, since, prefix, ..Printer::default() };
-        show(request(args, &pod, &container.name, session), printer, session)
+        show(session.sandbox(&pod).container(&*container.name), args, printer)
     });
     if args.follow {
         try_join_all(all).await?;
@@ -70,31 +61,21 @@ async fn all_containers(
     Ok(Exit::Ok)
 }
 
-/// All of one log, over as many servers as it takes.
-async fn show(
-    mut request: v1::LogsRequest,
-    mut printer: Printer,
-    session: &Session,
-) -> Result<(), Failure> {
-    loop {
-        match read(&request, &mut printer, session).await {
-            Ok(()) => return Ok(()),
-            // The rest comes over another server. Asking for everything and leaving out what was printed loses and
-            // repeats nothing, which a number of lines could not promise.
-            Err(error) if request.follow && printer.may_go_on_after(&error) => {
-                terminal::note(&format!("interrupted: {error}; trying again"));
-                request.tail_lines = request.tail_lines.filter(|_| printer.printed.is_none());
-                // The execution that was shown may have ended meanwhile.
-                request.previous |= printer.printed.is_some();
-            }
-            Err(error) => {
-                return Err(Failure::from_client(
-                    format!("cannot read the log of pods/{}", request.name),
-                    &error,
-                ));
-            }
+/// All of one log.
+async fn show(sandbox: Sandbox, args: &args::Logs, mut printer: Printer) -> Result<(), Failure> {
+    let options =
+        LogOptions { follow: args.follow, tail_lines: args.tail, previous: args.previous };
+    let shown = async {
+        let mut logs = terminal::waiting("asking", sandbox.logs(options)).await?;
+        while let Some(record) = logs.next().await? {
+            printer.print(&record);
         }
-    }
+        Ok::<_, sandbox::Error>(())
+    };
+    Box::pin(shown).await.map_err(|error| {
+        let what = format!("cannot read the log of pods/{}", sandbox.key().name);
+        Failure::from_sandbox(what, &error)
+    })
 }
 
 /// The time from which on lines are shown.
@@ -147,21 +128,6 @@ fn is_interruption(error: &Error) -> bool {
     matches!(error, Error::Unavailable(_) | Error::Timeout(_) | Error::Overloaded(_))
 }
 
-async fn read(
-    request: &v1::LogsRequest,
-    printer: &mut Printer,
-    session: &Session,
-) -> Result<(), Error> {
-    let mut records = terminal::waiting("asking", session.client.logs(request.clone())).await?;
-    printer.is_open = true;
-    while let Some(record) =
-        records.message().await.map_err(|status| Error::from_status(&status))?
-    {
-        printer.print(&record);
-    }
-    Ok(())
-}
-
 #[derive(Default)]
 struct Printer {
     timestamps: bool,
@@ -169,27 +135,12 @@ struct Printer {
     prefix: String,
     /// Lines from before are left out.
     since: Time,
-    /// A server has begun to show the log, be it empty.
-    is_open: bool,
-    /// Position of the last record.
-    printed: Option<u64>,
     /// Whose line goes on, if the last record was a part of one.
     open_line: Option<String>,
 }
 
 impl Printer {
-    /// Whether another server may have the rest. While nothing has been printed, a refusal may be all there is to tell.
-    fn may_go_on_after(&self, error: &Error) -> bool {
-        let has_begun =
-            self.printed.is_some() || (self.is_open && error.detail().reason != NODE_REFUSED);
-        is_interruption(error) && has_begun
-    }
-
     fn print(&mut self, record: &v1::LogRecord) {
-        if self.printed.is_some_and(|printed| record.sequence <= printed) {
-            return;
-        }
-        self.printed = Some(record.sequence);
         if several::is_older(record, self.since) {
             return;
         }
@@ -208,8 +159,8 @@ impl Printer {
             bytes.extend_from_slice(self.prefix.as_bytes());
         }
         if self.timestamps && !goes_on {
-            let time =
-                record.time.as_ref().map_or_else(String::new, |time| output::rfc3339(time.seconds));
+            let time = record.time.as_ref().map(|time| (time.seconds, time.nanos));
+            let time = time.map(lines::timestamp).unwrap_or_default();
             bytes.extend_from_slice(format!("{time} ").as_bytes());
         }
         bytes.extend_from_slice(&record.content);
@@ -222,34 +173,14 @@ impl Printer {
 
 #[cfg(test)]
 mod tests {
-    use boss_client::Detail;
-
     use super::*;
 
     #[test]
-    fn a_log_in_which_nothing_stands_yet_is_followed_on_unless_that_is_the_answer() {
-        let unavailable = |reason: &str| {
-            Error::Unavailable(Detail { reason: reason.to_owned(), ..Detail::default() })
-        };
-        let unopened = Printer::default();
-        let silent = Printer { is_open: true, ..Printer::default() };
-        let printed = Printer { is_open: true, printed: Some(1), ..Printer::default() };
-        for (printer, error, goes_on) in [
-            (&unopened, unavailable("NO_LEADER"), false),
-            (&silent, unavailable("NO_LEADER"), true),
-            (&silent, Error::Timeout(Detail::default()), true),
-            (&silent, unavailable(NODE_REFUSED), false),
-            (&silent, Error::Forbidden(Detail::default()), false),
-            (&printed, unavailable(NODE_REFUSED), true),
-            (&printed, Error::NotFound(Detail::default()), false),
-        ] {
-            assert_eq!(
-                printer.may_go_on_after(&error),
-                goes_on,
-                "{error:?} after {:?}",
-                printer.printed
-            );
-        }
+    fn the_time_of_a_line_has_nine_digits_after_the_second() {
+        let mut record = v1::LogRecord { content: "a".into(), ..Default::default() };
+        record.time.get_or_insert_default().nanos = 1_000;
+        let printer = Printer { timestamps: true, ..Printer::default() };
+        assert_eq!(printer.bytes(&record), b"1970-01-01T00:00:00.000001000Z a\n");
     }
 
     #[test]

@@ -9,15 +9,14 @@ use boss_base::{
     clock::{Clock, SystemClock},
     tasks::{OnExit, Tasks},
 };
-use boss_client::{Client, Detail, Error, PortInput, PortOutput, Query};
+use boss_client::{
+    Client, Detail, Error, Query, Sandbox,
+    sandbox::{self, PortStream},
+};
 use boss_proto::{key::Key, kind::Kind, limits::EXEC_MESSAGE_BYTES_MAX, object::Resource, v1};
-use bytes::Bytes;
 use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{
-        TcpListener, TcpStream,
-        tcp::{OwnedReadHalf, OwnedWriteHalf},
-    },
+    io::{self, AsyncRead, AsyncWrite, AsyncWriteExt, BufReader},
+    net::{TcpListener, TcpStream},
 };
 
 use super::target;
@@ -61,7 +60,7 @@ pub(super) async fn run(args: PortForward, session: &Session) -> Result<Exit, Fa
         };
         check(&session.client, &goal)
             .await
-            .map_err(|error| Failure::from_client(&*what, &error))?;
+            .map_err(|error| Failure::from_sandbox(&*what, &error))?;
         goals.push((ports, goal));
     }
     let tasks = Tasks::new();
@@ -79,6 +78,13 @@ pub(super) async fn run(args: PortForward, session: &Session) -> Result<Exit, Fa
 }
 
 impl Goal {
+    async fn dial(&self, client: &Client) -> Result<PortStream, sandbox::Error> {
+        let v1::PortForwardStart { namespace, name, port, .. } = self.start(client).await?;
+        // The server refuses 0.
+        let port = u16::try_from(port).unwrap_or_default();
+        Sandbox::named(client, &namespace, &name).dial(port).await
+    }
+
     /// The pod that the next connection goes to.
     async fn start(&self, client: &Client) -> Result<v1::PortForwardStart, Error> {
         match self {
@@ -134,11 +140,10 @@ fn choose(service: &v1::Service, port: u16, random: u64) -> Result<v1::PortForwa
 }
 
 /// Whoever may not do it, or has no such pod, hears that at once. A program that does not listen yet may do so later.
-async fn check(client: &Client, goal: &Goal) -> Result<(), Error> {
-    let tried = async { client.port_forward(goal.start(client).await?).await };
-    match terminal::waiting("asking", tried).await {
-        Err(Error::Unavailable(detail)) => {
-            terminal::note(&format!("not yet: {}", detail.message));
+async fn check(client: &Client, goal: &Goal) -> Result<(), sandbox::Error> {
+    match terminal::waiting("asking", goal.dial(client)).await {
+        Err(error) if matches!(error.api(), Some(Error::Unavailable(_))) => {
+            terminal::note(&format!("not yet: {error}"));
             Ok(())
         }
         other => other.map(drop),
@@ -183,38 +188,22 @@ async fn listen(
 
 async fn forward(client: Client, goal: Goal, stream: TcpStream) {
     let _ = stream.set_nodelay(true);
-    let opened = async { client.port_forward(goal.start(&client).await?).await };
-    let done = match opened.await {
-        Ok((input, output)) => {
-            let (from, to) = stream.into_split();
-            let (received, ()) = tokio::join!(receive(output, to), send(from, input));
-            received
-        }
-        Err(error) => Err(error),
+    let note = |error: &sandbox::Error| terminal::note(&format!("a connection has ended: {error}"));
+    let (from_pod, to_pod) = match goal.dial(&client).await {
+        Ok(port) => port.into_split(),
+        Err(error) => return note(&error),
     };
-    if let Err(error) = done {
-        terminal::note(&format!("a connection has ended: {error}"));
+    let (from, to) = stream.into_split();
+    let (received, _) = tokio::join!(pass_on(from_pod, to), pass_on(from, to_pod));
+    // That the local peer has left is no news.
+    if let Some(error) = received.as_ref().err().and_then(sandbox::Error::of_io) {
+        note(error);
     }
 }
 
-async fn receive(mut output: PortOutput, mut to: OwnedWriteHalf) -> Result<(), Error> {
-    while let Some(bytes) = output.next().await? {
-        if to.write_all(&bytes).await.is_err() {
-            return Ok(());
-        }
-    }
-    let _ = to.shutdown().await;
-    Ok(())
-}
-
-async fn send(mut from: OwnedReadHalf, input: PortInput) {
-    let mut buffer = vec![0; EXEC_MESSAGE_BYTES_MAX];
-    while let Ok(length @ 1..) = from.read(&mut buffer).await {
-        if !input.write(Bytes::copy_from_slice(&buffer[..length])).await {
-            return;
-        }
-    }
-    input.finish().await;
+async fn pass_on(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+    io::copy_buf(&mut BufReader::with_capacity(EXEC_MESSAGE_BYTES_MAX, from), &mut to).await?;
+    to.shutdown().await
 }
 
 #[cfg(test)]

@@ -5,11 +5,10 @@ mod manifest;
 mod new_pod;
 mod ports;
 mod settings;
-pub(super) mod stage;
 mod volumes;
 
 use boss_base::clock::{Clock, SystemClock};
-use boss_client::{Error, Query, WriteOptions};
+use boss_client::{Error, Query, Sandbox, WriteOptions, sandbox};
 use boss_proto::{intent::NetworkMode, kind::Kind, object::Resource, v1};
 
 use super::{
@@ -21,7 +20,7 @@ use crate::{
     args,
     failure::{Exit, Failure, NOT_RUN},
     output::{self, Format},
-    session::Session,
+    session::{FIELD_MANAGER, Session},
     terminal,
 };
 use login::Login;
@@ -91,7 +90,7 @@ async fn create_volumes(pod: &v1::Pod, args: &args::Run, session: &Session) -> R
     let missing = volumes::missing(pod, session).await?;
     if !missing.is_empty() {
         // A pod that is refused leaves no volume behind. Its warnings come with the real write.
-        create(pod, true, &session.without_warnings()?).await?;
+        create(pod, true, &session.without_warnings()).await?;
     }
     for name in &missing {
         volumes::create(name, session).await?;
@@ -120,34 +119,41 @@ async fn create_and_print(
 async fn create_with_login<'a>(
     mut pod: v1::Pod,
     args: &'a args::Run,
-    session: &'a Session,
+    session: &Session,
 ) -> Result<NewPod<'a>, Failure> {
     let login = Login::lend(&mut pod, session).await?;
-    let created = create(&pod, false, session).await;
-    match (login, &created) {
-        (Some(login), Ok(created)) => login.give_to(created, session).await,
-        (Some(login), Err(_)) => login.take_back(session).await,
+    let created = Sandbox::create_as(&session.client, placed(&pod, session), FIELD_MANAGER);
+    let created = terminal::waiting("writing", created).await;
+    match (login, created.as_ref().ok().and_then(Sandbox::origin)) {
+        (Some(login), Some(created)) => {
+            login.give_to(&created.clone().into_object(), session).await
+        }
+        (Some(login), None) => login.take_back(session).await,
         (None, _) => {}
     }
-    let created = created?;
-    let key = created.key().ok_or_else(|| Failure::bad_input("cannot run a pod", "it is none"))?;
-    Ok(NewPod { args, key, created, session })
+    Ok(NewPod::new(args, created.map_err(|error| not_created(&pod, &error))?))
 }
 
+/// For a pod that nobody follows.
 async fn create(pod: &v1::Pod, dry_run: bool, session: &Session) -> Result<v1::Object, Failure> {
+    let options = WriteOptions { dry_run, field_manager: FIELD_MANAGER.to_owned() };
+    let created = session.client.create_with(placed(pod, session).into_object(), &options);
+    terminal::waiting("writing", created).await.map_err(|error| not_created(pod, &error.into()))
+}
+
+fn placed(pod: &v1::Pod, session: &Session) -> v1::Pod {
     let mut placed = pod.clone();
-    let metadata = placed.metadata.get_or_insert_default();
-    metadata.namespace.clone_from(&session.namespace);
-    let name = metadata.name.clone();
-    let options = WriteOptions { dry_run, field_manager: "bossctl".to_owned() };
-    let created = session.client.create_with(placed.into_object(), &options);
-    terminal::waiting("writing", created).await.map_err(|error| {
-        let mut failure = Failure::from_client(format!("cannot run pods/{name}"), &error);
-        if matches!(error, Error::AlreadyExists(_)) {
-            failure.next = Some(format!("choose another --name, or: bossctl rm {name}"));
-        }
-        failure
-    })
+    placed.metadata.get_or_insert_default().namespace.clone_from(&session.namespace);
+    placed
+}
+
+fn not_created(pod: &v1::Pod, error: &sandbox::Error) -> Failure {
+    let name = pod.metadata.as_ref().map_or("", |metadata| &metadata.name);
+    let mut failure = Failure::from_sandbox(format!("cannot run pods/{name}"), error);
+    if matches!(error.api(), Some(Error::AlreadyExists(_))) {
+        failure.next = Some(format!("choose another --name, or: bossctl rm {name}"));
+    }
+    failure
 }
 
 /// What the manifest needs of this machine.

@@ -4,8 +4,7 @@
 use std::{fs, time::Duration};
 
 use boss_base::tasks::{OnExit, Tasks};
-use boss_client::{AttachInput, Client, Error};
-use boss_proto::v1;
+use boss_client::{Sandbox, sandbox::Input};
 use futures_util::{
     StreamExt,
     stream::{self, BoxStream},
@@ -51,11 +50,9 @@ pub(super) fn exit(number: u32) -> Exit {
 /// The program that signals are forwarded to.
 #[derive(Clone)]
 pub(super) struct Recipient {
-    pub(super) client: Client,
-    /// Names the pod and the container.
-    pub(super) start: v1::AttachStart,
+    pub(super) sandbox: Sandbox,
     /// The stream that is attached to it, if any.
-    pub(super) input: Option<AttachInput>,
+    pub(super) input: Option<Input>,
 }
 
 /// Handles signals on another thread than the command's. Keep it until the command ends: a process never gets the default
@@ -158,9 +155,8 @@ impl Recipient {
     /// Whether the node acknowledged the signal. It gets a call of its own: on the attached stream nothing acknowledges it, and it
     /// queues behind input that the program does not read.
     async fn deliver(&self, number: u32) -> bool {
-        let start = v1::AttachStart { signal: number, ..self.start.clone() };
         let acknowledged = async {
-            while self.send(start.clone()).await.is_err() {
+            while self.sandbox.signal(number).await.is_err() {
                 sleep(RETRY_PAUSE).await;
             }
         };
@@ -172,9 +168,5 @@ impl Recipient {
             let _ = tokio::join!(timeout(FALLBACK_MAX, input.signal(number)), sleep(FALLBACK_MAX));
         }
         false
-    }
-
-    async fn send(&self, start: v1::AttachStart) -> Result<(), Error> {
-        self.client.attach(start).await?.next().await.map(drop)
     }
 }

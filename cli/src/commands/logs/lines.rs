@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 use boss_proto::v1::LogRecord;
 
+use crate::output;
+
 /// A program that never ends its line is shown all the same, in pieces of this size.
 const LINE_BYTES_MAX: usize = 64 * 1_024;
 
@@ -47,6 +49,11 @@ impl Lines {
 /// When it was written.
 pub(super) fn time_of(record: &LogRecord) -> Time {
     record.time.as_ref().map_or((0, 0), |time| (time.seconds, time.nanos))
+}
+
+/// With nine digits of the second's fraction, as Kubernetes and Docker write the times of log lines.
+pub(super) fn timestamp((seconds, nanos): Time) -> String {
+    format!("{}.{nanos:09}Z", output::rfc3339(seconds).trim_end_matches('Z'))
 }
 
 #[cfg(test)]

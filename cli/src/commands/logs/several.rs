@@ -26,7 +26,6 @@ use super::{
 use crate::{
     args,
     failure::{Exit, Failure},
-    output,
     session::Session,
     terminal,
 };
@@ -66,7 +65,7 @@ impl Shown<'_> {
             bytes.extend_from_slice(format!("[pod/{pod}{slash}{container}] ").as_bytes());
         }
         if self.args.timestamps {
-            bytes.extend_from_slice(format!("{} ", output::rfc3339(line.time.0)).as_bytes());
+            bytes.extend_from_slice(format!("{} ", super::lines::timestamp(line.time)).as_bytes());
         }
         bytes.extend_from_slice(&line.content);
         bytes.push(b'\n');

@@ -2,25 +2,21 @@
 
 use std::time::Duration;
 
-use boss_client::{DeleteOptions, Error};
-use boss_proto::{
-    intent::PodPhase,
-    key::Key,
-    v1::{self, attach_response::Body as Answer},
+use boss_client::{
+    Sandbox,
+    sandbox::{Error, Progress},
 };
+use boss_proto::{intent::PodPhase, v1};
 
-use super::{ports, stage::Stage};
+use super::ports;
 use crate::{
     args,
     commands::{
         attach::{self, Attaching, Outcome},
-        observe,
         signals::{self, Signals},
     },
     failure::{Exit, Failure, NOT_RUN},
-    output,
-    session::Session,
-    terminal,
+    output, session, terminal,
 };
 
 /// For a deleted pod to go: nothing of it runs any more.
@@ -30,16 +26,23 @@ const PIPE: u8 = 13;
 
 /// The pod that was made for this command.
 pub(super) struct NewPod<'a> {
-    pub(super) args: &'a args::Run,
-    pub(super) key: Key,
-    pub(super) created: v1::Object,
-    pub(super) session: &'a Session,
+    args: &'a args::Run,
+    sandbox: Sandbox,
 }
 
-impl NewPod<'_> {
+impl<'a> NewPod<'a> {
+    pub(super) fn new(args: &'a args::Run, sandbox: Sandbox) -> Self {
+        let is_quiet = args.quiet;
+        let sandbox = sandbox.on_progress(move |progress| match progress {
+            Progress::Waiting(why) if !is_quiet => terminal::note(&output::clean(why)),
+            Progress::Waiting(_) | Progress::Interrupted(_) => session::note_interruption(progress),
+        });
+        Self { args, sandbox }
+    }
+
     /// From the start of its program to the end of the command.
     pub(super) async fn follow(&self, signals: &mut Signals) -> Result<Exit, Failure> {
-        let name = &self.key.name;
+        let name = &self.sandbox.key().name;
         if self.args.detach {
             terminal::print(&format!("{name}\n"));
             return Ok(Exit::Ok);
@@ -69,27 +72,14 @@ impl NewPod<'_> {
         if self.args.rm {
             self.remove().await;
         } else {
-            let start = v1::AttachStart { signal: PIPE.into(), ..self.start() };
-            if let Ok(mut told) = self.session.client.attach(start).await {
-                let _ = told.next().await;
-            }
+            let _ = self.sandbox.signal(PIPE.into()).await;
         }
         Exit::Program(128 + PIPE)
     }
 
-    fn start(&self) -> v1::AttachStart {
-        v1::AttachStart {
-            namespace: self.key.namespace.clone(),
-            name: self.key.name.clone(),
-            ..v1::AttachStart::default()
-        }
-    }
-
-    fn attaching(&self) -> Attaching<'_> {
+    fn attaching(&self) -> Attaching {
         Attaching {
-            session: self.session,
-            pod: &self.key.name,
-            container: "",
+            sandbox: self.sandbox.clone(),
             detach_keys: self.args.detach_keys.clone(),
             stdin: self.args.interactive,
             passes_signals: true,
@@ -100,47 +90,26 @@ impl NewPod<'_> {
 
     /// Says what it waits for, and removes a pod that cannot run: the next try would find its name taken.
     pub(super) async fn until_started(&self) -> Result<(), Failure> {
-        let mut told = String::new();
-        let started =
-            observe::until(&self.key, &self.created, self.session, |pod| match Stage::of(pod) {
-                Stage::Runs => Some(Ok(ports::announcements(self.args, pod))),
-                Stage::Refused { code, why } => Some(Err((code, why))),
-                Stage::Waits(why) => {
-                    if !why.is_empty() && why != told && !self.args.quiet {
-                        terminal::note(&output::clean(&why));
-                        told = why;
-                    }
-                    None
-                }
-            });
-        let name = &self.key.name;
-        let started = terminal::waiting(&format!("waiting until pods/{name} runs"), started).await;
-        match started.map_err(|error| self.failed(&error))? {
-            Some(Ok(published)) => {
-                published.iter().for_each(|line| terminal::note(line));
+        let key = self.sandbox.key();
+        let name = &key.name;
+        let started = Box::pin(self.sandbox.wait_started());
+        match terminal::waiting(&format!("waiting until pods/{name} runs"), started).await {
+            Ok(pod) => {
+                ports::announcements(self.args, &pod).iter().for_each(|line| terminal::note(line));
                 Ok(())
             }
-            Some(Err((code, why))) => {
-                let code = if code == NOT_RUN { self.code_of_program().await } else { code };
+            Err(Error::NotStarted(why)) => {
                 self.remove().await;
                 let what = format!("cannot run {}", self.args.what.join(" "));
-                Err(Failure::new(Exit::Program(code), what, output::clean(&why)))
+                let exit = Exit::Program(why.exit_code.unwrap_or(NOT_RUN));
+                Err(Failure::new(exit, what, output::clean(&why.message)))
             }
-            None => {
+            Err(Error::NotFound(_)) => {
                 let why = "somebody has deleted it";
                 Err(Failure::new(Exit::NotFound, format!("cannot run pods/{name}"), why))
             }
-        }
-    }
-
-    /// Its node knows whether there is no such program, or one that cannot be run.
-    async fn code_of_program(&self) -> u8 {
-        let Ok(mut program) = self.session.client.attach(self.start()).await else {
-            return NOT_RUN;
-        };
-        match program.next().await {
-            Ok(Answer::End(end)) => u8::try_from(end.exit_code).unwrap_or(NOT_RUN),
-            _ => NOT_RUN,
+            Err(error) => Err(Failure::from_sandbox(format!("cannot follow {key}"), &error)
+                .or_next(format!("bossctl describe pod {name}"))),
         }
     }
 
@@ -153,28 +122,16 @@ impl NewPod<'_> {
             args.name.is_none() && args.publish.is_empty() && args.volume.is_empty();
         let is_done =
             |pod: &v1::Pod| (holds_nothing && PodPhase::of(pod).is_terminal()).then_some(());
-        let done = observe::until(&self.key, &terminating, self.session, is_done);
+        let done = self.sandbox.watch_until(&terminating, is_done);
         let _ = tokio::time::timeout(GONE_MAX, done).await;
     }
 
     /// The pod, if it is terminating now.
-    async fn delete(&self) -> Option<v1::Object> {
-        let uid = self.created.metadata().map(|metadata| metadata.uid.as_str().into());
-        let options = DeleteOptions { uid, ..DeleteOptions::default() };
-        let deleted = self.session.client.delete(&self.key, &options);
-        match terminal::waiting("deleting", deleted).await {
-            Ok(deleted) => (!deleted.gone).then_some(deleted.object),
-            Err(Error::NotFound(_)) => None,
-            Err(error) => {
-                let name = &self.key.name;
-                terminal::note(&format!("pods/{name} stays: it cannot be deleted: {error}"));
-                None
-            }
-        }
-    }
-
-    fn failed(&self, error: &Error) -> Failure {
-        Failure::from_client(format!("cannot follow {}", self.key), error)
-            .or_next(format!("bossctl describe pod {}", self.key.name))
+    async fn delete(&self) -> Option<v1::Pod> {
+        terminal::waiting("deleting", self.sandbox.delete(None)).await.unwrap_or_else(|error| {
+            let name = &self.sandbox.key().name;
+            terminal::note(&format!("pods/{name} stays: it cannot be deleted: {error}"));
+            None
+        })
     }
 }

@@ -1,0 +1,288 @@
+//! The Rust SDK as a program uses it: sandboxes from their creation to their removal, pages, and other callers. One cluster.
+
+use std::{fs, time::Duration};
+
+use boss_base::clock::{Clock, SystemClock};
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Cluster, Spec},
+    manifests::{self, parked_pod, record, role_for, shell_pod},
+};
+use boss_client::{
+    Client, PageOptions, Query, Sandbox,
+    sandbox::{
+        Command, Error, Event, LogOptions, NotStarted, NotStartedReason, Pipes, StartOptions,
+        Terminal,
+    },
+};
+use boss_proto::{kind::Kind, v1};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpListener,
+};
+
+use crate::exec::wait_until_gone;
+
+const READY_MAX: Duration = Duration::from_secs(60);
+const LIMIT: usize = 1 << 20;
+
+fn shell(script: &str) -> Command {
+    Command::new(["/bin/sh", "-c", script])
+}
+
+async fn ready(client: &Client, pod: v1::Pod) -> Sandbox {
+    let sandbox = Sandbox::create(client, pod).await.expect("the administrator may");
+    sandbox.wait_ready(READY_MAX).await.expect("it starts");
+    sandbox
+}
+
+/// Bytes in which a lost, repeated or moved piece shows.
+fn pattern(length: u32) -> Vec<u8> {
+    (0..length / 4).flat_map(u32::to_le_bytes).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_program_uses_sandboxes_from_their_creation_to_their_removal() {
+    let mut cluster = Cluster::start(Spec { servers: 1, nodes: 1, ..Spec::default() }).await;
+    let client = cluster.client(1);
+    let sandbox = ready(&client, shell_pod("box", "echo started; exec sleep 600")).await;
+    Box::pin(commands_run_buffered(&cluster, &sandbox)).await;
+    Box::pin(commands_run_streamed(&sandbox)).await;
+    Box::pin(files_are_read_and_written(&cluster, &sandbox)).await;
+    Box::pin(ports_are_byte_streams(&sandbox)).await;
+    Box::pin(other_callers_have_their_own_permissions(&cluster, &sandbox)).await;
+    Box::pin(it_stops_and_starts(&sandbox)).await;
+    Box::pin(it_never_acts_on_a_later_pod(&client, &sandbox)).await;
+    Box::pin(pods_that_never_get_ready_say_why(&cluster)).await;
+    Box::pin(a_lifetime_is_extended(&client)).await;
+    Box::pin(lists_come_in_pages(&cluster)).await;
+
+    let sandbox = Sandbox::get(&client, "default", "box").await.unwrap();
+    let mut pipes = sandbox.spawn(shell("echo; exec sleep 600")).await.unwrap().into_pipes();
+    pipes.stdout.read_u8().await.unwrap();
+    cluster.kill_server(1);
+    let lost = pipes.stdout.read_u8().await.unwrap_err();
+    assert!(matches!(Error::of_io(&lost), Some(Error::ConnectionLost(_))), "{lost:?}");
+    assert!(matches!(pipes.exit.await, Err(Error::ConnectionLost(_))));
+}
+
+async fn commands_run_buffered(cluster: &Cluster, sandbox: &Sandbox) {
+    let command = Command {
+        env: vec![("WORD".to_owned(), "a b".to_owned())],
+        working_dir: "/tmp".to_owned(),
+        ..shell("echo $WORD $PWD; echo err >&2; exit 3")
+    };
+    let output = sandbox.run(command, LIMIT).await.expect("an exit code is no error");
+    assert_eq!(output.status.code(), Some(3));
+    assert_eq!((&*output.stdout, &*output.stderr), (&b"a b /tmp\n"[..], &b"err\n"[..]));
+    for (command, code) in [(shell("kill -9 $$"), 137), (Command::new(["no-such-program"]), 127)] {
+        let output = sandbox.run(command, LIMIT).await.expect("it is no error either");
+        assert_eq!(output.status.code(), Some(code));
+    }
+    let input = pattern(1 << 20);
+    let output = sandbox.run_with_input(Command::new(["cat"]), input.clone(), LIMIT).await;
+    assert!(output.expect("it has just the limit").stdout == input);
+
+    let pid = cluster.folder().join("pid");
+    let endless =
+        sandbox.run(shell(&format!("echo $$ > {}; exec yes", pid.display())), 1_000).await;
+    assert!(matches!(endless, Err(Error::TooLarge { limit: 1_000 })), "{endless:?}");
+    wait_until_gone(cluster, &pid).await;
+}
+
+async fn commands_run_streamed(sandbox: &Sandbox) {
+    let process = sandbox.spawn(shell("cat; echo done >&2")).await.expect("it runs");
+    let Pipes { mut stdin, mut stdout, mut stderr, exit } = process.into_pipes();
+    let (sent, mut received, mut said) = (pattern(8 << 20), Vec::new(), String::new());
+    let write = async {
+        stdin.write_all(&sent).await?;
+        stdin.shutdown().await
+    };
+    tokio::try_join!(write, stdout.read_to_end(&mut received), stderr.read_to_string(&mut said))
+        .expect("nothing breaks");
+    assert!(received == sent && said == "done\n" && exit.await.expect("it exits").success());
+
+    let size = Some(v1::TerminalSize { rows: 30, columns: 90 });
+    let terminal = Some(Terminal { size, ..Terminal::default() });
+    let command = Command { terminal, ..shell("stty size; read line; stty size") };
+    let mut process = sandbox.spawn(command).await.expect("it runs");
+    let mut shown = String::new();
+    let mut has_resized = false;
+    while let Event::Stdout(bytes) = process.next().await.expect("it goes on") {
+        shown += &String::from_utf8_lossy(&bytes);
+        if shown.contains("30 90") && !std::mem::replace(&mut has_resized, true) {
+            process.input().resize(40, 100).await;
+            process.input().write("\n").await;
+        }
+    }
+    assert!(shown.contains("40 100"), "{shown:?}");
+}
+
+async fn files_are_read_and_written(cluster: &Cluster, sandbox: &Sandbox) {
+    let there = cluster.folder().join("there").display().to_string();
+    let (file, contents) = (format!("{there}/{}", "long name ".repeat(20)), pattern(1 << 20));
+    for contents in [&b""[..], &contents] {
+        sandbox.write_file(&file, contents).await.expect("its directory is created");
+        assert!(sandbox.read_file(&file, LIMIT).await.expect("it is there") == contents);
+    }
+    for limit in [10, LIMIT - 1] {
+        assert!(matches!(sandbox.read_file(&file, limit).await, Err(Error::TooLarge { .. })));
+    }
+    let missing = sandbox.read_file(&format!("{there}/missing"), LIMIT).await;
+    assert!(matches!(missing, Err(Error::FileNotFound(_))), "{missing:?}");
+    assert!(matches!(sandbox.read_file(&there, 2 * LIMIT).await, Err(Error::Api(_))));
+    sandbox.write_file(&there, b"x").await.expect_err("a file does not replace a directory");
+
+    let (here, back) = (cluster.folder().join("here"), cluster.folder().join("back"));
+    fs::create_dir_all(here.join("deep")).expect("the directory is ours");
+    fs::write(here.join("deep/file"), "text").expect("the directory is ours");
+    assert_eq!(sandbox.upload(&here, &there).await.expect("it is copied").bytes, 4);
+    sandbox.download(&format!("{there}/here"), &back).await.expect("it is copied");
+    assert_eq!(fs::read_to_string(back.join("deep/file")).expect("it is back"), "text");
+}
+
+/// A pod of the host's network has the ports of its node: the listener stands for its program.
+async fn ports_are_byte_streams(sandbox: &Sandbox) {
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.expect("there is a port");
+    let port = listener.local_addr().expect("it is bound").port();
+    let sent = pattern(4 << 20);
+    for waits_for_answer in [true, false] {
+        let program = async {
+            let (mut stream, mut said) = (listener.accept().await?.0, Vec::new());
+            stream.read_to_end(&mut said).await?;
+            stream.write_all(b"bye").await?;
+            Ok::<_, std::io::Error>(said)
+        };
+        let caller = async {
+            let (mut stream, mut answer) = (sandbox.dial(port).await?, String::new());
+            stream.write_all(&sent).await?;
+            if waits_for_answer {
+                stream.shutdown().await?;
+                stream.read_to_string(&mut answer).await?;
+                assert_eq!(answer, "bye");
+            }
+            Ok(())
+        };
+        assert!(tokio::try_join!(program, caller).expect("nothing breaks").0 == sent);
+    }
+    drop(listener);
+    let closed = sandbox.dial(port).await.map(drop);
+    assert!(matches!(closed, Err(Error::PortClosed(_))), "{closed:?}");
+}
+
+async fn other_callers_have_their_own_permissions(cluster: &Cluster, sandbox: &Sandbox) {
+    let admin = cluster.client(1);
+    let (role, binding) = role_for("ann", &["create"], &["pods/exec"]);
+    cluster.admin().create(role).await.expect("the administrator may");
+    cluster.admin().create(binding).await.expect("the administrator may");
+    let run = async |client: &Client| {
+        let uid = sandbox.uid().expect("it is bound").clone();
+        Sandbox::named(client, "default", "box").with_uid(uid).run(shell("true"), LIMIT).await
+    };
+    let ann = admin.impersonate("ann", &[]).await.expect("the administrator may");
+    assert_eq!(ann.who_am_i().await.expect("she is known").username, "ann");
+    run(&ann).await.expect("she needs no permission to get the pod");
+    let bob = admin.with_token(&cluster.token("bob", &[])).expect("it is a token");
+    assert!(matches!(run(&bob).await, Err(Error::PermissionDenied(_))));
+    assert!(matches!(bob.impersonate("ann", &[]).await, Err(boss_client::Error::Forbidden(_))));
+    run(&admin).await.expect("the first client is who it was");
+}
+
+async fn it_stops_and_starts(sandbox: &Sandbox) {
+    let mut logs = sandbox.logs(LogOptions::default()).await.expect("it has a log");
+    assert_eq!(logs.next().await.expect("it is read").expect("it has a line").content, "started");
+    sandbox.stop(Some(0)).await.expect("it stops");
+    let stopped = sandbox.run(shell("true"), LIMIT).await;
+    assert!(matches!(stopped, Err(Error::NotRunning(_))), "{stopped:?}");
+    let stopped = sandbox.dial(1).await.map(drop);
+    assert!(matches!(stopped, Err(Error::NotRunning(_))), "{stopped:?}");
+    assert_eq!(never_ready(sandbox).await.reason, NotStartedReason::Stopped);
+    assert!(sandbox.start(StartOptions::default()).await.expect("it starts"));
+    assert!(!sandbox.start(StartOptions::default()).await.expect("it runs already"));
+    sandbox.run(shell("true"), LIMIT).await.expect("it runs again");
+}
+
+async fn it_never_acts_on_a_later_pod(client: &Client, first: &Sandbox) {
+    first.remove(Some(0)).await.expect("it is removed");
+    let later = ready(client, shell_pod("box", "exec sleep 600")).await;
+    let refused = [
+        first.run(shell("true"), LIMIT).await.map(drop),
+        first.logs(LogOptions::default()).await.map(drop),
+        first.read_file("/etc/passwd", LIMIT).await.map(drop),
+        first.dial(1).await.map(drop),
+        first.signal(9).await,
+        first.stop(None).await,
+        first.extend(READY_MAX).await.map(drop),
+        first.wait_ready(READY_MAX).await.map(drop),
+    ];
+    assert!(refused.iter().all(|it| matches!(it, Err(Error::NotFound(_)))), "{refused:?}");
+    first.remove(Some(0)).await.expect("it is gone already");
+    let pod = later.wait_ready(READY_MAX).await.expect("it is untouched");
+    assert!(pod.metadata.is_some_and(|metadata| metadata.deletion_timestamp.is_none()));
+}
+
+async fn never_ready(sandbox: &Sandbox) -> NotStarted {
+    match sandbox.wait_ready(READY_MAX).await {
+        Err(Error::NotStarted(why)) => why,
+        other => panic!("{other:?}"),
+    }
+}
+
+async fn pods_that_never_get_ready_say_why(cluster: &Cluster) {
+    let client = cluster.client(1);
+    let create = async |pod| Sandbox::create(&client, pod).await.expect("the administrator may");
+    let parked = create(parked_pod("parked")).await;
+    assert_eq!(never_ready(&parked).await.reason, NotStartedReason::Unschedulable);
+    let exits = create(shell_pod("exits", "exit 3")).await;
+    assert_eq!(exits.wait_exit().await.expect("it exits"), 3);
+    let why = never_ready(&exits).await;
+    assert_eq!((why.reason, why.exit_code), (NotStartedReason::Exited, Some(3)));
+    let missing = create(manifests::pod("missing", &["/no/such/program"])).await;
+    let why = never_ready(&missing).await;
+    assert_eq!((why.reason, why.exit_code), (NotStartedReason::Failed, Some(127)));
+    assert_eq!(Bossctl::of(cluster).succeed(&["wait", "missing"]).await, "127\n");
+}
+
+async fn a_lifetime_is_extended(client: &Client) {
+    let create = async |name| {
+        let mut pod = shell_pod(name, "exec sleep 600");
+        pod.spec.get_or_insert_default().active_deadline_seconds = Some(6);
+        Sandbox::create(client, pod).await.expect("the administrator may")
+    };
+    let extended = create("extended").await;
+    extended.wait_started().await.expect("it starts");
+    let hour = Duration::from_secs(3_600);
+    let end = extended.extend(hour).await.expect("it is extendable").expect("it has an end");
+    let now = std::time::UNIX_EPOCH + Duration::from_millis(SystemClock.unix_millis());
+    let left = end.duration_since(now).expect("it is to come");
+    assert!(left.abs_diff(hour) < Duration::from_secs(10), "{left:?}");
+    assert_eq!(extended.extend(Duration::ZERO).await.expect("it is not shortened"), Some(end));
+    // A pod that began later with the same lifetime has ended: the first one would have, too.
+    let later = create("later").await;
+    let pod = later.pod().await.expect("it is there");
+    let has_failed = |pod: &v1::Pod| (pod.status.as_ref()?.phase == "Failed").then_some(());
+    later.watch_until(&pod, has_failed).await.expect("its time is over");
+    assert!(matches!(later.extend(hour).await, Err(Error::NotRunning(_))));
+    extended.run(shell("true"), LIMIT).await.expect("it still runs");
+}
+
+async fn lists_come_in_pages(cluster: &Cluster) {
+    for number in 0..5 {
+        let created = cluster.admin().create(record(&format!("paged-{number}"), "a")).await;
+        created.expect("the administrator may");
+    }
+    let client = cluster.client(1);
+    let query = Query::all(Kind::ServiceAccount).in_namespace("default");
+    let all = client.list(&query).await.expect("the administrator may").objects;
+    let mut options = PageOptions { limit: 2, count_remaining: true, ..PageOptions::default() };
+    let mut paged = Vec::new();
+    loop {
+        let page = client.list_page(&query, &options).await.expect("the administrator may");
+        assert!(page.objects.len() <= 2);
+        paged.extend(page.objects);
+        assert_eq!(page.remaining.unwrap_or(0), (all.len() - paged.len()) as u64);
+        let Some(token) = page.continue_token else { break };
+        options.continue_token = token;
+    }
+    assert_eq!(paged, all);
+}

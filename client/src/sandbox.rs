@@ -1,0 +1,218 @@
+//! A pod as a sandbox: its life, commands, logs, files and ports. Knows no terminal and prints nothing.
+//!
+//! ```no_run
+//! use std::time::Duration;
+//!
+//! use boss_client::{Client, Sandbox, sandbox::{self, Command}};
+//!
+//! async fn count_words(client: &Client) -> Result<(), sandbox::Error> {
+//!     let pod = sandbox::pod("default", "scratch", "busybox", ["sleep", "3600"]);
+//!     let sandbox = Sandbox::create(client, pod).await?;
+//!     sandbox.wait_ready(Duration::from_secs(60)).await?;
+//!     sandbox.write_file("/tmp/text", b"one two three").await?;
+//!     let output = sandbox.run(Command::new(["wc", "-w", "/tmp/text"]), 1024).await?;
+//!     assert!(output.status.success());
+//!     sandbox.remove(Some(0)).await
+//! }
+//! ```
+
+mod command;
+mod error;
+mod files;
+mod lifecycle;
+mod logs;
+mod pipes;
+mod ports;
+mod process;
+mod stage;
+mod wait;
+
+use std::sync::Arc;
+
+pub use boss_base::archive::{Place, Totals};
+use boss_proto::{annotations, ids::Uid, key::Key, kind::Kind, object::Resource, v1};
+
+pub use self::{
+    command::{Command, Output, Terminal, TerminalSession},
+    error::{Error, NotStarted, NotStartedReason},
+    files::{Download, Upload},
+    lifecycle::StartOptions,
+    logs::{LogOptions, Logs},
+    pipes::{Pipes, Reader, Writer},
+    ports::PortStream,
+    process::{AttachOptions, Begun, Event, ExitStatus, Input, Process},
+};
+use crate::{Client, WriteOptions, client::incomplete};
+
+/// One pod. Clones are cheap, and dropping one leaves the pod as it is.
+///
+/// A sandbox is bound to its pod's uid: once that pod is gone, every call fails with [`Error::NotFound`], also if another pod has
+/// got its name. Only [`Sandbox::named`] is not.
+#[derive(Clone)]
+pub struct Sandbox {
+    client: Client,
+    key: Key,
+    uid: Option<Uid>,
+    container: String,
+    field_manager: String,
+    /// The pod as it was when this sandbox was made, if that is known.
+    origin: Option<Arc<v1::Pod>>,
+    on_progress: Option<OnProgress>,
+}
+
+type OnProgress = Arc<dyn Fn(Progress<'_>) + Send + Sync>;
+
+/// What a call that takes long has to tell meanwhile.
+#[derive(Debug, Clone, Copy)]
+pub enum Progress<'a> {
+    /// The pod does not run yet, for this reason. The text comes from the cluster.
+    Waiting(&'a str),
+    /// No server can be reached now; the call goes on trying.
+    Interrupted(&'a crate::Error),
+}
+
+/// A pod with one container, to be changed further or given to [`Sandbox::create`]. An empty command means the image's.
+#[must_use]
+pub fn pod(
+    namespace: &str,
+    name: &str,
+    image: &str,
+    command: impl IntoIterator<Item = impl Into<String>>,
+) -> v1::Pod {
+    let container = v1::Container {
+        name: "main".to_owned(),
+        image: image.to_owned(),
+        command: command.into_iter().map(Into::into).collect(),
+        ..Default::default()
+    };
+    let (namespace, name) = (namespace.to_owned(), name.to_owned());
+    v1::Pod {
+        metadata: Some(v1::ObjectMeta { namespace, name, ..Default::default() }),
+        spec: Some(v1::PodSpec { containers: vec![container], ..Default::default() }),
+        ..Default::default()
+    }
+}
+
+impl Sandbox {
+    /// Creates the pod, without waiting for it. If it has `activeDeadlineSeconds`, [`Sandbox::extend`] may raise that later.
+    pub async fn create(client: &Client, pod: v1::Pod) -> Result<Self, Error> {
+        Self::create_as(client, pod, "").await
+    }
+
+    /// The same, with the field manager of this and all later writes.
+    pub async fn create_as(
+        client: &Client,
+        mut pod: v1::Pod,
+        field_manager: &str,
+    ) -> Result<Self, Error> {
+        if pod.spec.as_ref().is_some_and(|spec| spec.active_deadline_seconds.is_some()) {
+            let all = &mut pod.metadata.get_or_insert_default().annotations;
+            all.insert(annotations::EXTENDABLE.to_owned(), "true".to_owned());
+        }
+        let options = WriteOptions { dry_run: false, field_manager: field_manager.to_owned() };
+        let created = client.create_with(pod.into_object(), &options).await?;
+        Ok(Self::of(client, into_pod(created)?).field_manager(field_manager))
+    }
+
+    /// The pod that has this name now.
+    pub async fn get(client: &Client, namespace: &str, name: &str) -> Result<Self, Error> {
+        Ok(Self::of(client, Self::named(client, namespace, name).pod().await?))
+    }
+
+    /// A pod that the cluster has returned, as from a list.
+    #[must_use]
+    pub fn of(client: &Client, pod: v1::Pod) -> Self {
+        let metadata = pod.metadata.clone().unwrap_or_default();
+        let named = Self::named(client, &metadata.namespace, &metadata.name);
+        Self { origin: Some(Arc::new(pod)), ..named.with_uid(metadata.uid.as_str().into()) }
+    }
+
+    /// Whichever pod has this name at each call: for callers that may run commands in a pod without the permission to `get` it.
+    #[must_use]
+    pub fn named(client: &Client, namespace: &str, name: &str) -> Self {
+        Self {
+            client: client.clone(),
+            key: Key::new(Kind::Pod, namespace, name),
+            uid: None,
+            container: String::new(),
+            field_manager: String::new(),
+            origin: None,
+            on_progress: None,
+        }
+    }
+
+    /// Binds it to the pod with this uid, without asking the cluster.
+    #[must_use]
+    pub fn with_uid(self, uid: Uid) -> Self {
+        Self { client: self.client.about_pod(&uid), uid: Some(uid), origin: None, ..self }
+    }
+
+    /// Commands, logs and files are those of this container. Empty: the pod's default container.
+    #[must_use]
+    pub fn container(self, name: impl Into<String>) -> Self {
+        Self { container: name.into(), ..self }
+    }
+
+    /// Who owns the fields that `stop`, `start` and `extend` write. Empty: the caller's name.
+    #[must_use]
+    pub fn field_manager(self, name: impl Into<String>) -> Self {
+        Self { field_manager: name.into(), ..self }
+    }
+
+    /// Has `tell` called while calls wait.
+    #[must_use]
+    pub fn on_progress(self, tell: impl Fn(Progress<'_>) + Send + Sync + 'static) -> Self {
+        Self { on_progress: Some(Arc::new(tell)), ..self }
+    }
+
+    /// Namespace and name of the pod.
+    #[must_use]
+    pub fn key(&self) -> &Key {
+        &self.key
+    }
+
+    /// The uid that it is bound to.
+    #[must_use]
+    pub fn uid(&self) -> Option<&Uid> {
+        self.uid.as_ref()
+    }
+
+    /// The pod as it was when this sandbox was created or found; [`Sandbox::pod`] reads it anew.
+    #[must_use]
+    pub fn origin(&self) -> Option<&v1::Pod> {
+        self.origin.as_deref()
+    }
+
+    /// The pod as it is now.
+    pub async fn pod(&self) -> Result<v1::Pod, Error> {
+        let pod = into_pod(Box::pin(self.client.get(&self.key)).await?)?;
+        match &self.uid {
+            Some(uid) if uid.as_str() != uid_of(&pod) => Err(Error::deleted()),
+            _ => Ok(pod),
+        }
+    }
+
+    /// The status of this sandbox's container in `pod`.
+    #[must_use]
+    pub fn container_status<'a>(&self, pod: &'a v1::Pod) -> Option<&'a v1::ContainerStatus> {
+        stage::container(pod, &self.container)
+    }
+
+    fn tell(&self, progress: Progress<'_>) {
+        if let Some(tell) = &self.on_progress {
+            tell(progress);
+        }
+    }
+}
+
+fn into_pod(object: v1::Object) -> Result<v1::Pod, Error> {
+    Ok(v1::Pod::try_from_object(object).map_err(|_| incomplete("an object that is no pod"))?)
+}
+
+fn uid_of(pod: &v1::Pod) -> &str {
+    pod.metadata.as_ref().map_or("", |metadata| &metadata.uid)
+}
+
+fn version_of(pod: &v1::Pod) -> u64 {
+    pod.metadata.as_ref().map_or(0, |metadata| metadata.resource_version)
+}

@@ -1,0 +1,235 @@
+//! Why a call on a sandbox failed, by what its caller does next. A command's exit code is no error.
+
+use std::io;
+
+use boss_base::archive;
+use boss_proto::streams::PORT_CLOSED;
+
+use crate::{Detail, Error as Api};
+
+const NODE_REFUSED: &str = "NODE_REFUSED";
+const POD_ENDED: &str = "POD_ENDED";
+
+// Agents say why they refuse as text only, and released ones cannot be changed.
+/// How they begin or end when no container runs.
+const NOT_RUNNING: [&str; 5] = [
+    "nothing of ",
+    " has not started",
+    "the sandbox has ended",
+    "the program has ended",
+    "no container of the pod is running",
+];
+/// How released ones begin when nothing listens.
+const NOTHING_LISTENS: &str = "nothing in the pod takes a connection";
+/// What they say of a missing file.
+const NO_SUCH_FILE: &str = "(os error 2)";
+
+/// Why a call on a sandbox failed.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// The pod is gone, or has no such container.
+    #[error(transparent)]
+    NotFound(Api),
+    /// The container does not run: not yet, not now, or no more.
+    #[error(transparent)]
+    NotRunning(Api),
+    /// Nothing in the pod listens on the port.
+    #[error(transparent)]
+    PortClosed(Api),
+    /// There is no such file or directory in the sandbox.
+    #[error(transparent)]
+    FileNotFound(Api),
+    /// The server or the node cannot be reached, or no longer. A command that had started may still run.
+    #[error(transparent)]
+    ConnectionLost(Api),
+    /// The caller is not authenticated or lacks a permission, from the start or since it was revoked.
+    #[error(transparent)]
+    PermissionDenied(Api),
+    /// Any other answer of the cluster.
+    #[error(transparent)]
+    Api(Api),
+    /// The pod will not start, or not without somebody's help.
+    #[error(transparent)]
+    NotStarted(NotStarted),
+    /// The pod has exited, and cannot run again.
+    #[error("{0}")]
+    NotRestartable(String),
+    /// The pod has ended, and nobody knows an exit code.
+    #[error("it has no exit code: {0}")]
+    NoExitCode(String),
+    /// What was waited for has not happened in time. It may still happen.
+    #[error("{0}")]
+    TimedOut(String),
+    /// The output or the file is larger than the caller's limit.
+    #[error("it has more than {limit} bytes, which is the limit: raise it, or read a stream")]
+    TooLarge {
+        /// In bytes.
+        limit: usize,
+    },
+    /// A file on this machine, or an archive, cannot be read or written.
+    #[error(transparent)]
+    Archive(#[from] archive::Error),
+    /// The caller has ended it.
+    #[error("it was cancelled")]
+    Cancelled,
+}
+
+/// Why a pod will not start or become ready.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub struct NotStarted {
+    /// For programs.
+    pub reason: NotStartedReason,
+    /// For people. The text comes from the cluster.
+    pub message: String,
+    /// 127 if there is no such command, 126 if it cannot be executed, or what it has exited with.
+    pub exit_code: Option<u8>,
+}
+
+/// What keeps a pod from starting or becoming ready.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NotStartedReason {
+    /// No node fits now.
+    Unschedulable,
+    /// The image cannot be pulled.
+    Image,
+    /// A Secret or ConfigMap that a container names is missing, or the like.
+    Configuration,
+    /// Its node cannot give it a network.
+    Network,
+    /// The sandbox or its command could not be started.
+    Failed,
+    /// It has run, and has exited.
+    Exited,
+    /// It is stopped.
+    Stopped,
+}
+
+impl Error {
+    /// The answer of the cluster, if that is the cause.
+    #[must_use]
+    pub fn api(&self) -> Option<&Api> {
+        match self {
+            Self::NotFound(error)
+            | Self::NotRunning(error)
+            | Self::PortClosed(error)
+            | Self::FileNotFound(error)
+            | Self::ConnectionLost(error)
+            | Self::PermissionDenied(error)
+            | Self::Api(error) => Some(error),
+            Self::NotStarted(_)
+            | Self::NotRestartable(_)
+            | Self::NoExitCode(_)
+            | Self::TimedOut(_)
+            | Self::TooLarge { .. }
+            | Self::Archive(_)
+            | Self::Cancelled => None,
+        }
+    }
+
+    /// Whether the cluster says that the same call may succeed a moment later.
+    #[must_use]
+    pub fn is_transient(&self) -> bool {
+        matches!(self.api(), Some(Api::Unavailable(_) | Api::Timeout(_) | Api::Overloaded(_)))
+    }
+
+    /// The error behind one of a [`Reader`](super::Reader).
+    #[must_use]
+    pub fn of_io(error: &io::Error) -> Option<&Self> {
+        error.get_ref()?.downcast_ref()
+    }
+
+    pub(super) fn is_from_node(&self) -> bool {
+        self.api().is_some_and(|error| error.detail().reason == NODE_REFUSED)
+    }
+
+    pub(super) fn deleted() -> Self {
+        Self::NotFound(Api::NotFound(Detail::new("it has been deleted")))
+    }
+
+    pub(super) fn invalid(message: impl Into<String>) -> Self {
+        Self::Api(Api::Invalid { detail: Detail::new(message), field: String::new() })
+    }
+
+    /// Of a copy, where a missing file is the caller's and not the node's.
+    pub(super) fn of_copy(error: Api) -> Self {
+        let Detail { reason, message, .. } = error.detail();
+        if reason == NODE_REFUSED && message.ends_with(NO_SUCH_FILE) {
+            return Self::FileNotFound(error);
+        }
+        error.into()
+    }
+}
+
+impl From<Api> for Error {
+    fn from(error: Api) -> Self {
+        let Detail { reason, message, .. } = error.detail();
+        let says_not_running =
+            NOT_RUNNING.iter().any(|it| message.starts_with(it) || message.ends_with(it));
+        let variant = match (&error, reason.as_str()) {
+            (_, POD_ENDED) => Self::NotRunning,
+            (_, PORT_CLOSED) => Self::PortClosed,
+            (_, NODE_REFUSED) if message.starts_with(NOTHING_LISTENS) => Self::PortClosed,
+            (Api::Precondition(_), _) | (_, NODE_REFUSED) if says_not_running => Self::NotRunning,
+            (_, NODE_REFUSED) => Self::Api,
+            (Api::NotFound(_), _) => Self::NotFound,
+            (Api::Forbidden(_) | Api::Unauthenticated(_), _) => Self::PermissionDenied,
+            (Api::Unavailable(_), "" | "UNAVAILABLE") | (Api::Timeout(_), _) => {
+                Self::ConnectionLost
+            }
+            _ => Self::Api,
+        };
+        variant(error)
+    }
+}
+
+impl From<Error> for io::Error {
+    fn from(error: Error) -> Self {
+        let kind = match &error {
+            Error::NotFound(_) | Error::FileNotFound(_) => io::ErrorKind::NotFound,
+            Error::NotRunning(_) | Error::NotStarted(_) => io::ErrorKind::NotConnected,
+            Error::PortClosed(_) => io::ErrorKind::ConnectionRefused,
+            Error::ConnectionLost(_) => io::ErrorKind::ConnectionReset,
+            Error::PermissionDenied(_) => io::ErrorKind::PermissionDenied,
+            Error::TimedOut(_) => io::ErrorKind::TimedOut,
+            Error::Api(_)
+            | Error::NotRestartable(_)
+            | Error::NoExitCode(_)
+            | Error::TooLarge { .. }
+            | Error::Archive(_)
+            | Error::Cancelled => io::ErrorKind::Other,
+        };
+        Self::new(kind, error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answers_of_servers_and_of_released_agents_are_told_apart() {
+        let said = |reason: &str, message: &str| Detail {
+            reason: reason.to_owned(),
+            ..Detail::new(message)
+        };
+        let node = |message| Api::Unavailable(said(NODE_REFUSED, message));
+        for (answer, expected) in [
+            (node("nothing of container \"main\" runs"), "NotRunning"),
+            (node("nothing in the pod takes a connection to port 1: refused"), "PortClosed"),
+            (node("cannot connect to port 1: no container of the pod is running"), "NotRunning"),
+            (node("/a: No such file or directory (os error 2)"), "FileNotFound"),
+            (node("/a: Permission denied (os error 13)"), "Api"),
+            (Api::Unavailable(said(PORT_CLOSED, "")), "PortClosed"),
+            (Api::Precondition(said(POD_ENDED, "")), "NotRunning"),
+            (Api::Precondition(said("PRECONDITION", "nothing of pods/a runs yet")), "NotRunning"),
+            (Api::Precondition(said("QUOTA_EXCEEDED", "")), "Api"),
+            (Api::Unavailable(said("UPGRADE_PENDING", "")), "Api"),
+            (Api::Timeout(said("", "connection reset")), "ConnectionLost"),
+            (Api::Unauthenticated(said("CREDENTIALS_REVOKED", "")), "PermissionDenied"),
+        ] {
+            let error = format!("{:?}", Error::of_copy(answer));
+            assert!(error.starts_with(&format!("{expected}(")), "{error} is not {expected}");
+        }
+    }
+}

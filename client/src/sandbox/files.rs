@@ -1,0 +1,270 @@
+//! Files of a sandbox, which travel as tar archives. They are there until the pod is deleted, and are read and written with the
+//! permissions of its user. Local files are packed and unpacked on a blocking thread.
+
+use std::{
+    future::pending,
+    io::{self, Read},
+    path::{Path, PathBuf},
+    pin::pin,
+};
+
+use boss_base::{
+    archive::{self, Joined, Messages, Place, Totals},
+    tasks::Tasks,
+};
+use boss_proto::{
+    limits::EXEC_MESSAGE_BYTES_MAX,
+    v1::{self, copy_response::Body as Answer},
+};
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, stream};
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::ReceiverStream;
+
+use super::{Error, Sandbox};
+use crate::{Copy, CopyInput, client::incomplete};
+
+/// Messages between an archive on disk and the cluster.
+const MESSAGES_MAX: usize = 4;
+/// What an archive of one file has besides its contents: headers, a long name, padding.
+const ARCHIVE_OVERHEAD_BYTES: usize = 16 * 1024;
+/// Of a file that is written from memory.
+const FILE_MODE: u32 = 0o644;
+
+/// A tar archive on its way out of a sandbox.
+pub struct Download {
+    copy: Box<Copy>,
+    totals: Option<Totals>,
+}
+
+/// A sandbox that waits for a tar archive. Dropped half-way, nothing that is new there stays.
+pub struct Upload(Box<Copy>);
+
+impl Sandbox {
+    /// The contents of a regular file.
+    ///
+    /// # Errors
+    /// [`Error::FileNotFound`]; [`Error::TooLarge`] when it has more than `limit` bytes.
+    pub async fn read_file(&self, path: &str, limit: usize) -> Result<Vec<u8>, Error> {
+        let mut download = self.read_archive(path).await?;
+        let mut archive = Vec::new();
+        while let Some(bytes) = download.next().await? {
+            archive.extend_from_slice(&bytes);
+            if archive.len() > limit.saturating_add(ARCHIVE_OVERHEAD_BYTES) {
+                return Err(Error::TooLarge { limit });
+            }
+        }
+        match only_file(&archive, limit).map_err(archive::Error::Archive)? {
+            Some(contents) if contents.len() > limit => Err(Error::TooLarge { limit }),
+            Some(contents) => Ok(contents),
+            None => Err(Error::invalid(format!("{path} is not a regular file"))),
+        }
+    }
+
+    /// Creates or replaces a file, whole or not at all, with mode 0644. Its directory is created if the one above that exists.
+    pub async fn write_file(&self, path: &str, contents: &[u8]) -> Result<(), Error> {
+        let (directory, name) = match path.rsplit_once('/') {
+            Some(("", name)) => ("/", name),
+            Some(split) => split,
+            None => (".", path),
+        };
+        if matches!(name, "" | "." | "..") {
+            return Err(Error::invalid(format!("the path {path:?} names no file")));
+        }
+        let now = self.client.clock().unix_seconds();
+        let archive = archive_of(name, contents, now).map_err(archive::Error::Archive)?;
+        let upload = self.write_archive(directory, Place::Inside).await?;
+        upload.send(stream::iter([archive.into()])).await.map(drop)
+    }
+
+    /// Copies a local file or tree into `path` if that is a directory, else as `path`. With `/.` at its end, `source` stands for
+    /// what is in it.
+    pub async fn upload(&self, source: impl AsRef<Path>, path: &str) -> Result<Totals, Error> {
+        self.write_archive(path, Place::Named).await?.pack(source.as_ref().to_owned()).await
+    }
+
+    /// Copies a file or tree to this machine, by the same rules. Whatever the sandbox sends, nothing is written outside `target`.
+    pub async fn download(&self, path: &str, target: impl AsRef<Path>) -> Result<Totals, Error> {
+        self.read_archive(path).await?.unpack(target.as_ref().to_owned(), pending()).await
+    }
+
+    /// Begins to read a file or tree as an archive.
+    pub async fn read_archive(&self, path: &str) -> Result<Download, Error> {
+        Ok(Download { copy: self.copy(path, None).await?, totals: None })
+    }
+
+    /// Begins to unpack an archive at `path`.
+    pub async fn write_archive(&self, path: &str, place: Place) -> Result<Upload, Error> {
+        Ok(Upload(self.copy(path, Some(place)).await?))
+    }
+
+    async fn copy(&self, path: &str, into: Option<Place>) -> Result<Box<Copy>, Error> {
+        let start = v1::CopyStart {
+            namespace: self.key.namespace.clone(),
+            name: self.key.name.clone(),
+            container: self.container.clone(),
+            path: path.to_owned(),
+            into_pod: into.is_some(),
+            contents: into == Some(Place::Inside),
+        };
+        Ok(Box::new(self.client.copy(start).await.map_err(Error::of_copy)?))
+    }
+}
+
+impl Download {
+    /// The next piece of the archive; `None` when it is whole.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
+        if self.totals.is_none() {
+            match self.copy.next().await.map_err(Error::of_copy)? {
+                Answer::Archive(bytes) => return Ok(Some(bytes)),
+                Answer::End(end) => self.totals = Some(totals(&end)),
+            }
+        }
+        Ok(None)
+    }
+
+    /// What the archive holds, once it is whole.
+    #[must_use]
+    pub fn totals(&self) -> Totals {
+        self.totals.clone().unwrap_or_default()
+    }
+
+    /// Unpacks it into `target`, or as it. When `cancel` resolves, it returns [`Error::Cancelled`] as soon as its temporary files
+    /// are removed.
+    pub async fn unpack(
+        mut self,
+        target: PathBuf,
+        cancel: impl Future<Output = ()>,
+    ) -> Result<Totals, Error> {
+        // Nothing is the end; that there is no more message says that the rest never came.
+        let (sender, mut messages) = mpsc::channel::<Option<Bytes>>(MESSAGES_MAX);
+        let next = move || {
+            let never = || io::Error::new(io::ErrorKind::UnexpectedEof, "the rest never came");
+            messages.blocking_recv().ok_or_else(never)
+        };
+        let unpack = move || archive::unpack(Joined::new(next), &target, Place::Named);
+        let receiving = async move {
+            let mut cancel = pin!(cancel);
+            loop {
+                let message = tokio::select! {
+                    message = self.next() => message?,
+                    () = &mut cancel => return Err(Error::Cancelled),
+                };
+                let is_last = message.is_none();
+                // Whoever unpacks may have stopped: then that is the error.
+                if sender.send(message).await.is_err() || is_last {
+                    return Ok(self.totals());
+                }
+            }
+        };
+        let (received, unpacked) = tokio::join!(receiving, blocking("unpack", unpack));
+        received.and_then(|totals| unpacked.map(|_| totals))
+    }
+}
+
+impl Upload {
+    /// Sends an archive, and returns when it is unpacked.
+    pub async fn send(self, archive: impl Stream<Item = Bytes>) -> Result<Totals, Error> {
+        let input = self.0.input();
+        let sending = async {
+            pass_on(archive, &input).await;
+            Ok(0)
+        };
+        self.finish_after(sending).await
+    }
+
+    /// Sends a local file or tree, and returns when it is unpacked.
+    pub async fn pack(self, source: PathBuf) -> Result<Totals, Error> {
+        let (sender, messages) = mpsc::channel(MESSAGES_MAX);
+        let send = move |message: Vec<u8>| {
+            sender.blocking_send(message.into()).map_err(|_| io::ErrorKind::BrokenPipe.into())
+        };
+        let input = self.0.input();
+        let sending = async {
+            let packing = blocking("pack", move || archive::pack(&source, Messages::new(send)));
+            match tokio::join!(packing, pass_on(ReceiverStream::new(messages), &input)) {
+                (packed, true) => Ok(packed?.skipped),
+                // The sandbox takes no more, and says why.
+                (_, false) => pending().await,
+            }
+        };
+        self.finish_after(sending).await
+    }
+
+    /// `sending` returns how many entries were left out here.
+    async fn finish_after(
+        mut self,
+        sending: impl Future<Output = Result<u64, Error>>,
+    ) -> Result<Totals, Error> {
+        let input = self.0.input();
+        let sent = async {
+            let skipped = sending.await?;
+            input.finish().await;
+            Ok::<_, Error>(skipped)
+        };
+        let skipped = tokio::select! {
+            // What the sandbox has against it is the reason why it takes no more.
+            biased;
+            ended = self.end() => return ended,
+            skipped = sent => skipped?,
+        };
+        let there = self.end().await?;
+        Ok(Totals { skipped: skipped + there.skipped, ..there })
+    }
+
+    async fn end(&mut self) -> Result<Totals, Error> {
+        match self.0.next().await.map_err(Error::of_copy)? {
+            Answer::End(end) => Ok(totals(&end)),
+            Answer::Archive(_) => Err(incomplete("an archive in answer to one").into()),
+        }
+    }
+}
+
+/// Whether all of it was taken.
+async fn pass_on(archive: impl Stream<Item = Bytes>, input: &CopyInput) -> bool {
+    let mut archive = pin!(archive);
+    while let Some(mut bytes) = archive.next().await {
+        while !bytes.is_empty() {
+            if !input.write(bytes.split_to(bytes.len().min(EXEC_MESSAGE_BYTES_MAX))).await {
+                return false;
+            }
+        }
+    }
+    true
+}
+
+async fn blocking(
+    name: &'static str,
+    work: impl FnOnce() -> Result<Totals, archive::Error> + Send + 'static,
+) -> Result<Totals, Error> {
+    let given_up = |_| archive::Error::Archive(io::Error::other("the copy was given up"));
+    Ok(Tasks::new().run_blocking(name, work).await.map_err(given_up)??)
+}
+
+fn totals(end: &v1::CopyEnd) -> Totals {
+    Totals { entries: end.entries, bytes: end.bytes, skipped: end.skipped }
+}
+
+fn archive_of(name: &str, contents: &[u8], modified: u64) -> io::Result<Vec<u8>> {
+    let mut header = tar::Header::new_gnu();
+    header.set_size(contents.len() as u64);
+    header.set_mode(FILE_MODE);
+    header.set_mtime(modified);
+    let mut archive =
+        tar::Builder::new(Vec::with_capacity(contents.len() + ARCHIVE_OVERHEAD_BYTES));
+    archive.append_data(&mut header, name, contents)?;
+    archive.into_inner()
+}
+
+/// The first entry if it is a file, up to one byte more than `limit`: a sparse file is larger than its archive.
+fn only_file(archive: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
+    let mut archive = tar::Archive::new(archive);
+    let Some(entry) = archive.entries()?.next().transpose()? else { return Ok(None) };
+    let kind = entry.header().entry_type();
+    if !kind.is_file() && !kind.is_gnu_sparse() {
+        return Ok(None);
+    }
+    let mut contents = Vec::new();
+    entry.take((limit as u64).saturating_add(1)).read_to_end(&mut contents)?;
+    Ok(Some(contents))
+}

@@ -1,0 +1,212 @@
+//! Stops, starts, extends and removes a pod. Each write names the pod's uid.
+
+use std::time::{Duration, SystemTime};
+
+use boss_proto::{
+    annotations,
+    intent::{PodPhase, RunState},
+    limits::GRACE_PERIOD_SECONDS_MAX,
+    pod_restart, v1,
+};
+use serde_json::{Value, json};
+
+use super::{
+    Error, NotStartedReason, Sandbox, into_pod,
+    stage::{Stage, has_failed_to_start, is_stopped},
+    uid_of, version_of,
+    wait::within,
+};
+use crate::{DeleteOptions, Detail, PatchOptions, WriteOptions};
+
+/// After its grace period a container is killed; a node that needs longer than this has other troubles.
+const KILL_MAX: Duration = Duration::from_secs(30);
+/// Its image is there, but init containers run again.
+const START_MAX: Duration = Duration::from_secs(120);
+/// Status reports and other callers write to the pod, too.
+const CONFLICTS_MAX: usize = 16;
+
+/// How to start a pod again.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StartOptions {
+    /// The caller is about to [attach](Sandbox::attach): the node keeps all output for it.
+    pub awaits_attach: bool,
+}
+
+impl Sandbox {
+    /// Stops the containers and waits for that. The pod keeps its node and its files. One that has exited is stopped already.
+    /// `grace_seconds` replaces the pod's own time between SIGTERM and SIGKILL.
+    pub async fn stop(&self, grace_seconds: Option<u32>) -> Result<(), Error> {
+        let is_over = |pod: &v1::Pod| is_stopped(pod) || PodPhase::of(pod).is_terminal();
+        let pod = self.pod().await?;
+        if is_over(&pod) {
+            return Ok(());
+        }
+        if grace_seconds.is_some_and(|grace| grace > GRACE_PERIOD_SECONDS_MAX) {
+            let why = format!("a program gets {GRACE_PERIOD_SECONDS_MAX} seconds at most");
+            return Err(Error::invalid(why));
+        }
+        let patch = run_state(RunState::Stopped, grace_seconds, StartOptions::default());
+        let stopping = self.patch(&pod, &patch).await?;
+        let over = self.watch_until(&stopping, |pod| is_over(pod).then_some(()));
+        let patience = grace(&pod, grace_seconds) + KILL_MAX;
+        or_gone(within(patience, over, |waited| format!("it still runs after {waited}")).await)
+    }
+
+    /// Starts a pod that is stopped or has exited, and waits until its command has started. Returns whether it had to be started.
+    pub async fn start(&self, options: StartOptions) -> Result<bool, Error> {
+        let pod = self.pod().await?;
+        let has_exited = PodPhase::of(&pod).is_terminal();
+        if has_exited {
+            self.prepare_restart(&pod).await?;
+        }
+        let starting = self.patch(&pod, &run_state(RunState::Running, None, options)).await?;
+        if has_exited && PodPhase::of(&starting).is_terminal() {
+            let why = "it has exited, and not all servers are new enough to restart it";
+            return Err(Error::NotRestartable(why.to_owned()));
+        }
+        let started = self.reach(&starting, |pod| match Stage::of_start(pod) {
+            _ if is_stopped(pod) => Stage::Waiting(String::new()),
+            // Its container still shows the exit of the run before.
+            Stage::Reached if has_exited && has_failed_to_start(pod) => {
+                Stage::never(NotStartedReason::Failed, pod)
+            }
+            stage => stage,
+        });
+        let late = |waited| format!("it does not run after {waited}; its node goes on trying");
+        within(START_MAX, started, late).await?;
+        Ok(has_exited || is_stopped(&pod))
+    }
+
+    /// The servers restart an exited pod when its run state changes from Stopped to Running.
+    async fn prepare_restart(&self, pod: &v1::Pod) -> Result<(), Error> {
+        if let Some(v1::OwnerReference { kind, name, .. }) = pod_restart::workload(pod) {
+            let why = format!("it has exited, and pods of {kind} {name} never run twice");
+            return Err(Error::NotRestartable(why));
+        }
+        // With the precondition, this cannot stop a run that another caller has begun meanwhile.
+        let patch = json!({ "spec": { "runState": RunState::Stopped.as_str() } });
+        self.write(pod, &patch, Some(version_of(pod))).await?;
+        Ok(())
+    }
+
+    /// Lets the pod live for at least `remaining` from now, by this machine's clock, and returns when it will end; `None` if it has
+    /// no end. Never shortens its life.
+    ///
+    /// # Errors
+    /// [`Error::NotRunning`] when the pod has ended. The cluster refuses it for a pod whose deadline was not created extendable, as
+    /// [`Sandbox::create`] does.
+    pub async fn extend(&self, remaining: Duration) -> Result<Option<SystemTime>, Error> {
+        let mut conflicts = 0;
+        loop {
+            let pod = self.pod().await?;
+            if PodPhase::of(&pod).is_terminal() {
+                let ended = crate::Error::Precondition(Detail::new("it has ended"));
+                return Err(Error::NotRunning(ended));
+            }
+            let now = Duration::from_millis(self.client.clock().unix_millis());
+            let Some(Deadline { from, seconds }) = Deadline::of(&pod, now) else { return Ok(None) };
+            let needed = now.saturating_add(remaining).saturating_sub(from);
+            let needed = needed.as_secs().saturating_add(u64::from(needed.subsec_nanos() > 0));
+            let wanted = u32::try_from(needed).unwrap_or(u32::MAX).max(seconds);
+            let end = SystemTime::UNIX_EPOCH.checked_add(from + Duration::from_secs(wanted.into()));
+            if wanted == seconds {
+                return Ok(end);
+            }
+            // With the precondition, this cannot undo a longer extension by another caller.
+            let patch = json!({ "spec": { "activeDeadlineSeconds": wanted } });
+            match self.write(&pod, &patch, Some(version_of(&pod))).await {
+                Err(crate::Error::Conflict { .. }) if conflicts < CONFLICTS_MAX => conflicts += 1,
+                written => return Ok(written.map(|_| end)?),
+            }
+        }
+    }
+
+    /// Deletes the pod and waits until it is gone, with its files. One that is gone already is no error.
+    /// `grace_seconds` is as for [`Sandbox::stop`].
+    pub async fn remove(&self, grace_seconds: Option<u32>) -> Result<(), Error> {
+        let Some(pod) = self.delete(grace_seconds).await? else { return Ok(()) };
+        let runs = PodPhase::of(&pod) == PodPhase::Running;
+        let patience = KILL_MAX + if runs { grace(&pod, grace_seconds) } else { Duration::ZERO };
+        let gone = self.watch_until(&pod, |_| None);
+        or_gone(within(patience, gone, |waited| format!("it is still there after {waited}")).await)
+    }
+
+    /// The same without waiting. Returns the pod, unless it is gone already.
+    pub async fn delete(&self, grace_seconds: Option<u32>) -> Result<Option<v1::Pod>, Error> {
+        let options = DeleteOptions {
+            uid: self.uid.clone(),
+            grace_period_seconds: grace_seconds,
+            ..DeleteOptions::default()
+        };
+        match self.client.delete(&self.key, &options).await {
+            Ok(deleted) if deleted.gone => Ok(None),
+            Ok(deleted) => into_pod(deleted.object).map(Some),
+            // The uid is the only precondition.
+            Err(crate::Error::NotFound(_) | crate::Error::Conflict { .. }) => Ok(None),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Changes this very pod, in whichever version.
+    async fn patch(&self, pod: &v1::Pod, patch: &Value) -> Result<v1::Pod, Error> {
+        match self.write(pod, patch, None).await {
+            Ok(written) => into_pod(written),
+            Err(crate::Error::Conflict { .. }) => Err(Error::deleted()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn write(
+        &self,
+        pod: &v1::Pod,
+        patch: &Value,
+        resource_version: Option<u64>,
+    ) -> Result<v1::Object, crate::Error> {
+        let uid = Some(uid_of(pod).to_owned());
+        let options = PatchOptions {
+            preconditions: Some(v1::Preconditions { resource_version, uid }),
+            write: WriteOptions { dry_run: false, field_manager: self.field_manager.clone() },
+            ..PatchOptions::default()
+        };
+        Box::pin(self.client.patch(&self.key, patch, &options)).await
+    }
+}
+
+/// A pod's `activeDeadlineSeconds`.
+struct Deadline {
+    /// When it began to count, since the Unix epoch: in whole seconds, as the node has it.
+    from: Duration,
+    seconds: u32,
+}
+
+impl Deadline {
+    fn of(pod: &v1::Pod, now: Duration) -> Option<Self> {
+        let seconds = pod.spec.as_ref()?.active_deadline_seconds?;
+        let scheduled = pod.status.as_ref().and_then(|status| status.scheduled_at.as_ref());
+        let from = scheduled.and_then(|at| u64::try_from(at.seconds).ok());
+        Some(Self { from: Duration::from_secs(from.unwrap_or(now.as_secs())), seconds })
+    }
+}
+
+fn run_state(state: RunState, grace_seconds: Option<u32>, options: StartOptions) -> Value {
+    // Null removes what an earlier call has asked for.
+    let awaits = options.awaits_attach.then_some("true");
+    let grace = grace_seconds.map(|grace| grace.to_string());
+    json!({
+        "metadata": { "annotations": { annotations::GRACE: grace, annotations::AWAITS_ATTACH: awaits } },
+        "spec": { "runState": state.as_str() },
+    })
+}
+
+fn grace(pod: &v1::Pod, given: Option<u32>) -> Duration {
+    let own = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
+    Duration::from_secs(given.or(own).unwrap_or(GRACE_PERIOD_SECONDS_MAX).into())
+}
+
+/// For waits that the pod's deletion ends just as well.
+fn or_gone(waited: Result<(), Error>) -> Result<(), Error> {
+    match waited {
+        Err(Error::NotFound(_)) => Ok(()),
+        waited => waited,
+    }
+}

@@ -1,0 +1,132 @@
+//! Connections to ports of a sandbox, as byte streams.
+
+use std::{
+    io,
+    pin::Pin,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use boss_base::tasks::{OnExit, Tasks};
+use boss_proto::v1;
+use futures_util::StreamExt;
+use tokio::io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf};
+use tokio_util::io::ReaderStream;
+
+use super::{Error, Reader, Sandbox, Writer, pipes::Source};
+use crate::{PortInput, PortOutput};
+
+/// After both halves are dropped, for what was written to reach the pod.
+const LINGER_MAX: Duration = Duration::from_secs(5);
+
+/// A TCP connection to a port of a pod. Shutting it down closes only the direction to the pod.
+pub struct PortStream {
+    reader: Reader,
+    writer: Writer,
+}
+
+impl Sandbox {
+    /// Connects to a port from inside the pod's network, as to `localhost` there.
+    ///
+    /// # Errors
+    /// [`Error::PortClosed`] when nothing listens.
+    pub async fn dial(&self, port: u16) -> Result<PortStream, Error> {
+        let start = v1::PortForwardStart {
+            namespace: self.key.namespace.clone(),
+            name: self.key.name.clone(),
+            port: port.into(),
+        };
+        let (input, output) = self.client.port_forward(start).await?;
+        let ((reader, source), (writer, written)) = (Reader::new(), Writer::new());
+        Tasks::new().spawn("port", OnExit::Log, carry((input, output), written, source));
+        Ok(PortStream { reader, writer })
+    }
+}
+
+async fn carry(
+    (input, mut output): (PortInput, PortOutput),
+    mut written: ReaderStream<DuplexStream>,
+    source: Source,
+) {
+    let send = async {
+        while let Some(Ok(bytes)) = written.next().await {
+            if !input.write(bytes).await {
+                break;
+            }
+        }
+        // The writer learns of a connection that has ended.
+        drop(written);
+        input.finish().await;
+    };
+    let receive = async {
+        let source = source;
+        let abandoned = async {
+            source.closed().await;
+            tokio::time::sleep(LINGER_MAX).await;
+        };
+        tokio::select! {
+            is_open = receive(&mut output, &source) => is_open,
+            () = abandoned => false,
+        }
+    };
+    // As in TCP, what the pod sends to a reader that is gone resets the connection.
+    let reset = async { if receive.await { Ok(()) } else { Err(()) } };
+    let _ = tokio::try_join!(reset, async {
+        send.await;
+        Ok(())
+    });
+}
+
+/// Whether the pod has closed its direction in order, so that the other one may go on.
+async fn receive(output: &mut PortOutput, source: &Source) -> bool {
+    loop {
+        match output.next().await {
+            Ok(Some(bytes)) => {
+                if source.send(Ok(bytes)).await.is_err() {
+                    return false;
+                }
+            }
+            Ok(None) => return true,
+            Err(error) => {
+                let _ = source.send(Err(Error::from(error).into())).await;
+                return false;
+            }
+        }
+    }
+}
+
+impl PortStream {
+    /// Its two directions. The connection ends soon after the reader is dropped.
+    #[must_use]
+    pub fn into_split(self) -> (Reader, Writer) {
+        (self.reader, self.writer)
+    }
+}
+
+impl AsyncRead for PortStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.reader).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for PortStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.writer).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.writer).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.writer).poll_shutdown(cx)
+    }
+}

@@ -1,0 +1,279 @@
+//! A process in a sandbox, whether a command that was started or the main one: its input, its output and its end.
+
+use boss_proto::{
+    limits::EXEC_MESSAGE_BYTES_MAX,
+    v1::{self, attach_response::Body as Attach, exec_response::Body as Exec},
+};
+use bytes::Bytes;
+
+use super::{Error, Sandbox};
+use crate::{AttachInput, Attached, ExecInput};
+
+/// What a shell adds to the number of a signal.
+const SIGNAL_BASE: u32 = 128;
+
+/// A connection to a process. When it and its [`Input`]s are dropped, a command is hung up on, unless it has a
+/// [session](super::TerminalSession); the main process goes on.
+pub struct Process {
+    stream: Box<Stream>,
+    /// The node may still say how the process stands.
+    expects_begun: bool,
+    /// Came in place of that.
+    early: Option<Event>,
+}
+
+enum Stream {
+    Exec(crate::Exec),
+    Attach(Attached),
+}
+
+/// What a process does.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// It wrote to its standard output, or to its terminal.
+    Stdout(Bytes),
+    /// It wrote to its standard error.
+    Stderr(Bytes),
+    /// The last event.
+    Exited(ExitStatus),
+}
+
+/// How a process ended.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct ExitStatus {
+    exit_code: i32,
+    signal: u32,
+    message: String,
+}
+
+/// How a process stands that ran before this connection, or may outlive it.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Begun {
+    /// Bytes of output before those that follow.
+    pub offset: u64,
+    /// Draws its terminal as it is now. Not counted as output.
+    pub screen: Bytes,
+    /// It has a terminal.
+    pub terminal: bool,
+    /// It reads input.
+    pub input: bool,
+}
+
+/// How to attach to the main process.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct AttachOptions {
+    /// Of the caller's terminal.
+    pub size: Option<v1::TerminalSize>,
+    /// Only output after so many bytes. Without it, what the node still has of a terminal comes first.
+    pub after: Option<u64>,
+    /// [`Begun::screen`] instead of old output.
+    pub screen: bool,
+    /// The process ends when the connection is lost.
+    pub end_when_lost: bool,
+}
+
+/// The input of a process. Clones write to the same one.
+#[derive(Clone)]
+pub struct Input(Sender);
+
+#[derive(Clone)]
+enum Sender {
+    Exec(ExecInput),
+    Attach(AttachInput),
+}
+
+impl ExitStatus {
+    /// As a shell has it: 128 plus the number of a signal, 127 if there is no such command, 126 if it cannot be executed. `None` if
+    /// nobody knows it.
+    #[must_use]
+    pub fn code(&self) -> Option<u8> {
+        match self.signal() {
+            Some(number) => u8::try_from(SIGNAL_BASE.saturating_add(number)).ok(),
+            None => u8::try_from(self.exit_code).ok(),
+        }
+    }
+
+    /// Whether it exited with 0.
+    #[must_use]
+    pub fn success(&self) -> bool {
+        self.code() == Some(0)
+    }
+
+    /// The signal that ended it.
+    #[must_use]
+    pub fn signal(&self) -> Option<u32> {
+        Some(self.signal).filter(|number| *number > 0)
+    }
+
+    /// Why a main process has no exit code of its own; else empty.
+    #[must_use]
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+}
+
+impl Sandbox {
+    /// Connects to the container's main process.
+    pub async fn attach(&self, options: AttachOptions) -> Result<Process, Error> {
+        let AttachOptions { size, after, screen, end_when_lost } = options;
+        let start = v1::AttachStart { size, after, screen, end_when_lost, ..self.attach_start() };
+        let stream = Box::new(Stream::Attach(self.client.attach(start).await?));
+        Ok(Process { stream, expects_begun: true, early: None })
+    }
+
+    /// Sends the main process a signal, and returns when its node has done that.
+    pub async fn signal(&self, number: u32) -> Result<(), Error> {
+        if number == 0 {
+            return Err(Error::invalid("0 is no signal"));
+        }
+        let start = v1::AttachStart { signal: number, ..self.attach_start() };
+        self.client.attach(start).await?.next().await?;
+        Ok(())
+    }
+
+    fn attach_start(&self) -> v1::AttachStart {
+        v1::AttachStart {
+            namespace: self.key.namespace.clone(),
+            name: self.key.name.clone(),
+            container: self.container.clone(),
+            ..v1::AttachStart::default()
+        }
+    }
+}
+
+impl Process {
+    pub(super) fn of_exec(exec: crate::Exec, has_session: bool) -> Self {
+        Self { stream: Box::new(Stream::Exec(exec)), expects_begun: has_session, early: None }
+    }
+
+    /// Where its input goes.
+    #[must_use]
+    pub fn input(&self) -> Input {
+        Input(match &*self.stream {
+            Stream::Exec(exec) => Sender::Exec(exec.input()),
+            Stream::Attach(attached) => Sender::Attach(attached.input()),
+        })
+    }
+
+    /// How it stands; to be asked before [`Process::next`]. `None` for a command without a session, and for a main process that
+    /// never ran.
+    pub async fn begun(&mut self) -> Result<Option<Begun>, Error> {
+        if !self.expects_begun {
+            return Ok(None);
+        }
+        let begun = match &mut *self.stream {
+            Stream::Exec(exec) => exec.begun().await?.map(|v1::ExecBegun { offset, screen }| {
+                Begun { offset, screen, terminal: true, input: true }
+            }),
+            Stream::Attach(attached) => match attached.next().await? {
+                Attach::Begun(v1::AttachBegun { offset, terminal, input, screen }) => {
+                    Some(Begun { offset, screen, terminal, input })
+                }
+                other => {
+                    self.early = event_of_attach(other);
+                    None
+                }
+            },
+        };
+        self.expects_begun = false;
+        Ok(begun)
+    }
+
+    /// The next event. May be dropped and called again without loss.
+    ///
+    /// # Errors
+    /// [`Error::ConnectionLost`] when the stream ends before the process has.
+    pub async fn next(&mut self) -> Result<Event, Error> {
+        Ok(self.receive().await?)
+    }
+
+    pub(super) async fn receive(&mut self) -> Result<Event, crate::Error> {
+        loop {
+            if let Some(event) = self.early.take() {
+                return Ok(event);
+            }
+            self.early = match &mut *self.stream {
+                Stream::Exec(exec) => Some(event_of_exec(exec.next().await?)),
+                Stream::Attach(attached) => event_of_attach(attached.next().await?),
+            };
+            self.expects_begun = false;
+        }
+    }
+}
+
+fn event_of_exec(answer: Exec) -> Event {
+    match answer {
+        Exec::Output(bytes) => Event::Stdout(bytes),
+        Exec::ErrorOutput(bytes) => Event::Stderr(bytes),
+        Exec::End(v1::ExecEnd { exit_code, signal }) => {
+            Event::Exited(ExitStatus { exit_code, signal, message: String::new() })
+        }
+    }
+}
+
+fn event_of_attach(answer: Attach) -> Option<Event> {
+    match answer {
+        Attach::Begun(_) => None,
+        Attach::Output(bytes) => Some(Event::Stdout(bytes)),
+        Attach::ErrorOutput(bytes) => Some(Event::Stderr(bytes)),
+        Attach::End(v1::AttachEnd { exit_code, signal, message }) => {
+            Some(Event::Exited(ExitStatus { exit_code, signal, message }))
+        }
+    }
+}
+
+impl Input {
+    /// Waits until the process has room for these bytes. False once the connection has ended.
+    pub async fn write(&self, bytes: impl Into<Bytes>) -> bool {
+        let mut bytes = bytes.into();
+        while !bytes.is_empty() {
+            let piece = bytes.split_to(bytes.len().min(EXEC_MESSAGE_BYTES_MAX));
+            let is_taken = match &self.0 {
+                Sender::Exec(input) => input.write(piece).await,
+                Sender::Attach(input) => input.write(piece).await,
+            };
+            if !is_taken {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Ends the input. A main process hears of that only with `stdinOnce` and without a terminal.
+    pub async fn close(&self) {
+        match &self.0 {
+            Sender::Exec(input) => input.finish().await,
+            Sender::Attach(input) => input.finish().await,
+        }
+    }
+
+    /// The terminal has another size now.
+    pub async fn resize(&self, rows: u32, columns: u32) {
+        match &self.0 {
+            Sender::Exec(input) => input.resize(rows, columns).await,
+            Sender::Attach(input) => input.resize(rows, columns).await,
+        }
+    }
+
+    /// Lets the process go on alone; it is reported as exited with 0. A command needs a terminal for that.
+    pub async fn detach(&self) {
+        match &self.0 {
+            Sender::Exec(input) => input.detach().await,
+            Sender::Attach(input) => input.detach().await,
+        }
+    }
+
+    /// Ends a command with a session now, as when its terminal is closed. Other processes are not affected.
+    pub async fn hang_up(&self) {
+        if let Sender::Exec(input) = &self.0 {
+            input.hang_up().await;
+        }
+    }
+
+    /// Sends a main process a signal, behind the input so far and unacknowledged: prefer [`Sandbox::signal`]. Commands get none.
+    pub async fn signal(&self, number: u32) {
+        if let Sender::Attach(input) = &self.0 {
+            input.signal(number).await;
+        }
+    }
+}

@@ -1,0 +1,233 @@
+//! What the status of a pod means for whoever waits for it. Pure.
+
+use boss_proto::{
+    annotations,
+    intent::{PodPhase, RunState, SandboxState},
+    v1,
+};
+
+use super::{NotStarted, NotStartedReason as Reason};
+
+/// Reasons of pods that wait and will not run without somebody's help.
+const HOPELESS: [(&str, Reason); 7] = [
+    ("Unschedulable", Reason::Unschedulable),
+    ("ErrImagePull", Reason::Image),
+    ("ImagePullBackOff", Reason::Image),
+    ("ErrImageNeverPull", Reason::Image),
+    ("InvalidImageName", Reason::Image),
+    ("CreateContainerConfigError", Reason::Configuration),
+    ("NetworkUnavailable", Reason::Network),
+];
+/// The reason of a pod that does not run because that is wanted.
+const STOPPED: &str = "Stopped";
+
+/// How far a pod is.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) enum Stage {
+    /// Not there yet; the reason, if there is one.
+    Waiting(String),
+    Reached,
+    Never(NotStarted),
+}
+
+impl Stage {
+    /// On the way to a command that runs, or has run.
+    pub(super) fn of_start(pod: &v1::Pod) -> Self {
+        let status = pod.status.clone().unwrap_or_default();
+        let hopeless = reasons(&status)
+            .find_map(|said| HOPELESS.iter().find(|(known, _)| *known == said))
+            .map(|(_, reason)| *reason);
+        match (PodPhase::of(pod), hopeless) {
+            (PodPhase::Running | PodPhase::Succeeded, _) => Self::Reached,
+            (PodPhase::Failed, _) if ended(pod).is_some_and(|end| end.started_at.is_some()) => {
+                Self::Reached
+            }
+            (PodPhase::Failed, _) => Self::never(Reason::Failed, pod),
+            (PodPhase::Pending, _) if has_failed_to_start(pod) => Self::never(Reason::Failed, pod),
+            (PodPhase::Pending, Some(reason)) => {
+                Self::Never(NotStarted { reason, message: status.message, exit_code: None })
+            }
+            (PodPhase::Pending | PodPhase::Unknown, _) => Self::Waiting(status.message),
+        }
+    }
+
+    /// On the way to containers that all run and pass their readiness probes.
+    pub(super) fn of_readiness(pod: &v1::Pod) -> Self {
+        let status = pod.status.clone().unwrap_or_default();
+        if pod.spec.as_ref().is_some_and(|spec| spec.run_state == RunState::Stopped.as_str()) {
+            let message = "it is stopped".to_owned();
+            return Self::Never(NotStarted { reason: Reason::Stopped, message, exit_code: None });
+        }
+        let unready =
+            status.conditions.iter().find(|it| it.r#type == "Ready" && it.status != "True");
+        let mut states = status.container_statuses.iter().filter_map(|it| it.state.as_ref());
+        let all_run = states.all(|state| state.running.is_some());
+        match Self::of_start(pod) {
+            Self::Reached if PodPhase::of(pod).is_terminal() => Self::never(Reason::Exited, pod),
+            Self::Reached if unready.is_some() || !all_run => {
+                Self::Waiting(unready.map(|it| it.message.clone()).unwrap_or_default())
+            }
+            stage => stage,
+        }
+    }
+
+    pub(super) fn never(reason: Reason, pod: &v1::Pod) -> Self {
+        let mut message = pod.status.as_ref().map(|it| it.message.clone()).unwrap_or_default();
+        if message.is_empty() && reason == Reason::Exited {
+            "it has exited".clone_into(&mut message);
+        }
+        // Below zero: nothing is known of an end.
+        let exit_code = ended(pod).and_then(|end| u8::try_from(end.exit_code).ok());
+        Self::Never(NotStarted { reason, message, exit_code })
+    }
+}
+
+pub(super) fn is_stopped(pod: &v1::Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| status.reason == STOPPED)
+}
+
+pub(super) fn has_failed_to_start(pod: &v1::Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| status.sandbox_state == SandboxState::Failed.as_str())
+}
+
+/// Why it waits: what its containers say, and what the pod does.
+fn reasons(status: &v1::PodStatus) -> impl Iterator<Item = &str> {
+    let waiting = status
+        .container_statuses
+        .iter()
+        .filter_map(|container| Some(container.state.as_ref()?.waiting.as_ref()?.reason.as_str()));
+    waiting.chain([status.reason.as_str()])
+}
+
+fn ended(pod: &v1::Pod) -> Option<&v1::ContainerTerminated> {
+    let container = pod.status.as_ref()?.container_statuses.first()?;
+    let states = [&container.state, &container.last_state];
+    states.into_iter().find_map(|state| state.as_ref()?.terminated.as_ref())
+}
+
+/// The container of this name; without one, the pod's default container.
+pub(super) fn container<'a>(pod: &'a v1::Pod, name: &str) -> Option<&'a v1::ContainerStatus> {
+    let status = pod.status.as_ref()?;
+    let all = &status.container_statuses;
+    if !name.is_empty() {
+        return all.iter().chain(&status.init_container_statuses).find(|it| it.name == name);
+    }
+    let default = pod.metadata.as_ref()?.annotations.get(annotations::DEFAULT_CONTAINER);
+    all.iter().find(|it| Some(&it.name) == default).or(all.first())
+}
+
+/// `None` until the container has exited, or has been restarted more often than `restarts`. An error says why it has no code.
+pub(super) fn exit_code(pod: &v1::Pod, name: &str, restarts: u32) -> Option<Result<u8, String>> {
+    let end = container(pod, name).and_then(|container| {
+        let state = container.state.as_ref()?;
+        let is_over = state.running.is_none() || container.restart_count > restarts;
+        let last = container.last_state.as_ref().and_then(|last| last.terminated.as_ref());
+        state.terminated.as_ref().or(last.filter(|_| is_over))
+    });
+    match end {
+        Some(end) => Some(u8::try_from(end.exit_code).map_err(|_| end.message.clone())),
+        None if PodPhase::of(pod).is_terminal() => {
+            Some(Err(pod.status.as_ref().map(|it| it.message.clone()).unwrap_or_default()))
+        }
+        None => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_proto::{manifest, object::Resource};
+
+    use super::*;
+
+    fn pod(status: &str) -> v1::Pod {
+        let text = format!(
+            "apiVersion: boss.dev/v1\nkind: Pod\nmetadata: {{name: p}}\nstatus: {{{status}}}\n"
+        );
+        let object = manifest::from_yaml(&text).unwrap().remove(0);
+        v1::Pod::try_from_object(object).unwrap()
+    }
+
+    fn never(reason: Reason, exit_code: Option<u8>, message: &str) -> Stage {
+        Stage::Never(NotStarted { reason, message: message.to_owned(), exit_code })
+    }
+
+    fn ended(phase: &str, code: i32, times: &str) -> String {
+        format!(
+            "phase: {phase}, message: no, containerStatuses: [{{state: {{terminated: {{exitCode: {code}{times}}}}}}}]"
+        )
+    }
+
+    const RAN: &str = ", startedAt: '2026-01-01T00:00:00Z'";
+
+    #[test]
+    fn a_pod_that_cannot_run_is_told_from_one_that_will() {
+        for (status, expected) in [
+            (String::new(), Stage::Waiting(String::new())),
+            ("phase: Pending, message: soon".to_owned(), Stage::Waiting("soon".to_owned())),
+            (
+                "phase: Pending, reason: ErrImagePull, message: no image".to_owned(),
+                never(Reason::Image, None, "no image"),
+            ),
+            (
+                "phase: Pending, reason: ArtifactFetchFailed, message: no such image, \
+                 containerStatuses: [{state: {waiting: {reason: ErrImagePull}}}]"
+                    .to_owned(),
+                never(Reason::Image, None, "no such image"),
+            ),
+            (
+                "phase: Pending, reason: Unschedulable, message: full".to_owned(),
+                never(Reason::Unschedulable, None, "full"),
+            ),
+            ("phase: Running".to_owned(), Stage::Reached),
+            (ended("Succeeded", 0, RAN), Stage::Reached),
+            (ended("Failed", 3, RAN), Stage::Reached),
+            (ended("Failed", 127, ""), never(Reason::Failed, Some(127), "no")),
+            (ended("Failed", -1, ""), never(Reason::Failed, None, "no")),
+            (
+                ended("Pending", 126, "").replace("phase", "sandboxState: Failed, phase"),
+                never(Reason::Failed, Some(126), "no"),
+            ),
+        ] {
+            assert_eq!(Stage::of_start(&pod(&status)), expected, "{status}");
+        }
+    }
+
+    #[test]
+    fn a_pod_is_ready_while_it_runs_and_passes_its_probes() {
+        let running = |ready: &str| {
+            format!(
+                "phase: Running, containerStatuses: [{{state: {{running: {{}}}}}}], \
+                 conditions: [{{type: Ready, status: '{ready}', message: probing}}]"
+            )
+        };
+        for (status, expected) in [
+            (running("True"), Stage::Reached),
+            (running("False"), Stage::Waiting("probing".to_owned())),
+            (ended("Running", 1, RAN), Stage::Waiting(String::new())),
+            (ended("Failed", 3, RAN), never(Reason::Exited, Some(3), "no")),
+        ] {
+            assert_eq!(Stage::of_readiness(&pod(&status)), expected, "{status}");
+        }
+    }
+
+    #[test]
+    fn the_exit_code_is_that_of_the_execution_that_was_waited_for() {
+        let last = "lastState: {terminated: {exitCode: 4}}";
+        let lost = "state: {terminated: {exitCode: -1, message: lost}}";
+        for (phase, container, expected) in [
+            ("Pending", "state: {waiting: {}}".to_owned(), None),
+            ("Running", "state: {running: {}}".to_owned(), None),
+            ("Running", format!("state: {{running: {{}}}}, restartCount: 1, {last}"), None),
+            ("Running", format!("state: {{running: {{}}}}, restartCount: 2, {last}"), Some(Ok(4))),
+            ("Running", format!("state: {{waiting: {{}}}}, restartCount: 1, {last}"), Some(Ok(4))),
+            ("Failed", format!("state: {{terminated: {{exitCode: 137}}}}, {last}"), Some(Ok(137))),
+            ("Failed", lost.to_owned(), Some(Err("lost".to_owned()))),
+            ("Failed", "state: {waiting: {}}".to_owned(), Some(Err("init failed".to_owned()))),
+        ] {
+            let status = format!(
+                "phase: {phase}, message: init failed, containerStatuses: [{{{container}}}]"
+            );
+            assert_eq!(exit_code(&pod(&status), "", 1), expected, "{status}");
+        }
+    }
+}

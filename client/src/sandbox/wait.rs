@@ -1,0 +1,141 @@
+//! Watches a pod until it is as a caller needs it. Changes nothing.
+
+use std::time::Duration;
+
+use boss_proto::{ids::Revision, kind::Kind, v1};
+
+use super::{
+    AttachOptions, Error, Event, NotStarted, NotStartedReason, Progress, Sandbox, into_pod,
+    stage::{self, Stage},
+    uid_of, version_of,
+};
+use crate::{
+    Query,
+    watch::{EventKind, Item},
+};
+
+impl Sandbox {
+    /// Shows `look` the pod, first as it is in `known` and then after each change, until it finds what it looks for.
+    ///
+    /// # Errors
+    /// [`Error::NotFound`] when the pod is deleted before that.
+    pub async fn watch_until<T>(
+        &self,
+        known: &v1::Pod,
+        mut look: impl FnMut(&v1::Pod) -> Option<T>,
+    ) -> Result<T, Error> {
+        if let Some(found) = look(known) {
+            return Ok(found);
+        }
+        let query = Query::all(Kind::Pod).in_namespace(&*self.key.namespace).named(&*self.key.name);
+        let mut watch = self.client.watch_after(query, Revision(version_of(known)));
+        loop {
+            let object = match watch.next().await? {
+                Item::Restarted { mut objects, .. } => objects.pop().ok_or_else(Error::deleted)?,
+                Item::Event { kind: EventKind::Deleted, .. } => return Err(Error::deleted()),
+                Item::Event { object, .. } => object,
+                Item::Bookmark(_) => continue,
+                Item::Interrupted(error) => {
+                    self.tell(Progress::Interrupted(&error));
+                    continue;
+                }
+            };
+            let pod = into_pod(object)?;
+            if uid_of(&pod) != uid_of(known) {
+                return Err(Error::deleted());
+            }
+            if let Some(found) = look(&pod) {
+                return Ok(found);
+            }
+        }
+    }
+
+    /// Waits until all containers run and pass their readiness probes, and returns the pod as it is then.
+    ///
+    /// # Errors
+    /// [`Error::NotStarted`] as soon as that will not happen by itself; the pod stays, and its node may go on trying.
+    /// [`Error::TimedOut`] after `timeout`.
+    pub async fn wait_ready(&self, timeout: Duration) -> Result<v1::Pod, Error> {
+        let ready = async { self.reach(&self.pod().await?, Stage::of_readiness).await };
+        within(timeout, ready, |waited| format!("it is not ready after {waited}")).await
+    }
+
+    /// Waits, without a time limit, until the main command has started. It may have exited since.
+    ///
+    /// # Errors
+    /// [`Error::NotStarted`] as for [`Sandbox::wait_ready`].
+    pub async fn wait_started(&self) -> Result<v1::Pod, Error> {
+        match &self.origin {
+            Some(origin) => self.reach(origin, Stage::of_start).await,
+            None => self.reach(&self.pod().await?, Stage::of_start).await,
+        }
+    }
+
+    /// Waits, without a time limit, until the container exits, and returns its exit code: 128 plus the number of a signal, 127 if
+    /// there is no such command, 126 if it cannot be executed.
+    pub async fn wait_exit(&self) -> Result<u8, Error> {
+        self.wait_exit_after(&self.pod().await?).await
+    }
+
+    /// The same for the execution that `known` shows, which may have ended since.
+    pub async fn wait_exit_after(&self, known: &v1::Pod) -> Result<u8, Error> {
+        let name = &self.container;
+        let restarts = stage::container(known, name).map_or(0, |it| it.restart_count);
+        match self.watch_until(known, |pod| stage::exit_code(pod, name, restarts)).await? {
+            Ok(code) => Ok(code),
+            Err(why) => Box::pin(self.ask_exit_code()).await.ok_or(Error::NoExitCode(why)),
+        }
+    }
+
+    /// Waits until `stage_of` says that the pod is there, or never will be.
+    pub(super) async fn reach(
+        &self,
+        known: &v1::Pod,
+        stage_of: impl Fn(&v1::Pod) -> Stage,
+    ) -> Result<v1::Pod, Error> {
+        let mut told = String::new();
+        let reached = self.watch_until(known, |pod| match stage_of(pod) {
+            Stage::Reached => Some(Ok(pod.clone())),
+            Stage::Never(why) => Some(Err(why)),
+            Stage::Waiting(why) => {
+                if !why.is_empty() && why != told {
+                    self.tell(Progress::Waiting(&why));
+                    told = why;
+                }
+                None
+            }
+        });
+        match Box::pin(reached).await? {
+            Ok(pod) => Ok(pod),
+            Err(why @ NotStarted { reason: NotStartedReason::Failed, exit_code: None, .. }) => {
+                Err(Error::NotStarted(NotStarted {
+                    exit_code: Box::pin(self.ask_exit_code()).await,
+                    ..why
+                }))
+            }
+            Err(why) => Err(Error::NotStarted(why)),
+        }
+    }
+
+    /// Only the node knows whether a command that never ran is missing or cannot be executed.
+    async fn ask_exit_code(&self) -> Option<u8> {
+        let mut process = self.attach(AttachOptions::default()).await.ok()?;
+        if process.begun().await.ok()?.is_some() {
+            return None;
+        }
+        match process.next().await.ok()? {
+            Event::Exited(status) => status.code(),
+            Event::Stdout(_) | Event::Stderr(_) => None,
+        }
+    }
+}
+
+/// Gives up after `timeout`; `problem` gets that time as text.
+pub(super) async fn within<T>(
+    timeout: Duration,
+    work: impl Future<Output = Result<T, Error>>,
+    problem: impl FnOnce(humantime::FormattedDuration) -> String,
+) -> Result<T, Error> {
+    let done = tokio::time::timeout(timeout, Box::pin(work)).await;
+    done.map_err(|_elapsed| Error::TimedOut(problem(humantime::format_duration(timeout))))?
+}
