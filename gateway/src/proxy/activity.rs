@@ -1,0 +1,77 @@
+//! When data last moved, for the timeouts of requests and connections.
+
+use std::{
+    pin::Pin,
+    sync::{Arc, Mutex, PoisonError},
+    task::{Context, Poll, ready},
+    time::Duration,
+};
+
+use axum::body::Body;
+use bytes::Bytes;
+use http_body::{Frame, SizeHint};
+use tokio::time::Instant;
+
+/// A limit that has become shorter is noticed this soon.
+const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The time of the last activity. Clones share it.
+#[derive(Clone)]
+pub(super) struct Activity(Arc<Mutex<Instant>>);
+
+impl Activity {
+    pub(super) fn new() -> Self {
+        Self(Arc::new(Mutex::new(Instant::now())))
+    }
+
+    pub(super) fn touch(&self) {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner) = Instant::now();
+    }
+
+    /// Resolves when there has been none for as long as `limit` says at that time.
+    pub(super) async fn idle_for(&self, limit: impl Fn() -> Duration) {
+        loop {
+            let idle = self.0.lock().unwrap_or_else(PoisonError::into_inner).elapsed();
+            let left = limit().saturating_sub(idle);
+            if left.is_zero() {
+                return;
+            }
+            tokio::time::sleep(left.min(LOOK_INTERVAL)).await;
+        }
+    }
+}
+
+/// The same body, which calls `on_frame` for each frame. What that has captured lives as long as the body.
+pub(super) fn observe<B>(body: B, on_frame: impl FnMut() + Send + Unpin + 'static) -> Body
+where
+    B: http_body::Body<Data = Bytes, Error: Into<axum::BoxError>> + Send + Unpin + 'static,
+{
+    Body::new(Observed { body, on_frame })
+}
+
+struct Observed<B, F> {
+    body: B,
+    on_frame: F,
+}
+
+impl<B: http_body::Body + Unpin, F: FnMut() + Unpin> http_body::Body for Observed<B, F> {
+    type Data = B::Data;
+    type Error = B::Error;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<B::Data>, B::Error>>> {
+        let frame = ready!(Pin::new(&mut self.body).poll_frame(cx));
+        (self.on_frame)();
+        Poll::Ready(frame)
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.body.size_hint()
+    }
+}

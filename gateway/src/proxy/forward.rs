@@ -1,0 +1,173 @@
+//! The way of one request: route, connect, send, and stream the response back. Buffers no body.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use boss_base::tasks::OnExit;
+use http::{
+    HeaderValue, Request, Response, StatusCode, Uri, Version,
+    header::{CONTENT_LENGTH, HOST, TE, TRANSFER_ENCODING},
+    request::Parts,
+    uri::{self, Authority, PathAndQuery},
+};
+use http_body::Body as _;
+use hyper::{body::Incoming, upgrade::OnUpgrade};
+use hyper_util::rt::TokioIo;
+use tokio_util::io::InspectReader;
+
+use super::{
+    Endpoint, Failure, Protocol, Proxy, Scheme, Target,
+    activity::{Activity, observe},
+    headers,
+    listener::{Client, OpenRequest},
+    pool::{Lease, Sender},
+};
+
+/// A request as a pod is to get it, in whichever protocol.
+struct Outgoing {
+    head: Parts,
+    authority: Authority,
+    is_websocket: bool,
+}
+
+impl Proxy {
+    pub(super) async fn respond(
+        self: Arc<Self>,
+        client: Arc<Client>,
+        request: Request<Incoming>,
+    ) -> Response<Body> {
+        let forwarded = match self.requests.take(client.address) {
+            Ok(slot) => self.forward(client.open_request(slot), request).await,
+            Err(_) => Err(Failure::Overloaded),
+        };
+        forwarded.unwrap_or_else(Failure::into_response)
+    }
+
+    async fn forward(
+        &self,
+        open: OpenRequest,
+        request: Request<Incoming>,
+    ) -> Result<Response<Body>, Failure> {
+        let (mut head, body) = request.into_parts();
+        let client = &open.client;
+        let (target, authority) = Target::of(&head, client.server_name.clone())?;
+        let upgrade = std::mem::take(&mut head.extensions).remove::<OnUpgrade>();
+        let upgrade = upgrade.filter(|_| headers::is_websocket(&head.headers));
+        let scheme = if client.server_name.is_some() { Scheme::Https } else { Scheme::Http };
+        headers::prepare_request(&mut head.headers, client.address, scheme, &authority);
+        let outgoing = Outgoing { head, authority, is_websocket: upgrade.is_some() };
+
+        let upload = Activity::new();
+        let activities = [upload.clone(), client.activity.clone()];
+        let body = observe(body, move || activities.iter().for_each(Activity::touch));
+        let exchange =
+            async { self.send(&outgoing, body, self.cluster.route(&target).await?).await };
+        let (mut response, lease) = tokio::select! {
+            exchanged = exchange => exchanged?,
+            () = upload.idle_for(|| self.limits.response_timeout) => return Err(Failure::TimedOut),
+        };
+
+        *response.version_mut() = Version::default();
+        headers::remove_hop_by_hop(response.headers_mut());
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let upgrades =
+                [upgrade.ok_or(Failure::BadResponse)?, hyper::upgrade::on(&mut response)];
+            self.carry_websocket(upgrades, open);
+            headers::set_websocket(response.headers_mut());
+            return Ok(response.map(|_| Body::empty()));
+        }
+        Ok(response.map(|body| {
+            observe(body, move || {
+                let _held = (&lease, &open);
+                open.client.activity.touch();
+            })
+        }))
+    }
+
+    /// Sends the request to the first endpoint that accepts a connection.
+    async fn send(
+        &self,
+        outgoing: &Outgoing,
+        mut body: Body,
+        endpoints: Vec<Endpoint>,
+    ) -> Result<(Response<Incoming>, Lease), Failure> {
+        let may_repeat = outgoing.head.method.is_idempotent() && body.is_end_stream();
+        let mut failure = Failure::NoEndpoint;
+        for endpoint in endpoints {
+            if let Some(mut sender) = self.pool.take(&endpoint) {
+                match sender.send(outgoing.to_request(endpoint.protocol, body)?).await {
+                    Ok(response) => return Ok((response, self.pool.lease(endpoint, sender))),
+                    // The pod may have closed the idle connection at this very moment.
+                    Err(mut error) => match error.take_message() {
+                        Some(unsent) => body = unsent.into_body(),
+                        None if may_repeat => body = Body::empty(),
+                        None => return Err(Failure::BadResponse),
+                    },
+                }
+            }
+            match self.connect(&endpoint).await {
+                Ok(mut sender) => {
+                    let sent = sender.send(outgoing.to_request(endpoint.protocol, body)?).await;
+                    let response = sent.map_err(|_| Failure::BadResponse)?;
+                    return Ok((response, self.pool.lease(endpoint, sender)));
+                }
+                Err(refused) => failure = refused,
+            }
+        }
+        Err(failure)
+    }
+
+    async fn connect(&self, endpoint: &Endpoint) -> Result<Sender, Failure> {
+        let socket = self.cluster.dial(endpoint).await?;
+        let handshake = Box::pin(Sender::handshake(socket, endpoint.protocol, &self.tasks));
+        handshake.await.map_err(|_| Failure::BadResponse)
+    }
+
+    /// Copies between the upgraded connections of client and pod.
+    fn carry_websocket(&self, [client, pod]: [OnUpgrade; 2], open: OpenRequest) {
+        let (stopping, response_timeout) = (self.tasks.token(), self.limits.response_timeout);
+        self.tasks.spawn("proxy websocket", OnExit::Log, async move {
+            let copy = async {
+                let Ok((client, pod)) = tokio::try_join!(client, pod) else { return };
+                let touch = |_: &[u8]| open.client.activity.touch();
+                let mut client = InspectReader::new(TokioIo::new(client), touch);
+                let mut pod = InspectReader::new(TokioIo::new(pod), touch);
+                let _ = tokio::io::copy_bidirectional(&mut client, &mut pod).await;
+            };
+            tokio::select! {
+                () = copy => {}
+                () = open.client.timed_out(response_timeout) => {}
+                () = stopping.cancelled() => {}
+            }
+        });
+    }
+}
+
+impl Outgoing {
+    fn to_request(&self, protocol: Protocol, body: Body) -> Result<Request<Body>, Failure> {
+        let mut head = self.head.clone();
+        let mut uri = uri::Parts::default();
+        let path = head.uri.path_and_query().cloned();
+        uri.path_and_query = Some(path.unwrap_or_else(|| PathAndQuery::from_static("/")));
+        match protocol {
+            Protocol::Http1 => {
+                head.version = Version::HTTP_11;
+                head.headers.remove(TE);
+                if self.is_websocket {
+                    headers::set_websocket(&mut head.headers);
+                } else if !body.is_end_stream() && !head.headers.contains_key(CONTENT_LENGTH) {
+                    // Else hyper drops the body of a GET.
+                    head.headers.insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+                }
+            }
+            Protocol::Http2 => {
+                head.version = Version::HTTP_2;
+                head.headers.remove(HOST);
+                uri.scheme = Some(uri::Scheme::HTTP);
+                uri.authority = Some(self.authority.clone());
+            }
+        }
+        head.uri = Uri::from_parts(uri).map_err(|_| Failure::BadPath)?;
+        Ok(Request::from_parts(head, body))
+    }
+}

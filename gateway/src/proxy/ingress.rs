@@ -1,0 +1,12 @@
+//! Routing by Ingress objects: which namespace owns a host, and which Service and Secret serve it. Pure.
+
+mod hosts;
+mod routes;
+
+pub use self::{
+    hosts::{ANY_HOST, Claims, claim_hosts},
+    routes::{Backend, Routes},
+};
+
+#[cfg(test)]
+mod tests;

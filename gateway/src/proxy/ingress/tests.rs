@@ -1,0 +1,156 @@
+//! Kubernetes' rules of matching, and what one namespace can do to the hosts of another.
+
+use boss_proto::{manifest, object::Resource, v1::Ingress};
+use proptest::{prelude::*, test_runner::RngSeed};
+
+use super::*;
+use crate::proxy::{Failure, Target};
+
+fn backend(service: &str) -> String {
+    format!("{{service: {{name: {service}, port: {{number: 80}}}}}}")
+}
+
+/// Each path is `TYPE PATH SERVICE`.
+fn rule(host: &str, paths: &[&str]) -> String {
+    let path = |text: &&str| {
+        let words: Vec<&str> = text.split(' ').collect();
+        format!("{{pathType: {}, path: '{}', backend: {}}}", words[0], words[1], backend(words[2]))
+    };
+    let paths: Vec<String> = paths.iter().map(path).collect();
+    format!("{{host: '{host}', http: {{paths: [{}]}}}}", paths.join(", "))
+}
+
+fn ingress(namespace: &str, created: i64, spec: &str) -> Ingress {
+    let text = format!(
+        "apiVersion: boss.dev/v1\nkind: Ingress\nmetadata: {{name: web, namespace: {namespace}}}\nspec: {{{spec}}}"
+    );
+    let mut ingress =
+        Ingress::try_from_object(manifest::from_yaml(&text).unwrap().remove(0)).unwrap();
+    ingress.metadata.as_mut().unwrap().creation_timestamp =
+        Some(pbjson_types::Timestamp { seconds: created, nanos: 0 });
+    ingress
+}
+
+fn of_host(namespace: &str, created: i64, host: &str, path: &str) -> Ingress {
+    let rule = rule(host, &[&format!("Prefix {path} web")]);
+    ingress(namespace, created, &format!("tls: [{{secretName: tls}}], rules: [{rule}]"))
+}
+
+fn routes(ingresses: &[Ingress]) -> Routes {
+    Routes::new(&ingresses.iter().collect::<Vec<_>>(), |_| true)
+}
+
+/// As the controller does.
+fn record(ingresses: &mut [Ingress]) {
+    let claims = claim_hosts(&ingresses.iter().collect::<Vec<_>>());
+    for (ingress, claims) in ingresses.iter_mut().zip(claims) {
+        ingress.status.get_or_insert_default().hosts = claims.granted.into_iter().collect();
+    }
+}
+
+/// `NAMESPACE/SERVICE`; empty for 404.
+fn route(routes: &Routes, host: &str, path: &str) -> String {
+    let target = Target { host: host.into(), path: path.into(), server_name: None };
+    let found =
+        routes.backend(&target).map(|it| format!("{}/{}", it.service.namespace, it.service.name));
+    found.unwrap_or_default()
+}
+
+#[test]
+fn the_longest_path_wins_and_a_prefix_matches_whole_segments() {
+    let paths = ["Prefix /a short", "Prefix /a/b/ long", "Exact /a/b exact", "Exact /c/ slash"];
+    let routes = routes(&[ingress("n", 1, &format!("rules: [{}]", rule("h", &paths)))]);
+    for (path, expected) in [
+        ("/a", "n/short"),
+        ("/a/", "n/short"),
+        ("/a/bc", "n/short"),
+        ("/a/b", "n/exact"),
+        ("/a/b/", "n/long"),
+        ("/a//b/c", "n/long"),
+        ("/c/", "n/slash"),
+        ("/c", ""),
+        ("/ab", ""),
+        ("/A", ""),
+        ("/", ""),
+    ] {
+        assert_eq!(route(&routes, "h", path), expected, "{path}");
+    }
+}
+
+#[test]
+fn a_wildcard_stands_for_one_label_and_the_default_backend_for_the_rest() {
+    let rules = [rule("a.x", &["Prefix /a host"]), rule("*.x", &["Prefix /w wildcard"])].join(", ");
+    let spec = format!("defaultBackend: {}, rules: [{rules}]", backend("default"));
+    let routes = routes(&[ingress("n", 1, &spec)]);
+    for (host, path, expected) in [
+        ("a.x", "/a", "n/host"),
+        ("a.x", "/w", "n/wildcard"),
+        ("a.x", "/", "n/default"),
+        ("b.x", "/w", "n/wildcard"),
+        ("c.b.x", "/w", "n/default"),
+        ("x", "/w", "n/default"),
+    ] {
+        assert_eq!(route(&routes, host, path), expected, "{host}{path}");
+    }
+}
+
+#[test]
+fn an_edit_of_an_older_ingress_takes_no_host_until_its_owner_gives_it_up() {
+    let mut all = vec![of_host("old", 1, "old.x", "/"), of_host("new", 2, "shop.x", "/")];
+    record(&mut all);
+    all[0].spec = of_host("old", 1, "SHOP.x.", "/").spec;
+    record(&mut all);
+    assert_eq!(route(&routes(&all), "shop.x", "/"), "new/web");
+    assert_eq!(claim_hosts(&[&all[0], &all[1]])[0].refused, ["shop.x".to_owned()].into());
+    assert_eq!(route(&routes(&all[..1]), "shop.x", "/"), "old/web");
+}
+
+#[test]
+fn a_certificate_is_one_of_the_hosts_owner_and_its_connections_reach_no_other_namespace() {
+    let tls = "tls: [{hosts: [shop.x], secretName: stolen}, {hosts: [a.y], secretName: a}, {hosts: ['*.y'], secretName: any}]";
+    let other = ingress("other", 1, &format!("{tls}, rules: [{}]", rule("*.y", &[])));
+    let routes = routes(&[other, of_host("shop", 2, "shop.x", "/")]);
+    let secret = |name| routes.secret(name).map(|key| format!("{}/{}", key.namespace, key.name));
+    assert_eq!(secret("shop.x").unwrap(), "shop/tls");
+    assert_eq!(secret("a.y").unwrap(), "other/a");
+    assert_eq!(secret("b.y").unwrap(), "other/any");
+    assert_eq!((secret("z"), secret("")), (None, None));
+    let target =
+        Target { host: "shop.x".into(), path: "/".into(), server_name: Some("a.y".into()) };
+    assert_eq!(routes.backend(&target), Err(Failure::Misdirected));
+}
+
+#[test]
+fn an_ingress_of_another_class_is_not_served_and_keeps_its_host() {
+    let all = [of_host("first", 1, "a.x", "/"), of_host("second", 2, "", "/")];
+    let routes = Routes::new(&[&all[0], &all[1]], |it| *it == all[1]);
+    assert_eq!([route(&routes, "a.x", "/"), route(&routes, "b.x", "/")], ["", "second/web"]);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::with_cases(128) })]
+
+    /// Only a namespace that has nothing but the rule without a host can lose a name.
+    #[test]
+    fn a_later_ingress_changes_nothing_for_the_hosts_of_another_namespace(
+        writes in prop::collection::vec((0..3_usize, 0..9_i64, 0..5_usize), 1..7),
+    ) {
+        const HOSTS: [&str; 5] = ["a.x", "b.x", "*.x", "*.a.x", ""];
+        let mut all: Vec<Ingress> = Vec::new();
+        for (namespace, created, host) in writes {
+            let namespace = format!("n{namespace}");
+            let before = routes(&all);
+            let granted: Vec<String> = all.iter().flat_map(|it| it.status.clone().unwrap().hosts).collect();
+            all.push(of_host(&namespace, created, HOSTS[host], "/"));
+            record(&mut all);
+            let after = routes(&all);
+            for (name, wildcard) in [("a.x", "*.x"), ("b.x", "*.x"), ("c.x", "*.x"), ("c.a.x", "*.a.x"), ("z", "*")] {
+                let is_owned = granted.iter().any(|it| it == name || it == wildcard);
+                if is_owned && !route(&before, name, "/").starts_with(&namespace) {
+                    prop_assert_eq!(route(&after, name, "/"), route(&before, name, "/"));
+                    prop_assert_eq!(after.secret(name), before.secret(name));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,163 @@
+//! The connections of clients: their limits, TLS and timeouts. Looks at no request.
+
+use std::{
+    convert::Infallible,
+    net::IpAddr,
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use boss_base::{
+    net::{Connection, Port},
+    tasks::{OnExit, Tasks},
+    tls::Slot,
+};
+use hyper::service::service_fn;
+use hyper_util::{rt::TokioIo, server::conn::auto};
+use tokio::time::timeout;
+use tokio_rustls::TlsAcceptor;
+
+use super::{Proxy, Scheme, Socket, activity::Activity, certificate, target::normalize_host};
+
+/// From accepting a connection to the end of the headers of its first request, with the TLS handshake.
+const FIRST_REQUEST_MAX: Duration = Duration::from_secs(10);
+/// From the end of a response to the end of the headers of the next request.
+const KEEP_ALIVE_MAX: Duration = Duration::from_secs(75);
+/// Without data in either direction, while there is a request or a WebSocket.
+const STREAM_IDLE_MAX: Duration = Duration::from_secs(600);
+/// For a connection that is being closed to finish its responses.
+const CLOSE_MAX: Duration = Duration::from_secs(2);
+/// After a failed accept, which is most likely for want of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// The headers of one request.
+const HEADER_BYTES_MAX: u32 = 64 * 1024;
+/// Requests at once on an HTTP/2 connection.
+const STREAMS_MAX: u32 = 100;
+/// Of one HTTP/2 request body that the pod has not read yet.
+const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
+/// The same of all requests of a connection.
+const CONNECTION_WINDOW_BYTES: u32 = 4 * STREAM_WINDOW_BYTES;
+
+/// The other end of one connection.
+pub(super) struct Client {
+    pub(super) address: IpAddr,
+    /// As in [`super::Target`].
+    pub(super) server_name: Option<String>,
+    pub(super) activity: Activity,
+    open_requests: AtomicUsize,
+    has_asked: AtomicBool,
+    _slot: Slot,
+}
+
+/// A request, until its response or its WebSocket has ended.
+pub(super) struct OpenRequest {
+    pub(super) client: Arc<Client>,
+    _slot: Slot,
+}
+
+impl Client {
+    pub(super) fn open_request(self: Arc<Self>, slot: Slot) -> OpenRequest {
+        self.activity.touch();
+        self.has_asked.store(true, Ordering::Relaxed);
+        self.open_requests.fetch_add(1, Ordering::Relaxed);
+        OpenRequest { client: self, _slot: slot }
+    }
+
+    /// Resolves when the connection has been silent for too long.
+    pub(super) async fn timed_out(&self, response_timeout: Duration) {
+        let limit = || match self.open_requests.load(Ordering::Relaxed) {
+            0 if self.has_asked.load(Ordering::Relaxed) => KEEP_ALIVE_MAX,
+            0 => FIRST_REQUEST_MAX,
+            _ => STREAM_IDLE_MAX.max(response_timeout),
+        };
+        self.activity.idle_for(limit).await;
+    }
+}
+
+impl Drop for OpenRequest {
+    fn drop(&mut self) {
+        self.client.activity.touch();
+        self.client.open_requests.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Runs the tasks of hyper, which end with their connections.
+#[derive(Clone)]
+pub(super) struct Executor(pub(super) Tasks);
+
+impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
+    fn execute(&self, future: F) {
+        self.0.spawn("proxy stream", OnExit::Log, future);
+    }
+}
+
+pub(super) fn start(proxy: &Arc<Proxy>, mut port: Port, scheme: Scheme) {
+    let tls = (scheme == Scheme::Https).then(|| certificate::acceptor(Arc::clone(&proxy.cluster)));
+    let (tasks, proxy) = (&proxy.tasks, Arc::clone(proxy));
+    let stopping = tasks.token();
+    tasks.spawn("proxy listener", OnExit::StopProcess, async move {
+        while let Some(accepted) = stopping.run_until_cancelled(port.accept()).await {
+            match accepted {
+                Ok((connection, remote)) => admit(&proxy, connection, remote.ip(), tls.clone()),
+                Err(error) => {
+                    tracing::warn!(%error, "the proxy cannot accept a connection");
+                    tokio::time::sleep(ACCEPT_PAUSE).await;
+                }
+            }
+        }
+    });
+}
+
+/// Past a limit the connection is closed at once.
+fn admit(proxy: &Arc<Proxy>, connection: Connection, address: IpAddr, tls: Option<TlsAcceptor>) {
+    let Ok(slot) = proxy.connections.take(address) else { return };
+    let _ = connection.set_nodelay();
+    let client = Client {
+        address,
+        server_name: None,
+        activity: Activity::new(),
+        open_requests: AtomicUsize::new(0),
+        has_asked: AtomicBool::new(false),
+        _slot: slot,
+    };
+    let (tasks, proxy) = (&proxy.tasks, Arc::clone(proxy));
+    let stopping = tasks.token();
+    tasks.spawn("proxy connection", OnExit::Log, async move {
+        let Some(tls) = tls else { return serve(proxy, Box::new(connection), client).await };
+        let handshake = Box::pin(timeout(FIRST_REQUEST_MAX, tls.accept(connection)));
+        if let Some(Ok(Ok(stream))) = stopping.run_until_cancelled(handshake).await {
+            let name = normalize_host(stream.get_ref().1.server_name().unwrap_or_default());
+            serve(proxy, Box::new(stream), Client { server_name: Some(name), ..client }).await;
+        }
+    });
+}
+
+async fn serve(proxy: Arc<Proxy>, socket: Box<dyn Socket>, client: Client) {
+    let client = Arc::new(client);
+    let service = service_fn({
+        let (proxy, client) = (Arc::clone(&proxy), Arc::clone(&client));
+        move |request| {
+            let response = Arc::clone(&proxy).respond(Arc::clone(&client), request);
+            Box::pin(async move { Ok::<_, Infallible>(response.await) })
+        }
+    });
+    let mut http = auto::Builder::new(Executor(proxy.tasks.clone()));
+    http.http1().max_buf_size(HEADER_BYTES_MAX as usize);
+    http.http2()
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_header_list_size(HEADER_BYTES_MAX)
+        .initial_stream_window_size(STREAM_WINDOW_BYTES)
+        .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
+    let mut connection = pin!(http.serve_connection_with_upgrades(TokioIo::new(socket), service));
+    tokio::select! {
+        _ = connection.as_mut() => return,
+        () = client.timed_out(proxy.limits.response_timeout) => {}
+        () = proxy.tasks.token().cancelled_owned() => {}
+    }
+    connection.as_mut().graceful_shutdown();
+    let _ = timeout(CLOSE_MAX, connection).await;
+}

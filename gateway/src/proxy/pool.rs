@@ -1,0 +1,167 @@
+//! Connections to pods. Each carries one request at a time, also with HTTP/2: they are cheap, and a slow client then holds up
+//! no other.
+
+use std::{
+    collections::{HashMap, VecDeque},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use axum::body::Body;
+use boss_base::tasks::{OnExit, Tasks};
+use http::{Request, Response};
+use hyper::{
+    body::Incoming,
+    client::conn::{TrySendError, http1, http2},
+};
+use hyper_util::rt::TokioIo;
+use tokio::time::Instant;
+
+use super::{Endpoint, Protocol, Socket, listener::Executor};
+
+/// Idle connections to the pods of one namespace. They count against its limit of connections.
+const IDLE_PER_NAMESPACE_MAX: usize = 256;
+/// An idle connection is closed after this time.
+const IDLE_MAX: Duration = Duration::from_secs(30);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+/// Of a response that the client has not read yet, and so also of its headers.
+const BUFFER_BYTES: u32 = 128 * 1024;
+
+/// The handle of one connection, which closes when this is dropped and its response has ended.
+pub(super) enum Sender {
+    Http1(http1::SendRequest<Body>),
+    Http2(http2::SendRequest<Body>),
+}
+
+impl Sender {
+    pub(super) async fn handshake(
+        socket: Box<dyn Socket>,
+        protocol: Protocol,
+        tasks: &Tasks,
+    ) -> hyper::Result<Self> {
+        let socket = TokioIo::new(socket);
+        // Errors of a connection reach its request.
+        Ok(match protocol {
+            Protocol::Http1 => {
+                let mut builder = http1::Builder::new();
+                builder.max_buf_size(BUFFER_BYTES as usize);
+                let (sender, connection) = builder.handshake(socket).await?;
+                let connection = connection.with_upgrades();
+                tasks.spawn("proxy backend", OnExit::Log, async { drop(connection.await) });
+                Self::Http1(sender)
+            }
+            Protocol::Http2 => {
+                let mut builder = http2::Builder::new(Executor(tasks.clone()));
+                builder.initial_stream_window_size(BUFFER_BYTES);
+                let (sender, connection) = builder.handshake(socket).await?;
+                tasks.spawn("proxy backend", OnExit::Log, async { drop(connection.await) });
+                Self::Http2(sender)
+            }
+        })
+    }
+
+    /// The error has the request if nothing of it was sent.
+    pub(super) async fn send(
+        &mut self,
+        request: Request<Body>,
+    ) -> Result<Response<Incoming>, TrySendError<Request<Body>>> {
+        match self {
+            Self::Http1(sender) => sender.try_send_request(request).await,
+            Self::Http2(sender) => sender.try_send_request(request).await,
+        }
+    }
+
+    fn is_ready(&self) -> bool {
+        match self {
+            Self::Http1(sender) => sender.is_ready(),
+            Self::Http2(sender) => sender.is_ready(),
+        }
+    }
+
+    async fn ready(&mut self) -> hyper::Result<()> {
+        match self {
+            Self::Http1(sender) => sender.ready().await,
+            Self::Http2(sender) => sender.ready().await,
+        }
+    }
+}
+
+struct Idle {
+    endpoint: Endpoint,
+    sender: Sender,
+    since: Instant,
+}
+
+/// The idle connections.
+pub(super) struct Pool {
+    /// The oldest first.
+    by_namespace: Mutex<HashMap<String, VecDeque<Idle>>>,
+    tasks: Tasks,
+}
+
+/// A connection whose response is being read. It goes back to the pool when this is dropped, if it can be used again.
+pub(super) struct Lease {
+    pool: Arc<Pool>,
+    connection: Option<(Endpoint, Sender)>,
+}
+
+impl Pool {
+    pub(super) fn start(tasks: &Tasks) -> Arc<Self> {
+        let pool = Arc::new(Self { by_namespace: Mutex::default(), tasks: tasks.clone() });
+        let (swept, stopping) = (Arc::clone(&pool), tasks.token());
+        tasks.spawn("proxy pool", OnExit::StopProcess, async move {
+            while stopping.run_until_cancelled(tokio::time::sleep(SWEEP_INTERVAL)).await.is_some() {
+                swept.lock().retain(|_, idle| {
+                    idle.retain(|it| it.sender.is_ready() && it.since.elapsed() < IDLE_MAX);
+                    !idle.is_empty()
+                });
+            }
+            swept.lock().clear();
+        });
+        pool
+    }
+
+    /// The connection to the endpoint that was used last.
+    pub(super) fn take(&self, endpoint: &Endpoint) -> Option<Sender> {
+        let mut by_namespace = self.lock();
+        let idle = by_namespace.get_mut(&endpoint.namespace)?;
+        let index = idle.iter().rposition(|it| it.endpoint == *endpoint && it.sender.is_ready())?;
+        idle.remove(index).map(|it| it.sender)
+    }
+
+    pub(super) fn lease(self: &Arc<Self>, endpoint: Endpoint, sender: Sender) -> Lease {
+        Lease { pool: Arc::clone(self), connection: Some((endpoint, sender)) }
+    }
+
+    fn put(&self, endpoint: Endpoint, sender: Sender) {
+        let mut by_namespace = self.lock();
+        let idle = by_namespace.entry(endpoint.namespace.clone()).or_default();
+        if idle.len() >= IDLE_PER_NAMESPACE_MAX {
+            idle.pop_front();
+        }
+        idle.push_back(Idle { endpoint, sender, since: Instant::now() });
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, VecDeque<Idle>>> {
+        self.by_namespace.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Lease {
+    fn drop(&mut self) {
+        let Some((endpoint, mut sender)) = self.connection.take() else { return };
+        if self.pool.tasks.token().is_cancelled() {
+            return;
+        }
+        if sender.is_ready() {
+            return self.pool.put(endpoint, sender);
+        }
+        // The connection's task may not have seen the end of the response yet.
+        let pool = Arc::clone(&self.pool);
+        self.pool.tasks.spawn("proxy release", OnExit::Log, async move {
+            if let Ok(Ok(())) = tokio::time::timeout(SWEEP_INTERVAL, sender.ready()).await {
+                pool.put(endpoint, sender);
+            }
+        });
+    }
+}

@@ -1,0 +1,87 @@
+//! What a request is routed by, in one spelling.
+
+use http::{Method, header::HOST, request::Parts, uri::Authority};
+use percent_encoding::percent_decode_str;
+
+use super::Failure;
+
+/// What a request asks for.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Target {
+    /// In lower case, without a port or a final dot.
+    pub host: String,
+    /// Percent-decoded, without the query.
+    pub path: String,
+    /// The TLS server name of its connection, which is empty if the client sent none; `None` without TLS.
+    pub server_name: Option<String>,
+}
+
+impl Target {
+    /// Also the host as the client wrote it.
+    pub(super) fn of(
+        request: &Parts,
+        server_name: Option<String>,
+    ) -> Result<(Self, Authority), Failure> {
+        if request.method == Method::CONNECT {
+            return Err(Failure::Connect);
+        }
+        let authority = authority(request).ok_or(Failure::BadHost)?;
+        let path = decode_path(request.uri.path());
+        // A pod would resolve them, and serve another path than the one that was routed.
+        let has_dots = path.split(['/', '\\']).any(|segment| matches!(segment, "." | ".."));
+        if has_dots || !path.starts_with('/') {
+            return Err(Failure::BadPath);
+        }
+        Ok((Self { host: normalize_host(authority.host()), path, server_name }, authority))
+    }
+}
+
+/// That of the URI counts before the header.
+fn authority(request: &Parts) -> Option<Authority> {
+    let mut hosts = request.headers.get_all(HOST).iter();
+    let authority = match (request.uri.authority(), hosts.next(), hosts.next()) {
+        (_, _, Some(_)) | (None, None, None) => return None,
+        (Some(authority), _, None) => authority.clone(),
+        (None, Some(host), None) => Authority::try_from(host.as_bytes()).ok()?,
+    };
+    (!authority.as_str().contains('@')).then_some(authority)
+}
+
+pub(super) fn normalize_host(host: &str) -> String {
+    host.trim_end_matches('.').to_ascii_lowercase()
+}
+
+pub(super) fn decode_path(path: &str) -> String {
+    percent_decode_str(path).decode_utf8_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests {
+    use http::Request;
+
+    use super::*;
+
+    fn target(uri: &str, hosts: &[&str]) -> Result<(String, String), Failure> {
+        let request = hosts.iter().fold(Request::get(uri), |it, host| it.header(HOST, *host));
+        let (target, _) = Target::of(&request.body(()).unwrap().into_parts().0, None)?;
+        Ok((target.host, target.path))
+    }
+
+    #[test]
+    fn host_and_path_have_one_spelling() {
+        let expected = Ok(("shop.example".to_owned(), "/admin".to_owned()));
+        assert_eq!(target("/%61dmin?to=../x", &["Shop.Example.:8080"]), expected);
+        assert_eq!(target("http://shop.example/admin", &["other.example"]), expected);
+    }
+
+    #[test]
+    fn a_request_that_a_pod_could_read_otherwise_is_refused() {
+        for hosts in [&[][..], &["a", "b"], &["a@b"], &["a/b"], &[""]] {
+            assert_eq!(target("/", hosts), Err(Failure::BadHost), "{hosts:?}");
+        }
+        for path in ["/a/../b", "/a/%2e%2E/b", "/a%2f..%2fb", "/a/..%5cb", "/./a", "*"] {
+            assert_eq!(target(path, &["a"]), Err(Failure::BadPath), "{path}");
+        }
+        assert!(target("/.well-known/a..b", &["a"]).is_ok());
+    }
+}

@@ -1,0 +1,175 @@
+//! The proxy between a real client and a pod that is scripted byte by byte.
+
+use std::{
+    convert::Infallible,
+    net::{Ipv4Addr, SocketAddr},
+};
+
+use boss_base::tasks::OnExit;
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body_util::{BodyExt, Full};
+use hyper::{body::Incoming, client::conn::http2, service::service_fn};
+use hyper_util::rt::TokioIo;
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, DuplexStream},
+    net::{TcpListener, TcpStream},
+    sync::mpsc,
+};
+
+use super::*;
+
+/// Port 1 is closed, so every request meets a refusal first.
+struct TwoEndpoints(mpsc::UnboundedSender<DuplexStream>);
+
+impl Cluster for TwoEndpoints {
+    fn route<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<Vec<Endpoint>, Failure>> {
+        let endpoint = |port| Endpoint {
+            namespace: "n".into(),
+            node: "n1".into(),
+            pod_uid: "u".into(),
+            address: None,
+            port,
+            protocol: if target.host == "h2" { Protocol::Http2 } else { Protocol::Http1 },
+        };
+        Box::pin(std::future::ready(Ok(vec![endpoint(1), endpoint(2)])))
+    }
+
+    fn certificate(&self, _: &str) -> Option<Certificate> {
+        None
+    }
+
+    fn dial<'a>(&'a self, to: &'a Endpoint) -> BoxFuture<'a, Result<Box<dyn Socket>, Failure>> {
+        Box::pin(async move {
+            if to.port == 1 {
+                return Err(Failure::PortClosed);
+            }
+            let (proxy, pod) = tokio::io::duplex(4096);
+            self.0.send(pod).unwrap();
+            Ok(Box::new(proxy) as Box<dyn Socket>)
+        })
+    }
+}
+
+/// The proxy's address, and the connections that reach the pod.
+async fn start(limits: Limits) -> (SocketAddr, mpsc::UnboundedReceiver<DuplexStream>) {
+    let (dialled, pod) = mpsc::unbounded_channel();
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
+    let address = listener.local_addr().unwrap();
+    let proxy = Proxy::new(Arc::new(TwoEndpoints(dialled)), limits, Tasks::new());
+    proxy.listen(listener.into(), Scheme::Http);
+    (address, pod)
+}
+
+async fn say(to: &mut impl Socket, text: &str) {
+    to.write_all(text.as_bytes()).await.unwrap();
+}
+
+async fn read_until(from: &mut impl Socket, end: &str) -> String {
+    let mut text = String::new();
+    while !text.ends_with(end) {
+        text.push(from.read_u8().await.unwrap_or_else(|_| panic!("ended after {text:?}")).into());
+    }
+    text
+}
+
+async fn head(from: &mut impl Socket) -> String {
+    read_until(from, "\r\n\r\n").await
+}
+
+const GET: &str = "GET /a?b HTTP/1.1\r\nhost: h\r\n\r\n";
+const POST: &str = "POST / HTTP/1.1\r\nhost: h\r\ncontent-length: 0\r\n\r\n";
+const NO_CONTENT: &str = "HTTP/1.1 204 No Content\r\n\r\n";
+
+#[tokio::test]
+async fn a_connection_is_used_again_and_only_an_idempotent_request_is_repeated() {
+    let (address, mut pods) = start(Limits::default()).await;
+    let mut client = TcpStream::connect(address).await.unwrap();
+    say(&mut client, GET).await;
+    let mut pod = pods.recv().await.unwrap();
+    for (next, is_repeated) in [(GET, true), (POST, false)] {
+        assert!(head(&mut pod).await.starts_with("GET /a?b HTTP/1.1\r\n"));
+        say(&mut pod, NO_CONTENT).await;
+        assert!(head(&mut client).await.starts_with("HTTP/1.1 204"));
+        say(&mut client, next).await;
+        head(&mut pod).await;
+        pod.shutdown().await.unwrap();
+        if is_repeated {
+            pod = pods.recv().await.unwrap();
+        }
+    }
+    assert!(head(&mut client).await.starts_with("HTTP/1.1 502"));
+    assert!(pods.is_empty());
+}
+
+#[tokio::test]
+async fn bodies_are_streamed_and_one_that_breaks_off_does_not_look_whole() {
+    let (address, mut pods) = start(Limits::default()).await;
+    let mut client = TcpStream::connect(address).await.unwrap();
+    let chunked = "transfer-encoding: chunked\r\n\r\n";
+    say(&mut client, &format!("PUT / HTTP/1.1\r\nhost: h\r\n{chunked}2\r\nup\r\n")).await;
+    let mut pod = pods.recv().await.unwrap();
+    read_until(&mut pod, "\r\nup\r\n").await;
+    say(&mut pod, &format!("HTTP/1.1 200 OK\r\n{chunked}4\r\ndown\r\n")).await;
+    read_until(&mut client, "\r\ndown\r\n").await;
+    drop(pod);
+    let mut rest = String::new();
+    let _ = client.read_to_string(&mut rest).await;
+    assert_eq!(rest, "");
+}
+
+#[tokio::test]
+async fn only_a_websocket_is_upgraded() {
+    let (address, mut pods) = start(Limits::default()).await;
+    for (protocol, status) in [("websocket", "101"), ("h2c", "502")] {
+        let mut client = TcpStream::connect(address).await.unwrap();
+        let upgrade = format!("connection: Upgrade\r\nupgrade: {protocol}\r\n\r\n");
+        say(&mut client, &format!("GET / HTTP/1.1\r\nhost: h\r\n{upgrade}")).await;
+        let mut pod = pods.recv().await.unwrap();
+        assert_eq!(head(&mut pod).await.contains(protocol), status == "101");
+        say(&mut pod, &format!("HTTP/1.1 101 Switching Protocols\r\n{upgrade}first")).await;
+        assert_eq!(&head(&mut client).await[9..12], status);
+        if status == "101" {
+            read_until(&mut client, "first").await;
+            say(&mut client, "second").await;
+            read_until(&mut pod, "second").await;
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_silent_pod_is_a_504_and_a_connection_above_the_limit_is_closed() {
+    let limits = Limits { connections_per_address: 1, response_timeout: Duration::from_millis(50) };
+    let (address, mut pods) = start(limits).await;
+    let mut client = TcpStream::connect(address).await.unwrap();
+    say(&mut client, GET).await;
+    assert!(head(&mut client).await.starts_with("HTTP/1.1 504"));
+    pods.recv().await.unwrap().read_to_end(&mut Vec::new()).await.unwrap();
+    let mut second = TcpStream::connect(address).await.unwrap();
+    assert_eq!(second.read(&mut [0]).await.unwrap(), 0);
+}
+
+#[tokio::test]
+async fn trailers_pass_between_a_client_and_a_pod_that_speak_http2() {
+    let (address, mut pods) = start(Limits::default()).await;
+    let tasks = Tasks::new();
+    let executor = listener::Executor(tasks.clone());
+    let socket = TokioIo::new(TcpStream::connect(address).await.unwrap());
+    let (mut client, connection) = http2::handshake(executor.clone(), socket).await.unwrap();
+    tasks.spawn("client", OnExit::Log, async { drop(connection.await) });
+    tasks.spawn("pod", OnExit::Log, async move {
+        let echo_headers = service_fn(|request: Request<Incoming>| async move {
+            let trailers = std::future::ready(Some(Ok(request.headers().clone())));
+            let body = Full::new(Bytes::from(request.uri().to_string()));
+            Ok::<_, Infallible>(Response::new(body.with_trailers(trailers)))
+        });
+        let socket = TokioIo::new(pods.recv().await.unwrap());
+        let server = hyper::server::conn::http2::Builder::new(executor);
+        drop(server.serve_connection(socket, echo_headers).await);
+    });
+    let request = Request::post("http://h2/a").header("te", "trailers");
+    let response = client.send_request(request.body(Full::<Bytes>::default()).unwrap()).await;
+    let body = response.unwrap().into_body().collect().await.unwrap();
+    assert_eq!(body.trailers().unwrap()["te"], "trailers");
+    assert_eq!(body.to_bytes(), "http://h2/a");
+}
