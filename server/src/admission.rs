@@ -11,6 +11,7 @@ pub(crate) mod events;
 mod exec_user;
 mod fields;
 mod ignored;
+mod ingresses;
 mod leases;
 mod limits;
 mod merged;
@@ -90,6 +91,8 @@ pub struct Stamp<'a> {
     pub policies: &'a Policies,
     /// Opens secrets that are changed, and seals what is proposed.
     pub vault: &'a Vault,
+    /// Which Ingresses are served; `None` without a listener.
+    pub ingress: Option<&'a crate::ingress::Settings>,
 }
 
 /// Makes the operation that is proposed, or says why not.
@@ -253,6 +256,7 @@ impl Case<'_> {
         self.activate_autoscaler(key, None, &mut object)?;
         self.warn_of_unenforced_policies(key, &object, true);
         self.check_critical(None, &object)?;
+        self.check_ingress(key, None, &object)?;
         self.judge(Asked {
             operation: policy::Operation::Create,
             key,
@@ -333,6 +337,7 @@ impl Case<'_> {
         self.activate_autoscaler(key, old, &mut object)?;
         self.warn_of_unenforced_policies(key, &object, false);
         self.check_critical(old, &object)?;
+        self.check_ingress(key, old, &object)?;
         self.judge(Asked {
             operation: policy::Operation::Update,
             key,
@@ -375,6 +380,7 @@ impl Case<'_> {
             self.check_phase(&stored.object, &mut object, &mut report);
             self.date_conditions(&stored.object, &mut object);
             self.keep_claim_status(&stored.object, &mut object);
+            ingresses::keep_hosts(&stored.object, &mut object);
         }
         report.finish()?;
         self.check_size(&object, stored.map(|stored| &**stored))?;

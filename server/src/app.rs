@@ -39,6 +39,7 @@ use crate::{
     flow_control::FlowControl,
     gauges::Gauges,
     http::{self, Probes},
+    ingress,
     listeners::Bound,
     members::{self, Members, keeper::Keeper},
     metric_definitions,
@@ -90,6 +91,7 @@ pub struct App {
     environment: Environment,
     groups: Groups,
     bound: Bound,
+    ingress: Option<ingress::Listeners>,
     raft: Handle,
     authenticator: Authenticator,
     services: Services,
@@ -154,6 +156,10 @@ impl App {
         let accepted = OpenConnections::default();
         let dialled = OpenConnections::default();
         let bound = Bound::bind(config.listen, &identity, &environment.network, &accepted).await?;
+        let ingress = match config.ingress.clone() {
+            Some(settings) => Some(ingress::Listeners::bind(settings, &environment.network).await?),
+            None => None,
+        };
         identity.reload_on_change(&groups.all, TLS_RELOAD_INTERVAL);
         let network = environment.network.clone();
         let dialer = PeerDialer::tls_over(
@@ -227,6 +233,7 @@ impl App {
                 clock: clock.clone(),
                 tasks: groups.all.clone(),
                 placing: placing.clone(),
+                ingress: config.ingress.clone(),
             }),
             reads: Reads::new(
                 raft.clone(),
@@ -252,6 +259,7 @@ impl App {
             environment,
             groups,
             bound,
+            ingress,
             raft,
             authenticator,
             services,
@@ -272,6 +280,7 @@ impl App {
             environment,
             groups,
             bound,
+            ingress,
             raft,
             authenticator,
             services,
@@ -326,6 +335,15 @@ impl App {
             .catching_up(catch_up(&raft))
             .living(config.cluster_id.clone(), life(&raft));
         serve_clients(&groups.serving, bound.api, clients_authorize, &services);
+        if let Some(listeners) = ingress {
+            let parts = ingress::Parts {
+                raft: raft.clone(),
+                sessions: sessions.clone(),
+                vault: services.vault.clone(),
+                clock: environment.clock.clone(),
+            };
+            listeners.serve(parts, &groups.serving);
+        }
         let probes = Probes::new(
             raft.clone(),
             environment.metrics.clone().map(|metrics| (metrics, gauges)),
@@ -354,6 +372,7 @@ impl App {
             peers: services.peers.clone(),
             placing,
             ended_pods_max: config.ended_pods_max,
+            ingress: config.ingress.clone(),
         });
         tracing::info!(
             id = %config.id, cluster = %config.cluster_id, api = %config.listen.api, peer = %config.listen.peer,

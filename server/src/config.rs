@@ -2,6 +2,7 @@
 
 mod audit;
 mod compaction;
+mod ingress;
 pub mod keys;
 mod oidc;
 
@@ -92,6 +93,8 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// Where it listens.
     pub listen: Listen,
+    /// Where it serves Ingresses, if it does.
+    pub ingress: Option<crate::ingress::Settings>,
     /// Its certificate, key and the cluster's CA.
     pub tls: tls::Files,
     /// Public keys of those who sign tokens.
@@ -173,6 +176,7 @@ struct Raw {
     api: Option<SocketAddr>,
     peer: Option<SocketAddr>,
     http: Option<SocketAddr>,
+    ingress: Option<crate::ingress::Settings>,
     tls: Option<tls::Files>,
     token_keys: Vec<PathBuf>,
     token_issuer: Option<String>,
@@ -210,6 +214,7 @@ impl Raw {
         let peer = listen.address("peer", args.bind_peer.as_deref(), "--bind-peer", problems);
         let http = listen.address("http", args.bind_http.as_deref(), "--bind-http", problems);
         listen.finish(problems);
+        let ingress = ingress::read(&mut root, problems);
 
         let mut advertise = root.section("advertise", problems);
         let advertised_api = advertise.text("api", problems);
@@ -250,6 +255,7 @@ impl Raw {
             api,
             peer,
             http,
+            ingress,
             tls,
             token_keys,
             token_issuer,
@@ -278,6 +284,7 @@ impl Raw {
             cluster_id: self.cluster_id?,
             data_dir: self.data_dir?,
             listen: Listen { api: self.api?, peer: self.peer?, http: self.http? },
+            ingress: self.ingress,
             tls: self.tls?,
             token_keys: self.token_keys,
             token_issuer: self.token_issuer,

@@ -46,6 +46,7 @@ use crate::{
             evictions::Evictions,
             failing_nodes::FailingNodes,
             finished_pods::FinishedPods,
+            ingresses::Ingresses,
             job::{Jobs, OrphanedPods},
             lost_pods::LostPods,
             network_policies::NetworkPolicies,
@@ -81,6 +82,8 @@ pub struct Parts {
     pub placing: PlaceOnCreate,
     /// So many pods that have ended may stay; 0 for any number.
     pub ended_pods_max: usize,
+    /// Which Ingresses this server serves, and at which address.
+    pub ingress: Option<crate::ingress::Settings>,
 }
 
 /// What a controller is made from in one term.
@@ -94,6 +97,7 @@ struct Kit {
     peers: Peers,
     placing: PlaceOnCreate,
     ended_pods_max: usize,
+    ingress: Option<crate::ingress::Settings>,
 }
 
 /// Starts every controller. Each waits until this server leads.
@@ -116,6 +120,7 @@ pub fn start(parts: &Parts) {
     parts.spawn(&events, Reconciler::<StatefulSets>::new);
     parts.spawn(&events, Reconciler::<VolumeClaims>::new);
     parts.spawn(&events, Reconciler::<Services>::new);
+    parts.spawn(&events, Ingresses::new);
     parts.spawn(&events, Reconciler::<NetworkPolicies>::new);
     parts.spawn(&events, Autoscalers::new);
     parts.spawn(&events, Reconciler::<DefaultAccounts>::new);
@@ -146,6 +151,7 @@ impl Parts {
         let peers = self.peers.clone();
         let placing = self.placing.clone();
         let ended_pods_max = self.ended_pods_max;
+        let ingress = self.ingress.clone();
         let make = move |term| {
             let leader = Leader::new(handle.clone(), term, C::NAME);
             make(Kit {
@@ -158,6 +164,7 @@ impl Parts {
                 peers: peers.clone(),
                 placing: placing.clone(),
                 ended_pods_max,
+                ingress: ingress.clone(),
             })
         };
         let run =

@@ -10,6 +10,7 @@ pub mod config;
 pub mod app;
 pub mod error;
 pub mod http;
+pub mod ingress;
 pub mod listeners;
 
 pub mod admission;

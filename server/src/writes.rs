@@ -68,6 +68,7 @@ struct Shared {
     clock: Arc<dyn Clock>,
     policies: Policies,
     placing: PlaceOnCreate,
+    ingress: Option<crate::ingress::Settings>,
 }
 
 /// What writes need.
@@ -90,6 +91,8 @@ pub struct Parts {
     pub tasks: Tasks,
     /// Where new pods get their nodes.
     pub placing: PlaceOnCreate,
+    /// Which Ingresses this server serves: the authors of others are warned.
+    pub ingress: Option<crate::ingress::Settings>,
 }
 
 /// What to do about one attempt.
@@ -111,8 +114,18 @@ impl Writes {
     /// The door for all writes of this server.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
-        let Parts { id, raft, authenticator, peers, flow_control, vault, clock, tasks, placing } =
-            parts;
+        let Parts {
+            id,
+            raft,
+            authenticator,
+            peers,
+            flow_control,
+            vault,
+            clock,
+            tasks,
+            placing,
+            ingress,
+        } = parts;
         let entries = Entries::start(raft.clone(), &tasks);
         let forward_streams = ForwardStreams::new(id, peers.clone(), tasks);
         let policies = Policies::default();
@@ -128,6 +141,7 @@ impl Writes {
             clock,
             policies,
             placing,
+            ingress,
         }))
     }
 
@@ -266,7 +280,14 @@ impl Writes {
     fn stamp(&self, attempt: usize) -> Stamp<'_> {
         let attempt = u32::try_from(attempt).unwrap_or(u32::MAX);
         let Shared { vault, policies, .. } = &*self.0;
-        Stamp { uid: &Uid::random, now_ms: self.0.clock.unix_millis(), attempt, vault, policies }
+        Stamp {
+            uid: &Uid::random,
+            now_ms: self.0.clock.unix_millis(),
+            attempt,
+            vault,
+            policies,
+            ingress: self.0.ingress.as_ref(),
+        }
     }
 
     /// Has one operation ordered and applied, or only looked at. A new pod that fits somewhere gets its node in the same

@@ -215,7 +215,14 @@ impl Bench {
             view,
             identity,
             write,
-            Stamp { uid: &uid, now_ms: number, attempt: 0, policies, vault: &self.vault },
+            Stamp {
+                uid: &uid,
+                now_ms: number,
+                attempt: 0,
+                policies,
+                vault: &self.vault,
+                ingress: None,
+            },
         )
         .unwrap()
     }

@@ -46,6 +46,7 @@ impl ExecUser<'_> {
                 attempt: 0,
                 policies: &Policies::default(),
                 vault,
+                ingress: None,
             },
             dry_run: true,
             notes: &RefCell::default(),

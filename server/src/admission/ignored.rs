@@ -3,7 +3,6 @@
 use boss_proto::{
     features,
     intent::SandboxClass,
-    kubernetes,
     policy::Outcome,
     raft::v1::PolicyResult,
     v1::{Object, PodSpec, object::Body},
@@ -19,9 +18,6 @@ const NAMED_MAX: usize = 8;
 impl Case<'_> {
     /// Tells whoever writes a pod what of it is ignored, unless it was said before.
     pub(super) fn tell_ignored(&self, old: Option<&Object>, object: &Object) {
-        if old.is_none() {
-            self.tell_idle(object);
-        }
         let Some(spec) = spec(object) else { return };
         if old.and_then(self::spec).is_some_and(|old| old == spec) {
             return;
@@ -40,22 +36,6 @@ impl Case<'_> {
                 });
             }
         }
-    }
-}
-
-/// As no policy can be called either.
-const KINDS_TOLD_BY: &str = "system:kinds";
-
-impl Case<'_> {
-    /// Some kinds are only stored yet.
-    fn tell_idle(&self, object: &Object) {
-        let Some(kind) = object.kind() else { return };
-        let Some(why) = kubernetes::why_idle(kind) else { return };
-        self.notes.borrow_mut().findings.push(PolicyResult {
-            policy: KINDS_TOLD_BY.to_owned(),
-            result: Outcome::Warned.as_str().to_owned(),
-            message: format!("the {kind} is stored and has no effect yet: {why}"),
-        });
     }
 }
 

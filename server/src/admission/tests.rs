@@ -6,6 +6,7 @@ mod collections;
 mod containers;
 mod events;
 mod given;
+mod ingresses;
 mod leases;
 mod long_lists;
 mod objects;
@@ -364,5 +365,12 @@ static VAULT: LazyLock<Vault> = LazyLock::new(|| Vault::with_keys("c1".into(), K
 /// Each test has a registry of its own, so it has policies of its own.
 fn stamp() -> Stamp<'static> {
     let policies = Box::leak(Box::default());
-    Stamp { uid: &|| Uid::new("fresh"), now_ms: 1_000, attempt: 0, vault: &VAULT, policies }
+    Stamp {
+        uid: &|| Uid::new("fresh"),
+        now_ms: 1_000,
+        attempt: 0,
+        vault: &VAULT,
+        policies,
+        ingress: None,
+    }
 }

@@ -2,6 +2,7 @@
 
 mod autoscaler;
 mod disruption_budget;
+mod ingress;
 mod limits;
 mod network_policy;
 mod node;
@@ -22,7 +23,7 @@ use std::collections::BTreeSet;
 use boss_proto::{
     kind::Kind,
     object::Resource,
-    v1::{Condition, Object, Pod, Revocation, object::Body},
+    v1::{Condition, Ingress, Object, Pod, Revocation, object::Body},
 };
 
 use super::{checks::Report, services::has_node_ports};
@@ -69,6 +70,9 @@ pub(super) fn new_object(stored: Option<&Object>, object: &Object, report: &mut 
         Some(Body::Job(job)) => workload::check_job(job.spec.as_ref(), report),
         Some(Body::CronJob(job)) => workload::check_cron_job(job.spec.as_ref(), report),
         Some(Body::Service(new)) => service::check(new, report),
+        Some(Body::Ingress(new)) => {
+            ingress::check(stored.and_then(Ingress::from_object), new, report);
+        }
         // The servers alone write the last five, and not through here.
         Some(
             Body::Namespace(_)
@@ -88,7 +92,6 @@ pub(super) fn new_object(stored: Option<&Object>, object: &Object, report: &mut 
         Some(Body::PersistentVolumeClaim(claim)) => storage::check_claim(claim, report),
         Some(
             Body::PriorityClass(_)
-            | Body::Ingress(_)
             // Made of templates that were looked at.
             | Body::ControllerRevision(_),
         ) => {}

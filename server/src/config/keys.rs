@@ -9,6 +9,24 @@ pub const KEYS: &[(&str, &str)] = &[
     ("listen.api", "address for clients and nodes"),
     ("listen.peer", "address for the other servers"),
     ("listen.http", "address for health and metrics, without TLS"),
+    ("ingress.http", "address at which Ingresses are served without TLS; default: none"),
+    ("ingress.https", "address at which Ingresses are served with TLS; default: none"),
+    (
+        "ingress.class_names",
+        "the values of `ingressClassName` that are served, beside Ingresses without one; default `[\"boss\"]`",
+    ),
+    (
+        "ingress.addresses",
+        "IP addresses or DNS names for the status of Ingresses; default: the hosts of the servers. The leader's count",
+    ),
+    (
+        "ingress.connections_per_address",
+        "connections from one client address, and requests at once, 1 to 8192; default 1024",
+    ),
+    (
+        "ingress.response_timeout_seconds",
+        "how long a pod may take from the last byte of a request to the headers of its response; default 60",
+    ),
     ("advertise.api", "what clients are told, if it differs from `members`"),
     ("advertise.peer", "what other servers are told, if it differs from `members`"),
     ("tls.certificate", "its certificate"),
@@ -110,10 +128,11 @@ mod tests {
     use super::*;
 
     /// What reads the file.
-    const READERS: [&str; 4] = [
+    const READERS: [&str; 5] = [
         include_str!("../config.rs"),
         include_str!("audit.rs"),
         include_str!("compaction.rs"),
+        include_str!("ingress.rs"),
         include_str!("oidc.rs"),
     ];
 

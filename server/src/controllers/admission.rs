@@ -69,6 +69,7 @@ impl Admission {
             attempt: 0,
             policies: &self.policies,
             vault: &self.vault,
+            ingress: None,
         };
         admission::admit(view, &self.identity, write, stamp).map(Write::admitted)
     }

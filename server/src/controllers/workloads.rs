@@ -9,6 +9,7 @@ pub(crate) mod disruption_budgets;
 pub(crate) mod evictions;
 pub(crate) mod failing_nodes;
 pub(crate) mod finished_pods;
+pub(crate) mod ingresses;
 pub(crate) mod job;
 pub(crate) mod lost_pods;
 pub(crate) mod network_policies;

@@ -91,6 +91,7 @@ impl Leader {
             peers,
             placing: placing.clone(),
             ended_pods_max: ENDED_PODS_MAX,
+            ingress: None,
         });
         let (beats, inbound) = mpsc::channel(1);
         let confirmations = sessions.heartbeats(ServerId(2), ReceiverStream::new(inbound)).unwrap();

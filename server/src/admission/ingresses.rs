@@ -1,0 +1,88 @@
+//! What admission does about Ingresses beside validation: the permission to their Secrets, and what their authors are told.
+
+use std::collections::BTreeSet;
+
+use boss_gateway::proxy::ingress::claim_hosts;
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    policy::Outcome,
+    raft::v1::PolicyResult,
+    v1::{Ingress, Object, object::Body},
+};
+use boss_raft::state::rbac::Attributes;
+
+use super::{Case, Refusal};
+use crate::ingress;
+
+/// As no policy can be called.
+const TOLD_BY: &str = "system:ingresses";
+
+impl Case<'_> {
+    /// The author of a spec decides which pods get what its certificates protect, and so must be allowed to read them.
+    pub(super) fn check_ingress(
+        &self,
+        key: &Key,
+        old: Option<&Object>,
+        object: &Object,
+    ) -> Result<(), Refusal> {
+        let Some(new) = Ingress::from_object(object) else { return Ok(()) };
+        let old = old.and_then(Ingress::from_object);
+        if old.is_some_and(|old| old.spec == new.spec) {
+            return Ok(());
+        }
+        let names = new.spec.iter().flat_map(|spec| &spec.tls).map(|tls| &*tls.secret_name);
+        for name in names.filter(|name| !name.is_empty()).collect::<BTreeSet<_>>() {
+            let secret = Key::new(Kind::Secret, &*key.namespace, name);
+            let decision = self.view.authorize(self.caller, &Attributes::on("get", &secret));
+            if !decision.allowed {
+                let reason = format!("the Ingress uses {secret} for TLS: {}", decision.reason);
+                return Err(Refusal::Forbidden { reason });
+            }
+        }
+        if let Some(message) = self.why_not_served(old, new) {
+            let (policy, result) = (TOLD_BY.to_owned(), Outcome::Warned.as_str().to_owned());
+            self.notes.borrow_mut().findings.push(PolicyResult { policy, result, message });
+        }
+        Ok(())
+    }
+
+    fn why_not_served(&self, old: Option<&Ingress>, new: &Ingress) -> Option<String> {
+        let idle = |why| {
+            old.is_none().then(|| format!("the Ingress is stored and has no effect yet: {why}"))
+        };
+        match self.stamp.ingress {
+            None => {
+                return idle(
+                    "the servers have no Ingress listener; see [ingress] in server.toml".to_owned(),
+                );
+            }
+            Some(settings) if !settings.serves(new) => {
+                let served = settings.class_names.join(", ");
+                return idle(format!(
+                    "its class is not served; leave it out, or use one of: {served}"
+                ));
+            }
+            Some(_) => {}
+        }
+        // What the registry sets is not the author's to say.
+        let mut written = old.cloned().unwrap_or_default();
+        written.metadata = written.metadata.or_else(|| new.metadata.clone());
+        written.spec.clone_from(&new.spec);
+        let mut all = ingress::all(self.view);
+        all.retain(|other| old.is_none_or(|old| other.metadata != old.metadata));
+        all.push(&written);
+        ingress::describe_refused(&claim_hosts(&all).pop()?.refused)
+    }
+}
+
+/// Only the leader records which hosts an Ingress has: a forged record could take a host from another namespace.
+pub(super) fn keep_hosts(stored: &Object, object: &mut Object) {
+    if let (Some(Body::Ingress(stored)), Some(Body::Ingress(new))) =
+        (&stored.body, &mut object.body)
+    {
+        let hosts = stored.status.as_ref().map(|status| status.hosts.clone());
+        new.status.get_or_insert_default().hosts = hosts.unwrap_or_default();
+    }
+}

@@ -1,0 +1,54 @@
+//! `[ingress]`: the listeners for HTTP traffic to pods. There are none unless it names one.
+
+use std::{net::IpAddr, ops::RangeInclusive, time::Duration};
+
+use boss_base::config::{Problems, Section};
+use boss_gateway::proxy::{Limits, Scheme};
+use boss_proto::labels;
+
+use crate::ingress::Settings;
+
+const CLASS_NAME_DEFAULT: &str = "boss";
+
+/// `None` without a listener.
+pub(super) fn read(root: &mut Section, problems: &mut Problems) -> Option<Settings> {
+    let mut section = root.section("ingress", problems);
+    let mut listener = |key, scheme| {
+        let address = section.has(key).then(|| section.address(key, None, "", problems));
+        Some((address??, scheme))
+    };
+    let listeners = [listener("http", Scheme::Http), listener("https", Scheme::Https)];
+    let listeners: Vec<_> = listeners.into_iter().flatten().collect();
+    let class_names = match section.has("class_names") {
+        true => section.texts("class_names", problems),
+        false => vec![CLASS_NAME_DEFAULT.to_owned()],
+    };
+    let addresses = section.texts("addresses", problems);
+    let is_host = |it: &&String| it.parse::<IpAddr>().is_ok() || labels::check_dns_name(it).is_ok();
+    if let Some(wrong) = addresses.iter().find(|it| !is_host(it)) {
+        problems.add("ingress.addresses", format!("{wrong:?} is no IP address or DNS name"));
+    }
+    let limits = read_limits(&mut section, problems);
+    section.finish(problems);
+    (!listeners.is_empty()).then_some(Settings { listeners, class_names, addresses, limits })
+}
+
+fn read_limits(section: &mut Section, problems: &mut Problems) -> Limits {
+    let mut read = |key, range: RangeInclusive<u64>| {
+        let number = section.number(key, problems)?;
+        if range.contains(&number) {
+            return Some(number);
+        }
+        let problem = format!("must be {} to {}, not {number}", range.start(), range.end());
+        problems.none(section.path(key), problem)
+    };
+    let connections = read("connections_per_address", 1..=8_192);
+    let timeout = read("response_timeout_seconds", 1..=86_400);
+    let default = Limits::default();
+    Limits {
+        connections_per_address: connections
+            .and_then(|number| usize::try_from(number).ok())
+            .unwrap_or(default.connections_per_address),
+        response_timeout: timeout.map_or(default.response_timeout, Duration::from_secs),
+    }
+}

@@ -1,0 +1,125 @@
+//! Writes the status of Ingresses: the hosts that they own, and their address. Hosts are recorded also while no server has a
+//! listener, so that they belong to the namespace that was first.
+
+use std::{collections::BTreeSet, net::IpAddr, sync::Arc, time::Duration};
+
+use boss_base::clock::Clock;
+use boss_gateway::proxy::ingress::{Claims, claim_hosts};
+use boss_proto::{
+    kind::Kind,
+    object::Resource,
+    v1::{Ingress, IngressLoadBalancerIngress, IngressLoadBalancerStatus},
+};
+use boss_raft::{ApplyVersion, Handle};
+
+use crate::{
+    controllers::{
+        Kit,
+        conditions::{self, Said},
+        driver::{Controller, Error, NextRun},
+        leader::{Changes, Leader, Write},
+        was_written,
+    },
+    ingress::{Settings, describe_refused},
+};
+
+/// Each pass looks at all Ingresses.
+const PASS_INTERVAL: Duration = Duration::from_millis(50);
+/// While not all servers know the status, and after a refused write.
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Keeps the status of every Ingress current.
+pub(crate) struct Ingresses {
+    leader: Leader,
+    handle: Handle,
+    clock: Arc<dyn Clock>,
+    settings: Option<Settings>,
+    changes: Changes,
+}
+
+impl Ingresses {
+    /// For one term.
+    #[must_use]
+    pub(in crate::controllers) fn new(kit: Kit) -> Self {
+        let Kit { leader, handle, clock, ingress: settings, .. } = kit;
+        let changes = leader.changes(&[Kind::Ingress]);
+        Self { leader, handle, clock, settings, changes }
+    }
+
+    /// The configured addresses, else the hosts of the servers.
+    fn load_balancer(&self, settings: &Settings) -> IngressLoadBalancerStatus {
+        let mut addresses: BTreeSet<String> = settings.addresses.iter().cloned().collect();
+        if addresses.is_empty() {
+            let host =
+                |api: &str| Some(api.rsplit_once(':')?.0.trim_matches(['[', ']']).to_owned());
+            addresses.extend(self.handle.members().iter().filter_map(|member| host(&member.api)));
+        }
+        let entry = |address: String| match address.parse::<IpAddr>() {
+            Ok(_) => IngressLoadBalancerIngress { ip: address, ..Default::default() },
+            Err(_) => IngressLoadBalancerIngress { hostname: address, ..Default::default() },
+        };
+        IngressLoadBalancerStatus { ingress: addresses.into_iter().map(entry).collect() }
+    }
+
+    /// The Ingress with its present status; `None` if it has that already.
+    fn updated(&self, stored: &Ingress, claims: Claims) -> Option<Ingress> {
+        let mut ingress = stored.clone();
+        let status = ingress.status.get_or_insert_default();
+        let problem = describe_refused(&claims.refused);
+        let (value, reason) =
+            if problem.is_some() { ("False", "HostTaken") } else { ("True", "HostsGranted") };
+        let message = problem.as_deref().unwrap_or_default();
+        let said = Said { r#type: "HostsOwned", status: value, reason, message };
+        let generation = stored.metadata.as_ref()?.generation;
+        conditions::set(&mut status.conditions, said, generation, self.clock.unix_millis());
+        if let Some(settings) = &self.settings {
+            let own = Some(self.load_balancer(settings));
+            if settings.serves(stored) && !claims.granted.is_empty() {
+                status.load_balancer = own;
+            } else if status.load_balancer == own {
+                // Any other address is that of another Ingress controller.
+                status.load_balancer = None;
+            }
+        }
+        status.hosts = claims.granted.into_iter().collect();
+        (ingress != *stored).then_some(ingress)
+    }
+}
+
+impl Controller for Ingresses {
+    const NAME: &'static str = "ingresses";
+
+    async fn reconcile(&mut self) -> Result<NextRun, Error> {
+        let view = self.leader.view();
+        self.changes = self.leader.changes_after(&[Kind::Ingress], view.revision());
+        let records = view.list(Kind::Ingress, None);
+        let (records, ingresses): (Vec<_>, Vec<_>) =
+            records.filter_map(|it| Some((it, Ingress::from_object(&it.object)?))).unzip();
+        if !records.is_empty() && view.apply_version() < ApplyVersion::WITH_LARGE_OBJECTS {
+            return Ok(NextRun::Within(RETRY_INTERVAL));
+        }
+        let (mut keys, mut writes) = (Vec::new(), Vec::new());
+        for ((record, stored), claims) in
+            records.iter().zip(&ingresses).zip(claim_hosts(&ingresses))
+        {
+            if let Some(updated) = self.updated(stored, claims) {
+                keys.push(&record.key);
+                writes.push(Write::status(record, updated));
+            }
+        }
+        let mut next = NextRun::OnChange;
+        for (outcome, key) in self.leader.write(writes).await?.iter().zip(keys) {
+            // An Ingress without room for its status must not delay the others.
+            if let Err(error) = was_written(outcome, key) {
+                tracing::warn!(%error, "the status of an Ingress cannot be written");
+                next = NextRun::Within(RETRY_INTERVAL);
+            }
+        }
+        Ok(next)
+    }
+
+    async fn changed(&mut self) {
+        tokio::time::sleep(PASS_INTERVAL).await;
+        self.changes.next().await;
+    }
+}

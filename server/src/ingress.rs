@@ -1,0 +1,195 @@
+//! Serves Ingresses: gives the HTTP proxy its routes, certificates and connections, from this server's copy of the registry.
+//! Needs no leader, so traffic goes on during an election.
+
+mod certificates;
+mod endpoints;
+
+use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
+
+use arc_swap::ArcSwap;
+use boss_base::{
+    clock::Clock,
+    net::{Network, Port},
+    tasks::{OnExit, Tasks},
+};
+use boss_client::tunnel::{self, Refusal};
+use boss_gateway::proxy::{
+    Certificate, Cluster, Endpoint, Failure, Limits, Proxy, Scheme, Socket, Target,
+    ingress::{ANY_HOST, Routes},
+};
+use boss_proto::{ids::NodeName, kind::Kind, object::Resource, v1::Ingress};
+use boss_raft::{Handle, Interest, WatchError, state::View};
+use futures_util::future::BoxFuture;
+
+use self::certificates::Certificates;
+use crate::{
+    listeners::CannotListen,
+    sealing::Vault,
+    sessions::{
+        Sessions,
+        tunnels::{Dial, DialError},
+    },
+};
+
+/// Names the class of an Ingress that is older than `ingressClassName`.
+const CLASS_ANNOTATION: &str = "kubernetes.io/ingress.class";
+
+/// The `[ingress]` section of a server that has a listener.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    /// Where it listens, and for what.
+    pub listeners: Vec<(SocketAddr, Scheme)>,
+    /// The classes that it serves, beside Ingresses without one.
+    pub class_names: Vec<String>,
+    /// For the status of Ingresses; empty for the hosts of the servers.
+    pub addresses: Vec<String>,
+    /// Of the proxy.
+    pub limits: Limits,
+}
+
+impl Settings {
+    /// Whether the Ingress is of a class that this server serves.
+    #[must_use]
+    pub fn serves(&self, ingress: &Ingress) -> bool {
+        let field = ingress.spec.as_ref().map(|spec| &spec.ingress_class_name);
+        let annotation = || ingress.metadata.as_ref()?.annotations.get(CLASS_ANNOTATION);
+        let class = field.filter(|name| !name.is_empty()).or_else(annotation);
+        class.is_none_or(|class| self.class_names.contains(class))
+    }
+}
+
+/// The ports, bound and not yet accepting.
+pub(crate) struct Listeners {
+    settings: Settings,
+    ports: Vec<(Port, Scheme)>,
+}
+
+/// What the proxy stands on.
+pub(crate) struct Parts {
+    pub(crate) raft: Handle,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) vault: Vault,
+    pub(crate) clock: Arc<dyn Clock>,
+}
+
+impl Listeners {
+    pub(crate) async fn bind(settings: Settings, network: &Network) -> Result<Self, CannotListen> {
+        let mut ports = Vec::new();
+        for &(address, scheme) in &settings.listeners {
+            let cannot = |source| CannotListen { address, purpose: "Ingress", source };
+            ports.push((network.bind(address).await.map_err(cannot)?, scheme));
+        }
+        Ok(Self { settings, ports })
+    }
+
+    /// Serves until the tasks stop.
+    pub(crate) fn serve(self, parts: Parts, tasks: &Tasks) {
+        let Self { settings, ports } = self;
+        let limits = settings.limits;
+        let certificates = Certificates::default();
+        let ingresses =
+            Arc::new(Ingresses { parts, settings, routes: ArcSwap::default(), certificates });
+        ingresses.load(&ingresses.parts.raft.view());
+        let proxy = Proxy::new(ingresses.clone(), limits, tasks.clone());
+        ports.into_iter().for_each(|(port, scheme)| proxy.listen(port, scheme));
+        let stopping = tasks.token();
+        tasks.spawn("ingress-routes", OnExit::StopProcess, async move {
+            stopping.run_until_cancelled(ingresses.follow()).await;
+        });
+    }
+}
+
+/// All Ingresses of the registry.
+pub(crate) fn all(view: &View) -> Vec<&Ingress> {
+    view.list(Kind::Ingress, None).filter_map(|it| Ingress::from_object(&it.object)).collect()
+}
+
+/// What the author of an Ingress is told about hosts of other namespaces, if there are any. Names no namespace.
+pub(crate) fn describe_refused(hosts: &BTreeSet<String>) -> Option<String> {
+    let first = match hosts.first()?.as_str() {
+        ANY_HOST => "the default for all other hosts (a rule without a host, or defaultBackend)",
+        host => host,
+    };
+    let more = match hosts.len() - 1 {
+        0 => String::new(),
+        more => format!(", as do {more} more hosts"),
+    };
+    Some(format!(
+        "{first} belongs to another namespace{more}: this Ingress gets no requests for it"
+    ))
+}
+
+struct Ingresses {
+    parts: Parts,
+    settings: Settings,
+    routes: ArcSwap<Routes>,
+    certificates: Certificates,
+}
+
+impl Ingresses {
+    /// Keeps the routes current. Services, pods and Secrets are looked up when they are needed.
+    async fn follow(&self) {
+        let raft = &self.parts.raft;
+        loop {
+            let mut watcher = {
+                let view = raft.view();
+                self.load(&view);
+                raft.watch(Interest::in_kind(Kind::Ingress), view.revision())
+            };
+            if let Err(WatchError::Closed) = watcher.next().await {
+                // The server stops, and this task with it.
+                std::future::pending::<()>().await;
+            }
+        }
+    }
+
+    fn load(&self, view: &View) {
+        let routes = Routes::new(&all(view), |ingress| self.settings.serves(ingress));
+        self.routes.store(Arc::new(routes));
+        self.certificates.forget_stale(view);
+    }
+}
+
+impl Cluster for Ingresses {
+    fn route<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<Vec<Endpoint>, Failure>> {
+        let Parts { raft, clock, .. } = &self.parts;
+        let routes = self.routes.load();
+        let choose = |backend| endpoints::choose(&raft.view(), backend, clock.random_u64());
+        Box::pin(std::future::ready(routes.backend(target).map(choose)))
+    }
+
+    fn certificate(&self, server_name: &str) -> Option<Certificate> {
+        let secret = self.routes.load().secret(server_name)?;
+        self.certificates.of(self.parts.raft.view().get(&secret)?, &self.parts.vault)
+    }
+
+    fn dial<'a>(&'a self, to: &'a Endpoint) -> BoxFuture<'a, Result<Box<dyn Socket>, Failure>> {
+        let Endpoint { namespace, node, pod_uid, address, port, protocol: _ } = to.clone();
+        let dial = Dial {
+            caller: format!("ingresses of {namespace}"),
+            namespace,
+            node: NodeName::new(node),
+            target: tunnel::Target { pod_uid, address, port },
+        };
+        Box::pin(async move {
+            match self.parts.sessions.dial(&dial).await {
+                Ok(connection) => Ok(Box::new(connection) as Box<dyn Socket>),
+                Err(error) => {
+                    tracing::debug!(node = %dial.node, target = %dial.target, %error, "an Ingress cannot reach a pod");
+                    Err(failure(&error))
+                }
+            }
+        })
+    }
+}
+
+fn failure(error: &DialError) -> Failure {
+    match error {
+        DialError::Limit(_) | DialError::Refused(Refusal::TooMany) => Failure::Overloaded,
+        DialError::Refused(Refusal::PortClosed) => Failure::PortClosed,
+        DialError::Refused(Refusal::TimedOut) => Failure::TimedOut,
+        DialError::Unsupported(_)
+        | DialError::Unreachable(_)
+        | DialError::Refused(Refusal::NotRunning | Refusal::Failed(_)) => Failure::Unreachable,
+    }
+}

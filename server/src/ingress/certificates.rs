@@ -1,0 +1,49 @@
+//! The certificates in TLS Secrets, each parsed once for each revision of its Secret.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use boss_gateway::proxy::Certificate;
+use boss_proto::{ids::Revision, key::Key, object::Resource, v1::Secret};
+use boss_raft::state::{Record, View};
+
+use crate::sealing::Vault;
+
+/// `None` for a Secret that holds no usable certificate.
+type Parsed = HashMap<Key, (Revision, Option<Certificate>)>;
+
+#[derive(Default)]
+pub(super) struct Certificates(Mutex<Parsed>);
+
+impl Certificates {
+    pub(super) fn of(&self, secret: &Arc<Record>, vault: &Vault) -> Option<Certificate> {
+        if let Some((revision, known)) = self.lock().get(&secret.key)
+            && *revision == secret.revision
+        {
+            return known.clone();
+        }
+        // Not remembered: the missing sealing key may come at any time.
+        let opened = vault.opened(secret).ok()?;
+        let data = &Secret::from_object(&opened.object)?.data;
+        let value = |key: &str| data.get(key).map_or(&[][..], |value| &value[..]);
+        let parsed = Certificate::from_pem(value("tls.crt"), value("tls.key"));
+        if let Err(error) = &parsed {
+            tracing::warn!(secret = %secret.key, %error, "an Ingress cannot use tls.crt and tls.key of its Secret");
+        }
+        let parsed = parsed.ok();
+        self.lock().insert(secret.key.clone(), (secret.revision, parsed.clone()));
+        parsed
+    }
+
+    /// Drops the keys of Secrets that have changed or gone.
+    pub(super) fn forget_stale(&self, view: &View) {
+        self.lock()
+            .retain(|key, (revision, _)| view.get(key).is_some_and(|it| it.revision == *revision));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Parsed> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}

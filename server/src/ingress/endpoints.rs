@@ -1,0 +1,82 @@
+//! The pods behind a backend of an Ingress. The status of a Service only names candidates: each must be a pod of the
+//! Service's namespace, and is reached at its own address. Pure.
+
+use std::net::IpAddr;
+
+use boss_gateway::proxy::{Endpoint, Protocol, ingress::Backend};
+use boss_proto::{
+    intent::{NetworkMode, SandboxClass},
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    v1::{PodSpec, Service, ServicePort},
+};
+use boss_raft::state::View;
+
+/// Endpoints that one request may try.
+const ATTEMPTS_MAX: usize = 3;
+
+/// Some ready endpoints, beginning at a random one.
+pub(super) fn choose(view: &View, backend: &Backend, random: u64) -> Vec<Endpoint> {
+    let service = view.get(&backend.service).and_then(|it| Service::from_object(&it.object));
+    let Some(Service { spec: Some(spec), status: Some(status), .. }) = service else {
+        return Vec::new();
+    };
+    let is_meant = |(_, port): &(usize, &ServicePort)| {
+        matches!(&*port.protocol, "" | "TCP")
+            && match &*backend.port.name {
+                "" => port.port == backend.port.number,
+                name => port.name == name,
+            }
+    };
+    let port = spec.ports.iter().enumerate().find(is_meant);
+    let Some((index, port)) = port.filter(|_| spec.r#type != "ExternalName") else {
+        return Vec::new();
+    };
+    let protocol = match &*port.app_protocol {
+        "kubernetes.io/h2c" | "grpc" => Protocol::Http2,
+        _ => Protocol::Http1,
+    };
+    let first = random.checked_rem(status.endpoints.len() as u64).unwrap_or_default();
+    let (last, first) = status.endpoints.split_at(usize::try_from(first).unwrap_or_default());
+    let ready = first.iter().chain(last).filter(|listed| listed.ready);
+    let endpoints = ready.filter_map(|listed| {
+        let pod = Key::new(Kind::Pod, &*backend.service.namespace, &*listed.pod_name);
+        let port = u16::try_from(*listed.ports.get(index)?).ok().filter(|port| *port > 0)?;
+        endpoint(view, &pod, port, protocol)
+    });
+    endpoints.take(ATTEMPTS_MAX).collect()
+}
+
+fn endpoint(view: &View, key: &Key, port: u16, protocol: Protocol) -> Option<Endpoint> {
+    let record = view.get(key).filter(|record| !record.is_terminating())?;
+    let pod = record.pod()?;
+    let (spec, ip) = (pod.spec.as_ref()?, &pod.status.as_ref()?.pod_ip);
+    let address: IpAddr = ip.parse().ok()?;
+    // In the node's network, any other port or address would be the node's, not the pod's.
+    let is_of_pod = has_own_network(spec) || (declares(spec, port) && is_of_node(view, spec, ip));
+    is_of_pod.then(|| Endpoint {
+        namespace: key.namespace.clone(),
+        node: spec.node_name.clone(),
+        pod_uid: record.metadata().uid.clone(),
+        address: Some(address),
+        port,
+        protocol,
+    })
+}
+
+fn has_own_network(spec: &PodSpec) -> bool {
+    SandboxClass::resolve(spec).is_ok_and(|class| class != SandboxClass::Process)
+        && spec.network.as_ref().is_some_and(|network| network.mode == NetworkMode::Nat.as_str())
+}
+
+fn declares(spec: &PodSpec, port: u16) -> bool {
+    let mut ports = spec.containers.iter().chain(&spec.init_containers).flat_map(|it| &it.ports);
+    ports.any(|it| it.container_port == u32::from(port) && matches!(&*it.protocol, "" | "TCP"))
+}
+
+fn is_of_node(view: &View, spec: &PodSpec, ip: &str) -> bool {
+    let node = view.get(&Key::cluster(Kind::Node, &*spec.node_name));
+    let status = node.and_then(|record| record.node()?.status.as_ref());
+    status.is_some_and(|status| status.addresses.iter().any(|address| address == ip))
+}
