@@ -54,6 +54,9 @@ pub struct Up {
     /// Do not make it the current context in your configuration file
     #[arg(long)]
     pub no_context: bool,
+    /// Serve Ingresses from now on: HTTP at the first port + 3, HTTPS at + 4
+    #[arg(long)]
+    pub ingress: bool,
     /// Apply this manifest and wait until its pods run
     #[arg(long, value_name = "FILE")]
     pub example: Option<PathBuf>,

@@ -15,6 +15,7 @@ use crate::{
 };
 
 mod example;
+mod ingress;
 mod ready;
 mod up;
 
