@@ -49,6 +49,7 @@ mod copies;
 mod exec;
 mod given;
 mod images;
+mod ingress;
 mod login;
 mod networks;
 mod renewals;

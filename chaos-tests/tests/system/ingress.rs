@@ -1,0 +1,215 @@
+//! Ingresses on a whole cluster: from a client outside, through a server's listener and a tunnel, to containers.
+
+use std::{error::Error, fs, time::Duration};
+
+use boss_base::{
+    pki::{CertificateAuthority, Subject},
+    tasks::{OnExit, Tasks},
+    tls::{self, Expected, Identity, Pem},
+};
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Apart, Cluster, Spec, Where},
+    manifests, needs,
+    net::{self, Host},
+    wait,
+};
+use boss_proto::v1;
+use bossctl::dev::shell_image;
+use bytes::Bytes;
+use http::{Request, Response, request::Builder};
+use http_body_util::{BodyExt, Full};
+use hyper::{body::Incoming, client::conn};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+
+const SHOP: &str = "shop.example";
+const LISTENERS: &str =
+    "\n[ingress]\nhttp = '0.0.0.0:80'\nhttps = '0.0.0.0:443'\nresponse_timeout_seconds = 5\n";
+/// Another tenant, who asks for the shop's host in every way.
+const RIVAL: &str = "apiVersion: v1
+kind: Namespace
+metadata: {name: rival}
+---
+apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: shop, namespace: rival}
+spec:
+  defaultBackend: {service: {name: web, port: {number: 80}}}
+  tls: [{hosts: [shop.example], secretName: tls}]
+  rules:
+  - {host: shop.example, http: {paths: [{path: /a, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}}
+  - {host: '*.example', http: {paths: [{path: /, pathType: Prefix, backend: {service: {name: web, port: {number: 80}}}}]}}
+";
+
+type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
+
+#[test]
+fn an_ingress_leads_to_the_pods_of_its_namespace_over_http_and_https() {
+    if !needs::are_met(&[]) {
+        return;
+    }
+    let scenario = async || {
+        let cluster = Box::pin(start()).await;
+        failures_are_told_apart().await;
+        bodies_and_websockets_are_streamed().await;
+        Box::pin(the_certificate_follows_its_secret(&cluster)).await;
+        Box::pin(another_namespace_gets_only_other_hosts(&cluster)).await;
+    };
+    net::on_own_machine(scenario).expect("root may do this");
+}
+
+async fn start() -> Cluster {
+    let spec = Spec { servers: 1, place: Where::Apart(Apart::default()), ..Spec::default() };
+    let mut cluster = Cluster::prepare(spec);
+    let layout = cluster.layout();
+    shell_image::lay_down(layout).expect("this machine has a shell");
+    let config = layout.server_directory(&layout.plan().servers[0]).join("server.toml");
+    let text = fs::read_to_string(&config).expect("it was made");
+    fs::write(&config, text + LISTENERS).expect("the directory is ours");
+    cluster.move_apart(spec.place).await;
+    let cluster = cluster.bring_up().await;
+
+    let mut pod = manifests::shell_pod("web", include_str!("ingress/pod.sh"));
+    pod.metadata.get_or_insert_default().labels.insert("app".into(), "web".into());
+    let spec = pod.spec.get_or_insert_default();
+    spec.sandbox_class = "container".into();
+    spec.network.get_or_insert_default().mode = "nat".into();
+    spec.containers[0].image = "localhost/shell".into();
+    spec.containers[0].image_pull_policy = "Never".into();
+    cluster.admin().create(pod).await.expect("the administrator may");
+    let told = apply(&cluster, include_str!("ingress/objects.yaml")).await;
+    assert!(!told.contains("Ingress is stored"), "{told}");
+    for (host, name) in [(SHOP, "web\n"), ("a.node.example", "node\n")] {
+        let answers = async || {
+            let (status, text) = get(host, "/").await;
+            wait::holds(text == name, format!("{status} {text}"))
+        };
+        cluster.wait(format!("{host} answers"), answers).await;
+    }
+    cluster
+}
+
+async fn failures_are_told_apart() {
+    for (host, path, expected) in [
+        ("other.example", "/", 404),
+        (SHOP, "/cgi-binary", 404),
+        (SHOP, "/cgi-bin/../index.html", 400),
+        (SHOP, "/loopback", 502),
+        (SHOP, "/absent", 503),
+        (SHOP, "/external", 503),
+        ("a.node.example", "/index.html", 503),
+        (SHOP, "/silent", 504),
+    ] {
+        let (status, text) = get(host, path).await;
+        assert_eq!(status, expected, "{host}{path}: {text}");
+    }
+}
+
+async fn bodies_and_websockets_are_streamed() {
+    let counted = send(Request::post("/cgi-bin/count").header("host", SHOP), vec![1; 8_000_000]);
+    assert_eq!(read(counted.await).await, (200, "8000000\n".to_owned()));
+    assert_eq!(get(SHOP, "/cgi-bin/zeros").await.1.len(), 8_000_000);
+
+    let mut events = send(Request::get("/cgi-bin/events").header("host", SHOP), Vec::new()).await;
+    let first = events.frame().await.expect("it goes on").expect("it is well");
+    assert_eq!(first.into_data().expect("it is data"), "data: one\n");
+
+    let upgrade = Request::get("/socket").header("host", SHOP);
+    let upgrade = upgrade.header("connection", "upgrade").header("upgrade", "websocket");
+    let upgraded = hyper::upgrade::on(send(upgrade, Vec::new()).await).await;
+    let mut socket = TokioIo::new(upgraded.expect("it is upgraded"));
+    socket.write_all(b"ping").await.expect("it is open");
+    socket.shutdown().await.expect("it is open");
+    let mut echo = String::new();
+    socket.read_to_string(&mut echo).await.expect("it ends cleanly");
+    assert_eq!(echo, "ping");
+}
+
+async fn the_certificate_follows_its_secret(cluster: &Cluster) {
+    let authorities =
+        ["old", "new"].map(|name| CertificateAuthority::generate(name).expect("it works"));
+    assert!(get_securely(&authorities[0], "/").await.is_err(), "there is no Secret yet");
+    for authority in &authorities {
+        let lifetime = Duration::from_secs(3_600);
+        let subject = Subject {
+            dns_names: vec![SHOP.into()],
+            server_auth: true,
+            lifetime,
+            ..Subject::default()
+        };
+        let issued = authority.issue(&subject).expect("it works");
+        let secret = serde_json::json!({
+            "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "tls"}, "type": "kubernetes.io/tls",
+            "stringData": {"tls.crt": issued.cert_pem, "tls.key": issued.key_pem},
+        });
+        apply(cluster, &secret.to_string()).await;
+        let (_, env) = get_securely(authority, "/cgi-bin/env").await.expect("it is trusted");
+        for line in ["HTTP_X_FORWARDED_PROTO=https", "HTTP_HOST=shop.example"] {
+            assert!(env.lines().any(|it| it == line), "{line} is not in {env}");
+        }
+    }
+    assert!(get_securely(&authorities[0], "/").await.is_err(), "the old one is gone");
+}
+
+async fn another_namespace_gets_only_other_hosts(cluster: &Cluster) {
+    let told = apply(cluster, RIVAL).await;
+    assert!(told.contains("shop.example belongs to another namespace"), "{told}");
+    let status = async |namespace| {
+        let ingress = cluster.admin().get::<v1::Ingress>(namespace, "shop").await;
+        ingress.expect("it is there").status.ok_or("it has no status yet")
+    };
+    let of_rival = cluster.wait("it has a status", async || status("rival").await).await;
+    assert_eq!(of_rival.hosts, ["*", "*.example"]);
+    assert_eq!(of_rival.conditions[0].reason, "HostTaken");
+    let address = status("default").await.expect("it is older").load_balancer.unwrap_or_default();
+    assert_eq!(address.ingress[0].ip, Host::server(1).address().to_string());
+
+    // The rival's Service of that name does not exist.
+    assert_eq!(get("other.example", "/").await.0, 503);
+    assert_eq!(get(SHOP, "/").await.0, 200);
+    assert_eq!(get(SHOP, "/a").await.0, 404);
+}
+
+/// What bossctl tells people.
+async fn apply(cluster: &Cluster, manifest: &str) -> String {
+    let output = Bossctl::of(cluster).run_with_input(&["apply", "-f", "-"], manifest).await;
+    assert_eq!(output.code, 0, "{}", output.stderr);
+    output.stderr
+}
+
+/// Over HTTP/1.1, on a new connection.
+async fn send(request: Builder, body: Vec<u8>) -> Response<Incoming> {
+    let stream = TcpStream::connect((Host::server(1).address(), 80)).await.expect("it listens");
+    let (mut sender, connection) =
+        conn::http1::handshake(TokioIo::new(stream)).await.expect("it is open");
+    Tasks::new().spawn("client", OnExit::Log, async { drop(connection.with_upgrades().await) });
+    let request = request.body(Full::new(Bytes::from(body))).expect("it is valid");
+    sender.send_request(request).await.expect("there is a response")
+}
+
+async fn read(response: Response<Incoming>) -> (u16, String) {
+    let status = response.status().as_u16();
+    let body = response.into_body().collect().await.expect("it comes whole").to_bytes();
+    (status, String::from_utf8_lossy(&body).into_owned())
+}
+
+async fn get(host: &str, path: &str) -> (u16, String) {
+    read(send(Request::get(path).header("host", host), Vec::new()).await).await
+}
+
+/// From the shop, over HTTP/2 with TLS.
+async fn get_securely(trusted: &CertificateAuthority, path: &str) -> Outcome<(u16, String)> {
+    let identity = Identity::from_pem(Pem { own: None, ca: trusted.cert_pem().into() })?;
+    let address = format!("https://{}:443", Host::server(1).address()).parse()?;
+    let stream =
+        Box::pin(tls::connector(identity, Expected::name(SHOP)?).connect(&address)).await?;
+    let (mut sender, connection) =
+        Box::pin(conn::http2::handshake(TokioExecutor::new(), stream)).await?;
+    Tasks::new().spawn("client", OnExit::Log, async { drop(connection.await) });
+    let request = Request::get(format!("https://{SHOP}{path}")).body(Full::new(Bytes::new()))?;
+    Ok(read(sender.send_request(request).await?).await)
+}
