@@ -11,6 +11,7 @@ pub(super) mod in_session;
 pub mod logs;
 mod own_connection;
 mod port_forward;
+mod tunnel;
 mod usage;
 
 use std::collections::BTreeMap;
@@ -19,7 +20,8 @@ use boss_base::tasks::{OnExit, Tasks};
 use boss_proto::{
     ids::Uid,
     streams::{
-        Attach, Copy, Exec, ExecWithOptions, Images, Logs, PortForward, Purpose, Usage, Volumes,
+        Attach, Copy, Exec, ExecWithOptions, Images, Logs, PortForward, Purpose, Tunnel, Usage,
+        Volumes,
     },
     v1::{self, from_node::Body as Out},
 };
@@ -32,7 +34,7 @@ pub(super) use self::usage::UsageHistory;
 use self::{
     attach::AttachStream, copy::CopyStream, ends::Ends, exec::ExecStream, images::ImageStream,
     in_session::Pipe, logs::LogStream, own_connection::Dialling, port_forward::PortStream,
-    usage::UsageStream,
+    tunnel::TunnelStream, usage::UsageStream,
 };
 use super::{
     sandbox::Sandbox,
@@ -42,7 +44,7 @@ use super::{
 use crate::artifacts;
 
 /// What this agent can do in a stream.
-const PURPOSES: [&str; 9] = [
+const PURPOSES: [&str; 10] = [
     Exec::NAME,
     ExecWithOptions::NAME,
     Logs::NAME,
@@ -52,6 +54,7 @@ const PURPOSES: [&str; 9] = [
     Attach::NAME,
     Usage::NAME,
     Volumes::NAME,
+    Tunnel::NAME,
 ];
 /// Streams at once; each holds some messages in memory.
 const STREAMS_MAX: usize = 128;
@@ -84,7 +87,7 @@ pub(super) struct Parts {
 /// Starts what the stream is for.
 fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, String> {
     let v1::StreamStart { purpose, pod_uid, request } = start;
-    let Parts { index, images, claims, usage: history, .. } = parts.clone();
+    let Parts { index, images, claims, usage: history, tasks } = parts.clone();
     match &*purpose {
         Logs::NAME => {
             let request = read(request)?;
@@ -114,6 +117,10 @@ fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Stri
             let sandboxes = all_latest(&index, pod_uid)?;
             let (input, output) = ends.both();
             Ok(PortStream { start, sandboxes, input, output }.run().boxed())
+        }
+        Tunnel::NAME => {
+            let (input, output) = ends.both();
+            Ok(TunnelStream { input, output, index, tasks }.run().map(Ok).boxed())
         }
         Images::NAME => {
             let start = read(request)?;

@@ -1,5 +1,5 @@
 //! One connection to a port of a pod, from where its own processes are: its network namespace, which for a pod of the host's
-//! network is the node's. Knows no rights.
+//! network is the node's. For servers of 0.2, which open no tunnel. Checks no permissions.
 
 use boss_proto::{
     limits::EXEC_MESSAGE_BYTES_MAX,

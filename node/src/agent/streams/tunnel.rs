@@ -1,0 +1,134 @@
+//! The agent's end of a server's tunnel: connects to pods as the server asks. The server has checked the permissions.
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::{Arc, LazyLock},
+    time::Duration,
+};
+
+use boss_base::{
+    open_files,
+    tasks::{OnExit, Tasks},
+};
+use boss_client::tunnel::{Incoming, Listener, Refusal, Target};
+use boss_proto::{
+    limits::{EXEC_MESSAGE_BYTES_MAX, POD_CONNECTIONS_MAX},
+    streams::Tunnel,
+};
+use futures_util::{StreamExt, stream};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    sync::Semaphore,
+};
+use tokio_util::io::{ReaderStream, StreamReader};
+
+use super::{
+    all_latest,
+    ends::{Input, Output},
+};
+use crate::{
+    agent::sandbox_index::SandboxIndex,
+    runtime::guest::{Connection, DialError},
+};
+
+/// For a program on the same machine to accept a connection.
+const DIAL_MAX: Duration = Duration::from_secs(5);
+
+/// Connections of all tunnels. Each takes a file descriptor of the process, and half of those stay for its other work.
+static CONNECTIONS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
+    let files = open_files::allowed().and_then(|files| usize::try_from(files / 2).ok());
+    Arc::new(Semaphore::new(files.unwrap_or(usize::MAX).min(POD_CONNECTIONS_MAX)))
+});
+
+/// One tunnel.
+pub(super) struct TunnelStream {
+    pub(super) input: Input<Tunnel>,
+    pub(super) output: Output<Tunnel>,
+    pub(super) index: SandboxIndex,
+    /// Owner of its connections.
+    pub(super) tasks: Tasks,
+}
+
+impl TunnelStream {
+    /// Serves until the server closes the tunnel. Its connections end with it.
+    pub(super) async fn run(self) {
+        let Self { input, output, index, tasks } = self;
+        let received = stream::unfold(input, |mut input| async move {
+            let bytes = input.next().await?;
+            Some((Ok::<_, io::Error>(bytes), input))
+        });
+        let (writer, written) = tokio::io::duplex(EXEC_MESSAGE_BYTES_MAX);
+        let transport = tokio::io::join(StreamReader::new(received.fuse().boxed()), writer);
+        let sending = async {
+            let mut written = ReaderStream::with_capacity(written, EXEC_MESSAGE_BYTES_MAX);
+            while let Some(Ok(bytes)) = written.next().await
+                && output.send(&bytes).await.is_ok()
+            {}
+        };
+        tokio::select! {
+            () = accept(transport, &index, &tasks) => {}
+            () = sending => {}
+        }
+    }
+}
+
+async fn accept(
+    transport: impl AsyncRead + AsyncWrite + Unpin,
+    index: &SandboxIndex,
+    tasks: &Tasks,
+) {
+    let Ok(mut listener) = Listener::handshake(transport).await else { return };
+    let closed = tasks.token().child_token();
+    let _close = closed.clone().drop_guard();
+    while let Some(request) = listener.accept().await {
+        let Ok(permit) = Arc::clone(&CONNECTIONS).try_acquire_owned() else {
+            request.refuse(&Refusal::TooMany);
+            continue;
+        };
+        let connection = closed.clone().run_until_cancelled_owned(serve(request, index.clone()));
+        tasks.spawn("pod connection", OnExit::Log, async move {
+            connection.await;
+            drop(permit);
+        });
+    }
+}
+
+async fn serve(request: Incoming, index: SandboxIndex) {
+    let connected = match request.target() {
+        Some(target) => connect(&index, target).await,
+        None => Err(Refusal::Failed("the agent does not know this request; upgrade it".to_owned())),
+    };
+    match connected {
+        Ok(socket) => {
+            // An error means that the server has closed it.
+            if let Ok(stream) = request.accept() {
+                let _ = stream.bridge(socket).await;
+            }
+        }
+        Err(refusal) => request.refuse(&refusal),
+    }
+}
+
+/// Through any running container of the pod: they have one network.
+async fn connect(index: &SandboxIndex, target: Target) -> Result<Connection, Refusal> {
+    let Target { pod_uid, address, port } = target;
+    for sandbox in all_latest(index, pod_uid).unwrap_or_default() {
+        let guest = sandbox.guest();
+        let dialled = match address {
+            Some(address) => {
+                let dial = guest.dial(SocketAddr::new(address, port));
+                tokio::time::timeout(DIAL_MAX, dial).await.unwrap_or(Err(DialError::TimedOut))
+            }
+            None => guest.dial_port(port).await,
+        };
+        match dialled {
+            Ok(socket) => return Ok(socket),
+            Err(DialError::NotRunning) => {}
+            Err(DialError::PortClosed) => return Err(Refusal::PortClosed),
+            Err(DialError::TimedOut) => return Err(Refusal::TimedOut),
+            Err(DialError::Failed(error)) => return Err(Refusal::Failed(error.to_string())),
+        }
+    }
+    Err(Refusal::NotRunning)
+}
