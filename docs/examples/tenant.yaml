@@ -1,4 +1,4 @@
-# A namespace for a tenant: who works in it, what its pods may do, and how much they may take.
+# A namespace for a tenant: who works in it, what its pods may do, who may connect to them, and how much they may take.
 #
 #   bossctl apply -f docs/examples/tenant.yaml
 #   bossctl get resourcequotas -n tenant
@@ -73,3 +73,16 @@ spec:
       max:
         memory: 2Gi
         disk: 10Gi
+---
+# Default deny: only pods of this namespace connect to its pods. Further policies allow more.
+apiVersion: boss.dev/v1
+kind: NetworkPolicy
+metadata:
+  name: default-deny
+  namespace: tenant
+spec:
+  podSelector: {}
+  policyTypes: [Ingress]
+  ingress:
+    - from:
+        - podSelector: {}

@@ -221,6 +221,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     DiskPressure::watch(&start.config.state_dir, &engine, board.clone());
     networks.resume().await.map_err(Error::Networks)?;
     network::server_guard::start(&client, servers, &networks, &tasks);
+    network::policies::start(&client, &networks, &start.clock, &tasks);
     network::services::start(&client, &networks, &tasks);
     engine.follow_network(networks.watch_refusals(), address.clone());
 

@@ -20,6 +20,7 @@ mod nftables;
 mod overlay;
 mod peers;
 mod pod_cidr;
+mod policies;
 mod pool;
 mod raw_netlink;
 mod reconciler;
@@ -175,12 +176,14 @@ impl Networks {
         let found = self.0.find(uid).filter(|found| space::is_there(&found.namespace));
         if let (Some(held), Some(network)) = (held, found) {
             // The agent that gave it may have died before this.
+            self.isolate(uid, &held).await?;
             self.0.admit(&held)?;
             return Ok(network);
         }
-        let mut pool = self.0.pool.lock().await;
+        let is_isolated = !wish.only_for_dns && self.wait_for_rules(uid).await?;
+        let mut turn = self.0.pool.lock().await;
         self.0.check_ports(uid, &wish.ports)?;
-        let pool = match &mut *pool {
+        let pool = match &mut *turn {
             Some(pool) => pool,
             none => none.insert(Pool::start(&self.0)?),
         };
@@ -188,7 +191,7 @@ impl Networks {
         let (group, is_new) = self.0.group_of(&wish.policy);
         let needs_rules = is_new || !wish.ports.is_empty();
         let names = hosts::Hosts::of(&wish.policy).map(|hosts| hosts.names()).unwrap_or_default();
-        let held = Held { number: made.number, group, wish };
+        let held = Held { number: made.number, group, wish, is_isolated };
         let give = async {
             self.0.keep(uid, &held, made)?;
             let gone = || io::Error::other("the networks were taken away meanwhile");
@@ -209,6 +212,9 @@ impl Networks {
             }
             self.release(uid);
         })?;
+        // Pods that start together share one write of the policies.
+        drop(turn);
+        self.isolate(uid, &held).await.inspect_err(|_| self.release(uid))?;
         self.0.admit(&held)?;
         self.0.lock().unchecked.extend(names.into_iter().map(|name| (uid.clone(), name)));
         Ok(network)

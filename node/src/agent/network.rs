@@ -1,4 +1,5 @@
-//! Feeds the pod network with what it needs from the cluster: Services, Nodes, and the addresses of the servers.
+//! Feeds the pod network with what it needs from the cluster: Services, Nodes, network policies, and the addresses of the servers.
 
+pub(crate) mod policies;
 pub(crate) mod server_guard;
 pub(crate) mod services;

@@ -131,6 +131,10 @@ impl Providers {
         if report.features.iter().any(|feature| feature == Feature::Stop.as_str()) {
             report.features.push(Feature::Restart.to_string());
         }
+        // The pod network does it for every provider that uses it.
+        if report.network_modes.iter().any(|mode| mode == NetworkMode::Nat.as_str()) {
+            report.features.push(Feature::NetworkPolicy.to_string());
+        }
         latest.insert(runtime.name(), (number, report.clone()));
         report
     }

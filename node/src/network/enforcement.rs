@@ -12,7 +12,7 @@ use super::{
     directory::Directory,
     hosts, loopback,
     nftables::{Table, Written},
-    overlay, rules, services,
+    overlay, policies, rules, services,
     shared::{OTHERS, SERVERS, Shared, WAYS},
     snapshot::Snapshot,
 };
@@ -22,6 +22,7 @@ use super::{
 pub(super) struct InForce {
     rules: Table,
     services: Table,
+    pub(super) policies: policies::Enforced,
     udp_of_ports: Targets,
     udp_of_services: Targets,
 }
@@ -64,11 +65,13 @@ impl Shared {
         Ok(())
     }
 
-    /// Whether the kernel has both tables as they were written.
+    /// Whether the kernel has all tables as they were written.
     pub(super) fn are_tables_intact(&self) -> bool {
         let name = self.name();
         let mut in_force = self.in_force();
-        in_force.rules.is_intact(&name) && in_force.services.is_intact(&services::table(&name))
+        in_force.rules.is_intact(&name)
+            && in_force.policies.is_intact(&name)
+            && in_force.services.is_intact(&services::table(&name))
     }
 
     /// All that the kernel has not been told yet.

@@ -13,7 +13,7 @@ const DEGRADED: &str = "NetworkDegraded";
 pub enum Problem {
     /// The addresses of this node's pods are not those that the cluster has for it.
     PodCidrConflict,
-    /// The table with the egress rules cannot be written.
+    /// The table with the egress rules, or that of network policies, cannot be written.
     EgressNotEnforced,
     /// Forwarding, or the link with the node's address, cannot be restored.
     HostNetworkFailed,

@@ -17,7 +17,7 @@ use serde_json::Value;
 use super::{
     addresses::Range,
     netlink::{self, Netlink},
-    overlay, rules, services,
+    overlay, policies, rules, services,
     snapshot::Snapshot,
 };
 
@@ -95,7 +95,8 @@ impl Host {
         let netlink = Netlink::new()?;
         let _ = netlink.apply([netlink::remove_link(&services::overlay_link(name))]);
         let _ = netlink.apply([netlink::remove_link(name)]);
-        enforce(&(rules::removal(name) + &rules::removal(&services::table(name))))
+        let tables = [name.to_owned(), services::table(name), policies::table_name(name)];
+        enforce(&tables.map(|table| rules::removal(&table)).concat())
     }
 }
 

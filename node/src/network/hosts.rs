@@ -41,6 +41,9 @@ pub(super) struct Hosts {
 }
 
 impl Hosts {
+    /// For a pod that resolves only the cluster's names.
+    pub(super) const NONE: Self = Self { v6: None, names: Vec::new(), is_exclusive: true };
+
     /// None for a pod that is bound to no names.
     pub(super) fn of(policy: &Policy) -> Option<Self> {
         let targets = policy.targets();

@@ -67,6 +67,11 @@ impl Table {
         self.text.is_empty() || generation().and_then(|now| self.verify(name, now)).unwrap_or(false)
     }
 
+    /// Whether this agent has written it.
+    pub(super) fn is_written(&self) -> bool {
+        !self.text.is_empty()
+    }
+
     /// Runs `text` unless it is in force. A damaged table is deleted in the same transaction, with whatever others have added;
     /// `kept` gives the commands that bring back what must survive that.
     pub(super) fn ensure(

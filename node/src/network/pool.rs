@@ -59,19 +59,19 @@ impl Pool {
         Ok(Self(made))
     }
 
-    /// One that nobody has had, with an address that no service lists.
+    /// One that nobody has had, with an address that no service or network policy lists.
     pub(super) async fn take(&mut self, shared: &Shared) -> io::Result<Made> {
         for _ in 0..SKIPPED_MAX {
             let made = self.next().await?;
             if made.epoch != shared.lock().epoch {
                 continue;
             }
-            if !shared.is_endpoint(made.number) {
+            if !shared.is_listed(made.number) {
                 return Ok(made);
             }
             space::remove(&shared.space(made.number))?;
         }
-        Err(io::Error::other("services still list the next free addresses"))
+        Err(io::Error::other("services or network policies still list the next free addresses"))
     }
 
     async fn next(&mut self) -> io::Result<Made> {
@@ -128,10 +128,15 @@ impl Maker {
         let host = self.reconciler.host()?;
         let epoch = self.shared.lock().epoch;
         let count = host.range.count();
-        for _ in 0..count {
+        for step in 0..2 * count {
             // Round and round: an address that was just let go may still be spoken to.
             let number = self.next % count;
             self.next = number + 1;
+            // A quarantined one only when no other is free.
+            let address = host.range.pod(number).v4;
+            if step < count && self.shared.lock().network_policies.is_quarantined(address) {
+                continue;
+            }
             match space::make(host, number, &self.shared.space(number)) {
                 Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
                 made => return made.map(|()| Made { number, epoch }),

@@ -12,7 +12,7 @@ use super::{
     firewall,
     host::Host,
     hosts, names, nftables,
-    shared::{CHOICE, Choice, Held, PODS, SPACES, Shared},
+    shared::{CHOICE, Choice, PODS, SPACES, Shared},
     snapshot::{Changes, Snapshot},
     space,
 };
@@ -94,8 +94,8 @@ impl Reconciler {
             files::create_private_directory(&shared.folder.join(directory))?;
         }
         // Earlier releases wrote them only for pods whose egress list has hosts.
-        let held: Vec<Held> = shared.lock().held.values().cloned().collect();
-        held.iter().try_for_each(|held| shared.write_hosts(held))?;
+        let held = shared.lock().held.clone();
+        held.iter().try_for_each(|(uid, held)| shared.write_hosts(uid, held))?;
         let changes = Changes::subscribe()?;
         let host = Host::set_up(&shared.name(), range, shared.settings.options.mtu)?;
         let current = before.filter(|it| it.range == range && it.names_version == names::VERSION);
@@ -107,6 +107,7 @@ impl Reconciler {
         shared.lock().choice = Some(choice);
         shared.check_pod_cidr();
         shared.enforce()?;
+        shared.enforce_policies()?;
         // The next round repeats and reports what fails here.
         if shared.translate().and(shared.connect()).is_err() {
             shared.lock().is_behind = true;
@@ -175,6 +176,8 @@ impl Reconciler {
             return;
         }
         let rules = failure("egress rules cannot be enforced", &shared.enforce());
+        let policies = failure("network policies cannot be enforced", &shared.enforce_policies());
+        let rules = rules.or(policies);
         let services = failure("the rules for services cannot be written", &shared.translate());
         shared.lock().is_behind |= rules.is_some() || services.is_some();
         // Only the second failure in a row counts: the first may be due to one pod, whose start fails and takes its rules back.

@@ -24,6 +24,7 @@ use super::{
     netlink::{self, Netlink},
     overlay,
     pod_cidr::Claims,
+    policies::{self, Known, Source},
     pool::{Made, Pool},
     space,
 };
@@ -62,6 +63,12 @@ pub(super) struct Shared {
     pub(super) wake: Notify,
     /// Told in each round while pods must give up their networks, so that the node can move to another range.
     pub(super) moving: Notify,
+    /// Told with each update of the network policies.
+    pub(super) policy_source: watch::Sender<Source>,
+    /// The table of network policies may be out of date.
+    pub(super) policies_changed: Notify,
+    /// Held while a pod's file for the DNS process is written.
+    writing_hosts: Mutex<()>,
 }
 
 /// What changes.
@@ -95,6 +102,7 @@ pub(super) struct State {
     pub(super) problems: Problems,
     /// None before a server has told them.
     pub(super) services: Option<Vec<Arc<Service>>>,
+    pub(super) network_policies: Known,
 }
 
 impl State {
@@ -112,6 +120,9 @@ pub(super) struct Held {
     /// Of its link, which those of pods with the same policy share.
     pub(super) group: u32,
     pub(super) wish: Wish,
+    /// A network policy selected the pod when it got this network.
+    #[serde(default)]
+    pub(super) is_isolated: bool,
 }
 
 /// What was decided when the first network was made, and holds until the machine starts again.
@@ -141,6 +152,9 @@ impl Shared {
             addresses: watch::Sender::default(),
             wake: Notify::new(),
             moving: Notify::new(),
+            policy_source: watch::Sender::default(),
+            policies_changed: Notify::new(),
+            writing_hosts: Mutex::default(),
         };
         let choice: Option<Choice> = read(&shared.folder.join(CHOICE))?;
         let choice = choice.filter(|choice| choice.boot_id == proc_stat::boot_id());
@@ -157,8 +171,17 @@ impl Shared {
             }
         }
         let policies = held.values().map(|held| (held.group, held.wish.policy.clone())).collect();
-        *shared.lock() =
-            State { choice, servers, held, policies, others, ways, ..State::default() };
+        let network_policies = read(&shared.folder.join(policies::FILE))?.unwrap_or_default();
+        *shared.lock() = State {
+            choice,
+            servers,
+            held,
+            policies,
+            others,
+            ways,
+            network_policies,
+            ..State::default()
+        };
         Ok(shared)
     }
 
@@ -223,10 +246,14 @@ impl Shared {
         Ok(all.filter_map(|(name, _)| name.parse().ok()).collect())
     }
 
-    /// Whether a service lists the address of this network, although no pod has it: the status of the last one is out of date.
-    pub(super) fn is_endpoint(&self, number: u32) -> bool {
-        let range = self.lock().choice.as_ref().map(|choice| choice.range);
-        range.is_some_and(|range| self.answering.borrow().contains(&range.pod(number).v4))
+    /// Whether a service or a network policy lists the address of this network, although no pod has it: the status of the last one
+    /// is out of date.
+    pub(super) fn is_listed(&self, number: u32) -> bool {
+        let address = self.lock().choice.as_ref().map(|choice| choice.range.pod(number).v4);
+        address.is_some_and(|address| {
+            let is_endpoint = self.answering.borrow().contains(&address);
+            is_endpoint || self.lock().network_policies.is_assigned(address)
+        })
     }
 
     /// Another program of the host, or another pod, may have one of them.
@@ -272,15 +299,20 @@ impl Shared {
         }
         self.addresses.send_replace(());
         self.write(PODS, uid.as_str(), &serde_json::to_vec(held)?)?;
-        self.write_hosts(held)
+        self.write_hosts(uid, held)
     }
 
     /// Tells the DNS process which names the pod may resolve and connect to.
-    pub(super) fn write_hosts(&self, held: &Held) -> io::Result<()> {
+    pub(super) fn write_hosts(&self, uid: &Uid, held: &Held) -> io::Result<()> {
+        let _turn = self.writing_hosts.lock().unwrap_or_else(PoisonError::into_inner);
         let range = self.lock().choice.as_ref().map(|choice| choice.range);
         let Some(pod) = range.map(|range| range.pod(held.number)) else { return Ok(()) };
         let name = pod.v4.to_string();
-        match hosts::Hosts::of(&held.wish.policy) {
+        let hosts = match self.lock().network_policies.forwards_dns(uid.as_str()) {
+            true => hosts::Hosts::of(&held.wish.policy),
+            false => Some(hosts::Hosts::NONE),
+        };
+        match hosts {
             Some(hosts) => {
                 self.write(hosts::FOLDER, &name, &serde_json::to_vec(&hosts.for_pod(pod))?)
             }
@@ -302,6 +334,7 @@ impl Shared {
         let held = state.held.remove(uid)?;
         state.released.insert(held.number, uid.clone());
         state.removals += 1;
+        self.policies_changed.notify_one();
         if let Err(error) = remove_file(&self.folder.join(PODS).join(uid.as_str())) {
             tracing::warn!(%error, "the record of a pod's network cannot be removed");
         }

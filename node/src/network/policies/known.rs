@@ -1,0 +1,262 @@
+//! What the servers have said of network policies, and what the node adds so that no pod inherits the permissions of an earlier one
+//! with its address. Pure.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    net::Ipv4Addr,
+};
+
+use boss_proto::v1::{AddressGroup, AllowList, NetworkRulesUpdate, PodNetworkRules, StaleNodes};
+use serde::{Deserialize, Serialize};
+
+/// After so long, every other node has removed an address from its rules, or is known to be stale.
+const QUARANTINE_SECONDS: u64 = 60;
+const DNS_PORT: u32 = 53;
+
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+pub(in crate::network) struct Known {
+    /// By uid.
+    pods: BTreeMap<String, PodNetworkRules>,
+    /// Isolated pods that are deleted and still have a network, as after a forced deletion.
+    orphans: BTreeMap<String, PodNetworkRules>,
+    groups: BTreeMap<u32, AddressGroup>,
+    /// By the node's name.
+    stale: BTreeMap<String, Stale>,
+    /// Addresses that the servers have stopped listing, with since when.
+    retired: BTreeMap<u32, u64>,
+    /// Of the latest update.
+    now_seconds: u64,
+}
+
+/// A node that does not learn which pods have which addresses.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+struct Stale {
+    /// Of its isolated pods.
+    addresses: Vec<u32>,
+    /// The pods here that had their networks before. It could take any other one for an earlier pod.
+    older: Networks,
+}
+
+/// The uids of pods, with the numbers of their networks.
+type Networks = BTreeMap<String, u32>;
+
+/// The node when an update arrives.
+pub(super) struct Context<'a> {
+    pub(super) node: &'a str,
+    pub(super) held: &'a dyn Fn() -> Networks,
+    pub(super) now_seconds: u64,
+}
+
+impl Known {
+    pub(super) fn apply(
+        &mut self,
+        mut update: NetworkRulesUpdate,
+        is_first: bool,
+        at: &Context<'_>,
+    ) {
+        self.now_seconds = at.now_seconds;
+        self.retired.retain(|_, since| at.now_seconds.abs_diff(*since) < QUARANTINE_SECONDS);
+        if is_first {
+            update.removed_pod_uids = self.pods.keys().cloned().collect();
+            update.stale_nodes.get_or_insert_default();
+            self.groups.clear();
+        }
+        for uid in &update.removed_pod_uids {
+            let Some(pod) = self.pods.remove(uid) else { continue };
+            self.retire(pod.address);
+            if is_isolated(&pod) {
+                self.orphans.insert(pod.uid.clone(), without_groups(pod));
+            }
+        }
+        for pod in update.pods {
+            self.orphans.remove(&pod.uid);
+            let address = pod.address;
+            let before = self.pods.insert(pod.uid.clone(), pod).map_or(0, |it| it.address);
+            self.retire(before);
+            self.retired.remove(&address);
+        }
+        if !self.orphans.is_empty() {
+            let held = (at.held)();
+            self.orphans.retain(|uid, _| held.contains_key(uid));
+        }
+        self.groups.retain(|id, _| !update.removed_group_ids.contains(id));
+        self.groups.extend(update.groups.into_iter().map(|group| (group.id, group)));
+        if let Some(StaleNodes { nodes }) = update.stale_nodes {
+            let mut before = std::mem::take(&mut self.stale);
+            for node in nodes.into_iter().filter(|node| node.name != at.node) {
+                let older = before.remove(&node.name).map_or_else(at.held, |stale| stale.older);
+                self.stale.insert(node.name, Stale { addresses: node.addresses, older });
+            }
+        }
+    }
+
+    fn retire(&mut self, address: u32) {
+        if address != 0 {
+            self.retired.insert(address, self.now_seconds);
+        }
+    }
+
+    /// Whether there is nothing to enforce or to remember.
+    pub(super) fn is_idle(&self) -> bool {
+        self.orphans.is_empty()
+            && self.stale.is_empty()
+            && self.retired.is_empty()
+            && self.pods.values().all(|pod| pod.address == 0 && !is_isolated(pod))
+    }
+
+    pub(super) fn is_listed(&self, uid: &str) -> bool {
+        self.pods.contains_key(uid)
+    }
+
+    pub(super) fn isolates(&self, uid: &str) -> bool {
+        self.rules_of(uid).is_some_and(is_isolated)
+    }
+
+    /// Whether the pod may have rules in the kernel.
+    pub(super) fn concerns(&self, uid: &str) -> bool {
+        self.isolates(uid) || !self.stale.is_empty()
+    }
+
+    /// For ingress and egress. A pod that `was_isolated` and whose rules are lost is allowed nothing.
+    pub(super) fn lists(
+        &self,
+        uid: &str,
+        was_isolated: bool,
+    ) -> (Option<AllowList>, Option<AllowList>) {
+        let closed = || was_isolated.then(AllowList::default);
+        let lists = |pod: &PodNetworkRules| (pod.ingress.clone(), pod.egress.clone());
+        self.rules_of(uid).map_or_else(|| (closed(), closed()), lists)
+    }
+
+    /// The stale nodes whose isolated pods this one must be kept from, as indexes into [`Known::stale_addresses`].
+    pub(super) fn blocked(&self, uid: &str, number: u32) -> BTreeSet<usize> {
+        let all = self.stale.values().enumerate();
+        all.filter(|(_, it)| it.older.get(uid) != Some(&number)).map(|(index, _)| index).collect()
+    }
+
+    pub(super) fn stale_addresses(&self) -> Vec<Vec<u32>> {
+        self.stale.values().map(|stale| stale.addresses.clone()).collect()
+    }
+
+    pub(super) fn groups(&self) -> Vec<AddressGroup> {
+        self.groups.values().cloned().collect()
+    }
+
+    /// A query carries data out, so a pod that may connect only to pods needs a rule for the DNS port.
+    pub(in crate::network) fn forwards_dns(&self, uid: &str) -> bool {
+        let Some(egress) = self.rules_of(uid).and_then(|pod| pod.egress.as_ref()) else {
+            return true;
+        };
+        egress.rules.iter().any(|rule| {
+            let names_port =
+                rule.ports.iter().any(|it| (it.first, it.last) == (DNS_PORT, DNS_PORT));
+            names_port || rule.group_ids.is_empty() || !rule.ip_blocks.is_empty()
+        })
+    }
+
+    /// Whether the servers take the address for that of a pod.
+    pub(in crate::network) fn is_assigned(&self, address: Ipv4Addr) -> bool {
+        self.pods.values().any(|pod| pod.address == address.to_bits())
+    }
+
+    /// Whether other nodes may do so.
+    pub(in crate::network) fn is_quarantined(&self, address: Ipv4Addr) -> bool {
+        self.retired.contains_key(&address.to_bits()) || self.is_assigned(address)
+    }
+
+    fn rules_of(&self, uid: &str) -> Option<&PodNetworkRules> {
+        self.pods.get(uid).or_else(|| self.orphans.get(uid))
+    }
+}
+
+fn is_isolated(pod: &PodNetworkRules) -> bool {
+    pod.ingress.is_some() || pod.egress.is_some()
+}
+
+/// No server keeps its groups current any more.
+fn without_groups(mut pod: PodNetworkRules) -> PodNetworkRules {
+    for list in pod.ingress.iter_mut().chain(&mut pod.egress) {
+        // A rule without any peer would allow all of them.
+        list.rules.retain(|rule| rule.group_ids.is_empty() || !rule.ip_blocks.is_empty());
+        list.rules.iter_mut().for_each(|rule| rule.group_ids.clear());
+    }
+    pod
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    fn apply(known: &mut Known, update: Value, held: &[(&str, u32)], now_seconds: u64) {
+        let held = || held.iter().map(|(uid, number)| ((*uid).to_owned(), *number)).collect();
+        let context = Context { node: "here", held: &held, now_seconds };
+        known.apply(serde_json::from_value(update).unwrap(), false, &context);
+    }
+
+    #[test]
+    fn a_deleted_pod_stays_isolated_while_it_has_a_network_and_loses_its_pod_peers() {
+        let mut known = Known::default();
+        let pod = json!({"uid": "a", "ingress": {"rules": [{"groupIds": [1]}]}});
+        apply(&mut known, json!({"pods": [pod]}), &[], 0);
+        apply(&mut known, json!({"removedPodUids": ["a"]}), &[("a", 0)], 0);
+        assert_eq!(known.lists("a", false), (Some(AllowList::default()), None));
+        assert!(!known.is_listed("a"));
+        apply(&mut known, json!({}), &[], 0);
+        assert!(known.is_idle());
+    }
+
+    #[test]
+    fn a_pod_whose_rules_are_lost_is_allowed_nothing() {
+        let closed = Some(AllowList::default());
+        assert_eq!(Known::default().lists("a", true), (closed.clone(), closed));
+        assert_eq!(Known::default().lists("a", false), (None, None));
+    }
+
+    #[test]
+    fn an_address_is_quarantined_after_its_pod_also_for_the_next_agent() {
+        let (mut known, address) = (Known::default(), Ipv4Addr::from_bits(7));
+        apply(&mut known, json!({"pods": [{"uid": "a", "address": 7}]}), &[], 0);
+        assert!(known.is_assigned(address));
+        apply(&mut known, json!({"removedPodUids": ["a"]}), &[], 100);
+        known = serde_json::from_slice(&serde_json::to_vec(&known).unwrap()).unwrap();
+        apply(&mut known, json!({}), &[], 100 + QUARANTINE_SECONDS - 1);
+        assert!(known.is_quarantined(address) && !known.is_assigned(address));
+        apply(&mut known, json!({}), &[], 100 + QUARANTINE_SECONDS);
+        assert!(!known.is_quarantined(address));
+    }
+
+    #[test]
+    fn only_networks_that_are_newer_than_the_loss_of_a_node_are_kept_from_it() {
+        let mut known = Known::default();
+        let stale = |names: &[&str]| {
+            let nodes: Vec<_> =
+                names.iter().map(|it| json!({"name": it, "addresses": [9]})).collect();
+            json!({"staleNodes": {"nodes": nodes}})
+        };
+        apply(&mut known, stale(&["first", "here"]), &[("old", 1)], 0);
+        apply(&mut known, stale(&["first", "second"]), &[("old", 1), ("new", 2)], 0);
+        assert_eq!(known.blocked("old", 1), [].into());
+        assert_eq!(known.blocked("new", 2), [0].into());
+        assert_eq!(known.blocked("old", 3), [0, 1].into(), "it was stopped and started");
+        apply(&mut known, stale(&[]), &[], 0);
+        assert!(known.is_idle());
+    }
+
+    #[test]
+    fn dns_is_forwarded_for_a_pod_that_may_reach_more_than_pods_or_port_53() {
+        let dns = json!([{"protocol": "UDP", "first": 53, "last": 53}]);
+        for (rules, expected) in [
+            (json!([]), false),
+            (json!([{"groupIds": [1]}]), false),
+            (json!([{"groupIds": [1], "ports": dns}]), true),
+            (json!([{"ipBlocks": [{"cidr": "192.0.2.0/24"}]}]), true),
+            (json!([{}]), true),
+        ] {
+            let mut known = Known::default();
+            apply(&mut known, json!({"pods": [{"uid": "a", "egress": {"rules": rules}}]}), &[], 0);
+            assert_eq!(known.forwards_dns("a"), expected, "{rules}");
+        }
+    }
+}

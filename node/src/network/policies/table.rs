@@ -1,0 +1,248 @@
+//! Network policies as the text of an nftables table of their own: a packet passes only if every table lets it. Pure.
+//!
+//! Addresses are read from the packet's connection: the client as it sent, before any source translation, and the server as it
+//! answers, after a service or a published port was translated. So a reply gets the verdict of its request, and no connection
+//! outlives the rule that allowed it.
+
+use std::{
+    collections::BTreeSet,
+    fmt::Write,
+    net::{IpAddr, Ipv4Addr},
+};
+
+use boss_proto::v1::{AddressGroup, AllowList, AllowRule, IpBlock};
+use ipnet::IpNet;
+
+use super::table_name;
+use crate::network::{
+    addresses::Addresses,
+    rules::{chain, removal},
+};
+
+/// Before the table with the pods' own egress lists, which would answer a denied packet.
+const FORWARD: &str = "type filter hook forward priority filter - 10";
+const INPUT: &str = "type filter hook input priority filter - 10";
+/// By their numbers, since small machines have no list of such names.
+const PROTOCOLS: [(&str, u8); 3] = [("TCP", 6), ("UDP", 17), ("SCTP", 132)];
+
+/// What the table is made from.
+pub(super) struct Rules {
+    /// With which the names of the node's links begin.
+    pub(super) name: String,
+    /// Where the node's DNS server listens.
+    pub(super) dns: (Ipv4Addr, u16),
+    /// Those that have any rule.
+    pub(super) pods: Vec<Pod>,
+    pub(super) groups: Vec<AddressGroup>,
+    /// The isolated pods of each stale node.
+    pub(super) stale: Vec<Vec<u32>>,
+}
+
+pub(super) struct Pod {
+    pub(super) addresses: Addresses,
+    pub(super) ingress: Option<AllowList>,
+    pub(super) egress: Option<AllowList>,
+    /// Indexes of the stale nodes that it is kept from.
+    pub(super) blocked: BTreeSet<usize>,
+}
+
+#[derive(Clone, Copy)]
+struct Direction {
+    name: &'static str,
+    /// The direction of a connection in which the selected pod is the source.
+    own: &'static str,
+    /// The one in which its peer is.
+    peer: &'static str,
+    list: fn(&Pod) -> Option<&AllowList>,
+}
+
+const INGRESS: Direction =
+    Direction { name: "ingress", own: "reply", peer: "original", list: |pod| pod.ingress.as_ref() };
+const EGRESS: Direction =
+    Direction { name: "egress", own: "original", peer: "reply", list: |pod| pod.egress.as_ref() };
+
+type Family = (&'static str, fn(Addresses) -> IpAddr);
+const FAMILIES: [Family; 2] = [("ip", |it| it.v4.into()), ("ip6", |it| it.v6.into())];
+
+impl Rules {
+    /// Replaces all rules in one step, or removes the table.
+    pub(super) fn text(&self) -> String {
+        let table = table_name(&self.name);
+        if self.pods.is_empty() {
+            return removal(&table);
+        }
+        let mut text =
+            format!("table inet {table} {{\n}}\nflush table inet {table}\ntable inet {table} {{\n");
+        let (name, (gateway, dns_port)) = (&self.name, self.dns);
+        // The table for pods checks what comes from their links.
+        let forged =
+            format!("iifname != \"boss*\" iifname != \"lo\" fib saddr oifname \"{name}*\" drop");
+        chain(&mut text, "forged", "type filter hook prerouting priority raw", &[forged]);
+        for direction in [INGRESS, EGRESS] {
+            self.direction(direction, &mut text);
+            let name = direction.name;
+            chain(&mut text, &format!("forward_{name}"), FORWARD, &[format!("jump {name}")]);
+        }
+        // What the node itself sends to a pod is not forwarded, and so passes.
+        let to_node = [
+            format!("ip daddr {gateway} meta l4proto {{ tcp, udp }} th dport {dns_port} accept"),
+            "meta l4proto 58 ct state untracked accept".to_owned(),
+            format!("iifname \"{name}-*\" jump egress"),
+        ];
+        chain(&mut text, "to_node", INPUT, &to_node);
+        text.push_str("}\n");
+        text
+    }
+
+    /// Pods with equal lists share their chains.
+    fn direction(&self, direction: Direction, text: &mut String) {
+        let mut lists: Vec<&AllowList> = Vec::new();
+        let mut isolated = Vec::new();
+        for (pod, list) in self.pods.iter().filter_map(|it| Some((it, (direction.list)(it)?))) {
+            let index = lists.iter().position(|known| *known == list).unwrap_or(lists.len());
+            if index == lists.len() {
+                lists.push(list);
+            }
+            isolated.push((pod.addresses, index));
+        }
+        let Direction { name, own, .. } = direction;
+        let mut rules = self.stale_rules(direction);
+        // Errors, like "packet too big".
+        rules.push("ct state related meta l4proto { 1, 58 } accept".to_owned());
+        for (ip, of) in FAMILIES.into_iter().filter(|_| !isolated.is_empty()) {
+            let each = |write: &dyn Fn(IpAddr, usize) -> String| {
+                set(isolated.iter().map(|(pod, index)| write(of(*pod), *index)))
+            };
+            let all = each(&|pod, _| pod.to_string());
+            let itself = each(&|pod, _| format!("{pod} . {pod}"));
+            let chains = each(&|pod, index| format!("{pod} : goto {name}_{index}"));
+            rules.extend([
+                format!("ct state invalid,untracked {ip} saddr {all} drop"),
+                format!("ct state invalid,untracked {ip} daddr {all} drop"),
+                // Through a service, a pod may connect to itself.
+                format!("ct original {ip} saddr . ct reply {ip} saddr {itself} accept"),
+                format!("ct {own} {ip} saddr vmap {chains}"),
+            ]);
+        }
+        chain(text, name, "", &rules);
+        for (index, list) in lists.iter().enumerate() {
+            self.list(direction, &format!("{name}_{index}"), list, text);
+        }
+        let rules = || lists.iter().flat_map(|list| &list.rules);
+        let used: BTreeSet<u32> = rules().flat_map(|rule| &rule.group_ids).copied().collect();
+        for (index, group) in self.groups.iter().enumerate().filter(|(_, it)| used.contains(&it.id))
+        {
+            chain(text, &format!("{name}_group_{index}"), "", &members(direction, group));
+        }
+    }
+
+    fn stale_rules(&self, Direction { own, peer, .. }: Direction) -> Vec<String> {
+        let mut rules = Vec::new();
+        for (index, theirs) in self.stale.iter().enumerate() {
+            let ours = self.pods.iter().filter(|pod| pod.blocked.contains(&index));
+            let ours: Vec<Addresses> = ours.map(|pod| pod.addresses).collect();
+            for (ip, of) in FAMILIES.into_iter().filter(|_| !ours.is_empty() && !theirs.is_empty())
+            {
+                let ours = set(ours.iter().map(|pod| of(*pod)));
+                let theirs = set(theirs.iter().map(|bits| of(pod_at(*bits))));
+                rules
+                    .push(format!("ct {own} {ip} saddr {ours} ct {peer} {ip} saddr {theirs} drop"));
+            }
+        }
+        rules
+    }
+
+    /// Denied packets are dropped: a peer that this node has not heard of yet gets through when it sends again.
+    fn list(&self, direction: Direction, name: &str, list: &AllowList, text: &mut String) {
+        let mut rules = Vec::new();
+        for (index, rule) in list.rules.iter().enumerate() {
+            let verdict = if rule.group_ids.is_empty() && rule.ip_blocks.is_empty() {
+                "accept".to_owned()
+            } else {
+                chain(text, &format!("{name}_{index}"), "", &self.peers(direction, rule));
+                format!("jump {name}_{index}")
+            };
+            rules.extend(ports(rule).iter().map(|ports| format!("{ports}{verdict}")));
+        }
+        rules.push("drop".to_owned());
+        chain(text, name, "", &rules);
+    }
+
+    fn peers(&self, direction: Direction, rule: &AllowRule) -> Vec<String> {
+        let groups =
+            self.groups.iter().enumerate().filter(|(_, it)| rule.group_ids.contains(&it.id));
+        let groups = groups.map(|(index, _)| format!("jump {}_group_{index}", direction.name));
+        groups.chain(rule.ip_blocks.iter().filter_map(|it| block(direction, it))).collect()
+    }
+}
+
+fn members(Direction { peer, .. }: Direction, group: &AddressGroup) -> Vec<String> {
+    let mut rules = Vec::new();
+    for (ip, of) in FAMILIES.into_iter().filter(|_| !group.addresses.is_empty()) {
+        let addresses = group.addresses.iter().map(|bits| of(pod_at(*bits)));
+        if group.ports.is_empty() {
+            rules.push(format!("ct {peer} {ip} saddr {} accept", set(addresses)));
+            continue;
+        }
+        let pairs = set(addresses.zip(&group.ports).map(|(pod, port)| format!("{pod} . {port}")));
+        rules.push(format!("ct direction original {ip} daddr . th dport {pairs} accept"));
+        rules.push(format!("ct direction reply {ip} saddr . th sport {pairs} accept"));
+    }
+    rules
+}
+
+/// `None` for one that cannot be read, which then allows nothing.
+fn block(Direction { peer, .. }: Direction, block: &IpBlock) -> Option<String> {
+    let network = |text: &String| text.parse::<IpNet>().ok().map(|network| network.trunc());
+    let cidr = network(&block.cidr)?;
+    let except: Vec<IpNet> = block.except.iter().map(network).collect::<Option<_>>()?;
+    let address = format!("ct {peer} {} saddr", if cidr.addr().is_ipv4() { "ip" } else { "ip6" });
+    let mut rule = format!("{address} {cidr}");
+    if !except.is_empty() {
+        let _ = write!(rule, " {address} != {}", set(IpNet::aggregate(&except).into_iter()));
+    }
+    Some(rule + " accept")
+}
+
+/// Conditions on the server's port, of which one must hold.
+fn ports(rule: &AllowRule) -> Vec<String> {
+    if rule.ports.is_empty() {
+        return vec![String::new()];
+    }
+    let mut conditions = Vec::new();
+    for (name, number) in PROTOCOLS {
+        let ranges = rule.ports.iter().filter(|range| range.protocol == name);
+        let ranges = merged(ranges.map(|range| (range.first, range.last)).collect());
+        if ranges.is_empty() {
+            continue;
+        }
+        let ranges = set(ranges.into_iter().map(|(first, last)| match first == last {
+            true => first.to_string(),
+            false => format!("{first}-{last}"),
+        }));
+        conditions.push(format!("meta l4proto {number} ct direction original th dport {ranges} "));
+        conditions.push(format!("meta l4proto {number} ct direction reply th sport {ranges} "));
+    }
+    conditions
+}
+
+/// Not every version of nft takes ranges that overlap.
+fn merged(mut ranges: Vec<(u32, u32)>) -> Vec<(u32, u32)> {
+    ranges.sort_unstable();
+    ranges.dedup_by(|next, before| {
+        let overlaps = next.0 <= before.1;
+        if overlaps {
+            before.1 = before.1.max(next.1);
+        }
+        overlaps
+    });
+    ranges
+}
+
+fn pod_at(bits: u32) -> Addresses {
+    Addresses::of(Ipv4Addr::from_bits(bits))
+}
+
+fn set(elements: impl Iterator<Item = impl ToString>) -> String {
+    format!("{{ {} }}", elements.map(|it| it.to_string()).collect::<Vec<_>>().join(", "))
+}
