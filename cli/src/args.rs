@@ -60,8 +60,8 @@ pub use self::{
     volume::{ListVolumes, PurgeVolumes, RestoreVolume, Volume},
     wait::{Goal, Wait},
     workload::{
-        Create, CreateWorkload, Expose, New, Program, Rollout, RolloutStatus, Scale, Set, SetImage,
-        UndoRollout, Workload, Workloads,
+        Autoscale, Create, CreateWorkload, Expose, New, Program, Rollout, RolloutStatus, Scale,
+        Set, SetImage, UndoRollout, Workload, Workloads,
     },
     write::{Apply, Cascade, Delete, DryRun, Patch, Txn, Whole},
 };
@@ -165,6 +165,8 @@ pub enum Command {
     Rollout(Rollout),
     /// Set the number of replicas of workloads
     Scale(Scale),
+    /// Scale a workload by its CPU or memory usage
+    Autoscale(Autoscale),
     /// Expose a workload as a Service
     Expose(Expose),
     /// Update the image or environment variables of a workload

@@ -13,6 +13,7 @@ mod apply;
 mod attach;
 mod audit;
 mod auth;
+mod autoscale;
 mod bench;
 mod bulk;
 mod certs;
@@ -167,6 +168,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::ApiResources => Ok(explain::kinds()),
         Command::Rollout(args) => rollout::run(&args, &Session::open(global)?).await,
         Command::Scale(args) => scale::run(&args, &Session::open(global)?).await,
+        Command::Autoscale(args) => autoscale::run(&args, &Session::open(global)?).await,
         Command::Expose(args) => expose::run(&args, &Session::open(global)?).await,
         Command::Set(args) => set::run(&args, &Session::open(global)?).await,
         Command::Txn(args) => txn::run(&args, &Session::open(global)?).await,

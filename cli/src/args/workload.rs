@@ -133,6 +133,35 @@ pub struct Expose {
     pub dry_run: DryRun,
 }
 
+/// A horizontal pod autoscaler.
+#[derive(Debug, Clone, Args)]
+pub struct Autoscale {
+    /// The workload.
+    #[command(flatten)]
+    pub workload: Workload,
+    /// Minimum number of replicas [default: 1]
+    #[arg(long, value_name = "NUMBER")]
+    pub min: Option<u32>,
+    /// Maximum number of replicas
+    #[arg(long, value_name = "NUMBER")]
+    pub max: u32,
+    /// CPU usage of each pod, as a percentage of its request or a quantity: 70%, 500m [default: 80% without --memory]
+    #[arg(long, value_name = "TARGET")]
+    pub cpu: Option<String>,
+    /// The same as --cpu with a percentage
+    #[arg(long, value_name = "NUMBER", conflicts_with = "cpu")]
+    pub cpu_percent: Option<u32>,
+    /// Memory usage of each pod, as a percentage of its request or a quantity: 70%, 200Mi
+    #[arg(long, value_name = "TARGET")]
+    pub memory: Option<String>,
+    /// Name of the autoscaler [default: that of the workload]
+    #[arg(long, value_name = "NAME")]
+    pub name: Option<String>,
+    /// Validate the request without persisting anything
+    #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
+    pub dry_run: DryRun,
+}
+
 /// Parts of templates.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Set {

@@ -117,6 +117,8 @@ pub fn conditions(body: &Body) -> &[Condition] {
         Body::Job(job) => job.status.as_ref().map(|status| &status.conditions),
         Body::StatefulSet(set) => set.status.as_ref().map(|status| &status.conditions),
         Body::PodDisruptionBudget(it) => it.status.as_ref().map(|status| &status.conditions),
+        Body::NetworkPolicy(it) => it.status.as_ref().map(|status| &status.conditions),
+        Body::HorizontalPodAutoscaler(it) => it.status.as_ref().map(|status| &status.conditions),
         Body::Service(it) => it.status.as_ref().map(|status| &status.conditions),
         Body::PersistentVolumeClaim(it) => it.status.as_ref().map(|status| &status.conditions),
         _ => None,

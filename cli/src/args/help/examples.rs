@@ -124,6 +124,10 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ),
     ("scale", &[("Scale a Deployment", "deployment/web --replicas 5")]),
     (
+        "autoscale",
+        &[("Keep the pods at 70% of their CPU requests", "deployment/web --max 10 --cpu 70%")],
+    ),
+    (
         "expose",
         &[(
             "Create a Service on port 80 for port 8080 of the pods",
