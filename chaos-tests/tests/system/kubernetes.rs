@@ -109,7 +109,7 @@ spec:
   minReplicas: 1
   maxReplicas: 4
   metrics: [{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 80}}}]",
-        "the HorizontalPodAutoscaler is stored and has no effect yet",
+        "",
     ),
     (
         "apiVersion: policy/v1
@@ -285,13 +285,6 @@ async fn command_lines_of_kubectl_do_what_they_do_there() {
 async fn what_cannot_be_kept_is_told_in_one_message() {
     let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
     let bossctl = Bossctl::of(&cluster);
-    let policy = "apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy
-metadata: {name: closed}
-spec: {podSelector: {}}";
-    let refused = bossctl.run_with_input(&["apply", "-f", "-"], policy).await;
-    assert_ne!(refused.code, 0);
-    assert!(refused.stderr.contains("spec.network.egress"), "{}", refused.stderr);
     let pod = "apiVersion: v1
 kind: Pod
 metadata: {name: far}

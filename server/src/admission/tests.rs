@@ -1,6 +1,7 @@
 //! Each bad input, and what good input becomes.
 
 mod agents;
+mod autoscalers;
 mod built_in;
 mod collections;
 mod containers;
@@ -9,6 +10,7 @@ mod given;
 mod ingresses;
 mod leases;
 mod long_lists;
+mod network_policies;
 mod objects;
 mod owners;
 mod pid_one;

@@ -32,6 +32,19 @@ spec:
         securityContext: {privileged: true}
 ";
 
+/// It would take a pod away if the upgrade activated it.
+const AUTOSCALER: &str = "apiVersion: autoscaling/v2
+kind: HorizontalPodAutoscaler
+metadata: {name: greeting}
+spec: {scaleTargetRef: {apiVersion: apps/v1, kind: Deployment, name: greeting}, maxReplicas: 1}
+";
+
+const POLICY: &str = "apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: open}
+spec: {podSelector: {matchLabels: {app: greeting}}, ingress: [{}]}
+";
+
 #[test]
 fn containers_services_and_volumes_outlive_an_upgrade() {
     if !needs::are_met(&[]) {
@@ -50,6 +63,7 @@ async fn upgrade() {
     let (old, new) = (Bossctl::of(&cluster).of_release(&release()), Bossctl::of(&cluster));
     apply_all(&old).await;
     old.succeed(&["exec", "counter-0", "--", "sh", "-c", "echo kept > /data/file"]).await;
+    old.run_with_input(&["apply", "-f", "-"], AUTOSCALER).await;
     let before = processes(&cluster).await;
 
     for id in cluster.server_ids() {
@@ -57,10 +71,15 @@ async fn upgrade() {
         assert_served(&cluster, &old).await;
     }
     wait_for_newest_rules(&cluster).await;
+    let applied = new.run_with_input(&["apply", "-f", "-"], POLICY).await;
+    assert!(applied.stderr.contains("too old to enforce network policies"), "{applied:?}");
+    new.succeed(&["wait", "networkpolicy/open", "--for=condition=Enforced=False"]).await;
     for index in 0..2 {
         cluster.upgrade_node(index).await;
         assert_served(&cluster, &old).await;
     }
+    new.succeed(&["wait", "networkpolicy/open", "--for=condition=Enforced"]).await;
+    new.succeed(&["wait", "hpa/greeting", "--for=condition=ScalingActive=False"]).await;
     apply_all(&new).await;
     assert_eq!(processes(&cluster).await, before, "nothing was restarted or replaced");
 

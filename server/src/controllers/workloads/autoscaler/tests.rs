@@ -1,1 +1,229 @@
-//! Tests.
+//! Autoscalers in a registry, with usage and time given by hand.
+
+use boss_base::clock::Clock;
+use boss_proto::{
+    ids::NodeName,
+    v1::{
+        ContainerUsage, Deployment, HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec,
+        HorizontalPodAutoscalerStatus, PodUsage, Usage,
+    },
+};
+use proptest::{collection::vec, prelude::*, test_runner::RngSeed};
+use serde_json::json;
+
+use super::{
+    super::testing::{World, node},
+    behavior::{History, Proposal},
+    evaluation::{Evaluation, Input},
+    usage::Samples,
+};
+use crate::controllers::leader::Write;
+
+const CPU_50: &str =
+    "{type: Resource, resource: {name: cpu, target: {type: Utilization, averageUtilization: 50}}}";
+const AT_ONCE: &str = "behavior: {scaleDown: {stabilizationWindowSeconds: 0}}";
+
+/// A deployment whose pods request 100m each, and its autoscaler.
+struct Scaled {
+    world: World,
+    history: History,
+}
+
+impl Scaled {
+    fn new(replicas: u32, spec: &str) -> Self {
+        let world = World::with(&format!(
+            "{}\n---\nkind: Deployment\nmetadata: {{name: web}}
+spec:
+  replicas: {replicas}
+  selector: {{matchLabels: {{app: web}}}}
+  template:
+    metadata: {{labels: {{app: web}}}}
+    spec: {{containers: [{{name: main, command: [serve], resources: {{requests: {{cpu: 100m}}}}}}]}}
+---\nkind: HorizontalPodAutoscaler\nmetadata: {{name: web}}
+spec: {{scaleTargetRef: {{@Deployment, name: web}}, maxReplicas: 20, {spec}}}",
+            node("n1", "")
+        ));
+        let mut new = Self { world, history: History::default() };
+        new.start_pods();
+        new
+    }
+
+    fn start_pods(&mut self) {
+        self.world.settle();
+        for pod in self.world.pods(|phase| phase == "Pending") {
+            self.world.bind(&pod.key.name, "n1").unwrap();
+            let status = "{phase: Running, startTime: '1970-01-01T00:00:01Z'}";
+            self.world.report_yaml(&pod.key.name, status);
+        }
+    }
+
+    /// Evaluates it with the CPU usage of the first pods, of which each uses 100 MiB, and returns the replicas.
+    fn sync(&mut self, cpu_millis: &[u32]) -> u32 {
+        let now_ms = self.world.clock.unix_millis();
+        let running = self.world.pods(|phase| phase == "Running");
+        let running = running.iter().filter(|pod| !pod.is_terminating());
+        let pods = running.zip(cpu_millis).map(|(pod, cpu_millis)| {
+            let usage = Some(Usage { cpu_millis: *cpu_millis, memory_bytes: 100 << 20 });
+            PodUsage {
+                namespace: "default".to_owned(),
+                name: pod.key.name.clone(),
+                usage,
+                containers: vec![ContainerUsage { name: "main".to_owned(), usage }],
+                ..PodUsage::default()
+            }
+        });
+        let mut samples = Samples::default();
+        samples.insert(NodeName::new("n1"), pods.collect(), now_ms);
+        let record = self.world.record::<HorizontalPodAutoscaler>("web");
+        let input = Input { view: &self.world.view(), record: &record, samples: &samples, now_ms };
+        let mut evaluation = Evaluation::of(input, &mut self.history).unwrap();
+        if let Some(rescale) = &evaluation.rescale {
+            self.world.edit("web", |it: &mut Deployment| {
+                it.spec.as_mut().unwrap().replicas = Some(rescale.replicas);
+            });
+        }
+        evaluation.finish_rescale(None, &mut self.history);
+        if let Some(scaler) = evaluation.changed() {
+            self.world.commit(Write::status(&record, scaler)).unwrap();
+        }
+        self.world.get::<Deployment>("web").spec.unwrap().replicas.unwrap()
+    }
+
+    fn status(&self) -> HorizontalPodAutoscalerStatus {
+        self.world.get::<HorizontalPodAutoscaler>("web").status.unwrap()
+    }
+
+    fn reasons(&self) -> Vec<String> {
+        self.status().conditions.into_iter().map(|condition| condition.reason).collect()
+    }
+}
+
+#[test]
+fn replicas_follow_the_usage_and_pods_without_a_sample_dampen_the_change() {
+    for (usage, expected) in [
+        (&[100, 100, 100, 100][..], 8),
+        (&[54, 54, 54, 54], 4),
+        (&[56, 56, 56, 56], 5),
+        (&[10, 10, 10, 10], 1),
+        // Missing pods count as idle on the way up, and as using their request on the way down.
+        (&[100, 100, 100], 6),
+        (&[90, 90], 4),
+        (&[0, 0, 0], 2),
+        (&[10, 10], 4),
+        (&[], 4),
+    ] {
+        let mut scaled = Scaled::new(4, &format!("metrics: [{CPU_50}], {AT_ONCE}"));
+        assert_eq!(scaled.sync(usage), expected, "{usage:?}");
+    }
+}
+
+#[test]
+fn pods_that_have_not_started_keep_it_from_scaling_up_again() {
+    let mut scaled = Scaled::new(2, &format!("metrics: [{CPU_50}]"));
+    assert_eq!(scaled.sync(&[100, 100]), 4);
+    assert_eq!(scaled.reasons(), ["SucceededRescale", "ValidMetricFound", "DesiredWithinRange"]);
+    let current = json!({"averageValue": "100m", "averageUtilization": 100});
+    assert_eq!(json!(scaled.status().current_metrics)[0]["resource"]["current"], current);
+    scaled.world.settle();
+    assert_eq!(scaled.sync(&[100, 100]), 4);
+}
+
+#[test]
+fn the_metric_that_asks_for_most_counts_and_one_without_a_source_prevents_scaling_down() {
+    let memory = "{type: ContainerResource, containerResource: {name: memory, container: main, \
+                  target: {type: AverageValue, averageValue: 50Mi}}}";
+    assert_eq!(Scaled::new(2, &format!("metrics: [{CPU_50}, {memory}]")).sync(&[1, 1]), 4);
+
+    let queue =
+        "{type: External, external: {metric: {name: queue}, target: {type: Value, value: '5'}}}";
+    let mut scaled = Scaled::new(2, &format!("metrics: [{queue}, {CPU_50}], {AT_ONCE}"));
+    assert_eq!(scaled.sync(&[1, 1]), 2);
+    assert_eq!(scaled.reasons(), ["SucceededGetScale", "FailedGetExternalMetric"]);
+    assert_eq!(scaled.sync(&[100, 100]), 4);
+}
+
+#[test]
+fn a_utilization_needs_requests() {
+    let mut scaled = Scaled::new(2, &format!("metrics: [{}]", CPU_50.replace("cpu", "memory")));
+    assert_eq!(scaled.sync(&[1, 1]), 2);
+    assert!(scaled.status().conditions[1].message.starts_with("missing request for memory"));
+}
+
+#[test]
+fn a_new_leader_waits_a_whole_window_before_it_scales_down() {
+    let mut scaled = Scaled::new(4, "");
+    assert_eq!(scaled.sync(&[0; 4]), 4);
+    scaled.world.advance(299);
+    scaled.history = History::default();
+    assert_eq!(scaled.sync(&[0; 4]), 4);
+    scaled.world.advance(299);
+    assert_eq!(scaled.sync(&[0; 4]), 4);
+    assert_eq!(scaled.reasons()[0], "ScaleDownStabilized");
+    scaled.world.advance(1);
+    assert_eq!(scaled.sync(&[0; 4]), 1);
+}
+
+#[test]
+fn a_scaling_policy_holds_across_a_change_of_leader() {
+    let slowly = "behavior: {scaleDown: {stabilizationWindowSeconds: 0, \
+                  policies: [{type: Pods, value: 1, periodSeconds: 60}]}}";
+    let mut scaled = Scaled::new(4, slowly);
+    assert_eq!(scaled.sync(&[0; 4]), 3);
+    scaled.history = History::default();
+    scaled.world.advance(59);
+    assert_eq!(scaled.sync(&[0; 4]), 3);
+    assert_eq!(scaled.reasons()[2], "ScaleDownLimit");
+    scaled.world.advance(1);
+    assert_eq!(scaled.sync(&[0; 4]), 2);
+}
+
+#[test]
+fn a_target_is_brought_into_range_unless_it_has_no_replicas_or_the_autoscaler_is_not_active() {
+    assert_eq!(Scaled::new(1, "minReplicas: 3").sync(&[]), 3);
+    assert_eq!(Scaled::new(0, "minReplicas: 3").sync(&[]), 0);
+    let mut scaled = Scaled::new(1, "minReplicas: 3");
+    scaled.world.edit("web", |it: &mut HorizontalPodAutoscaler| {
+        it.spec.as_mut().unwrap().active = false;
+    });
+    assert_eq!((scaled.sync(&[]), scaled.reasons()), (1, vec!["NotActivated".to_owned()]));
+}
+
+#[test]
+fn two_autoscalers_of_one_target_do_not_fight() {
+    let mut scaled = Scaled::new(1, "minReplicas: 3");
+    scaled.world.create(
+        "kind: HorizontalPodAutoscaler\nmetadata: {name: other}
+spec: {scaleTargetRef: {@Deployment, name: web}, maxReplicas: 2}",
+    );
+    assert_eq!((scaled.sync(&[]), scaled.reasons()), (1, vec!["AmbiguousSelector".to_owned()]));
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { rng_seed: RngSeed::Fixed(1), ..ProptestConfig::default() })]
+
+    #[test]
+    fn replicas_stay_in_range_move_towards_the_metrics_and_keep_to_the_policy(
+        wishes in vec(0..40_u32, 1..40),
+        step in 1..5_u32,
+        window in 0..90_u32,
+    ) {
+        let rules = json!({"stabilizationWindowSeconds": window,
+            "policies": [{"type": "Pods", "value": step, "periodSeconds": 60}]});
+        let spec = json!({"minReplicas": 2, "maxReplicas": 30,
+            "behavior": {"scaleUp": rules, "scaleDown": rules}});
+        let spec: HorizontalPodAutoscalerSpec = serde_json::from_value(spec).unwrap();
+        let (mut history, mut sizes) = (History::default(), vec![10]);
+        history.start(10, None, 0);
+        for (round, desired) in wishes.into_iter().enumerate() {
+            let (current, now_ms) = (sizes[round], round as u64 * 15_000);
+            let replicas = history.normalize(&spec, Proposal { current, desired, now_ms }).replicas;
+            history.record_change(current, replicas, now_ms);
+            prop_assert!((2..=30).contains(&replicas));
+            prop_assert!((current.min(desired)..=current.max(desired)).contains(&replicas));
+            let is_held = replicas == current;
+            prop_assert!(is_held || replicas.abs_diff(sizes[round.saturating_sub(3)]) <= step
+                || (replicas > current) != (replicas > sizes[round.saturating_sub(3)]));
+            sizes.push(replicas);
+        }
+    }
+}

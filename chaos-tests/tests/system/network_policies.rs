@@ -1,0 +1,286 @@
+//! Network policies with real packets, on two nodes.
+
+use std::net::UdpSocket;
+
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Apart, Cluster, Spec, Where},
+    needs,
+    net::{self, Host},
+    wait,
+};
+use boss_proto::v1;
+use futures_util::future::join_all;
+
+/// It listens on ports 80 (`http`), 81 and 82.
+const POD: &str = "apiVersion: boss.dev/v1
+kind: Pod
+metadata: {name: NAME, namespace: SPACE, labels: {app: APP}}
+spec:
+  nodeSelector: {half: HALF}
+  network: {mode: nat, egress: [0.0.0.0/0, '::/0']}
+  terminationGracePeriodSeconds: 1
+  containers:
+  - image: localhost/shell
+    imagePullPolicy: Never
+    command: [sh, -c, 'FIRST busybox httpd -p 81; busybox httpd -p 82; exec busybox httpd -f -p 80']
+    ports: [{name: http, containerPort: 80}]
+";
+
+const AROUND: &str = "apiVersion: v1
+kind: Namespace
+metadata: {name: other}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {type: NodePort, selector: {app: web}, ports: [{port: 8000, targetPort: 80, nodePort: 30080}]}
+";
+
+const INGRESS: &str = "apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: web}
+spec:
+  podSelector: {matchLabels: {app: web}}
+  ingress:
+  - from: [{podSelector: {matchLabels: {app: client}}}]
+    ports: [{port: http}]
+  - from: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: other}}}]
+    ports: [{port: 81}, {protocol: SCTP, port: 80}]
+  - ports: [{port: 82, endPort: 90}]
+";
+
+const EGRESS: &str = "apiVersion: networking.k8s.io/v1
+kind: NetworkPolicy
+metadata: {name: closed}
+spec:
+  podSelector: {matchLabels: {app: closed}}
+  policyTypes: [Egress]
+";
+
+struct Scene {
+    cluster: Cluster,
+    bossctl: Bossctl,
+}
+
+/// A pod as NAMESPACE/NAME, a host, a port, and whether it gets a connection.
+type Probe<'a> = (&'a str, &'a str, u16, bool);
+
+#[test]
+fn policies_decide_who_connects_on_all_paths_also_while_an_agent_or_the_server_is_away() {
+    if !needs::are_met(&[]) {
+        return;
+    }
+    net::on_own_machine(async || Box::pin(run()).await).expect("root may do this");
+}
+
+async fn run() {
+    let place = Where::Apart(Apart::default());
+    let spec = Spec { servers: 1, nodes: 2, place, ..Spec::default() };
+    let cluster = crate::containers::cluster(spec).await;
+    let mut scene = Scene { bossctl: Bossctl::of(&cluster), cluster };
+    scene.apply(AROUND).await;
+    let published = pod("default/web", "web", 0).replace("Port: 80}", "Port: 80, hostPort: 8080}");
+    let clients = [
+        pod("default/near", "client", 0),
+        pod("default/far", "client", 1),
+        pod("default/stranger", "stranger", 0),
+        pod("other/guest", "client", 1),
+    ];
+    scene.apply(&[published, clients.join("---\n")].join("---\n")).await;
+    let web = scene.address("web").await;
+    scene
+        .expect(&[("default/stranger", &web, 80, true), ("other/guest", "web.default", 8000, true)])
+        .await;
+
+    ingress(&scene, &web).await;
+    egress(&scene, &web).await;
+    outages(&mut scene, &web).await;
+
+    scene.bossctl.succeed(&["delete", "networkpolicies", "--all"]).await;
+    scene.expect(&[("default/stranger", &web, 80, true), ("default/closed", &web, 81, true)]).await;
+}
+
+async fn ingress(scene: &Scene, web: &str) {
+    scene.apply(INGRESS).await;
+    let (by_v6, node) = (format!("fd0b:55e::{web}"), Host::node(0).address().to_string());
+    scene
+        .expect(&[
+            ("default/near", web, 80, true),
+            ("default/near", web, 81, false),
+            ("default/far", web, 80, true),
+            ("default/far", &by_v6, 80, true),
+            ("default/far", "web", 8000, true),
+            ("other/guest", web, 80, false),
+            ("other/guest", &by_v6, 80, false),
+            ("other/guest", "web.default", 8000, false),
+            ("other/guest", web, 81, true),
+            ("default/stranger", web, 80, false),
+            ("default/stranger", web, 82, true),
+            ("default/web", "web.default", 8000, true),
+            // These get the node's address as their source.
+            ("default/near", &node, 8080, true),
+            ("default/stranger", &node, 8080, false),
+            ("default/stranger", &node, 30080, false),
+            ("other/guest", &node, 30080, false),
+        ])
+        .await;
+    assert_eq!(from_outside().await, [false; 3]);
+    // Through the other node, a client has that node's address.
+    let hub = Host::HUB.address();
+    scene.apply(&format!("{INGRESS}  - from: [{{ipBlock: {{cidr: {hub}/32}}}}]")).await;
+    scene.expect_from_outside([true, true, false]).await;
+    let all_but = format!("{{ipBlock: {{cidr: 0.0.0.0/0, except: [{hub}/32, 10.208.0.0/12]}}}}");
+    scene.apply(&format!("{INGRESS}  - from: [{all_but}]")).await;
+    scene.expect_from_outside([false; 3]).await;
+
+    for (app, is_allowed) in [("app=client", true), ("app=stranger", false)] {
+        scene.bossctl.succeed(&["label", "pod", "stranger", app, "--overwrite"]).await;
+        scene.expect(&[("default/stranger", web, 80, is_allowed)]).await;
+    }
+    let probe = "    readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 1}\n";
+    scene.apply(&(pod("default/probed", "web", 1) + probe)).await;
+    scene.bossctl.succeed(&["wait", "pod/probed", "--for=condition=Ready"]).await;
+    scene.bossctl.succeed(&["delete", "pod", "probed"]).await;
+}
+
+async fn egress(scene: &Scene, web: &str) {
+    let (near, far) = (scene.address("near").await, scene.address("far").await);
+    // The policy and the pod arrive together, and its very first packet is denied.
+    let first = format!("busybox nc -w 2 {far} 80 </dev/null; echo $? > /first; ");
+    let closed = pod_with("default/closed", "closed", 1, &first);
+    scene.apply(&format!("{EGRESS}---\n{closed}")).await;
+    let closed = scene.address("closed").await;
+    scene.expect(&[("default/near", &closed, 80, true), ("default/closed", web, 82, false)]).await;
+    assert_eq!(scene.exec("default/closed", "cat /first").await.1, "1\n");
+    let lookup =
+        async |name| scene.exec("default/closed", &format!("busybox nslookup {name}")).await;
+    assert!(lookup("web.default.svc.cluster.local").await.1.contains("Address: 10.207."));
+    assert!(lookup("data.example").await.1.contains("NXDOMAIN"));
+
+    let [allowed, denied] = [(); 2].map(|()| UdpSocket::bind("0.0.0.0:0").expect("a port is free"));
+    let port = |socket: &UdpSocket| socket.local_addr().expect("it is bound").port();
+    let hub = Host::HUB.address();
+    let rules = format!(
+        "  egress:
+  - {{to: [{{podSelector: {{matchLabels: {{app: client}}}}}}], ports: [{{port: http}}]}}
+  - {{to: [{{podSelector: {{matchLabels: {{app: web}}}}}}]}}
+  - {{to: [{{ipBlock: {{cidr: {hub}/32}}}}], ports: [{{protocol: UDP, port: {}}}]}}",
+        port(&allowed)
+    );
+    scene.apply(&format!("{EGRESS}{rules}")).await;
+    scene
+        .expect(&[
+            ("default/closed", &near, 80, true),
+            ("default/closed", &far, 80, true),
+            ("default/closed", &far, 81, false),
+            ("default/closed", web, 82, true),
+            // Both ends must allow it.
+            ("default/closed", web, 80, false),
+        ])
+        .await;
+    for (socket, arrives) in [(denied, false), (allowed, true)] {
+        let send = format!("busybox timeout 2 busybox nslookup a.example {hub}:{}", port(&socket));
+        scene.exec("default/closed", &send).await;
+        socket.set_nonblocking(true).expect("it is open");
+        assert_eq!(socket.recv(&mut [0; 512]).is_ok(), arrives);
+    }
+}
+
+async fn outages(scene: &mut Scene, web: &str) {
+    let as_before = [("default/far", web, 80, true), ("other/guest", web, 80, false)];
+    scene.cluster.kill_node(0);
+    scene.expect(&as_before).await;
+    let name = scene.cluster.node_name(0).to_owned();
+    let lost =
+        ["wait", &format!("node/{name}"), "--for=condition=Ready=Unknown"].map(str::to_owned);
+    scene.bossctl.succeed(&lost).await;
+    // For all that node knows, this pod has the address of an earlier client.
+    scene.apply(&pod("default/late", "stranger", 1)).await;
+    scene.address("late").await;
+    scene.expect(&[("default/late", web, 82, false), as_before[0]]).await;
+
+    let hub = Host::HUB.address();
+    scene.cluster.start_node(0);
+    scene.cluster.wait_for_node(0).await;
+    scene.apply(&format!("{INGRESS}  - from: [{{ipBlock: {{cidr: {hub}/32}}}}]")).await;
+    scene.expect_from_outside([true, true, false]).await;
+    scene.cluster.kill_node(0);
+    scene.cluster.kill_server(1);
+    // The next agent writes the table from what this one has left.
+    let set_ups =
+        |cluster: &Cluster| cluster.log_of(&name).matches("pods can have networks").count();
+    let before = set_ups(&scene.cluster);
+    scene.cluster.start_node(0);
+    let is_set_up = async || wait::holds(set_ups(&scene.cluster) > before, "not yet");
+    scene.cluster.wait("the agent has written its tables", is_set_up).await;
+    assert_eq!(from_outside().await, [true, true, false]);
+    scene.cluster.start_server(1);
+    scene.cluster.wait_for_server(1).await;
+    scene.expect(&[("default/late", web, 82, true), as_before[0], as_before[1]]).await;
+}
+
+fn pod(path: &str, app: &str, node: usize) -> String {
+    pod_with(path, app, node, "")
+}
+
+/// It runs the commands `first` before it listens.
+fn pod_with(path: &str, app: &str, node: usize, first: &str) -> String {
+    let (namespace, name) = path.split_once('/').expect("it has a namespace");
+    let text = POD.replace("SPACE", namespace).replace("NAME", name).replace("APP", app);
+    text.replace("HALF", ["odd", "even"][node]).replace("FIRST ", first)
+}
+
+/// Whether this machine connects to the published port, and to the node port of either node.
+async fn from_outside() -> [bool; 3] {
+    let connects = async |node: usize, port: u16| {
+        let connecting = tokio::net::TcpStream::connect((Host::node(node).address(), port));
+        let connected = tokio::time::timeout(std::time::Duration::from_secs(2), connecting).await;
+        connected.is_ok_and(|connected| connected.is_ok())
+    };
+    tokio::join!(connects(0, 8080), connects(0, 30080), connects(1, 30080)).into()
+}
+
+impl Scene {
+    async fn apply(&self, manifests: &str) {
+        let applied = self.bossctl.run_with_input(&["apply", "-f", "-"], manifests).await;
+        assert_eq!(applied.code, 0, "{applied:?}");
+    }
+
+    async fn address(&self, name: &str) -> String {
+        let pod: v1::Pod = self.cluster.wait_for_phase(name, "Running").await;
+        pod.status.unwrap_or_default().pod_ip
+    }
+
+    async fn exec(&self, path: &str, command: &str) -> (bool, String) {
+        let (namespace, name) = path.split_once('/').expect("it has a namespace");
+        let output =
+            self.bossctl.run(&["exec", "-n", namespace, name, "--", "sh", "-c", command]).await;
+        (output.code == 0, output.stdout)
+    }
+
+    /// Waits until all probes have their outcomes at once. Only a timeout counts as denied.
+    async fn expect(&self, probes: &[Probe<'_>]) {
+        let wrong = async |probe: &Probe<'_>| {
+            let (pod, host, port, is_allowed) = *probe;
+            let command = format!("busybox nc -w 2 {host} {port} </dev/null 2>&1");
+            let (connects, said) = self.exec(pod, &command).await;
+            let is_right = if is_allowed { connects } else { said.contains("timed out") };
+            (!is_right).then(|| format!("{probe:?}: {said}"))
+        };
+        let all = async || {
+            let wrong: Vec<_> =
+                join_all(probes.iter().map(&wrong)).await.into_iter().flatten().collect();
+            wait::holds(wrong.is_empty(), wrong.join("; "))
+        };
+        self.cluster.wait("the policies are in force", all).await;
+    }
+
+    async fn expect_from_outside(&self, expected: [bool; 3]) {
+        let all = async || {
+            let found = from_outside().await;
+            wait::holds(found == expected, format!("{found:?}"))
+        };
+        self.cluster.wait("the policy is in force for clients outside", all).await;
+    }
+}

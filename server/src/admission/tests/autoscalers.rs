@@ -1,0 +1,73 @@
+//! What autoscalers may say, who may write them, and when they become active.
+
+use boss_proto::v1::HorizontalPodAutoscaler;
+
+use super::*;
+
+fn scaler(spec: &str) -> String {
+    format!(
+        "kind: HorizontalPodAutoscaler\nmetadata: {{name: web, namespace: default}}
+spec: {{scaleTargetRef: {{kind: Deployment, name: web}}, maxReplicas: 3, {spec}}}"
+    )
+}
+
+fn is_active(operation: Operation) -> bool {
+    HorizontalPodAutoscaler::try_from_object(proposed(operation)).unwrap().spec.unwrap().active
+}
+
+#[test]
+fn each_wrong_field_of_an_autoscaler_is_named() {
+    let cpu = |target| {
+        format!("metrics: [{{type: Resource, resource: {{name: cpu, target: {{{target}}}}}}}]")
+    };
+    for (spec, field) in [
+        ("minReplicas: 0".to_owned(), "minReplicas"),
+        ("minReplicas: 4".to_owned(), "maxReplicas"),
+        ("metrics: [{type: Load}]".to_owned(), "metrics[0].type"),
+        ("metrics: [{type: Resource}]".to_owned(), "metrics[0].resource"),
+        (cpu("type: Utilization"), "metrics[0].resource.target"),
+        (cpu("type: AverageValue, averageValue: much"), "metrics[0].resource.target.averageValue"),
+        (
+            "behavior: {scaleUp: {stabilizationWindowSeconds: 3601}}".to_owned(),
+            "behavior.scaleUp.stabilizationWindowSeconds",
+        ),
+        (
+            "behavior: {scaleDown: {policies: [{type: Pods, value: 1, periodSeconds: 1801}]}}"
+                .to_owned(),
+            "behavior.scaleDown.policies[0].periodSeconds",
+        ),
+    ] {
+        check_invalid(&scaler(&spec), &format!("spec.{field}"));
+    }
+}
+
+#[test]
+fn a_write_activates_an_autoscaler_if_its_author_may_scale_the_target() {
+    let sam = identity(Role::User, "sam", &[]);
+    let with = |resources: &str, stored: &str| {
+        registry(&format!(
+            "{CLUSTER}---\nkind: ClusterRole\nmetadata: {{name: scaler}}
+rules: [{{verbs: [create, patch], resources: [horizontalpodautoscalers, {resources}]}}]
+---\nkind: ClusterRoleBinding\nmetadata: {{name: scaler}}
+roleRef: {{kind: ClusterRole, name: scaler}}\nsubjects: [{{kind: User, name: sam}}]\n---\n{stored}"
+        ))
+    };
+    let key = Key::new(Kind::HorizontalPodAutoscaler, "default", "web");
+    let patch = |view: &View, patch| admit(view, &sam, patch_of(&key, patch), stamp());
+    let label = r#"{"metadata": {"labels": {"a": "b"}}}"#;
+    let (earlier, active) = (scaler(""), scaler("active: true"));
+    assert!(is_active(patch(&with("deployments/scale", &earlier), label).unwrap()));
+    check_forbidden(patch(&with("statefulsets/scale", &earlier), label), "deployments/scale");
+
+    let view = with("", &active);
+    assert!(is_active(patch(&view, label).unwrap()));
+    check_forbidden(patch(&view, r#"{"spec": {"maxReplicas": 9}}"#), "deployments/scale");
+    let other = create_of(&earlier.replacen("name: web", "name: other", 1));
+    check_forbidden(admit(&view, &sam, other, stamp()), "deployments/scale");
+}
+
+#[test]
+fn no_autoscaler_is_activated_while_a_server_would_drop_the_field() {
+    let view = registry_of(ApplyVersion::WITH_DISRUPTION_BUDGETS, CLUSTER);
+    assert!(!is_active(admit(&view, &admin(), create_of(&scaler("")), stamp()).unwrap()));
+}
