@@ -27,3 +27,18 @@ pub const DISK_IOPS: &str = "boss.dev/disk-iops";
 /// With the value `kubernetes`: the object was converted from a Kubernetes manifest, and gets the defaults of one that depend on what
 /// is stored. Admission removes it.
 pub const DEFAULTS: &str = "boss.dev/defaults";
+
+/// Class that the pod's words mean, set when the pod is bound.
+pub const RESOLVED_CLASS: &str = "boss.dev/resolved-class";
+
+/// Provider that runs the pod, set when the pod is bound.
+pub const PROVIDER: &str = "boss.dev/provider";
+
+/// Why the pod was bound where it is.
+pub const SCHEDULING_REASON: &str = "boss.dev/scheduling-reason";
+
+/// The agent has proven that nothing of the sandbox is left; the pod waits for its finalizers only.
+pub const ABSENCE_PROVEN: &str = "boss.dev/absence-proven";
+
+/// Only the registry writes these, so no field manager owns them.
+pub const SYSTEM: [&str; 5] = [RESOLVED_CLASS, PROVIDER, SCHEDULING_REASON, GRACE, ABSENCE_PROVEN];

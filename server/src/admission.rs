@@ -9,7 +9,6 @@ mod collection;
 mod escalation;
 pub(crate) mod events;
 mod exec_user;
-mod fields;
 mod ignored;
 mod ingresses;
 mod leases;
@@ -54,10 +53,11 @@ use boss_proto::{
 use boss_raft::state::{Record, View, credentials::ends_own, rbac::Attributes};
 use prost::Message;
 
+pub use boss_kubernetes::apply::Conflict;
+
 pub use self::{
     checks::Report,
     collection::{Collection, collect},
-    fields::Conflict,
     policies::Policies,
     refusal::{Invalid, Refusal},
     revocations::{REVOCATION_MARGIN, revokes_as_much, revoking_as_long},

@@ -1,6 +1,7 @@
 //! Writes that say only a part: merge patches and applies. Both become the whole object here, as the leader sees it,
 //! and go on as an update; when the object moves meanwhile, they are merged anew.
 
+use boss_kubernetes::apply::Managers;
 use boss_proto::{
     key::Key,
     limits::FIELD_MANAGER_LEN_MAX,
@@ -12,11 +13,7 @@ use boss_raft::state::{Record, rbac::Attributes};
 use pbjson_types::Timestamp;
 use serde_json::Value;
 
-use super::{
-    Case, Refusal, checks, defaults,
-    fields::{self, Managers},
-    metadata, take_object,
-};
+use super::{Case, Refusal, checks, defaults, metadata, take_object};
 
 /// Who owns what a write changes.
 pub(super) enum Manager<'a> {
@@ -49,7 +46,7 @@ impl Case<'_> {
             check_scale(&key, &patch)?;
         }
         let stored = self.stored(&key)?.ok_or_else(|| Refusal::NotFound { key: key.clone() })?;
-        let patched = fields::merge_patch(bare(&stored.object), &patch);
+        let patched = manifest::merge_patch(bare(&stored.object), &patch);
         let mut object = typed(patched)?;
         defaults::forget_older_fields(&stored.object, &mut object, &patch);
         if object.key().as_ref() != Some(&key) {

@@ -3,7 +3,7 @@
 use boss_proto::{intent::Reason, key::Key, policy::Finding};
 use boss_raft::state::credentials::Withdrawn;
 
-use super::fields::Conflict;
+use super::Conflict;
 
 /// Why a write is not proposed.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]

@@ -10,10 +10,9 @@ mod set;
 #[cfg(test)]
 mod tests;
 
-pub(super) use self::managers::Managers;
+pub use self::managers::Managers;
 #[cfg(test)]
 use self::set::FieldSet;
-pub(super) use boss_proto::manifest::merge_patch;
 
 use serde_json::Value;
 
@@ -40,7 +39,7 @@ const UNOWNED: [&str; 9] = [
 ];
 
 /// The part of an object that managers can own.
-pub(super) fn ownable(object: &Value) -> Value {
+fn ownable(object: &Value) -> Value {
     let mut object = object.clone();
     if let Value::Object(fields) = &mut object {
         for name in ["apiVersion", "kind", "status"] {
@@ -50,8 +49,7 @@ pub(super) fn ownable(object: &Value) -> Value {
             metadata.retain(|name, _| !UNOWNED.contains(&&**name));
             // Boss's own notes about an object are not the manifest's.
             if let Some(Value::Object(annotations)) = metadata.get_mut("annotations") {
-                annotations
-                    .retain(|name, _| !boss_raft::state::annotations::OWNED.contains(&&**name));
+                annotations.retain(|name, _| !boss_proto::annotations::SYSTEM.contains(&&**name));
             }
         }
     }

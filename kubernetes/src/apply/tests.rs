@@ -2,12 +2,12 @@
 
 use std::cell::Cell;
 
-use boss_proto::limits::FIELD_MANAGERS_MAX;
+use boss_proto::{limits::FIELD_MANAGERS_MAX, manifest::merge_patch};
 use pbjson_types::Timestamp;
 use proptest::prelude::*;
 use serde_json::{Value, json};
 
-use super::{Conflict, FieldSet, Managers, merge_patch, ownable};
+use super::{Conflict, FieldSet, Managers, ownable};
 
 thread_local! {
     /// How often the name of a list item was read: the unit in which the work on lists is counted.

@@ -8,7 +8,7 @@ use super::{Conflict, index::Index, lists, merge, ownable, path, path::Path, set
 
 /// How a manager writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Operation {
+enum Operation {
     /// With manifests: what a later one leaves out goes.
     Apply,
     /// In any other way.
@@ -34,7 +34,7 @@ struct Manager {
 
 /// The managers of one object.
 #[derive(Debug, Clone, Default, PartialEq)]
-pub(crate) struct Managers(Vec<Manager>);
+pub struct Managers(Vec<Manager>);
 
 /// Whether the other manager is a command of the same tool that changes a running workload for now: `bossctl-scale`,
 /// `bossctl-rollout`. Who applies a file afterwards means the file.
@@ -45,7 +45,7 @@ fn is_part_of(tool: &str, manager: &str) -> bool {
 impl Managers {
     /// What the object remembers. What cannot be read owns nothing.
     #[must_use]
-    pub(crate) fn read(stored: &[ManagedFields]) -> Self {
+    pub fn read(stored: &[ManagedFields]) -> Self {
         let manager = |entry: &ManagedFields| {
             let operation =
                 if entry.operation == "Apply" { Operation::Apply } else { Operation::Update };
@@ -57,7 +57,7 @@ impl Managers {
 
     /// What the object is to remember.
     #[must_use]
-    pub(crate) fn write(mut self) -> Vec<ManagedFields> {
+    pub fn write(mut self) -> Vec<ManagedFields> {
         self.0.retain(|manager| !manager.fields.is_empty());
         // Somebody who writes under ever new names must not fill the object: the oldest of the others forget first.
         while self.0.len() > FIELD_MANAGERS_MAX {
@@ -80,7 +80,7 @@ impl Managers {
 
     /// Lays `wanted` over `live` for a manager: the object as it is to be, without what only this manager's last
     /// manifest spoke of. Fields of others that would change are conflicts; `force` takes them over.
-    pub(crate) fn apply(
+    pub fn apply(
         &mut self,
         name: &str,
         live: &Value,
@@ -217,7 +217,7 @@ impl Managers {
     }
 
     /// Takes note of a write that is no apply: its manager owns what it changed.
-    pub(crate) fn changed(&mut self, name: &str, before: &Value, after: &Value, now: Timestamp) {
+    pub fn changed(&mut self, name: &str, before: &Value, after: &Value, now: Timestamp) {
         let before = ownable(before);
         let after = ownable(after);
         let (old, new) = (Index::of(&before), Index::of(&after));
