@@ -5,7 +5,8 @@ use serde_json::Value;
 
 use crate::{
     intent::{NetworkMode, SandboxClass},
-    v1::{Container, PodSpec, SeccompProfile, Security},
+    kubernetes,
+    v1::{Container, Network, PodSpec, SeccompProfile, Security},
 };
 
 /// What counts for one container: its own word before the pod's, that before the older fields of `spec.security`. Those
@@ -112,6 +113,14 @@ pub fn write_older_fields(spec: &mut PodSpec) {
 /// Takes back what [`write_older_fields`] wrote for fields that `spec` has no more: left alone, the older fields would count by
 /// themselves, and a container would stay privileged. What the writer has `said` of the pod, or changed, stays.
 pub(crate) fn forget_older_fields(before: &PodSpec, spec: &mut PodSpec, said: &Value) {
+    // A network without restrictions of its own gives way; validation names any other.
+    if spec.host_network && !before.host_network && said["network"].is_null() {
+        let is_usual = |network: &mut Network| {
+            Some(&*network) == before.network.as_ref()
+                && (network.egress.is_empty() || *network == kubernetes::open_network())
+        };
+        spec.network.take_if(is_usual);
+    }
     let has_left_host = before.host_network && !spec.host_network;
     let is_container = SandboxClass::resolve(spec) == Ok(SandboxClass::Container);
     if let Some(network) = &mut spec.network
