@@ -1,6 +1,7 @@
-//! Field ownership and merging, over the JSON form of objects: what a manifest speaks of, who owns it, what another
-//! manager would lose. Pure; knows no kind beyond the table of lists.
+//! Server-side apply, on the JSON form of Boss's objects: which fields a manifest sets, who owns them, and what another manager
+//! would lose.
 
+mod handover;
 mod index;
 mod lists;
 mod managers;
@@ -11,8 +12,7 @@ mod set;
 mod tests;
 
 pub use self::managers::Managers;
-#[cfg(test)]
-use self::set::FieldSet;
+pub(crate) use self::{handover::handed_over, path::Element, set::FieldSet};
 
 use serde_json::Value;
 

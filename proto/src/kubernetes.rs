@@ -1,22 +1,24 @@
 //! Manifests that were written for Kubernetes, as objects of ours: other names and shapes are written anew, its defaults are
 //! filled in, and everything that cannot be kept is told. What only helps is left out with a warning; what would weaken
 //! safety or lose data, if it were left out, is refused, all of it in one message. Works on the manifest as it was written
-//! and knows no server.
+//! and knows no server. The way back, and the fields that are preserved, are in the crate boss-kubernetes.
 
-mod fields;
 mod kinds;
 mod pods;
 mod reference;
 mod rights;
+pub mod table;
 
 use std::fmt;
 
 use serde_json::{Map, Value, json};
 
-use self::fields::Fate;
+use self::table::Fate;
 pub use self::{
-    kinds::{LeftOut, left_out, why_idle},
+    kinds::{LeftOut, left_out, versions, why_idle},
+    pods::open_network,
     reference::{Becomes, Row, kinds, messages, rows, what_becomes},
+    rights::quota_name,
 };
 use crate::{API_VERSION, features, kind::Kind, manifest, references, released};
 
@@ -55,6 +57,16 @@ pub fn is_version(api_version: &str) -> bool {
 
 /// Makes a manifest for Kubernetes one of ours, and names the fields that have no effect. Others stay as they are.
 pub fn adapt(manifest: &mut Value) -> Result<Vec<String>, Refused> {
+    if manifest["apiVersion"].as_str().is_some_and(is_version)
+        && let Value::Object(fields) = manifest
+    {
+        fields.remove("status");
+    }
+    adapt_with_status(manifest)
+}
+
+/// Like [`adapt`], but converts the status instead of dropping it.
+pub fn adapt_with_status(manifest: &mut Value) -> Result<Vec<String>, Refused> {
     let Value::Object(fields) = manifest else { return Ok(Vec::new()) };
     let text = |name: &str| fields.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
     let version = text("apiVersion");
@@ -66,7 +78,6 @@ pub fn adapt(manifest: &mut Value) -> Result<Vec<String>, Refused> {
         .map_err(|problem| Refused(vec![Field { path: "kind".to_owned(), problem }]))?;
     let mut found = Found::default();
     fields.insert("apiVersion".to_owned(), API_VERSION.into());
-    fields.remove("status");
     if kind == Kind::Pod {
         let spec = fields.entry("spec").or_insert_with(|| Value::Object(Map::new()));
         pods::restart_always(spec);
@@ -89,7 +100,7 @@ fn add_impossible(kind: Kind, manifest: &Value, found: &mut Found) {
     let before: String = kind.template_path().map(|field| field + ".").collect();
     for needed in references::spec_of(&object).map(features::features_of).unwrap_or_default() {
         if features::NOT_YET.contains(&needed.feature) && !needed.feature.is_optional() {
-            found.refuse(format!("{before}{}", needed.field), fields::NOT_YET);
+            found.refuse(format!("{before}{}", needed.field), table::NOT_YET);
         }
     }
 }
@@ -120,6 +131,37 @@ fn adapt_message(message: &str, value: &mut Value, path: &str, found: &mut Found
     // To write nothing is to leave it out.
     fields.retain(|_, value| !value.is_null());
     found.has_pods |= message == "PodSpec";
+    let rules = table::rules(message);
+    rules.renamed.iter().chain(rules.aliases).for_each(|(name, ours)| rename(fields, name, ours));
+    reshape(message, fields, path, found);
+    fields.retain(|name, value| {
+        let at = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
+        match (rules.foreign.get(name), released::message_of(message, name)) {
+            (None, Some(Some(inner))) => adapt_value(inner, value, &at, found),
+            (None, Some(None)) if value.is_number() && is_number_or_text(rules, name) => {
+                *value = value.to_string().into();
+            }
+            (None, Some(None)) => {}
+            (None, None) => {
+                found.refuse(at, "is unknown");
+                return false;
+            }
+            (Some(fate), _) => {
+                match fate {
+                    Fate::Derived | Fate::Informative => {}
+                    Fate::Ignored => found.ignore(at),
+                    Fate::Refused(_) if asks_for_nothing(&rules.types[name], value) => {}
+                    Fate::Refused(why) => found.refuse(at, *why),
+                }
+                return false;
+            }
+        }
+        true
+    });
+}
+
+/// What differs by more than names.
+fn reshape(message: &str, fields: &mut Map<String, Value>, path: &str, found: &mut Found) {
     match message {
         "ObjectMeta" => keep_own_preconditions(fields, path),
         "PodSpec" => pods::adapt_spec(fields),
@@ -127,36 +169,45 @@ fn adapt_message(message: &str, value: &mut Value, path: &str, found: &mut Found
         "HorizontalPodAutoscalerSpec" => adapt_first_autoscaler(fields),
         "ResourceList" => pods::adapt_resources(fields, path, found),
         "ServiceAccountTokenProjection" => pods::shorten_token(fields),
-        "LimitRangeItem" => rename(fields, "default", "defaultLimit"),
         "ResourceQuotaSpec" => rights::adapt_quota(fields, path, found),
         "Role" | "ClusterRole" => rights::adapt_role(fields, found),
+        "ControllerRevision" => adapt_revision(fields),
+        "Event" => adapt_event(fields),
+        "NodeStatus" => adapt_addresses(fields),
         _ => {}
     }
-    let names: Vec<String> = fields.keys().cloned().collect();
-    for name in names {
-        let at = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };
-        match (released::message_of(message, &name), fields::fate(message, &name)) {
-            (_, Some(Fate::Silent)) => drop(fields.remove(&name)),
-            (Some(inner), _) => {
-                let Some(value) = fields.get_mut(&name) else { continue };
-                if let Some(inner) = inner {
-                    adapt_value(inner, value, &at, found);
-                } else if fields::is_number_or_text(message, &name) && value.is_number() {
-                    *value = value.to_string().into();
-                }
-            }
-            (None, Some(Fate::Ignored)) => {
-                fields.remove(&name);
-                found.ignore(at);
-            }
-            (None, fate) => {
-                fields.remove(&name);
-                found.refuse(
-                    at,
-                    if let Some(Fate::Refused(why)) = fate { why } else { "is unknown" },
-                );
-            }
-        }
+}
+
+fn is_number_or_text(rules: &table::Rules, name: &str) -> bool {
+    rules.types.get(name).is_some_and(|of| of == "intOrString" || of == "quantity")
+}
+
+/// Charts write `seLinuxOptions: {}`. Where the table does not know an object's fields, an empty one may mean something.
+fn asks_for_nothing(of: &Value, value: &Value) -> bool {
+    value == ""
+        || value.as_array().is_some_and(Vec::is_empty)
+        || (of.is_object() && value.as_object().is_some_and(Map::is_empty))
+}
+
+fn adapt_revision(revision: &mut Map<String, Value>) {
+    let mut data = revision.remove("data").unwrap_or_default();
+    if let Some(Value::Object(mut template)) = data.pointer_mut("/spec/template").map(Value::take) {
+        template.remove("$patch");
+        revision.insert("template".to_owned(), template.into());
+    }
+}
+
+fn adapt_event(event: &mut Map<String, Value>) {
+    if let Some(source) = event.get_mut("source").filter(|source| source.is_object()) {
+        *source = source.get("component").cloned().unwrap_or_else(|| "".into());
+    }
+}
+
+/// Ours are the IP addresses alone.
+fn adapt_addresses(status: &mut Map<String, Value>) {
+    if let Some(Value::Array(addresses)) = status.get_mut("addresses") {
+        addresses.retain(|it| it["type"] == "InternalIP" || it["type"] == "ExternalIP");
+        addresses.iter_mut().for_each(|it| *it = it["address"].clone());
     }
 }
 

@@ -22,7 +22,7 @@ mod yaml;
 pub use error::{Error, Problem};
 pub use list::to_list;
 pub use merge::merge_patch;
-pub use said::{Manifest, add_zeros};
+pub use said::{Manifest, add_zeros, apply_request};
 
 /// Reads every document of a YAML (or JSON) text. Empty documents are skipped; the first error ends it. The objects of a
 /// `kind: List` are read as if each were a document.

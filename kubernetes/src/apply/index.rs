@@ -1,6 +1,6 @@
 //! Finds what stands at a path without searching lists: an apply looks up every field of a manifest.
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use serde_json::Value;
 
@@ -10,7 +10,7 @@ use super::{lists, path::Element};
 pub(super) struct Index<'v> {
     value: &'v Value,
     /// The fields of an object, or the named items of a list.
-    children: BTreeMap<&'v str, Index<'v>>,
+    children: BTreeMap<Cow<'v, str>, Index<'v>>,
 }
 
 impl<'v> Index<'v> {
@@ -21,9 +21,10 @@ impl<'v> Index<'v> {
 
     fn of_field(field: &str, value: &'v Value) -> Self {
         let children = match value {
-            Value::Object(fields) => {
-                fields.iter().map(|(name, inner)| (&**name, Self::of_field(name, inner))).collect()
-            }
+            Value::Object(fields) => fields
+                .iter()
+                .map(|(name, inner)| (name.into(), Self::of_field(name, inner)))
+                .collect(),
             Value::Array(items) => {
                 let kind = lists::kind_of(field, items);
                 items

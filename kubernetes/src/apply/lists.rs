@@ -1,30 +1,30 @@
-//! Which lists are merged item by item, in one table. Every other list is a value of its own: who changes one item
-//! changes all of it.
+//! How server-side apply merges lists, by the table of merge keys. Who changes one item of an atomic list changes all of it.
+
+use std::borrow::Cow;
 
 use serde_json::Value;
+
+use crate::patch::keys::{self, MergeKey};
 
 /// How the items of a list are told apart.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum List {
     /// The list is one value.
     Atomic,
-    /// Each item is an object, named by this field.
-    Keyed(&'static str),
+    /// Each item is an object, named by this key.
+    Keyed(&'static MergeKey),
     /// Each item is its own name.
     Set,
 }
 
-/// By the name of the field that holds the list: the same name means the same everywhere.
-const LISTS: [(&str, List); 8] = [
-    ("containers", List::Keyed("name")),
-    ("initContainers", List::Keyed("name")),
-    ("env", List::Keyed("name")),
-    ("volumes", List::Keyed("name")),
-    ("rlimits", List::Keyed("type")),
-    ("conditions", List::Keyed("type")),
-    ("ownerReferences", List::Keyed("uid")),
-    ("finalizers", List::Set),
-];
+/// Earlier releases took these for atomic, and recorded their owners so.
+const ONCE_ATOMIC: [&str; 5] =
+    ["hostAliases", "imagePullSecrets", "ports", "topologySpreadConstraints", "volumeMounts"];
+
+/// Whether a manager that owns the list in `field` itself owns all of its items.
+pub(super) fn was_atomic(field: &str) -> bool {
+    ONCE_ATOMIC.contains(&field)
+}
 
 /// Lists to which programs add items of their own, whatever a manifest says: an empty one takes nothing from them.
 const SHARED: [&str; 2] = ["finalizers", "ownerReferences"];
@@ -62,32 +62,30 @@ pub(super) fn is_whole(field: &str) -> bool {
 
 /// How the list in `field` is merged. A list in which an item has no name, or two have the same, is one value.
 pub(super) fn kind_of(field: &str, items: &[Value]) -> List {
-    let kind =
-        LISTS.iter().find(|(name, _)| *name == field).map_or(List::Atomic, |(_, kind)| *kind);
-    let mut names: Vec<&str> = items.iter().filter_map(|item| name_of(kind, item)).collect();
+    let key = match items.first() {
+        Some(item) => keys::of_item(field, item),
+        None => keys::of_list(field).next(),
+    };
+    let kind = if keys::is_set(field) { List::Set } else { key.map_or(List::Atomic, List::Keyed) };
+    let mut names: Vec<_> = items.iter().filter_map(|item| name_of(kind, item)).collect();
     names.sort_unstable();
     names.dedup();
     if names.len() == items.len() { kind } else { List::Atomic }
 }
 
-/// The field that names the items of the list in `field`, if one does.
-pub(super) fn key_of(field: &str) -> Option<&'static str> {
-    LISTS.iter().find_map(|(name, kind)| match kind {
-        List::Keyed(key) if *name == field => Some(*key),
-        _ => None,
-    })
+/// Whether `name` is one of the fields that name the items of the list in `field`.
+pub(super) fn is_key(field: &str, name: &str) -> bool {
+    keys::of_list(field).any(|key| key.has(name))
 }
 
 /// The name of an item in such a list.
-pub(super) fn name_of(kind: List, item: &Value) -> Option<&str> {
+pub(super) fn name_of(kind: List, item: &Value) -> Option<Cow<'_, str>> {
     #[cfg(test)]
     super::tests::ITEMS_READ.with(|count| count.set(count.get() + 1));
     match kind {
         List::Atomic => None,
-        List::Keyed(field) => {
-            item.get(field).and_then(Value::as_str).filter(|name| !name.is_empty())
-        }
-        List::Set => item.as_str(),
+        List::Keyed(key) => key.name_of(item),
+        List::Set => item.as_str().map(Cow::from),
     }
 }
 

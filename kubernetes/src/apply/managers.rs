@@ -39,7 +39,15 @@ pub struct Managers(Vec<Manager>);
 /// Whether the other manager is a command of the same tool that changes a running workload for now: `bossctl-scale`,
 /// `bossctl-rollout`. Who applies a file afterwards means the file.
 fn is_part_of(tool: &str, manager: &str) -> bool {
-    manager.strip_prefix(tool).is_some_and(|rest| matches!(rest, "-scale" | "-rollout"))
+    // kubectl names its client-side apply so, and hands its fields over after the first server-side one.
+    let is_command = |rest: &str| matches!(rest, "-scale" | "-rollout") && tool != "kubectl";
+    manager.strip_prefix(tool).is_some_and(|rest| is_command(rest) || rest == "-client-side-apply")
+}
+
+/// Objects leave out zeros, which two managers may both ask for.
+fn is_same(wanted: Option<&Value>, live: Option<&Value>) -> bool {
+    wanted == live
+        || (live.is_none() && wanted.is_some_and(|it| *it == false || *it == 0 || *it == ""))
 }
 
 impl Managers {
@@ -90,7 +98,9 @@ impl Managers {
     ) -> Result<Value, Vec<Conflict>> {
         let fields = FieldSet::of(&ownable(wanted));
         let said = Index::of(wanted);
-        let lost = self.conflicts(name, &Index::of(live), &said, &fields);
+        let found = Index::of(live);
+        self.split_lists(&found);
+        let lost = self.conflicts(name, &found, &said, &fields);
         let conflicts = lost.iter().filter(|(manager, _)| !is_part_of(name, manager));
         let conflicts: Vec<Conflict> = conflicts
             .map(|(manager, path)| Conflict {
@@ -125,10 +135,28 @@ impl Managers {
         Ok(merged)
     }
 
+    /// Gives the items of a list to the manager that an earlier release recorded as the owner of all of it.
+    fn split_lists(&mut self, live: &Index<'_>) {
+        for manager in &mut self.0 {
+            for path in manager.fields.paths() {
+                let Some(path::Element::Field(name)) = path.last() else { continue };
+                let Some(list) = live.find(&path).filter(|_| lists::was_atomic(name)) else {
+                    continue;
+                };
+                manager.fields.remove(&path);
+                for inner in FieldSet::of_field(name, list).paths() {
+                    manager.fields.insert(&[&path[..], &inner[..]].concat());
+                }
+            }
+        }
+    }
+
     /// What `set image` and `rollout undo` have written into a workload is the file's again when that is applied: where it says
     /// nothing of it, it goes. What another manager has made stays whole.
     fn take_back(&mut self, name: &str, fields: &FieldSet) -> Vec<Path> {
-        let is_rollout = |manager: &Manager| manager.name.strip_prefix(name) == Some("-rollout");
+        let is_rollout = |manager: &Manager| {
+            manager.name.ends_with("-rollout") && is_part_of(name, &manager.name)
+        };
         let Some(at) = self.0.iter().position(is_rollout) else { return Vec::new() };
         let is_of_others = |path: &Path| {
             let item = path.iter().rposition(|step| matches!(step, path::Element::Item(_)));
@@ -157,7 +185,7 @@ impl Managers {
             let wanted = wanted.find(&path);
             // An item that is there is no conflict; what differs inside it is one of its own.
             let differs = wanted.is_some_and(|wanted| !wanted.is_object())
-                && wanted != live.find(&path)
+                && !is_same(wanted, live.find(&path))
                 && !path::is_shared_list(&path);
             // An empty list leaves no room for the items of others.
             let is_hit = |other: &Manager| match wanted {
@@ -221,6 +249,7 @@ impl Managers {
         let before = ownable(before);
         let after = ownable(after);
         let (old, new) = (Index::of(&before), Index::of(&after));
+        self.split_lists(&old);
         let mut own = self.of(name, Operation::Update);
         let mut any = false;
         for path in FieldSet::of(&after).paths() {

@@ -33,9 +33,9 @@ fn overlay_list(field: &str, live: &[Value], wanted: &[Value]) -> Value {
     let places: BTreeMap<_, _> = wanted
         .iter()
         .enumerate()
-        .map(|(index, item)| (lists::name_of(kind, item), index))
+        .filter_map(|(index, item)| Some((lists::name_of(kind, item)?, index)))
         .collect();
-    let place_of = |item: &Value| places.get(&lists::name_of(kind, item)).copied();
+    let place_of = |item: &Value| places.get(lists::name_of(kind, item)?.as_ref()).copied();
     if lists::is_shared(field) {
         let laid = |item: &Value| {
             place_of(item).map_or_else(|| item.clone(), |index| overlay(item, &wanted[index]))

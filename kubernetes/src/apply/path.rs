@@ -41,7 +41,7 @@ fn is_plain(name: &str) -> bool {
 pub(super) fn names_item(path: &[Element]) -> bool {
     match path {
         [.., Element::Field(list), Element::Item(_), Element::Field(field)] => {
-            lists::key_of(list) == Some(&**field)
+            lists::is_key(list, field)
         }
         _ => false,
     }

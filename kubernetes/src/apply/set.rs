@@ -34,7 +34,7 @@ impl FieldSet {
         set
     }
 
-    fn of_field(name: &str, value: &Value) -> Self {
+    pub(super) fn of_field(name: &str, value: &Value) -> Self {
         let leaf = Self { own: true, children: BTreeMap::new() };
         match value {
             Value::Object(fields) if !fields.is_empty() => Self::of(value),
@@ -53,6 +53,16 @@ impl FieldSet {
             },
             _ => leaf,
         }
+    }
+
+    /// Whether the field at which this part of the set stands is in the set itself.
+    pub(crate) fn is_member(&self) -> bool {
+        self.own
+    }
+
+    /// The parts of the set one step further down.
+    pub(crate) fn children(&self) -> impl Iterator<Item = (&Element, &Self)> {
+        self.children.iter()
     }
 
     /// Whether nothing is in it.

@@ -412,3 +412,24 @@ fn the_oldest_writer_is_forgotten_above_the_limit_and_who_applies_is_not() {
         (FIELD_MANAGERS_MAX, "applier", "w2")
     );
 }
+
+#[test]
+fn ports_are_merged_by_number_and_protocol() {
+    let service = |ports: Value| json!({"spec": {"ports": ports}});
+    let (tcp, udp) = (json!({"port": 53}), json!({"port": 53, "protocol": "UDP"}));
+    let mut managers = Managers::default();
+    let live = apply(&mut managers, "one", &json!({}), &service(json!([tcp])));
+    let live = apply(&mut managers, "two", &live, &service(json!([udp])));
+    assert_eq!(live, service(json!([tcp, udp])));
+    assert_eq!(apply(&mut managers, "one", &live, &json!({})), service(json!([udp])));
+}
+
+#[test]
+fn a_list_that_an_earlier_release_recorded_as_one_value_loses_the_items_that_its_manager_drops() {
+    let (manager, operation, fields) = ("one".into(), "Apply".into(), "spec{ports}".into());
+    let earlier =
+        boss_proto::v1::ManagedFields { manager, operation, fields, ..Default::default() };
+    let live = json!({"spec": {"ports": [{"port": 80}, {"port": 81}]}});
+    let wanted = json!({"spec": {"ports": [{"port": 80}]}});
+    assert_eq!(apply(&mut Managers::read(&[earlier]), "one", &live, &wanted), wanted);
+}

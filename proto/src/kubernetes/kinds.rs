@@ -89,7 +89,8 @@ pub(super) fn find(kind: &str, version: &str) -> Result<Kind, String> {
 }
 
 /// The versions in which Kubernetes has the kind, the usual one first.
-pub(super) fn versions(kind: Kind) -> Vec<String> {
+#[must_use]
+pub fn versions(kind: Kind) -> Vec<String> {
     if kind == Kind::HorizontalPodAutoscaler {
         return ["autoscaling/v2", "autoscaling/v1"].map(str::to_owned).to_vec();
     }

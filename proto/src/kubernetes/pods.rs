@@ -4,15 +4,14 @@ use std::collections::BTreeSet;
 
 use serde_json::{Map, Value, json};
 
-use super::{Found, rename};
-use crate::intent::{NetworkMode, RestartPolicy, SandboxClass};
+use super::{Found, rename, table};
+use crate::{
+    intent::{NetworkMode, RestartPolicy, SandboxClass},
+    schema,
+    v1::Network,
+};
 
-/// What it calls resources, and what we do.
-const RESOURCES: [(&str, &str); 3] =
-    [("ephemeral-storage", "ephemeralStorage"), ("nvidia.com/gpu", "gpu"), ("amd.com/gpu", "gpu")];
 const TOKEN_SECONDS_MAX: u64 = 3_600;
-/// Those that are called the same.
-const SAME_RESOURCES: [&str; 2] = ["cpu", "memory"];
 
 /// A pod by itself is started again whenever it ends, unless it says otherwise. What workloads want of theirs is the same
 /// here.
@@ -33,25 +32,27 @@ pub(super) fn ask_for_defaults(manifest: &mut Value) {
     }
 }
 
+/// The network of a Kubernetes pod: it has an address, and reaches everything until a policy forbids it.
+#[must_use]
+pub fn open_network() -> Network {
+    let egress = ["0.0.0.0/0", "::/0"].map(str::to_owned).to_vec();
+    Network { mode: NetworkMode::Nat.as_str().to_owned(), egress }
+}
+
 pub(super) fn adapt_spec(spec: &mut Map<String, Value>) {
     spec.entry("sandboxClass").or_insert_with(|| SandboxClass::Container.as_str().into());
     if spec.get("hostNetwork") != Some(&Value::Bool(true)) {
-        // Each pod has an address there, and reaches everything until somebody forbids it.
-        let network = json!({ "mode": NetworkMode::Nat.as_str(), "egress": ["0.0.0.0/0", "::/0"] });
-        spec.entry("network").or_insert(network);
+        spec.entry("network").or_insert_with(|| json!(open_network()));
     }
-    // The older name.
-    rename(spec, "serviceAccount", "serviceAccountName");
     if let Some(said) = spec.remove("affinity") {
         spec.extend(affinity(said).map(|affinity| ("affinity".to_owned(), affinity)));
     }
 }
 
 /// What must hold when a pod is placed, and what had better: their words, and ours.
-const TERMS: [(&str, &str); 2] = [
-    ("requiredDuringSchedulingIgnoredDuringExecution", "required"),
-    ("preferredDuringSchedulingIgnoredDuringExecution", "preferred"),
-];
+fn terms() -> impl Iterator<Item = (&'static str, &'static str)> {
+    table::rules("PodAffinity").renamed.iter().copied()
+}
 
 /// In our shape, where the terms for nodes stand beside those for other pods.
 fn affinity(said: Value) -> Option<Value> {
@@ -61,8 +62,7 @@ fn affinity(said: Value) -> Option<Value> {
         _ => Map::new(),
     };
     for name in ["podAffinity", "podAntiAffinity"] {
-        let Some(Value::Object(mut pods)) = said.remove(name) else { continue };
-        TERMS.iter().for_each(|(theirs, ours)| rename(&mut pods, theirs, ours));
+        let Some(Value::Object(pods)) = said.remove(name) else { continue };
         if pods.values().any(|terms| terms.as_array().is_none_or(|terms| !terms.is_empty())) {
             ours.insert(name.to_owned(), pods.into());
         }
@@ -73,7 +73,7 @@ fn affinity(said: Value) -> Option<Value> {
 }
 
 fn node_terms(mut node: Map<String, Value>) -> Map<String, Value> {
-    TERMS.iter().for_each(|(theirs, ours)| rename(&mut node, theirs, ours));
+    terms().for_each(|(theirs, ours)| rename(&mut node, theirs, ours));
     if let Some(required) = node.get_mut("required") {
         let terms = required.get_mut("nodeSelectorTerms").map(Value::take);
         *required = terms.unwrap_or_else(|| json!([]));
@@ -89,9 +89,9 @@ pub(super) fn as_written(path: &str) -> String {
             true => terms.split_once('.')?,
             false => ("nodeAffinity", terms),
         };
-        let (theirs, ours) = TERMS.iter().find(|(_, ours)| terms.starts_with(ours))?;
+        let (theirs, ours) = self::terms().find(|(_, ours)| terms.starts_with(ours))?;
         let inner =
-            if who == "nodeAffinity" && *ours == "required" { ".nodeSelectorTerms" } else { "" };
+            if who == "nodeAffinity" && ours == "required" { ".nodeSelectorTerms" } else { "" };
         Some(format!("{before}.affinity.{who}.{theirs}{inner}{}", &terms[ours.len()..]))
     };
     written().unwrap_or_else(|| path.to_owned())
@@ -132,12 +132,8 @@ pub(super) fn shorten_token(projection: &mut Map<String, Value>) {
 }
 
 pub(super) fn adapt_resources(list: &mut Map<String, Value>, path: &str, found: &mut Found) {
-    for (theirs, ours) in RESOURCES {
-        rename(list, theirs, ours);
-    }
-    let is_ours = |name: &str| {
-        SAME_RESOURCES.contains(&name) || RESOURCES.iter().any(|(_, ours)| *ours == name)
-    };
+    let ours = schema::message("ResourceList").into_iter().flat_map(|list| &list.fields);
+    let is_ours = |name: &str| ours.clone().any(|field| field.name == name);
     for name in list.keys().filter(|name| !is_ours(name)) {
         found.refuse(format!("{path}[{name:?}]"), "is a resource that no node has here");
     }

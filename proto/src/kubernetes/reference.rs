@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 
 use super::{
-    fields::{self, Fate},
     kinds::{LEFT_OUT, REFUSED, imported, versions, why_idle},
+    table::{self, Fate},
 };
 use crate::{
     features::{self, Feature},
@@ -32,48 +32,9 @@ pub struct Row {
     pub becomes: Becomes,
 }
 
-/// Our fields that Kubernetes does not have.
-const OWN: &[(&str, &[&str])] = &[
-    ("Container", &["init", "rlimits", "wasm"]),
-    ("LimitRangeItem", &["defaultLimit"]),
-    ("NodeAffinity", &["preferred", "required"]),
-    ("PodAffinity", &["preferred", "required"]),
-    (
-        "PodSpec",
-        &[
-            "artifact",
-            "isolation",
-            "network",
-            "onPartition",
-            "region",
-            "runState",
-            "runtimeClass",
-            "sandboxClass",
-            "security",
-            "ttlSecondsAfterFinished",
-        ],
-    ),
-    ("PolicyRule", &["nonResourcePaths"]),
-    ("ResourceList", &["disk", "gpu", "networkBandwidth", "ephemeralStorage"]),
-    ("Secret", &["sealed"]),
-];
-
-/// Fields of Kubernetes that are written anew: ours are called otherwise.
-const RENAMED: &[(&str, &[&str])] = &[
-    ("HorizontalPodAutoscalerSpec", &["targetCPUUtilizationPercentage"]),
-    ("LimitRangeItem", &["default"]),
-    ("NodeAffinity", &["nodeAffinity"]),
-    (
-        "PodAffinity",
-        &[
-            "preferredDuringSchedulingIgnoredDuringExecution",
-            "requiredDuringSchedulingIgnoredDuringExecution",
-        ],
-    ),
-    ("PodSpec", &["serviceAccount"]),
-    ("PolicyRule", &["nonResourceURLs"]),
-    ("ResourceList", &["amd.com/gpu", "ephemeral-storage", "nvidia.com/gpu"]),
-];
+/// The one field of `autoscaling/v1` that `autoscaling/v2` lacks.
+const OF_OLDER_VERSION: (&str, &str) =
+    ("HorizontalPodAutoscalerSpec", "targetCPUUtilizationPercentage");
 
 /// Which fields ask for what nobody can do yet. Of features that everybody has by now nothing need stand here.
 const ASKING: &[(Feature, &[(&str, &str)])] = &[
@@ -112,24 +73,35 @@ fn missing(message: &str, field: &str) -> Option<Feature> {
     found.filter(|feature| features::NOT_YET.contains(feature))
 }
 
-fn listed(table: &[(&str, &'static [&'static str])], message: &str) -> &'static [&'static str] {
-    table.iter().find(|(of, _)| *of == message).map_or(&[], |(_, names)| names)
+/// Whether Kubernetes has no field of this name, although we have.
+fn is_only_ours(message: &str, field: &str) -> bool {
+    let rules = table::rules(message);
+    rules.own.contains(&field)
+        || rules.internal.contains(&field)
+        || rules.renamed.iter().any(|(_, ours)| *ours == field)
+}
+
+/// Kubernetes' names that the table mentions.
+fn named(message: &str) -> impl Iterator<Item = &'static str> + use<> {
+    let rules = table::rules(message);
+    let renamed = rules.renamed.iter().chain(rules.aliases).map(|(theirs, _)| *theirs);
+    let typed = rules.types.keys().map(String::as_str).filter(|name| *name != "*");
+    renamed.chain(typed).chain((message == OF_OLDER_VERSION.0).then_some(OF_OLDER_VERSION.1))
 }
 
 /// What becomes of a field of a message, by the names of ours; `None` for what Kubernetes does not have.
 #[must_use]
 pub fn what_becomes(message: &str, field: &str) -> Option<Becomes> {
-    match fields::fate(message, field) {
-        Some(Fate::Silent) => {
+    match table::rules(message).foreign.get(field) {
+        Some(Fate::Derived | Fate::Informative) => {
             return Some(Becomes::WithoutEffect("it says nothing about what is wanted"));
         }
         Some(Fate::Ignored) => return Some(Becomes::WithoutEffect("")),
         Some(Fate::Refused(why)) => return Some(Becomes::Refused(why)),
-        None if listed(RENAMED, message).contains(&field) => return Some(Becomes::Honoured),
+        None if named(message).any(|name| name == field) => return Some(Becomes::Honoured),
         None => {}
     }
-    let is_theirs = !listed(OWN, message).contains(&field);
-    schema::message(message)?.field(field).filter(|_| is_theirs)?;
+    schema::message(message)?.field(field).filter(|_| !is_only_ours(message, field))?;
     Some(match missing(message, field) {
         Some(feature) if feature.is_optional() => Becomes::WithoutEffect("yet"),
         Some(_) => Becomes::Refused("is not possible yet"),
@@ -142,9 +114,7 @@ pub fn what_becomes(message: &str, field: &str) -> Option<Becomes> {
 pub fn rows(message: &str) -> Vec<Row> {
     let ours = schema::message(message).into_iter().flat_map(|message| &message.fields);
     let ours = ours.map(|field| field.name.as_str());
-    let theirs = fields::fates(message).map(|(name, _)| name);
-    let names: BTreeSet<&str> =
-        ours.chain(theirs).chain(listed(RENAMED, message).iter().copied()).collect();
+    let names: BTreeSet<&str> = ours.chain(named(message)).collect();
     let rows = names.into_iter().filter(|name| !["apiVersion", "kind", "status"].contains(name));
     rows.filter_map(|name| {
         Some(Row { name: name.to_owned(), becomes: what_becomes(message, name)? })
@@ -168,13 +138,13 @@ fn add(message: &str, found: &mut Vec<&'static str>) {
         return;
     }
     found.push(&message.name);
-    // Of these only the names are ours.
-    let is_renamed = message.name.ends_with("Affinity");
-    let own = if is_renamed { &[] } else { listed(OWN, &message.name) };
+    let rules = table::rules(&message.name);
+    // The terms of a node affinity are shown in another place.
+    let hidden = if message.name == "NodeAffinity" { &[] } else { rules.internal };
     for field in &message.fields {
         if let Type::Message(inner) = &field.of
             && field.name != "status"
-            && !own.contains(&field.name.as_str())
+            && !rules.own.iter().chain(hidden).any(|name| *name == field.name)
         {
             add(inner, found);
         }

@@ -2,10 +2,14 @@
 
 use std::collections::BTreeSet;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::{Found, rename};
-use crate::kind;
+use crate::{
+    kind::{self, Kind},
+    selector::{self, LabelSelector},
+    v1,
+};
 
 /// What it counts by words that differ from ours.
 const COUNTED: [(&str, &str); 10] = [
@@ -80,16 +84,46 @@ fn keep(
 fn adapt_aggregation(rule: &mut Map<String, Value>, found: &mut Found) {
     let Some(Value::Array(selectors)) = rule.get_mut("clusterRoleSelectors") else { return };
     for (index, selector) in selectors.iter_mut().enumerate() {
-        let Value::Object(fields) = selector else { continue };
-        let labels = fields.remove("matchLabels").unwrap_or_else(|| json!({}));
-        if !fields.is_empty() {
-            let path = format!("aggregationRule.clusterRoleSelectors[{index}]");
-            found.refuse(path, "has expressions: use matchLabels");
+        if !selector.is_object() {
+            continue;
         }
-        let pairs = labels.as_object().into_iter().flatten();
-        let text =
-            pairs.map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
-        *selector = text.collect::<Vec<_>>().join(",").into();
+        let text = selector_text(selector.take());
+        if text.is_none() {
+            let path = format!("aggregationRule.clusterRoleSelectors[{index}]");
+            found.refuse(path, "is no valid label selector");
+        }
+        *selector = text.unwrap_or_default().into();
+    }
+}
+
+fn selector_text(selector: Value) -> Option<String> {
+    let selector: v1::LabelSelector = serde_json::from_value(selector).ok()?;
+    if selector == v1::LabelSelector::default() {
+        return Some(String::new());
+    }
+    let selector = selector::of_workload(Some(&selector))?;
+    let text = selector.to_string();
+    // A key or value with a comma in it would be read back as something else.
+    let read: LabelSelector = text.parse().ok()?;
+    let words = |it: &LabelSelector| -> Vec<(String, BTreeSet<String>)> {
+        let requirements = it.requirements.iter().cloned();
+        requirements.map(|it| (it.key, it.values.into_iter().collect())).collect()
+    };
+    (words(&read) == words(&selector)).then_some(text)
+}
+
+/// Kubernetes' name of what a quota counts.
+#[must_use]
+pub fn quota_name(ours: &str) -> String {
+    let is_long = |theirs: &str| theirs.starts_with("requests.") || theirs.starts_with("limits.");
+    if let Some((theirs, _)) = COUNTED.iter().find(|(theirs, it)| *it == ours && is_long(theirs)) {
+        return (*theirs).to_owned();
+    }
+    let plural = ours.strip_prefix("count/");
+    let kind = Kind::ALL.into_iter().find(|kind| Some(kind.plural()) == plural);
+    match kind.and_then(|kind| kind.api_groups().first()).filter(|group| !group.is_empty()) {
+        Some(group) => format!("{ours}.{group}"),
+        None => ours.to_owned(),
     }
 }
 

@@ -311,3 +311,33 @@ fn the_version_and_the_uid_are_preconditions_for_replace_and_apply_and_not_for_c
     assert_eq!(read.to_apply()["spec"]["template"]["metadata"], json!({}));
     assert_eq!(manifest::to_value(&read.object)["metadata"], json!({"name": "a"}));
 }
+
+#[test]
+fn a_blank_limit_or_budget_is_refused_in_both_forms() {
+    for (version, rest) in [
+        ("v1", "kind: Pod\nspec: {containers: [{resources: {limits: {memory: ''}}}]}"),
+        ("policy/v1", "kind: PodDisruptionBudget\nspec: {minAvailable: ' '}"),
+    ] {
+        for version in [version, API_VERSION] {
+            let refused = manifest::from_yaml(&format!("apiVersion: {version}\n{rest}"));
+            assert!(refused.unwrap_err().to_string().contains("is blank"), "{rest}");
+        }
+    }
+}
+
+#[test]
+fn the_selectors_of_an_aggregated_role_mean_the_same_or_are_refused() {
+    let role = |selector: &str| {
+        format!(
+            "apiVersion: rbac.authorization.k8s.io/v1\nkind: ClusterRole\nmetadata: {{name: a}}
+aggregationRule: {{clusterRoleSelectors: [{selector}]}}"
+        )
+    };
+    let ours = "kind: ClusterRole\nmetadata: {name: a}\naggregationRule: {clusterRoleSelectors: ['a=b,c']}";
+    check(
+        &role("{matchLabels: {a: b}, matchExpressions: [{key: c, operator: Exists}]}"),
+        ours,
+        &[],
+    );
+    check_refused(&role("{matchLabels: {a: 'b,c'}}"), &["aggregationRule.clusterRoleSelectors[0]"]);
+}

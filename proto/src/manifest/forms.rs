@@ -19,6 +19,7 @@ const AMOUNTS: &[&str] = &[
     "divisor",
     "maxUnavailable",
     "maxSurge",
+    "minAvailable",
     "port",
     "size",
     "targetPort",
@@ -27,6 +28,9 @@ const AMOUNTS: &[&str] = &[
 ];
 /// All of whose texts are amounts.
 const AMOUNTS_MESSAGE: &str = "ResourceList";
+
+/// A blank amount in these, as an unset variable leaves it, would be read as no limit or no budget at all.
+const NEVER_BLANK: [&str; 2] = [AMOUNTS_MESSAGE, "PodDisruptionBudgetSpec"];
 
 /// Numbers that everybody writes in octal.
 const MODES: &[&str] = &["mode", "defaultMode"];
@@ -50,9 +54,22 @@ fn settle_message(message: &Message, value: &mut Value, path: &mut String) -> Re
         let Some(field) = message.field(name) else { continue };
         let is_amount = message.name == AMOUNTS_MESSAGE || AMOUNTS.contains(&&*field.name);
         let dot = if path.is_empty() { "" } else { "." };
-        within(path, [dot, name], |path| settle_field(field, is_amount, value, path))?;
+        within(path, [dot, name], |path| {
+            if is_amount && NEVER_BLANK.contains(&&*message.name) {
+                refuse_blank(value, path)?;
+            }
+            settle_field(field, is_amount, value, path)
+        })?;
     }
     Ok(())
+}
+
+fn refuse_blank(value: &Value, path: &str) -> Result<(), Problem> {
+    if !value.as_str().is_some_and(|text| text.trim().is_empty()) {
+        return Ok(());
+    }
+    let problem = "is blank: write an amount, or leave the field out".to_owned();
+    Err(Problem::WrongType { path: path.to_owned(), problem })
 }
 
 fn settle_field(

@@ -44,11 +44,12 @@ fn read(mut said: Value) -> Result<Manifest, Problem> {
         return Err(Problem::LeftOut(left_out));
     }
     let is_for_kubernetes = said["apiVersion"].as_str().is_some_and(kubernetes::is_version);
+    let source = is_for_kubernetes.then(|| said.clone());
     let ignored = kubernetes::adapt(&mut said).map_err(Problem::Kubernetes)?;
     let mut object = read_object(&mut said)?;
     let preconditions = object
         .metadata_mut()
         .filter(|_| is_for_kubernetes)
         .map(|metadata| (take(&mut metadata.resource_version), take(&mut metadata.uid)));
-    Ok(Manifest { object, ignored, said, preconditions })
+    Ok(Manifest { object, ignored, said, source, preconditions })
 }

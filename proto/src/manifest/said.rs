@@ -14,12 +14,20 @@ pub struct Manifest {
     /// Fields of a manifest for Kubernetes that have no effect here, by their paths.
     pub ignored: Vec<String>,
     pub(super) said: Value,
+    /// A manifest for Kubernetes as it was written.
+    pub(super) source: Option<Value>,
     /// The resource version and the uid of a manifest for Kubernetes. They are kept out of `object`, so that what was exported
     /// from another cluster can be created, as with kubectl.
     pub(super) preconditions: Option<(u64, String)>,
 }
 
 impl Manifest {
+    /// The manifest as it was written, if that was for Kubernetes.
+    #[must_use]
+    pub fn kubernetes_source(&self) -> Option<&Value> {
+        self.source.as_ref()
+    }
+
     /// The object with the resource version and the uid that the manifest names: what to send to have it replaced.
     #[must_use]
     pub fn to_replace(&self) -> v1::Object {
@@ -38,6 +46,22 @@ impl Manifest {
         let mut canonical = to_value(&self.to_replace());
         add_zeros(&self.said, &mut canonical);
         canonical
+    }
+}
+
+/// The request that applies a manifest, without its options. Preserved fields travel beside the manifest, where older servers
+/// drop them instead of refusing them.
+#[must_use]
+pub fn apply_request(manifest: &Value) -> v1::ApplyRequest {
+    let mut manifest = manifest.clone();
+    let metadata = manifest.get_mut("metadata").and_then(Value::as_object_mut);
+    let preserved = metadata.and_then(|metadata| metadata.remove("preservedFields"));
+    v1::ApplyRequest {
+        preserved_fields: preserved
+            .and_then(|it| serde_json::from_value(it).ok())
+            .unwrap_or_default(),
+        manifest: manifest.to_string().into(),
+        ..v1::ApplyRequest::default()
     }
 }
 

@@ -1,0 +1,56 @@
+//! HorizontalPodAutoscaler in `autoscaling/v1`, which knows only the utilization of the CPU.
+
+use boss_proto::{
+    autoscaling,
+    v1::{MetricSpec, Object, object::Body},
+};
+use serde_json::Value;
+
+const CURRENT: &str = "currentCPUUtilizationPercentage";
+
+/// Rewrites an exported `autoscaling/v2` object.
+pub(crate) fn from_v2(object: &mut Value) {
+    if let Some(Value::Object(spec)) = object.get_mut("spec") {
+        spec.remove("behavior");
+        if let Some(percent) = utilization(spec.remove("metrics"), "target") {
+            spec.insert("targetCPUUtilizationPercentage".to_owned(), percent);
+        }
+    }
+    if let Some(Value::Object(status)) = object.get_mut("status") {
+        status.remove("conditions");
+        status.entry("currentReplicas").or_insert(0.into());
+        if let Some(percent) = utilization(status.remove("currentMetrics"), "current") {
+            status.insert(CURRENT.to_owned(), percent);
+        }
+    }
+}
+
+fn utilization(metrics: Option<Value>, field: &str) -> Option<Value> {
+    let metrics = metrics?;
+    let mut of_cpu = metrics.as_array()?.iter().filter(|it| it["resource"]["name"] == "cpu");
+    of_cpu.find_map(|metric| metric["resource"][field].get("averageUtilization").cloned())
+}
+
+/// Removes what only the controller measures.
+pub(crate) fn drop_measurement(object: &mut Value) {
+    if let Some(Value::Object(status)) = object.get_mut("status") {
+        status.remove(CURRENT);
+    }
+}
+
+/// A write in this version leaves alone the metrics that it cannot express.
+pub(crate) fn keep_other_metrics(stored: &Object, object: &mut Object) {
+    let (Some(Body::HorizontalPodAutoscaler(stored)), Some(Body::HorizontalPodAutoscaler(scaler))) =
+        (&stored.body, &mut object.body)
+    else {
+        return;
+    };
+    let (Some(stored), Some(spec)) = (&stored.spec, &mut scaler.spec) else { return };
+    let is_other = |metric: &&MetricSpec| {
+        let target = metric.resource.as_ref().and_then(|resource| resource.target.as_ref());
+        **metric != autoscaling::utilization("cpu", target.map_or(0, |it| it.average_utilization))
+    };
+    if spec.metrics != stored.metrics {
+        spec.metrics.extend(stored.metrics.iter().filter(is_other).cloned());
+    }
+}

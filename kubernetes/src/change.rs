@@ -1,0 +1,129 @@
+//! A stored object after a write to its Kubernetes form.
+
+mod extensions;
+mod unchanged;
+
+use boss_proto::{
+    defaults, manifest,
+    v1::{ManagedFields, Object},
+};
+use serde_json::Value;
+
+use crate::{
+    Form, ImportError, Imported, apply, autoscaler_v1, default_service_account, export,
+    import::{self, Read},
+    patch::{self, Dialect},
+};
+
+/// What a request does to the exported object.
+#[derive(Debug, Clone, Copy)]
+pub enum Edit<'a> {
+    /// A JSON Patch.
+    Json(&'a Value),
+    /// A JSON merge patch.
+    Merge(&'a Value),
+    /// A strategic merge patch.
+    Strategic(&'a Value),
+    /// The whole object.
+    Replace(&'a Value),
+}
+
+/// The result of an edit.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Changed {
+    /// The object. Its resource version and uid are set only if the edit names others than the stored ones.
+    pub imported: Imported,
+    /// The field managers, if the edit has changed them and nothing else.
+    pub managers: Option<Vec<ManagedFields>>,
+}
+
+impl Edit<'_> {
+    pub(crate) fn apply_to(self, exported: Value) -> Result<Value, ImportError> {
+        Ok(match self {
+            Self::Json(operations) => patch::json(exported, operations)?,
+            Self::Merge(merge) => manifest::merge_patch(exported, merge),
+            Self::Strategic(merge) => patch::strategic(exported, merge, Dialect::Kubernetes)?,
+            Self::Replace(object) => object.clone(),
+        })
+    }
+}
+
+/// Edits everything but the status. What the edit leaves as it was exported stays exactly as it is stored.
+pub fn change(stored: &Object, form: Form, edit: Edit<'_>) -> Result<Changed, ImportError> {
+    let shown = export(stored, form);
+    let mut said = edit.apply_to(shown.clone())?;
+    // The merge patches remove a field only by naming it.
+    if form.is_kubernetes() && matches!(edit, Edit::Json(_) | Edit::Replace(_)) {
+        extensions::restore(form.kind(), &shown, &mut said);
+    }
+    let managers = stored.metadata().and_then(|metadata| {
+        apply::handed_over(&metadata.managed_fields, &shown["metadata"], &said["metadata"])
+    });
+    let edited = (import::without_status(shown), import::without_status(said));
+    let mut imported = merge(stored, form, edited)?;
+    if form.is_autoscaler_v1() {
+        autoscaler_v1::keep_other_metrics(stored, &mut imported.object);
+    }
+    if form.is_kubernetes() {
+        default_service_account(Some(stored), &mut imported.object);
+    }
+    let managers = managers.filter(|_| imported.object == *stored);
+    keep_preconditions(stored, &mut imported.object);
+    Ok(Changed { imported, managers })
+}
+
+/// Edits the status, and ignores what the edit says of the rest.
+pub fn change_status(stored: &Object, form: Form, edit: Edit<'_>) -> Result<Imported, ImportError> {
+    let shown = export(stored, form);
+    let mut edited = edit.apply_to(shown.clone())?;
+    import::set_type(&mut edited, form.api_version(), form.kind().as_str())?;
+    let mut said = shown.clone();
+    said["status"] = edited["status"].take();
+    for name in ["name", "namespace", "resourceVersion", "uid"] {
+        said["metadata"][name] = edited["metadata"][name].clone();
+    }
+    let mut imported = merge(stored, form, (shown, said))?;
+    keep_preconditions(stored, &mut imported.object);
+    Ok(imported)
+}
+
+/// The stored object with the differences between the imports of what was shown and of what was said.
+fn merge(
+    stored: &Object,
+    form: Form,
+    (shown, said): (Value, Value),
+) -> Result<Imported, ImportError> {
+    let said = Read::of(said, form)?;
+    // An edit may repair an object that cannot be imported as it is.
+    let shown = Read::of(shown, form).ok();
+    let warnings = said.warnings(shown.as_ref().map_or(&[], |shown| &shown.ignored));
+    let before = shown.map_or(Value::Null, |shown| comparable(shown.object));
+    let merged = unchanged::keep(manifest::to_value(stored), &before, comparable(said.object));
+    let mut object = import::typed(merged)?;
+    object.fill_type_meta();
+    if let (Some(metadata), Some(stored)) = (object.metadata_mut(), stored.metadata())
+        && metadata.namespace.is_empty()
+    {
+        metadata.namespace.clone_from(&stored.namespace);
+    }
+    Ok(Imported { object, unknown: said.unknown, warnings })
+}
+
+/// With the defaults that the mark asks for, which would otherwise reach containers that the edit has not touched.
+fn comparable(mut object: Object) -> Value {
+    if defaults::kubernetes::take_mark(&mut object) {
+        defaults::kubernetes::fill(None, &mut object, true);
+    }
+    manifest::to_value(&object)
+}
+
+/// The write is merged anew if the object changes meanwhile, so the stored values need not be demanded.
+pub(crate) fn keep_preconditions(stored: &Object, object: &mut Object) {
+    let (Some(stored), Some(metadata)) = (stored.metadata(), object.metadata_mut()) else { return };
+    if metadata.resource_version == stored.resource_version {
+        metadata.resource_version = 0;
+    }
+    if metadata.uid == stored.uid {
+        metadata.uid.clear();
+    }
+}

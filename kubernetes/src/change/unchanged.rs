@@ -1,0 +1,75 @@
+//! A three-way merge that keeps the stored value of whatever an edit has not changed. Export spells out defaults and hides
+//! internal fields: importing it as it is would change the hash of a pod template, and lose those fields.
+
+use std::collections::HashMap;
+
+use serde_json::{Map, Value};
+
+use crate::{export::pull_policy, patch::keys};
+
+const PULL_POLICY: &str = "imagePullPolicy";
+
+/// `before` and `after` are the imports of the exported and of the edited object. Null is absent.
+pub(super) fn keep(stored: Value, before: &Value, after: Value) -> Value {
+    field("", stored, before, after)
+}
+
+fn field(name: &str, stored: Value, before: &Value, after: Value) -> Value {
+    if *before == after {
+        return stored;
+    }
+    match (stored, before, after) {
+        (Value::Object(stored), Value::Object(before), Value::Object(after)) => {
+            object(stored, before, after).into()
+        }
+        (Value::Null, Value::Object(before), Value::Object(after)) => {
+            let fields = object(Map::new(), before, after);
+            if fields.is_empty() { Value::Null } else { fields.into() }
+        }
+        (Value::Array(stored), Value::Array(before), Value::Array(after))
+            if stored.len() == before.len() =>
+        {
+            list(name, stored, before, after).into()
+        }
+        (_, _, after) => after,
+    }
+}
+
+fn object(
+    mut stored: Map<String, Value>,
+    before: &Map<String, Value>,
+    after: Map<String, Value>,
+) -> Map<String, Value> {
+    let policy = changed_pull_policy(before, &after);
+    stored.retain(|name, _| after.contains_key(name) || !before.contains_key(name));
+    for (name, after) in after {
+        let before = before.get(&name).unwrap_or(&Value::Null);
+        let value = field(&name, stored.remove(&name).unwrap_or_default(), before, after);
+        if !value.is_null() {
+            stored.insert(name, value);
+        }
+    }
+    stored.extend(policy.map(|policy| (PULL_POLICY.to_owned(), policy)));
+    stored
+}
+
+/// The default pull policy follows from the image: with another image, the same policy may have to be stored.
+fn changed_pull_policy(before: &Map<String, Value>, after: &Map<String, Value>) -> Option<Value> {
+    let image = after.get("image").filter(|image| before.get("image") != Some(*image))?;
+    let default = pull_policy(image.as_str()?);
+    after.get(PULL_POLICY).filter(|policy| **policy != default).cloned()
+}
+
+/// Import keeps the order of a list, so the items of `stored` and `before` correspond.
+fn list(name: &str, stored: Vec<Value>, before: &[Value], after: Vec<Value>) -> Vec<Value> {
+    let texts = |items: &[Value]| items.iter().map(Value::to_string).collect::<Vec<_>>();
+    let (old, new) = keys::names(name, before)
+        .zip(keys::names(name, &after))
+        .unwrap_or_else(|| (texts(before), texts(&after)));
+    let mut known: HashMap<_, _> = old.into_iter().zip(stored.into_iter().zip(before)).collect();
+    let item = |(name, after)| match known.remove(&name) {
+        Some((stored, before)) => field("", stored, before, after),
+        None => after,
+    };
+    new.into_iter().zip(after).map(item).collect()
+}

@@ -1,0 +1,173 @@
+//! An object as kube-apiserver would answer it.
+
+mod derived;
+mod managed_fields;
+mod shapes;
+
+use boss_proto::{
+    kind::Kind,
+    manifest,
+    v1::{Object, ObjectMeta, PodSpec},
+};
+use serde_json::{Map, Value};
+
+pub(crate) use self::derived::pull_policy;
+use crate::{
+    Form, autoscaler_v1, preserved, quantity,
+    schema::{Message, Origin, Schema, Type},
+    secret,
+};
+
+/// The length of `2026-01-01T00:00:00`.
+const SECONDS_LEN: usize = 19;
+
+/// The object in this form, with its defaults, its status and the fields that were preserved.
+#[must_use]
+pub fn export(object: &Object, form: Form) -> Value {
+    let mut value = plain(object, form);
+    let Some(metadata) = object.metadata() else { return value };
+    if form.has_preserved_fields() {
+        preserved::restore(&metadata.preserved_fields, &mut value);
+    }
+    if form.kind() == Kind::Secret {
+        secret::reveal_last_applied(&mut value);
+    }
+    add_managers(metadata, form, &mut value["metadata"]);
+    value
+}
+
+/// The `metadata` of the object's preferred form. It never holds a secret's values.
+#[must_use]
+pub fn export_metadata(object: &Object) -> Value {
+    let (Some(kind), Some(metadata)) = (object.kind(), object.metadata()) else {
+        return Map::new().into();
+    };
+    let shown = ObjectMeta { managed_fields: Vec::new(), ..metadata.clone() };
+    let mut value = serde_json::to_value(shown).unwrap_or_default();
+    Walk::default().object(Schema::Kubernetes.message("ObjectMeta"), &mut value);
+    derived::add_to_metadata(object, &mut value);
+    add_managers(metadata, Form::of(kind), &mut value);
+    value
+}
+
+fn add_managers(metadata: &ObjectMeta, form: Form, exported: &mut Value) {
+    if !metadata.managed_fields.is_empty() {
+        let entries = metadata.managed_fields.iter();
+        exported["managedFields"] = entries.map(|it| managed_fields::export(it, form)).collect();
+    }
+}
+
+/// What the stored fields alone say: without preserved fields and field managers.
+pub(crate) fn plain(stored: &Object, form: Form) -> Value {
+    let mut object = stored.clone();
+    if let Some(metadata) = object.metadata_mut() {
+        metadata.managed_fields.clear();
+        metadata.preserved_fields.clear();
+    }
+    if form.is_kubernetes() {
+        derived::fill(&mut object);
+    }
+    let mut value = manifest::to_value(&object);
+    if form.is_kubernetes() {
+        Walk::default().object(Schema::Kubernetes.message(form.kind().as_str()), &mut value);
+        derived::add_to_metadata(stored, &mut value["metadata"]);
+    } else {
+        Walk::default().object(Schema::Kubernetes.message("ObjectMeta"), &mut value["metadata"]);
+    }
+    if form.is_autoscaler_v1() {
+        autoscaler_v1::from_v2(&mut value);
+    }
+    value["apiVersion"] = form.api_version().into();
+    value["kind"] = form.kind().as_str().into();
+    value
+}
+
+/// A pod spec as a template shows it.
+pub(crate) fn pod_spec(spec: &PodSpec) -> Value {
+    let mut spec = spec.clone();
+    derived::fill_template(&mut spec);
+    let mut value = serde_json::to_value(spec).unwrap_or_default();
+    Walk::default().object(Schema::Kubernetes.message("PodSpec"), &mut value);
+    value
+}
+
+/// Rewrites our JSON from the top down: each object first gets Kubernetes' names, then its values get their types.
+#[derive(Default)]
+struct Walk {
+    /// Of Boss's extensions, so far.
+    own_fields: usize,
+}
+
+impl Walk {
+    fn object(&mut self, message: &Message, value: &mut Value) {
+        let Value::Object(fields) = value else { return };
+        shapes::reshape(message.name, fields);
+        let rules = message.rules;
+        for name in rules.internal {
+            fields.remove(*name);
+        }
+        for (theirs, ours) in rules.renamed {
+            if let Some(value) = fields.remove(*ours) {
+                fields.insert((*theirs).to_owned(), value);
+            }
+        }
+        for (name, default) in &rules.defaults {
+            if !fields.contains_key(name) {
+                fields.insert(name.clone(), default.clone());
+            }
+        }
+        fields.retain(|name, value| {
+            let Some(field) = message.field(name) else { return true };
+            self.own_fields += usize::from(field.origin == Origin::Own);
+            self.value(&field.of, value)
+        });
+        // The class tells that a client has not dropped the extensions; without others it is the default.
+        if message.name == "PodSpec"
+            && self.own_fields == 1
+            && fields.get("sandboxClass").is_some_and(|class| class == "container")
+        {
+            fields.remove("sandboxClass");
+        }
+    }
+
+    /// False if Kubernetes leaves the value out.
+    fn value(&mut self, of: &Type, value: &mut Value) -> bool {
+        if let Some(message) = of.message() {
+            self.object(message, value);
+            return message.others.is_none() || value.as_object().is_some_and(|it| !it.is_empty());
+        }
+        match (of, &mut *value) {
+            (Type::List(item), Value::Array(items)) => {
+                items.retain_mut(|value| self.value(item, value));
+            }
+            (Type::Map(item), Value::Object(entries)) => {
+                entries.retain(|_, value| self.value(item, value));
+            }
+            (Type::IntOrString, Value::String(text)) => {
+                if let Ok(number) = text.parse::<i32>() {
+                    *value = number.into();
+                }
+            }
+            // A quantity that cannot be read would make clients refuse the whole list.
+            (Type::Quantity, Value::String(text)) => match quantity::canonical(text) {
+                Some(canonical) => *text = canonical,
+                None => return false,
+            },
+            (Type::Time, Value::String(text)) => *text = time(text, 0),
+            (Type::MicroTime, Value::String(text)) => *text = time(text, 6),
+            _ => {}
+        }
+        true
+    }
+}
+
+/// A time in UTC with so many digits after the seconds.
+fn time(text: &str, digits: usize) -> String {
+    let (seconds, rest) = text.split_at_checked(SECONDS_LEN).unwrap_or((text, ""));
+    if digits == 0 {
+        return format!("{seconds}Z");
+    }
+    let fraction = rest.strip_prefix('.').unwrap_or_default();
+    let fraction: String = fraction.chars().take_while(char::is_ascii_digit).take(digits).collect();
+    format!("{seconds}.{fraction:0<digits$}Z")
+}

@@ -1,0 +1,138 @@
+//! Values that Kubernetes stores and Boss derives, and those of Boss's extensions that import would fill in again.
+
+use boss_proto::{
+    autoscaling,
+    image::Reference,
+    intent::{Isolation, NetworkMode, SandboxClass},
+    kubernetes, security,
+    v1::{self, Container, Object, PodSpec, object::Body},
+};
+use serde_json::Value;
+
+const REVISION: &str = "deployment.kubernetes.io/revision";
+const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
+const JOB_UID: &str = "batch.kubernetes.io/controller-uid";
+const JOB_NAMES: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
+
+/// Writes them into a copy of the object.
+pub(super) fn fill(object: &mut Object) {
+    let Some(body) = &mut object.body else { return };
+    if let Some(spec) = body.template_mut().and_then(|template| template.spec.as_mut()) {
+        fill_template(spec);
+    }
+    if let Body::Pod(pod) = body {
+        pod.spec.iter_mut().for_each(fill_pod);
+    } else if let Body::Job(job) = body {
+        fill_job(job);
+    } else if let Body::HorizontalPodAutoscaler(scaler) = body {
+        scaler.spec.iter_mut().for_each(fill_autoscaler);
+    }
+}
+
+/// Adds the labels and annotations that Kubernetes' own components write.
+pub(super) fn add_to_metadata(object: &Object, metadata: &mut Value) {
+    if let Some(Body::Deployment(deployment)) = &object.body
+        && let Some(status) = deployment.status.as_ref().filter(|status| status.revision != 0)
+    {
+        metadata["annotations"][REVISION] = status.revision.to_string().into();
+    }
+    if let (Some(Body::Namespace(_)), Some(own)) = (&object.body, object.metadata())
+        && !own.name.is_empty()
+    {
+        metadata["labels"][NAMESPACE_NAME] = own.name.as_str().into();
+    }
+}
+
+fn fill_pod(spec: &mut PodSpec) {
+    fill_spec(spec);
+    spec.priority.get_or_insert(0);
+    default(&mut spec.preemption_policy, "PreemptLowerPriority");
+}
+
+pub(super) fn fill_template(spec: &mut PodSpec) {
+    fill_spec(spec);
+    // Kubernetes fills this one into pods only.
+    if is_container(spec) {
+        spec.enable_service_links.take_if(|is_enabled| *is_enabled);
+    }
+}
+
+fn fill_spec(spec: &mut PodSpec) {
+    hide_derived_security(spec);
+    // The other classes have none of these fields.
+    if !is_container(spec) {
+        return;
+    }
+    if spec.isolation == Isolation::Namespaced.as_str() {
+        spec.isolation.clear();
+    }
+    let usual = match spec.host_network {
+        true => v1::Network { mode: NetworkMode::Host.as_str().to_owned(), egress: Vec::new() },
+        false => kubernetes::open_network(),
+    };
+    spec.network.take_if(|network| *network == usual);
+    spec.enable_service_links.get_or_insert(false);
+    default(&mut spec.dns_policy, "ClusterFirst");
+    spec.containers.iter_mut().chain(&mut spec.init_containers).for_each(fill_container);
+}
+
+fn is_container(spec: &PodSpec) -> bool {
+    spec.sandbox_class == SandboxClass::Container.as_str()
+}
+
+/// `spec.security` is shown only if it says more than the security contexts.
+fn hide_derived_security(spec: &mut PodSpec) {
+    let Some(stored) = spec.security.take() else { return };
+    let network = spec.network.clone();
+    security::write_older_fields(spec);
+    spec.network = network;
+    let derived = spec.security.take().unwrap_or_default();
+    spec.security = (stored != derived).then_some(stored);
+}
+
+fn fill_container(container: &mut Container) {
+    // The default is true here, and false in Kubernetes manifests.
+    container.init = container.init.unwrap_or(true).then_some(true);
+    default(&mut container.termination_message_path, "/dev/termination-log");
+    default(&mut container.termination_message_policy, "File");
+    if container.image_pull_policy.is_empty() {
+        pull_policy(&container.image).clone_into(&mut container.image_pull_policy);
+    }
+}
+
+/// The pull policy of a container that names none.
+pub(crate) fn pull_policy(image: &str) -> &'static str {
+    let is_latest = image.parse::<Reference>().is_ok_and(|name| name.is_latest());
+    if is_latest { "Always" } else { "IfNotPresent" }
+}
+
+/// Clients find a job's pods by its selector.
+fn fill_job(job: &mut v1::Job) {
+    let (Some(metadata), Some(spec)) = (&job.metadata, &mut job.spec) else { return };
+    let policy = if spec.pod_failure_policy.is_some() { "Failed" } else { "TerminatingOrFailed" };
+    default(&mut spec.pod_replacement_policy, policy);
+    if metadata.uid.is_empty() {
+        return;
+    }
+    let uid = (JOB_UID.to_owned(), metadata.uid.clone());
+    // A job that was created from the export of another one has that one's selector.
+    if spec.selector.as_ref().is_none_or(|selector| selector.match_labels.contains_key(JOB_UID)) {
+        let match_labels = [uid.clone()].into();
+        spec.selector = Some(v1::LabelSelector { match_labels, match_expressions: Vec::new() });
+    }
+    let labels = &mut spec.template.get_or_insert_default().metadata.get_or_insert_default().labels;
+    labels.extend(JOB_NAMES.map(|label| (label.to_owned(), metadata.name.clone())));
+    labels.extend([uid]);
+}
+
+fn fill_autoscaler(spec: &mut v1::HorizontalPodAutoscalerSpec) {
+    spec.min_replicas = Some(autoscaling::min_replicas(spec));
+    spec.metrics = autoscaling::metrics(spec);
+    spec.behavior = autoscaling::behavior(spec);
+}
+
+fn default(field: &mut String, value: &str) {
+    if field.is_empty() {
+        value.clone_into(field);
+    }
+}

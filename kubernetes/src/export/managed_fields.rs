@@ -1,0 +1,72 @@
+//! Field ownership in Kubernetes' format, FieldsV1.
+
+use boss_proto::v1::ManagedFields;
+use serde_json::{Map, Value, json};
+
+use crate::{
+    Form,
+    apply::{Element, FieldSet},
+    columns::rfc3339,
+    patch::keys,
+    schema::Message,
+};
+
+pub(super) fn export(entry: &ManagedFields, form: Form) -> Value {
+    let set = FieldSet::from_text(&entry.fields).unwrap_or_default();
+    let mut exported = json!({
+        "apiVersion": form.api_version(),
+        "fieldsType": "FieldsV1",
+        "fieldsV1": fields(&set, "", Some(form.message())),
+        "manager": entry.manager,
+        "operation": entry.operation,
+    });
+    if let Some(time) = entry.time {
+        exported["time"] = rfc3339(time.seconds).into();
+    }
+    exported
+}
+
+/// The set at the field `holder`, whose value or items are of `message`.
+fn fields(set: &FieldSet, holder: &str, message: Option<&Message>) -> Map<String, Value> {
+    let mut exported = Map::new();
+    for (step, child) in set.children() {
+        let (key, inner) = match step {
+            Element::Item(name) => (item(holder, name, message), fields(child, "", message)),
+            Element::Field(name) => {
+                let Some((name, inner)) = field(name, message) else { continue };
+                (format!("f:{name}"), fields(child, name, inner))
+            }
+        };
+        // What is left empty by hidden fields would read as owned.
+        if child.is_member() || !inner.is_empty() {
+            exported.insert(key, inner.into());
+        }
+    }
+    if set.is_member() && !exported.is_empty() {
+        exported.insert(".".to_owned(), json!({}));
+    }
+    exported
+}
+
+/// Kubernetes' name of a field of ours, and the message in it; `None` if the form does not show it.
+fn field<'a>(
+    ours: &'a str,
+    message: Option<&'a Message>,
+) -> Option<(&'a str, Option<&'a Message>)> {
+    let Some(message) = message else { return Some((ours, None)) };
+    if message.name == "NodeAffinity" && message.rules.internal.contains(&ours) {
+        return Some(("nodeAffinity", None));
+    }
+    let renamed = message.rules.renamed.iter().find(|(_, it)| *it == ours);
+    let name = renamed.map_or(ours, |(theirs, _)| theirs);
+    let of = &message.field(name)?.of;
+    Some((name, of.message().or_else(|| of.item_message())))
+}
+
+fn item(list: &str, name: &str, message: Option<&Message>) -> String {
+    let has = |field: &str| message.is_some_and(|message| message.fields.contains_key(field));
+    match keys::of_list(list).find(|key| has(key.field)) {
+        Some(key) => format!("k:{}", key.fields_of(name)),
+        None => format!("v:{}", Value::from(name)),
+    }
+}

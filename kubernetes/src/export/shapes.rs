@@ -1,0 +1,191 @@
+//! Messages whose Kubernetes form has another shape, or fields that follow from others. Works on our JSON, before the table's
+//! renames.
+
+use boss_proto::{
+    kind::Kind,
+    kubernetes::{self, table},
+    quantity::Bytes,
+    selector::{LabelSelector, Operator},
+};
+use serde_json::{Map, Value, json};
+
+use crate::Form;
+
+type Fields = Map<String, Value>;
+
+const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
+const AFFINITY_SECONDS: u32 = 10_800;
+
+pub(super) fn reshape(message: &str, fields: &mut Fields) {
+    match message {
+        "OwnerReference" | "ObjectReference" => reference(fields),
+        "PodSpec" => derive(fields, "serviceAccountName", "serviceAccount", Value::clone),
+        "NodeAffinity" => node_affinity(fields),
+        "PodStatus" => {
+            derive(fields, "podIp", "podIPs", |ip| json!([{"ip": ip}]));
+            derive(fields, "hostIp", "hostIPs", |ip| json!([{"ip": ip}]));
+        }
+        "ControllerRevision" => revision(fields),
+        "PodDisruptionBudgetStatus" | "ServiceStatus" => complete_conditions(fields),
+        "ServiceSpec" => service(fields),
+        "Event" => event(fields),
+        "NodeSpec" => derive(fields, "podCIDRs", "podCIDR", |all| all[0].clone()),
+        "NodeStatus" => node_addresses(fields),
+        "NodeInfo" => node_info(fields),
+        "NodeImage" => derive(fields, "size", "sizeBytes", |size| {
+            text(size).parse::<Bytes>().map_or(0, |bytes| bytes.0).into()
+        }),
+        "ResourceQuotaSpec" | "ResourceQuotaStatus" => quota(fields),
+        "PolicyRule" if fields.contains_key("resources") => or(fields, "apiGroups", json!(["*"])),
+        "Subject" if fields.get("kind").is_some_and(|kind| kind != "ServiceAccount") => {
+            or(fields, "apiGroup", RBAC_GROUP.into());
+        }
+        "AggregationRule" => {
+            items(fields, "clusterRoleSelectors").for_each(|it| *it = selector(text(it)));
+        }
+        _ => {}
+    }
+}
+
+fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+fn derive(fields: &mut Fields, from: &str, name: &str, make: impl FnOnce(&Value) -> Value) {
+    if let Some(value) = fields.get(from).map(make) {
+        fields.insert(name.to_owned(), value);
+    }
+}
+
+fn or(fields: &mut Fields, name: &str, default: Value) {
+    fields.entry(name).or_insert(default);
+}
+
+fn items<'a>(fields: &'a mut Fields, name: &str) -> std::slice::IterMut<'a, Value> {
+    let items = fields.get_mut(name).and_then(Value::as_array_mut);
+    items.map(|items| items.iter_mut()).unwrap_or_default()
+}
+
+fn reference(fields: &mut Fields) {
+    if let Some(kind) = fields.get("kind").and_then(|kind| text(kind).parse::<Kind>().ok()) {
+        fields.insert("apiVersion".to_owned(), Form::of(kind).api_version().into());
+    }
+}
+
+fn node_affinity(fields: &mut Fields) {
+    let mut node = Map::new();
+    for (theirs, ours) in table::rules("PodAffinity").renamed {
+        let Some(terms) = fields.remove(*ours) else { continue };
+        let terms = if *ours == "required" { json!({"nodeSelectorTerms": terms}) } else { terms };
+        node.insert((*theirs).to_owned(), terms);
+    }
+    if !node.is_empty() {
+        fields.insert("nodeAffinity".to_owned(), node.into());
+    }
+}
+
+/// `kubectl rollout undo` sends the data as a strategic merge patch.
+fn revision(fields: &mut Fields) {
+    if let Some(mut template) = fields.remove("template") {
+        template["$patch"] = "replace".into();
+        fields.insert("data".to_owned(), json!({"spec": {"template": template}}));
+    }
+}
+
+/// These kinds have the generic condition type, in which all of these are required.
+fn complete_conditions(status: &mut Fields) {
+    for condition in items(status, "conditions").filter_map(Value::as_object_mut) {
+        or(condition, "reason", "".into());
+        or(condition, "message", "".into());
+        or(condition, "lastTransitionTime", "1970-01-01T00:00:00Z".into());
+    }
+}
+
+fn service(spec: &mut Fields) {
+    let of_type = spec.get("type").map(text).unwrap_or_default().to_owned();
+    let mut hide_default = |name: &str| {
+        if spec.get(name).is_some_and(|policy| policy == "Cluster") {
+            spec.remove(name);
+        }
+    };
+    if !matches!(&*of_type, "NodePort" | "LoadBalancer") {
+        hide_default("externalTrafficPolicy");
+    }
+    if of_type == "ExternalName" {
+        return hide_default("internalTrafficPolicy");
+    }
+    derive(spec, "clusterIP", "clusterIPs", |ip| json!([ip]));
+    or(spec, "ipFamilies", json!(["IPv4"]));
+    or(spec, "ipFamilyPolicy", "SingleStack".into());
+    if of_type == "LoadBalancer" {
+        or(spec, "allocateLoadBalancerNodePorts", true.into());
+    }
+    if spec.get("sessionAffinity").is_some_and(|affinity| affinity == "ClientIP") {
+        let config = json!({"clientIP": {"timeoutSeconds": AFFINITY_SECONDS}});
+        or(spec, "sessionAffinityConfig", config);
+    }
+}
+
+fn event(fields: &mut Fields) {
+    derive(fields, "source", "reportingComponent", Value::clone);
+    derive(fields, "source", "source", |source| json!({"component": source}));
+}
+
+fn node_addresses(status: &mut Fields) {
+    let ips = items(status, "addresses").map(|ip| json!({"type": "InternalIP", "address": ip}));
+    let mut addresses: Vec<Value> = ips.collect();
+    let name = status.get("nodeInfo").and_then(|info| info.get("hostname"));
+    addresses.extend(name.map(|name| json!({"type": "Hostname", "address": name})));
+    if !addresses.is_empty() {
+        status.insert("addresses".to_owned(), addresses.into());
+    }
+}
+
+fn node_info(info: &mut Fields) {
+    derive(info, "agentVersion", "containerRuntimeVersion", |version| {
+        format!("boss://{}", text(version)).into()
+    });
+    derive(info, "architecture", "architecture", |name| match text(name) {
+        "x86_64" => "amd64".into(),
+        "aarch64" => "arm64".into(),
+        name => name.into(),
+    });
+}
+
+fn quota(fields: &mut Fields) {
+    for amounts in fields.values_mut().filter_map(Value::as_object_mut) {
+        let ours = std::mem::take(amounts).into_iter();
+        amounts.extend(ours.map(|(name, amount)| (kubernetes::quota_name(&name), amount)));
+    }
+}
+
+/// Admission has checked the text.
+fn selector(text: &str) -> Value {
+    let mut labels = Map::new();
+    let mut expressions = Vec::new();
+    for it in text.parse::<LabelSelector>().map(|it| it.requirements).unwrap_or_default() {
+        let operator = match (it.operator, &it.values[..]) {
+            (Operator::In, [value]) if !labels.contains_key(&it.key) => {
+                labels.insert(it.key, value.as_str().into());
+                continue;
+            }
+            (Operator::In, _) => "In",
+            (Operator::NotIn, _) => "NotIn",
+            (Operator::Exists, _) => "Exists",
+            (Operator::DoesNotExist, _) => "DoesNotExist",
+        };
+        let mut expression = json!({"key": it.key, "operator": operator});
+        if !it.values.is_empty() {
+            expression["values"] = it.values.into();
+        }
+        expressions.push(expression);
+    }
+    let mut selector = json!({});
+    if !labels.is_empty() {
+        selector["matchLabels"] = labels.into();
+    }
+    if !expressions.is_empty() {
+        selector["matchExpressions"] = expressions.into();
+    }
+    selector
+}

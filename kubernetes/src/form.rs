@@ -1,0 +1,100 @@
+//! The API versions in which each kind is served.
+
+use std::sync::LazyLock;
+
+use boss_proto::{API_VERSION, kind::Kind, kubernetes};
+
+use crate::schema::{Message, Schema};
+
+/// A kind in one API version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Form {
+    kind: Kind,
+    api_version: &'static str,
+}
+
+static VERSIONS: LazyLock<Vec<(Kind, String)>> = LazyLock::new(|| {
+    let kinds = Kind::ALL.into_iter().filter(|kind| kind.is_imported());
+    kinds
+        .flat_map(|kind| kubernetes::versions(kind).into_iter().map(move |it| (kind, it)))
+        .collect()
+});
+
+impl Form {
+    /// Every Kubernetes form, the preferred version of a kind first; then the kinds that only Boss has.
+    pub fn all() -> impl Iterator<Item = Self> {
+        let own = Kind::ALL.into_iter().filter(|kind| !kind.is_imported());
+        Self::of_kubernetes().chain(own.map(Self::native))
+    }
+
+    /// The preferred form of a kind.
+    #[must_use]
+    pub fn of(kind: Kind) -> Self {
+        Self::of_kubernetes().find(|form| form.kind == kind).unwrap_or(Self::native(kind))
+    }
+
+    /// The form of a kind in this version. Every kind has `boss.dev/v1`: Boss's fields, with Kubernetes' metadata.
+    #[must_use]
+    pub fn find(api_version: &str, kind: Kind) -> Option<Self> {
+        let mut forms = Self::of_kubernetes().chain([Self::native(kind)]);
+        forms.find(|form| form.kind == kind && form.api_version == api_version)
+    }
+
+    fn of_kubernetes() -> impl Iterator<Item = Self> {
+        VERSIONS.iter().map(|(kind, api_version)| Self { kind: *kind, api_version })
+    }
+
+    fn native(kind: Kind) -> Self {
+        Self { kind, api_version: API_VERSION }
+    }
+
+    /// Its kind.
+    #[must_use]
+    pub fn kind(self) -> Kind {
+        self.kind
+    }
+
+    /// `apps/v1`, or `v1` for the core group.
+    #[must_use]
+    pub fn api_version(self) -> &'static str {
+        self.api_version
+    }
+
+    /// `apps`; empty for the core group.
+    #[must_use]
+    pub fn group(self) -> &'static str {
+        self.api_version.split_once('/').map_or("", |(group, _)| group)
+    }
+
+    /// `v1`
+    #[must_use]
+    pub fn version(self) -> &'static str {
+        self.api_version.split_once('/').map_or(self.api_version, |(_, version)| version)
+    }
+
+    /// Whether Kubernetes defines it.
+    #[must_use]
+    pub fn is_kubernetes(self) -> bool {
+        self.api_version != API_VERSION
+    }
+
+    pub(crate) fn is_autoscaler_v1(self) -> bool {
+        self.api_version == "autoscaling/v1"
+    }
+
+    /// Preserved fields are relative to the preferred Kubernetes form.
+    pub(crate) fn has_preserved_fields(self) -> bool {
+        self.is_kubernetes() && !self.is_autoscaler_v1()
+    }
+
+    pub(crate) fn schema(self) -> Schema {
+        if self.is_kubernetes() { Schema::Kubernetes } else { Schema::Native }
+    }
+
+    /// The message that its objects are.
+    pub(crate) fn message(self) -> &'static Message {
+        let name =
+            if self.is_autoscaler_v1() { "HorizontalPodAutoscalerV1" } else { self.kind.as_str() };
+        self.schema().message(name)
+    }
+}

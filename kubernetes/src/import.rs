@@ -1,0 +1,173 @@
+//! A request body as an object of ours.
+
+pub(crate) mod check;
+
+use boss_proto::{
+    API_VERSION, defaults,
+    kind::Kind,
+    kubernetes::{self, Field},
+    manifest::{self, Problem},
+    v1::Object,
+};
+use serde_json::Value;
+
+use self::check::Findings;
+use crate::{Form, autoscaler_v1, export, preserved, secret};
+
+/// Fields of a pod spec that the conversion fills in.
+const FILLED: [&str; 3] = ["network", "restartPolicy", "sandboxClass"];
+
+/// What a body became, and what its author should be told.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Imported<T = Object> {
+    /// The object, without the defaults that admission fills in.
+    pub object: T,
+    /// The paths of fields that neither Kubernetes nor Boss has. They were dropped.
+    pub unknown: Vec<String>,
+    /// One for each field that has no effect.
+    pub warnings: Vec<String>,
+}
+
+/// Why a body is no object.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ImportError {
+    /// It is of another kind, or a value has the wrong type.
+    #[error("{0}")]
+    Malformed(String),
+    /// It asks for what is not possible.
+    #[error("{}", .0.iter().map(ToString::to_string).collect::<Vec<_>>().join("; "))]
+    Refused(Vec<Field>),
+    /// The object is over the limit.
+    #[error("the object has {bytes} bytes encoded, the limit is {max}")]
+    TooLarge {
+        /// Its size.
+        bytes: usize,
+        /// The limit.
+        max: usize,
+    },
+}
+
+/// Reads a whole object. Its status is dropped; `apiVersion` and `kind` may be absent.
+pub fn import(value: Value, form: Form) -> Result<Imported, ImportError> {
+    let read = Read::of(without_status(value), form)?;
+    Ok(Imported { warnings: read.warnings(&[]), object: read.object, unknown: read.unknown })
+}
+
+/// Reads the partial object of a server-side apply, as a `boss.dev/v1` manifest that says nothing more than the body.
+/// [`fill_applied`](crate::fill_applied) adds the defaults after the merge, so that no manager owns them.
+pub fn import_applied(value: Value, form: Form) -> Result<Imported<Value>, ImportError> {
+    let read = Read::of(without_status(value), form)?;
+    let warnings = read.warnings(&[]);
+    let mut manifest = read.adapted;
+    let spec = crate::pod_spec::pointer(form.kind());
+    if let Some(Value::Object(adapted)) = spec.as_ref().and_then(|it| manifest.pointer_mut(it)) {
+        let said = spec.as_ref().and_then(|it| read.said.pointer(it));
+        let is_said = |name: &str| said.is_some_and(|said| said.get(name).is_some());
+        adapted.retain(|name, _| !FILLED.contains(&&**name) || is_said(name));
+    }
+    let preserved = read.object.metadata().map(|metadata| &metadata.preserved_fields);
+    if let Some(preserved) = preserved.filter(|preserved| !preserved.is_empty()) {
+        manifest["metadata"]["preservedFields"] = preserved.clone().into_iter().collect();
+    }
+    Ok(Imported { object: manifest, unknown: read.unknown, warnings })
+}
+
+pub(crate) fn without_status(mut value: Value) -> Value {
+    if let Value::Object(fields) = &mut value {
+        fields.remove("status");
+    }
+    value
+}
+
+/// A body at each step of its conversion.
+pub(crate) struct Read {
+    /// In its own form, without unknown and derived fields.
+    pub said: Value,
+    /// In our form.
+    adapted: Value,
+    pub object: Object,
+    pub unknown: Vec<String>,
+    /// The paths of fields without effect.
+    pub ignored: Vec<String>,
+}
+
+impl Read {
+    pub(crate) fn of(mut said: Value, form: Form) -> Result<Self, ImportError> {
+        set_type(&mut said, form.api_version(), form.kind().as_str())?;
+        if let Some(Value::Object(template)) = said.pointer_mut("/data/spec/template") {
+            // That of a ControllerRevision.
+            template.remove("$patch");
+        }
+        let Findings { unknown, mistyped, harmless } =
+            check::check(form.message(), &mut said, form.schema());
+        if !mistyped.is_empty() {
+            return Err(ImportError::Malformed(mistyped.join("; ")));
+        }
+        if form.kind() == Kind::Secret {
+            secret::merge_string_data(&mut said);
+            secret::conceal_last_applied(&mut said);
+        }
+        let mut adapted = said.clone();
+        if form.is_autoscaler_v1() {
+            autoscaler_v1::drop_measurement(&mut adapted);
+        }
+        let mut ignored = kubernetes::adapt_with_status(&mut adapted)
+            .map_err(|refused| ImportError::Refused(refused.0))?;
+        ignored.retain(|path| !harmless.contains(path));
+        adapted["apiVersion"] = API_VERSION.into();
+        let mut object = typed(adapted.clone())?;
+        if form.has_preserved_fields() {
+            let fields = preserved::difference(form, &said, &export::plain(&filled(&object), form));
+            object
+                .metadata_mut()
+                .into_iter()
+                .for_each(|it| it.preserved_fields.clone_from(&fields));
+        }
+        Ok(Self { said, adapted, object, unknown, ignored })
+    }
+
+    /// For the fields without effect, except those that the author `knows` of.
+    pub(crate) fn warnings(&self, knows: &[String]) -> Vec<String> {
+        let knows: std::collections::BTreeSet<_> = knows.iter().collect();
+        let new = self.ignored.iter().filter(|path| !knows.contains(path));
+        new.take(check::FINDINGS_MAX).map(|path| format!("{path} has no effect in Boss")).collect()
+    }
+}
+
+/// Fills in `apiVersion` and `kind`, and refuses others.
+pub(crate) fn set_type(value: &mut Value, version: &str, kind: &str) -> Result<(), ImportError> {
+    let Value::Object(fields) = value else {
+        return Err(ImportError::Malformed("the body is not a JSON object".to_owned()));
+    };
+    for (name, expected) in [("apiVersion", version), ("kind", kind)] {
+        let said = fields.insert(name.to_owned(), expected.into());
+        if said.is_some_and(|said| said != expected && said != "" && !said.is_null()) {
+            return Err(ImportError::Malformed(format!("{name} must be {expected:?} here")));
+        }
+    }
+    Ok(())
+}
+
+/// The object that a `boss.dev/v1` manifest describes.
+pub(crate) fn typed(manifest: Value) -> Result<Object, ImportError> {
+    manifest::from_value(manifest).map_err(|problem| {
+        if let Problem::ObjectTooLarge { bytes, max } = problem {
+            return ImportError::TooLarge { bytes, max };
+        }
+        match problem {
+            Problem::WrongType { path, problem } => {
+                ImportError::Refused(vec![Field { path, problem }])
+            }
+            other => ImportError::Malformed(other.to_string()),
+        }
+    })
+}
+
+/// An imported object with the defaults that admission gives a new one.
+pub(crate) fn filled(object: &Object) -> Object {
+    let mut object = object.clone();
+    defaults::kubernetes::take_mark(&mut object);
+    defaults::fill(&mut object);
+    defaults::kubernetes::fill(None, &mut object, true);
+    object
+}

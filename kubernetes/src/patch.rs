@@ -1,0 +1,64 @@
+//! The patch types of Kubernetes, on JSON. The merge patch is [`boss_proto::manifest::merge_patch`]; server-side apply is in
+//! [`apply`](crate::apply).
+
+pub(crate) mod keys;
+mod operations;
+mod strategic;
+
+use boss_proto::kubernetes::Field;
+use serde_json::Value;
+
+pub use self::{
+    operations::json,
+    strategic::{Dialect, differs_from_merge, strategic},
+};
+use crate::ImportError;
+
+/// Why a patch was not applied. No message repeats a value of the object: it may be secret.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Error {
+    /// It is no patch of its type.
+    #[error("{0}")]
+    Malformed(String),
+    /// It does not fit this object, or is over a limit.
+    #[error("{0}")]
+    Inapplicable(String),
+}
+
+impl From<Error> for ImportError {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::Malformed(problem) => Self::Malformed(problem),
+            Error::Inapplicable(problem) => {
+                Self::Refused(vec![Field { path: "patch".to_owned(), problem }])
+            }
+        }
+    }
+}
+
+/// The merge patch that leads from one value to the other.
+#[must_use]
+pub fn difference(before: &Value, after: &Value) -> Value {
+    let (Value::Object(old), Value::Object(new)) = (before, after) else { return after.clone() };
+    let gone = old.keys().filter(|name| !new.contains_key(*name));
+    let changed = new.iter().filter(|(name, value)| old.get(*name) != Some(value));
+    let changed = changed.map(|(name, value)| (name.clone(), difference(&before[name], value)));
+    Value::Object(gone.map(|name| (name.clone(), Value::Null)).chain(changed).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_proto::manifest;
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_difference_names_only_what_has_changed() {
+        let before = json!({"spec": {"a": 1, "b": [1], "c": {"d": 1}}, "status": {"e": 1}});
+        let after = json!({"spec": {"a": 1, "b": [1, 2], "f": {"g": 1}}, "status": {"e": 1}});
+        let patch = difference(&before, &after);
+        assert_eq!(patch, json!({"spec": {"b": [1, 2], "c": null, "f": {"g": 1}}}));
+        assert_eq!(manifest::merge_patch(before, &patch), after);
+    }
+}

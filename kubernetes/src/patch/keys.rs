@@ -1,0 +1,108 @@
+//! The one table of merge keys, for strategic merge patches, server-side apply and OpenAPI. Every other list is atomic.
+
+use std::{borrow::Cow, collections::BTreeSet};
+
+use serde_json::{Map, Value};
+
+/// What tells the items of a list apart.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct MergeKey {
+    pub field: &'static str,
+    /// A second field, with its default. Clients that compute strategic merge patches know only the first.
+    pub second: Option<(&'static str, &'static str)>,
+}
+
+const fn by(field: &'static str) -> MergeKey {
+    MergeKey { field, second: None }
+}
+
+const PROTOCOL: Option<(&str, &str)> = Some(("protocol", "TCP"));
+
+/// By the name of the field that holds the list, in both forms. Of two rows, the one counts whose key the items have.
+static KEYS: [(&str, MergeKey); 17] = [
+    ("addresses", by("type")),
+    ("conditions", by("type")),
+    ("containers", by("name")),
+    ("env", by("name")),
+    ("hostAliases", by("ip")),
+    ("hostIPs", by("ip")),
+    ("imagePullSecrets", by("name")),
+    ("initContainers", by("name")),
+    ("ownerReferences", by("uid")),
+    ("podIPs", by("ip")),
+    ("ports", MergeKey { field: "containerPort", second: PROTOCOL }),
+    ("ports", MergeKey { field: "port", second: PROTOCOL }),
+    ("rlimits", by("type")),
+    ("secrets", by("name")),
+    (
+        "topologySpreadConstraints",
+        MergeKey { field: "topologyKey", second: Some(("whenUnsatisfiable", "DoNotSchedule")) },
+    ),
+    ("volumeMounts", by("mountPath")),
+    ("volumes", by("name")),
+];
+
+/// Whether each item of the list is its own key.
+pub(crate) fn is_set(list: &str) -> bool {
+    list == "finalizers"
+}
+
+/// Whether the field holds alternatives, so that patches name the keys that stay.
+pub(crate) fn retains_keys(field: &str) -> bool {
+    matches!(field, "strategy" | "volumes")
+}
+
+/// The keys that a list of this name may have.
+pub(crate) fn of_list(list: &str) -> impl Iterator<Item = &'static MergeKey> {
+    KEYS.iter().filter(move |(name, _)| *name == list).map(|(_, key)| key)
+}
+
+/// The key of a list with this item.
+pub(crate) fn of_item(list: &str, item: &Value) -> Option<&'static MergeKey> {
+    of_list(list).find(|key| !item[key.field].is_null())
+}
+
+/// The name of each item, if the list has a key and no two items share it.
+pub(crate) fn names(list: &str, items: &[Value]) -> Option<Vec<String>> {
+    let name = |item| Some(of_item(list, item)?.name_of(item)?.into_owned());
+    let names: Vec<String> = items.iter().map(name).collect::<Option<_>>()?;
+    let are_unique = names.iter().collect::<BTreeSet<_>>().len() == names.len();
+    are_unique.then_some(names)
+}
+
+impl MergeKey {
+    /// The value of the first field.
+    pub(crate) fn first_of<'v>(&self, item: &'v Value) -> Option<Cow<'v, str>> {
+        match item.get(self.field)? {
+            Value::String(text) if !text.is_empty() => Some(text.into()),
+            Value::Number(number) => Some(number.to_string().into()),
+            _ => None,
+        }
+    }
+
+    /// `web`, or with a second field `53/UDP`.
+    pub(crate) fn name_of<'v>(&self, item: &'v Value) -> Option<Cow<'v, str>> {
+        let first = self.first_of(item)?;
+        let Some((field, default)) = self.second else { return Some(first) };
+        let second = item[field].as_str().filter(|text| !text.is_empty()).unwrap_or(default);
+        Some(format!("{first}/{second}").into())
+    }
+
+    /// The fields that [`Self::name_of`] has made a name of.
+    pub(crate) fn fields_of(&self, name: &str) -> Value {
+        let mut fields = Map::new();
+        let mut first = name;
+        if let (Some((field, _)), Some((head, second))) = (self.second, name.rsplit_once('/')) {
+            fields.insert(field.to_owned(), second.into());
+            first = head;
+        }
+        let port = first.parse::<u32>().ok().filter(|_| self.second == PROTOCOL);
+        fields.insert(self.field.to_owned(), port.map_or_else(|| first.into(), Value::from));
+        fields.into()
+    }
+
+    /// Whether the field is part of the key.
+    pub(crate) fn has(&self, field: &str) -> bool {
+        self.field == field || self.second.is_some_and(|(second, _)| second == field)
+    }
+}

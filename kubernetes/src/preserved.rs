@@ -1,0 +1,218 @@
+//! `metadata.preservedFields`: what a Kubernetes manifest said beyond the export of the fields that Boss stores.
+//!
+//! Each entry is one value at one path, so that server-side apply can give it an owner. The key is a JSON pointer in which a list
+//! item is named by its merge key, or else by a fingerprint of its contents; it therefore follows a reordered item, and lapses with
+//! a removed one. The value is JSON. If it replaces what export shows, `@FINGERPRINT ` of that precedes it, and the entry lapses when
+//! that changes.
+
+use std::collections::{BTreeMap, HashMap};
+
+use boss_proto::{
+    kind::Kind,
+    manifest::Manifest,
+    v1::{Object, ObjectMeta},
+};
+use serde_json::{Map, Value};
+
+use crate::{
+    Form, export,
+    import::{self, Read, check},
+    patch::keys,
+    schema::{Field, Message, Origin, Type},
+};
+
+type Entries = BTreeMap<String, String>;
+
+/// Top-level fields of which nothing is preserved. The values of a Secret must stay in the field that is sealed.
+const NEVER: [&str; 7] =
+    ["apiVersion", "kind", "metadata", "status", "data", "stringData", "binaryData"];
+const TEMPLATE: &str = "/spec/template/";
+
+/// Adds the preserved fields to an object that was read from a Kubernetes manifest.
+pub fn add_to(manifest: &mut Manifest) {
+    let (Some(kind), Some(source)) = (manifest.object.kind(), manifest.kubernetes_source()) else {
+        return;
+    };
+    let form = Form::find(source["apiVersion"].as_str().unwrap_or_default(), kind);
+    let Some(form) = form.filter(|form| form.has_preserved_fields()) else { return };
+    let mut said = source.clone();
+    check::check(form.message(), &mut said, form.schema());
+    let entries = difference(form, &said, &export::plain(&import::filled(&manifest.object), form));
+    set(&mut manifest.object, entries);
+}
+
+/// Drops the entries that have lapsed, and all of them if they make the Kubernetes form mean something else than the object.
+/// Any client can write the field, and others must be able to trust what kubectl shows. `object` has its defaults.
+pub fn settle(object: &mut Object) {
+    if object.metadata().is_some_and(|metadata| !metadata.preserved_fields.is_empty()) {
+        let entries = object.kind().and_then(|kind| truthful(object, kind));
+        set(object, entries.unwrap_or_default());
+    }
+}
+
+fn truthful(object: &Object, kind: Kind) -> Option<Entries> {
+    let form = Some(Form::of(kind)).filter(|form| form.has_preserved_fields())?;
+    let plain = import::without_status(export::plain(object, form));
+    let mut shown = plain.clone();
+    restore(&object.metadata()?.preserved_fields, &mut shown);
+    let (with, without) = (Read::of(shown, form).ok()?, Read::of(plain.clone(), form).ok()?);
+    let meaning = |read: &Read| export::plain(&import::filled(&read.object), form);
+    (meaning(&with) == meaning(&without)).then(|| difference(form, &with.said, &plain))
+}
+
+/// The entries of a Deployment that its ReplicaSets need: clients find the current one by comparing the templates.
+#[must_use]
+pub fn of_template(metadata: &ObjectMeta) -> BTreeMap<String, String> {
+    let entries = metadata.preserved_fields.iter().filter(|(path, _)| path.starts_with(TEMPLATE));
+    entries.map(|(path, value)| (path.clone(), value.clone())).collect()
+}
+
+fn set(object: &mut Object, entries: Entries) {
+    if let Some(metadata) = object.metadata_mut() {
+        metadata.preserved_fields = entries;
+    }
+}
+
+/// The entries that make `said` of `plain`. `said` has been checked against the schema.
+pub(crate) fn difference(form: Form, said: &Value, plain: &Value) -> Entries {
+    let mut difference = Difference::default();
+    difference.object(form.message(), (said, plain), "");
+    difference.0
+}
+
+#[derive(Default)]
+struct Difference(Entries);
+
+impl Difference {
+    fn object(&mut self, message: &Message, (said, plain): (&Value, &Value), path: &str) {
+        for (name, value) in said.as_object().into_iter().flatten() {
+            let shown = plain.get(name);
+            if shown == Some(value) || (path.is_empty() && NEVER.contains(&&**name)) {
+                continue;
+            }
+            let field = message.field(name).filter(|field| field.origin != Origin::Alias);
+            let Some(field) = field else { continue };
+            let path = format!("{path}/{}", escape(name));
+            let is_whole = match shown {
+                Some(shown) if self.descend(name, field, (value, shown), &path) => false,
+                Some(_) if has_spellings(&field.of) => false,
+                _ => is_kept(field, value, message.rules.keeps_zero.contains(&&**name)),
+            };
+            if is_whole {
+                let guard = shown.map(|shown| format!("@{} ", fingerprint(shown)));
+                self.0.insert(path, format!("{}{value}", guard.unwrap_or_default()));
+            }
+        }
+    }
+
+    /// Compares the parts of two values; false if they have no parts in common.
+    fn descend(&mut self, name: &str, field: &Field, values: (&Value, &Value), path: &str) -> bool {
+        match values {
+            (Value::Object(said), Value::Object(plain)) if is_map(&field.of) => {
+                said.keys().all(|key| plain.contains_key(key))
+            }
+            (Value::Array(said), Value::Array(plain)) if said.len() == plain.len() => {
+                let Some(message) = field.of.item_message() else { return false };
+                for (id, pair) in item_ids(name, plain).iter().zip(said.iter().zip(plain)) {
+                    self.object(message, pair, &format!("{path}/{}", escape(id)));
+                }
+                true
+            }
+            _ => field.of.message().map(|message| self.object(message, values, path)).is_some(),
+        }
+    }
+}
+
+fn is_map(of: &Type) -> bool {
+    matches!(of, Type::Map(_)) || of.message().is_some_and(|message| message.others.is_some())
+}
+
+/// Kubernetes, too, answers such values in a spelling of its own.
+fn has_spellings(of: &Type) -> bool {
+    matches!(of, Type::Quantity | Type::IntOrString | Type::Long | Type::Time | Type::MicroTime)
+}
+
+/// Whether Kubernetes keeps the value: it drops most zeros.
+fn is_kept(field: &Field, value: &Value, keeps_zero: bool) -> bool {
+    let keeps_number = keeps_zero || field.origin != Origin::Shared;
+    match value {
+        Value::Null => false,
+        Value::Bool(value) => *value || keeps_number,
+        Value::Number(number) => number.as_i64() != Some(0) || keeps_number,
+        Value::String(text) => !text.is_empty() || keeps_zero,
+        Value::Array(items) => !items.is_empty(),
+        Value::Object(fields) => !fields.is_empty() || !is_map(&field.of),
+    }
+}
+
+/// Puts the entries that have not lapsed into a plain export.
+pub(crate) fn restore(entries: &Entries, exported: &mut Value) {
+    // Every entry is found first, because fingerprints are those of the plain export.
+    let mut lists = HashMap::new();
+    let found = entries.iter().filter_map(|(path, entry)| {
+        let (outer, name) = path.rsplit_once('/')?;
+        let (pointer, parent) = resolve(outer, exported, &mut lists)?;
+        let name = unescape(name);
+        let (guard, json) = match entry.strip_prefix('@') {
+            Some(rest) => rest.split_once(' ').map(|(guard, json)| (Some(guard), json))?,
+            None => (None, entry.as_str()),
+        };
+        let holds = parent.get(&name).map(fingerprint).as_deref() == guard;
+        holds.then_some((pointer, name, serde_json::from_str::<Value>(json).ok()?))
+    });
+    for (pointer, name, value) in found.collect::<Vec<_>>() {
+        if let Some(Value::Object(parent)) = exported.pointer_mut(&pointer) {
+            parent.insert(name, value);
+        }
+    }
+}
+
+/// The object at a path, with its plain JSON pointer. `lists` remembers the places of items.
+fn resolve<'v>(
+    path: &str,
+    root: &'v Value,
+    lists: &mut HashMap<String, HashMap<String, usize>>,
+) -> Option<(String, &'v Map<String, Value>)> {
+    let (mut pointer, mut here, mut holder) = (String::new(), root, String::new());
+    for step in path.split('/').skip(1).map(unescape) {
+        if let Value::Array(items) = here {
+            let places = lists
+                .entry(pointer.clone())
+                .or_insert_with(|| item_ids(&holder, items).into_iter().zip(0..).collect());
+            let place = *places.get(&step)?;
+            (pointer, here) = (format!("{pointer}/{place}"), &items[place]);
+        } else {
+            (pointer, here) = (format!("{pointer}/{}", escape(&step)), here.get(&step)?);
+        }
+        holder = step;
+    }
+    Some((pointer, here.as_object()?))
+}
+
+/// A name for each item that does not depend on the other items' places.
+fn item_ids(list: &str, items: &[Value]) -> Vec<String> {
+    keys::names(list, items).unwrap_or_else(|| {
+        let mut seen = HashMap::<String, usize>::new();
+        let id = |item| {
+            let fingerprint = fingerprint(item);
+            let count = seen.entry(fingerprint.clone()).or_default();
+            *count += 1;
+            format!("@{fingerprint}-{count}")
+        };
+        items.iter().map(id).collect()
+    })
+}
+
+/// FNV-1a of the JSON text. It is stored, so it must not change with the standard library.
+fn fingerprint(value: &Value) -> String {
+    let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    format!("{:016x}", value.to_string().bytes().fold(0xcbf2_9ce4_8422_2325, step))
+}
+
+fn escape(name: &str) -> String {
+    name.replace('~', "~0").replace('/', "~1")
+}
+
+fn unescape(step: &str) -> String {
+    step.replace("~1", "/").replace("~0", "~")
+}

@@ -1,0 +1,69 @@
+//! The scale subresource: `autoscaling/v1` Scale.
+
+use boss_proto::{kubernetes::Field, selector, v1::Object};
+use serde_json::{Value, json};
+
+use crate::{
+    Edit, ImportError, Imported, change, export_metadata,
+    import::{self, check},
+    schema::Schema,
+};
+
+const API_VERSION: &str = "autoscaling/v1";
+const KIND: &str = "Scale";
+const METADATA: [&str; 5] = ["creationTimestamp", "name", "namespace", "resourceVersion", "uid"];
+
+/// The Scale of an object whose kind has one.
+#[must_use]
+pub fn export_scale(object: &Object) -> Option<Value> {
+    object.kind().filter(|kind| kind.has_scale())?;
+    let mut metadata = export_metadata(object);
+    metadata.as_object_mut()?.retain(|name, _| METADATA.contains(&&**name));
+    let current = boss_proto::manifest::to_value(object)["status"]["replicas"].as_u64();
+    let mut status = json!({"replicas": current.unwrap_or_default()});
+    if let Some(selector) = selector::of_workload(object.selector()) {
+        status["selector"] = selector.to_string().into();
+    }
+    let spec = match object.replicas().unwrap_or(1) {
+        0 => json!({}),
+        replicas => json!({"replicas": replicas}),
+    };
+    Some(
+        json!({"apiVersion": API_VERSION, "kind": KIND, "metadata": metadata, "spec": spec, "status": status}),
+    )
+}
+
+/// The object after an edit of its Scale.
+pub fn change_scale(stored: &Object, edit: Edit<'_>) -> Result<Imported, ImportError> {
+    let shown = export_scale(stored).ok_or_else(|| refused("kind", "has no scale subresource"))?;
+    let mut said = edit.apply_to(shown)?;
+    import::set_type(&mut said, API_VERSION, KIND)?;
+    let findings = check::check(Schema::Kubernetes.message(KIND), &mut said, Schema::Kubernetes);
+    if !findings.mistyped.is_empty() {
+        return Err(ImportError::Malformed(findings.mistyped.join("; ")));
+    }
+    let replicas = u32::try_from(said["spec"]["replicas"].as_i64().unwrap_or_default())
+        .map_err(|_| refused("spec.replicas", "must not be negative"))?;
+    let mut object = stored.clone();
+    object.replicas_mut().into_iter().for_each(|field| *field = Some(replicas));
+    let text = |name: &str| said["metadata"][name].as_str().filter(|text| !text.is_empty());
+    if let Some(metadata) = object.metadata_mut() {
+        let texts = [
+            ("name", &mut metadata.name),
+            ("namespace", &mut metadata.namespace),
+            ("uid", &mut metadata.uid),
+        ];
+        for (name, field) in texts {
+            text(name).into_iter().for_each(|text| text.clone_into(field));
+        }
+        let version = text("resourceVersion").unwrap_or("0").parse();
+        metadata.resource_version =
+            version.map_err(|_| refused("metadata.resourceVersion", "is not a number"))?;
+    }
+    change::keep_preconditions(stored, &mut object);
+    Ok(Imported { object, unknown: findings.unknown, warnings: Vec::new() })
+}
+
+fn refused(path: &str, problem: &str) -> ImportError {
+    ImportError::Refused(vec![Field { path: path.to_owned(), problem: problem.to_owned() }])
+}

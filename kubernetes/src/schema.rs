@@ -1,0 +1,221 @@
+//! The fields and types of each form: our messages with the table applied.
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::LazyLock,
+};
+
+use boss_proto::{
+    kind::Kind,
+    kubernetes::table::{self, Fate, Rules},
+    schema::{self as ours, Shape},
+};
+use serde_json::{Map, Value};
+
+/// Both schemas have these in Kubernetes' form.
+const METADATA: [&str; 2] = ["ObjectMeta", "OwnerReference"];
+/// In the table: any other key.
+const ANY_KEY: &str = "*";
+
+/// Whose fields an object has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Schema {
+    Kubernetes,
+    /// Those of `boss.dev/v1`.
+    Native,
+}
+
+#[derive(Debug)]
+pub(crate) struct Message {
+    /// Empty for an object that the table describes in place.
+    pub name: &'static str,
+    pub description: &'static str,
+    pub fields: BTreeMap<&'static str, Field>,
+    /// What every other key holds, if there may be others.
+    pub others: Option<Field>,
+    pub rules: &'static Rules,
+}
+
+#[derive(Debug)]
+pub(crate) struct Field {
+    pub of: Type,
+    pub origin: Origin,
+    pub description: &'static str,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Origin {
+    /// Both have it.
+    Shared,
+    /// A second name of a shared field.
+    Alias,
+    /// Only Boss has it.
+    Own,
+    /// Only Kubernetes has it.
+    Foreign(Fate),
+}
+
+#[derive(Debug)]
+pub(crate) enum Type {
+    String,
+    Bytes,
+    Boolean,
+    Int32,
+    /// A stored integer, whose range the manifest reader checks.
+    Integer,
+    /// 64 bits, which protobuf's JSON writes as a string.
+    Long,
+    IntOrString,
+    Quantity,
+    Time,
+    MicroTime,
+    Any,
+    List(Box<Type>),
+    Map(Box<Type>),
+    Named(Schema, &'static str),
+    Inline(Box<Message>),
+}
+
+impl Type {
+    /// The message of a value of this type.
+    pub(crate) fn message(&self) -> Option<&Message> {
+        if let Self::Named(schema, name) = self {
+            return Some(schema.message(name));
+        }
+        if let Self::Inline(message) = self { Some(message) } else { None }
+    }
+
+    /// The message of the items of a list.
+    pub(crate) fn item_message(&self) -> Option<&Message> {
+        if let Self::List(item) = self { item.message() } else { None }
+    }
+}
+
+impl Message {
+    pub(crate) fn field(&self, name: &str) -> Option<&Field> {
+        self.fields.get(name).or(self.others.as_ref())
+    }
+}
+
+type Messages = HashMap<&'static str, Message>;
+
+impl Schema {
+    pub(crate) fn message(self, name: &str) -> &'static Message {
+        static KUBERNETES: LazyLock<Messages> = LazyLock::new(|| Schema::Kubernetes.compile());
+        static NATIVE: LazyLock<Messages> = LazyLock::new(|| Schema::Native.compile());
+        let messages = match self {
+            Self::Kubernetes => &KUBERNETES,
+            Self::Native => &NATIVE,
+        };
+        messages.get(name).expect("every message that a kind leads to was compiled")
+    }
+
+    fn compile(self) -> Messages {
+        let mut pending = Kind::ALL.map(Kind::as_str).to_vec();
+        pending.extend(["HorizontalPodAutoscalerV1", "Scale"]);
+        let mut messages = Messages::new();
+        while let Some(name) = pending.pop() {
+            if !messages.contains_key(name) {
+                let message = Compiler { schema: self, pending: &mut pending }.message(name);
+                messages.insert(name, message);
+            }
+        }
+        messages
+    }
+}
+
+struct Compiler<'a> {
+    schema: Schema,
+    /// Messages that fields have named.
+    pending: &'a mut Vec<&'static str>,
+}
+
+impl Compiler<'_> {
+    fn message(&mut self, name: &'static str) -> Message {
+        let has_rules = self.schema == Schema::Kubernetes || METADATA.contains(&name);
+        let rules = table::rules(if has_rules { name } else { "" });
+        let stored = ours::message(name);
+        let mut fields = BTreeMap::new();
+        for field in stored.into_iter().flat_map(|message| &message.fields) {
+            for (name, origin) in names_of(rules, &field.name) {
+                let of = match rules.types.get(ANY_KEY) {
+                    Some(written) => self.written(written),
+                    None => self.stored(field),
+                };
+                fields.insert(name, Field { of, origin, description: &field.comment });
+            }
+        }
+        for (name, written) in &rules.types {
+            let origin = rules.foreign.get(name).map_or(Origin::Shared, |it| Origin::Foreign(*it));
+            let description = fields.get(name.as_str()).map_or("", |field| field.description);
+            fields.insert(name.as_str(), Field { of: self.written(written), origin, description });
+        }
+        let description = stored.map_or("", |message| &message.comment);
+        Message { name, description, others: fields.remove(ANY_KEY), fields, rules }
+    }
+
+    fn stored(&mut self, field: &'static ours::Field) -> Type {
+        let of = match &field.of {
+            ours::Type::Text => Type::String,
+            ours::Type::Bytes => Type::Bytes,
+            ours::Type::Bool => Type::Boolean,
+            ours::Type::Whole { max, .. } if *max > u64::from(u32::MAX) => Type::Long,
+            ours::Type::Whole { .. } => Type::Integer,
+            ours::Type::Time => Type::Time,
+            ours::Type::Message(name) => self.named(name),
+            ours::Type::Other => Type::Any,
+        };
+        match field.shape {
+            Shape::One => of,
+            Shape::List => Type::List(of.into()),
+            Shape::Map => Type::Map(of.into()),
+        }
+    }
+
+    /// A type as the table writes it.
+    fn written(&mut self, written: &'static Value) -> Type {
+        match written {
+            Value::Array(_) => Type::List(self.written(&written[0]).into()),
+            Value::Object(fields) => match fields.get(ANY_KEY) {
+                Some(value) => Type::Map(self.written(value).into()),
+                None => Type::Inline(self.inline(fields).into()),
+            },
+            word => match word.as_str().unwrap_or("any") {
+                "string" => Type::String,
+                "integer" => Type::Int32,
+                "boolean" => Type::Boolean,
+                "quantity" => Type::Quantity,
+                "intOrString" => Type::IntOrString,
+                "time" => Type::Time,
+                "microTime" => Type::MicroTime,
+                "any" => Type::Any,
+                name => self.named(name),
+            },
+        }
+    }
+
+    fn inline(&mut self, fields: &'static Map<String, Value>) -> Message {
+        let field = |(name, written): (&'static String, &'static Value)| {
+            let of = self.written(written);
+            (name.as_str(), Field { of, origin: Origin::Shared, description: "" })
+        };
+        let fields = fields.iter().map(field).collect();
+        Message { name: "", description: "", fields, others: None, rules: table::rules("") }
+    }
+
+    fn named(&mut self, name: &'static str) -> Type {
+        self.pending.push(name);
+        Type::Named(self.schema, name)
+    }
+}
+
+/// The names under which a field of ours appears.
+fn names_of(rules: &'static Rules, ours: &'static str) -> Vec<(&'static str, Origin)> {
+    if rules.internal.contains(&ours) {
+        return Vec::new();
+    }
+    let name = rules.renamed.iter().find(|(_, it)| *it == ours).map_or(ours, |(name, _)| name);
+    let origin = if rules.own.contains(&ours) { Origin::Own } else { Origin::Shared };
+    let aliases = rules.aliases.iter().filter(|(_, it)| *it == ours);
+    aliases.map(|(alias, _)| (*alias, Origin::Alias)).chain([(name, origin)]).collect()
+}

@@ -1,0 +1,60 @@
+//! Import, export and edits together.
+
+mod edits;
+mod generated;
+mod preservation;
+mod recorded;
+
+use boss_proto::{kind::Kind, manifest, v1::Object};
+use serde_json::Value;
+
+use crate::{Form, export, import, import::filled, preserved};
+
+fn yaml(text: &str) -> Value {
+    manifest::value_from_yaml(text).unwrap()
+}
+
+fn form_of(manifest: &Value) -> Form {
+    let kind: Kind = manifest["kind"].as_str().unwrap().parse().unwrap();
+    Form::find(manifest["apiVersion"].as_str().unwrap(), kind).unwrap()
+}
+
+/// What admission stores of a new object.
+fn stored(manifest: &Value) -> Object {
+    let imported = import(manifest.clone(), form_of(manifest));
+    let imported = imported.unwrap_or_else(|error| panic!("{error}: {manifest}"));
+    assert_eq!(imported.unknown, [""; 0]);
+    let mut object = filled(&imported.object);
+    preserved::settle(&mut object);
+    object
+}
+
+fn shown(object: &Object) -> Value {
+    export(object, Form::of(object.kind().unwrap()))
+}
+
+/// An apps/v1 Deployment with this pod spec.
+fn deployment(spec: &str) -> Value {
+    yaml(&format!(
+        "apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: web, namespace: shop}}
+spec: {{template: {{metadata: {{labels: {{app: web}}}}, spec: {spec}}}}}"
+    ))
+}
+
+/// The paths at which two values differ. Null is absent.
+fn differences(one: &Value, other: &Value, path: &str) -> Vec<String> {
+    match (one, other) {
+        (Value::Object(left), Value::Object(right)) => {
+            let names = left.keys().chain(right.keys().filter(|name| !left.contains_key(*name)));
+            names
+                .flat_map(|it| differences(&one[it], &other[it], &format!("{path}/{it}")))
+                .collect()
+        }
+        (Value::Array(left), Value::Array(right)) if left.len() == right.len() => {
+            let pairs = left.iter().zip(right).enumerate();
+            pairs.flat_map(|(at, (a, b))| differences(a, b, &format!("{path}/{at}"))).collect()
+        }
+        _ if one == other => Vec::new(),
+        _ => vec![path.to_owned()],
+    }
+}

@@ -1,0 +1,105 @@
+//! Export beside what a real kube-apiserver answered for the same manifests.
+
+use serde_json::json;
+
+use super::*;
+use crate::export_scale;
+
+/// The start of a path, and why it may differ.
+const ACCEPTED: [(&str, &str); 18] = [
+    ("Deployment/metadata/annotations", "the revision comes from the controller"),
+    ("Deployment/spec/template/spec/tolerations/0/operator", "Boss stores the default"),
+    ("DaemonSet/metadata/annotations", "a deprecated generation"),
+    ("StatefulSet/spec/updateStrategy/rollingUpdate/maxUnavailable", "behind a feature gate there"),
+    ("Job/metadata/labels", "not copied from the template"),
+    ("Job/spec/selector", "follows from the uid"),
+    ("Job/spec/template/metadata/labels", "follow from the uid"),
+    ("Pod/spec/nodeName", "set by the scheduler"),
+    ("Pod/spec/serviceAccount", "set by the REST API"),
+    ("Pod/spec/tolerations", "added by an admission plugin"),
+    ("Pod/spec/volumes", "the token is no volume here"),
+    ("Pod/spec/containers/0/volumeMounts", "the token is no volume here"),
+    ("Service/spec/clusterIP", "allocated by admission"),
+    ("Service/spec/ports/*/nodePort", "allocated by admission"),
+    ("PersistentVolumeClaim/metadata/finalizers", "claims are protected without one"),
+    ("StorageClass/volumeBindingMode", "claims are always bound with their first pod"),
+    ("LimitRange/spec/limits/0/default", "derived when a pod is created"),
+    ("Event/reportingComponent", "repeats the source"),
+];
+
+fn is_accepted(path: &str) -> bool {
+    let any_index: String =
+        path.chars().map(|c| if c.is_ascii_digit() { '*' } else { c }).collect();
+    ACCEPTED.iter().any(|(start, _)| path.starts_with(start) || any_index == *start)
+}
+
+#[test]
+fn export_is_what_kube_apiserver_answers() {
+    let manifests: Vec<_> = include_str!("corpus.yaml").split("---\n").map(yaml).collect();
+    let answers: Vec<_> = include_str!("answers.jsonl").lines().map(yaml).collect();
+    assert_eq!(manifests.len(), answers.len());
+    let mut found = Vec::new();
+    for (manifest, answer) in manifests.iter().zip(&answers) {
+        let exported = import::without_status(export(&stored(manifest), form_of(manifest)));
+        found.extend(differences(&exported, answer, manifest["kind"].as_str().unwrap()));
+    }
+    found.retain(|path| !is_accepted(path));
+    assert_eq!(found, [""; 0]);
+}
+
+#[test]
+fn metadata_and_status_have_the_names_types_and_required_fields_of_kubernetes() {
+    let pod = manifest::from_value(yaml(
+        "apiVersion: boss.dev/v1\nkind: Pod
+metadata:
+  name: p
+  resourceVersion: 7
+  generation: 2
+  creationTimestamp: 2026-01-01T00:00:00.250Z
+  ownerReferences: [{kind: ReplicaSet, name: r, uid: u}]
+  managedFields:
+  - {manager: m, operation: Apply, fields: 'metadata{preservedFields{x}},spec{containers{[c]{.,ports{[53/UDP]{.,name}}}}}'}
+status: {podIp: 10.0.0.1, sandboxId: s, containerStatuses: [{name: c, pid: 9, state: {terminated: {}}}]}",
+    ));
+    let exported = shown(&pod.unwrap());
+    let port = json!({r#"k:{"containerPort":53,"protocol":"UDP"}"#: {".": {}, "f:name": {}}});
+    let fields =
+        json!({"f:spec": {"f:containers": {r#"k:{"name":"c"}"#: {".": {}, "f:ports": port}}}});
+    let metadata = json!({
+        "name": "p", "resourceVersion": "7", "generation": 2, "creationTimestamp": "2026-01-01T00:00:00Z",
+        "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "u"}],
+        "managedFields": [{"apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": fields, "manager": "m", "operation": "Apply"}],
+    });
+    assert_eq!(exported["metadata"], metadata);
+    let container = json!({
+        "name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0, "lastState": {},
+        "state": {"terminated": {"exitCode": 0}},
+    });
+    let status = json!({"phase": "Pending", "podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}], "containerStatuses": [container]});
+    assert_eq!(exported["status"], status);
+}
+
+#[test]
+fn a_deployment_has_its_revision_and_its_scale() {
+    let object = manifest::from_value(yaml(
+        "apiVersion: boss.dev/v1\nkind: Deployment\nmetadata: {name: web}
+spec: {replicas: 2, selector: {matchLabels: {app: web}}}\nstatus: {replicas: 1, revision: 3}",
+    ));
+    let object = object.unwrap();
+    assert_eq!(
+        shown(&object)["metadata"]["annotations"],
+        json!({"deployment.kubernetes.io/revision": "3"})
+    );
+    let scale = export_scale(&object).unwrap();
+    assert_eq!(scale["spec"], json!({"replicas": 2}));
+    assert_eq!(scale["status"], json!({"replicas": 1, "selector": "app=web"}));
+}
+
+#[test]
+fn every_form_imports_its_own_export() {
+    for form in Form::all() {
+        let exported = export(&Object::empty(form.kind()), form);
+        assert_eq!(exported["apiVersion"], form.api_version());
+        assert_eq!(import(exported, form).map(|it| it.unknown), Ok(Vec::new()), "{form:?}");
+    }
+}

@@ -1,0 +1,58 @@
+//! An object in Boss's form, for JSONPaths that may have been written for Kubernetes.
+
+use boss_proto::{kubernetes::table::Fate, manifest, v1::Object};
+use serde_json::Value;
+
+use crate::{
+    Form, export,
+    schema::{Field, Message, Origin},
+};
+
+/// The object with those of Kubernetes' names and zeros that a path asks for. Nothing else is added, so that whole parts look as
+/// `-o json` shows them.
+#[must_use]
+pub fn view(object: &Object, asked: &[&str]) -> Value {
+    let mut value = manifest::to_value(object);
+    if let Some(form) = object.kind().map(Form::of).filter(|form| form.is_kubernetes()) {
+        add(form.message(), &export(object, form), &mut value, asked);
+    }
+    value
+}
+
+fn add(message: &Message, exported: &Value, value: &mut Value, asked: &[&str]) {
+    let Value::Object(fields) = value else { return };
+    for (name, value) in fields.iter_mut() {
+        let Some(of) = message.field(name).map(|field| &field.of) else { continue };
+        if let Some(inner) = of.message() {
+            add(inner, &exported[name], value, asked);
+        } else if let (Some(inner), Value::Array(items)) = (of.item_message(), value) {
+            for (index, item) in items.iter_mut().enumerate() {
+                add(inner, &exported[name][index], item, asked);
+            }
+        }
+    }
+    let names = message.rules.renamed.iter().chain(message.rules.aliases);
+    for (theirs, ours) in names.filter(|(theirs, _)| asked.contains(theirs)) {
+        if let Some(value) = fields.get(*ours).cloned() {
+            fields.insert((*theirs).to_owned(), value);
+        }
+    }
+    for name in asked {
+        if let (Some(field), Some(value)) = (message.fields.get(name), exported.get(name))
+            && is_added(field, value)
+        {
+            fields.entry(*name).or_insert_with(|| value.clone());
+        }
+    }
+    // Ours are plain strings.
+    if message.name == "NodeStatus" && asked.contains(&"address") {
+        fields.insert("addresses".to_owned(), exported["addresses"].clone());
+    }
+}
+
+/// What follows from our fields, and the zeros that scripts compare with.
+fn is_added(field: &Field, value: &Value) -> bool {
+    matches!(field.origin, Origin::Foreign(Fate::Derived | Fate::Informative))
+        || *value == 0
+        || *value == false
+}

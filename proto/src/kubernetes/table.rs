@@ -1,0 +1,164 @@
+//! The one table of how Kubernetes' messages differ from ours. Import, export, OpenAPI and the manual all read it. A field
+//! that it does not name has the same name, type and meaning on both sides.
+//!
+//! Types are written as JSON: `"string"`, `"integer"`, `"boolean"`, `"quantity"`, `"intOrString"`, `"time"`, `"microTime"`,
+//! `"any"`, the name of a message, `[TYPE]` for a list, `{"*": TYPE}` for a map, and `{"field": TYPE}` for an object.
+
+mod cluster;
+mod pods;
+mod workloads;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::LazyLock,
+};
+
+use serde_json::{Map, Value};
+
+pub(super) const NOT_YET: &str = "is not possible yet";
+
+/// What becomes of a field that Kubernetes has and Boss does not store.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Fate {
+    /// Set by the system or derived from other fields: import drops it.
+    Derived,
+    /// Only informs: it is preserved.
+    Informative,
+    /// Has no effect here: it is preserved, with a warning.
+    Ignored,
+    /// Without its effect the object would be less safe, lose data or do something else.
+    Refused(&'static str),
+}
+
+/// How one message differs. Names are Kubernetes' unless they are said to be ours.
+#[derive(Debug, Default)]
+pub struct Rules {
+    /// Fields that Boss does not store.
+    pub foreign: BTreeMap<String, Fate>,
+    /// The types of those, and of fields whose type or shape differs from ours.
+    pub types: Map<String, Value>,
+    /// Our extensions, which the Kubernetes form shows and accepts.
+    pub own: &'static [&'static str],
+    /// Our fields that the Kubernetes form does not show.
+    pub internal: &'static [&'static str],
+    /// Kubernetes' name and ours.
+    pub renamed: &'static [(&'static str, &'static str)],
+    /// A second name that import accepts, and ours.
+    pub aliases: &'static [(&'static str, &'static str)],
+    /// Fields whose zero value Kubernetes tells from an absent one, while we do not.
+    pub keeps_zero: &'static [&'static str],
+    /// What Kubernetes shows for an absent field.
+    pub defaults: Map<String, Value>,
+}
+
+/// The rules of a message, by its name in our .proto files.
+#[must_use]
+pub fn rules(message: &str) -> &'static Rules {
+    static NONE: LazyLock<Rules> = LazyLock::new(Rules::default);
+    TABLE.get(message).unwrap_or(&NONE)
+}
+
+static TABLE: LazyLock<HashMap<&str, Rules>> = LazyLock::new(|| {
+    let rows = [pods::rows(), workloads::rows(), cluster::rows()];
+    rows.into_iter().flatten().map(|Row(message, rules)| (message, rules)).collect()
+});
+
+/// A message with its rules.
+struct Row(&'static str, Rules);
+
+fn row(message: &'static str) -> Row {
+    Row(message, Rules::default())
+}
+
+impl Row {
+    fn derived(self, types: Value) -> Self {
+        self.foreign(Fate::Derived, types)
+    }
+
+    fn informative(self, types: Value) -> Self {
+        self.foreign(Fate::Informative, types)
+    }
+
+    fn ignored(self, types: Value) -> Self {
+        self.foreign(Fate::Ignored, types)
+    }
+
+    fn refused(self, why: &'static str, types: Value) -> Self {
+        self.foreign(Fate::Refused(why), types)
+    }
+
+    fn foreign(mut self, fate: Fate, types: Value) -> Self {
+        let names = types.as_object().into_iter().flat_map(Map::keys);
+        self.1.foreign.extend(names.map(|name| (name.clone(), fate)));
+        self.types(types)
+    }
+
+    fn types(mut self, types: Value) -> Self {
+        self.1.types.extend(fields(types));
+        self
+    }
+
+    fn own(mut self, names: &'static [&'static str]) -> Self {
+        self.1.own = names;
+        self
+    }
+
+    fn internal(mut self, names: &'static [&'static str]) -> Self {
+        self.1.internal = names;
+        self
+    }
+
+    fn renamed(mut self, names: &'static [(&'static str, &'static str)]) -> Self {
+        self.1.renamed = names;
+        self
+    }
+
+    fn aliases(mut self, names: &'static [(&'static str, &'static str)]) -> Self {
+        self.1.aliases = names;
+        self
+    }
+
+    fn keeps_zero(mut self, names: &'static [&'static str]) -> Self {
+        self.1.keeps_zero = names;
+        self
+    }
+
+    fn defaults(mut self, values: Value) -> Self {
+        self.1.defaults = fields(values);
+        self
+    }
+}
+
+fn fields(object: Value) -> Map<String, Value> {
+    if let Value::Object(fields) = object { fields } else { Map::new() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::schema;
+
+    #[test]
+    fn the_table_agrees_with_our_messages() {
+        for (name, rules) in TABLE.iter() {
+            let Some(message) = schema::message(name) else {
+                assert!(["Scale", "HorizontalPodAutoscalerV1"].contains(name), "{name}");
+                continue;
+            };
+            let ours = rules.renamed.iter().chain(rules.aliases).map(|(_, ours)| ours);
+            for field in ours.chain(rules.own).chain(rules.internal).chain(rules.keeps_zero) {
+                assert!(message.field(field).is_some(), "{name} has no {field}");
+            }
+            // A field that is implemented must leave the table.
+            for (field, fate) in rules.foreign.iter().filter(|(_, fate)| **fate != Fate::Derived) {
+                assert!(message.field(field).is_none(), "{name}.{field}: {fate:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn no_message_has_two_rows() {
+        let rows = pods::rows().len() + workloads::rows().len() + cluster::rows().len();
+        assert_eq!(rows, TABLE.len());
+    }
+}
