@@ -63,7 +63,7 @@ pub use self::{
         Autoscale, Create, CreateWorkload, Expose, New, Program, Rollout, RolloutStatus, Scale,
         Set, SetImage, UndoRollout, Workload, Workloads,
     },
-    write::{Apply, Cascade, Delete, DryRun, Patch, Txn, Whole},
+    write::{Apply, Cascade, Delete, DryRun, Patch, PatchType, Txn, Whole},
 };
 use crate::failure::EXIT_CODES;
 use help::GLOBAL_OPTIONS;

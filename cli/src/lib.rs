@@ -17,7 +17,6 @@ pub mod failure;
 pub mod fuzz;
 pub mod login;
 pub mod output;
-pub mod patch;
 pub mod provision;
 pub mod session;
 pub mod terminal;

@@ -1,5 +1,6 @@
 //! Objects as people read them: tables, wide tables, JSON, YAML, names. Pure: the time comes in, text goes out.
 
+use boss_kubernetes::{Form, export};
 use boss_proto::{
     manifest,
     v1::{self, watch_event},
@@ -9,7 +10,6 @@ use clap::ValueEnum;
 mod describe;
 mod diff;
 mod jsonpath;
-mod kubernetes;
 mod layout;
 mod placement;
 mod rbac;
@@ -69,6 +69,23 @@ pub fn one(object: &v1::Object, format: Format, now: u64) -> String {
         Format::Json => manifest::to_json(object),
         Format::Yaml => manifest::to_yaml(object),
         Format::Name => name_line(object),
+    }
+}
+
+/// Objects in their Kubernetes form, as JSON or else as YAML; `is_list` if there could be several.
+#[must_use]
+pub fn exported(objects: &[v1::Object], format: Format, is_list: bool) -> String {
+    let export = |object: &v1::Object| Some(export(object, Form::of(object.kind()?)));
+    let items: Vec<_> = objects.iter().filter_map(export).collect();
+    match &items[..] {
+        [item] if format == Format::Json && !is_list => format!("{item:#}\n"),
+        _ if format == Format::Json => {
+            format!(
+                "{:#}\n",
+                serde_json::json!({"apiVersion": "v1", "kind": "List", "items": items})
+            )
+        }
+        _ => items.iter().map(manifest::value_to_yaml).collect::<Vec<_>>().join("---\n"),
     }
 }
 

@@ -185,14 +185,13 @@ impl Client {
         force: bool,
         options: &WriteOptions,
     ) -> Result<v1::Object, Error> {
-        let text = manifest.to_string();
+        let request = boss_proto::manifest::apply_request(manifest);
         let make = |id| v1::ApplyRequest {
-            manifest: text.clone().into(),
             request_id: Some(id),
             field_manager: options.field_manager.clone(),
             force,
             dry_run: options.dry_run,
-            ..v1::ApplyRequest::default()
+            ..request.clone()
         };
         self.written(
             self.write(

@@ -46,6 +46,9 @@ pub struct Get {
     /// Include managedFields, the field ownership
     #[arg(long)]
     pub show_managed_fields: bool,
+    /// With -o yaml or json: print the Kubernetes form, as kubectl would
+    #[arg(long, conflicts_with = "watch")]
+    pub kubernetes: bool,
     /// Which objects, by their labels and fields
     #[command(flatten)]
     pub selection: Selection,

@@ -6,7 +6,6 @@ use boss_proto::v1::Propagation;
 use clap::{Args, ValueEnum};
 
 use super::selector;
-use crate::patch;
 
 /// Who owns fields that bossctl writes, if the command line does not say.
 pub(super) const FIELD_MANAGER: &str = "bossctl";
@@ -109,6 +108,17 @@ pub struct Whole {
     pub dry_run: DryRun,
 }
 
+/// How a patch is read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum PatchType {
+    /// As merge, but containers, variables, ports, volumes and their like are merged item by item.
+    Strategic,
+    /// A JSON merge patch (RFC 7386): null removes, and a list replaces the list.
+    Merge,
+    /// A list of operations (RFC 6902).
+    Json,
+}
+
 /// What to patch.
 #[derive(Debug, Clone, Args)]
 pub struct Patch {
@@ -123,7 +133,7 @@ pub struct Patch {
     pub patch_file: Option<PathBuf>,
     /// Type of the patch [default: merge]
     #[arg(long, value_enum, value_name = "TYPE")]
-    pub r#type: Option<patch::Type>,
+    pub r#type: Option<PatchType>,
     /// Patch only the status
     #[arg(long)]
     pub status: bool,

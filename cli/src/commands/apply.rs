@@ -6,7 +6,7 @@ use boss_client::{Error, WriteOptions};
 use boss_proto::{
     key::Key,
     kind::Kind,
-    manifest::Manifest,
+    manifest::{self, Manifest},
     v1::{self, streamed_result::Outcome, streamed_write::Operation},
 };
 use futures_util::StreamExt;
@@ -176,10 +176,9 @@ impl<'a> Applying<'a> {
     ) {
         let request = |wanted: &Wanted| {
             Operation::Apply(v1::ApplyRequest {
-                manifest: wanted.manifest.to_string().into(),
                 field_manager: self.args.field_manager.clone(),
                 force: self.args.force_conflicts,
-                ..v1::ApplyRequest::default()
+                ..manifest::apply_request(&wanted.manifest)
             })
         };
         let writes = bulk::Writes::open(self.session);

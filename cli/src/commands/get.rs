@@ -16,6 +16,10 @@ use crate::{
 };
 
 pub(super) async fn run(args: &args::Get, session: &Session) -> Result<Exit, Failure> {
+    if args.kubernetes && !matches!(args.output, Layout::Format(Format::Yaml | Format::Json)) {
+        let failure = Failure::bad_input("cannot use --kubernetes", "it needs -o yaml or -o json");
+        return Err(failure);
+    }
     if !args.files.is_empty() {
         refuse_selection(&args.selection)?;
         let keys = Choice { files: &args.files, ..Choice::default() }.keys(session).await?;
@@ -94,6 +98,9 @@ fn headed(table: String, args: &args::Get) -> String {
 /// Objects as one text; `is_list` if there could be several.
 fn laid_out(objects: &[v1::Object], args: &args::Get, is_list: bool, now: u64) -> String {
     match (&args.output, objects) {
+        (Layout::Format(format), _) if args.kubernetes => {
+            output::exported(objects, *format, is_list)
+        }
         (Layout::Format(format), [object]) if !is_list => output::one(object, *format, now),
         (Layout::Format(format), _) => output::list(objects, *format, Scope::OneNamespace, now),
         (Layout::Template(template), _) => output::fill(template, objects, is_list),

@@ -171,7 +171,8 @@ fn all_or_none(
     });
     let (good, bad): (Vec<_>, Vec<_>) = found.partition(Result::is_ok);
     if bad.is_empty() {
-        let good: Vec<_> = good.into_iter().filter_map(Result::ok).collect();
+        let mut good: Vec<_> = good.into_iter().filter_map(Result::ok).collect();
+        good.iter_mut().for_each(boss_kubernetes::preserved::add_to);
         good.iter().for_each(tell_ignored);
         return good.into_iter().map(Ok).collect();
     }

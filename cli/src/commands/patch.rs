@@ -2,14 +2,14 @@
 //! here, for the very version of the object that they were laid over.
 
 use boss_client::{Error, PatchOptions, WriteOptions};
+use boss_kubernetes::patch::{self, Dialect, difference, differs_from_merge};
 use boss_proto::{key::Key, manifest, v1};
 use serde_json::Value;
 
 use super::{apply, get, manifests, target};
 use crate::{
-    args,
+    args::{self, PatchType as Type},
     failure::{Exit, Failure},
-    patch::{Type, difference, operations, strategic},
     session::Session,
     terminal,
 };
@@ -18,7 +18,7 @@ use crate::{
 const ATTEMPTS_MAX: usize = 10;
 
 /// Makes the changed object of an object and a patch.
-type Apply = fn(Value, &Value) -> Result<Value, String>;
+type Apply = fn(Value, &Value) -> Result<Value, patch::Error>;
 
 pub(super) async fn run(args: &args::Patch, session: &Session) -> Result<Exit, Failure> {
     let (kind, name) = target::parse_one(&args.what)?;
@@ -32,14 +32,15 @@ pub(super) async fn run(args: &args::Patch, session: &Session) -> Result<Exit, F
         return Err(Failure::bad_input(cannot_patch(&key), why).or_next("say --type json"));
     }
     let object = match r#type {
-        Type::Json => lay_over(&key, operations::apply, &patch, args, session).await?,
-        Type::Strategic if strategic::differs_from_merge(&patch) => {
-            lay_over(&key, strategic::apply, &patch, args, session).await?
+        Type::Json => lay_over(&key, patch::json, &patch, args, session).await?,
+        Type::Strategic if differs_from_merge(&patch) => {
+            let strategic: Apply = |object, it| patch::strategic(object, it, Dialect::Bossctl);
+            lay_over(&key, strategic, &patch, args, session).await?
         }
         Type::Strategic | Type::Merge => {
             let sent = send(&key, &patch, None, args, session).await;
             let object = sent.map_err(|error| Failure::from_client(cannot_patch(&key), &error))?;
-            if args.r#type.is_none() && strategic::differs_from_merge(&patch) {
+            if args.r#type.is_none() && differs_from_merge(&patch) {
                 terminal::note("warning: lists were replaced; --type strategic merges their items");
             }
             object

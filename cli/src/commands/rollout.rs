@@ -226,6 +226,7 @@ async fn undo(args: &args::UndoRollout, session: &Session) -> Result<Exit, Failu
         if let Some(template) = template_mut(object) {
             template.clone_from(&former);
         }
+        history::restore_cause(&formers, revision, object);
         Ok(())
     };
     change(&key, args.dry_run, session, back).await?;

@@ -2,6 +2,7 @@
 
 use std::{str::FromStr, time::UNIX_EPOCH};
 
+use boss_kubernetes::view;
 use boss_proto::{
     manifest,
     quantity::{Bytes, MilliCpu},
@@ -13,7 +14,7 @@ use serde_json::Value;
 use super::{
     Format,
     jsonpath::{self, Path, Template},
-    kubernetes, plain,
+    plain,
 };
 
 /// What stands behind `-o`.
@@ -61,7 +62,7 @@ fn column(text: &str) -> Result<Column, String> {
 #[must_use]
 pub fn fill(template: &Template, objects: &[v1::Object], is_list: bool) -> String {
     let asked = template.names();
-    let mut items: Vec<_> = objects.iter().map(|object| kubernetes::view(object, &asked)).collect();
+    let mut items: Vec<_> = objects.iter().map(|object| view(object, &asked)).collect();
     if items.len() == 1 && !is_list {
         return template.fill(&items.remove(0));
     }
@@ -73,7 +74,7 @@ pub fn fill(template: &Template, objects: &[v1::Object], is_list: bool) -> Strin
 /// What stands at a path of an object, under our names or those of Kubernetes.
 #[must_use]
 pub fn found_at(path: &Path, object: &v1::Object) -> Vec<Value> {
-    path.find(&kubernetes::view(object, &path.names())).into_iter().cloned().collect()
+    path.find(&view(object, &path.names())).into_iter().cloned().collect()
 }
 
 /// Objects in columns of the user's own.
@@ -82,7 +83,7 @@ pub fn columns(columns: &[Column], objects: &[v1::Object]) -> String {
     let headers: Vec<&str> = columns.iter().map(|column| &*column.header).collect();
     let asked: Vec<&str> = columns.iter().flat_map(|column| column.path.names()).collect();
     let row = |object: &v1::Object| -> Vec<String> {
-        let value = kubernetes::view(object, &asked);
+        let value = view(object, &asked);
         let cell = |column: &Column| {
             column.path.find(&value).into_iter().map(jsonpath::plain).collect::<Vec<_>>().join(",")
         };

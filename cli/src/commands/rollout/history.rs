@@ -54,6 +54,16 @@ pub(super) fn template_of(formers: &[Former], wanted: u64) -> Option<(u64, PodTe
     Some((former.revision, former.template.clone()))
 }
 
+/// Gives a workload the change cause of the revision that it goes back to, which would otherwise inherit a later one.
+pub(super) fn restore_cause(formers: &[Former], revision: u64, workload: &mut Object) {
+    let Some(metadata) = workload.metadata_mut() else { return };
+    let former = formers.iter().find(|former| former.revision == revision);
+    match former.and_then(|former| former.cause.clone()) {
+        Some(cause) => metadata.annotations.insert(CHANGE_CAUSE.to_owned(), cause),
+        None => metadata.annotations.remove(CHANGE_CAUSE),
+    };
+}
+
 pub(super) fn rows(formers: &[Former]) -> Vec<Vec<String>> {
     let row = |former: &Former| {
         let spec = former.template.spec.as_ref();
