@@ -11,6 +11,7 @@ pub(crate) mod events;
 mod exec_user;
 mod ignored;
 mod ingresses;
+mod kubernetes;
 mod leases;
 mod limits;
 mod merged;
@@ -267,6 +268,7 @@ impl Case<'_> {
         self.tell_ignored(None, &object);
         self.tell_of_claims(&object);
         self.tell_shared_pods(&object);
+        kubernetes::settle_preserved(None, &mut object);
         self.own_fields(None, &mut object, manager)?;
         self.seal(&mut object, None)?;
         self.check_size(&object, None)?;
@@ -347,6 +349,7 @@ impl Case<'_> {
         self.tell_unasked_parts(&object);
         self.tell_ignored(old, &object);
         self.tell_shared_pods(&object);
+        kubernetes::settle_preserved(old, &mut object);
         self.own_fields(stored.map(|stored| &**stored), &mut object, manager)?;
         self.seal(&mut object, stored.map(|stored| &**stored))?;
         self.check_size(&object, stored.map(|stored| &**stored))?;

@@ -13,7 +13,7 @@ use boss_raft::state::{Record, rbac::Attributes};
 use pbjson_types::Timestamp;
 use serde_json::Value;
 
-use super::{Case, Refusal, checks, defaults, metadata, take_object};
+use super::{Case, Refusal, checks, defaults, kubernetes, metadata, take_object};
 
 /// Who owns what a write changes.
 pub(super) enum Manager<'a> {
@@ -25,10 +25,21 @@ pub(super) enum Manager<'a> {
     Applied(Vec<ManagedFields>),
 }
 
+/// A server-side apply.
+pub(super) struct Application<'a> {
+    /// In Boss's form.
+    pub manifest: Value,
+    pub manager: &'a str,
+    pub force: bool,
+    /// It was sent in Kubernetes' form, and has none of the defaults of that form yet.
+    pub is_kubernetes: bool,
+}
+
 impl Case<'_> {
     pub(super) fn patch(&self, request: PatchRequest) -> Result<Operation, Refusal> {
-        let key = checks::key(request.key)?;
-        let attributes = Attributes::on("patch", &key);
+        let key = checks::key(request.key.clone())?;
+        let verb = kubernetes::verb(&request);
+        let attributes = Attributes::on(verb, &key);
         self.authorize(&match (request.status, request.scale) {
             (true, false) => attributes.part("status"),
             (false, true) => attributes.part("scale"),
@@ -38,28 +49,12 @@ impl Case<'_> {
             }
         })?;
         if self.done().is_some() {
-            return Ok(Operation { scale: request.scale, ..self.again(&key, request.status) });
+            let again = self.again(&key, request.status);
+            return Ok(Operation { scale: request.scale, patch: verb == "patch", ..again });
         }
-        let patch = parse(&request.merge_patch, "mergePatch")?;
-        check_patch(&patch, request.status)?;
-        if request.scale {
-            check_scale(&key, &patch)?;
-        }
-        let stored = self.stored(&key)?.ok_or_else(|| Refusal::NotFound { key: key.clone() })?;
-        let patched = manifest::merge_patch(bare(&stored.object), &patch);
-        let mut object = typed(patched)?;
-        defaults::forget_older_fields(&stored.object, &mut object, &patch);
-        if object.key().as_ref() != Some(&key) {
-            return Err(Refusal::invalid(
-                "metadata.name",
-                "cannot be patched, nor can namespace and kind",
-                "",
-            ));
-        }
-        let mut operation = if request.status {
-            self.update_status_as(object, &key)?
-        } else {
-            self.update_as(object, &key, &Manager::Patcher(&request.field_manager, &patch))?
+        let mut operation = match &request.kubernetes {
+            Some(patch) => self.patch_kubernetes(&key, &request, patch)?,
+            None => self.merge_patch(&key, &request)?,
         };
         // What the patch itself says comes on top of what the call demands.
         let preconditions = match (request.preconditions, operation.preconditions.take()) {
@@ -70,17 +65,54 @@ impl Case<'_> {
             (wanted, said) => said.or(wanted),
         };
         Ok(Operation {
-            patch: true,
+            patch: verb == "patch",
             scale: request.scale,
             any_revision: false,
             preconditions,
-            ..self.pinned(operation, &stored)
+            ..operation
         })
+    }
+
+    fn merge_patch(&self, key: &Key, request: &PatchRequest) -> Result<Operation, Refusal> {
+        let patch = parse(&request.merge_patch, "mergePatch")?;
+        check_patch(&patch, request.status)?;
+        if request.scale {
+            check_scale(key, &patch)?;
+        }
+        let stored = self.stored(key)?.ok_or_else(|| Refusal::NotFound { key: key.clone() })?;
+        let patched = manifest::merge_patch(bare(&stored.object), &patch);
+        let mut object = typed(patched)?;
+        defaults::forget_older_fields(&stored.object, &mut object, &patch);
+        if object.key().as_ref() != Some(key) {
+            return Err(Refusal::invalid(
+                "metadata.name",
+                "cannot be patched, nor can namespace and kind",
+                "",
+            ));
+        }
+        let operation = if request.status {
+            self.update_status_as(object, key)?
+        } else {
+            self.update_as(object, key, &Manager::Patcher(&request.field_manager, &patch))?
+        };
+        Ok(self.pinned(operation, &stored))
     }
 
     pub(super) fn apply(&self, request: ApplyRequest) -> Result<Operation, Refusal> {
         check_manager(&request.field_manager, true)?;
-        let said = parse(&request.manifest, "manifest")?;
+        let mut manifest = parse(&request.manifest, "manifest")?;
+        if let Some(Value::Object(metadata)) = manifest.get_mut("metadata")
+            && !request.preserved_fields.is_empty()
+        {
+            let preserved = request.preserved_fields.into_iter().collect();
+            metadata.insert("preservedFields".to_owned(), preserved);
+        }
+        let (manager, force) = (&*request.field_manager, request.force);
+        self.apply_manifest(Application { manifest, manager, force, is_kubernetes: false })
+    }
+
+    pub(super) fn apply_manifest(&self, request: Application<'_>) -> Result<Operation, Refusal> {
+        let said = request.manifest;
         let (mut object, key) = take_object(Some(typed(said.clone())?))?;
         self.authorize(&Attributes::on("patch", &key))?;
         if self.view.get(&key).is_none() {
@@ -95,6 +127,7 @@ impl Case<'_> {
             object.metadata().map_or((0, String::new()), |m| (m.resource_version, m.uid.clone()));
         // It is about this request, so no manager owns it.
         let is_of_kubernetes = defaults::kubernetes::take_mark(&mut object);
+        self.drop_preserved_if_early(&mut object);
         defaults::normalize(&mut object);
         let wanted = wanted(&said, &object);
         let mut managers =
@@ -105,22 +138,28 @@ impl Case<'_> {
         let mut owners = None;
         if let Some(veiled) = self.veiled(&key, &live, None) {
             let mut seen = managers.clone();
-            let laid = seen.apply(&request.field_manager, &veiled, &wanted, request.force, now);
+            let laid = seen.apply(request.manager, &veiled, &wanted, request.force, now);
             laid.map_err(Refusal::FieldConflicts)?;
             owners = Some(seen);
         }
         let merged = managers
-            .apply(&request.field_manager, &live, &wanted, request.force, now)
+            .apply(request.manager, &live, &wanted, request.force, now)
             .map_err(Refusal::FieldConflicts)?;
         let owners = owners.unwrap_or(managers).write();
         let mut object = typed(merged)?;
         if is_of_kubernetes {
             defaults::kubernetes::mark(&mut object);
         }
+        if request.is_kubernetes {
+            boss_kubernetes::fill_applied(stored.map(|stored| &*stored.object), &mut object);
+        }
         let Some(stored) = stored else {
             return self.create_as(object, &key, &Manager::Applied(owners));
         };
         defaults::forget_older_fields(&stored.object, &mut object, &wanted);
+        if request.is_kubernetes {
+            self.reuse_revision(stored, &mut object);
+        }
         // Who only takes finalizers away helps it to go.
         if stored.is_terminating() && finalizers(&object) == finalizers(&stored.object) {
             return Err(Refusal::BeingDeleted { key });
@@ -183,7 +222,7 @@ impl Case<'_> {
     }
 
     /// Merged from this very version: another one is merged anew.
-    fn pinned(&self, operation: Operation, stored: &Record) -> Operation {
+    pub(super) fn pinned(&self, operation: Operation, stored: &Record) -> Operation {
         Operation { admitted_revision: stored.revision.0, ..operation }
     }
 
@@ -271,7 +310,7 @@ fn check_scale(key: &Key, patch: &Value) -> Result<(), Refusal> {
     }
 }
 
-fn check_manager(name: &str, needed: bool) -> Result<(), Refusal> {
+pub(super) fn check_manager(name: &str, needed: bool) -> Result<(), Refusal> {
     let problem = match name {
         "" if needed => "is empty".to_owned(),
         _ if name.len() > FIELD_MANAGER_LEN_MAX => {

@@ -100,7 +100,7 @@ impl Case<'_> {
         }
     }
 
-    fn may_know(&self, secret: &Key) -> bool {
+    pub(super) fn may_know(&self, secret: &Key) -> bool {
         self.view.authorize(self.caller, &Attributes::on("get", secret)).allowed
     }
 }

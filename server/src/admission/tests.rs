@@ -8,6 +8,7 @@ mod containers;
 mod events;
 mod given;
 mod ingresses;
+mod kubernetes;
 mod leases;
 mod long_lists;
 mod network_policies;

@@ -19,6 +19,7 @@ impl Case<'_> {
     /// Refuses fields and kinds that older servers would drop. An agent of a newer build cannot ask which servers there are:
     /// what it reports too much is left out, and it reports anew when it finds that it is not there.
     pub(super) fn check_known(&self, object: &mut Object) -> Result<(), Refusal> {
+        self.drop_preserved_if_early(object);
         let version = self.view.apply_version();
         if version >= ApplyVersion::WITH_ALL_FIELDS {
             return Ok(());
@@ -42,6 +43,9 @@ pub(crate) fn check_before_passing_on(
 ) -> Result<(), Refusal> {
     if version >= ApplyVersion::WITH_ALL_FIELDS || identity.node().is_some() {
         return Ok(());
+    }
+    if matches!(write, Write::Patch(request) if request.kubernetes.is_some()) {
+        return Err(Refusal::NotYet { what: "patches of the Kubernetes form".to_owned() });
     }
     objects_of(write).into_iter().try_for_each(|object| refuse_newer(version, object))
 }
@@ -70,6 +74,8 @@ fn objects_of(write: &Write) -> Vec<&Object> {
 
 fn refuse_newer(version: ApplyVersion, object: &Object) -> Result<(), Refusal> {
     let mut newer = released::newer_fields(object, version.number());
+    // They have no effect, and may be dropped.
+    newer.retain(|path| !path.starts_with("metadata.preservedFields"));
     let name = newer_name(object).filter(|_| version < ApplyVersion::WITH_CONTAINERS);
     newer.extend(name.map(|name| format!("the name {name}")));
     newer.extend(newer_quota_keys(version, object));

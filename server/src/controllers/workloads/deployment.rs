@@ -30,8 +30,11 @@ const TEMPLATE_HASH: &str = "pod-template-hash";
 const REVISION: &str = "deployment.kubernetes.io/revision";
 /// How many pods the deployment wanted when the set got its size. Another number now means that somebody has scaled it.
 const DESIRED: &str = "deployment.kubernetes.io/desired-replicas";
-/// What people say about a change; it belongs to the template that it came with.
-const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
+/// Annotations of a deployment that its replica sets do not inherit.
+const NOT_INHERITED: [&str; 3] =
+    [REVISION, DESIRED, "kubectl.kubernetes.io/last-applied-configuration"];
+/// A replica set's annotations grow no larger by inheritance: admission must not refuse the set for them.
+const INHERITED_BYTES_MAX: usize = 8 << 10;
 
 /// Keeps deployments.
 pub(crate) struct Deployments;
@@ -73,7 +76,7 @@ impl Workload for Deployments {
                     with_revision(current.set, newest + 1),
                 ));
             }
-            _ => resize(spec, &sets, &mut plan),
+            _ => resize(seen.record, spec, &sets, &mut plan),
         }
         let status = status::of(seen, deployment, spec, &sets, &mut plan);
         if deployment.status.as_ref() != Some(&status) {
@@ -106,7 +109,7 @@ fn generations<'v>(records: Vec<&'v Arc<Record>>, hash: &str) -> Vec<Generation<
 }
 
 /// Gives each set its next size, and lets go of those that are kept for nobody any more.
-fn resize(spec: &DeploymentSpec, sets: &[Generation<'_>], plan: &mut Plan) {
+fn resize(owner: &Record, spec: &DeploymentSpec, sets: &[Generation<'_>], plan: &mut Plan) {
     let wanted = spec.replicas.unwrap_or(1);
     let sizes: Vec<Size> = sets.iter().map(size_of).collect();
     let was_scaled = sets.iter().any(|set| {
@@ -124,7 +127,10 @@ fn resize(spec: &DeploymentSpec, sets: &[Generation<'_>], plan: &mut Plan) {
     };
     for (set, next) in sets.iter().zip(&next) {
         let before = set.spec.replicas.unwrap_or(1);
-        let changed = with_size(set.set, spec, *next);
+        let mut changed = with_size(set.set, spec, *next);
+        if set.is_current {
+            inherit(owner, changed.metadata.get_or_insert_default());
+        }
         if changed != *set.set {
             let action = Action::Update(set.record.clone(), changed.into_object());
             let name = &set.record.key.name;
@@ -177,6 +183,21 @@ fn with_size(set: &ReplicaSet, deployment: &DeploymentSpec, replicas: u32) -> Re
     set
 }
 
+/// Gives the current set the deployment's annotations, which `kubectl rollout undo` copies back, and the preserved fields of its
+/// template.
+fn inherit(owner: &Record, metadata: &mut ObjectMeta) {
+    metadata.preserved_fields = boss_kubernetes::preserved::of_template(owner.metadata());
+    let mut bytes: usize = metadata.annotations.iter().map(|(key, it)| key.len() + it.len()).sum();
+    for (key, value) in &owner.metadata().annotations {
+        let before = metadata.annotations.get(key).map_or(0, |it| key.len() + it.len());
+        let after = bytes - before + key.len() + value.len();
+        if after <= INHERITED_BYTES_MAX && !NOT_INHERITED.contains(&&**key) {
+            metadata.annotations.insert(key.clone(), value.clone());
+            bytes = after;
+        }
+    }
+}
+
 /// For how long a pod must be ready before it counts. Those of the first template take nobody's place.
 fn ready_seconds(deployment: &DeploymentSpec, revision: u64) -> u32 {
     let seconds = deployment.min_ready_seconds;
@@ -207,14 +228,11 @@ fn new_set(
     let labels = labels.clone();
     let mut selector: LabelSelector = deployment.selector.clone().unwrap_or_default();
     selector.match_labels.extend([label]);
-    let mut annotations = std::collections::BTreeMap::from([
+    let annotations = std::collections::BTreeMap::from([
         (REVISION.to_owned(), revision.to_string()),
         (DESIRED.to_owned(), deployment.replicas.unwrap_or(1).to_string()),
     ]);
-    if let Some(cause) = owner.metadata().annotations.get(CHANGE_CAUSE) {
-        annotations.insert(CHANGE_CAUSE.to_owned(), cause.clone());
-    }
-    let metadata = ObjectMeta {
+    let mut metadata = ObjectMeta {
         name: format!("{}{hash}", pods::prefix(&owner.key.name, HASH_LEN + 6)),
         namespace: owner.key.namespace.clone(),
         labels,
@@ -222,6 +240,7 @@ fn new_set(
         owner_references: vec![controlled_by(owner)],
         ..ObjectMeta::default()
     };
+    inherit(owner, &mut metadata);
     let spec = ReplicaSetSpec {
         replicas: Some(0),
         selector: Some(selector),

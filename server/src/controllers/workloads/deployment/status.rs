@@ -1,6 +1,7 @@
 //! What is said of a deployment: how far it is, whether enough of it works, whether it still comes further. Pure.
 
 use boss_proto::v1::{Deployment, DeploymentSpec, DeploymentStatus};
+use boss_raft::ApplyVersion;
 
 use super::{Generation, rollout::Rollout};
 use crate::controllers::{
@@ -61,6 +62,9 @@ fn counted(seen: Seen<'_>, spec: &DeploymentSpec, sets: &[Generation<'_>]) -> De
         status.available_replicas += of_set.available_replicas;
         if set.is_current {
             status.updated_replicas = of_set.replicas;
+            if seen.view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS {
+                status.revision = u32::try_from(set.revision).unwrap_or(u32::MAX);
+            }
         }
     }
     let wanted = spec.replicas.unwrap_or(1).max(status.replicas);

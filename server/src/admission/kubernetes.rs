@@ -1,0 +1,224 @@
+//! Writes to the Kubernetes form of an object. The leader exports the stored object, edits it and imports the result, so that the
+//! write is atomic and needs no permission to read. From there on it is admitted like any other.
+
+use boss_kubernetes::{Edit, Form, ImportError, Imported, preserved};
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    manifest,
+    policy::Outcome,
+    raft::v1::{Operation, PolicyResult},
+    references,
+    v1::{FieldValidation, KubernetesPatch, Object, PatchRequest, kubernetes_patch::Type},
+};
+use boss_raft::{ApplyVersion, state::Record};
+use serde_json::Value;
+
+use super::{
+    Case, Invalid, Refusal,
+    merged::{Application, Manager, check_manager},
+};
+
+/// The field that is named when a body is malformed; the REST API answers those with 400.
+const BODY: &str = "kubernetes.body";
+/// In the place of a policy's name.
+const TOLD_BY: &str = "system:fields";
+
+/// The verb that a patch needs.
+pub(super) fn verb(request: &PatchRequest) -> &'static str {
+    let replaces = request.kubernetes.as_ref().is_some_and(|it| it.r#type() == Type::Replace);
+    if replaces { "update" } else { "patch" }
+}
+
+impl Case<'_> {
+    /// The rest of a patch, once the caller has the permission.
+    pub(super) fn patch_kubernetes(
+        &self,
+        key: &Key,
+        request: &PatchRequest,
+        patch: &KubernetesPatch,
+    ) -> Result<Operation, Refusal> {
+        if !request.merge_patch.is_empty() {
+            return Err(Refusal::invalid(
+                "mergePatch",
+                "is set, and so is kubernetes",
+                "leave one out",
+            ));
+        }
+        let form = Form::find(&patch.api_version, key.kind).ok_or_else(|| {
+            let hint = format!("use {}", Form::of(key.kind).api_version());
+            Refusal::invalid("kubernetes.apiVersion", format!("has no {}", key.kind), hint)
+        })?;
+        let body = manifest::value_from_json(&patch.body).map_err(malformed)?;
+        let edit = match patch.r#type() {
+            Type::Apply if !request.status && !request.scale => {
+                return self.apply_kubernetes(key, request, (patch, form), body);
+            }
+            Type::Json => Edit::Json(&body),
+            Type::Merge => Edit::Merge(&body),
+            // The fields of subresources have no managers.
+            Type::Strategic | Type::Apply => Edit::Strategic(&body),
+            Type::Replace => Edit::Replace(&body),
+            Type::Unspecified => {
+                return Err(Refusal::invalid("kubernetes.type", "is unknown", "name a patch type"));
+            }
+        };
+        let stored = self.stored(key)?.ok_or_else(|| Refusal::NotFound { key: key.clone() })?;
+        let is_veiled = key.kind == Kind::Secret && !self.may_know(key);
+        if is_veiled && matches!(edit, Edit::Json(_)) {
+            let reason = "a JSON patch can test and copy the values of a Secret: it needs the permission to get it";
+            return Err(Refusal::Forbidden { reason: reason.to_owned() });
+        }
+        let (imported, managers) = match (request.status, request.scale) {
+            (true, _) => (boss_kubernetes::change_status(&stored.object, form, edit)?, None),
+            (_, true) => (boss_kubernetes::change_scale(&stored.object, edit)?, None),
+            _ => {
+                let changed = boss_kubernetes::change(&stored.object, form, edit)?;
+                (changed.imported, changed.managers.filter(|_| !is_veiled))
+            }
+        };
+        let mut object = self.tell_fields(imported, patch)?;
+        check_key(key, &object)?;
+        if request.status {
+            return Ok(self.pinned(self.update_status_as(object, key)?, &stored));
+        }
+        boss_proto::defaults::forget_older_fields(&stored.object, &mut object, &Value::Null);
+        self.reuse_revision(&stored, &mut object);
+        let manager = match (managers, edit) {
+            (Some(managers), _) => {
+                managers.iter().try_for_each(|it| check_manager(&it.manager, true))?;
+                Manager::Applied(managers)
+            }
+            (None, Edit::Merge(_) | Edit::Strategic(_)) if !has_directive(&body) => {
+                Manager::Patcher(&request.field_manager, &body)
+            }
+            (None, _) => Manager::Writer(&request.field_manager),
+        };
+        Ok(self.pinned(self.update_as(object, key, &manager)?, &stored))
+    }
+
+    fn apply_kubernetes(
+        &self,
+        key: &Key,
+        request: &PatchRequest,
+        (patch, form): (&KubernetesPatch, Form),
+        mut body: Value,
+    ) -> Result<Operation, Refusal> {
+        check_manager(&request.field_manager, true)?;
+        if let Some(Value::Object(metadata)) = body.get_mut("metadata") {
+            let namespace = metadata.entry("namespace").or_insert(Value::Null);
+            // As in Kubernetes, kinds without namespaces ignore one.
+            if namespace.is_null() || *namespace == "" || !key.kind.is_namespaced() {
+                *namespace = key.namespace.as_str().into();
+            }
+        }
+        let manifest = self.tell_fields(boss_kubernetes::import_applied(body, form)?, patch)?;
+        let metadata = &manifest["metadata"];
+        if metadata["name"] != key.name || metadata["namespace"] != key.namespace {
+            return Err(another_object());
+        }
+        self.apply_manifest(Application {
+            manifest,
+            manager: &request.field_manager,
+            force: patch.force,
+            is_kubernetes: form.is_kubernetes(),
+        })
+    }
+
+    /// Passes the warnings on; refuses unknown fields if the request is strict.
+    fn tell_fields<T>(&self, imported: Imported<T>, patch: &KubernetesPatch) -> Result<T, Refusal> {
+        let mut unknown: Vec<_> =
+            imported.unknown.iter().map(|path| format!("unknown field {path:?}")).collect();
+        match patch.field_validation() {
+            FieldValidation::Strict if !unknown.is_empty() => {
+                return Err(malformed(format!("strict decoding error: {}", unknown.join(", "))));
+            }
+            FieldValidation::Ignore => unknown.clear(),
+            FieldValidation::Strict | FieldValidation::Warn => {}
+        }
+        let warning = |message| PolicyResult {
+            policy: TOLD_BY.to_owned(),
+            result: Outcome::Warned.as_str().to_owned(),
+            message,
+        };
+        let warnings = unknown.into_iter().chain(imported.warnings).take(WARNINGS_MAX);
+        self.notes.borrow_mut().findings.extend(warnings.map(warning));
+        Ok(imported.object)
+    }
+
+    /// Takes the pod spec of the stored object, or of one of its revisions, if the new one means the same.
+    pub(super) fn reuse_revision(&self, stored: &Record, object: &mut Object) {
+        let uid = stored.uid();
+        let revisions = self.view.owners().dependents(&uid).filter(|key| {
+            matches!(key.kind, Kind::ReplicaSet | Kind::ControllerRevision)
+                && key.namespace == stored.key.namespace
+        });
+        let revisions = revisions.filter_map(|key| self.view.get(key)).take(REVISIONS_MAX);
+        let known = [&*stored.object].into_iter().chain(revisions.map(|it| &*it.object));
+        boss_kubernetes::reuse_pod_spec(
+            &stored.object,
+            object,
+            known.filter_map(references::spec_of),
+        );
+    }
+
+    /// Older servers would drop the preserved fields. They have no effect, so the write goes on without them.
+    pub(super) fn drop_preserved_if_early(&self, object: &mut Object) {
+        if self.view.apply_version() < ApplyVersion::WITH_LARGE_OBJECTS {
+            object.metadata_mut().into_iter().for_each(|it| it.preserved_fields.clear());
+        }
+    }
+}
+
+/// The log keeps them, and policies must have room for theirs.
+const WARNINGS_MAX: usize = 8;
+/// So many revisions are compared with a changed template.
+const REVISIONS_MAX: usize = 32;
+
+/// Drops the preserved fields that do not fit the object any more. A write that only scales must change nothing else.
+pub(super) fn settle_preserved(stored: Option<&Object>, object: &mut Object) {
+    let preserved = |object: &Object| object.metadata().map(|it| it.preserved_fields.clone());
+    let only_scales = stored.is_some_and(|stored| {
+        object.kind().is_some_and(Kind::has_scale)
+            && stored.template() == object.template()
+            && preserved(stored) == preserved(object)
+    });
+    if !only_scales {
+        preserved::settle(object);
+    }
+}
+
+/// With a directive at its top, a patch may change fields that it does not name.
+fn has_directive(patch: &Value) -> bool {
+    patch.as_object().is_some_and(|fields| fields.keys().any(|name| name.starts_with('$')))
+}
+
+fn check_key(key: &Key, object: &Object) -> Result<(), Refusal> {
+    if object.key().as_ref() == Some(key) { Ok(()) } else { Err(another_object()) }
+}
+
+fn another_object() -> Refusal {
+    malformed("the name and the namespace of the object must be those of the request")
+}
+
+fn malformed(problem: impl ToString) -> Refusal {
+    Refusal::invalid(BODY, problem.to_string(), "")
+}
+
+impl From<ImportError> for Refusal {
+    fn from(error: ImportError) -> Self {
+        let invalid = |field: boss_proto::kubernetes::Field| Invalid {
+            field: field.path,
+            problem: field.problem,
+            hint: String::new(),
+            reason: None,
+        };
+        match error {
+            ImportError::Malformed(problem) => malformed(problem),
+            ImportError::Refused(fields) => {
+                Self::Invalid(fields.into_iter().map(invalid).collect())
+            }
+            ImportError::TooLarge { bytes, max } => Self::TooLarge { bytes, max },
+        }
+    }
+}

@@ -1,0 +1,287 @@
+//! Writes to the Kubernetes form of objects, from the request to the registry.
+
+use boss_kubernetes::{Form, export, preserved};
+use boss_proto::references;
+use serde_json::{Value, json};
+use v1::kubernetes_patch::Type;
+
+use super::*;
+
+const ROLES: &str = "---
+kind: Role
+metadata: {name: patcher, namespace: default}
+rules: [{verbs: [patch], resources: [configmaps, secrets, deployments/scale]}]
+---
+kind: RoleBinding
+metadata: {name: patcher, namespace: default}
+roleRef: {kind: Role, name: patcher}
+subjects: [{kind: User, name: pat}]
+---
+kind: SealingKey
+metadata: {name: 'KEY'}
+spec: {phase: Active}
+";
+
+struct Cluster(State, Vault);
+
+impl Cluster {
+    fn of(version: ApplyVersion) -> Self {
+        let ring = KeyRing::parse(&boss_base::sealing::new_key_line().unwrap()).unwrap();
+        let roles = ROLES.replace("KEY", ring.ids().next().unwrap());
+        let view = registry_of(version, &format!("{CLUSTER}{roles}"));
+        Self(view.to_state(), Vault::with_keys("c1".into(), ring))
+    }
+
+    fn new() -> Self {
+        Self::of(ApplyVersion::NEWEST)
+    }
+
+    /// Admits and commits a write. Returns its warnings.
+    fn write_as(&mut self, who: &Identity, write: Write) -> Result<Vec<String>, Refusal> {
+        let view = self.0.view();
+        let operation = admit(&view, who, write, Stamp { vault: &self.1, ..stamp() })?;
+        let told = warnings(&operation);
+        let (format, index) = (view.apply_version().number(), view.applied_index() + 1);
+        let command = Command { format, proposed_at_ms: index, operations: vec![operation] };
+        let applied = apply(&mut self.0, Position { term: 1, index }, &command);
+        assert!(matches!(applied.outcomes[0], Outcome::Written { .. }), "{:?}", applied.outcomes);
+        Ok(told)
+    }
+
+    fn write(&mut self, write: Write) -> Vec<String> {
+        self.write_as(&admin(), write).unwrap()
+    }
+
+    fn stored(&self, kind: Kind) -> Object {
+        Object::clone(&self.0.view().get(&key(kind)).unwrap().object)
+    }
+
+    fn shown(&self, kind: Kind) -> Value {
+        export(&self.stored(kind), Form::of(kind))
+    }
+
+    fn pod_spec(&self) -> v1::PodSpec {
+        references::spec_of(&self.stored(Kind::Deployment)).unwrap().clone()
+    }
+}
+
+fn key(kind: Kind) -> Key {
+    Key::new(kind, "default", "web")
+}
+
+fn request(kind: Kind, of_type: Type, body: &Value) -> v1::PatchRequest {
+    let patch = v1::KubernetesPatch {
+        r#type: of_type.into(),
+        api_version: Form::of(kind).api_version().to_owned(),
+        body: body.to_string().into(),
+        ..Default::default()
+    };
+    v1::PatchRequest {
+        key: Some(key(kind).to_proto()),
+        kubernetes: Some(patch),
+        field_manager: "helm".into(),
+        ..Default::default()
+    }
+}
+
+fn patch(kind: Kind, of_type: Type, body: &Value) -> Write {
+    Write::Patch(request(kind, of_type, body))
+}
+
+fn deployment(spec: &str) -> Value {
+    let text = format!(
+        "apiVersion: apps/v1\nkind: Deployment\nmetadata: {{name: web, namespace: default}}
+spec: {{template: {{metadata: {{labels: {{app: web}}}}, spec: {spec}}}}}"
+    );
+    manifest::value_from_yaml(&text).unwrap()
+}
+
+fn applied(spec: &str) -> Write {
+    patch(Kind::Deployment, Type::Apply, &deployment(spec))
+}
+
+/// What `bossctl apply` sends.
+fn applied_by_bossctl(spec: &str) -> Write {
+    let mut read = manifest::manifests(&deployment(spec).to_string()).next().unwrap().unwrap();
+    preserved::add_to(&mut read);
+    let request = manifest::apply_request(&read.to_apply());
+    Write::Apply(v1::ApplyRequest { field_manager: "bossctl".into(), ..request })
+}
+
+const WEB: &str = "{containers: [{name: web, image: 'a:1'}]}";
+const SCHEDULED: &str =
+    "{schedulerName: other, containers: [{name: web, image: 'a:1', ports: [{containerPort: 80}]}]}";
+
+#[test]
+fn a_write_that_changes_nothing_keeps_the_resource_version() {
+    let mut cluster = Cluster::new();
+    let told = cluster.write(applied(SCHEDULED));
+    assert_eq!(
+        told,
+        ["policy system:fields: spec.template.spec.schedulerName has no effect in Boss"]
+    );
+    let (stored, shown) = (cluster.stored(Kind::Deployment), cluster.shown(Kind::Deployment));
+    assert_eq!(shown["spec"]["template"]["spec"]["schedulerName"], "other");
+    assert_eq!(shown["spec"]["template"]["spec"]["serviceAccountName"], "default");
+    let whole = deployment(SCHEDULED);
+    for (of_type, body) in
+        [(Type::Apply, &whole), (Type::Strategic, &whole), (Type::Replace, &shown)]
+    {
+        cluster.write(patch(Kind::Deployment, of_type, body));
+        assert_eq!(cluster.stored(Kind::Deployment), stored, "{of_type:?}");
+    }
+    cluster.write(applied(WEB));
+    assert_eq!(
+        cluster.shown(Kind::Deployment)["spec"]["template"]["spec"]["schedulerName"],
+        "default-scheduler"
+    );
+}
+
+#[test]
+fn a_manifest_is_applied_before_the_upgrade_and_restarts_nothing_after_it() {
+    let mut cluster = Cluster::of(ApplyVersion::WITH_DISRUPTION_BUDGETS);
+    cluster.write(applied_by_bossctl(SCHEDULED));
+    let before = cluster.stored(Kind::Deployment);
+    assert!(before.metadata().unwrap().preserved_fields.is_empty());
+
+    let servers = log::Caller { groups: vec![SERVERS_GROUP.into()], ..Default::default() };
+    let mut namespace = object("kind: Namespace\nmetadata: {name: later}");
+    namespace.metadata_mut().unwrap().uid = "later".into();
+    propose(
+        &mut cluster.0,
+        900,
+        &servers,
+        Proposed::Create(log::Create { object: Some(namespace) }),
+    );
+    cluster.write(applied_by_bossctl(SCHEDULED));
+    let after = cluster.stored(Kind::Deployment);
+    assert_eq!((after.template(), after.metadata().unwrap().generation), (before.template(), 1));
+    assert_eq!(
+        cluster.shown(Kind::Deployment)["spec"]["template"]["spec"]["schedulerName"],
+        "other"
+    );
+}
+
+#[test]
+fn a_kubernetes_patch_is_not_passed_on_to_a_leader_that_may_be_older() {
+    let passed = crate::admission::upgrade::check_before_passing_on(
+        ApplyVersion::WITH_DISRUPTION_BUDGETS,
+        &admin(),
+        &applied(WEB),
+    );
+    assert!(matches!(passed, Err(Refusal::NotYet { .. })), "{passed:?}");
+}
+
+#[test]
+fn an_apply_that_spells_out_defaults_restarts_nothing() {
+    let mut cluster = Cluster::new();
+    cluster.write(applied(WEB));
+    let before = cluster.pod_spec();
+    cluster.write(applied(
+        "{dnsPolicy: ClusterFirst, containers: [{name: web, image: 'a:1', resources: {}}]}",
+    ));
+    assert_eq!(cluster.pod_spec(), before);
+}
+
+#[test]
+fn a_partial_apply_leaves_a_restricted_network_alone() {
+    let mut cluster = Cluster::new();
+    cluster.write(applied_by_bossctl(
+        "{network: {egress: [none]}, containers: [{name: web, image: 'a:1'}]}",
+    ));
+    cluster.write(applied("{containers: [{name: web, env: [{name: A, value: b}]}]}"));
+    let spec = cluster.pod_spec();
+    assert_eq!(
+        (spec.network.unwrap().egress, spec.containers[0].env.len()),
+        (vec!["none".to_owned()], 1)
+    );
+    assert_eq!(spec.service_account_name, "");
+}
+
+#[test]
+fn a_conflict_names_the_manager_and_the_field_and_zero_replicas_are_meant() {
+    let mut cluster = Cluster::new();
+    let mut stopped = deployment(WEB);
+    stopped["spec"]["replicas"] = 0.into();
+    cluster.write(patch(Kind::Deployment, Type::Apply, &stopped));
+    assert_eq!(cluster.stored(Kind::Deployment).replicas(), Some(0));
+
+    let scale = request(Kind::Deployment, Type::Merge, &json!({"spec": {"replicas": 3}}));
+    let scale = v1::PatchRequest { scale: true, field_manager: "kubectl".into(), ..scale };
+    cluster.write_as(&identity(Role::User, "pat", &[]), Write::Patch(scale)).unwrap();
+    let refused = cluster.write_as(&admin(), patch(Kind::Deployment, Type::Apply, &stopped));
+    assert_eq!(refused.unwrap_err().to_string(), "spec.replicas is owned by \"kubectl\"");
+}
+
+#[test]
+fn a_client_that_switches_to_server_side_apply_takes_its_fields_along() {
+    let mut cluster = Cluster::new();
+    let map = |data: Value| json!({"metadata": {"name": "web"}, "data": data});
+    let object =
+        boss_kubernetes::import(map(json!({"a": "1", "b": "2"})), Form::of(Kind::ConfigMap));
+    let (object, field_manager) = (Some(object.unwrap().object), "helm".into());
+    cluster.write(Write::Create(v1::CreateRequest { object, field_manager, ..Default::default() }));
+    let switch =
+        json!([{"op": "replace", "path": "/metadata/managedFields/0/operation", "value": "Apply"}]);
+    cluster.write(patch(Kind::ConfigMap, Type::Json, &switch));
+    cluster.write(patch(Kind::ConfigMap, Type::Apply, &map(json!({"a": "1"}))));
+    assert_eq!(cluster.shown(Kind::ConfigMap)["data"], json!({"a": "1"}));
+}
+
+#[test]
+fn a_patch_needs_only_its_own_permission_and_reveals_no_secret() {
+    let mut cluster = Cluster::new();
+    let pat = identity(Role::User, "pat", &[]);
+    let body = json!({"metadata": {"name": "web"}, "data": {"a": "Yg=="}});
+    let copy = json!([{"op": "copy", "from": "/data", "path": "/metadata/annotations"}]);
+    for kind in [Kind::ConfigMap, Kind::Secret] {
+        check_forbidden(cluster.write_as(&pat, patch(kind, Type::Apply, &body)), "may not create");
+        cluster.write(patch(kind, Type::Apply, &body));
+        cluster
+            .write_as(&pat, patch(kind, Type::Strategic, &json!({"data": {"c": "ZA=="}})))
+            .unwrap();
+        check_forbidden(
+            cluster.write_as(&pat, patch(kind, Type::Replace, &body)),
+            "may not update",
+        );
+    }
+    cluster.write_as(&pat, patch(Kind::ConfigMap, Type::Json, &copy)).unwrap();
+    check_forbidden(cluster.write_as(&pat, patch(Kind::Secret, Type::Json, &copy)), "to get it");
+    let secret = v1::Secret::try_from_object(cluster.stored(Kind::Secret)).unwrap();
+    assert!(secret.data.is_empty() && secret.sealed.is_some());
+}
+
+#[test]
+fn unknown_fields_are_refused_warned_of_or_dropped_and_no_other_object_is_written() {
+    let mut cluster = Cluster::new();
+    cluster.write(applied(WEB));
+    let mut with = |validation: v1::FieldValidation, body: Value| {
+        let mut request = request(Kind::Deployment, Type::Merge, &body);
+        request.kubernetes.as_mut().unwrap().set_field_validation(validation);
+        cluster.write_as(&admin(), Write::Patch(request)).map_err(|refusal| refusal.to_string())
+    };
+    let unknown = || json!({"spec": {"replicass": 1}});
+    let told = "unknown field \"spec.replicass\"";
+    assert_eq!(with(v1::FieldValidation::Ignore, unknown()), Ok(Vec::new()));
+    assert!(with(v1::FieldValidation::Warn, unknown()).unwrap()[0].ends_with(told));
+    assert!(with(v1::FieldValidation::Strict, unknown()).unwrap_err().ends_with(told));
+    for metadata in [json!({"name": "other"}), json!({"namespace": "other"})] {
+        let refused = with(v1::FieldValidation::Warn, json!({"metadata": metadata})).unwrap_err();
+        assert!(refused.starts_with("kubernetes.body"), "{refused}");
+    }
+}
+
+#[test]
+fn host_network_can_be_patched_on_and_off() {
+    let set = |value: Value| json!({"spec": {"template": {"spec": {"hostNetwork": value}}}});
+    let mut cluster = Cluster::new();
+    cluster.write(applied(WEB));
+    let before = cluster.pod_spec();
+    let native = patch_of(&key(Kind::Deployment), &set(true.into()).to_string());
+    for on in [native, patch(Kind::Deployment, Type::Merge, &set(true.into()))] {
+        cluster.write(on);
+        assert_eq!(cluster.pod_spec().network.unwrap().mode, "host");
+        cluster.write(patch(Kind::Deployment, Type::Merge, &set(Value::Null)));
+        assert_eq!(cluster.pod_spec(), before);
+    }
+}
