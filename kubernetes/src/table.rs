@@ -14,7 +14,8 @@ const NONE: &str = "<none>";
 /// Columns that are always shown, and those of `-o wide`.
 type Layout = (&'static [&'static str], &'static [&'static str]);
 
-const LAYOUTS: [(Kind, Layout); 6] = [
+const LAYOUTS: [(Kind, Layout); 7] = [
+    (Kind::Ingress, (&["NAME", "CLASS", "HOSTS", "ADDRESS", "AGE"], &[])),
     (
         Kind::Pod,
         (&["NAME", "READY", "STATUS", "RESTARTS", "AGE"], &["IP", "NODE", "CLASS", "PROVIDER"]),

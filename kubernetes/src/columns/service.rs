@@ -18,7 +18,7 @@ pub(super) const PRIORITY_CLASS: Headers = (&["NAME", "VALUE", "GLOBAL-DEFAULT",
 pub(super) const DISRUPTION_BUDGET: Headers =
     (&["NAME", "MIN-AVAILABLE", "MAX-UNAVAILABLE", "ALLOWED-DISRUPTIONS", "AGE"], &[]);
 pub(super) const STORAGE_CLASS: Headers = (&["NAME", "PROVISIONER", "RECLAIMPOLICY", "AGE"], &[]);
-pub(super) const INGRESS: Headers = (&["NAME", "CLASS", "HOSTS", "AGE"], &[]);
+pub(super) const INGRESS: Headers = (&["NAME", "CLASS", "HOSTS", "AGE", "ADDRESS"], &[]);
 pub(super) const AUTOSCALER: Headers =
     (&["NAME", "REFERENCE", "MINPODS", "MAXPODS", "AGE", "TARGETS", "REPLICAS"], &[]);
 pub(super) const NETWORK_POLICY: Headers =
@@ -103,7 +103,12 @@ pub(super) fn ingress(ingress: &v1::Ingress, now: u64) -> Vec<String> {
     let spec = ingress.spec.clone().unwrap_or_default();
     let any = |host: String| if host.is_empty() { "*".to_owned() } else { host };
     let hosts: Vec<String> = spec.rules.into_iter().map(|rule| any(rule.host)).collect();
-    vec![name, spec.ingress_class_name, hosts.join(","), created]
+    let balancer = ingress.status.iter().flat_map(|status| &status.load_balancer);
+    let address = |it: &v1::IngressLoadBalancerIngress| {
+        if it.ip.is_empty() { it.hostname.clone() } else { it.ip.clone() }
+    };
+    let addresses: Vec<String> = balancer.flat_map(|it| &it.ingress).map(address).collect();
+    vec![name, spec.ingress_class_name, hosts.join(","), created, addresses.join(",")]
 }
 
 pub(super) fn autoscaler(scaler: &v1::HorizontalPodAutoscaler, now: u64) -> Vec<String> {

@@ -11,21 +11,15 @@ pub(super) fn imported() -> impl Iterator<Item = Kind> {
     Kind::ALL.into_iter().filter(|kind| kind.is_imported())
 }
 
-/// Kinds that are stored and do nothing yet, with why.
-const IDLE: [(Kind, &str); 1] = [(
-    Kind::Ingress,
-    "nothing answers HTTP from the outside yet: a Service of type NodePort is reached there",
-)];
-
-/// Why objects of a kind do nothing yet, if so.
+/// Why objects of a kind have no effect. Every kind has one now; this remains for programs that ask.
 #[must_use]
-pub fn why_idle(kind: Kind) -> Option<&'static str> {
-    IDLE.into_iter().find(|(idle, _)| *idle == kind).map(|(_, why)| why)
+pub fn why_idle(_kind: Kind) -> Option<&'static str> {
+    None
 }
 
 /// Kinds without which everything else works as well: they are left out with a warning.
 pub(super) const LEFT_OUT: [(&str, &str); 1] =
-    [("IngressClass", "nothing answers HTTP from the outside yet")];
+    [("IngressClass", "the servers' ingress.class_names says which classes are served")];
 
 /// Kinds that would be missed, with what to use instead.
 pub(super) const REFUSED: [(&str, &str); 7] = [

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    kinds::{LEFT_OUT, REFUSED, imported, versions, why_idle},
+    kinds::{LEFT_OUT, REFUSED, imported, versions},
     table::{self, Fate},
 };
 use crate::{
@@ -156,8 +156,7 @@ fn add(message: &str, found: &mut Vec<&'static str>) {
 pub fn kinds() -> Vec<Row> {
     let known = imported().map(|kind| {
         let name = format!("{kind} ({})", versions(kind).join(", "));
-        let becomes = why_idle(kind).map_or(Becomes::Honoured, Becomes::WithoutEffect);
-        Row { name, becomes }
+        Row { name, becomes: Becomes::Honoured }
     });
     let left_out = LEFT_OUT.into_iter().map(|(kind, why)| (kind, Becomes::WithoutEffect(why)));
     let refused = REFUSED.into_iter().map(|(kind, why)| (kind, Becomes::Refused(why)));
