@@ -1,0 +1,173 @@
+//! The Kubernetes REST API. It translates requests and answers; the server authenticates, authorizes and audits.
+
+mod authentication;
+mod body;
+mod delete;
+mod discovery;
+mod list;
+mod metrics;
+mod options;
+mod protobuf;
+mod representation;
+mod request;
+mod response;
+mod reviews;
+mod route;
+mod selectors;
+mod status;
+mod token;
+mod watch;
+mod write;
+
+use std::{num::NonZero, sync::Arc, thread};
+
+use axum::body::Body;
+use boss_base::{clock::Clock, shares::Shares, tasks::Tasks};
+use boss_client::Client;
+use futures_util::future::BoxFuture;
+use http::{Method, Request, Response, StatusCode, request::Parts};
+use tokio::sync::Semaphore;
+
+use self::{
+    request::{Call, Params},
+    route::{Public, Route, Subresource, Target},
+    status::Status,
+};
+
+/// What the API asks of the program that mounts it.
+pub trait Host: Send + Sync + 'static {
+    /// The caller's uid, if the request's credential is known to be valid. Otherwise the API asks the cluster, which also audits
+    /// a refusal. The answer grants nothing but the reading of the request's body, and discovery.
+    fn identify(&self, request: &Parts) -> Option<String>;
+
+    /// The answer to this request for `/readyz`.
+    fn is_ready(&self, request: &Parts) -> BoxFuture<'static, bool>;
+}
+
+/// What the API is made of.
+pub struct Config {
+    /// A client without an identity. Each request adds its caller's credential.
+    pub client: Client,
+    /// The program that mounts it.
+    pub host: Box<dyn Host>,
+    /// For ages in tables, and for timeouts.
+    pub clock: Arc<dyn Clock>,
+    /// Owns upgraded connections and the encoding of lists.
+    pub tasks: Tasks,
+}
+
+/// The API. Clones share its limits.
+#[derive(Clone)]
+pub struct Api(Arc<Shared>);
+
+struct Shared {
+    config: Config,
+    /// Bytes of request bodies, by caller.
+    bodies: Shares,
+    /// Bytes of lists that are encoded and not yet sent, by caller.
+    unsent: Shares,
+    /// Threads that encode pages of lists.
+    encoders: Semaphore,
+}
+
+impl Api {
+    /// The API over this client.
+    #[must_use]
+    pub fn new(config: Config) -> Self {
+        let cpus = thread::available_parallelism().map_or(1, NonZero::get);
+        Self(Arc::new(Shared {
+            config,
+            bodies: Shares::new(body::BOUNDS),
+            unsent: Shares::new(list::BOUNDS),
+            encoders: Semaphore::new(cpus),
+        }))
+    }
+
+    /// Answers one request. Its extensions are passed on with every call that it causes, so they should hold the client's address
+    /// and certificate.
+    pub async fn serve(self, request: Request<Body>) -> Response<Body> {
+        let (parts, body) = request.into_parts();
+        self.try_serve(parts, body).await.unwrap_or_else(Status::into_response)
+    }
+
+    async fn try_serve(self, parts: Parts, body: Body) -> Result<Response<Body>, Status> {
+        authentication::check_headers(&parts)?;
+        if let Some(public) = Public::parse(parts.uri.path()) {
+            return self.serve_public(public, &parts).await;
+        }
+        let (client, caller) = authentication::authenticate(&self.0.config, &parts).await?;
+        let route = Route::parse(parts.uri.path())?;
+        let (body, _share) = body::read(body, &self.0.bodies, &caller).await?;
+        let (client, collected) = client.collect_warnings();
+        let params = Params::parse(parts.uri.query().unwrap_or_default());
+        let mut call =
+            Call { api: self.0, client, caller, parts, params, body, warnings: Vec::new() };
+        let mut response = dispatch(&mut call, route).await.unwrap_or_else(Status::into_response);
+        response::add_warnings(&mut response, call.warnings.into_iter().chain(collected.take()));
+        Ok(response)
+    }
+
+    async fn serve_public(
+        &self,
+        public: Public,
+        request: &Parts,
+    ) -> Result<Response<Body>, Status> {
+        if !matches!(request.method, Method::GET | Method::HEAD) {
+            return Err(Status::method_not_allowed());
+        }
+        Ok(match public {
+            Public::Version => response::json(StatusCode::OK, &discovery::version()),
+            Public::Ready if !self.0.config.host.is_ready(request).await => {
+                response::text(StatusCode::INTERNAL_SERVER_ERROR, "not ready")
+            }
+            Public::Live | Public::Ready => response::text(StatusCode::OK, "ok"),
+        })
+    }
+}
+
+async fn dispatch(call: &mut Call, route: Route) -> Result<Response<Body>, Status> {
+    match (route, call.parts.method.clone()) {
+        (Route::Objects(target), method) => dispatch_objects(call, &target, &method).await,
+        (Route::Document(document), Method::GET) => Ok(response::encoded(StatusCode::OK, document)),
+        (Route::OpenApiV2, Method::GET) => Ok(discovery::openapi_v2(call)),
+        (Route::Metrics(key), Method::GET) => Box::pin(metrics::get(call, &key)).await,
+        (Route::Review(review), Method::POST) => Box::pin(reviews::create(call, review)).await,
+        (Route::Document(_) | Route::OpenApiV2 | Route::Metrics(_) | Route::Review(_), _) => {
+            Err(Status::method_not_allowed())
+        }
+    }
+}
+
+async fn dispatch_objects(
+    call: &mut Call,
+    target: &Target,
+    method: &Method,
+) -> Result<Response<Body>, Status> {
+    use Subresource::{Eviction, Scale, Status as OfStatus, Token};
+    if target.key.name.is_empty() {
+        return match *method {
+            Method::GET if call.params.flag("watch") => Box::pin(watch::watch(call, target)).await,
+            Method::GET => Box::pin(list::list(call, target)).await,
+            Method::POST if !target.spans_namespaces() => {
+                Box::pin(write::create(call, target)).await
+            }
+            Method::DELETE if target.allows_delete_collection() => {
+                Box::pin(delete::collection(call, target)).await
+            }
+            _ => Err(Status::method_not_allowed()),
+        };
+    }
+    match (target.subresource, method.clone()) {
+        (None | Some(OfStatus | Scale), Method::GET) => Box::pin(list::get(call, target)).await,
+        (None | Some(OfStatus | Scale), Method::PUT) => {
+            Box::pin(write::replace(call, target)).await
+        }
+        (None | Some(OfStatus | Scale), Method::PATCH) => {
+            Box::pin(write::patch(call, target)).await
+        }
+        (None, Method::DELETE) => Box::pin(delete::object(call, target)).await,
+        (Some(Eviction), Method::POST) => Box::pin(delete::evict(call, &target.key)).await,
+        (Some(Token), Method::POST) => Box::pin(token::create(call, &target.key)).await,
+        (None | Some(OfStatus | Scale | Eviction | Token), _) => Err(Status::method_not_allowed()),
+    }
+}

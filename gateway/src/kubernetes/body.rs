@@ -1,0 +1,160 @@
+//! Request bodies: reads them within limits, and decodes JSON, YAML and protobuf.
+
+use axum::body::Body;
+use boss_base::shares::{Bounds, Share, Shares};
+use boss_proto::{
+    limits::{
+        MESSAGE_WAIT_MAX, REQUEST_PARTS_MAX, WAITING_BYTES_MAX, WAITING_BYTES_PER_SUBJECT_MAX,
+    },
+    manifest,
+};
+use bytes::Bytes;
+use http::{StatusCode, header::CONTENT_TYPE};
+use http_body::Body as _;
+use http_body_util::BodyExt;
+use serde::de::DeserializeOwned;
+use serde_json::Value;
+
+use super::{protobuf, request::Call, status::Status};
+
+/// As in Kubernetes.
+const BYTES_MAX: usize = 3 * 1024 * 1024;
+/// So much of a body above the limit is read and discarded: many clients read no answer before they have sent it all.
+const DISCARDED_BYTES_MAX: usize = 4 * BYTES_MAX;
+
+/// Of bodies that are being received or handled.
+pub(super) const BOUNDS: Bounds =
+    Bounds { of_one: WAITING_BYTES_PER_SUBJECT_MAX, in_all: WAITING_BYTES_MAX, always: BYTES_MAX };
+
+const JSON: &str = "application/json";
+const YAML: &str = "application/yaml";
+pub(super) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+
+/// The whole body, and its part of the caller's share.
+pub(super) async fn read(
+    body: Body,
+    shares: &Shares,
+    caller: &str,
+) -> Result<(Bytes, Option<Share>), Status> {
+    if body.is_end_stream() {
+        return Ok((Bytes::new(), None));
+    }
+    let mut share = shares.of(caller);
+    let late = |_| {
+        let message =
+            format!("the request body did not arrive within {} s", MESSAGE_WAIT_MAX.as_secs());
+        Status::new(StatusCode::REQUEST_TIMEOUT, "Timeout", message)
+    };
+    let bytes =
+        tokio::time::timeout(MESSAGE_WAIT_MAX, collect(body, &mut share)).await.map_err(late)??;
+    Ok((bytes, Some(share)))
+}
+
+async fn collect(mut body: Body, share: &mut Share) -> Result<Bytes, Status> {
+    let (mut bytes, mut received) = (Vec::new(), 0);
+    while received <= DISCARDED_BYTES_MAX
+        && let Some(frame) = body.frame().await
+    {
+        let frame = frame.map_err(|error| {
+            Status::bad_request(format!("cannot read the request body: {error}"))
+        })?;
+        let Some(data) = frame.data_ref() else { continue };
+        received += data.len();
+        if received > BYTES_MAX {
+            continue;
+        }
+        if !share.grow_to(received) {
+            return Err(Status::too_many_requests(
+                "your other requests use up your share of memory: send fewer at once",
+            ));
+        }
+        bytes.extend_from_slice(data);
+    }
+    if received > BYTES_MAX {
+        return Err(Status::too_large(format!("limit is {BYTES_MAX}")));
+    }
+    Ok(bytes.into())
+}
+
+/// The `Content-Type` without parameters; JSON if there is none.
+pub(super) fn media_type(call: &Call) -> &str {
+    match call.header(&CONTENT_TYPE).split(';').next().unwrap_or_default().trim() {
+        "" => JSON,
+        media_type => media_type,
+    }
+}
+
+/// The body as a JSON value.
+pub(super) fn value(call: &Call) -> Result<Value, Status> {
+    let value = match media_type(call) {
+        JSON => manifest::value_from_json(&call.body).map_err(malformed)?,
+        YAML => yaml(&call.body)?,
+        PROTOBUF => protobuf::to_json(&call.body).map_err(malformed)?,
+        _ => return Err(unsupported(&[JSON, YAML, PROTOBUF])),
+    };
+    // An empty element is sent in three bytes, and takes hundreds in an object.
+    if elements(&value) > REQUEST_PARTS_MAX {
+        return Err(Status::too_large(format!(
+            "its lists have more than {REQUEST_PARTS_MAX} elements"
+        )));
+    }
+    Ok(value)
+}
+
+/// The body as JSON text, for the server to read.
+pub(super) fn json(call: &Call) -> Result<Bytes, Status> {
+    if media_type(call) == JSON {
+        return Ok(call.body.clone());
+    }
+    Ok(value(call)?.to_string().into())
+}
+
+/// The body as a message of the gateway's own. Unknown fields are ignored.
+pub(super) fn typed<T: DeserializeOwned>(call: &Call) -> Result<T, Status> {
+    serde_json::from_value(value(call)?).map_err(malformed)
+}
+
+/// Reads YAML, and so JSON too.
+pub(super) fn yaml(bytes: &[u8]) -> Result<Value, Status> {
+    manifest::value_from_yaml(str::from_utf8(bytes).map_err(malformed)?).map_err(malformed)
+}
+
+pub(super) fn unsupported(accepted: &[&str]) -> Status {
+    let message = format!(
+        "the body of the request was in an unknown format - accepted media types include: {}",
+        accepted.join(", ")
+    );
+    Status::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, "UnsupportedMediaType", message)
+}
+
+fn malformed(problem: impl std::fmt::Display) -> Status {
+    Status::bad_request(format!("cannot decode the request body: {problem}"))
+}
+
+/// Elements of all lists in a value, whose depth its reader has bounded.
+fn elements(value: &Value) -> usize {
+    match value {
+        Value::Array(items) => items.len() + items.iter().map(elements).sum::<usize>(),
+        Value::Object(fields) => fields.values().map(elements).sum(),
+        _ => 0,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn bodies_are_bounded_one_by_one_and_for_each_caller() {
+        let shares = Shares::new(Bounds { of_one: BYTES_MAX, ..BOUNDS });
+        let send = async |caller, bytes| read(Body::from(vec![0; bytes]), &shares, caller).await;
+        let code =
+            |read: Result<_, Status>| read.err().map(|status| status.into_response().status());
+        assert_eq!(code(send("ann", BYTES_MAX + 1).await), Some(StatusCode::PAYLOAD_TOO_LARGE));
+        let held = send("ann", BYTES_MAX).await.unwrap();
+        assert_eq!(code(send("ann", 1).await), Some(StatusCode::TOO_MANY_REQUESTS));
+        assert_eq!(code(send("bob", 1).await), None);
+        drop(held);
+        assert_eq!(code(send("ann", 1).await), None);
+    }
+}

@@ -1,0 +1,199 @@
+//! DELETE of objects and of collections, and evictions.
+
+use axum::body::Body;
+use boss_client::CollectionOptions;
+use boss_proto::{ids::Revision, key::Key, kind::Kind, v1::Propagation};
+use http::{Response, StatusCode};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{
+    body,
+    list::collection_error,
+    options,
+    representation::Representation,
+    request::{Call, Params},
+    response,
+    route::Target,
+    selectors,
+    status::{self, Status},
+    write,
+};
+
+const OPTIONS: &str = "DeleteOptions";
+
+/// Kinds for which Kubernetes answers with the deleted object, not with a Status. Typed clients rely on it.
+const RETURNED: [Kind; 6] = [
+    Kind::PersistentVolumeClaim,
+    Kind::Pod,
+    Kind::ResourceQuota,
+    Kind::Service,
+    Kind::ServiceAccount,
+    Kind::StorageClass,
+];
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct DeleteOptions {
+    grace_period_seconds: Option<i64>,
+    preconditions: Option<Preconditions>,
+    orphan_dependents: Option<bool>,
+    propagation_policy: Option<String>,
+    dry_run: Option<Vec<String>>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Preconditions {
+    uid: Option<String>,
+    resource_version: Option<String>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Eviction {
+    metadata: Named,
+    delete_options: Option<DeleteOptions>,
+}
+
+#[derive(Deserialize)]
+struct Named {
+    name: String,
+}
+
+impl DeleteOptions {
+    fn of(call: &Call) -> Result<boss_client::DeleteOptions, Status> {
+        let options: Self = if call.body.is_empty() { Self::default() } else { body::typed(call)? };
+        options.resolve(&call.params)
+    }
+
+    /// Query parameters stand in for what the body leaves out. A dry run in either place counts.
+    fn resolve(self, params: &Params) -> Result<boss_client::DeleteOptions, Status> {
+        let orphan = self.orphan_dependents.unwrap_or_else(|| params.flag("orphanDependents"));
+        let propagation =
+            match self.propagation_policy.as_deref().or_else(|| params.get("propagationPolicy")) {
+                None if orphan => Propagation::Orphan,
+                Some(_) if orphan => {
+                    return Err(Status::invalid_option(
+                        OPTIONS,
+                        "propagationPolicy",
+                        "Forbidden: orphanDependents is set too",
+                    ));
+                }
+                None | Some("Background") => Propagation::Background,
+                Some("Foreground") => Propagation::Foreground,
+                Some("Orphan") => Propagation::Orphan,
+                Some(other) => {
+                    return Err(options::unsupported(
+                        OPTIONS,
+                        "propagationPolicy",
+                        other,
+                        "Foreground, Background, Orphan",
+                    ));
+                }
+            };
+        let grace = self.grace_period_seconds.or(params.number("gracePeriodSeconds")?);
+        let Preconditions { uid, resource_version } = self.preconditions.unwrap_or_default();
+        let version = resource_version.map(|text| text.parse().map(Revision)).transpose();
+        let dry_run = self.dry_run.iter().flatten().map(String::as_str).chain(params.all("dryRun"));
+        Ok(boss_client::DeleteOptions {
+            uid: uid.map(Into::into),
+            resource_version: version.map_err(|_| {
+                Status::bad_request("preconditions.resourceVersion is not a number")
+            })?,
+            // Kubernetes takes a negative period as one second.
+            grace_period_seconds: grace.map(|seconds| {
+                if seconds < 0 { 1 } else { seconds.try_into().unwrap_or(u32::MAX) }
+            }),
+            propagation,
+            dry_run: options::dry_run(OPTIONS, dry_run)?,
+            absence_proven: false,
+        })
+    }
+}
+
+pub(super) async fn object(call: &Call, target: &Target) -> Result<Response<Body>, Status> {
+    let representation = Representation::negotiate(call, target.form)?;
+    let key = &target.key;
+    let deleted = call.client.delete(key, &DeleteOptions::of(call)?).await;
+    let deleted = deleted.map_err(|error| Status::of(&error, key))?;
+    if !deleted.gone || RETURNED.contains(&key.kind) {
+        return Ok(response::json(
+            StatusCode::OK,
+            &write::shown(call, target, representation, &deleted.object),
+        ));
+    }
+    let mut success = status::success();
+    let uid = deleted.object.metadata().map(|metadata| &metadata.uid);
+    success["details"] = json!({ "name": key.name, "kind": key.kind.plural(), "uid": uid });
+    if !target.form.group().is_empty() {
+        success["details"]["group"] = target.form.group().into();
+    }
+    Ok(response::json(StatusCode::OK, &success))
+}
+
+pub(super) async fn collection(call: &Call, target: &Target) -> Result<Response<Body>, Status> {
+    let boss_client::DeleteOptions {
+        uid,
+        resource_version,
+        propagation,
+        grace_period_seconds,
+        dry_run,
+        ..
+    } = DeleteOptions::of(call)?;
+    // Each of these narrows what is deleted, so none may be ignored.
+    let is_paged = ["limit", "continue"]
+        .iter()
+        .any(|name| !matches!(call.params.get(name), None | Some("" | "0")));
+    if uid.is_some() || resource_version.is_some() || is_paged {
+        return Err(Status::bad_request(
+            "preconditions, limit and continue are not supported for a collection: use selectors",
+        ));
+    }
+    let options = CollectionOptions { propagation, grace_period_seconds, dry_run };
+    let deleted =
+        call.client.delete_collection(&selectors::query(&target.key, &call.params), &options).await;
+    deleted.map_err(|error| collection_error(&error, &target.key))?;
+    Ok(response::json(StatusCode::OK, &status::success()))
+}
+
+pub(super) async fn evict(call: &Call, pod: &Key) -> Result<Response<Body>, Status> {
+    let eviction: Eviction = body::typed(call)?;
+    if eviction.metadata.name != pod.name {
+        return Err(Status::bad_request("name in URL does not match name in Eviction object"));
+    }
+    let options = eviction.delete_options.unwrap_or_default().resolve(&call.params)?;
+    call.client.evict(pod, &options).await.map_err(|error| Status::of(&error, pod))?;
+    let mut success = status::success();
+    success["code"] = StatusCode::CREATED.as_u16().into();
+    Ok(response::json(StatusCode::CREATED, &success))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn resolve(body: &str, query: &str) -> Result<boss_client::DeleteOptions, Status> {
+        serde_json::from_str::<DeleteOptions>(body).unwrap().resolve(&Params::parse(query))
+    }
+
+    #[test]
+    fn options_count_in_the_body_and_in_the_query() {
+        let options =
+            resolve(r#"{"propagationPolicy": "Orphan"}"#, "dryRun=All&gracePeriodSeconds=0")
+                .unwrap();
+        assert_eq!(
+            (options.propagation, options.dry_run, options.grace_period_seconds),
+            (Propagation::Orphan, true, Some(0))
+        );
+        assert!(resolve(r#"{"dryRun": ["All"]}"#, "").unwrap().dry_run);
+        assert_eq!(
+            resolve("{}", "orphanDependents=true").unwrap().propagation,
+            Propagation::Orphan
+        );
+        for query in ["dryRun=true", "dryRun=", "propagationPolicy=orphan", "gracePeriodSeconds=x"]
+        {
+            assert!(resolve("{}", query).is_err(), "{query}");
+        }
+    }
+}

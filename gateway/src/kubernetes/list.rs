@@ -1,0 +1,251 @@
+//! GET of objects and of lists. A list is sent page by page, so its memory does not grow with its length.
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use boss_base::{
+    shares::{Bounds, Share},
+    tasks::OnExit,
+};
+use boss_client::{Client, Error, Page, PageOptions, Query, Read};
+use boss_proto::{
+    ids::Revision,
+    key::Key,
+    limits::{
+        LIST_PAGE_DEFAULT, MESSAGE_BYTES_MAX, UNREAD_BYTES_MAX, UNREAD_BYTES_PER_SUBJECT_MAX,
+    },
+};
+use bytes::Bytes;
+use futures_util::{StreamExt, TryStreamExt, stream};
+use http::{Response, StatusCode};
+use serde_json::json;
+use tokio::sync::oneshot;
+
+use super::{
+    Shared,
+    representation::Representation,
+    request::{Call, Params},
+    response,
+    route::Target,
+    selectors,
+    status::Status,
+    write,
+};
+
+/// Of encoded pages that clients have not read yet.
+pub(super) const BOUNDS: Bounds = Bounds {
+    of_one: UNREAD_BYTES_PER_SUBJECT_MAX,
+    in_all: UNREAD_BYTES_MAX,
+    always: MESSAGE_BYTES_MAX,
+};
+
+/// Pages of one list that are encoded at the same time.
+const PAGES_AHEAD: usize = 3;
+/// Longer pages are encoded off the runtime's threads, which also serve heartbeats.
+const INLINE_OBJECTS_MAX: usize = 32;
+
+pub(super) async fn get(call: &Call, target: &Target) -> Result<Response<Body>, Status> {
+    let representation = Representation::negotiate(call, target.form)?;
+    let subresource = target.subresource.map_or("", |subresource| subresource.as_str());
+    let object = call.client.get_subresource(&target.key, subresource).await;
+    let object = object.map_err(|error| Status::of(&error, &target.key))?;
+    Ok(response::json(StatusCode::OK, &write::shown(call, target, representation, &object)))
+}
+
+pub(super) async fn list(call: &Call, target: &Target) -> Result<Response<Body>, Status> {
+    let encoder = Encoder {
+        api: call.api.clone(),
+        caller: call.caller.clone(),
+        representation: Representation::negotiate(call, target.form)?,
+    };
+    let (mut pages, at_least) = Pages::new(call, &target.key)?;
+    let first = pages.fetch().await?;
+    if first.page.revision < at_least {
+        return Err(too_new());
+    }
+    if first.is_last {
+        return Ok(response::encoded(StatusCode::OK, encoder.encode(first).await?));
+    }
+    let rest = stream::try_unfold(Some(pages), |pages| async move {
+        let Some(mut pages) = pages else { return Ok::<_, Status>(None) };
+        let part = pages.fetch().await?;
+        let pages = (!part.is_last).then_some(pages);
+        Ok(Some((part, pages)))
+    });
+    let parts = stream::iter([Ok(first)]).chain(rest);
+    let mut chunks =
+        parts.map_ok(move |part| encoder.clone().encode(part)).try_buffered(PAGES_AHEAD).boxed();
+    // Until the first chunk an error is still a Status. Later it aborts the response, so that no client takes a part for the whole.
+    let head = chunks.try_next().await?;
+    let chunks =
+        stream::iter(head.map(Ok)).chain(chunks).map_err(|status| status.to_json().to_string());
+    Ok(response::encoded(StatusCode::OK, Body::from_stream(chunks)))
+}
+
+/// The error of a request for a collection. What is invalid there is a parameter, not an object.
+pub(super) fn collection_error(error: &Error, collection: &Key) -> Status {
+    match error {
+        Error::Invalid { field, .. } if field == "atRevision" => too_new(),
+        Error::Invalid { .. } => Status::of_call(error),
+        _ => Status::of(error, collection),
+    }
+}
+
+fn too_new() -> Status {
+    let message = "Too large resource version";
+    Status::new(StatusCode::GATEWAY_TIMEOUT, "Timeout", format!("Timeout: {message}"))
+        .with_cause("ResourceVersionTooLarge", message, "")
+        .retry_soon()
+}
+
+/// The server's pages that make one response.
+struct Pages {
+    client: Client,
+    collection: Key,
+    query: Query,
+    options: PageOptions,
+    /// Objects that the client's limit still allows.
+    left: Option<usize>,
+    fetched: Option<usize>,
+}
+
+/// One page, and where it stands in the response.
+struct Part {
+    page: Page,
+    /// Objects before it; `None` in the first part.
+    preceding: Option<usize>,
+    is_last: bool,
+}
+
+impl Pages {
+    /// Also returns the revision that the list must have reached.
+    fn new(call: &Call, collection: &Key) -> Result<(Self, Revision), Status> {
+        let params = &call.params;
+        let left = params
+            .number::<i64>("limit")?
+            .and_then(|limit| usize::try_from(limit).ok())
+            .filter(|limit| *limit > 0);
+        let token = URL_SAFE_NO_PAD.decode(params.get("continue").unwrap_or_default());
+        let token = token
+            .map_err(|error| Status::bad_request(format!("invalid continue token: {error}")))?;
+        let version = Revision(params.number("resourceVersion")?.unwrap_or_default());
+        if !token.is_empty() && version.0 > 0 {
+            return Err(Status::bad_request(
+                "specifying resource version is not allowed when using continue",
+            ));
+        }
+        let options = PageOptions {
+            continue_token: token.into(),
+            read: read(params, version, left.is_some())?,
+            ..PageOptions::default()
+        };
+        let query = selectors::read_query(collection, params);
+        let client = call.client.clone();
+        Ok((
+            Self { client, collection: collection.clone(), query, options, left, fetched: None },
+            version,
+        ))
+    }
+
+    async fn fetch(&mut self) -> Result<Part, Status> {
+        let limit = self.left.map_or(LIST_PAGE_DEFAULT, |left| left.min(LIST_PAGE_DEFAULT));
+        self.options.limit = u32::try_from(limit).unwrap_or_default();
+        self.options.count_remaining = self.left == Some(limit);
+        let page = Box::pin(self.client.list_page(&self.query, &self.options)).await;
+        let page = page.map_err(|error| collection_error(&error, &self.collection))?;
+        self.left = self.left.map(|left| left.saturating_sub(page.objects.len()));
+        self.options.continue_token = page.continue_token.clone().unwrap_or_default();
+        // The token pins the revision, so the leader need not confirm each page.
+        self.options.read = Read::Local { at_least: page.revision };
+        let preceding = self.fetched.replace(self.fetched.unwrap_or_default() + page.objects.len());
+        Ok(Part { is_last: page.continue_token.is_none() || self.left == Some(0), preceding, page })
+    }
+}
+
+/// Every read is linearizable, which satisfies "not older than", unless it is for an exact version.
+fn read(params: &Params, version: Revision, has_limit: bool) -> Result<Read, Status> {
+    let invalid = |problem| Status::invalid_option("ListOptions", "resourceVersionMatch", problem);
+    let has_version = params.get("resourceVersion").is_some_and(|text| !text.is_empty());
+    match params.get("resourceVersionMatch").unwrap_or_default() {
+        "" if has_limit && version.0 > 0 => Ok(Read::At(version)),
+        "" => Ok(Read::Linearizable),
+        _ if !has_version => Err(invalid("Forbidden: it needs a resourceVersion")),
+        "NotOlderThan" => Ok(Read::Linearizable),
+        "Exact" if version.0 > 0 => Ok(Read::At(version)),
+        "Exact" => Err(invalid("Forbidden: Exact is not possible for resourceVersion 0")),
+        _ => Err(invalid("Unsupported value: use Exact or NotOlderThan")),
+    }
+}
+
+/// Turns pages into JSON.
+#[derive(Clone)]
+struct Encoder {
+    api: Arc<Shared>,
+    caller: String,
+    representation: Representation,
+}
+
+impl Encoder {
+    async fn encode(self, part: Part) -> Result<Bytes, Status> {
+        if part.page.objects.len() <= INLINE_OBJECTS_MAX {
+            return self.encode_now(part);
+        }
+        let api = self.api.clone();
+        let (sender, encoded) = oneshot::channel();
+        // A task of its own: this future is not polled while its client does not read, and would keep its turn from others.
+        api.config.tasks.spawn("encode-list", OnExit::Log, async move {
+            let api = self.api.clone();
+            let _turn = api.encoders.acquire().await;
+            if !sender.is_closed() {
+                let work = move || drop(sender.send(self.encode_now(part)));
+                let _ = api.config.tasks.run_blocking("encode-list", work).await;
+            }
+        });
+        encoded.await.map_err(|_| Status::internal("the list could not be encoded"))?
+    }
+
+    /// The list's metadata comes last, because only the last page knows the continue token.
+    fn encode_now(&self, Part { page, preceding, is_last }: Part) -> Result<Bytes, Status> {
+        let now_ms = self.api.config.clock.unix_millis();
+        let mut bytes = match preceding {
+            None => self.representation.list_head().into_bytes(),
+            Some(_) => Vec::new(),
+        };
+        for (index, object) in (preceding.unwrap_or_default()..).zip(page.objects) {
+            if index > 0 {
+                bytes.push(b',');
+            }
+            response::write(&mut bytes, &self.representation.item(&object, now_ms));
+        }
+        if is_last {
+            let mut metadata = json!({ "resourceVersion": page.revision.0.to_string() });
+            if let Some(token) = page.continue_token {
+                metadata["continue"] = URL_SAFE_NO_PAD.encode(token).into();
+            }
+            if let Some(remaining) = page.remaining {
+                metadata["remainingItemCount"] = remaining.into();
+            }
+            bytes.extend_from_slice(format!("],\"metadata\":{metadata}}}\n").as_bytes());
+        }
+        let mut share = self.api.unsent.of(&self.caller);
+        if !share.grow_to(bytes.len()) {
+            return Err(Status::too_many_requests(
+                "lists that you have not read yet use up your share of memory: read them first",
+            ));
+        }
+        Ok(Bytes::from_owner(Unsent { bytes, _share: share }))
+    }
+}
+
+/// A chunk that counts against its caller's share until the connection has sent it.
+struct Unsent {
+    bytes: Vec<u8>,
+    _share: Share,
+}
+
+impl AsRef<[u8]> for Unsent {
+    fn as_ref(&self) -> &[u8] {
+        &self.bytes
+    }
+}

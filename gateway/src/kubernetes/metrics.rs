@@ -1,0 +1,153 @@
+//! The metrics API, for `kubectl top`. It stores nothing: each request asks the nodes.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use axum::body::Body;
+use boss_client::{Client, Error, PageOptions};
+use boss_proto::{
+    intent::PodPhase,
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    v1::{Object, Pod, PodUsage, Usage, UsageRequest, UsageResponse},
+};
+use futures_util::{StreamExt, stream};
+use http::{Response, StatusCode};
+use serde_json::{Value, json};
+
+use super::{list::collection_error, request::Call, response, selectors, status::Status};
+
+pub(super) const API_VERSION: &str = "metrics.k8s.io/v1beta1";
+
+/// Nodes that one request asks at the same time.
+const NODES_AT_ONCE: usize = 64;
+/// Longest time over which a node may average CPU use. Without a sample that recent it measures for a second.
+const WINDOW_SECONDS_MAX: u32 = 60;
+/// A node that takes longer is left out, like one that is down.
+const NODE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A node or a running pod.
+struct Measured {
+    key: Key,
+    node: String,
+    /// Agents of earlier releases report a pod's sum, which is shown as this container's.
+    first_container: String,
+    metadata: Value,
+}
+
+pub(super) async fn get(call: &Call, key: &Key) -> Result<Response<Body>, Status> {
+    let measured = select(call, key).await.map_err(|error| collection_error(&error, key))?;
+    let nodes = measured.iter().map(|it| it.node.clone()).collect();
+    let usage =
+        ask(&call.client, nodes, &key.namespace).await.map_err(|error| Status::of(&error, key))?;
+    let pods = usage.iter().flat_map(|(node, usage)| {
+        usage.pods.iter().map(move |pod| ((&**node, &*pod.namespace, &*pod.name), pod))
+    });
+    let pods: BTreeMap<_, _> = pods.collect();
+    let now = response::time(call.api.config.clock.unix_seconds().cast_signed());
+    let mut items = measured.iter().filter_map(|it| {
+        let mut item = if key.kind == Kind::Node {
+            json!({ "kind": "NodeMetrics", "window": "1s", "usage": quantities(usage.get(&it.node)?.node.as_ref()?) })
+        } else {
+            of_pod(pods.get(&(&*it.node, &*it.key.namespace, &*it.key.name))?, &it.first_container)
+        };
+        item["apiVersion"] = API_VERSION.into();
+        item["metadata"] = it.metadata.clone();
+        item["timestamp"] = now.clone();
+        Some(item)
+    });
+    let answer = if key.name.is_empty() {
+        let kind = format!("{}MetricsList", key.kind);
+        json!({ "kind": kind, "apiVersion": API_VERSION, "metadata": {}, "items": items.collect::<Vec<_>>() })
+    } else {
+        items
+            .next()
+            .ok_or_else(|| Status::not_found(format!("there are no metrics of {key} now")))?
+    };
+    Ok(response::json(StatusCode::OK, &answer))
+}
+
+async fn select(call: &Call, key: &Key) -> Result<Vec<Measured>, Error> {
+    if !key.name.is_empty() {
+        return Ok(Measured::of(&call.client.get(key).await?).into_iter().collect());
+    }
+    let query = selectors::read_query(key, &call.params);
+    let (mut options, mut measured) = (PageOptions::default(), Vec::new());
+    loop {
+        let page = call.client.list_page(&query, &options).await?;
+        measured.extend(page.objects.iter().filter_map(Measured::of));
+        let Some(token) = page.continue_token else { return Ok(measured) };
+        options.continue_token = token;
+    }
+}
+
+impl Measured {
+    fn of(object: &Object) -> Option<Self> {
+        let (key, stored) = (object.key()?, object.metadata()?);
+        let created = stored.creation_timestamp.map(|time| response::time(time.seconds));
+        let mut metadata =
+            json!({ "name": key.name, "labels": stored.labels, "creationTimestamp": created });
+        let Some(pod) = Pod::from_object(object) else {
+            return Some(Self {
+                node: key.name.clone(),
+                key,
+                first_container: String::new(),
+                metadata,
+            });
+        };
+        metadata["namespace"] = key.namespace.clone().into();
+        let spec = pod.spec.as_ref().filter(|_| PodPhase::of(pod) == PodPhase::Running)?;
+        Some(Self {
+            key,
+            node: spec.node_name.clone(),
+            first_container: spec.containers.first()?.name.clone(),
+            metadata,
+        })
+    }
+}
+
+/// The answers of the nodes that give one. Only the caller's lack of permissions is an error.
+async fn ask(
+    client: &Client,
+    nodes: BTreeSet<String>,
+    namespace: &str,
+) -> Result<BTreeMap<String, UsageResponse>, Error> {
+    let asked = stream::iter(nodes).map(|node| {
+        let request = UsageRequest {
+            node_name: node.clone(),
+            namespace: namespace.to_owned(),
+            window_seconds_max: WINDOW_SECONDS_MAX,
+        };
+        let client = client.clone();
+        async move { (node, tokio::time::timeout(NODE_TIMEOUT, client.usage(request)).await) }
+    });
+    let mut asked = asked.buffer_unordered(NODES_AT_ONCE);
+    let mut answers = BTreeMap::new();
+    while let Some((node, answer)) = asked.next().await {
+        match answer {
+            Ok(Ok(usage)) => drop(answers.insert(node, usage)),
+            Ok(Err(error @ (Error::Forbidden(_) | Error::Unauthenticated(_)))) => {
+                return Err(error);
+            }
+            Ok(Err(_)) | Err(_) => tracing::debug!(node, "no metrics from the node"),
+        }
+    }
+    Ok(answers)
+}
+
+fn of_pod(pod: &PodUsage, first_container: &str) -> Value {
+    let container = |name: &str, usage: Option<&Usage>| json!({ "name": name, "usage": quantities(usage.unwrap_or(&Usage::default())) });
+    let mut containers: Vec<_> =
+        pod.containers.iter().map(|it| container(&it.name, it.usage.as_ref())).collect();
+    if containers.is_empty() {
+        containers.push(container(first_container, pod.usage.as_ref()));
+    }
+    json!({ "kind": "PodMetrics", "window": format!("{}ms", pod.window_millis.max(1_000)), "containers": containers })
+}
+
+fn quantities(usage: &Usage) -> Value {
+    json!({ "cpu": format!("{}m", usage.cpu_millis), "memory": format!("{}Ki", usage.memory_bytes / 1024) })
+}

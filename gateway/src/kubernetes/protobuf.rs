@@ -1,0 +1,156 @@
+//! Reads Kubernetes' protobuf encoding into JSON. Go clients send it and do not fall back to JSON.
+
+#[cfg(test)]
+mod fuzz;
+mod table;
+mod wire;
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use chrono::{DateTime, SecondsFormat};
+use serde_json::{Map, Value};
+
+use self::{
+    table::{Field, Shape, Type},
+    wire::{Fields, Wire},
+};
+
+const MAGIC: &[u8] = b"k8s\0";
+/// Values in one body: each may be sent in two bytes, and takes far more as JSON.
+const VALUES_MAX: usize = 256 * 1024;
+
+/// Why a body cannot be read.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(super) enum Error {
+    #[error("it is not in Kubernetes' protobuf encoding")]
+    Malformed,
+    #[error("{0} is not read as protobuf: send JSON")]
+    UnknownKind(String),
+    #[error("it has more than {VALUES_MAX} values")]
+    TooManyValues,
+}
+
+/// The object in a body, with its `apiVersion` and `kind`.
+pub(super) fn to_json(body: &[u8]) -> Result<Value, Error> {
+    let envelope = body.strip_prefix(MAGIC).ok_or(Error::Malformed)?;
+    let type_meta = wire::bytes(envelope, 1)?;
+    let (api_version, kind) = (wire::text(type_meta, 1)?, wire::text(type_meta, 2)?);
+    // Clients send DeleteOptions in the version of what they delete.
+    let name =
+        format!("{}.{kind}", if kind == "DeleteOptions" { "meta.k8s.io/v1" } else { api_version });
+    let mut object = Map::new();
+    Reader { values: 0 }.message(&name, wire::bytes(envelope, 2)?, &mut object)?;
+    object.insert("apiVersion".to_owned(), api_version.into());
+    object.insert("kind".to_owned(), kind.into());
+    Ok(object.into())
+}
+
+/// It recurses no deeper than the table, in which no message contains itself.
+struct Reader {
+    values: usize,
+}
+
+impl Reader {
+    /// Unknown fields are skipped, as Kubernetes does.
+    fn message(
+        &mut self,
+        name: &str,
+        bytes: &[u8],
+        object: &mut Map<String, Value>,
+    ) -> Result<(), Error> {
+        let fields = table::message(name)
+            .ok_or_else(|| Error::UnknownKind(name.chars().take(100).collect()))?;
+        for read in Fields(bytes) {
+            let (number, wire) = read?;
+            if let Some(field) = fields.iter().find(|field| field.number == number) {
+                self.field(field, wire, object)?;
+            }
+        }
+        Ok(())
+    }
+
+    fn field(
+        &mut self,
+        field: &Field,
+        wire: Wire<'_>,
+        object: &mut Map<String, Value>,
+    ) -> Result<(), Error> {
+        if let (Type::Message(name), "") = (field.r#type, field.name) {
+            return self.message(name, wire.bytes()?, object);
+        }
+        match field.shape {
+            Shape::Plain | Shape::Pointer => {
+                let value = self.value(field.r#type, wire)?;
+                // Go writes the zero value of every field that is no pointer; in JSON it would be absent.
+                if !value.is_null() && (field.shape == Shape::Pointer || !is_zero(&value)) {
+                    object.insert(field.name.to_owned(), value);
+                }
+            }
+            Shape::List => {
+                let value = self.value(field.r#type, wire)?;
+                if let Value::Array(list) =
+                    object.entry(field.name).or_insert(Vec::<Value>::new().into())
+                {
+                    list.push(value);
+                }
+            }
+            Shape::Map => {
+                let entry = wire.bytes()?;
+                let value = self.value(field.r#type, Wire::Bytes(wire::bytes(entry, 2)?))?;
+                if let Value::Object(map) = object.entry(field.name).or_insert(Map::new().into()) {
+                    map.insert(wire::text(entry, 1)?.to_owned(), value);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn value(&mut self, r#type: Type, wire: Wire<'_>) -> Result<Value, Error> {
+        self.values += 1;
+        if self.values > VALUES_MAX {
+            return Err(Error::TooManyValues);
+        }
+        Ok(match r#type {
+            Type::Int => wire.int()?.into(),
+            Type::Bool => (wire.int()? != 0).into(),
+            Type::String => wire.text()?.into(),
+            Type::Bytes => STANDARD.encode(wire.bytes()?).into(),
+            Type::Quantity => wire::text(wire.bytes()?, 1)?.into(),
+            Type::Time => time(wire.bytes()?, SecondsFormat::Secs)?,
+            Type::MicroTime => time(wire.bytes()?, SecondsFormat::Micros)?,
+            Type::IntOrString => match wire::int(wire.bytes()?, 1)? {
+                0 => wire::int(wire.bytes()?, 2)?.into(),
+                _ => wire::text(wire.bytes()?, 3)?.into(),
+            },
+            Type::Json => match wire::bytes(wire.bytes()?, 1)? {
+                [] => Value::Null,
+                text => serde_json::from_slice(text).map_err(|_| Error::Malformed)?,
+            },
+            Type::Strings => {
+                let items = Fields(wire.bytes()?).map(|read| self.value(Type::String, read?.1));
+                items.collect::<Result<_, _>>()?
+            }
+            Type::Message(name) => {
+                let mut object = Map::new();
+                self.message(name, wire.bytes()?, &mut object)?;
+                object.into()
+            }
+        })
+    }
+}
+
+/// An empty message is the time that is not set.
+fn time(message: &[u8], format: SecondsFormat) -> Result<Value, Error> {
+    if message.is_empty() {
+        return Ok(Value::Null);
+    }
+    let nanos = u32::try_from(wire::int(message, 2)?).map_err(|_| Error::Malformed)?;
+    let time = DateTime::from_timestamp(wire::int(message, 1)?, nanos).ok_or(Error::Malformed)?;
+    Ok(time.to_rfc3339_opts(format, true).into())
+}
+
+fn is_zero(value: &Value) -> bool {
+    *value == 0 || *value == false || *value == "" || value.as_object().is_some_and(Map::is_empty)
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,178 @@
+//! How objects are shown, by the `Accept` header: whole, as rows of a Table, or as their metadata.
+
+use boss_kubernetes::{Form, export, export_metadata, table};
+use boss_proto::v1::Object;
+use http::{StatusCode, header::ACCEPT};
+use serde_json::{Value, json};
+
+use super::{body::PROTOBUF, request::Call, status::Status};
+
+const META_VERSION: &str = "meta.k8s.io/v1";
+
+/// How the objects of one response are shown.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Representation {
+    form: Form,
+    shape: Shape,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Shape {
+    Object,
+    Metadata,
+    Table(Include),
+}
+
+/// What a row has beside its cells.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Include {
+    None,
+    Metadata,
+    Object,
+}
+
+impl Representation {
+    pub(super) fn negotiate(call: &Call, form: Form) -> Result<Self, Status> {
+        let include = match call.params.get("includeObject").unwrap_or_default() {
+            "None" => Include::None,
+            "" | "Metadata" => Include::Metadata,
+            "Object" => Include::Object,
+            other => {
+                return Err(Status::bad_request(format!(
+                    "includeObject: {other:?} is none of None, Metadata and Object"
+                )));
+            }
+        };
+        let shape = Shape::negotiate(call.header(&ACCEPT), include).ok_or_else(|| {
+            Status::new(
+                StatusCode::NOT_ACCEPTABLE,
+                "NotAcceptable",
+                "only application/json is served",
+            )
+        })?;
+        Ok(Self { form, shape })
+    }
+
+    /// One object alone. Tables in a watch have their columns only in the first event.
+    pub(super) fn single(self, object: &Object, now_ms: u64, with_columns: bool) -> Value {
+        let item = self.item(object, now_ms);
+        if !matches!(self.shape, Shape::Table(_)) {
+            return item;
+        }
+        let version = object.metadata().map_or(0, |metadata| metadata.resource_version);
+        let mut table = self.empty(json!({ "resourceVersion": version.to_string() }));
+        table["rows"] = Value::Array(vec![item]);
+        if with_columns {
+            table["columnDefinitions"] = table::definitions(self.form.kind()).into();
+        }
+        table
+    }
+
+    /// Nothing but this metadata, as in a bookmark.
+    pub(super) fn empty(self, metadata: Value) -> Value {
+        let mut value = match self.shape {
+            Shape::Object => {
+                json!({ "apiVersion": self.form.api_version(), "kind": self.form.kind().as_str() })
+            }
+            Shape::Metadata => {
+                json!({ "apiVersion": META_VERSION, "kind": "PartialObjectMetadata" })
+            }
+            Shape::Table(_) => {
+                json!({ "apiVersion": META_VERSION, "kind": "Table", "columnDefinitions": null, "rows": [] })
+            }
+        };
+        value["metadata"] = metadata;
+        value
+    }
+
+    /// One object as an element of a list.
+    pub(super) fn item(self, object: &Object, now_ms: u64) -> Value {
+        let shown = |shape| Self { shape, ..self }.item(object, now_ms);
+        match self.shape {
+            Shape::Object => export(object, self.form),
+            Shape::Metadata => self.empty(export_metadata(object)),
+            Shape::Table(include) => {
+                let mut row = json!({});
+                row["cells"] = table::cells(object, now_ms).into();
+                row["object"] = match include {
+                    Include::None => Value::Null,
+                    Include::Metadata => shown(Shape::Metadata),
+                    Include::Object => shown(Shape::Object),
+                };
+                row
+            }
+        }
+    }
+
+    /// The text of a list before its first element.
+    pub(super) fn list_head(self) -> String {
+        let kind = self.form.kind();
+        match self.shape {
+            Shape::Object => format!(
+                r#"{{"kind":"{kind}List","apiVersion":"{}","items":["#,
+                self.form.api_version()
+            ),
+            Shape::Metadata => format!(
+                r#"{{"kind":"PartialObjectMetadataList","apiVersion":"{META_VERSION}","items":["#
+            ),
+            Shape::Table(_) => {
+                let columns = Value::from(table::definitions(kind));
+                format!(
+                    r#"{{"kind":"Table","apiVersion":"{META_VERSION}","columnDefinitions":{columns},"rows":["#
+                )
+            }
+        }
+    }
+}
+
+impl Shape {
+    /// The first that the client accepts. Clients that ask for protobuf take JSON too, whether they say so or not.
+    fn negotiate(accept: &str, include: Include) -> Option<Self> {
+        accept.split(',').find_map(|range| {
+            let mut parts = range.split(';').map(str::trim);
+            if !matches!(
+                parts.next()?,
+                "" | "*/*" | "application/*" | "application/json" | PROTOBUF
+            ) {
+                return None;
+            }
+            let parameter = |prefix: &str| parts.clone().find_map(|part| part.strip_prefix(prefix));
+            match (parameter("as="), parameter("g="), parameter("v=")) {
+                (None, ..) => Some(Self::Object),
+                (Some("Table"), Some("meta.k8s.io"), Some("v1")) => Some(Self::Table(include)),
+                (
+                    Some("PartialObjectMetadata" | "PartialObjectMetadataList"),
+                    Some("meta.k8s.io"),
+                    Some("v1"),
+                ) => Some(Self::Metadata),
+                _ => None,
+            }
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_first_acceptable_representation_is_chosen() {
+        for (accept, shape) in [
+            ("", Some(Shape::Object)),
+            (PROTOBUF, Some(Shape::Object)),
+            ("text/html, */*;q=0.8", Some(Shape::Object)),
+            (
+                "application/json;as=Table;v=v1;g=meta.k8s.io,application/json",
+                Some(Shape::Table(Include::None)),
+            ),
+            ("application/json;as=Table;v=v9;g=meta.k8s.io,application/json", Some(Shape::Object)),
+            (
+                "application/json; as=PartialObjectMetadataList; g=meta.k8s.io; v=v1",
+                Some(Shape::Metadata),
+            ),
+            ("text/html", None),
+        ] {
+            assert_eq!(Shape::negotiate(accept, Include::None), shape, "{accept}");
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! The query of a list, a watch or a deletecollection.
+
+use boss_client::Query;
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    selector::{Field, FieldSelector},
+};
+
+use super::request::Params;
+
+/// kubectl sends these with every search for events. Boss's events do not have them: the kind and the uid tell the object.
+const IGNORED_OF_EVENTS: [&str; 3] =
+    ["involvedObject.apiVersion=", "involvedObject.resourceVersion=", "involvedObject.fieldPath="];
+
+/// The selectors, which the server checks.
+pub(super) fn query(collection: &Key, params: &Params) -> Query {
+    Query::all(collection.kind)
+        .in_namespace(&*collection.namespace)
+        .labels(params.get("labelSelector").unwrap_or_default())
+        .fields(params.get("fieldSelector").unwrap_or_default())
+}
+
+/// The same for reading. It may select more than was asked for, so it must not delete.
+pub(super) fn read_query(collection: &Key, params: &Params) -> Query {
+    let mut query = query(collection, params);
+    if query.kind == Kind::Event {
+        let is_ignored =
+            |term: &&str| IGNORED_OF_EVENTS.iter().any(|field| term.starts_with(field));
+        query.fields =
+            query.fields.split(',').filter(|term| !is_ignored(term)).collect::<Vec<_>>().join(",");
+    }
+    // The server authorizes a watch of one object by its name.
+    if let Ok(selector) = FieldSelector::parse(query.kind, &query.fields) {
+        selector.exact(Field::Name).unwrap_or_default().clone_into(&mut query.name);
+    }
+    query
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_reads_leave_out_the_fields_that_events_lack() {
+        let events = Key::new(Kind::Event, "default", "");
+        let params = Params::parse("fieldSelector=involvedObject.apiVersion=v1,metadata.name=a");
+        let read = read_query(&events, &params);
+        assert_eq!((&*read.fields, &*read.name), ("metadata.name=a", "a"));
+        assert_eq!(query(&events, &params).fields, "involvedObject.apiVersion=v1,metadata.name=a");
+    }
+}

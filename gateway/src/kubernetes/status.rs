@@ -1,0 +1,147 @@
+//! `Status`, the form of every error.
+
+mod errors;
+
+use axum::body::Body;
+use boss_kubernetes::Form;
+use boss_proto::key::Key;
+use http::{HeaderValue, Response, StatusCode, header::RETRY_AFTER};
+use serde_json::{Map, Value, json};
+
+use super::response;
+
+/// Why a request failed. Clients act on the reason and the code.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct Status {
+    code: StatusCode,
+    reason: &'static str,
+    message: String,
+    details: Map<String, Value>,
+}
+
+impl Status {
+    pub(super) fn new(code: StatusCode, reason: &'static str, message: impl Into<String>) -> Self {
+        Self { code, reason, message: message.into(), details: Map::new() }
+    }
+
+    pub(super) fn bad_request(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, "BadRequest", message)
+    }
+
+    pub(super) fn unauthorized(problem: &str) -> Self {
+        Self::new(StatusCode::UNAUTHORIZED, "Unauthorized", format!("Unauthorized: {problem}"))
+    }
+
+    pub(super) fn forbidden(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::FORBIDDEN, "Forbidden", message)
+    }
+
+    pub(super) fn not_found(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, "NotFound", message)
+    }
+
+    pub(super) fn method_not_allowed() -> Self {
+        let message = "the server does not allow this method on the requested resource";
+        Self::new(StatusCode::METHOD_NOT_ALLOWED, "MethodNotAllowed", message)
+    }
+
+    pub(super) fn too_large(problem: impl std::fmt::Display) -> Self {
+        let message = format!("Request entity too large: {problem}");
+        Self::new(StatusCode::PAYLOAD_TOO_LARGE, "RequestEntityTooLarge", message)
+    }
+
+    pub(super) fn too_many_requests(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", message).retry_soon()
+    }
+
+    pub(super) fn internal(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::INTERNAL_SERVER_ERROR, "InternalError", message)
+    }
+
+    /// Fields of an object are invalid. Each cause is a field's path and its problem.
+    pub(super) fn invalid(group: &str, kind: &str, name: &str, causes: &[(&str, &str)]) -> Self {
+        let problems: Vec<_> =
+            causes.iter().map(|(field, problem)| format!("{field}: {problem}")).collect();
+        let problems = match &problems[..] {
+            [problem] => problem.clone(),
+            problems => format!("[{}]", problems.join(", ")),
+        };
+        let message = format!("{} {name:?} is invalid: {problems}", qualified(kind, group));
+        let status = Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message);
+        causes.iter().fold(status.with_names(group, kind, name), |status, (field, problem)| {
+            status.with_cause("FieldValueInvalid", *problem, field)
+        })
+    }
+
+    /// A parameter of `CreateOptions`, `ListOptions` or the like is invalid.
+    pub(super) fn invalid_option(options: &str, field: &str, problem: &str) -> Self {
+        Self::invalid("meta.k8s.io", options, "", &[(field, problem)])
+    }
+
+    pub(super) fn with_cause(
+        mut self,
+        reason: &str,
+        message: impl Into<String>,
+        field: &str,
+    ) -> Self {
+        let mut cause = json!({ "reason": reason, "message": message.into() });
+        if !field.is_empty() {
+            cause["field"] = field.into();
+        }
+        if let Value::Array(causes) = self.details.entry("causes").or_insert(json!([])) {
+            causes.push(cause);
+        }
+        self
+    }
+
+    /// Says before the message what was being done.
+    pub(super) fn in_context(self, context: &str) -> Self {
+        Self { message: format!("{context}: {}", self.message), ..self }
+    }
+
+    /// Clients send the request again by themselves: only for requests that had no effect.
+    pub(super) fn retry_soon(mut self) -> Self {
+        self.details.insert("retryAfterSeconds".to_owned(), 1.into());
+        self
+    }
+
+    fn with_key(self, key: &Key) -> Self {
+        self.with_names(Form::of(key.kind).group(), key.kind.plural(), &key.name)
+    }
+
+    fn with_names(mut self, group: &str, kind: &str, name: &str) -> Self {
+        let names = [("group", group), ("kind", kind), ("name", name)].into_iter();
+        let names = names.filter(|(_, value)| !value.is_empty());
+        self.details.extend(names.map(|(field, value)| (field.to_owned(), value.into())));
+        self
+    }
+
+    pub(super) fn to_json(&self) -> Value {
+        let mut status = json!({
+            "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
+            "code": self.code.as_u16(), "reason": self.reason, "message": self.message,
+        });
+        if !self.details.is_empty() {
+            status["details"] = self.details.clone().into();
+        }
+        status
+    }
+
+    pub(super) fn into_response(self) -> Response<Body> {
+        let mut response = response::json(self.code, &self.to_json());
+        if let Some(seconds) = self.details.get("retryAfterSeconds").and_then(Value::as_u64) {
+            response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
+        }
+        response
+    }
+}
+
+/// The `Status` of a request that succeeded and has no object to show.
+pub(super) fn success() -> Value {
+    json!({ "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success" })
+}
+
+/// `deployments.apps`, or `pods` in the core group.
+fn qualified(name: &str, group: &str) -> String {
+    if group.is_empty() { name.to_owned() } else { format!("{name}.{group}") }
+}

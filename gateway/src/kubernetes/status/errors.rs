@@ -1,0 +1,183 @@
+//! Which error of the SDK becomes which `Status`. Codes, reasons and the beginnings of messages are those of kube-apiserver.
+
+use boss_client::{Detail, Error};
+use boss_kubernetes::Form;
+use boss_proto::{key::Key, kind::Kind};
+use http::StatusCode;
+
+use super::{Status, qualified};
+
+/// The field that the server blames for a body that it cannot decode.
+const BODY_FIELD: &str = "kubernetes.body";
+
+impl Status {
+    /// The error of a call about one object, or about a collection if the key has no name.
+    pub(in crate::kubernetes) fn of(error: &Error, key: &Key) -> Self {
+        let subject = subject(key);
+        let conflict = |problem: &str| {
+            let message = format!("Operation cannot be fulfilled on {subject}: {problem}");
+            Self::new(StatusCode::CONFLICT, "Conflict", message).with_key(key)
+        };
+        let forbidden = |problem: &str| {
+            Self::forbidden(format!("{subject} is forbidden: {problem}")).with_key(key)
+        };
+        let detail = error.detail();
+        match (detail.reason.as_str(), error) {
+            ("NAMESPACE_MISSING", _) => {
+                Self::missing(&Key::cluster(Kind::Namespace, &*key.namespace))
+            }
+            ("NAMESPACE_TERMINATING", _) => {
+                let namespace = &key.namespace;
+                forbidden(&format!("unable to create new content in namespace {namespace} because it is being terminated"))
+                    .with_cause("NamespaceTerminating", format!("namespace {namespace} is being terminated"), "metadata.namespace")
+            }
+            ("QUOTA_EXCEEDED", _) => forbidden(&format!("exceeded quota: {detail}")),
+            ("BUILT_IN", _) | (_, Error::Forbidden(_)) => forbidden(&detail.message),
+            ("BEING_DELETED", _) => conflict(&with_hint(detail)),
+            ("FIELD_CONFLICT", _) => Self::new(
+                StatusCode::CONFLICT,
+                "Conflict",
+                format!("Apply failed with conflicts: {detail}"),
+            )
+            .with_cause("FieldManagerConflict", &detail.message, ""),
+            ("DISRUPTION_BUDGET", _) => {
+                let message = "Cannot evict pod as it would violate the pod's disruption budget.";
+                Self::new(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", message).with_cause(
+                    "DisruptionBudget",
+                    &detail.message,
+                    "",
+                )
+            }
+            ("TOO_LARGE", _) => Self::of_call(error),
+            (_, Error::NotFound(_)) => Self::missing(key),
+            // No object has a name that is not valid.
+            (_, Error::Invalid { field, .. }) if field.starts_with("key.") => Self::missing(key),
+            (_, Error::Invalid { field, .. }) if !field.is_empty() && field != BODY_FIELD => {
+                let text = with_hint(detail);
+                let group = Form::of(key.kind).group();
+                Self::invalid(group, key.kind.as_str(), &key.name, &causes(field, &text))
+            }
+            (_, Error::AlreadyExists(_)) => Self::new(
+                StatusCode::CONFLICT,
+                "AlreadyExists",
+                format!("{subject} already exists"),
+            )
+            .with_key(key),
+            (_, Error::Conflict { current, .. }) if current.0 == 0 => conflict(&detail.message),
+            (_, Error::Conflict { .. }) => conflict(
+                "the object has been modified; please apply your changes to the latest version and try again",
+            ),
+            _ => Self::of_call(error),
+        }
+    }
+
+    /// The error of any call.
+    pub(in crate::kubernetes) fn of_call(error: &Error) -> Self {
+        let detail = error.detail();
+        let message = detail.message.as_str();
+        match error {
+            Error::Unauthenticated(_) => Self::unauthorized(message),
+            Error::Forbidden(_) => Self::forbidden(message),
+            Error::NotFound(_) => Self::not_found(message),
+            Error::AlreadyExists(_) => Self::new(StatusCode::CONFLICT, "AlreadyExists", message),
+            Error::Conflict { .. } => Self::new(StatusCode::CONFLICT, "Conflict", message),
+            Error::Invalid { .. } if detail.reason == "TOO_LARGE" => Self::too_large(message),
+            Error::Invalid { .. } | Error::Precondition(_) => {
+                let text = with_hint(detail);
+                Self::bad_request(text.strip_prefix(&format!("{BODY_FIELD}: ")).unwrap_or(&text))
+            }
+            Error::Expired { current, .. } => {
+                let message =
+                    format!("too old resource version: list again, the current one is {current}");
+                Self::new(StatusCode::GONE, "Expired", message)
+            }
+            Error::Overloaded(_) => Self::too_many_requests(message),
+            Error::Unavailable(_) => {
+                Self::new(StatusCode::SERVICE_UNAVAILABLE, "ServiceUnavailable", message)
+            }
+            // The write may have happened, so the client must not repeat it by itself.
+            Error::Timeout(_) | Error::RequestExpired { .. } => {
+                Self::new(StatusCode::GATEWAY_TIMEOUT, "Timeout", format!("Timeout: {message}"))
+            }
+            Error::Untrusted(_) | Error::Config(_) | Error::Internal(_) => Self::internal(message),
+        }
+    }
+
+    /// There is no such object.
+    pub(in crate::kubernetes) fn missing(key: &Key) -> Self {
+        Self::not_found(format!("{} not found", subject(key))).with_key(key)
+    }
+}
+
+/// `deployments.apps "web"`.
+fn subject(key: &Key) -> String {
+    let resource = qualified(key.kind.plural(), Form::of(key.kind).group());
+    if key.name.is_empty() { resource } else { format!("{resource} {:?}", key.name) }
+}
+
+/// The server's hint is about the first problem of its message.
+fn with_hint(detail: &Detail) -> String {
+    let Detail { message, hint, .. } = detail;
+    if hint.is_empty() {
+        return message.clone();
+    }
+    let (first, others) = message.split_at(next_cause(message).unwrap_or(message.len()));
+    format!("{first} ({hint}){others}")
+}
+
+/// Splits `a.b: problem; c: problem`, whose first field is known.
+fn causes<'a>(field: &'a str, message: &'a str) -> Vec<(&'a str, &'a str)> {
+    let prefix = format!("{field}: ");
+    let Some(start) = message.find(&prefix) else { return vec![(field, message)] };
+    let (mut field, mut rest) = (field, &message[start + prefix.len()..]);
+    let mut causes = Vec::new();
+    while let Some(end) = next_cause(rest)
+        && let Some(next) = rest[end + "; ".len()..].split_once(": ")
+    {
+        causes.push((field, &rest[..end]));
+        (field, rest) = next;
+    }
+    causes.push((field, rest));
+    causes
+}
+
+/// Where `; FIELD: ` comes next.
+fn next_cause(text: &str) -> Option<usize> {
+    let is_field = |at: &usize| {
+        text[at + "; ".len()..].split(' ').next().is_some_and(|word| word.ends_with(':'))
+    };
+    text.match_indices("; ").map(|(at, _)| at).find(is_field)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn each_invalid_field_is_a_cause() {
+        let message = "spec.replicas: is 9; at most 3; spec.selector: is missing".to_owned();
+        let detail = Detail { message, hint: "lower it".into(), reason: "INVALID".into() };
+        let error = Error::Invalid { detail, field: "spec.replicas".into() };
+        let status = Status::of(&error, &Key::new(Kind::Deployment, "default", "web")).to_json();
+        assert_eq!(status["code"], 422);
+        let cause = |field, message| json!({ "reason": "FieldValueInvalid", "field": field, "message": message });
+        let causes = [
+            cause("spec.replicas", "is 9; at most 3 (lower it)"),
+            cause("spec.selector", "is missing"),
+        ];
+        assert_eq!(
+            status["details"],
+            json!({ "group": "apps", "kind": "Deployment", "name": "web", "causes": causes })
+        );
+    }
+
+    #[test]
+    fn a_write_whose_outcome_is_unknown_is_not_to_be_retried() {
+        let retry_after =
+            |error| Status::of_call(&error).into_response().headers().contains_key("retry-after");
+        assert!(!retry_after(Error::Timeout(Detail::default())));
+        assert!(retry_after(Error::Overloaded(Detail::default())));
+    }
+}

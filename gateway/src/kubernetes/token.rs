@@ -1,0 +1,95 @@
+//! TokenRequest: tokens for service accounts.
+
+use axum::body::Body;
+use boss_client::Error;
+use boss_proto::{
+    key::Key,
+    limits::TOKEN_LIFETIME_MAX,
+    v1::{CreateTokenRequest, TokenServiceAccount, create_token_request::Subject},
+};
+use http::{Response, StatusCode};
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::{body, options, request::Call, response, status::Status};
+
+/// What clients call the API itself.
+const API_AUDIENCES: [&str; 2] =
+    ["https://kubernetes.default.svc", "https://kubernetes.default.svc.cluster.local"];
+
+#[derive(Deserialize)]
+struct TokenRequest {
+    spec: Option<Spec>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(rename_all = "camelCase")]
+struct Spec {
+    audiences: Option<Vec<String>>,
+    expiration_seconds: Option<u64>,
+    bound_object_ref: Option<BoundObject>,
+}
+
+#[derive(Default, Deserialize, Serialize)]
+#[serde(default)]
+struct BoundObject {
+    kind: String,
+    name: String,
+    uid: String,
+}
+
+pub(super) async fn create(call: &Call, account: &Key) -> Result<Response<Body>, Status> {
+    let mut spec = body::typed::<TokenRequest>(call)?.spec.unwrap_or_default();
+    if options::dry_run("CreateOptions", call.params.all("dryRun"))? {
+        return Err(Status::bad_request("a TokenRequest has no dry run"));
+    }
+    let created =
+        call.client.create_token(request(&spec, account)?).await.map_err(|error| match error {
+            // It may be the pod that is missing.
+            Error::NotFound(_) if spec.bound_object_ref.is_some() => Status::of_call(&error),
+            _ => Status::of(&error, account),
+        })?;
+    let expires = created.expires_at.map_or(0, |time| time.seconds);
+    spec.audiences = spec
+        .audiences
+        .filter(|audiences| !audiences.is_empty())
+        .or_else(|| Some(vec![API_AUDIENCES[0].to_owned()]));
+    let answer = json!({
+        "kind": "TokenRequest", "apiVersion": "authentication.k8s.io/v1",
+        "metadata": { "name": account.name, "namespace": account.namespace },
+        "spec": spec,
+        "status": { "token": created.token, "expirationTimestamp": response::time(expires) },
+    });
+    Ok(response::json(StatusCode::CREATED, &answer))
+}
+
+fn request(spec: &Spec, account: &Key) -> Result<CreateTokenRequest, Status> {
+    let invalid = |field, problem| {
+        Status::invalid("authentication.k8s.io", "TokenRequest", &account.name, &[(field, problem)])
+    };
+    let audience = match spec.audiences.as_deref().unwrap_or_default() {
+        [] => "",
+        [audience] if API_AUDIENCES.contains(&audience.as_str()) => "",
+        [audience] => audience,
+        _ => {
+            return Err(invalid("spec.audiences", "a token has one audience: request one for each"));
+        }
+    };
+    let pod = match &spec.bound_object_ref {
+        None => &BoundObject::default(),
+        Some(bound) if bound.kind == "Pod" && !bound.name.is_empty() => bound,
+        Some(_) => return Err(invalid("spec.boundObjectRef", "must name a Pod")),
+    };
+    // As in Kubernetes, a lifetime above the limit is shortened.
+    let lifetime = spec.expiration_seconds.unwrap_or_default().min(TOKEN_LIFETIME_MAX.as_secs());
+    Ok(CreateTokenRequest {
+        subject: Some(Subject::ServiceAccount(TokenServiceAccount {
+            namespace: account.namespace.clone(),
+            name: account.name.clone(),
+            pod_name: pod.name.clone(),
+            pod_uid: pod.uid.clone(),
+        })),
+        lifetime_seconds: lifetime.try_into().unwrap_or(u32::MAX),
+        audience: audience.to_owned(),
+    })
+}

@@ -1,0 +1,174 @@
+//! Watches: one JSON event a line. The client resumes them, and the gateway buffers nothing.
+
+use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
+
+use axum::body::Body;
+use boss_base::clock::Clock;
+use boss_client::{
+    Error,
+    watch::{Event, EventKind, Events, Start},
+};
+use boss_proto::{ids::Revision, key::Key};
+use futures_util::stream;
+use http::{Response, StatusCode};
+use serde_json::{Value, json};
+use tokio::time::Sleep;
+
+use super::{
+    list::collection_error,
+    representation::Representation,
+    request::{Call, Params},
+    response,
+    route::Target,
+    selectors,
+    status::Status,
+};
+
+/// A watch without `timeoutSeconds` lasts between this and twice this, as in Kubernetes. It frees what dead clients hold.
+const TIMEOUT_SECONDS_MIN: u64 = 30 * 60;
+
+/// What the client wants of the objects that exist when the watch starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Initial {
+    /// An ADDED for each.
+    Send,
+    /// The same, then a bookmark that marks their end.
+    SendAndMark,
+    Skip,
+}
+
+pub(super) async fn watch(call: &Call, target: &Target) -> Result<Response<Body>, Status> {
+    let representation = Representation::negotiate(call, target.form)?;
+    let (start, initial) = start(&call.params)?;
+    let clock = call.api.config.clock.clone();
+    let seconds = call.params.number::<u32>("timeoutSeconds")?.filter(|seconds| *seconds > 0);
+    let seconds = seconds
+        .map_or_else(|| TIMEOUT_SECONDS_MIN + clock.random_u64() % TIMEOUT_SECONDS_MIN, u64::from);
+    let events = match call
+        .client
+        .watch_stream(&selectors::read_query(&target.key, &call.params), start)
+        .await
+    {
+        Ok(events) => events,
+        // Clients expect this one error as an event.
+        Err(error @ Error::Expired { .. }) => {
+            return Ok(response::encoded(
+                StatusCode::OK,
+                line("ERROR", &Status::of_call(&error).to_json()),
+            ));
+        }
+        Err(error) => return Err(collection_error(&error, &target.key)),
+    };
+    let watch = Watch {
+        events,
+        collection: target.key.clone(),
+        representation,
+        initial: (start == Start::InitialEvents).then_some(initial),
+        wants_bookmarks: call.params.flag("allowWatchBookmarks"),
+        is_first: true,
+        has_failed: false,
+        timeout: Box::pin(tokio::time::sleep(Duration::from_secs(seconds))),
+        clock,
+    };
+    let lines = stream::unfold(watch, |mut watch| async move {
+        Some((Ok::<_, Infallible>(watch.next().await?), watch))
+    });
+    Ok(response::encoded(StatusCode::OK, Body::from_stream(lines)))
+}
+
+fn start(params: &Params) -> Result<(Start, Initial), Status> {
+    let invalid = |problem| Status::invalid_option("ListOptions", "resourceVersionMatch", problem);
+    let version = params.number("resourceVersion")?.filter(|version| *version > 0);
+    let start = version.map_or(Start::InitialEvents, |version| Start::After(Revision(version)));
+    let send = params.get("sendInitialEvents").map(|_| params.flag("sendInitialEvents"));
+    match (send, params.get("resourceVersionMatch").unwrap_or_default()) {
+        (None, "") => Ok((start, Initial::Send)),
+        (Some(true), "NotOlderThan") => Ok((Start::InitialEvents, Initial::SendAndMark)),
+        (Some(false), "NotOlderThan") => Ok((start, Initial::Skip)),
+        (None, _) => Err(invalid("Forbidden: a watch takes it only with sendInitialEvents")),
+        (Some(_), _) => Err(invalid("Forbidden: sendInitialEvents needs NotOlderThan")),
+    }
+}
+
+struct Watch {
+    events: Events,
+    collection: Key,
+    representation: Representation,
+    /// `None` after the initial events.
+    initial: Option<Initial>,
+    wants_bookmarks: bool,
+    is_first: bool,
+    has_failed: bool,
+    timeout: Pin<Box<Sleep>>,
+    clock: Arc<dyn Clock>,
+}
+
+impl Watch {
+    /// The next line; `None` at the end.
+    async fn next(&mut self) -> Option<Vec<u8>> {
+        while !self.has_failed {
+            let event = tokio::select! {
+                // Events first: a client cannot resume between two of the same revision.
+                biased;
+                event = self.events.next() => event,
+                () = &mut self.timeout, if self.initial.is_none() => return None,
+            };
+            match event {
+                Ok(event) => {
+                    if let Some(line) = self.encode(event?) {
+                        return Some(line);
+                    }
+                }
+                // The client resumes a watch that just ends, but lists again after an error.
+                Err(Error::Unavailable(_)) if self.initial.is_none() => return None,
+                Err(error) => {
+                    self.has_failed = true;
+                    return Some(line(
+                        "ERROR",
+                        &collection_error(&error, &self.collection).to_json(),
+                    ));
+                }
+            }
+        }
+        None
+    }
+
+    /// `None` for what the client has not asked for.
+    fn encode(&mut self, event: Event) -> Option<Vec<u8>> {
+        match event {
+            Event::Changed { .. } if self.initial == Some(Initial::Skip) => None,
+            Event::Changed { kind, mut object, revision } => {
+                // Clients resume from the object's version, also that of one that left the selection.
+                if let Some(metadata) = object.metadata_mut().filter(|_| self.initial.is_none()) {
+                    metadata.resource_version = revision.0;
+                }
+                let event_type = match kind {
+                    EventKind::Added => "ADDED",
+                    EventKind::Modified => "MODIFIED",
+                    EventKind::Deleted => "DELETED",
+                };
+                let is_first = std::mem::take(&mut self.is_first);
+                Some(line(
+                    event_type,
+                    &self.representation.single(&object, self.clock.unix_millis(), is_first),
+                ))
+            }
+            Event::Bookmark { revision, initial_events_end } => {
+                let mut metadata = json!({ "resourceVersion": revision.0.to_string() });
+                let marks =
+                    self.initial.take_if(|_| initial_events_end) == Some(Initial::SendAndMark);
+                if marks {
+                    metadata["annotations"] = json!({ "k8s.io/initial-events-end": "true" });
+                }
+                self.wants_bookmarks.then(|| line("BOOKMARK", &self.representation.empty(metadata)))
+            }
+        }
+    }
+}
+
+fn line(event_type: &str, object: &Value) -> Vec<u8> {
+    let mut line = format!(r#"{{"type":"{event_type}","object":"#).into_bytes();
+    response::write(&mut line, object);
+    line.extend_from_slice(b"}\n");
+    line
+}

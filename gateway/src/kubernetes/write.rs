@@ -1,0 +1,223 @@
+//! POST, PUT and PATCH. The leader applies the last two, because they depend on the stored object.
+
+use axum::body::Body;
+use boss_client::{Error, Subresource as Part, WriteOptions};
+use boss_kubernetes::{ImportError, Imported, default_service_account, export_scale, import};
+use boss_proto::{
+    key::Key,
+    object::Resource,
+    references::DEFAULT_SERVICE_ACCOUNT,
+    v1::{
+        FieldValidation, KubernetesPatch, Namespace, Object, ObjectMeta, ServiceAccount,
+        kubernetes_patch::Type,
+    },
+};
+use bytes::Bytes;
+use http::{Response, StatusCode};
+use serde_json::Value;
+
+use super::{
+    body,
+    options::Options,
+    representation::Representation,
+    request::Call,
+    response,
+    route::{Subresource, Target},
+    status::Status,
+};
+
+/// How a refusal of unknown fields begins.
+const STRICT_ERROR: &str = "strict decoding error";
+
+const PATCH_TYPES: [(&str, Type); 4] = [
+    ("application/json-patch+json", Type::Json),
+    ("application/merge-patch+json", Type::Merge),
+    ("application/strategic-merge-patch+json", Type::Strategic),
+    ("application/apply-patch+yaml", Type::Apply),
+];
+
+pub(super) async fn create(call: &mut Call, target: &Target) -> Result<Response<Body>, Status> {
+    let representation = Representation::negotiate(call, target.form)?;
+    let options = Options::parse(call, "CreateOptions")?;
+    let (mut object, key) = decode(call, target, options.field_validation)?;
+    default_service_account(None, &mut object);
+    let created = call.client.create_with(object, &options.write).await;
+    let mut created = created.map_err(|error| Status::of(&error, &key))?;
+    // The version of a dry run will be that of another write.
+    if let Some(metadata) = created.metadata_mut().filter(|_| options.write.dry_run) {
+        metadata.resource_version = 0;
+    }
+    add_default_account(call, &created, &options.write).await;
+    Ok(response::json(StatusCode::CREATED, &shown(call, target, representation, &created)))
+}
+
+/// Gives a new namespace its service account `default`, if the caller may. Otherwise a controller creates it for the first pod.
+async fn add_default_account(call: &Call, created: &Object, options: &WriteOptions) {
+    let Some(namespace) =
+        Namespace::from_object(created).and_then(Resource::metadata).filter(|_| !options.dry_run)
+    else {
+        return;
+    };
+    let metadata = ObjectMeta {
+        name: DEFAULT_SERVICE_ACCOUNT.to_owned(),
+        namespace: namespace.name.clone(),
+        ..ObjectMeta::default()
+    };
+    let account = ServiceAccount { metadata: Some(metadata), ..ServiceAccount::default() };
+    if let Err(error) = Box::pin(call.client.create(account.into_object())).await {
+        tracing::debug!(%error, namespace = namespace.name, "no default service account yet");
+    }
+}
+
+/// The object of a POST, in the namespace of its path.
+fn decode(
+    call: &mut Call,
+    target: &Target,
+    validation: FieldValidation,
+) -> Result<(Object, Key), Status> {
+    let value = body::value(call)?;
+    let name = value["metadata"]["name"].as_str().unwrap_or_default().to_owned();
+    let key = Key { name, ..target.key.clone() };
+    let Imported { mut object, unknown, warnings } =
+        import(value, target.form).map_err(|error| import_error(&error, target, &key.name))?;
+    let unknown: Vec<_> = unknown.iter().map(|path| format!("unknown field {path:?}")).collect();
+    match validation {
+        FieldValidation::Strict if !unknown.is_empty() => {
+            return Err(undecodable(target, &format!("{STRICT_ERROR}: {}", unknown.join(", "))));
+        }
+        FieldValidation::Warn => call.warnings.extend(unknown),
+        FieldValidation::Strict | FieldValidation::Ignore => {}
+    }
+    call.warnings.extend(warnings);
+    if let Some(metadata) = object.metadata_mut() {
+        if key.kind.is_namespaced()
+            && !metadata.namespace.is_empty()
+            && metadata.namespace != key.namespace
+        {
+            return Err(Status::bad_request(
+                "the namespace of the provided object does not match the namespace sent on the request",
+            ));
+        }
+        metadata.namespace.clone_from(&key.namespace);
+    }
+    Ok((object, key))
+}
+
+fn import_error(error: &ImportError, target: &Target, name: &str) -> Status {
+    match error {
+        ImportError::Malformed(problem) => undecodable(target, problem),
+        ImportError::Refused(fields) => {
+            let causes: Vec<_> =
+                fields.iter().map(|field| (&*field.path, &*field.problem)).collect();
+            Status::invalid(target.form.group(), target.key.kind.as_str(), name, &causes)
+        }
+        ImportError::TooLarge { .. } => Status::too_large(error),
+    }
+}
+
+fn undecodable(target: &Target, problem: &str) -> Status {
+    let (kind, version) = (target.key.kind, target.form.version());
+    Status::bad_request(format!(
+        "{kind} in version {version:?} cannot be handled as a {kind}: {problem}"
+    ))
+}
+
+pub(super) async fn replace(call: &Call, target: &Target) -> Result<Response<Body>, Status> {
+    let options = Options::parse(call, "UpdateOptions")?.or_user_agent(call);
+    let change = Change { r#type: Type::Replace, body: body::json(call)?, force: false, options };
+    change.send(call, target, StatusCode::OK).await
+}
+
+pub(super) async fn patch(call: &Call, target: &Target) -> Result<Response<Body>, Status> {
+    let found = PATCH_TYPES.into_iter().find(|(name, _)| *name == body::media_type(call));
+    let (_, r#type) = found.ok_or_else(|| body::unsupported(&PATCH_TYPES.map(|(name, _)| name)))?;
+    let options = Options::parse(call, "PatchOptions")?;
+    let invalid = |field, problem| Err(Status::invalid_option("PatchOptions", field, problem));
+    if r#type != Type::Apply {
+        if call.params.get("force").is_some() {
+            return invalid("force", "Forbidden: may not be specified for non-apply patch");
+        }
+        let change = Change {
+            r#type,
+            body: call.body.clone(),
+            force: false,
+            options: options.or_user_agent(call),
+        };
+        return change.send(call, target, StatusCode::OK).await;
+    }
+    if options.write.field_manager.is_empty() {
+        return invalid("fieldManager", "Required value: is required for apply patch");
+    }
+    let body = body::yaml(&call.body)?.to_string().into();
+    let is_new = matches!(Box::pin(call.client.get(&target.key)).await, Err(Error::NotFound(_)));
+    let code = if is_new { StatusCode::CREATED } else { StatusCode::OK };
+    Change { r#type, body, force: call.params.flag("force"), options }
+        .send(call, target, code)
+        .await
+}
+
+/// A PUT or a PATCH.
+struct Change {
+    r#type: Type,
+    /// JSON.
+    body: Bytes,
+    force: bool,
+    options: Options,
+}
+
+impl Change {
+    async fn send(
+        self,
+        call: &Call,
+        target: &Target,
+        code: StatusCode,
+    ) -> Result<Response<Body>, Status> {
+        let representation = Representation::negotiate(call, target.form)?;
+        let is_patch = self.r#type != Type::Replace;
+        let patch = KubernetesPatch {
+            r#type: self.r#type.into(),
+            api_version: target.form.api_version().to_owned(),
+            body: self.body,
+            field_validation: self.options.field_validation.into(),
+            force: self.force,
+        };
+        let part = match target.subresource {
+            None => Part::None,
+            Some(Subresource::Status) => Part::Status,
+            Some(Subresource::Scale) => Part::Scale,
+            Some(Subresource::Eviction | Subresource::Token) => {
+                return Err(Status::method_not_allowed());
+            }
+        };
+        let written =
+            Box::pin(call.client.patch_kubernetes(&target.key, patch, part, &self.options.write))
+                .await;
+        let written = written.map_err(|error| match error.detail().message.find(STRICT_ERROR) {
+            // Kubernetes blames the patch here, and the whole request for a whole object.
+            Some(start) if is_patch => Status::invalid(
+                target.form.group(),
+                target.key.kind.as_str(),
+                &target.key.name,
+                &[("patch", &error.detail().message[start..])],
+            ),
+            _ => Status::of(&error, &target.key),
+        })?;
+        if code == StatusCode::CREATED {
+            add_default_account(call, &written, &self.options.write).await;
+        }
+        Ok(response::json(code, &shown(call, target, representation, &written)))
+    }
+}
+
+/// The object, or its Scale, as the body of a response.
+pub(super) fn shown(
+    call: &Call,
+    target: &Target,
+    representation: Representation,
+    object: &Object,
+) -> Value {
+    let scale =
+        (target.subresource == Some(Subresource::Scale)).then(|| export_scale(object)).flatten();
+    scale
+        .unwrap_or_else(|| representation.single(object, call.api.config.clock.unix_millis(), true))
+}
