@@ -309,7 +309,9 @@ impl Command {
                 | Self::Auth(Auth::CanI { .. } | Auth::Explain { .. } | Auth::FetchKeys(_))
                 | Self::Audit(_)
                 | Self::Policy(_)
-                | Self::Context(Context::List | Context::Current | Context::Use { .. })
+                | Self::Context(
+                    Context::List | Context::Current | Context::Export { .. } | Context::Use { .. }
+                )
                 | Self::Completion { .. }
                 | Self::Version { .. }
         )

@@ -39,6 +39,7 @@ mod interruption;
 mod joining;
 mod keyboard;
 mod kill;
+mod kubeconfig;
 mod label;
 mod lock;
 mod login;

@@ -18,6 +18,15 @@ pub enum Context {
     },
     /// Add a context, or update the given fields of one
     Set(SetContext),
+    /// Print the current context for other tools
+    Export {
+        /// As a kubeconfig for kubectl, Helm and k9s
+        #[arg(long, required = true)]
+        kubeconfig: bool,
+        /// Include the certificates, key or token instead of their paths
+        #[arg(long)]
+        embed: bool,
+    },
     /// Delete a context; the files that it refers to are kept
     Delete {
         /// Its name

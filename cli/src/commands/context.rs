@@ -25,6 +25,9 @@ pub(super) fn run(args: args::Context, global: &Global) -> Result<Exit, Failure>
             set(&mut contexts, &args, global)?;
             save(&contexts, &path, &format!("context {} is set", args.name))?;
         }
+        args::Context::Export { kubeconfig: _, embed } => {
+            terminal::print(&super::kubeconfig::export(global, embed)?)
+        }
         args::Context::Delete { name } => {
             contexts.remove(&name)?;
             save(&contexts, &path, &format!("context {name} is deleted"))?;
