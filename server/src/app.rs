@@ -3,6 +3,8 @@
 mod build_error;
 mod formation;
 mod groups;
+mod http1;
+mod http_apis;
 mod identity;
 mod ports;
 mod services;

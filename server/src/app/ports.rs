@@ -9,8 +9,14 @@ use boss_base::{
 use boss_proto::ids::ServerId;
 use boss_raft::Handle;
 use http::HeaderMap;
+use tokio_stream::StreamExt;
+use tower::Layer;
 
-use super::services::Services;
+use super::{
+    http_apis::{self, ByContentType, Grpc},
+    http1,
+    services::Services,
+};
 use crate::{
     api::{
         self,
@@ -60,11 +66,21 @@ pub(super) fn serve_clients(
     services: &Services,
 ) {
     let token = tasks.token();
-    let router = services.for_clients(grpc_server().layer(authorize), token.clone());
-    let incoming = listener.accept(tasks);
+    let grpc = authorize.layer(services.for_clients(token.clone()));
+    let http = http_apis::kubernetes(Grpc::new(grpc.clone()), services, tasks);
+    let service = ByContentType { grpc, http: http.clone() };
+    let owner = tasks.clone();
+    let http2 = listener.accept(tasks).filter_map(move |accepted| match accepted {
+        Ok(stream) if !stream.is_http2() => {
+            owner.spawn("http1", OnExit::Log, http1::serve(stream, http.clone(), owner.token()));
+            None
+        }
+        other => Some(other),
+    });
     tasks.spawn("api", OnExit::StopProcess, async move {
-        if let Err(error) =
-            router.serve_with_incoming_shutdown(incoming, token.cancelled_owned()).await
+        if let Err(error) = grpc_server()
+            .serve_with_incoming_shutdown(service, http2, token.cancelled_owned())
+            .await
         {
             tracing::error!(%error, "serving the API failed");
         }

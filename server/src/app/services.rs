@@ -24,11 +24,17 @@ use boss_proto::{
 };
 use boss_raft::{Handle, PeerId, PeerService};
 use tokio_util::sync::CancellationToken;
-use tonic::transport::{Server, server::Router};
+use tonic::{
+    service::Routes,
+    transport::{Server, server::Router},
+};
 use tonic_health::pb::health_server::HealthServer;
-use tower::layer::util::{Identity, Stack};
+use tower::{
+    Layer,
+    layer::util::{Identity, Stack},
+};
 
-use super::shortcut::Shortcut;
+use super::shortcut::{Fork, Shortcut};
 use crate::{
     api::{
         self, AuditService, AuthService, CertificatesService, ClusterService, ForwardService,
@@ -55,7 +61,7 @@ const LOGIN_REQUEST_BYTES_MAX: usize = 2 * TOKEN_BYTES_MAX;
 type Authorized = Stack<AuthorizeLayer, Identity>;
 
 /// Most calls are the registry's.
-type RegistryFirst = Stack<Shortcut<RegistryServer<RegistryService>>, Authorized>;
+type RegistryFirst = Fork<RegistryServer<RegistryService>, Routes>;
 
 /// Most calls of other servers are questions of followers who leads, for reads.
 type ConsensusFirst = Stack<Shortcut<PeerServer<PeerService>>, Authorized>;
@@ -85,11 +91,7 @@ pub(super) struct Services {
 }
 
 impl Services {
-    pub(super) fn for_clients(
-        &self,
-        server: Server<Authorized>,
-        stopping: CancellationToken,
-    ) -> Router<RegistryFirst> {
+    pub(super) fn for_clients(&self, stopping: CancellationToken) -> RegistryFirst {
         let audit =
             AuditService::new(self.id, self.reads.clone(), self.audit.clone(), stopping.clone());
         let registry = RegistryServer::new(RegistryService::new(
@@ -118,8 +120,7 @@ impl Services {
             issuer_for_others: self.token_issuer.clone(),
         });
         let certificates = CertificatesService::new(self.raft.clone(), self.members.clone());
-        let router = server
-            .layer(Shortcut(registry))
+        let routes = Routes::default()
             .add_service(ClusterServer::new(cluster).max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(
                 ServerJoinServer::new(JoinService::new(self.members.clone()))
@@ -172,13 +173,14 @@ impl Services {
                 self.reads.clone(),
                 self.standing.clone(),
             )));
-        match reflection_builder().build_v1() {
-            Ok(reflection) => router.add_service(reflection),
+        let routes = match reflection_builder().build_v1() {
+            Ok(reflection) => routes.add_service(reflection),
             Err(error) => {
                 tracing::warn!(%error, "the descriptors cannot be served, so there is no reflection");
-                router
+                routes
             }
-        }
+        };
+        Shortcut(registry).layer(routes.prepare())
     }
 
     pub(super) fn for_servers(&self, server: Server<Authorized>) -> Router<ConsensusFirst> {

@@ -8,7 +8,7 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     limits::{LIST_PAGE_BYTES_MAX, LIST_PAGE_DEFAULT, LIST_PAGE_MAX},
-    selector::Selector,
+    selector::{Field, Selector},
 };
 use boss_raft::state::{Candidates, Record};
 use bytes::Bytes;
@@ -82,7 +82,7 @@ impl Reads {
             verb: "list",
             kind: query.kind,
             namespace: query.namespace.clone().unwrap_or_default(),
-            name: String::new(),
+            name: query.selector.fields.exact(Field::Name).unwrap_or_default().to_owned(),
         };
         rights.check(&fresh, &query.selector)?;
         if let Some(token) = &token {

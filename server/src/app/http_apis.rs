@@ -1,0 +1,93 @@
+//! Mounts the HTTP APIs on the API port, in front of the gRPC service that they call.
+
+use std::{
+    convert::Infallible,
+    sync::Arc,
+    task::{Context, Poll},
+};
+
+use boss_base::{tasks::Tasks, tls::PeerInfo};
+use boss_client::{Client, InProcess};
+use boss_gateway::kubernetes::{Api, Config, Host};
+use futures_util::{
+    FutureExt,
+    future::{BoxFuture, Either},
+};
+use http::{Request, Response, header::CONTENT_TYPE, request::Parts};
+use tonic::body::Body;
+use tonic_health::pb::{
+    HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
+};
+use tower::{Service, util::BoxCloneSyncService};
+
+use super::services::Services;
+use crate::auth::Authenticator;
+
+/// The gRPC services behind authentication, flow control and audit.
+pub(super) type Grpc = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
+
+/// The Kubernetes API over this server's own gRPC services.
+pub(super) fn kubernetes(grpc: Grpc, services: &Services, tasks: &Tasks) -> Api {
+    let reads = services.reads.clone();
+    let client = Client::in_process(InProcess {
+        service: grpc.clone(),
+        clock: services.clock.clone(),
+        revision: Arc::new(move || reads.revision()),
+    });
+    let host = Box::new(ThisServer { authenticator: services.authenticator.clone(), grpc });
+    Api::new(Config { client, host, clock: services.clock.clone(), tasks: tasks.clone() })
+}
+
+struct ThisServer {
+    authenticator: Authenticator,
+    grpc: Grpc,
+}
+
+impl Host for ThisServer {
+    fn identify(&self, request: &Parts) -> Option<String> {
+        let peer = request.extensions.get::<PeerInfo>();
+        let identity = self.authenticator.identify(&request.headers, peer).ok()?;
+        self.authenticator.check_counts(&identity).ok()?;
+        Some(identity.uid.clone())
+    }
+
+    fn is_ready(&self, request: &Parts) -> BoxFuture<'static, bool> {
+        let mut check = tonic::Request::new(HealthCheckRequest::default());
+        // Health checks are limited by their source address.
+        check.extensions_mut().clone_from(&request.extensions);
+        let mut client = HealthClient::new(self.grpc.clone());
+        Box::pin(async move {
+            let answer = client.check(check).await;
+            answer.is_ok_and(|answer| answer.get_ref().status() == ServingStatus::Serving)
+        })
+    }
+}
+
+/// Sends each request of an HTTP/2 connection to gRPC or to the HTTP APIs.
+#[derive(Clone)]
+pub(super) struct ByContentType<S> {
+    pub(super) grpc: S,
+    pub(super) http: Api,
+}
+
+impl<S> Service<Request<Body>> for ByContentType<S>
+where
+    S: Service<Request<Body>, Response = Response<Body>, Error = Infallible>,
+{
+    type Response = Response<Body>;
+    type Error = Infallible;
+    type Future = Either<S::Future, BoxFuture<'static, Result<Response<Body>, Infallible>>>;
+
+    fn poll_ready(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
+        self.grpc.poll_ready(cx)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        let content_type = request.headers().get(CONTENT_TYPE);
+        if content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
+            return Either::Left(self.grpc.call(request));
+        }
+        let response = self.http.clone().serve(request.map(axum::body::Body::new));
+        Either::Right(response.map(|response| Ok(response.map(Body::new))).boxed())
+    }
+}
