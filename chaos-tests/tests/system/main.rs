@@ -74,6 +74,7 @@ mod dev_cluster;
 mod examples;
 mod kubernetes;
 mod meant;
+mod rest_api;
 mod verify;
 
 mod harness;
