@@ -1,4 +1,4 @@
-//! Control groups: finds out what this machine has (v1, v2 or both) and turns limits into files to write.
+//! Cgroups: finds out what this machine has (v1, v2 or both) and turns limits into files to write.
 //! Knows no process and starts none.
 //!
 //! Joining costs: writing to `cgroup.procs` takes a global lock that waits for an RCU grace period (about 18 ms
@@ -25,7 +25,7 @@ pub use usage::{Usage, usage};
 /// One group to make and join, with what to write into it before.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Group {
-    /// Its folder.
+    /// Its directory.
     pub dir: PathBuf,
     /// The file through which a process joins.
     pub join: String,
@@ -58,7 +58,7 @@ impl Group {
         below.flatten().as_ref().unwrap_or(&self.dir).join(&self.join)
     }
 
-    /// The folder of all groups with its controller on version 1; empty on version 2, where all are in one.
+    /// The directory of all groups with its controller on version 1; empty on version 2, where all are in one.
     pub(crate) fn hierarchy(&self) -> &str {
         let setting = self.settings.first().filter(|_| self.join == JOIN_V1);
         setting.and_then(|(name, _)| name.split_once('.')).map_or("", |(controller, _)| controller)
@@ -73,7 +73,7 @@ const JOIN_V2: &str = "cgroup.procs";
 /// The controllers that sandboxes can be limited by.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Controller {
-    /// Processor time.
+    /// CPU time.
     Cpu,
     /// Memory.
     Memory,
@@ -138,7 +138,7 @@ impl Layout {
         layout
     }
 
-    /// Bounds of speed are for the disk that this folder lies on; without this call there are none.
+    /// Bounds of speed are for the disk that this directory lies on; without this call there are none.
     #[must_use]
     pub fn for_disk_of(self, folder: &Path) -> Self {
         Self { disk: disk::of(folder), ..self }
@@ -462,7 +462,7 @@ fn trial_name(name: &str) -> String {
 
 fn try_out(group: &Path) -> io::Result<()> {
     fs::create_dir_all(group)?;
-    // A folder can be made in many places; only in a real group is this file there.
+    // A directory can be made in many places; only in a real group is this file there.
     let found = fs::metadata(group.join("cgroup.procs")).map(drop);
     let _ = fs::remove_dir(group);
     found

@@ -4,20 +4,20 @@
 mod copying;
 mod devices;
 mod fork;
-mod frame;
 mod identity;
 pub(crate) mod init;
 mod inside;
 mod limits;
 mod masks;
 mod mounts;
+mod namespaces;
 mod network;
-mod others;
 mod pause;
 mod privileges;
 mod root;
 mod sealed;
 mod seccomp;
+mod sibling;
 mod sysctls;
 mod user_namespace;
 mod users;
@@ -33,17 +33,17 @@ use std::{
 use boss_proto::image::Credentials;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use copying::enter_for_copy;
-pub(crate) use fork::{News, Teller, hide, start};
-pub(crate) use frame::{Frame, Parts, build, failed, namespaces};
+pub(crate) use copying::{CopyTarget, enter_for_copy};
+pub(crate) use fork::{Message, StatusSender, hide, start};
 pub use identity::Identity;
-pub(crate) use inside::change_folder;
+pub(crate) use inside::change_directory;
+pub(crate) use namespaces::{ContainerConfig, Namespaces, build, clone_flags, failed};
 pub(crate) use network::enter_network;
-pub(crate) use others::Other;
 pub(crate) use pause::Pause;
 pub(crate) use privileges::Privileges;
 pub(crate) use sealed::seal;
-pub(crate) use user_namespace::gain_rights;
+pub(crate) use sibling::Sibling;
+pub(crate) use user_namespace::gain_capabilities;
 pub use user_namespace::has_ranges;
 pub use users::USERS;
 pub(crate) use users::Users;
@@ -176,7 +176,7 @@ pub struct Security {
     pub add_capabilities: Vec<String>,
     /// Capabilities to take away, without `CAP_`; `ALL` for all.
     pub drop_capabilities: Vec<String>,
-    /// No program that it starts may gain rights, as with setuid.
+    /// No program that it starts may gain privileges, as with setuid.
     pub no_new_privileges: bool,
     /// Which system calls it has.
     pub seccomp: Seccomp,
@@ -198,9 +198,9 @@ pub enum Seccomp {
 pub struct RootFs {
     /// Digest of the image, for whoever keeps images.
     pub image: String,
-    /// Folders of the image's layers, lowest first.
+    /// Directories of the image's layers, lowest first.
     pub layers: Vec<PathBuf>,
-    /// The folder with [`UPPER`] and [`WORK`].
+    /// The directory with [`UPPER`] and [`WORK`].
     pub files: PathBuf,
     /// As whom the image runs: `name`, `uid`, each with `:group` or without.
     pub user: String,
@@ -214,12 +214,12 @@ pub struct RootFs {
     pub network: Option<PathBuf>,
 }
 
-/// A file or folder of the host that is seen in a container.
+/// A file or directory of the host that is seen in a container.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mount {
     /// On the host.
     pub source: PathBuf,
-    /// What of it: a path that no link leads out of the source. Made as a folder if nothing is there. Empty for all.
+    /// What of it: a path that no link leads out of the source. Made as a directory if nothing is there. Empty for all.
     #[serde(default)]
     pub part: PathBuf,
     /// In the container.

@@ -94,13 +94,13 @@ pub enum Request {
     },
     /// Say from now on that the log grew.
     Follow,
-    /// Run a program; it is hung up on when the asker goes. Its descriptors come with the request.
+    /// Run a program; it is hung up on when the peer goes. Its descriptors come with the request.
     Run(Program),
-    /// Let the program that the asker has run or is attached to go on without it. Of one without a session the terminal comes
+    /// Let the program that the peer has run or is attached to go on without it. Of one without a session the terminal comes
     /// with the request.
     Release,
     /// Run a program with a session, or join it, and pass on what it reads and writes over the socket that comes with the
-    /// request, for as long as the asker stays. Its end is told like that of any other.
+    /// request, for as long as the peer stays. Its end is told like that of any other.
     Open(Session),
     /// [`Request::Run`] with options. An older monitor hangs up on this; from that one it would drop them.
     RunWithOptions(Program),
@@ -119,14 +119,14 @@ pub enum Request {
         session: String,
     },
     /// Pass on what the main program reads and writes, as pieces of [`crate::attach`], over the socket that comes with the
-    /// request, for as long as the asker stays.
+    /// request, for as long as the peer stays.
     Attach {
         /// Only output behind the first so many bytes.
         after: Option<u64>,
         /// What the terminal shows is wanted instead of its old output.
         #[serde(default)]
         screen: bool,
-        /// The sandbox is to end when the asker goes without a word.
+        /// The sandbox is to end when the peer goes without a word.
         #[serde(default)]
         is_vital: bool,
     },
@@ -178,12 +178,12 @@ pub enum Report {
     Ended(Exit),
     /// The log grew.
     LogGrew,
-    /// How the program ended that this asker had run.
+    /// How the program ended that this peer had run.
     Ran(ExitKind),
 }
 
-/// A Unix socket's address has room for 107 bytes only; through the folder's descriptor any path fits.
-/// The folder must stay open while the path is used.
+/// A Unix socket's address has room for 107 bytes only; through the directory's descriptor any path fits.
+/// The directory must stay open while the path is used.
 pub fn short_socket_path(dir: &impl AsRawFd) -> PathBuf {
     PathBuf::from(format!("/proc/self/fd/{}/{}", dir.as_raw_fd(), files::SOCKET))
 }

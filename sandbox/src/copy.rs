@@ -16,7 +16,7 @@ use rustix::{
 };
 
 use crate::{
-    container,
+    container::{self, CopyTarget},
     files::{self, Plan, Running, State},
     spec::Workload,
 };
@@ -24,37 +24,52 @@ use crate::{
 /// The word that comes first on its command line.
 pub const COMMAND: &str = "files";
 
-/// Where the files go.
+/// What the helper does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Way {
+pub enum Operation {
     /// An archive of them to standard output.
-    Out,
+    Pack,
     /// From an archive in [`frame`]s on standard input, as what is named.
-    As,
+    UnpackAs,
     /// The same, into the directory that is named.
-    Into,
+    UnpackInto,
     /// They go, with all that other users of the container have made.
-    Away,
+    Remove,
 }
 
-impl Way {
-    const ALL: [Self; 4] = [Self::Out, Self::As, Self::Into, Self::Away];
+impl Operation {
+    const ALL: [Self; 4] = [Self::Pack, Self::UnpackAs, Self::UnpackInto, Self::Remove];
 
     fn as_str(self) -> &'static str {
         match self {
-            Self::Out => "out",
-            Self::As => "as",
-            Self::Into => "into",
-            Self::Away => "away",
+            Self::Pack => "out",
+            Self::UnpackAs => "as",
+            Self::UnpackInto => "into",
+            Self::Remove => "away",
         }
     }
 }
 
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("the files of the sandbox cannot be used: {0}")]
+    Enter(io::Error),
+    #[error(transparent)]
+    Archive(#[from] archive::Error),
+    #[error(transparent)]
+    Remove(io::Error),
+}
+
 /// Its command line, for `path` of the sandbox in `dir`, whose main process may be `running`.
 #[must_use]
-pub fn arguments(dir: &Path, way: Way, path: &str, running: Option<&Running>) -> [OsString; 5] {
+pub fn arguments(
+    dir: &Path,
+    operation: Operation,
+    path: &str,
+    running: Option<&Running>,
+) -> [OsString; 5] {
     let running = serde_json::to_string(&running).expect("it holds nothing but numbers");
-    [COMMAND.into(), dir.into(), way.as_str().into(), path.into(), running.into()]
+    [COMMAND.into(), dir.into(), operation.as_str().into(), path.into(), running.into()]
 }
 
 /// A piece of an archive for standard input. An empty one ends it: an input that just closes has been interrupted.
@@ -77,35 +92,42 @@ fn read_frame() -> io::Result<Option<Vec<u8>>> {
 #[must_use]
 pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     let args: Vec<OsString> = args.collect();
-    let [dir, way, path, running] = &args[..] else { return ExitCode::from(2) };
-    let way = Way::ALL.into_iter().find(|it| way == OsStr::new(it.as_str()));
+    let [dir, operation, path, running] = &args[..] else { return ExitCode::from(2) };
+    let operation = Operation::ALL.into_iter().find(|it| operation == OsStr::new(it.as_str()));
     let running = serde_json::from_slice::<Option<Running>>(running.as_encoded_bytes());
-    let (Some(way), Ok(running)) = (way, running) else { return ExitCode::from(2) };
-    let (code, text) = match copy(Path::new(dir), way, Path::new(path), running.as_ref()) {
+    let (Some(operation), Ok(running)) = (operation, running) else { return ExitCode::from(2) };
+    let (code, text) = match copy(Path::new(dir), operation, Path::new(path), running.as_ref()) {
         Ok(Totals { entries, bytes, skipped }) => (0, format!("{entries} {bytes} {skipped}")),
-        Err(problem) => (1, problem),
+        Err(error) => (1, error.to_string()),
     };
     // Whoever does not read it knows the exit code.
     let _ = io::stderr().write_all(text.as_bytes());
     ExitCode::from(code)
 }
 
-fn copy(dir: &Path, way: Way, path: &Path, running: Option<&Running>) -> Result<Totals, String> {
-    if way == Way::Away {
-        let removed = container::gain_rights().and_then(|()| fs::remove_dir_all(dir.join(path)));
-        return removed.map(|()| Totals::default()).map_err(|error| error.to_string());
+fn copy(
+    dir: &Path,
+    operation: Operation,
+    path: &Path,
+    running: Option<&Running>,
+) -> Result<Totals, Error> {
+    if operation == Operation::Remove {
+        let removed =
+            container::gain_capabilities().and_then(|()| fs::remove_dir_all(dir.join(path)));
+        return removed.map(|()| Totals::default()).map_err(Error::Remove);
     }
-    enter(dir, way, path, running)
-        .map_err(|error| format!("the files of the sandbox cannot be used: {error}"))?;
-    let copied = match way {
+    enter(dir, operation, path, running).map_err(Error::Enter)?;
+    let copied = match operation {
         // Standard output alone would be flushed at each line break.
-        Way::Out => archive::pack(path, Messages::new(write_piece)),
-        Way::As => archive::unpack_in_sandbox(Joined::new(read_frame), path, Place::Named),
-        Way::Into | Way::Away => {
+        Operation::Pack => archive::pack(path, Messages::new(write_piece)),
+        Operation::UnpackAs => {
+            archive::unpack_in_sandbox(Joined::new(read_frame), path, Place::Named)
+        }
+        Operation::UnpackInto | Operation::Remove => {
             archive::unpack_in_sandbox(Joined::new(read_frame), path, Place::Inside)
         }
     };
-    copied.map_err(|error| error.to_string())
+    Ok(copied?)
 }
 
 fn write_piece(piece: Vec<u8>) -> io::Result<()> {
@@ -127,7 +149,12 @@ fn refuse_gone_volume(path: &Path, gone: &[PathBuf]) -> io::Result<()> {
     }
 }
 
-fn enter(dir: &Path, way: Way, path: &Path, running: Option<&Running>) -> io::Result<()> {
+fn enter(
+    dir: &Path,
+    operation: Operation,
+    path: &Path,
+    running: Option<&Running>,
+) -> io::Result<()> {
     let plan: Plan = files::read(dir, files::PLAN)?.ok_or(io::ErrorKind::NotFound)?;
     // An absolute path needs no working directory, which may be gone.
     let working_dir =
@@ -137,13 +164,9 @@ fn enter(dir: &Path, way: Way, path: &Path, running: Option<&Running>) -> io::Re
         (Workload::Container(container), Some(root)) => {
             let state = running.and_then(|_| files::read::<State>(dir, files::STATE).ok()?);
             let identity = state.and_then(|state| state.identity);
-            let gone = container::enter_for_copy(
-                (container.as_ref(), root),
-                running,
-                identity,
-                way != Way::Out,
-            )?;
-            container::change_folder(working_dir)?;
+            let target = CopyTarget { container, root, running, identity };
+            let gone = container::enter_for_copy(target, operation != Operation::Pack)?;
+            container::change_directory(working_dir)?;
             refuse_gone_volume(path, &gone)
         }
         (Workload::Container(_), None) => Err(io::ErrorKind::NotFound.into()),

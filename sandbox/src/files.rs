@@ -1,8 +1,8 @@
-//! The files of one sandbox's folder, shared by agent and monitor. Knows their format, not when they are written.
+//! The files of one sandbox's directory, shared by agent and monitor. Knows their format, not when they are written.
 //!
 //! `spec.json` (agent, before the start), `control.sock` (launcher), `state.json` (monitor, once it runs),
 //! `exit.json` (monitor, when all is over; the only one that must survive a power cut, and a full disk: its room is taken at the
-//! start), `log.N` (monitor), `last-words` (monitor, at the end, if somebody is to come for them),
+//! start), `log.N` (monitor), `last-words` (monitor, at the end, for a caller that attaches too late),
 //! `termination-message` (the program, if it likes), `pause` (monitor, if its pod shares a PID namespace).
 
 use std::{
@@ -28,7 +28,7 @@ pub const STATE: &str = "state.json";
 /// How it ended.
 pub const EXIT: &str = "exit.json";
 /// The end of what it has written, in pieces of [`crate::attach`].
-pub const LAST_WORDS: &str = "last-words";
+pub const FINAL_OUTPUT: &str = "last-words";
 /// Why the program ended, in its own words: a container writes to it.
 pub const TERMINATION_MESSAGE: &str = "termination-message";
 /// Where the monitor listens.
@@ -41,7 +41,7 @@ pub struct Plan {
     pub format: u32,
     /// What to run.
     pub spec: Spec,
-    /// Control groups to make and join.
+    /// Cgroups to make and join.
     pub cgroups: Vec<cgroup::Group>,
     /// Bounds of the log.
     pub log: LogBounds,

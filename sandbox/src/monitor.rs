@@ -78,7 +78,7 @@ fn monitor(dir: &Path) -> io::Result<()> {
         }
     };
     for group in &plan.cgroups {
-        // A group that cannot be removed is empty and harmless; the agent sweeps it with the folder.
+        // A group that cannot be removed is empty and harmless; the agent sweeps it with the directory.
         let _ = cgroup::remove(group);
     }
     files::write_reserved(
@@ -117,14 +117,14 @@ fn start_and_wait(
         .map_err(|error| failed("cannot take what the sandbox is given", error))?;
     let environment = Environment::new(plan, &values);
     drop(values);
-    let child = spawn::spawn(dir, plan, &environment)?;
+    let child = spawn::spawn(dir, plan, environment)?;
     let running = child.running.clone();
     let state = State {
         format: FORMAT,
         fence: plan.spec.fence(),
         boot_id: proc_stat::boot_id(),
         running: running.clone(),
-        identity: child.frame.as_ref().map(|frame| frame.identity.clone()),
+        identity: child.namespaces.as_ref().map(|namespaces| namespaces.identity.clone()),
     };
     // Without the file an agent that lost the socket, too, cannot tell that this ran; it still finds the socket.
     let write = || drop(files::write_for_this_boot(dir, files::STATE, &state));
@@ -139,7 +139,7 @@ fn start_and_wait(
     if !is_looked_for {
         write();
     }
-    EventLoop::new((plan, environment), child, log, server, signals)
+    EventLoop::new(plan, child, log, server, signals)
         .run(dir)
         .map_err(|error| failed("the monitor failed", error))
 }

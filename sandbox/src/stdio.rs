@@ -1,4 +1,4 @@
-//! The pipes or the terminal between the agent and a program that somebody runs in a sandbox. Knows neither of them.
+//! The pipes or the terminal between the agent and a program that `exec` runs in a sandbox.
 
 use std::{
     io,
@@ -46,22 +46,22 @@ impl From<TerminalSize> for (u16, u16) {
 }
 
 /// Our ends.
-pub struct Plumbing {
+pub struct Pipes {
     /// What is written here, the program reads.
-    pub input: Inlet,
+    pub input: Stdin,
     /// What the program writes. A terminal whose last user is gone gives an error.
     pub output: pipe::Receiver,
     /// What it writes to its error output; a terminal has one output only.
     pub error_output: Option<pipe::Receiver>,
 }
 
-impl Plumbing {
+impl Pipes {
     /// Both sides: ours, and the program's descriptors, one for a terminal of these rows and columns, else three. Needs a
     /// runtime.
     pub fn new(terminal: Option<TerminalSize>) -> io::Result<(Self, Vec<OwnedFd>)> {
         match terminal {
             Some(size) => Self::terminal(size),
-            None => Self::pipes(),
+            None => Self::without_terminal(),
         }
     }
 
@@ -71,30 +71,30 @@ impl Plumbing {
         for end in [&master, &slave] {
             fcntl_setfd(end, FdFlags::CLOEXEC)?;
         }
-        let input = Inlet::new(master.try_clone()?, true)?;
+        let input = Stdin::new(master.try_clone()?, true)?;
         let output = outlet(master)?;
         Ok((Self { input, output, error_output: None }, vec![slave]))
     }
 
-    fn pipes() -> io::Result<(Self, Vec<OwnedFd>)> {
+    fn without_terminal() -> io::Result<(Self, Vec<OwnedFd>)> {
         let (stdin, input) = pipe_with(PipeFlags::CLOEXEC)?;
         let (output, stdout) = pipe_with(PipeFlags::CLOEXEC)?;
         let (error_output, stderr) = pipe_with(PipeFlags::CLOEXEC)?;
         let error_output = Some(outlet(error_output)?);
-        let plumbing =
-            Self { input: Inlet::new(input, false)?, output: outlet(output)?, error_output };
-        Ok((plumbing, vec![stdin, stdout, stderr]))
+        let pipes =
+            Self { input: Stdin::new(input, false)?, output: outlet(output)?, error_output };
+        Ok((pipes, vec![stdin, stdout, stderr]))
     }
 }
 
 /// Where the program reads.
 #[derive(Debug)]
-pub struct Inlet {
+pub struct Stdin {
     pipe: pipe::Sender,
     is_terminal: bool,
 }
 
-impl Inlet {
+impl Stdin {
     fn new(end: OwnedFd, is_terminal: bool) -> io::Result<Self> {
         ioctl_fionbio(&end, true)?;
         Ok(Self { pipe: pipe::Sender::from_owned_fd_unchecked(end)?, is_terminal })

@@ -26,7 +26,7 @@ use boss_proto::{
 use boss_sandbox::{
     SandboxId, Spec, Workload,
     container::{self, Container, FILES, POD_ADDRESS, RootFs, UPPER, WORK},
-    copy::{self, Way},
+    copy::{self, Operation},
     disk_usage::DiskUsage,
     files::Plan,
 };
@@ -271,7 +271,7 @@ impl Kind for Containers {
 /// Files of users whom only the container's root may touch.
 fn remove_as_users(dir: &Path) -> io::Result<()> {
     let mut command = std::process::Command::new("/proc/self/exe");
-    command.args(copy::arguments(dir, Way::Away, FILES, None));
+    command.args(copy::arguments(dir, Operation::Remove, FILES, None));
     command.env_clear().stdin(Stdio::null()).stdout(Stdio::null());
     command.stderr(Stdio::null()).status().map(drop)
 }

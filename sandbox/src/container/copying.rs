@@ -8,12 +8,19 @@ use rustix::thread::{CapabilitySet, capabilities, move_into_link_name_space};
 use super::{Container, Context, Identity, Privileges, RootFs, Users, inside::Inside, root};
 use crate::{files::Running, inside};
 
-/// This process must have one thread. `identity` is what the start of the container has found; without it the user is looked up
-/// as the next start would. Returns the mount paths of the volumes that no longer exist.
+/// The container of a copy.
+pub(crate) struct CopyTarget<'a> {
+    pub(crate) container: &'a Container,
+    pub(crate) root: &'a RootFs,
+    /// Its main process, unless it has ended.
+    pub(crate) running: Option<&'a Running>,
+    /// The user that its start has found; without it the user is looked up as the next start would.
+    pub(crate) identity: Option<Identity>,
+}
+
+/// This process must have one thread. Returns the mount paths of the volumes that no longer exist.
 pub(crate) fn enter_for_copy(
-    (container, root): (&Container, &RootFs),
-    running: Option<&Running>,
-    identity: Option<Identity>,
+    CopyTarget { container, root, running, identity }: CopyTarget<'_>,
     is_written: bool,
 ) -> io::Result<Vec<PathBuf>> {
     let mut gone = Vec::new();

@@ -35,7 +35,7 @@ const SHARED_MEMORY_SIZE: &str = "64m";
 
 /// Made before the container has its root, because some of it is the host's.
 pub(super) struct Devices {
-    folder: OwnedFd,
+    directory: OwnedFd,
     terminals: OwnedFd,
     memory: OwnedFd,
     queues: OwnedFd,
@@ -65,7 +65,7 @@ impl Devices {
                     .context("take over the host's devices")?,
             ),
         };
-        let folder = match source {
+        let directory = match source {
             Source::Host => mounts::copy(CWD, "/dev", Below::Left).context("take over /dev")?,
             _ => mounts::create("tmpfs", &[("mode", "755"), ("size", "64m")], set)?,
         };
@@ -76,7 +76,7 @@ impl Devices {
         }
         let memory = [("mode", "1777"), ("size", SHARED_MEMORY_SIZE)];
         Ok(Self {
-            folder,
+            directory,
             terminals: mounts::create("devpts", &terminals, set)?,
             memory: mounts::create("tmpfs", &memory, HARMLESS)?,
             queues: mounts::create("mqueue", &[], HARMLESS)?,
@@ -85,7 +85,7 @@ impl Devices {
     }
 
     pub(super) fn attach(self, inside: &Inside) -> io::Result<()> {
-        mounts::attach(&self.folder, inside.find_or_make(Path::new("/dev"), Kind::Folder)?)
+        mounts::attach(&self.directory, inside.find_or_make(Path::new("/dev"), Kind::Directory)?)
             .context("mount /dev")?;
         match &self.source {
             Source::Host => {}
@@ -97,7 +97,7 @@ impl Devices {
             (&self.memory, "/dev/shm"),
             (&self.queues, "/dev/mqueue"),
         ] {
-            let place = inside.find_or_make(Path::new(path), Kind::Folder)?;
+            let place = inside.find_or_make(Path::new(path), Kind::Directory)?;
             mounts::attach(mount, place).context(format_args!("mount {path}"))?;
         }
         Ok(())
@@ -114,21 +114,21 @@ impl Devices {
                 None => {
                     let mode = Mode::from_raw_mode(0o666);
                     let device = makedev(major, minor);
-                    mknodat(&self.folder, name, FileType::CharacterDevice, mode, device)?;
-                    made = mounts::copy(&self.folder, name, Below::Left)?;
+                    mknodat(&self.directory, name, FileType::CharacterDevice, mode, device)?;
+                    made = mounts::copy(&self.directory, name, Below::Left)?;
                     &made
                 }
             };
             mounts::attach(node, inside.find(&Path::new("/dev").join(name))?)?;
         }
         for (to, name) in LINKS {
-            symlinkat(to, &self.folder, name)?;
+            symlinkat(to, &self.directory, name)?;
         }
         for name in ["pts", "shm", "mqueue"] {
-            mkdirat(&self.folder, name, Mode::from_raw_mode(0o755))?;
+            mkdirat(&self.directory, name, Mode::from_raw_mode(0o755))?;
         }
         // From now on only the devices that are mounts of their own can be opened.
         let devices_off = MountAttrFlags::MOUNT_ATTR_NODEV;
-        mounts::change(&self.folder, Below::Left, devices_off, MountAttrFlags::empty())
+        mounts::change(&self.directory, Below::Left, devices_off, MountAttrFlags::empty())
     }
 }

@@ -21,11 +21,11 @@ use super::Identity;
 /// The child's exit code when it panicked.
 const EXIT_PANICKED: i32 = 70;
 
-/// What a child tells.
+/// From a child to the monitor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) enum News {
+pub(crate) enum Message {
     /// A container is made; this is who its program is.
-    Made(Identity),
+    Created(Identity),
     /// Nothing came of it.
     Failed {
         /// A stable word.
@@ -37,13 +37,13 @@ pub(crate) enum News {
     },
 }
 
-/// The child's way to tell; it closes when the child becomes a program.
-pub(crate) struct Teller(UnixStream);
+/// The child's end of its status socket, which exec closes.
+pub(crate) struct StatusSender(UnixStream);
 
-impl Teller {
+impl StatusSender {
     /// Returns once the parent has done what it does about it.
-    pub(crate) fn tell(&self, news: &News) -> io::Result<()> {
-        let mut line = serde_json::to_vec(news)?;
+    pub(crate) fn send(&self, message: &Message) -> io::Result<()> {
+        let mut line = serde_json::to_vec(message)?;
         line.push(b'\n');
         (&self.0).write_all(&line)?;
         (&self.0).read_exact(&mut [0])
@@ -58,31 +58,31 @@ impl Teller {
 }
 
 /// Runs `act` in a child in new `namespaces`, which ends with its exit code. Answers when the child has become a program, has
-/// closed its teller, or ended. What it tells is `heard` while it waits.
+/// closed its status socket, or ended. Each of its messages goes to `on_message`, while the child waits.
 pub(crate) fn start(
     namespaces: ThreadNameSpaceType,
-    act: impl FnOnce(Teller) -> i32,
-    heard: impl FnMut(Pid, News) -> io::Result<()>,
+    act: impl FnOnce(StatusSender) -> i32,
+    on_message: impl FnMut(Pid, Message) -> io::Result<()>,
 ) -> io::Result<Pid> {
-    clone(namespaces.bits(), act, heard)
+    clone(namespaces.bits(), act, on_message)
 }
 
 /// Like [`start`], but the new process is a child of this one's parent.
 pub(super) fn start_sibling(
     namespaces: ThreadNameSpaceType,
-    act: impl FnOnce(Teller) -> i32,
-    heard: impl FnMut(Pid, News) -> io::Result<()>,
+    act: impl FnOnce(StatusSender) -> i32,
+    on_message: impl FnMut(Pid, Message) -> io::Result<()>,
 ) -> io::Result<Pid> {
-    clone(namespaces.bits() | libc::CLONE_PARENT.unsigned_abs(), act, heard)
+    clone(namespaces.bits() | libc::CLONE_PARENT.unsigned_abs(), act, on_message)
 }
 
 fn clone(
     flags: u32,
-    act: impl FnOnce(Teller) -> i32,
-    mut heard: impl FnMut(Pid, News) -> io::Result<()>,
+    act: impl FnOnce(StatusSender) -> i32,
+    mut on_message: impl FnMut(Pid, Message) -> io::Result<()>,
 ) -> io::Result<Pid> {
     let (ours, theirs) = UnixStream::pair()?;
-    let teller = Teller(theirs);
+    let status = StatusSender(theirs);
     let flags = libc::c_ulong::from(flags) | libc::SIGCHLD as libc::c_ulong;
     let none: libc::c_ulong = 0;
     // SAFETY: without a stack of its own the child goes on with a copy of ours, as after fork(2); there is no other thread that
@@ -93,21 +93,21 @@ fn clone(
         0 => {
             drop(ours);
             // It must never return into the monitor's own code.
-            let code = catch_unwind(AssertUnwindSafe(|| act(teller))).unwrap_or(EXIT_PANICKED);
+            let code = catch_unwind(AssertUnwindSafe(|| act(status))).unwrap_or(EXIT_PANICKED);
             // SAFETY: ends the process at once, so that nothing of the monitor's is cleaned up twice.
             unsafe { libc::_exit(code) }
         }
         pid => i32::try_from(pid).expect("the kernel's pids are below 2^22"),
     };
-    drop(teller);
+    drop(status);
     let pid = Pid::from_raw(pid).expect("a child's pid is not 0");
     let mut has_failed = false;
     let mut lines = BufReader::new(&ours);
     let mut line = String::new();
     while matches!(lines.read_line(&mut line), Ok(1..)) {
-        let news: News = serde_json::from_str(&line)?;
-        has_failed |= matches!(news, News::Failed { .. });
-        heard(pid, news)?;
+        let message: Message = serde_json::from_str(&line)?;
+        has_failed |= matches!(message, Message::Failed { .. });
+        on_message(pid, message)?;
         // A child that is gone needs no answer.
         let _ = (&ours).write_all(b"\n");
         line.clear();

@@ -31,7 +31,7 @@ impl Identity {
 
     fn look_up(
         inside: &Inside,
-        resolve: impl FnOnce(&str, &str) -> Result<Self, String>,
+        resolve: impl FnOnce(&str, &str) -> Result<Self, Error>,
     ) -> io::Result<Self> {
         // An image without the files has no names.
         let passwd = inside.read("/etc/passwd").unwrap_or_default();
@@ -39,6 +39,25 @@ impl Identity {
         resolve(&passwd, &group)
             .map_err(|problem| io::Error::new(io::ErrorKind::InvalidInput, problem))
     }
+}
+
+/// Why a user cannot be used.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+enum Error {
+    #[error("the image has no user {0:?}: see its /etc/passwd, or set securityContext.runAsUser")]
+    NoUser(String),
+    #[error("the image has no group {0:?}: see its /etc/group, or set securityContext.runAsGroup")]
+    NoGroup(String),
+    #[error(
+        "securityContext.runAsNonRoot is set and the image runs as root: set securityContext.runAsUser"
+    )]
+    ImageRunsAsRoot,
+    #[error("no user or group can have the number {}: choose another", u32::MAX)]
+    ReservedNumber,
+    #[error("the container has no user {0:?}: see its /etc/passwd and /etc/group")]
+    NoExecUser(String),
+    #[error("{0:?} is root, which the pod forbids: securityContext.runAsNonRoot")]
+    ExecAsRoot(String),
 }
 
 struct Entry<'a> {
@@ -54,19 +73,16 @@ fn resolve_other(
     security: &Security,
     passwd: &str,
     group: &str,
-) -> Result<Identity, String> {
+) -> Result<Identity, Error> {
     let asked = Security {
         group: security.group.filter(|_| !user.contains(':')),
         groups: security.groups.clone(),
         ..Security::default()
     };
-    let found = resolve(user, &asked, passwd, group).map_err(|_| {
-        format!("the container has no user {user:?}: see its /etc/passwd and /etc/group")
-    })?;
+    let found =
+        resolve(user, &asked, passwd, group).map_err(|_| Error::NoExecUser(user.to_owned()))?;
     if security.never_root && found.uid == 0 {
-        return Err(format!(
-            "{user:?} is root, which the pod forbids: securityContext.runAsNonRoot"
-        ));
+        return Err(Error::ExecAsRoot(user.to_owned()));
     }
     Ok(found)
 }
@@ -76,7 +92,7 @@ fn resolve(
     security: &Security,
     passwd: &str,
     group: &str,
-) -> Result<Identity, String> {
+) -> Result<Identity, Error> {
     let (user, named_group) = image_user.split_once(':').unwrap_or((image_user, ""));
     let number = security.user.map(|uid| uid.to_string());
     // The image's group belongs to the image's user.
@@ -89,19 +105,16 @@ fn resolve(
         (Some(entry), _) => entry.uid,
         (None, Ok(uid)) => uid,
         (None, Err(_)) => {
-            return Err(format!(
-                "the image has no user {user:?}: see its /etc/passwd, or set securityContext.runAsUser"
-            ));
+            return Err(Error::NoUser(user.to_owned()));
         }
     };
     if security.never_root && uid == 0 {
-        return Err("securityContext.runAsNonRoot is set and the image runs as root: set securityContext.runAsUser".to_owned());
+        return Err(Error::ImageRunsAsRoot);
     }
     let gid = match (security.group, named_group) {
         (Some(gid), _) => gid,
         (None, "") => known.as_ref().map_or(0, |entry| entry.gid),
-        (None, name) => group_number(group, name)
-            .ok_or_else(|| format!("the image has no group {name:?}: see its /etc/group, or set securityContext.runAsGroup"))?,
+        (None, name) => group_number(group, name).ok_or_else(|| Error::NoGroup(name.to_owned()))?,
     };
     let mut groups = security.groups.clone();
     if let Some(entry) = known.as_ref().filter(|_| named_group.is_empty()) {
@@ -112,7 +125,7 @@ fn resolve(
     groups.dedup();
     // To the kernel this number means "as before", which is root.
     if [uid, gid].iter().chain(&groups).any(|id| *id == u32::MAX) {
-        return Err(format!("no user or group can have the number {}: choose another", u32::MAX));
+        return Err(Error::ReservedNumber);
     }
     let home = known.map(|entry| entry.home).filter(|home| !home.is_empty()).unwrap_or("/");
     Ok(Identity { uid, gid, groups, home: home.to_owned() })
@@ -157,7 +170,7 @@ mod tests {
 
     fn check(user: &str, security: Security, expected: Result<(u32, u32, &[u32], &str), &str>) {
         match (resolve(user, &security, PASSWD, GROUP), expected) {
-            (Err(problem), Err(part)) => assert!(problem.contains(part), "{problem}"),
+            (Err(problem), Err(part)) => assert!(problem.to_string().contains(part), "{problem}"),
             (Ok(found), Ok(expected)) => {
                 assert_eq!((found.uid, found.gid, &*found.groups, &*found.home), expected, "{user}")
             }
@@ -202,8 +215,8 @@ mod tests {
         assert_eq!(find("web"), Ok((101, 5)));
         assert_eq!(find("web:logs"), Ok((101, 7)));
         for root in ["root", "0", "00", "0:7"] {
-            assert!(find(root).unwrap_err().contains("runAsNonRoot"), "{root}");
+            assert!(find(root).unwrap_err().to_string().contains("runAsNonRoot"), "{root}");
         }
-        assert!(find("nobody-here").unwrap_err().contains("/etc/passwd"));
+        assert!(find("nobody-here").unwrap_err().to_string().contains("/etc/passwd"));
     }
 }

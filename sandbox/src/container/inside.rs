@@ -19,31 +19,31 @@ const LINKS_MAX: usize = 40;
 /// Files of an image that are read here are lists of users; a longer one is not read to its end.
 const READ_BYTES_MAX: u64 = 4 << 20;
 
-/// The permissions of folders that are made, unless they follow the root's.
-const FOLDER_MODE: Mode = Mode::from_raw_mode(0o755);
+/// The permissions of directories that are made, unless they follow the root's.
+const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
 /// The root of a container, or of a volume.
 pub(super) struct Inside {
     root: OwnedFd,
-    folder_mode: Mode,
+    directory_mode: Mode,
 }
 
 /// What is to be at a place.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Kind {
-    Folder,
+    Directory,
     File,
 }
 
 impl Inside {
     pub(super) fn new(root: OwnedFd) -> Self {
-        Self { root, folder_mode: FOLDER_MODE }
+        Self { root, directory_mode: DIRECTORY_MODE }
     }
 
-    /// A folder of the host that containers may have filled. Whoever may write to it may also write to what is made in it.
+    /// A directory of the host that containers may have filled. Whoever may write to it may also write to what is made in it.
     pub(super) fn of_volume(root: OwnedFd) -> io::Result<Self> {
-        let folder_mode = Mode::from_raw_mode(fstat(&root)?.st_mode);
-        Ok(Self { root, folder_mode })
+        let directory_mode = Mode::from_raw_mode(fstat(&root)?.st_mode);
+        Ok(Self { root, directory_mode })
     }
 
     /// What is at `path`, as a place only.
@@ -61,7 +61,7 @@ impl Inside {
         Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    /// What is at `path`, made if nothing is there, with the folders above it.
+    /// What is at `path`, made if nothing is there, with the directories above it.
     pub(super) fn find_or_make(&self, path: &Path, kind: Kind) -> io::Result<OwnedFd> {
         self.make(path, kind, LINKS_MAX)
     }
@@ -74,17 +74,17 @@ impl Inside {
         let (Some(above), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
-        let folder = self.make(above, Kind::Folder, links_left - 1)?;
+        let directory = self.make(above, Kind::Directory, links_left - 1)?;
         // A link that leads nowhere: what it names is made.
-        if let Ok(link) = readlinkat(&folder, name, Vec::new()) {
+        if let Ok(link) = readlinkat(&directory, name, Vec::new()) {
             let link = PathBuf::from(link.to_string_lossy().into_owned());
             return self.make(&above.join(link), kind, links_left - 1);
         }
         let made = match kind {
-            Kind::Folder => mkdirat(&folder, name, self.folder_mode),
+            Kind::Directory => mkdirat(&directory, name, self.directory_mode),
             Kind::File => {
                 let flags = OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::CLOEXEC;
-                rustix::fs::openat(&folder, name, flags, Mode::from_raw_mode(0o644)).map(drop)
+                rustix::fs::openat(&directory, name, flags, Mode::from_raw_mode(0o644)).map(drop)
             }
         };
         match made {
@@ -101,12 +101,12 @@ impl Inside {
     }
 }
 
-/// Makes `dir` this process' folder, which must be in a container. A link to an open descriptor, as a program inside may have put
+/// Makes `dir` this process' directory, which must be in a container. A link to an open descriptor, as a program inside may have put
 /// there, could lead to the host's files.
-pub(crate) fn change_folder(dir: &str) -> io::Result<()> {
+pub(crate) fn change_directory(dir: &str) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
-    let folder = openat2(CWD, dir, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)?;
-    Ok(fchdir(folder)?)
+    let directory = openat2(CWD, dir, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)?;
+    Ok(fchdir(directory)?)
 }
 
 /// Whether a path names one place below the root, without a way up.

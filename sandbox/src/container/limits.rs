@@ -1,5 +1,5 @@
-//! The container's own control groups in /sys/fs/cgroup: where runtimes of languages look how much memory and how many
-//! processors they have.
+//! The container's own cgroups in /sys/fs/cgroup: where runtimes of languages look how much memory and how many
+//! CPUs they have.
 
 use std::{io, os::fd::OwnedFd, path::Path};
 
@@ -37,12 +37,13 @@ impl Limits {
 
     pub(super) fn attach(self, inside: &Inside) -> io::Result<()> {
         if self.0.iter().any(|(hierarchy, _)| !hierarchy.is_empty()) {
-            // Version 1 has a folder for each.
-            let folder = mounts::create("tmpfs", &[("mode", "755"), ("size", "64k")], HARMLESS)?;
-            mounts::attach(&folder, inside.find(Path::new(PLACE))?).context("mount the groups")?;
+            // Version 1 has a directory for each.
+            let directory = mounts::create("tmpfs", &[("mode", "755"), ("size", "64k")], HARMLESS)?;
+            mounts::attach(&directory, inside.find(Path::new(PLACE))?)
+                .context("mount the groups")?;
         }
         for (hierarchy, mount) in self.0 {
-            let place = inside.find_or_make(&Path::new(PLACE).join(&hierarchy), Kind::Folder)?;
+            let place = inside.find_or_make(&Path::new(PLACE).join(&hierarchy), Kind::Directory)?;
             mounts::attach(mount, place).context(format_args!("mount {PLACE}/{hierarchy}"))?;
         }
         Ok(())

@@ -14,7 +14,7 @@ use rustix::{
 
 use super::Context;
 
-/// What programs neither gain rights by nor reach devices through.
+/// What programs neither gain privileges by nor reach devices through.
 pub(super) const HARMLESS: MountAttrFlags = MountAttrFlags::MOUNT_ATTR_NOSUID
     .union(MountAttrFlags::MOUNT_ATTR_NODEV)
     .union(MountAttrFlags::MOUNT_ATTR_NOEXEC);

@@ -14,16 +14,16 @@ use rustix::{
     thread::{LinkNameSpaceType, move_into_link_name_space},
 };
 
-use super::{Context, Network, Parts, USERS};
+use super::{ContainerConfig, Context, Network, USERS};
 
 /// Brings this process, which is the monitor, into the network that was made for its pod, for good: all that it starts is there,
 /// also what has users of its own and could not enter it.
-pub(crate) fn enter_network(parts: Parts<'_>) -> io::Result<()> {
-    if parts.container.network != Network::Nat {
+pub(crate) fn enter_network(config: ContainerConfig<'_>) -> io::Result<()> {
+    if config.container.network != Network::Nat {
         return Ok(());
     }
     let entered = || {
-        let path = parts.root.network.as_ref().ok_or(io::ErrorKind::NotFound)?;
+        let path = config.root.network.as_ref().ok_or(io::ErrorKind::NotFound)?;
         let namespace = File::open(path)?;
         Ok::<_, io::Error>(move_into_link_name_space(
             namespace.as_fd(),

@@ -25,7 +25,7 @@ use rustix::{
 
 use super::{
     Context, Identity, Privileges, Security, failed,
-    fork::{self, News, Teller},
+    fork::{self, Message, StatusSender},
     root,
 };
 use crate::title;
@@ -54,15 +54,15 @@ impl Pause {
         let mut entered = Err(io::Error::other("it exited at once"));
         fork::start_sibling(
             namespaces,
-            |teller| run(teller, &reader, dir),
-            |pid, news| {
-                entered = match news {
-                    News::Made(_) => {
+            |status| run(status, &reader, dir),
+            |pid, reported| {
+                entered = match reported {
+                    Message::Created(_) => {
                         File::open(format!("/proc/{pid}/ns/pid")).and_then(|namespace| {
                             Ok(move_into_link_name_space(namespace.as_fd(), None)?)
                         })
                     }
-                    News::Failed { message, .. } => Err(io::Error::other(message)),
+                    Message::Failed { message, .. } => Err(io::Error::other(message)),
                 };
                 Ok(())
             },
@@ -84,16 +84,17 @@ fn open_fifo(dir: &Path, access: OFlags) -> io::Result<OwnedFd> {
     Ok(open(dir.join(FIFO), access | OFlags::NONBLOCK | OFlags::CLOEXEC, Mode::empty())?)
 }
 
-fn run(teller: Teller, reader: &OwnedFd, dir: &Path) -> i32 {
+fn run(status: StatusSender, reader: &OwnedFd, dir: &Path) -> i32 {
     let prepared = dup2_stdin(reader).map_err(io::Error::from).and_then(|()| let_go(dir));
-    let news = prepared.map_or_else(|error| failed(&error), |()| News::Made(Identity::default()));
-    if teller.tell(&news).is_err() || matches!(news, News::Failed { .. }) {
+    let reported =
+        prepared.map_or_else(|error| failed(&error), |()| Message::Created(Identity::default()));
+    if status.send(&reported).is_err() || matches!(reported, Message::Failed { .. }) {
         return 1;
     }
-    // No container is in the namespace before the teller is closed.
+    // No container is in the namespace before the status socket is closed.
     fork::hide();
-    teller.close_all_but_stdin();
-    drop(teller);
+    status.close_all_but_stdin();
+    drop(status);
     // Without events to wait for, only the hang-up ends this.
     let stdin = io::stdin();
     let _ = retry_on_intr(|| poll(&mut [PollFd::new(&stdin, PollFlags::empty())], None));

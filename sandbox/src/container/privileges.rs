@@ -35,6 +35,12 @@ const USUAL: CapabilitySet = CapabilitySet::CHOWN
 /// More than any kernel has.
 const CAPABILITIES_MAX: u32 = 64;
 
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "securityContext.capabilities: {0:?} is no capability; names are those of capabilities(7) without CAP_, or ALL"
+)]
+struct UnknownCapability(String);
+
 /// What a program may do.
 pub(crate) struct Privileges {
     capabilities: CapabilitySet,
@@ -53,12 +59,12 @@ impl Privileges {
         Ok(Self { capabilities, no_new: security.no_new_privileges, filter })
     }
 
-    /// Makes this process that user with these rights, for good.
+    /// Makes this process that user with these privileges, for good.
     pub(crate) fn assume(&self, identity: &Identity) -> io::Result<()> {
         if self.no_new {
             set_no_new_privs(true)?;
         }
-        // Without the above this takes rights that are about to go. No filter refuses what follows.
+        // Without the above this takes privileges that are about to go. No filter refuses what follows.
         if let Some(filter) = &self.filter {
             seccomp::install(filter).context("install the filter of system calls")?;
         }
@@ -106,14 +112,14 @@ fn explain(error: Errno) -> io::Error {
     }
 }
 
-fn chosen(security: &Security) -> Result<CapabilitySet, String> {
+fn chosen(security: &Security) -> Result<CapabilitySet, UnknownCapability> {
     if security.privileged {
         return Ok(CapabilitySet::all());
     }
     let read = |names: &[String]| {
-        names
-            .iter()
-            .try_fold(CapabilitySet::empty(), |all, name| Ok::<_, String>(all | parse(name)?))
+        names.iter().try_fold(CapabilitySet::empty(), |all, name| {
+            Ok::<_, UnknownCapability>(all | parse(name)?)
+        })
     };
     let added = read(&security.add_capabilities)?;
     let dropped = read(&security.drop_capabilities)?;
@@ -127,14 +133,12 @@ fn chosen(security: &Security) -> Result<CapabilitySet, String> {
         }))
 }
 
-fn parse(name: &str) -> Result<CapabilitySet, String> {
+fn parse(name: &str) -> Result<CapabilitySet, UnknownCapability> {
     let upper = name.to_ascii_uppercase();
     let short = upper.strip_prefix("CAP_").unwrap_or(&upper);
     match short {
         "ALL" => Ok(CapabilitySet::all()),
-        _ => CapabilitySet::from_name(short).ok_or_else(|| {
-            format!("securityContext.capabilities: {name:?} is no capability; names are those of capabilities(7) without CAP_, or ALL")
-        }),
+        _ => CapabilitySet::from_name(short).ok_or_else(|| UnknownCapability(name.to_owned())),
     }
 }
 
@@ -169,6 +173,6 @@ mod tests {
     #[test]
     fn an_unknown_capability_is_refused_by_name() {
         let security = Security { add_capabilities: vec!["FLY".to_owned()], ..Security::default() };
-        assert!(chosen(&security).unwrap_err().contains("\"FLY\""));
+        assert!(chosen(&security).unwrap_err().to_string().contains("\"FLY\""));
     }
 }

@@ -16,7 +16,7 @@ use rustix::{
 };
 
 use super::{
-    Context, Mount, Parts, RootFs, UPPER, Users, WORK,
+    ContainerConfig, Context, Mount, RootFs, UPPER, Users, WORK,
     devices::Devices,
     inside::{Inside, Kind, is_plain},
     limits::Limits,
@@ -27,30 +27,30 @@ use super::{
 };
 
 /// Makes it, and leaves this process in it.
-pub(super) fn enter(parts: Parts<'_>, is_real_root: bool) -> io::Result<Inside> {
-    let Parts { container, root, limits, users, .. } = parts;
+pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Result<Inside> {
+    let ContainerConfig { container, root, limits, users, .. } = config;
     let is_privileged = container.security.privileged;
     keep_apart()?;
     let proc = mounts::create("proc", &[], HARMLESS)?;
     // The first container of the pod has set them.
     let set_sysctls =
-        |owner| if parts.has_joined { Ok(()) } else { sysctls::set(&proc, container, owner) };
+        |owner| if config.has_joined { Ok(()) } else { sysctls::set(&proc, container, owner) };
     set_sysctls(Owner::Node)?;
     let take = |wanted| take(wanted, is_privileged && users.is_none(), users);
     let taken: Vec<(OwnedFd, &Mount)> = root.mounts.iter().map(take).collect::<Result<_, _>>()?;
     let populated =
         volumes::take_populated(root, |wanted| Ok(self::take(wanted, false, users)?.0))?;
     let limits = Limits::take(limits, is_privileged)?;
-    overlay(parts, is_real_root).context("put the image's layers together")?;
+    overlay(config, is_real_root).context("put the image's layers together")?;
     chdir(&root.files)?;
     if let Some(users) = users {
         let files = mounts::copy(CWD, ".", Below::Left)?;
-        users.become_root(container.network, parts.has_joined)?;
+        users.become_root(container.network, config.has_joined)?;
         // What was mounted before belongs to the host's root, who alone could let go of it.
         mounts::attach(&files, open(".", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)?;
         fchdir(&files)?;
     }
-    if container.network == super::Network::None && !parts.has_joined {
+    if container.network == super::Network::None && !config.has_joined {
         super::network::open_to_all_users(&proc);
     }
     set_sysctls(Owner::Container)?;
@@ -62,7 +62,7 @@ pub(super) fn enter(parts: Parts<'_>, is_real_root: bool) -> io::Result<Inside> 
     let inside = Inside::new(open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
     volumes::prepare(&inside, root, &populated, container.security.read_only_root)?;
     for (mount, path) in [(&proc, "/proc"), (&sys, "/sys")] {
-        let place = inside.find_or_make(Path::new(path), Kind::Folder)?;
+        let place = inside.find_or_make(Path::new(path), Kind::Directory)?;
         mounts::attach(mount, place).context(format_args!("mount {path}"))?;
     }
     limits.attach(&inside)?;
@@ -146,7 +146,7 @@ fn find(source: &Path, part: &Path) -> io::Result<OwnedFd> {
     let source = open(source, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;
     match part.as_os_str().is_empty() {
         true => Ok(source),
-        false => Inside::of_volume(source)?.find_or_make(part, Kind::Folder),
+        false => Inside::of_volume(source)?.find_or_make(part, Kind::Directory),
     }
 }
 
@@ -158,14 +158,14 @@ fn put(inside: &Inside, mount: &OwnedFd, wanted: &Mount) -> io::Result<()> {
         ));
     }
     let is_folder = FileType::from_raw_mode(fstat(mount)?.st_mode) == FileType::Directory;
-    let kind = if is_folder { Kind::Folder } else { Kind::File };
+    let kind = if is_folder { Kind::Directory } else { Kind::File };
     let place = inside.find_or_make(&wanted.target, kind)?;
     let problem =
         match (kind, FileType::from_raw_mode(fstat(&place)?.st_mode) == FileType::Directory) {
             (Kind::File, true) => {
                 "a folder is there, and the volume gives a file: add the file's name to mountPath"
             }
-            (Kind::Folder, false) => {
+            (Kind::Directory, false) => {
                 "a file is there, and the volume gives a folder: name one of its files with subPath"
             }
             _ => return mounts::attach(mount, place),
@@ -173,8 +173,8 @@ fn put(inside: &Inside, mount: &OwnedFd, wanted: &Mount) -> io::Result<()> {
     Err(io::Error::new(io::ErrorKind::InvalidInput, problem))
 }
 
-fn overlay(parts: Parts<'_>, is_real_root: bool) -> io::Result<()> {
-    let Parts { container, root, users, .. } = parts;
+fn overlay(config: ContainerConfig<'_>, is_real_root: bool) -> io::Result<()> {
+    let ContainerConfig { container, root, users, .. } = config;
     if let Some(users) = users {
         root.layers.iter().try_for_each(|layer| map_layer(layer, users))?;
         let owner = Some(users.on_host(0));
@@ -194,17 +194,17 @@ enum Top {
     Read,
 }
 
-/// Layers are named by descriptor, from the folder of descriptors: hundreds of them fit into the kernel's page, and none can be
+/// Layers are named by descriptor, from the directory of descriptors: hundreds of them fit into the kernel's page, and none can be
 /// exchanged for a link meanwhile.
 fn put_together(root: &RootFs, top: Top, flags: MountFlags, is_real_root: bool) -> io::Result<()> {
-    let folder = |path: &Path| {
+    let directory = |path: &Path| {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         open(path, flags, Mode::empty()).context(format_args!("open {}", path.display()))
     };
     let layers: Vec<OwnedFd> =
-        root.layers.iter().rev().map(|layer| folder(layer)).collect::<Result<_, _>>()?;
-    let upper = folder(&root.files.join(UPPER))?;
-    let work = folder(&root.files.join(WORK))?;
+        root.layers.iter().rev().map(|layer| directory(layer)).collect::<Result<_, _>>()?;
+    let upper = directory(&root.files.join(UPPER))?;
+    let work = directory(&root.files.join(WORK))?;
     let own = (top == Top::Read).then_some(&upper);
     let names = own.into_iter().chain(&layers).map(|layer| layer.as_raw_fd().to_string());
     let mut options = format!("lowerdir={}", names.collect::<Vec<_>>().join(":"));
@@ -226,7 +226,7 @@ pub(super) fn enter_rest<'r>(
     users: Option<&Users>,
     is_written: bool,
 ) -> io::Result<Vec<&'r Path>> {
-    user_namespace::gain_rights()?;
+    user_namespace::gain_capabilities()?;
     unshare_files()?;
     keep_apart()?;
     // A volume that is gone must not let writes through to the layer below, where the next start would hide them.

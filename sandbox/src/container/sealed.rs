@@ -10,7 +10,7 @@ use rustix::{
 
 use super::mounts::{self, Below};
 
-/// The program at this path. Fails without the rights for mounts: containers have a user namespace then, from which the kernel
+/// The program at this path. Fails without the privileges for mounts: containers have a user namespace then, from which the kernel
 /// lets nobody reach a process that began outside.
 pub(crate) fn seal(path: &Path) -> io::Result<OwnedFd> {
     let program = open(path, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?;

@@ -1,4 +1,4 @@
-//! The rights that it takes to make a container, for agents without them: a user namespace, in which the monitor is root. Its other
+//! The privileges that it takes to make a container, for agents without them: a user namespace, in which the monitor is root. Its other
 //! users are those that /etc/subuid gives the agent's user; without any it has one user, because only root may give it others.
 
 use std::{
@@ -15,7 +15,7 @@ use rustix::{
 
 use super::{
     Context, Identity,
-    fork::{self, News, Teller},
+    fork::{self, Message, StatusSender},
 };
 
 /// Who may give users to a namespace, and what says which.
@@ -35,7 +35,7 @@ struct Range {
 }
 
 /// Lets this process, which must have one thread, make containers.
-pub(crate) fn gain_rights() -> io::Result<()> {
+pub(crate) fn gain_capabilities() -> io::Result<()> {
     if capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
         return Ok(());
     }
@@ -78,9 +78,9 @@ pub(super) fn is_of_host() -> io::Result<bool> {
 
 /// Somebody outside has to give a namespace its users, once it is there. False if that did not work.
 fn enter_with(maps: [(&Source, u32, Range); 2]) -> io::Result<bool> {
-    let act = |teller: Teller| {
+    let act = |status: StatusSender| {
         // Answered when the monitor is in its namespace.
-        let is_there = teller.tell(&News::Made(Identity::default())).is_ok();
+        let is_there = status.send(&Message::Created(Identity::default())).is_ok();
         i32::from(!is_there || !maps.iter().all(|(source, own, range)| source.give(*own, *range)))
     };
     let mut entered = None;

@@ -14,7 +14,7 @@ use rustix::{
 
 use super::{
     Context, Network,
-    fork::{self, News, Teller},
+    fork::{self, Message, StatusSender},
     identity::Identity,
 };
 
@@ -33,8 +33,9 @@ impl Users {
     pub(crate) fn make(first: u32) -> io::Result<Self> {
         let mut namespace = None;
         // It has to live only until its namespace was opened.
-        let act =
-            |teller: Teller| i32::from(teller.tell(&News::Made(Identity::default())).is_err());
+        let act = |status: StatusSender| {
+            i32::from(status.send(&Message::Created(Identity::default())).is_err())
+        };
         let holder = fork::start(ThreadNameSpaceType::USER, act, |holder, _| {
             let map = format!("0 {first} {USERS}");
             fs::write(format!("/proc/{holder}/uid_map"), &map)?;

@@ -60,7 +60,7 @@ pub(super) fn prepare(
 
 /// The directory is mounted over itself: its files stay in the container's writable layer, and count towards its disk limit.
 fn declare(inside: &Inside, path: &Path, is_read_only: bool) -> io::Result<()> {
-    let place = match inside.find_or_make(path, Kind::Folder) {
+    let place = match inside.find_or_make(path, Kind::Directory) {
         Err(error) if error.kind() == io::ErrorKind::NotADirectory => return Ok(()),
         found => found?,
     };

@@ -20,7 +20,7 @@ use crate::{
     logs::record::Stream,
     monitor::{
         control::Server,
-        main_ends::{COLUMNS, Ours, ROWS, winsize},
+        main_ends::{COLUMNS, ParentStdio, ROWS, winsize},
         recent::Recent,
         screen::Screen,
     },
@@ -40,7 +40,7 @@ const UNREAD_BYTES_MAX: usize = 1024 * 1024;
 /// How somebody joins.
 pub(super) struct Joining {
     /// The connection over which it came, which lasts as long.
-    pub(super) asked_by: u64,
+    pub(super) peer_id: u64,
     /// So many bytes of output are known already.
     pub(super) after: Option<u64>,
     /// What the terminal shows is wanted instead of old output.
@@ -76,7 +76,7 @@ struct Input {
 }
 
 struct Peer {
-    asked_by: u64,
+    peer_id: u64,
     is_vital: bool,
     socket: UnixStream,
     decoder: Decoder,
@@ -88,10 +88,10 @@ impl Attached {
     /// Nobody yet. Gives back where the program's output comes out.
     pub(super) fn new(
         attachment: &Attachment,
-        ours: Ours,
+        ours: ParentStdio,
         now: Duration,
     ) -> (Self, Vec<(Stream, File)>) {
-        let Ours { outputs, input, terminal } = ours;
+        let ParentStdio { outputs, input, terminal } = ours;
         // A terminal never ends for one who leaves.
         let once = attachment.input_once && terminal.is_none();
         let input = input.map(|file| Input { file, waiting: Vec::new(), is_over: false, once });
@@ -117,7 +117,7 @@ impl Attached {
         if socket.set_nonblocking(true).is_err() {
             return;
         }
-        let Joining { asked_by, after, screen, is_vital } = *joining;
+        let Joining { peer_id, after, screen, is_vital } = *joining;
         let mut unsent = Vec::new();
         // Whoever has seen all that is not kept any more needs no picture, and a new terminal is as it was before.
         let is_known = self.recent.end() == 0 || after.is_some_and(|after| self.recent.has(after));
@@ -132,7 +132,7 @@ impl Attached {
         self.held_until = None;
         self.recent.shorten();
         let decoder = Decoder::default();
-        self.peers.push(Peer { asked_by, is_vital, socket, decoder, unsent, gone: false });
+        self.peers.push(Peer { peer_id, is_vital, socket, decoder, unsent, gone: false });
     }
 
     fn write_recent(&self, after: u64, out: &mut Vec<u8>) {
@@ -207,7 +207,7 @@ impl Attached {
             }
             self.peers[at].send();
         }
-        for peer in self.peers.extract_if(.., |peer| peer.gone || !server.has(peer.asked_by)) {
+        for peer in self.peers.extract_if(.., |peer| peer.gone || !server.has(peer.peer_id)) {
             self.is_abandoned |= peer.is_vital;
         }
         if self.input.as_mut().is_some_and(|input| !input.pass_on()) {
@@ -230,14 +230,14 @@ impl Attached {
     }
 
     /// Whoever came over this connection leaves, and the program goes on. False if nobody did.
-    pub(super) fn release(&mut self, asked_by: u64) -> bool {
-        let peers = self.peers.iter_mut().filter(|peer| peer.asked_by == asked_by);
+    pub(super) fn release(&mut self, peer_id: u64) -> bool {
+        let peers = self.peers.iter_mut().filter(|peer| peer.peer_id == peer_id);
         peers.map(|peer| peer.is_vital = false).count() > 0
     }
 
     /// The connections of those who are there.
-    pub(super) fn askers(&self) -> impl Iterator<Item = u64> {
-        self.peers.iter().map(|peer| peer.asked_by)
+    pub(super) fn peer_ids(&self) -> impl Iterator<Item = u64> {
+        self.peers.iter().map(|peer| peer.peer_id)
     }
 
     /// Gives the terminal another size. Nobody has one without lines: whoever says so does not know.
@@ -255,14 +255,14 @@ impl Attached {
     }
 
     /// The program is over. Who had it run may come too late for it, and still wants to see what it has written.
-    pub(super) fn leave_last_words(&self, dir: &Path) {
+    pub(super) fn save_final_output(&self, dir: &Path) {
         if !self.is_awaited {
             return;
         }
         let mut words = Vec::new();
         self.write_recent(0, &mut words);
         // Without the file they still have the log.
-        let _ = fs::write(dir.join(files::LAST_WORDS), words);
+        let _ = fs::write(dir.join(files::FINAL_OUTPUT), words);
     }
 
     /// Waits until those who are still there have read the rest.
@@ -345,11 +345,11 @@ mod tests {
     /// The screen that somebody is sent who has seen all that a program wrote.
     fn screen_after(written: &[u8]) -> Vec<u8> {
         let terminal = Some(File::open("/dev/null").unwrap());
-        let ours = Ours { outputs: Vec::new(), input: None, terminal };
+        let ours = ParentStdio { outputs: Vec::new(), input: None, terminal };
         let (mut attached, _) = Attached::new(&Attachment::default(), ours, Duration::ZERO);
         attached.take(Stream::Stdout, written);
         let after = Some(written.len() as u64);
-        let joining = Joining { asked_by: 1, after, screen: true, is_vital: false };
+        let joining = Joining { peer_id: 1, after, screen: true, is_vital: false };
         attached.join(&joining, vec![UnixStream::pair().unwrap().0.into()]);
         let mut decoder = Decoder::default();
         decoder.push(&attached.peers[0].unsent);

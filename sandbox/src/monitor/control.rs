@@ -28,9 +28,9 @@ pub(super) struct Server {
 }
 
 /// What a peer asks.
-pub(super) struct Asked {
+pub(super) struct Received {
     /// Names the peer for as long as it is there, and nobody after it.
-    pub(super) by: u64,
+    pub(super) peer_id: u64,
     pub(super) request: Request,
     /// What came with it.
     pub(super) descriptors: Vec<OwnedFd>,
@@ -65,7 +65,7 @@ impl Server {
     pub(super) fn broadcast(&mut self, report: Report) {
         self.accept();
         for peer in &mut self.peers {
-            peer.tell(&report);
+            peer.send(&report);
         }
         self.standing = report;
         self.forget_gone();
@@ -80,14 +80,14 @@ impl Server {
     }
 
     /// Takes new peers and reads what was asked.
-    pub(super) fn receive(&mut self) -> Vec<Asked> {
+    pub(super) fn receive(&mut self) -> Vec<Received> {
         self.accept();
-        let mut asked = Vec::new();
+        let mut received = Vec::new();
         for peer in &mut self.peers {
-            peer.receive(&mut asked);
+            peer.receive(&mut received);
         }
         self.forget_gone();
-        asked
+        received
     }
 
     /// Whether the peer is still there.
@@ -96,8 +96,8 @@ impl Server {
     }
 
     /// Tells one peer only.
-    pub(super) fn tell(&mut self, id: u64, report: &Report) {
-        self.peers.iter_mut().filter(|peer| peer.id == id).for_each(|peer| peer.tell(report));
+    pub(super) fn send(&mut self, id: u64, report: &Report) {
+        self.peers.iter_mut().filter(|peer| peer.id == id).for_each(|peer| peer.send(report));
         self.forget_gone();
     }
 
@@ -111,7 +111,7 @@ impl Server {
             let decoder = wire::Decoder::default();
             let mut peer =
                 Peer { id, stream, descriptors: Vec::new(), decoder, follows: false, gone: false };
-            peer.tell(&self.standing);
+            peer.send(&self.standing);
             self.peers.push(peer);
         }
     }
@@ -122,7 +122,7 @@ impl Server {
 }
 
 impl Peer {
-    fn tell(&mut self, report: &Report) {
+    fn send(&mut self, report: &Report) {
         let sent = wire::encode(report).and_then(|frame| self.stream.write_all(&frame));
         self.gone |= sent.is_err();
     }
@@ -137,7 +137,7 @@ impl Peer {
         }
     }
 
-    fn receive(&mut self, asked: &mut Vec<Asked>) {
+    fn receive(&mut self, received: &mut Vec<Received>) {
         let mut chunk = [0; 1024];
         loop {
             match self.read(&mut chunk) {
@@ -156,7 +156,7 @@ impl Peer {
                 Ok(Some(Request::Follow)) => self.follows = true,
                 Ok(Some(request)) => {
                     let descriptors = std::mem::take(&mut self.descriptors);
-                    asked.push(Asked { by: self.id, request, descriptors });
+                    received.push(Received { peer_id: self.id, request, descriptors });
                 }
                 Ok(None) => break,
                 Err(_) => {

@@ -26,11 +26,10 @@ use crate::{
     monitor::{
         attached::{Attached, Joining},
         control::Server,
-        environment::Environment,
         memory::MemoryKills,
         pid_one::PidOne,
         programs::{self, Programs},
-        sessions::Sessions,
+        sessions::{Open, Sessions},
         spawn::Child,
         time, tree,
     },
@@ -71,7 +70,7 @@ struct Pipe {
 
 impl<'a> EventLoop<'a> {
     pub(super) fn new(
-        (plan, environment): (&'a Plan, Environment),
+        plan: &'a Plan,
         child: Child,
         log: LogWriter,
         server: &'a mut Server,
@@ -92,7 +91,7 @@ impl<'a> EventLoop<'a> {
             attached,
             server,
             signals,
-            programs: Programs::new(plan, environment, child.frame),
+            programs: Programs::new(plan, child.environment, child.namespaces),
             sessions: Sessions::default(),
             memory: MemoryKills::new(&plan.cgroups),
             ending: Ending::default(),
@@ -123,7 +122,7 @@ impl<'a> EventLoop<'a> {
                 self.drain(&mut buffer);
                 self.log.finish(time::unix_micros());
                 self.server.log_grew();
-                self.attached.leave_last_words(dir);
+                self.attached.save_final_output(dir);
                 return Ok((self.exit(), self.attached));
             }
             self.programs.read_released(&mut buffer);
@@ -146,8 +145,8 @@ impl<'a> EventLoop<'a> {
     fn reap(&mut self) -> io::Result<bool> {
         let reaped = tree::reap(self.main)?;
         let now = time::boottime();
-        self.programs.reaped(&reaped.others, (&mut self.memory, now), self.server);
-        self.sessions.reaped(&reaped.others, (&mut self.memory, now));
+        self.programs.reaped(&reaped.others, &mut self.memory, now, self.server);
+        self.sessions.reaped(&reaped.others, &mut self.memory, now);
         if let Some(status) = reaped.main {
             self.how = Some(tree::exit_kind(status, self.memory.has_killed(now)));
             self.ending.main_has_ended(now);
@@ -268,19 +267,21 @@ impl<'a> EventLoop<'a> {
     }
 
     fn handle_requests(&mut self) {
-        for asked in self.server.receive() {
-            match asked.request {
+        for received in self.server.receive() {
+            match received.request {
                 Request::Stop { grace_ms } => self.stop(Duration::from_millis(grace_ms)),
                 // The server keeps that to itself.
                 Request::Follow => {}
                 Request::Release => {
-                    if !self.attached.release(asked.by) && !self.sessions.release(asked.by) {
-                        self.programs.release(asked.by, asked.descriptors);
+                    if !self.attached.release(received.peer_id)
+                        && !self.sessions.release(received.peer_id)
+                    {
+                        self.programs.release(received.peer_id, received.descriptors);
                     }
                 }
                 Request::Attach { after, screen, is_vital } => {
-                    let joining = Joining { asked_by: asked.by, after, screen, is_vital };
-                    self.attached.join(&joining, asked.descriptors);
+                    let joining = Joining { peer_id: received.peer_id, after, screen, is_vital };
+                    self.attached.join(&joining, received.descriptors);
                 }
                 Request::Resize { rows, columns } => self.attached.resize(rows, columns),
                 Request::ResizeSession { session, size } => self.sessions.resize(&session, size),
@@ -295,22 +296,20 @@ impl<'a> EventLoop<'a> {
                 {
                     let message = "the sandbox is ending".to_owned();
                     let reason = Reason::CreateFailed.as_str();
-                    programs::refuse(asked.by, reason, message, self.server);
+                    programs::refuse(received.peer_id, reason, message, self.server);
                 }
-                Request::Open(session) | Request::OpenWithOptions(session) => self.sessions.open(
-                    (asked.by, session, asked.descriptors),
-                    self.plan,
-                    &mut self.programs,
-                    self.server,
-                    time::boottime(),
-                ),
+                Request::Open(session) | Request::OpenWithOptions(session) => {
+                    let open =
+                        Open { peer_id: received.peer_id, session, socket: received.descriptors };
+                    self.sessions.open(open, self.plan, &mut self.programs, self.server);
+                }
                 Request::Signal { number } => self.signal(number),
                 Request::Run(program) | Request::RunWithOptions(program) => {
                     self.programs.start(
                         self.plan,
-                        asked.by,
+                        received.peer_id,
                         program,
-                        asked.descriptors,
+                        received.descriptors,
                         self.server,
                     );
                 }

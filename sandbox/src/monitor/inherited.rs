@@ -11,7 +11,7 @@ use rustix::{
 /// Of new files: everybody may read them, the owner may write.
 const UMASK: u32 = 0o022;
 
-/// Puts on what a sandbox starts with. What an agent without rights cannot take back stays as it is.
+/// Puts on what a sandbox starts with. What an agent without privileges cannot take back stays as it is.
 pub(super) fn shed() {
     umask(Mode::from_raw_mode(UMASK));
     let _ = setpriority_process(None, 0);

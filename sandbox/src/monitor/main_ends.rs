@@ -28,7 +28,7 @@ pub(super) const ROWS: u16 = 24;
 pub(super) const COLUMNS: u16 = 80;
 
 /// Our ends, none of which ever waits.
-pub(super) struct Ours {
+pub(super) struct ParentStdio {
     /// Where its output comes out.
     pub(super) outputs: Vec<(Stream, File)>,
     /// Where its input goes, if it has one.
@@ -38,7 +38,7 @@ pub(super) struct Ours {
 }
 
 /// Its ends.
-pub(super) struct Theirs {
+pub(super) struct ChildStdio {
     /// All are one terminal, which becomes its controlling one.
     pub(super) is_terminal: bool,
     /// Nothing to read when absent.
@@ -47,7 +47,7 @@ pub(super) struct Theirs {
     pub(super) stderr: OwnedFd,
 }
 
-impl Theirs {
+impl ChildStdio {
     /// Output, error output and input.
     pub(super) fn all(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
         [&self.stdout, &self.stderr].into_iter().chain(&self.stdin).map(AsFd::as_fd)
@@ -69,29 +69,29 @@ impl Theirs {
     }
 }
 
-/// Both sides of what it was asked for. `terminals` is the container's folder of them.
+/// Both sides of what it was asked for. `terminals` is the container's directory of them.
 pub(super) fn make(
     attachment: &Attachment,
     terminals: Option<&OwnedFd>,
-) -> io::Result<(Ours, Theirs)> {
+) -> io::Result<(ParentStdio, ChildStdio)> {
     match attachment.terminal {
         true => terminal(attachment.input, terminals),
         false => pipes(attachment.input),
     }
 }
 
-fn terminal(has_input: bool, terminals: Option<&OwnedFd>) -> io::Result<(Ours, Theirs)> {
+fn terminal(has_input: bool, terminals: Option<&OwnedFd>) -> io::Result<(ParentStdio, ChildStdio)> {
     let (ours, slave) = open_terminal(has_input, terminals)?;
     let stdin = Some(slave.try_clone()?);
     let stdout = slave.try_clone()?;
-    Ok((ours, Theirs { is_terminal: true, stdin, stdout, stderr: slave }))
+    Ok((ours, ChildStdio { is_terminal: true, stdin, stdout, stderr: slave }))
 }
 
 /// A terminal that somebody types in, and its other end.
 pub(super) fn open_terminal(
     has_input: bool,
     terminals: Option<&OwnedFd>,
-) -> io::Result<(Ours, OwnedFd)> {
+) -> io::Result<(ParentStdio, OwnedFd)> {
     let (master, slave) = match terminals.and_then(|terminals| open_among(terminals).ok()) {
         Some(pair) => pair,
         None => {
@@ -107,10 +107,10 @@ pub(super) fn open_terminal(
     let master = File::from(master);
     let input = has_input.then(|| master.try_clone()).transpose()?;
     let terminal = Some(master.try_clone()?);
-    Ok((Ours { outputs: vec![(Stream::Stdout, master)], input, terminal }, slave))
+    Ok((ParentStdio { outputs: vec![(Stream::Stdout, master)], input, terminal }, slave))
 }
 
-/// One that has a name in this folder.
+/// One that has a name in this directory.
 #[expect(
     unsafe_code,
     reason = "neither rustix nor nix asks the kernel for the other end as built here"
@@ -133,7 +133,7 @@ fn open_among(terminals: &OwnedFd) -> io::Result<(OwnedFd, OwnedFd)> {
     Ok((master, unsafe { OwnedFd::from_raw_fd(slave) }))
 }
 
-fn pipes(has_input: bool) -> io::Result<(Ours, Theirs)> {
+fn pipes(has_input: bool) -> io::Result<(ParentStdio, ChildStdio)> {
     let (output, stdout) = pipe_with(PipeFlags::CLOEXEC)?;
     let (error_output, stderr) = pipe_with(PipeFlags::CLOEXEC)?;
     for end in [&output, &error_output] {
@@ -149,8 +149,8 @@ fn pipes(has_input: bool) -> io::Result<(Ours, Theirs)> {
     };
     let outputs = vec![(Stream::Stdout, output.into()), (Stream::Stderr, error_output.into())];
     Ok((
-        Ours { outputs, input, terminal: None },
-        Theirs { is_terminal: false, stdin, stdout, stderr },
+        ParentStdio { outputs, input, terminal: None },
+        ChildStdio { is_terminal: false, stdin, stdout, stderr },
     ))
 }
 

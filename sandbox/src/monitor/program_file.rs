@@ -25,8 +25,8 @@ impl ProgramFile {
         let found = if spec.program.contains('/') {
             Some(working_dir.join(&spec.program)).filter(|file| file.exists())
         } else {
-            let folders = path.split(':').map(|folder| working_dir.join(folder));
-            folders.map(|folder| folder.join(&spec.program)).find(|file| file.is_file())
+            let folders = path.split(':').map(|directory| working_dir.join(directory));
+            folders.map(|directory| directory.join(&spec.program)).find(|file| file.is_file())
         };
         Self(found)
     }

@@ -1,5 +1,5 @@
 //! Programs that people run in the sandbox beside its own: in its surroundings, under its limits, and no longer than it
-//! lives. Whoever asked for one hears how it ended; when the asker goes first, it is hung up on, and killed with all that came
+//! lives. Whoever asked for one hears how it ended; when the peer goes first, it is hung up on, and killed with all that came
 //! of it if it stays; unless it has been released before.
 
 use std::{
@@ -17,7 +17,7 @@ use rustix::{
 };
 
 use crate::{
-    container::Frame,
+    container::Namespaces,
     control::{Options, Program, Report},
     files::{ExitKind, Plan},
     mark::Mark,
@@ -25,20 +25,20 @@ use crate::{
         control::Server,
         environment::Environment,
         memory::MemoryKills,
-        spawn::{self, Ends, NotStarted, TERMINAL_TYPE},
+        spawn::{self, Ends, Exec, NotStarted, TERMINAL_TYPE},
         tree,
     },
     spec::{SANDBOX_ID_VARIABLE, Workload},
 };
 
-/// Between SIGHUP and SIGKILL for a program whose asker has gone.
+/// Between SIGHUP and SIGKILL for a program whose peer has gone.
 const HANG_UP_GRACE: Duration = Duration::from_secs(3);
 
 /// Those that run.
 pub(super) struct Programs {
     environment: Environment,
     /// Where they run, if not among the host's processes.
-    frame: Option<Frame>,
+    namespaces: Option<Namespaces>,
     mark: Mark,
     started: u64,
     running: Vec<Running>,
@@ -52,7 +52,7 @@ struct Running {
     pid: Pid,
     mark: Mark,
     /// None once it goes on alone.
-    asked_by: Option<u64>,
+    peer_id: Option<u64>,
 }
 
 struct Left {
@@ -63,11 +63,15 @@ struct Left {
 
 impl Programs {
     /// None yet. They will find the `environment` of the main process.
-    pub(super) fn new(plan: &Plan, environment: Environment, frame: Option<Frame>) -> Self {
+    pub(super) fn new(
+        plan: &Plan,
+        environment: Environment,
+        namespaces: Option<Namespaces>,
+    ) -> Self {
         let mark = Mark::of(&plan.spec.id);
         Self {
             environment,
-            frame,
+            namespaces,
             mark,
             started: 0,
             running: Vec::new(),
@@ -76,11 +80,11 @@ impl Programs {
         }
     }
 
-    /// Starts one; its asker is told at once if it does not start.
+    /// Starts one; its peer is told at once if it does not start.
     pub(super) fn start(
         &mut self,
         plan: &Plan,
-        asked_by: u64,
+        peer_id: u64,
         program: Program,
         descriptors: Vec<OwnedFd>,
         server: &mut Server,
@@ -95,13 +99,13 @@ impl Programs {
         };
         match ends.and_then(|ends| self.launch(plan, program, ends)) {
             Ok((pid, mark)) if is_background => {
-                self.running.push(Running { pid, mark, asked_by: None });
-                server.tell(asked_by, &Report::Ran(ExitKind::Code(0)));
+                self.running.push(Running { pid, mark, peer_id: None });
+                server.send(peer_id, &Report::Ran(ExitKind::Code(0)));
             }
-            Ok((pid, mark)) => self.running.push(Running { pid, mark, asked_by: Some(asked_by) }),
+            Ok((pid, mark)) => self.running.push(Running { pid, mark, peer_id: Some(peer_id) }),
             Err(NotStarted { reason, message, program }) => {
                 let reason = program.unwrap_or_else(|| reason.to_string());
-                refuse(asked_by, &reason, message, server);
+                refuse(peer_id, &reason, message, server);
             }
         }
     }
@@ -140,26 +144,28 @@ impl Programs {
         if !working_dir.is_empty() {
             plan.spec.working_dir = Some(working_dir);
         }
-        let of_user = (!user.is_empty()).then(|| self.frame_for(&plan, &user)).transpose()?;
-        let frame = of_user.as_ref().or(self.frame.as_ref());
-        let pid = spawn::spawn_beside(&plan, (mark, &environment), frame, ends)?;
+        let of_user = (!user.is_empty()).then(|| self.namespaces_for(&plan, &user)).transpose()?;
+        let namespaces = of_user.as_ref().or(self.namespaces.as_ref());
+        let exec = Exec { plan: &plan, mark, environment: &environment, namespaces };
+        let pid = spawn::spawn_beside(exec, ends)?;
         Ok((pid, mark))
     }
 
     /// The container, for another user than that of its own program.
-    fn frame_for(&self, plan: &Plan, user: &str) -> Result<Frame, NotStarted> {
+    fn namespaces_for(&self, plan: &Plan, user: &str) -> Result<Namespaces, NotStarted> {
         let refused = |message: String| NotStarted::new(Reason::CreateFailed, message);
-        let (Some(frame), Workload::Container(container)) = (&self.frame, &plan.spec.workload)
+        let (Some(namespaces), Workload::Container(container)) =
+            (&self.namespaces, &plan.spec.workload)
         else {
             let why = "only containers have other users: processes run as the one in node.toml";
             return Err(refused(why.to_owned()));
         };
-        frame.for_user(user, &container.security).map_err(|error| refused(error.to_string()))
+        namespaces.for_user(user, &container.security).map_err(|error| refused(error.to_string()))
     }
 
     /// Where the terminals of the container are, if they run in one.
     pub(super) fn terminals(&self) -> Option<&OwnedFd> {
-        self.frame.as_ref()?.terminals.as_ref()
+        self.namespaces.as_ref()?.terminals.as_ref()
     }
 
     /// Tells a program that its terminal is gone, and later kills what is left of it.
@@ -172,23 +178,24 @@ impl Programs {
     pub(super) fn reaped(
         &mut self,
         ended: &[(Pid, WaitStatus)],
-        (memory, now): (&mut MemoryKills, Duration),
+        memory: &mut MemoryKills,
+        now: Duration,
         server: &mut Server,
     ) {
         for (pid, status) in ended {
             if let Some(at) = self.running.iter().position(|running| running.pid == *pid) {
                 let running = self.running.swap_remove(at);
                 let how = tree::exit_kind(*status, memory.has_killed(now));
-                if let Some(asked_by) = running.asked_by {
-                    server.tell(asked_by, &Report::Ran(how));
+                if let Some(peer_id) = running.peer_id {
+                    server.send(peer_id, &Report::Ran(how));
                 }
             }
         }
     }
 
-    /// Hangs up on those whose asker has gone, and later kills what is left of them.
+    /// Hangs up on those whose peer has gone, and later kills what is left of them.
     pub(super) fn end_the_left(&mut self, now: Duration, server: &Server) {
-        let is_left = |running: &mut Running| running.asked_by.is_some_and(|by| !server.has(by));
+        let is_left = |running: &mut Running| running.peer_id.is_some_and(|by| !server.has(by));
         let left: Vec<Running> = self.running.extract_if(.., is_left).collect();
         left.iter().for_each(|running| self.hang_up(running.pid, running.mark, now));
         self.left.retain_mut(|left| {
@@ -201,9 +208,9 @@ impl Programs {
     }
 
     /// Whoever had it run leaves, and it goes on.
-    pub(super) fn release(&mut self, asked_by: u64, terminal: Vec<OwnedFd>) {
-        for running in self.running.iter_mut().filter(|it| it.asked_by == Some(asked_by)) {
-            running.asked_by = None;
+    pub(super) fn release(&mut self, peer_id: u64, terminal: Vec<OwnedFd>) {
+        for running in self.running.iter_mut().filter(|it| it.peer_id == Some(peer_id)) {
+            running.peer_id = None;
         }
         self.released.extend(terminal.into_iter().map(File::from));
     }
@@ -234,10 +241,10 @@ impl Programs {
     }
 }
 
-/// Tells an asker that its program does not start.
-pub(super) fn refuse(asked_by: u64, reason: &str, message: String, server: &mut Server) {
+/// Tells an peer that its program does not start.
+pub(super) fn refuse(peer_id: u64, reason: &str, message: String, server: &mut Server) {
     let how = ExitKind::NotStarted { reason: reason.to_owned(), message };
-    server.tell(asked_by, &Report::Ran(how));
+    server.send(peer_id, &Report::Ran(how));
 }
 
 fn ends(terminal: bool, descriptors: Vec<OwnedFd>) -> Option<Ends> {

@@ -25,7 +25,7 @@ use crate::{
         memory::MemoryKills,
         programs::{Programs, refuse},
         spawn::{self, Ends, NotStarted},
-        tree,
+        time, tree,
     },
     spec::Attachment,
     stdio::TerminalSize,
@@ -40,6 +40,21 @@ const LAST_OUTPUT_MAX: Duration = Duration::from_millis(500);
 /// All of a sandbox.
 #[derive(Default)]
 pub(super) struct Sessions(Vec<Session>);
+
+/// A peer's request to start or resume a session.
+pub(super) struct Open {
+    pub(super) peer_id: u64,
+    pub(super) session: control::Session,
+    /// For its input and output.
+    pub(super) socket: Vec<OwnedFd>,
+}
+
+/// The program of a new session, and what starts it.
+struct Launch<'a> {
+    plan: &'a Plan,
+    programs: &'a mut Programs,
+    program: control::Program,
+}
 
 struct Session {
     name: String,
@@ -64,38 +79,37 @@ impl Sessions {
     /// Somebody comes for one over a socket, which may be new.
     pub(super) fn open(
         &mut self,
-        (asked_by, session, socket): (u64, control::Session, Vec<OwnedFd>),
+        Open { peer_id, session, socket }: Open,
         plan: &Plan,
         programs: &mut Programs,
         server: &mut Server,
-        now: Duration,
     ) {
         let control::Session { name, program, size, keep_ms, after } = session;
         let at = match (self.0.iter().position(|it| it.name == name), program) {
             (Some(at), _) => at,
             (None, Some(_)) if self.0.len() >= SESSIONS_MAX => {
                 let message = format!("the sandbox has {SESSIONS_MAX} sessions: end one");
-                return refuse(asked_by, TOO_MANY, message, server);
+                return refuse(peer_id, TOO_MANY, message, server);
             }
             // Somebody has seen output of it: it is not to be run again.
             (None, Some(program)) if after.is_none() => {
-                match Session::begin(name, program, size, (plan, &mut *programs), now) {
+                match Session::begin(name, size, Launch { plan, programs, program }) {
                     Ok(session) => self.0.push(session),
                     Err(NotStarted { reason, message, program }) => {
                         let reason = program.unwrap_or_else(|| reason.to_string());
-                        return refuse(asked_by, &reason, message, server);
+                        return refuse(peer_id, &reason, message, server);
                     }
                 }
                 self.0.len() - 1
             }
             (None, _) => {
-                return refuse(asked_by, SESSION_NOT_FOUND, self.without(&name), server);
+                return refuse(peer_id, SESSION_NOT_FOUND, self.without(&name), server);
             }
         };
         let session = &mut self.0[at];
         session.keep = Some(Duration::from_millis(keep_ms));
         session.attached.resize(size.rows, size.columns);
-        let joining = Joining { asked_by, after, screen: true, is_vital: false };
+        let joining = Joining { peer_id, after, screen: true, is_vital: false };
         session.attached.join(&joining, socket);
     }
 
@@ -115,8 +129,8 @@ impl Sessions {
     }
 
     /// Whoever asks leaves, and the program goes on for as long as it wants. False if they are in none.
-    pub(super) fn release(&mut self, asked_by: u64) -> bool {
-        let is_there = |it: &&mut Session| it.attached.askers().any(|asker| asker == asked_by);
+    pub(super) fn release(&mut self, peer_id: u64) -> bool {
+        let is_there = |it: &&mut Session| it.attached.peer_ids().any(|id| id == peer_id);
         self.0.iter_mut().find(is_there).map(|session| session.keep = None).is_some()
     }
 
@@ -136,7 +150,8 @@ impl Sessions {
     pub(super) fn reaped(
         &mut self,
         ended: &[(Pid, WaitStatus)],
-        (memory, now): (&mut MemoryKills, Duration),
+        memory: &mut MemoryKills,
+        now: Duration,
     ) {
         for (pid, status) in ended {
             if let Some(session) = self.0.iter_mut().find(|session| session.pid == *pid) {
@@ -178,7 +193,7 @@ impl Sessions {
             match ended {
                 Some(Ended { how, .. }) => {
                     let report = Report::Ran(how);
-                    attached.askers().for_each(|asker| server.tell(asker, &report));
+                    attached.peer_ids().for_each(|peer_id| server.send(peer_id, &report));
                 }
                 None => programs.hang_up(pid, mark, now),
             }
@@ -189,15 +204,13 @@ impl Sessions {
 impl Session {
     fn begin(
         name: String,
-        program: control::Program,
         TerminalSize { rows, columns }: TerminalSize,
-        (plan, programs): (&Plan, &mut Programs),
-        now: Duration,
+        Launch { plan, programs, program }: Launch<'_>,
     ) -> Result<Self, NotStarted> {
         let attachment = Attachment { terminal: true, input: true, ..Attachment::default() };
         let (ours, terminal) =
             main_ends::open_terminal(true, programs.terminals()).map_err(spawn::no_ends)?;
-        let (mut attached, outputs) = Attached::new(&attachment, ours, now);
+        let (mut attached, outputs) = Attached::new(&attachment, ours, time::boottime());
         // Before it runs: some programs look only once.
         attached.resize(rows, columns);
         let (pid, mark) = programs.launch(plan, program, Ends::Terminal(terminal))?;
@@ -211,7 +224,7 @@ impl Session {
             self.read(buffer);
         }
         self.attached.pass_on(now, server);
-        match self.attached.askers().next() {
+        match self.attached.peer_ids().next() {
             Some(_) => self.alone_since = None,
             None => drop(self.alone_since.get_or_insert(now)),
         }

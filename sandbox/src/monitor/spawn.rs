@@ -26,7 +26,8 @@ use rustix::{
 use crate::{
     User, cgroup,
     container::{
-        self, Frame, Identity, News, Other, Parts, Pause, Privileges, Teller, Users, init,
+        self, ContainerConfig, Identity, Message, Namespaces, Pause, Privileges, Sibling,
+        StatusSender, Users, init,
     },
     control::PROGRAM_NOT_FOUND,
     files::{Plan, Running},
@@ -34,7 +35,7 @@ use crate::{
     monitor::{
         environment::Environment,
         inherited,
-        main_ends::{self, Ours, Theirs},
+        main_ends::{self, ChildStdio, ParentStdio},
         pid_one::PidOne,
         program_file::ProgramFile,
         rlimits, time,
@@ -50,10 +51,12 @@ pub(super) struct Child {
     pub(super) pid: Pid,
     pub(super) running: Running,
     /// Our ends of what it reads and writes.
-    pub(super) ends: Ours,
+    pub(super) ends: ParentStdio,
     /// The container that it runs in, if it does.
-    pub(super) frame: Option<Frame>,
+    pub(super) namespaces: Option<Namespaces>,
     pub(super) pid_one: PidOne,
+    /// Its environment, which programs beside it get, too.
+    pub(super) environment: Environment,
 }
 
 /// Why nothing was started.
@@ -87,55 +90,61 @@ enum Step {
     Program,
 }
 
+/// The step that failed, and why.
+struct StepError {
+    step: Step,
+    error: io::Error,
+}
+
 /// Starts what the plan says. When this gives a child, exec has worked.
 pub(super) fn spawn(
     dir: &Path,
     plan: &Plan,
-    environment: &Environment,
+    environment: Environment,
 ) -> Result<Child, NotStarted> {
     let groups = join_files(plan)?;
-    let other = other(dir, plan);
+    let sibling = sibling(dir, plan);
     let first_user = plan.root.as_ref().and_then(|root| root.users);
-    let users = first_user.map(|first| match &other {
-        Some(other) => Users::of(other.users(), first),
+    let users = first_user.map(|first| match &sibling {
+        Some(sibling) => Users::of(sibling.users(), first),
         None => Users::make(first),
     });
     let users = users.transpose().map_err(not_prepared)?;
-    let parts = parts(plan, &groups, users.as_ref())?
-        .map(|parts| Parts { has_joined: other.is_some(), ..parts });
-    let pause = other.map(Other::join).transpose().map_err(not_prepared)?.flatten();
-    let setup = Setup::new(plan, (Mark::of(&plan.spec.id), environment.path()), &groups)?;
-    let command = command(plan, environment);
-    let (pid, ends, frame, pid_one) = match parts {
+    let config = config(plan, &groups, users.as_ref())?
+        .map(|config| ContainerConfig { has_joined: sibling.is_some(), ..config });
+    let pause = sibling.map(Sibling::join).transpose().map_err(not_prepared)?.flatten();
+    let setup = Setup::new(plan, Mark::of(&plan.spec.id), environment.path(), &groups)?;
+    let command = command(plan, &environment);
+    let (pid, ends, namespaces, pid_one) = match config {
         None => {
             let (ours, theirs) = main_ends::make(&plan.spec.attachment, None).map_err(no_ends)?;
             hand_over(plan.user, &theirs)?;
             (setup.launch(command, &theirs, None)?, ours, None, PidOne::Unattended)
         }
-        Some(parts) => {
-            container::gain_rights().map_err(not_prepared)?;
-            container::enter_network(parts).map_err(not_prepared)?;
+        Some(config) => {
+            container::gain_capabilities().map_err(not_prepared)?;
+            container::enter_network(config).map_err(not_prepared)?;
             let pause = match pause {
-                None if parts.container.shares_processes => {
+                None if config.container.shares_processes => {
                     Some(Pause::start(dir).map_err(not_prepared)?)
                 }
                 joined => joined,
             };
-            let (pid, ours, frame, pid_one) = setup.start_container(command, parts, pause)?;
-            (pid, ours, Some(frame), pid_one)
+            let (pid, ours, namespaces, pid_one) = setup.start_container(command, config, pause)?;
+            (pid, ours, Some(namespaces), pid_one)
         }
     };
     let started_at_us = time::unix_micros();
     let raw = pid.as_raw_nonzero().get().unsigned_abs();
     let start_ticks = ProcStat::read(raw).ok().flatten().map_or(0, |stat| stat.start_ticks);
     let running = Running { pid: raw, start_ticks, started_at_us };
-    Ok(Child { pid, running, ends, frame, pid_one })
+    Ok(Child { pid, running, ends, namespaces, pid_one, environment })
 }
 
 /// Another container of the pod that runs.
-fn other(dir: &Path, plan: &Plan) -> Option<Other> {
+fn sibling(dir: &Path, plan: &Plan) -> Option<Sibling> {
     let Workload::Container(container) = &plan.spec.workload else { return None };
-    Other::beside(dir, container)
+    Sibling::beside(dir, container)
 }
 
 fn command(plan: &Plan, environment: &Environment) -> Command {
@@ -156,13 +165,19 @@ pub(super) enum Ends {
     Terminal(OwnedFd),
 }
 
-/// Starts a program as the plan says, but with the surroundings that the main process has found.
-pub(super) fn spawn_beside(
-    plan: &Plan,
-    (mark, environment): (Mark, &Environment),
-    frame: Option<&Frame>,
-    ends: Ends,
-) -> Result<Pid, NotStarted> {
+/// A program to run beside the main one.
+pub(super) struct Exec<'a> {
+    /// The sandbox's, with this program's command and working directory.
+    pub(super) plan: &'a Plan,
+    pub(super) mark: Mark,
+    pub(super) environment: &'a Environment,
+    /// None for a process sandbox.
+    pub(super) namespaces: Option<&'a Namespaces>,
+}
+
+/// Starts a program in a sandbox that runs.
+pub(super) fn spawn_beside(exec: Exec<'_>, ends: Ends) -> Result<Pid, NotStarted> {
+    let Exec { plan, mark, environment, namespaces } = exec;
     let (is_terminal, [stdin, stdout, stderr]) = match ends {
         Ends::Apart(ends) => (false, ends),
         Ends::Terminal(terminal) => {
@@ -170,11 +185,12 @@ pub(super) fn spawn_beside(
             (true, [copy()?, copy()?, terminal])
         }
     };
-    let ends = Theirs { is_terminal, stdin: Some(stdin), stdout, stderr };
+    let ends = ChildStdio { is_terminal, stdin: Some(stdin), stdout, stderr };
     hand_over(plan.user, &ends)?;
     let mut command = Command::new(&plan.spec.program);
     command.args(&plan.spec.args).env_clear().envs(environment.iter());
-    Setup::new(plan, (mark, environment.path()), &join_files(plan)?)?.launch(command, &ends, frame)
+    Setup::new(plan, mark, environment.path(), &join_files(plan)?)?
+        .launch(command, &ends, namespaces)
 }
 
 /// Where a program runs.
@@ -183,7 +199,7 @@ enum Place<'a> {
     /// Among the host's processes.
     Host,
     /// In a container that is there.
-    Inside(&'a Frame),
+    Inside(&'a Namespaces),
     /// As this user, in a container that it has just made.
     New(&'a Identity),
 }
@@ -191,18 +207,20 @@ enum Place<'a> {
 /// A container with its first process.
 struct Created {
     first: Pid,
-    frame: Frame,
-    ours: Ours,
-    theirs: Theirs,
+    namespaces: Namespaces,
+    ours: ParentStdio,
+    theirs: ChildStdio,
 }
 
-impl From<News> for NotStarted {
-    fn from(news: News) -> Self {
-        match news {
-            News::Failed { reason, message, program } => {
+impl From<Message> for NotStarted {
+    fn from(reported: Message) -> Self {
+        match reported {
+            Message::Failed { reason, message, program } => {
                 Self { reason: reason.parse().unwrap_or(Reason::CreateFailed), message, program }
             }
-            News::Made(_) => Self::new(Reason::CreateFailed, "nothing was started".to_owned()),
+            Message::Created(_) => {
+                Self::new(Reason::CreateFailed, "nothing was started".to_owned())
+            }
         }
     }
 }
@@ -222,7 +240,8 @@ struct Setup<'a> {
 impl<'a> Setup<'a> {
     fn new(
         plan: &'a Plan,
-        (mark, path): (Mark, &'a str),
+        mark: Mark,
+        path: &'a str,
         groups: &'a [File],
     ) -> Result<Self, NotStarted> {
         let privileges = match &plan.spec.workload {
@@ -238,69 +257,69 @@ impl<'a> Setup<'a> {
     fn launch(
         &self,
         mut command: Command,
-        ends: &Theirs,
-        frame: Option<&Frame>,
+        ends: &ChildStdio,
+        namespaces: Option<&Namespaces>,
     ) -> Result<Pid, NotStarted> {
-        let act = |teller: Teller| {
-            if frame.is_some() {
+        let act = |status: StatusSender| {
+            if namespaces.is_some() {
                 container::hide();
             }
-            let place = frame.map_or(Place::Host, Place::Inside);
-            self.fail(&teller, self.become_program(&mut command, ends, place))
+            let place = namespaces.map_or(Place::Host, Place::Inside);
+            self.fail(&status, self.become_program(&mut command, ends, place))
         };
         let mut failure = None;
-        let started = container::start(ThreadNameSpaceType::empty(), act, |_, news| {
-            failure = Some(news);
+        let started = container::start(ThreadNameSpaceType::empty(), act, |_, reported| {
+            failure = Some(reported);
             Ok(())
         });
         let pid = started.map_err(not_prepared)?;
-        failure.map_or(Ok(pid), |news| Err(news.into()))
+        failure.map_or(Ok(pid), |reported| Err(reported.into()))
     }
 
     /// Makes a container and starts its program, after an init if it has one.
     fn start_container(
         &self,
         mut command: Command,
-        parts: Parts<'_>,
+        config: ContainerConfig<'_>,
         pause: Option<Pause>,
-    ) -> Result<(Pid, Ours, Frame, PidOne), NotStarted> {
-        if pause.is_none() && !parts.container.without_init {
-            let Created { first, frame, ours, theirs } =
-                self.create(parts, |ends, place| self.become_init(&command, ends, place))?;
-            let pid = self.launch(command, &theirs, Some(&frame))?;
-            return Ok((pid, ours, frame, PidOne::Init(first)));
+    ) -> Result<(Pid, ParentStdio, Namespaces, PidOne), NotStarted> {
+        if pause.is_none() && !config.container.without_init {
+            let Created { first, namespaces, ours, theirs } =
+                self.create(config, |ends, place| self.become_init(&command, ends, place))?;
+            let pid = self.launch(command, &theirs, Some(&namespaces))?;
+            return Ok((pid, ours, namespaces, PidOne::Init(first)));
         }
-        let Created { first, frame, ours, .. } =
-            self.create(parts, |ends, place| self.become_program(&mut command, &ends, place))?;
+        let Created { first, namespaces, ours, .. } =
+            self.create(config, |ends, place| self.become_program(&mut command, &ends, place))?;
         let pid_one = match pause {
             Some(pause) => {
-                let mounts = frame.mounts().try_clone().map_err(not_prepared)?;
+                let mounts = namespaces.mounts().try_clone().map_err(not_prepared)?;
                 PidOne::Shared { _pause: pause, mounts }
             }
             None => PidOne::Unattended,
         };
-        Ok((first, ours, frame, pid_one))
+        Ok((first, ours, namespaces, pid_one))
     }
 
     /// Forks a process that makes the container around itself, and then runs `exec`. It gets its input and output only then: a
     /// terminal has to be one of the container's own to have a name there.
     fn create(
         &self,
-        parts: Parts<'_>,
-        exec: impl FnOnce(Theirs, Place<'_>) -> (Step, io::Error),
+        config: ContainerConfig<'_>,
+        exec: impl FnOnce(ChildStdio, Place<'_>) -> StepError,
     ) -> Result<Created, NotStarted> {
         let (sender, receiver) = UnixStream::pair().map_err(no_ends)?;
-        let act = |teller: Teller| {
-            let made = container::build(parts).and_then(|identity| {
-                teller.tell(&News::Made(identity.clone()))?;
+        let act = |status: StatusSender| {
+            let made = container::build(config).and_then(|identity| {
+                status.send(&Message::Created(identity.clone()))?;
                 // Other containers of the pod may see this process. Until now its capabilities have kept them out.
                 container::hide();
-                Ok((identity, Theirs::receive(&receiver)?))
+                Ok((identity, ChildStdio::receive(&receiver)?))
             });
             match made {
-                Ok((identity, ends)) => self.fail(&teller, exec(ends, Place::New(&identity))),
+                Ok((identity, ends)) => self.fail(&status, exec(ends, Place::New(&identity))),
                 Err(error) => {
-                    let _ = teller.tell(&container::failed(&error));
+                    let _ = status.send(&container::failed(&error));
                     1
                 }
             }
@@ -308,15 +327,15 @@ impl<'a> Setup<'a> {
         let mut created = Err(not_prepared(io::Error::other(
             "the container's first process ended without a word",
         )));
-        let started = container::start(container::namespaces(parts), act, |first, news| {
-            created = match news {
-                News::Made(identity) => {
-                    let frame = Frame::enter_with_all(first, identity, parts)?;
+        let started = container::start(container::clone_flags(config), act, |first, reported| {
+            created = match reported {
+                Message::Created(identity) => {
+                    let namespaces = Namespaces::open(first, identity, config)?;
                     let (ours, theirs) =
-                        main_ends::make(&self.plan.spec.attachment, frame.terminals.as_ref())?;
-                    give(&theirs, frame.host_uid)?;
+                        main_ends::make(&self.plan.spec.attachment, namespaces.terminals.as_ref())?;
+                    give(&theirs, namespaces.host_uid)?;
                     theirs.send(&sender)?;
-                    Ok(Created { first, frame, ours, theirs })
+                    Ok(Created { first, namespaces, ours, theirs })
                 }
                 failed => Err(failed.into()),
             };
@@ -326,10 +345,10 @@ impl<'a> Setup<'a> {
     }
 
     /// Tells the monitor, and gives the child's exit code.
-    fn fail(&self, teller: &Teller, (step, error): (Step, io::Error)) -> i32 {
+    fn fail(&self, status: &StatusSender, StepError { step, error }: StepError) -> i32 {
         // Here the program is looked for where the kernel has looked: in the container.
         let NotStarted { reason, message, program } = explain(self.plan, self.path, step, &error);
-        let _ = teller.tell(&News::Failed { reason: reason.to_string(), message, program });
+        let _ = status.send(&Message::Failed { reason: reason.to_string(), message, program });
         1
     }
 
@@ -337,26 +356,29 @@ impl<'a> Setup<'a> {
     fn become_program(
         &self,
         command: &mut Command,
-        ends: &Theirs,
+        ends: &ChildStdio,
         place: Place<'_>,
-    ) -> (Step, io::Error) {
+    ) -> StepError {
         match self.prepare(command, ends, place) {
-            Ok(()) => (Step::Program, command.exec()),
+            Ok(()) => StepError { step: Step::Program, error: command.exec() },
             Err(failed) => failed,
         }
     }
 
     /// The init has the user, limits, environment and output of the `program`, as with Docker: cron jobs log to `/proc/1/fd/1`
     /// and read `/proc/1/environ`. Comes back only when it failed.
-    fn become_init(&self, program: &Command, ends: Theirs, place: Place<'_>) -> (Step, io::Error) {
+    fn become_init(&self, program: &Command, ends: ChildStdio, place: Place<'_>) -> StepError {
         let (_mount, mut command) = match init::install() {
             Ok(installed) => installed,
-            Err(error) => return (Step::Init, error),
+            Err(error) => return StepError { step: Step::Init, error },
         };
         command.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        let output = Theirs { is_terminal: false, stdin: None, ..ends };
+        let output = ChildStdio { is_terminal: false, stdin: None, ..ends };
         match self.prepare(&mut command, &output, place) {
-            Ok(()) => (Step::Init, init::block_signals().err().unwrap_or_else(|| command.exec())),
+            Ok(()) => {
+                let error = init::block_signals().err().unwrap_or_else(|| command.exec());
+                StepError { step: Step::Init, error }
+            }
             Err(failed) => failed,
         }
     }
@@ -364,9 +386,9 @@ impl<'a> Setup<'a> {
     fn prepare(
         &self,
         command: &mut Command,
-        ends: &Theirs,
+        ends: &ChildStdio,
         place: Place<'_>,
-    ) -> Result<(), (Step, io::Error)> {
+    ) -> Result<(), StepError> {
         step(Step::Descriptors, || {
             let stdin = ends.stdin.as_ref().map(OwnedFd::try_clone).transpose()?;
             command.stdin(stdin.map_or_else(Stdio::null, Stdio::from));
@@ -391,10 +413,10 @@ impl<'a> Setup<'a> {
         let identity = match place {
             Place::Host => None,
             Place::New(identity) => Some(identity),
-            Place::Inside(frame) => {
-                step(Step::User, || give(ends, frame.host_uid))?;
-                step(Step::Container, || frame.enter())?;
-                Some(&frame.identity)
+            Place::Inside(namespaces) => {
+                step(Step::User, || give(ends, namespaces.host_uid))?;
+                step(Step::Container, || namespaces.enter())?;
+                Some(&namespaces.identity)
             }
         };
         // What follows is done as the user, who may not be allowed to; what came before needed root.
@@ -414,7 +436,7 @@ impl<'a> Setup<'a> {
         if let Some(dir) = &self.plan.spec.working_dir {
             step(Step::WorkingDir, || match place {
                 Place::Host => Ok(chdir(dir.as_str())?),
-                Place::Inside(_) | Place::New(_) => container::change_folder(dir),
+                Place::Inside(_) | Place::New(_) => container::change_directory(dir),
             })?;
         }
         step(Step::Privileges, || {
@@ -427,18 +449,18 @@ impl<'a> Setup<'a> {
         step(Step::Descriptors, close_others_on_exec)
     }
 
-    fn limit(&self) -> Result<(), (Step, io::Error)> {
+    fn limit(&self) -> Result<(), StepError> {
         let set = |(resource, limit): &(Resource, Rlimit)| Ok(setrlimit(*resource, *limit)?);
         step(Step::Rlimit, || self.rlimits.iter().try_for_each(set))
     }
 }
 
-fn step(step: Step, act: impl FnOnce() -> io::Result<()>) -> Result<(), (Step, io::Error)> {
-    act().map_err(|error| (step, error))
+fn step(step: Step, act: impl FnOnce() -> io::Result<()>) -> Result<(), StepError> {
+    act().map_err(|error| StepError { step, error })
 }
 
 /// The program may want to open its input and output once more. Root of the host may do that anyway.
-fn give(ends: &Theirs, uid: u32) -> io::Result<()> {
+fn give(ends: &ChildStdio, uid: u32) -> io::Result<()> {
     match ends.all().filter(|_| uid != 0).try_for_each(|end| fchown(end, Some(uid), None)) {
         // There is no such user here. Becoming it fails next, with words that say what to do.
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
@@ -446,18 +468,26 @@ fn give(ends: &Theirs, uid: u32) -> io::Result<()> {
     }
 }
 
-fn parts<'a>(
+fn config<'a>(
     plan: &'a Plan,
     groups: &'a [File],
     users: Option<&'a Users>,
-) -> Result<Option<Parts<'a>>, NotStarted> {
+) -> Result<Option<ContainerConfig<'a>>, NotStarted> {
     let Workload::Container(container) = &plan.spec.workload else { return Ok(None) };
     let root = plan.root.as_ref().ok_or_else(|| {
         NotStarted::new(Reason::CreateFailed, "the plan names no image to run".to_owned())
     })?;
     let working_dir = plan.spec.working_dir.as_deref();
     let limits = &plan.cgroups;
-    Ok(Some(Parts { container, root, working_dir, groups, limits, users, has_joined: false }))
+    Ok(Some(ContainerConfig {
+        container,
+        root,
+        working_dir,
+        groups,
+        limits,
+        users,
+        has_joined: false,
+    }))
 }
 
 /// Whoever started the agent may have blocked or ignored signals; a sandbox starts with none of that.
@@ -515,7 +545,7 @@ fn join_file(group: &cgroup::Group) -> Result<File, NotStarted> {
 }
 
 /// A program that opens /dev/stdout or its terminal once more is asked whose they are.
-fn hand_over(user: Option<User>, ends: &Theirs) -> Result<(), NotStarted> {
+fn hand_over(user: Option<User>, ends: &ChildStdio) -> Result<(), NotStarted> {
     let Some(user) = user else { return Ok(()) };
     ends.all().try_for_each(|end| fchown(end, Some(user.uid), None)).map_err(|error| {
         NotStarted::new(

@@ -1,7 +1,7 @@
 //! The sandbox's process tree: kill all of it, reap all of it, know when nothing is left.
 //!
 //! The monitor is a child subreaper, so whoever loses its parent becomes our child: when wait(2) says that we have
-//! no child, nothing of the sandbox is left. That is the proof of absence, with or without control groups.
+//! no child, nothing of the sandbox is left. That is the proof of absence, with or without cgroups.
 
 use std::{fs, io};
 

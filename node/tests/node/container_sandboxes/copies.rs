@@ -9,7 +9,7 @@ use std::{
 
 use boss_sandbox::{
     container::Mount,
-    copy::{self, Way},
+    copy::{self, Operation},
 };
 
 use super::*;
@@ -20,12 +20,17 @@ const IDLE: &str = "echo ready; exec sleep 1000";
 fn helper(
     runtime: &ContainerRuntime,
     id: &SandboxId,
-    way: Way,
+    operation: Operation,
     path: &str,
     input: &[u8],
 ) -> Result<Vec<u8>, String> {
     let mut child = Command::new(sandboxes::BOSS_NODE)
-        .args(copy::arguments(&runtime.dir(id), way, path, main_process(runtime, id).as_ref()))
+        .args(copy::arguments(
+            &runtime.dir(id),
+            operation,
+            path,
+            main_process(runtime, id).as_ref(),
+        ))
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -58,7 +63,7 @@ fn copy_in(
     path: &str,
 ) -> Result<(), String> {
     let input = [copy::frame(&archive(name, "new")), copy::frame(&[])].concat();
-    helper(runtime, id, Way::As, path, &input).map(drop)
+    helper(runtime, id, Operation::UnpackAs, path, &input).map(drop)
 }
 
 /// The owner and content of a file.
@@ -67,7 +72,7 @@ fn copy_out(
     id: &SandboxId,
     path: &str,
 ) -> Result<(u64, String), String> {
-    let archive = helper(runtime, id, Way::Out, path, &[])?;
+    let archive = helper(runtime, id, Operation::Pack, path, &[])?;
     let mut archive = tar::Archive::new(&archive[..]);
     let entry = archive.entries().unwrap().next().unwrap().unwrap();
     Ok((entry.header().uid().unwrap(), io::read_to_string(entry).unwrap()))
@@ -125,7 +130,7 @@ async fn a_copy_from_a_volume_that_is_gone_fails() {
     stop(&runtime, &spec.id).await;
     fs::remove_dir(&volume).unwrap();
     for path in ["/data", "data/.", "/data/rows"] {
-        let refused = helper(&runtime, &spec.id, Way::Out, path, &[]).unwrap_err();
+        let refused = helper(&runtime, &spec.id, Operation::Pack, path, &[]).unwrap_err();
         assert!(refused.contains("the volume at /data no longer exists"), "{path}: {refused}");
     }
     assert_eq!(copy_out(&runtime, &spec.id, "/a").unwrap().1, "new");
@@ -204,7 +209,7 @@ async fn an_interrupted_copy_leaves_nothing_behind() {
     let check = || {
         // In a file, and behind one, where the archive alone would pass for a whole one.
         for (length, path) in [(514, "/data"), (514, "/data/new"), (1_024, "/data/new")] {
-            helper(&runtime, &spec.id, Way::As, path, &copy::frame(&archive[..length]))
+            helper(&runtime, &spec.id, Operation::UnpackAs, path, &copy::frame(&archive[..length]))
                 .unwrap_err();
             assert_eq!(
                 fs::read_dir(runtime.dir(&spec.id).join("files/upper/data")).unwrap().count(),

@@ -4,16 +4,16 @@ use std::os::fd::{AsFd, OwnedFd};
 
 use boss_sandbox::{
     control::{Connection, PROGRAM_NOT_FOUND, PROGRAM_NOT_RUNNABLE, Program, Report, Request},
-    stdio::Plumbing,
+    stdio::Pipes,
 };
 use tokio::io::AsyncReadExt;
 
 use super::*;
 
 /// Asks the monitor to run a program. Whoever drops the connection has gone.
-async fn ask(runtime: &ProcessRuntime, id: &SandboxId, program: Program) -> (Connection, Plumbing) {
+async fn ask(runtime: &ProcessRuntime, id: &SandboxId, program: Program) -> (Connection, Pipes) {
     let mut monitor = Connection::open(&runtime.dir(id)).await.unwrap();
-    let (ours, theirs) = Plumbing::new(program.terminal.then(Default::default)).unwrap();
+    let (ours, theirs) = Pipes::new(program.terminal.then(Default::default)).unwrap();
     let descriptors: Vec<_> = theirs.iter().map(OwnedFd::as_fd).collect();
     monitor.send_with(&Request::Run(program), &descriptors).await.unwrap();
     (monitor, ours)

@@ -80,7 +80,7 @@ async fn replay(
     output: &mpsc::Sender<Output>,
 ) -> Result<Outcome, Error> {
     let exit = monitor.exit().ok_or(Error::NotRunning)?;
-    let pieces = match fs::read(monitor.dir.join(files::LAST_WORDS)) {
+    let pieces = match fs::read(monitor.dir.join(files::FINAL_OUTPUT)) {
         Ok(pieces) => pieces,
         // It never ran, so there is only the reason to show.
         Err(_) if matches!(exit.how, ExitKind::NotStarted { .. }) => Vec::new(),

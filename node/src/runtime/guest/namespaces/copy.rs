@@ -2,7 +2,7 @@
 
 use std::{io, path::Path, process::Stdio};
 
-use boss_sandbox::copy::{self, Way};
+use boss_sandbox::copy::{self, Operation};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
 use tokio::{
@@ -31,7 +31,7 @@ impl Copier<'_> {
         path: &str,
         archive: mpsc::Sender<Bytes>,
     ) -> Result<Totals, Error> {
-        let mut child = self.spawn(Way::Out, path).await?;
+        let mut child = self.spawn(Operation::Pack, path).await?;
         drop(child.stdin.take());
         let stdout = child.stdout.take().expect("it is piped");
         read_archive(stdout, archive).await?;
@@ -44,11 +44,11 @@ impl Copier<'_> {
         place: Place,
         archive: BoxStream<'_, io::Result<Bytes>>,
     ) -> Result<Totals, Error> {
-        let way = match place {
-            Place::Named => Way::As,
-            Place::Inside => Way::Into,
+        let operation = match place {
+            Place::Named => Operation::UnpackAs,
+            Place::Inside => Operation::UnpackInto,
         };
-        let mut child = self.spawn(way, path).await?;
+        let mut child = self.spawn(operation, path).await?;
         let stdin = child.stdin.take().expect("it is piped");
         tokio::select! {
             biased;
@@ -57,7 +57,7 @@ impl Copier<'_> {
         }
     }
 
-    async fn spawn(&self, way: Way, path: &str) -> Result<Child, Error> {
+    async fn spawn(&self, operation: Operation, path: &str) -> Result<Child, Error> {
         let running = match self.monitor.ask_main_process().await {
             Ok(running) => Some(running),
             Err(Error::NotRunning) if self.monitor.has_ended() => None,
@@ -65,7 +65,7 @@ impl Copier<'_> {
             Err(error) => return Err(error),
         };
         Command::new(self.helper)
-            .args(copy::arguments(&self.monitor.dir, way, path, running.as_ref()))
+            .args(copy::arguments(&self.monitor.dir, operation, path, running.as_ref()))
             .env_clear()
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
@@ -73,7 +73,7 @@ impl Copier<'_> {
             // Ctrl-C for the agent must not end it before it has cleaned up.
             .process_group(0)
             // One that unpacks cleans up when its input ends early.
-            .kill_on_drop(way == Way::Out)
+            .kill_on_drop(operation == Operation::Pack)
             .spawn()
             .map_err(interrupted)
     }

@@ -8,7 +8,7 @@ use std::{
 
 use boss_sandbox::{
     control::{Feature, Request},
-    stdio::{Inlet, Plumbing},
+    stdio::{Pipes, Stdin},
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
@@ -25,7 +25,7 @@ const READ_BYTES: usize = 64 * 1024;
 
 pub(super) async fn run(monitor: &Monitor, command: Command, io: Io<'_>) -> Result<Outcome, Error> {
     let mut connection = monitor.connect().await?;
-    let (ours, theirs) = Plumbing::new(command.terminal.as_ref().map(|terminal| terminal.size))?;
+    let (ours, theirs) = Pipes::new(command.terminal.as_ref().map(|terminal| terminal.size))?;
     let request = Request::run(monitor::program(command));
     let descriptors: Vec<_> = theirs.iter().map(OwnedFd::as_fd).collect();
     connection.send_with(&request, &descriptors).await?;
@@ -35,7 +35,7 @@ pub(super) async fn run(monitor: &Monitor, command: Command, io: Io<'_>) -> Resu
     }
 
     let overdue = CancellationToken::new();
-    let Plumbing { input: stdin, output: stdout, error_output: stderr } = ours;
+    let Pipes { input: stdin, output: stdout, error_output: stderr } = ours;
     let stdout = forward(Some(stdout), &io.output, &overdue, Output::Stdout);
     let stderr = forward(stderr, &io.output, &overdue, Output::Stderr);
     let mut forwarding = pin!(async { tokio::join!(stdout, stderr) });
@@ -65,7 +65,7 @@ pub(super) async fn run(monitor: &Monitor, command: Command, io: Io<'_>) -> Resu
 }
 
 /// Writes the caller's input until it ends. Returns the terminal if the caller detaches.
-async fn feed(stdin: Inlet, mut input: BoxStream<'_, Input>) -> Option<Inlet> {
+async fn feed(stdin: Stdin, mut input: BoxStream<'_, Input>) -> Option<Stdin> {
     let mut stdin = Some(stdin);
     while let Some(next) = input.next().await {
         match next {

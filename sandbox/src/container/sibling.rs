@@ -17,13 +17,13 @@ use crate::{
 };
 
 /// A container of the same pod that runs: its namespaces, which are there for as long as this is.
-pub(crate) struct Other {
+pub(crate) struct Sibling {
     users: File,
     shared: Vec<File>,
     pause: Option<Pause>,
 }
 
-impl Other {
+impl Sibling {
     /// One that runs beside the sandbox in `dir`, if its pod has several and one does.
     pub(crate) fn beside(dir: &Path, container: &Container) -> Option<Self> {
         let pod = dir.parent().filter(|_| container.has_others)?;
@@ -62,7 +62,7 @@ impl Other {
     /// Gives the pod's pause process, if it has one.
     pub(crate) fn join(self) -> io::Result<Option<Pause>> {
         let joined = || {
-            // Who is not root has rights over them only among their users.
+            // Who is not root has privileges over them only among their users.
             if !capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
                 move_into_link_name_space(self.users.as_fd(), None)?;
             }
