@@ -96,3 +96,6 @@ impl Guest for NamespaceGuest {
         Box::pin(usage::read(&self.monitor))
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,92 @@
+//! A guest over the monitors of earlier releases, whose side of the protocol is written out here.
+
+use boss_sandbox::{files, wire};
+use futures_util::{StreamExt, stream, stream::FuturesUnordered};
+use serde_json::{Value, json};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{UnixListener, UnixStream},
+};
+
+use super::*;
+use crate::runtime::guest::{Input, Terminal, TerminalSize};
+
+const OF_0_1: &[&str] = &["Stop", "Follow", "Run"];
+const OF_0_2: &[&str] =
+    &["Stop", "Follow", "Run", "RunWithOptions", "Open", "OpenWithOptions", "Signal"];
+
+/// Greets without features, ends every command without a terminal at once, and closes a connection on an unknown request.
+async fn serve(listener: UnixListener, known: &[&str]) {
+    let mut peers = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept() => peers.push(serve_peer(accepted.unwrap().0, known)),
+            Some(_) = peers.next() => {}
+        }
+    }
+}
+
+async fn serve_peer(mut peer: UnixStream, known: &[&str]) -> io::Result<()> {
+    let greeting = json!({"Running": {"pid": 7, "start_ticks": 8, "started_at_us": 9}});
+    peer.write_all(&wire::encode(&greeting)?).await?;
+    loop {
+        let mut frame = vec![0; peer.read_u32_le().await? as usize];
+        peer.read_exact(&mut frame).await?;
+        let request: Value = serde_json::from_slice(&frame)?;
+        let Some(body) = known.iter().find_map(|name| request.get(name)) else { return Ok(()) };
+        if body["terminal"] != true {
+            peer.write_all(&wire::encode(&json!({"Ran": {"Code": 3}}))?).await?;
+        }
+    }
+}
+
+async fn with_monitor<T>(known: &[&str], test: impl AsyncFnOnce(&dyn Guest) -> T) -> T {
+    let dir = tempfile::tempdir().unwrap();
+    let listener = UnixListener::bind(dir.path().join(files::SOCKET)).unwrap();
+    let guest = NamespaceGuest::new(dir.path().to_owned(), "boss-node".into());
+    tokio::select! {
+        () = serve(listener, known) => unreachable!(),
+        result = test(&guest) => result,
+    }
+}
+
+fn io(input: Option<Input>) -> Io<'static> {
+    Io { input: stream::iter(input).boxed(), output: mpsc::channel(1).0 }
+}
+
+fn with_options() -> Command {
+    Command { user: "nobody".to_owned(), ..Command::default() }
+}
+
+fn session() -> Session {
+    let (size, keep) = (TerminalSize::default(), std::time::Duration::ZERO);
+    Session { name: "one".to_owned(), command: None, size, keep, after: None }
+}
+
+#[tokio::test]
+async fn a_monitor_of_0_1_runs_commands_and_is_known_to_lack_the_rest() {
+    with_monitor(OF_0_1, async |guest| {
+        let terminal = Command { terminal: Some(Terminal::default()), ..Command::default() };
+        for (refused, feature) in [
+            (guest.exec(with_options(), io(None)).await.map(drop), Feature::ExecOptions),
+            (guest.exec(terminal, io(Some(Input::Detach))).await.map(drop), Feature::Detach),
+            (guest.open_session(session(), io(None)).await.map(drop), Feature::Sessions),
+            (guest.attach(AttachOptions::default(), io(None)).await.map(drop), Feature::Attach),
+            (guest.signal(15).await, Feature::Attach),
+        ] {
+            assert!(matches!(refused, Err(Error::Unsupported(it)) if it == feature), "{refused:?}");
+        }
+        assert_eq!(guest.exec(Command::default(), io(None)).await.unwrap(), Outcome::Exited(3));
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_monitor_of_0_2_has_its_features_although_it_lists_none() {
+    with_monitor(OF_0_2, async |guest| {
+        assert_eq!(guest.exec(with_options(), io(None)).await.unwrap(), Outcome::Exited(3));
+        assert_eq!(guest.open_session(session(), io(None)).await.unwrap(), Outcome::Exited(3));
+        guest.signal(15).await.unwrap();
+    })
+    .await;
+}
