@@ -72,7 +72,10 @@ fn request(spec: &Spec, account: &Key) -> Result<CreateTokenRequest, Status> {
         [audience] if API_AUDIENCES.contains(&audience.as_str()) => "",
         [audience] => audience,
         _ => {
-            return Err(invalid("spec.audiences", "a token has one audience: request one for each"));
+            return Err(invalid(
+                "spec.audiences",
+                "a token has one audience: request one for each",
+            ));
         }
     };
     let pod = match &spec.bound_object_ref {

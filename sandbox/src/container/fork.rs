@@ -11,7 +11,7 @@ use std::{
 
 use nix::libc;
 use rustix::{
-    process::{Pid, WaitOptions, waitpid},
+    process::{Pid, Signal, WaitOptions, kill_process, waitpid},
     thread::ThreadNameSpaceType,
 };
 use serde::{Deserialize, Serialize};
@@ -46,6 +46,11 @@ impl StatusSender {
         let mut line = serde_json::to_vec(message)?;
         line.push(b'\n');
         (&self.0).write_all(&line)?;
+        self.wait()
+    }
+
+    /// Waits for [`Forked::resume`].
+    pub(crate) fn wait(&self) -> io::Result<()> {
         (&self.0).read_exact(&mut [0])
     }
 
@@ -59,12 +64,20 @@ impl StatusSender {
 
 /// Runs `act` in a child in new `namespaces`, which ends with its exit code. Answers when the child has become a program, has
 /// closed its status socket, or ended. Each of its messages goes to `on_message`, while the child waits.
-pub(crate) fn start(
+pub(super) fn start(
     namespaces: ThreadNameSpaceType,
     act: impl FnOnce(StatusSender) -> i32,
     on_message: impl FnMut(Pid, Message) -> io::Result<()>,
 ) -> io::Result<Pid> {
-    clone(namespaces.bits(), act, on_message)
+    fork(namespaces, act)?.finish(on_message)
+}
+
+/// Runs `act` in a child in new `namespaces`, and returns at once.
+pub(crate) fn fork(
+    namespaces: ThreadNameSpaceType,
+    act: impl FnOnce(StatusSender) -> i32,
+) -> io::Result<Forked> {
+    clone(namespaces.bits(), act)
 }
 
 /// Like [`start`], but the new process is a child of this one's parent.
@@ -73,14 +86,10 @@ pub(super) fn start_sibling(
     act: impl FnOnce(StatusSender) -> i32,
     on_message: impl FnMut(Pid, Message) -> io::Result<()>,
 ) -> io::Result<Pid> {
-    clone(namespaces.bits() | libc::CLONE_PARENT.unsigned_abs(), act, on_message)
+    clone(namespaces.bits() | libc::CLONE_PARENT.unsigned_abs(), act)?.finish(on_message)
 }
 
-fn clone(
-    flags: u32,
-    act: impl FnOnce(StatusSender) -> i32,
-    mut on_message: impl FnMut(Pid, Message) -> io::Result<()>,
-) -> io::Result<Pid> {
+fn clone(flags: u32, act: impl FnOnce(StatusSender) -> i32) -> io::Result<Forked> {
     let (ours, theirs) = UnixStream::pair()?;
     let status = StatusSender(theirs);
     let flags = libc::c_ulong::from(flags) | libc::SIGCHLD as libc::c_ulong;
@@ -101,22 +110,58 @@ fn clone(
     };
     drop(status);
     let pid = Pid::from_raw(pid).expect("a child's pid is not 0");
-    let mut has_failed = false;
-    let mut lines = BufReader::new(&ours);
-    let mut line = String::new();
-    while matches!(lines.read_line(&mut line), Ok(1..)) {
+    Ok(Forked { pid, socket: BufReader::new(ours), has_failed: false })
+}
+
+/// A child that is not a program yet, and the parent's end of its status socket.
+pub(crate) struct Forked {
+    pid: Pid,
+    socket: BufReader<UnixStream>,
+    has_failed: bool,
+}
+
+impl Forked {
+    /// Handles its next message, and lets it go on. False if it has closed its status socket.
+    pub(crate) fn handle(
+        &mut self,
+        on_message: impl FnOnce(Pid, Message) -> io::Result<()>,
+    ) -> io::Result<bool> {
+        let mut line = String::new();
+        if !matches!(self.socket.read_line(&mut line), Ok(1..)) {
+            return Ok(false);
+        }
         let message: Message = serde_json::from_str(&line)?;
-        has_failed |= matches!(message, Message::Failed { .. });
-        on_message(pid, message)?;
+        self.has_failed |= matches!(message, Message::Failed { .. });
+        on_message(self.pid, message)?;
+        self.resume();
+        Ok(true)
+    }
+
+    /// Ends one [`StatusSender::wait`] of the child.
+    pub(crate) fn resume(&self) {
         // A child that is gone needs no answer.
-        let _ = (&ours).write_all(b"\n");
-        line.clear();
+        let mut socket = self.socket.get_ref();
+        let _ = socket.write_all(b"\n");
     }
-    if has_failed {
-        // It ends at once; nobody else waits for it.
-        let _ = waitpid(Some(pid), WaitOptions::empty());
+
+    /// Handles all its remaining messages.
+    pub(crate) fn finish(
+        mut self,
+        mut on_message: impl FnMut(Pid, Message) -> io::Result<()>,
+    ) -> io::Result<Pid> {
+        while self.handle(&mut on_message)? {}
+        if self.has_failed {
+            // It ends at once, and no other code waits for it.
+            let _ = waitpid(Some(self.pid), WaitOptions::empty());
+        }
+        Ok(self.pid)
     }
-    Ok(pid)
+
+    /// Kills and reaps it.
+    pub(crate) fn kill(&self) {
+        let _ = kill_process(self.pid, Signal::KILL);
+        let _ = waitpid(Some(self.pid), WaitOptions::empty());
+    }
 }
 
 /// Where others see this process, in a container, they must not reach our program's file through it. Whatever it becomes can be

@@ -26,7 +26,7 @@ use rustix::{
 use crate::{
     User, cgroup,
     container::{
-        self, ContainerConfig, Identity, Message, Namespaces, Pause, Privileges, Sibling,
+        self, ContainerConfig, Forked, Identity, Message, Namespaces, Pause, Privileges, Sibling,
         StatusSender, Users, init,
     },
     control::PROGRAM_NOT_FOUND,
@@ -206,7 +206,7 @@ enum Place<'a> {
 
 /// A container with its first process.
 struct Created {
-    first: Pid,
+    first: Forked,
     namespaces: Namespaces,
     ours: ParentStdio,
     theirs: ChildStdio,
@@ -267,13 +267,33 @@ impl<'a> Setup<'a> {
             let place = namespaces.map_or(Place::Host, Place::Inside);
             self.fail(&status, self.become_program(&mut command, ends, place))
         };
-        let mut failure = None;
-        let started = container::start(ThreadNameSpaceType::empty(), act, |_, reported| {
-            failure = Some(reported);
-            Ok(())
-        });
-        let pid = started.map_err(not_prepared)?;
-        failure.map_or(Ok(pid), |reported| Err(reported.into()))
+        let child = container::fork(ThreadNameSpaceType::empty(), act).map_err(not_prepared)?;
+        wait_for_exec(child, || ())
+    }
+
+    /// Starts the program of a new container. Taking on the user and the seccomp filter is most of the start of an init and of a
+    /// program, so both do that at once. The program then waits, because it may use `/proc/1` right away.
+    fn launch_with_init(
+        &self,
+        mut command: Command,
+        init: Forked,
+        ends: &ChildStdio,
+        namespaces: &Namespaces,
+    ) -> Result<(Pid, PidOne), NotStarted> {
+        let act = |status: StatusSender| {
+            container::hide();
+            let prepared = self.prepare(&mut command, ends, Place::Inside(namespaces));
+            let failed = prepared.and_then(|()| step(Step::Init, || status.wait())).err();
+            self.fail(
+                &status,
+                failed.unwrap_or_else(|| StepError { step: Step::Program, error: command.exec() }),
+            )
+        };
+        let program = container::fork(ThreadNameSpaceType::empty(), act).map_err(not_prepared)?;
+        // PID 1 cannot be reaped before the rest of its namespace.
+        let init = wait_for_exec(init, || program.kill())?;
+        program.resume();
+        Ok((wait_for_exec(program, || ())?, PidOne::Init(init)))
     }
 
     /// Makes a container and starts its program, after an init if it has one.
@@ -286,11 +306,12 @@ impl<'a> Setup<'a> {
         if pause.is_none() && !config.container.without_init {
             let Created { first, namespaces, ours, theirs } =
                 self.create(config, |ends, place| self.become_init(&command, ends, place))?;
-            let pid = self.launch(command, &theirs, Some(&namespaces))?;
-            return Ok((pid, ours, namespaces, PidOne::Init(first)));
+            let (pid, init) = self.launch_with_init(command, first, &theirs, &namespaces)?;
+            return Ok((pid, ours, namespaces, init));
         }
         let Created { first, namespaces, ours, .. } =
             self.create(config, |ends, place| self.become_program(&mut command, &ends, place))?;
+        let pid = wait_for_exec(first, || ())?;
         let pid_one = match pause {
             Some(pause) => {
                 let mounts = namespaces.mounts().try_clone().map_err(not_prepared)?;
@@ -298,7 +319,7 @@ impl<'a> Setup<'a> {
             }
             None => PidOne::Unattended,
         };
-        Ok((first, ours, namespaces, pid_one))
+        Ok((pid, ours, namespaces, pid_one))
     }
 
     /// Forks a process that makes the container around itself, and then runs `exec`. It gets its input and output only then: a
@@ -324,24 +345,32 @@ impl<'a> Setup<'a> {
                 }
             }
         };
+        let mut first =
+            container::fork(container::clone_flags(config), act).map_err(not_prepared)?;
         let mut created = Err(not_prepared(io::Error::other(
             "the container's first process ended without a word",
         )));
-        let started = container::start(container::clone_flags(config), act, |first, reported| {
+        let handled = first.handle(|pid, reported| {
             created = match reported {
                 Message::Created(identity) => {
-                    let namespaces = Namespaces::open(first, identity, config)?;
+                    let namespaces = Namespaces::open(pid, identity, config)?;
                     let (ours, theirs) =
                         main_ends::make(&self.plan.spec.attachment, namespaces.terminals.as_ref())?;
                     give(&theirs, namespaces.host_uid)?;
                     theirs.send(&sender)?;
-                    Ok(Created { first, namespaces, ours, theirs })
+                    Ok((namespaces, ours, theirs))
                 }
-                failed => Err(failed.into()),
+                failed @ Message::Failed { .. } => Err(failed.into()),
             };
             Ok(())
         });
-        started.map_err(not_prepared).and(created)
+        match handled.map_err(not_prepared).and(created) {
+            Ok((namespaces, ours, theirs)) => Ok(Created { first, namespaces, ours, theirs }),
+            Err(error) => {
+                first.kill();
+                Err(error)
+            }
+        }
     }
 
     /// Tells the monitor, and gives the child's exit code.
@@ -453,6 +482,18 @@ impl<'a> Setup<'a> {
         let set = |(resource, limit): &(Resource, Rlimit)| Ok(setrlimit(*resource, *limit)?);
         step(Step::Rlimit, || self.rlimits.iter().try_for_each(set))
     }
+}
+
+/// Waits until a child has become a program. If it fails, `on_failure` runs before it is reaped.
+fn wait_for_exec(child: Forked, on_failure: impl Fn()) -> Result<Pid, NotStarted> {
+    let mut failure = None;
+    let finished = child.finish(|_, reported| {
+        on_failure();
+        failure = Some(reported);
+        Ok(())
+    });
+    let pid = finished.map_err(not_prepared)?;
+    failure.map_or(Ok(pid), |reported| Err(reported.into()))
 }
 
 fn step(step: Step, act: impl FnOnce() -> io::Result<()>) -> Result<(), StepError> {
