@@ -8,7 +8,7 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_proto::{
-    limits::{COMMAND_BYTES_MAX, REQUEST_BYTES_MAX, STREAM_WRITES_IN_FLIGHT_MAX},
+    limits::{BATCH_BYTES_MAX, REQUEST_BYTES_MAX, STREAM_WRITES_IN_FLIGHT_MAX},
     v1::{
         self, RequestId, StreamedResult, StreamedWrite, streamed_result::Outcome,
         streamed_write::Operation,
@@ -29,8 +29,8 @@ use crate::{
 
 /// Writes of one message: what fits into one entry of the servers' log.
 const MESSAGE_WRITES_MAX: usize = 256;
-/// Bytes of one message, for the same reason. A larger write goes alone.
-const MESSAGE_BYTES_MAX: usize = COMMAND_BYTES_MAX;
+/// Bytes of one message: enough to fill an entry. A larger write goes alone.
+const MESSAGE_BYTES_MAX: usize = 2 * BATCH_BYTES_MAX;
 /// Bytes of one write, with room for what a message puts around it. Servers read no larger message: they would end the stream,
 /// and the next one with the same write.
 const WRITE_BYTES_MAX: usize = REQUEST_BYTES_MAX - 1_024;

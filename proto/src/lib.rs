@@ -26,6 +26,7 @@ pub mod released;
 pub mod schema;
 pub mod security;
 pub mod selector;
+pub mod size;
 pub mod streams;
 pub mod sysctls;
 

@@ -4,18 +4,22 @@ pub use boss_messages::limits::*;
 
 use std::time::Duration;
 
-/// Encoded size of one object. sled never syncs blobs above about 128 KB, so values stay below that.
+/// Encoded size of one object, not counting its annotations. Secrets and config maps have [`LARGE_OBJECT_BYTES_MAX`].
 pub const OBJECT_BYTES_MAX: usize = 96 * 1024;
+/// Encoded size of a secret or config map: its values and annotations at their limits, and 256 KiB for keys and other metadata.
+pub const LARGE_OBJECT_BYTES_MAX: usize = 1536 * 1024;
 /// A label key: prefix of at most 253, a slash, a name of at most 63.
 pub const LABEL_KEY_LEN_MAX: usize = 253 + 1 + 63;
 /// Labels of one object.
 pub const LABELS_MAX: usize = 64;
-/// All annotations of one object together.
-pub const ANNOTATIONS_BYTES_MAX: usize = 64 * 1024;
+/// Keys and values of all annotations of one object, as in Kubernetes.
+pub const ANNOTATIONS_BYTES_MAX: usize = 256 * 1024;
 /// A key of a config map: a file name.
 pub const CONFIG_KEY_LEN_MAX: usize = 253;
-/// Keys of a secret, in bytes of all values: what sealing adds, metadata and the object's own form must fit beside it.
-pub const SECRET_BYTES_MAX: usize = 64 * 1024;
+/// All values of a secret, as in Kubernetes: keys do not count.
+pub const SECRET_BYTES_MAX: usize = 1024 * 1024;
+/// The same of a config map, `data` and `binaryData` together.
+pub const CONFIG_MAP_BYTES_MAX: usize = SECRET_BYTES_MAX;
 /// What one sandbox is given of secrets and config maps in its environment, names and values together: Linux takes
 /// 128 KiB in one variable.
 pub const SANDBOX_VALUES_BYTES_MAX: usize = 96 * 1024;
@@ -74,8 +78,14 @@ pub const LIST_PAGE_BYTES_MAX: usize = 4 * 1024 * 1024 - 64 * 1024;
 pub const SELECTOR_LEN_MAX: usize = 4 * 1024;
 /// Operations of one Raft entry.
 pub const COMMAND_OPERATIONS_MAX: usize = 512;
-/// Encoded size of one Raft entry.
-pub const COMMAND_BYTES_MAX: usize = 256 * 1024;
+/// Encoded size of one Raft entry: the largest object with its caller.
+pub const COMMAND_BYTES_MAX: usize = 2 * 1024 * 1024;
+/// Writes share a Raft entry up to this size. A write above it is a large write.
+pub const BATCH_BYTES_MAX: usize = 128 * 1024;
+/// Large writes that one server works on at once. Every other write may have to wait behind them in the log.
+pub const LARGE_WRITES_IN_FLIGHT_MAX: usize = 4;
+/// Large writes that wait for their turn on one server; a quarter of them may be of one subject.
+pub const LARGE_WRITES_QUEUED_MAX: usize = 256;
 /// Proposals that wait for their commit on the leader; above it callers get RESOURCE_EXHAUSTED.
 pub const PROPOSALS_IN_FLIGHT_MAX: usize = 4_096;
 /// Of those, kept for deletes and for the leader's own loops.
@@ -125,13 +135,15 @@ pub const HEALTH_CALLS_PER_SOURCE_MAX: usize = 4_096;
 pub const HEALTH_CALLS_MAX: usize = 16 * 1_024;
 /// Operations and comparisons of one transaction, both lists together.
 pub const TXN_OPERATIONS_MAX: usize = 128;
+/// Encoded size of the stored objects that one transaction reads or changes: its response is one message.
+pub const TXN_STORED_BYTES_MAX: usize = 13 * 1024 * 1024;
 /// Objects that one call of DeleteCollection deletes: they fit into one Raft entry.
 pub const DELETE_COLLECTION_MAX: usize = 500;
 /// Writes of one stream that wait for their outcome; above it the server reads no more of the stream.
 pub const STREAM_WRITES_IN_FLIGHT_MAX: usize = 4_096;
 /// What writes of one stream may take in memory that wait for their place in an entry; above it the server reads no more of
 /// the stream. As much as some entries hold: the log never waits for the next ones.
-pub const STREAM_WAITING_BYTES_MAX: usize = 8 * COMMAND_BYTES_MAX;
+pub const STREAM_WAITING_BYTES_MAX: usize = 16 * BATCH_BYTES_MAX;
 /// Managers whose fields one object remembers.
 pub const FIELD_MANAGERS_MAX: usize = 32;
 /// Name of a field manager.
@@ -140,6 +152,8 @@ pub const FIELD_MANAGER_LEN_MAX: usize = 128;
 pub const WATCH_HISTORY_EVENTS_MAX: usize = 100_000;
 /// Bytes of events kept for watches that resume.
 pub const WATCH_HISTORY_BYTES_MAX: usize = 64 * 1024 * 1024;
+/// Bytes of large objects that each server keeps for those events, in addition.
+pub const WATCH_HISTORY_LARGE_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Age of events kept for watches that resume, in milliseconds of the registry's own time.
 pub const WATCH_HISTORY_AGE_MAX_MS: u64 = 60 * 60 * 1_000;
 /// Remembered effects of request ids.
@@ -148,8 +162,8 @@ pub const REQUEST_IDS_MAX: usize = 500_000;
 pub const REQUEST_ID_AGE_MAX_MS: u64 = 5 * 60 * 1_000;
 /// A gRPC message. A list page can hold many objects.
 pub const MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// A request of a client: far above an object, so that one that is a little too large gets its own clear error.
-pub const REQUEST_BYTES_MAX: usize = 16 * OBJECT_BYTES_MAX;
+/// A request of a client, as in Kubernetes: the largest object fits as JSON, where bytes are base64.
+pub const REQUEST_BYTES_MAX: usize = 2 * LARGE_OBJECT_BYTES_MAX;
 /// Header list of one request, names and values and 32 bytes for each, as HTTP/2 counts them: a token is at most 8 KiB.
 pub const HEADER_LIST_BYTES_MAX: u32 = 16 * 1024;
 /// Above it the connection refuses by itself, without a word of ours.
@@ -256,10 +270,12 @@ pub const AUTHORITIES_MAX: usize = 4;
 /// A certificate request of any usual key has a tenth of this.
 pub const CERTIFICATE_REQUEST_BYTES_MAX: usize = 8 << 10;
 
-const _: () = assert!(SECRET_BYTES_MAX < OBJECT_BYTES_MAX);
-const _: () = assert!(SECRET_BYTES_MAX < SANDBOX_VALUES_BYTES_MAX);
+const _: () =
+    assert!(SECRET_BYTES_MAX + ANNOTATIONS_BYTES_MAX + OBJECT_BYTES_MAX < LARGE_OBJECT_BYTES_MAX);
 const _: () = assert!(LOG_LINE_BYTES_MAX <= LOG_BATCH_BYTES_MAX);
-const _: () = assert!(OBJECT_BYTES_MAX * 2 < COMMAND_BYTES_MAX);
+const _: () = assert!(LARGE_OBJECT_BYTES_MAX + BATCH_BYTES_MAX < COMMAND_BYTES_MAX);
+const _: () = assert!(OBJECT_BYTES_MAX < BATCH_BYTES_MAX);
+const _: () = assert!(LARGE_OBJECT_BYTES_MAX < LIST_PAGE_BYTES_MAX);
 const _: () = assert!(LIST_PAGE_DEFAULT <= LIST_PAGE_MAX);
 // What is admitted must find a place in the log, and the reserve must be more than what may come for it.
 const _: () =
@@ -279,12 +295,11 @@ const _: () = assert!(MESSAGE_BYTES_MAX <= UNREAD_BYTES_PER_SUBJECT_MAX);
 // Each write of a stream may bring some labels and values.
 const _: () = assert!(STREAM_WRITES_IN_FLIGHT_MAX * 8 <= REQUEST_PARTS_MAX);
 const _: () =
-    assert!(OBJECT_BYTES_MAX < REQUEST_BYTES_MAX && REQUEST_BYTES_MAX < MESSAGE_BYTES_MAX);
+    assert!(COMMAND_BYTES_MAX < REQUEST_BYTES_MAX && REQUEST_BYTES_MAX < MESSAGE_BYTES_MAX);
 const _: () = assert!(TOKEN_LIFETIME_DEFAULT.as_secs() <= POD_TOKEN_LIFETIME_MAX.as_secs());
 const _: () = assert!(TOKEN_BYTES_MAX * 2 <= HEADER_LIST_BYTES_MAX as usize);
 const _: () =
     assert!(POLICY_MESSAGE_BYTES_MAX * POLICY_WARNINGS_MAX * 2 <= HEADER_LIST_BYTES_MAX as usize);
-const _: () = assert!(ANNOTATIONS_BYTES_MAX < OBJECT_BYTES_MAX);
 const _: () = assert!(LABEL_KEY_LEN_MAX + LABEL_VALUE_LEN_MAX < SELECTOR_LEN_MAX);
 const _: () = assert!(LABELS_MAX * (LABEL_KEY_LEN_MAX + LABEL_VALUE_LEN_MAX) < OBJECT_BYTES_MAX);
 

@@ -7,7 +7,8 @@ use serde_json::Value;
 use crate::{
     API_VERSION,
     kind::{Kind, with_kinds},
-    limits::{MANIFEST_BYTES_MAX, OBJECT_BYTES_MAX},
+    limits::MANIFEST_BYTES_MAX,
+    size,
     v1::{self, object::Body},
 };
 
@@ -107,12 +108,8 @@ fn read_object(value: &mut Value) -> Result<v1::Object, Problem> {
         return Err(Problem::UnknownVersion { found: version.to_owned() });
     }
     let object = v1::Object { body: Some(json::body(kind, value)?) };
-    match object.encoded_len() {
-        bytes if bytes > OBJECT_BYTES_MAX => {
-            Err(Problem::ObjectTooLarge { bytes, max: OBJECT_BYTES_MAX })
-        }
-        _ => Ok(object),
-    }
+    let (bytes, max) = (object.encoded_len(), size::bytes_max(&object));
+    if bytes > max { Err(Problem::ObjectTooLarge { bytes, max }) } else { Ok(object) }
 }
 
 /// The object as a JSON value, without the envelope. Times are RFC 3339 in UTC, written with `Z`.

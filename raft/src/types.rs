@@ -15,6 +15,9 @@ use prost::Message;
 
 use crate::state::{ApplyVersion, Outcome, record::holds_bytes};
 
+/// Encoded size of an entry before apply version 9.
+pub(crate) const SMALL_COMMAND_BYTES_MAX: usize = 256 * 1024;
+
 openraft::declare_raft_types!(
     /// One leader per term, so that the term alone is a fence.
     pub TypeConfig:
@@ -63,10 +66,12 @@ pub enum BadProposal {
         found: ApplyVersion,
     },
     /// More bytes than an entry may have.
-    #[error("the command has {bytes} bytes, the limit is {COMMAND_BYTES_MAX}")]
+    #[error("the command has {bytes} bytes, the limit is {max}")]
     TooManyBytes {
         /// Encoded size.
         bytes: usize,
+        /// The limit at the command's apply version.
+        max: usize,
     },
     /// More operations than an entry may have.
     #[error("the command has {operations} operations, the limit is {COMMAND_OPERATIONS_MAX}")]
@@ -84,8 +89,11 @@ impl Proposal {
             return Err(BadProposal::TooManyOperations { operations });
         }
         let encoded = Bytes::from(command.encode_to_vec());
-        if encoded.len() > COMMAND_BYTES_MAX {
-            return Err(BadProposal::TooManyBytes { bytes: encoded.len() });
+        let may_be_large =
+            ApplyVersion::from_number(command.format) >= ApplyVersion::WITH_LARGE_OBJECTS;
+        let max = if may_be_large { COMMAND_BYTES_MAX } else { SMALL_COMMAND_BYTES_MAX };
+        if encoded.len() > max {
+            return Err(BadProposal::TooManyBytes { bytes: encoded.len(), max });
         }
         // `bytes` fields that came from a request are slices of the connection's receive buffer and would pin it for as long as
         // anything of the command is kept. Most commands have them in their request ids only; the others are decoded again from
@@ -267,14 +275,17 @@ mod tests {
 
     #[test]
     fn one_byte_more_than_an_entry_may_have_is_refused() {
-        // All lengths on the way to the padding need three bytes here, so a byte more is a byte more.
-        let around = command(1, COMMAND_BYTES_MAX - 100).encoded_len() - (COMMAND_BYTES_MAX - 100);
-        assert!(Proposal::new(command(1, COMMAND_BYTES_MAX - around)).is_ok());
-        let refused = Proposal::new(command(1, COMMAND_BYTES_MAX - around + 1)).unwrap_err();
-        assert!(
-            matches!(refused, BadProposal::TooManyBytes { bytes } if bytes == COMMAND_BYTES_MAX + 1),
-            "{refused}"
-        );
+        for (version, max) in [
+            (ApplyVersion::WITH_DISRUPTION_BUDGETS, SMALL_COMMAND_BYTES_MAX),
+            (ApplyVersion::WITH_LARGE_OBJECTS, COMMAND_BYTES_MAX),
+        ] {
+            let padded = |padding| Command { format: version.number(), ..command(1, padding) };
+            // All lengths on the way to the padding need three bytes here, so a byte more is a byte more.
+            let around = padded(max - 100).encoded_len() - (max - 100);
+            assert!(Proposal::new(padded(max - around)).is_ok());
+            let refused = Proposal::new(padded(max - around + 1)).unwrap_err().to_string();
+            assert_eq!(refused, format!("the command has {} bytes, the limit is {max}", max + 1));
+        }
     }
 
     #[test]

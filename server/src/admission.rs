@@ -44,14 +44,17 @@ use boss_proto::{
     ids::Uid,
     key::Key,
     kind::Kind,
-    limits::{OBJECT_BYTES_MAX, POLICY_WARNINGS_MAX},
+    limits::POLICY_WARNINGS_MAX,
     policy,
     raft::v1::{
         self as log, Admitted, Caller, Operation, PolicyResult, operation::Action as Proposed,
     },
     v1::{self, Object, Preconditions, RequestId},
 };
-use boss_raft::state::{Record, View, credentials::ends_own, rbac::Attributes};
+use boss_raft::{
+    ApplyVersion,
+    state::{Record, View, credentials::ends_own, rbac::Attributes},
+};
 use prost::Message;
 
 pub use boss_kubernetes::apply::Conflict;
@@ -270,6 +273,7 @@ impl Case<'_> {
         self.tell_shared_pods(&object);
         kubernetes::settle_preserved(None, &mut object);
         self.own_fields(None, &mut object, manager)?;
+        self.check_known_sizes(&object)?;
         self.seal(&mut object, None)?;
         self.check_size(&object, None)?;
         let action = Proposed::Create(log::Create { object: Some(object) });
@@ -351,6 +355,7 @@ impl Case<'_> {
         self.tell_shared_pods(&object);
         kubernetes::settle_preserved(old, &mut object);
         self.own_fields(stored.map(|stored| &**stored), &mut object, manager)?;
+        self.check_known_sizes(&object)?;
         self.seal(&mut object, stored.map(|stored| &**stored))?;
         self.check_size(&object, stored.map(|stored| &**stored))?;
         let any_revision = !self.notes.borrow().asked_policies
@@ -471,9 +476,16 @@ impl Case<'_> {
         let stands = stored
             .filter(|stored| stored.is_terminating())
             .map_or(0, |stored| stored.encoded().len());
-        let max = self.view.limits().object_bytes_max.min(OBJECT_BYTES_MAX).max(stands);
+        let max_at = |version| self.view.limits().bytes_max_of(version, object).max(stands);
         let bytes = object.encoded_len();
-        if bytes > max { Err(Refusal::TooLarge { bytes, max }) } else { Ok(()) }
+        let max = max_at(self.view.apply_version());
+        if bytes <= max {
+            return Ok(());
+        }
+        match max_at(ApplyVersion::NEWEST) {
+            later if bytes <= later => Err(upgrade::not_yet_above("objects", max)),
+            max => Err(Refusal::TooLarge { bytes, max }),
+        }
     }
 
     /// What the log keeps of how it was admitted.

@@ -13,8 +13,9 @@ use std::{
 
 use boss_base::clock::Clock;
 use boss_proto::limits::{
-    DELETES_RESERVED, QUEUE_WAIT_MAX_MS, QUEUED_MAX, QUEUED_PER_SUBJECT_MAX, READS_IN_FLIGHT_MAX,
-    RETRY_AFTER_MAX_MS, WRITES_IN_FLIGHT_MAX,
+    DELETES_RESERVED, LARGE_WRITES_IN_FLIGHT_MAX, LARGE_WRITES_QUEUED_MAX, QUEUE_WAIT_MAX_MS,
+    QUEUED_MAX, QUEUED_PER_SUBJECT_MAX, READS_IN_FLIGHT_MAX, RETRY_AFTER_MAX_MS,
+    WRITES_IN_FLIGHT_MAX,
 };
 use metrics::{Counter, Gauge, Histogram};
 use tokio::sync::oneshot;
@@ -36,6 +37,8 @@ const AVERAGE_OVER: u64 = 16;
 pub struct FlowControl {
     /// Before the log.
     pub writes: Line,
+    /// For large writes, in addition.
+    pub large_writes: Line,
     /// Before everything else that is one question and one answer.
     pub reads: Line,
 }
@@ -51,7 +54,15 @@ impl FlowControl {
             queued_max: QUEUED_MAX,
             queued_per_subject_max: QUEUED_PER_SUBJECT_MAX,
         };
+        let large = Bounds {
+            in_flight_max: LARGE_WRITES_IN_FLIGHT_MAX,
+            in_flight_per_subject_max: LARGE_WRITES_IN_FLIGHT_MAX / 2,
+            deletes_reserved: 1,
+            queued_max: LARGE_WRITES_QUEUED_MAX,
+            queued_per_subject_max: LARGE_WRITES_QUEUED_MAX / 4,
+        };
         Self {
+            large_writes: Line::new("large-writes", large, clock.clone()),
             writes: Line::new(
                 "writes",
                 bounds(WRITES_IN_FLIGHT_MAX, DELETES_RESERVED),

@@ -6,6 +6,7 @@ mod forward_stream;
 mod forwarded;
 mod forwarding;
 mod incarnation;
+mod large;
 mod peers;
 mod stream;
 mod streaming;
@@ -28,7 +29,7 @@ use boss_raft::{
 };
 
 use self::{batching::Entries, forward_stream::ForwardStreams};
-pub(crate) use self::{forwarding::never_arrived, wire::key_of};
+pub(crate) use self::{forwarding::never_arrived, large::weight, wire::key_of};
 pub use self::{
     incarnation::{OfIncarnation, check_incarnation},
     peers::{PeerClient, Peers, Unreachable},
@@ -154,7 +155,10 @@ impl Writes {
                 Some(leader) if leader == self.0.id => {
                     self.admit_and_propose(identity, &write).await
                 }
-                Some(leader) => self.forward(leader, identity, &write).await,
+                Some(leader) => match self.turn_if_large(identity, &write, write.bytes()).await {
+                    Ok(_turn) => self.forward(leader, identity, &write).await,
+                    Err(error) => Err(error),
+                },
                 None => Ok(Attempt::NoLeader),
             };
             let attempt = match attempt {
@@ -217,6 +221,7 @@ impl Writes {
         if let Sent::Read(Write::DeleteCollection(request)) = write {
             return self.delete_collection(identity, write, request).await;
         }
+        let mut turn = self.turn_if_large(identity, write, self.foreseen_weight(write)).await?;
         for attempt in 0..ADMISSIONS_MAX {
             let view = self.view_for(write).await?;
             // Only what is needed later leaves the closure: every call that waits has room for what stands beside the wait.
@@ -229,6 +234,11 @@ impl Writes {
                 return Ok(Attempt::NoLeader);
             };
             let (key, warnings, operations) = admitted;
+            if turn.is_none() {
+                // Only admission has found the objects of an apply, a deletion or a transaction.
+                let bytes = operations.iter().map(|operation| weight(&view, operation)).sum();
+                turn = self.turn_if_large(identity, write, bytes).await?;
+            }
             let outcome = match self.decide_one(&view, write, operations).await {
                 Ok(outcome) => outcome,
                 Err(ProposeError::NotLeader { .. }) => return Ok(Attempt::NoLeader),
@@ -353,6 +363,8 @@ impl Writes {
             let revision = view.revision().0;
             return Ok(collected(DeleteCollectionResponse { items: Vec::new(), more, revision }));
         }
+        let bytes = operations.iter().map(|operation| weight(&view, operation)).sum();
+        let _turn = self.turn_if_large(identity, write, bytes).await?;
         let outcomes = match self.decide(&view, write, operations).await {
             Ok(outcomes) => outcomes,
             Err(ProposeError::NotLeader { .. }) => return Ok(Attempt::NoLeader),

@@ -66,9 +66,10 @@ fn an_object_of_the_largest_size_is_read_and_no_larger_one() {
         }))
     };
     // Beside its one value.
-    let rest = read(OBJECT_BYTES_MAX - 1_000).unwrap().encoded_len() - (OBJECT_BYTES_MAX - 1_000);
-    assert_eq!(read(OBJECT_BYTES_MAX - rest).unwrap().encoded_len(), OBJECT_BYTES_MAX);
-    let bytes = OBJECT_BYTES_MAX + 1;
-    let max = OBJECT_BYTES_MAX;
+    let rest = read(LARGE_OBJECT_BYTES_MAX - 1_000).unwrap().encoded_len()
+        - (LARGE_OBJECT_BYTES_MAX - 1_000);
+    assert_eq!(read(LARGE_OBJECT_BYTES_MAX - rest).unwrap().encoded_len(), LARGE_OBJECT_BYTES_MAX);
+    let bytes = LARGE_OBJECT_BYTES_MAX + 1;
+    let max = LARGE_OBJECT_BYTES_MAX;
     assert_eq!(read(bytes - rest), Err(Problem::ObjectTooLarge { bytes, max }));
 }

@@ -3,6 +3,7 @@
 use proptest::{collection::btree_map, prelude::*};
 
 use super::*;
+use crate::limits::OBJECT_BYTES_MAX;
 use crate::object::Resource;
 
 const POD: &str = r#"

@@ -78,7 +78,7 @@ fn recover(dir: &Path, owner: &Owner) -> Result<Recovered, super::OpenError> {
 /// A file that begins with a right head, and the sequence after its last record. Each record is given by its kind,
 /// its distance from the batch in frames of eight bytes, the length of its body, and the body.
 fn file_of(owner: &Owner, first: u64, mut input: &[u8]) -> (Vec<u8>, u64) {
-    let mut file = segment::encode_head(owner, first, SALT);
+    let mut file = segment::encode_head(owner, segment::Format::SmallRecords, first, SALT);
     let mut sequence = first;
     while let Some(([kind, since_batch, length], rest)) = input.split_first_chunk() {
         let (body, rest) = rest.split_at(rest.len().min(usize::from(*length)));

@@ -14,7 +14,7 @@ use prost::Message;
 use crate::{
     bugs::{self, Bug},
     codec::{self, BadMessage},
-    types::{Entry, LogId, Payload, Proposal, Vote},
+    types::{Entry, LogId, Payload, Proposal, SMALL_COMMAND_BYTES_MAX, Vote},
 };
 
 /// Bytes of a frame before its body.
@@ -25,6 +25,8 @@ pub(super) const ALIGN: usize = 8;
 pub(super) const BODY_BYTES_MAX: usize = COMMAND_BYTES_MAX + 64 * 1024;
 /// Largest frame that is read back.
 pub(super) const FRAME_BYTES_MAX: usize = HEADER_BYTES + BODY_BYTES_MAX.next_multiple_of(ALIGN);
+/// Largest frame that builds before apply version 9 read back.
+pub(super) const SMALL_FRAME_BYTES_MAX: usize = HEADER_BYTES + SMALL_COMMAND_BYTES_MAX + 64 * 1024;
 
 /// Largest frame of a summary: three log ids and a vote, each with a byte that says whether it is there.
 pub(super) const SUMMARY_FRAME_BYTES_MAX: usize = HEADER_BYTES + 72;

@@ -21,9 +21,8 @@ use super::{OpenError, record::ALIGN};
 use crate::failpoints::failpoint;
 
 const MAGIC: &[u8; 8] = b"BOSSLOG\0";
-/// Newest format that this build reads and the one that it writes. Before there is a second one: a file keeps its format, and
-/// is read by it; what follows an older one goes into a new file.
-const FORMAT: u32 = 1;
+/// Newest format that this build reads.
+const FORMAT: u32 = Format::LargeRecords as u32;
 const FIXED_BYTES: usize = 48;
 const CLUSTER_ID_LEN_MAX: usize = 256;
 /// No segment is larger, whatever is configured; a larger file is none of ours and must not fill the memory.
@@ -40,6 +39,24 @@ pub struct Owner {
     pub server_id: ServerId,
 }
 
+/// What a file may hold. It keeps its format; a record that needs a newer one goes into a new file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Format {
+    /// Records that every release reads. Written for as long as it is enough, so that a server can be rolled back.
+    SmallRecords = 1,
+    /// Larger ones, too. Earlier releases refuse the file: they would take such a record for a torn write, and cut it off.
+    LargeRecords = 2,
+}
+
+/// A file that is to be created.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct NewSegment {
+    pub(super) first_sequence: u64,
+    pub(super) format: Format,
+    /// Size of the file.
+    pub(super) bytes: u64,
+}
+
 /// One open file of the log.
 #[derive(Debug)]
 pub(super) struct Segment {
@@ -47,6 +64,7 @@ pub(super) struct Segment {
     pub(super) path: PathBuf,
     /// Sequence of the first record; also the name.
     pub(super) first_sequence: u64,
+    pub(super) format: Format,
     pub(super) salt: u64,
     /// Where records begin.
     pub(super) records_at: u64,
@@ -57,15 +75,10 @@ pub(super) struct Segment {
 impl Segment {
     /// Makes the file durable under its name, empty but for the head and already of its full size. A failure leaves
     /// nothing behind.
-    pub(super) fn create(
-        dir: &Path,
-        owner: &Owner,
-        first_sequence: u64,
-        bytes: u64,
-    ) -> io::Result<Arc<Self>> {
-        let path = dir.join(file_name(first_sequence));
+    pub(super) fn create(dir: &Path, owner: &Owner, new: NewSegment) -> io::Result<Arc<Self>> {
+        let path = dir.join(file_name(new.first_sequence));
         let temporary = path.with_extension("tmp");
-        let created = Self::create_as(&temporary, &path, owner, first_sequence, bytes);
+        let created = Self::create_as(&temporary, &path, owner, new);
         if created.is_err() {
             // The first error is the one to report; the next start removes what this cannot.
             let _ = std::fs::remove_file(&temporary);
@@ -77,9 +90,9 @@ impl Segment {
         temporary: &Path,
         path: &Path,
         owner: &Owner,
-        first_sequence: u64,
-        bytes: u64,
+        new: NewSegment,
     ) -> io::Result<Arc<Self>> {
+        let NewSegment { first_sequence, format, bytes } = new;
         let file = OpenOptions::new()
             .read(true)
             .write(true)
@@ -88,7 +101,7 @@ impl Segment {
             .open(temporary)?;
         failpoint!("log.segment.made");
         let salt = rand::random();
-        let head = encode_head(owner, first_sequence, salt);
+        let head = encode_head(owner, format, first_sequence, salt);
         preallocate(&file, bytes)?;
         failpoint!("log.segment.allocated");
         file.write_all_at(&head, 0)?;
@@ -101,7 +114,7 @@ impl Segment {
         failpoint!("log.segment.listed");
         let path = path.to_owned();
         let records_at = head.len() as u64;
-        Ok(Arc::new(Self { file, path, first_sequence, salt, records_at, bytes }))
+        Ok(Arc::new(Self { file, path, first_sequence, format, salt, records_at, bytes }))
     }
 
     /// Opens a file and checks whose it is.
@@ -119,6 +132,7 @@ impl Segment {
             file,
             path: path.to_owned(),
             first_sequence: head.first_sequence,
+            format: head.format,
             salt: head.salt,
             records_at: head.bytes,
             bytes,
@@ -206,6 +220,7 @@ fn preallocate(file: &File, bytes: u64) -> io::Result<()> {
 }
 
 struct Head {
+    format: Format,
     server_id: ServerId,
     cluster_id: String,
     first_sequence: u64,
@@ -213,12 +228,17 @@ struct Head {
     bytes: u64,
 }
 
-pub(super) fn encode_head(owner: &Owner, first_sequence: u64, salt: u64) -> Vec<u8> {
+pub(super) fn encode_head(
+    owner: &Owner,
+    format: Format,
+    first_sequence: u64,
+    salt: u64,
+) -> Vec<u8> {
     let cluster = owner.cluster_id.as_str().as_bytes();
     let bytes = (FIXED_BYTES + cluster.len()).next_multiple_of(ALIGN);
     let mut head = Vec::with_capacity(bytes);
     head.extend_from_slice(MAGIC);
-    head.extend_from_slice(&FORMAT.to_le_bytes());
+    head.extend_from_slice(&(format as u32).to_le_bytes());
     head.extend_from_slice(&(bytes as u32).to_le_bytes());
     head.extend_from_slice(&owner.server_id.0.to_le_bytes());
     head.extend_from_slice(&first_sequence.to_le_bytes());
@@ -291,6 +311,7 @@ impl Head {
         let cluster = std::str::from_utf8(&bytes[FIXED_BYTES..FIXED_BYTES + cluster_length])
             .map_err(|_| corrupt("its cluster id is no text"))?;
         Ok(Self {
+            format: if number(8) == FORMAT { Format::LargeRecords } else { Format::SmallRecords },
             server_id: ServerId(long(16)),
             cluster_id: cluster.to_owned(),
             first_sequence: long(24),

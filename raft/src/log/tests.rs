@@ -109,6 +109,12 @@ fn of_term(term: u64, index: u64) -> Entry {
     }
 }
 
+fn empty_segment(dir: &Path, first_sequence: u64) -> Arc<segment::Segment> {
+    let format = segment::Format::SmallRecords;
+    let new = segment::NewSegment { first_sequence, format, bytes: SEGMENT_BYTES };
+    segment::Segment::create(dir, &options(dir).owner, new).unwrap()
+}
+
 fn files(dir: &Path) -> Vec<PathBuf> {
     let paths = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path());
     let mut paths: Vec<_> =
@@ -273,7 +279,7 @@ async fn with_bare_segment(dir: &Path) {
     open.append((0..3).map(entry).collect()).await.unwrap();
     open.close().await;
     let next = recovery::recover(dir, &options(dir).owner, Index::new(0)).unwrap().sequence;
-    segment::Segment::create(dir, &options(dir).owner, next, SEGMENT_BYTES).unwrap();
+    empty_segment(dir, next);
 }
 
 #[tokio::test]
@@ -379,9 +385,9 @@ async fn files_of_strangers_are_refused() {
     assert!(matches!(Open::try_on(SystemDisk, of("c2", 1)), Err(OpenError::WrongCluster { .. })));
     assert!(matches!(Open::try_on(SystemDisk, of("c1", 2)), Err(OpenError::WrongServer { .. })));
     let path = files(dir.path()).pop().unwrap();
-    File::options().write(true).open(&path).unwrap().write_all_at(&2u32.to_le_bytes(), 8).unwrap();
+    File::options().write(true).open(&path).unwrap().write_all_at(&3u32.to_le_bytes(), 8).unwrap();
     let refused = Open::try_on(SystemDisk, options(dir.path()));
-    assert!(matches!(refused, Err(OpenError::NewerFormat { found: 2, known: 1, .. })));
+    assert!(matches!(refused, Err(OpenError::NewerFormat { found: 3, known: 2, .. })));
 }
 
 #[tokio::test]

@@ -18,7 +18,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::{
     index::{Index, Place, reaches},
     record::{self, Record, Summary},
-    segment::{self, Owner, Segment},
+    segment::{self, Format, NewSegment, Owner, Segment},
 };
 use crate::{
     bugs::{self, Bug},
@@ -251,10 +251,12 @@ impl<D: Disk> Writer<D> {
         }
         let needed =
             (self.batch.bytes.len() + frame_bytes + record::SUMMARY_FRAME_BYTES_MAX) as u64;
-        let fits =
-            self.segment.as_ref().is_some_and(|segment| self.offset + needed <= segment.bytes);
+        let format = self.format_for(frame_bytes);
+        let fits = self.segment.as_ref().is_some_and(|segment| {
+            segment.format == format && self.offset + needed <= segment.bytes
+        });
         if !fits {
-            self.roll(frame_bytes as u64)?;
+            self.roll(frame_bytes as u64, format)?;
         } else if self.is_bare() {
             // A crash came between the segment's creation and its first sync. Without a summary of its own it would
             // forget the vote once the older segments go.
@@ -262,6 +264,14 @@ impl<D: Disk> Writer<D> {
         }
         self.push(record);
         Ok(())
+    }
+
+    /// Never goes back: else each segment would end early, at its first large record.
+    fn format_for(&self, frame_bytes: usize) -> Format {
+        if frame_bytes > record::SMALL_FRAME_BYTES_MAX {
+            return Format::LargeRecords;
+        }
+        self.segment.as_ref().map_or(Format::SmallRecords, |segment| segment.format)
     }
 
     /// Whether nothing stands in the segment yet.
@@ -306,11 +316,11 @@ impl<D: Disk> Writer<D> {
     }
 
     /// Finishes this segment and opens the next with what must outlive the older ones.
-    fn roll(&mut self, record_bytes: u64) -> io::Result<()> {
+    fn roll(&mut self, record_bytes: u64, format: Format) -> io::Result<()> {
         // The answers wait until all of their records are durable, so they stay behind.
         self.write_batch()?;
         // Room for the head and the summary, however small the configured size is.
-        let segment = self.create_segment(record_bytes + 4_096)?;
+        let segment = self.create_segment(record_bytes + 4_096, format)?;
         self.shared.segments().insert(segment.first_sequence, Arc::clone(&segment));
         self.offset = segment.records_at;
         self.segment = Some(segment);
@@ -320,9 +330,11 @@ impl<D: Disk> Writer<D> {
 
     /// A segment for at least `bytes_min`. The reserve is there for it when nothing else is left; a creation that
     /// failed may be tried again, for nothing was written to the file.
-    fn create_segment(&self, bytes_min: u64) -> io::Result<Arc<Segment>> {
+    fn create_segment(&self, bytes_min: u64, format: Format) -> io::Result<Arc<Segment>> {
         let create = |bytes: u64| {
-            Segment::create(&self.dir, &self.owner, self.sequence, bytes.max(bytes_min))
+            let new =
+                NewSegment { first_sequence: self.sequence, format, bytes: bytes.max(bytes_min) };
+            Segment::create(&self.dir, &self.owner, new)
         };
         if self.room.is_full() {
             return match create(SCARCE_SEGMENT_BYTES) {

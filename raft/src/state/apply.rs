@@ -183,9 +183,8 @@ fn commit(state: &mut State, record: &Arc<Record>, standing: Standing, changes: 
     // the history has records of its own, or it would keep each of them so.
     let told = if kind == EventKind::Modified { record.at_rest() } else { kept };
     let previous = previous.map(|previous| previous.at_rest());
-    let event = Arc::new(Event { revision, ordinal, kind, record: told, previous, time_ms });
-    state.registry.put_event(event.clone());
-    changes.push(Change::Event(event));
+    let event = Event { revision, ordinal, kind, record: told, previous, time_ms };
+    changes.push(Change::Event(state.registry.put_new_event(event)));
 }
 
 fn effect_kind(standing: Standing, answer: Answer) -> EffectKind {

@@ -265,11 +265,9 @@ fn used_otherwise() -> Outcome {
 /// The answer that the first call got: from the history, else from the object as it is now, else what is known of it.
 fn answer_again(registry: &Registry, effect: &Effect) -> Outcome {
     let key = effect.key();
-    let then = registry
-        .history()
-        .at(effect.revision)
-        .map(|event| &event.record)
-        .find(|record| record.key == key);
+    let history = registry.history();
+    let then = history.at(effect.revision).find(|event| *event.key() == key);
+    let then = then.and_then(|event| history.whole(event)).map(|event| &event.record);
     let now = registry.get(&key).filter(|record| record.metadata().uid == effect.uid());
     let record = then.or(now).cloned().or_else(|| remains(effect));
     let Some(record) = record else {
@@ -382,7 +380,7 @@ impl<'a> Case<'a> {
     fn record(&self, object: v1::Object) -> Refused<Record> {
         let record = self.next_record(object)?;
         let bytes = record.encoded().len();
-        let max = self.bytes_max();
+        let max = self.bytes_max(&record.object);
         if bytes > max {
             Err(Outcome::Rejected(Rejection::TooLarge { bytes, max }))
         } else {
@@ -391,8 +389,8 @@ impl<'a> Case<'a> {
     }
 
     /// How large the object may be: what is being deleted may stay as large as it is, or nobody could finish that.
-    fn bytes_max(&self) -> usize {
-        let max = self.registry.limits().object_bytes_max;
+    fn bytes_max(&self, object: &v1::Object) -> usize {
+        let max = self.registry.limits().bytes_max_of(self.registry.apply_version(), object);
         match self.stored {
             Some(stored)
                 if self.registry.apply_version() >= DELETES_PASS && stored.is_terminating() =>

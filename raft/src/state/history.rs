@@ -1,5 +1,9 @@
 //! The watch history: the latest events with the objects before them, part of the replicated state, so that its
 //! floor is the same on every server. Evicted in apply only. Knows no watcher.
+//!
+//! Events hold large objects trimmed ([`Record::is_trimmed`]). Who shows objects to a caller asks [`History::whole`].
+
+mod large;
 
 use std::sync::Arc;
 
@@ -10,6 +14,7 @@ use boss_proto::{
 };
 use rpds::HashTrieMapSync;
 
+use self::large::LargeEvents;
 use super::{digest::Digest, limits::Limits, record::Record, tail::Tail};
 use crate::bugs::{self, Bug};
 
@@ -68,6 +73,14 @@ impl Event {
     pub fn bytes(&self) -> usize {
         self.record.encoded().len()
             + self.previous.as_ref().map_or(0, |previous| previous.encoded().len())
+    }
+
+    fn records(&self) -> impl Iterator<Item = &Arc<Record>> {
+        self.previous.iter().chain([&self.record])
+    }
+
+    fn is_trimmed(&self) -> bool {
+        self.records().any(|record| record.is_trimmed())
     }
 
     pub(super) fn digest(&self) -> Digest {
@@ -157,6 +170,9 @@ pub struct History {
     by_kind: HashTrieMapSync<Kind, Events>,
     by_node: HashTrieMapSync<NodeName, Events>,
     bytes: usize,
+    /// How many of them are trimmed.
+    trimmed: usize,
+    large: LargeEvents,
     /// Events at or below it may be missing.
     floor: Revision,
 }
@@ -168,6 +184,8 @@ impl Default for History {
             by_kind: HashTrieMapSync::new_sync(),
             by_node: HashTrieMapSync::new_sync(),
             bytes: 0,
+            trimmed: 0,
+            large: LargeEvents::default(),
             floor: Revision::ZERO,
         }
     }
@@ -198,7 +216,19 @@ impl History {
         self.bytes
     }
 
-    /// About `max` events of interest after `revision`, oldest first; more only to keep the events of one revision
+    /// Whether any event is about a large object.
+    #[must_use]
+    pub fn has_trimmed(&self) -> bool {
+        self.trimmed > 0
+    }
+
+    /// One of its events with whole objects; `None` when they are large and this server no longer has them.
+    #[must_use]
+    pub fn whole<'a>(&'a self, event: &'a Arc<Event>) -> Option<&'a Arc<Event>> {
+        if event.is_trimmed() { self.large.get(event.id()) } else { Some(event) }
+    }
+
+    /// About `max` whole events of interest after `revision`, oldest first; more only to keep the events of one revision
     /// together, fewer when they are large. `current` is the registry's revision.
     pub fn after(
         &self,
@@ -226,6 +256,7 @@ impl History {
                 (found.position, found.more) = (last.revision, true);
                 break;
             }
+            let event = self.whole(event).ok_or(Expired { current })?;
             bytes += event.bytes();
             found.events.push(event.clone());
         }
@@ -267,7 +298,20 @@ impl History {
         self.floor = floor;
     }
 
+    /// What to push for a new event. Large objects are kept aside.
+    pub(super) fn trim(&mut self, event: Arc<Event>, limits: &Limits) -> Arc<Event> {
+        if !event.records().any(|record| record.is_large()) {
+            return event;
+        }
+        let record = event.record.trimmed();
+        let previous = event.previous.as_ref().map(Record::trimmed);
+        let trimmed = Event { record, previous, ..*event };
+        self.large.push(event, limits.history_large_bytes_max);
+        Arc::new(trimmed)
+    }
+
     pub(super) fn push(&mut self, event: Arc<Event>) {
+        self.trimmed += usize::from(event.is_trimmed());
         self.bytes += event.bytes();
         edit(&mut self.by_kind, event.key().kind, |events| events.push(event.clone()));
         for node in event.nodes() {
@@ -298,6 +342,10 @@ impl History {
     fn remove_oldest(&mut self) -> Option<Arc<Event>> {
         let oldest = self.all.pop()?;
         self.bytes -= oldest.bytes();
+        if oldest.is_trimmed() {
+            self.trimmed -= 1;
+            self.large.remove(oldest.id());
+        }
         let reaches_back = if bugs::on(Bug::LostAtCompaction) { 2 } else { 0 };
         self.floor = Revision(oldest.revision.0.saturating_sub(reaches_back));
         edit(&mut self.by_kind, oldest.key().kind, |events| events.pop());

@@ -1,11 +1,15 @@
 //! The registry as it was: what stands now, with what the history knows of before put back in its place. As far back as
-//! the history reaches, on every server alike.
+//! the history reaches, on every server alike; for large objects, as far as this server still has them.
 
-use std::{collections::BTreeMap, iter::Peekable, sync::Arc};
+use std::{
+    collections::{BTreeMap, btree_map::Entry},
+    iter::Peekable,
+    sync::Arc,
+};
 
 use boss_proto::{ids::Revision, key::Key, kind::Kind, selector::Selector};
 
-use super::{record::Record, registry::Registry, select::Candidates};
+use super::{history::Event, record::Record, registry::Registry, select::Candidates};
 
 /// Why the registry cannot be shown as it was.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -34,10 +38,10 @@ impl Registry {
         self.check_kept(revision)?;
         let later =
             self.history().of_kind_after(key.kind, revision).find(|event| event.key() == key);
-        Ok(match later {
-            Some(event) => event.previous.as_ref(),
-            None => self.get(key),
-        })
+        match later {
+            Some(event) => self.before(event),
+            None => Ok(self.get(key)),
+        }
     }
 
     /// What [`Registry::candidates`] were after a revision.
@@ -55,7 +59,9 @@ impl Registry {
             let inside = namespace.is_none_or(|namespace| namespace == event.key().namespace);
             if inside && after.is_none_or(|after| event.key() > after) {
                 // Of several changes the first tells what was before all of them.
-                changed.entry(event.key()).or_insert(event.previous.as_ref());
+                if let Entry::Vacant(first) = changed.entry(event.key()) {
+                    first.insert(self.before(event)?);
+                }
             }
         }
         if changed.is_empty() {
@@ -65,6 +71,16 @@ impl Registry {
         let unchanged = self.candidates(kind, namespace, selector, after);
         let unchanged = unchanged.filter(move |record| !changed.contains_key(&record.key));
         Ok(Box::new(Merged { one: unchanged.peekable(), two: before.into_iter().peekable() }))
+    }
+
+    /// The whole object before an event.
+    fn before<'a>(&'a self, event: &'a Arc<Event>) -> Result<Option<&'a Arc<Record>>, PastError> {
+        if event.previous.is_none() {
+            return Ok(None);
+        }
+        let whole =
+            self.history().whole(event).ok_or(PastError::Expired { current: self.revision() })?;
+        Ok(whole.previous.as_ref())
     }
 
     fn check_kept(&self, revision: Revision) -> Result<(), PastError> {

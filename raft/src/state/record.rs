@@ -9,6 +9,7 @@ use boss_proto::{
     ids::{NodeName, Revision, Uid},
     key::Key,
     kind::Kind,
+    limits::OBJECT_BYTES_MAX,
     selector::Selector,
     v1::{self, ObjectMeta, object::Body},
 };
@@ -16,6 +17,12 @@ use bytes::Bytes;
 use prost::Message;
 
 use super::digest::Digest;
+
+/// An object above this size is large. None was before apply version 9, not even with the marks of its deletion.
+pub(crate) const SMALL_BYTES_MAX: usize = OBJECT_BYTES_MAX + 8 * 1024;
+
+/// The only annotation of a trimmed object. It is not a valid key, so no other object has it.
+const TRIMMED: &str = "(trimmed)";
 
 /// An object as the registry holds it. Made only of objects that have a body and metadata.
 pub struct Record {
@@ -32,6 +39,7 @@ pub struct Written {
     pub revision: Revision,
     encoded: Bytes,
     digest: Digest,
+    is_trimmed: bool,
 }
 
 impl Clone for Record {
@@ -115,7 +123,8 @@ impl Record {
         let key = object.key()?;
         let revision = Revision(object.metadata()?.resource_version);
         let digest = Digest::of(&[b"object", &encoded]);
-        let written = Arc::new(Written { key, revision, encoded, digest });
+        let is_trimmed = object.metadata()?.annotations.contains_key(TRIMMED);
+        let written = Arc::new(Written { key, revision, encoded, digest, is_trimmed });
         Some(Self { object: Held { written, decoded: OnceLock::from(Box::new(object)) } })
     }
 
@@ -123,6 +132,40 @@ impl Record {
     #[must_use]
     pub fn encoded(&self) -> &Bytes {
         &self.encoded
+    }
+
+    /// Whether it is larger than any object could be before apply version 9.
+    #[must_use]
+    pub fn is_large(&self) -> bool {
+        self.encoded.len() > SMALL_BYTES_MAX
+    }
+
+    /// Whether it stands for a large object in the watch history, without its data, annotations and field managers.
+    #[must_use]
+    pub fn is_trimmed(&self) -> bool {
+        self.is_trimmed
+    }
+
+    /// As the watch history keeps it. The result is part of the state's hash: a change here needs an apply version.
+    pub(super) fn trimmed(self: &Arc<Self>) -> Arc<Self> {
+        if !self.is_large() || self.is_trimmed {
+            return self.clone();
+        }
+        let mut object = self.look(v1::Object::clone);
+        if let Some(Body::ConfigMap(map)) = &mut object.body {
+            map.data.clear();
+            map.binary_data.clear();
+        }
+        if let Some(Body::Secret(secret)) = &mut object.body {
+            secret.data.clear();
+            secret.sealed = None;
+        }
+        if let Some(metadata) = object.metadata_mut() {
+            metadata.annotations = [(TRIMMED.to_owned(), String::new())].into();
+            metadata.managed_fields.clear();
+            metadata.preserved_fields.clear();
+        }
+        Arc::new(Self::new(object).expect("it still has its body and metadata").rested())
     }
 
     /// As it is kept from now on: without the decoded object when it is of a kind that rests.

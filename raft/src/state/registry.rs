@@ -452,6 +452,13 @@ impl Registry {
         self.params.reach(key)
     }
 
+    /// Adds the event of a write to the history, and returns it as it stands there.
+    pub(super) fn put_new_event(&mut self, event: Event) -> Arc<Event> {
+        let event = self.history.trim(Arc::new(event), &self.limits);
+        self.put_event(event.clone());
+        event
+    }
+
     pub(super) fn put_event(&mut self, event: Arc<Event>) {
         self.digest = self.digest.plus(event.digest());
         self.history.push(event);

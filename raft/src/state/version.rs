@@ -69,7 +69,7 @@ pub(super) const STOP_FREES_PORTS: ApplyVersion = DISRUPTION_BUDGETS;
 
 /// Since this version secrets and config maps hold up to 1 MiB, and annotations up to 256 KiB. Older servers cannot read the log
 /// records and rows of such objects.
-const LARGE_OBJECTS: ApplyVersion = ApplyVersion(9);
+pub(super) const LARGE_OBJECTS: ApplyVersion = ApplyVersion(9);
 
 /// Since this version the permission to create `pods/eviction` allows an eviction, as the permission to delete the pod does.
 pub(super) const EVICTION_PERMISSION: ApplyVersion = LARGE_OBJECTS;

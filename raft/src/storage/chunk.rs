@@ -1,14 +1,19 @@
-//! Rows packed together: one chunk holds many, in the order in which they were written, compressed. Knows no meaning of
-//! rows and no store.
+//! Rows packed together: one chunk holds many, in the order in which they were written, compressed. The value of a large
+//! row is split over consecutive chunks. Knows no meaning of rows and no store.
 
-use super::store::{ROW_BYTES_MAX, StoreError};
-use crate::state::rows::Row;
+use super::store::{RowReader, StoreError};
+use crate::state::{record::SMALL_BYTES_MAX, rows::Row};
 
 /// Rows are packed until the next one would make more bytes than this: a store pays for each value that it takes, and
 /// holds several of them in memory for each that it writes.
 const CHUNK_BYTES: usize = 64 * 1024;
-/// No chunk unpacks to more: a row that is larger than a chunk is alone in its own.
-const UNPACKED_BYTES_MAX: usize = ROW_BYTES_MAX + 16 * 1024;
+/// Longer values are split: above about 128 KB sled puts a value into a file that it never syncs. Builds before apply version 9
+/// cannot join pieces, and have no longer values.
+const PIECE_BYTES_MAX: usize = SMALL_BYTES_MAX;
+/// No chunk unpacks to more: a piece that is larger than a chunk is alone in its own.
+const UNPACKED_BYTES_MAX: usize = PIECE_BYTES_MAX + 16 * 1024;
+/// Set in the length of each piece of a value but the first.
+const CONTINUES: u32 = 1 << 31;
 /// Stands for the length of the value of a row that is to be removed.
 const REMOVED: u32 = u32::MAX;
 /// Length of a chunk before it was packed.
@@ -48,13 +53,12 @@ impl Packer {
         rows: &[Row],
         mut each: impl FnMut(&[u8]),
     ) -> Result<(), StoreError> {
-        for row in rows {
-            let value = row.value.as_deref().unwrap_or_default();
-            let bytes = ROW_HEAD_BYTES + row.key.len() + value.len();
+        for piece in rows.iter().flat_map(pieces) {
+            let bytes = ROW_HEAD_BYTES + piece.key.len() + piece.value.map_or(0, <[u8]>::len);
             if !self.open.is_empty() && self.open.len() + bytes > CHUNK_BYTES {
                 each(self.close()?);
             }
-            put(&mut self.open, row);
+            put(&mut self.open, &piece);
         }
         if !self.open.is_empty() {
             each(self.close()?);
@@ -75,38 +79,82 @@ impl Packer {
     }
 }
 
-fn put(open: &mut Vec<u8>, row: &Row) {
-    let value_len = row.value.as_ref().map_or(REMOVED, |value| length(value.len()));
-    open.extend_from_slice(&length(row.key.len()).to_le_bytes());
+/// A row, or a part of one.
+struct Piece<'a> {
+    key: &'a [u8],
+    /// `None` when the row is to be removed.
+    value: Option<&'a [u8]>,
+    /// Whether the value begins in the piece before.
+    continues: bool,
+}
+
+fn pieces(row: &Row) -> impl Iterator<Item = Piece<'_>> {
+    let key = &row.key[..];
+    let mut parts = row.value.as_deref().unwrap_or_default().chunks(PIECE_BYTES_MAX);
+    let first = parts.next().unwrap_or_default();
+    let first = Piece { key, value: row.value.is_some().then_some(first), continues: false };
+    [first].into_iter().chain(parts.map(move |part| Piece {
+        key,
+        value: Some(part),
+        continues: true,
+    }))
+}
+
+fn put(open: &mut Vec<u8>, piece: &Piece<'_>) {
+    let flag = if piece.continues { CONTINUES } else { 0 };
+    let value_len = piece.value.map_or(REMOVED, |value| length(value.len()) | flag);
+    open.extend_from_slice(&length(piece.key.len()).to_le_bytes());
     open.extend_from_slice(&value_len.to_le_bytes());
-    open.extend_from_slice(&row.key);
-    open.extend_from_slice(row.value.as_deref().unwrap_or_default());
+    open.extend_from_slice(piece.key);
+    open.extend_from_slice(piece.value.unwrap_or_default());
 }
 
 fn length(bytes: usize) -> u32 {
     u32::try_from(bytes).expect("keys, values and chunks are bounded far below 4 GiB")
 }
 
-/// A row of a chunk: its key, and its value unless it is to be removed.
-pub(super) type Unpacked<'a> = (&'a [u8], Option<&'a [u8]>);
-
-/// Unpacks chunks. One for many, too.
+/// Unpacks chunks, the last one first. One for many, too.
 pub(super) struct Unpacker {
     decompressor: zstd::bulk::Decompressor<'static>,
     bytes: Vec<u8>,
+    /// Pieces of a value whose beginning is still to come, the last one first.
+    later: Vec<Vec<u8>>,
 }
 
 impl Unpacker {
     pub(super) fn new() -> Result<Self, StoreError> {
-        Ok(Self {
-            decompressor: zstd::bulk::Decompressor::new().map_err(StoreError::Io)?,
-            bytes: Vec::new(),
-        })
+        let decompressor = zstd::bulk::Decompressor::new().map_err(StoreError::Io)?;
+        Ok(Self { decompressor, bytes: Vec::new(), later: Vec::new() })
     }
 
-    /// Reads the rows of a chunk in their order. Never panics, whatever the bytes are.
-    pub(super) fn unpack(&mut self, chunk: &[u8]) -> Result<Vec<Unpacked<'_>>, StoreError> {
-        let corrupt = |problem: &str| StoreError::Corrupt(format!("a chunk of rows {problem}"));
+    /// Hands over the rows that begin in a chunk, the last one first. Never panics, whatever the bytes are; a missing piece
+    /// shows in the hash of the state.
+    pub(super) fn unpack(
+        &mut self,
+        chunk: &[u8],
+        each: &mut RowReader<'_>,
+    ) -> Result<(), StoreError> {
+        self.decompress(chunk)?;
+        let mut rest = &self.bytes[..];
+        let mut pieces = Vec::new();
+        while !rest.is_empty() {
+            pieces.push(take(&mut rest).ok_or_else(|| corrupt("ends within a row"))?);
+        }
+        for Piece { key, value, continues } in pieces.into_iter().rev() {
+            match value {
+                Some(part) if continues => self.later.push(part.to_vec()),
+                Some(first) if !self.later.is_empty() => {
+                    let mut value = first.to_vec();
+                    self.later.drain(..).rev().for_each(|part| value.extend(part));
+                    each(key, Some(&value))?;
+                }
+                value => each(key, value)?,
+            }
+        }
+        Ok(())
+    }
+
+    fn decompress(&mut self, chunk: &[u8]) -> Result<(), StoreError> {
         let (head, packed) =
             chunk.split_first_chunk::<HEAD_BYTES>().ok_or_else(|| corrupt("is cut off"))?;
         let unpacked = u32::from_le_bytes(*head) as usize;
@@ -119,22 +167,23 @@ impl Unpacker {
         if read.map_err(|_| corrupt("cannot be unpacked"))? != unpacked {
             return Err(corrupt("has another length than it says"));
         }
-        let mut rest = &self.bytes[..];
-        let mut rows = Vec::new();
-        while !rest.is_empty() {
-            rows.push(take(&mut rest).ok_or_else(|| corrupt("ends within a row"))?);
-        }
-        Ok(rows)
+        Ok(())
     }
 }
 
-fn take<'a>(rest: &mut &'a [u8]) -> Option<Unpacked<'a>> {
+fn corrupt(problem: &str) -> StoreError {
+    StoreError::Corrupt(format!("a chunk of rows {problem}"))
+}
+
+fn take<'a>(rest: &mut &'a [u8]) -> Option<Piece<'a>> {
     let key_len = u32::from_le_bytes(*rest.split_off(..4)?.as_array()?);
     let value_len = u32::from_le_bytes(*rest.split_off(..4)?.as_array()?);
     let key = rest.split_off(..key_len as usize)?;
-    let value =
-        if value_len == REMOVED { None } else { Some(rest.split_off(..value_len as usize)?) };
-    Some((key, value))
+    if value_len == REMOVED {
+        return Some(Piece { key, value: None, continues: false });
+    }
+    let value = rest.split_off(..(value_len & !CONTINUES) as usize)?;
+    Some(Piece { key, value: Some(value), continues: value_len & CONTINUES != 0 })
 }
 
 #[cfg(test)]
@@ -143,6 +192,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::storage::ROW_BYTES_MAX;
 
     fn chunks(rows: &[Row]) -> Vec<Vec<u8>> {
         let mut chunks = Vec::new();
@@ -150,11 +200,24 @@ mod tests {
         chunks
     }
 
+    fn rows_of(chunks: &[Vec<u8>]) -> Result<Vec<Row>, StoreError> {
+        let mut rows = Vec::new();
+        let mut unpacker = Unpacker::new().unwrap();
+        for chunk in chunks.iter().rev() {
+            unpacker.unpack(chunk, &mut |key, value| {
+                rows.push(Row { key: key.to_vec(), value: value.map(Bytes::copy_from_slice) });
+                Ok(())
+            })?;
+        }
+        rows.reverse();
+        Ok(rows)
+    }
+
     fn row() -> impl Strategy<Value = Row> {
         let value = prop_oneof![
             1 => Just(None),
             6 => proptest::collection::vec(any::<u8>(), 0..300).prop_map(Some),
-            1 => (0..ROW_BYTES_MAX).prop_map(|len| Some(vec![7; len])),
+            1 => (0..3 * PIECE_BYTES_MAX).prop_map(|len| Some(vec![7; len])),
         ];
         let key = proptest::collection::vec(any::<u8>(), 0..30);
         (key, value).prop_map(|(key, value)| Row { key, value: value.map(Bytes::from) })
@@ -163,21 +226,12 @@ mod tests {
     proptest! {
         #[test]
         fn what_was_packed_comes_back_in_its_order(rows in proptest::collection::vec(row(), 0..60)) {
-            let mut back = Vec::new();
-            let mut unpacker = Unpacker::new().unwrap();
-            for chunk in chunks(&rows) {
-                let owned = |(key, value): &Unpacked<'_>| Row {
-                    key: key.to_vec(),
-                    value: value.map(Bytes::copy_from_slice),
-                };
-                back.extend(unpacker.unpack(&chunk).unwrap().iter().map(owned));
-            }
-            prop_assert_eq!(back, rows);
+            prop_assert_eq!(rows_of(&chunks(&rows)).unwrap(), rows);
         }
 
         #[test]
         fn no_bytes_make_it_panic(bytes in proptest::collection::vec(any::<u8>(), 0..400)) {
-            let _ = Unpacker::new().unwrap().unpack(&bytes);
+            let _ = rows_of(&[bytes]);
         }
 
         #[test]
@@ -186,23 +240,25 @@ mod tests {
             let mut chunk = chunks(&rows).remove(0);
             let at = at % chunk.len();
             chunk[at] ^= with;
-            let _ = Unpacker::new().unwrap().unpack(&chunk);
+            let _ = rows_of(&[chunk]);
         }
     }
 
     #[test]
-    fn the_largest_row_fits_and_is_alone() {
-        let noise = |seed: u64| {
-            let mut state = seed;
+    fn only_large_rows_are_split_and_no_chunk_is_too_long_for_sled() {
+        let noise = |len: usize| {
+            let mut state = len as u64;
             let mut next = || {
                 state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
                 (state >> 56) as u8
             };
-            (0..ROW_BYTES_MAX).map(|_| next()).collect::<Vec<_>>()
+            Row { key: b"k".to_vec(), value: Some((0..len).map(|_| next()).collect()) }
         };
-        let rows = [1, 2].map(|seed| Row { key: b"k".to_vec(), value: Some(noise(seed).into()) });
+        assert_eq!(chunks(&[noise(SMALL_BYTES_MAX)]).len(), 1);
+        assert_eq!(chunks(&[noise(SMALL_BYTES_MAX + 1)]).len(), 2);
+        let rows = [0, ROW_BYTES_MAX, 2 * PIECE_BYTES_MAX, PIECE_BYTES_MAX + 1, 10].map(noise);
         let chunks = chunks(&rows);
-        assert_eq!(chunks.len(), 2);
+        assert!(rows_of(&chunks).unwrap() == rows);
         // Above about 128 KB a value goes into a file that the store never syncs.
         assert!(chunks.iter().all(|chunk| chunk.len() < 120 * 1024));
     }
@@ -211,9 +267,8 @@ mod tests {
     fn a_cut_chunk_is_corrupt() {
         let chunk =
             chunks(&[Row { key: b"k".to_vec(), value: Some(vec![1; 1_000].into()) }]).remove(0);
-        let mut unpacker = Unpacker::new().unwrap();
         for len in 0..chunk.len() {
-            let unpacked = unpacker.unpack(&chunk[..len]);
+            let unpacked = rows_of(&[chunk[..len].to_vec()]);
             assert!(matches!(unpacked, Err(StoreError::Corrupt(_))), "{len}");
         }
     }

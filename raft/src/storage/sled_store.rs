@@ -185,9 +185,7 @@ impl Volume {
                     "it holds rows in the form of an older build".to_owned(),
                 ));
             }
-            for (key, value) in unpacker.unpack(&chunk)?.iter().rev() {
-                each(key, *value)?;
-            }
+            unpacker.unpack(&chunk, each)?;
         }
         Ok(())
     }

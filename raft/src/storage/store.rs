@@ -2,13 +2,13 @@
 
 use std::io;
 
-use boss_proto::limits::OBJECT_BYTES_MAX;
+use boss_proto::limits::LARGE_OBJECT_BYTES_MAX;
 use bytes::Bytes;
 
 use crate::state::rows::Row;
 
-/// A row holds one object and a little around it; above about 128 KB sled puts values into files that it never syncs.
-pub const ROW_BYTES_MAX: usize = OBJECT_BYTES_MAX + 8 * 1024;
+/// A row holds one object and a little around it.
+pub const ROW_BYTES_MAX: usize = LARGE_OBJECT_BYTES_MAX + 8 * 1024;
 
 /// The store cannot be used as it is.
 #[derive(Debug, thiserror::Error)]

@@ -34,6 +34,8 @@ use crate::{
 const MERGED_BATCHES_MAX: usize = 256;
 /// Rows of one write while everything is written.
 const REWRITTEN_ROWS: usize = 512;
+/// Bytes of such a write: a store holds them in memory several times.
+const REWRITTEN_BYTES: usize = 8 << 20;
 /// Between two attempts at writing everything anew because the store did not follow: a disk that is too slow for the
 /// changes must not be kept busy with the whole.
 const REWRITE_PAUSE: Duration = Duration::from_secs(10);
@@ -367,8 +369,12 @@ impl<H: Home> Writer<H> {
     }
 
     /// Where the volumes begin that hold nothing but the history that is left: they are taken over as they are, and only
-    /// what is before them is written anew.
+    /// what is before them is written anew. None while the history has trimmed events: volumes hold every version of those
+    /// objects whole, without any bound.
     fn all_alive(&self, now: &Moment) -> Option<Beginning> {
+        if now.view.history().has_trimmed() {
+            return None;
+        }
         self.volumes.before(changelog::oldest_told(&now.view))
     }
 
@@ -381,10 +387,13 @@ impl<H: Home> Writer<H> {
         meanwhile: &mut Meanwhile,
     ) -> Result<bool, StoreError> {
         let mut chunk = Vec::with_capacity(REWRITTEN_ROWS);
+        let mut bytes = 0;
         for row in rows {
+            bytes += row.value.as_ref().map_or(0, |value| value.len());
             chunk.push(row);
-            if chunk.len() == REWRITTEN_ROWS {
+            if chunk.len() == REWRITTEN_ROWS || bytes >= REWRITTEN_BYTES {
                 fresh.write(&chunk, None)?;
+                bytes = 0;
                 chunk.clear();
                 meanwhile.take_in(&self.mailbox, self.limits.waiting_bytes_max);
                 if self.is_overtaken(reason) {

@@ -5,7 +5,7 @@ use std::cell::RefCell;
 use boss_proto::{
     key::Key,
     kind::Kind,
-    limits::{COMMAND_BYTES_MAX, DELETE_COLLECTION_MAX},
+    limits::{BATCH_BYTES_MAX, COMMAND_BYTES_MAX, DELETE_COLLECTION_MAX},
     raft::v1::Operation,
     selector::Selector,
     v1::{DeleteCollectionRequest, DeleteRequest, Preconditions},
@@ -15,9 +15,6 @@ use prost::Message;
 
 use super::{Case, Notes, Refusal, Stamp, built_in, check_credential, checks};
 use crate::auth::Identity;
-
-/// Half of an entry's bound: its own fields come on top.
-const BYTES_MAX: usize = COMMAND_BYTES_MAX / 2;
 
 /// One page.
 #[derive(Debug)]
@@ -63,6 +60,8 @@ pub fn collect(
         .filter(|record| !record.is_terminating() && record.matches(&selector));
     let mut operations = Vec::new();
     let mut bytes = 0;
+    // Apply encodes each object once more to delete it, while other writes wait.
+    let mut large_bytes = 0;
     let mut warnings = Vec::new();
     for record in found.by_ref() {
         if built_in::is_built_in(&record.key) {
@@ -81,7 +80,9 @@ pub fn collect(
         };
         let operation = case.delete(delete)?;
         bytes += operation.encoded_len();
-        if operations.len() == limit || (bytes > BYTES_MAX && !operations.is_empty()) {
+        large_bytes += if record.is_large() { record.encoded().len() } else { 0 };
+        let is_full = bytes > BATCH_BYTES_MAX || large_bytes > COMMAND_BYTES_MAX;
+        if operations.len() == limit || (is_full && !operations.is_empty()) {
             return Ok(Collection { operations, more: true, warnings });
         }
         operations.push((record.key.clone(), operation));

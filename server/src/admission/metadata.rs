@@ -5,6 +5,7 @@ use boss_proto::{
     key::Key,
     labels,
     limits::{ANNOTATIONS_BYTES_MAX, FINALIZERS_MAX, LABELS_MAX, OWNERS_MAX},
+    size,
     v1::{Object, ObjectMeta, Preconditions},
 };
 
@@ -88,8 +89,7 @@ fn check_labels(metadata: &ObjectMeta, report: &mut Report) {
 }
 
 fn check_annotations(metadata: &ObjectMeta, report: &mut Report) {
-    let bytes: usize =
-        metadata.annotations.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let bytes = size::of_annotations(metadata);
     if bytes > ANNOTATIONS_BYTES_MAX {
         let problem = format!("has {bytes} bytes, the limit is {ANNOTATIONS_BYTES_MAX}");
         report.add("metadata.annotations", problem, "keep larger things in an object of their own");

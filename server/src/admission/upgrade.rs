@@ -4,8 +4,8 @@ use boss_proto::{
     labels,
     limits::NAME_LEN_MAX,
     object::Resource,
-    released,
-    v1::{Object, ResourceQuota, txn_operation::Operation},
+    released, size,
+    v1::{Object, ResourceQuota, Secret, txn_operation::Operation},
 };
 use boss_raft::{ApplyVersion, state::quota::Counted};
 
@@ -14,6 +14,8 @@ use crate::auth::Identity;
 
 /// So many fields are named at once.
 const NAMED_MAX: usize = 8;
+/// The limit for annotations, and for the keys and values of a secret, before apply version 9.
+const SMALL_BYTES_MAX: usize = 64 * 1024;
 
 impl Case<'_> {
     /// Refuses fields and kinds that older servers would drop. An agent of a newer build cannot ask which servers there are:
@@ -32,6 +34,26 @@ impl Case<'_> {
             known => known,
         }
     }
+
+    /// Refuses annotations and secrets above the limits of older servers: as leaders, they would refuse every change to them.
+    pub(super) fn check_known_sizes(&self, object: &Object) -> Result<(), Refusal> {
+        if self.view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS {
+            return Ok(());
+        }
+        if object.metadata().map_or(0, size::of_annotations) > SMALL_BYTES_MAX {
+            return Err(not_yet_above("annotations", SMALL_BYTES_MAX));
+        }
+        let data = Secret::from_object(object).into_iter().flat_map(|secret| &secret.data);
+        if data.map(|(key, value)| key.len() + value.len()).sum::<usize>() > SMALL_BYTES_MAX {
+            return Err(not_yet_above("secrets", SMALL_BYTES_MAX));
+        }
+        Ok(())
+    }
+}
+
+/// The refusal of a size that is allowed once all servers are upgraded.
+pub(super) fn not_yet_above(what: &str, bytes: usize) -> Refusal {
+    Refusal::NotYet { what: format!("{what} of more than {bytes} bytes") }
 }
 
 /// The same before a write is passed on: a leader of an older build drops what it does not know without a word. Manifests

@@ -16,9 +16,9 @@ use boss_raft::{
     state::{Outcome, Record, View, rbac::SERVERS_GROUP},
 };
 use futures_util::{FutureExt, future::select_all};
-use prost::Message;
 
 use super::driver::Error;
+use crate::writes;
 
 /// One controller's hand on the registry, good for one term: apply refuses what it writes in another.
 #[derive(Clone)]
@@ -190,7 +190,8 @@ impl Leader {
         groups: impl Iterator<Item = Vec<Operation>>,
     ) -> Result<Vec<Outcome>, Error> {
         let mut outcomes = Vec::new();
-        for entry in into_entries(groups) {
+        let entries = into_entries(&self.view(), groups);
+        for entry in entries {
             outcomes.extend(self.handle.propose(entry).await?);
         }
         Ok(outcomes)
@@ -208,18 +209,15 @@ impl Leader {
     }
 }
 
-/// Half of an entry's bound: its own fields come on top.
-const ENTRY_BYTES_MAX: usize = limits::COMMAND_BYTES_MAX / 2;
-
-fn into_entries(groups: impl Iterator<Item = Vec<Operation>>) -> Vec<Vec<Operation>> {
+fn into_entries(view: &View, groups: impl Iterator<Item = Vec<Operation>>) -> Vec<Vec<Operation>> {
     let mut entries: Vec<Vec<Operation>> = Vec::new();
     let mut bytes = 0;
     for group in groups {
-        let size: usize = group.iter().map(Message::encoded_len).sum();
+        let size: usize = group.iter().map(|operation| writes::weight(view, operation)).sum();
         match entries.last_mut() {
             Some(entry)
                 if entry.len() + group.len() <= limits::COMMAND_OPERATIONS_MAX
-                    && bytes + size <= ENTRY_BYTES_MAX =>
+                    && bytes + size <= limits::BATCH_BYTES_MAX =>
             {
                 bytes += size;
                 entry.extend(group);
@@ -271,12 +269,12 @@ mod tests {
 
     #[test]
     fn entries_stay_within_their_bounds_and_keep_the_order() {
-        let small = into_entries((0..1_200).map(|_| vec![event(10)]));
+        let small = into_entries(&View::default(), (0..1_200).map(|_| vec![event(10)]));
         assert_eq!(small.iter().map(Vec::len).collect::<Vec<_>>(), [512, 512, 176]);
-        let pairs = into_entries((0..300).map(|_| vec![event(10), event(300)]));
+        let pairs = into_entries(&View::default(), (0..300).map(|_| vec![event(10), event(300)]));
         assert!(pairs.len() > 1 && pairs.iter().all(|entry| entry.len() % 2 == 0));
-        let large = into_entries((0..5).map(|_| vec![event(50_000)]));
+        let large = into_entries(&View::default(), (0..5).map(|_| vec![event(50_000)]));
         assert_eq!(large.iter().map(Vec::len).collect::<Vec<_>>(), [2, 2, 1]);
-        assert!(into_entries(std::iter::empty()).is_empty());
+        assert!(into_entries(&View::default(), std::iter::empty()).is_empty());
     }
 }

@@ -8,7 +8,10 @@ use std::{
 };
 
 use boss_base::clock::Clock;
-use boss_proto::{ids::Revision, limits::OBJECT_BYTES_MAX};
+use boss_proto::{
+    ids::Revision,
+    limits::{LARGE_OBJECT_BYTES_MAX, OBJECT_BYTES_MAX},
+};
 use boss_raft::state::View;
 
 /// Views kept at most; the one that was asked for longest ago goes first.
@@ -109,8 +112,10 @@ impl Shelf {
         let from = std::mem::replace(&mut self.weighed, now.revision());
         let forgotten = now.history().floor().0.saturating_sub(from.0).min(FORGOTTEN_MAX);
         let replaced = now.history().all_after(from).filter_map(|event| event.previous.as_ref());
-        let weight: u64 =
-            replaced.map(|object| object.encoded().len() as u64 + AROUND_OBJECT_BYTES).sum();
+        let bytes = replaced.map(|object| {
+            if object.is_trimmed() { LARGE_OBJECT_BYTES_MAX } else { object.encoded().len() }
+        });
+        let weight: u64 = bytes.map(|bytes| bytes as u64 + AROUND_OBJECT_BYTES).sum();
         self.replaced += forgotten * OBJECT_BYTES_MAX as u64 + weight;
     }
 }

@@ -3,16 +3,13 @@
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_proto::{
-    limits::{COMMAND_BYTES_MAX, COMMAND_OPERATIONS_MAX, WRITES_IN_FLIGHT_MAX},
+    limits::{BATCH_BYTES_MAX, COMMAND_OPERATIONS_MAX, WRITES_IN_FLIGHT_MAX},
     raft::v1::{Operation, operation::Action},
 };
 use boss_raft::{Handle, ProposeError, state::Outcome};
 use futures_util::FutureExt;
 use prost::Message;
 use tokio::sync::{mpsc, oneshot};
-
-/// Half of an entry's bound: its own fields come on top.
-const ENTRY_BYTES_MAX: usize = COMMAND_BYTES_MAX / 2;
 
 type Outcomes = Result<Vec<Outcome>, ProposeError>;
 
@@ -111,7 +108,7 @@ impl Entry {
 
     fn has_room_for(&self, call: &Waiting) -> bool {
         self.operations.len() + call.operations.len() <= COMMAND_OPERATIONS_MAX
-            && self.bytes + call.bytes <= ENTRY_BYTES_MAX
+            && self.bytes + call.bytes <= BATCH_BYTES_MAX
     }
 
     fn add(&mut self, call: Waiting) {
@@ -185,10 +182,10 @@ mod tests {
             divided(bytes).iter().map(|entry| entry.operations.len()).collect::<Vec<_>>()
         };
         assert_eq!(lengths(&[1; COMMAND_OPERATIONS_MAX + 1]), [COMMAND_OPERATIONS_MAX, 1]);
-        assert_eq!(lengths(&[1, ENTRY_BYTES_MAX, 1, 1]), [1, 1, 2]);
+        assert_eq!(lengths(&[1, BATCH_BYTES_MAX, 1, 1]), [1, 1, 2]);
         for entry in divided(&[1_000; COMMAND_OPERATIONS_MAX]) {
             let command = Command { operations: entry.operations, ..Command::default() };
-            assert!(command.encoded_len() <= COMMAND_BYTES_MAX, "{}", command.encoded_len());
+            assert!(command.encoded_len() <= 2 * BATCH_BYTES_MAX, "{}", command.encoded_len());
         }
     }
 

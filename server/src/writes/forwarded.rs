@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use boss_proto::{
-    limits::{MESSAGE_BYTES_MAX, OBJECT_BYTES_MAX, TXN_OPERATIONS_MAX, WRITES_IN_FLIGHT_MAX},
+    limits::{COMMAND_BYTES_MAX, MESSAGE_BYTES_MAX, TXN_STORED_BYTES_MAX, WRITES_IN_FLIGHT_MAX},
     peer::v1::{
         ForwardedOutcome, ForwardedOutcomes, ForwardedWrites, NumberedOutcome,
         forwarded_outcome::Result as Forwarded,
@@ -29,7 +29,7 @@ const OUTCOMES_BYTES_MAX: usize = 512 * 1024;
 
 // The last one that is taken fits, too; the largest is that of a transaction that reads.
 const _: () =
-    assert!(OUTCOMES_BYTES_MAX + TXN_OPERATIONS_MAX * OBJECT_BYTES_MAX < MESSAGE_BYTES_MAX);
+    assert!(OUTCOMES_BYTES_MAX + TXN_STORED_BYTES_MAX + COMMAND_BYTES_MAX < MESSAGE_BYTES_MAX);
 
 type Running = FuturesUnordered<BoxFuture<'static, NumberedOutcome>>;
 
@@ -152,7 +152,8 @@ mod tests {
     #[test]
     fn large_outcomes_that_are_ready_together_go_in_messages_within_their_limit() {
         let ready = |number| {
-            let response = Forwarded::Response(vec![0; OBJECT_BYTES_MAX].into());
+            let response =
+                Forwarded::Response(vec![0; boss_proto::limits::OBJECT_BYTES_MAX].into());
             let outcome = ForwardedOutcome { result: Some(response), warnings: Vec::new() };
             future::ready(NumberedOutcome { number, outcome: Some(outcome) }).boxed()
         };

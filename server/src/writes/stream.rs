@@ -10,7 +10,7 @@ use std::{collections::HashMap, sync::Arc};
 use boss_proto::{
     encoded::{DeleteResponse, WriteResponse},
     key::Key,
-    limits::{COMMAND_OPERATIONS_MAX, STREAM_WRITES_IN_FLIGHT_MAX},
+    limits::{BATCH_BYTES_MAX, COMMAND_OPERATIONS_MAX, STREAM_WRITES_IN_FLIGHT_MAX},
     raft::v1::Operation,
     v1::{
         self, StreamedResult, StreamedWrite, WriteRefusal, WriteStreamRequest, WriteStreamResponse,
@@ -23,7 +23,7 @@ use futures_util::{Stream, StreamExt, future::BoxFuture, stream::FuturesOrdered}
 use prost::Message;
 
 use self::{backlog::Backlog, draft::Draft, entrance::Entrance};
-use super::{Answer, Attempt, Error, Reply, Sent, Writes, generates_name, wire};
+use super::{Answer, Attempt, Error, Reply, Sent, Writes, generates_name, large, wire};
 use crate::{
     admission::{self, Refusal, Write},
     auth::Identity,
@@ -51,9 +51,9 @@ struct Place {
 enum State {
     /// Its outcome comes with the entry. The write stays at hand for another admission.
     Proposed(Box<StreamedWrite>),
-    /// Refused for what the registry says, and this server may not have applied yet what another one has told: it is
-    /// admitted again, alone in flight.
-    Doubted(Box<StreamedWrite>),
+    /// Admitted again as a call of its own, alone in flight: it is large and needs its turn, or it was refused for what the
+    /// registry says, and this server may not have applied yet what another one has told.
+    Alone(Box<StreamedWrite>),
     Refused(Error),
 }
 
@@ -221,17 +221,22 @@ where
                     continue;
                 }
             };
-            match admission::admit(&view, &self.identity, write, self.writes.stamp(0)) {
+            let admitted = admission::admit(&view, &self.identity, write, self.writes.stamp(0));
+            let goes_alone = match &admitted {
+                Ok(operation) => large::weight(&view, operation) > BATCH_BYTES_MAX,
                 // What it lacks may be on its way on this very stream.
-                Err(refusal) if refusal.follows_from_state() => {
-                    if self.in_flight + places.len() > 0 {
-                        self.waiting.push_front(streamed);
-                    } else {
-                        self.alone = true;
-                        places.push(alone(State::Doubted(Box::new(streamed))));
-                    }
-                    break;
+                Err(refusal) => refusal.follows_from_state(),
+            };
+            if goes_alone {
+                if self.in_flight + places.len() > 0 {
+                    self.waiting.push_front(streamed);
+                } else {
+                    self.alone = true;
+                    places.push(alone(State::Alone(Box::new(streamed))));
                 }
+                break;
+            }
+            match admitted {
                 Err(refusal) => places.push(alone(State::Refused(refusal.into()))),
                 Ok(operation) => {
                     let key = wire::key_of(&operation);
@@ -311,10 +316,6 @@ where
             Ok(outcomes) => outcomes.into_iter(),
             // Nothing was proposed; each may be sent again.
             Err(ProposeError::Busy) => return Ok(self.refuse_all(places, &Error::Busy)),
-            // A transaction, which is alone in its entry. The other writes of the stream have nothing to do with it.
-            Err(ProposeError::TooLarge(problem)) => {
-                return Ok(self.refuse_all(places, &Error::TooLarge(problem)));
-            }
             // What was proposed may have happened: only request ids can tell, on another stream.
             Err(ProposeError::Timeout | ProposeError::ShuttingDown) => {
                 return Err(Error::Unknown { retryable: true });
@@ -332,7 +333,7 @@ where
             let warned = |reply| Answer { reply, warnings: place.warnings };
             let answer = match place.state {
                 State::Refused(error) => Err(error),
-                State::Doubted(streamed) => {
+                State::Alone(streamed) => {
                     admit_again(&writes, &identity, *streamed, others).await?
                 }
                 State::Proposed(streamed) => {

@@ -73,6 +73,22 @@ impl Sent {
         }
     }
 
+    /// The size of its message.
+    pub(super) fn bytes(&self) -> usize {
+        match self {
+            Self::Unread(_, request) => request.encoded_len(),
+            Self::Read(Write::Create(request)) => request.encoded_len(),
+            Self::Read(Write::Update(request) | Write::UpdateStatus(request)) => {
+                request.encoded_len()
+            }
+            Self::Read(Write::Patch(request)) => request.encoded_len(),
+            Self::Read(Write::Apply(request)) => request.encoded_len(),
+            Self::Read(Write::Delete(request)) => request.encoded_len(),
+            Self::Read(Write::DeleteCollection(request)) => request.encoded_len(),
+            Self::Read(Write::Txn(request)) => request.encoded_len(),
+        }
+    }
+
     /// Whether each admission gives the new object another name.
     pub(super) fn generates_name(&self) -> bool {
         matches!(self.read(), Ok(Write::Create(request)) if generates_name(&request))

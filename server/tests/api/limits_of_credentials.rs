@@ -24,7 +24,7 @@ async fn a_secret_at_its_limits_is_stored_and_one_above_is_refused_with_the_limi
     let cluster = Cluster::start(1).await;
     let mut registry = cluster.admin(0);
     let with_bytes = |bytes: usize| {
-        let value = "v".repeat(bytes - "key".len());
+        let value = "v".repeat(bytes);
         format!("kind: Secret\nmetadata: {{name: large}}\nstringData: {{key: {value}}}")
     };
     let with_type =

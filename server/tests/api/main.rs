@@ -14,6 +14,7 @@ mod doors;
 mod floods;
 mod forced_changes;
 mod full_disk;
+mod large_objects;
 mod large_streams;
 mod limits;
 mod limits_of_credentials;

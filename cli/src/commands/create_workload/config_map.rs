@@ -3,7 +3,7 @@
 use std::{fs, io, path::Path};
 
 use boss_base::files;
-use boss_proto::{limits::OBJECT_BYTES_MAX, v1::ConfigMap};
+use boss_proto::{limits::CONFIG_MAP_BYTES_MAX, v1::ConfigMap};
 
 /// Of `KEY=VALUE` and `[KEY=]FILE`; a folder stands for the files in it.
 pub(super) fn of(literals: &[String], sources: &[String]) -> Result<ConfigMap, String> {
@@ -30,7 +30,7 @@ pub(super) fn of(literals: &[String], sources: &[String]) -> Result<ConfigMap, S
 }
 
 fn read(source: &str) -> io::Result<Vec<(String, Vec<u8>)>> {
-    let content = |path: &Path| files::read_bounded(path, OBJECT_BYTES_MAX);
+    let content = |path: &Path| files::read_bounded(path, CONFIG_MAP_BYTES_MAX);
     let by_name = |path: &Path| -> io::Result<_> {
         Ok((path.file_name().unwrap_or_default().to_string_lossy().into_owned(), content(path)?))
     };

@@ -76,8 +76,7 @@ async fn all_that_waits_is_durable_after_one_sync() {
 #[test]
 fn a_segment_has_its_room_on_the_disk_before_its_first_record() {
     let dir = TempDir::new().unwrap();
-    let made =
-        segment::Segment::create(dir.path(), &options(dir.path()).owner, 1, SEGMENT_BYTES).unwrap();
+    let made = empty_segment(dir.path(), 1);
     let metadata = fs::metadata(&made.path).unwrap();
     assert_eq!(metadata.len(), SEGMENT_BYTES);
     // Some file systems cannot reserve.

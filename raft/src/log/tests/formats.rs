@@ -38,3 +38,44 @@ async fn a_log_that_names_no_format_is_refused() {
     let refused = Open::try_on(SystemDisk, options(dir.path()));
     assert!(matches!(refused, Err(OpenError::Corrupt { offset: 8, .. })), "{:?}", refused.err());
 }
+
+/// An entry whose command has exactly this size.
+fn entry_of(index: u64, bytes: usize) -> Entry {
+    let command = |padding: usize| {
+        let request_id = Some(RequestId { nonce: vec![7; padding].into(), ..RequestId::default() });
+        let operations = vec![Operation { request_id, ..Operation::default() }];
+        let format = crate::ApplyVersion::WITH_LARGE_OBJECTS.number();
+        Command { format, operations, ..Command::default() }
+    };
+    let around = command(bytes - 100).encoded_len() - (bytes - 100);
+    let proposal = Proposal::new(command(bytes - around)).unwrap();
+    Entry { log_id: id(index), payload: EntryPayload::Normal(proposal) }
+}
+
+fn formats(dir: &Path) -> Vec<u8> {
+    let mut formats: Vec<u8> = files(dir).iter().map(|path| fs::read(path).unwrap()[8]).collect();
+    formats.dedup();
+    formats
+}
+
+#[tokio::test]
+async fn only_an_entry_that_earlier_releases_cannot_read_begins_a_file_that_they_refuse() {
+    let dir = TempDir::new().unwrap();
+    // With room for all: it is not the size that begins the next file.
+    let roomy = || Options { segment_bytes: 8 << 20, ..options(dir.path()) };
+    let mut open = Open::try_on(SystemDisk, roomy()).unwrap();
+    // Their largest body has 320 KiB, of which an entry takes 17 bytes for its id.
+    let readable = 320 * 1024 - 17;
+    let entries = [readable, readable + 1, boss_proto::limits::COMMAND_BYTES_MAX];
+    let entries: Vec<Entry> =
+        (0..).zip(entries).map(|(index, bytes)| entry_of(index, bytes)).collect();
+    open.append(entries[..1].to_vec()).await.unwrap();
+    assert_eq!(formats(dir.path()), [1]);
+    open.append(entries[1..].to_vec()).await.unwrap();
+    open.close().await;
+
+    let mut open = Open::try_on(SystemDisk, roomy()).unwrap();
+    assert!(open.log.try_get_log_entries(0..).await.unwrap() == entries);
+    open.append(vec![entry(3)]).await.unwrap();
+    assert_eq!((formats(dir.path()), files(dir.path()).len()), (vec![1, 2], 2));
+}

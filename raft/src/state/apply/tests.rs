@@ -1,6 +1,7 @@
 //! Random commands: what must hold whatever they are.
 
 mod default_account;
+mod large;
 mod params;
 mod processes;
 mod versions;

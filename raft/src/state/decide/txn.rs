@@ -9,7 +9,7 @@ use std::{
 use boss_proto::{
     ids::Revision,
     key::Key,
-    limits::TXN_OPERATIONS_MAX,
+    limits::{COMMAND_BYTES_MAX, TXN_OPERATIONS_MAX, TXN_STORED_BYTES_MAX},
     raft::v1::{Caller, Operation, Txn, operation::Action},
     v1::{self, compare::Condition},
 };
@@ -62,6 +62,12 @@ pub(super) fn examine(
     }
     let succeeded = all_hold(registry, &txn.compare)?;
     let list = if succeeded { &txn.success } else { &txn.failure };
+    let bytes = stored_bytes(registry, list);
+    if bytes > TXN_STORED_BYTES_MAX {
+        let problem =
+            format!("names objects of {bytes} bytes, the limit is {TXN_STORED_BYTES_MAX}");
+        return Err(invalid("txn", &problem, "make several transactions of it"));
+    }
     let steps = list.iter().enumerate().map(|(index, inner)| {
         step(registry, operation, inner, caller).map_err(|refused| inside(refused, index, inner))
     });
@@ -75,6 +81,12 @@ pub(super) fn examine(
         return Err(Outcome::Readmit);
     }
     Ok(Verdict::Txn(Plan { succeeded, steps, key }))
+}
+
+/// The size of the objects that the operations name. Only large objects can exceed the limit, so it needs no apply version.
+fn stored_bytes(registry: &Registry, list: &[Operation]) -> usize {
+    let stored = list.iter().filter_map(|inner| registry.get(&key_of(inner).ok()?));
+    stored.map(|record| record.encoded().len()).sum()
 }
 
 /// The quotas of each namespace, against all that the transaction does in it: what it frees makes room for what it
@@ -243,7 +255,18 @@ fn inside(refused: Outcome, index: usize, inner: &Operation) -> Outcome {
 fn answer_again(registry: &Registry, effect: &Effect, txn: &Txn) -> Outcome {
     let succeeded = effect.kind == EffectKind::Success;
     let list = if succeeded { &txn.success } else { &txn.failure };
-    let results = list.iter().filter_map(|inner| again(registry, effect, inner)).collect();
+    let results: Vec<Part> =
+        list.iter().filter_map(|inner| again(registry, effect, inner)).collect();
+    let shown = results.iter().filter_map(|part| match part {
+        Part::Written(record) | Part::Deleted { record, .. } => Some(record),
+        Part::Read(record) => record.as_ref(),
+    });
+    // The objects may have grown since, beyond what a response holds.
+    if shown.map(|record| record.encoded().len()).sum::<usize>()
+        > TXN_STORED_BYTES_MAX + COMMAND_BYTES_MAX
+    {
+        return Outcome::Rejected(Rejection::RequestExpired { floor: registry.requests().floor() });
+    }
     Outcome::Txn { succeeded, revision: effect.revision, results }
 }
 
@@ -254,7 +277,8 @@ fn again(registry: &Registry, effect: &Effect, inner: &Operation) -> Option<Part
         return Some(Part::Read(stored.cloned()));
     }
     let then = registry.history().at(effect.revision).find(|event| *event.key() == key);
-    let record = then.map(|event| event.record.clone()).or_else(|| stored.cloned());
+    let whole = then.and_then(|event| registry.history().whole(event));
+    let record = whole.map(|event| event.record.clone()).or_else(|| stored.cloned());
     let record = match record {
         Some(record) => record,
         None => Arc::new(bare(&key, effect.revision)?),

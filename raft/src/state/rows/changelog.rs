@@ -41,7 +41,7 @@ pub fn row_of(change: &Change) -> Row {
 /// The shortest changelog that leads to this state.
 pub fn rows(registry: &Registry) -> impl Iterator<Item = Row> + '_ {
     let untold = untold(registry);
-    let events = registry.history().iter().flat_map(move |event| rows_of(event, untold));
+    let events = registry.history().iter().flat_map(move |event| rows_of(registry, event, untold));
     objects(registry, untold).chain(events.flatten()).chain(others(registry))
 }
 
@@ -52,12 +52,12 @@ pub fn rows_from_end(registry: &Registry) -> impl Iterator<Item = Row> + '_ {
         .history()
         .iter()
         .rev()
-        .flat_map(move |event| rows_of(event, untold).into_iter().rev());
+        .flat_map(move |event| rows_of(registry, event, untold).into_iter().rev());
     others(registry).chain(events.flatten()).chain(objects(registry, untold))
 }
 
 /// The shortest changelog that can stand before the rows of all changes after `until`, and leads to this state with them. No
-/// event may be left of that revision or an older one.
+/// event may be left of that revision or an older one, and none may be trimmed.
 pub fn rows_until(registry: &Registry, until: Revision) -> impl Iterator<Item = Row> + '_ {
     let replaced = registry.history().iter().filter_map(|event| event.previous.as_ref());
     let replaced = replaced.filter(move |record| record.revision <= until).map(object);
@@ -84,9 +84,12 @@ fn objects(registry: &Registry, untold: Revision) -> impl Iterator<Item = Row> +
 }
 
 /// An event behind the object that it tells of, and that one behind its predecessor if no event may tell of it.
-fn rows_of(event: &Arc<Event>, untold: Revision) -> [Option<Row>; 3] {
+fn rows_of(registry: &Registry, event: &Arc<Event>, untold: Revision) -> [Option<Row>; 3] {
     let previous = event.previous.as_ref().filter(|record| record.revision <= untold);
-    let now = (event.kind != EventKind::Deleted).then_some(&event.record);
+    // The row of the last write is where the object is read from: it must be whole.
+    let stored = event.record.is_trimmed().then(|| registry.get(event.key())).flatten();
+    let record = stored.filter(|stored| stored.revision == event.revision).unwrap_or(&event.record);
+    let now = (event.kind != EventKind::Deleted).then_some(record);
     [previous.map(object), Some(object_row(event.key(), now)), Some(event_row(event))]
 }
 
@@ -226,10 +229,10 @@ impl Reader {
         if let Some(event) = told {
             let told = &mut self.events[event as usize];
             trace.replaced = told.has_previous.then_some(event);
-            told.record = Some(record.clone());
+            told.record = Some(record.trimmed());
         }
         if let Some(event) = replaced {
-            self.events[event as usize].previous = Some(record);
+            self.events[event as usize].previous = Some(record.trimmed());
         }
         Ok(())
     }

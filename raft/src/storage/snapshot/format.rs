@@ -19,7 +19,10 @@ use crate::{
         Limits, Registry, State,
         rows::{self, BadRows, CHANGELOG_SINCE, Loader, Row, changelog},
     },
-    storage::meta::{Meta, Place},
+    storage::{
+        ROW_BYTES_MAX,
+        meta::{Meta, Place},
+    },
 };
 
 /// First bytes of each file; the digit is the format of what surrounds the rows.
@@ -29,7 +32,7 @@ const HEADER_BYTES_MAX: usize = 1024 * 1024;
 /// Rows are packed until this many bytes are together.
 const CHUNK_BYTES: usize = 256 * 1024;
 /// No chunk is longer: the last row may stand over, compression may lengthen.
-const CHUNK_BYTES_MAX: usize = 2 * CHUNK_BYTES;
+const CHUNK_BYTES_MAX: usize = 2 * CHUNK_BYTES + ROW_BYTES_MAX;
 /// So much is written between two syncs. Hundreds of megabytes synced at once would keep the log's own syncs waiting for a second
 /// and more, on all servers at the same time: they take their snapshots at the same entries.
 const SYNCED_BYTES: usize = 8 * 1024 * 1024;
@@ -62,7 +65,7 @@ pub(super) fn write_rows(
     write_block(&mut out, &meta.encode_to_vec(), 0)?;
     failpoint!("snapshot.headed");
     let mut compressor = Compressor::new(LEVEL)?;
-    let mut chunk = BytesMut::with_capacity(CHUNK_BYTES_MAX);
+    let mut chunk = BytesMut::with_capacity(2 * CHUNK_BYTES);
     let mut count = 0_u64;
     let mut unsynced = 0;
     for row in rows {

@@ -263,7 +263,7 @@ fn an_object_above_the_limit_takes_no_policy_s_time() {
     let Some(v1::object::Body::ConfigMap(map)) = large.body.as_mut() else {
         panic!("it is a config map")
     };
-    map.data.insert("a".to_owned(), "x".repeat(OBJECT_BYTES_MAX));
+    map.data.insert("a".to_owned(), "x".repeat(boss_proto::limits::LARGE_OBJECT_BYTES_MAX));
     let write = Write::Create(v1::CreateRequest { object: Some(large), ..Default::default() });
     let refused = admit(&view, &admin(), write, stamp());
     assert!(matches!(refused, Err(Refusal::TooLarge { .. })), "{refused:?}");

@@ -2,6 +2,7 @@
 
 use boss_proto::{
     limits::{SECRET_BYTES_MAX, SECRET_TYPE_LEN_MAX},
+    size,
     v1::Secret,
 };
 
@@ -19,10 +20,9 @@ pub(super) fn check(secret: &Secret, report: &mut Report) {
             report.add(format!("data[{key:?}]"), problem, hint);
         }
     }
-    let bytes: usize = secret.data.iter().map(|(key, value)| key.len() + value.len()).sum();
+    let bytes = size::of_secret(secret);
     if bytes > SECRET_BYTES_MAX {
-        let problem =
-            format!("has {bytes} bytes in keys and values, the limit is {SECRET_BYTES_MAX}");
+        let problem = format!("has {bytes} bytes in its values, the limit is {SECRET_BYTES_MAX}");
         report.add("data", problem, "keep larger things elsewhere, and their key here");
     }
     if secret.r#type.len() > SECRET_TYPE_LEN_MAX

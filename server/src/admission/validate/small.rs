@@ -2,7 +2,11 @@
 
 use boss_proto::{
     kind::Kind,
-    limits::{CONFIG_KEY_LEN_MAX, LEASE_HOLDER_BYTES_MAX, LEASE_SECONDS_MAX, LEASE_SECONDS_MIN},
+    limits::{
+        CONFIG_KEY_LEN_MAX, CONFIG_MAP_BYTES_MAX, LEASE_HOLDER_BYTES_MAX, LEASE_SECONDS_MAX,
+        LEASE_SECONDS_MIN,
+    },
+    size,
     v1::{ConfigMap, Event, Lease},
 };
 
@@ -56,7 +60,7 @@ pub(super) fn check_lease(lease: &Lease, report: &mut Report) {
     }
 }
 
-/// Keys become file names and environment variables; how much they hold is bounded by the object's own size.
+/// Keys become file names and environment variables.
 pub(super) fn check_config_map(map: &ConfigMap, report: &mut Report) {
     let texts = map.data.keys().map(|key| ("data", key));
     let bytes = map.binary_data.keys().map(|key| ("binaryData", key));
@@ -67,6 +71,12 @@ pub(super) fn check_config_map(map: &ConfigMap, report: &mut Report) {
     }
     for key in map.binary_data.keys().filter(|key| map.data.contains_key(*key)) {
         report.add(format!("binaryData[{key:?}]"), "is in data too", "keep one of them");
+    }
+    let bytes = size::of_config_map(map);
+    if bytes > CONFIG_MAP_BYTES_MAX {
+        let problem =
+            format!("has {bytes} bytes in its values, the limit is {CONFIG_MAP_BYTES_MAX}");
+        report.add("data", problem, "split it, or keep larger files in an image or a volume");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Bounds what callers leave unread of answers with many objects: a page of a list takes memory until the last of its bytes
+//! Bounds what callers leave unread of answers with many or large objects: a page of a list takes memory until the last of its bytes
 //! is sent, long after its turn. Knows no object, and does not look at the answers of other methods.
 
 use std::{
@@ -20,7 +20,10 @@ use tonic::{Status, body::Body};
 use super::Error;
 use crate::writes;
 
+const GET: &str = "/boss.v1.Registry/Get";
 const LIST: &str = "/boss.v1.Registry/List";
+const PATCH: &str = "/boss.v1.Registry/Patch";
+const APPLY: &str = "/boss.v1.Registry/Apply";
 const TXN: &str = "/boss.v1.Registry/Txn";
 
 /// Whoever reads one answer after the other always has room for the next.
@@ -45,9 +48,11 @@ impl Answers {
         Self(Shares::new(BOUNDS))
     }
 
-    /// Where the answer to the subject's call needs room, if it may show many objects.
+    /// Where the answer to the subject's call needs room, if it may be much larger than the request.
     pub(super) fn room_for(&self, method: &'static str, subject: &str) -> Option<Room> {
-        [LIST, TXN].contains(&method).then(|| Room { method, share: self.0.of(subject) })
+        [GET, LIST, PATCH, APPLY, TXN]
+            .contains(&method)
+            .then(|| Room { method, share: self.0.of(subject) })
     }
 }
 
@@ -61,7 +66,7 @@ impl Room {
             Some(Ok(frame)) => frame.data_ref().cloned(),
             _ => None,
         };
-        // What is no larger than one object costs nothing: any get may leave as much.
+        // What is no larger than an ordinary object costs nothing: any write may leave as much.
         if let Some(message) = message.filter(|message| message.len() > OBJECT_BYTES_MAX) {
             if !self.share.grow_to(message.len()) {
                 return Err(self.refusal());
@@ -73,7 +78,7 @@ impl Room {
     }
 
     fn refusal(&self) -> Error {
-        if self.method == TXN {
+        if ![GET, LIST].contains(&self.method) {
             // What it writes is written.
             return writes::Error::Unknown { retryable: false }.into();
         }
@@ -136,10 +141,14 @@ mod tests {
         for method in [LIST, TXN] {
             assert_eq!(answer(method, OBJECT_BYTES_MAX).await, Ok(()));
         }
-        let refused = answer(LIST, OBJECT_BYTES_MAX + 1).await;
-        assert!(matches!(refused, Err(Error::Exhausted(_))), "{refused:?}");
+        for method in [GET, LIST] {
+            let refused = answer(method, OBJECT_BYTES_MAX + 1).await;
+            assert!(matches!(refused, Err(Error::Exhausted(_))), "{refused:?}");
+        }
         let unknown = writes::Error::Unknown { retryable: false };
-        assert_eq!(answer(TXN, OBJECT_BYTES_MAX + 1).await, Err(unknown.into()));
-        assert!(full.room_for("/boss.v1.Registry/Get", "ann").is_none());
+        for method in [PATCH, APPLY, TXN] {
+            assert_eq!(answer(method, OBJECT_BYTES_MAX + 1).await, Err(unknown.clone().into()));
+        }
+        assert!(full.room_for("/boss.v1.Registry/Create", "ann").is_none());
     }
 }

@@ -1,14 +1,11 @@
 //! An entry of a stream while it is being filled. Knows no rule about what goes into it.
 
 use boss_proto::{
-    limits::{COMMAND_BYTES_MAX, COMMAND_OPERATIONS_MAX},
+    limits::{BATCH_BYTES_MAX, COMMAND_OPERATIONS_MAX},
     raft::v1::Operation,
 };
 use boss_raft::state::Record;
 use prost::Message;
-
-/// Half of an entry's bound: its own fields come on top.
-const ENTRY_BYTES_MAX: usize = COMMAND_BYTES_MAX / 2;
 
 /// Operations in the order of their stream.
 #[derive(Default)]
@@ -25,7 +22,7 @@ impl Draft {
 
     /// Whether an operation of this weight fits, too. The first one always does.
     pub(super) fn fits(&self, weight: usize) -> bool {
-        self.operations.is_empty() || self.bytes + weight <= ENTRY_BYTES_MAX
+        self.operations.is_empty() || self.bytes + weight <= BATCH_BYTES_MAX
     }
 
     /// Takes an operation, with what binds the pod that it creates.
@@ -59,12 +56,12 @@ mod tests {
             namespace: "n".to_owned(),
             ..Default::default()
         };
-        let data = [("key".to_owned(), "x".repeat(ENTRY_BYTES_MAX))].into();
+        let data = [("key".to_owned(), "x".repeat(BATCH_BYTES_MAX))].into();
         let map = v1::ConfigMap { metadata: Some(metadata), data, ..Default::default() };
         let record = Record::new(map.into()).expect("it has metadata");
         let deletion = Operation::default();
         assert!(weight(&deletion, None) < 100);
-        assert!(weight(&deletion, Some(&record)) > ENTRY_BYTES_MAX);
+        assert!(weight(&deletion, Some(&record)) > BATCH_BYTES_MAX);
     }
 
     #[test]
@@ -94,6 +91,6 @@ mod tests {
         }
         let command = Command { operations: draft.operations, ..Command::default() };
         assert!(command.operations.len() > 100, "{}", command.operations.len());
-        assert!(command.encoded_len() <= COMMAND_BYTES_MAX, "{}", command.encoded_len());
+        assert!(command.encoded_len() <= 2 * BATCH_BYTES_MAX, "{}", command.encoded_len());
     }
 }

@@ -341,7 +341,7 @@ fn large_pods_are_counted_in_transactions_that_fit_into_the_log() {
     let plan = super::Jobs::plan(Seen { view: &view, record: &record, now_ms: 0, refused: None });
     let Action::Together(job, pods) = &plan.steps[0].action else { panic!("{plan:?}") };
     let bytes = job.encoded_len() + pods.iter().map(|(_, pod)| pod.encoded_len()).sum::<usize>();
-    assert!(bytes < boss_proto::limits::COMMAND_BYTES_MAX, "{bytes}");
+    assert!(bytes < 2 * boss_proto::limits::BATCH_BYTES_MAX, "{bytes}");
     world.settle();
     assert_eq!(end(&world).unwrap().0, "Complete");
 }

@@ -1,0 +1,60 @@
+//! Writes that are too large to share a Raft entry. They wait in a queue of their own, so that only a few of them are ever in
+//! the log, or on the stream to the leader, ahead of the writes of other callers.
+
+use boss_proto::{
+    key::Key,
+    limits::BATCH_BYTES_MAX,
+    raft::v1::{Operation, operation::Action},
+};
+use boss_raft::state::View;
+use prost::Message;
+
+use super::{Error, Sent, Writes, wire::key_of};
+use crate::{
+    admission::Write,
+    auth::Identity,
+    flow_control::{Permit, Purpose},
+};
+
+/// What an operation costs the log and apply, in bytes: its own size, or that of the large objects that it names.
+pub(crate) fn weight(view: &View, operation: &Operation) -> usize {
+    operation.encoded_len().max(large_stored_bytes(view, operation))
+}
+
+fn large_stored_bytes(view: &View, operation: &Operation) -> usize {
+    if let Some(Action::Txn(txn)) = &operation.action {
+        let inner = txn.success.iter().chain(&txn.failure);
+        return inner.map(|inner| large_stored_bytes(view, inner)).sum();
+    }
+    large_bytes_at(view, key_of(operation))
+}
+
+fn large_bytes_at(view: &View, key: Option<Key>) -> usize {
+    let stored = key.and_then(|key| view.get(&key));
+    stored.filter(|record| record.is_large()).map_or(0, |record| record.encoded().len())
+}
+
+impl Writes {
+    /// What is known of a write's weight before admission, where a patch converts its whole object to JSON and back.
+    pub(super) fn foreseen_weight(&self, write: &Sent) -> usize {
+        let Sent::Read(Write::Patch(patch)) = write else { return write.bytes() };
+        let key = patch.key.as_ref().and_then(|key| Key::try_from(key).ok());
+        write.bytes().max(large_bytes_at(&self.0.raft.view(), key))
+    }
+
+    /// Waits for the turn of a write of so many bytes; a small one needs none.
+    pub(super) async fn turn_if_large(
+        &self,
+        identity: &Identity,
+        write: &Sent,
+        bytes: usize,
+    ) -> Result<Option<Permit>, Error> {
+        if bytes <= BATCH_BYTES_MAX {
+            return Ok(None);
+        }
+        let deletes = matches!(write, Sent::Read(Write::Delete(_) | Write::DeleteCollection(_)));
+        let purpose = if deletes { Purpose::Delete } else { Purpose::Other };
+        // In a box: few take this way, and every call that waits would have room for it.
+        Ok(Some(Box::pin(self.0.flow_control.large_writes.enter(identity, purpose)).await?))
+    }
+}

@@ -1,0 +1,184 @@
+//! Secrets and config maps of 1 MiB, and annotations of 256 KiB: on every way into the registry, during an upgrade, and beside
+//! the writes of other callers.
+
+use boss_proto::{
+    limits::{ANNOTATIONS_BYTES_MAX, CONFIG_MAP_BYTES_MAX, OBJECT_BYTES_MAX, SECRET_BYTES_MAX},
+    manifest,
+    v1::{
+        ApplyRequest, ConfigMap, CreateRequest, DeleteCollectionRequest, ListRequest, Object,
+        ObjectMeta, PatchRequest, Secret, ServiceAccount, StreamedWrite, WriteStreamRequest,
+        object::Body, streamed_result::Outcome, streamed_write::Operation,
+    },
+};
+use boss_raft::ApplyVersion;
+use futures_util::{StreamExt, stream::FuturesUnordered};
+use tonic::Code;
+
+use crate::{limits_of_writes::check_names_limit, secrets::create_when_sealed, support::*};
+
+fn metadata(name: &str, annotation_bytes: usize) -> Option<ObjectMeta> {
+    let annotations = [("a".to_owned(), "x".repeat(annotation_bytes - 1))].into();
+    Some(ObjectMeta { name: name.to_owned(), annotations, ..ObjectMeta::default() })
+}
+
+/// Half of it is text.
+fn config_map(metadata: Option<ObjectMeta>, bytes: usize) -> Object {
+    let data = [("text".to_owned(), "x".repeat(bytes / 2))].into();
+    let binary_data = [("binary".to_owned(), vec![0xff; bytes - bytes / 2].into())].into();
+    let mut object =
+        Object::from(ConfigMap { metadata, data, binary_data, ..ConfigMap::default() });
+    object.fill_type_meta();
+    object
+}
+
+fn secret(metadata: Option<ObjectMeta>, bytes: usize) -> Object {
+    let data = [("release".to_owned(), vec![0xff; bytes].into())].into();
+    let mut object = Object::from(Secret { metadata, data, ..Secret::default() });
+    object.fill_type_meta();
+    object
+}
+
+fn account(metadata: Option<ObjectMeta>) -> Object {
+    ServiceAccount { metadata, ..ServiceAccount::default() }.into()
+}
+
+fn apply_of(object: &Object) -> ApplyRequest {
+    let manifest = manifest::to_value(object).to_string().into();
+    ApplyRequest { manifest, field_manager: "me".to_owned(), ..ApplyRequest::default() }
+}
+
+async fn wait_for_sealing_key(registry: &mut Registry) {
+    create_when_sealed(registry, "kind: Secret\nmetadata: {name: first}").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_largest_objects_are_stored_through_every_server_and_one_byte_more_is_refused() {
+    let cluster = Cluster::start(2).await;
+    wait_for_sealing_key(&mut cluster.admin(0)).await;
+    for index in 0..2 {
+        let mut registry = cluster.admin(index);
+        let name = format!("largest-{index}");
+        let full = || metadata(&name, ANNOTATIONS_BYTES_MAX);
+        for above in
+            [secret(full(), SECRET_BYTES_MAX + 1), config_map(full(), CONFIG_MAP_BYTES_MAX + 1)]
+        {
+            check_names_limit(&create(&mut registry, above).await.unwrap_err(), "data", 1 << 20);
+        }
+        let above = config_map(metadata(&name, ANNOTATIONS_BYTES_MAX + 1), 1);
+        let refused = create(&mut registry, above).await.unwrap_err();
+        check_names_limit(&refused, "metadata.annotations", 256 << 10);
+
+        // As JSON, with field managers.
+        registry.apply(apply_of(&secret(full(), SECRET_BYTES_MAX))).await.unwrap();
+        let read = get(&mut cluster.admin(1 - index), key("Secret", "default", &name)).await;
+        let Some(Body::Secret(read)) = read.unwrap().body else { panic!("it is a secret") };
+        assert!(read.data["release"] == vec![0xff; SECRET_BYTES_MAX]);
+
+        // On a stream, between small writes.
+        let objects = [
+            account(metadata(&format!("before-{index}"), 1)),
+            config_map(full(), CONFIG_MAP_BYTES_MAX),
+            account(full()),
+            account(metadata(&format!("after-{index}"), 1)),
+        ];
+        let writes = (1..).zip(objects).map(|(sequence, object)| {
+            let create = CreateRequest { object: Some(object), ..CreateRequest::default() };
+            StreamedWrite {
+                sequence,
+                return_object: false,
+                operation: Some(Operation::Create(create)),
+            }
+        });
+        let messages = tokio_stream::iter([WriteStreamRequest { writes: writes.collect() }]);
+        let mut answers = registry.write_stream(messages).await.unwrap().into_inner();
+        let mut results = Vec::new();
+        while let Some(answer) = answers.message().await.unwrap() {
+            results.extend(answer.results);
+        }
+        assert!(
+            results.iter().all(|it| matches!(it.outcome, Some(Outcome::Written(_)))),
+            "{results:?}"
+        );
+        assert!(results.len() == 4 && results.is_sorted_by_key(|it| it.revision), "{results:?}");
+    }
+
+    let mut registry = cluster.admin(0);
+    let (kind, namespace) = ("ConfigMap".to_owned(), "default".to_owned());
+    let list =
+        ListRequest { kind: kind.clone(), namespace: namespace.clone(), ..Default::default() };
+    assert_eq!(registry.list(list).await.unwrap().into_inner().items.len(), 2);
+    // Together they are more than one entry deletes.
+    for more in [true, false] {
+        let all = DeleteCollectionRequest {
+            kind: kind.clone(),
+            namespace: namespace.clone(),
+            ..Default::default()
+        };
+        let page = registry.delete_collection(all).await.unwrap().into_inner();
+        assert_eq!((page.items.len(), page.more), (1, more));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn large_objects_are_refused_until_every_server_has_apply_version_9() {
+    const BEFORE: usize = 64 * 1024;
+    let mut cluster = Cluster::prepare(2);
+    cluster.configs[1].apply_version_max = ApplyVersion::WITH_DISRUPTION_BUDGETS;
+    let cluster = cluster.bring_up().await;
+    wait_for_sealing_key(&mut cluster.admin(0)).await;
+    let of_secret = BEFORE - "release".len();
+    for index in 0..2 {
+        let mut registry = cluster.admin(index);
+        let name = format!("large-{index}");
+        for (object, what) in [
+            (secret(metadata(&name, 1), of_secret + 1), "secrets of more than 65536"),
+            (account(metadata(&name, BEFORE + 1)), "annotations of more than 65536"),
+            (config_map(metadata(&name, 1), OBJECT_BYTES_MAX), "objects of more than 98304"),
+        ] {
+            let refused = create(&mut registry, object).await.unwrap_err();
+            assert_eq!(refused.message(), format!("not all servers know {what} bytes yet"));
+            assert_eq!(info(&refused).reason, "UPGRADE_PENDING");
+        }
+        create(&mut registry, secret(metadata(&name, 1), of_secret)).await.unwrap();
+        create(&mut registry, account(metadata(&name, BEFORE))).await.unwrap();
+        let never =
+            create(&mut registry, config_map(metadata(&name, 1), CONFIG_MAP_BYTES_MAX + 1)).await;
+        check_reason(never, "INVALID");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_small_write_overtakes_the_large_writes_of_another_caller() {
+    const LARGE_WRITES: usize = 32;
+    let cluster = Cluster::start(1).await;
+    let noisy = cluster.registry(0, Some(cluster.token("noisy", &["system:admins"])));
+    let names: Vec<_> = (0..LARGE_WRITES).map(|number| format!("large-{number}")).collect();
+    for name in &names {
+        create(&mut noisy.clone(), config_map(metadata(name, 1), CONFIG_MAP_BYTES_MAX))
+            .await
+            .unwrap();
+    }
+    // These requests are small, and arrive at once. Each makes an entry of 1 MiB.
+    let patch = async |name: &String| {
+        let merge_patch = r#"{"metadata":{"labels":{"a":"b"}}}"#.into();
+        let key = Some(key("ConfigMap", "default", name));
+        let request = PatchRequest { key, merge_patch, ..PatchRequest::default() };
+        loop {
+            match noisy.clone().patch(request.clone()).await {
+                Ok(written) => return written.into_inner().revision,
+                Err(status) => assert_eq!(status.code(), Code::ResourceExhausted, "{status}"),
+            }
+        }
+    };
+    let mut quiet = cluster.admin(0);
+    create(&mut quiet, account(metadata("connected", 1))).await.unwrap();
+    let mut patches: FuturesUnordered<_> = names.iter().map(patch).collect();
+    patches.next().await;
+    let (small, large) = tokio::join!(
+        create(&mut quiet, account(metadata("small", 1))),
+        patches.collect::<Vec<_>>()
+    );
+    let small = small.unwrap().revision;
+    let overtaken = large.iter().filter(|revision| **revision > small).count();
+    assert!(overtaken >= LARGE_WRITES / 4, "{small} among {large:?}");
+}
