@@ -1,13 +1,13 @@
 //! What a pod asks for beyond a program with its arguments, environment and resources. A provider names the features that
 //! it has in `Provider.features`; a pod is placed only where each of its own is named. Pure: apply asks here, too, so a
-//! field that was released gets no new feature without a new apply version.
+//! field or word that was released gets no new feature without a new apply version.
 
 mod containers;
 
 use std::fmt;
 
 use crate::{
-    intent::words,
+    intent::{DnsPolicy, OnPartition, RunState, words},
     v1::{PodSpec, Volume},
 };
 
@@ -139,6 +139,15 @@ pub const NOT_YET: &[Feature] = &[
 ];
 
 impl Feature {
+    /// What a provider needs to bring a pod into this state.
+    #[must_use]
+    pub fn of_run_state(state: RunState) -> Option<Self> {
+        match state {
+            RunState::Running => None,
+            RunState::Stopped => Some(Self::Stop),
+        }
+    }
+
     /// Whether the servers do it, whichever provider runs the pod.
     #[must_use]
     pub fn is_of_servers(self) -> bool {
@@ -242,12 +251,20 @@ fn of_pod(spec: &PodSpec, found: &mut Found) {
     } = spec;
     let limits_egress = network.as_ref().is_some_and(|network| !network.egress.is_empty());
     let leaves_later = tolerations.iter().any(|toleration| toleration.toleration_seconds.is_some());
-    let own_names = dns_config.is_some() || !matches!(dns_policy.as_str(), "" | "ClusterFirst");
+    let own_names = match dns_policy.parse() {
+        Ok(DnsPolicy::ClusterFirst) | Err(_) => dns_config.is_some(),
+        Ok(DnsPolicy::ClusterFirstWithHostNet | DnsPolicy::Default | DnsPolicy::None) => true,
+    };
+    let stops_when_cut_off = match on_partition.parse() {
+        Ok(OnPartition::Stop) => true,
+        Ok(OnPartition::Continue) | Err(_) => false,
+    };
+    let of_state = run_state.parse().ok().and_then(Feature::of_run_state);
     for (is_used, feature, field) in [
         (limits_egress, Feature::Egress, "spec.network.egress"),
         (leaves_later, Feature::TolerationSeconds, "spec.tolerations"),
         (!image_pull_secrets.is_empty(), Feature::PullSecrets, "spec.imagePullSecrets"),
-        (run_state == "Stopped", Feature::Stop, "spec.runState"),
+        (of_state.is_some(), of_state.unwrap_or(Feature::Stop), "spec.runState"),
         (*host_users == Some(false), Feature::UserNamespace, "spec.hostUsers"),
         (*host_pid, Feature::HostPid, "spec.hostPID"),
         (*host_ipc, Feature::HostIpc, "spec.hostIPC"),
@@ -259,7 +276,7 @@ fn of_pod(spec: &PodSpec, found: &mut Found) {
         (active_deadline_seconds.is_some(), Feature::ActiveDeadline, "spec.activeDeadlineSeconds"),
         (ttl_seconds_after_finished.is_some(), Feature::Ttl, "spec.ttlSecondsAfterFinished"),
         (!priority_class_name.is_empty(), Feature::Priority, "spec.priorityClassName"),
-        (on_partition == "stop", Feature::OnPartition, "spec.onPartition"),
+        (stops_when_cut_off, Feature::OnPartition, "spec.onPartition"),
     ] {
         found.add(is_used, feature, format_args!("{field}"));
     }

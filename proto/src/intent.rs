@@ -1,5 +1,15 @@
 //! The words of a sandbox's intent and state, parsed once into enums. Knows no defaults but those of the words.
+//!
+//! A new word needs an apply version, like a new field ([`crate::released`]), and a feature if a provider must honour it
+//! ([`crate::features`]).
 
+mod containers;
+
+pub use self::containers::{
+    DnsPolicy, FsGroupChangePolicy, HostPathType, ImagePullPolicy, InitRestartPolicy,
+    MountPropagation, ProcMount, ProfileType, Protocol, Scheme, StorageMedium,
+    TerminationMessagePolicy,
+};
 use crate::v1;
 
 /// The text is none of the words that the field knows.
@@ -206,6 +216,13 @@ words! {
         Running = "Running",
         /// It keeps its node and files, and takes nothing else.
         Stopped = "Stopped",
+    }
+}
+
+impl RunState {
+    /// The state that a pod asks for; Running if it names none. An error is a word of a newer release, and never means Running.
+    pub fn of(spec: &v1::PodSpec) -> Result<Self, UnknownWord> {
+        if spec.run_state.is_empty() { Ok(Self::Running) } else { spec.run_state.parse() }
     }
 }
 

@@ -1,9 +1,11 @@
-//! Which fields of objects came after the release that servers may still run: those drop what they do not know, so nothing
+//! Which fields and words of objects came after the release that servers may still run: those drop what they do not know, so nothing
 //! may store one before every server knows it. Finds them by itself, from the descriptors. Knows no rule and no server.
 //!
 //! `released/5.txt` is what servers of apply version 5 know: each message with the numbers of its fields; the files beside it
 //! are those of later versions. All others need [`NEWEST`]. When a version is released and fields come after it, its own list
-//! stands beside these.
+//! stands beside these. `released/words.txt` does the same for words.
+
+pub(crate) mod words;
 
 use std::{collections::BTreeMap, sync::LazyLock};
 
@@ -13,6 +15,7 @@ use prost::{
 };
 use prost_types::{DescriptorProto, FileDescriptorSet, field_descriptor_proto::Label};
 
+use self::words::Words;
 use crate::v1::Object;
 
 /// The apply versions before the newest, and what servers of each know.
@@ -38,21 +41,27 @@ struct Field {
     is_repeated: bool,
     /// The first apply version whose servers know it. Those before version 5 know what that knows.
     since: u32,
+    words: Words,
 }
 
 /// The fields that are set and that servers of this apply version would drop, by their paths; first the outermost of each.
 /// An object of a kind that they do not know has one, which is called by the kind.
 #[must_use]
 pub fn newer_fields(object: &Object, version: u32) -> Vec<String> {
-    let mut found = Vec::new();
-    split(object, version, &mut found);
-    found
+    split(object, version).0.fields
+}
+
+/// The words that servers of this apply version do not know, each as `path: word`. A misspelled word is among them, so
+/// validation comes first.
+#[must_use]
+pub fn newer_words(object: &Object, version: u32) -> Vec<String> {
+    split(object, version).0.words
 }
 
 /// The object as servers of this apply version would store it.
 #[must_use]
 pub fn without_newer_fields(object: &Object, version: u32) -> Object {
-    let kept = split(object, version, &mut Vec::new());
+    let (_, kept) = split(object, version);
     Object::decode(&*kept).unwrap_or_default()
 }
 
@@ -63,24 +72,27 @@ pub(crate) fn message_of(message: &str, field: &str) -> Option<Option<&'static s
     Some(found.message.as_deref())
 }
 
-fn split(object: &Object, version: u32, found: &mut Vec<String>) -> Vec<u8> {
+/// What is newer, and the encoding without the newer fields.
+fn split(object: &Object, version: u32) -> (Splitting, Vec<u8>) {
     let mut kept = Vec::new();
     // The envelope is not part of the paths that people know: what is in it is the object.
     let encoded = object.encode_to_vec();
     // Servers of all versions before know what that one knows.
-    let mut splitting = Splitting { version: version.max(RELEASED[0].0), found };
+    let mut splitting =
+        Splitting { version: version.max(RELEASED[0].0), fields: Vec::new(), words: Vec::new() };
     let read = splitting.keep("Object", &encoded, None, &mut kept);
     read.expect("an object was encoded a moment ago");
-    kept
+    (splitting, kept)
 }
 
 /// Takes an encoded object apart for servers of one version.
-struct Splitting<'a> {
+struct Splitting {
     version: u32,
-    found: &'a mut Vec<String>,
+    fields: Vec<String>,
+    words: Vec<String>,
 }
 
-impl Splitting<'_> {
+impl Splitting {
     /// Copies the fields that these servers know into `kept`, and names the others.
     fn keep(
         &mut self,
@@ -100,13 +112,18 @@ impl Splitting<'_> {
                 known.map(|field| field.path(path, *index, self.version)).unwrap_or_default();
             *index += 1;
             if known.is_some_and(|field| field.since > self.version) {
-                self.found.push(path);
+                self.fields.push(path);
                 continue;
             }
             encode_key(number, wire_type, kept);
             if wire_type != WireType::LengthDelimited {
                 kept.extend_from_slice(value);
                 continue;
+            }
+            if let (Some(field), Ok(word)) = (known, str::from_utf8(value))
+                && !field.words.is_known(word, self.version)
+            {
+                self.words.push(format!("{path}: {word}"));
             }
             let mut inner = Vec::new();
             match known.and_then(|field| field.message.as_deref()) {
@@ -183,6 +200,7 @@ fn fields(message: &DescriptorProto, released: &[(u32, Released)]) -> Message {
             message: (!inner.is_empty() && !inner.contains('.')).then(|| inner.to_owned()),
             is_repeated: field.label() == Label::Repeated,
             since: since(&number),
+            words: Words::of(message.name(), field.json_name()),
         };
         (number, described)
     };

@@ -28,6 +28,7 @@ mod policies;
 pub(crate) mod priority;
 mod refusal;
 mod revocations;
+mod run_state;
 mod secrets;
 mod services;
 mod shared_pods;
@@ -273,6 +274,7 @@ impl Case<'_> {
         self.tell_shared_pods(&object);
         kubernetes::settle_preserved(None, &mut object);
         self.own_fields(None, &mut object, manager)?;
+        self.check_known_words(&object)?;
         self.check_known_sizes(&object)?;
         self.seal(&mut object, None)?;
         self.check_size(&object, None)?;
@@ -333,6 +335,7 @@ impl Case<'_> {
         }
         if let Some(stored) = stored {
             validate::change(&stored.object, &mut object, &mut report);
+            self.check_run_state(stored, &object, &mut report);
             self.check_immutable(key, &stored.object, &object, manager, &mut report);
             node_restriction::update(self.identity, key, &stored.object, &object)?;
         }
@@ -355,6 +358,7 @@ impl Case<'_> {
         self.tell_shared_pods(&object);
         kubernetes::settle_preserved(old, &mut object);
         self.own_fields(stored.map(|stored| &**stored), &mut object, manager)?;
+        self.check_known_words(&object)?;
         self.check_known_sizes(&object)?;
         self.seal(&mut object, stored.map(|stored| &**stored))?;
         self.check_size(&object, stored.map(|stored| &**stored))?;
@@ -391,6 +395,7 @@ impl Case<'_> {
             ingresses::keep_hosts(&stored.object, &mut object);
         }
         report.finish()?;
+        self.check_known_words(&object)?;
         self.check_size(&object, stored.map(|stored| &**stored))?;
         let old = stored.map(|stored| &*stored.object);
         self.judge(Asked {

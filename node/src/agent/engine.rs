@@ -39,7 +39,7 @@ use boss_client::{
 };
 use boss_proto::{
     ids::{NodeName, Uid},
-    intent::{PodPhase, Reason, RestartPolicy},
+    intent::{PodPhase, Reason, RestartPolicy, RunState},
     key::Key,
     kind::Kind,
     object::Resource,
@@ -461,7 +461,12 @@ fn typed(object: v1::Object) -> Option<(Uid, Arc<v1::Pod>)> {
 }
 
 fn wanted_of(pod: &v1::Pod) -> Wanted {
-    let halted = pod.spec.as_ref().is_some_and(|spec| spec.run_state == "Stopped");
+    let halted = match pod.spec.as_ref().map(RunState::of) {
+        Some(Ok(RunState::Running)) | None => false,
+        Some(Ok(RunState::Stopped)) => true,
+        // A state of a newer release: the pod is neither started nor stopped.
+        Some(Err(_)) => PodPhase::of(pod) != PodPhase::Running,
+    };
     Wanted { deleting: is_deleting(pod), terminal: PodPhase::of(pod).is_terminal(), halted }
 }
 

@@ -3,7 +3,9 @@
 
 use boss_proto::{
     features::Feature,
-    intent::{ArtifactType, Isolation, NetworkMode, PodPhase, SandboxClass, SandboxState},
+    intent::{
+        ArtifactType, Isolation, NetworkMode, PodPhase, RunState, SandboxClass, SandboxState,
+    },
     kind::Kind,
     v1::{
         Condition, ContainerRunning, ContainerState, ContainerStatus, ContainerTerminated, Pod,
@@ -54,11 +56,11 @@ pub(super) fn is_running(pod: &Pod) -> bool {
 fn wanted(pod: &Pod) -> PodPhase {
     let owners = pod.metadata.iter().flat_map(|metadata| &metadata.owner_references);
     let is_of_job = owners.into_iter().any(|it| it.controller && it.kind == Kind::Job.as_str());
-    match &pod.spec {
-        Some(spec) if spec.run_state == "Stopped" => PodPhase::Pending,
+    match pod.spec.as_ref().map(RunState::of) {
+        Some(Ok(RunState::Stopped) | Err(_)) => PodPhase::Pending,
         // Nobody would end it, and its job would never be done.
-        _ if is_of_job => PodPhase::Succeeded,
-        _ => PodPhase::Running,
+        Some(Ok(RunState::Running)) | None if is_of_job => PodPhase::Succeeded,
+        Some(Ok(RunState::Running)) | None => PodPhase::Running,
     }
 }
 

@@ -3,6 +3,9 @@
 use std::fmt::Arguments;
 
 use super::{Feature, Found};
+use crate::intent::{
+    ImagePullPolicy, MountPropagation, ProcMount, ProfileType, TerminationMessagePolicy,
+};
 use crate::v1::{
     AppArmorProfile, Capabilities, Container, EnvVar, Lifecycle, PodSecurityContext, PodSpec,
     SeccompProfile, SecurityContext, VolumeMount,
@@ -58,9 +61,16 @@ fn of_container(field: Arguments<'_>, container: &Container, found: &mut Found) 
     } = container;
     let publishes = ports.iter().any(|port| port.host_port != 0);
     // What is usual needs no provider that knows the word.
-    let pulls = matches!(image_pull_policy.as_str(), "Always" | "Never");
-    let tells = !matches!(termination_message_path.as_str(), "" | "/dev/termination-log")
-        || !matches!(termination_message_policy.as_str(), "" | "File");
+    let pulls = match image_pull_policy.parse() {
+        Ok(ImagePullPolicy::Always | ImagePullPolicy::Never) => true,
+        Ok(ImagePullPolicy::IfNotPresent) | Err(_) => false,
+    };
+    let tells = match termination_message_policy.parse() {
+        Ok(TerminationMessagePolicy::FallbackToLogsOnError) => true,
+        Ok(TerminationMessagePolicy::File) | Err(_) => {
+            !matches!(termination_message_path.as_str(), "" | "/dev/termination-log")
+        }
+    };
     for (is_used, feature, name) in [
         (publishes, Feature::HostPorts, "ports"),
         (startup_probe.is_some(), Feature::StartupProbes, "startupProbe"),
@@ -104,7 +114,10 @@ fn of_mount(field: Arguments<'_>, mount: &VolumeMount, found: &mut Found) {
     } = mount;
     let is_part = !sub_path.is_empty() || !sub_path_expr.is_empty();
     found.add(is_part, Feature::SubPath, format_args!("{field}.volumeMounts"));
-    let passes = !matches!(mount_propagation.as_str(), "" | "None");
+    let passes = match mount_propagation.parse() {
+        Ok(MountPropagation::HostToContainer | MountPropagation::Bidirectional) => true,
+        Ok(MountPropagation::None) | Err(_) => false,
+    };
     let field = format_args!("{field}.volumeMounts.mountPropagation");
     found.add(passes, Feature::MountPropagation, field);
 }
@@ -147,7 +160,7 @@ fn of_context(field: Arguments<'_>, context: &SecurityContext, found: &mut Found
             Feature::NoNewPrivileges,
             "allowPrivilegeEscalation",
         ),
-        (!matches!(proc_mount.as_str(), "" | "Default"), Feature::ProcMount, "procMount"),
+        (is_unmasked(proc_mount), Feature::ProcMount, "procMount"),
         (!run_as_user_name.is_empty(), Feature::UserNames, "runAsUserName"),
     ] {
         found.add(is_used, feature, format_args!("{field}.{name}"));
@@ -183,6 +196,13 @@ fn of_pod_context(context: &PodSecurityContext, found: &mut Found) {
     of_confinement(field, seccomp_profile.as_ref(), app_armor_profile.as_ref(), found);
 }
 
+fn is_unmasked(proc_mount: &str) -> bool {
+    match proc_mount.parse() {
+        Ok(ProcMount::Unmasked) => true,
+        Ok(ProcMount::Default) | Err(_) => false,
+    }
+}
+
 fn of_confinement(
     field: Arguments<'_>,
     seccomp: Option<&SeccompProfile>,
@@ -190,6 +210,9 @@ fn of_confinement(
     found: &mut Found,
 ) {
     found.add(seccomp.is_some(), Feature::Seccomp, format_args!("{field}.seccompProfile"));
-    let confines = app_armor.is_some_and(|profile| profile.r#type != "Unconfined");
+    let confines = app_armor.is_some_and(|profile| match profile.r#type.parse() {
+        Ok(ProfileType::Unconfined) => false,
+        Ok(ProfileType::RuntimeDefault | ProfileType::Localhost) | Err(_) => true,
+    });
     found.add(confines, Feature::AppArmor, format_args!("{field}.appArmorProfile"));
 }

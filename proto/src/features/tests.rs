@@ -1,7 +1,11 @@
 //! Which features pods need, and which fields say so.
 
 use super::*;
-use crate::{manifest, v1::object::Body};
+use crate::{
+    intent, manifest,
+    released::{NEWEST, words::Words},
+    v1::object::Body,
+};
 
 fn spec(text: &str) -> PodSpec {
     let text =
@@ -59,4 +63,97 @@ fn each_feature_is_named_once_with_its_first_field() {
             ("tty", "spec.initContainers[0].tty"),
         ],
     );
+}
+
+/// The fields whose words a provider must honour: message and field, a spec that has the field at `WORD`, and its words. Classes,
+/// isolation levels, artifact types and network modes are not here: providers list those by themselves.
+const HONOURED: [(&str, &str, &[&str]); 16] = [
+    ("PodSpec.runState", "runState: WORD", RunState::WORDS),
+    ("PodSpec.restartPolicy", "restartPolicy: WORD", intent::RestartPolicy::WORDS),
+    ("PodSpec.onPartition", "onPartition: WORD", OnPartition::WORDS),
+    ("PodSpec.dnsPolicy", "dnsPolicy: WORD", DnsPolicy::WORDS),
+    (
+        "Container.imagePullPolicy",
+        "containers: [{imagePullPolicy: WORD}]",
+        intent::ImagePullPolicy::WORDS,
+    ),
+    (
+        "Container.terminationMessagePolicy",
+        "containers: [{terminationMessagePolicy: WORD}]",
+        intent::TerminationMessagePolicy::WORDS,
+    ),
+    (
+        "Container.restartPolicy",
+        "initContainers: [{restartPolicy: WORD}]",
+        intent::InitRestartPolicy::WORDS,
+    ),
+    (
+        "ContainerPort.protocol",
+        "containers: [{ports: [{hostPort: 1, protocol: WORD}]}]",
+        intent::Protocol::WORDS,
+    ),
+    (
+        "HttpGetAction.scheme",
+        "containers: [{livenessProbe: {httpGet: {scheme: WORD}}}]",
+        intent::Scheme::WORDS,
+    ),
+    (
+        "VolumeMount.mountPropagation",
+        "containers: [{volumeMounts: [{mountPropagation: WORD}]}]",
+        intent::MountPropagation::WORDS,
+    ),
+    (
+        "EmptyDirVolume.medium",
+        "volumes: [{emptyDir: {medium: WORD}}]",
+        intent::StorageMedium::WORDS,
+    ),
+    ("HostPathVolume.type", "volumes: [{hostPath: {type: WORD}}]", intent::HostPathType::WORDS),
+    (
+        "PodSecurityContext.fsGroupChangePolicy",
+        "securityContext: {fsGroup: 1, fsGroupChangePolicy: WORD}",
+        intent::FsGroupChangePolicy::WORDS,
+    ),
+    (
+        "SecurityContext.procMount",
+        "containers: [{securityContext: {procMount: WORD}}]",
+        intent::ProcMount::WORDS,
+    ),
+    (
+        "SeccompProfile.type",
+        "securityContext: {seccompProfile: {type: WORD}}",
+        intent::ProfileType::WORDS,
+    ),
+    (
+        "AppArmorProfile.type",
+        "securityContext: {appArmorProfile: {type: WORD}}",
+        intent::ProfileType::WORDS,
+    ),
+];
+
+/// The unreleased words that would be sent to a provider which has only the features of the released ones.
+fn words_without_feature<'a>(name: &str, template: &str, words: &[&'a str]) -> Vec<&'a str> {
+    let (message, field) = name.split_once('.').unwrap();
+    let known = Words::of(message, field);
+    let (released, new): (Vec<&str>, Vec<&str>) =
+        words.iter().partition(|word| known.is_known(word, NEWEST - 1));
+    let features = |word: &str| {
+        let needed = features_of(&spec(&template.replace("WORD", word)));
+        needed.into_iter().map(|needed| needed.feature).filter(|it| it.is_required_of_providers())
+    };
+    let before: Vec<Feature> = released.into_iter().flat_map(features).collect();
+    new.into_iter().filter(|word| features(word).all(|it| before.contains(&it))).collect()
+}
+
+#[test]
+fn a_new_word_that_providers_must_honour_needs_a_feature_of_its_own() {
+    for (name, template, words) in HONOURED {
+        let lacking = words_without_feature(name, template, words);
+        assert!(
+            lacking.is_empty(),
+            "{name}: an older agent would misread {lacking:?}; add a Feature"
+        );
+        // So the field is in released/words.txt, where a new word gets its apply version.
+        let one_more = [words, &["Suspended"]].concat();
+        assert_eq!(words_without_feature(name, template, &one_more), ["Suspended"], "{name}");
+    }
 }

@@ -80,6 +80,26 @@ fn each_version_knows_what_came_with_it() {
     check_at(8, immutable, &[]);
 }
 
+#[test]
+fn a_word_that_no_release_has_needs_the_newest_version() {
+    let stateful_set = |state: &str, mode: &str| {
+        object(&format!(
+            "kind: StatefulSet\nmetadata: {{name: {state}}}\nspec: {{template: {{spec: {{runState: {state}}}}}, \
+             volumeClaimTemplates: [{{spec: {{accessModes: [ReadWriteOnce, {mode}]}}}}]}}"
+        ))
+    };
+    assert_eq!(newer_words(&stateful_set("Stopped", "ReadOnlyMany"), 7), [""; 0]);
+    let newer = stateful_set("Suspended", "Shared");
+    assert_eq!(
+        newer_words(&newer, 8),
+        [
+            "spec.template.spec.runState: Suspended",
+            "spec.volumeClaimTemplates[0].spec.accessModes[1]: Shared"
+        ]
+    );
+    assert_eq!(newer_words(&newer, NEWEST), [""; 0]);
+}
+
 /// Numbers of fields and the names of messages are for ever.
 #[test]
 fn nothing_that_was_released_is_gone() {

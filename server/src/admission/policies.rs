@@ -297,8 +297,10 @@ fn is_as_before(old: Option<&Object>, pod: &Pod) -> bool {
     let (Some(old), Some(new)) = (old.and_then(references::spec_of), &pod.spec) else {
         return false;
     };
-    let is_stopped = new.run_state == RunState::Stopped.as_str();
-    let run_state = if is_stopped { &old.run_state } else { &new.run_state }.clone();
+    let run_state = match RunState::of(new) {
+        Ok(RunState::Stopped) => old.run_state.clone(),
+        Ok(RunState::Running) | Err(_) => new.run_state.clone(),
+    };
     *old == PodSpec {
         run_state,
         active_deadline_seconds: old.active_deadline_seconds,

@@ -35,6 +35,15 @@ impl Case<'_> {
         }
     }
 
+    /// Refuses words that older servers would misread. After validation, which has refused those that nobody knows.
+    pub(super) fn check_known_words(&self, object: &Object) -> Result<(), Refusal> {
+        let version = self.view.apply_version();
+        if version >= ApplyVersion::WITH_ALL_FIELDS {
+            return Ok(());
+        }
+        refuse_any(&released::newer_words(object, version.number()))
+    }
+
     /// Refuses annotations and secrets above the limits of older servers: as leaders, they would refuse every change to them.
     pub(super) fn check_known_sizes(&self, object: &Object) -> Result<(), Refusal> {
         if self.view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS {
@@ -101,6 +110,10 @@ fn refuse_newer(version: ApplyVersion, object: &Object) -> Result<(), Refusal> {
     let name = newer_name(object).filter(|_| version < ApplyVersion::WITH_CONTAINERS);
     newer.extend(name.map(|name| format!("the name {name}")));
     newer.extend(newer_quota_keys(version, object));
+    refuse_any(&newer)
+}
+
+fn refuse_any(newer: &[String]) -> Result<(), Refusal> {
     if newer.is_empty() {
         return Ok(());
     }

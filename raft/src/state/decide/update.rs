@@ -2,7 +2,7 @@
 
 use boss_proto::{
     ids::NodeName,
-    intent::{PodPhase, SandboxClass},
+    intent::{PodPhase, RunState, SandboxClass},
     key::Key,
     kind::Kind,
     raft::v1::{Update, UpdateStatus},
@@ -134,9 +134,11 @@ fn check_room(case: &Case<'_>, stored: &Record, object: &v1::Object) -> Refused<
     else {
         return Ok(());
     };
-    let Some(spec) = now.spec.as_ref().filter(|spec| spec.run_state != "Stopped") else {
-        return Ok(());
-    };
+    let Some(spec) = &now.spec else { return Ok(()) };
+    match RunState::of(spec) {
+        Ok(RunState::Stopped) => return Ok(()),
+        Ok(RunState::Running) | Err(_) => {}
+    }
     let node = case.registry.get(&Key::cluster(Kind::Node, name.as_str()));
     let Some(node) = node.filter(|_| is_halted(pod)).and_then(|record| record.node()) else {
         return Ok(());

@@ -3,7 +3,7 @@
 use std::{borrow::Cow, collections::BTreeMap};
 
 use boss_proto::{
-    intent::PodPhase,
+    intent::{PodPhase, RunState},
     quantity::{BitsPerSecond, Bytes, Devices, MilliCpu},
     v1::{Node, Pod, PodSpec, ResourceList},
 };
@@ -201,8 +201,11 @@ impl Used {
 /// Whether the pod stands still and keeps no more than its files. One that is about to stop still runs.
 #[must_use]
 pub fn is_halted(pod: &Pod) -> bool {
-    let is_wanted = pod.spec.as_ref().is_some_and(|spec| spec.run_state == "Stopped");
-    is_wanted && PodPhase::of(pod) != PodPhase::Running
+    match pod.spec.as_ref().map(RunState::of) {
+        Some(Ok(RunState::Stopped)) => PodPhase::of(pod) != PodPhase::Running,
+        // In a state that is unknown here it keeps all that it has.
+        Some(Ok(RunState::Running) | Err(_)) | None => false,
+    }
 }
 
 /// What nobody has taken of the node.

@@ -112,3 +112,37 @@ fn a_server_passes_nothing_on_that_an_older_leader_would_drop() {
         assert_eq!(check(ApplyVersion::WITH_CONTAINERS), Ok(()));
     }
 }
+
+#[test]
+fn a_misspelled_word_is_invalid_and_does_not_wait_for_an_upgrade() {
+    let object = Some(object(&pod("runState: Paused, containers: [{command: [a]}]")));
+    let write = Write::Create(v1::CreateRequest { object, ..Default::default() });
+    let refused = attempt(ApplyVersion::WITH_DISRUPTION_BUDGETS, &admin(), write);
+    assert!(matches!(refused, Err(Refusal::Invalid(_))), "{refused:?}");
+}
+
+#[test]
+fn a_bound_pod_gets_only_a_run_state_that_its_provider_has() {
+    let stop = |cluster: &str, name: &str| {
+        let key = Some(Key::new(Kind::Pod, "default", name).to_proto());
+        let merge_patch = r#"{"spec":{"runState":"Stopped"}}"#.into();
+        let write = Write::Patch(v1::PatchRequest { key, merge_patch, ..Default::default() });
+        admit(&registry(cluster), &admin(), write, stamp()).map(drop)
+    };
+    // As admission stores it: nothing else may change in a bound pod.
+    let mut bound = object(
+        "kind: Pod\nmetadata: {name: bound, namespace: default}\n\
+         spec: {nodeName: n1, sandboxClass: process, containers: [{command: [a]}]}",
+    );
+    boss_proto::defaults::fill(&mut bound);
+    let bound = manifest::to_yaml(&bound).replace("apiVersion: boss.dev/v1\n", "");
+    let cluster = format!("{CLUSTER}---\n{bound}");
+    let refused = stop(&cluster, "bound").unwrap_err().to_string();
+    assert!(
+        refused.contains("provider process of the pod's node lacks the feature stop"),
+        "{refused}"
+    );
+    assert_eq!(stop(CLUSTER, "theirs"), Ok(()), "the scheduler will find it a provider");
+    let upgraded = cluster.replace("healthy: true,", "healthy: true, features: [stop],");
+    assert_eq!(stop(&upgraded, "bound"), Ok(()));
+}

@@ -1,16 +1,13 @@
 //! Validation of network policies.
 
 use boss_proto::{
+    intent::Protocol,
     limits::NETWORK_POLICY_ENTRIES_MAX,
     v1::{IpBlock, NetworkPolicy, NetworkPolicyPeer, NetworkPolicyPort},
 };
 use ipnet::IpNet;
 
-use super::{
-    Report,
-    pod::ports::{PROTOCOLS, wrong_name},
-    workload::check_labels,
-};
+use super::{Report, pod::ports::wrong_name, workload::check_labels};
 
 pub(super) fn check(policy: &NetworkPolicy, report: &mut Report) {
     let Some(spec) = &policy.spec else { return };
@@ -66,7 +63,7 @@ fn is_named(port: &NetworkPolicyPort) -> bool {
 }
 
 fn check_port(field: &str, port: &NetworkPolicyPort, report: &mut Report) {
-    if !PROTOCOLS.contains(&port.protocol.as_str()) {
+    if port.protocol.parse::<Protocol>().is_err() {
         let problem = format!("is {:?}", port.protocol);
         report.add(format!("{field}.protocol"), problem, "use TCP, UDP or SCTP");
     }

@@ -178,8 +178,12 @@ fn is_extendable(pod: &Pod) -> bool {
 fn check_stop_of_job_pod(stored: &Pod, new: &Pod, report: &mut Report) {
     let (Some(before), Some(now)) = (&stored.spec, &new.spec) else { return };
     let job = pod_restart::workload(stored).filter(|owner| owner.kind == Kind::Job.as_str());
+    let stops = match RunState::of(now) {
+        Ok(RunState::Stopped) => true,
+        Ok(RunState::Running) | Err(_) => false,
+    };
     if let Some(job) = job
-        && now.run_state == RunState::Stopped.as_str()
+        && stops
         && now.run_state != before.run_state
         && before.restart_policy == RestartPolicy::Never.as_str()
         && !PodPhase::of(stored).is_terminal()

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use boss_proto::{
-    intent::{NetworkMode, PodPhase},
+    intent::{NetworkMode, PodPhase, RunState},
     key::Key,
     kind::Kind,
     object::Resource,
@@ -87,7 +87,10 @@ impl Workload for Services {
 /// Whether it runs or is about to, and is not told to stop.
 fn serves(record: &Record) -> bool {
     let spec = record.pod().and_then(|pod| pod.spec.as_ref());
-    is_active(record) && spec.is_none_or(|spec| spec.run_state != "Stopped")
+    match spec.map(RunState::of) {
+        Some(Ok(RunState::Running)) | None => is_active(record),
+        Some(Ok(RunState::Stopped) | Err(_)) => false,
+    }
 }
 
 /// All of a pod that a service can depend on. Most changes of pods are others.

@@ -1,7 +1,7 @@
 //! The containers of a pod together: what they are called, and what only some of them may say.
 
 use boss_proto::{
-    intent::SandboxClass,
+    intent::{InitRestartPolicy, SandboxClass, UnknownWord},
     v1::{Container, PodSpec},
 };
 
@@ -67,10 +67,10 @@ fn check_one(
 
 /// One that runs to its end has nothing to wait for; one that stays is like any other.
 fn check_init(field: &str, container: &Container, report: &mut Report) {
-    match container.restart_policy.as_str() {
-        "Always" => return,
-        "" => {}
-        other => {
+    match container.restart_policy.parse() {
+        Ok(InitRestartPolicy::Always) => return,
+        Err(_) if container.restart_policy.is_empty() => {}
+        Err(UnknownWord { text: other, .. }) => {
             let hint = "use Always for one that stays beside the containers, or leave it out";
             report.add(format!("{field}.restartPolicy"), format!("is {other:?}"), hint);
             return;

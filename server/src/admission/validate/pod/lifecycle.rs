@@ -1,6 +1,7 @@
 //! What is asked of a container while it runs, and done at its start and end.
 
 use boss_proto::{
+    intent::{ImagePullPolicy, Scheme, TerminationMessagePolicy},
     limits::GRACE_PERIOD_SECONDS_MAX,
     v1::{
         Container, ContainerPort, ExecAction, HttpGetAction, Lifecycle, LifecycleHandler, Probe,
@@ -10,8 +11,6 @@ use boss_proto::{
 
 use super::{Report, check_text, ports};
 
-const PULL_POLICIES: [&str; 3] = ["Always", "IfNotPresent", "Never"];
-const MESSAGE_POLICIES: [&str; 2] = ["File", "FallbackToLogsOnError"];
 /// Those that ask a program to end, or mean something to it.
 const SIGNALS: [&str; 12] = [
     "SIGABRT",
@@ -49,8 +48,12 @@ pub(super) fn check(field: &str, container: &Container, report: &mut Report) {
         check_lifecycle(&format!("{field}.lifecycle"), lifecycle, &container.ports, report);
     }
     for (name, text, words) in [
-        ("imagePullPolicy", &container.image_pull_policy, &PULL_POLICIES[..]),
-        ("terminationMessagePolicy", &container.termination_message_policy, &MESSAGE_POLICIES[..]),
+        ("imagePullPolicy", &container.image_pull_policy, ImagePullPolicy::WORDS),
+        (
+            "terminationMessagePolicy",
+            &container.termination_message_policy,
+            TerminationMessagePolicy::WORDS,
+        ),
     ] {
         if !text.is_empty() && !words.contains(&text.as_str()) {
             let hint = format!("use one of {}", words.join(", "));
@@ -179,7 +182,7 @@ fn check_actions(
 
 fn check_http(field: &str, http: &HttpGetAction, ports: &[ContainerPort], report: &mut Report) {
     ports::check_reference(&format!("{field}.port"), &http.port, ports, report);
-    if !matches!(http.scheme.as_str(), "" | "HTTP" | "HTTPS") {
+    if !http.scheme.is_empty() && http.scheme.parse::<Scheme>().is_err() {
         report.add(format!("{field}.scheme"), format!("is {:?}", http.scheme), "use HTTP or HTTPS");
     }
     for (index, header) in http.http_headers.iter().enumerate() {

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use boss_proto::{
+    intent::{DnsPolicy, UnknownWord},
     labels,
     v1::{DnsConfig, HostAlias, PodSpec},
 };
@@ -57,14 +58,15 @@ fn check_alias(field: &str, alias: &HostAlias, report: &mut Report) {
 
 fn check_dns(spec: &PodSpec, report: &mut Report) {
     let config = spec.dns_config.as_ref();
-    match spec.dns_policy.as_str() {
-        "" | "ClusterFirst" | "ClusterFirstWithHostNet" | "Default" => {}
-        "None" if config.is_some_and(|config| !config.nameservers.is_empty()) => {}
-        "None" => {
+    match spec.dns_policy.parse() {
+        Ok(DnsPolicy::ClusterFirst | DnsPolicy::ClusterFirstWithHostNet | DnsPolicy::Default) => {}
+        Ok(DnsPolicy::None) if config.is_some_and(|config| !config.nameservers.is_empty()) => {}
+        Ok(DnsPolicy::None) => {
             let problem = "is missing, but spec.dnsPolicy is None";
             report.add("spec.dnsConfig.nameservers", problem, "name at least one server");
         }
-        other => {
+        Err(_) if spec.dns_policy.is_empty() => {}
+        Err(UnknownWord { text: other, .. }) => {
             let hint = "use ClusterFirst, ClusterFirstWithHostNet, Default or None";
             report.add("spec.dnsPolicy", format!("is {other:?}"), hint);
         }

@@ -2,13 +2,15 @@
 
 use std::{collections::BTreeSet, net::IpAddr};
 
-use boss_proto::v1::{ContainerPort, PodSpec};
+use boss_proto::{
+    intent::Protocol,
+    v1::{ContainerPort, PodSpec},
+};
 
 use super::Report;
 
 /// Names of services, by the rules of IANA.
 const NAME_LEN_MAX: usize = 15;
-pub(in crate::admission::validate) const PROTOCOLS: [&str; 3] = ["TCP", "UDP", "SCTP"];
 
 pub(super) fn check(field: &str, ports: &[ContainerPort], report: &mut Report) {
     let mut names = BTreeSet::new();
@@ -27,7 +29,7 @@ pub(super) fn check(field: &str, ports: &[ContainerPort], report: &mut Report) {
         if port.host_port != 0 {
             check_number(&at("hostPort"), port.host_port, report);
         }
-        if !port.protocol.is_empty() && !PROTOCOLS.contains(&port.protocol.as_str()) {
+        if !port.protocol.is_empty() && !Protocol::WORDS.contains(&port.protocol.as_str()) {
             report.add(at("protocol"), format!("is {:?}", port.protocol), "use TCP, UDP or SCTP");
         }
         if !port.host_ip.is_empty() && port.host_ip.parse::<IpAddr>().is_err() {
@@ -56,7 +58,7 @@ pub(super) fn check_pod(spec: &PodSpec, report: &mut Report) {
         if mode == "none" {
             report.add(field, "leads nowhere with spec.network.mode none", "use mode nat");
         }
-        if port.protocol == "SCTP" {
+        if port.protocol.parse() == Ok(Protocol::Sctp) {
             report.add(field, "is of protocol SCTP, which nodes do not publish", "use TCP or UDP");
         }
         if !places.insert(place(port)) {

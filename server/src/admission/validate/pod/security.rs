@@ -1,7 +1,7 @@
 //! Security contexts of pods and containers: words that exist, and nothing that contradicts itself.
 
 use boss_proto::{
-    intent::NetworkMode,
+    intent::{FsGroupChangePolicy, NetworkMode, ProcMount, ProfileType, UnknownWord},
     sysctls,
     v1::{Capabilities, PodSpec, SecurityContext, Sysctl},
 };
@@ -36,7 +36,7 @@ pub(super) fn check_pod(spec: &PodSpec, report: &mut Report) {
     }
     check_id(&format!("{field}.fsGroup"), context.fs_group, report);
     let policy = context.fs_group_change_policy.as_str();
-    if !matches!(policy, "" | "Always" | "OnRootMismatch") {
+    if !policy.is_empty() && policy.parse::<FsGroupChangePolicy>().is_err() {
         let at = format!("{field}.fsGroupChangePolicy");
         report.add(at, format!("is {policy:?}"), "use Always or OnRootMismatch");
     }
@@ -72,11 +72,14 @@ pub(super) fn check_container(
     }
     check_escalation(field, context, report);
     let at = format!("{field}.procMount");
-    match context.proc_mount.as_str() {
-        "" | "Default" => {}
-        "Unmasked" if spec.host_users == Some(false) => {}
-        "Unmasked" => report.add(at, "is Unmasked", "set spec.hostUsers: false, too"),
-        other => report.add(at, format!("is {other:?}"), "use Default or Unmasked"),
+    match context.proc_mount.parse() {
+        Ok(ProcMount::Default) => {}
+        Ok(ProcMount::Unmasked) if spec.host_users == Some(false) => {}
+        Ok(ProcMount::Unmasked) => report.add(at, "is Unmasked", "set spec.hostUsers: false, too"),
+        Err(_) if context.proc_mount.is_empty() => {}
+        Err(UnknownWord { text: other, .. }) => {
+            report.add(at, format!("is {other:?}"), "use Default or Unmasked")
+        }
     }
     if let Some(profile) = &context.seccomp_profile {
         let at = format!("{field}.seccompProfile");
@@ -170,14 +173,16 @@ fn check_escalation(field: &str, context: &SecurityContext, report: &mut Report)
 
 fn check_profile(field: &str, kind: &str, localhost: &str, report: &mut Report) {
     let at = format!("{field}.localhostProfile");
-    match (kind, localhost.is_empty()) {
-        ("RuntimeDefault" | "Unconfined", true) => {}
-        ("RuntimeDefault" | "Unconfined", false) => {
+    match (kind.parse(), localhost.is_empty()) {
+        (Ok(ProfileType::RuntimeDefault | ProfileType::Unconfined), true) => {}
+        (Ok(ProfileType::RuntimeDefault | ProfileType::Unconfined), false) => {
             report.add(at, format!("is set, but the type is {kind}"), "use type Localhost");
         }
-        ("Localhost", true) => report.add(at, "is missing", "name the profile on the node"),
-        ("Localhost", false) => volumes::check_relative(&at, localhost, report),
-        _ => {
+        (Ok(ProfileType::Localhost), true) => {
+            report.add(at, "is missing", "name the profile on the node")
+        }
+        (Ok(ProfileType::Localhost), false) => volumes::check_relative(&at, localhost, report),
+        (Err(_), _) => {
             let hint = "use RuntimeDefault, Localhost or Unconfined";
             report.add(format!("{field}.type"), format!("is {kind:?}"), hint);
         }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use boss_proto::{
+    intent::{HostPathType, MountPropagation, StorageMedium, UnknownWord},
     labels,
     limits::POD_TOKEN_LIFETIME_MAX,
     quantity::Bytes,
@@ -15,15 +16,6 @@ use boss_proto::{
 use super::{Report, check_text, downward};
 use crate::admission::validate::small::wrong_config_key;
 
-const HOST_PATH_TYPES: [&str; 7] = [
-    "DirectoryOrCreate",
-    "Directory",
-    "FileOrCreate",
-    "File",
-    "Socket",
-    "CharDevice",
-    "BlockDevice",
-];
 /// Permissions of a file: nothing beyond read, write and execute.
 const MODE_MAX: u32 = 0o777;
 /// Shorter tokens would end before a program has read the next one.
@@ -95,7 +87,7 @@ fn check_source(field: &str, volume: &Volume, report: &mut Report) {
 }
 
 fn check_empty_dir(field: &str, source: &EmptyDirVolume, report: &mut Report) {
-    if !matches!(source.medium.as_str(), "" | "Memory") {
+    if !source.medium.is_empty() && source.medium.parse::<StorageMedium>().is_err() {
         let problem = format!("is {:?}", source.medium);
         report.add(format!("{field}.medium"), problem, "use Memory, or leave it out for the disk");
     }
@@ -107,8 +99,8 @@ fn check_empty_dir(field: &str, source: &EmptyDirVolume, report: &mut Report) {
 
 fn check_host_path(field: &str, source: &HostPathVolume, report: &mut Report) {
     check_absolute(&format!("{field}.path"), &source.path, report);
-    if !source.r#type.is_empty() && !HOST_PATH_TYPES.contains(&source.r#type.as_str()) {
-        let hint = format!("use one of {}, or leave it out", HOST_PATH_TYPES.join(", "));
+    if !source.r#type.is_empty() && !HostPathType::WORDS.contains(&source.r#type.as_str()) {
+        let hint = format!("use one of {}, or leave it out", HostPathType::WORDS.join(", "));
         report.add(format!("{field}.type"), format!("is {:?}", source.r#type), hint);
     }
 }
@@ -220,13 +212,14 @@ fn check_mount(field: &str, mount: &VolumeMount, container: &Container, report: 
     }
     let privileged = container.security_context.as_ref().and_then(|context| context.privileged);
     let at = format!("{field}.mountPropagation");
-    match mount.mount_propagation.as_str() {
-        "" | "None" | "HostToContainer" => {}
-        "Bidirectional" if privileged == Some(true) => {}
-        "Bidirectional" => {
+    match mount.mount_propagation.parse() {
+        Ok(MountPropagation::None | MountPropagation::HostToContainer) => {}
+        Ok(MountPropagation::Bidirectional) if privileged == Some(true) => {}
+        Ok(MountPropagation::Bidirectional) => {
             report.add(at, "is Bidirectional", "only privileged containers may change their host");
         }
-        other => {
+        Err(_) if mount.mount_propagation.is_empty() => {}
+        Err(UnknownWord { text: other, .. }) => {
             report.add(at, format!("is {other:?}"), "use None, HostToContainer or Bidirectional");
         }
     }

@@ -1,0 +1,67 @@
+//! The words that released servers know in fields that hold one of a few: they would store another word, or refuse every change
+//! to an object that has it, and take it for the default.
+//!
+//! A line of `words.txt` has an apply version, a field, and the words that came with it. The first line of a field counts for
+//! all earlier versions too. A word on no line needs [`NEWEST`]; when that version is released, it gets its line.
+
+use std::collections::BTreeMap;
+
+use super::NEWEST;
+
+const RELEASED: &str = include_str!("words.txt");
+
+/// The released words of one field, each with the first apply version that knows it. Empty for a field of free text.
+pub(crate) struct Words(BTreeMap<&'static str, u32>);
+
+impl Words {
+    /// Of a field, by its name in manifests.
+    pub(crate) fn of(message: &str, field: &str) -> Self {
+        let lines = lines().filter(|line| (line.message, line.field) == (message, field));
+        let words = lines.enumerate().flat_map(|(index, line)| {
+            let since = if index == 0 { 0 } else { line.version };
+            line.words.split(' ').map(move |word| (word, since))
+        });
+        Self(words.collect())
+    }
+
+    /// Whether servers of this apply version know the value. An empty one is the default.
+    pub(crate) fn is_known(&self, value: &str, version: u32) -> bool {
+        self.0.is_empty()
+            || value.is_empty()
+            || self.0.get(value).copied().unwrap_or(NEWEST) <= version
+    }
+}
+
+struct Line {
+    version: u32,
+    message: &'static str,
+    field: &'static str,
+    words: &'static str,
+}
+
+fn lines() -> impl Iterator<Item = Line> {
+    RELEASED.lines().filter_map(|line| {
+        let (version, rest) = line.split_once(' ')?;
+        let (name, words) = rest.split_once(' ')?;
+        let (message, field) = name.split_once('.')?;
+        Some(Line { version: version.parse().ok()?, message, field, words })
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_line_names_a_field_of_a_released_version() {
+        assert_eq!(lines().count(), RELEASED.lines().count());
+        for Line { version, message, field, .. } in lines() {
+            assert_eq!(
+                crate::released::message_of(message, field),
+                Some(None),
+                "{message}.{field}"
+            );
+            assert!(version < NEWEST, "{message}.{field}");
+        }
+    }
+}
