@@ -21,6 +21,7 @@ mod failover;
 mod growing;
 mod hash_check;
 mod joining;
+mod large_objects;
 mod leases;
 mod linearizability;
 mod load;

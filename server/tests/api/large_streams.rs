@@ -61,7 +61,7 @@ async fn send(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_too_large_on_a_stream_is_told_on_every_server_and_spares_the_other_writes() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::prepare_for_large_messages(3).bring_up().await;
     for index in 0..3 {
         let mut registry = cluster.admin(index);
         let small = Streamed::Create(create_map(format!("small-{index}"), 1));
@@ -82,7 +82,7 @@ async fn what_is_too_large_on_a_stream_is_told_on_every_server_and_spares_the_ot
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_came_before_a_message_that_is_too_large_is_answered_on_every_server() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::prepare_for_large_messages(3).bring_up().await;
     for index in 0..3 {
         let mut registry = cluster.admin(index);
         let creates = [

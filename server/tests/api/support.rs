@@ -69,7 +69,15 @@ impl Cluster {
         Self::prepare(count).bring_up().await
     }
 
-    /// The same of what was prepared.
+    /// Nothing running, and long election timeouts: all servers share the test's threads, which a debug build keeps busy for a while with
+    /// a message of several MiB.
+    pub(crate) fn prepare_for_large_messages(count: u64) -> Self {
+        let mut cluster = Self::prepare(count);
+        cluster.configs.iter_mut().for_each(|config| config.profile = ElectionProfile::SlowDisk);
+        cluster
+    }
+
+    /// Starts what was prepared.
     pub(crate) async fn bring_up(mut self) -> Self {
         for index in 0..self.configs.len() {
             let running = self.run(index).await.unwrap();

@@ -1,0 +1,175 @@
+//! Secrets and config maps of 1 MiB survive kill -9 by every way back to the state, and reach a pod's volumes.
+
+use std::fs;
+
+use boss_chaos_tests::{
+    api::Api,
+    bossctl_run::Bossctl,
+    cluster::{Cluster, SMALL_LOG_KEEPS, Spec},
+    manifests::{metadata, record},
+    process::Exit,
+    wait,
+};
+use boss_proto::{limits::SECRET_BYTES_MAX, v1};
+
+use crate::containers;
+
+/// 1 MiB of text that hardly compresses.
+fn noise(mut seed: u64) -> Vec<u8> {
+    let next = || {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        b'0' + seed.to_be_bytes()[0] / 4
+    };
+    std::iter::repeat_with(next).take(SECRET_BYTES_MAX).collect()
+}
+
+/// Of the largest size.
+pub(crate) fn config_map(name: &str, seed: u64) -> v1::ConfigMap {
+    let binary_data = [("noise".to_owned(), noise(seed).into())].into();
+    v1::ConfigMap { metadata: Some(metadata(name)), binary_data, ..Default::default() }
+}
+
+fn secret(name: &str, seed: u64) -> v1::Secret {
+    let data = [("noise".to_owned(), noise(seed).into())].into();
+    v1::Secret { metadata: Some(metadata(name)), data, ..Default::default() }
+}
+
+pub(crate) async fn check_config_map(api: &Api, name: &str, seed: u64) {
+    let map: v1::ConfigMap = api.get("default", name).await.expect("it was acknowledged");
+    assert!(map.binary_data["noise"] == noise(seed), "{name} is not as it was written");
+}
+
+async fn start_and_check(cluster: &mut Cluster, ids: &[u64]) {
+    ids.iter().for_each(|id| cluster.start_server(*id));
+    for id in ids {
+        cluster.wait_for_server(*id).await;
+        let api = cluster.admin_at(*id);
+        check_config_map(&api, "updated", 3).await;
+        let secret: v1::Secret = api.get("default", "secret").await.expect("it was acknowledged");
+        assert!(secret.data["noise"] == noise(5), "server {id} has another secret");
+        assert!(api.get::<v1::ConfigMap>("default", "deleted").await.is_err());
+    }
+}
+
+/// Whether the log of a server has held a large entry: the head of a file says so in its format.
+fn has_logged_large_entries(cluster: &Cluster, id: u64) -> bool {
+    let files = fs::read_dir(cluster.data_of(id).join("log")).expect("it has a log");
+    let paths = files.map(|file| file.expect("it can be listed").path());
+    let mut segments = paths.filter(|path| path.extension().is_some_and(|ending| ending == "wal"));
+    segments.any(|path| fs::read(path).expect("it can be read")[8] == 2)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn large_objects_come_back_from_the_log_the_store_and_a_snapshot() {
+    // A debug build on a busy machine needs longer for 1 MiB than the standard election timeout.
+    let spec =
+        Spec { servers: 3, nodes: 0, small_log: true, profile: "slow-disk", ..Spec::default() };
+    let mut cluster = Cluster::start(spec).await;
+    let leader = cluster.leader().await;
+    let api = cluster.admin_at(leader);
+    let small = v1::Secret { metadata: Some(metadata("small")), ..Default::default() };
+    cluster.wait("a sealing key is in use", async || api.create(small.clone()).await).await;
+    let away = cluster.server_ids().find(|id| *id != leader).expect("there are three");
+    let others: Vec<u64> = cluster.server_ids().filter(|id| *id != away).collect();
+    cluster
+        .wait("apply version 9", async || {
+            let status = api.status().await.expect("it answers");
+            let versions: Vec<_> = status.servers.iter().map(|it| it.apply_version).collect();
+            wait::holds(versions.iter().all(|version| *version >= 9), format!("{versions:?}"))
+        })
+        .await;
+    cluster.kill_server(away);
+    api.create(config_map("updated", 1)).await.expect("it is at the limit");
+    for seed in [2, 3] {
+        api.update(config_map("updated", seed)).await.expect("it is at the limit");
+    }
+    api.create(config_map("deleted", 4)).await.expect("it is at the limit");
+    api.delete::<v1::ConfigMap>("default", "deleted").await.expect("it is there");
+    api.create(secret("secret", 5)).await.expect("it is at the limit");
+
+    // One from what its store has by now and the log, one from the log alone.
+    cluster.kill_all_servers();
+    fs::remove_dir_all(cluster.data_of(leader).join("state")).expect("it is stopped");
+    start_and_check(&mut cluster, &others).await;
+    assert!(has_logged_large_entries(&cluster, leader));
+
+    // From a store that is complete.
+    assert_eq!(cluster.stop_server(leader).await, Exit::Code(0));
+    start_and_check(&mut cluster, &[leader]).await;
+    let log = cluster.log_of(&cluster.addresses(leader).name);
+    assert!(!log.contains("is rebuilt"), "{log}");
+
+    // From a snapshot that is sent. The history stays in it: only revision 1 is compacted away.
+    let leader = cluster.leader().await;
+    let status_of_leader = async || {
+        let status = cluster.admin_at(leader).status().await.expect("it answers");
+        status.servers.into_iter().find(|server| server.id == leader).expect("it is a member")
+    };
+    let after_large = status_of_leader().await.last_log_index;
+    for number in 0..2 * SMALL_LOG_KEEPS {
+        let filler = record(&format!("r{number}"), "x");
+        cluster.admin_at(leader).create(filler).await.expect("two of three are enough");
+    }
+    cluster.client(leader).compact(Some(1)).await.expect("the administrator may");
+    cluster
+        .wait("the large entries have left the log", async || {
+            let purged = status_of_leader().await.purged_index;
+            wait::holds(purged >= after_large, format!("it begins after {purged}"))
+        })
+        .await;
+    start_and_check(&mut cluster, &[away]).await;
+    assert!(!has_logged_large_entries(&cluster, away), "it got the entries, not a snapshot");
+
+    // From that snapshot on its own disk.
+    cluster.kill_server(away);
+    fs::remove_dir_all(cluster.data_of(away).join("state")).expect("it is stopped");
+    start_and_check(&mut cluster, &[away]).await;
+    cluster.assert_states_are_equal().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_with_large_annotations_gets_large_volumes_and_their_updates() {
+    const POD: &str = "
+apiVersion: boss.dev/v1
+kind: Pod
+metadata: {name: reader, annotations: {note: NOTE}}
+spec:
+  terminationGracePeriodSeconds: 1
+  volumes:
+    - {name: conf, configMap: {name: conf}}
+    - {name: keys, secret: {secretName: keys}}
+  containers:
+    - name: main
+      image: localhost/shell
+      imagePullPolicy: Never
+      command: [sleep, '600']
+      volumeMounts: [{name: conf, mountPath: /conf}, {name: keys, mountPath: /keys}]
+";
+    let cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
+    let (api, bossctl) = (cluster.admin(), Bossctl::of(&cluster));
+    cluster.wait("a sealing key is in use", async || api.create(secret("keys", 1)).await).await;
+    let file = cluster.folder().join("noise");
+    fs::write(&file, noise(2)).expect("the directory is ours");
+    bossctl
+        .succeed(&["create", "configmap", "conf", "--from-file", &file.display().to_string()])
+        .await;
+    let pod = POD.replace("NOTE", &"x".repeat(250 * 1024));
+    let applied = bossctl.run_with_input(&["apply", "-f", "-"], &pod).await;
+    assert_eq!(applied.code, 0, "{}", applied.stderr);
+    cluster.wait_for_phase("reader", "Running").await;
+    let wait_for_file = async |path: &str, seed| {
+        let expected = noise(seed);
+        cluster
+            .wait("the file is as the object is", async || {
+                let read = bossctl.run(&["exec", "reader", "--", "cat", path]).await;
+                let seen = format!("{} bytes; {}", read.stdout.len(), read.stderr);
+                wait::holds(read.stdout.as_bytes() == expected, seen)
+            })
+            .await;
+    };
+    wait_for_file("/keys/noise", 1).await;
+    wait_for_file("/conf/noise", 2).await;
+    api.update(config_map("conf", 3)).await.expect("it is at the limit");
+    wait_for_file("/conf/noise", 3).await;
+    bossctl.succeed(&["delete", "pod", "reader"]).await;
+}
