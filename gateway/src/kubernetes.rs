@@ -15,6 +15,7 @@ mod reviews;
 mod route;
 mod selectors;
 mod status;
+mod streams;
 mod token;
 mod watch;
 mod write;
@@ -128,6 +129,7 @@ impl Api {
 async fn dispatch(call: &mut Call, route: Route) -> Result<Response<Body>, Status> {
     match (route, call.parts.method.clone()) {
         (Route::Objects(target), method) => dispatch_objects(call, &target, &method).await,
+        (Route::PodStream(pod, stream), _) => Box::pin(streams::serve(call, pod, stream)).await,
         (Route::Document(document), Method::GET) => Ok(response::encoded(StatusCode::OK, document)),
         (Route::OpenApiV2, Method::GET) => Ok(discovery::openapi_v2(call)),
         (Route::Metrics(key), Method::GET) => Box::pin(metrics::get(call, &key)).await,

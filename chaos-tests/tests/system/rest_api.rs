@@ -1,6 +1,7 @@
 //! The Kubernetes REST API, with the real clients.
 
 mod objects;
+mod streams;
 mod workloads;
 
 use boss_chaos_tests::{

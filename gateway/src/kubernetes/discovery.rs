@@ -9,7 +9,13 @@ use bytes::Bytes;
 use http::{Response, StatusCode, header::ACCEPT};
 use serde_json::{Map, Value, json};
 
-use super::{metrics, request::Call, response, reviews::Review, route::Subresource};
+use super::{
+    metrics,
+    request::Call,
+    response,
+    reviews::Review,
+    route::{PodStream, Subresource},
+};
 
 /// The release of Kubernetes whose API this is.
 const MINOR: &str = "34";
@@ -122,6 +128,9 @@ fn resources() -> Vec<(&'static str, Vec<Value>)> {
         resources.push(of_kind(kind));
         resources
             .extend(Subresource::of(kind).map(|subresource| of_subresource(kind, subresource)));
+        if kind == Kind::Pod {
+            resources.extend(PodStream::ALL.map(of_pod_stream));
+        }
     }
     for review in Review::ALL {
         entry(&mut versions, review.api_version()).push(resource(
@@ -167,6 +176,16 @@ fn of_subresource(parent: Kind, subresource: Subresource) -> Value {
         resource["version"] = "v1".into();
     }
     resource
+}
+
+fn of_pod_stream(stream: PodStream) -> Value {
+    let (kind, verbs) = match stream {
+        PodStream::Log => ("Pod", &["get"][..]),
+        PodStream::Exec => ("PodExecOptions", &["create", "get"][..]),
+        PodStream::Attach => ("PodAttachOptions", &["create", "get"][..]),
+        PodStream::PortForward => ("PodPortForwardOptions", &["create", "get"][..]),
+    };
+    resource(&format!("pods/{}", stream.as_str()), kind, true, verbs)
 }
 
 fn resource(name: &str, kind: &str, namespaced: bool, verbs: &[&str]) -> Value {

@@ -37,7 +37,30 @@ pub(super) enum Route {
     Review(Review),
     /// Of pods or nodes.
     Metrics(Key),
+    PodStream(Key, PodStream),
     Objects(Target),
+}
+
+/// The subresources of a pod that are streams.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum PodStream {
+    Log,
+    Exec,
+    Attach,
+    PortForward,
+}
+
+impl PodStream {
+    pub(super) const ALL: [Self; 4] = [Self::Log, Self::Exec, Self::Attach, Self::PortForward];
+
+    pub(super) fn as_str(self) -> &'static str {
+        match self {
+            Self::Log => "log",
+            Self::Exec => "exec",
+            Self::Attach => "attach",
+            Self::PortForward => "portforward",
+        }
+    }
 }
 
 /// An object, or a collection if the key has no name.
@@ -139,6 +162,11 @@ impl Route {
         if api_version == metrics::API_VERSION {
             return (matches!(kind, Kind::Pod | Kind::Node) && subresource.is_none())
                 .then_some(Self::Metrics(key));
+        }
+        if let Some(stream) = PodStream::ALL.into_iter().find(|it| Some(it.as_str()) == subresource)
+        {
+            Form::find(api_version, kind).filter(|_| kind == Kind::Pod)?;
+            return Some(Self::PodStream(key, stream));
         }
         let subresource = match subresource {
             Some(name) => Some(Subresource::of(kind).find(|it| it.as_str() == name)?),

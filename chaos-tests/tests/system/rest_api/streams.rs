@@ -1,0 +1,211 @@
+//! log, exec, attach and portforward with the real kubectl and Python client. One cluster.
+
+use std::{fmt::Write, fs};
+
+use boss_chaos_tests::{
+    bossctl_run::Output,
+    cluster::{Cluster, Spec},
+    kubernetes_clients::Clients,
+    manifests::{role_for, shell_pod, with_restart_policy},
+    wait,
+};
+use futures_util::{StreamExt, future::join_all, stream::FuturesUnordered};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::{TcpListener, TcpStream},
+};
+
+use crate::{containers, exec::wait_until_gone};
+
+#[tokio::test(flavor = "multi_thread")]
+async fn kubectl_and_python_read_logs_run_commands_and_forward_ports() {
+    if !Clients::are_installed() {
+        return;
+    }
+    let cluster = containers::cluster(Spec { servers: 1, nodes: 1, ..Spec::default() }).await;
+    let clients = Clients::of(&cluster).await;
+    let admin = cluster.admin();
+    admin.create(shell_pod("host", "exec sleep 600")).await.unwrap();
+    let (role, binding) =
+        role_for("reader", &["get"], &["pods", "pods/log", "pods/exec", "pods/attach"]);
+    admin.create(role).await.unwrap();
+    admin.create(binding).await.unwrap();
+    cluster.wait_for_phase("host", "Running").await;
+
+    // A pod of the host's network has the ports of its node: the listener stands for its program.
+    let listener = TcpListener::bind(("127.0.0.1", 0)).await.unwrap();
+    let port = listener.local_addr().unwrap().port();
+    let all = async {
+        Box::pin(logs_have_their_parameters(&cluster, &clients)).await;
+        Box::pin(commands_keep_their_output_and_exit_code(&cluster, &clients)).await;
+        Box::pin(terminals_work(&cluster, &clients)).await;
+        Box::pin(refusals_say_why(&clients)).await;
+        Box::pin(many_connections_are_forwarded(&cluster, &clients, port)).await;
+        let (script, reader) = (super::script("streams.py"), cluster.token("reader", &[]));
+        clients.python.succeed(&[script, port.to_string(), reader]).await;
+    };
+    tokio::select! {
+        () = Box::pin(all) => {}
+        () = echo(&listener) => {}
+    }
+}
+
+async fn echo(listener: &TcpListener) {
+    let mut connections = FuturesUnordered::new();
+    loop {
+        tokio::select! {
+            Ok((mut stream, _)) = listener.accept() => connections.push(async move {
+                let (mut from, mut to) = stream.split();
+                let _ = tokio::io::copy(&mut from, &mut to).await;
+            }),
+            Some(()) = connections.next() => {}
+        }
+    }
+}
+
+fn numbers(count: u32) -> String {
+    (1..=count).fold(String::new(), |mut text, number| {
+        let _ = writeln!(text, "{number}");
+        text
+    })
+}
+
+async fn shell(clients: &Clients, script: &str) -> Output {
+    clients.kubectl.run(&["exec", "host", "--", "sh", "-c", script]).await
+}
+
+async fn logs_have_their_parameters(cluster: &Cluster, clients: &Clients) {
+    let mark = cluster.folder().join("mark").display().to_string();
+    let script = format!("seq 20000; until [ -e {mark} ]; do sleep 0.1; done; echo last");
+    cluster.admin().create(shell_pod("talks", &script)).await.expect("the administrator may");
+    cluster.wait_for_phase("talks", "Running").await;
+    let following = clients.kubectl.start(&["logs", "-f", "talks"], None);
+    let has_all = async || wait::holds(following.stdout() == numbers(20_000), following.stderr());
+    cluster.wait("the log is shown while it grows", has_all).await;
+    fs::write(&mark, "").expect("the directory is ours");
+    let followed = following.end().await;
+    assert!(followed.code == 0 && followed.stdout == numbers(20_000) + "last\n");
+
+    assert_eq!(clients.kubectl("logs talks --tail 2").await, "20000\nlast\n");
+    assert_eq!(clients.kubectl("logs talks --since 1h --limit-bytes 5").await, "1\n2\n3");
+    assert_eq!(clients.kubectl("logs talks --since-time 2999-01-01T00:00:00Z").await, "");
+    let stamped = clients.kubectl("logs talks --tail 1 --timestamps").await;
+    assert_eq!(stamped.find("Z last\n"), Some("2026-01-02T15:04:05.123456789".len()), "{stamped}");
+    let none = clients.kubectl.run(&["logs", "talks", "--previous"]).await;
+    assert!(none.stderr.contains("previous terminated container \"main\""), "{none:?}");
+
+    let script =
+        format!("if rm {mark}; then echo a; echo b; exit 1; fi 2>&-; echo c; exec sleep 600");
+    let pod = with_restart_policy(shell_pod("again", &script), "Always");
+    cluster.admin().create(pod).await.expect("the administrator may");
+    let has_restarted = async || {
+        let told = clients.kubectl.run(&["logs", "again"]).await;
+        wait::holds(told.stdout == "c\n", format!("{told:?}"))
+    };
+    cluster.wait("it runs again", has_restarted).await;
+    assert_eq!(clients.kubectl("logs again --previous").await, "a\nb\n");
+    assert_eq!(clients.kubectl("logs again --previous --tail 1").await, "b\n");
+}
+
+async fn commands_keep_their_output_and_exit_code(cluster: &Cluster, clients: &Clients) {
+    let told = shell(clients, "echo 'a b&c'; echo err >&2; exit 3").await;
+    assert!(
+        told.code == 3 && told.stdout == "a b&c\n" && told.stderr.starts_with("err\n"),
+        "{told:?}"
+    );
+    assert_eq!(shell(clients, "kill -9 $$").await.code, 137);
+    assert_eq!(shell(clients, "cat").await.code, 0, "without -i the input is empty");
+    let large = numbers(2_000_000);
+    let told = clients.kubectl.run_with_input(&["exec", "-i", "host", "--", "cat"], &large).await;
+    assert!(told.code == 0 && told.stdout == large, "{}", told.stderr);
+    let told =
+        clients.kubectl.run_with_input(&["exec", "-i", "host", "--", "head", "-1"], &large).await;
+    assert_eq!((told.code, &*told.stdout), (0, "1\n"), "{}", told.stderr);
+
+    let [here, there, back] = ["here", "there", "back"].map(|name| cluster.folder().join(name));
+    fs::create_dir(&here).expect("the directory is ours");
+    fs::write(here.join("file"), &large).expect("the directory is ours");
+    clients.kubectl(&format!("cp {} host:{}", here.display(), there.display())).await;
+    clients.kubectl(&format!("cp host:{} {}", there.display(), back.display())).await;
+    assert!(fs::read_to_string(back.join("file")).expect("it is back") == large);
+
+    let pid = cluster.folder().join("pid");
+    let script = format!("echo $$ > {}; echo up; exec sleep 600", pid.display());
+    let running = clients.kubectl.start(&["exec", "host", "--", "sh", "-c", &script], None);
+    cluster
+        .wait("it runs", async || wait::holds(running.stdout() == "up\n", running.stderr()))
+        .await;
+    running.process().kill_now();
+    wait_until_gone(cluster, &pid).await;
+}
+
+async fn terminals_work(cluster: &Cluster, clients: &Clients) {
+    let mut terminal =
+        clients.in_terminal(cluster, "kubectl", &["exec", "-it", "host", "--", "sh"]);
+    // The size follows the start, as in Kubernetes.
+    terminal.type_in("until [ \"$(stty size)\" != '24 80' ]; do sleep 0.1; done; stty size\n");
+    terminal.until_shown("33 101").await;
+    terminal.type_in("exit 4\n");
+    assert_eq!(terminal.end().await, 4);
+
+    let image = ["--image=localhost/shell", "--image-pull-policy=Never", "--restart=Never"];
+    let args = [&["run", "--rm", "-it", "typed"], &image[..], &["--command", "--", "sh"]].concat();
+    let mut terminal = clients.in_terminal(cluster, "kubectl", &args);
+    terminal.type_in("echo $((6 * 7))\n");
+    terminal.until_shown("42").await;
+    terminal.type_in("exit 5\n");
+    assert_eq!(terminal.end().await, 5);
+
+    let mut pod = shell_pod("reads", "tr a-z A-Z");
+    let container = &mut pod.spec.get_or_insert_default().containers[0];
+    (container.stdin, container.stdin_once) = (true, true);
+    cluster.admin().create(pod).await.expect("the administrator may");
+    cluster.wait_for_phase("reads", "Running").await;
+    let told = clients.kubectl.run_with_input(&["attach", "-i", "reads"], "one\ntwo").await;
+    assert_eq!((told.code, &*told.stdout), (0, "ONE\nTWO"), "{}", told.stderr);
+}
+
+/// kubectl shows the answer to its second try, with SPDY.
+async fn refusals_say_why(clients: &Clients) {
+    for command in
+        [&["exec", "host", "--", "true"][..], &["attach", "host"], &["port-forward", "host", ":80"]]
+    {
+        let told = clients.kubectl.run(&[&["--as=reader"], command].concat()).await;
+        assert!(told.code == 1 && told.stderr.contains("is forbidden"), "{told:?}");
+    }
+    let told = clients.kubectl.run(&["exec", "host", "-c", "other", "--", "true"]).await;
+    assert!(told.code == 1 && told.stderr.contains("other"), "{told:?}");
+}
+
+async fn many_connections_are_forwarded(cluster: &Cluster, clients: &Clients, port: u16) {
+    let forwarding = clients
+        .kubectl
+        .start(&["port-forward", "--address=127.0.0.1", "host", &format!(":{port}"), ":1"], None);
+    let address_of = async |port: u16| {
+        let found = async || {
+            let told = forwarding.stdout();
+            let line = told.lines().find_map(|line| line.strip_suffix(&format!(" -> {port}")));
+            line.and_then(|line| line.rsplit(' ').next())
+                .map(str::to_owned)
+                .ok_or(forwarding.stderr())
+        };
+        cluster.wait("it says where", found).await
+    };
+    let address = address_of(port).await;
+    let streams = join_all((0..100).map(|_| TcpStream::connect(&address))).await;
+    let used = (0..).zip(streams).map(|(number, stream)| async move {
+        let (mut from, mut to) = stream.expect("kubectl listens").into_split();
+        let (sent, mut received) = (numbers(10_000 + number), String::new());
+        let write = async {
+            to.write_all(sent.as_bytes()).await?;
+            to.shutdown().await
+        };
+        tokio::try_join!(write, from.read_to_string(&mut received)).expect("nothing breaks");
+        assert!(received == sent, "connection {number}: {} bytes", received.len());
+    });
+    join_all(used).await;
+
+    let _closed = TcpStream::connect(address_of(1).await).await.expect("kubectl listens");
+    let ended = forwarding.end().await;
+    assert!(ended.code == 1 && ended.stderr.contains("error forwarding port 1"), "{ended:?}");
+}

@@ -1,0 +1,178 @@
+//! exec and attach over Kubernetes' channel protocols: the first byte of each message says which stream it belongs to.
+
+use axum::body::Body;
+use boss_client::{
+    Sandbox,
+    sandbox::{self, AttachOptions, Command, Event, ExitStatus, Input, Process, Terminal},
+};
+use bytes::Bytes;
+use http::Response;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::mpsc;
+
+use super::{
+    PodCall, refusal,
+    websocket::{Handshake, Outgoing, Socket, on_channel},
+};
+use crate::kubernetes::{route::PodStream, status::Status};
+
+/// Like [`V4`], and the client can close standard input.
+const V5: &str = "v5.channel.k8s.io";
+pub(super) const V4: &str = "v4.channel.k8s.io";
+
+const STDIN: u8 = 0;
+const STDOUT: u8 = 1;
+const STDERR: u8 = 2;
+/// How the process ended, as a `Status`.
+const STATUS: u8 = 3;
+const RESIZE: u8 = 4;
+/// Followed by the channel that is closed.
+const CLOSE: u8 = 255;
+
+/// A valid request for exec or attach.
+pub(super) struct Upgrade {
+    handshake: Handshake,
+    wanted: Wanted,
+    /// `None` to attach.
+    command: Option<Command>,
+}
+
+/// The streams that a client has asked for.
+#[derive(Debug, Clone, Copy)]
+struct Wanted {
+    stdin: bool,
+    stdout: bool,
+    stderr: bool,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "PascalCase")]
+struct Size {
+    #[serde(alias = "width")]
+    width: u16,
+    #[serde(alias = "height")]
+    height: u16,
+}
+
+impl Upgrade {
+    pub(super) fn of(call: &PodCall<'_>) -> Result<Self, Status> {
+        let flag = |name| call.params.flag(name);
+        let wanted =
+            Wanted { stdin: flag("stdin"), stdout: flag("stdout"), stderr: flag("stderr") };
+        if !(wanted.stdin || wanted.stdout || wanted.stderr) {
+            return Err(Status::bad_request(
+                "you must specify at least 1 of stdin, stdout, stderr",
+            ));
+        }
+        let command = matches!(call.stream, PodStream::Exec).then(|| Command {
+            terminal: flag("tty").then(Terminal::default),
+            ..Command::new(call.params.all("command"))
+        });
+        if command.as_ref().is_some_and(|command| command.args.is_empty()) {
+            return Err(Status::bad_request("you must specify at least 1 command"));
+        }
+        Ok(Self { handshake: Handshake::of(call.parts, &[V5, V4])?, wanted, command })
+    }
+}
+
+pub(super) async fn serve(
+    call: &PodCall<'_>,
+    sandbox: &Sandbox,
+    Upgrade { handshake, wanted, command }: Upgrade,
+) -> Result<Response<Body>, Status> {
+    let is_exec = command.is_some();
+    let process = match command {
+        Some(command) => sandbox.spawn(command).await,
+        None => sandbox.attach(AttachOptions::default()).await,
+    };
+    // What goes wrong on the node is told on the status channel, where kubectl shows it.
+    if let Err(error) = &process
+        && !matches!(error.api(), Some(boss_client::Error::Unavailable(_)))
+    {
+        return Err(refusal(error, &call.pod));
+    }
+    handshake.accept(call.tasks, move |Socket { incoming, outgoing }| async move {
+        // Clients take the first message as the sign that the streams are open.
+        let first = [(wanted.stdout, STDOUT), (wanted.stderr, STDERR)].into_iter().find(|it| it.0);
+        outgoing.send(on_channel(first.map_or(STATUS, |it| it.1), &[])).await;
+        let ended = async {
+            let process = process?;
+            if is_exec && !wanted.stdin {
+                process.input().close().await;
+            }
+            let input = feed(incoming, process.input(), wanted.stdin);
+            tokio::select! {
+                ended = pass_on(process, &outgoing, wanted) => ended,
+                never = input => match never {},
+            }
+        };
+        let status = match ended.await {
+            // As in Kubernetes, the main process' exit code is in the pod's status.
+            Ok(status) => exit_status(if is_exec { status } else { ExitStatus::default() }.code()),
+            Err(error) => Status::internal(error.to_string()).to_json(),
+        };
+        outgoing.send(on_channel(STATUS, status.to_string().as_bytes())).await;
+    })
+}
+
+/// Gives the process what the client sends, and the end of its input when the client has left.
+async fn feed(
+    mut incoming: mpsc::Receiver<Bytes>,
+    input: Input,
+    mut is_open: bool,
+) -> std::convert::Infallible {
+    while let Some(message) = incoming.recv().await {
+        match &message[..] {
+            [STDIN, ..] if is_open => is_open = input.write(message.slice(1..)).await,
+            [CLOSE, STDIN] if is_open => {
+                is_open = false;
+                input.close().await;
+            }
+            [RESIZE, sizes @ ..] => {
+                let sizes = serde_json::Deserializer::from_slice(sizes).into_iter::<Size>();
+                if let Some(size) = sizes.map_while(Result::ok).last() {
+                    input.resize(size.height.into(), size.width.into()).await;
+                }
+            }
+            _ => {}
+        }
+    }
+    if is_open {
+        input.close().await;
+    }
+    std::future::pending().await
+}
+
+async fn pass_on(
+    mut process: Process,
+    outgoing: &Outgoing,
+    wanted: Wanted,
+) -> Result<ExitStatus, sandbox::Error> {
+    loop {
+        match process.next().await? {
+            Event::Stdout(bytes) if wanted.stdout => {
+                outgoing.send(on_channel(STDOUT, &bytes)).await
+            }
+            Event::Stderr(bytes) if wanted.stderr => {
+                outgoing.send(on_channel(STDERR, &bytes)).await
+            }
+            Event::Stdout(_) | Event::Stderr(_) => {}
+            Event::Exited(status) => return Ok(status),
+        }
+    }
+}
+
+fn exit_status(code: Option<u8>) -> Value {
+    match code {
+        Some(0) => json!({ "metadata": {}, "status": "Success" }),
+        Some(code) => json!({
+            "metadata": {},
+            "status": "Failure",
+            "message": format!("command terminated with non-zero exit code: {code}"),
+            "reason": "NonZeroExitCode",
+            "details": { "causes": [{ "reason": "ExitCode", "message": code.to_string() }] },
+        }),
+        None => Status::internal("the command has ended without an exit code").to_json(),
+    }
+}

@@ -1,0 +1,229 @@
+//! The server's side of a WebSocket: the handshake, limits, keep-alive and an orderly end. Knows no subprotocol's messages.
+
+use std::{sync::OnceLock, time::Duration};
+
+use axum::body::Body;
+use boss_base::tasks::{OnExit, Tasks};
+use bytes::Bytes;
+use futures_util::{
+    SinkExt, StreamExt,
+    stream::{SplitSink, SplitStream},
+};
+use http::{HeaderMap, HeaderName, Method, Response, StatusCode, header, request::Parts};
+use hyper::upgrade::{OnUpgrade, Upgraded};
+use hyper_util::rt::TokioIo;
+use tokio::{
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+use tokio_tungstenite::{
+    WebSocketStream,
+    tungstenite::{
+        Error, Message,
+        handshake::derive_accept_key,
+        protocol::{CloseFrame, Role, WebSocketConfig, frame::coding::CloseCode},
+    },
+};
+use tokio_util::sync::CancellationToken;
+
+use crate::kubernetes::status::Status;
+
+/// Of one message from a client. kubectl sends 32 KiB, Python's port forwarding up to 1 MiB.
+const MESSAGE_BYTES_MAX: usize = 4 << 20;
+const READ_BUFFER_BYTES: usize = 32 << 10;
+/// Messages that wait for the client.
+const OUTGOING_MAX: usize = 4;
+/// Between pongs that nobody has asked for, while input waits for a process that does not read: kubectl's pings are stuck behind
+/// that input, and it gives up after a minute without a pong.
+const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
+/// At other times one is sent after so many intervals, to find a client that is gone. That is longer than kubectl's minute: one
+/// whose own write has timed out must give up, not wait for ever.
+const IDLE_INTERVALS: u32 = 6;
+/// For a slow client to read to the end. Closing earlier would reset the connection and lose what is on its way.
+const LINGER_MAX: Duration = Duration::from_secs(300);
+/// After the client has left, for its last input to take effect.
+const GRACE: Duration = Duration::from_secs(5);
+
+type Connection = WebSocketStream<TokioIo<Upgraded>>;
+
+/// A valid request for a WebSocket.
+pub(super) struct Handshake {
+    /// The subprotocol that both sides speak.
+    pub(super) protocol: &'static str,
+    accept_key: String,
+    upgrade: OnUpgrade,
+}
+
+/// The messages of one connection.
+pub(super) struct Socket {
+    /// Ends when the client has left.
+    pub(super) incoming: mpsc::Receiver<Bytes>,
+    /// The connection is closed when all clones are dropped.
+    pub(super) outgoing: Outgoing,
+}
+
+/// Messages for the client.
+#[derive(Clone)]
+pub(super) struct Outgoing(mpsc::Sender<Bytes>);
+
+impl Outgoing {
+    /// Waits until the client has room for it. For a client that has left it is dropped.
+    pub(super) async fn send(&self, message: Bytes) {
+        let _ = self.0.send(message).await;
+    }
+}
+
+/// A message of the channel protocols.
+pub(super) fn on_channel(channel: u8, bytes: &[u8]) -> Bytes {
+    [&[channel], bytes].concat().into()
+}
+
+impl Handshake {
+    /// Chooses the first of `protocols` that the client offers.
+    pub(super) fn of(request: &Parts, protocols: &[&'static str]) -> Result<Self, Status> {
+        let upgrade = request.extensions.get::<OnUpgrade>().cloned();
+        let headers = &request.headers;
+        let says = |name, word: &str| words(headers, name).any(|it| it.eq_ignore_ascii_case(word));
+        let is_websocket = request.method == Method::GET
+            && says(header::CONNECTION, "upgrade")
+            && says(header::UPGRADE, "websocket")
+            && says(header::SEC_WEBSOCKET_VERSION, "13");
+        let key = headers.get(header::SEC_WEBSOCKET_KEY).filter(|_| is_websocket);
+        let (Some(key), Some(upgrade)) = (key, upgrade) else {
+            return Err(Status::bad_request(
+                "Upgrade request required: use a WebSocket over HTTP/1.1, as kubectl 1.31 and later do; an upgrade to SPDY is not \
+                 supported",
+            ));
+        };
+        let is_offered =
+            |ours: &&str| words(headers, header::SEC_WEBSOCKET_PROTOCOL).any(|it| it == *ours);
+        let protocol = protocols.iter().copied().find(is_offered).ok_or_else(|| {
+            Status::bad_request(format!(
+                "Sec-WebSocket-Protocol must name one of: {}",
+                protocols.join(", ")
+            ))
+        })?;
+        Ok(Self { protocol, accept_key: derive_accept_key(key.as_bytes()), upgrade })
+    }
+
+    /// The response that upgrades the connection; `session` gets it after that.
+    pub(super) fn accept<F: Future<Output = ()> + Send + 'static>(
+        self,
+        tasks: &Tasks,
+        session: impl FnOnce(Socket) -> F + Send + 'static,
+    ) -> Result<Response<Body>, Status> {
+        let response = Response::builder()
+            .status(StatusCode::SWITCHING_PROTOCOLS)
+            .header(header::CONNECTION, "Upgrade")
+            .header(header::UPGRADE, "websocket")
+            .header(header::SEC_WEBSOCKET_ACCEPT, self.accept_key)
+            .header(header::SEC_WEBSOCKET_PROTOCOL, self.protocol)
+            .body(Body::empty())
+            .map_err(|error| Status::internal(error.to_string()))?;
+        let (upgrade, token) = (self.upgrade, tasks.token());
+        tasks.spawn("websocket", OnExit::Log, async move {
+            let served = async {
+                if let Ok(upgraded) = upgrade.await {
+                    run(upgraded, session).await;
+                }
+            };
+            token.run_until_cancelled(Box::pin(served)).await;
+        });
+        Ok(response)
+    }
+}
+
+fn words(headers: &HeaderMap, name: HeaderName) -> impl Iterator<Item = &str> {
+    let values = headers.get_all(name).into_iter().filter_map(|value| value.to_str().ok());
+    values.flat_map(|value| value.split(',')).map(str::trim)
+}
+
+async fn run<F: Future<Output = ()>>(upgraded: Upgraded, session: impl FnOnce(Socket) -> F) {
+    let config = WebSocketConfig::default()
+        .read_buffer_size(READ_BUFFER_BYTES)
+        .max_message_size(Some(MESSAGE_BYTES_MAX))
+        .max_frame_size(Some(MESSAGE_BYTES_MAX));
+    let io = TokioIo::new(upgraded);
+    let (mut sink, stream) =
+        Connection::from_raw_socket(io, Role::Server, Some(config)).await.split();
+    let (received, incoming) = mpsc::channel(1);
+    let waiting = received.downgrade();
+    let is_input_waiting = move || waiting.upgrade().is_some_and(|it| it.capacity() == 0);
+    let (outgoing, to_send) = mpsc::channel(OUTGOING_MAX);
+    let (gone, fault) = (CancellationToken::new(), OnceLock::new());
+    let writing = async {
+        if let Some(Err(_)) =
+            gone.run_until_cancelled(write(&mut sink, to_send, is_input_waiting)).await
+        {
+            gone.cancel();
+        }
+        let code = fault.get().copied().unwrap_or(CloseCode::Normal);
+        // The first fails if the client has closed before; the second then sends the reply to that.
+        let _ = sink.send(Message::Close(Some(CloseFrame { code, reason: "".into() }))).await;
+        let _ = sink.flush().await;
+    };
+    let session = Box::pin(session(Socket { incoming, outgoing: Outgoing(outgoing) }));
+    let finished = async {
+        tokio::join!(session, writing);
+        let _ = timeout(LINGER_MAX, gone.cancelled()).await;
+    };
+    let left = async {
+        if let Some(Err(code)) = gone.run_until_cancelled(read(stream, received)).await {
+            let _ = fault.set(code);
+        }
+        gone.cancel();
+        sleep(GRACE).await;
+    };
+    tokio::select! {
+        () = finished => {}
+        () = left => {}
+    }
+}
+
+/// Until the client closes; an error is what to close with.
+async fn read(
+    mut stream: SplitStream<Connection>,
+    to: mpsc::Sender<Bytes>,
+) -> Result<(), CloseCode> {
+    while let Some(message) = stream.next().await {
+        match message {
+            // What a session that has ended does not take is dropped.
+            Ok(message @ (Message::Binary(_) | Message::Text(_))) => {
+                let _ = to.send(message.into_data()).await;
+            }
+            Ok(Message::Close(_)) => break,
+            Ok(_) => {}
+            Err(Error::Capacity(_)) => return Err(CloseCode::Size),
+            Err(_) => return Err(CloseCode::Protocol),
+        }
+    }
+    Ok(())
+}
+
+async fn write(
+    sink: &mut SplitSink<Connection, Message>,
+    mut messages: mpsc::Receiver<Bytes>,
+    is_input_waiting: impl Fn() -> bool,
+) -> Result<(), Error> {
+    let first = tokio::time::Instant::now() + KEEP_ALIVE_INTERVAL;
+    let mut keep_alive = tokio::time::interval_at(first, KEEP_ALIVE_INTERVAL);
+    keep_alive.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut idle = 0;
+    loop {
+        let message = tokio::select! {
+            message = messages.recv() => match message {
+                Some(bytes) => Message::Binary(bytes),
+                None => return Ok(()),
+            },
+            _ = keep_alive.tick() => {
+                idle += 1;
+                if idle < IDLE_INTERVALS && !is_input_waiting() {
+                    continue;
+                }
+                idle = 0;
+                Message::Pong(Bytes::new())
+            }
+        };
+        sink.send(message).await?;
+    }
+}
