@@ -100,6 +100,7 @@ impl Papers {
             listen: Listen { api: any(API), peer: any(PEER), http: any(HTTP) },
             tls: self.tls_files(&folder, own.id)?,
             token_keys: vec![self.folder.join("token.pem")],
+            ingress: None,
             token_issuer: None,
             oidc: None,
             ca_key: None,

@@ -350,6 +350,7 @@ fn config(
         listen,
         tls: files,
         token_keys: vec![folder.join("token.pem")],
+        ingress: None,
         token_issuer: None,
         oidc: None,
         ca_key: None,

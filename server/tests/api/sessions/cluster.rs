@@ -75,6 +75,7 @@ impl Cluster {
             listen,
             tls: self.files(&format!("server-{id}"), &format!("server/{id}"), &[]),
             token_keys: vec![self.folder.path().join("tokens.pem")],
+            ingress: None,
             token_issuer: None,
             oidc: None,
             ca_key: None,

@@ -161,7 +161,7 @@ fn an_ingress_has_the_status_subresource_only_by_the_newer_rules() {
     let with_status = Ingress { status, ..bare.clone() }.into_object();
     for version in [ApplyVersion::from_number(NEWER.number() - 1), NEWER] {
         let mut cluster = Cluster::of_version(version, Limits::default());
-        let key = cluster.must(admin(), create(bare.clone().into_object())).key;
+        let key = cluster.must(admin(), create(bare.clone().into_object())).key.clone();
         let has_status = |cluster: &Cluster| {
             Ingress::from_object(&cluster.state.get(&key).unwrap().object).unwrap().status.is_some()
         };
