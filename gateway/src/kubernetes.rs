@@ -4,6 +4,7 @@ mod authentication;
 mod body;
 mod delete;
 mod discovery;
+mod export_cache;
 mod list;
 mod metrics;
 mod options;
@@ -30,6 +31,7 @@ use http::{Method, Request, Response, StatusCode, request::Parts};
 use tokio::sync::Semaphore;
 
 use self::{
+    export_cache::ExportCache,
     request::{Call, Params},
     route::{Public, Route, Subresource, Target},
     status::Status,
@@ -69,6 +71,7 @@ struct Shared {
     unsent: Shares,
     /// Threads that encode pages of lists.
     encoders: Semaphore,
+    exports: ExportCache,
 }
 
 impl Api {
@@ -77,6 +80,7 @@ impl Api {
     pub fn new(config: Config) -> Self {
         let cpus = thread::available_parallelism().map_or(1, NonZero::get);
         Self(Arc::new(Shared {
+            exports: ExportCache::start(&config.tasks),
             config,
             bodies: Shares::new(body::BOUNDS),
             unsent: Shares::new(list::BOUNDS),

@@ -216,7 +216,10 @@ impl Encoder {
             if index > 0 {
                 bytes.push(b',');
             }
-            response::write(&mut bytes, &self.representation.item(&object, now_ms));
+            match self.representation.whole() {
+                Some(form) => self.api.exports.write(&mut bytes, &object, form),
+                None => response::write(&mut bytes, &self.representation.item(&object, now_ms)),
+            }
         }
         if is_last {
             let mut metadata = json!({ "resourceVersion": page.revision.0.to_string() });

@@ -104,6 +104,11 @@ impl Representation {
         }
     }
 
+    /// The form, if objects are shown whole.
+    pub(super) fn whole(self) -> Option<Form> {
+        (self.shape == Shape::Object).then_some(self.form)
+    }
+
     /// The text of a list before its first element.
     pub(super) fn list_head(self) -> String {
         let kind = self.form.kind();

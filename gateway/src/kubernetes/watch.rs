@@ -3,7 +3,6 @@
 use std::{convert::Infallible, pin::Pin, sync::Arc, time::Duration};
 
 use axum::body::Body;
-use boss_base::clock::Clock;
 use boss_client::{
     Error,
     watch::{Event, EventKind, Events, Start},
@@ -15,6 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::Sleep;
 
 use super::{
+    Shared,
     list::collection_error,
     representation::Representation,
     request::{Call, Params},
@@ -40,7 +40,7 @@ enum Initial {
 pub(super) async fn watch(call: &Call, target: &Target) -> Result<Response<Body>, Status> {
     let representation = Representation::negotiate(call, target.form)?;
     let (start, initial) = start(&call.params)?;
-    let clock = call.api.config.clock.clone();
+    let clock = &call.api.config.clock;
     let seconds = call.params.number::<u32>("timeoutSeconds")?.filter(|seconds| *seconds > 0);
     let seconds = seconds
         .map_or_else(|| TIMEOUT_SECONDS_MIN + clock.random_u64() % TIMEOUT_SECONDS_MIN, u64::from);
@@ -68,7 +68,7 @@ pub(super) async fn watch(call: &Call, target: &Target) -> Result<Response<Body>
         is_first: true,
         has_failed: false,
         timeout: Box::pin(tokio::time::sleep(Duration::from_secs(seconds))),
-        clock,
+        api: call.api.clone(),
     };
     let lines = stream::unfold(watch, |mut watch| async move {
         Some((Ok::<_, Infallible>(watch.next().await?), watch))
@@ -100,7 +100,7 @@ struct Watch {
     is_first: bool,
     has_failed: bool,
     timeout: Pin<Box<Sleep>>,
-    clock: Arc<dyn Clock>,
+    api: Arc<Shared>,
 }
 
 impl Watch {
@@ -147,11 +147,17 @@ impl Watch {
                     EventKind::Modified => "MODIFIED",
                     EventKind::Deleted => "DELETED",
                 };
+                // A deleted object was not stored at the version that it has now.
+                if let Some(form) =
+                    self.representation.whole().filter(|_| kind != EventKind::Deleted)
+                {
+                    return Some(line_with(event_type, |line| {
+                        self.api.exports.write(line, &object, form)
+                    }));
+                }
                 let is_first = std::mem::take(&mut self.is_first);
-                Some(line(
-                    event_type,
-                    &self.representation.single(&object, self.clock.unix_millis(), is_first),
-                ))
+                let now_ms = self.api.config.clock.unix_millis();
+                Some(line(event_type, &self.representation.single(&object, now_ms, is_first)))
             }
             Event::Bookmark { revision, initial_events_end } => {
                 let mut metadata = json!({ "resourceVersion": revision.0.to_string() });
@@ -167,8 +173,12 @@ impl Watch {
 }
 
 fn line(event_type: &str, object: &Value) -> Vec<u8> {
+    line_with(event_type, |line| response::write(line, object))
+}
+
+fn line_with(event_type: &str, write_object: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut line = format!(r#"{{"type":"{event_type}","object":"#).into_bytes();
-    response::write(&mut line, object);
+    write_object(&mut line);
     line.extend_from_slice(b"}\n");
     line
 }
