@@ -76,7 +76,7 @@ pub struct Apart {
 impl Default for Spec {
     fn default() -> Self {
         Self {
-            servers: 3,
+            servers: 1,
             nodes: 1,
             profile: "standard",
             place: Where::Here,

@@ -487,7 +487,7 @@ mod tests {
 
     #[tokio::test]
     async fn a_fault_that_was_skipped_has_hit_nobody_and_one_that_is_unclear_may_have_hit_all() {
-        let mut cluster = Cluster::prepare(Spec { nodes: 0, ..Spec::default() });
+        let mut cluster = Cluster::prepare(Spec { servers: 3, nodes: 0, ..Spec::default() });
         let recorder = Recorder::in_memory();
         let mut disturber = Disturber::new(&mut cluster, &recorder, Vec::new());
         disturber.spared = Spared::all(names(&[1, 2, 3]));

@@ -93,7 +93,7 @@ pub(super) struct Boss {
 
 impl Boss {
     pub(super) async fn start(keys: u64, value_bytes: usize) -> Self {
-        let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+        let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
         let metadata = v1::ObjectMeta { name: NAMESPACE.to_owned(), ..Default::default() };
         let namespace = v1::Namespace { metadata: Some(metadata), ..Default::default() };
         cluster

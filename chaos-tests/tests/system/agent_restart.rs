@@ -148,7 +148,7 @@ async fn what_ends_while_no_agent_is_there_is_reported_by_the_next_one() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_agent_moves_to_another_server_when_its_own_dies() {
-    let mut cluster = Cluster::start(Spec::default()).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
     // Whichever server holds the session and the watch, one of these deaths hits it.
     for id in cluster.server_ids() {
         cluster.kill_server(id);

@@ -135,7 +135,8 @@ async fn a_server_that_needs_nearly_all_of_its_memory_sets_off_the_alarm() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_that_go_set_off_their_alarms() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, profile: "fast", ..Spec::default() }).await;
+    let mut cluster =
+        Cluster::start(Spec { servers: 3, nodes: 0, profile: "fast", ..Spec::default() }).await;
     let mut all = scrapes(&cluster);
     all.take(2).await;
     for _ in 0..4 {

@@ -113,7 +113,7 @@ fn a_leader_that_is_cut_off_is_replaced_and_comes_back() {
     }
     let place = Where::Apart(Apart::default());
     net::on_own_machine(async || {
-        Box::pin(cut_the_leader(Spec { nodes: 1, place, ..Spec::default() })).await
+        Box::pin(cut_the_leader(Spec { servers: 3, nodes: 1, place, ..Spec::default() })).await
     })
     .expect("root may do this");
 }

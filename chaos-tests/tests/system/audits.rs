@@ -31,7 +31,7 @@ async fn search(bossctl: &Bossctl, folder: &Path, what: &[&str]) -> String {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_and_refusals_are_kept_over_kills_and_tampering_is_found() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let bossctl = Bossctl::of(&cluster);
     cluster.admin().create(parked_pod("seen")).await.expect("the administrator may");
     let nobody = cluster.api(1, Credential::Token(cluster.token("mallory", &[])));
@@ -137,7 +137,7 @@ async fn is_told(cluster: &Cluster, tail: &Running, name: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_follows_the_audit_hears_the_rest_once_there_is_a_leader_again() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let bossctl = Bossctl::of(&cluster);
     let tail = bossctl.start(&["audit", "tail", "--follow"], None);
     is_told(&cluster, &tail, "before").await;

@@ -16,7 +16,7 @@ const VERBS: [&str; 7] = ["create", "update", "update status", "delete", "get", 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_token_without_a_right_is_refused_each_verb_at_each_server() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let admin = cluster.admin();
     admin.create(parked_pod("victim")).await.expect("the administrator may");
     let before = pods(&admin).await;
@@ -66,7 +66,7 @@ async fn a_role_allows_what_it_says_and_nothing_else() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_right_that_was_taken_away_is_gone_at_once_at_every_server() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let admin = cluster.admin();
     let (role, binding) = role_for("bob", &["create"], &["pods"]);
     admin.create(role).await.expect("the administrator may");
@@ -115,7 +115,7 @@ pub(crate) async fn ask_who_slept<T>(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_slept_refuses_nobody_who_got_a_right_meanwhile() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let slept = cluster.leader().await;
     let bob = cluster.api(slept, Credential::Token(cluster.token("bob", &[])));
     // So that the connection is there.

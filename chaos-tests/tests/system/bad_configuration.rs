@@ -96,7 +96,7 @@ async fn a_state_folder_of_another_cluster_is_refused_and_left_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_state_folder_of_another_server_is_refused() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     for id in cluster.server_ids() {
         assert_eq!(cluster.stop_server(id).await, Exit::Code(0));
     }
@@ -126,7 +126,7 @@ async fn a_state_folder_of_a_newer_version_is_refused_and_left_alone() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_lost_its_data_says_so_and_forms_no_second_cluster() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     cluster.admin().create(record("kept", "x")).await.expect("the cluster works");
     let leader = cluster.leader().await;
     let wiped = cluster.server_ids().find(|id| *id != leader).expect("there are three");

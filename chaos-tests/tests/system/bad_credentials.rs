@@ -120,7 +120,7 @@ async fn a_client_does_not_speak_to_a_server_of_another_authority() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_certificate_gives_the_role_that_it_names_and_no_other() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let id = cluster.layout().plan().cluster_id.to_string();
     let authority = cluster.layout().authority().expect("the folder has its authority");
     let issue = |subject: Subject| authority.issue(&subject).expect("a certificate can be made");

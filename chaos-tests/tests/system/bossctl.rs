@@ -128,7 +128,7 @@ async fn logs_follow_a_pod_until_it_ends_or_ctrl_c() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_log_of_a_pod_that_has_said_nothing_yet_is_followed_when_its_server_dies() {
-    let mut cluster = Cluster::start(Spec::default()).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
     let bossctl = Bossctl::of(&cluster);
     let speak = cluster.folder().join("speak");
     let script = format!("while [ ! -e {} ]; do sleep 0.02; done; echo at last", speak.display());
@@ -156,7 +156,7 @@ async fn the_log_of_a_pod_that_has_said_nothing_yet_is_followed_when_its_server_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_watch_of_bossctl_goes_on_when_its_server_dies() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let bossctl = Bossctl::of(&cluster);
     let watching = bossctl.start(&["get", "serviceaccounts", "-w"], None);
     // Whichever server it uses dies in one of the rounds.
@@ -303,7 +303,7 @@ async fn check(bossctl: &Bossctl, args: &[&str], code: i32) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_state_of_the_control_plane_is_shown() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let bossctl = Bossctl::of(&cluster);
     let status = bossctl.succeed(&["cluster", "status"]).await;
     assert!(status.contains("leader") && status.matches("follower").count() == 2, "{status}");

@@ -139,7 +139,7 @@ async fn follow_to_last(id: u64, api: Api) -> Result<(), String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_renew_at_half_life_and_no_write_fails_and_no_stream_is_dropped() {
-    let spec = Spec { nodes: 0, ..Spec::default() };
+    let spec = Spec { servers: 3, nodes: 0, ..Spec::default() };
     // Long enough for a busy machine to start in, short enough to outlive it in a test.
     let cluster = Cluster::prepare(spec).with_lifetimes(3_600, 60);
     // In place of those of a year.
@@ -173,7 +173,7 @@ async fn servers_renew_at_half_life_and_no_write_fails_and_no_stream_is_dropped(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_revoked_node_loses_its_session_and_every_call_on_every_server() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let index = cluster.add_node("doomed").await;
     let dir = cluster.node_folder("doomed");
     let read =
@@ -220,7 +220,7 @@ fn program(cluster: &Cluster, authorities: &Path) -> Client {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn another_authority_takes_over_under_load_and_nobody_sees_an_error() {
-    let cluster = Cluster::start(Spec::default()).await;
+    let cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
     let bossctl = Bossctl::of(&cluster);
     let dir = cluster.layout().directory().to_str().expect("ours").to_owned();
     let old = status(&cluster).await.expect("it answers").authorities[0].id.clone();

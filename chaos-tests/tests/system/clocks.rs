@@ -15,8 +15,10 @@ fn a_leader_whose_clock_jumps_leaves_it_to_another_server_and_says_why() {
         return;
     }
     let place = Where::Apart(Apart { wrong_clocks: true, ..Apart::default() });
-    net::on_own_machine(async || Box::pin(jump(Spec { nodes: 0, place, ..Spec::default() })).await)
-        .expect("root may do this");
+    net::on_own_machine(async || {
+        Box::pin(jump(Spec { servers: 3, nodes: 0, place, ..Spec::default() })).await
+    })
+    .expect("root may do this");
 }
 
 async fn jump(spec: Spec) {

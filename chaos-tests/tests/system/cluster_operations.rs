@@ -25,7 +25,7 @@ const INTERRUPTED: i32 = 130;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_leadership_goes_to_the_server_that_is_named() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     let successor = cluster.server_ids().find(|id| *id != leader).expect("there are three");
     // Asked of a follower, which passes it on.
@@ -42,7 +42,7 @@ async fn the_leadership_goes_to_the_server_that_is_named() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removed_server_is_no_member_any_more_and_the_others_go_on() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     cluster.admin().create(record("before", "x")).await.expect("the cluster works");
     let gone = cluster.server_ids().find(|id| *id != leader).expect("there are three");
@@ -64,7 +64,7 @@ async fn a_removed_server_is_no_member_any_more_and_the_others_go_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_removal_that_would_lose_the_quorum_is_refused_and_changes_nothing() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     let others: Vec<u64> = cluster.server_ids().filter(|id| *id != leader).collect();
     cluster.kill_server(others[0]);
@@ -102,7 +102,7 @@ async fn the_only_server_cannot_be_removed_but_another_one_can_take_its_place() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_compacted_history_tells_who_resumes_below_it_to_list_again() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let admin = cluster.admin();
     let first = admin.create(record("one", "x")).await.expect("the cluster works").revision;
     admin.create(record("two", "x")).await.expect("the cluster works");
@@ -120,7 +120,7 @@ async fn a_compacted_history_tells_who_resumes_below_it_to_list_again() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn somebody_without_the_right_operates_on_nothing() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let eve = cluster.client_of("eve", cluster.leader().await);
     let refusals = [
         eve.transfer_leader(None).await.err(),
@@ -173,7 +173,7 @@ fn operator(user: &str) -> (v1::ClusterRole, v1::ClusterRoleBinding) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_slept_refuses_no_order_of_callers_who_got_their_right_meanwhile() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let slept = cluster.leader().await;
     let bob = cluster.client_of("bob", slept);
     // So that the connection is there.
@@ -191,7 +191,7 @@ async fn a_leader_that_slept_refuses_no_order_of_callers_who_got_their_right_mea
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_slept_shows_the_cluster_to_callers_who_got_their_right_meanwhile() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let slept = cluster.leader().await;
     let bob = cluster.client_of("bob", slept);
     // So that the connection is there.
@@ -270,7 +270,7 @@ async fn each_load_of_bench_tells_its_figures_and_leaves_nothing_behind() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_copy_of_a_servers_folder_ends_and_the_server_goes_on() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let copy = cluster.prepare_server();
     cluster.kill_server(3);
     let own = cluster.addresses(3).clone();
@@ -302,7 +302,7 @@ async fn a_copy_of_a_servers_folder_ends_and_the_server_goes_on() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_that_have_all_moved_find_each_other_and_say_what_they_need() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     cluster.kill_all_servers();
     let servers: Vec<_> = cluster.server_ids().map(|id| cluster.addresses(id).clone()).collect();
     let ports = ports::take_range(&run_folder::root().join("ports"), 3).expect("ports are free");

@@ -14,7 +14,7 @@ use futures_util::future::join_all;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_acknowledged_is_lost_when_all_servers_are_killed_at_once() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let mut all = Acknowledged::new();
     for round in 0..3 {
         let servers: Vec<Api> = cluster.server_ids().map(|id| cluster.admin_at(id)).collect();
@@ -45,7 +45,7 @@ async fn nothing_acknowledged_is_lost_when_all_servers_are_killed_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_sent_twice_has_one_effect_also_across_a_restart_of_all_servers() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let id = v1::RequestId::random(boss_proto::ids::Revision::ZERO);
     let first = cluster
         .admin_at(1)
@@ -70,7 +70,7 @@ async fn a_write_sent_twice_has_one_effect_also_across_a_restart_of_all_servers(
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_was_away_catches_up() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     let away = cluster.server_ids().find(|id| *id != leader).expect("there are three");
     cluster.kill_server(away);

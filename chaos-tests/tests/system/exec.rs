@@ -69,7 +69,7 @@ pub(crate) async fn wait_until_gone(cluster: &Cluster, file: &Path) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_runs_in_the_sandbox_whichever_server_is_asked() {
-    let cluster = Cluster::start(Spec::default()).await;
+    let cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
     let admin = cluster.admin();
     let mut pod = shell_pod("host", "exec sleep 600");
     let container = &mut pod.spec.get_or_insert_default().containers[0];
@@ -132,7 +132,7 @@ async fn a_program_runs_in_the_sandbox_whichever_server_is_asked() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_ends_with_its_sandbox_its_caller_and_the_credential() {
-    let cluster = Cluster::start(Spec::default()).await;
+    let cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
     let admin = cluster.admin();
     admin.create(shell_pod("host", "exec sleep 600")).await.expect("the administrator may");
     cluster.wait_for_phase("host", "Running").await;
@@ -197,7 +197,7 @@ async fn check_echo(program: &mut Exec, word: &'static str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_goes_on_when_the_leader_dies() {
-    let mut cluster = Cluster::start(Spec::default()).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
     cluster
         .admin()
         .create(shell_pod("host", "exec sleep 600"))
@@ -223,7 +223,7 @@ async fn a_program_goes_on_when_the_leader_dies() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_shell_ends_with_the_role_that_allowed_it() {
-    let cluster = Cluster::start(Spec::default()).await;
+    let cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
     let admin = cluster.admin();
     admin.create(shell_pod("host", "exec sleep 600")).await.expect("the administrator may");
     cluster.wait_for_phase("host", "Running").await;

@@ -18,7 +18,7 @@ const WRITERS: usize = 4;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn writes_work_again_after_the_leader_is_killed_and_watches_have_no_gap_and_no_repeat() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     for round in 0..3 {
         let leader = cluster.leader().await;
         check_failover(&mut cluster, round, leader, Cluster::kill_server).await;
@@ -30,7 +30,7 @@ async fn writes_work_again_after_the_leader_is_killed_and_watches_have_no_gap_an
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_hangs_is_replaced_and_follows_when_it_wakes_up() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     let pause =
         |cluster: &mut Cluster, id| cluster.server(id).expect("it runs").signal(Signal::SIGSTOP);
@@ -42,7 +42,7 @@ async fn a_leader_that_hangs_is_replaced_and_follows_when_it_wakes_up() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn users_of_the_client_see_a_dead_leader_as_a_pause_and_nothing_else() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     let client = cluster.client(leader);
     let mut watch = client.watch(Query::all(Kind::ServiceAccount).in_namespace("default"));

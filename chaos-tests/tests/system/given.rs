@@ -83,7 +83,7 @@ async fn may_get(agent: &Api, name: &str) -> bool {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_sandbox_gets_its_secret_and_nobody_else_does() {
-    let cluster = Cluster::start(Spec { nodes: 2, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 2, ..Spec::default() }).await;
     let admin = cluster.admin();
     cluster
         .wait("a sealing key that every server holds", async || admin.create(secret("other")).await)

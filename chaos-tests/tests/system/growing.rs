@@ -68,7 +68,7 @@ async fn one_server_becomes_three_then_five_then_three_others_under_load() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dead_member_is_replaced_by_a_fresh_one_under_a_fresh_id() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     let dead = cluster.server_ids().find(|id| *id != leader).expect("there are three");
     cluster.admin().create(record("before", "x")).await.expect("the cluster works");
@@ -96,7 +96,7 @@ async fn a_dead_member_is_replaced_by_a_fresh_one_under_a_fresh_id() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_addition_goes_on_when_its_leader_is_killed() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let newcomer = cluster.newcomer("new");
     let token = cluster.join_token(&[]).await;
     let leader = cluster.leader().await;

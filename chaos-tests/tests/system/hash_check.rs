@@ -30,7 +30,7 @@ async fn notice(cluster: &Cluster, through: u64, id: u64) -> (String, Vec<String
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_with_another_state_is_found_healed_and_tells_why() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     cluster.admin().create(namespace("a")).await.expect("the cluster works");
     let leader = cluster.leader().await;
     let odd = cluster.server_ids().find(|id| *id != leader).expect("there are three");
@@ -74,7 +74,7 @@ async fn a_server_with_another_state_is_found_healed_and_tells_why() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn differing_states_without_a_majority_are_an_alarm_and_everything_goes_on() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     cluster.admin().create(namespace("a")).await.expect("the cluster works");
     cluster.assert_states_are_equal().await;
     for id in [1, 2] {

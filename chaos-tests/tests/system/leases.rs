@@ -26,7 +26,7 @@ fn lease(holder: &str) -> LeaseOptions {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_lease_is_kept_over_a_lost_leader_and_ends_with_its_holder_and_all_that_it_owns() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let client = cluster.client(1);
     let first = Tasks::new();
     let second = Tasks::new();

@@ -50,7 +50,7 @@ const FAULTS: [Fault; 5] = [
 async fn answers_are_linearizable_and_watches_complete_while_leaders_are_killed_and_paused() {
     let seed = seed();
     say(&format!("SEED={seed} gives the same clients and faults again"));
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let path = cluster.folder().join("history.jsonl");
     let recorder = Arc::new(Recorder::create(&path).expect("the run's folder can be written"));
     let stop = Stop::default();

@@ -21,7 +21,7 @@ const WRITES: usize = 30;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn fifty_watches_survive_a_dead_leader_and_a_rolling_restart_without_a_list() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let ids: Vec<u64> = cluster.server_ids().collect();
     let clients: Vec<Client> =
         (0..WATCHES).map(|number| cluster.client(ids[number % ids.len()])).collect();

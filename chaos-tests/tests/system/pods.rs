@@ -13,7 +13,7 @@ use nix::sys::signal::Signal;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_created_pod_runs_as_a_process_of_its_node_and_a_deleted_one_does_not() {
-    let cluster = Cluster::start(Spec::default()).await;
+    let cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
     let admin = cluster.admin();
 
     let created =

@@ -67,7 +67,7 @@ async fn writer(cluster: Arc<Cluster>, writer: usize) -> (usize, usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn many_writers_on_all_servers_never_get_above_a_quota() {
-    let cluster = Arc::new(Cluster::start(Spec { nodes: 0, ..Spec::default() }).await);
+    let cluster = Arc::new(Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await);
     let hard = [("count/configmaps".to_owned(), HARD.to_string())].into();
     let spec = Some(v1::ResourceQuotaSpec { hard });
     let quota = v1::ResourceQuota { metadata: meta("maps"), spec, ..v1::ResourceQuota::default() };
@@ -91,7 +91,7 @@ async fn many_writers_on_all_servers_never_get_above_a_quota() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn bossctl_shows_warnings_and_refusals_of_policies() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let bossctl = Bossctl::of(&cluster);
     let policies = "apiVersion: boss.dev/v1
 kind: AdmissionPolicy

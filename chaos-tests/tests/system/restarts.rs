@@ -8,7 +8,7 @@ const CALLS_MIN: usize = 20;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn servers_are_stopped_and_killed_under_load_and_no_client_sees_an_error() {
-    let seen = measure_restarting(Spec::default(), 1).await;
+    let seen = measure_restarting(Spec { servers: 3, ..Spec::default() }, 1).await;
     assert!(seen.errors.is_empty(), "{seen}");
     assert_eq!(seen.restarts, 6, "each of three servers twice");
     assert!(seen.calls.count() >= CALLS_MIN * seen.restarts, "{seen}");

@@ -54,7 +54,7 @@ async fn ask(cluster: &Cluster, from: u64, to: u64, incarnation: &str) -> Result
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_fresh_server_goes_on_from_a_snapshot_and_knows_nothing_of_the_life_before() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let admin = cluster.admin();
     for name in ["a", "b", "c", "d"] {
         admin.create(record(name, "saved")).await.expect("the cluster works");

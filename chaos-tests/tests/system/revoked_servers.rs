@@ -82,7 +82,7 @@ async fn comes_back(cluster: &Cluster, id: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_whose_certificate_was_revoked_loses_its_clients_and_agents_until_it_has_another()
 {
-    let cluster = Cluster::start(Spec::default()).await;
+    let cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     let doomed = cluster.server_ids().find(|id| *id != leader).expect("there are three");
     let open = cluster
@@ -142,7 +142,7 @@ async fn a_server_whose_certificate_was_revoked_loses_its_clients_and_agents_unt
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_whose_certificate_was_revoked_leads_no_more_until_that_is_taken_back() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let doomed = cluster.leader().await;
     let open = cluster
         .admin_at(doomed)

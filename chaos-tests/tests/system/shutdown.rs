@@ -14,7 +14,7 @@ const EXIT_INTERRUPTED: i32 = 130;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn every_program_ends_cleanly_after_one_signal() {
-    let mut cluster = Cluster::start(Spec::default()).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
     assert_eq!(cluster.stop_node(0).await, Exit::Code(0));
     for id in cluster.server_ids() {
         assert_eq!(cluster.stop_server(id).await, Exit::Code(0), "server {id}");
@@ -31,7 +31,7 @@ async fn every_program_ends_cleanly_after_one_signal() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_that_is_stopped_hands_over_first() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     assert_eq!(cluster.stop_server(leader).await, Exit::Code(0));
     let next = cluster.leader().await;
@@ -75,7 +75,7 @@ async fn the_second_signal_ends_a_server_at_once() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_that_stops_waits_for_no_deadline() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     let follower = cluster.server_ids().find(|id| *id != leader).expect("there are three");
     for id in [follower, leader] {
@@ -94,7 +94,7 @@ async fn a_server_that_stops_waits_for_no_deadline() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn all_servers_that_stop_at_once_do_so_quickly_and_without_alarm() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     cluster.signal_servers(Signal::SIGTERM);
     for id in cluster.server_ids() {
         let exit = or_fail(cluster.server(id).expect("it was started").wait(STOP_DEADLINE).await);
@@ -107,7 +107,7 @@ async fn all_servers_that_stop_at_once_do_so_quickly_and_without_alarm() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_server_without_a_quorum_still_ends_within_its_deadline() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     for id in cluster.server_ids().filter(|id| *id != leader) {
         cluster.kill_server(id);

@@ -106,7 +106,7 @@ async fn ask_for_the_next_key(cluster: &Cluster) -> String {
 #[tokio::test(flavor = "multi_thread")]
 #[expect(clippy::disallowed_methods, reason = "the test owns the tasks")]
 async fn signing_keys_follow_each_other_under_load_and_no_server_refuses_a_good_token() {
-    let cluster = Arc::new(Cluster::start(Spec { nodes: 0, ..Spec::default() }).await);
+    let cluster = Arc::new(Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await);
     cluster.admin().create(record("bot", "x")).await.expect("the administrator may");
     let client = cluster.client(1);
     or_fail(wait::until("a key signs tokens", PATIENCE, async || token(&client).await).await);

@@ -41,7 +41,7 @@ async fn wait_for_line(cluster: &Cluster, pod: &str, wanted: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_pod_speaks_for_its_account_for_as_long_as_it_stands() {
-    let mut cluster = Cluster::start(Spec::default()).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
     let admin = cluster.admin();
     let account =
         v1::ServiceAccount { metadata: Some(metadata("robot")), ..v1::ServiceAccount::default() };

@@ -81,7 +81,7 @@ async fn stall(client: &Client) -> Streaming<LogRecord> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn who_never_reads_holds_up_neither_writes_nor_heartbeats() {
-    let cluster = Cluster::start(Spec { nodes: 2, ..Spec::default() }).await;
+    let cluster = Cluster::start(Spec { servers: 3, nodes: 2, ..Spec::default() }).await;
     let admin = cluster.admin();
     // The server that has the node's session leads: what another server passes on to it shares that way with streams.
     let leader = server_of(&cluster, "node-1");
@@ -127,7 +127,7 @@ fn sessions_of(cluster: &Cluster, node: &str) -> usize {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_whose_output_nobody_reads_ends_with_the_right_to_it() {
-    let cluster = Cluster::start(Spec::default()).await;
+    let cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
     let admin = cluster.admin();
     admin.create(shell_pod("host", "exec sleep 600")).await.expect("the administrator may");
     cluster.wait_for_phase("host", "Running").await;

@@ -62,7 +62,7 @@ async fn wait_for_newest_rules(cluster: &Cluster) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cluster_is_upgraded_under_load_and_nothing_is_lost_or_restarted() {
-    let mut cluster = Cluster::prepare(Spec { nodes: 2, ..Spec::default() });
+    let mut cluster = Cluster::prepare(Spec { servers: 3, nodes: 2, ..Spec::default() });
     cluster.take_release(&release());
     let mut cluster = cluster.bring_up().await;
     let api = cluster.admin();

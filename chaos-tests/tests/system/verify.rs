@@ -21,7 +21,7 @@ use nix::sys::signal::Signal;
 const LOOK: Duration = Duration::from_millis(20);
 
 async fn cluster() -> Cluster {
-    Cluster::start(Spec { nodes: 0, ..Spec::default() }).await
+    Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await
 }
 
 /// Names of namespaces that a run has made and not removed.

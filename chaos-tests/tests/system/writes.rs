@@ -105,7 +105,7 @@ async fn bossctl_deletes_by_selection_and_with_dependents() {
 #[tokio::test(flavor = "multi_thread")]
 async fn every_write_of_a_stream_has_one_effect_though_leaders_die() {
     const WRITES: usize = 3_000;
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     // Its server lives: streams are passed on to leaders that die, and to those that follow.
     let survivor = leader % 3 + 1;
@@ -166,7 +166,7 @@ async fn every_write_of_a_stream_has_one_effect_though_leaders_die() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn transactions_patches_and_applies_are_retried_through_a_dead_leader_and_done_once() {
-    let mut cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     let client = cluster.client(leader);
     let create = |name: &str| {

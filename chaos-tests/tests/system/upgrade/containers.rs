@@ -54,7 +54,8 @@ fn containers_services_and_volumes_outlive_an_upgrade() {
 }
 
 async fn upgrade() {
-    let spec = Spec { nodes: 2, place: Where::Apart(Apart::default()), ..Spec::default() };
+    let spec =
+        Spec { servers: 3, nodes: 2, place: Where::Apart(Apart::default()), ..Spec::default() };
     let mut cluster = Cluster::prepare(spec);
     cluster.take_release(&release());
     shell_image::lay_down(cluster.layout()).expect("this machine has a shell");
