@@ -25,7 +25,7 @@ BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(DEBUG)/bossctl
 CARGO := cargo
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build programs tools production run test test-long upgrade check reference fix fmt security clippy doc run-server run-node \
+.PHONY: help deps build programs tools production run test test-long upgrade check reference fix fmt security python clippy doc run-server run-node \
         apply-example get-example get-pods watch-pods delete-example bench bench-etcd bench-log bench-judging chaos test-systemd simulate soak bugs bugged simulated-bugs points fuzz clean-dev
 
 help: ## Show this list
@@ -87,13 +87,20 @@ test-long: deps ## Compare the REST API with a real kube-apiserver; needs root
 	./.ci/kubernetes
 	$(CARGO) nextest run --locked --workspace --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^differential::/)'
 
-check: fmt security clippy doc ## Formatting, lints and documentation, without writing anything
+check: fmt security python clippy doc ## Formatting, lints and documentation, without writing anything
 
 fmt: ## Check the formatting
 	$(CARGO) fmt --all -- --check
 
 security: ## Check that the tests exist which docs/promises.md names
 	./.ci/check-security
+
+PYTHON_TOOLS := $(CARGO_TARGET_DIR)/tools/linters/bin
+
+python: deps ## Lint the Python files, and check the types of those that are not tests
+	test -x $(PYTHON_TOOLS)/mypy || { python3 -m venv $(dir $(PYTHON_TOOLS)) && $(PYTHON_TOOLS)/pip install --quiet mypy==2.5.0 ruff==0.17.8; }
+	$(PYTHON_TOOLS)/ruff check --no-cache .
+	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools
 
 clippy: ## Lints, warnings are errors
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
@@ -174,7 +181,7 @@ soak: tools ## The same for HOURS; needs root
 
 fuzz: deps ## Feed every reader with damaged bytes, FUZZ_SECONDS for each; FUZZ=log_recovery for one of them
 	BOSS_FUZZ_SECONDS=$(FUZZ_SECONDS) BOSS_FUZZ_SEED=$${BOSS_FUZZ_SEED:-$$(date +%s)} \
-	    $(CARGO) test --locked --release -p boss-base -p boss-raft -p boss-server -p bossctl --lib -- --nocapture --test-threads 1 fuzz::tests::$(FUZZ)
+	    $(CARGO) test --locked --release -p boss-base -p boss-raft -p boss-gateway -p boss-server -p bossctl --lib -- --nocapture --test-threads 1 fuzz::tests::$(FUZZ)
 
 bench-etcd: tools ## Compare the registry with etcd, which must be installed
 	$(RELEASE)/boss-bench etcd
