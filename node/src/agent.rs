@@ -1,5 +1,6 @@
 //! The agent: wires providers, engine, registration and session together, and takes them down again.
 
+mod config_error;
 pub mod engine;
 pub mod identity;
 pub mod intent;
@@ -40,12 +41,16 @@ use crate::{
     host,
     network::Networks,
     pressure::{self, Pressures},
-    runtime::{self, container::ContainerRuntime, monitored::EndedLogs, process::ProcessRuntime},
+    runtime::{
+        self, Runtime,
+        monitored::{self, EndedLogs, Monitored, owner},
+        registry,
+    },
     state_dir::StateDir,
     volumes::Volumes,
 };
 use engine::disk_pressure::DiskPressure;
-use engine::{Engine, Parts};
+use engine::{Engine, Parts, resources::PodResources};
 use identity::renewal::Renewal;
 use identity::service_accounts::{Accounts, Place};
 use providers::Providers;
@@ -92,6 +97,9 @@ pub enum Error {
     /// What an earlier agent left cannot be read.
     #[error("cannot read the sandboxes of an earlier agent: {0}")]
     Adopt(runtime::Error),
+    /// The directory of sandboxes cannot be listed.
+    #[error("cannot read the sandboxes of an earlier agent: {0}")]
+    Sandboxes(std::io::Error),
     /// The store of images cannot be used.
     #[error("cannot open the store of images: {0}")]
     Images(artifacts::Error),
@@ -115,7 +123,7 @@ pub struct Start {
     pub config: Config,
     /// From our certificate.
     pub cluster_id: ClusterId,
-    /// Folder of the process provider.
+    /// The directory of all sandboxes.
     pub sandboxes: PathBuf,
     /// The launcher's end.
     pub launcher: UnixStream,
@@ -145,16 +153,11 @@ pub async fn run(start: Start) -> Result<(), Error> {
     let images = open_images(&start, &tasks).await?;
     images.preload().await;
     let networks = open_networks(&start, &tasks).await?;
-    let containers = ContainerRuntime::new(
-        runtime::monitored::Settings { user: None, concurrency_max: 0, ..settings.clone() },
-        images.clone(),
-        Some(networks.clone()),
-    );
-    let processes = ProcessRuntime::new(settings, PathBuf::from("/proc/self/exe"));
-    let room = processes.room();
-    processes.end_strays().await.map_err(Error::Adopt)?;
-    containers.hold_images().await.map_err(Error::Adopt)?;
-    let providers = Providers::new(vec![Arc::new(processes), Arc::new(containers)]);
+    let room = settings.cgroups.room();
+    monitored::end_strays(&start.sandboxes).await.map_err(Error::Adopt)?;
+    let found = owner::list(&start.sandboxes, None).map_err(Error::Sandboxes)?;
+    let providers =
+        Providers::new(open_runtimes(&start.config, &settings)?, Some(networks.clone()));
     providers.probe().await;
 
     let reporter = Reporter::default();
@@ -205,6 +208,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
         host_ip,
         allocatable,
         providers: providers.clone(),
+        resources: PodResources::new(images.clone(), Some(networks.clone())),
         reporter,
         events,
         board: board.clone(),
@@ -216,7 +220,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
         clock: Arc::clone(&start.clock),
         tasks: tasks.clone(),
     });
-    engine.adopt().await.map_err(Error::Adopt)?;
+    engine.adopt(&found).await.map_err(Error::Adopt)?;
     images.keep_room();
     DiskPressure::watch(&start.config.state_dir, &engine, board.clone());
     networks.resume().await.map_err(Error::Networks)?;
@@ -302,7 +306,7 @@ pub(crate) fn connect(
     Ok(client)
 }
 
-fn sandbox_settings(start: &Start) -> Result<runtime::monitored::Settings, Error> {
+fn sandbox_settings(start: &Start) -> Result<monitored::Settings, Error> {
     let launcher =
         start.launcher.try_clone().and_then(Launcher::attach).map_err(Error::Launcher)?;
     let cgroups = Layout::probe(&format!("boss-{}-{}", start.cluster_id, start.config.name))
@@ -313,18 +317,27 @@ fn sandbox_settings(start: &Start) -> Result<runtime::monitored::Settings, Error
     if let Some(reason) = cgroups.obstacle() {
         tracing::warn!(%reason, "other limits of pods are not enforced: see to the reason and start the agent again");
     }
-    Ok(runtime::monitored::Settings {
+    Ok(monitored::Settings {
         root: start.sandboxes.clone(),
         launcher: Arc::new(launcher),
-        helper: "/proc/self/exe".into(),
         cgroups,
         log: LogBounds::default(),
         tasks_max: start.config.process.tasks_max,
         ended_logs: EndedLogs::up_to(start.config.process.ended_logs_bytes_max),
-        concurrency_max: start.config.process.concurrency_max,
-        user: start.config.process.user,
         clock: Arc::clone(&start.clock),
     })
+}
+
+/// One for each provider, with the sandboxes that an earlier agent has left it.
+fn open_runtimes(
+    config: &Config,
+    settings: &monitored::Settings,
+) -> Result<Vec<Arc<dyn Runtime>>, Error> {
+    let mut runtimes: Vec<Arc<dyn Runtime>> = Vec::new();
+    for provider in registry::providers(&registry::Options::of(config)) {
+        runtimes.push(Arc::new(Monitored::open(provider, settings.clone()).map_err(Error::Adopt)?));
+    }
+    Ok(runtimes)
 }
 
 /// Blocks while it removes what an earlier agent left half done: on a thread for that.

@@ -37,6 +37,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, broadcast, oneshot, watch};
 
 pub use boss_proto::image::{Credentials, Digest, Login, Reference};
 
+pub(crate) use self::digest::of as digest_of;
 use self::{
     digest::Hashing,
     index::{Access, Index, Record},

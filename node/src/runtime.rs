@@ -1,15 +1,16 @@
-//! What runs sandboxes: one trait, one provider per file. Knows no pod and no registry.
+//! Runs sandboxes. The engine drives a [`Runtime`] for each provider. [`monitored`] implements that life cycle once for all of
+//! them; a [`Provider`] adds what differs, and [`registry`] lists the providers. Knows no pod.
 
 pub mod absent;
-pub mod container;
+mod container;
 pub mod fake;
-mod fetch;
 pub mod guest;
 pub mod monitored;
-pub mod process;
-mod reached;
+mod process;
+mod provider;
+pub mod registry;
 
-use std::{io, net::IpAddr, path::PathBuf, sync::Arc, time::Duration};
+use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use boss_proto::{
     ids::Uid,
@@ -18,12 +19,12 @@ use boss_proto::{
 };
 use boss_sandbox::{
     SandboxId, Spec, Values,
-    control::Connection,
-    files::{Exit, Running},
+    files::{Exit, ImageRef, Running},
 };
 use futures_util::future::BoxFuture;
 
-pub use self::{fetch::Fetch, reached::Reached};
+use self::guest::Guest;
+pub use self::provider::{EtcFile, Provider, Resources};
 
 /// Why a provider did not do what it was asked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -36,9 +37,9 @@ pub enum Error {
         /// The provider's own words.
         message: String,
     },
-    /// Something that the sandbox needs is not to be had now: it waits, and is prepared again.
+    /// Something that the sandbox needs is not available yet: it waits, and is prepared again.
     #[error("{}", .0.message)]
-    NotYet(Lack),
+    NotYet(WaitReason),
     /// The provider can do nothing any more until the agent is restarted.
     #[error("{0}")]
     Broken(String),
@@ -46,7 +47,7 @@ pub enum Error {
 
 /// What a sandbox waits for.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Lack {
+pub struct WaitReason {
     /// A stable word.
     pub reason: Reason,
     /// What the container shows, in the words that users of Kubernetes know.
@@ -75,118 +76,82 @@ pub enum Status {
     Ended(Exit),
 }
 
-/// A provider. Every call may be repeated: what is done already is done.
+/// What is recorded on the node about a sandbox.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Record {
+    /// What it was prepared from; none if it does not exist, or if a power cut has damaged the file.
+    pub spec: Option<Spec>,
+    /// Its image, if it has one.
+    pub image: Option<ImageRef>,
+    /// How it ended, if it has.
+    pub exit: Option<Exit>,
+    /// Whether the next sandbox of its container takes over its files.
+    pub is_kept: bool,
+    /// The directory with all that it has written, if it has one.
+    pub writable_layer: Option<PathBuf>,
+}
+
+impl Record {
+    /// The writable layer, if the sandbox has ended and no other takes the layer over.
+    #[must_use]
+    pub fn ended_layer(self) -> Option<PathBuf> {
+        self.writable_layer.filter(|_| self.exit.is_some() && !self.is_kept)
+    }
+}
+
+/// The life cycle of one provider's sandboxes. Every call is idempotent. A new provider implements [`Provider`], not this.
 pub trait Runtime: Send + Sync + 'static {
-    /// Its name, unique on a node.
+    /// The provider's name, unique on a node.
     fn name(&self) -> &'static str;
 
-    /// The class it runs.
+    /// The class that it runs.
     fn class(&self) -> SandboxClass;
 
-    /// Finds out, by trying, what it can do here.
+    /// Runs a trial sandbox, and reports the provider's health and capabilities.
     fn probe(&self) -> BoxFuture<'_, v1::Provider>;
 
     /// Makes everything ready for a start.
-    fn prepare<'a>(&'a self, spec: &'a Spec) -> BoxFuture<'a, Result<(), Error>>;
+    fn prepare<'a>(
+        &'a self,
+        spec: &'a Spec,
+        resources: &'a Resources,
+    ) -> BoxFuture<'a, Result<(), Error>>;
 
-    /// What is being fetched for a sandbox that is prepared, or was.
-    fn fetch(&self, _id: &SandboxId) -> Option<Fetch> {
-        None
-    }
-
-    /// The digest of the image that it has, if it has one.
-    fn image_id(&self, _id: &SandboxId) -> Option<String> {
-        None
-    }
-
-    /// When it had what it needs.
-    fn reached(&self, _id: &SandboxId) -> Reached {
-        Reached::default()
-    }
-
-    /// Starts what was prepared, with the values that its spec says are given; answers when the program runs.
+    /// Starts what was prepared, with the values that its spec says are given. Resolves when the program runs.
     fn start<'a>(
         &'a self,
         id: &'a SandboxId,
         values: &'a Values,
     ) -> BoxFuture<'a, Result<Running, Error>>;
 
-    /// Answers when it is over and nothing of it is left.
+    /// Resolves when it has ended and none of its processes is left.
     fn wait<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Exit, Error>>;
 
-    /// Asks it to end, kills it after `grace`; answers when it is proven that nothing of it is left.
+    /// Sends the stop signal, and kills it after `grace`. Resolves when its absence is proven.
     fn stop<'a>(&'a self, id: &'a SandboxId, grace: Duration) -> BoxFuture<'a, Result<(), Error>>;
 
-    /// The sandbox is stopped and will run again: the next one of its pod goes on with its files. Once it is over, they also
-    /// survive a power cut.
-    fn keep<'a>(&'a self, _id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async { Ok(()) })
-    }
-
-    /// Whether the next sandbox of the pod goes on with the files of this one.
-    fn is_kept(&self, _id: &SandboxId) -> bool {
-        false
-    }
+    /// Marks its files to be taken over by the next sandbox of its container. If it has ended, also syncs them to disk.
+    fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>>;
 
     /// Removes what is left on disk. Refused while it runs.
     fn remove<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>>;
 
-    /// Nothing of the pod is run here any more, though what it has said is kept: it lets go what it had of the machine.
-    fn settle(&self, _pod: &Uid) {}
-
-    /// The address of a pod that has a network of its own.
-    fn address(&self, _pod: &Uid) -> Option<IpAddr> {
-        None
-    }
-
-    /// How it stands.
+    /// Asks its monitor for its state.
     fn status<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Status, Error>>;
 
-    /// Speaks with whoever holds a sandbox that runs: to hear that its log grew. See
-    /// [`boss_sandbox::control::means_no_monitor`] for the errors.
-    fn connect<'a>(&'a self, _id: &'a SandboxId) -> BoxFuture<'a, io::Result<Connection>> {
-        Box::pin(async { Err(io::ErrorKind::NotFound.into()) })
-    }
+    /// Reads its record, without asking its monitor.
+    fn inspect(&self, id: &SandboxId) -> Result<Record, Error>;
 
-    /// The inside of a sandbox, whether that exists or not. Does no I/O.
-    fn guest(&self, id: &SandboxId) -> Arc<dyn guest::Guest>;
+    /// The provider's sandboxes, or those of one pod, running or not, ordered by id.
+    fn list(&self, pod: Option<&Uid>) -> Result<Vec<SandboxId>, Error>;
 
-    /// How it ended, if it has, as it was written down: asks nobody.
-    fn exit(&self, _id: &SandboxId) -> Option<Exit> {
-        None
-    }
+    /// The way into it: exec, attach, ports, files and usage.
+    fn guest(&self, id: &SandboxId) -> Arc<dyn Guest>;
 
-    /// Why its program ended, in its own words, if it has left any in the file that it was given for that.
-    fn termination_message(&self, _id: &SandboxId) -> Option<String> {
-        None
-    }
-
-    /// Everything it has, running or not, in order of ids.
-    fn list(&self) -> BoxFuture<'_, Result<Vec<SandboxId>, Error>>;
-
-    /// Those of one pod, in order.
-    fn executions<'a>(&'a self, pod: &'a Uid) -> BoxFuture<'a, Result<Vec<SandboxId>, Error>> {
-        Box::pin(async move {
-            let mut ids = self.list().await?;
-            ids.retain(|id| id.uid == pod.as_str());
-            Ok(ids)
-        })
-    }
-
-    /// The folder with the sandbox's log segments, if the provider keeps any.
+    /// The directory with its log segments, its termination message and its monitor's socket.
     fn log_dir(&self, id: &SandboxId) -> Option<PathBuf>;
 
-    /// Bytes that the files of a running sandbox take on the disk, its log apart, which has bounds of its own. `None` when it
-    /// does not run, or nobody can tell. Takes as long as there are files: for a thread that may wait.
-    fn disk_usage(&self, _id: &SandboxId) -> Option<u64> {
-        None
-    }
-
-    /// The directory with what an ended sandbox has written, unless the next one of its pod goes on with that.
-    fn ended_layer(&self, _id: &SandboxId) -> Option<PathBuf> {
-        None
-    }
-
-    /// What a sandbox was made from; `None` when there is none of that id.
-    fn spec<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Option<Spec>, Error>>;
+    /// Bytes that the files of a running sandbox take on disk, without its log. `None` when it does not run, or when they cannot
+    /// be told from other files. Blocks for as long as it takes to count them.
+    fn disk_usage(&self, id: &SandboxId) -> Option<u64>;
 }

@@ -8,10 +8,7 @@ use std::{
         unix::fs::{OpenOptionsExt, PermissionsExt},
     },
     path::{Path, PathBuf},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
@@ -27,6 +24,8 @@ use serde::{Deserialize, Serialize};
 const FORMAT: u32 = 1;
 /// That of a folder with pods of several containers. An agent that knows only one each would stop the others.
 const FORMAT_OF_SEVERAL: u32 = 2;
+/// That of a directory with sandboxes of a third provider. An agent that records no provider would adopt them as processes.
+const FORMAT_OF_PROVIDERS: u32 = 3;
 const OWNER: &str = "node.json";
 const LOCK: &str = "lock";
 /// A killed agent's launcher may hold the lock for a moment still.
@@ -58,7 +57,7 @@ pub enum Error {
         cluster: String,
     },
     /// A newer agent made it.
-    #[error("the state folder {} has format {found}, this agent knows {FORMAT_OF_SEVERAL}: use a newer boss-node", .dir.display())]
+    #[error("the state folder {} has format {found}, this agent knows {FORMAT_OF_PROVIDERS}: use a newer boss-node", .dir.display())]
     Newer {
         /// The folder.
         dir: PathBuf,
@@ -143,7 +142,7 @@ impl StateDir {
         &self.id
     }
 
-    /// Folder of the process provider.
+    /// The directory of all sandboxes.
     #[must_use]
     pub fn sandboxes(&self) -> PathBuf {
         self.path.join("sandboxes")
@@ -152,7 +151,7 @@ impl StateDir {
     /// By which the folder says what is in it.
     #[must_use]
     pub fn format(&self) -> Format {
-        Format { owner: Some(self.path.join(OWNER)), has_risen: Arc::default() }
+        Format { owner: Some(self.path.join(OWNER)), written: Arc::default() }
     }
 
     /// A second hold on the lock, for a process that must be gone before the next agent starts.
@@ -168,23 +167,31 @@ impl StateDir {
 pub struct Format {
     /// The file that says it; none for a folder that nobody takes over.
     owner: Option<PathBuf>,
-    has_risen: Arc<AtomicBool>,
+    /// The format that the file is known to have at least.
+    written: Arc<Mutex<u32>>,
 }
 
 impl Format {
     /// There are pods of several containers from now on: older agents refuse the folder.
     pub fn allow_several(&self) -> io::Result<()> {
-        let Some(file) = self.owner.as_ref().filter(|_| !self.has_risen.load(Ordering::Relaxed))
-        else {
-            return Ok(());
-        };
+        self.raise(FORMAT_OF_SEVERAL)
+    }
+
+    /// There are sandboxes of providers other than `process` and `container` from now on: older agents refuse the directory.
+    pub fn allow_other_providers(&self) -> io::Result<()> {
+        self.raise(FORMAT_OF_PROVIDERS)
+    }
+
+    fn raise(&self, format: u32) -> io::Result<()> {
+        let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(file) = self.owner.as_ref().filter(|_| *written < format) else { return Ok(()) };
         let mut owner: Owner = serde_json::from_slice(&fs::read(file)?)?;
-        if owner.format < FORMAT_OF_SEVERAL {
-            owner.format = FORMAT_OF_SEVERAL;
+        if owner.format < format {
+            owner.format = format;
             let bytes = serde_json::to_vec(&owner)?;
             boss_base::files::write_atomic(file, &bytes, boss_base::files::PRIVATE)?;
         }
-        self.has_risen.store(true, Ordering::Relaxed);
+        *written = owner.format;
         Ok(())
     }
 }
@@ -192,7 +199,7 @@ impl Format {
 fn check_owner(dir: &Path, file: &Path, bytes: &[u8], ours: Owner) -> Result<Owner, Error> {
     let damaged = |source| Error::Damaged { path: file.to_owned(), source };
     let OnlyFormat { format } = serde_json::from_slice(bytes).map_err(damaged)?;
-    if format > FORMAT_OF_SEVERAL {
+    if format > FORMAT_OF_PROVIDERS {
         return Err(Error::Newer { dir: dir.to_owned(), found: format });
     }
     let owner: Owner = serde_json::from_slice(bytes).map_err(damaged)?;
@@ -249,14 +256,14 @@ mod tests {
     #[test]
     fn a_newer_or_damaged_folder_is_refused() {
         let dir = tempfile::tempdir().unwrap();
-        fs::write(dir.path().join(OWNER), r#"{"format": 3, "something": "else"}"#).unwrap();
-        assert!(matches!(open(dir.path(), "c", "n"), Err(Error::Newer { found: 3, .. })));
+        fs::write(dir.path().join(OWNER), r#"{"format": 4, "something": "else"}"#).unwrap();
+        assert!(matches!(open(dir.path(), "c", "n"), Err(Error::Newer { found: 4, .. })));
         fs::write(dir.path().join(OWNER), "{").unwrap();
         assert!(matches!(open(dir.path(), "c", "n"), Err(Error::Damaged { .. })));
     }
 
     #[test]
-    fn an_older_agent_refuses_the_folder_once_pods_of_several_containers_are_there() {
+    fn an_older_agent_refuses_the_folder_once_it_has_sandboxes_that_it_would_misread() {
         let dir = tempfile::tempdir().unwrap();
         let format = || {
             let owner: OnlyFormat =
@@ -267,6 +274,9 @@ mod tests {
         assert_eq!(format(), 1);
         state.format().allow_several().unwrap();
         assert_eq!(format(), 2);
+        state.format().allow_other_providers().unwrap();
+        state.format().allow_several().unwrap();
+        assert_eq!(format(), 3, "it never falls");
         let id = state.id().to_owned();
         drop(state);
         assert_eq!(open(dir.path(), "c", "n").unwrap().id(), id);

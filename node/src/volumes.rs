@@ -24,7 +24,7 @@ use boss_sandbox::container::Mount;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 
 pub use files::{File, Files};
-pub use host_path::Kind;
+pub use host_path::{Kind, UnknownType};
 pub use store::{ClaimStore, Entry, Record, uid_of as claim_uid};
 pub use usage::Full;
 

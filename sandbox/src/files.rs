@@ -54,6 +54,21 @@ pub struct Plan {
     /// What a container's root is made of.
     #[serde(default)]
     pub root: Option<RootFs>,
+    /// The name of the provider that runs it. Release 0.2.0 and earlier wrote none.
+    #[serde(default)]
+    pub provider: Option<String>,
+    /// The image that it was prepared from. Plans without a provider have the digest in `root` only.
+    #[serde(default)]
+    pub image: Option<ImageRef>,
+}
+
+/// An image as its pod names it, and what that name meant.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImageRef {
+    /// As in the pod.
+    pub name: String,
+    /// As in the node's image store.
+    pub digest: String,
 }
 
 impl Plan {

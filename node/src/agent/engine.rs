@@ -14,8 +14,10 @@ mod messages;
 mod network;
 pub(crate) mod order;
 mod pod;
+mod preparation;
 mod pull_secrets;
 pub mod reconcile;
+pub mod resources;
 pub mod restart;
 mod sandbox_tasks;
 mod sources;
@@ -54,6 +56,7 @@ use self::{
     messages::{Message, Progress},
     pod::Pod,
     reconcile::{Action, List, Wanted, reconcile},
+    resources::PodResources,
     sandbox_tasks::SandboxTasks,
     sources::Sources,
 };
@@ -87,6 +90,8 @@ pub struct Parts {
     pub allocatable: Amounts,
     /// Who runs pods.
     pub providers: Providers,
+    /// Their images and networks.
+    pub resources: PodResources,
     /// Where statuses go.
     pub reporter: Reporter,
     /// Where events go.
@@ -115,6 +120,8 @@ pub struct Engine {
     parts: Parts,
     wanted: BTreeMap<Uid, Arc<v1::Pod>>,
     pods: BTreeMap<Uid, Pod>,
+    /// Pods with sandboxes of a provider that this agent does not have, with its name. Nothing is done about them.
+    unsupported: BTreeMap<Uid, String>,
     list: List,
     news: mpsc::Receiver<Message>,
     sandbox_tasks: SandboxTasks,
@@ -142,6 +149,7 @@ impl Engine {
             client: parts.client.clone(),
             sources,
             providers: parts.providers.clone(),
+            resources: parts.resources.clone(),
             host_address: parts.host_ip.parse().ok(),
             clock: Arc::clone(&parts.clock),
             tasks: parts.tasks.clone(),
@@ -154,6 +162,7 @@ impl Engine {
             evictions,
             wanted: BTreeMap::new(),
             pods: BTreeMap::new(),
+            unsupported: BTreeMap::new(),
             list: List::Incomplete,
             news,
             sandbox_tasks,
@@ -203,7 +212,9 @@ impl Engine {
             (0..pod.members.len()).filter(runs).filter_map(|index| pod.sandbox(index))
         });
         let stops = running.map(|sandbox| async move {
-            if let Err(error) = sandbox.runtime.stop(&sandbox.id, grace).await {
+            if let Err(error) =
+                self.parts.resources.stop(&*sandbox.runtime, &sandbox.id, grace).await
+            {
                 tracing::warn!(sandbox = %sandbox.id, %error, "could not stop the sandbox");
             }
         });
@@ -302,6 +313,18 @@ impl Engine {
     }
 
     fn reconcile_one(&mut self, uid: &Uid) {
+        if let Some(provider) = self.unsupported.get(uid) {
+            let message = format!(
+                "the pod has a sandbox of provider {provider}, which this agent does not have: it is neither started, stopped nor \
+                 deleted until the node runs an agent that has it"
+            );
+            return self.emit(
+                uid,
+                Severity::Warning,
+                Reason::ProviderUnavailable.as_str(),
+                message,
+            );
+        }
         let wanted =
             self.wanted.get(uid).map(|pod| (uid.clone(), wanted_of(pod))).into_iter().collect();
         let here = self.pods.get(uid).map(|pod| (uid.clone(), pod.phase())).into_iter().collect();
@@ -416,7 +439,7 @@ impl Engine {
         let Some(pod) = self.pods.get(&uid) else { return Ok(()) };
         let container = pod.index_of(attempt);
         match progress {
-            Progress::Fetched(what) => self.emit(&uid, Severity::Normal, "Pulled", what),
+            Progress::Pulled(what) => self.emit(&uid, Severity::Normal, "Pulled", what),
             Progress::HookFailed(why) => {
                 self.emit(&uid, Severity::Warning, "FailedPreStopHook", why);
             }

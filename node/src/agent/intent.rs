@@ -186,10 +186,15 @@ pub fn sandbox(pod: &v1::Pod, execution: Execution<'_>, node: Node<'_>) -> Resul
     let found = containers(spec).find(|(_, it)| it.name == container);
     let (role, container) = found.unwrap_or((Role::Main, &none));
     let workload = match class(spec)? {
-        SandboxClass::Container => {
+        SandboxClass::Process => Workload::Process,
+        // A microVM boots from a container image.
+        SandboxClass::Container | SandboxClass::Microvm => {
             Workload::Container(Box::new(container::container(&metadata, spec, container)?))
         }
-        _ => Workload::Process,
+        class @ (SandboxClass::Wasm | SandboxClass::Vm | SandboxClass::Remote) => {
+            let message = format!("this build of boss-node cannot run class {class}");
+            return Err(Refusal::new(Reason::UnsupportedClass, message));
+        }
     };
     let (program, mut args) = match workload {
         Workload::Process => program(spec, container)?,

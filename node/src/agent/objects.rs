@@ -11,6 +11,8 @@ use boss_proto::{
 };
 use bytes::Bytes;
 
+use crate::agent::config_error::ConfigError;
+
 /// What an object holds by its keys.
 pub(crate) type Content = BTreeMap<String, Bytes>;
 
@@ -28,14 +30,13 @@ pub(crate) struct Reference<'a> {
 
 impl Reference<'_> {
     /// What is wrong when the object has no such key.
-    pub(crate) fn lacks_key(&self, key: &str) -> String {
-        let Self { kind, name, .. } = self;
-        format!("{kind} {name} has no key {key:?}: add it, and the pod starts by itself")
+    pub(crate) fn lacks_key(&self, key: &str) -> ConfigError {
+        ConfigError::NoKey { kind: self.kind, name: self.name.to_owned(), key: key.to_owned() }
     }
 }
 
 /// Reads all that the pod names.
-pub(crate) async fn read(client: &Client, pod: &v1::Pod) -> Result<Found, String> {
+pub(crate) async fn read(client: &Client, pod: &v1::Pod) -> Result<Found, ConfigError> {
     let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
     let Some(spec) = &pod.spec else { return Ok(Found::new()) };
     let mut found = Found::new();
@@ -43,7 +44,7 @@ pub(crate) async fn read(client: &Client, pod: &v1::Pod) -> Result<Found, String
         let content = match client.get(&key).await {
             Ok(object) => Some(content(object)),
             Err(ClientError::NotFound(_)) => None,
-            Err(error) => return Err(format!("cannot read {key}: {error}")),
+            Err(error) => return Err(ConfigError::Unreadable { key, source: error.into() }),
         };
         found.insert(key, content);
     }
@@ -66,12 +67,10 @@ pub(crate) fn look<'f>(
     namespace: &str,
     reference: &Reference<'_>,
     found: &'f Found,
-) -> Result<Option<&'f Content>, String> {
+) -> Result<Option<&'f Content>, ConfigError> {
     let Reference { kind, name, optional, .. } = reference;
     match found.get(&Key::new(*kind, namespace, *name)).and_then(Option::as_ref) {
-        None if !optional => {
-            Err(format!("{kind} {name} does not exist: create it, and the pod starts by itself"))
-        }
+        None if !optional => Err(ConfigError::NoObject { kind: *kind, name: (*name).to_owned() }),
         content => Ok(content),
     }
 }

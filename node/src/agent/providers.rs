@@ -9,6 +9,7 @@ use std::{
 };
 
 use boss_proto::{
+    annotations,
     features::Feature,
     intent::{NetworkMode, Reason},
     v1,
@@ -18,13 +19,16 @@ use tokio::sync::Mutex;
 
 use crate::{
     agent::intent::{self, Refusal},
-    runtime::{Error, Lack, Runtime, absent},
+    network::Networks,
+    runtime::{Error, Runtime, WaitReason, absent},
 };
 
 /// All of them. Clones share the reports.
 #[derive(Clone)]
 pub struct Providers {
     runtimes: Vec<Arc<dyn Runtime>>,
+    /// None on a node without pod networks.
+    networks: Option<Networks>,
     reports: Arc<RwLock<Vec<v1::Provider>>>,
     trials: Arc<Trials>,
 }
@@ -40,8 +44,8 @@ struct Trials {
 impl Providers {
     /// Those that this build can drive; nothing is known of them before the first probe.
     #[must_use]
-    pub fn new(runtimes: Vec<Arc<dyn Runtime>>) -> Self {
-        Self { runtimes, reports: Arc::default(), trials: Arc::default() }
+    pub fn new(runtimes: Vec<Arc<dyn Runtime>>, networks: Option<Networks>) -> Self {
+        Self { runtimes, networks, reports: Arc::default(), trials: Arc::default() }
     }
 
     /// Those that this build can drive.
@@ -56,7 +60,11 @@ impl Providers {
         for runtime in &self.runtimes {
             reports.push(self.trial(&**runtime).await);
         }
-        reports.extend(absent::probe_all());
+        let has_provider =
+            |class: &String| self.runtimes.iter().any(|it| it.class().as_str() == class);
+        reports.extend(
+            absent::probe_all().into_iter().filter(|it| !it.classes.iter().any(has_provider)),
+        );
         for report in reports.iter().filter(|report| !report.healthy) {
             tracing::debug!(
                 provider = report.name,
@@ -82,11 +90,14 @@ impl Providers {
         }
     }
 
-    /// Asks the providers of a waiting pod's class whether they can run it by now.
-    pub(crate) async fn probe_for(&self, spec: &v1::PodSpec) {
+    /// Asks the provider of a waiting pod whether it can run the pod by now.
+    pub(crate) async fn probe_for(&self, pod: &v1::Pod) {
+        let Some(spec) = &pod.spec else { return };
         let class = intent::class(spec).ok();
-        for runtime in self.runtimes.iter().filter(|runtime| Some(runtime.class()) == class) {
-            if self.choose(spec).is_ok() {
+        let is_candidate =
+            |it: &&Arc<dyn Runtime>| Some(it.class()) == class && is_allowed(pod, it.name());
+        for runtime in self.runtimes.iter().filter(is_candidate) {
+            if self.choose(pod).is_ok() {
                 return;
             }
             let fresh = self.trial(&**runtime).await;
@@ -102,7 +113,9 @@ impl Providers {
         match error {
             Error::Sandbox { reason, message } => {
                 let is_of_pod = reason == Reason::InvalidSpec
-                    || runtime.exit(id).is_some_and(|exit| exit.program.is_some())
+                    || runtime
+                        .inspect(id)
+                        .is_ok_and(|it| it.exit.is_some_and(|exit| exit.program.is_some()))
                     || self.trial(runtime).await.healthy;
                 let reason = if is_of_pod { reason } else { Reason::ProviderUnavailable };
                 Error::Sandbox { reason, message }
@@ -111,7 +124,7 @@ impl Providers {
                 let modes = self.trial(runtime).await.network_modes;
                 let is_of_pod = modes.iter().any(|mode| mode == NetworkMode::Nat.as_str());
                 let reason = if is_of_pod { lack.reason } else { Reason::ProviderUnavailable };
-                Error::NotYet(Lack { reason, ..lack })
+                Error::NotYet(WaitReason { reason, ..lack })
             }
             Error::NotYet(_) | Error::Broken(_) => error,
         }
@@ -127,6 +140,7 @@ impl Providers {
         }
         let number = self.trials.begun.fetch_add(1, Ordering::SeqCst) + 1;
         let mut report = runtime.probe().await;
+        self.check_nat(&mut report).await;
         // The engine does it for every provider that keeps the files of stopped pods.
         if report.features.iter().any(|feature| feature == Feature::Stop.as_str()) {
             report.features.push(Feature::Restart.to_string());
@@ -137,6 +151,21 @@ impl Providers {
         }
         latest.insert(runtime.name(), (number, report.clone()));
         report
+    }
+
+    /// Pod networks are the node's, so a provider has the mode `nat` only while a trial of them succeeds.
+    async fn check_nat(&self, report: &mut v1::Provider) {
+        let is_nat = |mode: &String| mode == NetworkMode::Nat.as_str();
+        if let Some(networks) =
+            self.networks.as_ref().filter(|_| report.network_modes.iter().any(is_nat))
+        {
+            networks.probe().await;
+            let Some(obstacle) = networks.obstacle() else { return };
+            if report.healthy {
+                report.reason = format!("no network mode nat: {obstacle}");
+            }
+        }
+        report.network_modes.retain(|mode| !is_nat(mode));
     }
 
     fn store(&self, fresh: v1::Provider) {
@@ -155,17 +184,25 @@ impl Providers {
         self.reports.read().expect("no holder panics").clone()
     }
 
-    /// The one to run this pod. Asked again just before each start: what was true at binding may not be any more.
-    pub fn choose(&self, spec: &v1::PodSpec) -> Result<Arc<dyn Runtime>, Refusal> {
+    /// The provider that the pod is bound to, if it can run the pod. Asked again just before each start: what was true at binding
+    /// may not be any more.
+    pub fn choose(&self, pod: &v1::Pod) -> Result<Arc<dyn Runtime>, Refusal> {
+        let none = v1::PodSpec::default();
+        let spec = pod.spec.as_ref().unwrap_or(&none);
         let class = intent::class(spec)?;
         let reports = self.reports();
-        let has_class =
-            |report: &&v1::Provider| report.classes.iter().any(|found| found == class.as_str());
-        let mut refusal = Refusal {
-            reason: Reason::ProviderUnavailable,
-            message: format!("this node has no provider for class {class}"),
+        let is_candidate = |report: &&v1::Provider| {
+            report.classes.iter().any(|found| found == class.as_str())
+                && is_allowed(pod, &report.name)
         };
-        for report in reports.iter().filter(has_class) {
+        let message = match bound_provider(pod) {
+            Some(name) => format!(
+                "the pod is bound to provider {name}, which this node does not have for class {class}"
+            ),
+            None => format!("this node has no provider for class {class}"),
+        };
+        let mut refusal = Refusal { reason: Reason::ProviderUnavailable, message };
+        for report in reports.iter().filter(is_candidate) {
             match (intent::check_provider(spec, report), self.runtime(&report.name)) {
                 (Ok(()), Some(runtime)) => return Ok(runtime),
                 (Ok(()), None) => {}
@@ -180,6 +217,16 @@ impl Providers {
     }
 }
 
+fn bound_provider(pod: &v1::Pod) -> Option<&str> {
+    let name = pod.metadata.as_ref()?.annotations.get(annotations::PROVIDER)?;
+    Some(name.as_str()).filter(|name| !name.is_empty())
+}
+
+/// No provider stands in for the one in the binding: it may isolate less.
+fn is_allowed(pod: &v1::Pod, provider: &str) -> bool {
+    bound_provider(pod).is_none_or(|bound| bound == provider)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -189,7 +236,7 @@ mod tests {
     async fn a_provider_that_was_sick_for_a_moment_is_used_once_it_is_well() {
         let fake = Arc::new(FakeRuntime::default());
         fake.fail_next_probe();
-        let providers = Providers::new(vec![fake]);
+        let providers = Providers::new(vec![fake], None);
         providers.probe().await;
         let healthy = || {
             providers

@@ -27,9 +27,10 @@ impl Sandbox {
         self.runtime.guest(&self.id)
     }
 
-    /// Speaks with whoever holds it; `None` when nothing of it runs.
+    /// Connects to its monitor, which tells when the log grows; `None` when nothing of it runs.
     pub(crate) async fn connect(&self) -> io::Result<Option<Connection>> {
-        match self.runtime.connect(&self.id).await {
+        let Some(dir) = self.runtime.log_dir(&self.id) else { return Ok(None) };
+        match Connection::open(&dir).await {
             Ok(connection) => Ok(Some(connection)),
             Err(error) if control::means_no_monitor(&error) => Ok(None),
             Err(error) => Err(error),

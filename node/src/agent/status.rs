@@ -23,7 +23,7 @@ use super::{
     engine::{container::Member, order::Role},
     intent::Refusal,
 };
-use crate::{agent::engine::lifecycle::Phase, runtime::Reached};
+use crate::agent::engine::{lifecycle::Phase, resources::ReadyTimes};
 
 /// The reason of a pod that stands still because that is wanted.
 const STOPPED: &str = "Stopped";
@@ -54,7 +54,7 @@ pub(crate) struct Facts<'a> {
     /// When the first execution that this agent knows of started, Unix microseconds.
     pub(crate) first_started_at_us: u64,
     /// When the current execution had what it needs.
-    pub(crate) reached: Reached,
+    pub(crate) ready: ReadyTimes,
     /// Its containers, in the order in which they begin.
     pub(crate) containers: Vec<Seen<'a>>,
     /// Unix time.
@@ -97,8 +97,8 @@ pub(crate) fn pod_status(facts: &Facts<'_>) -> v1::PodStatus {
         observed_generation: facts.generation,
         attempt: facts.attempt,
         runtime_ready_at: timestamp(ready_at_us(facts)),
-        images_ready_at: timestamp(facts.reached.image_us),
-        network_ready_at: timestamp(facts.reached.network_us),
+        images_ready_at: timestamp(facts.ready.image_us),
+        network_ready_at: timestamp(facts.ready.network_us),
         ..v1::PodStatus::default()
     }
 }

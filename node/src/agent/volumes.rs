@@ -33,6 +33,7 @@ use tokio::sync::Mutex as Turn;
 
 use crate::{
     agent::{
+        config_error::ConfigError,
         identity::service_accounts::Accounts,
         intent::{Node, container_of, containers},
         objects::{self, Found},
@@ -129,14 +130,14 @@ impl PodVolumes {
     }
 
     /// What the pod's volumes are to hold now, or what is missing.
-    pub(crate) async fn read(&self, pod: &v1::Pod, found: &Found) -> Result<Contents, String> {
+    pub(crate) async fn read(&self, pod: &v1::Pod, found: &Found) -> Result<Contents, ConfigError> {
         let mut tokens = Vec::new();
         for wanted in pod.spec.iter().flat_map(references::tokens) {
             let token = self.0.tokens.get(pod, wanted).await?;
             tokens.push((wanted.clone(), token));
         }
         let Settings { node, host_ip, .. } = &self.0.settings;
-        let claims = self.0.claims.of_pod(pod).await.map_err(|error| error.to_string())?;
+        let claims = self.0.claims.of_pod(pod).await?;
         let node = Node {
             name: node.as_str(),
             address: host_ip,
@@ -158,15 +159,14 @@ impl PodVolumes {
     /// Makes the volumes, and says where the container `spec` sees them. Only in the pod's turn.
     pub(crate) async fn place(
         &self,
-        (pod, turn): (&Arc<v1::Pod>, &Arc<Turn<()>>),
+        pod: &v1::Pod,
         contents: Contents,
         spec: &Spec,
         values: &mut Values,
-    ) -> Result<Vec<Mount>, String> {
+    ) -> Result<Vec<Mount>, ConfigError> {
         if contents.is_empty() {
             return Ok(Vec::new());
         }
-        self.adopt(pod, turn);
         let placed = self.write(pod, contents).await?;
         let variables = variables::environment(&spec.env, values.iter());
         let container = pod.spec.as_ref().and_then(|of| container_of(of, &spec.container));
@@ -197,9 +197,9 @@ impl PodVolumes {
             mounts.insert(0, memory);
         }
         for (folder, path, inner) in mounts::nested(&mounts, &placed) {
-            let target = inner.target.display().to_string();
+            let target = inner.target.clone();
             let made = self.on_disk(move || volumes::make_mount_point(&folder, &path, &inner));
-            made.await.map_err(|error| format!("cannot make a place for {target}: {error}"))?;
+            made.await.map_err(|source| ConfigError::MountPoint { target, source })?;
         }
         Ok(mounts)
     }
@@ -301,7 +301,7 @@ impl PodVolumes {
         }
     }
 
-    async fn refresh(&self, uid: &Uid) -> Result<(), String> {
+    async fn refresh(&self, uid: &Uid) -> Result<(), ConfigError> {
         let Some(Held { pod, turn }) = self.lock().get(uid).cloned() else { return Ok(()) };
         if !follows(&pod) {
             return Ok(());
@@ -341,7 +341,7 @@ impl PodVolumes {
         contents
     }
 
-    async fn write(&self, pod: &v1::Pod, contents: Contents) -> Result<Vec<Placed>, String> {
+    async fn write(&self, pod: &v1::Pod, contents: Contents) -> Result<Vec<Placed>, ConfigError> {
         let volumes = self.0.settings.volumes.clone();
         let uid = uid_of(pod);
         let context = pod.spec.as_ref().and_then(|spec| spec.security_context.as_ref());
@@ -353,11 +353,11 @@ impl PodVolumes {
             Ok(Placed { name, content, source })
         };
         let written = self.on_disk(move || contents.into_iter().map(write).collect());
-        written.await.map_err(|error| error.to_string())
+        written.await.map_err(ConfigError::WriteVolume)
     }
 
     /// What the pod speaks for its service account with.
-    async fn account(&self, pod: &v1::Pod) -> Result<Content, String> {
+    async fn account(&self, pod: &v1::Pod) -> Result<Content, ConfigError> {
         let token = self.0.tokens.get(pod, &ServiceAccountTokenProjection::default()).await?;
         let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
         let files = self.0.settings.accounts.files(namespace, &token).await?;

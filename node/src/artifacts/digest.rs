@@ -9,7 +9,7 @@ use super::Error;
 
 /// The SHA-256 of these bytes.
 #[must_use]
-pub(super) fn of(bytes: &[u8]) -> Digest {
+pub(crate) fn of(bytes: &[u8]) -> Digest {
     make("sha256", ring::digest::digest(&SHA256, bytes).as_ref())
 }
 

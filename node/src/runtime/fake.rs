@@ -12,6 +12,7 @@ use std::{
 };
 
 use boss_proto::{
+    ids::Uid,
     intent::{ArtifactType, Isolation, NetworkMode, Reason, SandboxClass},
     v1,
 };
@@ -23,13 +24,14 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::runtime::{
-    Error, Runtime, Status,
+    Error, Record, Resources, Runtime, Status,
     guest::{Guest, NoGuest},
 };
 
 /// The provider.
 #[derive(Debug)]
 pub struct FakeRuntime {
+    name: &'static str,
     sandboxes: Mutex<BTreeMap<SandboxId, Sandbox>>,
     /// Counts changes, so that waiters look again.
     changes: watch::Sender<u64>,
@@ -54,6 +56,7 @@ struct Sandbox {
 impl Default for FakeRuntime {
     fn default() -> Self {
         Self {
+            name: "fake",
             sandboxes: Mutex::default(),
             changes: watch::Sender::new(0),
             is_sick: AtomicBool::new(false),
@@ -65,6 +68,12 @@ impl Default for FakeRuntime {
 }
 
 impl FakeRuntime {
+    /// One with another name than `fake`, to have several of the class.
+    #[must_use]
+    pub fn named(name: &'static str) -> Self {
+        Self { name, ..Self::default() }
+    }
+
     /// One whose sandboxes have logs, which somebody else writes: each in a folder that is called by its execution.
     #[must_use]
     pub fn with_logs(logs: PathBuf) -> Self {
@@ -150,12 +159,8 @@ impl FakeRuntime {
 }
 
 impl Runtime for FakeRuntime {
-    fn guest(&self, _id: &SandboxId) -> Arc<dyn Guest> {
-        Arc::new(NoGuest)
-    }
-
     fn name(&self) -> &'static str {
-        "fake"
+        self.name
     }
 
     fn class(&self) -> SandboxClass {
@@ -165,7 +170,7 @@ impl Runtime for FakeRuntime {
     fn probe(&self) -> BoxFuture<'_, v1::Provider> {
         Box::pin(async move {
             v1::Provider {
-                name: "fake".to_owned(),
+                name: self.name.to_owned(),
                 classes: vec![SandboxClass::Process.to_string()],
                 healthy: !self.is_sick.swap(false, Ordering::Relaxed)
                     && !self.is_broken.load(Ordering::Relaxed),
@@ -177,7 +182,7 @@ impl Runtime for FakeRuntime {
         })
     }
 
-    fn prepare<'a>(&'a self, spec: &'a Spec) -> BoxFuture<'a, Result<(), Error>> {
+    fn prepare<'a>(&'a self, spec: &'a Spec, _: &'a Resources) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             if self.is_broken.load(Ordering::Relaxed) {
                 return Err(Error::sandbox(Reason::CreateFailed, "no space left on device"));
@@ -216,7 +221,7 @@ impl Runtime for FakeRuntime {
                             format!("no sandbox {id}"),
                         ));
                     }
-                    _ => {}
+                    Status::Prepared | Status::Running(_) => {}
                 }
                 if changes.changed().await.is_err() {
                     return Err(Error::Broken("the provider is gone".to_owned()));
@@ -242,10 +247,6 @@ impl Runtime for FakeRuntime {
         })
     }
 
-    fn is_kept(&self, id: &SandboxId) -> bool {
-        self.lock().get(id).is_some_and(|sandbox| sandbox.is_kept)
-    }
-
     fn remove<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             if matches!(self.status_now(id), Status::Running(_)) {
@@ -263,27 +264,34 @@ impl Runtime for FakeRuntime {
         Box::pin(async { Ok(self.status_now(id)) })
     }
 
-    fn list(&self) -> BoxFuture<'_, Result<Vec<SandboxId>, Error>> {
-        Box::pin(async { Ok(self.lock().keys().cloned().collect()) })
+    fn inspect(&self, id: &SandboxId) -> Result<Record, Error> {
+        let record = |sandbox: &Sandbox| Record {
+            spec: Some(sandbox.spec.clone()),
+            exit: match &sandbox.status {
+                Status::Ended(exit) => Some(exit.clone()),
+                Status::Absent | Status::Prepared | Status::Running(_) => None,
+            },
+            is_kept: sandbox.is_kept,
+            ..Record::default()
+        };
+        Ok(self.lock().get(id).map(record).unwrap_or_default())
+    }
+
+    fn list(&self, pod: Option<&Uid>) -> Result<Vec<SandboxId>, Error> {
+        let is_meant = |id: &&SandboxId| pod.is_none_or(|pod| id.uid == pod.as_str());
+        Ok(self.lock().keys().filter(is_meant).cloned().collect())
+    }
+
+    fn guest(&self, _id: &SandboxId) -> Arc<dyn Guest> {
+        Arc::new(NoGuest)
     }
 
     fn log_dir(&self, id: &SandboxId) -> Option<PathBuf> {
         Some(self.logs.as_ref()?.join(id.attempt.to_string()))
     }
 
-    fn exit(&self, id: &SandboxId) -> Option<Exit> {
-        match self.status_now(id) {
-            Status::Ended(exit) => Some(exit),
-            _ => None,
-        }
-    }
-
     fn disk_usage(&self, id: &SandboxId) -> Option<u64> {
         let is_running = matches!(self.status_now(id), Status::Running(_));
         is_running.then(|| self.disk_bytes.load(Ordering::Relaxed))
-    }
-
-    fn spec<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Option<Spec>, Error>> {
-        Box::pin(async { Ok(self.lock().get(id).map(|sandbox| sandbox.spec.clone())) })
     }
 }

@@ -1,17 +1,17 @@
-//! Providers whose sandboxes are programs under monitors of their own: their folders, their starts, their ends, and what a new
-//! agent finds of them. What differs between classes stands in [`Kind`].
+//! The life cycle that all providers share: each sandbox is a directory and a program under a monitor of its own. Prepares,
+//! starts, stops and removes them, and finds those of an earlier agent. What differs is behind [`Provider`].
 
 mod ended_logs;
 mod kept;
 mod lost;
+pub mod owner;
+mod state;
 mod strays;
 mod sweep;
 mod trial;
 
 use std::{
-    fs,
-    io::{self, Read},
-    net::IpAddr,
+    fs, io,
     path::{Path, PathBuf},
     sync::{
         Arc,
@@ -27,39 +27,29 @@ use boss_proto::{
     v1,
 };
 use boss_sandbox::{
-    SandboxId, Spec, User, Values, Workload,
-    cgroup::{self, Layout, Room},
-    control::{self, Connection, Report, Request},
-    files::{self, Ended, Exit, ExitKind, FORMAT, LogBounds, Plan, Running, State},
+    SandboxId, Spec, Values, Workload,
+    cgroup::{self, Layout},
+    control::{Connection, Request},
+    files::{self, Exit, FORMAT, ImageRef, LogBounds, Plan, Running},
     launcher::{LaunchError, Launcher},
     spec::SANDBOX_ID_VARIABLE,
 };
 use futures_util::future::BoxFuture;
 
-use crate::runtime::{
-    Error, Fetch, Reached, Runtime, Status,
-    guest::{Guest, NamespaceGuest},
-};
-pub use ended_logs::EndedLogs;
-pub(super) use kept::predecessor;
+pub use self::{ended_logs::EndedLogs, strays::end_strays};
+use super::{Error, Provider, Record, Resources, Runtime, Status, guest::Guest};
 
-/// A monitor answers from memory; one that takes longer hangs.
-const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// After the grace period the monitor kills until nothing is left; this long it is waited for before the stop counts
 /// as failed, to be tried again.
 const KILL_MAX: Duration = Duration::from_secs(20);
-/// As with Kubernetes.
-const MESSAGE_BYTES_MAX: u64 = 4_096;
 
-/// What a provider is made from.
+/// What all providers of a node share.
 #[derive(Clone)]
 pub struct Settings {
-    /// Folder of all its sandboxes.
+    /// The directory of all sandboxes.
     pub root: PathBuf,
     /// Starts its monitors.
     pub launcher: Arc<Launcher>,
-    /// The `boss-node` program, which copies files into sandboxes and out of them.
-    pub helper: PathBuf,
     /// Where limits can be set.
     pub cgroups: Layout,
     /// Bounds of each sandbox's log.
@@ -68,125 +58,54 @@ pub struct Settings {
     pub tasks_max: u64,
     /// What the logs of all sandboxes that have ended may take together, whichever provider ran them.
     pub ended_logs: EndedLogs,
-    /// Sandboxes at once; 0 means no bound.
-    pub concurrency_max: u32,
-    /// As whom sandboxes run; none for the agent's own user.
-    pub user: Option<User>,
     /// Time.
     pub clock: Arc<dyn Clock>,
 }
 
-/// What differs between classes of sandboxes that monitors run.
-pub trait Kind: Send + Sync + 'static {
-    /// The class.
-    const CLASS: SandboxClass;
-
-    /// Whether the sandbox in this folder is of the class.
-    fn owns(dir: &Path) -> bool;
-
-    /// Makes what else the sandbox needs in its folder, and says so in its plan.
-    fn complete<'a>(&'a self, plan: Plan, dir: &'a Path) -> BoxFuture<'a, Result<Plan, Error>>;
-
-    /// A program that ends with 0, to find out whether any can run.
-    fn trial(&self, id: SandboxId) -> Spec;
-
-    /// What the files take that the sandbox in `dir` has made; `None` when they cannot be told from others.
-    fn disk_usage(&self, plan: &Plan, dir: &Path) -> Option<u64>;
-
-    /// The directory with all that the sandbox in `dir` has written, if the class has one.
-    fn writable_layer(_dir: &Path) -> Option<PathBuf> {
-        None
-    }
-
-    /// What the class offers here, if it works.
-    fn offer(&self) -> v1::Provider;
-
-    /// What is being fetched for a sandbox, or was.
-    fn fetch(&self, _id: &SandboxId) -> Option<Fetch> {
-        None
-    }
-
-    /// The digest of its image, if it has one.
-    fn image_id(&self, _id: &SandboxId) -> Option<String> {
-        None
-    }
-
-    /// When the sandbox had what it needs.
-    fn reached(&self, _id: &SandboxId) -> Reached {
-        Reached::default()
-    }
-
-    /// Whether a sandbox that is kept still has what the next one takes over.
-    fn has_files(_dir: &Path) -> bool {
-        true
-    }
-
-    /// The sandbox's plan is written. What it takes over of an earlier one, which is kept, moves now; may be repeated.
-    fn ready(&self, _dir: &Path, _earlier: Option<&Path>) -> io::Result<()> {
-        Ok(())
-    }
-
-    /// The sandbox's folder is about to be removed.
-    fn removing(&self, _dir: &Path) {}
-
-    /// Nothing of the sandbox is left; it may have been the last one of its pod.
-    fn removed(&self, _id: &SandboxId, _is_last: bool) {}
-
-    /// Nothing of the pod runs any more.
-    fn settle(&self, _pod: &Uid) {}
-
-    /// The address of a pod that has a network of its own.
-    fn address(&self, _pod: &Uid) -> Option<IpAddr> {
-        None
-    }
-
-    /// Nobody is to count on the pod any more: it is about to stop.
-    fn leave<'a>(&'a self, _pod: &'a Uid) -> BoxFuture<'a, ()> {
-        Box::pin(std::future::ready(()))
-    }
-
-    /// Finds out what it can offer here beside running programs.
-    fn look_around(&self) -> BoxFuture<'_, ()> {
-        Box::pin(async {})
-    }
-}
-
-/// A provider.
-pub struct Monitored<K> {
-    kind: K,
+/// The sandboxes of one provider.
+pub struct Monitored {
+    provider: Box<dyn Provider>,
     settings: Settings,
     /// Of the latest start, in microseconds; 0 before the first.
     start_latency_us: AtomicU32,
 }
 
-impl<K: Kind> Monitored<K> {
-    /// A provider that keeps its sandboxes in `settings.root`, which it may share with others.
-    #[must_use]
-    pub fn with(kind: K, settings: Settings) -> Self {
-        Self { kind, settings, start_latency_us: AtomicU32::new(0) }
+impl Monitored {
+    /// Takes over the provider's sandboxes in `settings.root`.
+    pub fn open(provider: Box<dyn Provider>, settings: Settings) -> Result<Self, Error> {
+        let runtime = Self { provider, settings, start_latency_us: AtomicU32::new(0) };
+        for id in runtime.list(None)? {
+            if let Some(plan) = runtime.read_plan(&id)? {
+                runtime.provider.adopt(&plan);
+            }
+        }
+        Ok(runtime)
     }
 
-    pub(super) fn kind(&self) -> &K {
-        &self.kind
-    }
-
-    /// What the monitor of a sandbox was told.
-    pub(super) fn plan_of(&self, id: &SandboxId) -> Result<Option<Plan>, Error> {
-        read_if_whole(&self.dir(id), files::PLAN)
-    }
-
-    /// The folder of a sandbox, whether it exists or not.
+    /// The directory of a sandbox, whether it exists or not.
     #[must_use]
     pub fn dir(&self, id: &SandboxId) -> PathBuf {
         self.settings.root.join(id.relative_dir())
     }
 
-    /// What of this machine its sandboxes can have together.
-    #[must_use]
-    pub fn room(&self) -> Room {
-        self.settings.cgroups.room()
+    /// The same, unless it is another provider's.
+    fn own_dir(&self, id: &SandboxId) -> Result<PathBuf, Error> {
+        let dir = self.dir(id);
+        match owner::of(&dir).map_err(unknown)? {
+            Some(owner) if owner != self.name() => {
+                let message =
+                    format!("sandbox {id} belongs to provider {owner}, not to {}", self.name());
+                Err(Error::sandbox(Reason::StatusUnknown, message))
+            }
+            Some(_) | None => Ok(dir),
+        }
     }
 
+    fn read_plan(&self, id: &SandboxId) -> Result<Option<Plan>, Error> {
+        read_if_whole(&self.dir(id), files::PLAN)
+    }
+
+    /// What is the same for all providers.
     fn plan(&self, spec: &Spec) -> Plan {
         let mut spec = spec.clone();
         spec.limits.tasks_max =
@@ -197,38 +116,48 @@ impl<K: Kind> Monitored<K> {
             Workload::Container(container) if container.security.privileged => {
                 layout.plan_delegated(&name, &spec.limits)
             }
-            _ => layout.plan(&name, &spec.limits),
+            Workload::Container(_) | Workload::Process => layout.plan(&name, &spec.limits),
         };
-        let log = self.settings.log;
-        let user = self.settings.user;
-        Plan { format: FORMAT, spec, cgroups, log, user, file_group: None, root: None }
+        Plan {
+            format: FORMAT,
+            spec,
+            cgroups,
+            log: self.settings.log,
+            user: None,
+            file_group: None,
+            root: None,
+            provider: None,
+            image: None,
+        }
     }
 
-    async fn prepare_now(&self, spec: &Spec) -> Result<(), Error> {
-        let failed = |error: io::Error| {
-            Error::sandbox(
-                Reason::CreateFailed,
-                format!("cannot make the sandbox's folder: {error}"),
-            )
-        };
-        let dir = self.dir(&spec.id);
-        if files::read::<Plan>(&dir, files::PLAN).map_err(failed)?.is_some() {
-            return kept::take_over(&self.kind, &dir).map_err(failed);
+    async fn prepare_now(&self, spec: &Spec, resources: &Resources) -> Result<(), Error> {
+        let dir = self.own_dir(&spec.id)?;
+        if files::read::<Plan>(&dir, files::PLAN).map_err(not_created)?.is_none() {
+            self.warn_of_unenforced_limits(spec);
+            let is_known = dir.parent().is_some_and(Path::exists);
+            if spec.id.attempt > 1 && !is_known {
+                strays::end_elsewhere(&self.settings.root, &spec.id.uid).await?;
+            }
+            owner::create(&dir, self.name()).map_err(not_created)?;
+            let mut plan = self.provider.prepare(self.plan(spec), &dir, resources).await?;
+            plan.provider = Some(self.name().to_owned());
+            plan.image = resources
+                .image
+                .as_ref()
+                .and_then(|image| image_ref(spec, image.digest.to_string()));
+            files::write_for_this_boot(&dir, files::PLAN, &plan).map_err(not_created)?;
         }
+        kept::take_over(&*self.provider, &dir).map_err(not_created)
+    }
+
+    fn warn_of_unenforced_limits(&self, spec: &Spec) {
         let missing = self.settings.cgroups.missing(&spec.limits);
         if !missing.is_empty() {
             let names: Vec<&str> = missing.iter().map(|controller| controller.as_str()).collect();
             let reason = self.settings.cgroups.obstacle().map(tracing::field::display);
             tracing::warn!(sandbox = %spec.id, controllers = names.join(","), reason, "limits are not enforced: see to the reason and start the agent again");
         }
-        let is_known = dir.parent().is_some_and(Path::exists);
-        if spec.id.attempt > 1 && !is_known {
-            self.end_elsewhere(&spec.id.uid).await?;
-        }
-        boss_base::files::create_private_directory(&dir).map_err(failed)?;
-        let plan = self.kind.complete(self.plan(spec), &dir).await?;
-        files::write_for_this_boot(&dir, files::PLAN, &plan).map_err(failed)?;
-        kept::take_over(&self.kind, &dir).map_err(failed)
     }
 
     async fn start_new(&self, id: &SandboxId, values: &Values) -> Result<Running, Error> {
@@ -238,106 +167,12 @@ impl<K: Kind> Monitored<K> {
             LaunchError::Failed(_) => Error::sandbox(Reason::StartFailed, error.to_string()),
             LaunchError::Gone(_) => Error::Broken(error.to_string()),
         })?;
-        let running = self.first_news(id, &dir).await?;
+        let running = self.await_start(id, &dir).await?;
         kept::forget(&dir);
         let took = self.settings.clock.monotonic().saturating_sub(began);
         self.start_latency_us
             .store(u32::try_from(took.as_micros()).unwrap_or(u32::MAX), Ordering::Relaxed);
         Ok(running)
-    }
-
-    /// What became of a start.
-    async fn first_news(&self, id: &SandboxId, dir: &Path) -> Result<Running, Error> {
-        let news = match Connection::open(dir).await {
-            Ok(mut connection) => standing(&mut connection).await.map_err(unknown)?,
-            Err(error) if control::means_no_monitor(&error) => None,
-            Err(error) => return Err(unknown(error)),
-        };
-        match news {
-            Some(Report::Running(greeting)) => Ok(greeting.running),
-            Some(Report::Ended(exit)) => self.started_and_ended(id, exit),
-            _ => match self.read_exit(id)? {
-                Some(exit) => self.started_and_ended(id, exit),
-                None => Err(Error::sandbox(
-                    Reason::StartFailed,
-                    "the sandbox's monitor ended without a word",
-                )),
-            },
-        }
-    }
-
-    /// It was so quick that it is over already: still a start that worked, unless it was none.
-    fn started_and_ended(&self, id: &SandboxId, exit: Exit) -> Result<Running, Error> {
-        if let ExitKind::NotStarted { reason, message } = exit.how {
-            return Err(Error::Sandbox {
-                reason: reason.parse().unwrap_or(Reason::StartFailed),
-                message,
-            });
-        }
-        let state: Option<State> = files::read(&self.dir(id), files::STATE).map_err(unknown)?;
-        let unnamed = Running { pid: 0, start_ticks: 0, started_at_us: exit.started_at_us };
-        Ok(state.map_or(unnamed, |state| state.running))
-    }
-
-    fn read_exit(&self, id: &SandboxId) -> Result<Option<Exit>, Error> {
-        match files::read::<Ended>(&self.dir(id), files::EXIT) {
-            Ok(ended) => Ok(ended.map(|ended| ended.exit)),
-            // It is written when nothing is left, so that much is sure.
-            Err(error) if files::is_damaged(&error) => {
-                let how = ExitKind::Lost { message: format!("the exit file is damaged: {error}") };
-                Ok(Some(Exit::new(how, 0, 0)))
-            }
-            Err(error) => Err(unknown(error)),
-        }
-    }
-
-    async fn status_now(&self, id: &SandboxId) -> Result<Status, Error> {
-        let dir = self.dir(id);
-        if !dir.join(files::PLAN).exists() {
-            return Ok(Status::Absent);
-        }
-        if let Some(exit) = self.read_exit(id)? {
-            return Ok(Status::Ended(exit));
-        }
-        match Connection::open(&dir).await {
-            Ok(mut connection) => match standing(&mut connection).await.map_err(unknown)? {
-                Some(Report::Running(greeting)) => return Ok(Status::Running(greeting.running)),
-                Some(Report::Ended(exit)) => return Ok(Status::Ended(exit)),
-                _ => {}
-            },
-            Err(error) if control::means_no_monitor(&error) => {}
-            Err(error) => return Err(unknown(error)),
-        }
-        // No monitor: it ended while we looked, or was never started, or lost its monitor.
-        match self.read_exit(id)? {
-            Some(exit) => Ok(Status::Ended(exit)),
-            None if dir.join(files::SOCKET).exists() => self.bury_lost(id).await.map(Status::Ended),
-            None => Ok(Status::Prepared),
-        }
-    }
-
-    async fn wait_now(&self, id: &SandboxId) -> Result<Exit, Error> {
-        loop {
-            match Connection::open(&self.dir(id)).await {
-                // Until the monitor is gone: then the exit file is final.
-                Ok(mut connection) => while connection.next().await.map_err(unknown)?.is_some() {},
-                Err(error) if control::means_no_monitor(&error) => {}
-                Err(error) => return Err(unknown(error)),
-            }
-            match self.status_now(id).await? {
-                Status::Ended(exit) => {
-                    self.bound_ended_logs(id, &exit);
-                    return Ok(exit);
-                }
-                Status::Running(_) => {}
-                Status::Absent | Status::Prepared => {
-                    return Err(Error::sandbox(
-                        Reason::StatusUnknown,
-                        format!("sandbox {id} does not run"),
-                    ));
-                }
-            }
-        }
     }
 
     async fn stop_now(&self, id: &SandboxId, grace: Duration) -> Result<(), Error> {
@@ -368,7 +203,7 @@ impl<K: Kind> Monitored<K> {
         failpoints::reach("sandbox.stopped");
         match self.status_now(id).await? {
             Status::Running(_) => Err(Error::sandbox(Reason::StopFailed, "the sandbox still runs")),
-            _ => Ok(()),
+            Status::Absent | Status::Prepared | Status::Ended(_) => Ok(()),
         }
     }
 
@@ -383,68 +218,39 @@ impl<K: Kind> Monitored<K> {
                 cgroup::remove(group).map_err(failed)?;
             }
         }
-        self.kind.removing(&dir);
+        self.provider.remove(id, &dir).await?;
         match fs::remove_dir_all(&dir) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             _ => {}
         }
         self.settings.ended_logs.forget(id);
-        // The pod's folder goes with its last attempt.
-        let is_last =
-            dir.parent().is_none_or(|parent| fs::remove_dir(parent).is_ok() || !parent.exists());
-        self.kind.removed(id, is_last);
-        Ok(())
-    }
-
-    fn list_now(&self) -> io::Result<Vec<SandboxId>> {
-        self.list_of(folders(&self.settings.root)?)
-    }
-
-    /// The sandboxes of the class that these pods have.
-    fn list_of(&self, pods: Vec<String>) -> io::Result<Vec<SandboxId>> {
-        let mut found = Vec::new();
-        for pod in pods {
-            for attempt in folders(&self.settings.root.join(&pod))? {
-                if let Ok(attempt) = attempt.parse() {
-                    let id = SandboxId { uid: pod.clone(), attempt };
-                    if K::owns(&self.dir(&id)) {
-                        found.push(id);
-                    }
-                }
-            }
+        // The pod's directory goes with its last sandbox.
+        if let Some(of_pod) = dir.parent() {
+            let _ = fs::remove_dir(of_pod);
         }
-        found.sort();
-        Ok(found)
+        Ok(())
     }
 }
 
-impl<K: Kind> Runtime for Monitored<K> {
+impl Runtime for Monitored {
     fn name(&self) -> &'static str {
-        K::CLASS.as_str()
+        self.provider.name()
     }
 
     fn class(&self) -> SandboxClass {
-        K::CLASS
+        self.provider.class()
     }
 
     fn probe(&self) -> BoxFuture<'_, v1::Provider> {
         Box::pin(self.probe_now())
     }
 
-    fn prepare<'a>(&'a self, spec: &'a Spec) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.prepare_now(spec))
-    }
-
-    fn fetch(&self, id: &SandboxId) -> Option<Fetch> {
-        self.kind.fetch(id)
-    }
-
-    fn image_id(&self, id: &SandboxId) -> Option<String> {
-        self.kind.image_id(id)
-    }
-
-    fn reached(&self, id: &SandboxId) -> Reached {
-        self.kind.reached(id)
+    fn prepare<'a>(
+        &'a self,
+        spec: &'a Spec,
+        resources: &'a Resources,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.prepare_now(spec, resources))
     }
 
     fn start<'a>(
@@ -475,35 +281,17 @@ impl<K: Kind> Runtime for Monitored<K> {
     }
 
     fn stop<'a>(&'a self, id: &'a SandboxId, grace: Duration) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            // Who has no time to end its work has none for this either.
-            if !grace.is_zero() {
-                self.kind.leave(&id.pod_uid()).await;
-            }
-            self.stop_now(id, grace).await
-        })
+        Box::pin(self.stop_now(id, grace))
     }
 
     fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let dir = self.dir(id);
+            let dir = self.own_dir(id)?;
             let is_over = self.read_exit(id)?.is_some();
             // Writing everything out may take long.
             let kept = tokio::task::spawn_blocking(move || kept::mark(&dir, is_over)).await;
             kept.map_err(io::Error::other).and_then(|kept| kept).map_err(unknown)
         })
-    }
-
-    fn is_kept(&self, id: &SandboxId) -> bool {
-        kept::is_marked(&self.dir(id))
-    }
-
-    fn settle(&self, pod: &Uid) {
-        self.kind.settle(pod);
-    }
-
-    fn address(&self, pod: &Uid) -> Option<IpAddr> {
-        self.kind.address(pod)
     }
 
     fn remove<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
@@ -514,28 +302,29 @@ impl<K: Kind> Runtime for Monitored<K> {
         Box::pin(self.status_now(id))
     }
 
-    fn connect<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, io::Result<Connection>> {
-        Box::pin(async move { Connection::open(&self.dir(id)).await })
+    fn inspect(&self, id: &SandboxId) -> Result<Record, Error> {
+        let dir = self.own_dir(id)?;
+        let plan = self.read_plan(id)?;
+        let image = plan.as_ref().and_then(|plan| {
+            let of_root = || image_ref(&plan.spec, plan.root.as_ref()?.image.clone());
+            plan.image.clone().or_else(of_root)
+        });
+        Ok(Record {
+            spec: plan.map(|plan| plan.spec),
+            image,
+            exit: self.read_exit(id)?,
+            is_kept: kept::is_marked(&dir),
+            writable_layer: self.provider.writable_layer(&dir).filter(|layer| layer.exists()),
+        })
+    }
+
+    fn list(&self, pod: Option<&Uid>) -> Result<Vec<SandboxId>, Error> {
+        let all = owner::list(&self.settings.root, pod).map_err(unknown)?;
+        Ok(all.into_iter().filter(|it| it.provider == self.name()).map(|it| it.id).collect())
     }
 
     fn guest(&self, id: &SandboxId) -> Arc<dyn Guest> {
-        Arc::new(NamespaceGuest::new(self.dir(id), self.settings.helper.clone()))
-    }
-
-    fn exit(&self, id: &SandboxId) -> Option<Exit> {
-        self.read_exit(id).ok()?
-    }
-
-    fn termination_message(&self, id: &SandboxId) -> Option<String> {
-        read_start(&self.dir(id).join(files::TERMINATION_MESSAGE)).ok()
-    }
-
-    fn list(&self) -> BoxFuture<'_, Result<Vec<SandboxId>, Error>> {
-        Box::pin(async { self.list_now().map_err(unknown) })
-    }
-
-    fn executions<'a>(&'a self, pod: &'a Uid) -> BoxFuture<'a, Result<Vec<SandboxId>, Error>> {
-        Box::pin(async { self.list_of(vec![pod.to_string()]).map_err(unknown) })
+        self.provider.guest(&self.dir(id))
     }
 
     fn log_dir(&self, id: &SandboxId) -> Option<PathBuf> {
@@ -543,18 +332,16 @@ impl<K: Kind> Runtime for Monitored<K> {
     }
 
     fn disk_usage(&self, id: &SandboxId) -> Option<u64> {
-        let plan = self.plan_of(id).ok().flatten()?;
+        let plan = self.read_plan(id).ok().flatten()?;
         let has_ended = self.read_exit(id).is_ok_and(|exit| exit.is_some());
-        if has_ended { None } else { self.kind.disk_usage(&plan, &self.dir(id)) }
+        if has_ended { None } else { self.provider.disk_usage(&plan, &self.dir(id)) }
     }
+}
 
-    fn ended_layer(&self, id: &SandboxId) -> Option<PathBuf> {
-        let has_ended = self.read_exit(id).is_ok_and(|exit| exit.is_some());
-        K::writable_layer(&self.dir(id)).filter(|_| has_ended && !self.is_kept(id))
-    }
-
-    fn spec<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Option<Spec>, Error>> {
-        Box::pin(async move { Ok(self.plan_of(id)?.map(|plan| plan.spec)) })
+fn image_ref(spec: &Spec, digest: String) -> Option<ImageRef> {
+    match &spec.workload {
+        Workload::Container(container) => Some(ImageRef { name: container.image.clone(), digest }),
+        Workload::Process => None,
     }
 }
 
@@ -572,45 +359,10 @@ fn read_if_whole<T: serde::de::DeserializeOwned>(
     }
 }
 
-/// As much of a file as people are shown; what is no text in it is replaced.
-fn read_start(path: &Path) -> io::Result<String> {
-    let mut bytes = Vec::new();
-    fs::File::open(path)?.take(MESSAGE_BYTES_MAX).read_to_end(&mut bytes)?;
-    Ok(String::from_utf8_lossy(&bytes).into_owned())
-}
-
-/// What the monitor says once it is past the start; `None` when it is gone.
-async fn standing(connection: &mut Connection) -> io::Result<Option<Report>> {
-    let answer = async {
-        loop {
-            match connection.next().await? {
-                Some(Report::Starting | Report::LogGrew) => {}
-                other => return Ok(other),
-            }
-        }
-    };
-    match tokio::time::timeout(ANSWER_MAX, answer).await {
-        Ok(answer) => answer,
-        Err(_) => {
-            Err(io::Error::new(io::ErrorKind::TimedOut, "the sandbox's monitor does not answer"))
-        }
-    }
-}
-
 fn unknown(error: io::Error) -> Error {
     Error::sandbox(Reason::StatusUnknown, format!("cannot read the sandbox's state: {error}"))
 }
 
-fn folders(dir: &Path) -> io::Result<Vec<String>> {
-    match fs::read_dir(dir) {
-        Ok(entries) => {
-            Ok(entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect())
-        }
-        Err(error)
-            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
-        {
-            Ok(Vec::new())
-        }
-        Err(error) => Err(error),
-    }
+fn not_created(error: io::Error) -> Error {
+    Error::sandbox(Reason::CreateFailed, format!("cannot make the sandbox's directory: {error}"))
 }

@@ -1,24 +1,30 @@
 //! The process provider: each sandbox is a process of the host.
 
-mod own_files;
+mod disk_usage;
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
 use boss_proto::{
     features::Feature,
-    intent::{ArtifactType, Isolation, NetworkMode, SandboxClass},
+    intent::{ArtifactType, Isolation, NetworkMode, Reason, SandboxClass},
     v1,
 };
-use boss_sandbox::{FileGroup, SandboxId, Spec, container, files::Plan};
-use futures_util::{FutureExt, future::BoxFuture};
+use boss_sandbox::{FileGroup, SandboxId, Spec, Workload, files::Plan};
+use futures_util::future::BoxFuture;
 
-use crate::runtime::{
-    Error,
-    monitored::{Kind, Monitored},
+use self::disk_usage::OwnFiles;
+use super::{
+    Error, Provider, Resources,
+    guest::{Guest, NamespaceGuest},
+    registry::Options,
 };
-use own_files::OwnFiles;
+use crate::config;
 
-pub use crate::runtime::monitored::Settings;
+/// The provider's name.
+pub(super) const NAME: &str = "process";
 
 /// What processes honour of a pod.
 const FEATURES: [Feature; 16] = [
@@ -42,35 +48,29 @@ const FEATURES: [Feature; 16] = [
 ];
 
 /// The provider.
-pub type ProcessRuntime = Monitored<Processes>;
-
-/// What is special about processes.
-pub struct Processes {
-    /// The program to start as a trial: boss-node itself.
-    own_program: PathBuf,
+pub(super) struct Processes {
+    config: config::Process,
+    helper: PathBuf,
     files: OwnFiles,
 }
 
-impl ProcessRuntime {
-    /// A provider that keeps its sandboxes in `settings.root`. It starts `own_program --version` to find out whether it works.
-    #[must_use]
-    pub fn new(settings: Settings, own_program: PathBuf) -> Self {
-        Self::with(Processes { own_program, files: OwnFiles::default() }, settings)
-    }
-}
-
-impl Kind for Processes {
-    const CLASS: SandboxClass = SandboxClass::Process;
-
-    fn owns(dir: &Path) -> bool {
-        !dir.join(container::FILES).exists()
+impl Processes {
+    pub(super) fn new(options: &Options) -> Self {
+        Self {
+            config: options.process,
+            helper: options.program.clone(),
+            files: OwnFiles::default(),
+        }
     }
 
-    fn complete<'a>(
-        &'a self,
-        mut plan: Plan,
-        _dir: &'a Path,
-    ) -> BoxFuture<'a, Result<Plan, Error>> {
+    fn complete(&self, mut plan: Plan) -> Result<Plan, Error> {
+        match plan.spec.workload {
+            Workload::Process => {}
+            Workload::Container(_) => {
+                return Err(Error::sandbox(Reason::InvalidSpec, "provider process runs no images"));
+            }
+        }
+        plan.user = self.config.user;
         if plan.spec.limits.disk_bytes_max.is_some() {
             if FileGroup::is_possible() {
                 plan.file_group = Some(FileGroup::of(&plan.spec.id));
@@ -78,32 +78,66 @@ impl Kind for Processes {
                 tracing::warn!(sandbox = %plan.spec.id, "limits.disk is not enforced: an agent that is not root cannot tell a process' files from others");
             }
         }
-        async { Ok(plan) }.boxed()
+        Ok(plan)
+    }
+}
+
+impl Provider for Processes {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn class(&self) -> SandboxClass {
+        SandboxClass::Process
+    }
+
+    fn capabilities(&self) -> BoxFuture<'_, v1::Provider> {
+        Box::pin(async {
+            v1::Provider {
+                artifact_types: vec![ArtifactType::Executable.to_string()],
+                network_modes: vec![NetworkMode::Host.to_string()],
+                isolation_levels: vec![Isolation::SharedHost.to_string()],
+                features: FEATURES.iter().map(ToString::to_string).collect(),
+                concurrency_max: self.config.concurrency_max,
+                ..Default::default()
+            }
+        })
+    }
+
+    fn trial(&self, id: SandboxId, _dir: &Path) -> Result<(Spec, Resources), Error> {
+        // The monitor's own program, boss-node: the sandbox's user may have no access to its directory.
+        let program = "/proc/self/exe".to_owned();
+        let spec = Spec { program, args: vec!["--version".to_owned()], ..Spec::empty(id) };
+        Ok((spec, Resources::default()))
+    }
+
+    fn prepare<'a>(
+        &'a self,
+        plan: Plan,
+        _dir: &'a Path,
+        _resources: &'a Resources,
+    ) -> BoxFuture<'a, Result<Plan, Error>> {
+        Box::pin(async { self.complete(plan) })
+    }
+
+    fn adopt(&self, _plan: &Plan) {}
+
+    fn guest(&self, dir: &Path) -> Arc<dyn Guest> {
+        Arc::new(NamespaceGuest::new(dir.to_owned(), self.helper.clone()))
+    }
+
+    fn writable_layer(&self, _dir: &Path) -> Option<PathBuf> {
+        None
     }
 
     fn disk_usage(&self, plan: &Plan, dir: &Path) -> Option<u64> {
         Some(self.files.usage(plan, dir, plan.file_group?))
     }
 
-    fn removed(&self, id: &SandboxId, _is_last: bool) {
-        self.files.forget(id);
-    }
-
-    fn trial(&self, id: SandboxId) -> Spec {
-        Spec {
-            program: self.own_program.display().to_string(),
-            args: vec!["--version".to_owned()],
-            ..Spec::empty(id)
-        }
-    }
-
-    fn offer(&self) -> v1::Provider {
-        v1::Provider {
-            artifact_types: vec![ArtifactType::Executable.to_string()],
-            network_modes: vec![NetworkMode::Host.to_string()],
-            isolation_levels: vec![Isolation::SharedHost.to_string()],
-            features: FEATURES.iter().map(ToString::to_string).collect(),
-            ..Default::default()
-        }
+    fn remove<'a>(&'a self, id: &'a SandboxId, _dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async {
+            self.files.forget(id);
+            Ok(())
+        })
     }
 }

@@ -37,10 +37,15 @@ pub struct Mismatch {
     problem: String,
 }
 
-impl FromStr for Kind {
-    type Err = String;
+/// A word that is no type of a hostPath.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0:?} is no type of a hostPath")]
+pub struct UnknownType(String);
 
-    fn from_str(text: &str) -> Result<Self, String> {
+impl FromStr for Kind {
+    type Err = UnknownType;
+
+    fn from_str(text: &str) -> Result<Self, UnknownType> {
         Ok(match text {
             "" => Self::Any,
             "Directory" => Self::Folder,
@@ -50,7 +55,7 @@ impl FromStr for Kind {
             "Socket" => Self::Socket,
             "CharDevice" => Self::CharDevice,
             "BlockDevice" => Self::BlockDevice,
-            _ => return Err(format!("{text:?} is no type of a hostPath")),
+            _ => return Err(UnknownType(text.to_owned())),
         })
     }
 }

@@ -1,214 +1,111 @@
-//! What every provider must do, run against each. A new provider joins by one line per case.
+//! What every provider must do, run against each of them on its real back end.
 
-use std::time::Duration;
+mod exits;
+mod fixture;
+mod lifecycle;
+mod limits;
+mod output;
+mod ownership;
+mod survival;
 
-use boss_node::runtime::{Error, Runtime, Status, fake::FakeRuntime};
-use boss_proto::intent::Reason;
-use boss_sandbox::{SandboxId, Spec, Values, files::ExitKind};
+use boss_node::runtime::registry;
 
-use crate::support::{container_node, process_node};
+use self::fixture::{Fixture, GRACE, SpecFn, processes_of, until};
+use crate::support::{container_node, harness, process_node};
 
-/// What a provider calls these programs.
-struct Programs {
-    sleep: fn(&str) -> Spec,
-    stubborn: fn(&str) -> Spec,
-    exit_3: fn(&str) -> Spec,
-    missing: fn(&str) -> Spec,
-}
+/// A module of tests for each provider, from its name and the function that makes its specs.
+macro_rules! providers {
+    ($($provider:ident: $spec:path),* $(,)?) => {
+        const PROVIDERS: &[&str] = &[$(stringify!($provider)),*];
+        $(mod $provider {
+            use super::*;
 
-const FAKE: Programs = Programs {
-    sleep: |uid| process_node::spec(uid, "sleep", &[]),
-    stubborn: |uid| process_node::spec(uid, "stubborn", &[]),
-    exit_3: |uid| process_node::spec(uid, "exit", &["3"]),
-    missing: |uid| process_node::spec(uid, "/no/such/program", &[]),
-};
+            const NAME: &str = stringify!($provider);
+            const SPEC: SpecFn = $spec;
 
-const PROCESS: Programs = Programs {
-    sleep: |uid| process_node::spec(uid, "sleep", &["1000"]),
-    stubborn: |uid| process_node::script(uid, "trap '' TERM; while :; do sleep 0.01; done"),
-    exit_3: |uid| process_node::script(uid, "exit 3"),
-    missing: |uid| process_node::spec(uid, "/no/such/program", &[]),
-};
-
-const CONTAINER: Programs = Programs {
-    sleep: |uid| container_node::spec(uid, "sleep", &["1000"]),
-    stubborn: |uid| container_node::script(uid, "trap '' TERM; while :; do sleep 0.01; done"),
-    exit_3: |uid| container_node::script(uid, "exit 3"),
-    missing: |uid| container_node::spec(uid, "/no/such/program", &[]),
-};
-
-macro_rules! conformance {
-    ($($case:ident),* $(,)?) => {
-        mod fake {
-            $(#[tokio::test]
-            async fn $case() {
-                super::$case(&super::FakeRuntime::default(), &super::FAKE).await;
-            })*
-        }
-
-        mod process {
-            $(#[tokio::test]
-            async fn $case() {
-                let dir = tempfile::tempdir().unwrap();
-                super::$case(&super::process_node::provider(dir.path()), &super::PROCESS).await;
-            })*
-        }
-
-        mod container {
-            $(#[tokio::test]
-            async fn $case() {
-                let dir = tempfile::tempdir().unwrap();
-                let provider = super::container_node::provider(dir.path()).await;
-                super::$case(&provider, &super::CONTAINER).await;
-            })*
-        }
+            lifecycle_cases!(Fixture::open);
+            monitor_cases!(Fixture::open);
+        })*
     };
 }
 
-conformance!(
-    a_healthy_provider_says_what_it_can,
-    a_sandbox_goes_from_nothing_to_nothing,
-    the_exit_code_is_kept,
-    every_call_may_be_repeated,
-    a_program_that_ignores_the_signal_is_killed_after_the_grace_period,
-    a_start_that_fails_says_why_and_leaves_nothing_running,
-    waiting_ends_when_it_is_stopped,
-    calls_for_what_is_not_there_are_harmless,
-    a_running_sandbox_is_not_removed,
-    sandboxes_are_listed_with_what_they_were_made_from,
-);
-
-const GRACE: Duration = Duration::from_secs(20);
-
-async fn run(runtime: &impl Runtime, spec: &Spec) {
-    runtime.prepare(spec).await.unwrap();
-    runtime.start(&spec.id, &Values::default()).await.unwrap();
-}
-
-async fn a_healthy_provider_says_what_it_can(runtime: &impl Runtime, _: &Programs) {
-    let provider = runtime.probe().await;
-    assert!(provider.healthy, "{provider:?}");
-    assert_eq!(provider.name, runtime.name());
-    assert_eq!(provider.classes, [runtime.class().as_str()]);
-    assert!(!provider.artifact_types.is_empty() && !provider.isolation_levels.is_empty());
-    assert!(runtime.list().await.unwrap().is_empty(), "the probe leaves nothing behind");
-}
-
-async fn a_sandbox_goes_from_nothing_to_nothing(runtime: &impl Runtime, programs: &Programs) {
-    let spec = (programs.sleep)("life");
-    assert_eq!(runtime.status(&spec.id).await.unwrap(), Status::Absent);
-    runtime.prepare(&spec).await.unwrap();
-    assert_eq!(runtime.status(&spec.id).await.unwrap(), Status::Prepared);
-    let running = runtime.start(&spec.id, &Values::default()).await.unwrap();
-    assert_eq!(runtime.status(&spec.id).await.unwrap(), Status::Running(running));
-    runtime.stop(&spec.id, GRACE).await.unwrap();
-    let Status::Ended(exit) = runtime.status(&spec.id).await.unwrap() else {
-        panic!("it must be over")
+macro_rules! cases {
+    ($open:path; $($module:ident: [$($case:ident),* $(,)?]),* $(,)?) => {
+        $($(#[tokio::test]
+        async fn $case() {
+            let test = concat!(module_path!(), "::", stringify!($case));
+            $module::$case(&$open(NAME, SPEC, test).await).await;
+        })*)*
     };
-    assert_eq!(exit.how, ExitKind::Signal { number: 15, out_of_memory: false });
-    runtime.remove(&spec.id).await.unwrap();
-    assert_eq!(runtime.status(&spec.id).await.unwrap(), Status::Absent);
-    assert!(runtime.list().await.unwrap().is_empty());
 }
 
-async fn the_exit_code_is_kept(runtime: &impl Runtime, programs: &Programs) {
-    let spec = (programs.exit_3)("code");
-    run(runtime, &spec).await;
-    let exit = runtime.wait(&spec.id).await.unwrap();
-    assert_eq!(exit.how, ExitKind::Code(3));
-    assert!(exit.started_at_us > 0 && exit.finished_at_us >= exit.started_at_us);
-    assert_eq!(runtime.status(&spec.id).await.unwrap(), Status::Ended(exit));
-}
-
-async fn every_call_may_be_repeated(runtime: &impl Runtime, programs: &Programs) {
-    let spec = (programs.sleep)("twice");
-    runtime.prepare(&spec).await.unwrap();
-    runtime.prepare(&spec).await.unwrap();
-    let first = runtime.start(&spec.id, &Values::default()).await.unwrap();
-    assert_eq!(runtime.start(&spec.id, &Values::default()).await.unwrap(), first);
-    runtime.stop(&spec.id, GRACE).await.unwrap();
-    runtime.stop(&spec.id, GRACE).await.unwrap();
-    assert!(
-        runtime.start(&spec.id, &Values::default()).await.is_err(),
-        "what is over does not start again"
-    );
-    runtime.remove(&spec.id).await.unwrap();
-    runtime.remove(&spec.id).await.unwrap();
-}
-
-async fn a_program_that_ignores_the_signal_is_killed_after_the_grace_period(
-    runtime: &impl Runtime,
-    programs: &Programs,
-) {
-    let spec = (programs.stubborn)("stubborn");
-    run(runtime, &spec).await;
-    runtime.stop(&spec.id, Duration::from_millis(300)).await.unwrap();
-    let Status::Ended(exit) = runtime.status(&spec.id).await.unwrap() else {
-        panic!("it must be over")
+/// What the engine relies on. The fake that stands in for providers in the engine's tests must pass these, too.
+macro_rules! lifecycle_cases {
+    ($open:path) => {
+        cases!($open; lifecycle: [
+            a_healthy_provider_says_what_it_can,
+            a_sandbox_goes_from_nothing_to_nothing,
+            the_exit_code_is_kept,
+            every_call_may_be_repeated,
+            a_program_that_ignores_the_signal_is_killed_after_the_grace_period,
+            a_start_that_fails_says_why_and_leaves_nothing_running,
+            waiting_ends_when_it_is_stopped,
+            calls_for_what_is_not_there_are_harmless,
+            a_running_sandbox_is_not_removed,
+            sandboxes_are_listed_with_what_they_were_made_from,
+        ]);
     };
-    assert!(matches!(exit.how, ExitKind::Signal { number: 9 | 15, .. }), "{exit:?}");
 }
 
-async fn a_start_that_fails_says_why_and_leaves_nothing_running(
-    runtime: &impl Runtime,
-    programs: &Programs,
-) {
-    let spec = (programs.missing)("missing");
-    runtime.prepare(&spec).await.unwrap();
-    let error = runtime.start(&spec.id, &Values::default()).await.unwrap_err();
-    let Error::Sandbox { reason, message } = &error else { panic!("{error}") };
-    assert_eq!(*reason, Reason::StartFailed);
-    assert!(message.contains("/no/such/program"), "{message}");
-    let Status::Ended(exit) = runtime.status(&spec.id).await.unwrap() else {
-        panic!("it must be over")
+/// What takes real programs.
+macro_rules! monitor_cases {
+    ($open:path) => {
+        cases!($open;
+            output: [
+                none_of_a_hundred_thousand_lines_is_missing_or_out_of_order,
+                both_streams_are_kept_apart_up_to_their_last_byte,
+            ],
+            exits: [
+                every_exit_code_is_reported,
+                death_by_a_signal_is_reported_with_its_number,
+                the_stop_signal_comes_first_and_the_program_chooses_its_exit_code,
+                a_program_that_traps_the_stop_signal_gets_all_of_the_grace_period,
+            ],
+            limits: [
+                a_program_beyond_its_memory_limit_is_killed_and_the_exit_says_so,
+                a_task_limit_stops_forks,
+                rlimits_apply,
+            ],
+            survival: [
+                a_stopped_sandbox_passes_its_files_on_and_a_crashed_one_does_not,
+                a_sandbox_is_adopted_after_its_agent_is_killed_and_loses_no_output,
+                no_process_is_left_after_a_stop,
+                no_process_is_left_after_the_monitor_is_killed,
+            ],
+            ownership: [
+                a_sandbox_records_its_provider_and_no_other_touches_it,
+                a_sandbox_of_an_unknown_provider_is_neither_listed_nor_run_nor_removed,
+            ],
+        );
     };
-    assert!(matches!(exit.how, ExitKind::NotStarted { .. }));
-    assert_eq!(
-        runtime.start(&spec.id, &Values::default()).await.unwrap_err(),
-        error,
-        "asked again, it says the same"
-    );
 }
 
-async fn waiting_ends_when_it_is_stopped(runtime: &impl Runtime, programs: &Programs) {
-    let spec = (programs.sleep)("wait");
-    run(runtime, &spec).await;
-    let (exit, stopped) = tokio::join!(runtime.wait(&spec.id), runtime.stop(&spec.id, GRACE));
-    stopped.unwrap();
-    assert!(matches!(exit.unwrap().how, ExitKind::Signal { .. }));
+providers! {
+    process: process_node::spec,
+    container: container_node::spec,
 }
 
-async fn calls_for_what_is_not_there_are_harmless(runtime: &impl Runtime, _: &Programs) {
-    let id = SandboxId { uid: "none".to_owned(), attempt: 1 };
-    runtime.stop(&id, GRACE).await.unwrap();
-    runtime.remove(&id).await.unwrap();
-    assert!(runtime.start(&id, &Values::default()).await.is_err());
-    assert!(runtime.wait(&id).await.is_err());
-    assert_eq!(runtime.spec(&id).await.unwrap(), None);
+mod fake {
+    use super::*;
+
+    const NAME: &str = "fake";
+    const SPEC: SpecFn = fixture::fake_spec;
+
+    lifecycle_cases!(Fixture::fake);
 }
 
-async fn a_running_sandbox_is_not_removed(runtime: &impl Runtime, programs: &Programs) {
-    let spec = (programs.sleep)("keep");
-    run(runtime, &spec).await;
-    assert!(runtime.remove(&spec.id).await.is_err());
-    assert!(matches!(runtime.status(&spec.id).await.unwrap(), Status::Running(_)));
-    runtime.stop(&spec.id, GRACE).await.unwrap();
-}
-
-async fn sandboxes_are_listed_with_what_they_were_made_from(
-    runtime: &impl Runtime,
-    programs: &Programs,
-) {
-    let mut second = (programs.exit_3)("b");
-    second.id.attempt = 2;
-    let specs = [(programs.exit_3)("a"), (programs.exit_3)("b"), second];
-    for spec in &specs {
-        runtime.prepare(spec).await.unwrap();
-    }
-    let ids: Vec<SandboxId> = specs.iter().map(|spec| spec.id.clone()).collect();
-    assert_eq!(runtime.list().await.unwrap(), ids);
-    for spec in &specs {
-        let kept = runtime.spec(&spec.id).await.unwrap().unwrap();
-        assert_eq!((&kept.program, &kept.args), (&spec.program, &spec.args));
-    }
+#[test]
+fn every_registered_provider_is_in_the_suite() {
+    let registered = registry::providers(&harness::options());
+    assert_eq!(registered.iter().map(|provider| provider.name()).collect::<Vec<_>>(), PROVIDERS);
 }

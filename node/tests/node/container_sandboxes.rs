@@ -15,22 +15,23 @@ mod volumes;
 
 use std::{io, os::fd::AsFd, path::Path, time::Duration};
 
-use boss_node::runtime::{Runtime, container::ContainerRuntime};
+use boss_node::runtime::Runtime;
 use boss_sandbox::{
     SandboxId, Spec, Values, Workload,
     container::Container,
-    control::{Program, Report, Request},
+    control::{Connection, Program, Report, Request},
     files::{self, ExitKind, Running, State},
     logs::reader::LogReader,
 };
 
 use crate::support::{
     container_node::{self, provider, script, spec},
+    harness::Harness,
     sandboxes,
 };
 
 /// What the program wrote, and how it ended.
-async fn run_to_end(runtime: &ContainerRuntime, spec: &Spec) -> (ExitKind, String) {
+async fn run_to_end(runtime: &Harness, spec: &Spec) -> (ExitKind, String) {
     runtime.prepare(spec).await.unwrap();
     runtime.start(&spec.id, &Values::default()).await.unwrap();
     let exit = runtime.wait(&spec.id).await.unwrap();
@@ -47,7 +48,7 @@ async fn say(spec: Spec) -> String {
 }
 
 /// Starts a container and waits until it has written `ready`.
-async fn start_until_ready(runtime: &ContainerRuntime, spec: &Spec) {
+async fn start_until_ready(runtime: &Harness, spec: &Spec) {
     runtime.prepare(spec).await.unwrap();
     runtime.start(&spec.id, &Values::default()).await.unwrap();
     loop {
@@ -62,12 +63,12 @@ async fn start_until_ready(runtime: &ContainerRuntime, spec: &Spec) {
 }
 
 /// Runs a script in a running container, as `exec` does, and gives what it wrote.
-async fn exec(runtime: &ContainerRuntime, id: &SandboxId, text: &str) -> String {
+async fn exec(runtime: &Harness, id: &SandboxId, text: &str) -> String {
     let (input, _) = io::pipe().unwrap();
     let (mut written, output) = io::pipe().unwrap();
     let args = vec!["-c".to_owned(), text.to_owned()];
     let request = Request::run(Program { program: "sh".to_owned(), args, ..Program::default() });
-    let mut monitor = runtime.connect(id).await.unwrap();
+    let mut monitor = Connection::open(&runtime.dir(id)).await.unwrap();
     monitor.send_with(&request, &[input.as_fd(), output.as_fd(), output.as_fd()]).await.unwrap();
     drop(output);
     while !matches!(monitor.next().await.unwrap().unwrap(), Report::Ran(_)) {}
@@ -75,13 +76,13 @@ async fn exec(runtime: &ContainerRuntime, id: &SandboxId, text: &str) -> String 
 }
 
 /// The main process of a container, unless that has ended.
-fn main_process(runtime: &ContainerRuntime, id: &SandboxId) -> Option<Running> {
+fn main_process(runtime: &Harness, id: &SandboxId) -> Option<Running> {
     let dir = runtime.dir(id);
     let state: State = files::read(&dir, files::STATE).unwrap()?;
     (!dir.join(files::EXIT).exists()).then_some(state.running)
 }
 
-fn output(runtime: &ContainerRuntime, id: &SandboxId) -> String {
+fn output(runtime: &Harness, id: &SandboxId) -> String {
     let mut reader = LogReader::from_start(&runtime.dir(id));
     let mut found = String::new();
     loop {

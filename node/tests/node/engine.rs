@@ -4,6 +4,7 @@
     reason = "the server of a test refuses what a test wants refused"
 )]
 
+mod providers;
 mod starts;
 
 use std::{
@@ -22,7 +23,7 @@ use boss_client::{
 };
 use boss_node::{
     agent::{
-        engine::{Engine, Evictor, Parts},
+        engine::{Engine, Evictor, Parts, resources::PodResources},
         identity::service_accounts::{self, Accounts, Place},
         intent,
         providers::Providers,
@@ -30,7 +31,7 @@ use boss_node::{
         status::{events::Events, reporter::Reporter},
         volumes::{self, PodVolumes},
     },
-    runtime::{Runtime, Status, fake::FakeRuntime},
+    runtime::{Resources, Runtime, Status, fake::FakeRuntime, monitored::owner::Owned},
     state_dir::Format,
     volumes::Volumes,
 };
@@ -40,7 +41,10 @@ use boss_proto::{
     v1,
 };
 use boss_sandbox::{SandboxId, Values, files::ExitKind};
+use tempfile::TempDir;
 use tokio::sync::mpsc;
+
+use crate::support::harness;
 
 struct World {
     runtime: Arc<FakeRuntime>,
@@ -48,6 +52,17 @@ struct World {
     items: mpsc::Sender<Item>,
     evictor: Evictor,
     tasks: Tasks,
+    dir: TempDir,
+}
+
+/// What an engine finds when it starts, beside its provider `fake`.
+#[derive(Default)]
+struct Setup {
+    /// Nothing was lost since the agent before.
+    is_next: bool,
+    other_providers: Vec<Arc<dyn Runtime>>,
+    /// Sandboxes on the disk, each with a volume.
+    found: Vec<Owned>,
 }
 
 impl World {
@@ -58,10 +73,21 @@ impl World {
 
     /// Whether nothing was lost since the agent before.
     async fn start_after(runtime: FakeRuntime, is_next: bool) -> Self {
+        Self::start_with(runtime, Setup { is_next, ..Setup::default() }).await
+    }
+
+    async fn start_with(runtime: FakeRuntime, setup: Setup) -> Self {
+        let Setup { is_next, other_providers: mut runtimes, found } = setup;
+        let dir = tempfile::tempdir().unwrap();
+        for sandbox in &found {
+            std::fs::create_dir_all(dir.path().join("volumes").join(&sandbox.id.uid).join("data"))
+                .unwrap();
+        }
         let runtime = Arc::new(runtime);
+        runtimes.insert(0, runtime.clone());
         let tasks = Tasks::new();
         let reporter = Reporter::default();
-        let providers = Providers::new(vec![runtime.clone()]);
+        let providers = Providers::new(runtimes, None);
         providers.probe().await;
         let client = unreachable_client();
         let clock = Arc::new(SystemClock);
@@ -78,7 +104,7 @@ impl World {
         let volumes = PodVolumes::start(volumes::Settings {
             client: client.clone(),
             accounts: accounts.clone(),
-            volumes: Volumes::new("/nowhere".into(), "test"),
+            volumes: Volumes::new(dir.path().join("volumes"), "test"),
             trash_retention: Duration::ZERO,
             node: node.clone(),
             host_ip: String::new(),
@@ -92,6 +118,7 @@ impl World {
             host_ip: "10.0.0.1".to_owned(),
             allocatable: Default::default(),
             providers,
+            resources: PodResources::new(harness::images(dir.path()), None),
             reporter: reporter.clone(),
             board: SandboxIndex::default(),
             accounts,
@@ -102,11 +129,11 @@ impl World {
             clock,
             tasks: tasks.clone(),
         });
-        engine.adopt().await.unwrap();
+        engine.adopt(&found).await.unwrap();
         let evictor = engine.evictor();
         let (items, queue) = mpsc::channel(16);
         tasks.spawn("engine", OnExit::Log, async move { engine.run(queue).await.unwrap() });
-        Self { runtime, reporter, items, evictor, tasks }
+        Self { runtime, reporter, items, evictor, tasks, dir }
     }
 
     async fn with_pods(pods: &[v1::Pod]) -> Self {
@@ -222,7 +249,7 @@ async fn start(runtime: &FakeRuntime, pod: &v1::Pod, attempt: u32, container: &s
         intent::Execution { id: id.clone(), container, restarts: 0, failures_before: 0 };
     let node = intent::Node { name: "n1", address: "", allocatable: Default::default() };
     let spec = intent::sandbox(pod, execution, node).unwrap();
-    runtime.prepare(&spec).await.unwrap();
+    runtime.prepare(&spec, &Resources::default()).await.unwrap();
     runtime.start(&id, &Values::default()).await.unwrap();
 }
 
@@ -304,10 +331,7 @@ async fn a_pod_that_is_deleted_while_it_backs_off_does_not_come_back() {
     world.tell(EventKind::Modified, &deleting(always(pod("a", &["exit", "1"])))).await;
     world.until(&id("a", 1), |status| *status == Status::Absent).await;
     tokio::time::sleep(Duration::from_millis(700)).await;
-    assert!(
-        world.runtime.list().await.unwrap().is_empty(),
-        "the wait was over, and nothing started"
-    );
+    assert!(world.runtime.list(None).unwrap().is_empty(), "the wait was over, and nothing started");
 }
 
 #[tokio::test]
@@ -325,7 +349,7 @@ async fn what_an_earlier_agent_left_goes_on_as_the_same_attempt() {
     world.list(std::slice::from_ref(&pod)).await;
     let status = world.status_when("a", |status| status.phase == "Running").await;
     assert_eq!((status.attempt, status.container_statuses[0].restart_count), (1, 0));
-    assert_eq!(world.runtime.list().await.unwrap(), [id("a", 1)]);
+    assert_eq!(world.runtime.list(None).unwrap(), [id("a", 1)]);
     world.runtime.end(&id("a", 1), ExitKind::Code(0));
     world.status_when("a", |status| status.phase == "Succeeded").await;
 }

@@ -29,7 +29,7 @@ use boss_base::{
 };
 use boss_node::{
     network::{Networks, Options, Problem, Range, Settings, Wish},
-    runtime::{Runtime, container::ContainerRuntime},
+    runtime::Runtime,
 };
 use boss_sandbox::{
     Spec, Values, Workload,
@@ -40,6 +40,7 @@ use boss_sandbox::{
 
 use crate::support::{
     container_node::{self, script},
+    harness::Harness,
     sandboxes,
 };
 use machine::{Outside, on_own_machine};
@@ -50,7 +51,7 @@ const PATIENCE: Duration = Duration::from_secs(20);
 
 /// An agent, as far as networks and containers go.
 struct Node {
-    runtime: ContainerRuntime,
+    runtime: Harness,
     networks: Networks,
     tasks: Tasks,
     /// What it has made stays.

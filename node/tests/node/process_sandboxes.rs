@@ -14,7 +14,7 @@ mod users;
 
 use std::{fs, time::Duration};
 
-use boss_node::runtime::{Runtime, Status, process::ProcessRuntime};
+use boss_node::runtime::{Runtime, Status};
 use boss_sandbox::{
     SandboxId, Spec, Values,
     files::{self, ExitKind, Running, State},
@@ -22,6 +22,7 @@ use boss_sandbox::{
 };
 
 use crate::support::{
+    harness::Harness,
     process_node::{provider, script, spec},
     sandboxes,
 };
@@ -29,7 +30,7 @@ use crate::support::{
 const GRACE: Duration = Duration::from_secs(20);
 
 /// Every line of the sandbox's log so far.
-fn lines(provider: &ProcessRuntime, id: &SandboxId) -> Vec<String> {
+fn lines(provider: &Harness, id: &SandboxId) -> Vec<String> {
     let mut reader = LogReader::from_start(&provider.dir(id));
     let mut found = Vec::new();
     loop {
@@ -43,12 +44,12 @@ fn lines(provider: &ProcessRuntime, id: &SandboxId) -> Vec<String> {
     }
 }
 
-async fn run(runtime: &ProcessRuntime, spec: &Spec) -> Running {
+async fn run(runtime: &Harness, spec: &Spec) -> Running {
     runtime.prepare(spec).await.unwrap();
     runtime.start(&spec.id, &Values::default()).await.unwrap()
 }
 
-async fn run_to_end(runtime: &ProcessRuntime, spec: &Spec) -> (ExitKind, Vec<String>) {
+async fn run_to_end(runtime: &Harness, spec: &Spec) -> (ExitKind, Vec<String>) {
     run(runtime, spec).await;
     let exit = runtime.wait(&spec.id).await.unwrap();
     (exit.how, lines(runtime, &spec.id))
@@ -68,7 +69,7 @@ fn is_alive(pid: u32) -> bool {
     boss_sandbox::proc_stat::ProcStat::read(pid).unwrap().is_some_and(|stat| stat.is_alive())
 }
 
-fn state(runtime: &ProcessRuntime, id: &SandboxId) -> Option<State> {
+fn state(runtime: &Harness, id: &SandboxId) -> Option<State> {
     files::read(&runtime.dir(id), files::STATE).unwrap()
 }
 

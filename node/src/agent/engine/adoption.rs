@@ -1,10 +1,13 @@
 //! Takes over what an earlier agent left. Decides nothing about it before the registry's list is here.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use boss_base::bugs::{self, Bug};
-use boss_proto::{ids::Uid, intent::RestartPolicy};
-use boss_sandbox::{SandboxId, Workload};
+use boss_proto::{
+    ids::Uid,
+    intent::{RestartPolicy, SandboxClass},
+};
+use boss_sandbox::SandboxId;
 
 use super::Engine;
 use crate::{
@@ -13,29 +16,50 @@ use crate::{
         probes::Health,
         sandbox::Sandbox,
     },
-    runtime::{self, Runtime, Status},
+    runtime::{self, Record, Runtime, Status, monitored::owner::Owned},
 };
 
 impl Engine {
     /// Takes over what an earlier agent left: what runs goes on running. Nothing is decided about it before the
-    /// registry's list is here.
-    pub async fn adopt(&mut self) -> Result<(), runtime::Error> {
+    /// registry's list is here. `found` are the sandboxes on the node's disk, whichever provider they belong to.
+    pub async fn adopt(&mut self, found: &[Owned]) -> Result<(), runtime::Error> {
         if bugs::on(Bug::SecondSandbox) {
             return Ok(());
         }
-        for runtime in self.parts.providers.runtimes().to_vec() {
+        let runtimes = self.parts.providers.runtimes().to_vec();
+        self.set_aside_unsupported(found);
+        let mut seen = BTreeSet::new();
+        for runtime in &runtimes {
             // In order of attempts: a later one takes over, and the end of the one before becomes the last end.
-            for id in runtime.list().await? {
-                self.adopt_one(&runtime, id).await?;
+            for id in runtime.list(None)? {
+                if !self.unsupported.contains_key(&id.pod_uid()) {
+                    seen.insert(id.pod_uid());
+                    self.adopt_one(runtime, id).await?;
+                }
             }
         }
-        // Agents of earlier releases left stopped pods their networks and host ports.
-        let stopped = self.pods.values().filter(|pod| pod.phase() == Phase::Halted);
-        stopped.for_each(|pod| self.release_network(&pod.uid));
-        self.parts.accounts.sweep(self.pods.keys().cloned().collect()).await;
-        self.parts.volumes.sweep(self.pods.keys().cloned().collect()).await;
+        // Also stopped pods: agents of earlier releases left them their networks and host ports.
+        let is_idle =
+            |uid: &&Uid| self.pods.get(*uid).is_none_or(|pod| pod.phase() == Phase::Halted);
+        seen.iter().filter(is_idle).for_each(|uid| self.release_network(uid));
+        let here: Vec<&Uid> = self.pods.keys().chain(self.unsupported.keys()).collect();
+        self.parts.accounts.sweep(here.iter().copied().cloned().collect()).await;
+        self.parts.volumes.sweep(here.into_iter().cloned().collect()).await;
         self.count_running();
         Ok(())
+    }
+
+    /// A sandbox of a provider that this agent lacks may be running, and its absence cannot be proven. So its pod keeps all that it
+    /// has on the node.
+    fn set_aside_unsupported(&mut self, found: &[Owned]) {
+        let runtimes = self.parts.providers.runtimes();
+        for Owned { id, provider, image } in found {
+            if runtimes.iter().all(|runtime| runtime.name() != provider) {
+                tracing::warn!(sandbox = %id, provider, "this agent does not have the sandbox's provider, and leaves its pod alone");
+                self.unsupported.insert(id.pod_uid(), provider.clone());
+                self.parts.resources.adopt(id, "", image.as_ref());
+            }
+        }
     }
 
     async fn adopt_one(
@@ -43,11 +67,13 @@ impl Engine {
         runtime: &Arc<dyn Runtime>,
         id: SandboxId,
     ) -> Result<(), runtime::Error> {
-        let Some(spec) = runtime.spec(&id).await? else {
+        let Record { spec, image, is_kept, .. } = runtime.inspect(&id)?;
+        let Some(spec) = spec else {
             // A start that never came to be, or a power cut took its file: nothing can be told of it.
             runtime.stop(&id, Duration::ZERO).await?;
             return runtime.remove(&id).await;
         };
+        self.parts.resources.adopt(&id, &spec.container, image.as_ref());
         let status = runtime.status(&id).await?;
         let uid = id.pod_uid();
         let sandbox = Sandbox {
@@ -72,7 +98,7 @@ impl Engine {
         member.policy = spec.restart_policy.parse().unwrap_or(RestartPolicy::Never);
         member.spec = Some(spec);
         member.running = None;
-        let is_kept = matches!(status, Status::Ended(_)) && runtime.is_kept(&id);
+        let is_kept = matches!(status, Status::Ended(_)) && is_kept;
         // One that stands still, or had not begun again when the earlier agent died, has not ended.
         let waits = is_kept || matches!(status, Status::Prepared | Status::Absent);
         member.is_unwatched = !waits;
@@ -144,11 +170,11 @@ impl Engine {
     /// are measured when it runs again, or removed.
     fn keep_fresh(&self, uid: &Uid) {
         let (Some(wanted), Some(here)) = (self.wanted.get(uid), self.pods.get(uid)) else { return };
-        let spec = here.members.iter().find_map(|member| member.spec.as_ref());
-        match spec.map(|spec| &spec.workload) {
-            Some(Workload::Container(_)) => self.parts.volumes.adopt(wanted, &here.serial),
-            _ if here.is_running() => self.parts.accounts.adopt(wanted),
-            _ => {}
+        let Some(runtime) = &here.runtime else { return };
+        if runtime.class() != SandboxClass::Process {
+            self.parts.volumes.adopt(wanted, &here.serial);
+        } else if here.is_running() {
+            self.parts.accounts.adopt(wanted);
         }
     }
 }

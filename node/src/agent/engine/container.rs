@@ -18,7 +18,7 @@ use crate::{
         intent::is_temporary,
         probes::{Checks, Health},
     },
-    runtime::Lack,
+    runtime::WaitReason,
 };
 
 /// One container.
@@ -37,7 +37,7 @@ pub(crate) struct Member {
     /// What the next execution is given, from when it is ready until it is started.
     pub(crate) values: Values,
     /// What it needs and is not there; the pod waits for it.
-    pub(crate) missing: Option<Lack>,
+    pub(crate) missing: Option<WaitReason>,
     /// How often that was looked for in vain.
     pub(crate) looks: u32,
     /// What takes a while before it can start.

@@ -11,7 +11,6 @@ use boss_sandbox::{
     SandboxId,
     files::{Exit, ExitKind, Running},
 };
-use tokio_util::sync::CancellationToken;
 
 use super::{Engine, wanted_of};
 use crate::{
@@ -28,7 +27,7 @@ use crate::{
         probes::{Health, News},
         status::{self, events::Severity},
     },
-    runtime::{self, Lack},
+    runtime::{self, WaitReason},
 };
 
 /// Longest pause between two looks for what a container names, and between two starts that fail by the fault of the node.
@@ -106,8 +105,13 @@ impl Engine {
             Effect::Start => self.sandbox_tasks.start(pod, index),
             Effect::ArmBackoff => self.sandbox_tasks.wait_for_backoff(pod, index),
             Effect::Report => pod.has_news = true,
-            // Those are of whole pods, or done by who has asked.
-            _ => {}
+            // Those are of whole pods, or done by the caller.
+            Effect::Prepare
+            | Effect::WatchForEnd
+            | Effect::Halt
+            | Effect::Stop
+            | Effect::Remove
+            | Effect::Release => {}
         }
     }
 
@@ -274,9 +278,8 @@ impl Engine {
         let main = pod.main().to_owned();
         let member = &mut pod.members[index];
         let restarts = member.runs.saturating_sub(1);
-        let spec = wanted.spec.clone().unwrap_or_default();
         let planned =
-            refused.map_or_else(|| self.parts.providers.choose(&spec), Err).and_then(|runtime| {
+            refused.map_or_else(|| self.parts.providers.choose(&wanted), Err).and_then(|runtime| {
                 let node = Node {
                     name: self.parts.node.as_str(),
                     address: &self.parts.host_ip,
@@ -304,10 +307,11 @@ impl Engine {
                 if refusal.is_temporary() && pod.restart_policy != RestartPolicy::Never =>
             {
                 let Refusal { reason, message } = refusal;
-                let missing = Lack { reason, waiting: reason.as_str(), message: message.clone() };
+                let missing =
+                    WaitReason { reason, waiting: reason.as_str(), message: message.clone() };
                 let is_news = member.missing.replace(missing.clone()) != Some(missing);
                 pod.has_news |= is_news;
-                self.sandbox_tasks.wait_for_provider(pod, index, spec);
+                self.sandbox_tasks.wait_for_provider(pod, index, wanted);
                 if is_news {
                     self.emit(uid, Severity::Warning, reason.as_str(), message);
                 }
@@ -323,13 +327,11 @@ impl Engine {
 
     fn prepare_after(&mut self, uid: &Uid, index: usize, wanted: &Arc<v1::Pod>, after: Duration) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
-        let called_off = CancellationToken::new();
-        pod.members[index].preparing = Some(called_off.clone().drop_guard());
-        self.sandbox_tasks.prepare((pod, index), Arc::clone(wanted), after, called_off);
+        self.sandbox_tasks.prepare(pod, index, Arc::clone(wanted), after);
     }
 
     /// Looks again until what the sandbox needs is there: somebody may be about to create it.
-    fn wait_for(&mut self, uid: &Uid, index: usize, mut missing: Lack) {
+    fn wait_for(&mut self, uid: &Uid, index: usize, mut missing: WaitReason) {
         let Some(wanted) = self.wanted.get(uid).cloned() else { return };
         let Some(pod) = self.pods.get_mut(uid) else { return };
         let member = &mut pod.members[index];
@@ -348,7 +350,7 @@ impl Engine {
         pod.has_news |= is_news;
         self.prepare_after(uid, index, &wanted, after);
         if is_news {
-            let Lack { reason, waiting, message } = missing;
+            let WaitReason { reason, waiting, message } = missing;
             match waiting {
                 _ if is_config => self.emit(uid, Severity::Warning, reason.as_str(), message),
                 PULL_WAITS => {
@@ -361,8 +363,7 @@ impl Engine {
 
     /// A provider may have a bound of its own.
     fn check_room(&self, uid: &Uid, index: usize, wanted: &v1::Pod) -> Result<(), Refusal> {
-        let spec = wanted.spec.clone().unwrap_or_default();
-        let runtime = self.parts.providers.choose(&spec)?;
+        let runtime = self.parts.providers.choose(wanted)?;
         let reports = self.parts.providers.reports();
         let most = reports
             .iter()

@@ -101,7 +101,7 @@ impl DiskPressure {
         }
         let sandboxes = self.sandboxes(&uid);
         let remove = move || {
-            let mut layers = sandboxes.iter().filter_map(|it| it.runtime.ended_layer(&it.id));
+            let mut layers = sandboxes.iter().filter_map(ended_layer);
             layers.try_for_each(|layer| remove_contents(&layer))
         };
         if let Ok(Err(error)) = tasks.run_blocking("remove evicted files", remove).await {
@@ -120,11 +120,15 @@ impl DiskPressure {
 fn usage(pod: &Uid, sandboxes: &[Sandbox], volumes: &Volumes) -> u64 {
     let mut ended = DiskUsage::default();
     let mut running = 0;
-    for Sandbox { runtime, id, .. } in sandboxes {
-        match runtime.ended_layer(id) {
+    for sandbox in sandboxes {
+        match ended_layer(sandbox) {
             Some(layer) => ended.add_folder(&layer),
-            None => running += runtime.disk_usage(id).unwrap_or(0),
+            None => running += sandbox.runtime.disk_usage(&sandbox.id).unwrap_or(0),
         }
     }
     running + ended.bytes() + volumes.bytes_of_pod(pod)
+}
+
+fn ended_layer(sandbox: &Sandbox) -> Option<PathBuf> {
+    sandbox.runtime.inspect(&sandbox.id).ok()?.ended_layer()
 }

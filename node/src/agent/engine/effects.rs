@@ -82,9 +82,9 @@ impl Engine {
     pub(super) fn perform(&mut self, uid: &Uid, effect: Effect) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
         match effect {
-            Effect::Halt => self.sandbox_tasks.halt(pod, self.parts.providers.runtimes()),
-            Effect::Stop => self.sandbox_tasks.stop(pod, self.parts.providers.runtimes()),
-            Effect::Remove => self.sandbox_tasks.remove(pod, self.parts.providers.runtimes()),
+            Effect::Halt => self.sandbox_tasks.halt(pod),
+            Effect::Stop => self.sandbox_tasks.stop(pod),
+            Effect::Remove => self.sandbox_tasks.remove(pod),
             Effect::Report => self.report(uid),
             Effect::Release => self.leave(uid),
             // Those are of single containers.
@@ -99,9 +99,7 @@ impl Engine {
         pod.has_news = true;
         self.parts.board.end(uid);
         self.parts.accounts.forget(uid);
-        if let Some(runtime) = &pod.runtime {
-            runtime.settle(uid);
-        }
+        self.parts.resources.release_network(uid);
         if self.parts.volumes.has(uid) {
             let is_alone =
                 self.wanted.get(uid).is_some_and(|it| pod_restart::workload(it).is_none());
@@ -121,7 +119,7 @@ impl Engine {
             return;
         }
         let now_ms = self.parts.clock.unix_millis();
-        let status = status::pod_status(&here.facts(wanted, &self.parts.host_ip, now_ms));
+        let status = status::pod_status(&here.facts(wanted, &self.parts, now_ms));
         self.parts.reporter.submit(uid.clone(), wanted.clone(), status);
     }
 

@@ -12,6 +12,7 @@ use boss_sandbox::Values;
 use bytes::Bytes;
 
 use crate::agent::{
+    config_error::ConfigError,
     intent::container_of,
     objects::{Found, Reference, look},
 };
@@ -21,14 +22,18 @@ pub(crate) fn of_container(
     pod: &v1::Pod,
     container: &str,
     found: &Found,
-) -> Result<Values, String> {
+) -> Result<Values, ConfigError> {
     let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
     let container = pod.spec.as_ref().and_then(|spec| container_of(spec, container));
     container.map_or_else(|| Ok(Values::default()), |it| collect(namespace, it, found))
 }
 
 /// The variables, from what was found.
-fn collect(namespace: &str, container: &v1::Container, found: &Found) -> Result<Values, String> {
+fn collect(
+    namespace: &str,
+    container: &v1::Container,
+    found: &Found,
+) -> Result<Values, ConfigError> {
     let mut variables = BTreeMap::new();
     for from in &container.env_from {
         let Some(reference) = whole(from) else { continue };
@@ -61,8 +66,7 @@ fn collect(namespace: &str, container: &v1::Container, found: &Found) -> Result<
     }
     let values: Values = variables.into_iter().collect();
     if values.bytes() > SANDBOX_VALUES_BYTES_MAX {
-        let problem = format!("{} bytes are given to the container, the limit is", values.bytes());
-        return Err(format!("{problem} {SANDBOX_VALUES_BYTES_MAX}: name single keys"));
+        return Err(ConfigError::TooLarge(values.bytes()));
     }
     Ok(values)
 }
@@ -101,13 +105,12 @@ fn whole(from: &EnvFromSource) -> Option<Reference<'_>> {
 }
 
 /// The kernel takes texts up to the first zero byte.
-fn text(reference: &Reference<'_>, key: &str, value: &Bytes) -> Result<String, String> {
+fn text(reference: &Reference<'_>, key: &str, value: &Bytes) -> Result<String, ConfigError> {
     let text = std::str::from_utf8(value).ok().filter(|text| !text.contains('\0'));
-    text.map(str::to_owned).ok_or_else(|| {
-        format!(
-            "key {key:?} of {} {} is no text, which a variable must be",
-            reference.kind, reference.name
-        )
+    text.map(str::to_owned).ok_or_else(|| ConfigError::NotText {
+        kind: reference.kind,
+        name: reference.name.to_owned(),
+        key: key.to_owned(),
     })
 }
 

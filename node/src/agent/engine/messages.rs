@@ -23,11 +23,11 @@ pub(crate) enum Progress {
     /// It takes a while to make it ready, for this reason.
     Preparing(String),
     /// What had to be fetched for it is here.
-    Fetched(String),
+    Pulled(String),
     /// Ready to start, with what it is given.
     Prepared(Values),
     /// What the sandbox needs is not there yet.
-    Unready(runtime::Lack),
+    Unready(runtime::WaitReason),
     /// It is time to look again whether a provider can run it.
     ProviderDue,
     Started(Running),

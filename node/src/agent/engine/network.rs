@@ -51,7 +51,9 @@ impl Engine {
 
     /// Nothing of the pod runs: its address and host ports are free for others.
     pub(super) fn release_network(&self, uid: &Uid) {
-        self.parts.providers.runtimes().iter().for_each(|runtime| runtime.settle(uid));
+        if !self.unsupported.contains_key(uid) {
+            self.parts.resources.release_network(uid);
+        }
     }
 
     /// Ends the pod's containers, which start again as their restart policy says, or releases its network once none runs. Returns

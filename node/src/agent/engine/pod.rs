@@ -18,16 +18,18 @@ use tokio_util::sync::DropGuard;
 use crate::{
     agent::{
         engine::{
+            Parts,
             container::Member,
             lifecycle::Phase,
             order::{Role, Standing},
+            resources::PodResources,
         },
         intent::{self, Refusal},
         probes::Subject,
         sandbox::Sandbox,
         status::{Facts, Seen},
     },
-    runtime::{Reached, Runtime},
+    runtime::Runtime,
 };
 
 /// One pod on this node.
@@ -41,7 +43,7 @@ pub(crate) struct Pod {
     pub(crate) attempt: u32,
     /// Restarts up to this generation of the pod have been carried out, or are under way.
     pub(crate) generation: u32,
-    /// Who runs it; the choice is made anew for each execution.
+    /// Its provider, which is checked again for each execution.
     pub(crate) runtime: Option<Arc<dyn Runtime>>,
     pub(crate) refusal: Option<Refusal>,
     pub(crate) first_started_at_us: u64,
@@ -148,10 +150,14 @@ impl Pod {
     }
 
     /// One that runs, for those who speak with it.
-    pub(crate) fn subject(&self, index: usize, host: Option<IpAddr>) -> Option<Subject> {
+    pub(crate) fn subject(
+        &self,
+        index: usize,
+        resources: &PodResources,
+        host: Option<IpAddr>,
+    ) -> Option<Subject> {
         let running = self.members.get(index)?.running.clone()?;
-        let own = self.runtime.as_ref().and_then(|runtime| runtime.address(&self.uid));
-        let addresses = match own {
+        let addresses = match resources.address(&self.uid) {
             Some(own) => vec![own],
             // The node's network, or one that leads nowhere.
             None => {
@@ -185,7 +191,7 @@ impl Pod {
             let found = known.iter().position(|member| member.name == name);
             found.map(|found| known.remove(found))
         };
-        let is_container = intent::class(spec) == Ok(SandboxClass::Container);
+        let is_container = intent::class(spec).is_ok_and(|class| class != SandboxClass::Process);
         for (role, container) in intent::containers(spec) {
             let mut member = take(&container.name).unwrap_or_else(|| Member::new(&container.name));
             member.learn(container, role, self.restart_policy, is_container);
@@ -219,16 +225,16 @@ impl Pod {
     }
 
     /// A pod with the node's network has the node's address.
-    pub(crate) fn address(&self, pod: &v1::Pod, host_ip: &str) -> String {
+    fn address(&self, pod: &v1::Pod, parts: &Parts) -> String {
         let network = pod.spec.as_ref().and_then(|spec| spec.network.as_ref());
         if network.is_some_and(|network| network.mode == NetworkMode::Host.as_str()) {
-            return host_ip.to_owned();
+            return parts.host_ip.clone();
         }
-        let own = self.runtime.as_ref().and_then(|runtime| runtime.address(&self.uid));
+        let own = parts.resources.address(&self.uid);
         own.map(|address| address.to_string()).unwrap_or_default()
     }
 
-    pub(crate) fn facts<'a>(&'a self, pod: &'a v1::Pod, host_ip: &str, now_ms: u64) -> Facts<'a> {
+    pub(crate) fn facts<'a>(&'a self, pod: &'a v1::Pod, parts: &Parts, now_ms: u64) -> Facts<'a> {
         let class = match &self.runtime {
             Some(runtime) => runtime.class().to_string(),
             None => {
@@ -248,31 +254,33 @@ impl Pod {
                 .max(self.generation),
             class,
             provider: self.runtime.as_ref().map_or("", |runtime| runtime.name()),
-            host_ip: host_ip.to_owned(),
-            pod_ip: self.address(pod, host_ip),
+            host_ip: parts.host_ip.clone(),
+            pod_ip: self.address(pod, parts),
             refusal: self.refusal.as_ref(),
             first_started_at_us: self.first_started_at_us,
-            reached: self.reached(),
-            containers: self.members.iter().map(|member| self.seen(member, pod)).collect(),
+            ready: parts.resources.ready_times(&SandboxId::new(&self.uid, self.attempt)),
+            containers: self
+                .members
+                .iter()
+                .map(|member| self.seen(member, pod, &parts.resources))
+                .collect(),
             now_ms,
         }
     }
 
-    /// When the latest execution had what it needs.
-    fn reached(&self) -> Reached {
-        let id = SandboxId::new(&self.uid, self.attempt);
-        self.runtime.as_ref().map(|runtime| runtime.reached(&id)).unwrap_or_default()
-    }
-
-    fn seen<'a>(&'a self, member: &'a Member, pod: &'a v1::Pod) -> Seen<'a> {
+    fn seen<'a>(
+        &'a self,
+        member: &'a Member,
+        pod: &'a v1::Pod,
+        resources: &PodResources,
+    ) -> Seen<'a> {
         let spec = pod.spec.as_ref();
         let container = spec.and_then(|spec| intent::container_of(spec, &member.name));
         let id = SandboxId::new(&self.uid, member.attempt);
-        let image_id = self.runtime.as_ref().and_then(|runtime| runtime.image_id(&id));
         Seen {
             member,
             image: container.map_or("", |container| &container.image),
-            image_id: image_id.unwrap_or_default(),
+            image_id: resources.image_id(&id).unwrap_or_default(),
         }
     }
 }

@@ -24,6 +24,21 @@ pub(crate) struct PullSecrets {
     pub(crate) problems: Vec<String>,
 }
 
+/// Why a secret gives no credentials.
+#[derive(Debug, thiserror::Error)]
+enum Unusable {
+    #[error("the secret {0} does not exist")]
+    NotFound(String),
+    #[error("the secret {name} cannot be read: {source}")]
+    Unreadable { name: String, source: Box<ClientError> },
+    #[error(
+        "the secret {0} has no key {CONFIG}: make it of the type kubernetes.io/dockerconfigjson"
+    )]
+    NoConfig(String),
+    #[error("the secret {name} is useless: {problem}")]
+    Invalid { name: String, problem: String },
+}
+
 /// Reads the secrets that the pod names.
 pub(crate) async fn read(client: &Client, pod: &v1::Pod) -> PullSecrets {
     let namespace = pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
@@ -36,7 +51,7 @@ pub(crate) async fn read(client: &Client, pod: &v1::Pod) -> PullSecrets {
     for read in join_all(read).await {
         match read {
             Ok(logins) => secrets.logins.push(logins),
-            Err(problem) => secrets.problems.push(problem),
+            Err(problem) => secrets.problems.push(problem.to_string()),
         }
     }
     secrets
@@ -52,19 +67,16 @@ impl PullSecrets {
     }
 }
 
-fn logins(key: &Key, found: Result<Object, ClientError>) -> Result<Credentials, String> {
-    let name = &key.name;
+fn logins(key: &Key, found: Result<Object, ClientError>) -> Result<Credentials, Unusable> {
+    let name = key.name.to_string();
     let secret = match found.map(|object| object.body) {
         Ok(Some(Body::Secret(secret))) => secret,
-        Ok(_) | Err(ClientError::NotFound(_)) => {
-            return Err(format!("the secret {name} does not exist"));
-        }
-        Err(error) => return Err(format!("the secret {name} cannot be read: {error}")),
+        Ok(_) | Err(ClientError::NotFound(_)) => return Err(Unusable::NotFound(name)),
+        Err(error) => return Err(Unusable::Unreadable { name, source: error.into() }),
     };
-    let text = config(&secret).ok_or_else(|| {
-        format!("the secret {name} has no key {CONFIG}: make it of the type kubernetes.io/dockerconfigjson")
-    })?;
-    Credentials::parse(&text).map_err(|problem| format!("the secret {name} is useless: {problem}"))
+    let Some(text) = config(&secret) else { return Err(Unusable::NoConfig(name)) };
+    Credentials::parse(&text)
+        .map_err(|problem| Unusable::Invalid { name, problem: problem.to_string() })
 }
 
 fn config(secret: &Secret) -> Option<Vec<u8>> {
@@ -84,7 +96,8 @@ mod tests {
     fn check(key: &'static str, text: &'static str) -> Result<Option<String>, String> {
         let data = [(key.to_owned(), text.into())].into();
         let secret = Secret { data, ..Secret::default() };
-        let logins = logins(&Key::new(Kind::Secret, "n", "mine"), Ok(secret.into_object()))?;
+        let logins = logins(&Key::new(Kind::Secret, "n", "mine"), Ok(secret.into_object()))
+            .map_err(|error| error.to_string())?;
         let login = logins.find(&"host:5000/app".parse().unwrap());
         Ok(login.map(|login| login.username.clone()))
     }

@@ -9,7 +9,7 @@ use boss_base::{
 use boss_client::{Client, DeleteOptions, Error as ClientError};
 use boss_proto::{ids::Uid, intent::Reason, key::Key, object::Resource, v1};
 use boss_sandbox::{
-    SandboxId, Spec, Workload,
+    SandboxId,
     files::{Exit, ExitKind},
 };
 use tokio::sync::mpsc;
@@ -21,6 +21,8 @@ use crate::{
             disk_limit::DiskWatch,
             messages::{Message, Progress},
             pod::Pod,
+            preparation::Preparation,
+            resources::PodResources,
             sources::Sources,
             termination::{self, Leaving},
             termination_message,
@@ -33,10 +35,6 @@ use crate::{
 
 /// Before something that failed on this machine is tried again.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// A pod that is not ready by then says what it waits for ...
-const PATIENCE: Duration = Duration::from_secs(1);
-/// ... and again after each of these: every time is a write to the registry.
-const NEWS_PAUSE: Duration = Duration::from_secs(5);
 /// Between two trials of a provider for which pods wait.
 const PROVIDER_PAUSE_MS: u64 = 2_000;
 
@@ -51,6 +49,7 @@ pub(crate) struct Settings {
     pub(crate) client: Client,
     pub(crate) sources: Sources,
     pub(crate) providers: Providers,
+    pub(crate) resources: PodResources,
     /// Of this machine, where containers with its network listen.
     pub(crate) host_address: Option<IpAddr>,
     pub(crate) clock: Arc<dyn Clock>,
@@ -84,72 +83,36 @@ impl SandboxTasks {
         Self { settings, disk }
     }
 
-    /// Makes the current execution of a container ready after a wait, unless it is called off before, and removes what no one
-    /// needs any more of earlier ones.
+    /// Prepares the current execution of a container after `delay`, unless the container leaves that phase before.
     pub(crate) fn prepare(
         &self,
-        (pod, index): (&Pod, usize),
+        pod: &mut Pod,
+        index: usize,
         wanted: Arc<v1::Pod>,
-        after: Duration,
-        called_off: CancellationToken,
+        delay: Duration,
     ) {
+        let cancel = CancellationToken::new();
+        pod.members[index].preparing = Some(cancel.clone().drop_guard());
         let member = &pod.members[index];
-        let (Some(runtime), Some(mut spec)) = (pod.runtime.clone(), member.spec.clone()) else {
+        let (Some(runtime), Some(spec)) = (pod.runtime.clone(), member.spec.clone()) else {
             return;
         };
-        let reply = self.reply(pod, member.attempt);
-        let serial = Arc::clone(&pod.serial);
-        let sources = self.settings.sources.clone();
-        let providers = self.settings.providers.clone();
-        self.spawn("prepare", async move {
-            let read = async {
-                // A sleep of nothing takes a millisecond, too.
-                if !after.is_zero() {
-                    tokio::time::sleep(after).await;
-                }
-                sources.read(&wanted, &spec).await
-            };
-            let Some(read) = called_off.run_until_cancelled(read).await else { return };
-            let _turn = serial.lock().await;
-            if called_off.is_cancelled() {
-                return;
-            }
-            let given = match read {
-                Ok(given) => sources.place((&wanted, &serial), given, &mut spec).await,
-                Err(problem) => Err(problem),
-            };
-            let news = match given {
-                Err(message) => {
-                    return reply.send(Progress::Unready(lacks(message, &spec))).await;
-                }
-                Ok((values, secrets)) => {
-                    // An image may take long to come.
-                    let preparing = prepare_and_tell(&*runtime, &spec, &reply);
-                    let prepared = match called_off.run_until_cancelled(preparing).await {
-                        Some(Err(error)) => {
-                            Some(Err(providers.blame(&*runtime, &spec.id, error).await))
-                        }
-                        other => other,
-                    };
-                    match prepared {
-                        None => return,
-                        Some(Ok(())) => Progress::Prepared(values),
-                        Some(Err(runtime::Error::NotYet(mut lack))) => {
-                            lack.message = secrets.explain(lack.message);
-                            return reply.send(Progress::Unready(lack)).await;
-                        }
-                        Some(Err(error)) => Progress::NotStarted(error),
-                    }
-                }
-            };
-            reply.send(news).await;
-            // Not on the way of the start; the execution before this one keeps its log.
-            remove_older(&*runtime, &spec).await;
-        });
+        let preparation = Preparation {
+            pod: wanted,
+            spec,
+            runtime,
+            serial: Arc::clone(&pod.serial),
+            cancel,
+            sources: self.settings.sources.clone(),
+            resources: self.settings.resources.clone(),
+            providers: self.settings.providers.clone(),
+            reply: self.reply(pod, member.attempt),
+        };
+        self.spawn("prepare", preparation.run(delay));
     }
 
     /// Tells when it is worth looking again whether a provider can run the container.
-    pub(crate) fn wait_for_provider(&self, pod: &mut Pod, index: usize, spec: v1::PodSpec) {
+    pub(crate) fn wait_for_provider(&self, pod: &mut Pod, index: usize, wanted: Arc<v1::Pod>) {
         let reply = self.reply(pod, pod.members[index].attempt);
         let providers = self.settings.providers.clone();
         let called_off = CancellationToken::new();
@@ -159,7 +122,7 @@ impl SandboxTasks {
         self.spawn("wait for provider", async move {
             let pause = tokio::time::sleep(Duration::from_millis(pause_ms));
             if called_off.run_until_cancelled(pause).await.is_some() {
-                providers.probe_for(&spec).await;
+                providers.probe_for(&wanted).await;
                 reply.send(Progress::ProviderDue).await;
             }
         });
@@ -196,7 +159,11 @@ impl SandboxTasks {
 
     /// Tells how a container is for as long as it runs, if its pod wants to know.
     pub(crate) fn examine(&self, pod: &mut Pod, index: usize, is_adopted: bool) {
-        let Some(subject) = pod.subject(index, self.settings.host_address) else { return };
+        let Some(subject) =
+            pod.subject(index, &self.settings.resources, self.settings.host_address)
+        else {
+            return;
+        };
         let member = &pod.members[index];
         if member.checks.are_none() {
             return;
@@ -292,21 +259,23 @@ impl SandboxTasks {
     }
 
     /// Stops every execution that any provider has of the pod: there should be one of each container, but only absence counts.
-    pub(crate) fn stop(&self, pod: &Pod, runtimes: &[Arc<dyn Runtime>]) {
-        let runtimes = runtimes.to_vec();
+    pub(crate) fn stop(&self, pod: &Pod) {
+        let providers = self.settings.providers.clone();
+        let resources = self.settings.resources.clone();
         let grace = pod.grace;
         let uid = pod.uid.clone();
         let reply = self.reply(pod, pod.attempt);
         let all = self.all_leaving(pod);
         self.until_done(pod, "stop", Progress::Absent, async move {
             termination::end_all(all, grace, &reply).await?;
-            each(runtimes, &uid, |runtime, id| async move { runtime.stop(&id, grace).await }).await
+            stop_all(&providers, &resources, &uid, grace).await
         });
     }
 
     /// The same, for a pod that will run again: its containers go on with the files of their latest executions.
-    pub(crate) fn halt(&self, pod: &Pod, runtimes: &[Arc<dyn Runtime>]) {
-        let runtimes = runtimes.to_vec();
+    pub(crate) fn halt(&self, pod: &Pod) {
+        let providers = self.settings.providers.clone();
+        let resources = self.settings.resources.clone();
         let grace = pod.grace;
         let uid = pod.uid.clone();
         let reply = self.reply(pod, pod.attempt);
@@ -317,8 +286,7 @@ impl SandboxTasks {
                 sandbox.runtime.keep(&sandbox.id).await?;
             }
             termination::end_all(all, grace, &reply).await?;
-            each(runtimes, &uid, |runtime, id| async move { runtime.stop(&id, grace).await })
-                .await?;
+            stop_all(&providers, &resources, &uid, grace).await?;
             // Once more, now that they write nothing any more.
             for sandbox in &current {
                 sandbox.runtime.keep(&sandbox.id).await?;
@@ -337,9 +305,10 @@ impl SandboxTasks {
         let grace = pod.grace;
         let running = (0..pod.members.len()).filter(|index| pod.members[*index].running.is_some());
         for sandbox in running.filter_map(|index| pod.sandbox(index)) {
+            let resources = self.settings.resources.clone();
             self.spawn("hasten stop", async move {
                 // The stop that is under way tells what came of it.
-                let _ = sandbox.runtime.stop(&sandbox.id, grace).await;
+                let _ = resources.stop(&*sandbox.runtime, &sandbox.id, grace).await;
             });
         }
     }
@@ -367,20 +336,27 @@ impl SandboxTasks {
         let member = pod.members.get(index)?;
         Some(Leaving {
             sandbox: pod.sandbox(index)?,
-            subject: pod.subject(index, self.settings.host_address)?,
+            subject: pod.subject(index, &self.settings.resources, self.settings.host_address)?,
             checks: Arc::clone(&member.checks),
             role: member.role,
+            resources: self.settings.resources.clone(),
             clock: Arc::clone(&self.settings.clock),
         })
     }
 
-    /// Removes all that the pod has left here: its executions, then its volumes.
-    pub(crate) fn remove(&self, pod: &Pod, runtimes: &[Arc<dyn Runtime>]) {
-        let runtimes = runtimes.to_vec();
+    /// Removes all that the pod has left here: its sandboxes, then its images, network and volumes.
+    pub(crate) fn remove(&self, pod: &Pod) {
+        let providers = self.settings.providers.clone();
+        let resources = self.settings.resources.clone();
         let volumes = self.settings.sources.volumes.clone();
         let uid = pod.uid.clone();
         self.until_done(pod, "remove", Progress::Removed, async move {
-            each(runtimes, &uid, |runtime, id| async move { runtime.remove(&id).await }).await?;
+            for runtime in providers.runtimes() {
+                for id in runtime.list(Some(&uid))? {
+                    runtime.remove(&id).await?;
+                }
+            }
+            resources.release(&uid);
             volumes.remove(&uid).await.map_err(|error| {
                 let message = format!("cannot remove the pod's volumes: {error}");
                 runtime::Error::sandbox(Reason::RemoveFailed, message)
@@ -482,59 +458,19 @@ impl SandboxTasks {
     }
 }
 
-/// Makes the sandbox ready, and says now and then what takes so long.
-async fn prepare_and_tell(
-    runtime: &dyn Runtime,
-    spec: &Spec,
-    reply: &Reply,
+/// Stops all sandboxes that any provider has of the pod.
+async fn stop_all(
+    providers: &Providers,
+    resources: &PodResources,
+    pod: &Uid,
+    grace: Duration,
 ) -> Result<(), runtime::Error> {
-    let mut preparing = runtime.prepare(spec);
-    let mut told = None;
-    let mut pause = PATIENCE;
-    loop {
-        tokio::select! {
-            prepared = &mut preparing => {
-                prepared?;
-                break;
-            }
-            () = tokio::time::sleep(pause) => pause = NEWS_PAUSE,
-        }
-        let news = runtime.fetch(&spec.id).map(|fetch| fetch.to_string());
-        if news != told {
-            told.clone_from(&news);
-            reply.tell(Progress::Preparing(news.unwrap_or_default())).await;
-        }
-    }
-    if let Some(fetch) = runtime.fetch(&spec.id) {
-        reply.tell(Progress::Fetched(fetch.to_string())).await;
-    }
-    Ok(())
-}
-
-async fn each<F, A>(
-    runtimes: Vec<Arc<dyn Runtime>>,
-    uid: &Uid,
-    act: A,
-) -> Result<(), runtime::Error>
-where
-    A: Fn(Arc<dyn Runtime>, SandboxId) -> F,
-    F: Future<Output = Result<(), runtime::Error>>,
-{
-    for runtime in runtimes {
-        for id in runtime.executions(uid).await? {
-            act(Arc::clone(&runtime), id).await?;
+    for runtime in providers.runtimes() {
+        for id in runtime.list(Some(pod))? {
+            resources.stop(&**runtime, &id, grace).await?;
         }
     }
     Ok(())
-}
-
-/// A secret or config map is not there. Processes show the word that they always have.
-fn lacks(message: String, spec: &Spec) -> runtime::Lack {
-    let waiting = match spec.workload {
-        Workload::Process => Reason::ConfigMissing.as_str(),
-        Workload::Container(_) => "CreateContainerConfigError",
-    };
-    runtime::Lack { reason: Reason::ConfigMissing, waiting, message }
 }
 
 /// Until it is really over. What cannot be told now is asked again.
@@ -551,24 +487,6 @@ async fn wait_for_end(runtime: &dyn Runtime, id: &SandboxId) -> Exit {
             return Exit::new(ExitKind::Lost { message }, 0, 0);
         }
         tokio::time::sleep(RETRY_DELAY).await;
-    }
-}
-
-/// All of the container but the newest two: the current one, and the one before for its log.
-async fn remove_older(runtime: &dyn Runtime, current: &Spec) {
-    let Ok(ids) = runtime.executions(&current.id.pod_uid()).await else { return };
-    let mut older = Vec::new();
-    for id in ids.into_iter().filter(|id| id.attempt < current.id.attempt) {
-        let spec = runtime.spec(&id).await.ok().flatten();
-        if spec.is_none_or(|spec| spec.container == current.container) {
-            older.push(id);
-        }
-    }
-    older.pop();
-    for id in older.into_iter().filter(|id| !runtime.is_kept(id)) {
-        if let Err(error) = runtime.remove(&id).await {
-            tracing::warn!(sandbox = %id, %error, "an old execution cannot be removed");
-        }
     }
 }
 

@@ -13,12 +13,13 @@ use super::{
     pull_secrets::{self, PullSecrets},
 };
 use crate::agent::{
+    config_error::ConfigError,
     identity::service_accounts::Accounts,
     intent::containers,
     objects,
     volumes::{Contents, PodVolumes},
 };
-use crate::state_dir::Format;
+use crate::{runtime::monitored::owner, state_dir::Format};
 
 /// Where it comes from.
 #[derive(Clone)]
@@ -30,7 +31,7 @@ pub(crate) struct Sources {
 }
 
 /// What was found for one execution.
-pub(crate) struct Given {
+pub(crate) struct Inputs {
     values: Values,
     contents: Contents,
     secrets: PullSecrets,
@@ -38,7 +39,7 @@ pub(crate) struct Given {
 
 impl Sources {
     /// Finds all of it, or says what is missing.
-    pub(crate) async fn read(&self, pod: &v1::Pod, spec: &Spec) -> Result<Given, String> {
+    pub(crate) async fn read(&self, pod: &v1::Pod, spec: &Spec) -> Result<Inputs, ConfigError> {
         let reading = join(objects::read(&self.client, pod), pull_secrets::read(&self.client, pod));
         let (found, secrets) = reading.await;
         let found = found?;
@@ -51,23 +52,34 @@ impl Sources {
             // It sees no folder of the host but its volumes.
             Workload::Container(_) => self.volumes.read(pod, &found).await?,
         };
-        Ok(Given { values, contents, secrets })
+        Ok(Inputs { values, contents, secrets })
     }
 
-    /// Makes the volumes and says so in the spec. Only in the pod's turn. Gives what only the start needs, and with what images
-    /// are pulled.
+    /// Keeps older agents from a state directory in which they would misread this pod.
+    pub(crate) fn raise_format(&self, pod: &v1::Pod, provider: &str) -> Result<(), ConfigError> {
+        if pod.spec.as_ref().is_some_and(|spec| containers(spec).count() > 1) {
+            self.format.allow_several().map_err(ConfigError::StateDirectory)?;
+        }
+        if !owner::is_known_to_old_agents(provider) {
+            self.format.allow_other_providers().map_err(ConfigError::StateDirectory)?;
+        }
+        Ok(())
+    }
+
+    /// Writes the volumes and adds their mounts to the spec. Only while `turn` is locked. Returns the values for the start, and the
+    /// credentials for the pull.
     pub(crate) async fn place(
         &self,
-        (pod, turn): (&Arc<v1::Pod>, &Arc<Mutex<()>>),
-        given: Given,
+        pod: &Arc<v1::Pod>,
+        turn: &Arc<Mutex<()>>,
+        inputs: Inputs,
         spec: &mut Spec,
-    ) -> Result<(Values, PullSecrets), String> {
-        if pod.spec.as_ref().is_some_and(|spec| containers(spec).count() > 1) {
-            let said = self.format.allow_several();
-            said.map_err(|error| format!("cannot write to the node's state folder: {error}"))?;
+    ) -> Result<(Values, PullSecrets), ConfigError> {
+        let Inputs { mut values, contents, secrets } = inputs;
+        if !contents.is_empty() {
+            self.volumes.adopt(pod, turn);
         }
-        let Given { mut values, contents, secrets } = given;
-        let mounts = self.volumes.place((pod, turn), contents, spec, &mut values).await?;
+        let mounts = self.volumes.place(pod, contents, spec, &mut values).await?;
         if let Workload::Container(container) = &mut spec.workload {
             container.mounts = mounts;
             container.image_logins.clone_from(&secrets.logins);

@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use boss_base::clock::Clock;
 use futures_util::future::join_all;
 
-use super::{messages::Progress, order::Role, sandbox_tasks::Reply};
+use super::{messages::Progress, order::Role, resources::PodResources, sandbox_tasks::Reply};
 use crate::agent::{
     probes::{self, Checks, Subject},
     sandbox::Sandbox,
@@ -21,6 +21,7 @@ pub(crate) struct Leaving {
     pub(crate) subject: Subject,
     pub(crate) checks: Arc<Checks>,
     pub(crate) role: Role,
+    pub(crate) resources: PodResources,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
@@ -39,7 +40,7 @@ impl Leaving {
             left = grace.saturating_sub(took).max(AFTER_HOOK);
         }
         let sandbox = &self.sandbox;
-        sandbox.runtime.stop(&sandbox.id, left).await
+        self.resources.stop(&*sandbox.runtime, &sandbox.id, left).await
     }
 }
 

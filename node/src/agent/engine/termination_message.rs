@@ -1,21 +1,36 @@
-//! Why a program ended, in its own words: what it has left for people, else the end of its log if its pod says so.
+//! A container's termination message: what it wrote to the file for that, else the end of its log if its policy says so.
 
-use boss_sandbox::{files::Exit, logs::reader::LogReader};
+use std::{
+    fs::File,
+    io::{self, Read},
+    path::Path,
+};
+
+use boss_sandbox::{
+    files::{self, Exit},
+    logs::reader::LogReader,
+};
 
 use crate::agent::sandbox::Sandbox;
 
 /// As with Kubernetes.
+const FILE_BYTES_MAX: u64 = 4_096;
 const LOG_LINES_MAX: usize = 80;
 const LOG_BYTES_MAX: usize = 2_048;
 
 pub(crate) fn of(sandbox: &Sandbox, exit: &Exit, tells_by_log: bool) -> String {
-    let left = sandbox.runtime.termination_message(&sandbox.id).unwrap_or_default();
-    if !left.is_empty() || !tells_by_log || exit.is_success() {
-        return left;
+    let Some(dir) = sandbox.runtime.log_dir(&sandbox.id) else { return String::new() };
+    let written = read_start(&dir.join(files::TERMINATION_MESSAGE)).unwrap_or_default();
+    if !written.is_empty() || !tells_by_log || exit.is_success() {
+        return written;
     }
-    let dir = sandbox.runtime.log_dir(&sandbox.id);
-    let log = dir.and_then(|dir| LogReader::from_tail(&dir, LOG_LINES_MAX).ok());
-    log.map(|(reader, _)| end_of(reader)).unwrap_or_default()
+    LogReader::from_tail(&dir, LOG_LINES_MAX).map(|(reader, _)| end_of(reader)).unwrap_or_default()
+}
+
+fn read_start(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::new();
+    File::open(path)?.take(FILE_BYTES_MAX).read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn end_of(mut log: LogReader) -> String {

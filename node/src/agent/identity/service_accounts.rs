@@ -27,6 +27,8 @@ use boss_proto::{
 use futures_util::{StreamExt, stream};
 use tokio::sync::Notify;
 
+use crate::agent::config_error::ConfigError;
+
 /// Whoever copies a token out of its pod has it for no longer than this.
 const TOKEN_LIFETIME: Duration = Duration::from_secs(3_600);
 /// Half of a life: servers may be away for the other half.
@@ -92,7 +94,7 @@ enum Occasion {
 }
 
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub(crate) enum Error {
     #[error("{0}")]
     Client(#[from] boss_client::Error),
     #[error("cannot write it down: {0}")]
@@ -118,7 +120,10 @@ impl Accounts {
 
     /// Has a pod speak for the account that it names: the variable that tells its program where to look. Nothing for a
     /// pod that names none; an error says what it waits for.
-    pub(crate) async fn give(&self, pod: &v1::Pod) -> Result<Option<(String, String)>, String> {
+    pub(crate) async fn give(
+        &self,
+        pod: &v1::Pod,
+    ) -> Result<Option<(String, String)>, ConfigError> {
         let Some((uid, account)) = account_of(pod) else { return Ok(None) };
         let name = account.name.clone();
         self.hold(uid.clone(), account.clone());
@@ -128,7 +133,7 @@ impl Accounts {
                 let path = folder.path().display().to_string();
                 Ok(Some((ACCOUNT_FOLDER_VARIABLE.to_owned(), path)))
             }
-            Err(error) => Err(format!("no token for ServiceAccount {name}: {error}")),
+            Err(error) => Err(ConfigError::NoToken { name, source: error.into() }),
         }
     }
 
@@ -167,9 +172,9 @@ impl Accounts {
         &self,
         namespace: &str,
         token: &str,
-    ) -> Result<Vec<(&'static str, String)>, String> {
-        let surroundings = self.surroundings().await.map_err(|error| error.to_string())?;
-        Ok(surroundings.files(namespace, token).into())
+    ) -> Result<Vec<(&'static str, String)>, ConfigError> {
+        let access = self.cluster_access().await?;
+        Ok(access.files(namespace, token).into())
     }
 
     /// The variables by which Kubernetes clients find the API. A pod in the host's network dials a server itself: its node may
@@ -177,7 +182,7 @@ impl Accounts {
     pub(crate) async fn api_variables(
         &self,
         pod: &v1::Pod,
-    ) -> Result<[(String, String); 3], String> {
+    ) -> Result<[(String, String); 3], ConfigError> {
         let is_host = |network: &v1::Network| network.mode == NetworkMode::Host.as_str();
         let mut address = format!("{}:{}", api_service::ADDRESS, api_service::PORT);
         if pod
@@ -185,8 +190,8 @@ impl Accounts {
             .as_ref()
             .is_some_and(|spec| spec.host_network || spec.network.as_ref().is_some_and(is_host))
         {
-            let surroundings = self.surroundings().await.map_err(|error| error.to_string())?;
-            address = surroundings.servers.first().map_or(address, ToString::to_string);
+            let access = self.cluster_access().await?;
+            address = access.servers.first().map_or(address, ToString::to_string);
         }
         let (host, port) = address.rsplit_once(':').unwrap_or_default();
         let variables =
@@ -197,11 +202,11 @@ impl Accounts {
     async fn keep_fresh(&self) {
         let mut told = None;
         loop {
-            if let Ok(surroundings) = self.surroundings().await
-                && told.as_ref() != Some(&surroundings)
+            if let Ok(access) = self.cluster_access().await
+                && told.as_ref() != Some(&access)
             {
-                self.tell(surroundings.clone()).await;
-                told = Some(surroundings);
+                self.tell(access.clone()).await;
+                told = Some(access);
             }
             let due = due(&self.lock(), self.0.settings.clock.monotonic());
             stream::iter(due)
@@ -232,12 +237,12 @@ impl Accounts {
         };
         let token = self.0.settings.client.create_token(request).await?.token;
         let [folder, former] = self.folders(uid);
-        let surroundings = self.surroundings().await?;
+        let access = self.cluster_access().await?;
         let place = self.0.settings.place.clone();
         self.on_disk(move || {
             // Whatever changed while the folder was made is right in it after the next renewal at the latest.
             let write = |folder: &AccountFolder| {
-                folder.create(&namespace, &surroundings)?;
+                folder.create(&namespace, &access)?;
                 folder.renew(&token)
             };
             match occasion {
@@ -272,7 +277,7 @@ impl Accounts {
         clock.monotonic() + RENEW_AFTER - RENEW_AFTER / 4 * spread / 256
     }
 
-    async fn surroundings(&self) -> Result<Surroundings, Error> {
+    async fn cluster_access(&self) -> Result<Surroundings, Error> {
         let path = self.0.settings.authorities.clone();
         let read = self.on_disk(move || files::read_bounded(&path, AUTHORITIES_BYTES_MAX)).await?;
         let authorities_pem = String::from_utf8_lossy(&read).into_owned();
@@ -285,12 +290,12 @@ impl Accounts {
     }
 
     /// Tells every pod who the servers are, and whom to believe.
-    async fn tell(&self, surroundings: Surroundings) {
+    async fn tell(&self, access: Surroundings) {
         let folders: Vec<AccountFolder> =
             self.lock().keys().flat_map(|uid| self.folders(uid)).collect();
         let told = self.on_disk(move || {
             let there = folders.iter().filter(|folder| folder.path().exists());
-            there.map(|folder| folder.tell(&surroundings)).collect::<io::Result<Vec<()>>>()
+            there.map(|folder| folder.tell(&access)).collect::<io::Result<Vec<()>>>()
         });
         if let Err(error) = told.await {
             tracing::warn!(%error, "pods cannot be told of the cluster's servers and authorities");

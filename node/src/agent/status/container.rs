@@ -87,7 +87,7 @@ fn holder_of<'a>(facts: &Facts<'a>, member: &Member) -> Option<&'a str> {
 
 /// Processes keep those words that they had before there were containers.
 fn waiting_reason<'a>(facts: &Facts<'_>, member: &'a Member, reason: &'a str) -> &'a str {
-    let is_container = facts.class == SandboxClass::Container.as_str();
+    let is_container = facts.class != SandboxClass::Process.as_str();
     match (member.phase, &member.missing, &member.last_exit) {
         (Phase::Preparing, Some(missing), _) => missing.waiting,
         (Phase::Preparing, None, _) if member.doing.is_some() => CREATING,

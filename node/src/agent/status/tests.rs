@@ -6,7 +6,7 @@ use boss_sandbox::files::Running;
 use super::*;
 use crate::{
     agent::{engine::container::Ending, probes::Health},
-    runtime::Lack,
+    runtime::WaitReason,
 };
 
 /// A pod with these containers.
@@ -46,7 +46,7 @@ impl Here {
             first_started_at_us: 0,
             containers: self.members.iter().map(seen).collect(),
             now_ms: 1_000,
-            reached: Reached::default(),
+            ready: ReadyTimes::default(),
         })
     }
 }
@@ -123,7 +123,7 @@ fn a_refused_pod_has_failed_with_the_stable_reason() {
 
 #[test]
 fn a_pod_that_waits_for_a_secret_says_for_which() {
-    let missing = Lack {
+    let missing = WaitReason {
         reason: Reason::ConfigMissing,
         waiting: "ConfigMissing",
         message: "Secret db does not exist".to_owned(),
@@ -145,7 +145,7 @@ fn a_container_that_waits_says_why_as_kubernetes_does() {
     let not_started = |reason: &str| {
         exit(ExitKind::NotStarted { reason: reason.to_owned(), message: "no".to_owned() })
     };
-    let lack = Lack {
+    let lack = WaitReason {
         reason: Reason::ArtifactFetchFailed,
         waiting: "ImagePullBackOff",
         message: "no".to_owned(),

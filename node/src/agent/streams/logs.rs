@@ -150,7 +150,7 @@ impl LogStream {
         let latest = progress.of(&sandbox.container).next_back();
         progress.is_over(&sandbox.container)
             || latest.is_none_or(|latest| latest.id != sandbox.id)
-            || sandbox.runtime.exit(&sandbox.id).is_some()
+            || sandbox.runtime.inspect(&sandbox.id).is_ok_and(|record| record.exit.is_some())
     }
 
     async fn send_available(

@@ -72,7 +72,7 @@ impl UsageStream {
     /// Measures and answers.
     pub(super) async fn run(self) -> Result<(), Error> {
         let sandboxes = self.index.latest();
-        let containers = self.containers(&sandboxes).await;
+        let containers = self.containers(&sandboxes);
         let mut after = self.sample(&containers).await?;
         let window_max = Duration::from_secs(self.request.window_seconds_max.into());
         let before = self.history.baselines(&after, window_max);
@@ -92,10 +92,13 @@ impl UsageStream {
         Ok(())
     }
 
-    async fn containers(&self, sandboxes: &[Sandbox]) -> Vec<Container> {
+    fn containers(&self, sandboxes: &[Sandbox]) -> Vec<Container> {
         let mut containers = Vec::new();
         for sandbox in sandboxes {
-            let Ok(Some(spec)) = sandbox.runtime.spec(&sandbox.id).await else { continue };
+            let Some(spec) = sandbox.runtime.inspect(&sandbox.id).ok().and_then(|it| it.spec)
+            else {
+                continue;
+            };
             if self.request.namespace.is_empty() || self.request.namespace == spec.namespace {
                 let sandbox = sandbox.clone();
                 containers.push(Container { namespace: spec.namespace, pod: spec.name, sandbox });

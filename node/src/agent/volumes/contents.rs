@@ -1,9 +1,6 @@
 //! What is in the volumes of a pod, from the pod and from what was found in the registry. Pure.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, path::PathBuf};
 
 use boss_proto::{
     ids::Uid,
@@ -15,6 +12,7 @@ use bytes::Bytes;
 
 use crate::{
     agent::{
+        config_error::ConfigError,
         intent::{self, Node},
         objects::{self, Found, Reference},
     },
@@ -43,11 +41,14 @@ struct Keys<'a> {
 }
 
 /// Every volume by its name, or what is missing.
-pub(super) fn of_pod(sources: &Sources<'_>) -> Result<Vec<(String, Content)>, String> {
+pub(super) fn of_pod(sources: &Sources<'_>) -> Result<Vec<(String, Content)>, ConfigError> {
     let volumes = sources.pod.spec.iter().flat_map(|spec| &spec.volumes);
     let read = |volume: &Volume| {
         let content = sources.volume(volume);
-        let content = content.map_err(|problem| format!("volume {:?}: {problem}", volume.name))?;
+        let content = content.map_err(|problem| ConfigError::Volume {
+            name: volume.name.clone(),
+            source: problem.into(),
+        })?;
         Ok((volume.name.clone(), content))
     };
     volumes.map(read).collect()
@@ -69,13 +70,14 @@ pub(super) fn empty(pod: &v1::Pod) -> Vec<(String, Content)> {
     volumes.filter_map(read).collect()
 }
 
-fn of_empty_dir(pod: &v1::Pod, source: &v1::EmptyDirVolume) -> Result<Content, String> {
+fn of_empty_dir(pod: &v1::Pod, source: &v1::EmptyDirVolume) -> Result<Content, ConfigError> {
     let medium = if source.medium == "Memory" { Medium::Memory } else { Medium::Disk };
     let read = |text: &str| match text {
         "" => Ok(None),
         text => text.parse::<Amount>().map(|bytes| Some(bytes.0)),
     };
-    let own = read(&source.size_limit).map_err(|error| format!("sizeLimit: {error}"))?;
+    let own =
+        read(&source.size_limit).map_err(|error| ConfigError::SizeLimit(error.to_string()))?;
     // What the pod may not hold in memory need not fit into the volume.
     let of_pod = match medium {
         Medium::Memory => memory_limit(pod),
@@ -95,7 +97,7 @@ fn memory_limit(pod: &v1::Pod) -> Option<u64> {
 }
 
 impl Sources<'_> {
-    fn volume(&self, volume: &Volume) -> Result<Content, String> {
+    fn volume(&self, volume: &Volume) -> Result<Content, ConfigError> {
         let Volume {
             name: _,
             empty_dir,
@@ -108,7 +110,7 @@ impl Sources<'_> {
         } = volume;
         if let Some(source) = persistent_volume_claim {
             let claim = self.claims.get(&source.claim_name).cloned();
-            let claim = claim.ok_or("its claim was not looked for")?;
+            let claim = claim.ok_or(ConfigError::NotFetched("claim"))?;
             let metadata = self.pod.metadata.clone().unwrap_or_default();
             let holder = format!("{}/{}", metadata.namespace, metadata.name);
             return Ok(Content::Claimed { claim, holder, read_only: source.read_only });
@@ -149,7 +151,7 @@ impl Sources<'_> {
             }
             medium = Medium::Memory;
         } else {
-            return Err("this node cannot make it".to_owned());
+            return Err(ConfigError::UnsupportedVolume);
         }
         check_paths(&files)?;
         Ok(Content::Files { medium, files })
@@ -160,7 +162,7 @@ impl Sources<'_> {
         part: &VolumeProjection,
         mode: u32,
         files: &mut Files,
-    ) -> Result<(), String> {
+    ) -> Result<(), ConfigError> {
         let VolumeProjection { secret, config_map, downward_api, service_account_token } = part;
         if let Some(source) = secret {
             let reference = whole(Kind::Secret, &source.name, source.optional);
@@ -175,7 +177,7 @@ impl Sources<'_> {
         }
         if let Some(source) = service_account_token {
             let token = self.tokens.iter().find(|(wanted, _)| wanted == source);
-            let (_, token) = token.ok_or("its token is not there yet")?;
+            let (_, token) = token.ok_or(ConfigError::NotFetched("token"))?;
             let file = File { bytes: Bytes::from(token.clone()), mode };
             files.insert(PathBuf::from(&source.path), file);
         }
@@ -183,7 +185,7 @@ impl Sources<'_> {
     }
 
     /// All keys, or those that are named.
-    fn add_keys(&self, keys: &Keys<'_>, files: &mut Files) -> Result<(), String> {
+    fn add_keys(&self, keys: &Keys<'_>, files: &mut Files) -> Result<(), ConfigError> {
         let Keys { reference, items, mode } = keys;
         let namespace = self.pod.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
         let Some(content) = objects::look(namespace, reference, self.found)? else {
@@ -213,10 +215,10 @@ impl Sources<'_> {
         items: &[v1::DownwardApiFile],
         mode: u32,
         files: &mut Files,
-    ) -> Result<(), String> {
+    ) -> Result<(), ConfigError> {
         for item in items {
             let text = intent::field_of_file(self.pod, self.node, item)
-                .map_err(|refusal| refusal.message)?;
+                .map_err(|refusal| ConfigError::DownwardApi(refusal.message))?;
             let mode = item.mode.unwrap_or(mode);
             files.insert(PathBuf::from(&item.path), File { bytes: Bytes::from(text), mode });
         }
@@ -229,21 +231,13 @@ fn whole(kind: Kind, name: &str, optional: bool) -> Reference<'_> {
 }
 
 /// Several sources may want a file and a folder of one name.
-fn check_paths(files: &Files) -> Result<(), String> {
+fn check_paths(files: &Files) -> Result<(), ConfigError> {
     for path in files.keys() {
         if let Some(above) = path.ancestors().skip(1).find(|above| files.contains_key(*above)) {
-            return Err(clash(path, above));
+            return Err(ConfigError::PathClash { file: above.to_owned(), below: path.clone() });
         }
     }
     Ok(())
-}
-
-fn clash(path: &Path, above: &Path) -> String {
-    let path = path.display();
-    format!(
-        "{} cannot be a file, for {path} is to be below it: change one of the paths",
-        above.display()
-    )
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use std::{
 use boss_proto::v1::{Container, VolumeMount};
 use boss_sandbox::{container::Mount, variables};
 
+use crate::agent::config_error::ConfigError;
 use crate::volumes::{Content, Medium};
 
 /// A volume that is there.
@@ -23,10 +24,10 @@ pub(super) fn of_container(
     container: &Container,
     volumes: &[Placed],
     variables: &BTreeMap<String, String>,
-) -> Result<Vec<Mount>, String> {
+) -> Result<Vec<Mount>, ConfigError> {
     let read = |mount: &VolumeMount| {
         let volume = volumes.iter().find(|volume| volume.name == mount.name);
-        let volume = volume.ok_or_else(|| format!("the pod has no volume {:?}", mount.name))?;
+        let volume = volume.ok_or_else(|| ConfigError::NoVolume(mount.name.clone()))?;
         let part = part(mount, variables)?;
         check_part(volume, &part)?;
         let is_fixed = matches!(
@@ -42,7 +43,7 @@ pub(super) fn of_container(
         })
     };
     let mut mounts =
-        container.volume_mounts.iter().map(read).collect::<Result<Vec<_>, String>>()?;
+        container.volume_mounts.iter().map(read).collect::<Result<Vec<_>, ConfigError>>()?;
     mounts.sort_by_key(|mount| mount.target.components().count());
     Ok(mounts)
 }
@@ -72,7 +73,7 @@ pub(super) fn nested(mounts: &[Mount], volumes: &[Placed]) -> Vec<(PathBuf, Path
     mounts.iter().enumerate().filter_map(within).collect()
 }
 
-fn part(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result<PathBuf, String> {
+fn part(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result<PathBuf, ConfigError> {
     if mount.sub_path_expr.is_empty() {
         return Ok(PathBuf::from(&mount.sub_path));
     }
@@ -85,24 +86,22 @@ fn part(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result<Pat
         }
         _ => return Ok(PathBuf::from(path)),
     };
-    let VolumeMount { name, sub_path_expr, .. } = mount;
-    Err(format!("volume {name:?}: subPathExpr {sub_path_expr:?} {problem}"))
+    Err(ConfigError::SubPathExpr {
+        volume: mount.name.clone(),
+        expression: mount.sub_path_expr.clone(),
+        problem,
+    })
 }
 
 /// What is missing in files of ours would become an empty folder, which no program expects.
-fn check_part(volume: &Placed, part: &Path) -> Result<(), String> {
+fn check_part(volume: &Placed, part: &Path) -> Result<(), ConfigError> {
     let Content::Files { files, .. } = &volume.content else { return Ok(()) };
     let is_there = files.keys().any(|path| path.starts_with(part));
     if is_there || files.is_empty() || part.as_os_str().is_empty() {
         return Ok(());
     }
-    let names: Vec<_> = files.keys().map(|path| path.display().to_string()).collect();
-    Err(format!(
-        "volume {:?} has no {}, which subPath names: it has {}",
-        volume.name,
-        part.display(),
-        names.join(", ")
-    ))
+    let has = files.keys().map(|path| path.display().to_string()).collect();
+    Err(ConfigError::NoSubPath { volume: volume.name.clone(), path: part.to_owned(), has })
 }
 
 #[cfg(test)]

@@ -16,6 +16,8 @@ use boss_proto::{
     },
 };
 
+use crate::agent::config_error::ConfigError;
+
 const SECONDS_DEFAULT: u32 = 3_600;
 
 /// Those of this node's pods.
@@ -42,7 +44,7 @@ impl Tokens {
         &self,
         pod: &v1::Pod,
         wanted: &ServiceAccountTokenProjection,
-    ) -> Result<String, String> {
+    ) -> Result<String, ConfigError> {
         let metadata = pod.metadata.clone().unwrap_or_default();
         let uid = Uid::from(&*metadata.uid);
         let now = self.clock.monotonic();
@@ -51,9 +53,7 @@ impl Tokens {
             return Ok(held.text.clone());
         }
         let account = pod.spec.as_ref().map(|spec| spec.service_account_name.clone());
-        let name = account.filter(|name| !name.is_empty()).ok_or(
-            "a token is for a service account: name one in spec.serviceAccountName".to_owned(),
-        )?;
+        let name = account.filter(|name| !name.is_empty()).ok_or(ConfigError::NoServiceAccount)?;
         let seconds = match wanted.expiration_seconds {
             0 => SECONDS_DEFAULT,
             seconds => seconds,
@@ -71,7 +71,7 @@ impl Tokens {
         };
         let answer = self.client.create_token(request).await;
         let text =
-            answer.map_err(|error| format!("no token for ServiceAccount {name}: {error}"))?.token;
+            answer.map_err(|error| ConfigError::NoToken { name, source: error.into() })?.token;
         let renew_at = now + Duration::from_secs(seconds.into()) / 2;
         let mut all = self.lock();
         let held = all.entry(uid).or_default();

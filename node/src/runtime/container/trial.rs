@@ -9,10 +9,11 @@ use std::{
 
 use boss_sandbox::{SandboxId, Spec, Workload, container::Container};
 
-use super::{Found, ImageConfig};
+use crate::{
+    artifacts::{Image, ImageConfig, digest_of},
+    runtime::{EtcFile, Resources},
+};
 
-/// No image of a registry can be called that.
-pub(super) const IMAGE: &str = "(trial)";
 const PROGRAM: &str = "end";
 /// Where the file is put into memory.
 const ADDRESS: u64 = 0x40_0000;
@@ -28,22 +29,38 @@ const CODE: (&[u8], u16) =
 
 /// A container that runs it.
 pub(super) fn spec(id: SandboxId) -> Spec {
-    let container =
-        Container { image: IMAGE.to_owned(), hostname: "trial".to_owned(), ..Container::default() };
-    Spec { workload: Workload::Container(Box::new(container)), ..Spec::empty(id) }
+    let container = Container { hostname: "trial".to_owned(), ..Container::default() };
+    Spec {
+        program: format!("/{PROGRAM}"),
+        working_dir: Some("/".to_owned()),
+        workload: Workload::Container(Box::new(container)),
+        ..Spec::empty(id)
+    }
 }
 
-/// Makes it in the sandbox's folder, with which it goes.
-pub(super) fn image(dir: &Path) -> io::Result<Found> {
+/// Its image, and a file to mount, as every container has some.
+pub(super) fn resources(dir: &Path) -> io::Result<Resources> {
+    let hostname = EtcFile { name: "hostname", content: "trial\n".to_owned() };
+    Ok(Resources { image: Some(image(dir)?), network: None, etc_files: vec![hostname] })
+}
+
+/// Writes the image into the sandbox's directory, with which it is removed.
+fn image(dir: &Path) -> io::Result<Image> {
     let layer = dir.join("image");
     fs::create_dir_all(&layer)?;
     fs::set_permissions(&layer, fs::Permissions::from_mode(0o755))?;
     let mut options = fs::File::options();
     options.write(true).create(true).truncate(true).mode(0o755);
     let mut file = options.open(layer.join(PROGRAM))?;
-    io::Write::write_all(&mut file, &program())?;
-    let config = ImageConfig { command: vec![format!("/{PROGRAM}")], ..ImageConfig::default() };
-    Ok(Found { digest: String::new(), layers: vec![layer], config })
+    let program = program();
+    io::Write::write_all(&mut file, &program)?;
+    Ok(Image {
+        digest: digest_of(&program),
+        names: Vec::new(),
+        config: ImageConfig::default(),
+        layers: vec![layer],
+        size_bytes: program.len() as u64,
+    })
 }
 
 /// An ELF file of one segment.

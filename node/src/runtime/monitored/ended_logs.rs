@@ -12,7 +12,8 @@ use boss_sandbox::{
     logs::{self, bytes},
 };
 
-use super::{Kind, Monitored};
+use super::Monitored;
+use crate::runtime::Runtime;
 
 /// The logs of sandboxes that have ended. Clones share the bound: all providers of a node have one.
 #[derive(Clone)]
@@ -23,7 +24,7 @@ pub struct EndedLogs {
 
 #[derive(Default)]
 struct Kept {
-    /// Classes of which those that an earlier agent has left are there, too.
+    /// Providers whose sandboxes from before this agent are counted, too.
     complete: BTreeSet<&'static str>,
     /// By the time of their end.
     bytes: BTreeMap<(u64, SandboxId), u64>,
@@ -41,9 +42,9 @@ impl EndedLogs {
         self.kept().bytes.retain(|(_, found), _| found != id);
     }
 
-    /// Whether this is the first that is heard of the class.
-    fn is_new(&self, class: &'static str) -> bool {
-        self.kept().complete.insert(class)
+    /// Whether this is the first that is heard of the provider.
+    fn is_new(&self, provider: &'static str) -> bool {
+        self.kept().complete.insert(provider)
     }
 
     fn add(&self, log: (u64, SandboxId), bytes: u64) {
@@ -59,7 +60,7 @@ impl EndedLogs {
     }
 }
 
-impl<K: Kind> Monitored<K> {
+impl Monitored {
     /// To be called with each end.
     pub(super) fn bound_ended_logs(&self, id: &SandboxId, exit: &Exit) {
         let ended_logs = &self.settings.ended_logs;
@@ -67,7 +68,7 @@ impl<K: Kind> Monitored<K> {
         if bytes_max == 0 {
             return;
         }
-        if ended_logs.is_new(K::CLASS.as_str()) {
+        if ended_logs.is_new(self.name()) {
             self.left_by_earlier_agents().into_iter().for_each(|(log, bytes)| {
                 ended_logs.add(log, bytes);
             });
@@ -86,7 +87,7 @@ impl<K: Kind> Monitored<K> {
     }
 
     fn left_by_earlier_agents(&self) -> Vec<((u64, SandboxId), u64)> {
-        let ended = self.list_now().unwrap_or_default().into_iter().filter_map(|id| {
+        let ended = self.list(None).unwrap_or_default().into_iter().filter_map(|id| {
             let exit = self.read_exit(&id).ok().flatten()?;
             let bytes = bytes(&self.dir(&id));
             Some(((exit.finished_at_us, id), bytes))

@@ -4,12 +4,13 @@
 use std::{
     fs::{self, File},
     io,
+    os::unix::fs::PermissionsExt,
     path::{Path, PathBuf},
 };
 
 use boss_sandbox::files::{self, Plan};
 
-use super::Kind;
+use crate::runtime::Provider;
 
 const MARK: &str = "kept";
 
@@ -36,20 +37,23 @@ pub(super) fn forget(dir: &Path) {
 
 /// Gives the sandbox in `dir` the files of the latest earlier one of its pod that is kept. An agent may die at each step: there
 /// is always one sandbox with the mark and the files.
-pub(super) fn take_over<K: Kind>(kind: &K, dir: &Path) -> io::Result<()> {
+pub(super) fn take_over(provider: &dyn Provider, dir: &Path) -> io::Result<()> {
     let kept = kept_before(dir, container_in(dir)).unwrap_or_default();
     if !kept.is_empty() {
         mark(dir, false)?;
     }
-    kind.ready(dir, kept.iter().rfind(|dir| K::has_files(dir)).map(PathBuf::as_path))?;
+    if let Some(layer) = provider.writable_layer(dir) {
+        let earlier =
+            kept.iter().filter_map(|dir| provider.writable_layer(dir)).rfind(|it| it.exists());
+        match earlier {
+            Some(earlier) if !layer.exists() => fs::rename(earlier, &layer)?,
+            Some(_) | None => fs::create_dir_all(&layer)?,
+        }
+        // It may be the root of a container, which all of its users enter.
+        fs::set_permissions(layer, fs::Permissions::from_mode(0o755))?;
+    }
     kept.iter().for_each(|dir| forget(dir));
     Ok(())
-}
-
-/// The plan of the earlier sandbox of `container` whose files the one in `dir` will take over.
-pub(in crate::runtime) fn predecessor<K: Kind>(dir: &Path, container: &str) -> Option<Plan> {
-    let kept = kept_before(dir, Some(container.to_owned()))?;
-    files::read(kept.iter().rfind(|dir| K::has_files(dir))?, files::PLAN).ok()?
 }
 
 /// The earlier sandboxes of the container `own` that bear the mark, in their order.

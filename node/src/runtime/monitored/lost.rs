@@ -8,10 +8,10 @@ use boss_sandbox::{
     proc_stat,
 };
 
-use super::{Kind, Monitored, read_if_whole, sweep, unknown};
+use super::{Monitored, read_if_whole, sweep, unknown};
 use crate::runtime::Error;
 
-impl<K: Kind> Monitored<K> {
+impl Monitored {
     /// Its monitor died without an exit file. Kills what is left of it and writes down what is known.
     pub(super) async fn bury_lost(&self, id: &SandboxId) -> Result<Exit, Error> {
         let dir = self.dir(id);

@@ -11,42 +11,36 @@ use std::{
 use boss_sandbox::{SandboxId, files, proc_stat};
 use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 
-use super::{Kind, Monitored, sweep, unknown};
+use super::{sweep, unknown};
 use crate::runtime::Error;
 
-impl<K: Kind> Monitored<K> {
-    /// To be called once, before anything is adopted or started.
-    pub async fn end_strays(&self) -> Result<(), Error> {
-        for pid in proc_stat::all_pids().map_err(unknown)? {
-            let Some(dir) = monitored_by(pid).filter(|dir| self.is_lost(dir)) else { continue };
-            let Some(id) = id_of(&dir) else { continue };
-            tracing::warn!(sandbox = %id, "its folder is gone, so it is ended: its pod starts anew");
-            // Its processes end with their monitor, or are found by their mark.
-            kill_monitor(pid, &dir);
-            sweep::kill_until_absent(&id, None, &[]).await?;
-        }
-        Ok(())
+/// Ends those below `root`. To be called once, before anything is adopted or started.
+pub async fn end_strays(root: &Path) -> Result<(), Error> {
+    let is_lost = |dir: &PathBuf| dir.starts_with(root) && !dir.join(files::PLAN).exists();
+    for pid in proc_stat::all_pids().map_err(unknown)? {
+        let Some(dir) = monitored_by(pid).filter(is_lost) else { continue };
+        let Some(id) = id_of(&dir) else { continue };
+        tracing::warn!(sandbox = %id, "its folder is gone, so it is ended: its pod starts anew");
+        // Its processes end with their monitor, or are found by their mark.
+        kill_monitor(pid, &dir);
+        sweep::kill_until_absent(&id, None, &[]).await?;
     }
+    Ok(())
+}
 
-    /// Ends what another folder on this machine runs of the pod: the node joined anew with an empty one, and nobody would stop
-    /// the former sandbox any more. To be called only where this folder has nothing of a pod that has run before.
-    pub(super) async fn end_elsewhere(&self, uid: &str) -> Result<(), Error> {
-        for pid in proc_stat::all_pids().map_err(unknown)? {
-            let Some(dir) = monitored_by(pid).filter(|dir| !dir.starts_with(&self.settings.root))
-            else {
-                continue;
-            };
-            let Some(id) = id_of(&dir).filter(|id| id.uid == uid) else { continue };
-            tracing::warn!(sandbox = %id, folder = %dir.display(), "it runs in a former folder of this node, so it is ended: its pod starts anew");
-            kill_monitor(pid, &dir);
-            sweep::kill_until_absent(&id, None, &[]).await?;
-        }
-        Ok(())
+/// Ends what another folder on this machine runs of the pod: the node joined anew with an empty one, and nobody would stop
+/// the former sandbox any more. To be called only where this folder has nothing of a pod that has run before.
+pub(super) async fn end_elsewhere(root: &Path, uid: &str) -> Result<(), Error> {
+    for pid in proc_stat::all_pids().map_err(unknown)? {
+        let Some(dir) = monitored_by(pid).filter(|dir| !dir.starts_with(root)) else {
+            continue;
+        };
+        let Some(id) = id_of(&dir).filter(|id| id.uid == uid) else { continue };
+        tracing::warn!(sandbox = %id, folder = %dir.display(), "it runs in a former folder of this node, so it is ended: its pod starts anew");
+        kill_monitor(pid, &dir);
+        sweep::kill_until_absent(&id, None, &[]).await?;
     }
-
-    fn is_lost(&self, dir: &Path) -> bool {
-        dir.starts_with(&self.settings.root) && !dir.join(files::PLAN).exists()
-    }
+    Ok(())
 }
 
 /// The folder of the sandbox of which this process is the monitor; none when it is none, or sees other files than we do

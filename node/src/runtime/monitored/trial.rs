@@ -1,26 +1,28 @@
-//! Finds out whether this machine can run sandboxes of a class, by running one from start to end.
+//! Finds out whether this machine can run sandboxes of a provider, by running one from start to end.
 
 use std::sync::atomic::Ordering;
 
 use boss_proto::{intent::Reason, v1};
-use boss_sandbox::{SandboxId, Values};
+use boss_sandbox::{SandboxId, Values, files::Exit};
 
-use super::{Kind, Monitored};
-use crate::runtime::Error;
+use super::{Monitored, not_created, owner};
+use crate::runtime::{Error, Runtime};
 
-impl<K: Kind> Monitored<K> {
-    /// Runs a program of our own from start to end, and takes the time.
+impl Monitored {
+    async fn run_trial(&self, id: &SandboxId) -> Result<Exit, Error> {
+        let dir = self.dir(id);
+        owner::create(&dir, self.name()).map_err(not_created)?;
+        let (spec, resources) = self.provider.trial(id.clone(), &dir)?;
+        self.prepare_now(&spec, &resources).await?;
+        self.start_new(id, &Values::default()).await?;
+        self.wait_now(id).await
+    }
+
+    /// Runs the provider's trial sandbox, which also measures the start latency, and removes it.
     async fn trial(&self) -> Result<(), Error> {
-        let id = SandboxId { uid: format!("probe-{}", K::CLASS), attempt: 1 };
+        let id = SandboxId { uid: format!("probe-{}", self.name()), attempt: 1 };
         self.remove_now(&id).await?;
-        let result = match self.prepare_now(&self.kind.trial(id.clone())).await {
-            Ok(()) => self.start_new(&id, &Values::default()).await,
-            Err(error) => Err(error),
-        };
-        let result = match result {
-            Ok(_) => self.wait_now(&id).await,
-            Err(error) => Err(error),
-        };
+        let result = self.run_trial(&id).await;
         self.remove_now(&id).await?;
         match result? {
             exit if exit.is_success() => Ok(()),
@@ -32,17 +34,16 @@ impl<K: Kind> Monitored<K> {
     }
 
     pub(super) async fn probe_now(&self) -> v1::Provider {
-        let (trial, ()) = tokio::join!(self.trial(), self.kind.look_around());
-        let offer = self.kind.offer();
+        let trial = self.trial().await;
+        let offer = self.provider.capabilities().await;
         v1::Provider {
-            name: K::CLASS.to_string(),
-            classes: vec![K::CLASS.to_string()],
+            name: self.name().to_owned(),
+            classes: vec![self.class().to_string()],
             healthy: trial.is_ok(),
             // Else what it cannot do although it works.
             reason: trial.err().map_or_else(|| offer.reason.clone(), |error| error.to_string()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             start_latency_us: self.start_latency_us.load(Ordering::Relaxed),
-            concurrency_max: self.settings.concurrency_max,
             ..offer
         }
     }

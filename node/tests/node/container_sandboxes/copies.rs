@@ -18,7 +18,7 @@ const IDLE: &str = "echo ready; exec sleep 1000";
 
 /// Runs the helper with this input, and gives its output or its error.
 fn helper(
-    runtime: &ContainerRuntime,
+    runtime: &Harness,
     id: &SandboxId,
     operation: Operation,
     path: &str,
@@ -56,22 +56,13 @@ fn archive(name: &str, content: &str) -> Vec<u8> {
     archive.into_inner().unwrap()
 }
 
-fn copy_in(
-    runtime: &ContainerRuntime,
-    id: &SandboxId,
-    name: &str,
-    path: &str,
-) -> Result<(), String> {
+fn copy_in(runtime: &Harness, id: &SandboxId, name: &str, path: &str) -> Result<(), String> {
     let input = [copy::frame(&archive(name, "new")), copy::frame(&[])].concat();
     helper(runtime, id, Operation::UnpackAs, path, &input).map(drop)
 }
 
 /// The owner and content of a file.
-fn copy_out(
-    runtime: &ContainerRuntime,
-    id: &SandboxId,
-    path: &str,
-) -> Result<(u64, String), String> {
+fn copy_out(runtime: &Harness, id: &SandboxId, path: &str) -> Result<(u64, String), String> {
     let archive = helper(runtime, id, Operation::Pack, path, &[])?;
     let mut archive = tar::Archive::new(&archive[..]);
     let entry = archive.entries().unwrap().next().unwrap().unwrap();
@@ -82,7 +73,7 @@ fn mount(source: &Path, target: &str, read_only: bool) -> Mount {
     Mount { source: source.to_owned(), target: target.into(), read_only, ..Mount::default() }
 }
 
-async fn stop(runtime: &ContainerRuntime, id: &SandboxId) {
+async fn stop(runtime: &Harness, id: &SandboxId) {
     runtime.stop(id, Duration::ZERO).await.unwrap();
 }
 

@@ -25,7 +25,7 @@ async fn a_container_outlives_its_agent_and_leaves_nothing_behind() {
     drop(first);
 
     let next = container_node::provider(dir.path()).await;
-    assert_eq!(next.list().await.unwrap(), std::slice::from_ref(&spec.id));
+    assert_eq!(next.list(None).unwrap(), std::slice::from_ref(&spec.id));
     assert_eq!(next.status(&spec.id).await.unwrap(), Status::Running(running.clone()));
     fs::write(format!("/proc/{}/root/go", running.pid), "").unwrap();
     while output(&next, &spec.id) != "before\nafter\n" {
@@ -35,7 +35,7 @@ async fn a_container_outlives_its_agent_and_leaves_nothing_behind() {
     assert!(ProcStat::read(running.pid).unwrap().is_none_or(|stat| !stat.is_alive()));
     next.remove(&spec.id).await.unwrap();
     assert!(!next.dir(&spec.id).exists());
-    assert!(next.list().await.unwrap().is_empty());
+    assert!(next.list(None).unwrap().is_empty());
 }
 
 #[tokio::test]

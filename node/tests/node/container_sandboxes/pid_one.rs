@@ -73,7 +73,7 @@ async fn exec_signals_and_stop_work_without_the_init() {
     let spec = with(script("alone", text), |it| it.without_init = true);
     start_until_ready(&runtime, &spec).await;
     assert_eq!(exec(&runtime, &spec.id, "cat /proc/1/comm").await, "sh\n");
-    let mut monitor = runtime.connect(&spec.id).await.unwrap();
+    let mut monitor = Connection::open(&runtime.dir(&spec.id)).await.unwrap();
     monitor.send(&Request::Signal { number: 1 }).await.unwrap();
     while output(&runtime, &spec.id) != "ready\nhung up\n" {
         tokio::time::sleep(Duration::from_millis(10)).await;

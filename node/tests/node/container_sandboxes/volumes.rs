@@ -87,8 +87,8 @@ async fn only_the_volumes_of_an_image_are_writable_under_a_read_only_root() {
     let runtime = provider_with_data(dir.path(), &volumes).await;
     let spec = with(script("declared", text), |container| container.security.read_only_root = true);
     assert_eq!(run_to_end(&runtime, &spec).await.1, "seed\n/data\n/absent\n");
-    let layer = runtime.ended_layer(&spec.id).expect("it has ended");
+    let layer = runtime.record(&spec.id).ended_layer().expect("it has ended");
     assert!(layer.join("data/new").exists(), "they count as the container's own files");
     runtime.keep(&spec.id).await.unwrap();
-    assert_eq!(runtime.ended_layer(&spec.id), None, "a stopped pod keeps its files");
+    assert_eq!(runtime.record(&spec.id).ended_layer(), None, "a stopped pod keeps its files");
 }

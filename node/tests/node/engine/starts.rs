@@ -111,7 +111,7 @@ async fn a_pod_that_has_exited_runs_once_more_with_its_files_when_it_is_restarte
     }
     let status = world.status_when("a", |status| status.sandbox_state == "Running").await;
     assert_eq!((status.attempt, status.observed_generation), (2, 3));
-    assert!(world.runtime.is_kept(&id("a", 1)));
+    assert!(world.runtime.inspect(&id("a", 1)).unwrap().is_kept);
     world.runtime.end(&id("a", 2), ExitKind::Code(0));
     let status = world.status_when("a", |status| status.phase == "Succeeded").await;
     assert_eq!(status.attempt, 2);

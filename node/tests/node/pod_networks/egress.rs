@@ -118,7 +118,7 @@ fn an_unknown_host_and_a_refusal_are_told_also_of_a_pod_that_has_ended() {
         let node = Node::start(dir.path()).await;
         let egress = ["known.example", "no-such.example:443", "no-pod.default.svc.cluster.local"];
         assert!(!reaches(&node, "short", &egress, "192.0.2.2:8080").await);
-        node.runtime.settle(&"short".into());
+        node.runtime.resources.release_network(&"short".into());
         let mut warnings = node.networks.watch_refusals();
         for (reason, words) in
             [("ConnectionRefused", "192.0.2.2:8080"), ("UnknownHost", "host no-such.example,")]

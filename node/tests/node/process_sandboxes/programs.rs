@@ -11,7 +11,7 @@ use tokio::io::AsyncReadExt;
 use super::*;
 
 /// Asks the monitor to run a program. Whoever drops the connection has gone.
-async fn ask(runtime: &ProcessRuntime, id: &SandboxId, program: Program) -> (Connection, Pipes) {
+async fn ask(runtime: &Harness, id: &SandboxId, program: Program) -> (Connection, Pipes) {
     let mut monitor = Connection::open(&runtime.dir(id)).await.unwrap();
     let (ours, theirs) = Pipes::new(program.terminal.then(Default::default)).unwrap();
     let descriptors: Vec<_> = theirs.iter().map(OwnedFd::as_fd).collect();
@@ -29,11 +29,7 @@ fn program(program: &str, args: &[&str]) -> Program {
 }
 
 /// How it ended and what it wrote.
-async fn run_beside(
-    runtime: &ProcessRuntime,
-    id: &SandboxId,
-    program: Program,
-) -> (ExitKind, String) {
+async fn run_beside(runtime: &Harness, id: &SandboxId, program: Program) -> (ExitKind, String) {
     let (mut monitor, mut ours) = ask(runtime, id, program).await;
     let mut written = Vec::new();
     // A terminal ends with an error.

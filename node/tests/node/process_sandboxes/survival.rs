@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, sync::Arc};
 
-use boss_node::runtime::monitored::Settings;
+use boss_node::runtime::monitored::{Settings, end_strays};
 use boss_sandbox::launcher::{self, Launcher};
 
 use super::*;
@@ -21,7 +21,7 @@ async fn a_new_agent_adopts_what_runs_and_loses_no_line() {
     // The agent's end: its launcher goes with it.
     drop(first);
     let second = provider(dir.path());
-    assert_eq!(second.list().await.unwrap(), std::slice::from_ref(&spec.id));
+    assert_eq!(second.list(None).unwrap(), std::slice::from_ref(&spec.id));
     assert_eq!(
         second.status(&spec.id).await.unwrap(),
         Status::Running(running),
@@ -106,7 +106,7 @@ async fn files_that_a_power_cut_left_empty_do_not_stop_anything() {
     for name in [files::PLAN, files::STATE, files::EXIT] {
         fs::write(runtime.dir(&spec.id).join(name), "").unwrap();
     }
-    assert_eq!(runtime.spec(&spec.id).await.unwrap(), None);
+    assert_eq!(runtime.record(&spec.id).spec, None);
     assert!(matches!(runtime.status(&spec.id).await.unwrap(), Status::Ended(_)));
     runtime.stop(&spec.id, GRACE).await.unwrap();
     runtime.remove(&spec.id).await.unwrap();
@@ -132,11 +132,11 @@ async fn a_sandbox_whose_folder_is_gone_is_ended_by_the_next_agent_and_others_ar
     drop(first);
 
     let second = provider(dir.path());
-    second.end_strays().await.unwrap();
+    end_strays(&dir.path().join("sandboxes")).await.unwrap();
     assert!(!is_alive(pids[0]));
     until("its monitor is gone", || !is_alive(monitor)).await;
     assert!(is_alive(pids[1]) && is_alive(pids[2]), "they have their folders");
-    assert_eq!(second.list().await.unwrap(), std::slice::from_ref(&kept.id));
+    assert_eq!(second.list(None).unwrap(), std::slice::from_ref(&kept.id));
     second.stop(&kept.id, GRACE).await.unwrap();
     elsewhere.stop(&foreign.id, GRACE).await.unwrap();
 }
@@ -180,9 +180,13 @@ async fn a_program_that_runs_is_replaced_by_a_new_one_beside_it() {
 }
 
 /// A provider whose launcher and monitors are another file.
-fn provider_of(program: &Path, root: &Path) -> ProcessRuntime {
+fn provider_of(program: &Path, root: &Path) -> Harness {
     let lock = fs::File::create(root.join("lock")).unwrap();
     let socket = launcher::start(program, lock.into()).unwrap();
     let launcher = Arc::new(Launcher::attach(socket).unwrap());
-    ProcessRuntime::new(Settings { launcher, ..sandboxes::settings(root) }, program.to_owned())
+    crate::support::process_node::provider_with(
+        root,
+        Settings { launcher, ..sandboxes::settings(root) },
+        None,
+    )
 }

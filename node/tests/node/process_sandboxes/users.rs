@@ -18,7 +18,7 @@ fn skip() -> bool {
 }
 
 /// A provider in a folder that everybody may enter: what the sandbox cannot read there is closed by itself.
-fn provider_of_other(root: &Path) -> ProcessRuntime {
+fn provider_of_other(root: &Path) -> Harness {
     fs::set_permissions(root, fs::Permissions::from_mode(0o755)).unwrap();
     provider_as(root, Some(OTHER))
 }

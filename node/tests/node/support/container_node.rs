@@ -1,39 +1,35 @@
 //! A container provider over real launchers, monitors and namespaces, in a folder of its own. Its only image is made on the
 //! spot from busybox.
 
-use std::{fs, io::Cursor, path::Path, sync::Arc};
+use std::{fs, io::Cursor, path::Path};
 
-use boss_base::{clock::SystemClock, tasks::Tasks};
-use boss_node::{
-    artifacts::{self, Images},
-    network::Networks,
-    runtime::container::ContainerRuntime,
-};
+use boss_node::{agent::engine::resources::PodResources, network::Networks};
 use boss_sandbox::{Spec, Workload, container::Container};
 use tar::{Builder, EntryType, Header};
 
-use crate::support::sandboxes;
+use crate::support::{
+    harness::{self, Harness},
+    sandboxes,
+};
 
 /// The programs that tests use, besides those that the shell has itself.
-const PROGRAMS: [&str; 22] = [
+const PROGRAMS: [&str; 24] = [
     "sh", "sleep", "cat", "ls", "id", "ps", "mount", "touch", "mkdir", "echo", "kill", "hostname",
-    "grep", "stat", "readlink", "mknod", "chmod", "wc", "env", "true", "dd", "ip",
+    "grep", "stat", "readlink", "mknod", "chmod", "wc", "env", "true", "dd", "ip", "seq", "setsid",
 ];
 
 /// A provider that keeps its sandboxes below `root`.
-#[allow(dead_code, reason = "used by some of the tests that include this")]
-pub(crate) async fn provider(root: &Path) -> ContainerRuntime {
+pub(crate) async fn provider(root: &Path) -> Harness {
     provider_with(root, None).await
 }
 
 /// The same, whose containers can have networks of their own.
-pub(crate) async fn provider_with(root: &Path, networks: Option<Networks>) -> ContainerRuntime {
+pub(crate) async fn provider_with(root: &Path, networks: Option<Networks>) -> Harness {
     provider_of(root, networks, image(Builder::new(Vec::new()), &[])).await
 }
 
 /// The same, whose image declares these volumes, and has data in `/data` and `/srv` and symlinks to `root/outside`.
-#[allow(dead_code, reason = "used by some of the tests that include this")]
-pub(crate) async fn provider_with_data(root: &Path, volumes: &[&str]) -> ContainerRuntime {
+pub(crate) async fn provider_with_data(root: &Path, volumes: &[&str]) -> Harness {
     let mut layer = Builder::new(Vec::new());
     let header = |kind, mode| {
         let mut header = Header::new_gnu();
@@ -55,16 +51,21 @@ pub(crate) async fn provider_with_data(root: &Path, volumes: &[&str]) -> Contain
     provider_of(root, None, image(layer, volumes)).await
 }
 
-async fn provider_of(root: &Path, networks: Option<Networks>, image: Vec<u8>) -> ContainerRuntime {
-    let images = Images::open(artifacts::Settings {
-        dir: root.join("images"),
-        options: artifacts::Options::default(),
-        tasks: Tasks::new(),
-        clock: Arc::new(SystemClock),
-    });
-    let images = images.unwrap();
+async fn provider_of(root: &Path, networks: Option<Networks>, image: Vec<u8>) -> Harness {
+    let resources = resources_with(root, networks, image).await;
+    let runtime = harness::runtime("container", &harness::options(), sandboxes::settings(root));
+    Harness { runtime, resources }
+}
+
+/// With the image that [`spec`] names, for any provider.
+pub(crate) async fn resources(root: &Path) -> PodResources {
+    resources_with(root, None, image(Builder::new(Vec::new()), &[])).await
+}
+
+async fn resources_with(root: &Path, networks: Option<Networks>, image: Vec<u8>) -> PodResources {
+    let images = harness::images(root);
     images.import(Cursor::new(image), &[]).await.unwrap();
-    ContainerRuntime::new(sandboxes::settings(root), images, networks)
+    PodResources::new(images, networks)
 }
 
 /// As `docker save` writes it.

@@ -21,13 +21,10 @@ pub(crate) fn settings(root: &Path) -> Settings {
     Settings {
         root: root.join("sandboxes"),
         launcher: Arc::new(Launcher::attach(socket).unwrap()),
-        helper: BOSS_NODE.into(),
         cgroups: Layout::probe(&format!("boss-test-{}", std::process::id())).for_disk_of(root),
         log: LogBounds::default(),
         tasks_max: 0,
         ended_logs: EndedLogs::up_to(0),
-        concurrency_max: 0,
-        user: None,
         clock: Arc::new(SystemClock),
     }
 }

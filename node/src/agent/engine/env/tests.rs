@@ -40,7 +40,7 @@ fn found() -> Found {
 }
 
 fn given(fields: &str) -> Result<Vec<String>, String> {
-    let values = collect("n", &container(fields), &found())?;
+    let values = collect("n", &container(fields), &found()).map_err(|error| error.to_string())?;
     Ok(values.iter().map(|(name, value)| format!("{name}={value}")).collect())
 }
 
@@ -116,7 +116,7 @@ fn what_is_no_text_or_too_much_is_refused_without_showing_it() {
     };
     // The name counts, too.
     assert!(given_bytes(SANDBOX_VALUES_BYTES_MAX - 1).is_ok());
-    let problem = given_bytes(SANDBOX_VALUES_BYTES_MAX).unwrap_err();
+    let problem = given_bytes(SANDBOX_VALUES_BYTES_MAX).unwrap_err().to_string();
     assert!(
         problem.contains(&SANDBOX_VALUES_BYTES_MAX.to_string()) && !problem.contains("xxx"),
         "{problem}"

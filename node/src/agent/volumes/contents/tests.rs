@@ -46,7 +46,7 @@ fn read(volume: &str) -> Result<Content, String> {
         tokens: &[(wanted, "x.y.z".to_owned())],
         claims: &[("data".to_owned(), Uid::from("u1"))].into(),
     };
-    of_pod(&sources).map(|mut all| all.remove(0).1)
+    of_pod(&sources).map(|mut all| all.remove(0).1).map_err(|error| error.to_string())
 }
 
 /// Each file as PATH=TEXT:MODE.

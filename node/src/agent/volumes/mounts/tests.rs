@@ -38,7 +38,11 @@ fn mounts(mounts: &[(&str, &str, &str, &str)]) -> Result<Vec<String>, String> {
         let source = mount.source.join(&mount.part);
         format!("{}<{} {writes}", mount.target.display(), source.display())
     };
-    Ok(of_container(&container, &placed(), &variables)?.into_iter().map(line).collect())
+    Ok(of_container(&container, &placed(), &variables)
+        .map_err(|error| error.to_string())?
+        .into_iter()
+        .map(line)
+        .collect())
 }
 
 #[test]

@@ -3,8 +3,7 @@
 use boss_proto::intent::Reason;
 use boss_sandbox::{Spec, variables::literal};
 
-use super::ImageConfig;
-use crate::runtime::Error;
+use crate::{artifacts::ImageConfig, runtime::Error};
 
 /// Where programs are looked up unless the image or the pod says otherwise.
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";

@@ -1,4 +1,4 @@
-//! What a provider fetches before it can make a sandbox, in words for people. Pure.
+//! The progress of an image pull, as events and statuses show it. Pure.
 
 use std::{fmt, time::Duration};
 
@@ -6,18 +6,18 @@ const MEGABYTE: u64 = 1_000_000;
 
 /// An image on its way, or one that has come.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Fetch {
+pub(crate) struct PullProgress {
     /// As the pod names it.
-    pub image: String,
+    pub(crate) image: String,
     /// What was missing, as packed.
-    pub bytes: u64,
+    pub(crate) bytes: u64,
     /// What of it has come.
-    pub bytes_done: u64,
+    pub(crate) bytes_done: u64,
     /// How long it took, once all is there.
-    pub took: Option<Duration>,
+    pub(crate) took: Option<Duration>,
 }
 
-impl fmt::Display for Fetch {
+impl fmt::Display for PullProgress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { image, bytes, bytes_done, took } = self;
         let all = Megabytes(*bytes);
@@ -49,13 +49,13 @@ mod tests {
 
     #[test]
     fn people_read_how_far_it_is_and_what_it_took() {
-        let mut fetch =
-            Fetch { image: "debian:12".to_owned(), bytes: 0, bytes_done: 0, took: None };
-        assert_eq!(fetch.to_string(), "asking the registry for debian:12");
-        fetch.bytes = 48_300_000;
-        fetch.bytes_done = 1_230_000;
-        assert_eq!(fetch.to_string(), "pulling debian:12: 1.3 of 48 MB");
-        fetch.took = Some(Duration::from_millis(3_249));
-        assert_eq!(fetch.to_string(), "pulled debian:12 in 3.2 s, 48 MB");
+        let mut pull =
+            PullProgress { image: "debian:12".to_owned(), bytes: 0, bytes_done: 0, took: None };
+        assert_eq!(pull.to_string(), "asking the registry for debian:12");
+        pull.bytes = 48_300_000;
+        pull.bytes_done = 1_230_000;
+        assert_eq!(pull.to_string(), "pulling debian:12: 1.3 of 48 MB");
+        pull.took = Some(Duration::from_millis(3_249));
+        assert_eq!(pull.to_string(), "pulled debian:12 in 3.2 s, 48 MB");
     }
 }

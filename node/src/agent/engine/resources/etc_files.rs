@@ -1,44 +1,30 @@
-//! The files of /etc that tell a container its own name and whom to ask for others, and the one in which it may say why it ends.
-//! They are the node's, mounted over the image's.
+//! The contents of a container's `/etc/hostname`, `/etc/hosts` and `/etc/resolv.conf`.
 
-use std::{fmt::Write, fs, io, net::Ipv4Addr, os::unix::fs::PermissionsExt, path::Path};
+use std::{fmt::Write, fs, net::Ipv4Addr};
 
-use boss_sandbox::{
-    Spec, Workload,
-    container::{self, Container, Mount},
-    files::TERMINATION_MESSAGE,
+use boss_sandbox::container::{self, Container};
+
+use crate::{
+    network::{Network, directory::DOMAIN, resolv_conf::ResolvConf},
+    runtime::EtcFile,
 };
 
-use crate::network::{Network, directory::DOMAIN, resolv_conf::ResolvConf};
-
-/// In the sandbox's folder.
-const FOLDER: &str = "etc";
 /// A name with fewer dots may be a short form: the longer ones are asked for first, so that `web.shop` is a service's.
 const DOTS: &str = "ndots:5";
 const LOCAL_HOSTS: &str = "127.0.0.1\tlocalhost\n::1\tlocalhost ip6-localhost ip6-loopback\nff02::1\tip6-allnodes\nff02::2\tip6-allrouters";
 
-/// Writes them into the sandbox's folder, and says where they are to be seen.
-pub(super) fn write(
-    dir: &Path,
+/// All three, for a container of a pod in `namespace`.
+pub(super) fn of(
     namespace: &str,
     container: &Container,
     network: Option<&Network>,
-) -> io::Result<Vec<Mount>> {
-    let folder = dir.join(FOLDER);
-    fs::create_dir_all(&folder)?;
-    let files = [
-        ("hostname", format!("{}\n", hostname(container))),
-        ("hosts", hosts(container, network)),
-        ("resolv.conf", resolver(ResolvConf::of_host(), namespace, container, network)),
-    ];
-    let write = |(name, text): (&str, String)| {
-        let source = folder.join(name);
-        fs::write(&source, text)?;
-        // Every user of the container reads them, whatever the agent's umask is.
-        fs::set_permissions(&source, fs::Permissions::from_mode(0o644))?;
-        Ok(Mount { source, target: Path::new("/etc").join(name), ..Mount::default() })
-    };
-    files.into_iter().map(write).chain(message_file(dir, container)).collect()
+) -> Vec<EtcFile> {
+    let resolver = resolver(ResolvConf::of_host(), namespace, container, network);
+    vec![
+        EtcFile { name: "hostname", content: format!("{}\n", hostname(container)) },
+        EtcFile { name: "hosts", content: hosts(container, network) },
+        EtcFile { name: "resolv.conf", content: resolver },
+    ]
 }
 
 /// A container without a host name of its own has the node's.
@@ -50,29 +36,14 @@ fn hostname(container: &Container) -> String {
 }
 
 /// Fills in the node's host name for a container that has none, also in its variable `HOSTNAME`.
-pub(super) fn name_host(spec: &mut Spec) {
-    let Workload::Container(container) = &mut spec.workload else { return };
+pub(super) fn default_hostname(container: &mut Container, env: &mut [(String, String)]) {
     if container.hostname.is_empty() {
         container.hostname = hostname(container);
-        let variable = spec.env.iter_mut().find(|(name, _)| name == "HOSTNAME");
+        let variable = env.iter_mut().find(|(name, _)| name == "HOSTNAME");
         if let Some((_, value)) = variable.filter(|(_, value)| value.is_empty()) {
             value.clone_from(&container.hostname);
         }
     }
-}
-
-/// Whoever the program is, it may write to it.
-fn message_file(dir: &Path, container: &Container) -> Option<io::Result<Mount>> {
-    let target = container.termination_message.clone();
-    // There it would be a file of the host.
-    let is_of_host = container.security.privileged && target.starts_with("/dev");
-    let make = || {
-        let source = dir.join(TERMINATION_MESSAGE);
-        fs::File::create(&source)?;
-        fs::set_permissions(&source, fs::Permissions::from_mode(0o666))?;
-        Ok(Mount { source, target, ..Mount::default() })
-    };
-    (!container.termination_message.as_os_str().is_empty() && !is_of_host).then(make)
 }
 
 /// A pod with a network of its own asks its node, which knows the cluster's names and asks on for all others: the host's resolver

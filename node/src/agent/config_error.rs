@@ -1,0 +1,62 @@
+//! Why a container cannot get its variables or volumes yet. Messages name objects and keys, never a value.
+
+use std::{io, path::PathBuf};
+
+use boss_proto::{key::Key, kind::Kind, limits::SANDBOX_VALUES_BYTES_MAX};
+
+use super::{identity::service_accounts, volumes::claims};
+use crate::volumes::UnknownType;
+
+/// What the container waits for; its status shows the message.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConfigError {
+    #[error("cannot read {key}: {source}")]
+    Unreadable { key: Key, source: Box<boss_client::Error> },
+    #[error("{kind} {name} does not exist: create it, and the pod starts by itself")]
+    NoObject { kind: Kind, name: String },
+    #[error("{kind} {name} has no key {key:?}: add it, and the pod starts by itself")]
+    NoKey { kind: Kind, name: String, key: String },
+    #[error("key {key:?} of {kind} {name} is no text, which a variable must be")]
+    NotText { kind: Kind, name: String, key: String },
+    #[error(
+        "{0} bytes are given to the container, the limit is {SANDBOX_VALUES_BYTES_MAX}: name single keys"
+    )]
+    TooLarge(usize),
+
+    #[error("a token is for a service account: name one in spec.serviceAccountName")]
+    NoServiceAccount,
+    #[error("no token for ServiceAccount {name}: {source}")]
+    NoToken { name: String, source: Box<dyn std::error::Error + Send + Sync> },
+    #[error(transparent)]
+    ServiceAccount(#[from] service_accounts::Error),
+
+    #[error("volume {name:?}: {source}")]
+    Volume { name: String, source: Box<ConfigError> },
+    #[error("the pod has no volume {0:?}")]
+    NoVolume(String),
+    #[error("this node cannot make it")]
+    UnsupportedVolume,
+    #[error("its {0} is not there yet")]
+    NotFetched(&'static str),
+    #[error(transparent)]
+    Claim(#[from] claims::Error),
+    #[error(transparent)]
+    HostPathType(#[from] UnknownType),
+    #[error("sizeLimit: {0}")]
+    SizeLimit(String),
+    #[error("{0}")]
+    DownwardApi(String),
+    #[error("{} cannot be a file, for {} is to be below it: change one of the paths", .file.display(), .below.display())]
+    PathClash { file: PathBuf, below: PathBuf },
+    #[error("volume {volume:?}: subPathExpr {expression:?} {problem}")]
+    SubPathExpr { volume: String, expression: String, problem: String },
+    #[error("volume {volume:?} has no {}, which subPath names: it has {}", .path.display(), .has.join(", "))]
+    NoSubPath { volume: String, path: PathBuf, has: Vec<String> },
+
+    #[error(transparent)]
+    WriteVolume(io::Error),
+    #[error("cannot make a place for {}: {source}", .target.display())]
+    MountPoint { target: PathBuf, source: io::Error },
+    #[error("cannot write to the node's state directory: {0}")]
+    StateDirectory(io::Error),
+}

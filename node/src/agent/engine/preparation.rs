@@ -1,0 +1,137 @@
+//! Prepares one execution of a container: its variables and volumes, then its image and network, then its sandbox.
+
+use std::{sync::Arc, time::Duration};
+
+use boss_proto::{intent::Reason, v1};
+use boss_sandbox::{Spec, Workload};
+use tokio::sync::Mutex;
+use tokio_util::sync::CancellationToken;
+
+use super::{messages::Progress, resources::PodResources, sandbox_tasks::Reply, sources::Sources};
+use crate::{
+    agent::{config_error::ConfigError, providers::Providers},
+    runtime::{self, Runtime, WaitReason},
+};
+
+/// A pod that is not ready by then reports what it waits for ...
+const FIRST_REPORT: Duration = Duration::from_secs(1);
+/// ... and again after each of these: every report is a write to the registry.
+const REPORT_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The work for one execution.
+pub(super) struct Preparation {
+    pub(super) pod: Arc<v1::Pod>,
+    pub(super) spec: Spec,
+    pub(super) runtime: Arc<dyn Runtime>,
+    /// Held for all that changes the pod's files on this node.
+    pub(super) serial: Arc<Mutex<()>>,
+    pub(super) cancel: CancellationToken,
+    pub(super) sources: Sources,
+    pub(super) resources: PodResources,
+    pub(super) providers: Providers,
+    pub(super) reply: Reply,
+}
+
+impl Preparation {
+    /// Begins after `delay` and reports the result, unless it is cancelled before.
+    pub(super) async fn run(self, delay: Duration) {
+        let read = async {
+            // A sleep of nothing takes a millisecond, too.
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+            }
+            self.sources.read(&self.pod, &self.spec).await
+        };
+        let Some(read) = self.cancel.run_until_cancelled(read).await else { return };
+        let _turn = self.serial.lock().await;
+        if self.cancel.is_cancelled() {
+            return;
+        }
+        let mut spec = self.spec.clone();
+        let place = async {
+            let inputs = read?;
+            self.sources.raise_format(&self.pod, self.runtime.name())?;
+            self.sources.place(&self.pod, &self.serial, inputs, &mut spec).await
+        };
+        let (values, secrets) = match place.await {
+            Ok(placed) => placed,
+            Err(error) => {
+                return self.reply.tell(Progress::Unready(misconfigured(&error, &self.spec))).await;
+            }
+        };
+        // A pull may take long.
+        let Some(prepared) = self.cancel.run_until_cancelled(self.prepare(&spec)).await else {
+            return;
+        };
+        let progress = match prepared {
+            Ok(()) => Progress::Prepared(values),
+            Err(error) => match self.providers.blame(&*self.runtime, &spec.id, error).await {
+                runtime::Error::NotYet(mut wait) => {
+                    wait.message = secrets.explain(wait.message);
+                    return self.reply.tell(Progress::Unready(wait)).await;
+                }
+                error @ (runtime::Error::Sandbox { .. } | runtime::Error::Broken(_)) => {
+                    Progress::NotStarted(error)
+                }
+            },
+        };
+        self.reply.tell(progress).await;
+        // After the reply, so that it does not delay the start.
+        self.remove_older().await;
+    }
+
+    /// Prepares resources and sandbox, and reports the progress of a pull meanwhile.
+    async fn prepare(&self, spec: &Spec) -> Result<(), runtime::Error> {
+        let pull = || self.resources.pull_progress(&spec.id).map(|pull| pull.to_string());
+        let mut preparing = Box::pin(self.resources.prepare(&*self.runtime, spec));
+        let mut reported = None;
+        let mut pause = FIRST_REPORT;
+        loop {
+            tokio::select! {
+                prepared = &mut preparing => break prepared?,
+                () = tokio::time::sleep(pause) => pause = REPORT_INTERVAL,
+            }
+            let progress = pull();
+            if progress != reported {
+                reported.clone_from(&progress);
+                self.reply.tell(Progress::Preparing(progress.unwrap_or_default())).await;
+            }
+        }
+        if let Some(pulled) = pull() {
+            self.reply.tell(Progress::Pulled(pulled)).await;
+        }
+        Ok(())
+    }
+
+    /// Removes the container's sandboxes but for the newest two: the current one, and the one before for its log.
+    async fn remove_older(&self) {
+        let Self { runtime, spec: current, .. } = self;
+        let Ok(mut left) = runtime.list(Some(&current.id.pod_uid())) else { return };
+        let mut older = Vec::new();
+        for id in left.iter().filter(|id| id.attempt < current.id.attempt) {
+            let Ok(record) = runtime.inspect(id) else { continue };
+            if record.spec.is_none_or(|spec| spec.container == current.container) {
+                older.push((id.clone(), record.is_kept));
+            }
+        }
+        older.pop();
+        for (id, _) in older.into_iter().filter(|(_, is_kept)| !is_kept) {
+            match runtime.remove(&id).await {
+                Ok(()) => left.retain(|other| *other != id),
+                Err(error) => {
+                    tracing::warn!(sandbox = %id, %error, "an old execution cannot be removed")
+                }
+            }
+        }
+        self.resources.release_older(current, &left);
+    }
+}
+
+/// Process pods keep the reason that they showed before there were containers.
+fn misconfigured(error: &ConfigError, spec: &Spec) -> WaitReason {
+    let waiting = match spec.workload {
+        Workload::Process => Reason::ConfigMissing.as_str(),
+        Workload::Container(_) => "CreateContainerConfigError",
+    };
+    WaitReason { reason: Reason::ConfigMissing, waiting, message: error.to_string() }
+}

@@ -1,0 +1,206 @@
+//! The images, networks and DNS of pods: prepares them, hands them to whichever provider runs the pod, and releases them.
+
+mod command;
+mod etc_files;
+mod images;
+mod pull_progress;
+
+use std::{
+    collections::BTreeMap,
+    io,
+    net::IpAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use boss_proto::{ids::Uid, intent::Reason};
+use boss_sandbox::{
+    SandboxId, Spec, Workload,
+    container::{self, Container, POD_ADDRESS},
+    files::ImageRef,
+};
+
+use self::images::Pull;
+use crate::{
+    artifacts::{Held, Images},
+    network::{Network, Networks, Wish},
+    runtime::{Error, Resources, Runtime, WaitReason},
+};
+
+/// The resources of all pods of a node. Clones share them.
+#[derive(Clone)]
+pub struct PodResources {
+    images: Images,
+    /// None on a node without pod networks.
+    networks: Option<Networks>,
+    sandboxes: Arc<Mutex<BTreeMap<SandboxId, Allocation>>>,
+}
+
+/// What one sandbox has.
+#[derive(Default)]
+struct Allocation {
+    container: String,
+    /// Keeps the image from garbage collection.
+    image: Option<Held>,
+    /// If the image was not on the node.
+    pull: Option<Pull>,
+    ready: ReadyTimes,
+}
+
+/// When a sandbox had its resources, in Unix microseconds; 0 for what it lacks or does not need.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ReadyTimes {
+    pub(crate) image_us: u64,
+    pub(crate) network_us: u64,
+}
+
+impl PodResources {
+    /// Of no pod yet.
+    #[must_use]
+    pub fn new(images: Images, networks: Option<Networks>) -> Self {
+        Self { images, networks, sandboxes: Arc::default() }
+    }
+
+    /// Prepares what the sandbox needs, and then has `runtime` prepare the sandbox. The first container of a pod claims the
+    /// network, and the others get the same.
+    pub async fn prepare(&self, runtime: &dyn Runtime, spec: &Spec) -> Result<(), Error> {
+        let container = match &spec.workload {
+            Workload::Process => return runtime.prepare(spec, &Resources::default()).await,
+            Workload::Container(container) => container,
+        };
+        let image = self.image(runtime, spec, container).await?;
+        let links = self.service_links(spec, container)?;
+        let network = self.network(spec, container).await?;
+        let etc_files = etc_files::of(&spec.namespace, container, network.as_ref());
+        let network = network.filter(|_| container.network == container::Network::Nat);
+
+        let mut spec = spec.clone();
+        // The pod's own variables override the links, and may refer to them.
+        spec.env.splice(..0, links);
+        fill_in_host(&mut spec, network.as_ref());
+        command::complete(&mut spec, &image.config)?;
+        runtime.prepare(&spec, &Resources { image: Some(image), network, etc_files }).await
+    }
+
+    /// Stops the sandbox once no Service routes to its pod any more; without a grace period, at once.
+    pub async fn stop(
+        &self,
+        runtime: &dyn Runtime,
+        id: &SandboxId,
+        grace: Duration,
+    ) -> Result<(), Error> {
+        if let Some(networks) = self.networks.as_ref().filter(|_| !grace.is_zero()) {
+            networks.leave_services(&id.pod_uid()).await;
+        }
+        runtime.stop(id, grace).await
+    }
+
+    /// The address of a pod that has a network of its own.
+    #[must_use]
+    pub fn address(&self, pod: &Uid) -> Option<IpAddr> {
+        Some(self.networks.as_ref()?.addresses(pod)?.v4.into())
+    }
+
+    /// Frees the address and host ports of a pod of which nothing runs.
+    pub fn release_network(&self, pod: &Uid) {
+        if let Some(networks) = &self.networks {
+            networks.release(pod);
+        }
+    }
+
+    /// Releases everything of a pod whose sandboxes are removed.
+    pub fn release(&self, pod: &Uid) {
+        self.lock().retain(|id, _| id.uid != pod.as_str());
+        self.release_network(pod);
+    }
+
+    /// Releases the images of the container's sandboxes before `current`, except for those that are `left` on the node.
+    pub(crate) fn release_older(&self, current: &Spec, left: &[SandboxId]) {
+        self.lock().retain(|id, allocation| {
+            let is_older = id.uid == current.id.uid && id.attempt < current.id.attempt;
+            !is_older || allocation.container != current.container || left.contains(id)
+        });
+    }
+
+    /// Holds the image of a sandbox that an earlier agent has prepared. To be called before any image is collected.
+    pub(crate) fn adopt(&self, id: &SandboxId, container: &str, image: Option<&ImageRef>) {
+        let digest = image.and_then(|image| image.digest.parse().ok());
+        if let Some(held) = digest.and_then(|digest| self.images.hold(&digest)) {
+            let container = container.to_owned();
+            let allocation = Allocation { container, image: Some(held), ..Allocation::default() };
+            self.lock().insert(id.clone(), allocation);
+        }
+    }
+
+    pub(crate) fn ready_times(&self, id: &SandboxId) -> ReadyTimes {
+        self.lock().get(id).map(|allocation| allocation.ready).unwrap_or_default()
+    }
+
+    fn service_links(
+        &self,
+        spec: &Spec,
+        container: &Container,
+    ) -> Result<Vec<(String, String)>, Error> {
+        let Some(networks) = self.networks.as_ref().filter(|_| container.service_links) else {
+            return Ok(Vec::new());
+        };
+        networks.service_links(&spec.namespace).ok_or_else(|| {
+            let message =
+                "the node has not yet received the services, which enableServiceLinks needs";
+            Error::NotYet(WaitReason {
+                reason: Reason::ConfigMissing,
+                waiting: "ContainerCreating",
+                message: message.to_owned(),
+            })
+        })
+    }
+
+    /// The pod's network. A pod in the host's network holds one only to use the cluster's DNS.
+    async fn network(&self, spec: &Spec, container: &Container) -> Result<Option<Network>, Error> {
+        // A node without pod networks has no cluster DNS either.
+        let has_dns = || self.networks.as_ref().is_some_and(|it| it.obstacle().is_none());
+        match container.network {
+            container::Network::Nat => {
+                let network = self.claim_network(spec, container).await?;
+                self.update(spec, |allocation| allocation.ready.network_us = self.images.now_us());
+                Ok(Some(network))
+            }
+            container::Network::Host if container.with_services && has_dns() => {
+                self.claim_network(spec, container).await.map(Some)
+            }
+            container::Network::None | container::Network::Host => Ok(None),
+        }
+    }
+
+    async fn claim_network(&self, spec: &Spec, container: &Container) -> Result<Network, Error> {
+        let claimed = match &self.networks {
+            Some(networks) => networks.claim(&spec.id.pod_uid(), Wish::of(spec, container)).await,
+            None => Err(io::Error::other("this node makes none")),
+        };
+        claimed.map_err(|error| {
+            let message = format!("the pod has no network yet: {error}");
+            let reason = Reason::NetworkUnavailable;
+            Error::NotYet(WaitReason { reason, waiting: reason.as_str(), message })
+        })
+    }
+
+    fn update(&self, spec: &Spec, change: impl FnOnce(&mut Allocation)) {
+        let new = || Allocation { container: spec.container.clone(), ..Allocation::default() };
+        change(self.lock().entry(spec.id.clone()).or_insert_with(new));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<SandboxId, Allocation>> {
+        self.sandboxes.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Fills in the host name and the pod's address, which were unknown when the spec was made.
+fn fill_in_host(spec: &mut Spec, network: Option<&Network>) {
+    if let Workload::Container(container) = &mut spec.workload {
+        etc_files::default_hostname(container, &mut spec.env);
+    }
+    let Some(network) = network else { return };
+    for (_, value) in spec.env.iter_mut().filter(|(_, value)| value == POD_ADDRESS) {
+        *value = network.addresses.v4.to_string();
+    }
+}

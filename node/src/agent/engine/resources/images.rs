@@ -1,0 +1,113 @@
+//! Finds or pulls the image of a container, by its pull policy.
+
+use boss_proto::intent::Reason;
+use boss_sandbox::{SandboxId, Spec, container::Container};
+
+use super::{PodResources, pull_progress::PullProgress};
+use crate::{
+    artifacts::{self, Digest, Held, Image, Progress, PullPolicy, Reference},
+    runtime::{Error, Record, Runtime, WaitReason},
+};
+
+/// A pull for one sandbox.
+pub(super) struct Pull {
+    image: String,
+    progress: Progress,
+}
+
+impl PodResources {
+    /// How far the pull for a sandbox is, if it needed one.
+    pub(crate) fn pull_progress(&self, id: &SandboxId) -> Option<PullProgress> {
+        let sandboxes = self.lock();
+        let Pull { image, progress } = sandboxes.get(id)?.pull.as_ref()?;
+        let seen = progress.look();
+        Some(PullProgress {
+            image: image.clone(),
+            bytes: seen.bytes,
+            bytes_done: seen.bytes_done,
+            took: progress.took(),
+        })
+    }
+
+    /// The digest of a sandbox's image, if it has one.
+    pub(crate) fn image_id(&self, id: &SandboxId) -> Option<String> {
+        Some(self.lock().get(id)?.image.as_ref()?.digest.to_string())
+    }
+
+    /// The sandbox's image, which is held from now on.
+    pub(super) async fn image(
+        &self,
+        runtime: &dyn Runtime,
+        spec: &Spec,
+        container: &Container,
+    ) -> Result<Image, Error> {
+        let kept = kept_digest(runtime, spec, &container.image);
+        let held = match kept.as_ref().and_then(|digest| self.images.hold(digest)) {
+            Some(held) => held,
+            None => self.pull(spec, container, kept).await.map_err(Error::NotYet)?,
+        };
+        let image = Image::clone(&held);
+        self.update(spec, |allocation| {
+            allocation.image = Some(held);
+            allocation.ready.image_us = self.images.now_us();
+        });
+        Ok(image)
+    }
+
+    /// As in Kubernetes, a container also waits if its image name is invalid: the rest of the pod may be right.
+    async fn pull(
+        &self,
+        spec: &Spec,
+        container: &Container,
+        digest: Option<Digest>,
+    ) -> Result<Held, WaitReason> {
+        let name: Reference = container
+            .image
+            .parse()
+            .map_err(|problem| not_pulled(&artifacts::Error::from(problem)))?;
+        let name = digest.map_or_else(|| name.clone(), |digest| name.at(digest));
+        let policy = match &*container.image_pull_policy {
+            "Always" => PullPolicy::Always,
+            "IfNotPresent" => PullPolicy::IfNotPresent,
+            "Never" => PullPolicy::Never,
+            _ => PullPolicy::default_for(&name),
+        };
+        let progress = Progress::default();
+        let pull = Pull { image: container.image.clone(), progress: progress.clone() };
+        self.update(spec, |allocation| allocation.pull = Some(pull));
+        let held = self.images.ensure(&name, policy, &container.image_logins, &progress).await;
+        if held.is_err() || progress.look().layers == 0 {
+            self.update(spec, |allocation| allocation.pull = None);
+        }
+        held.map_err(|error| {
+            let mut wait = not_pulled(&error);
+            if matches!(policy, PullPolicy::Always) && self.images.has(&name) {
+                let hint =
+                    "the node has an image of this name: imagePullPolicy IfNotPresent uses it";
+                wait.message = format!("{}; {hint}", wait.message);
+            }
+            wait
+        })
+    }
+}
+
+fn not_pulled(error: &artifacts::Error) -> WaitReason {
+    WaitReason {
+        reason: Reason::ArtifactFetchFailed,
+        waiting: error.reason(),
+        message: error.to_string(),
+    }
+}
+
+/// The image that a stopped container must start on again: its writable layer fits only the image that it was written on,
+/// whatever the tag means by now. None if it starts without earlier files, or if the pod names another image by now.
+fn kept_digest(runtime: &dyn Runtime, spec: &Spec, name: &str) -> Option<Digest> {
+    let ids = runtime.list(Some(&spec.id.pod_uid())).ok()?;
+    let earlier = ids.iter().rev().filter(|id| id.attempt < spec.id.attempt);
+    let is_predecessor = |record: &Record| {
+        let is_same = record.spec.as_ref().is_none_or(|it| it.container == spec.container);
+        is_same && record.is_kept && record.writable_layer.is_some()
+    };
+    let image = earlier.filter_map(|id| runtime.inspect(id).ok()).find(is_predecessor)?.image?;
+    (image.name == name).then_some(image.digest)?.parse().ok()
+}

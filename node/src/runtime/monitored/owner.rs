@@ -1,0 +1,161 @@
+//! Which provider a sandbox's directory belongs to. All providers share one tree, which may also hold sandboxes of a provider
+//! that this agent does not have.
+
+use std::{fs, io, os::unix::fs::symlink, path::Path};
+
+use boss_proto::ids::Uid;
+use boss_sandbox::{
+    SandboxId,
+    container::FILES,
+    files::{self, ImageRef},
+};
+use serde::Deserialize;
+
+use crate::runtime::{container, process};
+
+/// A symlink to the provider's name, for when the plan cannot tell: that is written last, and a power cut may leave it empty.
+const LINK: &str = "provider";
+
+/// A sandbox of any provider.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Owned {
+    /// Which one.
+    pub id: SandboxId,
+    /// The name of its provider.
+    pub provider: String,
+    /// Its image, if its plan names one.
+    pub image: Option<ImageRef>,
+}
+
+/// What every release can read of every plan. The rest may have words that only the plan's own provider knows.
+#[derive(Default, Deserialize)]
+struct Header {
+    provider: Option<String>,
+    image: Option<ImageRef>,
+}
+
+/// Whether agents that record no provider recognize the sandboxes of this one. They take all others for host processes.
+#[must_use]
+pub fn is_known_to_old_agents(provider: &str) -> bool {
+    [process::NAME, container::NAME].contains(&provider)
+}
+
+/// The sandboxes below `root`, or those of one pod, ordered by id.
+pub fn list(root: &Path, pod: Option<&Uid>) -> io::Result<Vec<Owned>> {
+    let pods = match pod {
+        Some(pod) => vec![pod.to_string()],
+        None => entries(root)?,
+    };
+    let mut found = Vec::new();
+    for uid in pods {
+        for attempt in entries(&root.join(&uid))?.iter().filter_map(|name| name.parse().ok()) {
+            let id = SandboxId { uid: uid.clone(), attempt };
+            let Header { provider, image } = read(&root.join(id.relative_dir()))?;
+            found.extend(provider.map(|provider| Owned { id, provider, image }));
+        }
+    }
+    found.sort_by(|one, other| one.id.cmp(&other.id));
+    Ok(found)
+}
+
+/// Creates the directory of a sandbox of `provider`, unless it exists.
+pub(super) fn create(dir: &Path, provider: &str) -> io::Result<()> {
+    boss_base::files::create_private_directory(dir)?;
+    match symlink(provider, dir.join(LINK)) {
+        Ok(()) => Ok(()),
+        Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+        Err(error) => {
+            // Without the link it would count as a process.
+            let _ = fs::remove_dir(dir);
+            Err(error)
+        }
+    }
+}
+
+/// The name of the provider of the sandbox in `dir`; none if there is no such directory.
+pub(super) fn of(dir: &Path) -> io::Result<Option<String>> {
+    Ok(read(dir)?.provider)
+}
+
+fn read(dir: &Path) -> io::Result<Header> {
+    let mut header: Header = match files::read(dir, files::PLAN) {
+        Err(error) if files::is_damaged(&error) => Header::default(),
+        read => read?.unwrap_or_default(),
+    };
+    if header.provider.is_none() && dir.exists() {
+        header.provider = Some(match fs::read_link(dir.join(LINK)) {
+            Ok(name) => name.to_string_lossy().into_owned(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => unrecorded(dir).to_owned(),
+            Err(error) => return Err(error),
+        });
+    }
+    Ok(header)
+}
+
+/// Agents that recorded no provider had these two, and told them apart like this.
+fn unrecorded(dir: &Path) -> &'static str {
+    if dir.join(FILES).exists() { container::NAME } else { process::NAME }
+}
+
+fn entries(dir: &Path) -> io::Result<Vec<String>> {
+    match fs::read_dir(dir) {
+        Ok(entries) => {
+            Ok(entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect())
+        }
+        Err(error)
+            if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) =>
+        {
+            Ok(Vec::new())
+        }
+        Err(error) => Err(error),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn owner(plan: Option<&str>, link: Option<&str>, has_files: bool) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        if let Some(plan) = plan {
+            fs::write(dir.path().join(files::PLAN), plan).unwrap();
+        }
+        if let Some(provider) = link {
+            create(dir.path(), provider).unwrap();
+        }
+        if has_files {
+            fs::create_dir(dir.path().join(FILES)).unwrap();
+        }
+        of(dir.path()).unwrap().unwrap()
+    }
+
+    #[test]
+    fn a_plan_names_its_provider_even_if_the_rest_of_it_is_unknown() {
+        let plan = r#"{"format": 7, "provider": "qemu", "spec": {"workload": {"Disk": {}}}}"#;
+        for has_files in [false, true] {
+            assert_eq!(owner(Some(plan), None, has_files), "qemu");
+        }
+    }
+
+    #[test]
+    fn a_missing_or_damaged_plan_does_not_change_the_provider() {
+        for plan in [None, Some(""), Some("\0\0\0")] {
+            assert_eq!(owner(plan, Some("qemu"), false), "qemu");
+        }
+    }
+
+    #[test]
+    fn a_sandbox_without_a_recorded_provider_is_a_container_if_it_has_files() {
+        for plan in [None, Some(""), Some(r#"{"format": 1}"#)] {
+            assert_eq!(
+                [owner(plan, None, true), owner(plan, None, false)],
+                ["container", "process"]
+            );
+        }
+    }
+
+    #[test]
+    fn a_directory_that_does_not_exist_has_no_provider() {
+        assert_eq!(of(&tempfile::tempdir().unwrap().path().join("u/1")).unwrap(), None);
+    }
+}

@@ -1,0 +1,130 @@
+//! Finds out what state a sandbox is in, from its monitor and its files.
+
+use std::{io, path::Path, time::Duration};
+
+use boss_proto::intent::Reason;
+use boss_sandbox::{
+    SandboxId,
+    control::{self, Connection, Report},
+    files::{self, Ended, Exit, ExitKind, Running, State},
+};
+
+use super::{Monitored, unknown};
+use crate::runtime::{Error, Status};
+
+/// A monitor answers from memory; one that takes longer hangs.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+
+impl Monitored {
+    /// What became of a start.
+    pub(super) async fn await_start(&self, id: &SandboxId, dir: &Path) -> Result<Running, Error> {
+        let report = match Connection::open(dir).await {
+            Ok(mut connection) => read_state(&mut connection).await.map_err(unknown)?,
+            Err(error) if control::means_no_monitor(&error) => None,
+            Err(error) => return Err(unknown(error)),
+        };
+        match report {
+            Some(Report::Running(greeting)) => Ok(greeting.running),
+            Some(Report::Ended(exit)) => self.started_and_ended(id, exit),
+            _ => match self.read_exit(id)? {
+                Some(exit) => self.started_and_ended(id, exit),
+                None => Err(Error::sandbox(
+                    Reason::StartFailed,
+                    "the sandbox's monitor ended without a word",
+                )),
+            },
+        }
+    }
+
+    /// It was so quick that it is over already: still a start that worked, unless it was none.
+    pub(super) fn started_and_ended(&self, id: &SandboxId, exit: Exit) -> Result<Running, Error> {
+        if let ExitKind::NotStarted { reason, message } = exit.how {
+            return Err(Error::Sandbox {
+                reason: reason.parse().unwrap_or(Reason::StartFailed),
+                message,
+            });
+        }
+        let state: Option<State> = files::read(&self.dir(id), files::STATE).map_err(unknown)?;
+        let unnamed = Running { pid: 0, start_ticks: 0, started_at_us: exit.started_at_us };
+        Ok(state.map_or(unnamed, |state| state.running))
+    }
+
+    pub(super) fn read_exit(&self, id: &SandboxId) -> Result<Option<Exit>, Error> {
+        match files::read::<Ended>(&self.dir(id), files::EXIT) {
+            Ok(ended) => Ok(ended.map(|ended| ended.exit)),
+            // It is written when nothing is left, so that much is sure.
+            Err(error) if files::is_damaged(&error) => {
+                let how = ExitKind::Lost { message: format!("the exit file is damaged: {error}") };
+                Ok(Some(Exit::new(how, 0, 0)))
+            }
+            Err(error) => Err(unknown(error)),
+        }
+    }
+
+    pub(super) async fn status_now(&self, id: &SandboxId) -> Result<Status, Error> {
+        let dir = self.own_dir(id)?;
+        if !dir.join(files::PLAN).exists() {
+            return Ok(Status::Absent);
+        }
+        if let Some(exit) = self.read_exit(id)? {
+            return Ok(Status::Ended(exit));
+        }
+        match Connection::open(&dir).await {
+            Ok(mut connection) => match read_state(&mut connection).await.map_err(unknown)? {
+                Some(Report::Running(greeting)) => return Ok(Status::Running(greeting.running)),
+                Some(Report::Ended(exit)) => return Ok(Status::Ended(exit)),
+                _ => {}
+            },
+            Err(error) if control::means_no_monitor(&error) => {}
+            Err(error) => return Err(unknown(error)),
+        }
+        // No monitor: it ended while we looked, or was never started, or lost its monitor.
+        match self.read_exit(id)? {
+            Some(exit) => Ok(Status::Ended(exit)),
+            None if dir.join(files::SOCKET).exists() => self.bury_lost(id).await.map(Status::Ended),
+            None => Ok(Status::Prepared),
+        }
+    }
+
+    pub(super) async fn wait_now(&self, id: &SandboxId) -> Result<Exit, Error> {
+        loop {
+            match Connection::open(&self.dir(id)).await {
+                // Until the monitor is gone: then the exit file is final.
+                Ok(mut connection) => while connection.next().await.map_err(unknown)?.is_some() {},
+                Err(error) if control::means_no_monitor(&error) => {}
+                Err(error) => return Err(unknown(error)),
+            }
+            match self.status_now(id).await? {
+                Status::Ended(exit) => {
+                    self.bound_ended_logs(id, &exit);
+                    return Ok(exit);
+                }
+                Status::Running(_) => {}
+                Status::Absent | Status::Prepared => {
+                    return Err(Error::sandbox(
+                        Reason::StatusUnknown,
+                        format!("sandbox {id} does not run"),
+                    ));
+                }
+            }
+        }
+    }
+}
+
+/// What the monitor says once it is past the start; `None` when it is gone.
+async fn read_state(connection: &mut Connection) -> io::Result<Option<Report>> {
+    let answer = async {
+        loop {
+            match connection.next().await? {
+                Some(Report::Starting | Report::LogGrew) => {}
+                other => return Ok(other),
+            }
+        }
+    };
+    match tokio::time::timeout(ANSWER_MAX, answer).await {
+        Ok(answer) => answer,
+        Err(_) => {
+            Err(io::Error::new(io::ErrorKind::TimedOut, "the sandbox's monitor does not answer"))
+        }
+    }
+}

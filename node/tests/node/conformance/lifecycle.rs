@@ -1,0 +1,135 @@
+//! The states of a sandbox, and the calls that lead from one to the next.
+
+use std::time::Duration;
+
+use boss_node::runtime::{Error, Runtime, Status};
+use boss_proto::intent::Reason;
+use boss_sandbox::{SandboxId, Values, files::ExitKind};
+
+use super::{Fixture, GRACE};
+
+pub(super) async fn a_healthy_provider_says_what_it_can(node: &Fixture<impl Runtime>) {
+    let provider = node.probe().await;
+    assert!(provider.healthy, "{provider:?}");
+    assert_eq!(provider.name, node.name());
+    assert_eq!(provider.classes, [node.class().as_str()]);
+    assert!(!provider.artifact_types.is_empty() && !provider.isolation_levels.is_empty());
+    assert!(node.list(None).unwrap().is_empty(), "the probe leaves nothing behind");
+}
+
+pub(super) async fn a_sandbox_goes_from_nothing_to_nothing(node: &Fixture<impl Runtime>) {
+    let spec = node.spec("life", "sleep", &["1000"]);
+    assert_eq!(node.status(&spec.id).await.unwrap(), Status::Absent);
+    node.prepare(&spec).await.unwrap();
+    assert_eq!(node.status(&spec.id).await.unwrap(), Status::Prepared);
+    let running = node.start(&spec.id, &Values::default()).await.unwrap();
+    assert_eq!(node.status(&spec.id).await.unwrap(), Status::Running(running));
+    node.stop(&spec.id, GRACE).await.unwrap();
+    let Status::Ended(exit) = node.status(&spec.id).await.unwrap() else {
+        panic!("it must be over")
+    };
+    assert_eq!(exit.how, ExitKind::Signal { number: 15, out_of_memory: false });
+    node.remove(&spec.id).await.unwrap();
+    assert_eq!(node.status(&spec.id).await.unwrap(), Status::Absent);
+    assert!(node.list(None).unwrap().is_empty());
+}
+
+pub(super) async fn the_exit_code_is_kept(node: &Fixture<impl Runtime>) {
+    let spec = node.script("code", "exit 3");
+    node.run(&spec).await;
+    let exit = node.wait(&spec.id).await.unwrap();
+    assert_eq!(exit.how, ExitKind::Code(3));
+    assert!(exit.started_at_us > 0 && exit.finished_at_us >= exit.started_at_us);
+    assert_eq!(node.status(&spec.id).await.unwrap(), Status::Ended(exit));
+}
+
+pub(super) async fn every_call_may_be_repeated(node: &Fixture<impl Runtime>) {
+    let spec = node.spec("twice", "sleep", &["1000"]);
+    node.prepare(&spec).await.unwrap();
+    node.prepare(&spec).await.unwrap();
+    let first = node.start(&spec.id, &Values::default()).await.unwrap();
+    assert_eq!(node.start(&spec.id, &Values::default()).await.unwrap(), first);
+    node.stop(&spec.id, GRACE).await.unwrap();
+    node.stop(&spec.id, GRACE).await.unwrap();
+    assert!(
+        node.start(&spec.id, &Values::default()).await.is_err(),
+        "what is over does not start again"
+    );
+    node.remove(&spec.id).await.unwrap();
+    node.remove(&spec.id).await.unwrap();
+}
+
+pub(super) async fn a_program_that_ignores_the_signal_is_killed_after_the_grace_period(
+    node: &Fixture<impl Runtime>,
+) {
+    let spec = node.script("stubborn", "trap '' TERM; while :; do sleep 0.01; done");
+    node.run(&spec).await;
+    node.stop(&spec.id, Duration::from_millis(300)).await.unwrap();
+    let Status::Ended(exit) = node.status(&spec.id).await.unwrap() else {
+        panic!("it must be over")
+    };
+    assert!(matches!(exit.how, ExitKind::Signal { number: 9 | 15, .. }), "{exit:?}");
+}
+
+pub(super) async fn a_start_that_fails_says_why_and_leaves_nothing_running(
+    node: &Fixture<impl Runtime>,
+) {
+    let spec = node.spec("missing", "/no/such/program", &[]);
+    node.prepare(&spec).await.unwrap();
+    let error = node.start(&spec.id, &Values::default()).await.unwrap_err();
+    let Error::Sandbox { reason, message } = &error else { panic!("{error}") };
+    assert_eq!(*reason, Reason::StartFailed);
+    assert!(message.contains("/no/such/program"), "{message}");
+    let Status::Ended(exit) = node.status(&spec.id).await.unwrap() else {
+        panic!("it must be over")
+    };
+    assert!(matches!(exit.how, ExitKind::NotStarted { .. }));
+    assert_eq!(
+        node.start(&spec.id, &Values::default()).await.unwrap_err(),
+        error,
+        "asked again, it says the same"
+    );
+}
+
+pub(super) async fn waiting_ends_when_it_is_stopped(node: &Fixture<impl Runtime>) {
+    let spec = node.spec("wait", "sleep", &["1000"]);
+    node.run(&spec).await;
+    let (exit, stopped) = tokio::join!(node.wait(&spec.id), node.stop(&spec.id, GRACE));
+    stopped.unwrap();
+    assert!(matches!(exit.unwrap().how, ExitKind::Signal { .. }));
+}
+
+pub(super) async fn calls_for_what_is_not_there_are_harmless(node: &Fixture<impl Runtime>) {
+    let id = SandboxId { uid: "none".to_owned(), attempt: 1 };
+    node.stop(&id, GRACE).await.unwrap();
+    node.remove(&id).await.unwrap();
+    assert!(node.start(&id, &Values::default()).await.is_err());
+    assert!(node.wait(&id).await.is_err());
+    assert_eq!(node.record(&id).spec, None);
+}
+
+pub(super) async fn a_running_sandbox_is_not_removed(node: &Fixture<impl Runtime>) {
+    let spec = node.spec("keep", "sleep", &["1000"]);
+    node.run(&spec).await;
+    assert!(node.remove(&spec.id).await.is_err());
+    assert!(matches!(node.status(&spec.id).await.unwrap(), Status::Running(_)));
+    node.stop(&spec.id, GRACE).await.unwrap();
+}
+
+pub(super) async fn sandboxes_are_listed_with_what_they_were_made_from(
+    node: &Fixture<impl Runtime>,
+) {
+    let mut second = node.script("b", "exit 3");
+    second.id.attempt = 2;
+    let specs = [node.script("a", "exit 3"), node.script("b", "exit 3"), second];
+    for spec in &specs {
+        node.prepare(spec).await.unwrap();
+    }
+    let ids: Vec<SandboxId> = specs.iter().map(|spec| spec.id.clone()).collect();
+    assert_eq!(node.list(None).unwrap(), ids);
+    assert_eq!(node.list(Some(&ids[1].pod_uid())).unwrap(), ids[1..]);
+    for spec in &specs {
+        let kept = node.record(&spec.id).spec.unwrap();
+        assert_eq!((&kept.program, &kept.args), (&spec.program, &spec.args));
+    }
+}

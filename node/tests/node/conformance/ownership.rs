@@ -1,0 +1,44 @@
+//! Providers share one directory, and each touches only its own sandboxes.
+
+use std::fs;
+
+use boss_node::runtime::{Runtime, Status};
+use boss_sandbox::{Spec, Values, files};
+use serde_json::{Value, json};
+
+use super::{Fixture, GRACE, PROVIDERS};
+use crate::support::harness::Harness;
+
+async fn assert_left_alone(provider: &Harness, spec: &Spec) {
+    assert_eq!(provider.list(None).unwrap(), []);
+    assert!(provider.prepare(spec).await.is_err());
+    assert!(provider.start(&spec.id, &Values::default()).await.is_err());
+    assert!(provider.stop(&spec.id, GRACE).await.is_err(), "its absence is not proven");
+    assert!(provider.remove(&spec.id).await.is_err());
+    assert!(provider.dir(&spec.id).join(files::PLAN).exists());
+}
+
+pub(super) async fn a_sandbox_records_its_provider_and_no_other_touches_it(node: &Fixture) {
+    let spec = node.spec("owned", "sleep", &["1000"]);
+    let running = node.run(&spec).await;
+    let plan: Value = files::read(&node.dir(&spec.id), files::PLAN).unwrap().unwrap();
+    assert_eq!(plan["provider"], node.name());
+    for other in PROVIDERS.iter().filter(|other| **other != node.name()) {
+        assert_left_alone(&node.reopen(other), &spec).await;
+    }
+    assert_eq!(node.status(&spec.id).await.unwrap(), Status::Running(running));
+    node.stop(&spec.id, GRACE).await.unwrap();
+}
+
+pub(super) async fn a_sandbox_of_an_unknown_provider_is_neither_listed_nor_run_nor_removed(
+    node: &Fixture,
+) {
+    let spec = node.script("unknown", "echo ran");
+    node.prepare(&spec).await.unwrap();
+    let dir = node.dir(&spec.id);
+    let mut plan: Value = files::read(&dir, files::PLAN).unwrap().unwrap();
+    plan["provider"] = json!("of-a-later-release");
+    fs::write(dir.join(files::PLAN), plan.to_string()).unwrap();
+    assert_left_alone(&node.reopen(node.name()), &spec).await;
+    assert!(!dir.join(files::SOCKET).exists(), "no monitor was started");
+}

@@ -1,0 +1,93 @@
+//! A provider as the engine drives it: over a real launcher and real monitors, with the images and networks of its pods.
+
+use std::{net::IpAddr, ops::Deref, path::Path, sync::Arc, time::Duration};
+
+use boss_base::{clock::SystemClock, tasks::Tasks};
+use boss_node::{
+    agent::engine::resources::PodResources,
+    artifacts::{self, Images},
+    runtime::{
+        Error, Record, Runtime,
+        monitored::{Monitored, Settings},
+        registry::{self, Options},
+    },
+};
+use boss_proto::ids::Uid;
+use boss_sandbox::{SandboxId, Spec, files::Exit, logs::reader::LogReader};
+
+/// Dropping it ends its launcher, as the end of an agent does.
+pub(crate) struct Harness<R = Monitored> {
+    pub(crate) runtime: R,
+    pub(crate) resources: PodResources,
+}
+
+pub(crate) fn options() -> Options {
+    Options::new(super::sandboxes::BOSS_NODE.into())
+}
+
+/// The registered provider of that name.
+pub(crate) fn runtime(name: &str, options: &Options, settings: Settings) -> Monitored {
+    let provider = registry::providers(options).into_iter().find(|it| it.name() == name);
+    Monitored::open(provider.expect("it is registered"), settings).unwrap()
+}
+
+/// The image store below `root`.
+pub(crate) fn images(root: &Path) -> Images {
+    let settings = artifacts::Settings {
+        dir: root.join("images"),
+        options: artifacts::Options::default(),
+        tasks: Tasks::new(),
+        clock: Arc::new(SystemClock),
+    };
+    Images::open(settings).unwrap()
+}
+
+/// Every line of the log in `dir` so far.
+pub(crate) fn lines(dir: &Path) -> Vec<String> {
+    let mut reader = LogReader::from_start(dir);
+    let batches = std::iter::from_fn(|| Some(reader.read().unwrap()).filter(|it| !it.is_empty()));
+    batches.flatten().map(|record| String::from_utf8_lossy(&record.content).into_owned()).collect()
+}
+
+impl<R: Runtime> Harness<R> {
+    pub(crate) async fn prepare(&self, spec: &Spec) -> Result<(), Error> {
+        self.resources.prepare(&self.runtime, spec).await
+    }
+
+    pub(crate) async fn stop(&self, id: &SandboxId, grace: Duration) -> Result<(), Error> {
+        self.resources.stop(&self.runtime, id, grace).await
+    }
+
+    /// With the pod's last sandbox, its resources are released.
+    pub(crate) async fn remove(&self, id: &SandboxId) -> Result<(), Error> {
+        self.runtime.remove(id).await?;
+        if self.runtime.list(Some(&id.pod_uid()))?.is_empty() {
+            self.resources.release(&id.pod_uid());
+        }
+        Ok(())
+    }
+
+    pub(crate) fn address(&self, pod: &Uid) -> Option<IpAddr> {
+        self.resources.address(pod)
+    }
+
+    pub(crate) fn record(&self, id: &SandboxId) -> Record {
+        self.runtime.inspect(id).unwrap()
+    }
+
+    pub(crate) fn exit(&self, id: &SandboxId) -> Option<Exit> {
+        self.record(id).exit
+    }
+
+    pub(crate) fn lines(&self, id: &SandboxId) -> Vec<String> {
+        lines(&self.runtime.log_dir(id).unwrap())
+    }
+}
+
+impl<R> Deref for Harness<R> {
+    type Target = R;
+
+    fn deref(&self) -> &R {
+        &self.runtime
+    }
+}
