@@ -63,15 +63,15 @@ use status::reporter::Reporter;
 use volumes::PodVolumes;
 use volumes::sizes::Sizes;
 
-/// The newest incarnation of the cluster that was seen, in the state folder.
+/// The newest incarnation of the cluster that was seen, in the state directory.
 const INCARNATION: &str = "incarnation";
-/// The store of images, in the state folder.
+/// The store of images, in the state directory.
 const IMAGES: &str = "images";
-/// What pods keep in volumes, in the state folder.
+/// What pods keep in volumes, in the state directory.
 const VOLUMES: &str = "volumes";
-/// Where pods find their tokens, in the state folder.
+/// Where pods find their tokens, in the state directory.
 const ACCOUNTS: &str = "accounts";
-/// Where those of another user find theirs, who cannot enter the state folder: its own name follows.
+/// Where those of another user find theirs, who cannot enter the state directory: its own name follows.
 const ACCOUNTS_OF_OTHERS: &str = "/run/boss-node-";
 /// For tasks to end once they are asked.
 pub(crate) const STOP_MAX: Duration = Duration::from_secs(3);
@@ -161,7 +161,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     providers.probe().await;
 
     let reporter = Reporter::default();
-    let board = SandboxIndex::default();
+    let index = SandboxIndex::default();
     reporter.start(client.clone(), Arc::clone(&start.clock), &tasks);
     let events =
         Events::start(client.clone(), &start.config.name, Arc::clone(&start.clock), &tasks);
@@ -211,7 +211,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
         resources: PodResources::new(images.clone(), Some(networks.clone())),
         reporter,
         events,
-        board: board.clone(),
+        index: index.clone(),
         accounts,
         volumes: pod_volumes,
         format: start.state.format(),
@@ -222,7 +222,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     });
     engine.adopt(&found).await.map_err(Error::Adopt)?;
     images.keep_room();
-    DiskPressure::watch(&start.config.state_dir, &engine, board.clone());
+    DiskPressure::watch(&start.config.state_dir, &engine, index.clone());
     networks.resume().await.map_err(Error::Networks)?;
     network::server_guard::start(&client, servers, &networks, &tasks);
     network::policies::start(&client, &networks, &start.clock, &tasks);
@@ -248,7 +248,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     };
     let (claimed, may_begin) = oneshot::channel();
     let items = watch_pods(&client, &start, &tasks, may_begin);
-    let replaced = start_presence(&start, registration, &engine, board, &tasks, claimed);
+    let replaced = start_presence(&start, registration, &engine, index, &tasks, claimed);
     let result = tokio::select! {
         ended = engine.run(items) => ended.map_err(Error::Broken),
         Ok(replaced) = replaced => Err(Error::Replaced(replaced)),
@@ -417,7 +417,7 @@ fn start_presence(
     start: &Start,
     mut registration: Registration,
     engine: &Engine,
-    board: SandboxIndex,
+    index: SandboxIndex,
     tasks: &Tasks,
     claimed: oneshot::Sender<()>,
 ) -> oneshot::Receiver<Replaced> {
@@ -440,7 +440,7 @@ fn start_presence(
             node_uid,
             boot_id,
             running,
-            board,
+            index,
             images,
             claims,
             connected,

@@ -1,5 +1,5 @@
-//! The loop that makes wanted pods real: keeps what is wanted and what is here, asks the pure parts what to do, and
-//! has it done by helpers that report back. Knows no provider's inside.
+//! The loop that runs the pods bound to this node: keeps their desired and actual state, asks the pure parts what to do, and
+//! has tasks do it. Knows no provider's inside.
 
 mod adoption;
 pub(crate) mod container;
@@ -78,7 +78,7 @@ use crate::{
 };
 
 /// What helpers tell that wait for the engine; each helper has at most one.
-const NEWS_MAX: usize = 1_024;
+const MESSAGES_MAX: usize = 1_024;
 
 /// What the engine works with.
 pub struct Parts {
@@ -97,12 +97,12 @@ pub struct Parts {
     /// Where events go.
     pub events: Events,
     /// Where readers of logs look.
-    pub board: SandboxIndex,
+    pub index: SandboxIndex,
     /// For whom pods speak.
     pub accounts: Accounts,
-    /// What pods keep and find in folders.
+    /// What pods keep and find in directories.
     pub volumes: PodVolumes,
-    /// Of the folder that holds all of it.
+    /// Of the directory that holds all of it.
     pub format: Format,
     /// Known before the first list comes: nothing was lost since the agent before, so a sandbox that is not here was never
     /// started.
@@ -123,7 +123,7 @@ pub struct Engine {
     /// Pods with sandboxes of a provider that this agent does not have, with its name. Nothing is done about them.
     unsupported: BTreeMap<Uid, String>,
     list: List,
-    news: mpsc::Receiver<Message>,
+    messages: mpsc::Receiver<Message>,
     sandbox_tasks: SandboxTasks,
     running: Arc<AtomicU32>,
     evictor: Evictor,
@@ -138,7 +138,7 @@ impl Engine {
     /// An engine that knows of nothing yet.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
-        let (sender, news) = mpsc::channel(NEWS_MAX);
+        let (sender, messages) = mpsc::channel(MESSAGES_MAX);
         let sources = Sources {
             client: parts.client.clone(),
             accounts: parts.accounts.clone(),
@@ -153,7 +153,7 @@ impl Engine {
             host_address: parts.host_ip.parse().ok(),
             clock: Arc::clone(&parts.clock),
             tasks: parts.tasks.clone(),
-            news: sender,
+            messages: sender,
         });
         let (evictor, evictions) = mpsc::channel(1);
         Self {
@@ -164,7 +164,7 @@ impl Engine {
             pods: BTreeMap::new(),
             unsupported: BTreeMap::new(),
             list: List::Incomplete,
-            news,
+            messages,
             sandbox_tasks,
             running: Arc::default(),
             // Nobody tells of any.
@@ -187,7 +187,7 @@ impl Engine {
                 () = token.cancelled() => return Ok(()),
                 Some(item) = items.recv() => self.handle_item(item),
                 Some(request) = self.evictions.recv() => self.handle_eviction(request),
-                Some(message) = self.news.recv() => self.handle_news(message)?,
+                Some(message) = self.messages.recv() => self.handle_message(message)?,
                 Some(warning) = self.refusals.recv() => self.handle_warning(warning),
                 Ok(()) = self.address.changed() => self.handle_address(),
             }
@@ -199,7 +199,7 @@ impl Engine {
     /// engine does.
     pub async fn end_all(&mut self, grace_max: Duration) {
         // Nobody reads it any more, so nobody may wait for room in it.
-        self.news.close();
+        self.messages.close();
         self.sandbox_tasks.end_all(self.pods.values(), grace_max).await;
     }
 
@@ -207,9 +207,9 @@ impl Engine {
     pub async fn stop_all(&self, grace: Duration) {
         let running = self.pods.values().flat_map(|pod| {
             let runs = |index: &usize| {
-                matches!(pod.members[*index].phase, Phase::Starting | Phase::Running)
+                matches!(pod.containers[*index].phase, Phase::Starting | Phase::Running)
             };
-            (0..pod.members.len()).filter(runs).filter_map(|index| pod.sandbox(index))
+            (0..pod.containers.len()).filter(runs).filter_map(|index| pod.sandbox(index))
         });
         let stops = running.map(|sandbox| async move {
             if let Err(error) =
@@ -222,8 +222,8 @@ impl Engine {
     }
 
     fn count_running(&self) {
-        let containers = self.pods.values().flat_map(|pod| &pod.members);
-        let count = containers.filter(|member| member.running.is_some()).count();
+        let containers = self.pods.values().flat_map(|pod| &pod.containers);
+        let count = containers.filter(|container| container.running.is_some()).count();
         self.running.store(u32::try_from(count).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
 
@@ -277,11 +277,11 @@ impl Engine {
                 self.sandbox_tasks.hasten_stop(here);
             }
             // Somebody else may have written the status, as when the node was thought lost.
-            let is_settled = matches!(
+            let is_steady = matches!(
                 here.phase(),
                 Phase::Running | Phase::BackingOff | Phase::Ended | Phase::Halted
             );
-            if is_settled && !here.members.iter().any(|member| member.is_unwatched) {
+            if is_steady && !here.containers.iter().any(|container| container.is_unwatched) {
                 self.report(&uid);
             }
             self.watch_age(&uid);
@@ -369,7 +369,7 @@ impl Engine {
         }
         pod.begin();
         self.watch_age(uid);
-        self.go_on(uid);
+        self.sync_pod(uid);
     }
 
     /// A pod that has exited is started again like one that was stopped: so it is stopped first, which keeps its files.
@@ -410,7 +410,7 @@ impl Engine {
         if std::mem::replace(&mut pod.is_given_up, true) {
             return;
         }
-        self.go_on(uid);
+        self.sync_pod(uid);
         let message = "stopping the sandbox: the pod was given up while this node was away";
         self.emit(uid, Severity::Warning, "Killing", message);
     }
@@ -428,16 +428,16 @@ impl Engine {
     /// The second look of the janitor: the list may have been read at a server that lags, the answer here is not.
     fn confirm_vanished(&self, uid: &Uid) {
         let Some(pod) = self.pods.get(uid) else { return };
-        let spec = pod.members.iter().find_map(|member| member.spec.as_ref());
+        let spec = pod.containers.iter().find_map(|container| container.spec.as_ref());
         let Some(spec) = spec else { return };
         let key = Key::new(Kind::Pod, &*spec.namespace, &*spec.name);
         self.sandbox_tasks.confirm_vanished(pod, key);
     }
 
-    fn handle_news(&mut self, message: Message) -> Result<(), runtime::Error> {
+    fn handle_message(&mut self, message: Message) -> Result<(), runtime::Error> {
         let Message { uid, attempt, progress } = message;
         let Some(pod) = self.pods.get(&uid) else { return Ok(()) };
-        let container = pod.index_of(attempt);
+        let index = pod.index_of(attempt);
         match progress {
             Progress::Pulled(what) => self.emit(&uid, Severity::Normal, "Pulled", what),
             Progress::HookFailed(why) => {
@@ -453,8 +453,10 @@ impl Engine {
                 self.apply(&uid, Event::StopWanted);
             }
             Progress::Absent => {
-                for member in self.pods.get_mut(&uid).into_iter().flat_map(|pod| &mut pod.members) {
-                    member.running = None;
+                for container in
+                    self.pods.get_mut(&uid).into_iter().flat_map(|pod| &mut pod.containers)
+                {
+                    container.running = None;
                 }
                 // A second stop may be done only after the pod has begun again.
                 if self.pods.get(&uid).is_some_and(|pod| pod.whole.is_some()) {
@@ -467,9 +469,9 @@ impl Engine {
             Progress::Removed => self.apply(&uid, Event::Removed),
             Progress::RetryDue => self.apply(&uid, Event::RetryDue),
             progress => {
-                if let Some(index) = container {
+                if let Some(index) = index {
                     self.handle_container(&uid, index, progress);
-                    self.go_on(&uid);
+                    self.sync_pod(&uid);
                 }
             }
         }

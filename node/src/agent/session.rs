@@ -61,7 +61,7 @@ pub struct Sessions {
     /// Sandboxes that run.
     pub running: Arc<AtomicU32>,
     /// Where sandboxes are.
-    pub board: SandboxIndex,
+    pub index: SandboxIndex,
     /// The store of images.
     pub images: Images,
     /// The node's claims; a simulated node has none.
@@ -174,7 +174,7 @@ impl<'a> Open<'a> {
         let streams = Streams {
             session,
             parts: Parts {
-                index: sessions.board.clone(),
+                index: sessions.index.clone(),
                 images: sessions.images.clone(),
                 claims: sessions.claims.clone(),
                 usage: Default::default(),

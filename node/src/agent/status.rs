@@ -20,7 +20,7 @@ use pbjson_types::Timestamp;
 pub use container::killed_for_memory;
 
 use super::{
-    engine::{container::Member, order::Role},
+    engine::{container::Container, order::Role},
     intent::Refusal,
 };
 use crate::agent::engine::{lifecycle::Phase, resources::ReadyTimes};
@@ -56,14 +56,14 @@ pub(crate) struct Facts<'a> {
     /// When the current execution had what it needs.
     pub(crate) ready: ReadyTimes,
     /// Its containers, in the order in which they begin.
-    pub(crate) containers: Vec<Seen<'a>>,
+    pub(crate) containers: Vec<ContainerFacts<'a>>,
     /// Unix time.
     pub(crate) now_ms: u64,
 }
 
 /// One container of it.
-pub(crate) struct Seen<'a> {
-    pub(crate) member: &'a Member,
+pub(crate) struct ContainerFacts<'a> {
+    pub(crate) container: &'a Container,
     /// The image, as the pod names it.
     pub(crate) image: &'a str,
     /// The digest of the image that runs.
@@ -76,7 +76,8 @@ pub(crate) fn pod_status(facts: &Facts<'_>) -> v1::PodStatus {
     let (phase, state) = phases(facts);
     let (reason, message) = reason(facts);
     let statuses = |are_first: bool| {
-        let meant = move |seen: &&Seen<'_>| (seen.member.role != Role::Main) == are_first;
+        let meant =
+            move |seen: &&ContainerFacts<'_>| (seen.container.role != Role::Main) == are_first;
         let of_list = facts.containers.iter().filter(meant);
         of_list.map(|seen| container::status(facts, seen)).collect()
     };
@@ -127,16 +128,16 @@ pub fn merge(mut ours: v1::PodStatus, standing: Option<&v1::PodStatus>) -> v1::P
 
 /// The execution by which the pod is known: that of its first container, or of whatever ran before it.
 fn main_sandbox(facts: &Facts<'_>) -> Option<SandboxId> {
-    let main = facts.containers.iter().find(|seen| seen.member.role == Role::Main);
-    let attempt = main.map_or(0, |seen| seen.member.attempt);
+    let main = facts.containers.iter().find(|seen| seen.container.role == Role::Main);
+    let attempt = main.map_or(0, |seen| seen.container.attempt);
     let attempt = if attempt > 0 { attempt } else { facts.attempt };
     (attempt > 0).then(|| SandboxId::new(facts.uid, attempt))
 }
 
 /// When the last of its containers began that run now.
 fn ready_at_us(facts: &Facts<'_>) -> u64 {
-    let main = facts.containers.iter().filter(|seen| seen.member.role == Role::Main);
-    let started = main.filter_map(|seen| Some(seen.member.running.as_ref()?.started_at_us));
+    let main = facts.containers.iter().filter(|seen| seen.container.role == Role::Main);
+    let started = main.filter_map(|seen| Some(seen.container.running.as_ref()?.started_at_us));
     started.max().unwrap_or_default()
 }
 
@@ -146,7 +147,7 @@ fn phases(facts: &Facts<'_>) -> (PodPhase, SandboxState) {
         Phase::Preparing => SandboxState::Preparing,
         Phase::Starting => SandboxState::Starting,
         Phase::Running => SandboxState::Running,
-        Phase::BackingOff if !facts.containers.iter().any(|seen| has_run(seen.member)) => {
+        Phase::BackingOff if !facts.containers.iter().any(|seen| has_run(seen.container)) => {
             SandboxState::Failed
         }
         Phase::BackingOff => SandboxState::Exited,
@@ -156,24 +157,24 @@ fn phases(facts: &Facts<'_>) -> (PodPhase, SandboxState) {
         Phase::Removing | Phase::Gone => return (ended(facts).0, SandboxState::Removed),
     };
     // As Kubernetes says it: once each container has run, the pod does until its end.
-    let mut main = facts.containers.iter().filter(|seen| seen.member.role == Role::Main);
-    match main.all(|seen| has_run(seen.member)) {
+    let mut main = facts.containers.iter().filter(|seen| seen.container.role == Role::Main);
+    match main.all(|seen| has_run(seen.container)) {
         true => (PodPhase::Running, state),
         false => (PodPhase::Pending, state),
     }
 }
 
-fn has_run(member: &Member) -> bool {
+fn has_run(container: &Container) -> bool {
     let ran = |exit: &Exit| !matches!(exit.how, ExitKind::NotStarted { .. });
-    member.phase == Phase::Running || member.last_exit.as_ref().is_some_and(ran)
+    container.phase == Phase::Running || container.last_exit.as_ref().is_some_and(ran)
 }
 
 fn ended(facts: &Facts<'_>) -> (PodPhase, SandboxState) {
     if facts.refusal.is_some() {
         return (PodPhase::Failed, SandboxState::Failed);
     }
-    let has_ended = |seen: &Seen<'_>| seen.member.last_exit.is_some();
-    match culprit(facts).map(|seen| seen.member.last_exit.as_ref()) {
+    let has_ended = |seen: &ContainerFacts<'_>| seen.container.last_exit.is_some();
+    match culprit(facts).map(|seen| seen.container.last_exit.as_ref()) {
         None if facts.containers.iter().any(has_ended) => {
             (PodPhase::Succeeded, SandboxState::Exited)
         }
@@ -185,13 +186,13 @@ fn ended(facts: &Facts<'_>) -> (PodPhase, SandboxState) {
 }
 
 /// The container for which a pod that is over has failed. How sidecars end says nothing of its work, unless one never came up.
-fn culprit<'f, 'a>(facts: &'f Facts<'a>) -> Option<&'f Seen<'a>> {
-    let failed = |seen: &&Seen<'_>| {
-        let exit = seen.member.last_exit.as_ref();
+fn culprit<'f, 'a>(facts: &'f Facts<'a>) -> Option<&'f ContainerFacts<'a>> {
+    let failed = |seen: &&ContainerFacts<'_>| {
+        let exit = seen.container.last_exit.as_ref();
         let has_failed = exit.is_none_or(|exit| !exit.is_success());
-        has_failed && (seen.member.role != Role::Sidecar || !seen.member.has_started)
+        has_failed && (seen.container.role != Role::Sidecar || !seen.container.has_started)
     };
-    let begun = |seen: &&Seen<'_>| seen.member.phase != Phase::Waiting;
+    let begun = |seen: &&ContainerFacts<'_>| seen.container.phase != Phase::Waiting;
     let mut containers = facts.containers.iter();
     containers.find(|seen| begun(seen) && failed(seen))
 }
@@ -205,35 +206,41 @@ fn reason(facts: &Facts<'_>) -> (String, String) {
         let message = "spec.runState is Stopped: its files are kept until it runs again";
         return (STOPPED.to_owned(), message.to_owned());
     }
-    let why = |seen: &Seen<'_>| {
-        let (reason, message) = reason_of(seen.member)?;
-        Some((reason, with_name(facts, seen.member, message)))
+    let why = |seen: &ContainerFacts<'_>| {
+        let (reason, message) = reason_of(seen.container)?;
+        Some((reason, with_name(facts, seen.container, message)))
     };
     let found = match facts.phase {
         Phase::Ended => culprit(facts).and_then(why),
-        _ => facts.containers.iter().filter(|seen| seen.member.phase != Phase::Ended).find_map(why),
+        _ => facts
+            .containers
+            .iter()
+            .filter(|seen| seen.container.phase != Phase::Ended)
+            .find_map(why),
     };
     found.unwrap_or_default()
 }
 
 /// What keeps one container from running.
-fn reason_of(member: &Member) -> Option<(String, String)> {
-    if member.phase == Phase::Preparing {
-        let missing = member.missing.as_ref();
+fn reason_of(container: &Container) -> Option<(String, String)> {
+    if container.phase == Phase::Preparing {
+        let missing = container.wait_reason.as_ref();
         let missing = missing.map(|missing| (missing.reason.to_string(), missing.message.clone()));
-        return missing.or_else(|| Some((String::new(), member.doing.clone()?)));
+        return missing.or_else(|| Some((String::new(), container.pull_progress.clone()?)));
     }
-    let exit = member.last_exit.as_ref();
+    let exit = container.last_exit.as_ref();
     // A program that was stopped for its probes knows nothing of them.
-    let sickness = member.health.problem.clone().filter(|_| member.ending.is_some());
-    let told =
-        || sickness.or_else(|| exit.map(|exit| container::explain(exit, &member.last_message)));
-    match (member.phase, exit) {
+    let sickness = container.health.problem.clone().filter(|_| container.ending.is_some());
+    let told = || {
+        sickness
+            .or_else(|| exit.map(|exit| container::explain(exit, &container.termination_message)))
+    };
+    match (container.phase, exit) {
         (
             Phase::Ended | Phase::BackingOff,
             Some(Exit { how: ExitKind::NotStarted { reason, message }, .. }),
         ) => Some((reason.clone(), message.clone())),
-        (Phase::Running, _) if member.health.is_in_hook => {
+        (Phase::Running, _) if container.health.is_in_hook => {
             Some((String::new(), IN_HOOK.to_owned()))
         }
         // Nothing of it runs, whatever the phase says.
@@ -245,13 +252,13 @@ fn reason_of(member: &Member) -> Option<(String, String)> {
 }
 
 /// Of several containers one is named, and where to read on.
-fn with_name(facts: &Facts<'_>, member: &Member, message: String) -> String {
+fn with_name(facts: &Facts<'_>, container: &Container, message: String) -> String {
     if facts.containers.len() < 2 || message.is_empty() {
         return message;
     }
-    let kind = if member.role == Role::Main { "container" } else { "init container" };
-    let name = &member.name;
-    let next = match has_run(member) && member.phase != Phase::Preparing {
+    let kind = if container.role == Role::Main { "container" } else { "init container" };
+    let name = &container.name;
+    let next = match has_run(container) && container.phase != Phase::Preparing {
         true => format!("; see bossctl logs {} -c {name}", facts.name),
         false => String::new(),
     };

@@ -74,7 +74,7 @@ impl FakeRuntime {
         Self { name, ..Self::default() }
     }
 
-    /// One whose sandboxes have logs, which somebody else writes: each in a folder that is called by its execution.
+    /// One whose sandboxes have logs, which somebody else writes: each in a directory that is called by its execution.
     #[must_use]
     pub fn with_logs(logs: PathBuf) -> Self {
         Self { logs: Some(logs), ..Self::default() }

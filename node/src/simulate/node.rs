@@ -75,7 +75,7 @@ impl Pretended {
                 node_uid,
                 boot_id: proc_stat::boot_id(),
                 running: self.running.clone(),
-                board: SandboxIndex::default(),
+                index: SandboxIndex::default(),
                 images: self.common.images.clone(),
                 claims: None,
                 connected: Default::default(),

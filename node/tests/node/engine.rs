@@ -120,7 +120,7 @@ impl World {
             providers,
             resources: PodResources::new(harness::images(dir.path()), None),
             reporter: reporter.clone(),
-            board: SandboxIndex::default(),
+            index: SandboxIndex::default(),
             accounts,
             volumes,
             format: Format::default(),

@@ -12,7 +12,7 @@ use boss_sandbox::SandboxId;
 use super::Engine;
 use crate::{
     agent::{
-        engine::{container::Member, lifecycle::Phase, pod::Pod},
+        engine::{container::Container, lifecycle::Phase, pod::Pod},
         probes::Health,
         sandbox::Sandbox,
     },
@@ -81,28 +81,28 @@ impl Engine {
             id: id.clone(),
             container: spec.container.clone(),
         };
-        self.parts.board.begin(&uid, &spec.container, sandbox);
+        self.parts.index.begin(&uid, &spec.container, sandbox);
         let pod = self.pods.entry(uid.clone()).or_insert_with(|| Pod::new(uid));
         pod.attempt = pod.attempt.max(id.attempt);
         pod.generation = pod.generation.max(spec.generation);
         pod.runtime = Some(Arc::clone(runtime));
-        let known = pod.members.iter().position(|member| member.name == spec.container);
+        let known = pod.containers.iter().position(|container| container.name == spec.container);
         let index = known.unwrap_or_else(|| {
-            pod.members.push(Member::new(&spec.container));
-            pod.members.len() - 1
+            pod.containers.push(Container::new(&spec.container));
+            pod.containers.len() - 1
         });
-        let member = &mut pod.members[index];
-        member.attempt = id.attempt;
-        member.runs = spec.restarts.map_or(id.attempt, |restarts| restarts + 1);
-        member.failures = spec.failures_before;
-        member.policy = spec.restart_policy.parse().unwrap_or(RestartPolicy::Never);
-        member.spec = Some(spec);
-        member.running = None;
+        let container = &mut pod.containers[index];
+        container.attempt = id.attempt;
+        container.runs = spec.restarts.map_or(id.attempt, |restarts| restarts + 1);
+        container.failures = spec.failures_before;
+        container.policy = spec.restart_policy.parse().unwrap_or(RestartPolicy::Never);
+        container.spec = Some(spec);
+        container.running = None;
         let is_kept = matches!(status, Status::Ended(_)) && is_kept;
         // One that stands still, or had not begun again when the earlier agent died, has not ended.
         let waits = is_kept || matches!(status, Status::Prepared | Status::Absent);
-        member.is_unwatched = !waits;
-        member.phase = if waits { Phase::Waiting } else { Phase::Running };
+        container.is_unwatched = !waits;
+        container.phase = if waits { Phase::Waiting } else { Phase::Running };
         // It stands still if the latest of its sandboxes does.
         pod.whole = is_kept.then_some(Phase::Halted);
         match status {
@@ -113,9 +113,9 @@ impl Engine {
                     0 => running.started_at_us,
                     first => first.min(running.started_at_us),
                 };
-                member.running = Some(running);
+                container.running = Some(running);
             }
-            Status::Ended(exit) => member.last_exit = Some(exit),
+            Status::Ended(exit) => container.last_exit = Some(exit),
             Status::Prepared | Status::Absent => {}
         }
         Ok(())
@@ -125,8 +125,8 @@ impl Engine {
     pub(super) fn watch_adopted(&mut self) {
         let mut found = Vec::new();
         for pod in self.pods.values_mut() {
-            for (index, member) in pod.members.iter_mut().enumerate() {
-                if std::mem::take(&mut member.is_unwatched) {
+            for (index, container) in pod.containers.iter_mut().enumerate() {
+                if std::mem::take(&mut container.is_unwatched) {
                     found.push((pod.uid.clone(), index));
                 }
             }
@@ -143,7 +143,7 @@ impl Engine {
             self.watch_age(&uid);
             self.watch(&uid, index, true);
             // The earlier agent may have died before the next one of its containers began.
-            self.go_on(&uid);
+            self.sync_pod(&uid);
         }
     }
 
@@ -151,19 +151,20 @@ impl Engine {
     fn learn_health(&mut self, uid: &Uid, index: usize) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
         let status = self.wanted.get(uid).and_then(|pod| pod.status.as_ref());
-        let member = &mut pod.members[index];
+        let container = &mut pod.containers[index];
         // A hook that still ran has ended with the earlier agent's connection.
-        member.health = Health { is_in_hook: false, ..Health::at_start(&member.checks) };
+        container.health = Health { is_in_hook: false, ..Health::at_start(&container.checks) };
         let said = status.into_iter().flat_map(|status| {
             status.container_statuses.iter().chain(&status.init_container_statuses)
         });
-        let pid = member.running.as_ref().map(|running| running.pid);
-        let said = said.into_iter().find(|said| said.name == member.name && Some(said.pid) == pid);
-        if let Some(said) = said.filter(|_| !member.checks.are_none()) {
-            member.health.has_started |= said.started == Some(true);
-            member.health.is_ready |= said.ready;
+        let pid = container.running.as_ref().map(|running| running.pid);
+        let said =
+            said.into_iter().find(|said| said.name == container.name && Some(said.pid) == pid);
+        if let Some(said) = said.filter(|_| !container.checks.are_none()) {
+            container.health.has_started |= said.started == Some(true);
+            container.health.is_ready |= said.ready;
         }
-        member.has_started = member.health.has_started;
+        container.has_started = container.health.has_started;
     }
 
     /// What a running pod was given of the registry changes with it. Volumes are also taken over if nothing runs just now: they

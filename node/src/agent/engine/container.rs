@@ -22,7 +22,7 @@ use crate::{
 };
 
 /// One container.
-pub(crate) struct Member {
+pub(crate) struct Container {
     pub(crate) name: String,
     pub(crate) role: Role,
     pub(crate) policy: RestartPolicy,
@@ -36,23 +36,23 @@ pub(crate) struct Member {
     pub(crate) spec: Option<Spec>,
     /// What the next execution is given, from when it is ready until it is started.
     pub(crate) values: Values,
-    /// What it needs and is not there; the pod waits for it.
-    pub(crate) missing: Option<WaitReason>,
-    /// How often that was looked for in vain.
-    pub(crate) looks: u32,
-    /// What takes a while before it can start.
-    pub(crate) doing: Option<String>,
-    /// Calls the preparing off when it is dropped.
+    /// What it waits for before it can start.
+    pub(crate) wait_reason: Option<WaitReason>,
+    /// How often its preparation was tried for that.
+    pub(crate) retries: u32,
+    /// How far the pull of its image is.
+    pub(crate) pull_progress: Option<String>,
+    /// Cancels the preparation when it is dropped.
     pub(crate) preparing: Option<DropGuard>,
     pub(crate) running: Option<Running>,
     pub(crate) last_exit: Option<Exit>,
-    /// Why that was, in the program's own words.
-    pub(crate) last_message: String,
-    /// Without any, the end of its log counts as such if it has failed.
-    pub(crate) tells_by_log: bool,
+    /// Of that exit.
+    pub(crate) termination_message: String,
+    /// Its `terminationMessagePolicy` is `FallbackToLogsOnError`.
+    pub(crate) falls_back_to_logs: bool,
     /// Wait before the next execution.
     pub(crate) backoff: Duration,
-    /// What its pod wants to be asked and done.
+    /// Its probes and hooks.
     pub(crate) checks: Arc<Checks>,
     pub(crate) health: Health,
     /// It has been up in this life of the pod.
@@ -75,7 +75,7 @@ pub(crate) enum Ending {
     Unhealthy,
 }
 
-impl Member {
+impl Container {
     pub(crate) fn new(name: &str) -> Self {
         Self {
             name: name.to_owned(),
@@ -87,14 +87,14 @@ impl Member {
             failures: 0,
             spec: None,
             values: Values::default(),
-            missing: None,
-            looks: 0,
-            doing: None,
+            wait_reason: None,
+            retries: 0,
+            pull_progress: None,
             preparing: None,
             running: None,
             last_exit: None,
-            last_message: String::new(),
-            tells_by_log: false,
+            termination_message: String::new(),
+            falls_back_to_logs: false,
             backoff: Duration::ZERO,
             checks: Arc::default(),
             health: Health::default(),
@@ -123,7 +123,8 @@ impl Member {
                 checks.expand_variables(&container.env);
             }
             self.checks = Arc::new(checks);
-            self.tells_by_log = container.termination_message_policy == "FallbackToLogsOnError";
+            self.falls_back_to_logs =
+                container.termination_message_policy == "FallbackToLogsOnError";
         }
     }
 
@@ -158,7 +159,7 @@ impl Member {
         self.checks.has_post_start()
             && match self.phase {
                 Phase::Waiting | Phase::Starting => true,
-                Phase::Preparing => self.missing.is_none(),
+                Phase::Preparing => self.wait_reason.is_none(),
                 Phase::Running => self.health.is_in_hook,
                 _ => false,
             }
@@ -166,7 +167,8 @@ impl Member {
 
     /// Whether it takes something of the machine.
     pub(crate) fn is_active(&self) -> bool {
-        let waits_for_provider = self.missing.as_ref().is_some_and(|it| is_temporary(it.reason));
+        let waits_for_provider =
+            self.wait_reason.as_ref().is_some_and(|it| is_temporary(it.reason));
         matches!(self.phase, Phase::Preparing | Phase::Starting | Phase::Running)
             && !waits_for_provider
     }

@@ -1,4 +1,4 @@
-//! What becomes of single containers of a pod: they begin as their order says, run, are asked how they are, and run again.
+//! The life cycle of single containers: starts them in order, reacts to probes and exits, and restarts them.
 
 use std::{sync::Arc, time::Duration};
 
@@ -39,7 +39,7 @@ const PULL_WAITS: &str = "ImagePullBackOff";
 
 impl Engine {
     /// Does what is due for the pod's containers, until something else must happen first. Then tells the registry what is new.
-    pub(super) fn go_on(&mut self, uid: &Uid) {
+    pub(super) fn sync_pod(&mut self, uid: &Uid) {
         while let Some(pod) = self.pods.get(uid).filter(|pod| pod.whole.is_none()) {
             match order::next(&pod.standings(), pod.must_end()) {
                 Next::Begin(due) if self.may_begin(uid) => {
@@ -53,7 +53,7 @@ impl Engine {
                 }
             }
         }
-        if self.pods.get_mut(uid).is_some_and(|pod| std::mem::take(&mut pod.has_news)) {
+        if self.pods.get_mut(uid).is_some_and(|pod| std::mem::take(&mut pod.status_changed)) {
             self.report(uid);
         }
     }
@@ -67,28 +67,28 @@ impl Engine {
     /// It is not needed any more, and does not run again.
     fn end_one(&mut self, uid: &Uid, index: usize) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
-        let member = &mut pod.members[index];
-        if member.phase != Phase::Running {
+        let container = &mut pod.containers[index];
+        if container.phase != Phase::Running {
             return self.step(uid, index, Event::EndedForGood);
         }
-        member.ending = Some(Ending::ForGood);
-        member.probing = None;
+        container.ending = Some(Ending::ForGood);
+        container.probing = None;
         self.sandbox_tasks.end(pod, index, pod.grace);
     }
 
     /// Something happens to one container.
     fn step(&mut self, uid: &Uid, index: usize, event: Event) {
         let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.whole.is_none()) else { return };
-        let member = &mut pod.members[index];
-        let (phase, effects) = step(member.phase, event);
-        let attempt = member.attempt;
-        tracing::debug!(pod = %uid, container = member.name, attempt, from = ?member.phase, ?event, to = ?phase, "step");
-        member.phase = phase;
+        let container = &mut pod.containers[index];
+        let (phase, effects) = step(container.phase, event);
+        let attempt = container.attempt;
+        tracing::debug!(pod = %uid, container = container.name, attempt, from = ?container.phase, ?event, to = ?phase, "step");
+        container.phase = phase;
         if phase != Phase::Preparing {
-            member.preparing = None;
+            container.preparing = None;
         }
         if phase == Phase::Ended {
-            self.parts.board.end_container(uid, &member.name);
+            self.parts.index.end_container(uid, &container.name);
         }
         for effect in effects {
             match effect {
@@ -104,7 +104,7 @@ impl Engine {
         match effect {
             Effect::Start => self.sandbox_tasks.start(pod, index),
             Effect::ArmBackoff => self.sandbox_tasks.wait_for_backoff(pod, index),
-            Effect::Report => pod.has_news = true,
+            Effect::Report => pod.status_changed = true,
             // Those are of whole pods, or done by the caller.
             Effect::Prepare
             | Effect::WatchForEnd
@@ -121,23 +121,23 @@ impl Engine {
         self.sandbox_tasks.watch_for_end(pod, index);
         self.sandbox_tasks.watch_disk(pod, index);
         self.sandbox_tasks.watch_volumes(pod);
-        self.sandbox_tasks.examine(pod, index, is_adopted);
+        self.sandbox_tasks.start_probes(pod, index, is_adopted);
     }
 
     /// What a helper tells of the current execution of a container.
     pub(super) fn handle_container(&mut self, uid: &Uid, index: usize, progress: Progress) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
-        let member = &mut pod.members[index];
-        let is_prepared = member.phase == Phase::Preparing && pod.whole.is_none();
+        let container = &mut pod.containers[index];
+        let is_prepared = container.phase == Phase::Preparing && pod.whole.is_none();
         match progress {
             Progress::Preparing(what) if is_prepared => {
-                member.doing = Some(what);
-                pod.has_news = true;
+                container.pull_progress = Some(what);
+                pod.status_changed = true;
             }
             Progress::Prepared(values) if is_prepared => {
-                member.values = values;
-                member.doing = None;
-                (member.missing, member.looks) = (None, 0);
+                container.values = values;
+                container.pull_progress = None;
+                (container.wait_reason, container.retries) = (None, 0);
                 self.step(uid, index, Event::Prepared);
             }
             Progress::Unready(missing) if is_prepared => self.wait_for(uid, index, missing),
@@ -165,17 +165,18 @@ impl Engine {
             // The start was on its way when the stop was done.
             return self.perform(uid, Effect::Halt);
         }
-        let has_others = pod.members.len() > 1;
-        let member = &mut pod.members[index];
-        if member.phase != Phase::Starting || pod.whole.is_some() {
+        let has_others = pod.containers.len() > 1;
+        let container = &mut pod.containers[index];
+        if container.phase != Phase::Starting || pod.whole.is_some() {
             return;
         }
-        let attempt = member.attempt;
-        let which = if has_others { format!("container {}, ", member.name) } else { String::new() };
+        let attempt = container.attempt;
+        let which =
+            if has_others { format!("container {}, ", container.name) } else { String::new() };
         let message = format!("started {which}attempt {attempt} with pid {}", running.pid);
-        member.running = Some(running);
-        member.health = Health::at_start(&member.checks);
-        member.has_started |= member.health.has_started;
+        container.running = Some(running);
+        container.health = Health::at_start(&container.checks);
+        container.has_started |= container.health.has_started;
         self.step(uid, index, Event::Started);
         self.emit(uid, Severity::Normal, "Started", message);
         // It may have been given up meanwhile.
@@ -185,27 +186,29 @@ impl Engine {
     fn handle_health(&mut self, uid: &Uid, index: usize, news: &News) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
         let grace = pod.grace;
-        let member = &mut pod.members[index];
+        let container = &mut pod.containers[index];
         // Who is told to end need not answer.
-        if member.phase != Phase::Running || member.ending.is_some() || pod.whole.is_some() {
+        if container.phase != Phase::Running || container.ending.is_some() || pod.whole.is_some() {
             return;
         }
-        member.health.learn(news, &member.checks);
-        member.has_started |= member.health.has_started;
-        let name = member.name.clone();
+        container.health.learn(news, &container.checks);
+        container.has_started |= container.health.has_started;
+        let name = container.name.clone();
         match news {
-            News::HookEnded | News::Started | News::Ready | News::Unready(_) => pod.has_news = true,
+            News::HookEnded | News::Started | News::Ready | News::Unready(_) => {
+                pod.status_changed = true
+            }
             News::Failed(why) => {
                 self.emit(uid, Severity::Warning, "Unhealthy", format!("container {name}: {why}"));
             }
             News::Sick { reason, why, grace: own } => {
-                member.ending = Some(Ending::Unhealthy);
-                member.probing = None;
-                let next = match member.policy {
+                container.ending = Some(Ending::Unhealthy);
+                container.probing = None;
+                let next = match container.policy {
                     RestartPolicy::Never => "it will not run again, by its restart policy",
                     RestartPolicy::Always | RestartPolicy::OnFailure => "it will be restarted",
                 };
-                pod.has_news = true;
+                pod.status_changed = true;
                 self.sandbox_tasks.end(pod, index, own.unwrap_or(grace));
                 self.emit(uid, Severity::Warning, reason, format!("container {name}: {why}"));
                 let message = format!("stopping container {name}: {why}; {next}");
@@ -218,29 +221,30 @@ impl Engine {
     fn handle_end(&mut self, uid: &Uid, index: usize, exit: Exit, words: String) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
         let must_end = pod.must_end();
-        let has_others = pod.members.len() > 1;
-        let member = &mut pod.members[index];
-        member.running = None;
-        member.probing = None;
-        member.last_exit = Some(exit.clone());
-        member.last_message = words;
+        let has_others = pod.containers.len() > 1;
+        let container = &mut pod.containers[index];
+        container.running = None;
+        container.probing = None;
+        container.last_exit = Some(exit.clone());
+        container.termination_message = words;
         // That was before the pod stood still; it has not begun again yet.
-        if pod.whole.is_some() || member.phase == Phase::Waiting {
+        if pod.whole.is_some() || container.phase == Phase::Waiting {
             return;
         }
-        let policy = match (member.ending, member.policy) {
+        let policy = match (container.ending, container.policy) {
             // However it has ended: it did not do its work.
             (Some(Ending::Unhealthy), RestartPolicy::OnFailure) => RestartPolicy::Always,
             (_, policy) => policy,
         };
-        let verdict = match must_end || member.ending == Some(Ending::ForGood) {
+        let verdict = match must_end || container.ending == Some(Ending::ForGood) {
             true => Verdict::Final,
-            false => restart::decide(policy, &exit, member.failures),
+            false => restart::decide(policy, &exit, container.failures),
         };
-        let which = if has_others { format!("container {}: ", member.name) } else { String::new() };
+        let which =
+            if has_others { format!("container {}: ", container.name) } else { String::new() };
         match verdict {
             Verdict::Final => {
-                let was_dismissed = member.role == Role::Sidecar && member.ending.is_some();
+                let was_dismissed = container.role == Role::Sidecar && container.ending.is_some();
                 let is_known =
                     self.wanted.get(uid).is_some_and(|pod| PodPhase::of(pod).is_terminal());
                 self.step(uid, index, Event::EndedForGood);
@@ -252,8 +256,8 @@ impl Engine {
             Verdict::Restart { after, failures } => {
                 let is_of_node = matches!(&exit.how, ExitKind::NotStarted { reason, .. } if reason == Reason::ProviderUnavailable.as_str());
                 let after = if is_of_node { after.min(LOOK_PAUSE_MAX) } else { after };
-                member.failures = failures;
-                member.backoff = after;
+                container.failures = failures;
+                container.backoff = after;
                 self.step(uid, index, Event::EndedForNow);
                 let message = format!("{which}{}; starting again in {after:?}", describe(&exit));
                 self.emit(uid, Severity::Warning, "BackOff", message);
@@ -266,7 +270,7 @@ impl Engine {
         let pod = self.pods.get_mut(uid).filter(|_| self.wanted.contains_key(uid));
         let Some(pod) = pod else { return };
         pod.attempt += 1;
-        pod.members[index].begin_execution(pod.attempt);
+        pod.containers[index].begin_execution(pod.attempt);
         self.plan(uid, index);
     }
 
@@ -276,8 +280,8 @@ impl Engine {
         let refused = self.check_room(uid, index, &wanted).err();
         let Some(pod) = self.pods.get_mut(uid) else { return };
         let main = pod.main().to_owned();
-        let member = &mut pod.members[index];
-        let restarts = member.runs.saturating_sub(1);
+        let container = &mut pod.containers[index];
+        let restarts = container.runs.saturating_sub(1);
         let planned =
             refused.map_or_else(|| self.parts.providers.choose(&wanted), Err).and_then(|runtime| {
                 let node = Node {
@@ -286,20 +290,20 @@ impl Engine {
                     allocatable: self.parts.allocatable,
                 };
                 let execution = Execution {
-                    id: SandboxId::new(uid, member.attempt),
-                    container: &member.name,
+                    id: SandboxId::new(uid, container.attempt),
+                    container: &container.name,
                     restarts,
-                    failures_before: member.failures,
+                    failures_before: container.failures,
                 };
                 Ok((runtime, intent::sandbox(&wanted, execution, node)?))
             });
         match planned {
             Ok((runtime, sandbox)) => {
-                member.spec = Some(sandbox);
-                member.missing = None;
+                container.spec = Some(sandbox);
+                container.wait_reason = None;
                 pod.runtime = Some(runtime);
                 if let Some(sandbox) = pod.sandbox(index) {
-                    self.parts.board.begin(uid, &main, sandbox);
+                    self.parts.index.begin(uid, &main, sandbox);
                 }
                 self.prepare_after(uid, index, &wanted, Duration::ZERO);
             }
@@ -309,8 +313,8 @@ impl Engine {
                 let Refusal { reason, message } = refusal;
                 let missing =
                     WaitReason { reason, waiting: reason.as_str(), message: message.clone() };
-                let is_news = member.missing.replace(missing.clone()) != Some(missing);
-                pod.has_news |= is_news;
+                let is_news = container.wait_reason.replace(missing.clone()) != Some(missing);
+                pod.status_changed |= is_news;
                 self.sandbox_tasks.wait_for_provider(pod, index, wanted);
                 if is_news {
                     self.emit(uid, Severity::Warning, reason.as_str(), message);
@@ -334,20 +338,20 @@ impl Engine {
     fn wait_for(&mut self, uid: &Uid, index: usize, mut missing: WaitReason) {
         let Some(wanted) = self.wanted.get(uid).cloned() else { return };
         let Some(pod) = self.pods.get_mut(uid) else { return };
-        let member = &mut pod.members[index];
-        member.looks = member.looks.saturating_add(1);
-        member.doing = None;
-        if missing.waiting == PULL_FAILED && member.looks > 1 {
+        let container = &mut pod.containers[index];
+        container.retries = container.retries.saturating_add(1);
+        container.pull_progress = None;
+        if missing.waiting == PULL_FAILED && container.retries > 1 {
             missing.waiting = PULL_WAITS;
         }
         let is_config = missing.reason == Reason::ConfigMissing;
-        let after = restart::backoff(member.looks);
+        let after = restart::backoff(container.retries);
         // A registry is not asked as often as our own servers.
         let is_cheap = is_config || missing.reason == Reason::ProviderUnavailable;
         let after = if is_cheap { after.min(LOOK_PAUSE_MAX) } else { after };
-        let is_news = member.missing.as_ref() != Some(&missing);
-        member.missing = Some(missing.clone());
-        pod.has_news |= is_news;
+        let is_news = container.wait_reason.as_ref() != Some(&missing);
+        container.wait_reason = Some(missing.clone());
+        pod.status_changed |= is_news;
         self.prepare_after(uid, index, &wanted, after);
         if is_news {
             let WaitReason { reason, waiting, message } = missing;
@@ -376,8 +380,10 @@ impl Engine {
         let of_provider =
             self.pods.values().filter(|pod| pod.runtime.as_ref().is_some_and(is_same));
         let active = of_provider.flat_map(|pod| {
-            let others = pod.members.iter().enumerate();
-            others.filter(|(at, member)| member.is_active() && (pod.uid != *uid || *at != index))
+            let others = pod.containers.iter().enumerate();
+            others.filter(|(at, container)| {
+                container.is_active() && (pod.uid != *uid || *at != index)
+            })
         });
         let active = active.count();
         if active < most as usize {

@@ -1,4 +1,4 @@
-//! Carries out what the life of a whole pod asks for: standing still, leaving, and its end.
+//! Carries out the effects of a whole pod's life cycle: stop, deletion and completion.
 
 use std::time::Duration;
 
@@ -45,7 +45,7 @@ impl Engine {
         }
         pod.refusal = Some(Refusal { reason, message: message.clone() });
         self.emit(uid, Severity::Warning, reason.as_str(), message);
-        self.go_on(uid);
+        self.sync_pod(uid);
     }
 
     /// Tells when the pod has had the time that it was given, which begins when it gets its node.
@@ -73,7 +73,7 @@ impl Engine {
             return;
         }
         tracing::debug!(pod = %uid, from = ?before, ?event, to = ?phase, "step");
-        pod.settle(phase);
+        pod.set_phase(phase);
         for effect in effects {
             self.perform(uid, effect);
         }
@@ -95,9 +95,9 @@ impl Engine {
     /// Nothing of the pod runs any more; its output and its files stay until it is deleted.
     pub(super) fn finish(&mut self, uid: &Uid) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
-        pod.settle(Phase::Ended);
-        pod.has_news = true;
-        self.parts.board.end(uid);
+        pod.set_phase(Phase::Ended);
+        pod.status_changed = true;
+        self.parts.index.end(uid);
         self.parts.accounts.forget(uid);
         self.parts.resources.release_network(uid);
         if self.parts.volumes.has(uid) {
@@ -125,7 +125,7 @@ impl Engine {
 
     /// Nothing is left here. The registry hears of it if the pod was deleted there; else the pod is forgotten.
     fn leave(&mut self, uid: &Uid) {
-        self.parts.board.remove(uid);
+        self.parts.index.remove(uid);
         self.parts.accounts.forget(uid);
         if self.wanted.contains_key(uid) {
             self.release(uid);

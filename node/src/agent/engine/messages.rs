@@ -1,4 +1,4 @@
-//! What the engine's helpers tell it.
+//! The messages from the engine's tasks to the engine.
 
 use boss_proto::ids::Uid;
 use boss_sandbox::{

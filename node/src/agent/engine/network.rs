@@ -9,7 +9,7 @@ use super::Engine;
 use crate::{
     agent::{
         engine::{
-            container::{Ending, Member},
+            container::{Container, Ending},
             lifecycle::Phase,
             pod::Pod,
         },
@@ -44,7 +44,8 @@ impl Engine {
         let address = *self.address.borrow_and_update();
         self.parts.host_ip = address.map(|address| address.to_string()).unwrap_or_default();
         self.sandbox_tasks.set_host_address(address);
-        let is_watched = |pod: &&Pod| pod.members.iter().all(|member| !member.is_unwatched);
+        let is_watched =
+            |pod: &&Pod| pod.containers.iter().all(|container| !container.is_unwatched);
         let running = self.pods.values().filter(|pod| pod.is_running()).filter(is_watched);
         running.for_each(|pod| self.report(&pod.uid));
     }
@@ -59,18 +60,20 @@ impl Engine {
     /// Ends the pod's containers, which start again as their restart policy says, or releases its network once none runs. Returns
     /// whether it has begun to end one.
     fn leave_network(&mut self, uid: &Uid) -> bool {
-        let runs = |member: &Member| member.phase == Phase::Starting || member.running.is_some();
-        let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.members.iter().any(runs)) else {
+        let runs = |container: &Container| {
+            container.phase == Phase::Starting || container.running.is_some()
+        };
+        let Some(pod) = self.pods.get_mut(uid).filter(|pod| pod.containers.iter().any(runs)) else {
             self.release_network(uid);
             return false;
         };
         let mut has_begun = false;
-        for index in 0..pod.members.len() {
-            let member = &mut pod.members[index];
-            let is_ending = member.ending.is_some() || pod.whole.is_some();
-            if member.phase == Phase::Running && !member.is_unwatched && !is_ending {
-                member.ending = Some(Ending::Unhealthy);
-                member.probing = None;
+        for index in 0..pod.containers.len() {
+            let container = &mut pod.containers[index];
+            let is_ending = container.ending.is_some() || pod.whole.is_some();
+            if container.phase == Phase::Running && !container.is_unwatched && !is_ending {
+                container.ending = Some(Ending::Unhealthy);
+                container.probing = None;
                 self.sandbox_tasks.end(pod, index, pod.grace.min(DISCONNECTED_GRACE_MAX));
                 has_begun = true;
             }

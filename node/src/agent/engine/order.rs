@@ -79,10 +79,10 @@ pub(crate) fn next(all: &[Standing], is_given_up: bool) -> Next {
     let mut main = all.iter().filter(|it| it.role == Role::Main);
     let is_done = main.all(|it| it.phase == Phase::Ended);
     let cannot_begin = all.iter().any(|it| it.role != Role::Main && it.ended_badly());
-    if is_given_up || is_done || cannot_begin { wind_down(all) } else { go_on(all) }
+    if is_given_up || is_done || cannot_begin { wind_down(all) } else { sync_pod(all) }
 }
 
-fn go_on(all: &[Standing]) -> Next {
+fn sync_pod(all: &[Standing]) -> Next {
     let has_begun = all.iter().any(|it| it.role == Role::Main && it.phase != Phase::Waiting);
     let before = all.iter().enumerate().filter(|(_, it)| it.role != Role::Main && !has_begun);
     for (index, it) in before {

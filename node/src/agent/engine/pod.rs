@@ -19,7 +19,7 @@ use crate::{
     agent::{
         engine::{
             Parts,
-            container::Member,
+            container::Container,
             lifecycle::Phase,
             order::{Role, Standing},
             resources::PodResources,
@@ -27,7 +27,7 @@ use crate::{
         intent::{self, Refusal},
         probes::Subject,
         sandbox::Sandbox,
-        status::{Facts, Seen},
+        status::{ContainerFacts, Facts},
     },
     runtime::Runtime,
 };
@@ -38,7 +38,7 @@ pub(crate) struct Pod {
     /// Where it stands once that is one thing for all of it: it is over, stands still, or leaves.
     pub(crate) whole: Option<Phase>,
     /// Its containers in the order in which they begin.
-    pub(crate) members: Vec<Member>,
+    pub(crate) containers: Vec<Container>,
     /// The latest execution of any of them; 0 before the first.
     pub(crate) attempt: u32,
     /// Restarts up to this generation of the pod have been carried out, or are under way.
@@ -57,7 +57,7 @@ pub(crate) struct Pod {
     /// Looks whether it has had its time.
     pub(crate) age_watch: Option<(u32, DropGuard)>,
     /// The registry does not know yet how it stands.
-    pub(crate) has_news: bool,
+    pub(crate) status_changed: bool,
     /// What the provider does for this pod is done one after the other.
     pub(crate) serial: Arc<Mutex<()>>,
 }
@@ -67,7 +67,7 @@ impl Pod {
         Self {
             uid,
             whole: None,
-            members: Vec::new(),
+            containers: Vec::new(),
             attempt: 0,
             generation: 0,
             runtime: None,
@@ -78,7 +78,7 @@ impl Pod {
             is_given_up: false,
             volume_watch: None,
             age_watch: None,
-            has_news: false,
+            status_changed: false,
             serial: Arc::default(),
         }
     }
@@ -86,7 +86,7 @@ impl Pod {
     /// It begins, or begins again after it has stood still: with all of its containers.
     pub(crate) fn begin(&mut self) {
         self.whole = None;
-        self.members.iter_mut().for_each(Member::begin_life);
+        self.containers.iter_mut().for_each(Container::begin_life);
     }
 
     /// Whether the registry asks for a restart that is new here. If so, forgets why the previous run has ended.
@@ -101,11 +101,11 @@ impl Pod {
     }
 
     /// From now on it stands somewhere as a whole, and nothing is done about single containers.
-    pub(crate) fn settle(&mut self, phase: Phase) {
+    pub(crate) fn set_phase(&mut self, phase: Phase) {
         self.whole = Some(phase);
         (self.volume_watch, self.age_watch) = (None, None);
-        for member in &mut self.members {
-            (member.preparing, member.probing) = (None, None);
+        for container in &mut self.containers {
+            (container.preparing, container.probing) = (None, None);
         }
     }
 
@@ -119,7 +119,8 @@ impl Pod {
             // Between two of its containers nothing runs, and it goes on.
             Phase::Ended,
         ];
-        let has = |phase: &&Phase| self.members.iter().any(|member| member.phase == **phase);
+        let has =
+            |phase: &&Phase| self.containers.iter().any(|container| container.phase == **phase);
         let busiest = || BUSIEST_FIRST.iter().find(has).copied();
         self.whole.or_else(busiest).unwrap_or(Phase::Waiting)
     }
@@ -130,23 +131,23 @@ impl Pod {
     }
 
     pub(crate) fn is_running(&self) -> bool {
-        self.members.iter().any(|member| member.running.is_some())
+        self.containers.iter().any(|container| container.running.is_some())
     }
 
     pub(crate) fn standings(&self) -> Vec<Standing> {
-        self.members.iter().map(Member::standing).collect()
+        self.containers.iter().map(Container::standing).collect()
     }
 
     /// The container whose execution this is.
     pub(crate) fn index_of(&self, attempt: u32) -> Option<usize> {
-        self.members.iter().position(|member| member.attempt == attempt && attempt > 0)
+        self.containers.iter().position(|container| container.attempt == attempt && attempt > 0)
     }
 
     /// One of its containers, as others use it.
     pub(crate) fn sandbox(&self, index: usize) -> Option<Sandbox> {
-        let member = self.members.get(index)?;
-        let id = SandboxId::new(&self.uid, member.attempt);
-        Some(Sandbox { runtime: self.runtime.clone()?, id, container: member.name.clone() })
+        let container = self.containers.get(index)?;
+        let id = SandboxId::new(&self.uid, container.attempt);
+        Some(Sandbox { runtime: self.runtime.clone()?, id, container: container.name.clone() })
     }
 
     /// One that runs, for those who speak with it.
@@ -156,7 +157,7 @@ impl Pod {
         resources: &PodResources,
         host: Option<IpAddr>,
     ) -> Option<Subject> {
-        let running = self.members.get(index)?.running.clone()?;
+        let running = self.containers.get(index)?.running.clone()?;
         let addresses = match resources.address(&self.uid) {
             Some(own) => vec![own],
             // The node's network, or one that leads nowhere.
@@ -174,8 +175,8 @@ impl Pod {
 
     /// The container that is meant when nobody names one.
     pub(crate) fn main(&self) -> &str {
-        let main = self.members.iter().find(|member| member.role == Role::Main);
-        main.map_or("", |member| &member.name)
+        let main = self.containers.iter().find(|container| container.role == Role::Main);
+        main.map_or("", |container| &container.name)
     }
 
     /// Takes over what the pod's object says of its containers, of stopping and restarting.
@@ -186,22 +187,22 @@ impl Pod {
         if !self.phase().is_leaving() {
             self.grace = intent::grace(pod);
         }
-        let mut known = std::mem::take(&mut self.members);
+        let mut known = std::mem::take(&mut self.containers);
         let mut take = |name: &str| {
-            let found = known.iter().position(|member| member.name == name);
+            let found = known.iter().position(|container| container.name == name);
             found.map(|found| known.remove(found))
         };
         let is_container = intent::class(spec).is_ok_and(|class| class != SandboxClass::Process);
-        for (role, container) in intent::containers(spec) {
-            let mut member = take(&container.name).unwrap_or_else(|| Member::new(&container.name));
-            member.learn(container, role, self.restart_policy, is_container);
-            self.members.push(member);
+        for (role, wanted) in intent::containers(spec) {
+            let mut container = take(&wanted.name).unwrap_or_else(|| Container::new(&wanted.name));
+            container.learn(wanted, role, self.restart_policy, is_container);
+            self.containers.push(container);
         }
-        if self.members.is_empty() {
+        if self.containers.is_empty() {
             // It runs what its artifact says.
             let policy = self.restart_policy;
-            let member = take("").unwrap_or_else(|| Member::new(""));
-            self.members.push(Member { policy, ..member });
+            let container = take("").unwrap_or_else(|| Container::new(""));
+            self.containers.push(Container { policy, ..container });
         }
     }
 
@@ -209,7 +210,7 @@ impl Pod {
     pub(crate) fn learn_attempts(&mut self, status: Option<&v1::PodStatus>) {
         let Some(status) = status else { return };
         self.attempt = self.attempt.max(status.attempt);
-        if let [only] = &mut self.members[..] {
+        if let [only] = &mut self.containers[..] {
             only.runs = self.attempt;
             return;
         }
@@ -217,9 +218,10 @@ impl Pod {
         for said in said {
             let has_run = said.last_state.is_some()
                 || said.state.as_ref().is_some_and(|state| state.waiting.is_none());
-            let member = self.members.iter_mut().find(|member| member.name == said.name);
-            if let Some(member) = member.filter(|_| has_run) {
-                member.runs = member.runs.max(said.restart_count + 1);
+            let container =
+                self.containers.iter_mut().find(|container| container.name == said.name);
+            if let Some(container) = container.filter(|_| has_run) {
+                container.runs = container.runs.max(said.restart_count + 1);
             }
         }
     }
@@ -242,7 +244,7 @@ impl Pod {
                 said.and_then(Result::ok).map(|class| class.to_string()).unwrap_or_default()
             }
         };
-        let generation = self.members.iter().find_map(|it| Some(it.spec.as_ref()?.generation));
+        let generation = self.containers.iter().find_map(|it| Some(it.spec.as_ref()?.generation));
         let metadata = pod.metadata.as_ref();
         Facts {
             phase: self.phase(),
@@ -260,9 +262,9 @@ impl Pod {
             first_started_at_us: self.first_started_at_us,
             ready: parts.resources.ready_times(&SandboxId::new(&self.uid, self.attempt)),
             containers: self
-                .members
+                .containers
                 .iter()
-                .map(|member| self.seen(member, pod, &parts.resources))
+                .map(|container| self.seen(container, pod, &parts.resources))
                 .collect(),
             now_ms,
         }
@@ -270,16 +272,16 @@ impl Pod {
 
     fn seen<'a>(
         &'a self,
-        member: &'a Member,
+        container: &'a Container,
         pod: &'a v1::Pod,
         resources: &PodResources,
-    ) -> Seen<'a> {
+    ) -> ContainerFacts<'a> {
         let spec = pod.spec.as_ref();
-        let container = spec.and_then(|spec| intent::container_of(spec, &member.name));
-        let id = SandboxId::new(&self.uid, member.attempt);
-        Seen {
-            member,
-            image: container.map_or("", |container| &container.image),
+        let wanted = spec.and_then(|spec| intent::container_of(spec, &container.name));
+        let id = SandboxId::new(&self.uid, container.attempt);
+        ContainerFacts {
+            container,
+            image: wanted.map_or("", |wanted| &wanted.image),
             image_id: resources.image_id(&id).unwrap_or_default(),
         }
     }

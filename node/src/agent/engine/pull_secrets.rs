@@ -1,5 +1,4 @@
-//! With which logins the images of a pod are pulled: those in the secrets that it names. They stay in memory, and errors name
-//! objects, never what is in them.
+//! Reads the registry credentials in a pod's `imagePullSecrets`. They stay in memory, and errors never show them.
 
 use boss_client::{Client, Error as ClientError};
 use boss_proto::{

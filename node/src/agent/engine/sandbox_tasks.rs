@@ -1,4 +1,4 @@
-//! What the engine has done to sandboxes: each piece of work is a task of its own, which tells the engine what came of it.
+//! The engine's tasks: each does one thing to a sandbox or a pod, and sends the engine the result.
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
@@ -24,7 +24,7 @@ use crate::{
             preparation::Preparation,
             resources::PodResources,
             sources::Sources,
-            termination::{self, Leaving},
+            termination::{self, Termination},
             termination_message,
         },
         probes::{Examination, News},
@@ -54,7 +54,7 @@ pub(crate) struct Settings {
     pub(crate) host_address: Option<IpAddr>,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) tasks: Tasks,
-    pub(crate) news: mpsc::Sender<Message>,
+    pub(crate) messages: mpsc::Sender<Message>,
 }
 
 /// Where one of them reports to.
@@ -62,7 +62,7 @@ pub(crate) struct Settings {
 pub(crate) struct Reply {
     uid: Uid,
     attempt: u32,
-    news: mpsc::Sender<Message>,
+    messages: mpsc::Sender<Message>,
 }
 
 impl Reply {
@@ -73,7 +73,7 @@ impl Reply {
     pub(crate) async fn tell(&self, progress: Progress) {
         // The engine is gone when the agent stops: then nobody needs to know.
         let message = Message { uid: self.uid.clone(), attempt: self.attempt, progress };
-        let _ = self.news.send(message).await;
+        let _ = self.messages.send(message).await;
     }
 }
 
@@ -92,9 +92,9 @@ impl SandboxTasks {
         delay: Duration,
     ) {
         let cancel = CancellationToken::new();
-        pod.members[index].preparing = Some(cancel.clone().drop_guard());
-        let member = &pod.members[index];
-        let (Some(runtime), Some(spec)) = (pod.runtime.clone(), member.spec.clone()) else {
+        pod.containers[index].preparing = Some(cancel.clone().drop_guard());
+        let container = &pod.containers[index];
+        let (Some(runtime), Some(spec)) = (pod.runtime.clone(), container.spec.clone()) else {
             return;
         };
         let preparation = Preparation {
@@ -106,22 +106,22 @@ impl SandboxTasks {
             sources: self.settings.sources.clone(),
             resources: self.settings.resources.clone(),
             providers: self.settings.providers.clone(),
-            reply: self.reply(pod, member.attempt),
+            reply: self.reply(pod, container.attempt),
         };
         self.spawn("prepare", preparation.run(delay));
     }
 
     /// Tells when it is worth looking again whether a provider can run the container.
     pub(crate) fn wait_for_provider(&self, pod: &mut Pod, index: usize, wanted: Arc<v1::Pod>) {
-        let reply = self.reply(pod, pod.members[index].attempt);
+        let reply = self.reply(pod, pod.containers[index].attempt);
         let providers = self.settings.providers.clone();
-        let called_off = CancellationToken::new();
-        pod.members[index].preparing = Some(called_off.clone().drop_guard());
+        let cancel = CancellationToken::new();
+        pod.containers[index].preparing = Some(cancel.clone().drop_guard());
         // All waiting pods wake at the same moment, so that they share a trial.
         let pause_ms = PROVIDER_PAUSE_MS - self.settings.clock.unix_millis() % PROVIDER_PAUSE_MS;
         self.spawn("wait for provider", async move {
             let pause = tokio::time::sleep(Duration::from_millis(pause_ms));
-            if called_off.run_until_cancelled(pause).await.is_some() {
+            if cancel.run_until_cancelled(pause).await.is_some() {
                 providers.probe_for(&wanted).await;
                 reply.send(Progress::ProviderDue).await;
             }
@@ -129,7 +129,7 @@ impl SandboxTasks {
     }
 
     pub(crate) fn start(&self, pod: &mut Pod, index: usize) {
-        let values = std::mem::take(&mut pod.members[index].values);
+        let values = std::mem::take(&mut pod.containers[index].values);
         let Some(sandbox) = pod.sandbox(index) else { return };
         let reply = self.reply(pod, sandbox.id.attempt);
         let serial = Arc::clone(&pod.serial);
@@ -149,35 +149,35 @@ impl SandboxTasks {
     pub(crate) fn watch_for_end(&self, pod: &Pod, index: usize) {
         let Some(sandbox) = pod.sandbox(index) else { return };
         let reply = self.reply(pod, sandbox.id.attempt);
-        let tells_by_log = pod.members[index].tells_by_log;
+        let falls_back_to_logs = pod.containers[index].falls_back_to_logs;
         self.spawn("watch for end", async move {
             let exit = wait_for_end(&*sandbox.runtime, &sandbox.id).await;
-            let words = termination_message::of(&sandbox, &exit, tells_by_log);
+            let words = termination_message::of(&sandbox, &exit, falls_back_to_logs);
             reply.send(Progress::Exited(exit, words)).await;
         });
     }
 
     /// Tells how a container is for as long as it runs, if its pod wants to know.
-    pub(crate) fn examine(&self, pod: &mut Pod, index: usize, is_adopted: bool) {
+    pub(crate) fn start_probes(&self, pod: &mut Pod, index: usize, is_adopted: bool) {
         let Some(subject) =
             pod.subject(index, &self.settings.resources, self.settings.host_address)
         else {
             return;
         };
-        let member = &pod.members[index];
-        if member.checks.are_none() {
+        let container = &pod.containers[index];
+        if container.checks.are_none() {
             return;
         }
-        let reply = self.reply(pod, member.attempt);
+        let reply = self.reply(pod, container.attempt);
         let examination = Examination {
             subject,
-            checks: Arc::clone(&member.checks),
-            known: member.health.clone(),
+            checks: Arc::clone(&container.checks),
+            known: container.health.clone(),
             is_adopted,
             clock: Arc::clone(&self.settings.clock),
         };
         let over = CancellationToken::new();
-        pod.members[index].probing = Some(over.clone().drop_guard());
+        pod.containers[index].probing = Some(over.clone().drop_guard());
         self.spawn("probes", async move {
             let (sender, mut told) = mpsc::channel::<News>(1);
             let passing = async {
@@ -192,7 +192,7 @@ impl SandboxTasks {
 
     /// Tells when its files take more of the disk than it may have.
     pub(crate) fn watch_disk(&self, pod: &Pod, index: usize) {
-        let spec = pod.members[index].spec.as_ref();
+        let spec = pod.containers[index].spec.as_ref();
         let bytes_max = spec.and_then(|spec| spec.limits.disk_bytes_max);
         let (Some(sandbox), Some(bytes_max)) = (pod.sandbox(index), bytes_max) else { return };
         let reply = self.reply(pod, sandbox.id.attempt);
@@ -237,9 +237,9 @@ impl SandboxTasks {
     }
 
     pub(crate) fn wait_for_backoff(&self, pod: &Pod, index: usize) {
-        let member = &pod.members[index];
-        let reply = self.reply(pod, member.attempt);
-        let backoff = member.backoff;
+        let container = &pod.containers[index];
+        let reply = self.reply(pod, container.attempt);
+        let backoff = container.backoff;
         self.spawn("back-off", async move {
             tokio::time::sleep(backoff).await;
             reply.send(Progress::BackoffOver).await;
@@ -248,10 +248,10 @@ impl SandboxTasks {
 
     /// Has one container end; whoever waits for its end hears of it.
     pub(crate) fn end(&self, pod: &Pod, index: usize, grace: Duration) {
-        let Some(leaving) = self.leaving(pod, index) else { return };
-        let reply = self.reply(pod, pod.members[index].attempt);
+        let Some(termination) = self.termination(pod, index) else { return };
+        let reply = self.reply(pod, pod.containers[index].attempt);
         self.spawn("end container", async move {
-            while let Err(error) = leaving.end(grace, &reply).await {
+            while let Err(error) = termination.end(grace, &reply).await {
                 tracing::warn!(pod = %reply.uid, %error, "a container does not end, trying again");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
@@ -265,7 +265,7 @@ impl SandboxTasks {
         let grace = pod.grace;
         let uid = pod.uid.clone();
         let reply = self.reply(pod, pod.attempt);
-        let all = self.all_leaving(pod);
+        let all = self.terminations(pod);
         self.until_done(pod, "stop", Progress::Absent, async move {
             termination::end_all(all, grace, &reply).await?;
             stop_all(&providers, &resources, &uid, grace).await
@@ -279,8 +279,8 @@ impl SandboxTasks {
         let grace = pod.grace;
         let uid = pod.uid.clone();
         let reply = self.reply(pod, pod.attempt);
-        let all = self.all_leaving(pod);
-        let current: Vec<_> = (0..pod.members.len()).filter_map(|it| pod.sandbox(it)).collect();
+        let all = self.terminations(pod);
+        let current: Vec<_> = (0..pod.containers.len()).filter_map(|it| pod.sandbox(it)).collect();
         self.until_done(pod, "halt", Progress::Absent, async move {
             for sandbox in &current {
                 sandbox.runtime.keep(&sandbox.id).await?;
@@ -303,7 +303,8 @@ impl SandboxTasks {
     /// A later deletion with less grace shortens the stop that is under way.
     pub(crate) fn hasten_stop(&self, pod: &Pod) {
         let grace = pod.grace;
-        let running = (0..pod.members.len()).filter(|index| pod.members[*index].running.is_some());
+        let running =
+            (0..pod.containers.len()).filter(|index| pod.containers[*index].running.is_some());
         for sandbox in running.filter_map(|index| pod.sandbox(index)) {
             let resources = self.settings.resources.clone();
             self.spawn("hasten stop", async move {
@@ -316,7 +317,7 @@ impl SandboxTasks {
     /// Ends what runs of these pods, with their hooks, also when the agent's tasks have been stopped.
     pub(crate) async fn end_all(&self, pods: impl Iterator<Item = &Pod>, grace_max: Duration) {
         let ends = pods.map(|pod| {
-            let all = self.all_leaving(pod);
+            let all = self.terminations(pod);
             let (grace, reply) = (pod.grace.min(grace_max), self.reply(pod, pod.attempt));
             async move {
                 if let Err(error) = termination::end_all(all, grace, &reply).await {
@@ -328,17 +329,17 @@ impl SandboxTasks {
     }
 
     /// Those that run.
-    fn all_leaving(&self, pod: &Pod) -> Vec<Leaving> {
-        (0..pod.members.len()).filter_map(|index| self.leaving(pod, index)).collect()
+    fn terminations(&self, pod: &Pod) -> Vec<Termination> {
+        (0..pod.containers.len()).filter_map(|index| self.termination(pod, index)).collect()
     }
 
-    fn leaving(&self, pod: &Pod, index: usize) -> Option<Leaving> {
-        let member = pod.members.get(index)?;
-        Some(Leaving {
+    fn termination(&self, pod: &Pod, index: usize) -> Option<Termination> {
+        let container = pod.containers.get(index)?;
+        Some(Termination {
             sandbox: pod.sandbox(index)?,
             subject: pod.subject(index, &self.settings.resources, self.settings.host_address)?,
-            checks: Arc::clone(&member.checks),
-            role: member.role,
+            checks: Arc::clone(&container.checks),
+            role: container.role,
             resources: self.settings.resources.clone(),
             clock: Arc::clone(&self.settings.clock),
         })
@@ -446,7 +447,7 @@ impl SandboxTasks {
     }
 
     fn reply(&self, pod: &Pod, attempt: u32) -> Reply {
-        Reply { uid: pod.uid.clone(), attempt, news: self.settings.news.clone() }
+        Reply { uid: pod.uid.clone(), attempt, messages: self.settings.messages.clone() }
     }
 
     /// Ends with the agent: sandboxes do not need it.

@@ -1,4 +1,4 @@
-//! All that a sandbox is given beside its spec: variables from secrets and config maps, a token to speak with, and its pod's volumes.
+//! Gathers a container's inputs from the cluster: variables from Secrets and ConfigMaps, a service account token, and volumes.
 
 use std::sync::Arc;
 
@@ -49,7 +49,7 @@ impl Sources {
                 values.extend(self.accounts.give(pod).await?);
                 Contents::new()
             }
-            // It sees no folder of the host but its volumes.
+            // It sees no directory of the host but its volumes.
             Workload::Container(_) => self.volumes.read(pod, &found).await?,
         };
         Ok(Inputs { values, contents, secrets })

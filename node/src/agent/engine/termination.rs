@@ -1,4 +1,4 @@
-//! How containers that run are brought to their end: what their pod wants done before, then the stop signal, all within the grace.
+//! Terminates running containers: the preStop hook, then the stop signal, all within the grace period.
 
 use std::{sync::Arc, time::Duration};
 
@@ -16,7 +16,7 @@ use crate::runtime;
 const AFTER_HOOK: Duration = Duration::from_secs(2);
 
 /// A container that is to end.
-pub(crate) struct Leaving {
+pub(crate) struct Termination {
     pub(crate) sandbox: Sandbox,
     pub(crate) subject: Subject,
     pub(crate) checks: Arc<Checks>,
@@ -25,7 +25,7 @@ pub(crate) struct Leaving {
     pub(crate) clock: Arc<dyn Clock>,
 }
 
-impl Leaving {
+impl Termination {
     /// Answers when nothing of it is left.
     pub(crate) async fn end(&self, grace: Duration, reply: &Reply) -> Result<(), runtime::Error> {
         let began = self.clock.monotonic();
@@ -46,7 +46,7 @@ impl Leaving {
 
 /// Those of one pod: sidecars after the others, the last one first. They share the grace.
 pub(crate) async fn end_all(
-    all: Vec<Leaving>,
+    all: Vec<Termination>,
     grace: Duration,
     reply: &Reply,
 ) -> Result<(), runtime::Error> {

@@ -18,10 +18,10 @@ const FILE_BYTES_MAX: u64 = 4_096;
 const LOG_LINES_MAX: usize = 80;
 const LOG_BYTES_MAX: usize = 2_048;
 
-pub(crate) fn of(sandbox: &Sandbox, exit: &Exit, tells_by_log: bool) -> String {
+pub(crate) fn of(sandbox: &Sandbox, exit: &Exit, falls_back_to_logs: bool) -> String {
     let Some(dir) = sandbox.runtime.log_dir(&sandbox.id) else { return String::new() };
     let written = read_start(&dir.join(files::TERMINATION_MESSAGE)).unwrap_or_default();
-    if !written.is_empty() || !tells_by_log || exit.is_success() {
+    if !written.is_empty() || !falls_back_to_logs || exit.is_success() {
         return written;
     }
     LogReader::from_tail(&dir, LOG_LINES_MAX).map(|(reader, _)| end_of(reader)).unwrap_or_default()
@@ -75,8 +75,9 @@ mod tests {
             id: SandboxId { uid: "u".to_owned(), attempt: 1 },
             container: "main".to_owned(),
         };
-        let words =
-            |code, tells_by_log| of(&sandbox, &Exit::new(ExitKind::Code(code), 1, 2), tells_by_log);
+        let words = |code, falls_back_to_logs| {
+            of(&sandbox, &Exit::new(ExitKind::Code(code), 1, 2), falls_back_to_logs)
+        };
         assert_eq!([words(0, true), words(1, false)], ["", ""]);
         let told = words(1, true);
         assert!(told.ends_with("x\nno such table\n"), "{told}");

@@ -1,6 +1,5 @@
-//! For whom pods speak: each pod that names a service account has a folder with a token that ends with the pod. Gets the
-//! tokens, renews them long before their end, and tells pods when the cluster's servers or authorities change. Runs
-//! nothing.
+//! Service account tokens of pods: each pod that runs as a service account has a directory with a token that expires with the pod.
+//! Renews tokens early, and updates the directories when the cluster's servers or CAs change.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

@@ -1,4 +1,4 @@
-//! Follows what pods find around them, the services and nodes of the cluster, and tells it to their networks.
+//! Watches the cluster's objects that pod networks depend on, and passes them to the node's networks.
 
 use std::net::SocketAddr;
 

@@ -2,7 +2,7 @@
 
 use boss_proto::{intent::PodPhase, v1::Condition};
 
-use super::{Facts, IN_HOOK, Role, Seen, has_run, timestamp};
+use super::{ContainerFacts, Facts, IN_HOOK, Role, has_run, timestamp};
 use crate::agent::engine::lifecycle::Phase;
 
 const INITIALIZED: &str = "Initialized";
@@ -56,13 +56,13 @@ pub(super) fn merge(ours: Vec<Condition>, standing: &[Condition]) -> Vec<Conditi
 }
 
 fn uninitialized(facts: &Facts<'_>) -> Option<Why> {
-    let is_main = |seen: &&Seen<'_>| seen.member.role == Role::Main;
-    if facts.containers.iter().filter(is_main).any(|seen| seen.member.phase != Phase::Waiting) {
+    let is_main = |seen: &&ContainerFacts<'_>| seen.container.role == Role::Main;
+    if facts.containers.iter().filter(is_main).any(|seen| seen.container.phase != Phase::Waiting) {
         return None;
     }
-    let incomplete = |seen: &&Seen<'_>| match seen.member.role {
-        Role::Init => seen.member.phase != Phase::Ended || seen.member.standing().has_failed,
-        Role::Sidecar => !seen.member.has_started,
+    let incomplete = |seen: &&ContainerFacts<'_>| match seen.container.role {
+        Role::Init => seen.container.phase != Phase::Ended || seen.container.standing().has_failed,
+        Role::Sidecar => !seen.container.has_started,
         Role::Main => false,
     };
     let names = names(facts.containers.iter().filter(incomplete));
@@ -76,16 +76,16 @@ fn unready(facts: &Facts<'_>, phase: PodPhase) -> Option<Why> {
         PodPhase::Failed => return Some(("PodFailed", String::new())),
         _ => {}
     }
-    let is_unready = |seen: &&Seen<'_>| {
-        let member = seen.member;
-        member.role != Role::Init && !(member.running.is_some() && member.health.is_ready)
+    let is_unready = |seen: &&ContainerFacts<'_>| {
+        let container = seen.container;
+        container.role != Role::Init && !(container.running.is_some() && container.health.is_ready)
     };
-    let unready: Vec<&Seen<'_>> = facts.containers.iter().filter(is_unready).collect();
+    let unready: Vec<&ContainerFacts<'_>> = facts.containers.iter().filter(is_unready).collect();
     let problems = unready.iter().filter_map(|seen| {
-        let health = &seen.member.health;
-        let in_hook = (health.is_in_hook && seen.member.running.is_some()).then_some(IN_HOOK);
-        let problem = in_hook.or(health.problem.as_deref()).filter(|_| has_run(seen.member))?;
-        Some(format!("; {}: {problem}", seen.member.name))
+        let health = &seen.container.health;
+        let in_hook = (health.is_in_hook && seen.container.running.is_some()).then_some(IN_HOOK);
+        let problem = in_hook.or(health.problem.as_deref()).filter(|_| has_run(seen.container))?;
+        Some(format!("; {}: {problem}", seen.container.name))
     });
     let names = names(unready.iter().copied());
     let problems: String = problems.collect();
@@ -93,8 +93,8 @@ fn unready(facts: &Facts<'_>, phase: PodPhase) -> Option<Why> {
     (!unready.is_empty()).then_some(("ContainersNotReady", message))
 }
 
-fn names<'s, 'a: 's>(containers: impl Iterator<Item = &'s Seen<'a>>) -> String {
-    containers.map(|seen| &*seen.member.name).collect::<Vec<_>>().join(" ")
+fn names<'s, 'a: 's>(containers: impl Iterator<Item = &'s ContainerFacts<'a>>) -> String {
+    containers.map(|seen| &*seen.container.name).collect::<Vec<_>>().join(" ")
 }
 
 #[cfg(test)]

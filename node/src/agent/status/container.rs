@@ -8,7 +8,7 @@ use boss_proto::{
 };
 use boss_sandbox::files::{Exit, ExitKind};
 
-use super::{CRASH_LOOP, Facts, Member, Role, Seen, reason_of, timestamp};
+use super::{CRASH_LOOP, Container, ContainerFacts, Facts, Role, reason_of, timestamp};
 use crate::agent::engine::lifecycle::Phase;
 
 /// Why a container does not run whose image is on its way, or that waits for the hook of another.
@@ -26,71 +26,72 @@ const MESSAGES_BYTES_MAX: usize = 12 << 10;
 /// What of them stands beside the pod's own reason.
 const SHOWN_CHARS_MAX: usize = 256;
 
-pub(super) fn status(facts: &Facts<'_>, seen: &Seen<'_>) -> ContainerStatus {
-    let member = seen.member;
-    let said = share(&member.last_message, MESSAGES_BYTES_MAX / facts.containers.len().max(1));
-    let last = member.last_exit.as_ref().map(|exit| ContainerState {
+pub(super) fn status(facts: &Facts<'_>, seen: &ContainerFacts<'_>) -> ContainerStatus {
+    let container = seen.container;
+    let said =
+        share(&container.termination_message, MESSAGES_BYTES_MAX / facts.containers.len().max(1));
+    let last = container.last_exit.as_ref().map(|exit| ContainerState {
         terminated: Some(terminated(exit, said)),
         ..ContainerState::default()
     });
     // One that has ended while there was no agent is not known to have ended yet.
-    let has_ended = matches!(member.phase, Phase::Ended | Phase::Running);
+    let has_ended = matches!(container.phase, Phase::Ended | Phase::Running);
     let is_over = has_ended || matches!(facts.phase, Phase::Ended | Phase::Removing | Phase::Gone);
-    let (state, last_state) = match &member.running {
+    let (state, last_state) = match &container.running {
         Some(running) => {
             let running = Some(ContainerRunning { started_at: timestamp(running.started_at_us) });
             (ContainerState { running, ..ContainerState::default() }, last)
         }
         None => match last {
             Some(last) if is_over => (last, None),
-            last => (waiting(facts, member), last),
+            last => (waiting(facts, container), last),
         },
     };
-    let is_done = member.role == Role::Init
+    let is_done = container.role == Role::Init
         && has_ended
-        && member.running.is_none()
-        && member.last_exit.as_ref().is_some_and(Exit::is_success);
+        && container.running.is_none()
+        && container.last_exit.as_ref().is_some_and(Exit::is_success);
     ContainerStatus {
-        name: member.name.clone(),
+        name: container.name.clone(),
         state: Some(state),
         last_state,
-        restart_count: member.runs.saturating_sub(1),
-        pid: member.running.as_ref().map_or(0, |running| running.pid),
-        ready: is_done || (member.running.is_some() && member.health.is_ready),
-        started: Some(member.running.is_some() && member.health.has_started),
+        restart_count: container.runs.saturating_sub(1),
+        pid: container.running.as_ref().map_or(0, |running| running.pid),
+        ready: is_done || (container.running.is_some() && container.health.is_ready),
+        started: Some(container.running.is_some() && container.health.has_started),
         image: seen.image.to_owned(),
         image_id: seen.image_id.clone(),
     }
 }
 
-fn waiting(facts: &Facts<'_>, member: &Member) -> ContainerState {
+fn waiting(facts: &Facts<'_>, container: &Container) -> ContainerState {
     let (reason, message) = match facts.refusal {
         Some(refusal) => (refusal.reason.to_string(), refusal.message.clone()),
-        None => reason_of(member).unwrap_or_default(),
+        None => reason_of(container).unwrap_or_default(),
     };
-    let (reason, message) = match holder_of(facts, member) {
+    let (reason, message) = match holder_of(facts, container) {
         Some(holder) => {
             (CREATING.to_owned(), format!("it waits for the postStart hook of container {holder}"))
         }
-        None => (waiting_reason(facts, member, &reason).to_owned(), message),
+        None => (waiting_reason(facts, container, &reason).to_owned(), message),
     };
     let waiting = Some(ContainerWaiting { reason, message });
     ContainerState { waiting, ..ContainerState::default() }
 }
 
 /// The container whose postStart hook holds this one back.
-fn holder_of<'a>(facts: &Facts<'a>, member: &Member) -> Option<&'a str> {
-    let mut all = facts.containers.iter().map(|seen| seen.member);
+fn holder_of<'a>(facts: &Facts<'a>, container: &Container) -> Option<&'a str> {
+    let mut all = facts.containers.iter().map(|seen| seen.container);
     let holder = all.find(|it| it.role == Role::Main && it.is_active() && it.holds_back())?;
-    (member.phase == Phase::Waiting && !facts.phase.is_halted()).then_some(&holder.name)
+    (container.phase == Phase::Waiting && !facts.phase.is_halted()).then_some(&holder.name)
 }
 
 /// Processes keep those words that they had before there were containers.
-fn waiting_reason<'a>(facts: &Facts<'_>, member: &'a Member, reason: &'a str) -> &'a str {
+fn waiting_reason<'a>(facts: &Facts<'_>, container: &'a Container, reason: &'a str) -> &'a str {
     let is_container = facts.class != SandboxClass::Process.as_str();
-    match (member.phase, &member.missing, &member.last_exit) {
+    match (container.phase, &container.wait_reason, &container.last_exit) {
         (Phase::Preparing, Some(missing), _) => missing.waiting,
-        (Phase::Preparing, None, _) if member.doing.is_some() => CREATING,
+        (Phase::Preparing, None, _) if container.pull_progress.is_some() => CREATING,
         (Phase::BackingOff, _, Some(Exit { how: ExitKind::NotStarted { reason, .. }, .. }))
             if is_container =>
         {
@@ -101,15 +102,17 @@ fn waiting_reason<'a>(facts: &Facts<'_>, member: &'a Member, reason: &'a str) ->
             }
         }
         (Phase::BackingOff, ..) => CRASH_LOOP,
-        (Phase::Waiting, ..) if reason.is_empty() && follows_others(facts, member) => INITIALIZING,
+        (Phase::Waiting, ..) if reason.is_empty() && follows_others(facts, container) => {
+            INITIALIZING
+        }
         _ => reason,
     }
 }
 
-fn follows_others(facts: &Facts<'_>, member: &Member) -> bool {
-    let first = facts.containers.first().map(|seen| seen.member);
+fn follows_others(facts: &Facts<'_>, container: &Container) -> bool {
+    let first = facts.containers.first().map(|seen| seen.container);
     let has_first =
-        first.is_some_and(|first| first.role != Role::Main && first.name != member.name);
+        first.is_some_and(|first| first.role != Role::Main && first.name != container.name);
     has_first && !matches!(facts.phase, Phase::Waiting | Phase::Halted)
 }
 

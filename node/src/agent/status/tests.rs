@@ -14,24 +14,24 @@ struct Here {
     phase: Phase,
     class: &'static str,
     refusal: Option<Refusal>,
-    members: Vec<Member>,
+    containers: Vec<Container>,
 }
 
 impl Here {
-    fn of(phase: Phase, members: Vec<Member>) -> Self {
-        Self { phase, class: "process", refusal: None, members }
+    fn of(phase: Phase, containers: Vec<Container>) -> Self {
+        Self { phase, class: "process", refusal: None, containers }
     }
 
     /// Its only container is where the pod is.
-    fn alone(phase: Phase, change: impl FnOnce(&mut Member)) -> Self {
-        let mut member = Member { phase, attempt: 3, runs: 3, ..Member::new("main") };
-        change(&mut member);
-        Self::of(phase, vec![member])
+    fn alone(phase: Phase, change: impl FnOnce(&mut Container)) -> Self {
+        let mut container = Container { phase, attempt: 3, runs: 3, ..Container::new("main") };
+        change(&mut container);
+        Self::of(phase, vec![container])
     }
 
     fn status(&self) -> v1::PodStatus {
         let uid = Uid::from("u");
-        let seen = |member| Seen { member, image: "", image_id: String::new() };
+        let seen = |container| ContainerFacts { container, image: "", image_id: String::new() };
         pod_status(&Facts {
             phase: self.phase,
             uid: &uid,
@@ -44,7 +44,7 @@ impl Here {
             pod_ip: String::new(),
             refusal: self.refusal.as_ref(),
             first_started_at_us: 0,
-            containers: self.members.iter().map(seen).collect(),
+            containers: self.containers.iter().map(seen).collect(),
             now_ms: 1_000,
             ready: ReadyTimes::default(),
         })
@@ -55,16 +55,16 @@ fn exit(how: ExitKind) -> Option<Exit> {
     Some(Exit::new(how, 1_000_000, 2_500_000))
 }
 
-fn member(name: &str, role: Role, phase: Phase) -> Member {
+fn container(name: &str, role: Role, phase: Phase) -> Container {
     let running = Running { pid: 7, start_ticks: 1, started_at_us: 5 };
-    Member {
+    Container {
         role,
         phase,
         attempt: 1,
         runs: 1,
         policy: RestartPolicy::Always,
         running: (phase == Phase::Running).then_some(running),
-        ..Member::new(name)
+        ..Container::new(name)
     }
 }
 
@@ -128,7 +128,7 @@ fn a_pod_that_waits_for_a_secret_says_for_which() {
         waiting: "ConfigMissing",
         message: "Secret db does not exist".to_owned(),
     };
-    let lacks = |phase| Here::alone(phase, |it| it.missing = Some(missing.clone())).status();
+    let lacks = |phase| Here::alone(phase, |it| it.wait_reason = Some(missing.clone())).status();
     let status = lacks(Phase::Preparing);
     let got = (&*status.phase, &*status.sandbox_state, &*status.reason, &*status.message);
     assert_eq!(got, ("Pending", "Preparing", "ConfigMissing", "Secret db does not exist"));
@@ -153,12 +153,12 @@ fn a_container_that_waits_says_why_as_kubernetes_does() {
     let backs_off = |last_exit| Here::alone(Phase::BackingOff, |it| it.last_exit = last_exit);
     for (here, pod, container) in [
         (
-            Here::alone(Phase::Preparing, |it| it.missing = Some(lack)),
+            Here::alone(Phase::Preparing, |it| it.wait_reason = Some(lack)),
             "ArtifactFetchFailed",
             "ImagePullBackOff",
         ),
         (
-            Here::alone(Phase::Preparing, |it| it.doing = Some("no".to_owned())),
+            Here::alone(Phase::Preparing, |it| it.pull_progress = Some("no".to_owned())),
             "",
             "ContainerCreating",
         ),
@@ -195,8 +195,10 @@ fn what_the_server_owns_is_kept() {
 fn a_pod_is_ready_once_all_its_containers_are() {
     let healthy = |ready| Health { is_ready: ready, has_started: true, ..Health::default() };
     let pod = |ready| {
-        let web = Member { health: healthy(true), ..member("web", Role::Main, Phase::Running) };
-        let db = Member { health: healthy(ready), ..member("db", Role::Main, Phase::Running) };
+        let web =
+            Container { health: healthy(true), ..container("web", Role::Main, Phase::Running) };
+        let db =
+            Container { health: healthy(ready), ..container("db", Role::Main, Phase::Running) };
         Here::of(Phase::Running, vec![web, db]).status()
     };
     assert_eq!(condition(&pod(true), "Ready"), ("True".to_owned(), String::new()));
@@ -211,7 +213,7 @@ fn a_pod_is_ready_once_all_its_containers_are() {
 fn a_probe_that_never_succeeds_is_told_in_the_condition() {
     let problem = Some("GET /ready: it answers 503".to_owned());
     let health = Health { is_ready: false, has_started: true, is_in_hook: false, problem };
-    let web = Member { health, ..member("web", Role::Main, Phase::Running) };
+    let web = Container { health, ..container("web", Role::Main, Phase::Running) };
     let status = Here::of(Phase::Running, vec![web]).status();
     let (_, message) = condition(&status, "Ready");
     assert!(message.ends_with("[web]; web: GET /ready: it answers 503"), "{message}");
@@ -233,11 +235,11 @@ fn a_container_that_was_stopped_for_its_probes_says_so() {
 
 #[test]
 fn while_it_is_prepared_by_others_a_container_waits_and_the_pod_is_pending() {
-    let setup = Member {
+    let setup = Container {
         last_exit: exit(ExitKind::Code(1)),
-        ..member("setup", Role::Init, Phase::BackingOff)
+        ..container("setup", Role::Init, Phase::BackingOff)
     };
-    let web = Member { attempt: 0, runs: 0, ..member("web", Role::Main, Phase::Waiting) };
+    let web = Container { attempt: 0, runs: 0, ..container("web", Role::Main, Phase::Waiting) };
     let status = Here { class: "container", ..Here::of(Phase::BackingOff, vec![setup, web]) };
     let status = status.status();
     assert_eq!((&*status.phase, &*status.reason), ("Pending", "CrashLoopBackOff"));
@@ -256,18 +258,18 @@ fn while_it_is_prepared_by_others_a_container_waits_and_the_pod_is_pending() {
 
 #[test]
 fn how_a_sidecar_ends_says_nothing_of_the_pods_work() {
-    let sidecar = Member {
+    let sidecar = Container {
         has_started: true,
         last_exit: exit(ExitKind::Signal { number: 15, out_of_memory: false }),
-        ..member("proxy", Role::Sidecar, Phase::Ended)
+        ..container("proxy", Role::Sidecar, Phase::Ended)
     };
-    let work = |code| Member {
+    let work = |code| Container {
         last_exit: exit(ExitKind::Code(code)),
-        ..member("work", Role::Main, Phase::Ended)
+        ..container("work", Role::Main, Phase::Ended)
     };
     let mut here = Here::of(Phase::Ended, vec![sidecar, work(0)]);
     assert_eq!(here.status().phase, "Succeeded");
-    here.members[1] = work(4);
+    here.containers[1] = work(4);
     let status = here.status();
     assert_eq!(status.phase, "Failed");
     assert!(status.message.contains("container work: exited with code 4"), "{}", status.message);

@@ -230,7 +230,7 @@ fn whole(kind: Kind, name: &str, optional: bool) -> Reference<'_> {
     Reference { kind, name, key: None, optional }
 }
 
-/// Several sources may want a file and a folder of one name.
+/// Several sources may want a file and a directory of one name.
 fn check_paths(files: &Files) -> Result<(), ConfigError> {
     for path in files.keys() {
         if let Some(above) = path.ancestors().skip(1).find(|above| files.contains_key(*above)) {

@@ -19,7 +19,7 @@ pub(super) struct Placed {
     pub(super) source: PathBuf,
 }
 
-/// What the container mounts, folders before what is mounted in them.
+/// What the container mounts, directories before what is mounted in them.
 pub(super) fn of_container(
     container: &Container,
     volumes: &[Placed],
@@ -59,7 +59,7 @@ pub(super) fn populate(mounts: &mut [Mount], volumes: &[Placed]) {
     }
 }
 
-/// Mounts that lie in a volume of our own files: each with the folder of that volume and its path there.
+/// Mounts that lie in a volume of our own files: each with the directory of that volume and its path there.
 pub(super) fn nested(mounts: &[Mount], volumes: &[Placed]) -> Vec<(PathBuf, PathBuf, Mount)> {
     let within = |(index, inner): (usize, &Mount)| {
         let outer =
@@ -93,7 +93,7 @@ fn part(mount: &VolumeMount, variables: &BTreeMap<String, String>) -> Result<Pat
     })
 }
 
-/// What is missing in files of ours would become an empty folder, which no program expects.
+/// What is missing in files of ours would become an empty directory, which no program expects.
 fn check_part(volume: &Placed, part: &Path) -> Result<(), ConfigError> {
     let Content::Files { files, .. } = &volume.content else { return Ok(()) };
     let is_there = files.keys().any(|path| path.starts_with(part));

@@ -37,7 +37,7 @@ impl EndedLogs {
         Self { bytes_max, kept: Arc::default() }
     }
 
-    /// It was removed with its folder.
+    /// It was removed with its directory.
     pub(super) fn forget(&self, id: &SandboxId) {
         self.kept().bytes.retain(|(_, found), _| found != id);
     }

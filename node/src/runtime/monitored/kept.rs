@@ -1,4 +1,4 @@
-//! Sandboxes that are stopped for a while: the next one of their pod goes on with their files. A mark in the folder says so, for
+//! Sandboxes that are stopped for a while: the next one of their pod goes on with their files. A mark in the directory says so, for
 //! whichever agent is there by then.
 
 use std::{

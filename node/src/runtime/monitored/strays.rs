@@ -1,5 +1,5 @@
-//! Ends sandboxes whose folder was lost while they ran. Nobody could adopt, stop or find them any more, and the agent that
-//! finds its folder empty starts their pods anew: two of them would run.
+//! Ends sandboxes whose directory was lost while they ran. Nobody could adopt, stop or find them any more, and the agent that
+//! finds its directory empty starts their pods anew: two of them would run.
 
 use std::{
     ffi::OsStr,
@@ -28,8 +28,8 @@ pub async fn end_strays(root: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// Ends what another folder on this machine runs of the pod: the node joined anew with an empty one, and nobody would stop
-/// the former sandbox any more. To be called only where this folder has nothing of a pod that has run before.
+/// Ends what another directory on this machine runs of the pod: the node joined anew with an empty one, and nobody would stop
+/// the former sandbox any more. To be called only where this directory has nothing of a pod that has run before.
 pub(super) async fn end_elsewhere(root: &Path, uid: &str) -> Result<(), Error> {
     for pid in proc_stat::all_pids().map_err(unknown)? {
         let Some(dir) = monitored_by(pid).filter(|dir| !dir.starts_with(root)) else {
@@ -43,7 +43,7 @@ pub(super) async fn end_elsewhere(root: &Path, uid: &str) -> Result<(), Error> {
     Ok(())
 }
 
-/// The folder of the sandbox of which this process is the monitor; none when it is none, or sees other files than we do
+/// The directory of the sandbox of which this process is the monitor; none when it is none, or sees other files than we do
 /// under that name.
 fn monitored_by(pid: u32) -> Option<PathBuf> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;

@@ -1,5 +1,5 @@
 //! Finds and kills what is left of a sandbox whose monitor died. Without the monitor nobody holds the tree together,
-//! so its members are known by several signs: control group, session, and a mark that every process hands on.
+//! so its members are known by several signs: cgroup, session, and a mark that every process hands on.
 
 use std::{collections::BTreeSet, fs, time::Duration};
 

@@ -1,5 +1,5 @@
-//! Finds the files that a process of the host has made, to say what they take on the disk. Each bears the group of its pod, so
-//! that nobody else's is ever counted; where to look, its command, its processes and its open files say.
+//! Measures the files that a host process has created. Each has the group of its pod, so that no other file is counted; its
+//! command, working directories and open files say where to look.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -20,7 +20,7 @@ use boss_sandbox::{
 
 /// Where everybody may write.
 const COMMON: [&str; 2] = ["/tmp", "/var/tmp"];
-/// Folders of one sandbox that are looked into.
+/// Directories of one sandbox that are looked into.
 const PLACES_MAX: usize = 64;
 /// No files of people, and the kernel's are none at all.
 const SYSTEM: [&str; 9] =
@@ -34,7 +34,7 @@ const ENDS: &[char] =
 pub(super) struct OwnFiles(Mutex<BTreeMap<SandboxId, BTreeSet<PathBuf>>>);
 
 impl OwnFiles {
-    /// Bytes on the disk of all that the pod's processes have made. The sandbox's folder is `dir`.
+    /// Bytes on the disk of all that the pod's processes have made. The sandbox's directory is `dir`.
     pub(super) fn usage(&self, plan: &Plan, dir: &Path, group: FileGroup) -> u64 {
         let mut usage = DiskUsage::default();
         let seen = look_at_processes(plan, group, &mut usage);
@@ -55,14 +55,14 @@ impl OwnFiles {
     }
 }
 
-/// Before the pod had its folder on this node, nothing of it ran here. In seconds; 0 where the file system does not say.
+/// Before the pod had its directory on this node, nothing of it ran here. In seconds; 0 where the file system does not say.
 fn first_start(dir: &Path) -> i64 {
     let made = dir.parent().and_then(|of_pod| fs::metadata(of_pod).ok()?.created().ok());
     let since_epoch = made.and_then(|made| made.duration_since(UNIX_EPOCH).ok());
     since_epoch.map_or(0, |made| i64::try_from(made.as_secs()).unwrap_or_default())
 }
 
-/// Counts the files that have no name any more, and says in which folders the others are.
+/// Counts the files that have no name any more, and says in which directories the others are.
 fn look_at_processes(plan: &Plan, group: FileGroup, usage: &mut DiskUsage) -> BTreeSet<PathBuf> {
     let mut places = BTreeSet::new();
     for pid in members(plan) {
@@ -93,7 +93,7 @@ fn members(plan: &Plan) -> Vec<u32> {
     proc_stat::all_pids().unwrap_or_default().into_iter().filter(is_marked).collect()
 }
 
-/// Folders that its command and settings speak of.
+/// Directories that its command and settings speak of.
 fn named(spec: &Spec) -> BTreeSet<PathBuf> {
     let folders = ["TMPDIR", "HOME"]
         .into_iter()
@@ -109,7 +109,7 @@ fn named(spec: &Spec) -> BTreeSet<PathBuf> {
     COMMON.map(PathBuf::from).into_iter().chain(named).collect()
 }
 
-/// The top folder is everything, and nothing is made right there.
+/// The top directory is everything, and nothing is made right there.
 fn is_for_people(place: &Path) -> bool {
     place.is_absolute()
         && place != Path::new("/")
@@ -120,7 +120,7 @@ fn is_for_people(place: &Path) -> bool {
 fn outermost(places: &BTreeSet<PathBuf>) -> Vec<PathBuf> {
     let device = |place: &Path| fs::symlink_metadata(place).map_or(0, |place| place.dev());
     let mut found: Vec<(PathBuf, u64)> = Vec::new();
-    // A folder comes before what is in it.
+    // A directory comes before what is in it.
     for place in places {
         let own = device(place);
         if !found.iter().any(|(outer, device)| place.starts_with(outer) && *device == own) {
