@@ -4,10 +4,10 @@ use std::fs;
 
 use boss_node::runtime::{Runtime, Status};
 use boss_sandbox::{Spec, Values, files};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
-use super::{Fixture, GRACE, PROVIDERS};
-use crate::support::harness::Harness;
+use super::{Fixture, GRACE, PROVIDERS, SpecFn};
+use crate::support::{container_node, harness::Harness, process_node};
 
 async fn assert_left_alone(provider: &Harness, spec: &Spec) {
     assert_eq!(provider.list(None).unwrap(), []);
@@ -41,4 +41,27 @@ pub(super) async fn a_sandbox_of_an_unknown_provider_is_neither_listed_nor_run_n
     fs::write(dir.join(files::PLAN), plan.to_string()).unwrap();
     assert_left_alone(&node.reopen(node.name()), &spec).await;
     assert!(!dir.join(files::SOCKET).exists(), "no monitor was started");
+}
+
+#[tokio::test]
+async fn sandboxes_of_agents_that_recorded_no_provider_are_adopted_with_their_images() {
+    let specs: [(_, SpecFn); 2] =
+        [("process", process_node::spec), ("container", container_node::spec)];
+    for (provider, spec) in specs {
+        let node = Fixture::open(provider, spec, module_path!()).await;
+        let spec = node.spec("unrecorded", "sleep", &["1000"]);
+        let running = node.run(&spec).await;
+        let (dir, record) = (node.dir(&spec.id), node.record(&spec.id));
+        let mut plan: Map<String, Value> = files::read(&dir, files::PLAN).unwrap().unwrap();
+        plan.retain(|key, _| key != "provider" && key != "image");
+        files::write(&dir, files::PLAN, &plan).unwrap();
+        fs::remove_file(dir.join("provider")).unwrap();
+
+        let next = node.reopen(provider);
+        assert_eq!(next.list(None).unwrap(), std::slice::from_ref(&spec.id));
+        assert_eq!(next.record(&spec.id), record);
+        assert_eq!(record.image.is_some(), provider == "container");
+        assert_eq!(next.status(&spec.id).await.unwrap(), Status::Running(running));
+        next.stop(&spec.id, GRACE).await.unwrap();
+    }
 }
