@@ -1,12 +1,18 @@
 //! What every provider must do, run against each of them on its real back end.
 
+mod caller;
+mod exec;
 mod exits;
+mod files;
 mod fixture;
 mod lifecycle;
 mod limits;
 mod output;
 mod ownership;
+mod ports;
 mod survival;
+mod terminals;
+mod usage;
 
 use boss_node::runtime::registry;
 
@@ -70,6 +76,36 @@ macro_rules! monitor_cases {
                 death_by_a_signal_is_reported_with_its_number,
                 the_stop_signal_comes_first_and_the_program_chooses_its_exit_code,
                 a_program_that_traps_the_stop_signal_gets_all_of_the_grace_period,
+            ],
+            exec: [
+                a_command_gets_all_its_input_and_its_outputs_stay_apart,
+                a_command_tells_a_signal_from_a_program_that_cannot_be_run,
+                a_command_has_the_environment_of_its_sandbox_and_its_own_options,
+                a_command_ends_when_its_caller_goes_away,
+                no_command_runs_before_the_start_or_after_the_end,
+                an_attached_caller_reads_writes_and_signals_the_main_process,
+            ],
+            terminals: [
+                a_terminal_has_its_type_and_follows_the_callers_size,
+                control_c_interrupts_a_command,
+                a_command_goes_on_after_its_caller_detaches,
+                a_session_is_resumed_after_a_lost_connection_and_runs_once,
+                a_session_ends_when_it_is_hung_up_on,
+            ],
+            files: [
+                a_file_goes_in_and_out_unchanged_also_after_the_end,
+                a_copy_follows_a_link_to_a_directory_in_its_destination,
+                an_interrupted_copy_keeps_the_old_file,
+                a_copy_names_a_missing_file_and_needs_a_started_sandbox,
+            ],
+            ports: [
+                a_loopback_port_answers_in_full_after_the_caller_has_half_closed,
+                a_closed_port_is_told_from_a_sandbox_that_does_not_run,
+            ],
+            usage: [
+                usage_counts_every_process_also_those_that_have_ended,
+                usage_is_known_without_cgroups,
+                a_sandbox_without_limits_is_counted_by_cgroups_without_its_file_cache,
             ],
             limits: [
                 a_program_beyond_its_memory_limit_is_killed_and_the_exit_says_so,

@@ -1,0 +1,91 @@
+//! The caller's side of a process in a guest, for the cases of exec and terminals.
+
+use std::sync::Arc;
+
+use boss_node::runtime::{
+    Runtime,
+    guest::{Attached, Command, Guest, Input, Io, Outcome, Output},
+};
+use boss_sandbox::SandboxId;
+use futures_util::StreamExt;
+use tokio::sync::mpsc;
+use tokio_stream::wrappers::UnboundedReceiverStream;
+
+use super::Fixture;
+
+/// Types into a process and collects its output.
+pub(super) struct Caller {
+    input: mpsc::UnboundedSender<Input>,
+    output: mpsc::Receiver<Output>,
+    pub(super) attached: Option<Attached>,
+    pub(super) stdout: Vec<u8>,
+    pub(super) stderr: Vec<u8>,
+}
+
+impl Caller {
+    /// With the guest's side.
+    pub(super) fn new() -> (Self, Io<'static>) {
+        let (input, typed) = mpsc::unbounded_channel();
+        let (written, output) = mpsc::channel(1);
+        let caller = Self { input, output, attached: None, stdout: Vec::new(), stderr: Vec::new() };
+        (caller, Io { input: UnboundedReceiverStream::new(typed).boxed(), output: written })
+    }
+
+    pub(super) fn send(&self, input: Input) {
+        self.input.send(input).unwrap();
+    }
+
+    pub(super) fn write(&self, text: &str) {
+        self.send(Input::Data(text.to_owned().into()));
+    }
+
+    pub(super) fn text(&self) -> String {
+        String::from_utf8_lossy(&self.stdout).into_owned()
+    }
+
+    pub(super) async fn read_until(&mut self, part: &str) {
+        while !self.text().contains(part) {
+            assert!(self.read().await, "the output ends without {part:?}: {}", self.text());
+        }
+    }
+
+    pub(super) async fn read_to_end(&mut self) {
+        while self.read().await {}
+    }
+
+    async fn read(&mut self) -> bool {
+        match self.output.recv().await {
+            Some(Output::Attached(attached)) => self.attached = Some(attached),
+            Some(Output::Stdout(bytes)) => self.stdout.extend(bytes),
+            Some(Output::Stderr(bytes)) => self.stderr.extend(bytes),
+            None => return false,
+        }
+        true
+    }
+}
+
+/// Starts a sandbox that does nothing.
+pub(super) async fn idle(node: &Fixture, uid: &str) -> (SandboxId, Arc<dyn Guest>) {
+    let spec = node.spec(uid, "sleep", &["600"]);
+    node.run(&spec).await;
+    (spec.id.clone(), node.guest(&spec.id))
+}
+
+pub(super) fn shell(script: &str) -> Command {
+    Command { argv: ["sh", "-c", script].map(str::to_owned).into(), ..Command::default() }
+}
+
+/// Runs a command without input to its end.
+pub(super) async fn run(guest: &dyn Guest, command: Command) -> (Outcome, Caller) {
+    let (mut caller, io) = Caller::new();
+    caller.send(Input::End);
+    let (outcome, ()) = tokio::join!(guest.exec(command, io), caller.read_to_end());
+    (outcome.unwrap(), caller)
+}
+
+/// The output of a script that must succeed.
+pub(super) async fn output_of(guest: &dyn Guest, script: &str) -> String {
+    let (outcome, caller) = run(guest, shell(script)).await;
+    assert_eq!(outcome, Outcome::Exited(0), "{}", String::from_utf8_lossy(&caller.stderr));
+    caller.text()
+}

@@ -1,0 +1,107 @@
+//! Commands without a terminal, and the main process through `attach`.
+
+use std::time::Duration;
+
+use boss_node::runtime::{
+    Runtime,
+    guest::{AttachOptions, Command, Error, Input, Outcome, StartError},
+};
+
+use super::{
+    Fixture, GRACE,
+    caller::{Caller, idle, output_of, run, shell},
+    processes_of, until,
+};
+
+pub(super) async fn a_command_gets_all_its_input_and_its_outputs_stay_apart(node: &Fixture) {
+    let (id, guest) = idle(node, "exec-streams").await;
+    let input: Vec<u8> = (0..251).cycle().take(1 << 20).collect();
+    let (mut caller, io) = Caller::new();
+    input.chunks(50_000).for_each(|chunk| caller.send(Input::Data(chunk.to_vec().into())));
+    caller.send(Input::End);
+    let command = shell("cat; echo done >&2; [ -t 0 ] || exit 7");
+    let (outcome, ()) = tokio::join!(guest.exec(command, io), caller.read_to_end());
+    assert_eq!((outcome.unwrap(), &*caller.stderr), (Outcome::Exited(7), &b"done\n"[..]));
+    assert!(caller.stdout == input, "{} bytes came back", caller.stdout.len());
+    node.stop(&id, GRACE).await.unwrap();
+}
+
+pub(super) async fn a_command_tells_a_signal_from_a_program_that_cannot_be_run(node: &Fixture) {
+    let (id, guest) = idle(node, "exec-outcomes").await;
+    assert_eq!(run(&*guest, shell("kill -9 $$")).await.0, Outcome::Signaled(9));
+    for (program, expected) in
+        [("no-such-program", StartError::NotFound), ("/dev/null", StartError::NotExecutable)]
+    {
+        let command = Command { argv: vec![program.to_owned()], ..Command::default() };
+        let Outcome::NotStarted(error, message) = run(&*guest, command).await.0 else {
+            panic!("{program} was run");
+        };
+        assert!(error == expected && message.contains(program), "{error:?}: {message}");
+    }
+    node.stop(&id, GRACE).await.unwrap();
+}
+
+pub(super) async fn a_command_has_the_environment_of_its_sandbox_and_its_own_options(
+    node: &Fixture,
+) {
+    let (id, guest) = idle(node, "exec-options").await;
+    assert_eq!(output_of(&*guest, "echo $BOSS_SANDBOX_ID").await, format!("{id}\n"));
+    let env = vec![("COLOR".to_owned(), "light blue".to_owned())];
+    let command = Command { env, working_dir: "/dev".to_owned(), ..shell("echo $COLOR; pwd") };
+    assert_eq!(run(&*guest, command).await.1.text(), "light blue\n/dev\n");
+    let background = Command { background: true, ..shell("exec sleep 600") };
+    assert_eq!(run(&*guest, background).await.0, Outcome::Exited(0));
+    node.stop(&id, GRACE).await.unwrap();
+}
+
+pub(super) async fn a_command_ends_when_its_caller_goes_away(node: &Fixture) {
+    let (id, guest) = idle(node, "exec-dropped").await;
+    let before = processes_of(&id);
+    let (mut caller, io) = Caller::new();
+    tokio::select! {
+        outcome = guest.exec(shell("trap '' HUP; echo ready; sleep 600"), io) => panic!("{outcome:?}"),
+        () = caller.read_until("ready") => {}
+    }
+    until("only the sandbox's own processes are left", || processes_of(&id).len() <= before.len())
+        .await;
+    node.stop(&id, GRACE).await.unwrap();
+}
+
+pub(super) async fn no_command_runs_before_the_start_or_after_the_end(node: &Fixture) {
+    let spec = node.spec("exec-ended", "sleep", &["600"]);
+    let guest = node.guest(&spec.id);
+    let refused = async || {
+        let outcome = guest.exec(shell("true"), Caller::new().1).await;
+        assert!(matches!(outcome, Err(Error::NotRunning)), "{outcome:?}");
+    };
+    refused().await;
+    node.prepare(&spec).await.unwrap();
+    refused().await;
+    node.run(&spec).await;
+    let (mut caller, io) = Caller::new();
+    let (outcome, ()) = tokio::join!(guest.exec(shell("echo ready; exec sleep 600"), io), async {
+        caller.read_until("ready").await;
+        node.stop(&spec.id, Duration::ZERO).await.unwrap();
+    });
+    assert!(matches!(outcome, Ok(Outcome::Signaled(_)) | Err(Error::Ended)), "{outcome:?}");
+    refused().await;
+}
+
+pub(super) async fn an_attached_caller_reads_writes_and_signals_the_main_process(node: &Fixture) {
+    let mut spec = node.script("attach", "echo ready; read line; echo got $line; exec sleep 600");
+    spec.attachment.input = true;
+    // Earlier output is kept only for a caller that is expected, or with a terminal.
+    spec.attachment.is_awaited = true;
+    node.run_until_ready(&spec).await;
+    let guest = node.guest(&spec.id);
+    let (mut caller, io) = Caller::new();
+    let options = AttachOptions { after: Some(2), ..AttachOptions::default() };
+    let (outcome, ()) = tokio::join!(guest.attach(options, io), async {
+        caller.write("this\n");
+        caller.read_until("got this\n").await;
+        guest.signal(9).await.unwrap();
+        caller.read_to_end().await;
+    });
+    assert_eq!((outcome.unwrap(), &*caller.text()), (Outcome::Signaled(9), "ady\ngot this\n"));
+    assert_eq!(caller.attached.map(|it| (it.offset, it.input)), Some((2, true)));
+}

@@ -1,0 +1,59 @@
+//! Connections to ports in a sandbox.
+
+use std::{net::TcpListener, time::Duration};
+
+use boss_node::runtime::{
+    Runtime,
+    guest::{Command, Connection, DialError, Guest},
+};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::{
+    Fixture, GRACE,
+    caller::{idle, output_of, run, shell},
+};
+
+/// A sandbox may have the node's network.
+fn free_port() -> u16 {
+    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
+}
+
+async fn dial_when_open(guest: &dyn Guest, port: u16) -> Connection {
+    for _ in 0..3_000 {
+        match guest.dial_port(port).await {
+            Ok(connection) => return connection,
+            Err(DialError::PortClosed) => tokio::time::sleep(Duration::from_millis(10)).await,
+            Err(error) => panic!("{error}"),
+        }
+    }
+    panic!("port {port} stays closed");
+}
+
+pub(super) async fn a_loopback_port_answers_in_full_after_the_caller_has_half_closed(
+    node: &Fixture,
+) {
+    let (id, guest) = idle(node, "ports").await;
+    let (dir, port) = (node.root().join("www").display().to_string(), free_port());
+    output_of(&*guest, &format!("mkdir -p {dir}; busybox seq 100000 >{dir}/numbers")).await;
+    let server = shell(&format!("exec busybox httpd -f -p 127.0.0.1:{port} -h {dir}"));
+    run(&*guest, Command { background: true, ..server }).await;
+    let mut connection = dial_when_open(&*guest, port).await;
+    connection.write_all(b"GET /numbers HTTP/1.0\r\n\r\n").await.unwrap();
+    connection.shutdown().await.unwrap();
+    let mut answer = String::new();
+    connection.read_to_string(&mut answer).await.unwrap();
+    let (_, body) = answer.split_once("\r\n\r\n").unwrap();
+    assert!(body.lines().map(|line| line.parse::<u32>().unwrap()).eq(1..=100_000));
+    node.stop(&id, GRACE).await.unwrap();
+}
+
+pub(super) async fn a_closed_port_is_told_from_a_sandbox_that_does_not_run(node: &Fixture) {
+    let spec = node.spec("ports-closed", "sleep", &["600"]);
+    let (guest, port) = (node.guest(&spec.id), free_port());
+    let dial = async || guest.dial_port(port).await.err();
+    assert!(matches!(dial().await, Some(DialError::NotRunning)));
+    node.run(&spec).await;
+    assert!(matches!(dial().await, Some(DialError::PortClosed)));
+    node.stop(&spec.id, GRACE).await.unwrap();
+    assert!(matches!(dial().await, Some(DialError::NotRunning)));
+}

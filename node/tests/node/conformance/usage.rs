@@ -1,0 +1,84 @@
+//! The CPU time and memory of a sandbox.
+
+use std::time::Duration;
+
+use boss_node::runtime::{
+    Runtime,
+    guest::{Command, Error, Guest, Usage},
+};
+use boss_sandbox::{
+    Values, cgroup,
+    files::{self, Plan},
+};
+
+use super::{
+    Fixture, GRACE,
+    caller::{idle, output_of, run, shell},
+};
+
+const HELD_BYTES: u64 = 32 << 20;
+
+async fn until_usage(guest: &dyn Guest, holds: impl Fn(Usage) -> bool) {
+    for _ in 0..3_000 {
+        if holds(guest.usage().await.unwrap()) {
+            return;
+        }
+        tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+    panic!("the usage stays at {:?}", guest.usage().await);
+}
+
+async fn commands_count(guest: &dyn Guest) {
+    let before = guest.usage().await.unwrap();
+    assert!(before.memory_bytes < HELD_BYTES / 2, "{before:?}");
+    // The kernel kills it after a second of CPU time, which it counts roughly, in ticks.
+    run(guest, shell("ulimit -c 0; ulimit -t 1; while :; do :; done")).await;
+    let spent = guest.usage().await.unwrap().cpu_time - before.cpu_time;
+    assert!((400..3_000).contains(&spent.as_millis()), "{spent:?}");
+    // It fills its buffer and then waits for the pipe.
+    let holder = shell(&format!("busybox dd if=/dev/zero bs={HELD_BYTES} count=1 | sleep 600"));
+    run(guest, Command { background: true, ..holder }).await;
+    until_usage(guest, |usage| (HELD_BYTES..2 * HELD_BYTES).contains(&usage.memory_bytes)).await;
+}
+
+pub(super) async fn usage_counts_every_process_also_those_that_have_ended(node: &Fixture) {
+    let (id, guest) = idle(node, "usage").await;
+    commands_count(&*guest).await;
+    node.stop(&id, GRACE).await.unwrap();
+    let usage = guest.usage().await;
+    assert!(matches!(usage, Err(Error::NotRunning)), "{usage:?}");
+}
+
+pub(super) async fn usage_is_known_without_cgroups(node: &Fixture) {
+    let spec = node.spec("usage-bare", "sleep", &["600"]);
+    node.prepare(&spec).await.unwrap();
+    let dir = node.dir(&spec.id);
+    let plan: Plan = files::read(&dir, files::PLAN).unwrap().unwrap();
+    files::write(&dir, files::PLAN, &Plan { cgroups: Vec::new(), ..plan }).unwrap();
+    node.start(&spec.id, &Values::default()).await.unwrap();
+    commands_count(&*node.guest(&spec.id)).await;
+    node.stop(&spec.id, GRACE).await.unwrap();
+}
+
+pub(super) async fn a_sandbox_without_limits_is_counted_by_cgroups_without_its_file_cache(
+    node: &Fixture,
+) {
+    if !rustix::process::geteuid().is_root() {
+        return boss_base::skip::missing("only root creates cgroups");
+    }
+    let (id, guest) = idle(node, "usage-cgroups").await;
+    let plan: Plan = files::read(&node.dir(&id), files::PLAN).unwrap().unwrap();
+    assert!(cgroup::usage(&plan.cgroups).is_some(), "{:?}", plan.cgroups);
+    if rustix::fs::statfs(node.root()).unwrap().f_type == nix::libc::TMPFS_MAGIC {
+        node.stop(&id, GRACE).await.unwrap();
+        return boss_base::skip::unsupported("files in a tmpfs are part of the working set");
+    }
+    let dir = node.root().join("work").display().to_string();
+    output_of(
+        &*guest,
+        &format!("mkdir -p {dir}; busybox dd if=/dev/zero of={dir}/file bs=1M count=32"),
+    )
+    .await;
+    until_usage(&*guest, |usage| usage.memory_bytes < HELD_BYTES / 2).await;
+    node.stop(&id, GRACE).await.unwrap();
+}
