@@ -35,6 +35,11 @@ apiVersion: v1
 kind: Service
 metadata: {name: web}
 spec: {type: NodePort, selector: {app: web}, ports: [{port: 8000, targetPort: 80, nodePort: 30080}]}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: closed}
+spec: {type: NodePort, selector: {app: closed}, ports: [{port: 80, nodePort: 30081}]}
 ";
 
 const INGRESS: &str = "apiVersion: networking.k8s.io/v1
@@ -99,6 +104,8 @@ async fn run() {
 
     scene.bossctl.succeed(&["delete", "networkpolicies", "--all"]).await;
     scene.expect(&[("default/stranger", &web, 80, true), ("default/closed", &web, 81, true)]).await;
+    restart_without_server(&mut scene.cluster, 1).await;
+    assert!(connects(0, 30081).await, "a pod that was isolated at its start stays open");
 }
 
 async fn ingress(scene: &Scene, web: &str) {
@@ -205,19 +212,24 @@ async fn outages(scene: &mut Scene, web: &str) {
     scene.cluster.wait_for_node(0).await;
     scene.apply(&format!("{INGRESS}  - from: [{{ipBlock: {{cidr: {hub}/32}}}}]")).await;
     scene.expect_from_outside([true, true, false]).await;
-    scene.cluster.kill_node(0);
-    scene.cluster.kill_server(1);
-    // The next agent writes the table from what this one has left.
-    let set_ups =
-        |cluster: &Cluster| cluster.log_of(&name).matches("pods can have networks").count();
-    let before = set_ups(&scene.cluster);
-    scene.cluster.start_node(0);
-    let is_set_up = async || wait::holds(set_ups(&scene.cluster) > before, "not yet");
-    scene.cluster.wait("the agent has written its tables", is_set_up).await;
+    restart_without_server(&mut scene.cluster, 0).await;
     assert_eq!(from_outside().await, [true, true, false]);
     scene.cluster.start_server(1);
     scene.cluster.wait_for_server(1).await;
     scene.expect(&[("default/late", web, 82, true), as_before[0], as_before[1]]).await;
+}
+
+/// The next agent writes the table from what this one has left.
+async fn restart_without_server(cluster: &mut Cluster, node: usize) {
+    cluster.kill_node(node);
+    cluster.kill_server(1);
+    let set_ups = |cluster: &Cluster| {
+        cluster.log_of(cluster.node_name(node)).matches("pods can have networks").count()
+    };
+    let before = set_ups(cluster);
+    cluster.start_node(node);
+    let is_set_up = async || wait::holds(set_ups(cluster) > before, "not yet");
+    cluster.wait("the agent has written its tables", is_set_up).await;
 }
 
 fn pod(path: &str, app: &str, node: usize) -> String {
@@ -233,12 +245,13 @@ fn pod_with(path: &str, app: &str, node: usize, first: &str) -> String {
 
 /// Whether this machine connects to the published port, and to the node port of either node.
 async fn from_outside() -> [bool; 3] {
-    let connects = async |node: usize, port: u16| {
-        let connecting = tokio::net::TcpStream::connect((Host::node(node).address(), port));
-        let connected = tokio::time::timeout(std::time::Duration::from_secs(2), connecting).await;
-        connected.is_ok_and(|connected| connected.is_ok())
-    };
     tokio::join!(connects(0, 8080), connects(0, 30080), connects(1, 30080)).into()
+}
+
+async fn connects(node: usize, port: u16) -> bool {
+    let connecting = tokio::net::TcpStream::connect((Host::node(node).address(), port));
+    let connected = tokio::time::timeout(std::time::Duration::from_secs(2), connecting).await;
+    connected.is_ok_and(|connected| connected.is_ok())
 }
 
 impl Scene {

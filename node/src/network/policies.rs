@@ -127,6 +127,8 @@ impl Networks {
         let has_rules = self.0.lock().network_policies.concerns(uid.as_str());
         if has_rules || held.is_isolated {
             self.change(Shared::enforce_policies).await?;
+            // Its rules may have changed since it got the network.
+            self.0.write_hosts(uid, held)?;
         }
         Ok(())
     }
@@ -183,7 +185,9 @@ impl Shared {
             groups: known.groups(),
             stale: known.stale_addresses(),
         };
-        let file = if known.is_idle() { Vec::new() } else { serde_json::to_vec(known)? };
+        // Without the file, the next agent would allow nothing to a pod that was isolated at its start.
+        let is_needed = !known.is_idle() || state.held.values().any(|held| held.is_isolated);
+        let file = if is_needed { serde_json::to_vec(known)? } else { Vec::new() };
         let without_dns = state.held.keys().filter(|uid| !known.forwards_dns(uid.as_str()));
         Ok(Some(Wanted { rules, file, without_dns: without_dns.cloned().collect() }))
     }
