@@ -35,6 +35,7 @@ pub(crate) struct Write {
     preconditions: Option<Preconditions>,
     /// What admission looked at, if it was asked: apply sends the write back when that has changed.
     admission_epoch: u64,
+    admitted_revision: u64,
     admitted: Option<Admitted>,
 }
 
@@ -54,8 +55,10 @@ impl Write {
     /// What admission has made of a write, under the controller's own name.
     #[must_use]
     pub(crate) fn admitted(operation: Operation) -> Self {
-        let Operation { action, preconditions, admission_epoch, admitted, .. } = operation;
-        Self { action, preconditions, admission_epoch, admitted }
+        let Operation {
+            action, preconditions, admission_epoch, admitted_revision, admitted, ..
+        } = operation;
+        Self { action, preconditions, admission_epoch, admitted_revision, admitted }
     }
 
     /// Replaces an object unless it has changed since `seen`.
@@ -115,6 +118,7 @@ impl Write {
             leader_term: Some(term),
             action: self.action,
             admission_epoch: self.admission_epoch,
+            admitted_revision: self.admitted_revision,
             admitted: self.admitted,
             ..Operation::default()
         }

@@ -152,13 +152,18 @@ impl Controller for Autoscalers {
             return Ok(NextRun::Within(SYNC_PERIOD));
         }
         self.usage.expire();
-        let mut statuses = Vec::new();
+        let (mut keys, mut statuses) = (Vec::new(), Vec::new());
         for key in self.take_due() {
-            statuses.extend(self.sync(&key).await?);
+            if let Some(status) = self.sync(&key).await? {
+                keys.push(key);
+                statuses.push(status);
+            }
             tokio::task::yield_now().await;
         }
         // A status that comes too late is replaced by the next one.
-        self.leader.write(statuses).await?;
+        for (outcome, key) in self.leader.write(statuses).await?.iter().zip(&keys) {
+            was_written(outcome, key)?;
+        }
         let now = self.clock.monotonic();
         let pauses = self.tracked.values().map(|tracked| match tracked.awaited {
             Some(_) => USAGE_POLL,

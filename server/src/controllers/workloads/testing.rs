@@ -77,7 +77,7 @@ status:\n  conditions: [{{type: Ready, status: 'True'}}]\n  allocatable: {{cpu: 
 pub(super) struct World {
     state: State,
     index: u64,
-    admission: Admission,
+    pub(super) admission: Admission,
     pub(super) clock: Arc<ManualClock>,
     pub(super) refused: BTreeMap<Key, Refused>,
 }

@@ -78,9 +78,8 @@ spec: {{scaleTargetRef: {{@Deployment, name: web}}, maxReplicas: 20, {spec}}}",
         let input = Input { view: &self.world.view(), record: &record, samples: &samples, now_ms };
         let mut evaluation = Evaluation::of(input, &mut self.history).unwrap();
         if let Some(rescale) = &evaluation.rescale {
-            self.world.edit("web", |it: &mut Deployment| {
-                it.spec.as_mut().unwrap().replicas = Some(rescale.replicas);
-            });
+            let write = self.world.admission.scale(input.view, &rescale.target, rescale.replicas);
+            self.world.commit(write.unwrap()).unwrap();
         }
         evaluation.finish_rescale(None, &mut self.history);
         if let Some(scaler) = evaluation.changed() {
