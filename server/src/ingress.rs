@@ -1,5 +1,4 @@
 //! Serves Ingresses: gives the HTTP proxy its routes, certificates and connections, from this server's copy of the registry.
-//! Needs no leader, so traffic goes on during an election.
 
 mod certificates;
 mod endpoints;

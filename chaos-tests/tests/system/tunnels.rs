@@ -22,6 +22,9 @@ const STALLED: Duration = Duration::from_secs(1);
 /// More than all buffers on the way to a pod and back hold.
 const FLOOD_BYTES: usize = 64 << 20;
 
+/// Connections that are opened or used at the same time: more would starve a debug build of CPU.
+const AT_ONCE: usize = 16;
+
 type Connection = (PortInput, PortOutput);
 
 async fn cluster(servers: usize) -> (Cluster, EchoServer) {
@@ -35,7 +38,7 @@ async fn cluster(servers: usize) -> (Cluster, EchoServer) {
 
 async fn open(client: &Client, echo: &EchoServer, count: usize) -> Vec<Connection> {
     let one = async |_| client.port_forward(echo.through(POD)).await.expect("there is room");
-    stream::iter(0..count).map(one).buffer_unordered(64).collect().await
+    stream::iter(0..count).map(one).buffer_unordered(AT_ONCE).collect().await
 }
 
 /// Sends, half-closes, and expects the same back.
@@ -95,7 +98,7 @@ async fn a_caller_has_thousands_of_connections_beside_a_log_and_one_more_is_refu
     assert_eq!(refused.detail().reason, "TOO_MANY_CONNECTIONS");
 
     let each = stream::iter(connections.into_iter().enumerate());
-    each.for_each_concurrent(None, |(n, it)| assert_echo(it, n.to_string().into_bytes())).await;
+    each.for_each_concurrent(AT_ONCE, |(n, it)| assert_echo(it, n.to_string().into_bytes())).await;
     cluster
         .wait("there is room again", async || client.port_forward(echo.through(POD)).await)
         .await;
