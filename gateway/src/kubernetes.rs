@@ -14,6 +14,7 @@ mod request;
 mod response;
 mod reviews;
 mod route;
+mod secret_values;
 mod selectors;
 mod status;
 mod streams;

@@ -5,6 +5,7 @@ use boss_client::{Error, Subresource as Part, WriteOptions};
 use boss_kubernetes::{ImportError, Imported, default_service_account, export_scale, import};
 use boss_proto::{
     key::Key,
+    kind::Kind,
     object::Resource,
     references::DEFAULT_SERVICE_ACCOUNT,
     v1::{
@@ -23,6 +24,7 @@ use super::{
     request::Call,
     response,
     route::{Subresource, Target},
+    secret_values::{self, Accepted},
     status::Status,
 };
 
@@ -41,8 +43,10 @@ pub(super) async fn create(call: &mut Call, target: &Target) -> Result<Response<
     let options = Options::parse(call, "CreateOptions")?;
     let (mut object, key) = decode(call, target, options.field_validation)?;
     default_service_account(None, &mut object);
+    let secret = (key.kind == Kind::Secret).then(|| object.clone());
     let created = call.client.create_with(object, &options.write).await;
     let mut created = created.map_err(|error| Status::of(&error, &key))?;
+    secret_values::restore(&mut created, secret);
     // The version of a dry run will be that of another write.
     if let Some(metadata) = created.metadata_mut().filter(|_| options.write.dry_run) {
         metadata.resource_version = 0;
@@ -177,7 +181,7 @@ impl Change {
         let patch = KubernetesPatch {
             r#type: self.r#type.into(),
             api_version: target.form.api_version().to_owned(),
-            body: self.body,
+            body: self.body.clone(),
             field_validation: self.options.field_validation.into(),
             force: self.force,
         };
@@ -192,16 +196,26 @@ impl Change {
         let written =
             Box::pin(call.client.patch_kubernetes(&target.key, patch, part, &self.options.write))
                 .await;
-        let written = written.map_err(|error| match error.detail().message.find(STRICT_ERROR) {
-            // Kubernetes blames the patch here, and the whole request for a whole object.
-            Some(start) if is_patch => Status::invalid(
-                target.form.group(),
-                target.key.kind.as_str(),
-                &target.key.name,
-                &[("patch", &error.detail().message[start..])],
-            ),
-            _ => Status::of(&error, &target.key),
-        })?;
+        let mut written =
+            written.map_err(|error| match error.detail().message.find(STRICT_ERROR) {
+                // Kubernetes blames the patch here, and the whole request for a whole object.
+                Some(start) if is_patch => Status::invalid(
+                    target.form.group(),
+                    target.key.kind.as_str(),
+                    &target.key.name,
+                    &[("patch", &error.detail().message[start..])],
+                ),
+                _ => Status::of(&error, &target.key),
+            })?;
+        if target.key.kind == Kind::Secret {
+            let accepted = Accepted {
+                r#type: self.r#type,
+                body: &self.body,
+                dry_run: self.options.write.dry_run,
+                resource_version: written.metadata().map_or(0, |it| it.resource_version),
+            };
+            secret_values::restore(&mut written, Box::pin(accepted.result(call, target)).await);
+        }
         if code == StatusCode::CREATED {
             add_default_account(call, &written, &self.options.write).await;
         }

@@ -36,6 +36,13 @@ class TypedClient(unittest.TestCase):
             core.replace_namespaced_config_map("a", "default", stale)
         self.assertEqual(refused.exception.status, 409)
 
+    def test_a_secret_keeps_its_values_when_an_answer_is_sent_back(self):
+        secret = core.create_namespaced_secret("default", {"metadata": {"name": "a"}, "stringData": {"a": "1"}})
+        core.replace_namespaced_secret("a", "default", core.replace_namespaced_secret("a", "default", secret))
+        for options in [{"dry_run": "All"}, {}]:
+            secret = core.patch_namespaced_secret("a", "default", {"stringData": {"b": "2"}}, **options)
+            self.assertEqual(secret.data, {"a": "MQ==", "b": "Mg=="})
+
     def test_every_list_can_be_read(self):
         self.assertEqual(client.VersionApi().get_code().minor, "34")
         self.assertEqual(client.CoreApi().get_api_versions().versions, ["v1"])
