@@ -2,7 +2,12 @@
 
 use axum::body::Body;
 use boss_client::CollectionOptions;
-use boss_proto::{ids::Revision, key::Key, kind::Kind, v1::Propagation};
+use boss_proto::{
+    ids::Revision,
+    key::Key,
+    kind::Kind,
+    v1::{CollectedObject, Propagation},
+};
 use http::{Response, StatusCode};
 use serde::Deserialize;
 use serde_json::json;
@@ -153,8 +158,16 @@ pub(super) async fn collection(call: &Call, target: &Target) -> Result<Response<
     let options = CollectionOptions { propagation, grace_period_seconds, dry_run };
     let deleted =
         call.client.delete_collection(&selectors::query(&target.key, &call.params), &options).await;
-    deleted.map_err(|error| collection_error(&error, &target.key))?;
-    Ok(response::json(StatusCode::OK, &status::success()))
+    let deleted = deleted.map_err(|error| collection_error(&error, &target.key))?;
+    // Only their names: the permission to delete does not include reading.
+    let item = |it: &CollectedObject| {
+        let key = it.key.as_ref()?;
+        Some(json!({ "metadata": { "name": key.name, "namespace": key.namespace, "uid": it.uid } }))
+    };
+    let items: Vec<_> = deleted.iter().filter_map(item).collect();
+    let (kind, version) = (format!("{}List", target.key.kind), target.form.api_version());
+    let list = json!({ "kind": kind, "apiVersion": version, "metadata": {}, "items": items });
+    Ok(response::json(StatusCode::OK, &list))
 }
 
 pub(super) async fn evict(call: &Call, pod: &Key) -> Result<Response<Body>, Status> {

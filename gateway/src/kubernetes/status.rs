@@ -60,17 +60,21 @@ impl Status {
 
     /// Fields of an object are invalid. Each cause is a field's path and its problem.
     pub(super) fn invalid(group: &str, kind: &str, name: &str, causes: &[(&str, &str)]) -> Self {
+        let causes: Vec<_> =
+            causes.iter().map(|(field, problem)| (*field, classify(problem))).collect();
         let problems: Vec<_> =
-            causes.iter().map(|(field, problem)| format!("{field}: {problem}")).collect();
+            causes.iter().map(|(field, (_, problem))| format!("{field}: {problem}")).collect();
         let problems = match &problems[..] {
             [problem] => problem.clone(),
             problems => format!("[{}]", problems.join(", ")),
         };
         let message = format!("{} {name:?} is invalid: {problems}", qualified(kind, group));
         let status = Self::new(StatusCode::UNPROCESSABLE_ENTITY, "Invalid", message);
-        causes.iter().fold(status.with_names(group, kind, name), |status, (field, problem)| {
-            status.with_cause("FieldValueInvalid", *problem, field)
-        })
+        causes
+            .into_iter()
+            .fold(status.with_names(group, kind, name), |status, (field, (reason, problem))| {
+                status.with_cause(reason, problem, field)
+            })
     }
 
     /// A parameter of `CreateOptions`, `ListOptions` or the like is invalid.
@@ -139,6 +143,24 @@ impl Status {
 /// The `Status` of a request that succeeded and has no object to show.
 pub(super) fn success() -> Value {
     json!({ "kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success" })
+}
+
+/// The reason of a cause, and its problem after the words that Kubernetes begins it with. Tools search for them.
+fn classify(problem: &str) -> (&'static str, String) {
+    let begins = |words: &[&str]| words.iter().any(|word| problem.starts_with(word));
+    if begins(&["Required value"]) {
+        ("FieldValueRequired", problem.to_owned())
+    } else if begins(&["Forbidden"]) {
+        ("FieldValueForbidden", problem.to_owned())
+    } else if begins(&["Unsupported value"]) {
+        ("FieldValueNotSupported", problem.to_owned())
+    } else if begins(&["is missing", "is empty"]) {
+        ("FieldValueRequired", format!("Required value: {problem}"))
+    } else if begins(&["cannot change", "cannot be changed"]) {
+        ("FieldValueInvalid", format!("Invalid value: field is immutable: {problem}"))
+    } else {
+        ("FieldValueInvalid", format!("Invalid value: {problem}"))
+    }
 }
 
 /// `deployments.apps`, or `pods` in the core group.

@@ -54,9 +54,10 @@ pub(super) async fn create(call: &Call, account: &Key) -> Result<Response<Body>,
         .audiences
         .filter(|audiences| !audiences.is_empty())
         .or_else(|| Some(vec![API_AUDIENCES[0].to_owned()]));
+    let now = response::time(call.api.config.clock.unix_seconds().cast_signed());
     let answer = json!({
         "kind": "TokenRequest", "apiVersion": "authentication.k8s.io/v1",
-        "metadata": { "name": account.name, "namespace": account.namespace },
+        "metadata": { "name": account.name, "namespace": account.namespace, "creationTimestamp": now },
         "spec": spec,
         "status": { "token": created.token, "expirationTimestamp": response::time(expires) },
     });

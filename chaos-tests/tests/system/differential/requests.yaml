@@ -1,6 +1,41 @@
 # Requests that go to Boss and to kube-apiserver, in order, and the differences between their answers that are accepted.
 volatile: [continue, creationTimestamp, deletionTimestamp, expirationTimestamp, resourceVersion, time, token, uid]
-accepted: []
+accepted:
+  # Objects
+  - paths: [.body.metadata.managedFields, ".body.items[].metadata.managedFields", ".body[].object.metadata.managedFields"]
+    reason: Boss tracks field owners from a create that names a field manager or from the first apply, and not in reviews and tokens.
+  - paths: [".body.items[].apiVersion", ".body.items[].kind"]
+    reason: Items of lists keep their apiVersion and kind, as those of custom resources do.
+  - {request: namespace, paths: [.body.metadata.labels.boss.dev/], reason: A namespace records its version of the security profiles.}
+  - request: kind
+    paths: [.body.spec.template.spec.serviceAccount, .body.spec.jobTemplate.spec.template.spec.serviceAccount]
+    reason: The default service account is filled into the template, where Kubernetes fills it into each pod.
+  - {request: kind Pod, paths: [.body.spec.tolerations], reason: Boss's delay before it evicts the pods of a lost node is no toleration.}
+  - {request: kind PersistentVolumeClaim, paths: [.body.metadata.finalizers], reason: Boss protects a claim that is in use without a finalizer.}
+  - {request: kind DaemonSet, paths: [.body.metadata.annotations], reason: Boss has no deprecated annotation for the template's generation.}
+  - {request: kind Lease, paths: [.body.spec.renewTime], reason: Every write renews a lease in Boss.}
+  - request: kind Deployment after
+    paths: [.body.metadata.annotations, .body.status]
+    reason: Boss runs its controllers here, and Kubernetes does not.
+  - {request: token, paths: [.body.metadata.uid], reason: Boss does not show the account's uid to a caller who may only get its tokens.}
+  - request: delete a collection
+    paths: [".body.items[].data", ".body.items[].metadata.creationTimestamp", ".body.items[].metadata.labels", ".body.items[].metadata.resourceVersion", .body.metadata.resourceVersion]
+    reason: The permission to delete does not include reading, so the items have only name, namespace and uid.
+
+  # Errors. Their codes, reasons and blamed fields are compared.
+  - {request: error for a failed test, paths: [.body.details, .body.message], reason: Boss says which operation of the patch failed.}
+  - {request: error for a failed precondition, paths: [.body.details.kind, .body.message], reason: Boss words it like every other conflict.}
+  - {request: error for a broken resourceVersion, paths: [.code, ".body[]"], reason: Kubernetes answers this bad request with 500.}
+  - {request: error for a wrong method, paths: [.body.details], reason: Boss leaves empty details out.}
+  - {request: error for an unknown format, paths: [.body.details, .body.message], reason: Boss offers only JSON.}
+  - {request: error for an unknown resource, paths: [.body.details, .body.message], reason: Boss adds what it does not serve.}
+  - {request: error for a wrong token, paths: [.body.message], reason: Boss adds what is wrong with the token.}
+  - {request: error for an i, paths: [".body.details.causes[].message", .body.message], reason: Boss states its validation rules in its own words.}
+  - {request: error for another, paths: [.body.message], reason: Boss names the mismatch in its own words.}
+  - {request: error for a wrong type, paths: [.body.message], reason: Kubernetes quotes Go's JSON decoder.}
+  - {request: error for broken JSON, paths: [.body.message], reason: Boss gives the line and the column.}
+  - {request: error for a broken, paths: [.body.message], reason: The parsers of selectors and continue tokens differ.}
+  - {request: error for an unknown field selector, paths: [.body.message], reason: Boss lists the possible fields.}
 requests:
 
   # Creating and reading

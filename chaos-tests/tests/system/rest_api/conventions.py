@@ -142,7 +142,7 @@ class Conventions(unittest.TestCase):
         self.assertEqual(names(call("GET", path)), expected)
         first = call("GET", f"{path}?limit=510")
         self.assertEqual(first["metadata"]["remainingItemCount"], 10)
-        call("DELETE", path)
+        self.assertEqual(sorted(names(call("DELETE", path))), expected)
         rest = call("GET", f"{path}?limit=510&continue={first['metadata']['continue']}")
         self.assertEqual(names(first) + names(rest), expected)
         self.assertNotIn("continue", rest["metadata"])

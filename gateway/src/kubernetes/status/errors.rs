@@ -34,12 +34,7 @@ impl Status {
             ("QUOTA_EXCEEDED", _) => forbidden(&format!("exceeded quota: {detail}")),
             ("BUILT_IN", _) | (_, Error::Forbidden(_)) => forbidden(&detail.message),
             ("BEING_DELETED", _) => conflict(&with_hint(detail)),
-            ("FIELD_CONFLICT", _) => Self::new(
-                StatusCode::CONFLICT,
-                "Conflict",
-                format!("Apply failed with conflicts: {detail}"),
-            )
-            .with_cause("FieldManagerConflict", &detail.message, ""),
+            ("FIELD_CONFLICT", _) => field_conflicts(&detail.message),
             ("DISRUPTION_BUDGET", _) => {
                 let message = "Cannot evict pod as it would violate the pod's disruption budget.";
                 Self::new(StatusCode::TOO_MANY_REQUESTS, "TooManyRequests", message).with_cause(
@@ -109,6 +104,22 @@ impl Status {
     }
 }
 
+/// From `a.b is owned by "one"; c is owned by "two"`.
+fn field_conflicts(message: &str) -> Status {
+    let conflicts = message.split("; ").filter_map(|it| it.split_once(" is owned by "));
+    let conflicts: Vec<_> = conflicts
+        .map(|(field, manager)| (format!("conflict with {manager}"), format!(".{field}")))
+        .collect();
+    let lines: Vec<_> = conflicts.iter().map(|(with, field)| format!("{with}: {field}")).collect();
+    let plural = if lines.len() == 1 { "" } else { "s" };
+    let message =
+        format!("Apply failed with {} conflict{plural}: {}", lines.len(), lines.join("\n"));
+    let status = Status::new(StatusCode::CONFLICT, "Conflict", message);
+    conflicts.into_iter().fold(status, |status, (with, field)| {
+        status.with_cause("FieldManagerConflict", with, &field)
+    })
+}
+
 /// `deployments.apps "web"`.
 fn subject(key: &Key) -> String {
     let resource = qualified(key.kind.plural(), Form::of(key.kind).group());
@@ -162,11 +173,10 @@ mod tests {
         let error = Error::Invalid { detail, field: "spec.replicas".into() };
         let status = Status::of(&error, &Key::new(Kind::Deployment, "default", "web")).to_json();
         assert_eq!(status["code"], 422);
-        let cause = |field, message| json!({ "reason": "FieldValueInvalid", "field": field, "message": message });
-        let causes = [
-            cause("spec.replicas", "is 9; at most 3 (lower it)"),
-            cause("spec.selector", "is missing"),
-        ];
+        let causes = json!([
+            { "reason": "FieldValueInvalid", "field": "spec.replicas", "message": "Invalid value: is 9; at most 3 (lower it)" },
+            { "reason": "FieldValueRequired", "field": "spec.selector", "message": "Required value: is missing" },
+        ]);
         assert_eq!(
             status["details"],
             json!({ "group": "apps", "kind": "Deployment", "name": "web", "causes": causes })
