@@ -54,7 +54,7 @@ pub struct Plan {
     /// What a container's root is made of.
     #[serde(default)]
     pub root: Option<RootFs>,
-    /// The name of the provider that runs it. Release 0.2.0 and earlier wrote none.
+    /// The name of the provider that runs it. Older agents wrote none.
     #[serde(default)]
     pub provider: Option<String>,
     /// The image that it was prepared from. Plans without a provider have the digest in `root` only.
