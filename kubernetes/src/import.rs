@@ -118,10 +118,7 @@ impl Read {
         let mut object = typed(adapted.clone())?;
         if form.has_preserved_fields() {
             let fields = preserved::difference(form, &said, &export::plain(&filled(&object), form));
-            object
-                .metadata_mut()
-                .into_iter()
-                .for_each(|it| it.preserved_fields.clone_from(&fields));
+            preserved::set(&mut object, fields);
         }
         Ok(Self { said, adapted, object, unknown, ignored })
     }

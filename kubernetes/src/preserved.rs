@@ -10,8 +10,10 @@ use std::collections::{BTreeMap, HashMap};
 use boss_proto::{
     kind::Kind,
     manifest::Manifest,
+    size,
     v1::{Object, ObjectMeta},
 };
+use prost::Message as _;
 use serde_json::{Map, Value};
 
 use crate::{
@@ -27,6 +29,8 @@ type Entries = BTreeMap<String, String>;
 const NEVER: [&str; 7] =
     ["apiVersion", "kind", "metadata", "status", "data", "stringData", "binaryData"];
 const TEMPLATE: &str = "/spec/template/";
+/// Left for defaults, field managers and the status.
+const SPARE_BYTES: usize = 16 << 10;
 
 /// Adds the preserved fields to an object that was read from a Kubernetes manifest.
 pub fn add_to(manifest: &mut Manifest) {
@@ -67,8 +71,12 @@ pub fn of_template(metadata: &ObjectMeta) -> BTreeMap<String, String> {
     entries.map(|(path, value)| (path.clone(), value.clone())).collect()
 }
 
-fn set(object: &mut Object, entries: Entries) {
-    if let Some(metadata) = object.metadata_mut() {
+/// Fields without effect are not worth a refusal: an object that they would bring near its limit goes without them.
+pub(crate) fn set(object: &mut Object, entries: Entries) {
+    let bytes: usize = entries.iter().map(|(path, value)| path.len() + value.len()).sum();
+    object.metadata_mut().into_iter().for_each(|metadata| metadata.preserved_fields.clear());
+    let fits = bytes == 0 || object.encoded_len() + bytes + SPARE_BYTES <= size::bytes_max(object);
+    if let Some(metadata) = object.metadata_mut().filter(|_| fits) {
         metadata.preserved_fields = entries;
     }
 }

@@ -223,3 +223,13 @@ fn a_pod_that_has_ended_shows_its_exit_code() {
         assert!(table.ends_with("10m   3      0/1\n"), "{table}");
     }
 }
+
+#[test]
+fn the_kubernetes_form_can_be_read_back() {
+    let pods = [object(POD)];
+    assert!(exported(&pods, Format::Yaml, false).starts_with("apiVersion: v1\nkind: Pod\n"));
+    for (format, is_list) in [(Format::Yaml, true), (Format::Json, false), (Format::Json, true)] {
+        let read = manifest::from_yaml(&exported(&pods, format, is_list)).unwrap();
+        assert_eq!(read.iter().map(v1::Object::key).collect::<Vec<_>>(), [pods[0].key()]);
+    }
+}

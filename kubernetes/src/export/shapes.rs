@@ -25,6 +25,7 @@ pub(super) fn reshape(message: &str, fields: &mut Fields) {
             derive(fields, "podIp", "podIPs", |ip| json!([{"ip": ip}]));
             derive(fields, "hostIp", "hostIPs", |ip| json!([{"ip": ip}]));
         }
+        "Job" => job(fields),
         "ControllerRevision" => revision(fields),
         "PodDisruptionBudgetStatus" | "ServiceStatus" => complete_conditions(fields),
         "ServiceSpec" => service(fields),
@@ -81,6 +82,14 @@ fn node_affinity(fields: &mut Fields) {
     }
     if !node.is_empty() {
         fields.insert("nodeAffinity".to_owned(), node.into());
+    }
+}
+
+/// The template of a CronJob does not get these defaults.
+fn job(fields: &mut Fields) {
+    if let Some(Value::Object(spec)) = fields.get_mut("spec") {
+        or(spec, "manualSelector", false.into());
+        or(spec, "suspend", false.into());
     }
 }
 

@@ -8,7 +8,7 @@ use super::*;
 use crate::{
     Edit,
     apply::Managers,
-    change, import_applied,
+    change, change_scale, change_status, import_applied,
     schema::{Message, Origin, Type},
 };
 
@@ -119,6 +119,20 @@ fn lost(said: &Value, exported: &Value) -> Vec<String> {
     paths
 }
 
+/// Puts `junk` at the end of a walk from the root that `steps` steer.
+fn spoil(value: &mut Value, steps: &[u8], junk: Value) {
+    let Some((step, rest)) = steps.split_first() else { return *value = junk };
+    let mut inner: Vec<&mut Value> = match &mut *value {
+        Value::Object(fields) => fields.values_mut().collect(),
+        Value::Array(items) => items.iter_mut().collect(),
+        _ => Vec::new(),
+    };
+    match inner.len() {
+        0 => *value = junk,
+        len => spoil(inner.swap_remove(usize::from(*step) % len), rest, junk),
+    }
+}
+
 proptest! {
     #![proptest_config(config())]
 
@@ -143,6 +157,28 @@ proptest! {
         let exported = export(&stored(&manifest), form);
         let again = export(&stored(&exported), form);
         prop_assert_eq!(differences(&exported, &again, ""), [""; 0]);
+    }
+
+    #[test]
+    fn a_body_with_a_wrong_value_is_refused_or_gives_a_readable_object(
+        manifest in manifests(true),
+        steps in prop::collection::vec(any::<u8>(), 0..7),
+        junk in prop::sample::select(vec![json!(null), json!(-1), json!("é"), json!([[]]), json!({"$patch": 1})]),
+    ) {
+        let (object, form) = (stored(&manifest), form_of(&manifest));
+        let mut body = export(&object, form);
+        spoil(&mut body, &steps, junk);
+        let mut results = vec![import(body.clone(), form)];
+        prop_assert_eq!(import_applied(body.clone(), form).is_ok(), results[0].is_ok());
+        for edit in [Edit::Json(&body), Edit::Strategic(&body), Edit::Replace(&body)] {
+            results.push(change(&object, form, edit).map(|changed| changed.imported));
+            results.extend([change_status(&object, form, edit), change_scale(&object, edit)]);
+        }
+        for imported in results.into_iter().flatten() {
+            let mut exported = export(&imported.object, form);
+            let findings = import::check::check(form.message(), &mut exported, form.schema());
+            prop_assert_eq!(findings.mistyped, [""; 0]);
+        }
     }
 
     #[test]

@@ -128,3 +128,9 @@ fn what_is_mistyped_or_unsafe_to_ignore_is_refused() {
     }
     assert!(import(deployment("{}"), Form::of(Kind::StatefulSet)).is_err());
 }
+
+#[test]
+fn preserved_fields_never_make_an_object_too_large() {
+    let object = stored(&deployment(&format!("{{schedulerName: {}}}", "a".repeat(100 << 10))));
+    assert!(object.metadata().unwrap().preserved_fields.is_empty());
+}

@@ -49,7 +49,7 @@ fn jobs() -> Vec<Row> {
                 "successPolicy": {"rules": [{"succeededCount": "integer", "succeededIndexes": "string"}]},
             }))
             .refused(NOT_YET, json!({"backoffLimitPerIndex": "integer", "maxFailedIndexes": "integer"}))
-            .defaults(json!({"manualSelector": false, "suspend": false})),
+            .keeps_zero(&["suspend"]),
         row("JobStatus").defaults(json!({"ready": 0, "terminating": 0})),
         with_status("CronJob"),
         row("CronJobSpec").defaults(json!({"suspend": false})),

@@ -186,3 +186,23 @@ fn a_paused_deployment_scales_up_from_zero_with_the_template_that_it_ran() {
         }
     }
 }
+
+#[test]
+fn the_current_set_follows_the_annotations_and_preserved_fields_without_a_rollout() {
+    let mut world = World::with(WEB);
+    roll(&mut world);
+    world.edit::<Deployment>("web", |deployment| {
+        let metadata = deployment.metadata.as_mut().unwrap();
+        metadata.annotations.insert("team".into(), "a".into());
+        metadata
+            .preserved_fields
+            .insert("/spec/template/spec/os".into(), r#"{"name":"linux"}"#.into());
+    });
+    world.settle();
+    let (deployment, sets) = (world.get::<Deployment>("web"), world.all::<ReplicaSet>());
+    let [set] = &sets[..] else { panic!("{sets:?}") };
+    let (own, inherited) = (deployment.metadata.unwrap(), set.metadata.as_ref().unwrap());
+    assert_eq!((&*inherited.annotations["team"], inherited.preserved_fields.len()), ("a", 1));
+    assert_eq!(inherited.preserved_fields, own.preserved_fields);
+    assert_eq!(deployment.status.unwrap().revision, 1);
+}
