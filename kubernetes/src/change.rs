@@ -4,7 +4,7 @@ mod extensions;
 mod unchanged;
 
 use boss_proto::{
-    defaults, manifest,
+    manifest,
     v1::{ManagedFields, Object},
 };
 use serde_json::Value;
@@ -97,8 +97,9 @@ fn merge(
     // An edit may repair an object that cannot be imported as it is.
     let shown = Read::of(shown, form).ok();
     let warnings = said.warnings(shown.as_ref().map_or(&[], |shown| &shown.ignored));
-    let before = shown.map_or(Value::Null, |shown| comparable(shown.object));
-    let merged = unchanged::keep(manifest::to_value(stored), &before, comparable(said.object));
+    let before = shown.map_or(Value::Null, |shown| comparable(&shown.object, form));
+    let merged =
+        unchanged::keep(manifest::to_value(stored), &before, comparable(&said.object, form));
     let mut object = import::typed(merged)?;
     object.fill_type_meta();
     if let (Some(metadata), Some(stored)) = (object.metadata_mut(), stored.metadata())
@@ -109,12 +110,13 @@ fn merge(
     Ok(Imported { object, unknown: said.unknown, warnings })
 }
 
-/// With the defaults that the mark asks for, which would otherwise reach containers that the edit has not touched.
-fn comparable(mut object: Object) -> Value {
-    if defaults::kubernetes::take_mark(&mut object) {
-        defaults::kubernetes::fill(None, &mut object, true);
+/// With the defaults of a new object, so that one that follows from a changed field changes with it. Left to admission, those of
+/// Kubernetes would reach containers that the edit has not touched.
+fn comparable(object: &Object, form: Form) -> Value {
+    match form.is_kubernetes() {
+        true => manifest::to_value(&import::filled(object)),
+        false => manifest::to_value(object),
     }
-    manifest::to_value(&object)
 }
 
 /// The write is merged anew if the object changes meanwhile, so the stored values need not be demanded.

@@ -51,9 +51,10 @@ pub fn export_metadata(object: &Object) -> Value {
 }
 
 fn add_managers(metadata: &ObjectMeta, form: Form, exported: &mut Value) {
-    if !metadata.managed_fields.is_empty() {
-        let entries = metadata.managed_fields.iter();
-        exported["managedFields"] = entries.map(|it| managed_fields::export(it, form)).collect();
+    let entries = metadata.managed_fields.iter();
+    let entries: Vec<_> = entries.filter_map(|it| managed_fields::export(it, form)).collect();
+    if !entries.is_empty() {
+        exported["managedFields"] = entries.into();
     }
 }
 

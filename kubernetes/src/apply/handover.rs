@@ -16,11 +16,13 @@ pub(crate) fn handed_over(
     let is = |entry: &ManagedFields, it: &Value| {
         it["manager"] == entry.manager && it["operation"] == entry.operation
     };
-    let (mut kept, gone): (Vec<_>, Vec<_>) =
-        stored.iter().cloned().partition(|entry| said.iter().any(|it| is(entry, it)));
+    let shown = shown["managedFields"].as_array()?;
+    let stays = |entry: &ManagedFields| {
+        said.iter().any(|it| is(entry, it)) || !shown.iter().any(|it| is(entry, it))
+    };
+    let (mut kept, gone): (Vec<_>, Vec<_>) = stored.iter().cloned().partition(stays);
     let first = gone.first()?;
-    let is_new =
-        |it: &&Value| !shown["managedFields"].as_array().is_some_and(|all| all.contains(it));
+    let is_new = |it: &&Value| !shown.contains(it);
     let heir = said.iter().filter(|it| it["operation"] == "Apply").find(is_new);
     let Some((heir, name)) = heir.and_then(|it| Some((it, it["manager"].as_str()?))) else {
         return Some(kept);

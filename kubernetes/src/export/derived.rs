@@ -1,10 +1,11 @@
 //! Values that Kubernetes stores and Boss derives, and those of Boss's extensions that import would fill in again.
 
 use boss_proto::{
-    autoscaling,
+    annotations, autoscaling,
     image::Reference,
     intent::{Isolation, NetworkMode, SandboxClass},
-    kubernetes, security,
+    kind::Kind,
+    kubernetes, references, security,
     v1::{self, Container, Object, PodSpec, object::Body},
 };
 use serde_json::Value;
@@ -13,6 +14,20 @@ const REVISION: &str = "deployment.kubernetes.io/revision";
 const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 const JOB_UID: &str = "batch.kubernetes.io/controller-uid";
 const JOB_NAMES: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
+/// Kubernetes counts the generations of these kinds only.
+const WITH_GENERATION: [Kind; 11] = [
+    Kind::CronJob,
+    Kind::DaemonSet,
+    Kind::Deployment,
+    Kind::Ingress,
+    Kind::Job,
+    Kind::NetworkPolicy,
+    Kind::Pod,
+    Kind::PodDisruptionBudget,
+    Kind::PriorityClass,
+    Kind::ReplicaSet,
+    Kind::StatefulSet,
+];
 
 /// Writes them into a copy of the object.
 pub(super) fn fill(object: &mut Object) {
@@ -24,13 +39,31 @@ pub(super) fn fill(object: &mut Object) {
         pod.spec.iter_mut().for_each(fill_pod);
     } else if let Body::Job(job) = body {
         fill_job(job);
+    } else if let Body::CronJob(job) = body {
+        let template = job.spec.as_mut().and_then(|spec| spec.job_template.as_mut()?.spec.as_mut());
+        template.into_iter().for_each(hide_job_defaults);
+    } else if let Body::StatefulSet(set) = body {
+        let strategy = set.spec.as_mut().and_then(|spec| spec.update_strategy.as_mut());
+        let steps = strategy.and_then(|strategy| strategy.rolling_update.as_mut());
+        steps.into_iter().for_each(|steps| hide(&mut steps.max_unavailable, "1"));
     } else if let Body::HorizontalPodAutoscaler(scaler) = body {
         scaler.spec.iter_mut().for_each(fill_autoscaler);
     }
 }
 
-/// Adds the labels and annotations that Kubernetes' own components write.
+/// Adds the metadata that Kubernetes' own components write.
 pub(super) fn add_to_metadata(object: &Object, metadata: &mut Value) {
+    if object.kind().is_some_and(|kind| kind.is_imported() && !WITH_GENERATION.contains(&kind))
+        && let Value::Object(fields) = metadata
+    {
+        fields.remove("generation");
+    }
+    if let Some(own) = object.metadata().filter(|own| own.deletion_timestamp.is_some()) {
+        let asked = own.annotations.get(annotations::GRACE).and_then(|text| text.parse().ok());
+        let of_pod = references::spec_of(object).filter(|_| object.kind() == Some(Kind::Pod));
+        let seconds = of_pod.and_then(|spec| asked.or(spec.termination_grace_period_seconds));
+        metadata["deletionGracePeriodSeconds"] = seconds.unwrap_or(0_u32).into();
+    }
     if let Some(Body::Deployment(deployment)) = &object.body
         && let Some(status) = deployment.status.as_ref().filter(|status| status.revision != 0)
     {
@@ -63,9 +96,7 @@ fn fill_spec(spec: &mut PodSpec) {
     if !is_container(spec) {
         return;
     }
-    if spec.isolation == Isolation::Namespaced.as_str() {
-        spec.isolation.clear();
-    }
+    hide(&mut spec.isolation, Isolation::Namespaced.as_str());
     let usual = match spec.host_network {
         true => v1::Network { mode: NetworkMode::Host.as_str().to_owned(), egress: Vec::new() },
         false => kubernetes::open_network(),
@@ -123,6 +154,22 @@ fn fill_job(job: &mut v1::Job) {
     let labels = &mut spec.template.get_or_insert_default().metadata.get_or_insert_default().labels;
     labels.extend(JOB_NAMES.map(|label| (label.to_owned(), metadata.name.clone())));
     labels.extend([uid]);
+}
+
+/// Kubernetes fills these into the Job, not into its template.
+fn hide_job_defaults(spec: &mut v1::JobSpec) {
+    spec.backoff_limit.take_if(|limit| *limit == 6);
+    hide(&mut spec.completion_mode, "NonIndexed");
+    // Without `completions`, `parallelism` says that there is no fixed number of them.
+    if spec.completions.is_some() && spec.parallelism.take_if(|pods| *pods == 1).is_some() {
+        spec.completions.take_if(|completions| *completions == 1);
+    }
+}
+
+fn hide(field: &mut String, default: &str) {
+    if field == default {
+        field.clear();
+    }
 }
 
 fn fill_autoscaler(spec: &mut v1::HorizontalPodAutoscalerSpec) {

@@ -11,19 +11,26 @@ use crate::{
     schema::Message,
 };
 
-pub(super) fn export(entry: &ManagedFields, form: Form) -> Value {
+/// `None` for a manager that owns nothing that the form shows.
+pub(super) fn export(entry: &ManagedFields, form: Form) -> Option<Value> {
     let set = FieldSet::from_text(&entry.fields).unwrap_or_default();
+    let mut owned = fields(&set, "", Some(form.message()));
+    // Every manifest has metadata, if only for its name.
+    owned.retain(|name, inner| name != "f:metadata" || *inner != json!({}));
+    if owned.is_empty() {
+        return None;
+    }
     let mut exported = json!({
         "apiVersion": form.api_version(),
         "fieldsType": "FieldsV1",
-        "fieldsV1": fields(&set, "", Some(form.message())),
+        "fieldsV1": owned,
         "manager": entry.manager,
         "operation": entry.operation,
     });
     if let Some(time) = entry.time {
         exported["time"] = rfc3339(time.seconds).into();
     }
-    exported
+    Some(exported)
 }
 
 /// The set at the field `holder`, whose value or items are of `message`.

@@ -114,3 +114,11 @@ fn a_write_in_the_older_version_keeps_the_other_metrics_of_an_autoscaler() {
     assert_eq!(export(&changed, form)["spec"]["targetCPUUtilizationPercentage"], 60);
     assert_eq!(shown(&changed)["spec"]["metrics"][1], yaml(memory));
 }
+
+#[test]
+fn a_default_that_follows_from_a_patched_field_changes_with_it() {
+    let job = native("kind: CronJob\nmetadata: {name: a}\nspec: {jobTemplate: {spec: {}}}");
+    let patch = json!({"spec": {"jobTemplate": {"spec": {"parallelism": 3}}}});
+    let expected = ["/spec/jobTemplate/spec/completions", "/spec/jobTemplate/spec/parallelism"];
+    assert_eq!(changes(&job, Edit::Merge(&patch)), expected);
+}

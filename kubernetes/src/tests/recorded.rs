@@ -6,11 +6,10 @@ use super::*;
 use crate::export_scale;
 
 /// The start of a path, and why it may differ.
-const ACCEPTED: [(&str, &str); 18] = [
+const ACCEPTED: [(&str, &str); 17] = [
     ("Deployment/metadata/annotations", "the revision comes from the controller"),
     ("Deployment/spec/template/spec/tolerations/0/operator", "Boss stores the default"),
     ("DaemonSet/metadata/annotations", "a deprecated generation"),
-    ("StatefulSet/spec/updateStrategy/rollingUpdate/maxUnavailable", "behind a feature gate there"),
     ("Job/metadata/labels", "not copied from the template"),
     ("Job/spec/selector", "follows from the uid"),
     ("Job/spec/template/metadata/labels", "follow from the uid"),
@@ -101,5 +100,19 @@ fn every_form_imports_its_own_export() {
         let exported = export(&Object::empty(form.kind()), form);
         assert_eq!(exported["apiVersion"], form.api_version());
         assert_eq!(import(exported, form).map(|it| it.unknown), Ok(Vec::new()), "{form:?}");
+    }
+}
+
+#[test]
+fn a_kind_without_generations_shows_none_and_a_deletion_shows_its_grace_period() {
+    let metadata = "metadata: {name: a, generation: 2, deletionTimestamp: '2026-01-01T00:00:00Z'}";
+    for (rest, generation, seconds) in [
+        ("kind: ConfigMap", Value::Null, 0),
+        ("kind: Pod\nspec: {terminationGracePeriodSeconds: 5}", json!(2), 5),
+    ] {
+        let text = format!("apiVersion: boss.dev/v1\n{metadata}\n{rest}");
+        let exported = shown(&manifest::from_value(yaml(&text)).unwrap());
+        assert_eq!(exported["metadata"]["generation"], generation);
+        assert_eq!(exported["metadata"]["deletionGracePeriodSeconds"], seconds);
     }
 }
