@@ -108,6 +108,9 @@ impl Read {
             secret::conceal_last_applied(&mut said);
         }
         let mut adapted = said.clone();
+        if form.kind() == Kind::LimitRange && form.is_kubernetes() {
+            fill_limit_range(&mut adapted);
+        }
         if form.is_autoscaler_v1() {
             autoscaler_v1::drop_measurement(&mut adapted);
         }
@@ -128,6 +131,23 @@ impl Read {
         let knows: std::collections::BTreeSet<_> = knows.iter().collect();
         let new = self.ignored.iter().filter(|path| !knows.contains(path));
         new.take(check::FINDINGS_MAX).map(|path| format!("{path} has no effect in Boss")).collect()
+    }
+}
+
+/// In Kubernetes a container's maximum is also its default limit, and that or its minimum its default request.
+fn fill_limit_range(range: &mut Value) {
+    let items = range.pointer_mut("/spec/limits").and_then(Value::as_array_mut);
+    for item in items.into_iter().flatten().filter(|item| item["type"] == "Container") {
+        for (from, to) in
+            [("max", "default"), ("default", "defaultRequest"), ("min", "defaultRequest")]
+        {
+            let amounts = item[from].as_object().cloned().unwrap_or_default();
+            for (resource, amount) in amounts {
+                if item[to][resource.as_str()].is_null() {
+                    item[to][resource.as_str()] = amount;
+                }
+            }
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use super::*;
 use crate::export_scale;
 
 /// The start of a path, and why it may differ.
-const ACCEPTED: [(&str, &str); 17] = [
+const ACCEPTED: [(&str, &str); 16] = [
     ("Deployment/metadata/annotations", "the revision comes from the controller"),
     ("Deployment/spec/template/spec/tolerations/0/operator", "Boss stores the default"),
     ("DaemonSet/metadata/annotations", "a deprecated generation"),
@@ -22,7 +22,6 @@ const ACCEPTED: [(&str, &str); 17] = [
     ("Service/spec/ports/*/nodePort", "allocated by admission"),
     ("PersistentVolumeClaim/metadata/finalizers", "claims are protected without one"),
     ("StorageClass/volumeBindingMode", "claims are always bound with their first pod"),
-    ("LimitRange/spec/limits/0/default", "derived when a pod is created"),
     ("Event/reportingComponent", "repeats the source"),
 ];
 
