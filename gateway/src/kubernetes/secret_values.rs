@@ -1,56 +1,114 @@
-//! Puts the values into the answer to a write of a Secret, which the server leaves out. Kubernetes clients send such an answer back
-//! with their next update, which would erase the values. They come from the request, or from a read with the caller's permissions.
+//! Completes the answer to a write of a Secret, in which the server leaves out the values, the field managers and kubectl's
+//! last-applied annotation. Kubernetes clients send such an answer back with their next update, which would erase the values, and
+//! they switch to server-side apply by its field managers. Everything comes from the request, or from a read with the caller's
+//! permissions.
 
-use boss_client::Error;
-use boss_kubernetes::{Edit, change, import};
-use boss_proto::v1::{Object, kubernetes_patch::Type, object::Body};
+use boss_kubernetes::{Edit, Form, apply::Managers, change, export, import, import_applied};
+use boss_proto::{
+    key::Key,
+    manifest,
+    v1::{Object, kubernetes_patch::Type, object::Body},
+};
+use pbjson_types::Timestamp;
 use serde_json::Value;
 
-use super::{request::Call, route::Target};
+use super::request::Call;
+
+const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// A PUT or a PATCH of a Secret that the server has accepted.
 pub(super) struct Accepted<'a> {
     pub(super) r#type: Type,
     pub(super) body: &'a [u8],
-    pub(super) dry_run: bool,
-    /// Of the answer.
-    pub(super) resource_version: u64,
+    pub(super) form: Form,
+    pub(super) field_manager: &'a str,
+    /// Whether it creates the Secret.
+    pub(super) is_new: bool,
 }
 
 impl Accepted<'_> {
-    /// A Secret with the values that it led to; `None` if the caller cannot know them.
-    pub(super) async fn result(self, call: &Call, target: &Target) -> Option<Object> {
-        let body = || serde_json::from_slice::<Value>(self.body).ok();
-        let whole = || import(body()?, target.form).ok().map(|imported| imported.object);
-        if self.r#type == Type::Replace {
-            return whole();
+    /// Completes the answer to a real write.
+    pub(super) async fn complete(&self, answer: &mut Object, call: &Call, key: &Key) {
+        if let Some(whole) = self.whole() {
+            return restore(answer, Some(whole));
         }
-        let stored = match call.client.get(&target.key).await {
-            Ok(stored) => stored,
-            Err(Error::NotFound(_)) if self.r#type == Type::Apply => return whole(),
-            Err(_) => return None,
-        };
-        if !self.dry_run {
-            // After another write the answer is stale, so sending it back is a conflict.
-            let is_same = stored.metadata()?.resource_version == self.resource_version;
-            return is_same.then_some(stored);
+        // After another write the answer is stale, so sending it back is a conflict.
+        if let Ok(stored) = call.client.get(key).await
+            && resource_version(&stored) == resource_version(answer)
+        {
+            *answer = stored;
         }
-        let body = body()?;
+    }
+
+    /// Completes the answer to a dry run. `stored` is `None` if the caller cannot read it.
+    pub(super) fn preview(&self, answer: &mut Object, stored: Option<&Object>) {
+        restore(answer, self.whole().or_else(|| self.changed(stored?)));
+        // Export fills the annotation with the new values, and `kubectl diff` masks only `data`: it would print them.
+        if let Some(stored) = stored
+            && last_applied(stored) == last_applied(answer)
+            && let Some(metadata) = answer.metadata_mut()
+        {
+            let shown = export(stored, self.form);
+            if let Some(text) = shown["metadata"]["annotations"][LAST_APPLIED].as_str() {
+                metadata.annotations.insert(LAST_APPLIED.to_owned(), text.to_owned());
+            }
+        }
+    }
+
+    fn json(&self) -> Option<Value> {
+        serde_json::from_slice(self.body).ok()
+    }
+
+    /// The Secret, if the request has all of it.
+    fn whole(&self) -> Option<Object> {
+        if self.r#type != Type::Replace && !self.is_new {
+            return None;
+        }
+        import(self.json()?, self.form).ok().map(|imported| imported.object)
+    }
+
+    /// The stored Secret after the patch.
+    fn changed(&self, stored: &Object) -> Option<Object> {
+        let body = self.json()?;
         let edit = match self.r#type {
             Type::Json => Edit::Json(&body),
             Type::Strategic => Edit::Strategic(&body),
-            // For an apply this still shows the keys that it would remove.
             Type::Merge | Type::Apply | Type::Replace | Type::Unspecified => Edit::Merge(&body),
         };
-        change(&stored, target.form, edit).ok().map(|changed| changed.imported.object)
+        let mut object = change(stored, self.form, edit).ok()?.imported.object;
+        if self.r#type == Type::Apply
+            && let Some(Body::Secret(secret)) = &mut object.body
+        {
+            // An apply also removes the keys that only its manager's previous manifest had.
+            let wanted = import_applied(body, self.form).ok()?.object;
+            let live = manifest::to_value(stored);
+            let mut managers = Managers::read(&stored.metadata()?.managed_fields);
+            let applied =
+                managers.apply(self.field_manager, &live, &wanted, true, Timestamp::default());
+            let applied = applied.ok()?;
+            secret.data.retain(|key, _| applied["data"].get(key.as_str()).is_some());
+        }
+        Some(object)
     }
 }
 
-/// Gives `answer` the values of `source`, if both are Secrets.
+/// Gives `answer` the values and the last-applied annotation of `source`, if both are Secrets.
 pub(super) fn restore(answer: &mut Object, source: Option<Object>) {
+    let annotation = source.as_ref().and_then(last_applied).cloned();
     if let Some(Body::Secret(answer)) = &mut answer.body
         && let Some(Body::Secret(mut source)) = source.and_then(|source| source.body)
     {
         answer.data = std::mem::take(&mut source.data);
+        if let (Some(metadata), Some(text)) = (&mut answer.metadata, annotation) {
+            metadata.annotations.insert(LAST_APPLIED.to_owned(), text);
+        }
     }
+}
+
+fn last_applied(object: &Object) -> Option<&String> {
+    object.metadata()?.annotations.get(LAST_APPLIED)
+}
+
+fn resource_version(object: &Object) -> Option<u64> {
+    object.metadata().map(|metadata| metadata.resource_version)
 }

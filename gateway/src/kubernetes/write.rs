@@ -193,6 +193,13 @@ impl Change {
                 return Err(Status::method_not_allowed());
             }
         };
+        let dry_run = self.options.write.dry_run;
+        // Before the write, so that its version is never newer than what the answer shows.
+        let stored = if dry_run {
+            Box::pin(call.client.get(&target.key)).await.ok().map(Box::new)
+        } else {
+            None
+        };
         let written =
             Box::pin(call.client.patch_kubernetes(&target.key, patch, part, &self.options.write))
                 .await;
@@ -211,10 +218,20 @@ impl Change {
             let accepted = Accepted {
                 r#type: self.r#type,
                 body: &self.body,
-                dry_run: self.options.write.dry_run,
-                resource_version: written.metadata().map_or(0, |it| it.resource_version),
+                form: target.form,
+                field_manager: &self.options.write.field_manager,
+                is_new: code == StatusCode::CREATED,
             };
-            secret_values::restore(&mut written, Box::pin(accepted.result(call, target)).await);
+            if dry_run {
+                accepted.preview(&mut written, stored.as_deref());
+            } else {
+                Box::pin(accepted.complete(&mut written, call, &target.key)).await;
+            }
+        }
+        // As in Kubernetes, a dry run keeps the stored version: `kubectl diff` would show another one as a change.
+        if let Some(metadata) = written.metadata_mut().filter(|_| dry_run) {
+            let stored = stored.as_ref().and_then(|stored| stored.metadata());
+            metadata.resource_version = stored.map_or(0, |stored| stored.resource_version);
         }
         if code == StatusCode::CREATED {
             add_default_account(call, &written, &self.options.write).await;

@@ -34,6 +34,7 @@ async fn kubectl_creates_applies_patches_and_deletes() {
     assert!(clients.kubectl("version").await.contains("Server Version: v1.34.0+boss"));
     assert!(clients.kubectl("explain deployment.spec.replicas").await.contains("<integer>"));
     apply(&clients).await;
+    apply_secret(&clients).await;
     for line in [
         "create namespace shop",
         "-n shop get serviceaccount default",
@@ -82,6 +83,28 @@ async fn apply(clients: &Clients) {
     let conflict = refused(clients, "apply --server-side --field-manager=two -f -", &other).await;
     assert!(conflict.contains("conflict") && conflict.contains("one"), "{conflict}");
     piped(clients, "apply --server-side --field-manager=two --force-conflicts -f -", &other).await;
+    // Only the field managers would change.
+    assert_eq!(piped(clients, "diff --server-side --field-manager=three -f -", &other).await, "");
+}
+
+/// A diff shows which keys change and no value, and a key goes with its manifest also after a switch to server-side apply.
+async fn apply_secret(clients: &Clients) {
+    let secret = |data: &str| {
+        format!("apiVersion: v1\nkind: Secret\nmetadata: {{name: login}}\ndata: {{{data}}}\n")
+    };
+    let (both, one) = (secret("kept: b2xk, dropped: b2xk"), secret("kept: b2xk"));
+    piped(clients, "apply -f -", &both).await;
+    let changed = secret("kept: bmV3, dropped: b2xk");
+    let diff = clients.kubectl.run_with_input(&["diff", "-f", "-"], &changed).await.stdout;
+    assert!(diff.contains("+  kept:") && !diff.contains("bmV3"), "{diff}");
+    assert!(!diff.lines().any(|line| line.starts_with('-') && line.contains("b2xk")), "{diff}");
+
+    piped(clients, "apply --server-side -f -", &both).await;
+    let line = ["diff", "--server-side", "-f", "-"];
+    let diff = clients.kubectl.run_with_input(&line, &one).await.stdout;
+    assert!(diff.contains("-  dropped:"), "{diff}");
+    piped(clients, "apply --server-side -f -", &one).await;
+    assert_eq!(clients.kubectl("get secret login -o jsonpath={.data}").await, r#"{"kept":"b2xk"}"#);
 }
 
 #[tokio::test(flavor = "multi_thread")]
