@@ -23,6 +23,7 @@ pub mod columns;
 mod export;
 mod form;
 mod import;
+pub mod last_applied;
 pub mod openapi;
 pub mod patch;
 mod pod_spec;

@@ -6,6 +6,8 @@
 use base64::{Engine, engine::general_purpose::STANDARD};
 use serde_json::Value;
 
+use crate::last_applied;
+
 const LAST_APPLIED: &str =
     "/metadata/annotations/kubectl.kubernetes.io~1last-applied-configuration";
 const DATA: &str = "data";
@@ -46,11 +48,14 @@ pub(crate) fn reveal_last_applied(secret: &mut Value) {
 fn rewrite(secret: &mut Value, change: impl Fn(&str, &str, &mut Value)) {
     let Some(Value::String(text)) = secret.pointer_mut(LAST_APPLIED) else { return };
     let Ok(mut manifest) = serde_json::from_str::<Value>(text) else { return };
+    each_value(&mut manifest, change);
+    *text = last_applied::text(&manifest);
+}
+
+/// The same for each value in a manifest.
+pub(crate) fn each_value(manifest: &mut Value, change: impl Fn(&str, &str, &mut Value)) {
     for field in [DATA, STRING_DATA] {
         let values = manifest.get_mut(field).and_then(Value::as_object_mut);
         values.into_iter().flatten().for_each(|(key, value)| change(field, key, value));
     }
-    // As kubectl writes it, which compares the texts.
-    let json = manifest.to_string();
-    *text = json.replace('<', "\\u003c").replace('>', "\\u003e").replace('&', "\\u0026") + "\n";
 }

@@ -3,7 +3,10 @@
 //! they switch to server-side apply by its field managers. Everything comes from the request, or from a read with the caller's
 //! permissions.
 
-use boss_kubernetes::{Edit, Form, apply::Managers, change, export, import, import_applied};
+use boss_kubernetes::{
+    Edit, Form, apply::Managers, change, export, import, import_applied,
+    last_applied::KEY as LAST_APPLIED,
+};
 use boss_proto::{
     key::Key,
     manifest,
@@ -13,8 +16,6 @@ use pbjson_types::Timestamp;
 use serde_json::Value;
 
 use super::request::Call;
-
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// A PUT or a PATCH of a Secret that the server has accepted.
 pub(super) struct Accepted<'a> {

@@ -1,7 +1,7 @@
 //! Writes to the Kubernetes form of an object. The leader exports the stored object, edits it and imports the result, so that the
 //! write is atomic and needs no permission to read. From there on it is admitted like any other.
 
-use boss_kubernetes::{Edit, Form, ImportError, Imported, preserved};
+use boss_kubernetes::{Edit, Form, ImportError, Imported, last_applied, preserved};
 use boss_proto::{
     key::Key,
     kind::Kind,
@@ -105,6 +105,7 @@ impl Case<'_> {
         mut body: Value,
     ) -> Result<Operation, Refusal> {
         check_manager(&request.field_manager, true)?;
+        let last_applied = last_applied::of(key.kind, &body, &request.field_manager);
         if let Some(Value::Object(metadata)) = body.get_mut("metadata") {
             let namespace = metadata.entry("namespace").or_insert(Value::Null);
             // As in Kubernetes, kinds without namespaces ignore one.
@@ -122,6 +123,7 @@ impl Case<'_> {
             manager: &request.field_manager,
             force: patch.force,
             is_kubernetes: form.is_kubernetes(),
+            last_applied,
         })
     }
 

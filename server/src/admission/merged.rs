@@ -1,13 +1,13 @@
 //! Writes that say only a part: merge patches and applies. Both become the whole object here, as the leader sees it,
 //! and go on as an update; when the object moves meanwhile, they are merged anew.
 
-use boss_kubernetes::apply::Managers;
+use boss_kubernetes::{apply::Managers, last_applied};
 use boss_proto::{
     key::Key,
     limits::FIELD_MANAGER_LEN_MAX,
     manifest::{self, Problem},
     raft::v1::Operation,
-    v1::{ApplyRequest, ManagedFields, Object, PatchRequest},
+    v1::{ApplyRequest, ManagedFields, Object, PatchRequest, object::Body},
 };
 use boss_raft::state::{Record, rbac::Attributes};
 use pbjson_types::Timestamp;
@@ -33,6 +33,8 @@ pub(super) struct Application<'a> {
     pub force: bool,
     /// It was sent in Kubernetes' form, and has none of the defaults of that form yet.
     pub is_kubernetes: bool,
+    /// For kubectl's last-applied annotation, if the object has one.
+    pub last_applied: Option<String>,
 }
 
 impl Case<'_> {
@@ -108,7 +110,13 @@ impl Case<'_> {
             metadata.insert("preservedFields".to_owned(), preserved);
         }
         let (manager, force) = (&*request.field_manager, request.force);
-        self.apply_manifest(Application { manifest, manager, force, is_kubernetes: false })
+        self.apply_manifest(Application {
+            manifest,
+            manager,
+            force,
+            is_kubernetes: false,
+            last_applied: None,
+        })
     }
 
     pub(super) fn apply_manifest(&self, request: Application<'_>) -> Result<Operation, Refusal> {
@@ -129,6 +137,7 @@ impl Case<'_> {
         let is_of_kubernetes = defaults::kubernetes::take_mark(&mut object);
         self.drop_preserved_if_early(&mut object);
         defaults::normalize(&mut object);
+        fill_claim_templates(&mut object);
         let wanted = wanted(&said, &object);
         let mut managers =
             Managers::read(stored.map_or(&[], |stored| &stored.metadata().managed_fields));
@@ -147,6 +156,9 @@ impl Case<'_> {
             .map_err(Refusal::FieldConflicts)?;
         let owners = owners.unwrap_or(managers).write();
         let mut object = typed(merged)?;
+        if let Some(text) = request.last_applied {
+            last_applied::update(&mut object, text);
+        }
         if is_of_kubernetes {
             defaults::kubernetes::mark(&mut object);
         }
@@ -344,6 +356,21 @@ fn wanted(said: &Value, object: &Object) -> Value {
     }
     manifest::add_zeros(&said, &mut canonical);
     canonical
+}
+
+/// The list is owned as a whole and stored with its defaults. Without them, a second manager of the same manifest would conflict.
+fn fill_claim_templates(object: &mut Object) {
+    if !matches!(object.body, Some(Body::StatefulSet(_))) {
+        return;
+    }
+    let mut filled = object.clone();
+    boss_proto::defaults::fill(&mut filled);
+    if let (Some(Body::StatefulSet(set)), Some(Body::StatefulSet(filled))) =
+        (&mut object.body, &filled.body)
+        && let (Some(spec), Some(filled)) = (&mut set.spec, &filled.spec)
+    {
+        spec.volume_claim_templates.clone_from(&filled.volume_claim_templates);
+    }
 }
 
 fn finalizers(object: &Object) -> &[String] {

@@ -1,6 +1,6 @@
 //! Writes to the Kubernetes form of objects, from the request to the registry.
 
-use boss_kubernetes::{Form, export, preserved};
+use boss_kubernetes::{Form, export, last_applied, preserved};
 use boss_proto::references;
 use serde_json::{Value, json};
 use v1::kubernetes_patch::Type;
@@ -226,6 +226,49 @@ fn a_client_that_switches_to_server_side_apply_takes_its_fields_along() {
     cluster.write(patch(Kind::ConfigMap, Type::Json, &switch));
     cluster.write(patch(Kind::ConfigMap, Type::Apply, &map(json!({"a": "1"}))));
     assert_eq!(cluster.shown(Kind::ConfigMap)["data"], json!({"a": "1"}));
+}
+
+fn applied_by(manager: &str, kind: Kind, body: &Value) -> Write {
+    let request = request(kind, Type::Apply, body);
+    Write::Patch(v1::PatchRequest { field_manager: manager.into(), ..request })
+}
+
+#[test]
+fn a_server_side_apply_by_kubectl_keeps_the_last_applied_annotation_current() {
+    let mut cluster = Cluster::new();
+    let body = |value: &str| json!({"metadata": {"name": "web"}, "data": {"a": value}});
+    let mut annotate = json!({"metadata": {"annotations": {}}});
+    annotate["metadata"]["annotations"][last_applied::KEY] = "{}\n".into();
+    let annotation = |cluster: &Cluster, kind: Kind| {
+        let stored = cluster.stored(kind);
+        let text = stored.metadata().unwrap().annotations.get(last_applied::KEY);
+        text.map(|text| serde_json::from_str::<Value>(text).unwrap()["data"].clone())
+    };
+    let kinds = [(Kind::ConfigMap, json!({"a": "Yw=="})), (Kind::Secret, json!({"a": null}))];
+    for (kind, data) in kinds {
+        cluster.write(applied_by("kubectl", kind, &body("Yg==")));
+        assert_eq!(annotation(&cluster, kind), None);
+        cluster.write(patch(kind, Type::Merge, &annotate));
+        cluster.write(applied_by("kubectl", kind, &body("Yw==")));
+        assert_eq!(annotation(&cluster, kind), Some(data));
+    }
+    let large = "a".repeat(boss_proto::limits::ANNOTATIONS_BYTES_MAX);
+    cluster.write(applied_by("kubectl", Kind::ConfigMap, &body(&large)));
+    assert_eq!(annotation(&cluster, Kind::ConfigMap), None);
+}
+
+#[test]
+fn two_managers_may_apply_the_same_volume_claim_templates() {
+    let mut cluster = Cluster::new();
+    let mut set = deployment(WEB);
+    set["kind"] = "StatefulSet".into();
+    set["spec"]["serviceName"] = "web".into();
+    let claim = json!({"resources": {"requests": {"storage": "1Gi"}}});
+    set["spec"]["volumeClaimTemplates"] = json!([{"metadata": {"name": "data"}, "spec": claim}]);
+    cluster.write(applied_by("one", Kind::StatefulSet, &set));
+    let before = cluster.shown(Kind::StatefulSet);
+    cluster.write(applied_by("two", Kind::StatefulSet, &set));
+    assert_eq!(cluster.shown(Kind::StatefulSet)["spec"], before["spec"]);
 }
 
 #[test]
