@@ -28,12 +28,17 @@ impl Target {
         let authority = authority(request).ok_or(Failure::BadHost)?;
         let path = decode_path(request.uri.path());
         // A pod would resolve them, and serve another path than the one that was routed.
-        let has_dots = path.split(['/', '\\']).any(|segment| matches!(segment, "." | ".."));
+        let has_dots = path.split(['/', '\\']).any(is_dot_segment);
         if has_dots || !path.starts_with('/') {
             return Err(Failure::BadPath);
         }
         Ok((Self { host: normalize_host(authority.host()), path, server_name }, authority))
     }
+}
+
+/// Servlet containers drop a segment's parameters first, so `..;x` is one too.
+fn is_dot_segment(segment: &str) -> bool {
+    matches!(segment.split(';').next(), Some("." | ".."))
 }
 
 /// That of the URI counts before the header.
@@ -79,9 +84,10 @@ mod tests {
         for hosts in [&[][..], &["a", "b"], &["a@b"], &["a/b"], &[""]] {
             assert_eq!(target("/", hosts), Err(Failure::BadHost), "{hosts:?}");
         }
-        for path in ["/a/../b", "/a/%2e%2E/b", "/a%2f..%2fb", "/a/..%5cb", "/./a", "*"] {
+        for path in ["/a/../b", "/a/%2e%2E/b", "/a%2f..%2fb", "/a/..%5cb", "/./a", "/a/..;x/b", "*"]
+        {
             assert_eq!(target(path, &["a"]), Err(Failure::BadPath), "{path}");
         }
-        assert!(target("/.well-known/a..b", &["a"]).is_ok());
+        assert!(target("/.well-known/a..b;x=..", &["a"]).is_ok());
     }
 }

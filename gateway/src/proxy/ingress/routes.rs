@@ -164,10 +164,11 @@ impl Site {
 }
 
 impl Rule {
-    /// A prefix matches whole segments.
+    /// A prefix matches whole segments. Repeated slashes count as one, as they do for most web servers.
     fn matches(&self, path: &str) -> bool {
         if self.is_exact {
-            return self.path == path;
+            return segments(&self.path).eq(segments(path))
+                && self.path.ends_with('/') == path.ends_with('/');
         }
         let mut asked = segments(path);
         segments(&self.path).all(|segment| asked.next() == Some(segment))
