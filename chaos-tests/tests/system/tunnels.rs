@@ -1,8 +1,9 @@
 //! Connections to pods share a tunnel: there can be many, through any server, and none holds up another.
 
-use std::time::Duration;
+use std::{io::ErrorKind, time::Duration};
 
 use boss_chaos_tests::{
+    bossctl_run::Bossctl,
     cluster::{Cluster, Spec},
     echo_server::EchoServer,
     manifests::{role_for, shell_pod},
@@ -12,7 +13,7 @@ use boss_proto::{limits::POD_CONNECTIONS_PER_CALLER_MAX, v1};
 use futures_util::{StreamExt, stream};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpListener,
+    net::{TcpListener, TcpStream},
     time::timeout,
 };
 
@@ -142,7 +143,20 @@ async fn a_connection_ends_with_the_permission_or_the_agent_and_not_with_a_half_
     assert!(of_admin.0.write("x").await);
     assert_eq!(of_admin.1.next().await, Ok(Some("x".into())));
 
+    let bossctl = Bossctl::of(&cluster);
+    let forwarding = bossctl.start(&["port-forward", POD, &format!(":{}", echo.port)], None);
+    let address = cluster.wait("it prints its address", async || {
+        let printed = forwarding.stdout();
+        printed.split_once(" leads to").map(|(address, _)| address.to_owned()).ok_or("not yet")
+    });
+    let address = address.await;
+    let mut local = TcpStream::connect(&address).await.expect("it listens");
+    local.write_u8(7).await.expect("it is open");
+    assert_eq!(local.read_u8().await.expect("it is echoed"), 7);
+
     cluster.kill_node(0);
+    let cut = local.read_u8().await.expect_err("nothing more was sent");
+    assert_eq!(cut.kind(), ErrorKind::ConnectionReset, "not a clean end");
     let ended = of_admin.1.next().await;
     assert!(matches!(ended, Err(Error::Unavailable(_))), "not a clean end: {ended:?}");
     cluster.start_node(0);

@@ -186,17 +186,29 @@ async fn listen(
     Ok(())
 }
 
-async fn forward(client: Client, goal: Goal, stream: TcpStream) {
+async fn forward(client: Client, goal: Goal, mut stream: TcpStream) {
     let _ = stream.set_nodelay(true);
     let note = |error: &sandbox::Error| terminal::note(&format!("a connection has ended: {error}"));
     let (from_pod, to_pod) = match goal.dial(&client).await {
         Ok(port) => port.into_split(),
         Err(error) => return note(&error),
     };
-    let (from, to) = stream.into_split();
-    let (received, _) = tokio::join!(pass_on(from_pod, to), pass_on(from, to_pod));
+    let (from, to) = stream.split();
     // That the local peer has left is no news.
-    if let Some(error) = received.as_ref().err().and_then(sandbox::Error::of_io) {
+    let receive = async {
+        match pass_on(from_pod, to).await {
+            Err(error) if sandbox::Error::of_io(&error).is_some() => Err(error),
+            _ => Ok(()),
+        }
+    };
+    let send = async {
+        let _ = pass_on(from, to_pod).await;
+        Ok::<_, io::Error>(())
+    };
+    let ended = tokio::try_join!(receive, send);
+    if let Some(error) = ended.as_ref().err().and_then(sandbox::Error::of_io) {
+        // A reset: after an orderly close, the peer would take part of the data for all of it.
+        let _ = stream.set_zero_linger();
         note(error);
     }
 }
