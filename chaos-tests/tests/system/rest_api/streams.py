@@ -9,8 +9,9 @@ import struct
 import sys
 
 import websocket
-from kubernetes import client, config
 from kubernetes.stream import portforward, stream
+
+from kubernetes import client, config
 
 V4 = "v4.channel.k8s.io"
 V5 = "v5.channel.k8s.io"
