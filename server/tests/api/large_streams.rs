@@ -24,11 +24,12 @@ fn create_map(name: String, bytes: usize) -> CreateRequest {
 
 /// Objects that are within their bounds, and not within those of one entry.
 fn large_txn() -> TxnRequest {
+    let bytes = OBJECT_BYTES_MAX - 4_096;
     let create = |number: usize| {
-        let create = create_map(format!("large-{number}"), OBJECT_BYTES_MAX - 4_096);
+        let create = create_map(format!("large-{number}"), bytes);
         TxnOperation { operation: Some(Inner::Create(create)) }
     };
-    let success = (0..=COMMAND_BYTES_MAX / OBJECT_BYTES_MAX).map(create).collect();
+    let success = (0..=COMMAND_BYTES_MAX / bytes).map(create).collect();
     TxnRequest { success, ..TxnRequest::default() }
 }
 
