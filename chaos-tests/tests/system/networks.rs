@@ -172,9 +172,15 @@ async fn serve_everywhere(spec: Spec) {
     assert_eq!(answers(0, port).await, Ok(both));
     cluster.admin().delete::<v1::Pod>("default", "two").await.expect("it may go");
     cluster.wait_until_gone::<v1::Pod>("default", "two").await;
-    for node in 0..2 {
-        assert_eq!(answers(node, port).await, Ok(BTreeSet::from(["one".to_owned()])));
-    }
+    let one = Ok(BTreeSet::from(["one".to_owned()]));
+    assert_eq!(answers(1, port).await, one);
+    // The node counts as Ready all along, so its new agent may still be starting.
+    cluster
+        .wait("the restarted agent drops the deleted pod", async || {
+            let found = answers(0, port).await;
+            wait::holds(found == one, format!("{found:?}"))
+        })
+        .await;
 }
 
 /// On one node nginx serves a page that its helper takes from redis. On the other, nginx beside redis passes requests on to the first.
