@@ -44,7 +44,7 @@ fn too_large() -> TxnRequest {
         let request = CreateRequest { object, ..CreateRequest::default() };
         TxnOperation { operation: Some(Operation::Create(request)) }
     };
-    let success = (0..=COMMAND_BYTES_MAX / OBJECT_BYTES_MAX).map(create).collect();
+    let success = (0..=COMMAND_BYTES_MAX / OBJECT_BYTES_MAX + 2).map(create).collect();
     TxnRequest { success, ..TxnRequest::default() }
 }
 

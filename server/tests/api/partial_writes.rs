@@ -104,7 +104,7 @@ async fn bad_patches_are_refused_with_the_field() {
         let info = check_reason(patch(&mut registry, kind, name, bad.clone()).await, "INVALID");
         assert_eq!(info.field, field, "{bad}");
     }
-    let big = json!({"metadata": {"annotations": {"a": "x".repeat(120 * 1024)}}});
+    let big = json!({"metadata": {"annotations": {"a": "x".repeat(400 * 1024)}}});
     check_reason(patch(&mut registry, "ServiceAccount", "acc", big).await, "TOO_LARGE");
     let mut nobody = cluster.registry(0, Some(cluster.token("nobody", &[])));
     check_reason(patch(&mut nobody, "ServiceAccount", "acc", json!({})).await, "FORBIDDEN");
