@@ -67,15 +67,20 @@ pub fn measure_kubernetes(runs: usize) -> Result<Kubernetes, String> {
     }
     let spec = Spec { servers: 1, nodes: 1, ..Spec::default() };
     let setting = Setting::now(spec);
-    let rows = net::on_own_machine(async || {
+    let mut rows = Vec::new();
+    let ended = net::on_own_machine(async || {
         kube::prepare_network()?;
-        let mut rows = vec![Box::pin(api::first_write(runs)).await?];
+        rows.push(Box::pin(api::first_write(runs)).await?);
         rows.extend(Box::pin(api::requests(runs)).await?);
         rows.push(Box::pin(workloads::replicas(runs)).await?);
         rows.extend(Box::pin(workloads::on_a_node(spec, runs)).await?);
-        Ok(rows)
+        Ok(())
     });
-    Ok(Kubernetes { setting, rows: rows.flatten().map_err(|error| error.to_string())? })
+    let measured = Kubernetes { setting, rows };
+    match ended.flatten() {
+        Ok(()) => Ok(measured),
+        Err(error) => Err(format!("{measured}\n{error}")),
+    }
 }
 
 impl fmt::Display for Kubernetes {

@@ -47,12 +47,18 @@ pub(super) async fn replicas(runs: usize) -> io::Result<Row> {
         let template = json!({"metadata": {"labels": labels}, "spec": pod_spec()});
         let spec = json!({"replicas": REPLICAS, "selector": {"matchLabels": labels}, "template": template});
         let deployment = json!({"apiVersion": "apps/v1", "kind": "Deployment", "metadata": {"name": name}, "spec": spec});
-        let mut events = api.watch(&format!("{PODS}?watch=true&labelSelector=app%3D{name}")).await?;
+        let watch = format!("{PODS}?watch=true&labelSelector=app%3D{name}");
+        let mut events = api.watch(&watch).await?;
         let (start, mut bound) = (Instant::now(), HashSet::new());
         let deployments = "/apis/apps/v1/namespaces/default/deployments";
         api.connect().await?.create(deployments, &deployment).await?;
         while bound.len() < REPLICAS {
-            let pod = events.next().await?["object"].take();
+            let Ok(event) = events.next().await else {
+                // A server may end a watch at any time. The next one starts with the existing pods.
+                events = api.watch(&watch).await?;
+                continue;
+            };
+            let pod = &event["object"];
             if pod["spec"]["nodeName"].is_string() {
                 bound.insert(pod["metadata"]["name"].to_string());
             }
