@@ -1,6 +1,7 @@
-//! The protocol of tunnels, for servers and agents: HTTP/2 in which the server is the client, and each stream is one TCP
-//! connection to a pod. The path of a request names its target, so other kinds of streams can have other paths.
+//! The protocol of tunnels, for servers and agents: HTTP/2 in which the server is the client, and each stream is bytes in both
+//! directions. The path of a request says what the stream is for, such as a TCP connection to a pod.
 
+mod socket;
 mod stream;
 
 use std::{
@@ -13,7 +14,7 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-pub use self::stream::Stream;
+pub use self::{socket::Socket, stream::Stream};
 
 /// The windows of all streams together, so that no stream waits for the reader of another.
 const CONNECTION_WINDOW_BYTES: u32 =
@@ -136,11 +137,20 @@ impl Dialer {
 
     /// Has the agent connect to the target.
     pub async fn dial(self, target: &Target) -> Result<Result<Stream, Refusal>, Broken> {
-        let request = match Request::post(format!("http://node{target}")).body(()) {
+        self.open(&target.to_string(), Bytes::new()).await
+    }
+
+    /// Opens a stream for a path. `head` is the beginning of its data, sent without waiting for the agent.
+    pub async fn open(self, path: &str, head: Bytes) -> Result<Result<Stream, Refusal>, Broken> {
+        let request = match Request::post(format!("http://node{path}")).body(()) {
             Ok(request) => request,
             Err(error) => return Ok(Err(Refusal::Failed(error.to_string()))),
         };
-        let (response, send) = self.0.ready().await?.send_request(request, false)?;
+        let (response, mut send) = self.0.ready().await?.send_request(request, false)?;
+        if !head.is_empty() {
+            // The response says why the stream has ended.
+            let _ = send.send_data(head, false);
+        }
         let response = response.await?;
         Ok(match Refusal::from_response(&response) {
             Some(refusal) => Err(refusal),
@@ -180,10 +190,16 @@ impl<T: AsyncRead + AsyncWrite + Unpin> Listener<T> {
 }
 
 impl Incoming {
-    /// `None` for a kind of stream that this release does not know.
+    /// What the stream is for.
+    #[must_use]
+    pub fn path(&self) -> &str {
+        self.request.uri().path()
+    }
+
+    /// `None` for a stream that is no connection to a pod.
     #[must_use]
     pub fn target(&self) -> Option<Target> {
-        Target::from_path(self.request.uri().path())
+        Target::from_path(self.path())
     }
 
     /// Tells the server that the connection is there.

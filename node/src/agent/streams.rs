@@ -120,7 +120,7 @@ fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Stri
         }
         Tunnel::NAME => {
             let (input, output) = ends.both();
-            Ok(TunnelStream { input, output, index, tasks }.run().map(Ok).boxed())
+            Ok(TunnelStream { input, output, parts: parts.clone() }.run().map(Ok).boxed())
         }
         Images::NAME => {
             let start = read(request)?;

@@ -2,7 +2,6 @@
 //! when it is idle. Checks no permissions.
 
 mod budget;
-mod connection;
 
 use std::{
     collections::HashMap,
@@ -15,15 +14,16 @@ use std::{
 };
 
 use boss_base::tasks::OnExit;
+pub(crate) use boss_client::tunnel::Socket as PodConnection;
 use boss_client::tunnel::{Broken, Dialer, Refusal, Stream, Target};
 use boss_proto::{ids::NodeName, limits::EXEC_MESSAGE_BYTES_MAX, streams};
+use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt};
 use tokio::sync::watch;
 use tokio_util::io::{ReaderStream, StreamReader};
 use tonic::{Code, Status};
 
 use self::budget::{Budget, LimitReached};
-pub(crate) use self::connection::PodConnection;
 use super::{Sessions, streams::Holder};
 use crate::error::Error;
 
@@ -41,6 +41,21 @@ pub(crate) struct Dial {
     /// Where the pod runs.
     pub(crate) node: NodeName,
     pub(crate) target: Target,
+}
+
+/// A stream of any kind that a caller wants with a node.
+pub(crate) struct OpenPath {
+    /// Whose budget it counts against.
+    pub(crate) caller: String,
+    /// Counts against this namespace's budget, too.
+    pub(crate) namespace: String,
+    /// And against this pod's, or whatever else the stream is about.
+    pub(crate) pod_uid: String,
+    pub(crate) node: NodeName,
+    /// Its first segment chooses the agent's handler.
+    pub(crate) path: String,
+    /// The beginning of the data, which saves a round trip. It is sent a second time if the tunnel breaks before the agent's answer.
+    pub(crate) head: Bytes,
 }
 
 /// Why there is no connection.
@@ -74,24 +89,40 @@ struct Tunnel {
 impl Sessions {
     /// Connects to a port of a pod. The caller has been authorized.
     pub(crate) async fn dial(self: &Arc<Self>, dial: &Dial) -> Result<PodConnection, DialError> {
-        let permit = self.tunnels.budget.take(dial)?;
-        let opened = tokio::time::timeout(DIAL_MAX, self.open_in_tunnel(dial)).await;
+        let open = OpenPath {
+            caller: dial.caller.clone(),
+            namespace: dial.namespace.clone(),
+            pod_uid: dial.target.pod_uid.clone(),
+            node: dial.node.clone(),
+            path: dial.target.to_string(),
+            head: Bytes::new(),
+        };
+        self.open_path(&open).await
+    }
+
+    /// Opens a stream in the node's tunnel. The caller has been authorized.
+    pub(crate) async fn open_path(
+        self: &Arc<Self>,
+        open: &OpenPath,
+    ) -> Result<PodConnection, DialError> {
+        let permit = self.tunnels.budget.take(open)?;
+        let opened = tokio::time::timeout(DIAL_MAX, self.open_in_tunnel(open)).await;
         let (stream, tunnel) = opened.map_err(|_| Refusal::TimedOut)??;
         Ok(PodConnection::start(self.tasks(), stream, (permit, tunnel)))
     }
 
     async fn open_in_tunnel(
         self: &Arc<Self>,
-        dial: &Dial,
+        open: &OpenPath,
     ) -> Result<(Stream, Arc<Tunnel>), DialError> {
         // A tunnel may have ended a moment ago, and the pod has been sent nothing yet.
         let mut may_retry = true;
         loop {
-            let tunnel = self.tunnel_to(&dial.node);
-            match tunnel.dialer().await?.dial(&dial.target).await {
+            let tunnel = self.tunnel_to(&open.node);
+            match tunnel.dialer().await?.open(&open.path, open.head.clone()).await {
                 Ok(opened) => return Ok((opened?, tunnel)),
                 Err(broken) => {
-                    self.tunnels.forget(&dial.node, &tunnel);
+                    self.tunnels.forget(&open.node, &tunnel);
                     if !std::mem::take(&mut may_retry) {
                         return Err(DialError::Unreachable(unavailable(&broken)));
                     }

@@ -7,10 +7,7 @@ use std::{
     time::Duration,
 };
 
-use boss_base::{
-    open_files,
-    tasks::{OnExit, Tasks},
-};
+use boss_base::{open_files, tasks::OnExit};
 use boss_client::tunnel::{Incoming, Listener, Refusal, Target};
 use boss_proto::{
     limits::{EXEC_MESSAGE_BYTES_MAX, POD_CONNECTIONS_MAX},
@@ -24,7 +21,7 @@ use tokio::{
 use tokio_util::io::{ReaderStream, StreamReader};
 
 use super::{
-    all_latest,
+    Parts, all_latest,
     ends::{Input, Output},
 };
 use crate::{
@@ -45,15 +42,13 @@ static CONNECTIONS: LazyLock<Arc<Semaphore>> = LazyLock::new(|| {
 pub(super) struct TunnelStream {
     pub(super) input: Input<Tunnel>,
     pub(super) output: Output<Tunnel>,
-    pub(super) index: SandboxIndex,
-    /// Owner of its connections.
-    pub(super) tasks: Tasks,
+    pub(super) parts: Parts,
 }
 
 impl TunnelStream {
     /// Serves until the server closes the tunnel. Its connections end with it.
     pub(super) async fn run(self) {
-        let Self { input, output, index, tasks } = self;
+        let Self { input, output, parts } = self;
         let received = stream::unfold(input, |mut input| async move {
             let bytes = input.next().await?;
             Some((Ok::<_, io::Error>(bytes), input))
@@ -67,17 +62,14 @@ impl TunnelStream {
             {}
         };
         tokio::select! {
-            () = accept(transport, &index, &tasks) => {}
+            () = accept(transport, Arc::new(parts)) => {}
             () = sending => {}
         }
     }
 }
 
-async fn accept(
-    transport: impl AsyncRead + AsyncWrite + Unpin,
-    index: &SandboxIndex,
-    tasks: &Tasks,
-) {
+async fn accept(transport: impl AsyncRead + AsyncWrite + Unpin, parts: Arc<Parts>) {
+    let tasks = &parts.tasks;
     let Ok(mut listener) = Listener::handshake(transport).await else { return };
     let closed = tasks.token().child_token();
     let _close = closed.clone().drop_guard();
@@ -86,7 +78,8 @@ async fn accept(
             request.refuse(&Refusal::TooMany);
             continue;
         };
-        let connection = closed.clone().run_until_cancelled_owned(serve(request, index.clone()));
+        let connection =
+            closed.clone().run_until_cancelled_owned(serve(request, Arc::clone(&parts)));
         tasks.spawn("pod connection", OnExit::Log, async move {
             connection.await;
             drop(permit);
@@ -94,10 +87,22 @@ async fn accept(
     }
 }
 
-async fn serve(request: Incoming, index: SandboxIndex) {
+/// The first segment of the path chooses the handler. A handler is dropped when the tunnel ends.
+async fn serve(request: Incoming, parts: Arc<Parts>) {
+    match request.path().split('/').nth(1) {
+        Some("pods") => serve_port(request, &parts).await,
+        _ => request.refuse(&unknown_path()),
+    }
+}
+
+fn unknown_path() -> Refusal {
+    Refusal::Failed("the agent does not know this request; upgrade it".to_owned())
+}
+
+async fn serve_port(request: Incoming, parts: &Parts) {
     let connected = match request.target() {
-        Some(target) => connect(&index, target).await,
-        None => Err(Refusal::Failed("the agent does not know this request; upgrade it".to_owned())),
+        Some(target) => connect(&parts.index, target).await,
+        None => Err(unknown_path()),
     };
     match connected {
         Ok(socket) => {

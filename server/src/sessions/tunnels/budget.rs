@@ -10,7 +10,7 @@ use boss_proto::limits::{
     POD_CONNECTIONS_PER_NODE_MAX, POD_CONNECTIONS_PER_POD_MAX,
 };
 
-use super::Dial;
+use super::OpenPath;
 
 /// Which limit of connections is reached.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, thiserror::Error)]
@@ -53,10 +53,10 @@ pub(super) struct Permit {
 }
 
 impl Budget {
-    pub(super) fn take(&self, dial: &Dial) -> Result<Permit, LimitReached> {
+    pub(super) fn take(&self, dial: &OpenPath) -> Result<Permit, LimitReached> {
         let counters = [
             (LimitReached::Caller, dial.caller.clone()),
-            (LimitReached::Pod, dial.target.pod_uid.clone()),
+            (LimitReached::Pod, dial.pod_uid.clone()),
             (LimitReached::Namespace, dial.namespace.clone()),
             (LimitReached::Node, dial.node.to_string()),
             (LimitReached::Server, String::new()),
@@ -87,19 +87,20 @@ impl Drop for Permit {
 
 #[cfg(test)]
 mod tests {
-    use boss_client::tunnel::Target;
     use boss_proto::ids::NodeName;
 
     use super::*;
 
     /// The connections of one test have in common only what `limit` counts.
-    fn dial(limit: LimitReached, number: usize) -> Dial {
+    fn dial(limit: LimitReached, number: usize) -> OpenPath {
         let name = |of| if of == limit { "shared".to_owned() } else { number.to_string() };
-        Dial {
+        OpenPath {
             caller: name(LimitReached::Caller),
             namespace: name(LimitReached::Namespace),
             node: NodeName::new(name(LimitReached::Node)),
-            target: Target { pod_uid: name(LimitReached::Pod), address: None, port: 80 },
+            pod_uid: name(LimitReached::Pod),
+            path: String::new(),
+            head: bytes::Bytes::new(),
         }
     }
 

@@ -1,4 +1,4 @@
-//! One connection to a pod, as a socket.
+//! One stream of a tunnel, as a socket.
 
 use std::{
     io,
@@ -8,29 +8,30 @@ use std::{
 };
 
 use boss_base::tasks::{OnExit, Tasks};
-use boss_client::tunnel::{Broken, Stream};
 use tokio::{
     io::{AsyncRead, AsyncWrite, DuplexStream, ReadBuf},
     sync::oneshot,
 };
 
+use super::{Broken, Stream};
+
 /// Between the socket and the tunnel, in each direction.
 const BUFFER_BYTES: usize = 64 * 1024;
-/// After the socket is dropped, for the pod to take what was written and to close its end.
+/// After the socket is dropped, for the other end to take what was written and to close its end.
 const LINGER: Duration = Duration::from_secs(5);
 
-/// A TCP connection to a pod. `shutdown` half-closes it. A broken tunnel is an error, never the end of the data.
-pub(crate) struct PodConnection {
+/// Bytes in both directions. `shutdown` half-closes it. A broken tunnel is an error, never the end of the data.
+pub struct Socket {
     socket: DuplexStream,
     broken: oneshot::Receiver<Broken>,
 }
 
-impl PodConnection {
+impl Socket {
     /// Keeps `held` for as long as the stream is open.
-    pub(super) fn start(tasks: &Tasks, stream: Stream, held: impl Send + 'static) -> Self {
+    pub fn start(tasks: &Tasks, stream: Stream, held: impl Send + 'static) -> Self {
         let (socket, mut other_end) = tokio::io::duplex(BUFFER_BYTES);
         let (mut report, broken) = oneshot::channel();
-        tasks.spawn("pod connection", OnExit::Log, async move {
+        tasks.spawn("tunnel stream", OnExit::Log, async move {
             let abandoned = async {
                 report.closed().await;
                 tokio::time::sleep(LINGER).await;
@@ -49,7 +50,7 @@ impl PodConnection {
     }
 }
 
-impl AsyncRead for PodConnection {
+impl AsyncRead for Socket {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -65,7 +66,7 @@ impl AsyncRead for PodConnection {
     }
 }
 
-impl AsyncWrite for PodConnection {
+impl AsyncWrite for Socket {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
