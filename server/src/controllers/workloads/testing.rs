@@ -8,6 +8,7 @@ use boss_base::{
     sealing::KeyRing,
 };
 use boss_proto::{
+    ids::Revision,
     key::Key,
     kind::Kind,
     manifest,
@@ -17,7 +18,7 @@ use boss_proto::{
 };
 use boss_raft::{
     ApplyVersion,
-    state::{Outcome, Position, Record, State, View, apply, rbac::SERVERS_GROUP},
+    state::{Event, Outcome, Position, Record, State, View, apply, rbac::SERVERS_GROUP},
 };
 
 use super::{
@@ -28,7 +29,7 @@ use super::{
     job::{Jobs, OrphanedPods},
     network_policies::NetworkPolicies,
     plan::{Plan, Refused, Seen},
-    reconciler::{Workload, write_of},
+    reconciler::{Workload, concerned, write_of},
     replica_set::ReplicaSets,
     service::Services,
     stateful_set::StatefulSets,
@@ -43,21 +44,45 @@ use crate::{
     sealing::Vault,
 };
 
-type Planner = fn(Seen<'_>) -> Plan;
+/// One controller.
+struct Planner {
+    name: &'static str,
+    kind: Kind,
+    plan: fn(Seen<'_>) -> Plan,
+    /// The workloads that it looks at after an event.
+    wakes: fn(&View, &Event) -> Vec<Key>,
+}
+
+impl Planner {
+    const fn of<W: Workload>() -> Self {
+        let wakes = |view: &View, event: &Event| {
+            let kind = event.record.kind();
+            let is_watched = kind == W::KIND || W::OWNS.contains(&kind);
+            if is_watched { concerned::<W>(view, event) } else { Vec::new() }
+        };
+        Self { name: W::NAME, kind: W::KIND, plan: W::plan, wakes }
+    }
+}
+
+/// The last time that a controller had nothing to do about a workload.
+struct Rest {
+    revision: Revision,
+    until_ms: Option<u64>,
+}
 
 /// Every controller that makes plans.
-const PLANNERS: &[(Kind, Planner)] = &[
-    (ReplicaSets::KIND, ReplicaSets::plan),
-    (Deployments::KIND, Deployments::plan),
-    (Jobs::KIND, Jobs::plan),
-    (OrphanedPods::KIND, OrphanedPods::plan),
-    (DaemonSets::KIND, DaemonSets::plan),
-    (CronJobs::KIND, CronJobs::plan),
-    (StatefulSets::KIND, StatefulSets::plan),
-    (VolumeClaims::KIND, VolumeClaims::plan),
-    (Services::KIND, Services::plan),
-    (NetworkPolicies::KIND, NetworkPolicies::plan),
-    (DefaultAccounts::KIND, DefaultAccounts::plan),
+const PLANNERS: &[Planner] = &[
+    Planner::of::<ReplicaSets>(),
+    Planner::of::<Deployments>(),
+    Planner::of::<Jobs>(),
+    Planner::of::<OrphanedPods>(),
+    Planner::of::<DaemonSets>(),
+    Planner::of::<CronJobs>(),
+    Planner::of::<StatefulSets>(),
+    Planner::of::<VolumeClaims>(),
+    Planner::of::<Services>(),
+    Planner::of::<NetworkPolicies>(),
+    Planner::of::<DefaultAccounts>(),
 ];
 /// More rounds than any test needs: a plan that never ends is a controller that never rests.
 const ROUNDS_MAX: usize = 500;
@@ -80,6 +105,7 @@ pub(super) struct World {
     pub(super) admission: Admission,
     pub(super) clock: Arc<ManualClock>,
     pub(super) refused: BTreeMap<Key, Refused>,
+    rests: BTreeMap<(&'static str, Key), Rest>,
 }
 
 impl World {
@@ -90,7 +116,7 @@ impl World {
         let admission = Admission::new("test", vault, clock.clone());
         let state = State::default();
         let refused = BTreeMap::new();
-        let mut world = Self { state, index: 0, admission, clock, refused };
+        let mut world = Self { state, index: 0, admission, clock, refused, rests: BTreeMap::new() };
         world.create("kind: Namespace\nmetadata: {name: default}");
         world.create(manifests);
         world
@@ -140,31 +166,45 @@ impl World {
     /// Lets every controller act once; says whether any did.
     pub(super) fn round(&mut self) -> bool {
         let mut acted = false;
-        for (kind, plan) in PLANNERS {
+        for planner in PLANNERS {
             let keys: Vec<Key> =
-                self.view().list(*kind, None).map(|record| record.key.clone()).collect();
+                self.view().list(planner.kind, None).map(|record| record.key.clone()).collect();
             for key in keys {
-                acted |= self.act(&key, *plan);
+                acted |= self.act(&key, planner);
             }
         }
         acted
     }
 
-    fn act(&mut self, key: &Key, plan: Planner) -> bool {
+    fn act(&mut self, key: &Key, planner: &Planner) -> bool {
         let view = self.view();
         let Some(record) = view.get(key) else { return false };
         let now_ms = self.clock.unix_millis();
         let refused = self.refused.get(key);
-        let steps = plan(Seen { view: &view, record, now_ms, refused }).steps;
-        let acted = !steps.is_empty();
-        for step in steps {
+        let plan = (planner.plan)(Seen { view: &view, record, now_ms, refused });
+        let id = (planner.name, key.clone());
+        if plan.steps.is_empty() {
+            self.rests.insert(id, Rest { revision: view.revision(), until_ms: plan.again_at_ms });
+            return false;
+        }
+        // A leader plans only after an event or a timer, so work without either would never be done.
+        if let Some(rest) = self.rests.remove(&id).filter(|_| refused.is_none()) {
+            let mut events = view.history().all_after(rest.revision);
+            assert!(
+                rest.until_ms.is_some_and(|until_ms| until_ms <= now_ms)
+                    || events.any(|event| (planner.wakes)(&view, event).contains(key)),
+                "{} has work for {key}, and nothing has woken it",
+                planner.name,
+            );
+        }
+        for step in plan.steps {
             match write_of(&self.admission, &view, record, step.action) {
                 // What is refused was seen too early: the next round sees more.
                 Ok(write) => drop(self.commit(write)),
                 Err(refusal) => panic!("{key}: {refusal}"),
             }
         }
-        acted
+        true
     }
 
     pub(super) fn advance(&self, seconds: u64) {

@@ -1,6 +1,6 @@
 //! Which pods answer for a service, in a registry where plans come true.
 
-use boss_proto::v1::{Deployment, Pod, Service};
+use boss_proto::v1::{Deployment, Node, Pod, Service};
 
 use crate::controllers::workloads::testing::World;
 
@@ -108,4 +108,18 @@ fn a_service_drops_an_address_once_another_node_has_its_range() {
     world.create("kind: Node\nmetadata: {name: other}\nspec: {podCIDRs: [10.208.0.0/22]}");
     world.settle();
     assert_eq!((answers(&world).len(), why(&world)), (0, "ForeignAddress".to_owned()));
+}
+
+#[test]
+fn a_service_takes_an_address_back_once_the_other_node_has_left_its_range() {
+    let mut world = World::with(WEB);
+    world.create("kind: Node\nmetadata: {name: other}\nspec: {podCIDRs: [10.208.0.0/22]}");
+    world.settle();
+    run(&mut world);
+    assert_eq!(why(&world), "ForeignAddress");
+    world.edit::<Node>("other", |node| {
+        node.spec.get_or_insert_default().pod_cidrs = vec!["10.208.4.0/22".to_owned()];
+    });
+    world.settle();
+    assert_eq!(answers(&world).len(), 2);
 }
