@@ -272,3 +272,20 @@ fn variables_are_expanded_in_probes_and_not_in_hooks() {
     assert_eq!(checks.readiness.unwrap().action.to_string(), "a|$(A)b||$(HOSTNAME)|$|$(A)");
     assert_eq!(checks.post_start.unwrap().to_string(), COMMAND);
 }
+
+#[tokio::test]
+async fn a_container_is_ready_long_before_the_second_period_of_its_probe() {
+    let status = Arc::new(AtomicU16::new(503));
+    let port = server(status.clone()).await;
+    let probe = v1::Probe { period_seconds: 3_600, ..over_http(port, "/ready") };
+    let checks =
+        Arc::new(Checks::of(&v1::Container { readiness_probe: Some(probe), ..Default::default() }));
+    let (subject, _dir) = subject();
+    let (known, clock) = (Health::at_start(&checks), Arc::new(SystemClock));
+    let (sender, mut told) = mpsc::channel(1);
+    tokio::spawn(Examination { subject, checks, known, is_adopted: false, clock }.run(sender));
+
+    assert!(matches!(told.recv().await, Some(News::Failed(_))));
+    status.store(200, Ordering::Relaxed);
+    assert_eq!(tokio::time::timeout(LONG, told.recv()).await, Ok(Some(News::Ready)));
+}
