@@ -27,6 +27,7 @@ pub enum Bug {
     PreconditionIgnored,
     DepartureUntold,
     ClaimIgnored,
+    ClaimedPodStaysInPool,
 }
 
 /// What chooses the bug of a process, in a build that has them.
@@ -80,7 +81,7 @@ mod chosen {
     use super::{Bug, Refused, VARIABLE};
 
     /// Every bug by its name, with what it does.
-    const NAMES: [(&str, Bug); 22] = [
+    const NAMES: [(&str, Bug); 23] = [
         // A leader answers reads without asking whether it still leads.
         ("stale-read", Bug::StaleRead),
         // The log answers before it has written.
@@ -95,6 +96,8 @@ mod chosen {
         ("bookmark-ahead", Bug::BookmarkAhead),
         // A new leader's scheduler binds every pod once more, and apply lets it.
         ("double-bind", Bug::DoubleBind),
+        // A claim leaves the pod in its pool, where the next claim finds it.
+        ("claimed-pod-stays-in-pool", Bug::ClaimedPodStaysInPool),
         // Rights are looked up in a table that the removal of a binding does not renew.
         ("stale-rights", Bug::StaleRights),
         // Request ids are forgotten after a second, and nobody is told.

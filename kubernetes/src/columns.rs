@@ -10,6 +10,7 @@ mod namespace;
 pub mod node;
 pub mod pod;
 mod policy;
+mod pool;
 mod quota;
 mod rbac;
 pub mod service;
@@ -55,6 +56,8 @@ pub fn headers(kind: Kind, wide: bool) -> Vec<&'static str> {
         Kind::ControllerRevision => workload::REVISION,
         Kind::PersistentVolumeClaim => service::CLAIM,
         Kind::Service => service::SERVICE,
+        Kind::RuntimeClass => pool::RUNTIME_CLASS,
+        Kind::SandboxPool => pool::POOL,
         Kind::PriorityClass => service::PRIORITY_CLASS,
         Kind::PodDisruptionBudget => service::DISRUPTION_BUDGET,
         Kind::StorageClass => service::STORAGE_CLASS,
@@ -111,6 +114,8 @@ pub fn cells(object: &v1::Object, wide: bool, now: u64) -> Vec<String> {
         Some(Body::ControllerRevision(kept)) => workload::revision(kept, wide, now),
         Some(Body::PersistentVolumeClaim(claim)) => service::claim(claim, wide, now),
         Some(Body::Service(it)) => service::service(it, wide, now),
+        Some(Body::RuntimeClass(class)) => pool::runtime_class(class, wide, now),
+        Some(Body::SandboxPool(it)) => pool::pool(it, wide, now),
         Some(Body::PriorityClass(class)) => service::priority_class(class, now),
         Some(Body::PodDisruptionBudget(budget)) => service::disruption_budget(budget, now),
         Some(Body::StorageClass(class)) => service::storage_class(class, now),

@@ -1,6 +1,7 @@
 //! What a manifest need not say. Defaults depend on the object alone, so that the same manifest always means the same: to
 //! the servers, and to who tries policies out on files.
 
+mod class;
 pub mod kubernetes;
 mod quantities;
 mod workload;
@@ -9,8 +10,10 @@ use std::collections::btree_map::Entry;
 
 use serde_json::Value;
 
+use self::class::says_class;
+pub use self::class::{IMAGE_CLASSES, class_of, isolation_of, keep_class, open_class};
 use crate::{
-    intent::{ClassProblem, Isolation, NetworkMode, RestartPolicy, SandboxClass},
+    intent::{RestartPolicy, SandboxClass},
     kind::Kind,
     limits::GRACE_PERIOD_SECONDS_DEFAULT,
     references, security,
@@ -66,12 +69,19 @@ pub fn fill(object: &mut Object) {
             | Body::Job(_)
             | Body::DaemonSet(_)
             | Body::CronJob(_)
+            | Body::SandboxPool(_)
             | Body::StatefulSet(_)),
         ) => workload::fill(body),
         Some(Body::PersistentVolumeClaim(claim)) => fill_claim(claim),
         Some(Body::StorageClass(class)) => default(&mut class.reclaim_policy, "Delete"),
         Some(Body::Service(service)) => fill_service(service),
         Some(Body::NetworkPolicy(policy)) => fill_network_policy(policy),
+        Some(Body::RuntimeClass(class)) => {
+            let scheduling = class.scheduling.iter_mut();
+            for toleration in scheduling.flat_map(|scheduling| &mut scheduling.tolerations) {
+                default(&mut toleration.operator, "Equal");
+            }
+        }
         Some(Body::PriorityClass(class)) => {
             default(&mut class.preemption_policy, "PreemptLowerPriority");
         }
@@ -152,17 +162,6 @@ fn normalize_pod(spec: &mut v1::PodSpec) {
     }
 }
 
-/// A pod that stands keeps its class when a manifest says none: what a missing one means depends on the rest, and once
-/// meant a process always.
-pub fn keep_class(stored: &Object, object: &mut Object) {
-    let Some(Body::Pod(stored)) = &stored.body else { return };
-    let Some(Body::Pod(pod)) = &mut object.body else { return };
-    let (Some(stored), Some(spec)) = (&stored.spec, &mut pod.spec) else { return };
-    if !says_class(spec) {
-        spec.sandbox_class.clone_from(&stored.sandbox_class);
-    }
-}
-
 /// Takes from a changed object what was filled in for security settings that it has no more. `said` is the manifest or patch
 /// that has changed it: what that names stays.
 pub fn forget_older_fields(stored: &Object, object: &mut Object, said: &Value) {
@@ -177,19 +176,16 @@ pub fn forget_older_fields(stored: &Object, object: &mut Object, said: &Value) {
     };
     if let Some(spec) = spec {
         security::forget_older_fields(before, spec, &said["spec"]);
+        if !said["spec"]["sandboxClass"].is_null() && said["spec"]["candidateClasses"].is_null() {
+            spec.candidate_classes.clear();
+        }
     }
 }
 
 /// Fills what a pod leaves out.
 pub fn fill_pod(spec: &mut v1::PodSpec) {
     security::write_older_fields(spec);
-    if let Ok(class) = class_of(spec) {
-        class.as_str().clone_into(&mut spec.sandbox_class);
-        spec.runtime_class.clear();
-        default(&mut spec.isolation, isolation_of(class).as_str());
-        let network = network_of(class, spec);
-        default(&mut spec.network.get_or_insert_default().mode, network.as_str());
-    }
+    class::fill(spec);
     default(&mut spec.restart_policy, RestartPolicy::Never.as_str());
     spec.termination_grace_period_seconds.get_or_insert(GRACE_PERIOD_SECONDS_DEFAULT);
     for container in &mut spec.containers {
@@ -237,19 +233,6 @@ fn fill_probe(probe: &mut v1::Probe) {
     }
 }
 
-fn says_class(spec: &v1::PodSpec) -> bool {
-    !spec.sandbox_class.is_empty() || !spec.runtime_class.is_empty()
-}
-
-/// Whoever names an image wants what is in it: a container.
-fn class_of(spec: &v1::PodSpec) -> Result<SandboxClass, ClassProblem> {
-    let has_image = spec.containers.iter().any(|container| !container.image.is_empty());
-    if has_image && !says_class(spec) {
-        return Ok(SandboxClass::Container);
-    }
-    SandboxClass::resolve(spec)
-}
-
 fn fill_policy(spec: &mut v1::AdmissionPolicySpec) {
     default(&mut spec.action, "deny");
     default(&mut spec.failure_policy, "fail");
@@ -265,29 +248,10 @@ fn default(field: &mut String, value: &str) {
     }
 }
 
-/// The least isolation of each class: what all of its providers give.
-fn isolation_of(class: SandboxClass) -> Isolation {
-    match class {
-        SandboxClass::Process | SandboxClass::Remote => Isolation::SharedHost,
-        SandboxClass::Container => Isolation::Namespaced,
-        SandboxClass::Wasm => Isolation::RuntimeSandboxed,
-        SandboxClass::Microvm | SandboxClass::Vm => Isolation::HardwareVirtualized,
-    }
-}
-
-/// What each class gives without anybody's help, unless the pod asks for what only an address of its own gives.
-fn network_of(class: SandboxClass, spec: &v1::PodSpec) -> NetworkMode {
-    let has_port = |container: &v1::Container| container.ports.iter().any(|it| it.host_port != 0);
-    let has_targets = spec.network.as_ref().is_some_and(|network| !network.egress.is_empty());
-    match class {
-        SandboxClass::Process => NetworkMode::Host,
-        SandboxClass::Container if has_targets || spec.containers.iter().any(has_port) => {
-            NetworkMode::Nat
-        }
-        SandboxClass::Container
-        | SandboxClass::Wasm
-        | SandboxClass::Microvm
-        | SandboxClass::Vm
-        | SandboxClass::Remote => NetworkMode::None,
+/// The spec of a pod, or of a workload's template.
+pub fn spec_mut(object: &mut Object) -> Option<&mut v1::PodSpec> {
+    match object.body.as_mut()? {
+        Body::Pod(pod) => pod.spec.as_mut(),
+        body => body.template_mut()?.spec.as_mut(),
     }
 }

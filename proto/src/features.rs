@@ -248,6 +248,13 @@ fn of_pod(spec: &PodSpec, found: &mut Found) {
         preemption_policy: _,
         // Every pod from a Kubernetes manifest has it: a feature would keep them all from older agents.
         enable_service_links: _,
+        // These decide on the provider by other means.
+        runtime_class_name: _,
+        runtime_handler: _,
+        overhead: _,
+        candidate_classes: _,
+        // The servers add them to each command.
+        exec_env: _,
     } = spec;
     let limits_egress = network.as_ref().is_some_and(|network| !network.egress.is_empty());
     let leaves_later = tolerations.iter().any(|toleration| toleration.toleration_seconds.is_some());

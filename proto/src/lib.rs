@@ -19,6 +19,7 @@ pub mod manifest;
 pub mod percent;
 pub mod pod_restart;
 pub mod policy;
+pub mod pools;
 pub mod prefix;
 pub mod quantity;
 pub mod references;

@@ -19,6 +19,7 @@ pub mod outcome;
 pub mod owners;
 mod params;
 pub mod past;
+pub mod pools;
 mod position;
 pub mod quota;
 pub mod rbac;

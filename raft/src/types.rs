@@ -163,7 +163,14 @@ fn writes_bytes(operation: &Operation) -> bool {
         Some(Action::UpdateStatus(update)) => &update.object,
         // What is in it may have: most writes are no transactions.
         Some(Action::Txn(_)) => return true,
-        Some(Action::Delete(_) | Action::Bind(_) | Action::Compact(_) | Action::Read(_)) | None => {
+        Some(
+            Action::Delete(_)
+            | Action::Bind(_)
+            | Action::Claim(_)
+            | Action::Compact(_)
+            | Action::Read(_),
+        )
+        | None => {
             return false;
         }
     };

@@ -117,6 +117,7 @@ pub fn conditions(body: &Body) -> &[Condition] {
         Body::Job(job) => job.status.as_ref().map(|status| &status.conditions),
         Body::StatefulSet(set) => set.status.as_ref().map(|status| &status.conditions),
         Body::PodDisruptionBudget(it) => it.status.as_ref().map(|status| &status.conditions),
+        Body::SandboxPool(it) => it.status.as_ref().map(|status| &status.conditions),
         Body::NetworkPolicy(it) => it.status.as_ref().map(|status| &status.conditions),
         Body::HorizontalPodAutoscaler(it) => it.status.as_ref().map(|status| &status.conditions),
         Body::Service(it) => it.status.as_ref().map(|status| &status.conditions),
@@ -147,7 +148,7 @@ fn job_state(conditions: &[Condition]) -> &str {
     ended.map_or("Running", |condition| &condition.r#type)
 }
 
-fn containers(template: Option<&PodTemplateSpec>) -> [String; 2] {
+pub(super) fn containers(template: Option<&PodTemplateSpec>) -> [String; 2] {
     let containers = template.and_then(|template| template.spec.as_ref());
     let containers = containers.map(|spec| spec.containers.as_slice()).unwrap_or_default();
     let joined = |pick: fn(&v1::Container) -> &str| {

@@ -2,11 +2,12 @@
 //! earlier release has stored lack them, and must not change when their manifest is applied again. So the conversion only marks the
 //! object.
 
+use super::spec_mut;
 use crate::{
     annotations::DEFAULTS,
     intent::SandboxClass,
     references,
-    v1::{Object, PodSpec, object::Body},
+    v1::{Object, object::Body},
 };
 
 /// The value of [`DEFAULTS`].
@@ -56,12 +57,5 @@ fn keep(stored: &Object, object: &mut Object) {
         if before.any(|before| before.name == container.name && before.init == Some(false)) {
             container.init.get_or_insert(false);
         }
-    }
-}
-
-fn spec_mut(object: &mut Object) -> Option<&mut PodSpec> {
-    match object.body.as_mut()? {
-        Body::Pod(pod) => pod.spec.as_mut(),
-        body => body.template_mut()?.spec.as_mut(),
     }
 }

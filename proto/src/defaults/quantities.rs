@@ -10,6 +10,12 @@ pub(super) fn round(body: &mut Body) {
     match body {
         Body::Pod(pod) => pod.spec.iter_mut().for_each(of_pod),
         Body::PersistentVolumeClaim(claim) => of_claim(claim),
+        Body::RuntimeClass(class) => {
+            class.overhead.iter_mut().flat_map(|it| &mut it.pod_fixed).for_each(of_list);
+            for resources in class.defaults.iter_mut().flat_map(|it| &mut it.resources) {
+                resources.requests.iter_mut().chain(&mut resources.limits).for_each(of_list);
+            }
+        }
         Body::StatefulSet(set) => {
             set.spec
                 .iter_mut()

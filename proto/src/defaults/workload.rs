@@ -26,6 +26,7 @@ pub(super) fn fill(body: &mut Body) {
         Body::DaemonSet(set) => set.spec.iter_mut().for_each(fill_daemon_set),
         Body::CronJob(job) => job.spec.iter_mut().for_each(fill_cron_job),
         Body::StatefulSet(set) => set.spec.iter_mut().for_each(fill_stateful_set),
+        Body::SandboxPool(pool) => pool.spec.iter_mut().for_each(fill_pool),
         _ => {}
     }
 }
@@ -45,6 +46,11 @@ fn fill_replica_set(spec: &mut ReplicaSetSpec) {
     spec.replicas.get_or_insert(1);
     fill_template(spec.template.as_mut(), RestartPolicy::Always);
     fill_selector(&mut spec.selector, spec.template.as_ref());
+}
+
+fn fill_pool(spec: &mut v1::SandboxPoolSpec) {
+    spec.buffer.get_or_insert(1);
+    fill_template(spec.template.as_mut(), RestartPolicy::Never);
 }
 
 fn fill_deployment(spec: &mut DeploymentSpec) {

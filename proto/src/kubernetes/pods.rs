@@ -40,7 +40,10 @@ pub fn open_network() -> Network {
 }
 
 pub(super) fn adapt_spec(spec: &mut Map<String, Value>) {
-    spec.entry("sandboxClass").or_insert_with(|| SandboxClass::Container.as_str().into());
+    // With an isolation alone, the class follows from the defaults.
+    if !spec.contains_key("isolation") {
+        spec.entry("sandboxClass").or_insert_with(|| SandboxClass::Container.as_str().into());
+    }
     if spec.get("hostNetwork") != Some(&Value::Bool(true)) {
         spec.entry("network").or_insert_with(|| json!(open_network()));
     }

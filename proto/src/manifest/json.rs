@@ -50,6 +50,7 @@ const USER_MAPS: &[&str] = &[
     "annotations",
     "preservedFields",
     "nodeSelector",
+    "execEnv",
     "selector",
     "matchLabels",
     "data",

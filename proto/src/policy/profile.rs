@@ -120,6 +120,13 @@ pub const FIELDS: &[(&str, Class)] = &[
     // Process and remote sandboxes share their host; what that means is judged by isolation and network.
     ("spec.sandboxClass", Class::Judged),
     ("spec.runtimeClass", Class::Judged),
+    // Administrators decide which runtime classes there are, and the pod's class is judged by itself.
+    ("spec.runtimeClassName", Class::Harmless),
+    ("spec.runtimeHandler", Class::Harmless),
+    ("spec.overhead", Class::Harmless),
+    // Admission judges the pod with each of them.
+    ("spec.candidateClasses", Class::Harmless),
+    ("spec.execEnv", Class::Harmless),
     ("spec.artifact", Class::Parts),
     ("spec.artifact.type", Class::Judged),
     ("spec.artifact.uri", Class::Judged),

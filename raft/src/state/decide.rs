@@ -9,6 +9,7 @@ mod create;
 mod credentials;
 mod delete;
 mod fields;
+mod pools;
 mod qos;
 mod restart;
 mod txn;
@@ -92,6 +93,9 @@ fn examine(registry: &Registry, at: Position, operation: &Operation) -> Refused<
     if let Some(Action::Txn(txn)) = &operation.action {
         return txn::examine(registry, operation, caller, txn);
     }
+    if let Some(Action::Claim(claim)) = &operation.action {
+        return pools::examine(registry, operation, caller, claim);
+    }
     let key = key_of(operation)?;
     check_rights(registry, operation, caller, &key)?;
     if let Some(outcome) = remembered(registry, operation, caller, &key)? {
@@ -130,6 +134,7 @@ fn act(case: &Case<'_>) -> Refused<Verdict> {
         Action::Delete(delete) => delete::decide(case, delete),
         Action::Bind(bind) => bind::decide(case, bind),
         Action::Compact(compact) => control_plane::decide_compact(case, compact),
+        Action::Claim(_) => Err(invalid("action", "is not possible in a transaction", "")),
         Action::Txn(_) | Action::Read(_) => {
             Err(invalid("action", "is possible in a transaction only", ""))
         }
@@ -156,6 +161,7 @@ pub(super) fn key_of(operation: &Operation) -> Refused<Key> {
         Some(Action::UpdateStatus(update)) => of(&update.object),
         Some(Action::Delete(delete)) => named(&delete.key),
         Some(Action::Bind(bind)) => named(&bind.pod),
+        Some(Action::Claim(claim)) => named(&claim.pool),
         Some(Action::Compact(_)) => Some(Ok(Key::control_plane())),
         Some(Action::Read(read)) => named(&read.key),
         Some(Action::Txn(_)) | None => None,

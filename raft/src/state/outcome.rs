@@ -173,6 +173,12 @@ pub enum Rejection {
         /// What it needs, and what there is.
         reason: String,
     },
+    /// As many pods are claimed from the SandboxPool as it allows.
+    #[error("{max} of its sandboxes are claimed, which is its spec.max")]
+    PoolExhausted {
+        /// The pool's limit.
+        max: u32,
+    },
     /// One operation of a transaction is refused, so that nothing of it was done.
     #[error("operation {index} of the transaction, {key}: {rejection}")]
     InTxn {

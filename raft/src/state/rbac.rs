@@ -87,6 +87,15 @@ impl<'a> Attributes<'a> {
         Self::on("create", key).part("eviction")
     }
 
+    /// A claim from a pool. Whoever gets one of its pods must be allowed to run commands in any of them.
+    #[must_use]
+    pub fn to_claim(pool: &'a Key) -> [Self; 2] {
+        [
+            Self::on("create", pool).part("claim"),
+            Self::over("create", Kind::Pod, &pool.namespace).part("exec"),
+        ]
+    }
+
     /// A path outside the registry.
     #[must_use]
     pub fn path(verb: &'a str, path: &'a str) -> Self {
@@ -104,6 +113,7 @@ impl<'a> Attributes<'a> {
             Action::UpdateStatus(_) => Self::on(verb, key).part("status"),
             Action::Delete(_) => Self::on("delete", key),
             Action::Bind(_) => Self::on("bind", key),
+            Action::Claim(_) => Self::on("create", key).part("claim"),
             Action::Compact(_) => Self::on("update", key),
             Action::Read(_) => Self::on("get", key),
             // Nothing by itself: each operation inside is asked for.

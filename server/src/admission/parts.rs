@@ -13,9 +13,10 @@ use boss_proto::{
 use super::Case;
 
 /// Subresources other than status and scale, which the table of kinds has.
-const PARTS: [(Kind, &[&str]); 3] = [
+const PARTS: [(Kind, &[&str]); 4] = [
     (Kind::Node, &["images"]),
     (Kind::Pod, &["attach", "exec", "log"]),
+    (Kind::SandboxPool, &["claim"]),
     (Kind::ServiceAccount, &["token"]),
 ];
 /// The part that every kind has: who blocks the deletion of an owner decides about its end.

@@ -8,9 +8,11 @@ mod network_policy;
 mod node;
 mod pod;
 mod policy;
+mod pool;
 mod quota;
 mod rbac;
 mod revocation;
+mod runtime_class;
 mod secret;
 mod service;
 mod small;
@@ -23,7 +25,7 @@ use std::collections::BTreeSet;
 use boss_proto::{
     kind::Kind,
     object::Resource,
-    v1::{Condition, Ingress, Object, Pod, Revocation, object::Body},
+    v1::{Condition, Ingress, Object, Pod, Revocation, RuntimeClass, object::Body},
 };
 
 use super::{checks::Report, services::has_node_ports};
@@ -85,6 +87,10 @@ pub(super) fn new_object(stored: Option<&Object>, object: &Object, report: &mut 
         )
         | None => {}
         Some(Body::PodDisruptionBudget(budget)) => disruption_budget::check(budget, report),
+        Some(Body::SandboxPool(new)) => pool::check(new.spec.as_ref(), report),
+        Some(Body::RuntimeClass(class)) => {
+            runtime_class::check(stored.and_then(RuntimeClass::from_object), class, report);
+        }
         Some(Body::NetworkPolicy(policy)) => network_policy::check(policy, report),
         Some(Body::HorizontalPodAutoscaler(scaler)) => autoscaler::check(scaler, report),
         Some(Body::StorageClass(class)) => storage::check_class(class, report),

@@ -323,6 +323,7 @@ fn describe(operation: &Operation) -> (&'static str, String, Option<&Object>) {
         }
         Some(Action::Delete(delete)) => ("delete", key(&delete.key), None),
         Some(Action::Bind(bind)) => ("bind", key(&bind.pod), None),
+        Some(Action::Claim(claim)) => ("claim", key(&claim.pool), None),
         Some(Action::Compact(_)) => ("compact", text(&Key::control_plane()), None),
         Some(Action::Txn(_)) => ("txn", String::new(), None),
         Some(Action::Read(read)) => ("get", key(&read.key), None),

@@ -331,6 +331,10 @@ fn describe_rejection(rejection: &Rejection) -> (Code, ErrorInfo) {
             Code::FailedPrecondition,
             info("DISRUPTION_BUDGET", "try again when more pods are ready, or change the budget"),
         ),
+        Rejection::PoolExhausted { .. } => (
+            Code::FailedPrecondition,
+            info("POOL_EXHAUSTED", "delete a claimed sandbox, or raise the pool's spec.max"),
+        ),
         Rejection::InTxn { rejection, .. } => describe_rejection(rejection),
         Rejection::Internal => (Code::Internal, info("INTERNAL", "the servers' logs say more")),
     }

@@ -306,6 +306,7 @@ pub(crate) fn key_of(operation: &Operation) -> Option<Key> {
         Proposed::Delete(delete) => Key::try_from(delete.key.as_ref()?).ok(),
         Proposed::Bind(bind) => Key::try_from(bind.pod.as_ref()?).ok(),
         Proposed::Read(read) => Key::try_from(read.key.as_ref()?).ok(),
+        Proposed::Claim(claim) => Key::try_from(claim.pool.as_ref()?).ok(),
         Proposed::Compact(_) => Some(Key::control_plane()),
         // A transaction names its objects itself.
         Proposed::Txn(_) => None,

@@ -176,6 +176,17 @@ macro_rules! with_kinds {
                 plural: "rolebindings", short: [], scope: Namespace, name: DnsSubdomain,
                 groups: ["rbac.authorization.k8s.io"], imported: true,
             }
+            /// Selects the provider of the pods that name it.
+            RuntimeClass {
+                plural: "runtimeclasses", short: [], scope: Cluster, name: DnsSubdomain,
+                groups: ["node.k8s.io"], imported: true,
+            }
+            /// Keeps running pods ready to be claimed.
+            SandboxPool {
+                plural: "sandboxpools", short: ["pool", "pools"], scope: Namespace, name: DnsLabel,
+                groups: [], imported: false,
+                status: status, template: spec.template,
+            }
             /// A key that wraps the keys of secrets.
             SealingKey {
                 plural: "sealingkeys", short: [], scope: Cluster, name: DnsLabel,

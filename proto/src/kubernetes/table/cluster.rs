@@ -59,6 +59,7 @@ fn core() -> Vec<Row> {
             .informative(json!({"acquireTime": "microTime", "leaseTransitions": "integer"}))
             .ignored(json!({"preferredHolder": "string", "strategy": "string"})),
         row("PriorityClass").defaults(json!({"value": 0})),
+        row("RuntimeClass").own(&["defaults", "isolation", "sandboxClass"]),
     ]
 }
 

@@ -55,12 +55,15 @@ fn spec() -> Vec<Row> {
         row("PodSpec")
             .own(&[
                 "artifact",
+                "candidateClasses",
+                "execEnv",
                 "isolation",
                 "network",
                 "onPartition",
                 "region",
                 "runState",
                 "runtimeClass",
+                "runtimeHandler",
                 "sandboxClass",
                 "security",
                 "ttlSecondsAfterFinished",
@@ -68,11 +71,10 @@ fn spec() -> Vec<Row> {
             .aliases(&[("serviceAccount", "serviceAccountName")])
             .keeps_zero(&["shareProcessNamespace"])
             .ignored(json!({
-                "evictionResponders": "any", "os": {"name": "string"}, "overhead": {"*": "quantity"},
+                "evictionResponders": "any", "os": {"name": "string"},
                 "readinessGates": [{"conditionType": "string"}], "schedulerName": "string",
                 "schedulingGroup": "any", "setHostnameAsFQDN": "boolean",
             }))
-            .refused(LESS_SAFE, json!({"runtimeClassName": "string"}))
             .refused(
                 NOT_YET,
                 json!({"ephemeralContainers": ["any"], "hostnameOverride": "string",

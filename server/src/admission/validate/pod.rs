@@ -5,7 +5,7 @@ mod containers;
 mod downward;
 mod lifecycle;
 mod network;
-mod placement;
+pub(super) mod placement;
 pub(super) mod ports;
 mod security;
 mod sources;
@@ -334,7 +334,7 @@ fn check_life(spec: &PodSpec, report: &mut Report) {
     }
 }
 
-fn check_resources(field: &str, resources: Option<&Resources>, report: &mut Report) {
+pub(super) fn check_resources(field: &str, resources: Option<&Resources>, report: &mut Report) {
     let Some(resources) = resources else { return };
     let mut parse = |name: &str, list: Option<&v1::ResourceList>| {
         let list = list?;

@@ -1,0 +1,104 @@
+//! The defaults of a pod that depend on its sandbox class: the class itself, its isolation and its network.
+
+use super::default;
+use crate::{
+    intent::{ArtifactType, ClassProblem, Isolation, NetworkMode, SandboxClass},
+    v1::{Object, PodSpec},
+};
+
+/// The classes that run a container image, the default first.
+pub const IMAGE_CLASSES: [SandboxClass; 2] = [SandboxClass::Container, SandboxClass::Microvm];
+
+/// Fills the class, the isolation and the network mode. A class that is unknown stays, for validation to name.
+pub(super) fn fill(spec: &mut PodSpec) {
+    let Ok(class) = class_of(spec) else { return };
+    let is_open = !says_class(spec);
+    class.as_str().clone_into(&mut spec.sandbox_class);
+    spec.runtime_class.clear();
+    if is_open && spec.candidate_classes.is_empty() {
+        open_class(spec);
+    }
+    default(&mut spec.isolation, isolation_of(class).as_str());
+    let network = network_of(class, spec);
+    default(&mut spec.network.get_or_insert_default().mode, network.as_str());
+}
+
+/// Leaves the class to the scheduler, if the pod is a container that needs more isolation than namespaces give.
+pub fn open_class(spec: &mut PodSpec) {
+    let needs_more = spec.isolation.parse().is_ok_and(|it: Isolation| it > Isolation::Namespaced);
+    let is_container = spec.sandbox_class == SandboxClass::Container.as_str();
+    if needs_more && is_container && spec.runtime_class_name.is_empty() {
+        spec.candidate_classes = IMAGE_CLASSES.map(|class| class.to_string()).to_vec();
+    }
+}
+
+/// A stored pod keeps its class when a manifest names none: what a missing one means depends on the rest, and once always
+/// meant a process. A stored VM or template of one keeps its isolation, because the default was higher in earlier releases.
+pub fn keep_class(stored: &Object, object: &mut Object) {
+    let is_pod = object.template().is_none();
+    let (Some(stored), Some(spec)) = (crate::references::spec_of(stored), super::spec_mut(object))
+    else {
+        return;
+    };
+    if is_pod && !says_class(spec) {
+        spec.sandbox_class.clone_from(&stored.sandbox_class);
+        spec.candidate_classes.clone_from(&stored.candidate_classes);
+    }
+    let class = SandboxClass::resolve(spec);
+    if matches!(class, Ok(SandboxClass::Microvm | SandboxClass::Vm))
+        && class == SandboxClass::resolve(stored)
+    {
+        default(&mut spec.isolation, &stored.isolation);
+    }
+}
+
+pub(super) fn says_class(spec: &PodSpec) -> bool {
+    !spec.sandbox_class.is_empty() || !spec.runtime_class.is_empty()
+}
+
+/// The class that a pod names, or else the one that runs its image or artifact.
+pub fn class_of(spec: &PodSpec) -> Result<SandboxClass, ClassProblem> {
+    if says_class(spec) {
+        return SandboxClass::resolve(spec);
+    }
+    if spec.containers.iter().any(|container| !container.image.is_empty()) {
+        return Ok(SandboxClass::Container);
+    }
+    // Without an isolation that a process cannot have, a pod without an image has always been a process.
+    let is_isolated = spec.isolation.parse().is_ok_and(|it: Isolation| it > Isolation::Namespaced);
+    let artifact = spec.artifact.as_ref().and_then(|artifact| artifact.r#type.parse().ok());
+    let has_module = spec.containers.iter().any(|container| container.wasm.is_some());
+    Ok(match artifact {
+        _ if !is_isolated => SandboxClass::Process,
+        Some(ArtifactType::WasmModule) => SandboxClass::Wasm,
+        Some(ArtifactType::DiskImage | ArtifactType::RootFsImage) => SandboxClass::Vm,
+        Some(ArtifactType::ContainerImage) => SandboxClass::Container,
+        _ if has_module => SandboxClass::Wasm,
+        _ => SandboxClass::Process,
+    })
+}
+
+/// The least isolation of each class: what all of its providers give.
+#[must_use]
+pub fn isolation_of(class: SandboxClass) -> Isolation {
+    match class {
+        SandboxClass::Process | SandboxClass::Remote => Isolation::SharedHost,
+        SandboxClass::Container => Isolation::Namespaced,
+        SandboxClass::Wasm => Isolation::RuntimeSandboxed,
+        SandboxClass::Microvm | SandboxClass::Vm => Isolation::KernelIsolated,
+    }
+}
+
+/// What each class gives without anybody's help, unless the pod asks for what only an address of its own gives.
+fn network_of(class: SandboxClass, spec: &PodSpec) -> NetworkMode {
+    let mut ports = spec.containers.iter().flat_map(|container| &container.ports);
+    let has_targets = spec.network.as_ref().is_some_and(|network| !network.egress.is_empty());
+    match class {
+        SandboxClass::Process => NetworkMode::Host,
+        SandboxClass::Remote => NetworkMode::None,
+        SandboxClass::Container | SandboxClass::Wasm | SandboxClass::Microvm | SandboxClass::Vm => {
+            let needs_address = has_targets || ports.any(|port| port.host_port != 0);
+            if needs_address { NetworkMode::Nat } else { NetworkMode::None }
+        }
+    }
+}

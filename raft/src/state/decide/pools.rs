@@ -1,0 +1,140 @@
+//! Claiming a pod of a SandboxPool: a ready one changes hands, or else a new one is created.
+
+use std::sync::Arc;
+
+use boss_proto::{
+    ids::Revision,
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    pools::{CLAIM_ANNOTATION, TEMPLATE_LABEL, WARM},
+    raft::v1::{Caller, Claim, Create, Operation},
+    references,
+    v1::{self, Pod, SandboxPool, object::Body},
+};
+
+use super::{
+    Answer, Case, Refused, Verdict, answer_again, create, fields, forbidden, invalid, key_of,
+    used_otherwise,
+};
+use crate::{
+    bugs::{self, Bug},
+    state::{
+        outcome::{Outcome, Rejection},
+        pools,
+        rbac::Attributes,
+        record::Record,
+        registry::Registry,
+        requests::{EffectKind, Memory, RequestKey},
+    },
+};
+
+pub(super) fn examine(
+    registry: &Registry,
+    operation: &Operation,
+    caller: &Caller,
+    claim: &Claim,
+) -> Refused<Verdict> {
+    let key = key_of(operation)?;
+    for attributes in Attributes::to_claim(&key) {
+        let decision = registry.authorize(caller, &attributes);
+        if !decision.allowed {
+            return Err(forbidden(&decision.reason));
+        }
+    }
+    if let Some(outcome) = remembered(registry, operation, caller, &key)? {
+        return Ok(Verdict::Nothing(outcome));
+    }
+    let pool = registry.get(&key).filter(|pool| !pool.is_terminating());
+    let pool = pool.ok_or(Outcome::Rejected(Rejection::NotFound))?;
+    // Admission has checked the permissions to what the pod is given: they are part of the epoch.
+    let is_current = operation.admission_epoch == registry.admission_epoch(&key.namespace)
+        && pool.metadata().uid == claim.pool_uid
+        && pool.metadata().generation == claim.pool_generation;
+    let wanted = claim.pod.as_ref().filter(|_| is_current).ok_or(Outcome::Readmit)?;
+    check_max(registry, pool)?;
+    let case = |key: Key| Case {
+        registry,
+        operation,
+        leader_term: operation.leader_term,
+        caller,
+        stored: registry.get(&key),
+        key,
+        in_txn: false,
+    };
+    let is_reporting = |pod: &Record| {
+        let node = references::spec_of(&pod.object).map(|spec| &spec.node_name);
+        node.is_some_and(|node| !claim.silent_nodes.contains(node))
+    };
+    let is_claimable = |pod: &&Arc<Record>| pools::is_warm(registry, pod) && is_reporting(pod);
+    match pools::of_template(registry, pool, &claim.template_hash).find(is_claimable) {
+        Some(warm) => {
+            let wanted = Pod::from_object(wanted).ok_or_else(|| invalid("pod", "is no pod", ""))?;
+            case(warm.key.clone()).put(handed_over(warm, wanted.clone()), Answer::Written)
+        }
+        None => {
+            let key = wanted.key().ok_or_else(|| invalid("pod", "has no metadata", ""))?;
+            let case = case(key);
+            if case.stored.is_some() {
+                // The generated name is taken: the next admission makes another one.
+                return Err(Outcome::Readmit);
+            }
+            create::decide(&case, &Create { object: Some(wanted.clone()) })
+        }
+    }
+}
+
+/// The pod that the same request got before.
+fn remembered(
+    registry: &Registry,
+    operation: &Operation,
+    caller: &Caller,
+    pool: &Key,
+) -> Refused<Option<Outcome>> {
+    let Some(id) = &operation.request_id else { return Ok(None) };
+    match registry.requests().recall(RequestKey::new(caller, id), Revision(id.seen_revision)) {
+        Memory::New => Ok(None),
+        Memory::Expired => {
+            Err(Outcome::Rejected(Rejection::RequestExpired { floor: registry.requests().floor() }))
+        }
+        Memory::Done(effect) => {
+            let key = effect.key();
+            let is_claim = matches!(effect.kind, EffectKind::Written)
+                && key.kind == Kind::Pod
+                && key.namespace == pool.namespace;
+            if is_claim { Ok(Some(answer_again(registry, &effect))) } else { Err(used_otherwise()) }
+        }
+    }
+}
+
+fn check_max(registry: &Registry, pool: &Record) -> Refused<()> {
+    let spec = SandboxPool::from_object(&pool.object).and_then(|pool| pool.spec.as_ref());
+    let max = spec.map_or(0, |spec| spec.max);
+    if max == 0 || pools::claimed(registry, &pool.key) < max as usize {
+        return Ok(());
+    }
+    Err(Outcome::Rejected(Rejection::PoolExhausted { max }))
+}
+
+/// The warm pod with what the claim sets. Its name, uid, node and status stay.
+fn handed_over(warm: &Record, wanted: Pod) -> v1::Object {
+    let mut object = warm.object.clone();
+    let Some(Body::Pod(pod)) = &mut object.body else { return object };
+    let before = pod.spec.clone();
+    if let (Some(from), Some(to)) = (&wanted.spec, &mut pod.spec) {
+        pools::copy_claimable(from, to);
+    }
+    let is_changed = pod.spec != before;
+    let said = wanted.metadata.unwrap_or_default();
+    let metadata = pod.metadata.get_or_insert_default();
+    metadata.labels.extend(said.labels);
+    metadata.annotations.extend(said.annotations);
+    if !bugs::on(Bug::ClaimedPodStaysInPool) {
+        metadata.labels.remove(TEMPLATE_LABEL);
+        metadata.owner_references = said.owner_references;
+    }
+    fields::keep_owned_metadata(warm.metadata(), metadata);
+    metadata.annotations.insert(CLAIM_ANNOTATION.to_owned(), WARM.to_owned());
+    metadata.generation = metadata.generation.saturating_add(u32::from(is_changed));
+    object
+}

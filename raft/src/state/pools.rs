@@ -1,0 +1,91 @@
+//! Which pods a SandboxPool has, and which of them can be claimed: shared by apply and the pool's controller.
+
+use std::sync::Arc;
+
+use boss_proto::{
+    intent::{PodPhase, RunState},
+    key::Key,
+    kind::Kind,
+    pools::{CLAIM_ANNOTATION, POOL_LABEL, TEMPLATE_LABEL},
+    v1::{Condition, PodSpec},
+};
+
+use super::{record::Record, registry::Registry};
+
+/// The unclaimed pods of a pool, of any template and in any state.
+pub fn unclaimed<'r>(
+    registry: &'r Registry,
+    pool: &Record,
+) -> impl Iterator<Item = &'r Arc<Record>> + use<'r> {
+    let uid = pool.uid();
+    labelled(registry, &pool.key).filter(move |pod| {
+        let mut owners = pod.metadata().owner_references.iter();
+        owners.any(|owner| owner.uid == uid.as_str())
+    })
+}
+
+/// How many pods were claimed from the pool and have not ended.
+#[must_use]
+pub fn claimed(registry: &Registry, pool: &Key) -> usize {
+    let is_claimed = |pod: &&Arc<Record>| {
+        let metadata = pod.metadata();
+        metadata.annotations.contains_key(CLAIM_ANNOTATION)
+            && metadata.deletion_timestamp.is_none()
+            && pod.pod().is_some_and(|pod| !PodPhase::of(pod).is_terminal())
+    };
+    labelled(registry, pool).filter(is_claimed).count()
+}
+
+fn labelled<'r>(
+    registry: &'r Registry,
+    pool: &Key,
+) -> impl Iterator<Item = &'r Arc<Record>> + use<'r> {
+    let keys = registry.indexes().with_label(Kind::Pod, POOL_LABEL, &pool.name);
+    let namespace = pool.namespace.clone();
+    let keys = keys.into_iter().flatten().filter(move |key| key.namespace == namespace);
+    keys.filter_map(move |key| registry.get(key))
+}
+
+/// The unclaimed pods of a pool that were created from the template with this hash. The hash includes the pool's uid.
+pub fn of_template<'r>(
+    registry: &'r Registry,
+    pool: &'r Record,
+    hash: &str,
+) -> impl Iterator<Item = &'r Arc<Record>> + use<'r> {
+    let keys = registry.indexes().with_label(Kind::Pod, TEMPLATE_LABEL, hash);
+    keys.into_iter().flatten().filter_map(move |key| registry.get(key)).filter(move |pod| {
+        pod.metadata().owner_references.iter().any(|owner| owner.uid == pool.metadata().uid)
+    })
+}
+
+/// Whether the pod runs and is ready, on a node that is ready and is not being drained, as far as the registry knows.
+#[must_use]
+pub fn is_warm(registry: &Registry, record: &Record) -> bool {
+    let Some(pod) = record.pod().filter(|_| !record.is_terminating()) else { return false };
+    let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return false };
+    let is_ready = PodPhase::of(pod) == PodPhase::Running
+        && RunState::of(spec) == Ok(RunState::Running)
+        && ready(&status.conditions) != Some(false)
+        && status
+            .container_statuses
+            .iter()
+            .all(|container| container.state.as_ref().is_none_or(|state| state.running.is_some()));
+    is_ready && is_on_usable_node(registry, spec)
+}
+
+/// Whether the pod's node is ready, and open for such a pod.
+#[must_use]
+pub fn is_on_usable_node(registry: &Registry, spec: &PodSpec) -> bool {
+    let node = registry.get(&Key::cluster(Kind::Node, &*spec.node_name));
+    node.and_then(|record| record.node()).is_some_and(|node| super::feasible::is_for(spec, node))
+}
+
+fn ready(conditions: &[Condition]) -> Option<bool> {
+    let ready = conditions.iter().find(|condition| condition.r#type == "Ready");
+    ready.map(|condition| condition.status == "True")
+}
+
+/// Copies the fields that a claim may set in a running pod.
+pub fn copy_claimable(from: &PodSpec, to: &mut PodSpec) {
+    to.exec_env.clone_from(&from.exec_env);
+}
