@@ -182,12 +182,12 @@ impl Machine {
     }
 }
 
-/// Removes what would override a configuration file.
+/// Removes what would override a configuration file, and leaves off the providers that the file does not name.
 pub fn without_boss_variables(command: &mut Command) -> &mut Command {
     for (name, _) in std::env::vars_os() {
         if name.as_encoded_bytes().starts_with(b"BOSS_") {
             command.env_remove(name);
         }
     }
-    command
+    command.env("BOSS_DETECT_PROVIDERS", "false")
 }

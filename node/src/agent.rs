@@ -158,7 +158,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     let found = owner::list(&start.sandboxes, None).map_err(Error::Sandboxes)?;
     let providers =
         Providers::new(open_runtimes(&start.config, &settings)?, Some(networks.clone()));
-    providers.probe().await;
+    providers.start(&tasks).await;
 
     let reporter = Reporter::default();
     let index = SandboxIndex::default();

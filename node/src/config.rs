@@ -3,6 +3,7 @@
 mod images;
 pub mod keys;
 mod network;
+mod providers;
 mod volumes;
 
 use std::{
@@ -22,6 +23,7 @@ use clap::Parser;
 
 use crate::artifacts;
 
+pub use self::providers::Providers;
 pub use boss_base::config::Problem;
 
 /// The agent of Boss on one machine: runs the pods that are bound to it.
@@ -49,6 +51,9 @@ pub struct Args {
     /// json or text.
     #[arg(long, env = "BOSS_LOG_FORMAT", value_name = "FORMAT")]
     pub log_format: Option<String>,
+    /// Whether to look for the back ends of providers that have no section in the file.
+    #[arg(long, env = "BOSS_DETECT_PROVIDERS", value_name = "true|false")]
+    pub detect_providers: Option<bool>,
 }
 
 /// Everything an agent is built from.
@@ -66,6 +71,8 @@ pub struct Config {
     pub tls: tls::Files,
     /// What the process provider is told.
     pub process: Process,
+    /// The optional providers.
+    pub providers: Providers,
     /// What the store of images is told.
     pub images: artifacts::Options,
     /// Networks of pods.
@@ -124,7 +131,9 @@ fn read(mut root: Section, args: &Args, folder: &Path, problems: &mut Problems) 
     let tls = read_tls(&mut root, folder, problems);
     // Pods that run as other users would speak as the node.
     tls.iter().for_each(|tls| check_private("tls.key", &tls.key, problems));
-    let process = read_process(&mut root, problems);
+    let mut section = root.section("providers", problems);
+    let process = read_process(&mut section, problems);
+    let providers = providers::read(section, args.detect_providers, folder, problems);
     let images = images::read(&mut root, folder, problems);
     let network = network::read(&mut root, problems);
     let trash_retention = volumes::read(&mut root, problems);
@@ -137,6 +146,7 @@ fn read(mut root: Section, args: &Args, folder: &Path, problems: &mut Problems) 
         labels,
         tls: tls?,
         process: process?,
+        providers,
         images,
         network,
         trash_retention,
@@ -193,9 +203,8 @@ fn read_state_dir(
     }
 }
 
-fn read_process(root: &mut Section, problems: &mut Problems) -> Option<Process> {
+fn read_process(providers: &mut Section, problems: &mut Problems) -> Option<Process> {
     let default = Process::default();
-    let mut providers = root.section("providers", problems);
     let mut section = providers.section("process", problems);
     let concurrency_max =
         section.number("concurrency_max", problems).unwrap_or(default.concurrency_max.into());
@@ -208,7 +217,6 @@ fn read_process(root: &mut Section, problems: &mut Problems) -> Option<Process> 
             .ok()
     });
     section.finish(problems);
-    providers.finish(problems);
     match u32::try_from(concurrency_max) {
         Ok(concurrency_max) => {
             let ended_logs_bytes_max = ended_logs_mib.saturating_mul(1 << 20);
@@ -322,7 +330,7 @@ mod tests {
     #[test]
     fn all_problems_are_told_at_once() {
         let text = "nam = 'n1'\nservers = ['nonsense', 3]\nstop_sandboxes_on_exit = 'yes'\n[labels]\n'bad key' = 'x'\n\
-                    [tls]\nkey = 1\n[providers.process]\nconcurrency_max = -1\n[providers.wasm]\nx = 1\n";
+                    [tls]\nkey = 1\n[providers.process]\nconcurrency_max = -1\n[providers.other]\nx = 1\n";
         let problems = load(text, Args::default()).unwrap_err();
         for wanted in [
             "name: is missing",
@@ -335,7 +343,7 @@ mod tests {
             "tls.key: must be a text",
             "tls.ca: is missing",
             "providers.process.concurrency_max: must not be negative",
-            "providers.wasm: is no key",
+            "providers.other: is no key",
             "state_dir: is missing",
         ] {
             assert!(

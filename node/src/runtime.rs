@@ -102,7 +102,7 @@ impl Record {
 /// The life cycle of one provider's sandboxes. Every call is idempotent. A new provider implements [`Provider`], not this.
 pub trait Runtime: Send + Sync + 'static {
     /// The provider's name, unique on a node.
-    fn name(&self) -> &'static str;
+    fn name(&self) -> &str;
 
     /// The class that it runs.
     fn class(&self) -> SandboxClass;

@@ -3,17 +3,37 @@
 //! field or word that was released gets no new feature without a new apply version.
 
 mod containers;
+mod operations;
 
 use std::fmt;
 
+pub use self::operations::operations_of;
 use crate::{
     intent::{DnsPolicy, OnPartition, RunState, words},
-    v1::{PodSpec, Volume},
+    v1::{PodSpec, Provider, Volume},
 };
 
 words! {
     /// One thing that a provider of sandboxes honours, or does not.
     Feature, "feature" {
+        /// Commands beside the main process.
+        Exec = "exec",
+        /// Commands with a terminal.
+        Terminal = "exec.tty",
+        /// Terminal sessions that outlive their connection.
+        Sessions = "exec.sessions",
+        /// Attaching to the main process.
+        Attach = "attach",
+        /// Copying files in and out.
+        Files = "cp",
+        /// The same after the sandbox has ended.
+        StoppedFiles = "cp.stopped",
+        /// Connections to the sandbox's ports.
+        PortForward = "portForward",
+        /// CPU and memory usage.
+        Usage = "top",
+        /// Devices that the node describes by CDI.
+        Devices = "resources.gpu",
         /// More than one container in a pod.
         Containers = "containers",
         /// Containers that run to their end before the others.
@@ -139,6 +159,29 @@ pub const NOT_YET: &[Feature] = &[
 ];
 
 impl Feature {
+    /// Whether a provider has it unless `Provider.unsupported` names it. Agents of earlier releases name these nowhere.
+    #[must_use]
+    pub fn is_operation(self) -> bool {
+        matches!(
+            self,
+            Self::Exec
+                | Self::Terminal
+                | Self::Sessions
+                | Self::Attach
+                | Self::Files
+                | Self::StoppedFiles
+                | Self::PortForward
+                | Self::Usage
+        )
+    }
+
+    /// Whether the provider declares it.
+    #[must_use]
+    pub fn is_offered_by(self, provider: &Provider) -> bool {
+        let is_in = |words: &[String]| words.iter().any(|word| word == self.as_str());
+        if self.is_operation() { !is_in(&provider.unsupported) } else { is_in(&provider.features) }
+    }
+
     /// What a provider needs to bring a pod into this state.
     #[must_use]
     pub fn of_run_state(state: RunState) -> Option<Self> {

@@ -30,6 +30,15 @@ impl Cluster {
         path
     }
 
+    /// Appends sections to the `node.toml` of every node of the plan, for its next start.
+    pub fn configure_nodes(&self, sections: &str) {
+        for node in &self.layout.plan().nodes {
+            let path = self.layout.node_directory(node).join("node.toml");
+            let text = fs::read_to_string(&path).expect("the file is ours");
+            fs::write(&path, format!("{text}\n{sections}")).expect("the file is ours");
+        }
+    }
+
     /// Where the folder of a node that joins is made.
     #[must_use]
     pub fn node_folder(&self, name: &str) -> PathBuf {

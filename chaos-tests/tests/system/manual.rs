@@ -1,6 +1,7 @@
 //! The manual is true: what its pages tell people to type is typed here, in order, as printed, and does what the page says.
 //! Every page but the first begins with the cluster that the first one makes.
 
+mod classes;
 mod links;
 mod machines;
 mod page;

@@ -293,7 +293,9 @@ fn command(member: &Member, binaries: &Binaries, forms: bool) -> Result<Command,
     for (name, _) in
         std::env::vars_os().filter(|(name, _)| name.to_string_lossy().starts_with("BOSS_"))
     {
-        command.env_remove(name);
+        if name != "BOSS_DETECT_PROVIDERS" {
+            command.env_remove(name);
+        }
     }
     command.stdin(Stdio::null()).stdout(open().map_err(io)?).stderr(open().map_err(io)?);
     // A group of its own: Ctrl-C is ours, and we stop the processes in their order.

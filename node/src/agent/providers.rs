@@ -8,6 +8,7 @@ use std::{
     },
 };
 
+use boss_base::tasks::{OnExit, Tasks};
 use boss_proto::{
     annotations,
     features::Feature,
@@ -15,13 +16,16 @@ use boss_proto::{
     v1,
 };
 use boss_sandbox::SandboxId;
-use tokio::sync::Mutex;
+use tokio::sync::{Mutex, Notify};
 
 use crate::{
     agent::intent::{self, Refusal},
     network::Networks,
-    runtime::{Error, Runtime, WaitReason, absent},
+    runtime::{Error, Runtime, WaitReason, absent, registry},
 };
+
+/// The reason of a provider before its first trial has ended.
+const STARTING: &str = "its first trial is still running";
 
 /// All of them. Clones share the reports.
 #[derive(Clone)]
@@ -30,22 +34,34 @@ pub struct Providers {
     /// None on a node without pod networks.
     networks: Option<Networks>,
     reports: Arc<RwLock<Vec<v1::Provider>>>,
-    trials: Arc<Trials>,
+    trials: Arc<BTreeMap<String, Trials>>,
+    /// The trials of all providers try the same networks.
+    network_trial: Arc<Mutex<()>>,
+    changed: Arc<Notify>,
 }
 
-/// Trial runs of the providers, one at a time.
+/// Trial runs of one provider, one at a time.
 #[derive(Default)]
 struct Trials {
     begun: AtomicU64,
-    /// The number and the result of each provider's latest trial.
-    latest: Mutex<BTreeMap<&'static str, (u64, v1::Provider)>>,
+    /// The number and the result of the latest.
+    latest: Mutex<Option<(u64, v1::Provider)>>,
 }
 
 impl Providers {
     /// Those that this build can drive; nothing is known of them before the first probe.
     #[must_use]
     pub fn new(runtimes: Vec<Arc<dyn Runtime>>, networks: Option<Networks>) -> Self {
-        Self { runtimes, networks, reports: Arc::default(), trials: Arc::default() }
+        let trials = runtimes.iter().map(|it| (it.name().to_owned(), Trials::default())).collect();
+        let trials = Arc::new(trials);
+        Self {
+            runtimes,
+            networks,
+            reports: Arc::default(),
+            trials,
+            network_trial: Arc::default(),
+            changed: Arc::default(),
+        }
     }
 
     /// Those that this build can drive.
@@ -56,9 +72,46 @@ impl Providers {
 
     /// Asks each, also for the classes that this build cannot run.
     pub async fn probe(&self) {
+        self.probe_only(|_| true).await;
+    }
+
+    /// Asks the built-in providers, and leaves the others to tasks: their trials may take seconds.
+    pub async fn start(&self, tasks: &Tasks) {
+        self.probe_only(registry::is_built_in).await;
+        for runtime in self.runtimes.iter().filter(|it| !registry::is_built_in(it.name())) {
+            let (providers, runtime, token) = (self.clone(), Arc::clone(runtime), tasks.token());
+            tasks.spawn("first trial", OnExit::Log, async move {
+                if let Some(report) = token.run_until_cancelled(providers.trial(&*runtime)).await {
+                    providers.store(report);
+                    providers.changed.notify_one();
+                }
+            });
+        }
+    }
+
+    /// Resolves when a first trial has ended. For one caller.
+    pub(crate) async fn changed(&self) {
+        self.changed.notified().await;
+    }
+
+    /// Whether the pod's provider has not ended its first trial. Such a pod waits, whatever its restart policy.
+    pub(crate) fn is_starting_for(&self, pod: &v1::Pod) -> bool {
+        let is_its = |report: &v1::Provider| bound_provider(pod) == Some(report.name.as_str());
+        self.reports().iter().any(|report| report.reason == STARTING && is_its(report))
+    }
+
+    async fn probe_only(&self, is_asked: fn(&str) -> bool) {
         let mut reports = Vec::new();
         for runtime in &self.runtimes {
-            reports.push(self.trial(&**runtime).await);
+            reports.push(match is_asked(runtime.name()) {
+                true => self.trial(&**runtime).await,
+                false => v1::Provider {
+                    name: runtime.name().to_owned(),
+                    classes: vec![runtime.class().to_string()],
+                    reason: STARTING.to_owned(),
+                    ..v1::Provider::default()
+                },
+            });
         }
         let has_provider =
             |class: &String| self.runtimes.iter().any(|it| it.class().as_str() == class);
@@ -79,8 +132,8 @@ impl Providers {
     pub async fn probe_sick(&self) {
         for runtime in &self.runtimes {
             let known = self.reports().into_iter().find(|report| report.name == runtime.name());
-            let Some(known) = known else { continue };
-            let latest = self.trials.latest.lock().await.get(runtime.name()).cloned();
+            let Some(known) = known.filter(|it| it.reason != STARTING) else { continue };
+            let latest = self.trials[runtime.name()].latest.lock().await.clone();
             if !known.healthy {
                 self.store(self.trial(&**runtime).await);
             } else if latest.is_some_and(|(_, it)| it.network_modes != known.network_modes) {
@@ -97,7 +150,7 @@ impl Providers {
         let is_candidate =
             |it: &&Arc<dyn Runtime>| Some(it.class()) == class && is_allowed(pod, it.name());
         for runtime in self.runtimes.iter().filter(is_candidate) {
-            if self.choose(pod).is_ok() {
+            if self.choose(pod).is_ok() || self.is_starting_for(pod) {
                 return;
             }
             let fresh = self.trial(&**runtime).await;
@@ -132,13 +185,13 @@ impl Providers {
 
     /// The result of a trial that began after this call. Callers that wait together share one.
     async fn trial(&self, runtime: &dyn Runtime) -> v1::Provider {
-        let before = self.trials.begun.load(Ordering::SeqCst);
-        let mut latest = self.trials.latest.lock().await;
-        if let Some((_, report)) = latest.get(runtime.name()).filter(|(number, _)| *number > before)
-        {
+        let trials = &self.trials[runtime.name()];
+        let before = trials.begun.load(Ordering::SeqCst);
+        let mut latest = trials.latest.lock().await;
+        if let Some((_, report)) = latest.as_ref().filter(|(number, _)| *number > before) {
             return report.clone();
         }
-        let number = self.trials.begun.fetch_add(1, Ordering::SeqCst) + 1;
+        let number = trials.begun.fetch_add(1, Ordering::SeqCst) + 1;
         let mut report = runtime.probe().await;
         self.check_nat(&mut report).await;
         // The engine does it for every provider that keeps the files of stopped pods.
@@ -149,7 +202,7 @@ impl Providers {
         if report.network_modes.iter().any(|mode| mode == NetworkMode::Nat.as_str()) {
             report.features.push(Feature::NetworkPolicy.to_string());
         }
-        latest.insert(runtime.name(), (number, report.clone()));
+        *latest = Some((number, report.clone()));
         report
     }
 
@@ -159,7 +212,9 @@ impl Providers {
         if let Some(networks) =
             self.networks.as_ref().filter(|_| report.network_modes.iter().any(is_nat))
         {
+            let turn = self.network_trial.lock().await;
             networks.probe().await;
+            drop(turn);
             let Some(obstacle) = networks.obstacle() else { return };
             if report.healthy {
                 report.reason = format!("no network mode nat: {obstacle}");
@@ -172,7 +227,7 @@ impl Providers {
         let mut reports = self.reports.write().expect("no holder panics");
         if let Some(report) = reports.iter_mut().find(|report| report.name == fresh.name) {
             if fresh.healthy && !report.healthy {
-                tracing::info!(provider = fresh.name, "provider is healthy again");
+                tracing::info!(provider = fresh.name, "provider is healthy");
             }
             *report = fresh;
         }

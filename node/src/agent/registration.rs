@@ -136,6 +136,7 @@ impl Registration {
                     // A provider that failed for lack of room may work again.
                     self.providers.probe_sick().await;
                 }
+                () = self.providers.changed() => {}
                 () = changed(&mut watch) => {}
                 // The store lives as long as this does.
                 _ = images.changed() => {}

@@ -13,6 +13,10 @@ pub const KEYS: &[(&str, &str)] = &[
     ("tls.certificate", "its certificate"),
     ("tls.key", "the key of it, for its owner only"),
     ("tls.ca", "the cluster's authorities"),
+    (
+        "providers.detect",
+        "whether providers that need no settings are on without a section of their own; default `true`",
+    ),
     ("providers.process.concurrency_max", "sandboxes that it runs at once; default 0, no bound"),
     (
         "providers.process.tasks_max",
@@ -68,10 +72,11 @@ mod tests {
     use super::*;
 
     /// What reads the file.
-    const READERS: [&str; 4] = [
+    const READERS: &[&str] = &[
         include_str!("../config.rs"),
         include_str!("images.rs"),
         include_str!("network.rs"),
+        include_str!("providers.rs"),
         include_str!("volumes.rs"),
     ];
 

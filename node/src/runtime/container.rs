@@ -182,6 +182,14 @@ impl Provider for Containers {
         Some(usage.bytes())
     }
 
+    fn ensure_absent<'a>(
+        &'a self,
+        _id: &'a SandboxId,
+        _dir: &'a Path,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn remove<'a>(&'a self, id: &'a SandboxId, dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async {
             // The kernel leaves directories that only root can look into.

@@ -201,9 +201,10 @@ impl Monitored {
             }
         }
         failpoints::reach("sandbox.stopped");
-        match self.status_now(id).await? {
+        match self.status_of_monitor(id).await? {
             Status::Running(_) => Err(Error::sandbox(Reason::StopFailed, "the sandbox still runs")),
-            Status::Absent | Status::Prepared | Status::Ended(_) => Ok(()),
+            Status::Ended(_) => self.provider.ensure_absent(id, &self.dir(id)).await,
+            Status::Absent | Status::Prepared => Ok(()),
         }
     }
 
@@ -233,7 +234,7 @@ impl Monitored {
 }
 
 impl Runtime for Monitored {
-    fn name(&self) -> &'static str {
+    fn name(&self) -> &str {
         self.provider.name()
     }
 

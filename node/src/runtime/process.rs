@@ -134,6 +134,14 @@ impl Provider for Processes {
         Some(self.files.usage(plan, dir, plan.file_group?))
     }
 
+    fn ensure_absent<'a>(
+        &'a self,
+        _id: &'a SandboxId,
+        _dir: &'a Path,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
     fn remove<'a>(&'a self, id: &'a SandboxId, _dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async {
             self.files.forget(id);

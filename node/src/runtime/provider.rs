@@ -18,13 +18,13 @@ use crate::{artifacts::Image, network::Network};
 /// No method has a default: nothing may run on the host, or be left behind, by omission. `dir` is always the sandbox's directory.
 pub trait Provider: Send + Sync + 'static {
     /// Its name: a DNS label, unique on a node. Bindings and sandboxes record it, so it never changes.
-    fn name(&self) -> &'static str;
+    fn name(&self) -> &str;
 
     /// The class that it runs. A class may have several providers.
     fn class(&self) -> SandboxClass;
 
-    /// Its artifact types, network modes, isolation levels, features and concurrency limit. Called after each trial. The engine
-    /// withdraws the mode `nat` while the node has no pod networks.
+    /// Its artifact types, network modes, isolation levels, features, unsupported operations and concurrency limit. Called after
+    /// each trial, and without one for the manual. The engine withdraws the mode `nat` while the node has no pod networks.
     fn capabilities(&self) -> BoxFuture<'_, v1::Provider>;
 
     /// A sandbox that exits with 0 if the provider works, and needs nothing from a registry. An error, such as a missing back
@@ -52,6 +52,14 @@ pub trait Provider: Send + Sync + 'static {
 
     /// Bytes that the sandbox has written; `None` when they cannot be told from other files. May block.
     fn disk_usage(&self, plan: &Plan, dir: &Path) -> Option<u64>;
+
+    /// Ends what runs of the sandbox outside its monitor's process tree, and proves that. Called whenever the monitor is found
+    /// gone. Until it succeeds, the sandbox counts as running.
+    fn ensure_absent<'a>(
+        &'a self,
+        id: &'a SandboxId,
+        dir: &'a Path,
+    ) -> BoxFuture<'a, Result<(), Error>>;
 
     /// Releases what the sandbox has outside `dir`, which is removed next. Also called after a `prepare` that failed, and again
     /// after an error.

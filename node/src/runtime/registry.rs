@@ -1,8 +1,12 @@
-//! The providers that this build has.
+//! The providers that this build has, and which of them a node's configuration turns on.
 
 use std::path::PathBuf;
 
-use super::{Provider, container::Containers, process::Processes};
+use super::{
+    Provider,
+    container::{self, Containers},
+    process::{self, Processes},
+};
 use crate::config::{self, Config};
 
 /// What providers are created from.
@@ -10,30 +14,54 @@ use crate::config::{self, Config};
 pub struct Options {
     /// The `boss-node` program, which is also the helper that copies files.
     pub program: PathBuf,
-    /// The section `[process]`.
+    /// The node's state directory, for what a provider keeps beyond one sandbox.
+    pub state_dir: PathBuf,
+    /// The section `[providers.process]`.
     pub process: config::Process,
+    /// The other sections of `[providers]`.
+    pub providers: config::Providers,
 }
 
 impl Options {
-    /// The default configuration.
+    /// For the built-in providers alone, which need no state directory.
     #[must_use]
     pub fn new(program: PathBuf) -> Self {
-        Self { program, process: config::Process::default() }
+        Self {
+            program,
+            state_dir: PathBuf::new(),
+            process: config::Process::default(),
+            providers: config::Providers::default(),
+        }
     }
 
     /// The agent's own.
     #[must_use]
     pub fn of(config: &Config) -> Self {
-        Self { program: "/proc/self/exe".into(), process: config.process }
+        Self {
+            program: "/proc/self/exe".into(),
+            state_dir: config.state_dir.clone(),
+            process: config.process,
+            providers: config.providers.clone(),
+        }
     }
 }
 
-/// All of them, also those whose back end is missing: they report that as their health.
+/// Whether every node has the provider of this name. The trials of these take milliseconds.
+#[must_use]
+pub fn is_built_in(name: &str) -> bool {
+    [process::NAME, container::NAME].contains(&name)
+}
+
+/// Those that are on, also those whose back end is missing: they report that as their health.
 #[must_use]
 pub fn providers(options: &Options) -> Vec<Box<dyn Provider>> {
-    vec![
-        // One line for each provider.
-        Box::new(Processes::new(options)),
-        Box::new(Containers::new(options)),
-    ]
+    let mut all: Vec<Box<dyn Provider>> = vec![Box::new(Processes::new(options))];
+    all.push(Box::new(Containers::new(options)));
+    all
+}
+
+/// Every provider of this build, to be asked for its name, class and capabilities only.
+#[must_use]
+pub fn declarations() -> Vec<Box<dyn Provider>> {
+    providers(&Options { providers: config::Providers::all(), ..Options::new(PathBuf::new()) })
 }

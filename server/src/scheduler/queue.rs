@@ -9,7 +9,7 @@ use std::{
 };
 
 use boss_proto::{
-    features::features_of,
+    features::{features_of, operations_of},
     key::Key,
     v1::{NodeAffinity, PodSpec},
 };
@@ -88,7 +88,7 @@ fn shape_of(spec: &PodSpec) -> Vec<u8> {
     }
     let mut shape = shape.encode_to_vec();
     // What else of its containers decides: not every provider has all of it.
-    for needed in features_of(spec) {
+    for needed in features_of(spec).into_iter().chain(operations_of(spec)) {
         shape.extend_from_slice(needed.feature.as_str().as_bytes());
     }
     shape

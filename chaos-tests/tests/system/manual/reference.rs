@@ -31,6 +31,10 @@ fn the_reference_is_what_the_code_says() {
     check("reference/configuration.md", &configuration());
     check("reference/objects.md", &objects());
     check("reference/kubernetes.md", &kubernetes_fields());
+    let page = fs::read_to_string(path("classes.md")).expect("it is a text");
+    let (before, after) = page.split_once(super::classes::BEGIN).expect("it has the table");
+    let (_, after) = after.split_once("\n\n").expect("there is more behind it");
+    check("classes.md", &format!("{before}{}\n{after}", super::classes::table()));
     let metrics = fs::read_to_string(path("metrics.md")).expect("it is a text");
     let (by_people, _) = metrics.split_once(METRICS_BEGIN).expect("it has the first table");
     let (before, after) = by_people.split_once(ALARMS_BEGIN).expect("it has the table of alarms");

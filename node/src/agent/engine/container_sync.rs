@@ -277,6 +277,8 @@ impl Engine {
     /// Hands the current execution to a provider. What the node cannot do at all ends the pod here.
     fn plan(&mut self, uid: &Uid, index: usize) {
         let Some(wanted) = self.wanted.get(uid).cloned() else { return };
+        // Asked first: the trial may end between this and the refusal.
+        let is_starting = self.parts.providers.is_starting_for(&wanted);
         let refused = self.check_room(uid, index, &wanted).err();
         let Some(pod) = self.pods.get_mut(uid) else { return };
         let main = pod.main().to_owned();
@@ -308,7 +310,8 @@ impl Engine {
                 self.prepare_after(uid, index, &wanted, Duration::ZERO);
             }
             Err(refusal)
-                if refusal.is_temporary() && pod.restart_policy != RestartPolicy::Never =>
+                if refusal.is_temporary()
+                    && (pod.restart_policy != RestartPolicy::Never || is_starting) =>
             {
                 let Refusal { reason, message } = refusal;
                 let missing =

@@ -25,7 +25,7 @@ pub struct EndedLogs {
 #[derive(Default)]
 struct Kept {
     /// Providers whose sandboxes from before this agent are counted, too.
-    complete: BTreeSet<&'static str>,
+    complete: BTreeSet<String>,
     /// By the time of their end.
     bytes: BTreeMap<(u64, SandboxId), u64>,
 }
@@ -43,8 +43,8 @@ impl EndedLogs {
     }
 
     /// Whether this is the first that is heard of the provider.
-    fn is_new(&self, provider: &'static str) -> bool {
-        self.kept().complete.insert(provider)
+    fn is_new(&self, provider: &str) -> bool {
+        self.kept().complete.insert(provider.to_owned())
     }
 
     fn add(&self, log: (u64, SandboxId), bytes: u64) {

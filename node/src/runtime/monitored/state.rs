@@ -9,7 +9,7 @@ use boss_sandbox::{
     files::{self, Ended, Exit, ExitKind, Running, State},
 };
 
-use super::{Monitored, unknown};
+use super::{Monitored, read_if_whole, unknown};
 use crate::runtime::{Error, Status};
 
 /// A monitor answers from memory; one that takes longer hangs.
@@ -44,8 +44,12 @@ impl Monitored {
                 message,
             });
         }
-        let state: Option<State> = files::read(&self.dir(id), files::STATE).map_err(unknown)?;
-        let unnamed = Running { pid: 0, start_ticks: 0, started_at_us: exit.started_at_us };
+        self.last_running(id, exit.started_at_us)
+    }
+
+    fn last_running(&self, id: &SandboxId, started_at_us: u64) -> Result<Running, Error> {
+        let state: Option<State> = read_if_whole(&self.dir(id), files::STATE)?;
+        let unnamed = Running { pid: 0, start_ticks: 0, started_at_us };
         Ok(state.map_or(unnamed, |state| state.running))
     }
 
@@ -61,7 +65,19 @@ impl Monitored {
         }
     }
 
+    /// A sandbox whose monitor has ended counts as running until its provider has proven that nothing else of it runs.
     pub(super) async fn status_now(&self, id: &SandboxId) -> Result<Status, Error> {
+        let status = self.status_of_monitor(id).await?;
+        if let Status::Ended(exit) = &status
+            && let Err(error) = self.provider.ensure_absent(id, &self.dir(id)).await
+        {
+            tracing::debug!(sandbox = %id, %error, "its absence is not proven");
+            return self.last_running(id, exit.started_at_us).map(Status::Running);
+        }
+        Ok(status)
+    }
+
+    pub(super) async fn status_of_monitor(&self, id: &SandboxId) -> Result<Status, Error> {
         let dir = self.own_dir(id)?;
         if !dir.join(files::PLAN).exists() {
             return Ok(Status::Absent);
@@ -94,8 +110,9 @@ impl Monitored {
                 Err(error) if control::means_no_monitor(&error) => {}
                 Err(error) => return Err(unknown(error)),
             }
-            match self.status_now(id).await? {
+            match self.status_of_monitor(id).await? {
                 Status::Ended(exit) => {
+                    self.provider.ensure_absent(id, &self.dir(id)).await?;
                     self.bound_ended_logs(id, &exit);
                     return Ok(exit);
                 }

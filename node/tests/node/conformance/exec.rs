@@ -59,9 +59,12 @@ pub(super) async fn a_command_ends_when_its_caller_goes_away(node: &Fixture) {
     let before = processes_of(&id);
     let (mut caller, io) = Caller::new();
     tokio::select! {
-        outcome = guest.exec(shell("trap '' HUP; echo ready; sleep 600"), io) => panic!("{outcome:?}"),
+        outcome = guest.exec(shell("trap '' HUP; echo $$ ready; sleep 600"), io) => panic!("{outcome:?}"),
         () = caller.read_until("ready") => {}
     }
+    let pid = caller.text().split(' ').next().unwrap().to_owned();
+    let wait = format!("for _ in $(seq 300); do kill -0 {pid} || exit 0; sleep 0.1; done; exit 1");
+    output_of(&*guest, &wait).await;
     until("only the sandbox's own processes are left", || processes_of(&id).len() <= before.len())
         .await;
     node.stop(&id, GRACE).await.unwrap();

@@ -51,7 +51,7 @@ async fn pack(guest: &dyn Guest, path: &str) -> Result<Vec<u8>, Error> {
     Ok(content)
 }
 
-pub(super) async fn a_file_goes_in_and_out_unchanged_also_after_the_end(node: &Fixture) {
+pub(super) async fn a_file_goes_in_and_out_unchanged(node: &Fixture) {
     let (id, guest) = idle(node, "files").await;
     let dir = directory(node, &*guest).await;
     let content: Vec<u8> = (0..251).cycle().take(1 << 20).collect();
@@ -62,7 +62,14 @@ pub(super) async fn a_file_goes_in_and_out_unchanged_also_after_the_end(node: &F
     let path = format!("{dir}/a b/large");
     assert!(pack(&*guest, &path).await.unwrap() == content);
     node.stop(&id, GRACE).await.unwrap();
-    assert!(pack(&*guest, &path).await.unwrap() == content);
+}
+
+pub(super) async fn files_go_in_and_out_after_the_end(node: &Fixture) {
+    let (id, guest) = idle(node, "files-ended").await;
+    let dir = directory(node, &*guest).await;
+    output_of(&*guest, &format!("echo earlier >{dir}/earlier")).await;
+    node.stop(&id, GRACE).await.unwrap();
+    assert_eq!(pack(&*guest, &format!("{dir}/earlier")).await.unwrap(), b"earlier\n");
     unpack(&*guest, &dir, archive("later", b"later")).await.unwrap();
     assert_eq!(pack(&*guest, &format!("{dir}/later")).await.unwrap(), b"later");
 }

@@ -1,6 +1,7 @@
 //! The provider under test, in a directory of its own.
 
 use std::{
+    any::Any,
     fs,
     ops::Deref,
     path::{Path, PathBuf},
@@ -9,11 +10,12 @@ use std::{
 
 use boss_node::{
     agent::engine::resources::PodResources,
-    runtime::{Runtime, fake::FakeRuntime, monitored::Monitored},
+    runtime::{Runtime, fake::FakeRuntime, monitored::Monitored, registry::Options},
 };
 use boss_sandbox::{
     SandboxId, Spec, Values,
     files::{ExitKind, Running},
+    mark::Mark,
     proc_stat,
 };
 use tempfile::TempDir;
@@ -36,12 +38,21 @@ pub(super) struct Fixture<R = Monitored> {
     spec: SpecFn,
     /// The name of the running test.
     pub(super) test: &'static str,
-    root: PathBuf,
+    setup: Setup,
+}
+
+/// What a provider is opened with.
+pub(super) struct Setup {
+    /// The test's directory.
+    pub(super) root: PathBuf,
+    pub(super) options: Options,
+    /// Dropped before the directory.
+    held: Vec<Box<dyn Any>>,
     _dir: Option<TempDir>,
 }
 
-impl Fixture {
-    pub(super) async fn open(provider: &'static str, spec: SpecFn, path: &'static str) -> Self {
+impl Setup {
+    pub(super) fn new() -> Self {
         let (root, dir) = match std::env::var_os(AGENT_ROOT) {
             Some(root) => (PathBuf::from(root), None),
             None => {
@@ -49,41 +60,47 @@ impl Fixture {
                 (dir.path().to_owned(), Some(dir))
             }
         };
-        let resources = container_node::resources(&root).await;
-        let runtime = harness::runtime(provider, &harness::options(), sandboxes::settings(&root));
-        let (_, test) = path.split_once("::").unwrap();
-        Self { harness: Harness { runtime, resources }, spec, test, root, _dir: dir }
+        let options = Options { state_dir: root.clone(), ..harness::options() };
+        Self { root, options, held: Vec::new(), _dir: dir }
     }
 
+    /// Keeps a back end alive until the test ends. It is not started in an agent that is to be killed: that uses the test's.
+    #[allow(dead_code, reason = "no provider with a daemon is registered")]
+    pub(super) fn hold<T: 'static>(&mut self, start: impl FnOnce(&Path) -> T) {
+        if std::env::var_os(AGENT_ROOT).is_none() {
+            self.held.push(Box::new(start(&self.root)));
+        }
+    }
+
+    /// `path` is the test's name, with the crate.
+    pub(super) async fn open(self, provider: &str, spec: SpecFn, path: &'static str) -> Fixture {
+        let resources = container_node::resources(&self.root).await;
+        let runtime = harness::runtime(provider, &self.options, sandboxes::settings(&self.root));
+        let (_, test) = path.split_once("::").unwrap();
+        Fixture { harness: Harness { runtime, resources }, spec, test, setup: self }
+    }
+}
+
+impl Fixture {
     /// A provider as a new agent opens it, on the same directory.
     pub(super) fn reopen(&self, provider: &str) -> Harness {
-        let runtime =
-            harness::runtime(provider, &harness::options(), sandboxes::settings(&self.root));
+        let settings = sandboxes::settings(self.root());
+        let runtime = harness::runtime(provider, &self.setup.options, settings);
         Harness { runtime, resources: self.resources.clone() }
     }
 }
 
 impl Fixture<FakeRuntime> {
-    pub(super) fn fake(
-        provider: &'static str,
-        spec: SpecFn,
-        test: &'static str,
-    ) -> impl Future<Output = Self> {
-        let dir = tempfile::tempdir().unwrap();
-        let resources = PodResources::new(harness::images(dir.path()), None);
-        let harness = Harness { runtime: FakeRuntime::named(provider), resources };
-        std::future::ready(Self {
-            harness,
-            spec,
-            test,
-            root: dir.path().to_owned(),
-            _dir: Some(dir),
-        })
+    pub(super) fn fake(test: &'static str) -> Self {
+        let setup = Setup::new();
+        let resources = PodResources::new(harness::images(&setup.root), None);
+        let harness = Harness { runtime: FakeRuntime::named("fake"), resources };
+        Self { harness, spec: fake_spec, test, setup }
     }
 }
 
 /// The fake has no shell, but programs that do what the scripts of the life cycle's cases do.
-pub(super) fn fake_spec(uid: &str, program: &str, args: &[&str]) -> Spec {
+fn fake_spec(uid: &str, program: &str, args: &[&str]) -> Spec {
     match (program, args) {
         ("sh", [_, "exit 3"]) => sandboxes::spec(uid, "exit", &["3"]),
         ("sh", _) => sandboxes::spec(uid, "stubborn", &[]),
@@ -93,7 +110,7 @@ pub(super) fn fake_spec(uid: &str, program: &str, args: &[&str]) -> Spec {
 
 impl<R: Runtime> Fixture<R> {
     pub(super) fn root(&self) -> &Path {
-        &self.root
+        &self.setup.root
     }
 
     /// Tests run side by side, and cgroups and the marks of processes are named after the uid: it gets the provider's name.
@@ -148,5 +165,11 @@ pub(super) fn processes_of(id: &SandboxId) -> Vec<u32> {
         let environment = fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
         environment.split(|byte| *byte == 0).any(|found| found == variable.as_bytes())
     };
-    proc_stat::all_pids().unwrap().into_iter().filter(has_variable).collect()
+    // A follower and its children have no variables.
+    let has_mark = |pid: &u32| {
+        Mark::read(*pid).is_some_and(|mark| mark.sandbox() == Mark::of(id))
+            && !proc_stat::is_over(*pid)
+    };
+    let all = proc_stat::all_pids().unwrap().into_iter();
+    all.filter(|pid| has_variable(pid) || has_mark(pid)).collect()
 }

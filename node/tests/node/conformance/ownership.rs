@@ -6,7 +6,7 @@ use boss_node::runtime::{Runtime, Status};
 use boss_sandbox::{Spec, Values, files};
 use serde_json::{Map, Value, json};
 
-use super::{Fixture, GRACE, PROVIDERS, SpecFn};
+use super::{Fixture, GRACE, Setup, SpecFn};
 use crate::support::{container_node, harness::Harness, process_node};
 
 async fn assert_left_alone(provider: &Harness, spec: &Spec) {
@@ -23,7 +23,7 @@ pub(super) async fn a_sandbox_records_its_provider_and_no_other_touches_it(node:
     let running = node.run(&spec).await;
     let plan: Value = files::read(&node.dir(&spec.id), files::PLAN).unwrap().unwrap();
     assert_eq!(plan["provider"], node.name());
-    for other in PROVIDERS.iter().filter(|other| **other != node.name()) {
+    for other in ["process", "container"].into_iter().filter(|other| *other != node.name()) {
         assert_left_alone(&node.reopen(other), &spec).await;
     }
     assert_eq!(node.status(&spec.id).await.unwrap(), Status::Running(running));
@@ -48,7 +48,7 @@ async fn sandboxes_of_agents_that_recorded_no_provider_are_adopted_with_their_im
     let specs: [(_, SpecFn); 2] =
         [("process", process_node::spec), ("container", container_node::spec)];
     for (provider, spec) in specs {
-        let node = Fixture::open(provider, spec, module_path!()).await;
+        let node = Setup::new().open(provider, spec, module_path!()).await;
         let spec = node.spec("unrecorded", "sleep", &["1000"]);
         let running = node.run(&spec).await;
         let (dir, record) = (node.dir(&spec.id), node.record(&spec.id));

@@ -14,6 +14,7 @@ struct Wanted {
     floor: Option<Isolation>,
     network: Option<NetworkMode>,
     features: Vec<Needed>,
+    operations: Vec<Needed>,
 }
 
 impl Wanted {
@@ -27,6 +28,7 @@ impl Wanted {
             floor: word("spec.isolation", &pod.isolation)?,
             network: word("spec.network.mode", network)?,
             features: features::features_of(pod),
+            operations: operations(pod),
         })
     }
 
@@ -40,8 +42,22 @@ impl Wanted {
         let features =
             self.features.iter().filter(|needed| needed.feature.is_required_of_providers());
         let rest = rest.into_iter().flatten().chain(features.map(Part::Feature));
+        let rest = rest.chain(self.operations.iter().map(Part::Operation));
         class.into_iter().chain(rest).collect()
     }
+}
+
+/// What only `Provider.unsupported` refuses. That field is stored from apply version 9 on, so earlier entries apply as before.
+fn operations(pod: &PodSpec) -> Vec<Needed> {
+    let mut needed = features::operations_of(pod);
+    let containers = pod.containers.iter().chain(&pod.init_containers);
+    let resources = containers.flat_map(|it| &it.resources).chain(&pod.resources);
+    let mut lists = resources.flat_map(|it| it.requests.iter().chain(&it.limits));
+    if lists.any(|list| !matches!(list.gpu.as_str(), "" | "0")) {
+        let field = "resources.limits.gpu".to_owned();
+        needed.push(Needed { feature: features::Feature::Devices, field });
+    }
+    needed
 }
 
 fn word<T: std::str::FromStr<Err: std::fmt::Display>>(
@@ -124,6 +140,7 @@ enum Part<'a> {
     Isolation(Isolation),
     Network(NetworkMode),
     Feature(&'a Needed),
+    Operation(&'a Needed),
 }
 
 impl Part<'_> {
@@ -134,6 +151,7 @@ impl Part<'_> {
             Self::Isolation(floor) => reaches(provider, *floor),
             Self::Network(mode) => has(&provider.network_modes, mode.as_str()),
             Self::Feature(needed) => has(&provider.features, needed.feature.as_str()),
+            Self::Operation(needed) => !has(&provider.unsupported, needed.feature.as_str()),
         }
     }
 
@@ -143,7 +161,8 @@ impl Part<'_> {
             Self::Artifact(artifact) => Rejected::Artifact { artifact },
             Self::Isolation(floor) => Rejected::Isolation { floor },
             Self::Network(mode) => Rejected::Network { mode, why: why.to_owned() },
-            Self::Feature(Needed { feature, field }) => {
+            Self::Feature(Needed { feature, field })
+            | Self::Operation(Needed { feature, field }) => {
                 Rejected::Feature { feature: *feature, field: field.clone() }
             }
         }

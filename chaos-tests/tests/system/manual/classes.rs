@@ -1,0 +1,40 @@
+//! The table of classes and features in docs/classes.md, from what the providers declare.
+
+use boss_node::runtime::registry;
+use boss_proto::{
+    features::{Feature, NOT_YET},
+    v1::Provider,
+};
+
+/// The table's first cell, by which it is found in the page.
+pub(super) const BEGIN: &str = "| provider |";
+
+pub(super) fn table() -> String {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.expect("a runtime can be built");
+    let declared = registry::declarations().into_iter().map(|provider| Provider {
+        name: provider.name().to_owned(),
+        classes: vec![provider.class().to_string()],
+        ..runtime.block_on(provider.capabilities())
+    });
+    let providers: Vec<Provider> = declared.collect();
+    let row = |title: &str, cell: &dyn Fn(&Provider) -> String| {
+        let cells: Vec<String> = providers.iter().map(cell).collect();
+        format!("| {title} | {} |\n", cells.join(" | "))
+    };
+    let mut text = row("provider", &|it| format!("`{}`", it.name));
+    text += &format!("|{}\n", "---|".repeat(providers.len() + 1));
+    text += &row("class", &|it| it.classes.join(", "));
+    text += &row("isolation", &|it| it.isolation_levels.join(", "));
+    text += &row("artifacts", &|it| it.artifact_types.join(", "));
+    text += &row("network modes", &|it| it.network_modes.join(", "));
+    for feature in Feature::ALL.iter().filter(|it| !NOT_YET.contains(it)) {
+        // The servers or the engine add the rest, whatever the provider.
+        if providers.iter().any(|it| feature.is_offered_by(it)) {
+            let cell =
+                |it: &Provider| if feature.is_offered_by(it) { "yes" } else { "no" }.to_owned();
+            text += &row(&format!("`{feature}`"), &cell);
+        }
+    }
+    text
+}

@@ -1,0 +1,69 @@
+//! What a provider declares is tested, and what it declares unsupported is refused.
+
+use boss_node::runtime::{
+    Runtime,
+    guest::{Command, Outcome, Terminal},
+    registry,
+};
+use boss_proto::{features::Feature, intent::SandboxClass};
+use tokio::sync::mpsc;
+
+use super::{
+    Fixture, GRACE,
+    caller::{Caller, shell},
+};
+
+/// The groups of cases that the provider's declarations require.
+async fn groups_of(name: &str) -> Vec<&'static str> {
+    let provider = registry::declarations().into_iter().find(|it| it.name() == name).unwrap();
+    let declared = provider.capabilities().await;
+    // The cases are shell scripts, but for those of the life cycle, which a fixture can translate.
+    let has_shell = provider.class() != SandboxClass::Wasm;
+    let has = |feature: Feature| has_shell && feature.is_offered_by(&declared);
+    let with_exec = |feature: Feature| has(feature) && has(Feature::Exec);
+    let groups = [
+        ("lifecycle", true),
+        ("ownership", true),
+        ("output", has_shell),
+        ("exits", has_shell),
+        ("limits", has_shell),
+        ("adoption", has_shell),
+        ("stop", has(Feature::Stop)),
+        ("exec", has(Feature::Exec)),
+        ("attach", has(Feature::Attach)),
+        ("terminals", with_exec(Feature::Terminal)),
+        ("sessions", with_exec(Feature::Sessions)),
+        ("files", with_exec(Feature::Files)),
+        ("stopped_files", with_exec(Feature::StoppedFiles)),
+        ("ports", with_exec(Feature::PortForward)),
+        ("usage", with_exec(Feature::Usage)),
+        ("host_processes", registry::is_built_in(name)),
+    ];
+    groups.into_iter().filter(|(_, is_required)| *is_required).map(|(group, _)| group).collect()
+}
+
+pub(super) async fn assert_covered(provider: &str, groups: &[&str]) {
+    let mut missing = groups_of(provider).await;
+    missing.retain(|group| !groups.contains(group));
+    assert!(missing.is_empty(), "the declarations of {provider} require the groups {missing:?}");
+}
+
+pub(super) async fn an_operation_that_is_declared_unsupported_is_refused(node: &Fixture) {
+    let declared = node.probe().await;
+    let spec = node.spec("unsupported", "sleep", &["1000"]);
+    node.run(&spec).await;
+    let guest = node.guest(&spec.id);
+    let lacks = |feature: Feature| !feature.is_offered_by(&declared);
+    let with_terminal = Command { terminal: Some(Terminal::default()), ..shell("true") };
+    for (feature, command) in [(Feature::Exec, shell("true")), (Feature::Terminal, with_terminal)] {
+        if lacks(feature) {
+            let outcome = guest.exec(command, Caller::new().1).await;
+            assert!(matches!(outcome, Err(_) | Ok(Outcome::NotStarted(..))), "{outcome:?}");
+        }
+    }
+    let packs = async || guest.pack("/dev/null", mpsc::channel(16).0).await.is_ok();
+    assert!(!lacks(Feature::Files) || !packs().await);
+    assert_eq!(guest.usage().await.is_err(), lacks(Feature::Usage));
+    node.stop(&spec.id, GRACE).await.unwrap();
+    assert!(!lacks(Feature::StoppedFiles) || !packs().await);
+}

@@ -1,0 +1,17 @@
+//! The fixture and the groups of each provider.
+
+mod container;
+mod process;
+
+use boss_node::runtime::registry;
+
+/// Those that have a module here, in alphabetical order.
+const PROVIDERS: &[&str] = &["container", "process"];
+
+#[test]
+fn every_registered_provider_is_in_the_suite() {
+    let registered = registry::declarations();
+    let mut names: Vec<&str> = registered.iter().map(|provider| provider.name()).collect();
+    names.sort_unstable();
+    assert_eq!(names, PROVIDERS);
+}
