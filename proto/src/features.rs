@@ -291,6 +291,8 @@ fn of_pod(spec: &PodSpec, found: &mut Found) {
         preemption_policy: _,
         // Every pod from a Kubernetes manifest has it: a feature would keep them all from older agents.
         enable_service_links: _,
+        // It goes with the artifact type DiskImage, which providers name by themselves.
+        virtual_machine: _,
         // These decide on the provider by other means.
         runtime_class_name: _,
         runtime_handler: _,

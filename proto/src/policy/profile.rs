@@ -212,6 +212,7 @@ pub const FIELDS: &[(&str, Class)] = &[
     ("spec.dnsPolicy", Class::Harmless),
     ("spec.dnsConfig", Class::Harmless),
     ("spec.enableServiceLinks", Class::Harmless),
+    ("spec.virtualMachine", Class::Harmless),
     ("spec.activeDeadlineSeconds", Class::Harmless),
     ("spec.ttlSecondsAfterFinished", Class::Harmless),
     // Which classes a pod may name is a question of rights.

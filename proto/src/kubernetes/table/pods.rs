@@ -67,6 +67,7 @@ fn spec() -> Vec<Row> {
                 "sandboxClass",
                 "security",
                 "ttlSecondsAfterFinished",
+                "virtualMachine",
             ])
             .aliases(&[("serviceAccount", "serviceAccountName")])
             .keeps_zero(&["shareProcessNamespace"])

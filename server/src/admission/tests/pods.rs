@@ -24,7 +24,7 @@ fn an_alias_becomes_the_class_that_it_means() {
         try_create(&admin(), &pod("runtimeClass: Firecracker, containers: [{image: x}]")).unwrap();
     let spec = v1::Pod::from_object(&created).unwrap().spec.clone().unwrap();
     assert_eq!((spec.sandbox_class.as_str(), spec.runtime_class.as_str()), ("microvm", ""));
-    assert_eq!(spec.isolation, "hardwareVirtualized");
+    assert_eq!(spec.isolation, "kernelIsolated");
 }
 
 #[test]

@@ -9,6 +9,7 @@ pub(super) mod placement;
 pub(super) mod ports;
 mod security;
 mod sources;
+mod virtual_machine;
 mod volumes;
 
 use boss_proto::{
@@ -112,6 +113,7 @@ fn check_spec(spec: &PodSpec, report: &mut Report) {
     volumes::check(&spec.volumes, report);
     security::check_pod(spec, report);
     containers::check(spec, class, report);
+    virtual_machine::check(spec, class, report);
     sources::check(spec, report);
     if !spec.service_account_name.is_empty() {
         let name = labels::check_dns_name(&spec.service_account_name);
