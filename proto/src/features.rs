@@ -10,6 +10,7 @@ use std::fmt;
 pub use self::operations::operations_of;
 use crate::{
     intent::{DnsPolicy, OnPartition, RunState, words},
+    lifetime::ExpiryAction,
     v1::{PodSpec, Provider, Volume},
 };
 
@@ -128,6 +129,8 @@ words! {
         NoInit = "init",
         /// Pods that stop and start without being made anew.
         Stop = "stop",
+        /// Pods that are suspended and resumed, on request or while they are idle.
+        Suspend = "suspend",
         /// Pods that have exited and are started again with their files.
         Restart = "restart",
         /// Pods that may run for so long.
@@ -188,6 +191,7 @@ impl Feature {
         match state {
             RunState::Running => None,
             RunState::Stopped => Some(Self::Stop),
+            RunState::Suspended => Some(Self::Suspend),
         }
     }
 
@@ -291,6 +295,10 @@ fn of_pod(spec: &PodSpec, found: &mut Found) {
         preemption_policy: _,
         // Every pod from a Kubernetes manifest has it: a feature would keep them all from older agents.
         enable_service_links: _,
+        expiry,
+        idle,
+        // The servers do it.
+        recovery: _,
         // It goes with the artifact type DiskImage, which providers name by themselves.
         virtual_machine: _,
         // These decide on the provider by other means.
@@ -312,11 +320,15 @@ fn of_pod(spec: &PodSpec, found: &mut Found) {
         Ok(OnPartition::Continue) | Err(_) => false,
     };
     let of_state = run_state.parse().ok().and_then(Feature::of_run_state);
+    let expired_state = expiry.as_ref().and_then(|it| ExpiryAction::of(it)?.run_state());
+    let of_expiry = expired_state.and_then(Feature::of_run_state);
     for (is_used, feature, field) in [
         (limits_egress, Feature::Egress, "spec.network.egress"),
         (leaves_later, Feature::TolerationSeconds, "spec.tolerations"),
         (!image_pull_secrets.is_empty(), Feature::PullSecrets, "spec.imagePullSecrets"),
         (of_state.is_some(), of_state.unwrap_or(Feature::Stop), "spec.runState"),
+        (of_expiry.is_some(), of_expiry.unwrap_or(Feature::Stop), "spec.expiry.action"),
+        (idle.is_some(), Feature::Suspend, "spec.idle"),
         (*host_users == Some(false), Feature::UserNamespace, "spec.hostUsers"),
         (*host_pid, Feature::HostPid, "spec.hostPID"),
         (*host_ipc, Feature::HostIpc, "spec.hostIPC"),

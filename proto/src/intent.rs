@@ -216,6 +216,8 @@ words! {
         Running = "Running",
         /// It keeps its node and files, and takes nothing else.
         Stopped = "Stopped",
+        /// It keeps its processes and their memory, and takes no processor time.
+        Suspended = "Suspended",
     }
 }
 
@@ -279,6 +281,8 @@ words! {
         Starting = "Starting",
         /// It runs.
         Running = "Running",
+        /// It is frozen, or saved to disk.
+        Suspended = "Suspended",
         /// The stop was ordered.
         Stopping = "Stopping",
         /// It ended.
@@ -298,7 +302,7 @@ impl SandboxState {
     pub fn phase(self) -> PodPhase {
         match self {
             Self::Pending | Self::Preparing | Self::Created | Self::Starting => PodPhase::Pending,
-            Self::Running | Self::Stopping => PodPhase::Running,
+            Self::Running | Self::Suspended | Self::Stopping => PodPhase::Running,
             Self::Exited | Self::Removed => PodPhase::Succeeded,
             Self::Failed => PodPhase::Failed,
             Self::Unknown => PodPhase::Unknown,

@@ -14,6 +14,7 @@ pub mod intent;
 pub mod join_token;
 pub mod kubernetes;
 pub mod life;
+pub mod lifetime;
 pub mod limits;
 pub mod manifest;
 pub mod percent;

@@ -118,11 +118,14 @@ pub fn spec_of(object: &Object) -> Option<&PodSpec> {
     }
 }
 
-/// But for the node, which binding writes and manifests leave out, and whether it runs.
+/// But for the node, which binding writes and manifests leave out, and whether and how long it runs.
 fn is_same(before: &PodSpec, now: &PodSpec) -> bool {
     let compared = |spec: &PodSpec| PodSpec {
         node_name: String::new(),
         run_state: String::new(),
+        expiry: None,
+        idle: None,
+        recovery: None,
         ..spec.clone()
     };
     compared(before) == compared(now)

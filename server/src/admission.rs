@@ -13,6 +13,7 @@ mod ignored;
 mod ingresses;
 mod kubernetes;
 mod leases;
+mod lifetime;
 mod limits;
 mod merged;
 mod metadata;
@@ -249,6 +250,7 @@ impl Case<'_> {
         self.check_event(None, &mut object, &mut report);
         self.fill_service(key, None, &mut object, &mut report);
         self.fill_claim(None, &mut object, &mut report);
+        self.fill_lifetime(None, &mut object, &mut report);
         validate::new_object(None, &object, &mut report);
         validate::times(None, &object, self.now_s(), &mut report);
         limits.check(&object, &mut report);
@@ -326,6 +328,7 @@ impl Case<'_> {
         self.check_event(old, &mut object, &mut report);
         self.fill_service(key, old, &mut object, &mut report);
         self.fill_claim(old, &mut object, &mut report);
+        self.fill_lifetime(old, &mut object, &mut report);
         validate::new_object(old, &object, &mut report);
         validate::times(old, &object, self.now_s(), &mut report);
         // A pod that was created before its range stays as it is.

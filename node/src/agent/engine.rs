@@ -487,7 +487,7 @@ fn typed(object: v1::Object) -> Option<(Uid, Arc<v1::Pod>)> {
 
 fn wanted_of(pod: &v1::Pod) -> Wanted {
     let halted = match pod.spec.as_ref().map(RunState::of) {
-        Some(Ok(RunState::Running)) | None => false,
+        Some(Ok(RunState::Running | RunState::Suspended)) | None => false,
         Some(Ok(RunState::Stopped)) => true,
         // A state of a newer release: the pod is neither started nor stopped.
         Some(Err(_)) => PodPhase::of(pod) != PodPhase::Running,

@@ -111,6 +111,8 @@ pub fn merge(mut ours: v1::PodStatus, standing: Option<&v1::PodStatus>) -> v1::P
         ours.conditions = conditions::merge(ours.conditions, &standing.conditions);
         ours.scheduled_at = standing.scheduled_at;
         ours.qos_class.clone_from(&standing.qos_class);
+        ours.infrastructure_failure.clone_from(&standing.infrastructure_failure);
+        ours.files_reset_at = ours.files_reset_at.or(standing.files_reset_at);
         // What had an address had it until its end.
         if ours.pod_ip.is_empty() {
             ours.pod_ip = standing.pod_ip.clone();

@@ -60,7 +60,7 @@ fn wanted(pod: &Pod) -> PodPhase {
         Some(Ok(RunState::Stopped) | Err(_)) => PodPhase::Pending,
         // Nobody would end it, and its job would never be done.
         Some(Ok(RunState::Running)) | None if is_of_job => PodPhase::Succeeded,
-        Some(Ok(RunState::Running)) | None => PodPhase::Running,
+        Some(Ok(RunState::Running | RunState::Suspended)) | None => PodPhase::Running,
     }
 }
 

@@ -153,7 +153,7 @@ fn a_new_word_that_providers_must_honour_needs_a_feature_of_its_own() {
             "{name}: an older agent would misread {lacking:?}; add a Feature"
         );
         // So the field is in released/words.txt, where a new word gets its apply version.
-        let one_more = [words, &["Suspended"]].concat();
-        assert_eq!(words_without_feature(name, template, &one_more), ["Suspended"], "{name}");
+        let one_more = [words, &["Unheard"]].concat();
+        assert_eq!(words_without_feature(name, template, &one_more), ["Unheard"], "{name}");
     }
 }

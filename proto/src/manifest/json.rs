@@ -21,6 +21,7 @@ const TIMES: &[&str] = &[
     "lastScheduleTime",
     "lastSuccessfulTime",
     "imagesReadyAt",
+    "filesResetAt",
     "lastScaleTime",
     "networkReadyAt",
     "lastProgressTime",

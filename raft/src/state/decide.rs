@@ -8,6 +8,7 @@ mod control_plane;
 mod create;
 mod credentials;
 mod delete;
+mod failure;
 mod fields;
 mod pools;
 mod qos;

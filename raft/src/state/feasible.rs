@@ -15,7 +15,7 @@ use boss_proto::{
 };
 
 pub use self::{
-    amounts::{Amounts, Used, is_halted},
+    amounts::{Amounts, Used, frees_cpu, is_halted},
     neighbours::{HOSTNAME_LABEL, LabelsOf, Neighbour, kept_apart, means, place_of, selects},
     ports::common_port,
     rejected::Rejected,

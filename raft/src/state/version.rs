@@ -77,6 +77,9 @@ pub(super) const EVICTION_PERMISSION: ApplyVersion = LARGE_OBJECTS;
 /// Since this version a pod may use the service account `default` without a permission, while no binding applies to that account.
 pub(super) const FREE_DEFAULT_ACCOUNT: ApplyVersion = LARGE_OBJECTS;
 
+/// Since this version a pod's status names an infrastructure failure, and a server can replace a pod under its name.
+pub(super) const POD_LIFETIMES: ApplyVersion = LARGE_OBJECTS;
+
 /// By which rules commands are applied. Never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);

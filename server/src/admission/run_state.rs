@@ -1,9 +1,8 @@
-//! The scheduler matches a pod with the features of a provider once. `spec.runState` changes later, so it is matched here: an
-//! agent that does not know a state would leave the pod running.
+//! The scheduler matches a pod with the features of a provider once. `spec.runState`, the expiry and the idle policy change later,
+//! so they are matched here: an agent that does not know a state would leave the pod running.
 
 use boss_proto::{
-    features::Feature,
-    intent::RunState,
+    features::{self, Feature, Needed},
     key::Key,
     kind::Kind,
     object::Resource,
@@ -16,18 +15,22 @@ use super::{Case, Report};
 impl Case<'_> {
     /// Refuses a new run state that the provider of a bound pod does not have.
     pub(super) fn check_run_state(&self, stored: &Record, object: &Object, report: &mut Report) {
-        let state_of = |pod: Option<&Pod>| RunState::of(pod?.spec.as_ref()?).ok();
-        let state = state_of(Pod::from_object(object));
-        let Some(state) = state.filter(|_| state != state_of(stored.pod())) else { return };
-        let Some(feature) = Feature::of_run_state(state) else { return };
+        let Some(spec) = Pod::from_object(object).and_then(|pod| pod.spec.as_ref()) else { return };
         // An unhealthy provider may not have reported its features.
         let Some(provider) = self.provider_of(stored).filter(|it| it.healthy) else { return };
-        if !provider.features.iter().any(|name| name == feature.as_str()) {
-            let problem = format!(
-                "cannot be {state}: provider {} of the pod's node lacks the feature {feature}",
-                provider.name
-            );
-            report.add("spec.runState", problem, "upgrade the node's agent, or delete the pod");
+        let before = stored.pod().and_then(|pod| pod.spec.as_ref());
+        let before = before.map(features::features_of).unwrap_or_default();
+        for Needed { feature, field } in features::features_of(spec) {
+            let is_new = matches!(feature, Feature::Stop | Feature::Suspend)
+                && before.iter().all(|needed| needed.feature != feature);
+            if is_new && !provider.features.iter().any(|name| name == feature.as_str()) {
+                let value = if field == "spec.runState" { spec.run_state.as_str() } else { "set" };
+                let problem = format!(
+                    "cannot be {value}: provider {} of the pod's node lacks the feature {feature}",
+                    provider.name
+                );
+                report.add(field, problem, "upgrade the node's agent, or delete the pod");
+            }
         }
     }
 

@@ -19,7 +19,7 @@ use boss_raft::state::{
     feasible::{
         Used,
         claims::{Claim, bytes_of},
-        is_halted, place_of,
+        frees_cpu, is_halted, place_of,
     },
 };
 
@@ -176,11 +176,12 @@ impl Cluster {
 
     /// A pod is new or has changed. Says which node has more room than before, if one has.
     pub fn set_pod(&mut self, record: Arc<Record>) -> Option<NodeName> {
-        let was_halted = self.held.get(&record.key).is_some_and(|held| is_halted(held.pod()));
+        let frees = |held: &Held| (is_halted(held.pod()), frees_cpu(held.pod()));
+        let before = self.held.get(&record.key).map(frees).unwrap_or_default();
         let freed = self.release(&record.key);
         if let Some(held) = Held::of(record) {
-            let stands_still_now = is_halted(held.pod()) && !was_halted;
-            let still = freed.as_ref() == Some(&held.node) && !stands_still_now;
+            let frees_more = frees(&held) > before;
+            let still = freed.as_ref() == Some(&held.node) && !frees_more;
             self.hold(held);
             return freed.filter(|_| !still);
         }

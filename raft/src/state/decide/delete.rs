@@ -11,7 +11,7 @@ use boss_proto::{
     v1::{self, object::Body},
 };
 
-use super::{Case, Refused, Verdict, fields, forbidden, invalid};
+use super::{Case, Refused, Verdict, failure, fields, forbidden, invalid};
 use crate::state::{
     annotations, disruption, finalizers, outcome::Outcome, rbac::SERVERS_GROUP, record::Record,
     registry::Registry, version::ApplyVersion,
@@ -27,6 +27,7 @@ pub(super) fn decide(case: &Case<'_>, delete: &Delete) -> Refused<Verdict> {
         evict(case, stored, &mut object)?;
     }
     mark(case, delete, &mut object);
+    failure::derive(case.registry, &mut object);
     if may_go_now(case.registry, &object) {
         return case.remove(object);
     }

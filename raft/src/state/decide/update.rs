@@ -9,10 +9,12 @@ use boss_proto::{
     v1::{self, PodSpec, object::Body},
 };
 
-use super::{Answer, Case, Refused, Verdict, delete, fields, invalid, qos, restart, uid_mismatch};
+use super::{
+    Answer, Case, Refused, Verdict, delete, failure, fields, invalid, qos, restart, uid_mismatch,
+};
 use crate::state::{
     annotations,
-    feasible::{self, is_halted},
+    feasible::{self, frees_cpu, is_halted},
     outcome::Outcome,
     record::Record,
     version::{IMMUTABLE_CONFIG_MAPS, INGRESS_AND_AUTOSCALER_STATUS, STOP_FREES_PORTS},
@@ -57,6 +59,7 @@ pub(super) fn decide(case: &Case<'_>, update: &Update) -> Refused<Verdict> {
         return case.remove(object);
     }
     qos::set_class(case.registry, &mut object);
+    failure::derive(case.registry, &mut object);
     case.check_quota(&object)?;
     case.put(object, Answer::Written)
 }
@@ -80,6 +83,7 @@ pub(super) fn decide_status(case: &Case<'_>, update: &UpdateStatus) -> Refused<V
         keep_what_agents_do_not_write(stored, &mut object);
     }
     qos::set_class(case.registry, &mut object);
+    failure::derive(case.registry, &mut object);
     if object == *stored.object {
         Ok(Case::unchanged(stored))
     } else {
@@ -137,15 +141,16 @@ fn check_room(case: &Case<'_>, stored: &Record, object: &v1::Object) -> Refused<
     let Some(spec) = &now.spec else { return Ok(()) };
     match RunState::of(spec) {
         Ok(RunState::Stopped) => return Ok(()),
-        Ok(RunState::Running) | Err(_) => {}
+        Ok(RunState::Running | RunState::Suspended) | Err(_) => {}
     }
     let node = case.registry.get(&Key::cluster(Kind::Node, name.as_str()));
-    let Some(node) = node.filter(|_| is_halted(pod)).and_then(|record| record.node()) else {
+    let needs_more = is_halted(pod) || (frees_cpu(pod) && !frees_cpu(now));
+    let Some(node) = node.filter(|_| needs_more).and_then(|record| record.node()) else {
         return Ok(());
     };
     let provider =
         stored.metadata().annotations.get(annotations::PROVIDER).map_or("", String::as_str);
-    if case.registry.apply_version() >= STOP_FREES_PORTS {
+    if is_halted(pod) && case.registry.apply_version() >= STOP_FREES_PORTS {
         check_ports(case, stored, spec, &name)?;
     }
     let mut used = case.registry.used_on(&name);
@@ -153,7 +158,8 @@ fn check_room(case: &Case<'_>, stored: &Record, object: &v1::Object) -> Refused<
     feasible::has_room(spec, node, &used, provider).map_err(|rejected| {
         let why = feasible::explain(&rejected);
         let problem = format!("cannot be Running now: node {name} has too little room ({why})");
-        let hint = "stop or delete other pods there, or delete this one and create it anew";
+        let hint =
+            "suspend, stop or delete other pods there, or delete this one and create it anew";
         invalid("spec.runState", &problem, hint)
     })
 }

@@ -4,6 +4,7 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use boss_proto::{
     intent::{PodPhase, RunState},
+    lifetime::{self, Suspension},
     quantity::{BitsPerSecond, Bytes, Devices, MilliCpu},
     v1::{Node, Pod, PodSpec, ResourceList},
 };
@@ -136,7 +137,11 @@ impl Used {
                 self.amounts = self.amounts.zip(files, u64::wrapping_add);
                 self.stopped_ports.add(spec);
             }
-            (false, Some(spec)) => self.add(spec, provider),
+            (false, Some(spec)) => {
+                self.add(spec, provider);
+                self.amounts.cpu_millis =
+                    self.amounts.cpu_millis.wrapping_sub(freed_cpu(pod, spec));
+            }
             (_, None) => {}
         }
     }
@@ -149,7 +154,11 @@ impl Used {
                 self.amounts = self.amounts.zip(files, u64::wrapping_sub);
                 self.stopped_ports.remove(spec);
             }
-            (false, Some(spec)) => self.remove(spec, provider),
+            (false, Some(spec)) => {
+                self.amounts.cpu_millis =
+                    self.amounts.cpu_millis.wrapping_add(freed_cpu(pod, spec));
+                self.remove(spec, provider);
+            }
             (_, None) => {}
         }
     }
@@ -204,8 +213,25 @@ pub fn is_halted(pod: &Pod) -> bool {
     match pod.spec.as_ref().map(RunState::of) {
         Some(Ok(RunState::Stopped)) => PodPhase::of(pod) != PodPhase::Running,
         // In a state that is unknown here it keeps all that it has.
-        Some(Ok(RunState::Running) | Err(_)) | None => false,
+        Some(Ok(RunState::Running | RunState::Suspended) | Err(_)) | None => false,
     }
+}
+
+/// Whether the pod is suspended and its CPU request is free for others. A resume takes it back at once; the wake of an idle pod
+/// is never refused, and may overcommit the node.
+#[must_use]
+pub fn frees_cpu(pod: &Pod) -> bool {
+    match lifetime::suspension(pod) {
+        Some(Suspension::Idle) => true,
+        Some(Suspension::Requested) => {
+            pod.spec.as_ref().map(RunState::of) == Some(Ok(RunState::Suspended))
+        }
+        None => false,
+    }
+}
+
+fn freed_cpu(pod: &Pod, spec: &PodSpec) -> u64 {
+    if frees_cpu(pod) { Amounts::requested(spec).cpu_millis } else { 0 }
 }
 
 /// What nobody has taken of the node.

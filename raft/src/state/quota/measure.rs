@@ -2,12 +2,13 @@
 
 use boss_proto::{
     intent::{PodPhase, SandboxClass},
+    lifetime::{self, Suspension},
     quantity::Bytes,
     v1::{Object, Pod, PodSpec, ResourceList, object::Body},
 };
 
 use super::counted::{Counted, Resource};
-use crate::state::feasible::Amounts;
+use crate::state::feasible::{Amounts, frees_cpu};
 
 /// What is taken, each once and never nothing.
 pub(super) type Measure = Vec<(Counted, u64)>;
@@ -19,8 +20,12 @@ pub(super) fn measure(object: &Object) -> Measure {
     if let Some(spec) = running(object) {
         measure.push((Counted::Pods, 1));
         measure.extend(SandboxClass::resolve(spec).ok().map(|class| (Counted::PodsOf(class), 1)));
-        measure.extend(amounts(Amounts::requested(spec), Counted::Requests));
-        measure.extend(amounts(Amounts::limited(spec), Counted::Limits));
+        let taken = |all: Amounts| match is_paused(object) {
+            true => Amounts { cpu_millis: 0, ..all },
+            false => all,
+        };
+        measure.extend(amounts(taken(Amounts::requested(spec)), Counted::Requests));
+        measure.extend(amounts(taken(Amounts::limited(spec)), Counted::Limits));
     }
     measure.extend(of_claim_or_service(object));
     measure
@@ -65,6 +70,13 @@ fn running(object: &Object) -> Option<&PodSpec> {
     pod.spec.as_ref().filter(|_| !PodPhase::of(pod).is_terminal())
 }
 
+/// Whether it is a pod that is suspended on request. An idle pod counts in full, because no quota can refuse its wake.
+fn is_paused(object: &Object) -> bool {
+    pod(object).is_some_and(|pod| {
+        lifetime::suspension(pod) == Some(Suspension::Requested) && frees_cpu(pod)
+    })
+}
+
 fn pod(object: &Object) -> Option<&Pod> {
     match &object.body {
         Some(Body::Pod(pod)) => Some(pod),
@@ -78,6 +90,7 @@ pub(super) fn same_measure(before: Option<&Object>, now: Option<&Object>) -> boo
         (None, None) => true,
         (Some(before), Some(now)) => {
             running(before) == running(now)
+                && is_paused(before) == is_paused(now)
                 && of_claim_or_service(before) == of_claim_or_service(now)
         }
         _ => false,

@@ -182,7 +182,7 @@ fn check_stop_of_job_pod(stored: &Pod, new: &Pod, report: &mut Report) {
     let job = pod_restart::workload(stored).filter(|owner| owner.kind == Kind::Job.as_str());
     let stops = match RunState::of(now) {
         Ok(RunState::Stopped) => true,
-        Ok(RunState::Running) | Err(_) => false,
+        Ok(RunState::Running | RunState::Suspended) | Err(_) => false,
     };
     if let Some(job) = job
         && stops
@@ -215,6 +215,9 @@ fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
     let rest = PodSpec {
         run_state: stored.run_state.clone(),
         active_deadline_seconds: stored.active_deadline_seconds,
+        expiry: stored.expiry.clone(),
+        idle: stored.idle.clone(),
+        recovery: stored.recovery.clone(),
         ..new.clone()
     };
     if *stored != rest {
@@ -328,6 +331,7 @@ fn check_life(spec: &PodSpec, report: &mut Report) {
         report.add("spec.activeDeadlineSeconds", "is 0: the pod could never run", "");
     }
     report.word::<RunState>("spec.runState", &spec.run_state);
+    crate::admission::lifetime::check(spec, report);
     report.word::<OnPartition>("spec.onPartition", &spec.on_partition);
     check_preemption_policy("spec.preemptionPolicy", &spec.preemption_policy, report);
     if !spec.priority_class_name.is_empty() {

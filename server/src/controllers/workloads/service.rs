@@ -88,9 +88,18 @@ impl Workload for Services {
 fn serves(record: &Record) -> bool {
     let spec = record.pod().and_then(|pod| pod.spec.as_ref());
     match spec.map(RunState::of) {
-        Some(Ok(RunState::Running)) | None => is_active(record),
-        Some(Ok(RunState::Stopped) | Err(_)) => false,
+        Some(Ok(RunState::Running)) | None => is_active(record) && !sleeps_through_traffic(record),
+        Some(Ok(RunState::Stopped | RunState::Suspended) | Err(_)) => false,
     }
+}
+
+/// Packets wake an idle pod only if it has a network of its own.
+fn sleeps_through_traffic(record: &Record) -> bool {
+    let pod = record.pod().filter(|pod| boss_proto::lifetime::suspension(pod).is_some());
+    let spec = pod.and_then(|pod| pod.spec.as_ref());
+    spec.is_some_and(|spec| {
+        spec.network.as_ref().is_none_or(|network| network.mode != NetworkMode::Nat.as_str())
+    })
 }
 
 /// All of a pod that a service can depend on. Most changes of pods are others.

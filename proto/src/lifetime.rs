@@ -1,0 +1,255 @@
+//! A pod's expiry, suspension and infrastructure failures, as its spec and status state them. Pure: apply asks here too, so a
+//! released rule changes only with a new apply version.
+
+use pbjson_types::Timestamp;
+
+use crate::{
+    intent::{PodPhase, Reason, RunState, SandboxState, words},
+    v1::{ContainerTerminated, Expiry, Pod, PodSpec, PodStatus},
+};
+
+/// The largest `expiry.afterSeconds`: ten years.
+pub const EXPIRY_SECONDS_MAX: u32 = 10 * 365 * 86_400;
+/// The default of `idle.cpu`, in thousandths of a core.
+pub const IDLE_CPU_MILLIS_DEFAULT: u64 = 50;
+/// The default of `recovery.afterSeconds`.
+pub const RECOVERY_SECONDS_DEFAULT: u32 = 60;
+/// The largest `recovery.afterSeconds`.
+pub const RECOVERY_SECONDS_MAX: u32 = 86_400;
+/// How an agent's refusal of a stream into a suspended pod begins.
+pub const SUSPENDED_REFUSAL: &str = "the pod is suspended";
+
+/// Annotation: a new value wakes an idle pod.
+pub const WAKE: &str = "boss.dev/wake";
+/// Annotation of a recreated pod: the uid of the pod that it replaces.
+pub const REPLACES: &str = "boss.dev/replaces";
+/// Annotation of a recreated pod: `Reset`, or an [`InfrastructureFailure`].
+pub const RECREATED_FOR: &str = "boss.dev/recreated-for";
+/// Annotation of a recreated pod: how often that has happened.
+pub const RECREATIONS: &str = "boss.dev/recreations";
+
+words! {
+    /// What happens to a pod when it expires.
+    ExpiryAction, "expiry action" {
+        /// It is deleted.
+        Delete = "Delete",
+        /// It is stopped, and stays as a record with its files and logs.
+        Stop = "Stop",
+        /// It is suspended.
+        Suspend = "Suspend",
+    }
+}
+
+impl ExpiryAction {
+    /// The action of an expiry; `None` for a word of a newer release.
+    #[must_use]
+    pub fn of(expiry: &Expiry) -> Option<Self> {
+        if expiry.action.is_empty() { Some(Self::Delete) } else { expiry.action.parse().ok() }
+    }
+
+    /// The run state that it sets.
+    #[must_use]
+    pub fn run_state(self) -> Option<RunState> {
+        match self {
+            Self::Delete => None,
+            Self::Stop => Some(RunState::Stopped),
+            Self::Suspend => Some(RunState::Suspended),
+        }
+    }
+}
+
+words! {
+    /// What happens to a pod that its node has failed.
+    RecoveryPolicy, "recovery policy" {
+        /// It stays as it is.
+        Manual = "Manual",
+        /// It is recreated after a delay.
+        Recreate = "Recreate",
+    }
+}
+
+words! {
+    /// Why a pod is suspended: its `status.reason` while its sandbox state is Suspended.
+    Suspension, "cause of a suspension" {
+        /// By `spec.runState`. Only a change of that resumes it.
+        Requested = "Suspended",
+        /// By `spec.idle`. Any use wakes it.
+        Idle = "Idle",
+    }
+}
+
+words! {
+    /// Why a sandbox has ended or is out of reach, if its program is not the cause.
+    InfrastructureFailure, "infrastructure failure" {
+        /// Its node does not answer, or no longer exists. A node that comes back clears this.
+        NodeLost = "NodeLost",
+        /// Its node was restarted, or has lost the sandbox in another way.
+        SandboxLost = "SandboxLost",
+        /// It was evicted or preempted, or has exceeded its disk limit.
+        Evicted = "Evicted",
+        /// The kernel has killed it at its memory limit.
+        OutOfMemory = "OutOfMemory",
+        /// Its expiry time or its `activeDeadlineSeconds` has passed.
+        Expired = "Expired",
+    }
+}
+
+impl InfrastructureFailure {
+    /// The one in the pod's status.
+    #[must_use]
+    pub fn of(pod: &Pod) -> Option<Self> {
+        pod.status.as_ref()?.infrastructure_failure.parse().ok()
+    }
+
+    /// Derives it from the rest of the pod. The first cause counts: a pod that had failed does not become Expired.
+    #[must_use]
+    pub fn derive(pod: &Pod, now_ms: u64) -> Option<Self> {
+        let status = pod.status.as_ref()?;
+        let disruption = status.conditions.iter().find(|it| it.r#type == "DisruptionTarget");
+        let disruption = disruption.filter(|it| it.status == "True").map(|it| it.reason.as_str());
+        match (PodPhase::of(pod), disruption) {
+            (PodPhase::Unknown, _) | (_, Some("DeletionByPodGC")) => Some(Self::NodeLost),
+            (_, Some(_)) => Some(Self::Evicted),
+            (PodPhase::Failed, None) => Self::of_failed(status),
+            (PodPhase::Succeeded, None) => None,
+            (PodPhase::Pending | PodPhase::Running, None) => {
+                is_ended_by_expiry(pod, now_ms).then_some(Self::Expired)
+            }
+        }
+    }
+
+    fn of_failed(status: &PodStatus) -> Option<Self> {
+        let containers = status.init_container_statuses.iter().chain(&status.container_statuses);
+        let mut ends = containers.filter_map(|it| it.state.as_ref()?.terminated.as_ref());
+        let of_container = |end: &ContainerTerminated| match end.reason.as_str() {
+            "OOMKilled" => Some(Self::OutOfMemory),
+            "Lost" => Some(Self::SandboxLost),
+            _ => None,
+        };
+        match status.reason.parse() {
+            Ok(Reason::Evicted | Reason::DiskLimitExceeded) => Some(Self::Evicted),
+            Ok(Reason::DeadlineExceeded) => Some(Self::Expired),
+            Ok(Reason::StatusUnknown) => Some(Self::SandboxLost),
+            _ => ends.find_map(of_container),
+        }
+    }
+}
+
+/// Whether the pod is being deleted or stopped as its expiry says.
+fn is_ended_by_expiry(pod: &Pod, now_ms: u64) -> bool {
+    let Some(spec) = &pod.spec else { return false };
+    let deleted = pod.metadata.as_ref().and_then(|metadata| metadata.deletion_timestamp.as_ref());
+    let has_expired_by = |ms: u64| expires_at_ms(spec).is_some_and(|at| at <= ms);
+    match spec.expiry.as_ref().and_then(ExpiryAction::of) {
+        Some(ExpiryAction::Delete) => deleted.is_some_and(|at| has_expired_by(unix_ms(at))),
+        Some(ExpiryAction::Stop) => {
+            RunState::of(spec) == Ok(RunState::Stopped) && has_expired_by(now_ms)
+        }
+        Some(ExpiryAction::Suspend) | None => false,
+    }
+}
+
+/// When the pod expires, in Unix milliseconds.
+#[must_use]
+pub fn expires_at_ms(spec: &PodSpec) -> Option<u64> {
+    spec.expiry.as_ref()?.expires_at.as_ref().map(unix_ms)
+}
+
+/// Sets an absent `expiry.expiresAt` from `expiry.afterSeconds`.
+pub fn arm(spec: &mut PodSpec, now_ms: u64) {
+    if let Some(expiry) = spec.expiry.as_mut().filter(|it| it.after_seconds > 0) {
+        let at_ms = now_ms.saturating_add(u64::from(expiry.after_seconds) * 1_000);
+        expiry.expires_at.get_or_insert(timestamp(at_ms));
+    }
+}
+
+/// Why the pod is suspended, if its node reports that it is.
+#[must_use]
+pub fn suspension(pod: &Pod) -> Option<Suspension> {
+    let status = pod.status.as_ref()?;
+    status.reason.parse().ok().filter(|_| status.sandbox_state == SandboxState::Suspended.as_str())
+}
+
+/// A time in Unix milliseconds; 0 before 1970.
+#[must_use]
+pub fn unix_ms(time: &Timestamp) -> u64 {
+    let Ok(seconds) = u64::try_from(time.seconds) else { return 0 };
+    let millis = u64::try_from(time.nanos / 1_000_000).unwrap_or(0);
+    seconds.saturating_mul(1_000).saturating_add(millis)
+}
+
+/// The reverse of [`unix_ms`].
+#[must_use]
+pub fn timestamp(unix_ms: u64) -> Timestamp {
+    let seconds = i64::try_from(unix_ms / 1_000).unwrap_or(i64::MAX);
+    Timestamp { seconds, nanos: i32::try_from(unix_ms % 1_000).unwrap_or(0) * 1_000_000 }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{manifest, object::Resource};
+
+    fn pod(metadata: &str, spec: &str, status: &str) -> Pod {
+        let text = format!(
+            "apiVersion: boss.dev/v1\nkind: Pod\nmetadata: {{name: p, {metadata}}}\nspec: {{{spec}}}\nstatus: {{{status}}}"
+        );
+        Pod::try_from_object(manifest::from_yaml(&text).unwrap().remove(0)).unwrap()
+    }
+
+    #[test]
+    fn an_infrastructure_failure_is_told_from_an_exit_code() {
+        let ended = |reason: &str| {
+            format!(
+                "phase: Failed, containerStatuses: [{{state: {{terminated: {{exitCode: 137, reason: {reason}}}}}}}]"
+            )
+        };
+        let disrupted = |phase: &str, reason: &str| {
+            format!(
+                "phase: {phase}, conditions: [{{type: DisruptionTarget, status: 'True', reason: {reason}}}]"
+            )
+        };
+        for (status, expected) in [
+            (ended("Signalled"), None),
+            (ended("OOMKilled"), Some("OutOfMemory")),
+            (ended("Lost"), Some("SandboxLost")),
+            (format!("reason: Evicted, {}", ended("Signalled")), Some("Evicted")),
+            ("phase: Failed, reason: DeadlineExceeded".to_owned(), Some("Expired")),
+            ("phase: Unknown".to_owned(), Some("NodeLost")),
+            (disrupted("Failed", "DeletionByPodGC"), Some("NodeLost")),
+            (disrupted("Running", "PreemptionByScheduler"), Some("Evicted")),
+            ("phase: Running".to_owned(), None),
+        ] {
+            let found = InfrastructureFailure::derive(&pod("", "", &status), 0);
+            assert_eq!(found.map(InfrastructureFailure::as_str), expected, "{status}");
+        }
+    }
+
+    #[test]
+    fn a_pod_has_expired_once_its_action_was_taken_after_its_time() {
+        let deleted = |second: u32| format!("deletionTimestamp: '1970-01-01T00:00:{second}Z'");
+        for (metadata, state, action, now_ms, has_expired) in [
+            (deleted(20), "Running", "Delete", 30_000, true),
+            (deleted(19), "Running", "Delete", 30_000, false),
+            (String::new(), "Running", "Stop", 30_000, false),
+            (String::new(), "Stopped", "Stop", 20_000, true),
+            (String::new(), "Stopped", "Stop", 19_999, false),
+            (String::new(), "Suspended", "Suspend", 30_000, false),
+        ] {
+            let spec = format!(
+                "runState: {state}, expiry: {{expiresAt: '1970-01-01T00:00:20Z', action: {action}}}"
+            );
+            let found =
+                InfrastructureFailure::derive(&pod(&metadata, &spec, "phase: Running"), now_ms);
+            assert_eq!(found.is_some(), has_expired, "{metadata} {spec} {now_ms}");
+        }
+    }
+
+    #[test]
+    fn a_duration_sets_the_expiry_time_once() {
+        let mut spec = pod("", "expiry: {afterSeconds: 60}", "").spec.unwrap();
+        arm(&mut spec, 1_500);
+        arm(&mut spec, 9_000);
+        assert_eq!(expires_at_ms(&spec), Some(61_500));
+    }
+}

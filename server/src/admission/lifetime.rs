@@ -1,0 +1,156 @@
+//! Completes and checks a pod's expiry, idle policy and recovery. Durations count on the leader's clock.
+
+use boss_proto::{
+    intent::RunState,
+    lifetime::{
+        self, EXPIRY_SECONDS_MAX, ExpiryAction, RECOVERY_SECONDS_MAX, RecoveryPolicy, expires_at_ms,
+    },
+    object::Resource,
+    pod_restart,
+    quantity::MilliCpu,
+    v1::{Expiry, Object, Pod, PodSpec, object::Body},
+};
+
+use super::{Case, Report};
+
+impl Case<'_> {
+    /// Sets the expiry time of a pod that is created or updated; other objects stay as they are.
+    pub(super) fn fill_lifetime(
+        &self,
+        stored: Option<&Object>,
+        object: &mut Object,
+        report: &mut Report,
+    ) {
+        let Some(Body::Pod(pod)) = &mut object.body else { return };
+        let stored = stored.and_then(Pod::from_object);
+        check_reset(stored, pod, report);
+        let Some(spec) = &mut pod.spec else { return };
+        if let Some(before) = stored.and_then(|stored| stored.spec.as_ref()) {
+            carry_over(before, spec, self.stamp.now_ms, report);
+        }
+        lifetime::arm(spec, self.stamp.now_ms);
+    }
+}
+
+/// Keeps the stored expiry time, or clears it where it is to be set anew.
+fn carry_over(before: &PodSpec, spec: &mut PodSpec, now_ms: u64, report: &mut Report) {
+    let runs = |spec: &PodSpec| RunState::of(spec) == Ok(RunState::Running);
+    let starts = runs(spec) && !runs(before);
+    let (Some(stored), Some(expiry)) = (&before.expiry, &mut spec.expiry) else { return };
+    if expiry.expires_at.is_some() && expiry.expires_at != stored.expires_at {
+        return;
+    }
+    let starts_expired = starts && expires_at_ms(before).is_some_and(|at| at <= now_ms);
+    if expiry.after_seconds > 0 {
+        // A manifest that is applied again does not extend its pod.
+        let is_renewed = starts_expired || expiry.after_seconds != stored.after_seconds;
+        expiry.expires_at = stored.expires_at.filter(|_| !is_renewed);
+    } else if starts_expired {
+        let hint = "extend it first, with bossctl extend";
+        report.add("spec.runState", "cannot be Running: the pod has expired", hint);
+    }
+}
+
+fn check_reset(stored: Option<&Pod>, pod: &Pod, report: &mut Report) {
+    const FIELD: &str = "spec.recovery.reset";
+    let is_reset = |pod: &Pod| pod.spec.iter().flat_map(|it| &it.recovery).any(|it| it.reset);
+    if !is_reset(pod) || stored.is_some_and(is_reset) {
+        return;
+    }
+    if stored.is_none() {
+        report.add(FIELD, "is for pods that exist", "leave it out");
+    } else if let Some(owner) = pod_restart::workload(pod) {
+        let problem = format!("cannot be set: the pod belongs to {} {}", owner.kind, owner.name);
+        report.add(FIELD, problem, "delete the pod, and its workload replaces it");
+    }
+}
+
+/// Rules of the three fields, in a pod or a template.
+pub(super) fn check(spec: &PodSpec, report: &mut Report) {
+    if let Some(expiry) = &spec.expiry {
+        check_expiry("spec.expiry", expiry, report);
+    }
+    if let Some(idle) = &spec.idle {
+        if idle.after_seconds == 0 {
+            report.add("spec.idle.afterSeconds", "is 0", "use 1 or more, or leave out spec.idle");
+        }
+        report.word::<MilliCpu>("spec.idle.cpu", &idle.cpu);
+    }
+    if let Some(recovery) = &spec.recovery {
+        report.word::<RecoveryPolicy>("spec.recovery.policy", &recovery.policy);
+        if let Some(seconds) = recovery.after_seconds.filter(|it| *it > RECOVERY_SECONDS_MAX) {
+            let problem = format!("is {seconds}, the longest is {RECOVERY_SECONDS_MAX}");
+            report.add("spec.recovery.afterSeconds", problem, "");
+        }
+    }
+}
+
+/// Rules of an expiry that stands at `field`.
+pub(super) fn check_expiry(field: &str, expiry: &Expiry, report: &mut Report) {
+    report.word::<ExpiryAction>(format!("{field}.action"), &expiry.action);
+    let seconds = expiry.after_seconds;
+    if seconds > EXPIRY_SECONDS_MAX {
+        let problem = format!("is {seconds}, the longest is {EXPIRY_SECONDS_MAX}");
+        report.add(format!("{field}.afterSeconds"), problem, "");
+    } else if seconds == 0 && expiry.expires_at.is_none() {
+        report.add(field, "has no time", "set expiresAt or afterSeconds");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn spec(state: &str, at_ms: Option<u64>, after_seconds: u32) -> PodSpec {
+        let expires_at = at_ms.map(lifetime::timestamp);
+        PodSpec {
+            run_state: state.to_owned(),
+            expiry: Some(Expiry { expires_at, after_seconds, action: String::new() }),
+            ..PodSpec::default()
+        }
+    }
+
+    #[test]
+    fn an_update_keeps_the_expiry_time_unless_it_asks_for_another() {
+        const NOW_MS: u64 = 50_000;
+        let (soon, past) = (Some(60_000), Some(40_000));
+        for (before, mut new, expected) in [
+            (spec("", soon, 30), spec("", None, 30), soon),
+            (spec("", soon, 30), spec("", soon, 40), Some(90_000)),
+            (spec("", soon, 30), spec("", Some(70_000), 40), Some(70_000)),
+            (spec("Stopped", soon, 30), spec("Running", soon, 30), soon),
+            (spec("Stopped", past, 30), spec("Stopped", past, 30), past),
+            (spec("Suspended", past, 30), spec("Running", past, 30), Some(80_000)),
+            (spec("Stopped", past, 0), spec("Running", soon, 0), soon),
+            (spec("Stopped", past, 0), spec("Running", past, 0), None),
+        ] {
+            let mut report = Report::default();
+            carry_over(&before, &mut new, NOW_MS, &mut report);
+            lifetime::arm(&mut new, NOW_MS);
+            let admitted = expires_at_ms(&new).filter(|_| report.is_empty());
+            assert_eq!(admitted, expected, "{:?} {:?}", before.expiry, new.expiry);
+        }
+    }
+
+    #[test]
+    fn durations_are_taken_up_to_their_bounds() {
+        let recovering = |seconds| {
+            let recovery =
+                boss_proto::v1::Recovery { after_seconds: Some(seconds), ..Default::default() };
+            PodSpec { recovery: Some(recovery), ..PodSpec::default() }
+        };
+        let idle = PodSpec { idle: Some(Default::default()), ..PodSpec::default() };
+        for (spec, is_valid) in [
+            (spec("", None, EXPIRY_SECONDS_MAX), true),
+            (spec("", None, EXPIRY_SECONDS_MAX + 1), false),
+            (spec("", None, 0), false),
+            (recovering(RECOVERY_SECONDS_MAX), true),
+            (recovering(RECOVERY_SECONDS_MAX + 1), false),
+            (idle, false),
+        ] {
+            let mut report = Report::default();
+            check(&spec, &mut report);
+            assert_eq!(report.is_empty(), is_valid, "{spec:?}");
+        }
+    }
+}
