@@ -1,11 +1,11 @@
 //! The pod spec of an object that is written in its Kubernetes form.
 
 use boss_proto::{
-    defaults,
+    defaults::{self, spec_mut},
     intent::{NetworkMode, RestartPolicy, SandboxClass},
     kind::Kind,
     kubernetes, references,
-    v1::{Object, PodSpec, object::Body},
+    v1::{Object, PodSpec},
 };
 
 use crate::export;
@@ -31,6 +31,7 @@ pub fn fill_applied(stored: Option<&Object>, object: &mut Object) {
     let Some(spec) = spec_mut(object) else { return };
     if spec.sandbox_class.is_empty() && spec.runtime_class.is_empty() {
         SandboxClass::Container.as_str().clone_into(&mut spec.sandbox_class);
+        defaults::open_class(spec);
     }
     if !spec.host_network && SandboxClass::resolve(spec) == Ok(SandboxClass::Container) {
         if stored.is_some_and(|stored| stored.host_network) {
@@ -69,11 +70,4 @@ pub fn reuse_pod_spec<'a>(
 pub(crate) fn pointer(kind: Kind) -> Option<String> {
     let template: String = kind.template_path().map(|field| format!("/{field}")).collect();
     (kind == Kind::Pod || !template.is_empty()).then(|| template + "/spec")
-}
-
-fn spec_mut(object: &mut Object) -> Option<&mut PodSpec> {
-    match object.body.as_mut()? {
-        Body::Pod(pod) => pod.spec.as_mut(),
-        body => body.template_mut()?.spec.as_mut(),
-    }
 }

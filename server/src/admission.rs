@@ -30,6 +30,7 @@ pub(crate) mod priority;
 mod refusal;
 mod revocations;
 mod run_state;
+pub(crate) mod runtime;
 mod secrets;
 mod services;
 mod shared_pods;
@@ -234,11 +235,14 @@ impl Case<'_> {
         let mut report = Report::default();
         pod_security::fill_version(None, &mut object, &mut report);
         metadata::prepare_new(&mut object, (self.stamp.uid)(), &mut report);
+        self.warn_of_alias(&object);
+        self.fill_runtime(key, None, &mut object, &mut Report::default());
         defaults::fill(&mut object);
         self.fill_from_account(key, &mut object);
         let limits = Limits::of(self.view, key);
         limits.fill(&mut object);
         self.mutate(policy::Operation::Create, key, &mut object, None, &mut report)?;
+        self.fill_runtime(key, None, &mut object, &mut report);
         if is_of_kubernetes {
             defaults::kubernetes::fill(None, &mut object, self.has_service_links());
         }
@@ -270,6 +274,7 @@ impl Case<'_> {
             object: Some(&object),
             old: None,
         })?;
+        self.narrow_candidates(key, &mut object);
         self.tell_unasked_parts(&object);
         self.tell_ignored(None, &object);
         self.tell_of_claims(&object);
@@ -309,6 +314,8 @@ impl Case<'_> {
         if let Some(old) = old {
             defaults::keep_class(old, &mut object);
         }
+        self.warn_of_alias(&object);
+        self.fill_runtime(key, old, &mut object, &mut report);
         defaults::fill(&mut object);
         let limits = Limits::of(self.view, key);
         limits.fill_changed(old, &mut object);
@@ -319,6 +326,7 @@ impl Case<'_> {
             stored.map(|stored| &**stored),
             &mut report,
         )?;
+        self.fill_runtime(key, old, &mut object, &mut Report::default());
         if is_of_kubernetes {
             defaults::kubernetes::fill(old, &mut object, self.has_service_links());
         }
@@ -356,6 +364,7 @@ impl Case<'_> {
             object: Some(&object),
             old,
         })?;
+        self.narrow_candidates(key, &mut object);
         self.tell_unasked_parts(&object);
         self.tell_ignored(old, &object);
         self.tell_shared_pods(&object);

@@ -18,6 +18,7 @@ pub use self::{
     amounts::{Amounts, Used, frees_cpu, is_halted},
     neighbours::{HOSTNAME_LABEL, LabelsOf, Neighbour, kept_apart, means, place_of, selects},
     ports::common_port,
+    providers::class_for,
     rejected::Rejected,
     selectors::term_matches,
 };

@@ -136,6 +136,7 @@ impl Case<'_> {
         // It is about this request, so no manager owns it.
         let is_of_kubernetes = defaults::kubernetes::take_mark(&mut object);
         self.drop_preserved_if_early(&mut object);
+        self.warn_of_alias(&object);
         defaults::normalize(&mut object);
         fill_claim_templates(&mut object);
         let wanted = wanted(&said, &object);

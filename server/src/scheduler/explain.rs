@@ -141,6 +141,7 @@ impl Phrase {
             }
             Rejected::Region { wanted } => is(&format!("not in region {wanted}")),
             Rejected::Class { class } => has(format!("no provider for class {class}")),
+            Rejected::Handler { handler } => has(format!("no provider {handler}")),
             Rejected::Artifact { artifact } => {
                 has(format!("no provider for artifact type {artifact}"))
             }

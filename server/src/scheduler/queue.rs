@@ -79,6 +79,7 @@ impl Whose {
 fn shape_of(spec: &PodSpec) -> Vec<u8> {
     let mut shape = spec.clone();
     shape.restart_policy.clear();
+    shape.exec_env.clear();
     shape.termination_grace_period_seconds = None;
     for container in &mut shape.containers {
         let resources = container.resources.take();

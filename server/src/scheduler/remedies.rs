@@ -102,6 +102,9 @@ fn remedy(node: &NodeName, reason: &Rejected, room: Option<&Amounts>) -> String 
             format!("add nodes where few of the pods are, by {key}, or raise maxSkew above {skew}")
         }
         Rejected::Class { class } => format!("add a node that runs class {class}"),
+        Rejected::Handler { handler } => {
+            format!("enable the provider {handler} on node {node}, or use another RuntimeClass")
+        }
         Rejected::Artifact { artifact } => {
             format!("add a node that runs artifacts of type {artifact}")
         }

@@ -7,7 +7,7 @@ use boss_proto::{
     intent::{SandboxClass, TaintEffect},
     v1::{Node, PodSpec, Provider},
 };
-use boss_raft::state::feasible::{Amounts, term_matches, tolerates};
+use boss_raft::state::feasible::{Amounts, class_for, term_matches, tolerates};
 
 use super::cluster::Candidate;
 
@@ -73,13 +73,13 @@ fn avoided(pod: &PodSpec, node: &Node) -> u32 {
 }
 
 /// Before a provider has measured a start: by class, from what such sandboxes usually take.
-fn usual_start_us(pod: &PodSpec) -> u64 {
-    match SandboxClass::resolve(pod) {
-        Ok(SandboxClass::Process) | Err(_) => 2_000,
-        Ok(SandboxClass::Wasm) => 1_000,
-        Ok(SandboxClass::Container) => 100_000,
-        Ok(SandboxClass::Microvm) => 500_000,
-        Ok(SandboxClass::Vm | SandboxClass::Remote) => 5_000_000,
+fn usual_start_us(pod: &PodSpec, provider: &Provider) -> u64 {
+    match class_for(pod, provider) {
+        Some(SandboxClass::Process) | None => 2_000,
+        Some(SandboxClass::Wasm) => 1_000,
+        Some(SandboxClass::Container) => 100_000,
+        Some(SandboxClass::Microvm) => 500_000,
+        Some(SandboxClass::Vm | SandboxClass::Remote) => 5_000_000,
     }
 }
 
@@ -106,7 +106,7 @@ impl Terms {
         missing_bytes: u64,
     ) -> Self {
         let measured = u64::from(provider.start_latency_us);
-        let start_us = if measured == 0 { usual_start_us(pod) } else { measured };
+        let start_us = if measured == 0 { usual_start_us(pod, provider) } else { measured };
         Self {
             start_us,
             queue_us: start_us.saturating_mul(u64::from(candidate.starting)),

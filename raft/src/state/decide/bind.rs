@@ -6,7 +6,7 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     raft::v1::Bind,
-    v1::{self, Node, PodSpec, object::Body},
+    v1::{self, Node, PodSpec, Provider, object::Body},
 };
 
 use super::{Case, Refused, Verdict, apart, claims, fields, invalid, uid_mismatch};
@@ -33,7 +33,7 @@ pub(super) fn decide(case: &Case<'_>, bind: &Bind) -> Refused<Verdict> {
     apart::check(case.registry, stored, node).map_err(infeasible)?;
     let claims = claims::bind(case, stored, node)?;
     let mut object = stored.object.clone();
-    write_binding(case, bind, spec, &provider, &mut object);
+    write_binding(case, bind, spec, provider, &mut object);
     Ok(Verdict::Bind { pod: case.record(object)?, claims })
 }
 
@@ -55,7 +55,12 @@ fn check_pod<'r>(stored: &'r Record, bind: &Bind) -> Refused<&'r PodSpec> {
 }
 
 /// The provider that is to run the pod: the one that the scheduler chose, which must be able to.
-fn check_fit(case: &Case<'_>, spec: &PodSpec, node: &Node, bind: &Bind) -> Refused<String> {
+fn check_fit<'n>(
+    case: &Case<'_>,
+    spec: &PodSpec,
+    node: &'n Node,
+    bind: &Bind,
+) -> Refused<&'n Provider> {
     if case.registry.apply_version() < CORDON_TOLERATED && feasible::is_cordoned(node) {
         return Err(infeasible(feasible::Rejected::Unschedulable.to_string()));
     }
@@ -66,7 +71,7 @@ fn check_fit(case: &Case<'_>, spec: &PodSpec, node: &Node, bind: &Bind) -> Refus
     let chosen =
         fitting.iter().find(|provider| bind.provider.is_empty() || provider.name == bind.provider);
     match chosen {
-        Some(provider) => Ok(provider.name.clone()),
+        Some(provider) => Ok(*provider),
         None => {
             Err(infeasible(format!("provider {} of the node cannot run the pod", bind.provider)))
         }
@@ -77,20 +82,34 @@ fn write_binding(
     case: &Case<'_>,
     bind: &Bind,
     spec: &PodSpec,
-    provider: &str,
+    provider: &Provider,
     object: &mut v1::Object,
 ) {
-    let class = SandboxClass::resolve(spec).map(SandboxClass::as_str).unwrap_or_default();
+    let class = feasible::class_for(spec, provider).map(SandboxClass::as_str).unwrap_or_default();
+    let provider = provider.name.as_str();
+    let is_chosen = !spec.candidate_classes.is_empty();
+    let reason = match is_chosen {
+        true => format!(
+            "class {class} is ready first with isolation {}; {}",
+            spec.isolation, bind.reason
+        ),
+        false => bind.reason.clone(),
+    };
     let now = fields::timestamp(case.registry.object_time_ms());
     if let Some(metadata) = object.metadata_mut() {
         let mut annotate =
             |key: &str, value: &str| metadata.annotations.insert(key.to_owned(), value.to_owned());
         annotate(annotations::RESOLVED_CLASS, class);
         annotate(annotations::PROVIDER, provider);
-        annotate(annotations::SCHEDULING_REASON, &bind.reason);
+        annotate(annotations::SCHEDULING_REASON, &reason);
     }
     let Some(Body::Pod(pod)) = object.body.as_mut() else { return };
-    pod.spec.get_or_insert_default().node_name.clone_from(&bind.node_name);
+    let bound = pod.spec.get_or_insert_default();
+    bound.node_name.clone_from(&bind.node_name);
+    if is_chosen {
+        class.clone_into(&mut bound.sandbox_class);
+        bound.candidate_classes.clear();
+    }
     let status = pod.status.get_or_insert_default();
     class.clone_into(&mut status.class);
     provider.clone_into(&mut status.provider);
@@ -101,7 +120,7 @@ fn write_binding(
         r#type: "PodScheduled".to_owned(),
         status: "True".to_owned(),
         reason: "Bound".to_owned(),
-        message: bind.reason.clone(),
+        message: reason,
         last_transition_time: Some(now),
         observed_generation: pod.metadata.as_ref().map_or(0, |metadata| metadata.generation),
     };

@@ -46,12 +46,14 @@ impl Amounts {
         }
     }
 
-    /// What a pod asks for: its own requests and those of its containers, limits standing in for missing requests.
+    /// What a pod asks for: its own requests and those of its containers, limits standing in for missing requests, and its
+    /// overhead.
     #[must_use]
     pub fn requested(pod: &PodSpec) -> Self {
         let lists = std::iter::once(&pod.resources)
             .chain(pod.containers.iter().map(|container| &container.resources));
-        lists.flatten().fold(Self::default(), |sum, resources| {
+        let overhead = pod.overhead.as_ref().map(Self::read).unwrap_or_default();
+        lists.flatten().fold(overhead, |sum, resources| {
             let requests = resources.requests.as_ref().map(Self::read).unwrap_or_default();
             let limits = resources.limits.as_ref().map(Self::read).unwrap_or_default();
             sum.zip(

@@ -10,6 +10,9 @@ use super::{Rejected, Used};
 
 struct Wanted {
     class: SandboxClass,
+    /// What the scheduler may choose instead.
+    candidates: Vec<SandboxClass>,
+    has_handler: bool,
     artifact: Option<ArtifactType>,
     floor: Option<Isolation>,
     network: Option<NetworkMode>,
@@ -24,6 +27,8 @@ impl Wanted {
         Ok(Self {
             class: SandboxClass::resolve(pod)
                 .map_err(|problem| Rejected::InvalidSpec(problem.to_string()))?,
+            candidates: pod.candidate_classes.iter().filter_map(|it| it.parse().ok()).collect(),
+            has_handler: !pod.runtime_handler.is_empty(),
             artifact: word("spec.artifact.type", artifact)?,
             floor: word("spec.isolation", &pod.isolation)?,
             network: word("spec.network.mode", network)?,
@@ -32,8 +37,20 @@ impl Wanted {
         })
     }
 
+    /// The class in which this provider would run the pod. One that needs a RuntimeClass also takes a container that asks
+    /// for more than namespaces give: no default provider could run that.
+    fn class_of(&self, provider: &Provider) -> Option<SandboxClass> {
+        let needs_more = self.floor.is_some_and(|floor| floor > Isolation::Namespaced);
+        let mut classes = std::iter::once(self.class).chain(self.candidates.iter().copied());
+        classes.find(|class| {
+            let is_asked = self.has_handler || (needs_more && *class == SandboxClass::Container);
+            has(&provider.classes, class.as_str())
+                || (is_asked && has(&provider.handler_classes, class.as_str()))
+        })
+    }
+
     fn parts(&self) -> Vec<Part<'_>> {
-        let class = Some(Part::Class(self.class));
+        let class = Some(Part::Class(self));
         let rest = [
             self.artifact.map(Part::Artifact),
             self.floor.map(Part::Isolation),
@@ -73,6 +90,15 @@ fn word<T: std::str::FromStr<Err: std::fmt::Display>>(
     }
 }
 
+/// The class in which a provider that fits the pod runs it.
+#[must_use]
+pub fn class_for(pod: &PodSpec, provider: &Provider) -> Option<SandboxClass> {
+    if pod.candidate_classes.is_empty() {
+        return SandboxClass::resolve(pod).ok();
+    }
+    Wanted::of(pod).ok()?.class_of(provider)
+}
+
 /// Narrows the node's providers part by part.
 pub(super) fn fitting<'n>(
     pod: &PodSpec,
@@ -87,7 +113,7 @@ pub(super) fn fitting<'n>(
             return Vec::new();
         }
     };
-    match narrow(&wanted, node, used) {
+    match narrow(&wanted, &pod.runtime_handler, node, used) {
         Ok(providers) => providers,
         Err(reasons) => {
             rejected.extend(reasons);
@@ -98,12 +124,16 @@ pub(super) fn fitting<'n>(
 
 fn narrow<'n>(
     wanted: &Wanted,
+    handler: &str,
     node: &'n Node,
     used: &Used,
 ) -> Result<Vec<&'n Provider>, Vec<Rejected>> {
     let capabilities = node.status.as_ref().and_then(|status| status.runtime_capabilities.as_ref());
-    let all: Vec<_> =
-        capabilities.map_or(&[][..], |capabilities| &capabilities.providers).iter().collect();
+    let all = capabilities.map_or(&[][..], |capabilities| &capabilities.providers).iter();
+    let all: Vec<_> = all.filter(|it| handler.is_empty() || it.name == handler).collect();
+    if all.is_empty() && !handler.is_empty() {
+        return Err(vec![Rejected::Handler { handler: handler.to_owned() }]);
+    }
     let parts = wanted.parts();
     let mut providers = all.clone();
     for part in &parts {
@@ -135,7 +165,7 @@ fn unmet(parts: &[Part<'_>], last: &Part<'_>, providers: &[&Provider]) -> Vec<Re
 /// One thing that a provider must be able to do.
 #[derive(Clone, Copy)]
 enum Part<'a> {
-    Class(SandboxClass),
+    Class(&'a Wanted),
     Artifact(ArtifactType),
     Isolation(Isolation),
     Network(NetworkMode),
@@ -146,7 +176,7 @@ enum Part<'a> {
 impl Part<'_> {
     fn is_met_by(&self, provider: &Provider) -> bool {
         match self {
-            Self::Class(class) => has(&provider.classes, class.as_str()),
+            Self::Class(wanted) => wanted.class_of(provider).is_some(),
             Self::Artifact(artifact) => has(&provider.artifact_types, artifact.as_str()),
             Self::Isolation(floor) => reaches(provider, *floor),
             Self::Network(mode) => has(&provider.network_modes, mode.as_str()),
@@ -157,7 +187,7 @@ impl Part<'_> {
 
     fn rejected(&self, why: &str) -> Rejected {
         match *self {
-            Self::Class(class) => Rejected::Class { class },
+            Self::Class(wanted) => Rejected::Class { class: wanted.class },
             Self::Artifact(artifact) => Rejected::Artifact { artifact },
             Self::Isolation(floor) => Rejected::Isolation { floor },
             Self::Network(mode) => Rejected::Network { mode, why: why.to_owned() },

@@ -104,6 +104,12 @@ pub enum Rejected {
         /// Class of the pod.
         class: SandboxClass,
     },
+    /// The node lacks the provider that the pod's RuntimeClass names.
+    #[error("the node has no provider {handler}, which the pod's RuntimeClass needs")]
+    Handler {
+        /// The provider's name.
+        handler: String,
+    },
     /// No provider of the class takes the artifact.
     #[error("no provider of the class takes artifact type {artifact}")]
     Artifact {
@@ -194,7 +200,7 @@ impl Rejected {
             Self::Class { .. } => Reason::UnsupportedClass,
             Self::Artifact { .. } => Reason::UnsupportedArtifact,
             Self::Isolation { .. } => Reason::IsolationMismatch,
-            Self::Unhealthy { .. } => Reason::ProviderUnavailable,
+            Self::Unhealthy { .. } | Self::Handler { .. } => Reason::ProviderUnavailable,
             Self::Resources { .. } | Self::Full { .. } => Reason::InsufficientResources,
             Self::Unschedulable
             | Self::Leaving

@@ -19,7 +19,11 @@ pub(super) fn measure(object: &Object) -> Measure {
     let mut measure = vec![(Counted::Objects(kind), 1)];
     if let Some(spec) = running(object) {
         measure.push((Counted::Pods, 1));
-        measure.extend(SandboxClass::resolve(spec).ok().map(|class| (Counted::PodsOf(class), 1)));
+        // Until the scheduler has chosen, the pod counts in each class that it may get: binding checks no quota.
+        let class = SandboxClass::resolve(spec).ok();
+        let others = spec.candidate_classes.iter().filter_map(|it| it.parse::<SandboxClass>().ok());
+        let classes = class.into_iter().chain(others.filter(|other| Some(*other) != class));
+        measure.extend(classes.map(|class| (Counted::PodsOf(class), 1)));
         let taken = |all: Amounts| match is_paused(object) {
             true => Amounts { cpu_millis: 0, ..all },
             false => all,

@@ -8,7 +8,7 @@ use boss_proto::{
     policy::profile,
     v1::{
         ClusterRole, ClusterRoleBinding, Namespace, Object, ObjectMeta, PolicyRule, PriorityClass,
-        RoleRef, Subject,
+        RoleRef, RuntimeClass, Subject,
     },
 };
 use boss_raft::{
@@ -21,8 +21,8 @@ use crate::controllers::{
     leader::{Changes, Leader, Write},
 };
 
-use crate::admission::priority::BUILT_IN;
 pub(crate) use crate::admission::{DEFAULT_NAMESPACE, SYSTEM_NAMESPACE};
+use crate::admission::{priority::BUILT_IN, runtime};
 
 /// Keeps the built-in objects.
 pub(crate) struct Bootstrap {
@@ -39,6 +39,7 @@ impl Bootstrap {
             Kind::ClusterRole,
             Kind::ClusterRoleBinding,
             Kind::PriorityClass,
+            Kind::RuntimeClass,
         ]);
         Self { leader, changes }
     }
@@ -79,7 +80,14 @@ fn repairs(view: &View) -> Vec<Write> {
     // Servers of an earlier build would store them as nothing.
     let has_classes = view.apply_version() >= ApplyVersion::WITH_SERVICES;
     let classes = classes().into_iter().filter(|_| has_classes);
-    builtin().into_iter().chain(classes).filter_map(|object| repair(view, object)).collect()
+    let has_runtimes = view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS;
+    let runtimes = runtime_classes().into_iter().filter(|_| has_runtimes);
+    builtin()
+        .into_iter()
+        .chain(classes)
+        .chain(runtimes)
+        .filter_map(|object| repair(view, object))
+        .collect()
 }
 
 fn repair(view: &View, mut object: Object) -> Option<Write> {
@@ -105,7 +113,7 @@ fn is_of_an_earlier_build(found: &ClusterRole, wanted: &ClusterRole) -> bool {
     let lacking = |names: &[&str]| {
         let mut rules = wanted.rules.clone();
         for resources in rules.iter_mut().map(|rule| &mut rule.resources) {
-            resources.retain(|it| !names.contains(&&**it) && it != NETWORK_POLICIES);
+            resources.retain(|it| !names.contains(&&**it) && !ADDED_FOR_SANDBOXES.contains(&&**it));
         }
         rules.retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
         rules
@@ -158,17 +166,31 @@ fn classes() -> [Object; 2] {
     })
 }
 
+fn runtime_classes() -> [Object; 2] {
+    runtime::BUILT_IN.map(|(name, handler, isolation)| {
+        let class = RuntimeClass {
+            metadata: Some(named(name)),
+            handler: handler.to_owned(),
+            isolation: isolation.to_string(),
+            ..RuntimeClass::default()
+        };
+        class.into_object()
+    })
+}
+
 fn named(name: &str) -> ObjectMeta {
     ObjectMeta { name: name.to_owned(), ..Default::default() }
 }
 
 const READ: [&str; 3] = ["get", "list", "watch"];
 const WRITE: [&str; 4] = ["create", "update", "patch", "delete"];
-/// What the roles lacked before apply version 9.
 const NETWORK_POLICIES: &str = "networkpolicies";
+/// What the roles lacked before apply version 9.
+const ADDED_FOR_SANDBOXES: &[&str] = &[NETWORK_POLICIES, "runtimeclasses", "sandboxpools", CLAIM];
+const CLAIM: &str = "sandboxpools/claim";
 const REVOCATIONS: &str = "revocations";
 /// What people who run workloads work with.
-const WORKLOADS: [&str; 17] = [
+const WORKLOADS: [&str; 18] = [
     "pods",
     "configmaps",
     "serviceaccounts",
@@ -186,6 +208,7 @@ const WORKLOADS: [&str; 17] = [
     "horizontalpodautoscalers",
     "poddisruptionbudgets",
     NETWORK_POLICIES,
+    "sandboxpools",
 ];
 /// To run something in pods. Whoever does so must also hold what the pod was given.
 const INSIDE: [&str; 2] = ["pods/exec", "pods/attach"];
@@ -213,7 +236,7 @@ const SCALE: [&str; 3] = ["deployments/scale", "replicasets/scale", "statefulset
 /// The state of the control plane. No more than that: the path beside it gives the whole registry away in a file.
 const CLUSTER_STATUS: &str = "/cluster/status";
 /// What they look at besides.
-const AROUND: [&str; 8] = [
+const AROUND: [&str; 9] = [
     "pods/status",
     "events",
     "namespaces",
@@ -222,12 +245,17 @@ const AROUND: [&str; 8] = [
     "resourcequotas",
     "limitranges",
     "storageclasses",
+    "runtimeclasses",
 ];
 
 fn roles() -> [Object; 6] {
     let read_all = [&WORKLOADS[..], &AROUND[..]].concat();
     let view = [rule(&READ, &read_all), rule(&["get"], &["pods/log"]), paths()];
-    let write = [rule(&WRITE, &[&WORKLOADS[..], &SCALE].concat()), rule(&["create"], &INSIDE)];
+    let write = [
+        rule(&WRITE, &[&WORKLOADS[..], &SCALE].concat()),
+        rule(&["create"], &INSIDE),
+        rule(&["create"], &[CLAIM]),
+    ];
     // Not `get`: an upgrade would show every secret to those who are bound to the role already.
     let edit = [&view[..], &write, &[rule(&WRITE, &["secrets"])]].concat();
     // For who ends credentials that leaked: none of it lets anybody see or make one, or have one count again.
@@ -420,7 +448,7 @@ mod tests {
             .iter()
             .copied()
             .filter(|name| !SERVED.contains(name) && !ADDED_FOR_TENANTS.contains(name))
-            .filter(|name| *name != NETWORK_POLICIES)
+            .filter(|name| !ADDED_FOR_SANDBOXES.contains(name))
             .collect();
         assert_eq!(
             repairs_of(view_with(&unserved, &["/cluster/status"], &["get"])),
@@ -483,7 +511,10 @@ mod tests {
         assert_eq!(verbs("poddisruptionbudgets"), [&READ[..], &WRITE].concat());
         assert_eq!(verbs("networkpolicies"), [&READ[..], &WRITE].concat());
 
-        edit.rules.iter_mut().for_each(|rule| rule.resources.retain(|it| it != NETWORK_POLICIES));
+        for rule in &mut edit.rules {
+            rule.resources.retain(|resource| !ADDED_FOR_SANDBOXES.contains(&&**resource));
+        }
+        edit.rules.retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
         assert_eq!(repairs(&registry_with([edit.clone()])).len() - repairs_without("edit"), 1);
         for rule in &mut edit.rules {
             rule.resources.retain(|resource| !ADDED_FOR_TENANTS.contains(&&**resource));

@@ -1,0 +1,271 @@
+//! Resolves what decides a pod's provider: its RuntimeClass, and the minimum isolation of its namespace. The result is written
+//! into the pod, so that the scheduler and apply read nothing else.
+
+use boss_proto::{
+    defaults,
+    intent::{Isolation, SandboxClass},
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    policy::{self, Outcome},
+    raft::v1::PolicyResult,
+    references,
+    v1::{Object, Pod, PodSpec, RuntimeClass, object::Body},
+};
+use boss_raft::state::View;
+
+use super::{Case, checks::Report, policies::Asked, validate};
+
+/// Label of a namespace: the least isolation that its new pods get.
+pub(crate) const MIN_ISOLATION_LABEL: &str = "boss.dev/min-isolation";
+
+/// The RuntimeClasses that every cluster has, with their handlers and isolation.
+pub(crate) const BUILT_IN: [(&str, &str, Isolation); 2] =
+    [("docker", "docker", Isolation::Namespaced), ("gvisor", "runsc", Isolation::RuntimeSandboxed)];
+
+/// Aliases that name a hypervisor which Boss does not use.
+const OTHER_HYPERVISORS: [&str; 2] = ["firecracker", "cloud-hypervisor"];
+
+/// The value of a namespace's [`MIN_ISOLATION_LABEL`]; empty without one.
+pub(crate) fn min_isolation<'v>(view: &'v View, namespace: &str) -> &'v str {
+    let namespace = view.get(&Key::cluster(Kind::Namespace, namespace));
+    let label = namespace.and_then(|record| record.metadata().labels.get(MIN_ISOLATION_LABEL));
+    label.map_or("", String::as_str)
+}
+
+impl Case<'_> {
+    /// Runs before the defaults, which depend on the class, and again after the policies, which may name a RuntimeClass.
+    pub(super) fn fill_runtime(
+        &self,
+        key: &Key,
+        old: Option<&Object>,
+        object: &mut Object,
+        report: &mut Report,
+    ) {
+        check_label(old, object, report);
+        let Some(Body::Pod(pod)) = &mut object.body else { return };
+        let Some(spec) = &mut pod.spec else { return };
+        match old.and_then(references::spec_of) {
+            Some(stored) => self.keep_runtime(&key.namespace, stored, spec, report),
+            None => {
+                self.fill_from_runtime_class(spec, report);
+                self.fill_from_namespace(&key.namespace, spec, report);
+                check_candidates(spec, report);
+            }
+        }
+    }
+
+    pub(super) fn runtime_class(&self, name: &str) -> Option<&RuntimeClass> {
+        RuntimeClass::from_object(&self.view.get(&Key::cluster(Kind::RuntimeClass, name))?.object)
+    }
+
+    fn fill_from_runtime_class(&self, spec: &mut PodSpec, report: &mut Report) {
+        let name = spec.runtime_class_name.clone();
+        let class = self.runtime_class(&name);
+        if class.is_none() && !name.is_empty() {
+            let problem = format!("there is no RuntimeClass {name:?}");
+            let hint = "`bossctl get runtimeclasses` lists them";
+            return report.add("spec.runtimeClassName", problem, hint);
+        }
+        let handler = class.map_or("", |class| &class.handler);
+        if !spec.runtime_handler.is_empty() && spec.runtime_handler != handler {
+            let hint = "name a RuntimeClass in spec.runtimeClassName instead";
+            return report.add("spec.runtimeHandler", "is set by the servers", hint);
+        }
+        handler.clone_into(&mut spec.runtime_handler);
+        spec.overhead = class.and_then(|class| class.overhead.as_ref()?.pod_fixed.clone());
+        let Some(class) = class else { return };
+        let wanted = class.sandbox_class.parse().unwrap_or(SandboxClass::Container);
+        match SandboxClass::resolve(spec) {
+            // Container is what templates and Kubernetes manifests get by default.
+            Ok(said) if names_class(spec) && said != wanted && said != SandboxClass::Container => {
+                let problem = format!("is {said}, but RuntimeClass {name} is for class {wanted}");
+                return report.add("spec.sandboxClass", problem, "leave it out");
+            }
+            Ok(_) => {}
+            // Validation names it.
+            Err(_) => return,
+        }
+        wanted.as_str().clone_into(&mut spec.sandbox_class);
+        spec.runtime_class.clear();
+        raise(spec, class.isolation.parse().unwrap_or(defaults::isolation_of(wanted)));
+        let scheduling = class.scheduling.clone().unwrap_or_default();
+        for (key, value) in scheduling.node_selector {
+            let said = spec.node_selector.entry(key.clone()).or_insert_with(|| value.clone());
+            if *said != value {
+                let problem = format!("is {said:?}, but RuntimeClass {name} needs {value:?}");
+                report.add(format!("spec.nodeSelector[{key:?}]"), problem, "leave it out");
+            }
+        }
+        for toleration in scheduling.tolerations {
+            if !spec.tolerations.contains(&toleration) {
+                spec.tolerations.push(toleration);
+            }
+        }
+        let resources = class.defaults.as_ref().and_then(|defaults| defaults.resources.as_ref());
+        if let Some(resources) = resources.filter(|_| spec.resources.is_none()) {
+            for container in &mut spec.containers {
+                let said = container.resources.as_ref();
+                if said.is_none_or(|said| said.requests.is_none() && said.limits.is_none()) {
+                    container.resources = Some(resources.clone());
+                }
+            }
+        }
+    }
+
+    fn fill_from_namespace(&self, namespace: &str, spec: &mut PodSpec, report: &mut Report) {
+        let label = min_isolation(self.view, namespace);
+        if label.is_empty() {
+            return;
+        }
+        let floor = match label.parse::<Isolation>() {
+            Ok(floor) => floor,
+            Err(error) => {
+                let problem = format!("has a bad label {MIN_ISOLATION_LABEL}: {error}");
+                return report.add("metadata.namespace", problem, "ask an administrator");
+            }
+        };
+        if raise(spec, floor) {
+            defaults::open_class(spec);
+        }
+        if floor > Isolation::SharedHost && defaults::class_of(spec) == Ok(SandboxClass::Process) {
+            let problem = format!(
+                "is process, which shares its host, but namespace {namespace} requires the isolation {floor}"
+            );
+            report.add("spec.sandboxClass", problem, "run it from an image");
+        }
+    }
+
+    /// A stored pod keeps what admission wrote into it. Manifests leave that out.
+    fn keep_runtime(
+        &self,
+        namespace: &str,
+        stored: &PodSpec,
+        spec: &mut PodSpec,
+        report: &mut Report,
+    ) {
+        const AGAIN: &str = "delete the pod and create it again";
+        if !["", &stored.runtime_class_name].contains(&&*spec.runtime_class_name) {
+            report.add("spec.runtimeClassName", "cannot change", AGAIN);
+        }
+        spec.runtime_class_name.clone_from(&stored.runtime_class_name);
+        spec.runtime_handler.clone_from(&stored.runtime_handler);
+        spec.overhead.clone_from(&stored.overhead);
+        let class = self.runtime_class(&stored.runtime_class_name);
+        let of_namespace = min_isolation(self.view, namespace).parse::<Isolation>().ok();
+        let has_class = !stored.runtime_class_name.is_empty();
+        // Never above what the pod has: one that is older than the label can still be stopped.
+        let had = stored.isolation.parse::<Isolation>().ok();
+        let floor = if has_class { had } else { of_namespace.min(had) };
+        if let Some(floor) = floor {
+            raise(spec, floor);
+        }
+        let was_opened = floor > Some(Isolation::Namespaced)
+            && SandboxClass::resolve(stored).is_ok_and(|it| defaults::IMAGE_CLASSES.contains(&it));
+        if spec.sandbox_class == SandboxClass::Container.as_str() && (has_class || was_opened) {
+            spec.sandbox_class.clone_from(&stored.sandbox_class);
+        }
+        if has_class && SandboxClass::resolve(spec) != SandboxClass::resolve(stored) {
+            report.add("spec.sandboxClass", "is decided by the pod's RuntimeClass", AGAIN);
+        }
+        let is_open = was_opened || !spec.candidate_classes.is_empty();
+        spec.candidate_classes.clear();
+        if is_open && spec.sandbox_class == stored.sandbox_class {
+            spec.candidate_classes.clone_from(&stored.candidate_classes);
+        }
+        let Some(scheduling) = class.and_then(|class| class.scheduling.as_ref()) else { return };
+        for (key, value) in &stored.node_selector {
+            if scheduling.node_selector.contains_key(key) {
+                spec.node_selector.insert(key.clone(), value.clone());
+            }
+        }
+        for toleration in &stored.tolerations {
+            if scheduling.tolerations.contains(toleration) && !spec.tolerations.contains(toleration)
+            {
+                spec.tolerations.push(toleration.clone());
+            }
+        }
+    }
+
+    /// Leaves the scheduler only those classes with which validation and the policies accept the pod.
+    pub(super) fn narrow_candidates(&self, key: &Key, object: &mut Object) {
+        let Some(pod) = Pod::from_object(object) else { return };
+        let Some(spec) = pod.spec.as_ref().filter(|spec| !spec.candidate_classes.is_empty()) else {
+            return;
+        };
+        let notes = self.notes.take();
+        let is_accepted = |class: &String| {
+            let mut chosen = spec.clone();
+            chosen.sandbox_class.clone_from(class);
+            chosen.candidate_classes.clear();
+            let chosen = Pod { spec: Some(chosen), ..pod.clone() }.into_object();
+            let mut report = Report::default();
+            validate::new_object(None, &chosen, &mut report);
+            let operation = policy::Operation::Create;
+            let asked = Asked { operation, key, object: Some(&chosen), old: None };
+            report.is_empty() && self.judge(asked).is_ok()
+        };
+        let mut others = spec.candidate_classes.iter().filter(|it| **it != spec.sandbox_class);
+        let stays_open = others.all(is_accepted);
+        self.notes.replace(notes);
+        if let Some(spec) = defaults::spec_mut(object).filter(|_| !stays_open) {
+            spec.candidate_classes.clear();
+        }
+    }
+
+    /// Warns of an alias that promises another hypervisor. Runs before the defaults replace it.
+    pub(super) fn warn_of_alias(&self, object: &Object) {
+        let Some(spec) = references::spec_of(object) else { return };
+        let mut said = [&spec.sandbox_class, &spec.runtime_class].into_iter();
+        let is_alias = |word: &&String| OTHER_HYPERVISORS.contains(&&*word.to_ascii_lowercase());
+        if let Some(alias) = said.find(is_alias) {
+            self.notes.borrow_mut().findings.push(PolicyResult {
+                policy: "system:pods".to_owned(),
+                result: Outcome::Warned.as_str().to_owned(),
+                message: format!("class {alias} means microvm, which runs in QEMU: write microvm"),
+            });
+        }
+    }
+}
+
+fn names_class(spec: &PodSpec) -> bool {
+    !spec.sandbox_class.is_empty() || !spec.runtime_class.is_empty()
+}
+
+/// Gives the pod at least this isolation. True if it had less.
+fn raise(spec: &mut PodSpec, floor: Isolation) -> bool {
+    let asked = match spec.isolation.as_str() {
+        "" => defaults::class_of(spec).ok().map(defaults::isolation_of),
+        word => word.parse().ok(),
+    };
+    let is_lower = asked.is_some_and(|asked| asked < floor);
+    if is_lower {
+        floor.as_str().clone_into(&mut spec.isolation);
+    }
+    is_lower
+}
+
+/// The scheduler chooses only for a container without a RuntimeClass, and only among the classes that run images.
+fn check_candidates(spec: &mut PodSpec, report: &mut Report) {
+    let is_container = defaults::class_of(spec) == Ok(SandboxClass::Container);
+    if !is_container || !spec.runtime_class_name.is_empty() {
+        spec.candidate_classes.clear();
+    }
+    let known = defaults::IMAGE_CLASSES.map(SandboxClass::as_str);
+    if !spec.candidate_classes.is_empty() && spec.candidate_classes != known {
+        let hint = "leave it out, and set spec.isolation without spec.sandboxClass";
+        report.add("spec.candidateClasses", "is set by the servers", hint);
+    }
+}
+
+/// A misspelled minimum would refuse every pod of the namespace.
+fn check_label(old: Option<&Object>, object: &Object, report: &mut Report) {
+    fn label(object: &Object) -> Option<&String> {
+        object.metadata()?.labels.get(MIN_ISOLATION_LABEL)
+    }
+    if object.kind() == Some(Kind::Namespace)
+        && let Some(word) = label(object).filter(|word| old.and_then(label) != Some(*word))
+    {
+        report.word::<Isolation>(format!("metadata.labels[{MIN_ISOLATION_LABEL:?}]"), word);
+    }
+}
