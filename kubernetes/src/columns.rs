@@ -14,6 +14,7 @@ mod pool;
 mod quota;
 mod rbac;
 pub mod service;
+mod snapshot;
 mod text;
 pub mod workload;
 
@@ -57,6 +58,7 @@ pub fn headers(kind: Kind, wide: bool) -> Vec<&'static str> {
         Kind::PersistentVolumeClaim => service::CLAIM,
         Kind::Service => service::SERVICE,
         Kind::RuntimeClass => pool::RUNTIME_CLASS,
+        Kind::PodSnapshot => snapshot::HEADERS,
         Kind::SandboxPool => pool::POOL,
         Kind::PriorityClass => service::PRIORITY_CLASS,
         Kind::PodDisruptionBudget => service::DISRUPTION_BUDGET,
@@ -115,6 +117,7 @@ pub fn cells(object: &v1::Object, wide: bool, now: u64) -> Vec<String> {
         Some(Body::PersistentVolumeClaim(claim)) => service::claim(claim, wide, now),
         Some(Body::Service(it)) => service::service(it, wide, now),
         Some(Body::RuntimeClass(class)) => pool::runtime_class(class, wide, now),
+        Some(Body::PodSnapshot(it)) => snapshot::cells(it, wide, now),
         Some(Body::SandboxPool(it)) => pool::pool(it, wide, now),
         Some(Body::PriorityClass(class)) => service::priority_class(class, now),
         Some(Body::PodDisruptionBudget(budget)) => service::disruption_budget(budget, now),

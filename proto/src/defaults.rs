@@ -72,6 +72,10 @@ pub fn fill(object: &mut Object) {
             | Body::SandboxPool(_)
             | Body::StatefulSet(_)),
         ) => workload::fill(body),
+        Some(Body::PodSnapshot(snapshot)) => {
+            let spec = snapshot.spec.get_or_insert_default();
+            spec.replicas.get_or_insert(crate::snapshots::REPLICAS_DEFAULT);
+        }
         Some(Body::PersistentVolumeClaim(claim)) => fill_claim(claim),
         Some(Body::StorageClass(class)) => default(&mut class.reclaim_policy, "Delete"),
         Some(Body::Service(service)) => fill_service(service),

@@ -121,6 +121,8 @@ words! {
         PullSecrets = "pullSecrets",
         /// When images are pulled.
         PullPolicy = "imagePullPolicy",
+        /// Snapshots of sandboxes, and sandboxes that start from one.
+        Snapshots = "snapshots",
         /// A standard input that stays open for attach.
         Stdin = "stdin",
         /// A terminal for the program.

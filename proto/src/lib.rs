@@ -29,6 +29,7 @@ pub mod schema;
 pub mod security;
 pub mod selector;
 pub mod size;
+pub mod snapshots;
 pub mod streams;
 pub mod sysctls;
 

@@ -34,6 +34,7 @@ pub(crate) mod runtime;
 mod secrets;
 mod services;
 mod shared_pods;
+mod snapshots;
 mod storage;
 mod txn;
 pub(crate) mod upgrade;
@@ -254,6 +255,7 @@ impl Case<'_> {
         self.check_event(None, &mut object, &mut report);
         self.fill_service(key, None, &mut object, &mut report);
         self.fill_claim(None, &mut object, &mut report);
+        self.admit_snapshot(key, None, &mut object, &mut report)?;
         self.fill_lifetime(None, &mut object, &mut report);
         validate::new_object(None, &object, &mut report);
         validate::times(None, &object, self.now_s(), &mut report);
@@ -336,6 +338,7 @@ impl Case<'_> {
         self.check_event(old, &mut object, &mut report);
         self.fill_service(key, old, &mut object, &mut report);
         self.fill_claim(old, &mut object, &mut report);
+        self.admit_snapshot(key, old, &mut object, &mut report)?;
         self.fill_lifetime(old, &mut object, &mut report);
         validate::new_object(old, &object, &mut report);
         validate::times(old, &object, self.now_s(), &mut report);
@@ -394,6 +397,7 @@ impl Case<'_> {
 
     /// The rest of a status update, once the caller has the right to it.
     fn update_status_as(&self, mut object: Object, key: &Key) -> Result<Operation, Refusal> {
+        self.check_snapshot_status(key)?;
         self.check_known(&mut object)?;
         let stored = self.view.get(key);
         let mut report = Report::default();

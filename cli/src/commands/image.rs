@@ -332,6 +332,7 @@ mod tests {
             names: names.iter().map(|&name| name.to_owned()).collect(),
             digest: format!("sha256:{}", "ab".repeat(32)),
             size: "48Mi".to_owned(),
+            imported: false,
         };
         let names = ["docker.io/library/debian:12", "docker.io/library/debian@sha256:abab"];
         let found = [("n1".to_owned(), vec![image(&names), image(&[])])];

@@ -11,7 +11,7 @@ use crate::{
     v1::{
         ApplyRequest, CreateJoinTokenResponse, CreateTokenResponse, ExchangeTokenRequest,
         JoinNodeRequest, JoinRequest, JoinTokenContents, OpenStream, PatchRequest,
-        PullImageRequest, Secret, StreamAnswer,
+        PullImageRequest, PushSnapshotRequest, Secret, StreamAnswer,
     },
 };
 
@@ -57,6 +57,17 @@ impl fmt::Debug for PullImageRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("PullImageRequest")
             .field("node_name", &self.node_name)
+            .field("image", &self.image)
+            .field("docker_config", &Bytes(self.docker_config.len()))
+            .finish()
+    }
+}
+
+impl fmt::Debug for PushSnapshotRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PushSnapshotRequest")
+            .field("namespace", &self.namespace)
+            .field("name", &self.name)
             .field("image", &self.image)
             .field("docker_config", &Bytes(self.docker_config.len()))
             .finish()

@@ -33,7 +33,7 @@ pub(super) fn add(spec: &PodSpec, found: &mut Found) {
 fn of_container(field: Arguments<'_>, container: &Container, found: &mut Found) {
     let Container {
         name: _,
-        image: _,
+        image,
         command: _,
         args: _,
         env,
@@ -72,6 +72,7 @@ fn of_container(field: Arguments<'_>, container: &Container, found: &mut Found) 
         }
     };
     for (is_used, feature, name) in [
+        (crate::snapshots::name_of(image).is_some(), Feature::Snapshots, "image"),
         (publishes, Feature::HostPorts, "ports"),
         (startup_probe.is_some(), Feature::StartupProbes, "startupProbe"),
         (readiness_probe.is_some(), Feature::ReadinessProbes, "readinessProbe"),

@@ -82,7 +82,8 @@ impl Giving<'_> {
 
     /// A sandbox can show what it was given to whoever says what it runs, and does for that caller what it may.
     fn pod(&self, old: Option<&Object>, object: &Object) -> Result<(), Refusal> {
-        for given in references::newly_given(old, object) {
+        let snapshots = super::snapshots::newly_used(old, object);
+        for given in references::newly_given(old, object).into_iter().chain(snapshots) {
             let decision =
                 self.view.authorize(&self.identity.caller(), &Attributes::to_give(&given));
             if !decision.allowed && !self.view.is_free_to_give(&given) {

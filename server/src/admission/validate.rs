@@ -98,6 +98,8 @@ pub(super) fn new_object(stored: Option<&Object>, object: &Object, report: &mut 
         Some(Body::PersistentVolumeClaim(claim)) => storage::check_claim(claim, report),
         Some(
             Body::PriorityClass(_)
+            // Checked against its source, by `admit_snapshot`.
+            | Body::PodSnapshot(_)
             // Made of templates that were looked at.
             | Body::ControllerRevision(_),
         ) => {}

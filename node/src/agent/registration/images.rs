@@ -17,6 +17,7 @@ pub(crate) fn to_proto(image: &Image) -> NodeImage {
         names: image.names.clone(),
         digest: image.digest.to_string(),
         size: Bytes(image.size_bytes).to_string(),
+        ..NodeImage::default()
     }
 }
 

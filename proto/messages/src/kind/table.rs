@@ -145,6 +145,12 @@ macro_rules! with_kinds {
                 groups: ["policy"], imported: true,
                 status: status,
             }
+            /// The saved state of a container, from which other pods start.
+            PodSnapshot {
+                plural: "podsnapshots", short: ["snapshot", "snapshots"], scope: Namespace, name: DnsLabel,
+                groups: [], imported: false,
+                status: status,
+            }
             /// The priority of the pods that name it.
             PriorityClass {
                 plural: "priorityclasses", short: ["pc"], scope: Cluster, name: DnsSubdomain,

@@ -74,7 +74,7 @@ fn nodes() -> Vec<Row> {
             .internal(&["podAddresses", "podCIDRs", "runtimeCapabilities"])
             .types(json!({"addresses": [{"address": "string", "type": "string"}]}))
             .defaults(json!({"nodeInfo": {}})),
-        row("NodeImage").internal(&["digest", "size"]).derived(json!({"sizeBytes": "integer"})),
+        row("NodeImage").internal(&["digest", "imported", "size"]).derived(json!({"sizeBytes": "integer"})),
         row("NodeInfo")
             .internal(&["claim", "hostname", "stateId"])
             .renamed(&[

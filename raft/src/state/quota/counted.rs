@@ -29,6 +29,8 @@ pub enum Counted {
     NodePorts,
     /// Services of type LoadBalancer: `services.loadbalancers`.
     LoadBalancers,
+    /// The size of pod snapshots: `snapshots.storage`.
+    SnapshotStorage,
 }
 
 /// A resource, as manifests name it.
@@ -75,7 +77,7 @@ impl Resource {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is nothing that can be counted: use count/PLURAL, pods, pods.CLASS, requests.RESOURCE, limits.RESOURCE, \
-     requests.storage, services.nodeports or services.loadbalancers"
+     requests.storage, snapshots.storage, services.nodeports or services.loadbalancers"
 )]
 pub struct BadCounted(pub String);
 
@@ -87,6 +89,7 @@ impl FromStr for Counted {
         match text {
             "pods" => return Ok(Self::Pods),
             "requests.storage" => return Ok(Self::Storage),
+            "snapshots.storage" => return Ok(Self::SnapshotStorage),
             "services.nodeports" => return Ok(Self::NodePorts),
             "services.loadbalancers" => return Ok(Self::LoadBalancers),
             _ => {}
@@ -116,6 +119,7 @@ impl fmt::Display for Counted {
             Self::Requests(resource) => write!(f, "requests.{}", resource.as_str()),
             Self::Limits(resource) => write!(f, "limits.{}", resource.as_str()),
             Self::Storage => f.write_str("requests.storage"),
+            Self::SnapshotStorage => f.write_str("snapshots.storage"),
             Self::NodePorts => f.write_str("services.nodeports"),
             Self::LoadBalancers => f.write_str("services.loadbalancers"),
         }
@@ -126,6 +130,9 @@ impl Counted {
     /// Whether servers limit it at this apply version.
     #[must_use]
     pub fn is_enforced_at(self, version: ApplyVersion) -> bool {
+        if matches!(self, Self::SnapshotStorage | Self::Objects(Kind::PodSnapshot)) {
+            return version >= ApplyVersion::WITH_LARGE_OBJECTS;
+        }
         if self == Self::Objects(Kind::NetworkPolicy) {
             return version >= ApplyVersion::WITH_LARGE_OBJECTS;
         }
@@ -136,7 +143,7 @@ impl Counted {
     /// Reads an amount of it as users write it.
     pub fn amount(self, text: &str) -> Result<u64, BadQuantity> {
         match self {
-            Self::Storage => text.parse().map(|Bytes(amount)| amount),
+            Self::Storage | Self::SnapshotStorage => text.parse().map(|Bytes(amount)| amount),
             Self::Objects(_)
             | Self::Pods
             | Self::PodsOf(_)
@@ -158,7 +165,7 @@ impl Counted {
     pub(super) fn show(self, amount: u128) -> String {
         let Ok(amount) = u64::try_from(amount) else { return amount.to_string() };
         match self {
-            Self::Storage => Bytes(amount).to_string(),
+            Self::Storage | Self::SnapshotStorage => Bytes(amount).to_string(),
             Self::Objects(_)
             | Self::Pods
             | Self::PodsOf(_)

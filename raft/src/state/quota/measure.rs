@@ -31,18 +31,22 @@ pub(super) fn measure(object: &Object) -> Measure {
         measure.extend(amounts(taken(Amounts::requested(spec)), Counted::Requests));
         measure.extend(amounts(taken(Amounts::limited(spec)), Counted::Limits));
     }
-    measure.extend(of_claim_or_service(object));
+    measure.extend(of_other_kinds(object));
     measure
 }
 
 /// A claim counts until it is gone, also while it is being deleted: its files are still there.
-fn of_claim_or_service(object: &Object) -> Measure {
+fn of_other_kinds(object: &Object) -> Measure {
     let mut measure = Measure::new();
     match &object.body {
         Some(Body::PersistentVolumeClaim(claim)) => {
             let asked = claim.spec.as_ref().and_then(|it| it.resources.as_ref()?.requests.as_ref());
             let bytes = asked.and_then(|asked| asked.storage.parse().ok());
             measure.extend(bytes.map(|Bytes(bytes)| (Counted::Storage, bytes)));
+        }
+        Some(Body::PodSnapshot(snapshot)) => {
+            let bytes = snapshot.status.as_ref().and_then(|status| status.size.parse().ok());
+            measure.extend(bytes.map(|Bytes(bytes)| (Counted::SnapshotStorage, bytes)));
         }
         Some(Body::Service(service)) => {
             let Some(spec) = &service.spec else { return measure };
@@ -95,7 +99,7 @@ pub(super) fn same_measure(before: Option<&Object>, now: Option<&Object>) -> boo
         (Some(before), Some(now)) => {
             running(before) == running(now)
                 && is_paused(before) == is_paused(now)
-                && of_claim_or_service(before) == of_claim_or_service(now)
+                && of_other_kinds(before) == of_other_kinds(now)
         }
         _ => false,
     }

@@ -1,0 +1,96 @@
+//! The rules of pod snapshots that servers, agents and clients share: image names, phases, sizes. Pure.
+
+use crate::{
+    intent::words,
+    quantity::Bytes,
+    v1::{ImageContent, PodSnapshot, PodSpec, StoredBlob},
+};
+
+/// What the image name of a snapshot begins with. No registry is asked for such an image.
+pub const IMAGE_PREFIX: &str = "snapshot.boss.dev/";
+/// The path of tunnel streams that carry a `SnapshotCall`.
+pub const TUNNEL_PATH: &str = "/snapshots";
+/// Nodes that store a snapshot, unless its spec says otherwise.
+pub const REPLICAS_DEFAULT: u32 = 2;
+/// The limit for `spec.replicas`.
+pub const REPLICAS_MAX: u32 = 5;
+/// The limit for the layers of a snapshot. overlayfs stacks 500.
+pub const LAYERS_MAX: usize = 400;
+/// The limit for an encoded `SnapshotCall` or `SnapshotAnswer`.
+pub const MESSAGE_BYTES_MAX: usize = 4 * 1024 * 1024;
+
+words! {
+    /// How far a snapshot is.
+    Phase, "snapshot phase" {
+        /// The source has not been read yet.
+        Pending = "Pending",
+        /// Pods can use it, but it does not survive the loss of its node yet.
+        Captured = "Captured",
+        /// Acknowledged: it has been synced to disk on all its nodes.
+        Ready = "Ready",
+        /// The capture has failed. The source is unchanged.
+        Failed = "Failed",
+        /// No node has a copy any more.
+        Lost = "Lost",
+    }
+}
+
+impl Phase {
+    /// `Pending` until the servers have written a status.
+    #[must_use]
+    pub fn of(snapshot: &PodSnapshot) -> Self {
+        snapshot.status.as_ref().and_then(|it| it.phase.parse().ok()).unwrap_or(Self::Pending)
+    }
+
+    /// Whether pods can start from it.
+    #[must_use]
+    pub fn is_usable(self) -> bool {
+        matches!(self, Self::Captured | Self::Ready)
+    }
+}
+
+/// The image name of a snapshot.
+#[must_use]
+pub fn image(name: &str) -> String {
+    format!("{IMAGE_PREFIX}{name}")
+}
+
+/// The snapshot that an image name stands for, if any.
+#[must_use]
+pub fn name_of(image: &str) -> Option<&str> {
+    image.strip_prefix(IMAGE_PREFIX)
+}
+
+/// The snapshots that the containers of a pod start from.
+pub fn used_by(spec: &PodSpec) -> impl Iterator<Item = &str> {
+    spec.init_containers.iter().chain(&spec.containers).filter_map(|it| name_of(&it.image))
+}
+
+/// The length of a blob.
+#[must_use]
+pub fn blob_bytes(blob: &StoredBlob) -> u64 {
+    blob.size.parse::<Bytes>().unwrap_or_default().0
+}
+
+/// What counts against quotas: everything but the base image.
+#[must_use]
+pub fn own_bytes(content: &ImageContent) -> u64 {
+    let own = content.layers.iter().chain(&content.files).filter(|blob| !blob.base);
+    own.map(blob_bytes).fold(0, u64::saturating_add)
+}
+
+/// Why no pod can start from the snapshot, with the next step; `None` if one can.
+#[must_use]
+pub fn obstacle(snapshot: &PodSnapshot) -> Option<String> {
+    let name = snapshot.metadata.as_ref().map_or("", |it| &it.name);
+    let message = snapshot.status.as_ref().map_or("", |it| &it.message);
+    match Phase::of(snapshot) {
+        Phase::Captured | Phase::Ready => None,
+        Phase::Pending if message.is_empty() => {
+            Some(format!("snapshot {name} is still being captured: wait for it"))
+        }
+        Phase::Pending => Some(format!("snapshot {name} is not captured yet: {message}")),
+        Phase::Failed => Some(format!("snapshot {name} has failed: {message}")),
+        Phase::Lost => Some(format!("snapshot {name} is lost: {message}")),
+    }
+}

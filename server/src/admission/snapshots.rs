@@ -1,0 +1,109 @@
+//! Admission of PodSnapshots, and of pods that start from them. A snapshot holds all that its source could read, so taking one
+//! needs the permissions of exec on the source, and using one needs `get` on it.
+
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    references,
+    snapshots::{self, REPLICAS_MAX},
+    v1::{Object, PodSnapshot, PodSnapshotSpec, object::Body},
+};
+use boss_raft::{ApplyVersion, state::rbac::Attributes};
+
+use super::{Case, Refusal, Report, check_exec};
+
+impl Case<'_> {
+    /// Binds a new snapshot to its source, and keeps a stored one bound to it.
+    pub(super) fn admit_snapshot(
+        &self,
+        key: &Key,
+        old: Option<&Object>,
+        object: &mut Object,
+        report: &mut Report,
+    ) -> Result<(), Refusal> {
+        let has_snapshots = self.view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS;
+        if !has_snapshots && !newly_used(old, object).is_empty() {
+            return Err(Refusal::NotYet { what: "snapshots as images".to_owned() });
+        }
+        let Some(Body::PodSnapshot(snapshot)) = &mut object.body else { return Ok(()) };
+        let spec = snapshot.spec.get_or_insert_default();
+        if spec.replicas.is_some_and(|count| !(1..=REPLICAS_MAX).contains(&count)) {
+            report.add("spec.replicas", "is out of range", format!("use 1 to {REPLICAS_MAX}"));
+        }
+        match old.and_then(PodSnapshot::from_object).and_then(|old| old.spec.as_ref()) {
+            Some(stored) => keep_source(stored, spec, report),
+            None if spec.pod_name.is_empty() => {
+                report.add("spec.podName", "is missing", "name the pod to take a snapshot of");
+            }
+            None => self.bind_source(&key.namespace, spec, report)?,
+        }
+        Ok(())
+    }
+
+    fn bind_source(
+        &self,
+        namespace: &str,
+        spec: &mut PodSnapshotSpec,
+        report: &mut Report,
+    ) -> Result<(), Refusal> {
+        let key = Key::new(Kind::Pod, namespace, &*spec.pod_name);
+        self.authorize(&Attributes::on("create", &key).part("exec"))?;
+        let is_meant = |uid: &str| spec.pod_uid.is_empty() || spec.pod_uid == uid;
+        let Some(source) = self.view.get(&key).filter(|it| is_meant(&it.metadata().uid)) else {
+            report.add("spec.podName", format!("{key} does not exist"), "see `bossctl get pods`");
+            return Ok(());
+        };
+        check_exec(self.view, self.identity, &source.object)?;
+        spec.pod_uid.clone_from(&source.metadata().uid);
+        let pod = references::spec_of(&source.object);
+        let mut names = pod.iter().flat_map(|pod| &pod.containers).map(|it| it.name.as_str());
+        match names.find(|name| spec.container.is_empty() || spec.container == *name) {
+            Some(name) => name.clone_into(&mut spec.container),
+            None => {
+                let problem = format!("{key} has no container {:?}", spec.container);
+                report.add("spec.container", problem, "leave it out to take the first one");
+            }
+        }
+        Ok(())
+    }
+
+    /// The status says which blobs a name stands for, and which nodes get them.
+    pub(super) fn check_snapshot_status(&self, key: &Key) -> Result<(), Refusal> {
+        if key.kind == Kind::PodSnapshot && !self.is_server() {
+            let reason = "the status of a snapshot is written by the servers only".to_owned();
+            return Err(Refusal::Forbidden { reason });
+        }
+        Ok(())
+    }
+}
+
+fn keep_source(stored: &PodSnapshotSpec, spec: &mut PodSnapshotSpec, report: &mut Report) {
+    for (field, stored, new) in [
+        ("spec.podName", &stored.pod_name, &mut spec.pod_name),
+        ("spec.podUid", &stored.pod_uid, &mut spec.pod_uid),
+        ("spec.container", &stored.container, &mut spec.container),
+    ] {
+        if new.is_empty() {
+            new.clone_from(stored);
+        } else if *new != *stored {
+            report.add(field, "cannot change", "create another snapshot");
+        }
+    }
+}
+
+/// The snapshots that the author of a pod or template needs `get` on: none if its containers stay as they were.
+pub(super) fn newly_used(old: Option<&Object>, object: &Object) -> Vec<Key> {
+    let (Some(spec), Some(metadata)) = (references::spec_of(object), object.metadata()) else {
+        return Vec::new();
+    };
+    let key = |name: &str| Key::new(Kind::PodSnapshot, &*metadata.namespace, name);
+    let mut used: Vec<Key> = snapshots::used_by(spec).map(key).collect();
+    let before = old.and_then(references::spec_of).filter(|_| !used.is_empty());
+    if before.is_some_and(|it| {
+        it.containers == spec.containers && it.init_containers == spec.init_containers
+    }) {
+        used.clear();
+    }
+    used
+}
