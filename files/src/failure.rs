@@ -1,0 +1,36 @@
+//! Which error of the operating system becomes which reason.
+
+use std::io::{self, ErrorKind};
+
+use prost::Message;
+
+const OTHER: &str = "FILE_ERROR";
+
+/// `boss.v1.SandboxFailure`.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct Failure {
+    #[prost(string, tag = "1")]
+    pub(crate) reason: String,
+    #[prost(string, tag = "2")]
+    pub(crate) message: String,
+}
+
+impl Failure {
+    pub(crate) fn new(subject: &str, error: &io::Error) -> Self {
+        let reason = match error.kind() {
+            ErrorKind::NotFound => "FILE_NOT_FOUND",
+            ErrorKind::AlreadyExists => "FILE_EXISTS",
+            ErrorKind::IsADirectory => "IS_A_DIRECTORY",
+            ErrorKind::NotADirectory => "NOT_A_DIRECTORY",
+            ErrorKind::DirectoryNotEmpty => "DIRECTORY_NOT_EMPTY",
+            ErrorKind::PermissionDenied | ErrorKind::ReadOnlyFilesystem => "FILE_PERMISSION_DENIED",
+            ErrorKind::StorageFull | ErrorKind::QuotaExceeded => "NO_SPACE",
+            _ => OTHER,
+        };
+        Self { reason: reason.to_owned(), message: format!("{subject}: {error}") }
+    }
+
+    pub(crate) fn other(message: String) -> Self {
+        Self { reason: OTHER.to_owned(), message }
+    }
+}

@@ -1,0 +1,94 @@
+//! File operations inside a sandbox, for the node's helper process and for the agent of a VM. Synchronous.
+//!
+//! Paths are resolved by the kernel, with the calling thread's root, working directory and user. The caller confines an operation
+//! by entering the sandbox first; nothing here checks a path.
+
+mod failure;
+mod info;
+mod messages;
+mod operations;
+mod users;
+mod watch;
+mod write;
+
+use std::{
+    io::{self, BufWriter, Read, Write},
+    os::fd::AsFd,
+    path::Path,
+};
+
+pub use self::messages::{Start, read_frame};
+use self::{
+    failure::Failure,
+    messages::{Body, End, Operation, Responder},
+};
+
+/// Performs the operation of an encoded [`Start`]. Its failure is a response; an error means that `output` is closed.
+///
+/// A write takes its contents from `input`, and a watch lasts until `input` is closed.
+pub fn serve(request: &[u8], input: impl Read + AsFd, output: impl Write) -> io::Result<()> {
+    let mut output = BufWriter::new(output);
+    let mut responder = Responder(&mut output);
+    let last = match Start::parse(request) {
+        Ok(start) => match perform(&start, input, &mut responder) {
+            Ok(()) => Body::End(End {}),
+            Err(error) => Body::Failure(Failure::new(&subject(&start), &error)),
+        },
+        Err(error) => Body::Failure(Failure::new("the request is malformed", &error)),
+    };
+    responder.send(last)?;
+    responder.flush()
+}
+
+/// Responds with an error that came before [`serve`].
+pub fn fail(mut output: impl Write, error: &io::Error) -> io::Result<()> {
+    let mut responder = Responder(&mut output);
+    responder.send(Body::Failure(Failure::other(format!("cannot enter the sandbox: {error}"))))?;
+    responder.flush()
+}
+
+fn perform(start: &Start, input: impl Read + AsFd, out: &mut Responder<'_>) -> io::Result<()> {
+    let path = std::path::absolute(&start.path)?;
+    let users = users::Users::read();
+    let owner = users.owner(&start.owner)?;
+    let described = match start.operation() {
+        Operation::Read => return operations::read(&path, start, &users, out),
+        Operation::List => return operations::list(&path, start.depth, &users, out),
+        Operation::Remove => return operations::remove(&path, start.recursive),
+        Operation::Watch => return watch::run(&path, start.recursive, &users, input, out),
+        Operation::Stat => path,
+        Operation::Write => write::file(&path, start.mode, owner, input).map(|()| path)?,
+        Operation::MakeDirectory => write::directory(&path, start.mode, owner).map(|()| path)?,
+        Operation::Move => {
+            let destination = std::path::absolute(&start.destination)?;
+            operations::rename(&path, &destination, owner).map(|()| destination)?
+        }
+        Operation::Unspecified => {
+            return Err(io::Error::other("this sandbox is too old for it; restart the pod"));
+        }
+    };
+    out.send(Body::Info(info::of(&described, &users)?))
+}
+
+/// What a failure's message begins with.
+fn subject(start: &Start) -> String {
+    let Start { path, destination, .. } = start;
+    match start.operation() {
+        Operation::Read => format!("cannot read {path:?}"),
+        Operation::Write => format!("cannot write {path:?}"),
+        Operation::Stat => format!("cannot stat {path:?}"),
+        Operation::List => format!("cannot list {path:?}"),
+        Operation::MakeDirectory => format!("cannot create the directory {path:?}"),
+        Operation::Move => format!("cannot move {path:?} to {destination:?}"),
+        Operation::Remove => format!("cannot remove {path:?}"),
+        Operation::Watch => format!("cannot watch {path:?}"),
+        Operation::Unspecified => "unknown file operation".to_owned(),
+    }
+}
+
+fn text(path: &Path) -> String {
+    path.to_string_lossy().into_owned()
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,179 @@
+//! Read, list, move and remove.
+
+use std::{
+    fs::{self, File},
+    io::{self, ErrorKind, Read, Seek, SeekFrom},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    fs::{Mode, OFlags},
+    io::Errno,
+};
+
+use crate::{
+    info,
+    messages::{Body, FileType, Responder, Start},
+    users::{Owner, Users},
+    write,
+};
+
+/// Of one response.
+const DATA_BYTES_MAX: u64 = 64 * 1024;
+/// Of one listing or recursive watch.
+pub(crate) const ENTRIES_MAX: usize = 100_000;
+
+/// Opens a file for reading. A named pipe or a device might never answer, or never end.
+pub(crate) fn open_regular(path: &Path) -> io::Result<File> {
+    check_regular(&fs::metadata(path)?)?;
+    let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    let file = File::from(rustix::fs::open(path, flags, Mode::empty())?);
+    check_regular(&file.metadata()?).map(|()| file)
+}
+
+pub(crate) fn check_regular(metadata: &fs::Metadata) -> io::Result<()> {
+    match metadata.file_type() {
+        kind if kind.is_file() => Ok(()),
+        kind if kind.is_dir() => Err(Errno::ISDIR.into()),
+        _ => Err(io::Error::other("it is not a regular file")),
+    }
+}
+
+pub(crate) fn read(
+    path: &Path,
+    start: &Start,
+    users: &Users,
+    out: &mut Responder<'_>,
+) -> io::Result<()> {
+    let mut file = open_regular(path)?;
+    if start.offset > 0 {
+        file.seek(SeekFrom::Start(start.offset))?;
+    }
+    out.send(Body::Info(info::describe(path, &file.metadata()?, users)))?;
+    let mut rest = file.take(start.length.unwrap_or(u64::MAX));
+    loop {
+        let mut data = Vec::with_capacity(DATA_BYTES_MAX as usize);
+        if (&mut rest).take(DATA_BYTES_MAX).read_to_end(&mut data)? == 0 {
+            return Ok(());
+        }
+        out.send(Body::Data(data))?;
+    }
+}
+
+/// Does not descend through symbolic links, nor into directories that cannot be read.
+pub(crate) fn list(
+    path: &Path,
+    depth: u32,
+    users: &Users,
+    out: &mut Responder<'_>,
+) -> io::Result<()> {
+    let mut room = ENTRIES_MAX;
+    let mut levels = vec![entries(path, &mut room)?];
+    while let Some(level) = levels.last_mut() {
+        let Some(path) = level.pop() else {
+            levels.pop();
+            continue;
+        };
+        let info = match info::of(&path, users) {
+            Err(error) if error.kind() == ErrorKind::NotFound => continue,
+            info => info?,
+        };
+        let is_directory =
+            info.kind == FileType::Directory as i32 && info.symlink_target.is_empty();
+        out.send(Body::Info(info))?;
+        if is_directory && levels.len() < depth as usize {
+            match entries(&path, &mut room) {
+                Err(error) if is_out_of_reach(&error) => {}
+                below => levels.push(below?),
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Whether an error says that something below the caller's path is gone or not theirs.
+pub(crate) fn is_out_of_reach(error: &io::Error) -> bool {
+    use ErrorKind::{NotADirectory, NotFound, PermissionDenied};
+    matches!(error.kind(), NotFound | NotADirectory | PermissionDenied)
+}
+
+/// In descending order.
+fn entries(directory: &Path, room: &mut usize) -> io::Result<Vec<PathBuf>> {
+    let paths = fs::read_dir(directory)?.take(*room + 1).map(|entry| Ok(entry?.path()));
+    let mut paths: Vec<PathBuf> = paths.collect::<io::Result<_>>()?;
+    *room = room.checked_sub(paths.len()).ok_or_else(|| {
+        io::Error::other(format!("it has more than {ENTRIES_MAX} entries; list less of it"))
+    })?;
+    paths.sort_unstable_by(|a, b| b.cmp(a));
+    Ok(paths)
+}
+
+pub(crate) fn rename(from: &Path, to: &Path, owner: Option<Owner>) -> io::Result<()> {
+    // A missing source must leave no new directories.
+    fs::symlink_metadata(from)?;
+    write::parents(to, owner)?;
+    match fs::rename(from, to) {
+        Err(error) if error.kind() == ErrorKind::CrossesDevices => move_across(from, to),
+        renamed => renamed,
+    }
+}
+
+/// Copies, then removes. That is needed between volumes, and for a directory of the image, which overlayfs does not rename.
+fn move_across(from: &Path, to: &Path) -> io::Result<()> {
+    let parent = to.parent().ok_or(Errno::BUSY)?;
+    if fs::symlink_metadata(from)?.is_dir() {
+        check_removable(from)?;
+        if fs::canonicalize(parent)?.starts_with(fs::canonicalize(from)?) {
+            return Err(io::Error::other("a directory cannot be moved into itself"));
+        }
+    }
+    let copy = write::Temporary::beside(to);
+    copy_tree(from, &copy.0)?;
+    fs::rename(&copy.0, to)?;
+    remove(from, true)
+}
+
+fn copy_tree(from: &Path, to: &Path) -> io::Result<()> {
+    let metadata = fs::symlink_metadata(from)?;
+    if metadata.is_symlink() {
+        std::os::unix::fs::symlink(fs::read_link(from)?, to)?;
+    } else if metadata.is_dir() {
+        fs::create_dir(to)?;
+        for entry in fs::read_dir(from)? {
+            let name = entry?.file_name();
+            copy_tree(&from.join(&name), &to.join(&name))?;
+        }
+    } else {
+        io::copy(&mut open_regular(from)?, &mut File::create_new(to)?)?;
+    }
+    // As with mv, only root can keep the owner.
+    let _ = std::os::unix::fs::lchown(to, Some(metadata.uid()), Some(metadata.gid()));
+    if !metadata.is_symlink() {
+        File::open(to)?.set_modified(metadata.modified()?)?;
+        fs::set_permissions(to, metadata.permissions())?;
+    }
+    Ok(())
+}
+
+/// Removes a symbolic link itself, never its target.
+pub(crate) fn remove(path: &Path, recursive: bool) -> io::Result<()> {
+    // With a slash at its end, a link would be followed.
+    let path: PathBuf = path.components().collect();
+    match fs::symlink_metadata(&path)?.is_dir() {
+        false => fs::remove_file(path),
+        true if recursive => check_removable(&path).and_then(|()| fs::remove_dir_all(path)),
+        true => fs::remove_dir(path),
+    }
+}
+
+/// Refuses what would be emptied and then stay: the root, a mount point, a path that ends with `..`.
+fn check_removable(directory: &Path) -> io::Result<()> {
+    let is_mounted = fs::metadata(directory)?.dev() != fs::metadata(directory.join(".."))?.dev();
+    match directory.file_name().is_none() || is_mounted {
+        true => {
+            Err(io::Error::other("it is the root, a mount point or \"..\"; name what is in it"))
+        }
+        false => Ok(()),
+    }
+}

@@ -1,0 +1,156 @@
+//! The operations through [`serve`], in a temporary directory.
+
+use std::{
+    fs,
+    net::Shutdown,
+    os::unix::{fs::symlink, net::UnixStream},
+    thread,
+};
+
+use prost::Message;
+
+use super::*;
+use crate::messages::{EventType, FileType, Info, Request, Response, frame};
+
+fn start(operation: Operation, path: impl AsRef<Path>) -> Start {
+    Start { operation: operation as i32, path: text(path.as_ref()), ..Start::default() }
+}
+
+fn open(start: &Start) -> UnixStream {
+    let (ours, theirs) = UnixStream::pair().unwrap();
+    let request = start.encode_to_vec();
+    thread::spawn(move || serve(&request, &theirs, &theirs));
+    ours
+}
+
+fn next(socket: &UnixStream) -> Body {
+    Response::decode(&*read_frame(socket).unwrap()).unwrap().body.unwrap()
+}
+
+/// The responses before the end, or the reason of the failure.
+fn call(start: &Start, requests: &[Request]) -> Result<Vec<Body>, String> {
+    let mut socket = open(start);
+    for request in requests {
+        // A refusal may come first.
+        let _ = socket.write_all(&frame(request).unwrap());
+    }
+    socket.shutdown(Shutdown::Write).unwrap();
+    let mut responses = Vec::new();
+    loop {
+        match next(&socket) {
+            Body::End(_) => return Ok(responses),
+            Body::Failure(failure) => return Err(failure.reason),
+            other => responses.push(other),
+        }
+    }
+}
+
+fn infos(start: &Start, requests: &[Request]) -> Vec<Info> {
+    let only_info = |body| if let Body::Info(info) = body { Some(info) } else { None };
+    call(start, requests).unwrap().into_iter().filter_map(only_info).collect()
+}
+
+fn whole(data: &str) -> [Request; 2] {
+    [Request { data: data.into(), end: None }, Request { data: Vec::new(), end: Some(End {}) }]
+}
+
+#[test]
+fn a_write_is_whole_or_leaves_the_old_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("a/b/file");
+    let write = start(Operation::Write, &path);
+    let made = infos(&Start { mode: Some(0o750), ..write.clone() }, &whole("first"));
+    assert_eq!((made[0].size, made[0].mode), (5, 0o750));
+
+    assert_eq!(call(&write, &whole("second")[..1]).unwrap_err(), "FILE_ERROR");
+    assert_eq!(fs::read_to_string(&path).unwrap(), "first");
+    assert_eq!(fs::read_dir(path.parent().unwrap()).unwrap().count(), 1);
+
+    let link = dir.path().join("link");
+    symlink("a/b/file", &link).unwrap();
+    let through = infos(&start(Operation::Write, &link), &whole("third"));
+    assert_eq!((&*through[0].symlink_target, through[0].mode), ("a/b/file", 0o750));
+    let part = Start { offset: 1, length: Some(3), ..start(Operation::Read, &path) };
+    assert_eq!(call(&part, &[]).unwrap()[1..], [Body::Data("hir".into())]);
+}
+
+#[test]
+fn errors_have_their_reasons() {
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| dir.path().join(name);
+    fs::create_dir_all(at("full/inner")).unwrap();
+    fs::write(at("file"), "").unwrap();
+    symlink("loop", at("loop")).unwrap();
+    rustix::fs::mkfifoat(rustix::fs::CWD, at("pipe"), rustix::fs::Mode::RWXU).unwrap();
+    for (operation, name, reason) in [
+        (Operation::Read, "missing", "FILE_NOT_FOUND"),
+        (Operation::Read, "full", "IS_A_DIRECTORY"),
+        (Operation::Read, "pipe", "FILE_ERROR"),
+        (Operation::Write, "pipe", "FILE_ERROR"),
+        (Operation::Write, "loop", "FILE_ERROR"),
+        (Operation::Write, "full", "IS_A_DIRECTORY"),
+        (Operation::Write, "new/", "IS_A_DIRECTORY"),
+        (Operation::Write, "file/below", "NOT_A_DIRECTORY"),
+        (Operation::List, "file", "NOT_A_DIRECTORY"),
+        (Operation::Watch, "file", "NOT_A_DIRECTORY"),
+        (Operation::MakeDirectory, "full", "FILE_EXISTS"),
+        (Operation::Remove, "full", "DIRECTORY_NOT_EMPTY"),
+        (Operation::Remove, "missing", "FILE_NOT_FOUND"),
+        (Operation::Unspecified, "file", "FILE_ERROR"),
+    ] {
+        let failed = call(&start(operation, at(name)), &whole(""));
+        assert_eq!(failed.unwrap_err(), reason, "{operation:?} {name}");
+    }
+    let upwards = Start { recursive: true, ..start(Operation::Remove, at("full/inner/..")) };
+    assert_eq!(call(&upwards, &[]).unwrap_err(), "FILE_ERROR");
+    assert!(at("full/inner").exists());
+}
+
+#[test]
+fn listing_and_removing_do_not_follow_links() {
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| dir.path().join(name);
+    infos(&start(Operation::MakeDirectory, at("a/b/c")), &[]);
+    symlink("a", at("link")).unwrap();
+    symlink("nowhere", at("z")).unwrap();
+    let list = |depth| -> Vec<(String, i32)> {
+        let all = infos(&Start { depth, ..start(Operation::List, dir.path()) }, &[]);
+        all.into_iter().map(|it| (it.path[text(dir.path()).len()..].into(), it.kind)).collect()
+    };
+    let (directory, dangling) = (FileType::Directory as i32, FileType::Symlink as i32);
+    let expected = [("/a", directory), ("/a/b", directory), ("/link", directory), ("/z", dangling)];
+    assert_eq!(list(2), expected.map(|(path, kind)| (path.to_owned(), kind)));
+    assert_eq!(list(0).len(), 3);
+
+    call(&Start { recursive: true, ..start(Operation::Remove, at("link/")) }, &[]).unwrap();
+    let moved = Start { destination: text(&at("new/a")), ..start(Operation::Move, at("a")) };
+    assert_eq!(infos(&moved, &[])[0].path, moved.destination);
+    assert!(at("new/a/b/c").exists() && !at("a").exists());
+}
+
+#[test]
+fn a_recursive_watch_follows_new_and_renamed_directories() {
+    let dir = tempfile::tempdir().unwrap();
+    let at = |name: &str| dir.path().join("root").join(name);
+    fs::create_dir(at("")).unwrap();
+    let socket = open(&Start { recursive: true, ..start(Operation::Watch, at("")) });
+    assert!(matches!(next(&socket), Body::Info(_)));
+    let expect = |path: &str, kind: EventType| loop {
+        let Body::Event(event) = next(&socket) else { panic!("the watch has ended") };
+        assert!(!event.path.contains(".boss"), "{event:?}");
+        if (&*event.path, event.kind) == (path, kind as i32) {
+            break;
+        }
+    };
+    fs::create_dir_all(at("a/b")).unwrap();
+    fs::write(at("a/b/early"), "").unwrap();
+    expect("a/b/early", EventType::Create);
+    fs::rename(at("a"), at("c")).unwrap();
+    expect("a", EventType::Rename);
+    expect("c/b/early", EventType::Create);
+    infos(&start(Operation::Write, at("c/b/late")), &whole("text"));
+    expect("c/b/late", EventType::Write);
+    fs::remove_dir_all(at("")).unwrap();
+    expect("c", EventType::Remove);
+    assert!(matches!(next(&socket), Body::Failure(it) if it.reason == "FILE_NOT_FOUND"));
+}

@@ -1,0 +1,137 @@
+//! Creates files and directories. A file appears with all its contents, its owner and its mode, or not at all.
+
+use std::{
+    ffi::OsStr,
+    fs::{self, File, Permissions},
+    hash::{BuildHasher, RandomState},
+    io::{self, ErrorKind, Read, Seek, Write},
+    os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown, lchown},
+    path::{Path, PathBuf},
+};
+
+use prost::Message;
+use rustix::{fs::OFlags, io::Errno};
+
+use crate::{
+    info::PERMISSION_BITS,
+    messages::{Request, read_frame},
+    operations::check_regular,
+    users::Owner,
+};
+
+const FILE_MODE: u32 = 0o644;
+const DIRECTORY_MODE: u32 = 0o755;
+/// As in the kernel.
+const LINKS_MAX: usize = 40;
+const TEMPORARY_PREFIX: &str = ".boss-write-";
+
+/// A path at which nothing is left when this is dropped.
+pub(crate) struct Temporary(pub(crate) PathBuf);
+
+impl Temporary {
+    pub(crate) fn beside(path: &Path) -> Self {
+        let random = RandomState::new().hash_one(std::process::id());
+        Self(path.with_file_name(format!("{TEMPORARY_PREFIX}{random:016x}")))
+    }
+
+    pub(crate) fn is_name(name: &OsStr) -> bool {
+        name.as_encoded_bytes().starts_with(TEMPORARY_PREFIX.as_bytes())
+    }
+}
+
+impl Drop for Temporary {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0).or_else(|_| fs::remove_dir_all(&self.0));
+    }
+}
+
+pub(crate) fn file(
+    path: &Path,
+    mode: Option<u32>,
+    owner: Option<Owner>,
+    mut input: impl Read,
+) -> io::Result<()> {
+    let path = follow_links(path)?;
+    if path.file_name().is_none() || path.as_os_str().as_encoded_bytes().ends_with(b"/") {
+        return Err(Errno::ISDIR.into());
+    }
+    let old = match fs::metadata(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => None,
+        old => Some(old?),
+    };
+    match &old {
+        // A rename would replace a file that the user may not write.
+        Some(old) => check_regular(old).and_then(|()| open_existing(&path).map(drop))?,
+        None => parents(&path, owner)?,
+    }
+    let temporary = Temporary::beside(&path);
+    let mut options = File::options();
+    let mut new = options.read(true).write(true).create_new(true).mode(0o600).open(&temporary.0)?;
+    loop {
+        let request = Request::decode(&*read_frame(&mut input)?)?;
+        new.write_all(&request.data)?;
+        if request.end.is_some() {
+            break;
+        }
+    }
+    match (owner, &old) {
+        (Some(Owner { uid, gid }), _) => fchown(&new, Some(uid), Some(gid))?,
+        // Only root can keep another user's ownership.
+        (None, Some(old)) => drop(fchown(&new, Some(old.uid()), Some(old.gid()))),
+        (None, None) => {}
+    }
+    // New contents do not inherit set-user-ID and set-group-ID.
+    let mode = mode.or(old.map(|old| old.mode() & 0o777)).unwrap_or(FILE_MODE);
+    new.set_permissions(Permissions::from_mode(mode & PERMISSION_BITS))?;
+    match fs::rename(&temporary.0, &path) {
+        // A mounted file, such as /etc/hosts, can only be written in place.
+        Err(error) if error.kind() == ErrorKind::ResourceBusy => {
+            let mut mounted = open_existing(&path)?;
+            new.rewind()?;
+            let length = io::copy(&mut new, &mut mounted)?;
+            mounted.set_len(length)
+        }
+        renamed => renamed,
+    }
+}
+
+fn open_existing(path: &Path) -> io::Result<File> {
+    let flags = OFlags::WRONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
+    Ok(rustix::fs::open(path, flags, rustix::fs::Mode::empty())?.into())
+}
+
+/// A write replaces the target of a link, which need not exist, and leaves the link.
+fn follow_links(path: &Path) -> io::Result<PathBuf> {
+    let mut path = path.to_owned();
+    for _ in 0..LINKS_MAX {
+        let Ok(target) = fs::read_link(&path) else { return Ok(path) };
+        path.pop();
+        path.push(target);
+    }
+    Err(Errno::LOOP.into())
+}
+
+pub(crate) fn directory(path: &Path, mode: Option<u32>, owner: Option<Owner>) -> io::Result<()> {
+    parents(path, owner)?;
+    create(path, mode.unwrap_or(DIRECTORY_MODE), owner)
+}
+
+/// Creates the missing directories above `path`.
+pub(crate) fn parents(path: &Path, owner: Option<Owner>) -> io::Result<()> {
+    let is_missing =
+        |it: &&Path| fs::metadata(it).is_err_and(|error| error.kind() == ErrorKind::NotFound);
+    let missing: Vec<&Path> = path.ancestors().skip(1).take_while(is_missing).collect();
+    missing.iter().rev().try_for_each(|parent| match create(parent, DIRECTORY_MODE, owner) {
+        // Another write was quicker.
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        created => created,
+    })
+}
+
+fn create(path: &Path, mode: u32, owner: Option<Owner>) -> io::Result<()> {
+    fs::create_dir(path)?;
+    let owned = owner.map_or(Ok(()), |Owner { uid, gid }| lchown(path, Some(uid), Some(gid)));
+    owned
+        .and_then(|()| fs::set_permissions(path, Permissions::from_mode(mode & PERMISSION_BITS)))
+        .inspect_err(|_| drop(fs::remove_dir(path)))
+}
