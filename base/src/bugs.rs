@@ -27,6 +27,8 @@ pub enum Bug {
     PreconditionIgnored,
     DepartureUntold,
     ClaimIgnored,
+    CommandRunTwice,
+    CommandOutputSkipped,
     ClaimedPodStaysInPool,
 }
 
@@ -81,7 +83,7 @@ mod chosen {
     use super::{Bug, Refused, VARIABLE};
 
     /// Every bug by its name, with what it does.
-    const NAMES: [(&str, Bug); 23] = [
+    const NAMES: [(&str, Bug); 25] = [
         // A leader answers reads without asking whether it still leads.
         ("stale-read", Bug::StaleRead),
         // The log answers before it has written.
@@ -128,6 +130,10 @@ mod chosen {
         ("departure-untold", Bug::DepartureUntold),
         // An agent runs pods before its node is its own.
         ("claim-ignored", Bug::ClaimIgnored),
+        // An agent starts a command anew whose id it knows.
+        ("command-run-twice", Bug::CommandRunTwice),
+        // An agent goes on with a command's output at its end, not at the reader's offset.
+        ("command-output-skipped", Bug::CommandOutputSkipped),
     ];
 
     /// Where a bug is at work, if not everywhere.

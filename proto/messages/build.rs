@@ -13,6 +13,8 @@ const FILES: &[&str] = &[
     "boss/v1/tokens.proto",
     "boss/v1/node_session.proto",
     "boss/v1/network_rules.proto",
+    "boss/v1/commands.proto",
+    "boss/v1/files.proto",
     "boss/v1/images.proto",
     "boss/v1/snapshot.proto",
     "boss/v1/volumes.proto",

@@ -6,6 +6,7 @@ pub mod api_service;
 pub mod audit;
 pub mod autoscaling;
 pub mod claims;
+pub mod commands;
 pub mod defaults;
 pub mod disk_speed;
 pub mod features;

@@ -207,6 +207,26 @@ pub const EXEC_INPUT_WINDOW: u32 = 2;
 pub const EXEC_COMMAND_BYTES_MAX: usize = 512 * 1024;
 /// One argument or variable of an exec with its terminating zero byte: Linux's `MAX_ARG_STRLEN`.
 pub const EXEC_ARGUMENT_BYTES_MAX: usize = 128 * 1024;
+/// The id of a command, which names a directory on the node.
+pub const COMMAND_ID_LEN_MAX: usize = 63;
+/// Keys and values of a command's labels.
+pub const COMMAND_LABELS_BYTES_MAX: usize = 4 * 1024;
+/// Input for a command in one call. Written as JSON, it fits into one message to a monitor.
+pub const COMMAND_INPUT_BYTES_MAX: usize = 128 * 1024;
+/// Input that a monitor holds for a command that does not read.
+pub const COMMAND_UNREAD_INPUT_BYTES_MAX: usize = 1024 * 1024;
+/// The end of a command's output that is kept, at least.
+pub const COMMAND_OUTPUT_BYTES_KEPT: u64 = 32 * 1024 * 1024;
+/// Commands that run at once in one container. Each takes up to six file descriptors of its monitor.
+pub const COMMANDS_RUNNING_MAX: usize = 100;
+/// Records of finished commands of one container.
+pub const COMMAND_RECORDS_MAX: usize = 1_000;
+/// The output and records of all finished commands of one container.
+pub const COMMAND_RECORDS_BYTES_MAX: u64 = 256 * 1024 * 1024;
+/// Ids of one container's removed records that are still refused, at least.
+pub const COMMAND_IDS_REMEMBERED: usize = 65_536;
+/// File operations at once in one pod, watches included. Each is a process outside the pod's limits.
+pub const FILE_OPERATIONS_PER_POD_MAX: usize = 32;
 /// Batches an agent may send ahead of a log's reader: 1 MiB in flight hides the round trip and bounds the buffer.
 pub const LOG_WINDOW_BATCHES: u32 = 16;
 /// Bytes of one connection to a pod that a sender may be ahead of the receiver, on each hop and in each direction.

@@ -107,6 +107,12 @@ const DOORS: &[(&str, Door)] = &[
     ("/boss.v1.Pods/Attach", Door::Right { verb: "create", part: "attach" }),
     ("/boss.v1.Pods/Copy", Door::Right { verb: "create", part: "exec" }),
     ("/boss.v1.Pods/PortForward", Door::Right { verb: "create", part: "exec" }),
+    ("/boss.v1.Commands/Start", Door::Right { verb: "create", part: "exec" }),
+    ("/boss.v1.Commands/Follow", Door::Right { verb: "create", part: "exec" }),
+    ("/boss.v1.Commands/Get", Door::Right { verb: "create", part: "exec" }),
+    ("/boss.v1.Commands/List", Door::Right { verb: "create", part: "exec" }),
+    ("/boss.v1.Commands/Control", Door::Right { verb: "create", part: "exec" }),
+    ("/boss.v1.Files/Operate", Door::Right { verb: "create", part: "exec" }),
     // For the node itself it asks for the right to see that, too.
     ("/boss.v1.Pods/Usage", right("list")),
     // Which nodes there are it only tells those who may list them.
@@ -194,7 +200,7 @@ pub enum Pace {
 }
 
 /// Methods that give somebody a credential or the whole registry, or do something of which the log knows nothing.
-const ALWAYS_KEPT: [&str; 15] = [
+const ALWAYS_KEPT: [&str; 18] = [
     "/boss.v1.Cluster/TransferLeader",
     "/boss.v1.Tokens/Create",
     "/boss.v1.Login/Exchange",
@@ -202,6 +208,9 @@ const ALWAYS_KEPT: [&str; 15] = [
     "/boss.v1.Cluster/SaveSnapshot",
     "/boss.v1.Pods/Exec",
     "/boss.v1.Pods/Attach",
+    "/boss.v1.Commands/Start",
+    "/boss.v1.Commands/Control",
+    "/boss.v1.Files/Operate",
     "/boss.v1.Pods/Copy",
     "/boss.v1.Pods/PortForward",
     "/boss.v1.Images/Import",
@@ -219,7 +228,7 @@ pub fn is_always_kept(method: &str) -> bool {
 }
 
 /// Methods whose answers last: the middleware ends them with their caller's credential.
-const STREAMS: [&str; 15] = [
+const STREAMS: [&str; 19] = [
     "/boss.v1.NetworkRules/Watch",
     "/boss.v1.Registry/Watch",
     "/boss.v1.Registry/WriteStream",
@@ -228,6 +237,10 @@ const STREAMS: [&str; 15] = [
     "/boss.v1.Pods/Logs",
     "/boss.v1.Pods/Exec",
     "/boss.v1.Pods/Attach",
+    "/boss.v1.Commands/Start",
+    "/boss.v1.Commands/Follow",
+    "/boss.v1.Commands/List",
+    "/boss.v1.Files/Operate",
     "/boss.v1.Pods/Copy",
     "/boss.v1.Pods/PortForward",
     "/boss.v1.Images/Import",
@@ -453,6 +466,9 @@ mod tests {
             "/boss.v1.NodeSessions/Answer",
             "/boss.v1.NetworkRules/Watch",
             "/boss.v1.Pods/Logs",
+            "/boss.v1.Commands/Follow",
+            "/boss.v1.Commands/Get",
+            "/boss.v1.Commands/List",
             "/boss.v1.Images/List",
             "/boss.v1.Volumes/List",
             "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",

@@ -25,12 +25,13 @@ pub(super) const HEALTH: Bounds =
 pub(super) const PORT_FORWARD: &str = "/boss.v1.Pods/PortForward";
 
 /// Methods whose callers send as long as they like, and may wait with their first message.
-const STREAMS_OF_MESSAGES: [&str; 9] = [
+const STREAMS_OF_MESSAGES: [&str; 10] = [
     "/boss.v1.Registry/WriteStream",
     "/boss.v1.NodeSessions/Session",
     "/boss.v1.NodeSessions/Answer",
     "/boss.v1.Pods/Exec",
     "/boss.v1.Pods/Attach",
+    "/boss.v1.Files/Operate",
     "/boss.v1.Pods/Copy",
     PORT_FORWARD,
     "/boss.v1.Images/Import",
