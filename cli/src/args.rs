@@ -23,6 +23,7 @@ mod schema;
 mod secret;
 mod snapshot;
 mod token;
+pub(crate) mod url;
 mod verify;
 mod volume;
 mod wait;
@@ -188,6 +189,8 @@ pub enum Command {
     Cp(cp::Cp),
     /// Forward local ports to a pod, workload or Service
     PortForward(cp::PortForward),
+    /// Print a signed link to an HTTP port of a pod or Service
+    Url(url::Url),
     /// Run a local command while holding a Lease, and exit with its exit code
     Lock(Lock),
     /// What `lock` starts its program through

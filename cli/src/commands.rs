@@ -66,6 +66,7 @@ mod target;
 mod token;
 mod top;
 mod txn;
+mod url;
 mod variables;
 mod verify;
 mod version;
@@ -183,6 +184,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Exec(args) => exec::run(args, &Session::open(global)?).await,
         Command::Cp(args) => cp::run(args, &Session::open(global)?).await,
         Command::PortForward(args) => port_forward::run(args, &Session::open(global)?).await,
+        Command::Url(args) => url::run(&args, &Session::open(global)?).await,
         Command::Lock(args) => lock::run(args, &Session::open(global)?).await,
         Command::LockGuard(args) => lock::guard::run(args).await,
         Command::Events(args) => events::run(&args, &Session::open(global)?).await,

@@ -26,6 +26,7 @@ mod members;
 mod pages;
 mod placement;
 mod port_forward;
+pub mod proxy;
 pub mod sandbox;
 mod selected;
 mod servers;

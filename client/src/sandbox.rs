@@ -16,6 +16,7 @@
 //! }
 //! ```
 
+mod access;
 mod command;
 mod error;
 mod files;

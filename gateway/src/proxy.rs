@@ -9,12 +9,16 @@ mod headers;
 pub mod ingress;
 mod listener;
 mod pool;
+mod revocation;
+pub mod sandbox;
 mod target;
 
 use std::{net::IpAddr, sync::Arc, time::Duration};
 
+use axum::body::Body;
 use boss_base::{net::Port, tasks::Tasks, tls::Slots};
 use futures_util::future::BoxFuture;
+use http::{Response, request::Parts};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::pool::Pool;
@@ -29,8 +33,13 @@ const CONNECTIONS_MAX: usize = 8_192;
 
 /// What the proxy needs of the server that runs it.
 pub trait Cluster: Send + Sync + 'static {
-    /// The endpoints for a request. They are tried in order, until one accepts a connection.
-    fn route<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<Vec<Endpoint>, Failure>>;
+    /// Where a request goes. The pod gets `head` as this leaves it.
+    fn route<'a>(
+        &'a self,
+        target: &'a Target,
+        head: &'a mut Parts,
+        client: IpAddr,
+    ) -> BoxFuture<'a, Result<Route, Failure>>;
 
     /// The certificate for a TLS server name, which is empty if the client sent none.
     fn certificate(&self, server_name: &str) -> Option<Certificate>;
@@ -42,6 +51,19 @@ pub trait Cluster: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<Box<dyn Socket>, Failure>>;
 }
 
+/// What becomes of a request.
+pub enum Route {
+    /// A pod gets it.
+    Forward {
+        /// They are tried in order, until one accepts a connection.
+        endpoints: Vec<Endpoint>,
+        /// Ends the request, its response or its WebSocket when it resolves.
+        revoked: Option<BoxFuture<'static, ()>>,
+    },
+    /// The proxy answers it.
+    Respond(Box<Response<Body>>),
+}
+
 /// A connection to a pod.
 pub trait Socket: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -50,12 +72,18 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Socket for T {}
 /// A port of a pod. Requests share connections only if their endpoints are equal.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Endpoint {
+    /// Whose budget of connections it counts against.
+    pub caller: String,
     /// Of the pod.
     pub namespace: String,
     /// Where the pod runs.
     pub node: String,
+    /// The pod's name.
+    pub pod_name: String,
     /// The pod.
     pub pod_uid: String,
+    /// Of the pod's spec: a connection from before a stop or a suspension is not used again.
+    pub generation: u32,
     /// The pod's address; `None` is its loopback.
     pub address: Option<IpAddr>,
     /// The TCP port.
@@ -89,11 +117,17 @@ pub struct Limits {
     pub connections_per_address: usize,
     /// From the last byte of a request to the headers of its response.
     pub response_timeout: Duration,
+    /// An unused connection to a pod is closed after this time.
+    pub backend_idle: Duration,
 }
 
 impl Default for Limits {
     fn default() -> Self {
-        Self { connections_per_address: 1_024, response_timeout: Duration::from_secs(60) }
+        Self {
+            connections_per_address: 1_024,
+            response_timeout: Duration::from_secs(60),
+            backend_idle: Duration::from_secs(30),
+        }
     }
 }
 
@@ -112,7 +146,7 @@ impl Proxy {
     #[must_use]
     pub fn new(cluster: Arc<dyn Cluster>, limits: Limits, tasks: Tasks) -> Arc<Self> {
         let slots = || Slots::new(CONNECTIONS_MAX, limits.connections_per_address);
-        let pool = Pool::start(&tasks);
+        let pool = Pool::start(&tasks, limits.backend_idle);
         Arc::new(Self { cluster, limits, connections: slots(), requests: slots(), pool, tasks })
     }
 

@@ -28,6 +28,9 @@ pub const DISK_IOPS: &str = "boss.dev/disk-iops";
 /// is stored. Admission removes it.
 pub const DEFAULTS: &str = "boss.dev/defaults";
 
+/// The ports of a pod or Service that the sandbox proxy serves without a credential: `8080,3000`, or `*`.
+pub const PUBLIC_PORTS: &str = "boss.dev/public-ports";
+
 /// Class that the pod's words mean, set when the pod is bound.
 pub const RESOLVED_CLASS: &str = "boss.dev/resolved-class";
 

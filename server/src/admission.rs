@@ -31,6 +31,7 @@ mod refusal;
 mod revocations;
 mod run_state;
 pub(crate) mod runtime;
+mod sandbox_access;
 mod secrets;
 mod services;
 mod shared_pods;
@@ -71,7 +72,7 @@ pub use self::{
     revocations::{REVOCATION_MARGIN, revokes_as_much, revoking_as_long},
     write::Write,
 };
-pub(crate) use self::{escalation::check_exec, exec_user::ExecUser};
+pub(crate) use self::{escalation::check_exec, exec_user::ExecUser, sandbox_access::check_reach};
 use self::{
     limits::{Limits, asks_otherwise, check_zeros},
     policies::Asked,
@@ -270,6 +271,7 @@ impl Case<'_> {
         self.warn_of_unenforced_policies(key, &object, true);
         self.check_critical(None, &object)?;
         self.check_ingress(key, None, &object)?;
+        self.check_public_ports(key, None, &object)?;
         self.judge(Asked {
             operation: policy::Operation::Create,
             key,
@@ -361,6 +363,7 @@ impl Case<'_> {
         self.warn_of_unenforced_policies(key, &object, false);
         self.check_critical(old, &object)?;
         self.check_ingress(key, old, &object)?;
+        self.check_public_ports(key, old, &object)?;
         self.judge(Asked {
             operation: policy::Operation::Update,
             key,

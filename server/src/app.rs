@@ -46,6 +46,7 @@ use crate::{
     members::{self, Members, keeper::Keeper},
     metric_definitions,
     pki::standing::{self, Standing},
+    proxy,
     reads::Reads,
     scheduler::place_on_create::PlaceOnCreate,
     sealing::Vault,
@@ -94,6 +95,7 @@ pub struct App {
     groups: Groups,
     bound: Bound,
     ingress: Option<ingress::Listeners>,
+    proxy: Option<proxy::Listeners>,
     raft: Handle,
     authenticator: Authenticator,
     services: Services,
@@ -160,6 +162,10 @@ impl App {
         let bound = Bound::bind(config.listen, &identity, &environment.network, &accepted).await?;
         let ingress = match config.ingress.clone() {
             Some(settings) => Some(ingress::Listeners::bind(settings, &environment.network).await?),
+            None => None,
+        };
+        let proxy = match config.proxy.clone() {
+            Some(settings) => Some(proxy::Listeners::bind(settings, &environment.network).await?),
             None => None,
         };
         identity.reload_on_change(&groups.all, TLS_RELOAD_INTERVAL);
@@ -248,6 +254,7 @@ impl App {
             vault,
             provider,
             token_issuer: config.token_issuer.clone(),
+            proxy_url: config.proxy.as_ref().map(|it| it.domain.url().to_owned()),
             authenticator: authenticator.clone(),
             ends: standing.ends.clone(),
             audit: audit.clone(),
@@ -262,6 +269,7 @@ impl App {
             groups,
             bound,
             ingress,
+            proxy,
             raft,
             authenticator,
             services,
@@ -283,6 +291,7 @@ impl App {
             groups,
             bound,
             ingress,
+            proxy,
             raft,
             authenticator,
             services,
@@ -342,6 +351,18 @@ impl App {
                 raft: raft.clone(),
                 sessions: sessions.clone(),
                 vault: services.vault.clone(),
+                clock: environment.clock.clone(),
+            };
+            listeners.serve(parts, &groups.serving);
+        }
+        if let Some(listeners) = proxy {
+            let parts = proxy::Parts {
+                raft: raft.clone(),
+                reads: services.reads.clone(),
+                sessions: sessions.clone(),
+                authenticator: authenticator.clone(),
+                standing: standing.clone(),
+                audit: audit.clone(),
                 clock: environment.clock.clone(),
             };
             listeners.serve(parts, &groups.serving);

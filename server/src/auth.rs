@@ -8,6 +8,7 @@ mod ends;
 mod identity;
 pub mod node_authorizer;
 pub mod oidc;
+mod scope;
 pub(crate) mod token;
 
 pub use authenticator::Authenticator;
@@ -15,6 +16,7 @@ pub use boss_raft::state::rbac::service_account_groups;
 pub use certificate::{Principal, Problem as CertificateProblem};
 pub use ends::Ends;
 pub use identity::{Identity, Method, Role};
+pub use scope::Scope;
 
 use boss_base::jwt;
 use boss_raft::state::credentials::Withdrawn;

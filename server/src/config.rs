@@ -5,6 +5,7 @@ mod compaction;
 mod ingress;
 pub mod keys;
 mod oidc;
+mod proxy;
 
 use std::{
     collections::BTreeSet,
@@ -95,6 +96,8 @@ pub struct Config {
     pub listen: Listen,
     /// Where it serves Ingresses, if it does.
     pub ingress: Option<crate::ingress::Settings>,
+    /// Where it serves the sandbox proxy, if it does.
+    pub proxy: Option<crate::proxy::Settings>,
     /// Its certificate, key and the cluster's CA.
     pub tls: tls::Files,
     /// Public keys of those who sign tokens.
@@ -177,6 +180,7 @@ struct Raw {
     peer: Option<SocketAddr>,
     http: Option<SocketAddr>,
     ingress: Option<crate::ingress::Settings>,
+    proxy: Option<crate::proxy::Settings>,
     tls: Option<tls::Files>,
     token_keys: Vec<PathBuf>,
     token_issuer: Option<String>,
@@ -214,7 +218,9 @@ impl Raw {
         let peer = listen.address("peer", args.bind_peer.as_deref(), "--bind-peer", problems);
         let http = listen.address("http", args.bind_http.as_deref(), "--bind-http", problems);
         listen.finish(problems);
-        let ingress = ingress::read(&mut root, problems);
+        let proxy = proxy::read(&mut root, problems);
+        let ingress =
+            ingress::read(&mut root, proxy.as_ref().map(|it| it.domain.clone()), problems);
 
         let mut advertise = root.section("advertise", problems);
         let advertised_api = advertise.text("api", problems);
@@ -256,6 +262,7 @@ impl Raw {
             peer,
             http,
             ingress,
+            proxy,
             tls,
             token_keys,
             token_issuer,
@@ -285,6 +292,7 @@ impl Raw {
             data_dir: self.data_dir?,
             listen: Listen { api: self.api?, peer: self.peer?, http: self.http? },
             ingress: self.ingress,
+            proxy: self.proxy,
             tls: self.tls?,
             token_keys: self.token_keys,
             token_issuer: self.token_issuer,

@@ -1,9 +1,13 @@
 //! Serves Ingresses: gives the HTTP proxy its routes, certificates and connections, from this server's copy of the registry.
 
-mod certificates;
-mod endpoints;
+pub(crate) mod certificates;
+pub(crate) mod endpoints;
 
-use std::{collections::BTreeSet, net::SocketAddr, sync::Arc};
+use std::{
+    collections::BTreeSet,
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+};
 
 use arc_swap::ArcSwap;
 use boss_base::{
@@ -13,8 +17,9 @@ use boss_base::{
 };
 use boss_client::tunnel::{self, Refusal};
 use boss_gateway::proxy::{
-    Certificate, Cluster, Endpoint, Failure, Limits, Proxy, Scheme, Socket, Target,
+    Certificate, Cluster, Endpoint, Failure, Limits, Proxy, Route, Scheme, Socket, Target,
     ingress::{ANY_HOST, Routes},
+    sandbox::Domain,
 };
 use boss_proto::{ids::NodeName, kind::Kind, object::Resource, v1::Ingress};
 use boss_raft::{Handle, Interest, WatchError, state::View};
@@ -44,9 +49,17 @@ pub struct Settings {
     pub addresses: Vec<String>,
     /// Of the proxy.
     pub limits: Limits,
+    /// That of the sandbox proxy. No Ingress gets requests for it, should they come to the wrong port: they carry tokens.
+    pub sandbox_domain: Option<Domain>,
 }
 
 impl Settings {
+    /// Whether a host or wildcard host belongs to the sandbox proxy.
+    #[must_use]
+    pub fn is_reserved(&self, host: &str) -> bool {
+        self.sandbox_domain.as_ref().is_some_and(|domain| domain.contains(host))
+    }
+
     /// Whether the Ingress is of a class that this server serves.
     #[must_use]
     pub fn serves(&self, ingress: &Ingress) -> bool {
@@ -150,11 +163,24 @@ impl Ingresses {
 }
 
 impl Cluster for Ingresses {
-    fn route<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<Vec<Endpoint>, Failure>> {
+    fn route<'a>(
+        &'a self,
+        target: &'a Target,
+        _head: &'a mut http::request::Parts,
+        _client: IpAddr,
+    ) -> BoxFuture<'a, Result<Route, Failure>> {
         let Parts { raft, clock, .. } = &self.parts;
         let routes = self.routes.load();
-        let choose = |backend| endpoints::choose(&raft.view(), backend, clock.random_u64());
-        Box::pin(std::future::ready(routes.backend(target).map(choose)))
+        let backend = match self.settings.is_reserved(&target.host) {
+            true => Err(Failure::NoRoute),
+            false => routes.backend(target),
+        };
+        let route = backend.map(|backend| {
+            let caller = format!("ingresses of {}", backend.service.namespace);
+            let endpoints = endpoints::choose(&raft.view(), backend, &caller, clock.random_u64());
+            Route::Forward { endpoints, revoked: None }
+        });
+        Box::pin(std::future::ready(route))
     }
 
     fn certificate(&self, server_name: &str) -> Option<Certificate> {
@@ -163,13 +189,7 @@ impl Cluster for Ingresses {
     }
 
     fn dial<'a>(&'a self, to: &'a Endpoint) -> BoxFuture<'a, Result<Box<dyn Socket>, Failure>> {
-        let Endpoint { namespace, node, pod_uid, address, port, protocol: _ } = to.clone();
-        let dial = Dial {
-            caller: format!("ingresses of {namespace}"),
-            namespace,
-            node: NodeName::new(node),
-            target: tunnel::Target { pod_uid, address, port },
-        };
+        let dial = dial_of(to);
         Box::pin(async move {
             match self.parts.sessions.dial(&dial).await {
                 Ok(connection) => Ok(Box::new(connection) as Box<dyn Socket>),
@@ -182,7 +202,13 @@ impl Cluster for Ingresses {
     }
 }
 
-fn failure(error: &DialError) -> Failure {
+pub(crate) fn dial_of(endpoint: &Endpoint) -> Dial {
+    let Endpoint { caller, namespace, node, pod_uid, address, port, .. } = endpoint.clone();
+    let target = tunnel::Target { pod_uid, address, port };
+    Dial { caller, namespace, node: NodeName::new(node), target }
+}
+
+pub(crate) fn failure(error: &DialError) -> Failure {
     match error {
         DialError::Limit(_) | DialError::Refused(Refusal::TooMany) => Failure::Overloaded,
         DialError::Refused(Refusal::PortClosed) => Failure::PortClosed,

@@ -12,6 +12,7 @@ pub mod error;
 pub mod http;
 pub mod ingress;
 pub mod listeners;
+pub mod proxy;
 
 pub mod admission;
 pub mod api;

@@ -101,6 +101,7 @@ impl Papers {
             tls: self.tls_files(&folder, own.id)?,
             token_keys: vec![self.folder.join("token.pem")],
             ingress: None,
+            proxy: None,
             token_issuer: None,
             oidc: None,
             ca_key: None,

@@ -21,7 +21,7 @@ pub enum Tokens {
 #[derive(Debug, Clone, Args)]
 pub struct CreateToken {
     /// Create a join token for nodes: bossctl node join
-    #[arg(long = "node", id = "for_nodes", required_unless_present_any = ["control_plane", "service_account", "user"])]
+    #[arg(long = "node", id = "for_nodes", required_unless_present_any = ["control_plane", "service_account", "user", "sandbox"])]
     pub for_nodes: bool,
     /// Create a join token for one server: bossctl cluster join (`--server` is the global option here, too)
     // clap gives a command the options of all commands by their names, so that this one cannot be called `--server`.
@@ -39,6 +39,9 @@ pub struct CreateToken {
     /// A group of the user; needs the permission to impersonate it; may be repeated
     #[arg(long, value_name = "NAME", requires = "user", value_parser = not_blank)]
     pub group: Vec<String>,
+    /// Create a sandbox token: it acts as you, but only on the commands, files and ports of this pod
+    #[arg(long, value_name = "POD", conflicts_with_all = ["for_nodes", "control_plane", "service_account", "user"], value_parser = not_blank)]
+    pub sandbox: Option<String>,
     /// The only name that a node may join under
     #[arg(long, value_name = "NAME", requires = "for_nodes", conflicts_with = "name_prefix", value_parser = not_blank)]
     pub name: Option<String>,

@@ -15,7 +15,7 @@ use crate::{
 };
 
 mod example;
-mod ingress;
+mod listeners;
 mod ready;
 mod up;
 

@@ -2,7 +2,7 @@
 //! the end of credentials.
 
 use boss_base::files;
-use boss_client::Error;
+use boss_client::{Error, Sandbox};
 use boss_proto::v1::{
     self, TokenServiceAccount, TokenUser, create_token_request::Subject, revoke_request::Target,
 };
@@ -76,6 +76,13 @@ async fn create(args: args::CreateToken, session: &Session) -> Result<Exit, Fail
         let user = TokenUser { name, groups: args.group.clone() };
         return create_bearer(Subject::User(user), args, session).await;
     }
+    if let Some(pod) = &args.sandbox {
+        let signed =
+            Sandbox::named(&session.client, &session.namespace, pod).token(args.expires).await;
+        let signed =
+            signed.map_err(|error| Failure::from_sandbox("cannot make a token", &error))?;
+        return show(signed.token.unwrap_or_default(), args);
+    }
     let node = args.for_nodes.then(|| v1::NodeScope {
         name: args.name.clone().unwrap_or_default(),
         name_prefix: args.name_prefix.clone().unwrap_or_default(),
@@ -105,6 +112,10 @@ async fn create_bearer(
     let answer =
         terminal::waiting("asking for a token", session.client.create_token(request)).await;
     let answer = answer.map_err(|error| Failure::from_client("cannot make a token", &error))?;
+    show(answer, args)
+}
+
+fn show(answer: v1::CreateTokenResponse, args: args::CreateToken) -> Result<Exit, Failure> {
     let until = answer.expires_at.map_or_else(String::new, |at| output::rfc3339(at.seconds));
     terminal::note(&format!("token {}, good until {until}", answer.token_id));
     match args.out {

@@ -1,7 +1,11 @@
 //! The responses that the proxy makes itself. Anybody may read them, so they name no object of the cluster.
 
 use axum::body::Body;
-use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
+use boss_client::proxy::ERROR_HEADER;
+use http::{
+    HeaderValue, Response, StatusCode,
+    header::{CONTENT_TYPE, WWW_AUTHENTICATE},
+};
 
 /// Why a request has no response from a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
@@ -12,6 +16,22 @@ pub enum Failure {
     /// 400.
     #[error("the path must begin with a slash, and have no . or .. segment")]
     BadPath,
+    /// 400.
+    #[error(
+        "name a port as PORT-POD.NAMESPACE, in front of the sandbox domain or in the header Boss-Target"
+    )]
+    BadAddress,
+    /// 401, whether the pod exists or not.
+    #[error(
+        "this needs a link that has not expired (bossctl url), or a valid token in the header Boss-Token"
+    )]
+    Unauthenticated,
+    /// 403, whether the pod exists or not.
+    #[error("this token does not allow access to this port")]
+    Forbidden,
+    /// 404.
+    #[error("there is no such pod or Service")]
+    NotFound,
     /// 404.
     #[error("no rule matches this host and path")]
     NoRoute,
@@ -31,6 +51,15 @@ pub enum Failure {
     #[error("the backend sent no valid response")]
     BadResponse,
     /// 503.
+    #[error("the pod is not ready; try again later")]
+    NotReady,
+    /// 503.
+    #[error("the pod is stopped or suspended, or has ended")]
+    NotRunning,
+    /// 503.
+    #[error("this server cannot check permissions now; try again later")]
+    Unavailable,
+    /// 503.
     #[error("the backend has no ready endpoint")]
     NoEndpoint,
     /// 503.
@@ -42,22 +71,39 @@ pub enum Failure {
 }
 
 impl Failure {
-    fn status(self) -> StatusCode {
+    /// Also the word for programs.
+    fn status(self) -> (StatusCode, &'static str) {
         match self {
-            Self::BadHost | Self::BadPath => StatusCode::BAD_REQUEST,
-            Self::NoRoute => StatusCode::NOT_FOUND,
-            Self::Connect => StatusCode::METHOD_NOT_ALLOWED,
-            Self::Misdirected => StatusCode::MISDIRECTED_REQUEST,
-            Self::Unreachable | Self::PortClosed | Self::BadResponse => StatusCode::BAD_GATEWAY,
-            Self::NoEndpoint | Self::Overloaded => StatusCode::SERVICE_UNAVAILABLE,
-            Self::TimedOut => StatusCode::GATEWAY_TIMEOUT,
+            Self::BadHost | Self::BadPath | Self::BadAddress => {
+                (StatusCode::BAD_REQUEST, "bad-request")
+            }
+            Self::Unauthenticated => (StatusCode::UNAUTHORIZED, "unauthenticated"),
+            Self::Forbidden => (StatusCode::FORBIDDEN, "forbidden"),
+            Self::NoRoute | Self::NotFound => (StatusCode::NOT_FOUND, "not-found"),
+            Self::Connect => (StatusCode::METHOD_NOT_ALLOWED, "bad-request"),
+            Self::Misdirected => (StatusCode::MISDIRECTED_REQUEST, "bad-request"),
+            Self::Unreachable => (StatusCode::BAD_GATEWAY, "unreachable"),
+            Self::PortClosed => (StatusCode::BAD_GATEWAY, "port-closed"),
+            Self::BadResponse => (StatusCode::BAD_GATEWAY, "bad-response"),
+            Self::NoEndpoint | Self::NotReady => (StatusCode::SERVICE_UNAVAILABLE, "not-ready"),
+            Self::NotRunning => (StatusCode::SERVICE_UNAVAILABLE, "not-running"),
+            Self::Overloaded | Self::Unavailable => {
+                (StatusCode::SERVICE_UNAVAILABLE, "unavailable")
+            }
+            Self::TimedOut => (StatusCode::GATEWAY_TIMEOUT, "timed-out"),
         }
     }
 
     pub(super) fn into_response(self) -> Response<Body> {
-        let mut response = Response::new(Body::from(format!("{}: {self}\n", self.status())));
-        *response.status_mut() = self.status();
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        let (status, word) = self.status();
+        let mut response = Response::new(Body::from(format!("{status}: {self}\n")));
+        *response.status_mut() = status;
+        let headers = response.headers_mut();
+        headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain"));
+        headers.insert(ERROR_HEADER, HeaderValue::from_static(word));
+        if self == Self::Unauthenticated {
+            headers.insert(WWW_AUTHENTICATE, HeaderValue::from_static("Bearer"));
+        }
         response
     }
 }

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use boss_base::tasks::OnExit;
+use boss_client::proxy::ERROR_HEADER;
+use futures_util::FutureExt;
 use http::{
     HeaderValue, Request, Response, StatusCode, Uri, Version,
     header::{CONTENT_LENGTH, HOST, TE, TRANSFER_ENCODING},
@@ -16,11 +18,12 @@ use hyper_util::rt::TokioIo;
 use tokio_util::io::InspectReader;
 
 use super::{
-    Endpoint, Failure, Protocol, Proxy, Scheme, Target,
+    Endpoint, Failure, Protocol, Proxy, Route, Scheme, Target,
     activity::{Activity, observe},
     headers,
     listener::{Client, OpenRequest},
     pool::{Lease, Sender},
+    revocation::{self, Revoked},
 };
 
 /// A request as a pod is to get it, in whichever protocol.
@@ -55,32 +58,42 @@ impl Proxy {
         let upgrade = upgrade.filter(|_| headers::is_websocket(&head.headers));
         let scheme = if client.server_name.is_some() { Scheme::Https } else { Scheme::Http };
         headers::prepare_request(&mut head.headers, client.address, scheme, &authority);
+        let (endpoints, revoked) =
+            match self.cluster.route(&target, &mut head, client.address).await? {
+                Route::Forward { endpoints, revoked } => {
+                    (endpoints, revoked.map(FutureExt::shared))
+                }
+                Route::Respond(response) => return Ok(*response),
+            };
         let outgoing = Outgoing { head, authority, is_websocket: upgrade.is_some() };
 
         let upload = Activity::new();
         let activities = [upload.clone(), client.activity.clone()];
         let body = observe(body, move || activities.iter().for_each(Activity::touch));
-        let exchange =
-            async { self.send(&outgoing, body, self.cluster.route(&target).await?).await };
+        let body = revocation::guard(body, revoked.as_ref());
         let (mut response, lease) = tokio::select! {
-            exchanged = exchange => exchanged?,
+            biased;
+            exchanged = self.send(&outgoing, body, endpoints) => exchanged?,
+            () = revocation::wait(revoked.clone()) => return Err(Failure::Forbidden),
             () = upload.idle_for(|| self.limits.response_timeout) => return Err(Failure::TimedOut),
         };
 
         *response.version_mut() = Version::default();
         headers::remove_hop_by_hop(response.headers_mut());
+        response.headers_mut().remove(ERROR_HEADER);
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let upgrades =
                 [upgrade.ok_or(Failure::BadResponse)?, hyper::upgrade::on(&mut response)];
-            self.carry_websocket(upgrades, open);
+            self.carry_websocket(upgrades, open, revoked);
             headers::set_websocket(response.headers_mut());
             return Ok(response.map(|_| Body::empty()));
         }
         Ok(response.map(|body| {
-            observe(body, move || {
+            let body = observe(body, move || {
                 let _held = (&lease, &open);
                 open.client.activity.touch();
-            })
+            });
+            revocation::guard(body, revoked.as_ref())
         }))
     }
 
@@ -124,7 +137,12 @@ impl Proxy {
     }
 
     /// Copies between the upgraded connections of client and pod.
-    fn carry_websocket(&self, [client, pod]: [OnUpgrade; 2], open: OpenRequest) {
+    fn carry_websocket(
+        &self,
+        [client, pod]: [OnUpgrade; 2],
+        open: OpenRequest,
+        revoked: Option<Revoked>,
+    ) {
         let (stopping, response_timeout) = (self.tasks.token(), self.limits.response_timeout);
         self.tasks.spawn("proxy websocket", OnExit::Log, async move {
             let copy = async {
@@ -136,6 +154,7 @@ impl Proxy {
             };
             tokio::select! {
                 () = copy => {}
+                () = revocation::wait(revoked) => {}
                 () = open.client.timed_out(response_timeout) => {}
                 () = stopping.cancelled() => {}
             }

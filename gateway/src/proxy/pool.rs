@@ -21,9 +21,9 @@ use super::{Endpoint, Protocol, Socket, listener::Executor};
 
 /// Idle connections to the pods of one namespace. They count against its limit of connections.
 const IDLE_PER_NAMESPACE_MAX: usize = 256;
-/// An idle connection is closed after this time.
-const IDLE_MAX: Duration = Duration::from_secs(30);
-const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
+const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
+/// For a connection to be ready for the next request.
+const RELEASE_MAX: Duration = Duration::from_secs(5);
 /// Of a response that the client has not read yet, and so also of its headers.
 const BUFFER_BYTES: u32 = 128 * 1024;
 
@@ -106,13 +106,13 @@ pub(super) struct Lease {
 }
 
 impl Pool {
-    pub(super) fn start(tasks: &Tasks) -> Arc<Self> {
+    pub(super) fn start(tasks: &Tasks, idle_max: Duration) -> Arc<Self> {
         let pool = Arc::new(Self { by_namespace: Mutex::default(), tasks: tasks.clone() });
         let (swept, stopping) = (Arc::clone(&pool), tasks.token());
         tasks.spawn("proxy pool", OnExit::StopProcess, async move {
             while stopping.run_until_cancelled(tokio::time::sleep(SWEEP_INTERVAL)).await.is_some() {
                 swept.lock().retain(|_, idle| {
-                    idle.retain(|it| it.sender.is_ready() && it.since.elapsed() < IDLE_MAX);
+                    idle.retain(|it| it.sender.is_ready() && it.since.elapsed() < idle_max);
                     !idle.is_empty()
                 });
             }
@@ -159,7 +159,7 @@ impl Drop for Lease {
         // The connection's task may not have seen the end of the response yet.
         let pool = Arc::clone(&self.pool);
         self.pool.tasks.spawn("proxy release", OnExit::Log, async move {
-            if let Ok(Ok(())) = tokio::time::timeout(SWEEP_INTERVAL, sender.ready()).await {
+            if let Ok(Ok(())) = tokio::time::timeout(RELEASE_MAX, sender.ready()).await {
                 pool.put(endpoint, sender);
             }
         });

@@ -23,8 +23,16 @@ use super::*;
 struct TwoEndpoints(mpsc::UnboundedSender<DuplexStream>);
 
 impl Cluster for TwoEndpoints {
-    fn route<'a>(&'a self, target: &'a Target) -> BoxFuture<'a, Result<Vec<Endpoint>, Failure>> {
+    fn route<'a>(
+        &'a self,
+        target: &'a Target,
+        _: &'a mut Parts,
+        _: IpAddr,
+    ) -> BoxFuture<'a, Result<Route, Failure>> {
         let endpoint = |port| Endpoint {
+            caller: "c".into(),
+            pod_name: "p".into(),
+            generation: 1,
             namespace: "n".into(),
             node: "n1".into(),
             pod_uid: "u".into(),
@@ -32,7 +40,8 @@ impl Cluster for TwoEndpoints {
             port,
             protocol: if target.host == "h2" { Protocol::Http2 } else { Protocol::Http1 },
         };
-        Box::pin(std::future::ready(Ok(vec![endpoint(1), endpoint(2)])))
+        let endpoints = vec![endpoint(1), endpoint(2)];
+        Box::pin(std::future::ready(Ok(Route::Forward { endpoints, revoked: None })))
     }
 
     fn certificate(&self, _: &str) -> Option<Certificate> {
@@ -139,7 +148,11 @@ async fn only_a_websocket_is_upgraded() {
 
 #[tokio::test]
 async fn a_silent_pod_is_a_504_and_a_connection_above_the_limit_is_closed() {
-    let limits = Limits { connections_per_address: 1, response_timeout: Duration::from_millis(50) };
+    let limits = Limits {
+        connections_per_address: 1,
+        response_timeout: Duration::from_millis(50),
+        ..Limits::default()
+    };
     let (address, mut pods) = start(limits).await;
     let mut client = TcpStream::connect(address).await.unwrap();
     say(&mut client, GET).await;

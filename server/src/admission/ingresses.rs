@@ -18,6 +18,8 @@ use crate::ingress;
 
 /// As no policy can be called.
 const TOLD_BY: &str = "system:ingresses";
+/// Labels under which countries register domains, as in `co.uk`.
+const REGISTRY_LABELS: [&str; 9] = ["ac", "co", "com", "edu", "gov", "ne", "net", "or", "org"];
 
 impl Case<'_> {
     /// The author of a spec decides which pods get what its certificates protect, and so must be allowed to read them.
@@ -32,6 +34,7 @@ impl Case<'_> {
         if old.is_some_and(|old| old.spec == new.spec) {
             return Ok(());
         }
+        self.check_hosts(old, new)?;
         let names = new.spec.iter().flat_map(|spec| &spec.tls).map(|tls| &*tls.secret_name);
         for name in names.filter(|name| !name.is_empty()).collect::<BTreeSet<_>>() {
             let secret = Key::new(Kind::Secret, &*key.namespace, name);
@@ -44,6 +47,29 @@ impl Case<'_> {
         if let Some(message) = self.why_not_served(old, new) {
             let (policy, result) = (TOLD_BY.to_owned(), Outcome::Warned.as_str().to_owned());
             self.notes.borrow_mut().findings.push(PolicyResult { policy, result, message });
+        }
+        Ok(())
+    }
+
+    /// Hosts that the Ingress has already stay valid.
+    fn check_hosts(&self, old: Option<&Ingress>, new: &Ingress) -> Result<(), Refusal> {
+        let stored = || old.iter().flat_map(|old| &old.spec).flat_map(|spec| &spec.rules);
+        let rules = new.spec.iter().flat_map(|spec| &spec.rules).enumerate();
+        for (index, rule) in rules.filter(|(_, rule)| stored().all(|it| it.host != rule.host)) {
+            let host = &rule.host;
+            if self.stamp.ingress.is_some_and(|settings| settings.is_reserved(host)) {
+                let field = format!("spec.rules[{index}].host");
+                let hint = "use another host, or bossctl url";
+                return Err(Refusal::invalid(field, "is in the domain of the sandbox proxy", hint));
+            }
+            let everywhere = Attributes::over("create", Kind::Ingress, "");
+            if is_wide_wildcard(host) && !self.view.authorize(self.caller, &everywhere).allowed {
+                let reason = format!(
+                    "{host} would keep other namespaces from using their own domains, and needs the permission to \
+                     create Ingresses in all namespaces: name your own domain, as in *.example.com"
+                );
+                return Err(Refusal::Forbidden { reason });
+            }
         }
         Ok(())
     }
@@ -75,6 +101,15 @@ impl Case<'_> {
         all.push(&written);
         ingress::describe_refused(&claim_hosts(&all).pop()?.refused)
     }
+}
+
+/// Whether it matches whole domains of others, as `*.com` and `*.co.uk` do.
+fn is_wide_wildcard(host: &str) -> bool {
+    host.strip_prefix("*.").is_some_and(|parent| {
+        parent
+            .split_once('.')
+            .is_none_or(|(label, top)| top.len() == 2 && REGISTRY_LABELS.contains(&label))
+    })
 }
 
 /// Only the leader records which hosts an Ingress has: a forged record could take a host from another namespace.

@@ -229,6 +229,13 @@ impl AuthorizeLayer {
         request.extensions_mut().insert(identity.clone());
         self.authenticator.check_counts(&identity)?;
         self.lives.check(request.headers())?;
+        if let Some(scope) = &identity.scope
+            && (scope.port.is_some() || !permissions::takes_sandbox_tokens(request.uri().path()))
+        {
+            return Err(Error::Forbidden(
+                "a sandbox token allows only its pod's commands, files and ports, and a link only HTTP requests".to_owned(),
+            ));
+        }
         match found {
             None | Some((_, Door::Server)) => {
                 return Err(Error::Unimplemented(format!(

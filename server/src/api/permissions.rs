@@ -92,6 +92,7 @@ const DOORS: &[(&str, Door)] = &[
     ("/boss.v1.Auth/Explain", Door::Identity),
     // Whoever asks for one asks for the right to impersonate, or for serviceaccounts/token.
     ("/boss.v1.Tokens/Create", Door::Identity),
+    ("/boss.v1.Tokens/CreateForSandbox", Door::Right { verb: "create", part: "exec" }),
     // Callers may end their own credential; those of others are ended by who may create revocations.
     ("/boss.v1.Tokens/Revoke", Door::Identity),
     ("/boss.v1.Tokens/KeySet", Door::Identity),
@@ -200,9 +201,10 @@ pub enum Pace {
 }
 
 /// Methods that give somebody a credential or the whole registry, or do something of which the log knows nothing.
-const ALWAYS_KEPT: [&str; 18] = [
+const ALWAYS_KEPT: [&str; 19] = [
     "/boss.v1.Cluster/TransferLeader",
     "/boss.v1.Tokens/Create",
+    "/boss.v1.Tokens/CreateForSandbox",
     "/boss.v1.Login/Exchange",
     "/boss.v1.Certificates/RenewUser",
     "/boss.v1.Cluster/SaveSnapshot",
@@ -254,6 +256,23 @@ const STREAMS: [&str; 19] = [
 #[must_use]
 pub fn is_stream(method: &str) -> bool {
     STREAMS.contains(&method)
+}
+
+/// The methods, or whole services, that a sandbox token may call. Each confines it to its pod, through `sessions::rights`.
+const SANDBOX_TOKEN_METHODS: [&str; 5] = [
+    "/boss.v1.Pods/Exec",
+    "/boss.v1.Pods/Copy",
+    "/boss.v1.Pods/PortForward",
+    "/boss.v1.Commands/",
+    "/boss.v1.Files/",
+];
+
+/// Whether a sandbox token may call the method.
+#[must_use]
+pub fn takes_sandbox_tokens(path: &str) -> bool {
+    SANDBOX_TOKEN_METHODS
+        .iter()
+        .any(|it| *it == path || (it.ends_with('/') && path.starts_with(it)))
 }
 
 /// Methods of objects that are streams of other calls.

@@ -3,6 +3,7 @@
 
 mod issue;
 mod login;
+mod sandbox;
 
 use std::{sync::Arc, time::Duration};
 
@@ -15,11 +16,11 @@ use boss_proto::{
     },
     object::Resource,
     v1::{
-        CreateRequest, CreateTokenRequest, CreateTokenResponse, JoinToken, KeySetRequest,
-        KeySetResponse, Object, ObjectMeta, RequestId, Revocation, RevocationSpec,
-        RevokeCertificatesRequest, RevokeCertificatesResponse, RevokeRequest, RevokeResponse,
-        UpdateRequest, create_token_request::Subject as Wanted, revoke_request,
-        tokens_server::Tokens,
+        CreateRequest, CreateSandboxTokenRequest, CreateSandboxTokenResponse, CreateTokenRequest,
+        CreateTokenResponse, JoinToken, KeySetRequest, KeySetResponse, Object, ObjectMeta,
+        RequestId, Revocation, RevocationSpec, RevokeCertificatesRequest,
+        RevokeCertificatesResponse, RevokeRequest, RevokeResponse, UpdateRequest,
+        create_token_request::Subject as Wanted, revoke_request, tokens_server::Tokens,
     },
 };
 use boss_raft::state::{
@@ -57,6 +58,7 @@ pub struct TokensService {
     authenticator: Authenticator,
     clock: Arc<dyn Clock>,
     issuer_for_others: Option<String>,
+    proxy_url: Option<String>,
 }
 
 /// What the services of tokens are made of.
@@ -75,16 +77,26 @@ pub struct TokensParts {
     pub clock: Arc<dyn Clock>,
     /// What this cluster is to others who believe its tokens.
     pub issuer_for_others: Option<String>,
+    /// Where clients reach this server's sandbox proxy, if it has one.
+    pub proxy_url: Option<String>,
 }
 
 impl TokensService {
     /// The service over these doors.
     #[must_use]
     pub fn new(parts: TokensParts) -> Self {
-        let TokensParts { reads, writes, members, authenticator, vault, clock, issuer_for_others } =
-            parts;
+        let TokensParts {
+            reads,
+            writes,
+            members,
+            authenticator,
+            vault,
+            clock,
+            issuer_for_others,
+            proxy_url,
+        } = parts;
         let issuer = Issuer::new(authenticator.cluster_id().clone(), vault);
-        Self { reads, writes, members, issuer, authenticator, clock, issuer_for_others }
+        Self { reads, writes, members, issuer, authenticator, clock, issuer_for_others, proxy_url }
     }
 
     /// The service for people of this provider; without one nobody logs in.
@@ -407,6 +419,20 @@ impl Tokens for TokensService {
         let identity = Identity::of(&request)?;
         let answer = self.do_create(&identity, request.get_ref().clone()).await?;
         Subject::tell(&request, |asked| login::minted(whom_of(asked), &answer));
+        Ok(Response::new(answer))
+    }
+
+    async fn create_for_sandbox(
+        &self,
+        request: Request<CreateSandboxTokenRequest>,
+    ) -> Result<Response<CreateSandboxTokenResponse>, Status> {
+        let identity = Identity::of(&request)?;
+        let answer = self.sandbox_token(&identity, request.get_ref()).await?;
+        let id = answer.token.as_ref().map_or("", |token| token.token_id.as_str());
+        Subject::tell(&request, |asked| match asked.port {
+            0 => format!("token {id} for {}", sandbox::key_of(asked)),
+            port => format!("token {id} for {} port {port}", sandbox::key_of(asked)),
+        });
         Ok(Response::new(answer))
     }
 

@@ -85,6 +85,8 @@ pub(super) struct Services {
     pub(super) provider: Option<Provider>,
     /// What this cluster is to others who believe its tokens.
     pub(super) token_issuer: Option<String>,
+    /// Where clients reach the sandbox proxy.
+    pub(super) proxy_url: Option<String>,
     pub(super) audit: Audit,
     /// Whether this server may serve anybody.
     pub(super) standing: Standing,
@@ -118,6 +120,7 @@ impl Services {
             vault: self.vault.clone(),
             clock: self.clock.clone(),
             issuer_for_others: self.token_issuer.clone(),
+            proxy_url: self.proxy_url.clone(),
         });
         let certificates = CertificatesService::new(self.raft.clone(), self.members.clone());
         let routes = Routes::default()

@@ -107,13 +107,20 @@ impl Authenticator {
         if let Role::Server(_) = identity.role {
             return Err(Error::Certificate(CertificateProblem::OfServer));
         }
+        if identity.scope.is_some() {
+            return Err(Error::TokenClaims("a sandbox token allows no write".to_owned()));
+        }
         self.check_counts(&identity)?;
         Ok(identity)
     }
 
     /// Whether the credential counts, as far as this server knows.
     pub fn check_counts(&self, identity: &Identity) -> Result<(), Error> {
-        (self.registry)().check_credential(identity.shown()).map_err(Error::Withdrawn)
+        let view = (self.registry)();
+        if let Some(scope) = &identity.scope {
+            scope.check_parent(&view, identity.expires_at).map_err(Error::Withdrawn)?;
+        }
+        view.check_credential(identity.shown()).map_err(Error::Withdrawn)
     }
 
     /// Whether the certificate of a server still counts. When it ends does not matter here: the connection was opened
@@ -150,7 +157,8 @@ impl Authenticator {
         &self.cluster_id
     }
 
-    fn identify_token(&self, token: &str) -> Result<Arc<Identity>, Error> {
+    /// Who shows this token, whether it still counts or was taken back.
+    pub(crate) fn identify_token(&self, token: &str) -> Result<Arc<Identity>, Error> {
         self.remembered(token.as_bytes(), || {
             let expected = Expected {
                 audience: self.cluster_id.as_str(),

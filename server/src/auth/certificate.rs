@@ -133,6 +133,7 @@ pub(super) fn identify(
             .unwrap_or(0)
             .saturating_add(CLOCK_SKEW.as_secs()),
         bound_to: Vec::new(),
+        scope: None,
         credential: Credential { proof: Some(Proof::Certificate(chain)) },
     })
 }

@@ -13,7 +13,7 @@ use boss_raft::state::{
     rbac::{Names, SERVERS_GROUP},
 };
 
-use super::Error;
+use super::{Error, Scope};
 
 /// Who calls, and until when that is so.
 #[derive(Debug, Clone, PartialEq)]
@@ -41,6 +41,8 @@ pub struct Identity {
     pub generation: u64,
     /// The credential counts only as long as these very objects stand.
     pub bound_to: Vec<ObjectReference>,
+    /// What a sandbox token is confined to; `None` for any other credential.
+    pub scope: Option<Arc<Scope>>,
     /// The proof itself, for the one hop to the leader.
     pub credential: Credential,
 }
@@ -107,6 +109,7 @@ impl Identity {
             certificate_serial: String::new(),
             generation: 0,
             bound_to: Vec::new(),
+            scope: None,
             credential: Credential::default(),
         }
     }
@@ -158,6 +161,7 @@ impl Identity {
             certificate_serial: String::new(),
             generation: 0,
             bound_to: Vec::new(),
+            scope: None,
             credential: Credential::default(),
         }
     }

@@ -1,5 +1,7 @@
 //! Bearer tokens: from header to identity. Knows no certificate.
 
+use std::sync::Arc;
+
 use boss_base::jwt::{Refusal, Verified};
 use boss_proto::{
     kind::Kind,
@@ -12,8 +14,8 @@ use http::{HeaderMap, header::AUTHORIZATION};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    AUTHENTICATED_GROUP, Error, Identity, Method, Role, check_user_names, service_account_groups,
-    service_account_uid,
+    AUTHENTICATED_GROUP, Error, Identity, Method, Role, Scope, check_user_names,
+    service_account_groups, service_account_uid,
 };
 
 /// Who signs the cluster's tokens.
@@ -46,6 +48,9 @@ pub(crate) struct Own {
     /// The pod that it is for.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pod: Option<Bound>,
+    /// What a sandbox token is confined to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) sandbox: Option<Scope>,
 }
 
 /// An object that must stand.
@@ -95,6 +100,8 @@ pub(super) fn identify(
     key: Option<ObjectReference>,
 ) -> Result<Identity, Error> {
     let Verified { registered, claims: Claims { name, groups, boss, login_ends } } = verified;
+    // Whichever key has signed it: without this claim, the token would allow more.
+    let scope = boss.as_ref().and_then(|own| own.sandbox.clone());
     let own = boss.filter(|_| key.is_some());
     let login_ends = login_ends.filter(|_| key.is_some());
     let account = own.as_ref().and_then(|own| own.service_account.as_ref());
@@ -123,7 +130,11 @@ pub(super) fn identify(
     }
     let pod = own.as_ref().and_then(|own| own.pod.as_ref()).map(|pod| pod.reference(Kind::Pod));
     let account = account.map(|account| account.reference(Kind::ServiceAccount));
-    let bound_to = account.into_iter().chain(pod).chain(key).collect();
+    let sandbox = scope.as_ref().map(|scope| {
+        let Scope { namespace, name, uid, .. } = scope.clone();
+        Bound { namespace, name, uid }.reference(scope.kind())
+    });
+    let bound_to = account.into_iter().chain(pod).chain(sandbox).chain(key).collect();
     groups.push(AUTHENTICATED_GROUP.to_owned());
     Ok(Identity {
         username: name,
@@ -137,6 +148,7 @@ pub(super) fn identify(
         certificate_serial: String::new(),
         generation: own.map_or(registered.iat, |own| own.generation),
         bound_to,
+        scope: scope.map(Arc::new),
         credential: Credential { proof: Some(Proof::Token(token.to_owned())) },
     })
 }

@@ -1,9 +1,13 @@
 //! `[ingress]`: the listeners for HTTP traffic to pods. There are none unless it names one.
 
-use std::{net::IpAddr, ops::RangeInclusive, time::Duration};
+use std::{
+    net::{IpAddr, SocketAddr},
+    ops::RangeInclusive,
+    time::Duration,
+};
 
 use boss_base::config::{Problems, Section};
-use boss_gateway::proxy::{Limits, Scheme};
+use boss_gateway::proxy::{Limits, Scheme, sandbox::Domain};
 use boss_proto::labels;
 
 use crate::ingress::Settings;
@@ -11,14 +15,13 @@ use crate::ingress::Settings;
 const CLASS_NAME_DEFAULT: &str = "boss";
 
 /// `None` without a listener.
-pub(super) fn read(root: &mut Section, problems: &mut Problems) -> Option<Settings> {
+pub(super) fn read(
+    root: &mut Section,
+    sandbox_domain: Option<Domain>,
+    problems: &mut Problems,
+) -> Option<Settings> {
     let mut section = root.section("ingress", problems);
-    let mut listener = |key, scheme| {
-        let address = section.has(key).then(|| section.address(key, None, "", problems));
-        Some((address??, scheme))
-    };
-    let listeners = [listener("http", Scheme::Http), listener("https", Scheme::Https)];
-    let listeners: Vec<_> = listeners.into_iter().flatten().collect();
+    let listeners = read_listeners(&mut section, problems);
     let class_names = match section.has("class_names") {
         true => section.texts("class_names", problems),
         false => vec![CLASS_NAME_DEFAULT.to_owned()],
@@ -30,10 +33,30 @@ pub(super) fn read(root: &mut Section, problems: &mut Problems) -> Option<Settin
     }
     let limits = read_limits(&mut section, problems);
     section.finish(problems);
-    (!listeners.is_empty()).then_some(Settings { listeners, class_names, addresses, limits })
+    (!listeners.is_empty()).then_some(Settings {
+        listeners,
+        class_names,
+        addresses,
+        limits,
+        sandbox_domain,
+    })
 }
 
-fn read_limits(section: &mut Section, problems: &mut Problems) -> Limits {
+pub(super) fn read_listeners(
+    section: &mut Section,
+    problems: &mut Problems,
+) -> Vec<(SocketAddr, Scheme)> {
+    let mut listener = |key, scheme| {
+        let address = section.has(key).then(|| section.address(key, None, "", problems));
+        Some((address??, scheme))
+    };
+    [listener("http", Scheme::Http), listener("https", Scheme::Https)]
+        .into_iter()
+        .flatten()
+        .collect()
+}
+
+pub(super) fn read_limits(section: &mut Section, problems: &mut Problems) -> Limits {
     let mut read = |key, range: RangeInclusive<u64>| {
         let number = section.number(key, problems)?;
         if range.contains(&number) {
@@ -50,5 +73,6 @@ fn read_limits(section: &mut Section, problems: &mut Problems) -> Limits {
             .and_then(|number| usize::try_from(number).ok())
             .unwrap_or(default.connections_per_address),
         response_timeout: timeout.map_or(default.response_timeout, Duration::from_secs),
+        ..default
     }
 }

@@ -27,6 +27,22 @@ pub const KEYS: &[(&str, &str)] = &[
         "ingress.response_timeout_seconds",
         "how long a pod may take from the last byte of a request to the headers of its response; default 60",
     ),
+    ("proxy.http", "address at which the sandbox proxy listens without TLS; default: none"),
+    ("proxy.https", "address at which the sandbox proxy listens with TLS; default: none"),
+    (
+        "proxy.url",
+        "the sandbox proxy as clients reach it, such as `https://sandboxes.example.com`; required with a listener",
+    ),
+    (
+        "proxy.tls_secret",
+        "`NAMESPACE/NAME` of the Secret with `tls.crt` and `tls.key`; required with `proxy.https`",
+    ),
+    (
+        "proxy.wait_seconds",
+        "how long a request waits for a pod that is not ready, 0 to 3600; default 30",
+    ),
+    ("proxy.connections_per_address", "as `ingress.connections_per_address`"),
+    ("proxy.response_timeout_seconds", "as `ingress.response_timeout_seconds`"),
     ("advertise.api", "what clients are told, if it differs from `members`"),
     ("advertise.peer", "what other servers are told, if it differs from `members`"),
     ("tls.certificate", "its certificate"),
@@ -128,12 +144,13 @@ mod tests {
     use super::*;
 
     /// What reads the file.
-    const READERS: [&str; 5] = [
+    const READERS: [&str; 6] = [
         include_str!("../config.rs"),
         include_str!("audit.rs"),
         include_str!("compaction.rs"),
         include_str!("ingress.rs"),
         include_str!("oidc.rs"),
+        include_str!("proxy.rs"),
     ];
 
     #[test]

@@ -15,10 +15,10 @@ use crate::sealing::Vault;
 type Parsed = HashMap<Key, (Revision, Option<Certificate>)>;
 
 #[derive(Default)]
-pub(super) struct Certificates(Mutex<Parsed>);
+pub(crate) struct Certificates(Mutex<Parsed>);
 
 impl Certificates {
-    pub(super) fn of(&self, secret: &Arc<Record>, vault: &Vault) -> Option<Certificate> {
+    pub(crate) fn of(&self, secret: &Arc<Record>, vault: &Vault) -> Option<Certificate> {
         if let Some((revision, known)) = self.lock().get(&secret.key)
             && *revision == secret.revision
         {
@@ -30,7 +30,7 @@ impl Certificates {
         let value = |key: &str| data.get(key).map_or(&[][..], |value| &value[..]);
         let parsed = Certificate::from_pem(value("tls.crt"), value("tls.key"));
         if let Err(error) = &parsed {
-            tracing::warn!(secret = %secret.key, %error, "an Ingress cannot use tls.crt and tls.key of its Secret");
+            tracing::warn!(secret = %secret.key, %error, "cannot use tls.crt and tls.key of a Secret for HTTPS");
         }
         let parsed = parsed.ok();
         self.lock().insert(secret.key.clone(), (secret.revision, parsed.clone()));

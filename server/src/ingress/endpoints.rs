@@ -17,7 +17,7 @@ use boss_raft::state::View;
 const ATTEMPTS_MAX: usize = 3;
 
 /// Some ready endpoints, beginning at a random one.
-pub(super) fn choose(view: &View, backend: &Backend, random: u64) -> Vec<Endpoint> {
+pub(crate) fn choose(view: &View, backend: &Backend, caller: &str, random: u64) -> Vec<Endpoint> {
     let service = view.get(&backend.service).and_then(|it| Service::from_object(&it.object));
     let Some(Service { spec: Some(spec), status: Some(status), .. }) = service else {
         return Vec::new();
@@ -43,12 +43,18 @@ pub(super) fn choose(view: &View, backend: &Backend, random: u64) -> Vec<Endpoin
     let endpoints = ready.filter_map(|listed| {
         let pod = Key::new(Kind::Pod, &*backend.service.namespace, &*listed.pod_name);
         let port = u16::try_from(*listed.ports.get(index)?).ok().filter(|port| *port > 0)?;
-        endpoint(view, &pod, port, protocol)
+        endpoint(view, &pod, port, protocol, caller)
     });
     endpoints.take(ATTEMPTS_MAX).collect()
 }
 
-fn endpoint(view: &View, key: &Key, port: u16, protocol: Protocol) -> Option<Endpoint> {
+fn endpoint(
+    view: &View,
+    key: &Key,
+    port: u16,
+    protocol: Protocol,
+    caller: &str,
+) -> Option<Endpoint> {
     let record = view.get(key).filter(|record| !record.is_terminating())?;
     let pod = record.pod()?;
     let (spec, ip) = (pod.spec.as_ref()?, &pod.status.as_ref()?.pod_ip);
@@ -56,9 +62,12 @@ fn endpoint(view: &View, key: &Key, port: u16, protocol: Protocol) -> Option<End
     // In the node's network, any other port or address would be the node's, not the pod's.
     let is_of_pod = has_own_network(spec) || (declares(spec, port) && is_of_node(view, spec, ip));
     is_of_pod.then(|| Endpoint {
+        caller: caller.to_owned(),
         namespace: key.namespace.clone(),
         node: spec.node_name.clone(),
+        pod_name: key.name.clone(),
         pod_uid: record.metadata().uid.clone(),
+        generation: record.metadata().generation,
         address: Some(address),
         port,
         protocol,
@@ -70,7 +79,7 @@ fn has_own_network(spec: &PodSpec) -> bool {
         && spec.network.as_ref().is_some_and(|network| network.mode == NetworkMode::Nat.as_str())
 }
 
-fn declares(spec: &PodSpec, port: u16) -> bool {
+pub(crate) fn declares(spec: &PodSpec, port: u16) -> bool {
     let mut ports = spec.containers.iter().chain(&spec.init_containers).flat_map(|it| &it.ports);
     ports.any(|it| it.container_port == u32::from(port) && matches!(&*it.protocol, "" | "TCP"))
 }

@@ -64,6 +64,10 @@ impl Rights {
 
     fn check_rules(&self, view: &View) -> Result<(), Refusal> {
         let Self { identity, key, access, .. } = self;
+        if identity.scope.as_ref().is_some_and(|scope| !scope.names(key)) {
+            let reason = "the sandbox token is for another pod".to_owned();
+            return Err(Refusal::Forbidden { reason });
+        }
         match access {
             Access::Log => authorize(view, identity, &Attributes::on("get", key).part("log")),
             Access::Act { part, pod } => {

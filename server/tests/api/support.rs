@@ -351,6 +351,7 @@ fn config(
         tls: files,
         token_keys: vec![folder.join("token.pem")],
         ingress: None,
+        proxy: None,
         token_issuer: None,
         oidc: None,
         ca_key: None,

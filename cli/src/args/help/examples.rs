@@ -61,6 +61,13 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
+        "url",
+        &[
+            ("Print a link to port 8080 of a pod, valid for an hour", "web 8080"),
+            ("Share a Service's port for a week", "service/web 80 --expires 7d"),
+        ],
+    ),
+    (
         "port-forward",
         &[
             ("Forward local port 8080 to port 80 of a pod", "web 8080:80"),

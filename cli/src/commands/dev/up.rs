@@ -5,7 +5,7 @@ use std::{collections::HashMap, fs, path::Path, time::Duration};
 use boss_base::clock::{Clock, SystemClock};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use super::{CONTEXT, example, ingress, open_or_create, ready, stopped_text};
+use super::{CONTEXT, example, listeners, open_or_create, ready, stopped_text};
 use crate::{
     args::{self, Global},
     context::Contexts,
@@ -37,9 +37,7 @@ pub(super) async fn run(args: &args::Up, global: &Global) -> Result<Exit, Failur
     if let Some(example) = &args.example {
         lay_down_image(example, &cluster);
     }
-    if args.ingress {
-        ingress::enable(&cluster)?;
-    }
+    listeners::enable(&cluster, args.ingress)?;
     let mut local = Local::start(cluster, &binaries, fresh).await?;
     if let Some(names) = Some(local.taken_over().join(", ")).filter(|names| !names.is_empty()) {
         terminal::note(&format!("{names} ran already"));

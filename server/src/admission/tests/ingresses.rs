@@ -57,8 +57,22 @@ fn a_wrong_field_of_an_ingress_is_refused_by_name() {
             other => panic!("{spec}: {other:?}"),
         }
     }
-    write("new", &format!("spec: {{{}, rules: [{{host: '*.example'}}]}}", port("number: 65535")))
+    write("new", &format!("spec: {{{}, rules: [{{host: '*.a.example'}}]}}", port("number: 65535")))
         .unwrap();
+}
+
+#[test]
+fn a_tenant_cannot_claim_the_domains_of_others_with_a_wildcard() {
+    for (host, is_allowed) in
+        [("*.com", false), ("*.co.uk", false), ("*.shop.co.uk", true), ("*.ab.io", true)]
+    {
+        let written = write("new", &format!("spec: {{rules: [{{host: '{host}'}}]}}"));
+        match written {
+            Ok(_) => assert!(is_allowed, "{host}"),
+            Err(Refusal::Forbidden { reason }) => assert!(!is_allowed, "{reason}"),
+            Err(other) => panic!("{host}: {other:?}"),
+        }
+    }
 }
 
 #[test]

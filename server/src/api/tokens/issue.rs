@@ -30,7 +30,7 @@ use crate::{
     admission::authorize,
     api::impersonation,
     auth::{
-        self, Identity, check_user_names, node_authorizer,
+        self, Identity, Scope, check_user_names, node_authorizer,
         oidc::Person,
         service_account_groups,
         token::{Bound, ISSUER, Own},
@@ -146,10 +146,28 @@ pub(super) fn service_account(
         generation: view.subject_generation(&sub),
         service_account: Some(Bound { namespace: namespace.clone(), name: name.clone(), uid }),
         pod,
+        sandbox: None,
     };
     let groups = service_account_groups(&namespace);
     let name = service_account_username(&namespace, &name);
     Ok(Subject { sub, name, groups, own, login: None })
+}
+
+/// The caller, confined to a sandbox. It stays bound to the service account and the pod that the caller's own token is bound to.
+pub(super) fn confined(view: &View, caller: &Identity, scope: Scope) -> Subject {
+    let bound = |kind: Kind| {
+        let found = caller.bound_to.iter().find(|it| it.kind == kind.to_string())?.clone();
+        Some(Bound { namespace: found.namespace, name: found.name, uid: found.uid })
+    };
+    let own = Own {
+        generation: view.subject_generation(&caller.uid),
+        service_account: bound(Kind::ServiceAccount),
+        pod: bound(Kind::Pod),
+        sandbox: Some(scope),
+    };
+    let mut groups = caller.groups.clone();
+    groups.retain(|group| group != auth::AUTHENTICATED_GROUP);
+    Subject { sub: caller.uid.clone(), name: caller.username.clone(), groups, own, login: None }
 }
 
 fn pod(view: &View, namespace: &str, name: String, wanted_uid: &str) -> Result<Bound, Error> {

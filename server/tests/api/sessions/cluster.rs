@@ -76,6 +76,7 @@ impl Cluster {
             tls: self.files(&format!("server-{id}"), &format!("server/{id}"), &[]),
             token_keys: vec![self.folder.path().join("tokens.pem")],
             ingress: None,
+            proxy: None,
             token_issuer: None,
             oidc: None,
             ca_key: None,

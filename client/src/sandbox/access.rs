@@ -1,0 +1,44 @@
+//! Access to a sandbox for those who have no credential of the cluster: tokens, links and public ports.
+
+use std::time::Duration;
+
+use boss_proto::{annotations, v1};
+use serde_json::json;
+
+use super::{Error, Sandbox};
+use crate::{
+    PatchOptions, WriteOptions,
+    proxy::{self, Address, Link, PublicPorts},
+};
+
+impl Sandbox {
+    /// A token that allows only this pod's commands, files and ports. It survives a stop or a suspension, and ends with the pod,
+    /// with this caller's permissions, or after `lifetime`, which is at most 31 days.
+    pub async fn token(&self, lifetime: Duration) -> Result<v1::CreateSandboxTokenResponse, Error> {
+        let request = proxy::token_request(&self.key, self.uid.as_ref(), 0, lifetime);
+        Ok(self.client.create_sandbox_token(request).await?)
+    }
+
+    /// A signed link to a port of the pod. It ends as a [token](Sandbox::token) does.
+    pub async fn url(&self, port: u16, lifetime: Duration) -> Result<Link, Error> {
+        let address = Address { key: self.key.clone(), port };
+        Ok(self.client.link(address, self.uid.as_ref(), lifetime).await?)
+    }
+
+    /// Lets anyone who reaches the proxy reach these ports, and no others.
+    pub async fn set_public_ports(&self, ports: &PublicPorts) -> Result<(), Error> {
+        let value = Some(ports.to_string()).filter(|ports| !ports.is_empty());
+        let patch = json!({ "metadata": { "annotations": { annotations::PUBLIC_PORTS: value } } });
+        let uid = self.uid.as_ref().map(|uid| uid.as_str().to_owned());
+        let options = PatchOptions {
+            preconditions: Some(v1::Preconditions { resource_version: None, uid }),
+            write: WriteOptions { dry_run: false, field_manager: self.field_manager.clone() },
+            ..PatchOptions::default()
+        };
+        match Box::pin(self.client.patch(&self.key, &patch, &options)).await {
+            Ok(_) => Ok(()),
+            Err(crate::Error::Conflict { .. }) => Err(Error::deleted()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}

@@ -1,0 +1,227 @@
+//! Requests to the sandbox proxy: which port they are for, and which credential they bring. Pure.
+
+use axum::body::Body;
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use boss_client::proxy::{Address, TARGET_HEADER, TOKEN_HEADER, TOKEN_PARAMETER};
+use http::{
+    HeaderMap, HeaderValue, Method, Response, StatusCode, Uri,
+    header::{
+        ACCEPT, AUTHORIZATION, CACHE_CONTROL, CONTENT_TYPE, COOKIE, HOST, LOCATION, ORIGIN,
+        REFERER, SET_COOKIE,
+    },
+    request::Parts,
+};
+
+use super::{Failure, Target, target::normalize_host};
+
+/// Browsers let no other host of the domain set a cookie with this prefix, which needs TLS.
+const SECURE_COOKIE: &str = "__Host-boss_token";
+const PLAIN_COOKIE: &str = "boss_token";
+/// The `iss` of the cluster's tokens.
+const ISSUER: &str = "boss";
+
+/// The proxy as clients see it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Domain {
+    /// In lower case.
+    name: String,
+    is_secure: bool,
+    url: String,
+}
+
+/// A text that is no URL of a proxy.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "must be http:// or https://, a DNS name and an optional port, such as https://sandboxes.example.com"
+)]
+pub struct BadDomain;
+
+impl Domain {
+    /// From a URL without a path.
+    pub fn from_url(url: &str) -> Result<Self, BadDomain> {
+        let url = url.trim_end_matches('/').to_ascii_lowercase();
+        let (scheme, authority) = url.split_once("://").ok_or(BadDomain)?;
+        let (name, port) = authority.split_once(':').unwrap_or((authority, "1"));
+        let is_valid = matches!(scheme, "http" | "https")
+            && port.parse::<u16>().is_ok()
+            && boss_proto::labels::check_dns_name(name).is_ok()
+            && name.parse::<std::net::IpAddr>().is_err();
+        let (name, is_secure) = (name.to_owned(), scheme == "https");
+        if is_valid { Ok(Self { name, is_secure, url }) } else { Err(BadDomain) }
+    }
+
+    /// Scheme, domain and port.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.url
+    }
+
+    /// Whether a host or wildcard host, in lower case, is the domain or below it.
+    #[must_use]
+    pub fn contains(&self, host: &str) -> bool {
+        host == self.name || self.below(host).is_some()
+    }
+
+    fn below<'h>(&self, host: &'h str) -> Option<&'h str> {
+        host.strip_suffix(&*self.name)?.strip_suffix('.')
+    }
+
+    fn cookie_name(&self) -> &'static str {
+        if self.is_secure { SECURE_COOKIE } else { PLAIN_COOKIE }
+    }
+}
+
+/// Where a request has its token.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Source {
+    /// `Boss-Token` or `Authorization`.
+    Header,
+    /// The URL of a link.
+    Query,
+    /// The cookie that a link has left in a browser.
+    Cookie,
+}
+
+/// What a request asks of the sandbox proxy.
+#[derive(Clone)]
+pub struct Request {
+    /// The port.
+    pub address: Address,
+    /// Not verified.
+    pub token: Option<(String, Source)>,
+    /// Whether the pod must be spoken to in HTTP/2.
+    pub is_grpc: bool,
+    /// A browser opens a link, and is to be redirected.
+    pub opens_link: bool,
+}
+
+impl Request {
+    /// Reads a request, and removes everything from it that is meant for the proxy, used or not.
+    pub fn take(domain: &Domain, target: &Target, head: &mut Parts) -> Result<Self, Failure> {
+        let named = head.headers.remove(TARGET_HEADER);
+        let by_host = domain.below(&target.host).and_then(|name| name.parse::<Address>().ok());
+        let has_own_origin = by_host.is_some();
+        let by_header = || named?.to_str().ok()?.parse::<Address>().ok();
+        let address = by_host.or_else(by_header).ok_or(Failure::BadAddress)?;
+
+        let own_header = head.headers.remove(TOKEN_HEADER);
+        let own_header = own_header.and_then(|value| Some(value.to_str().ok()?.to_owned()));
+        let bearer = take_cluster_bearer(&mut head.headers);
+        let query = take_parameter(&mut head.uri)?;
+        let cookie = take_cookie(&mut head.headers, domain.cookie_name())
+            .filter(|_| has_own_origin && !is_from_other_origin(head, &target.host));
+        let mut referrers = head.headers.get_all(REFERER).iter();
+        if referrers.any(|it| String::from_utf8_lossy(it.as_bytes()).contains(TOKEN_PARAMETER)) {
+            head.headers.remove(REFERER);
+        }
+        if domain.is_secure {
+            // A load balancer may have ended TLS.
+            head.headers.insert("x-forwarded-proto", HeaderValue::from_static("https"));
+        }
+
+        let opens_link = query.is_some()
+            && has_own_origin
+            && head.method == Method::GET
+            && header(&head.headers, ACCEPT).contains("text/html");
+        let token = (query.map(|it| (it, Source::Query)))
+            .or(own_header.or(bearer).map(|it| (it, Source::Header)))
+            .or(cookie.map(|it| (it, Source::Cookie)));
+        let content_type = header(&head.headers, CONTENT_TYPE);
+        let is_grpc =
+            content_type == "application/grpc" || content_type.starts_with("application/grpc+");
+        Ok(Self { address, token, is_grpc, opens_link })
+    }
+
+    /// Moves the token of a link into a cookie: the page's further requests bring it along, and its scripts cannot read it.
+    pub fn redirect(&self, domain: &Domain, head: &Parts) -> Result<Response<Body>, Failure> {
+        let token = self.token.as_ref().map_or("", |(token, _)| token.as_str());
+        // With TLS it also works in a frame of another site.
+        let scope =
+            if domain.is_secure { "Secure; SameSite=None; Partitioned" } else { "SameSite=Lax" };
+        let cookie = format!("{}={token}; Path=/; HttpOnly; {scope}", domain.cookie_name());
+        let path = head.uri.path_and_query().map_or("/", |path| path.as_str());
+        // With the host, since a path that begins with two slashes would lead to another one.
+        let location = format!("//{}{path}", header(&head.headers, HOST));
+        let response = Response::builder()
+            .status(StatusCode::SEE_OTHER)
+            .header(LOCATION, location)
+            .header(SET_COOKIE, cookie)
+            .header(CACHE_CONTROL, "no-store");
+        response.body(Body::empty()).map_err(|_| Failure::BadPath)
+    }
+}
+
+fn header(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> &str {
+    headers.get(name).and_then(|value| value.to_str().ok()).unwrap_or_default()
+}
+
+/// Any other `Authorization` is the application's.
+fn take_cluster_bearer(headers: &mut HeaderMap) -> Option<String> {
+    let token = headers.get_all(AUTHORIZATION).iter().find_map(|value| {
+        let value = String::from_utf8_lossy(value.as_bytes());
+        value.split_whitespace().find(|word| is_cluster_token(word)).map(str::to_owned)
+    })?;
+    headers.remove(AUTHORIZATION);
+    Some(token)
+}
+
+/// By its form alone: one that has expired, or is of another cluster, must not reach a sandbox either.
+fn is_cluster_token(text: &str) -> bool {
+    #[derive(serde::Deserialize)]
+    struct Claims {
+        iss: String,
+    }
+    let payload = text.split('.').nth(1).and_then(|payload| URL_SAFE_NO_PAD.decode(payload).ok());
+    let claims = payload.and_then(|payload| serde_json::from_slice::<Claims>(&payload).ok());
+    claims.is_some_and(|claims| claims.iss == ISSUER)
+}
+
+/// The value of a `name=value` pair with this name.
+fn value_of<'p>(pair: &'p str, name: &str) -> Option<&'p str> {
+    pair.strip_prefix(name)?.strip_prefix('=')
+}
+
+/// The other parameters stay as they were written.
+fn take_parameter(uri: &mut Uri) -> Result<Option<String>, Failure> {
+    let pairs = || uri.query().unwrap_or_default().split('&');
+    let Some(token) = pairs().find_map(|pair| value_of(pair, TOKEN_PARAMETER)) else {
+        return Ok(None);
+    };
+    let token = token.to_owned();
+    let rest: Vec<_> = pairs().filter(|pair| value_of(pair, TOKEN_PARAMETER).is_none()).collect();
+    let mark = if rest.is_empty() { "" } else { "?" };
+    let stripped = format!("{}{mark}{}", uri.path(), rest.join("&"));
+    *uri = stripped.parse().map_err(|_| Failure::BadPath)?;
+    Ok(Some(token))
+}
+
+/// Removes both of the proxy's cookies, which are in one header by now.
+fn take_cookie(headers: &mut HeaderMap, name: &str) -> Option<String> {
+    let all = headers.get(COOKIE)?.clone();
+    let (mut token, mut rest) = (None, Vec::new());
+    for pair in all.as_bytes().split(|byte| *byte == b';').map(<[u8]>::trim_ascii) {
+        let text = String::from_utf8_lossy(pair);
+        if [SECURE_COOKIE, PLAIN_COOKIE].iter().all(|own| value_of(&text, own).is_none()) {
+            rest.push(pair);
+        }
+        token = token.or_else(|| value_of(&text, name).map(str::to_owned));
+    }
+    match HeaderValue::from_bytes(&rest.join(&b"; "[..])) {
+        Ok(others) if !others.is_empty() => headers.insert(COOKIE, others),
+        _ => headers.remove(COOKIE),
+    };
+    token
+}
+
+/// All sandboxes are one site to a browser, so `SameSite` does not keep the page of one from using the cookie of another.
+fn is_from_other_origin(head: &Parts, host: &str) -> bool {
+    if head.headers.contains_key(ORIGIN) {
+        let origin = header(&head.headers, ORIGIN).parse::<Uri>().ok();
+        return origin.as_ref().and_then(Uri::host).is_none_or(|it| normalize_host(it) != host);
+    }
+    matches!(header(&head.headers, "sec-fetch-site"), "same-site" | "cross-site")
+        && header(&head.headers, "sec-fetch-mode") != "navigate"
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,51 @@
+//! Who may reach a pod or Service through the sandbox proxy, and who may make its ports public.
+
+use boss_client::proxy::PublicPorts;
+use boss_proto::{annotations, key::Key, kind::Kind, v1::Object};
+use boss_raft::state::{View, rbac::Attributes};
+
+use super::{Case, Refusal, authorize, check_exec};
+use crate::auth::Identity;
+
+/// The permissions of a port forward: a port on a pod's loopback may be a shell or a debugger. The object need not exist.
+pub(crate) fn check_reach(view: &View, identity: &Identity, key: &Key) -> Result<(), Refusal> {
+    if key.kind == Kind::Service {
+        authorize(view, identity, &Attributes::on("get", key))?;
+        let pods = Attributes::over("create", Kind::Pod, &key.namespace);
+        return authorize(view, identity, &pods.part("exec"));
+    }
+    authorize(view, identity, &Attributes::on("create", key).part("exec"))?;
+    view.get(key).map_or(Ok(()), |pod| check_exec(view, identity, &pod.object))
+}
+
+fn public_ports(object: &Object) -> Option<&String> {
+    object.metadata()?.annotations.get(annotations::PUBLIC_PORTS)
+}
+
+impl Case<'_> {
+    /// The creator of a pod chooses what runs in it. Later, only a caller who may reach its ports may open them to others.
+    pub(super) fn check_public_ports(
+        &self,
+        key: &Key,
+        old: Option<&Object>,
+        object: &Object,
+    ) -> Result<(), Refusal> {
+        let ports = public_ports(object).filter(|_| matches!(key.kind, Kind::Pod | Kind::Service));
+        let Some(ports) = ports.filter(|ports| old.and_then(public_ports) != Some(*ports)) else {
+            return Ok(());
+        };
+        if let Err(problem) = ports.parse::<PublicPorts>() {
+            let field = format!("metadata.annotations[{}]", annotations::PUBLIC_PORTS);
+            return Err(Refusal::invalid(field, problem.to_string(), "write it as \"8080,3000\""));
+        }
+        if old.is_none() && key.kind == Kind::Pod {
+            return Ok(());
+        }
+        check_reach(self.view, self.identity, key).map_err(|refusal| match refusal {
+            Refusal::Forbidden { reason } => {
+                Refusal::Forbidden { reason: format!("it makes ports public: {reason}") }
+            }
+            other => other,
+        })
+    }
+}

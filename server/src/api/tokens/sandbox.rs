@@ -1,0 +1,74 @@
+//! Who gets a sandbox token, and what it says. It gives nothing that its creator lacks, now or later.
+
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    limits::TOKEN_LIFETIME_MAX,
+    v1::{CreateSandboxTokenRequest, CreateSandboxTokenResponse},
+};
+use boss_raft::state::credentials::Target;
+
+use super::{
+    Error, TokensService,
+    issue::{self, For},
+    lifetime,
+};
+use crate::{
+    admission::check_reach,
+    auth::{Identity, Method, Role, Scope},
+    reads::Consistency,
+};
+
+pub(super) fn key_of(request: &CreateSandboxTokenRequest) -> Key {
+    let kind = if request.is_service { Kind::Service } else { Kind::Pod };
+    Key::new(kind, &*request.namespace, &*request.name)
+}
+
+impl TokensService {
+    pub(super) async fn sandbox_token(
+        &self,
+        identity: &Identity,
+        request: &CreateSandboxTokenRequest,
+    ) -> Result<CreateSandboxTokenResponse, Error> {
+        if identity.role != Role::User || identity.scope.is_some() {
+            let why = "only users and service accounts may create sandbox tokens";
+            return Err(Error::Forbidden(why.to_owned()));
+        }
+        let lifetime = lifetime(request.lifetime_seconds, TOKEN_LIFETIME_MAX)?;
+        let port = match u16::try_from(request.port) {
+            Ok(0) if !request.is_service => None,
+            Ok(port @ 1..) => Some(port),
+            _ => {
+                let problem = format!("{} is no port", request.port);
+                return Err(Error::invalid("port", problem, "give one from 1 to 65535"));
+            }
+        };
+        let view = self.reads.at(Consistency::Linearizable).await?;
+        let key = key_of(request);
+        check_reach(&view, identity, &key)?;
+        let uid = view.get(&key).map(|record| record.metadata().uid.clone());
+        let uid = uid.filter(|uid| request.uid.is_empty() || *uid == request.uid);
+        let uid = uid.ok_or_else(|| Error::NotFound(format!("{key} does not exist")))?;
+        if port.is_some() && self.proxy_url.is_none() {
+            let why = "this server has no sandbox proxy: add [proxy] to server.toml, or use bossctl port-forward";
+            return Err(Error::Precondition(why.to_owned()));
+        }
+        let parent = match identity.method {
+            Method::Token => Target::Token(&identity.token_id),
+            Method::Certificate => Target::Certificate(&identity.certificate_serial),
+        };
+        let scope = Scope {
+            namespace: key.namespace,
+            name: key.name,
+            uid,
+            service: request.is_service,
+            port,
+            parent: parent.revocation_name(),
+        };
+        let subject = issue::confined(&view, identity, scope);
+        let now = self.clock.unix_seconds();
+        let token = self.issuer.sign(&view, subject, lifetime, now, For::Servers)?;
+        let proxy_url = self.proxy_url.clone().unwrap_or_default();
+        Ok(CreateSandboxTokenResponse { token: Some(token), proxy_url })
+    }
+}

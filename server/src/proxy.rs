@@ -1,0 +1,244 @@
+//! Serves the sandbox proxy: authorizes each HTTP request at this server's copy of the registry, waits for its pod, and connects
+//! to it.
+
+mod access;
+mod audit;
+mod backends;
+
+use std::{
+    net::{IpAddr, SocketAddr},
+    sync::Arc,
+    time::Duration,
+};
+
+use boss_base::{
+    clock::Clock,
+    net::{Network, Port},
+    tasks::Tasks,
+};
+use boss_client::tunnel::Refusal;
+use boss_gateway::proxy::{
+    Certificate, Cluster, Endpoint, Failure, Limits, Proxy, Route, Scheme, Socket, Target,
+    sandbox::{Domain, Request},
+};
+use boss_proto::{ids::Revision, key::Key, kind::Kind};
+use boss_raft::{Handle, Interest, WatchError, state::View};
+use futures_util::future::BoxFuture;
+use tokio::time::{Instant, sleep, timeout};
+
+use self::{
+    access::{Caller, Denied},
+    audit::AccessAudit,
+};
+use crate::{
+    audit::Audit,
+    auth::Authenticator,
+    ingress::{self, certificates::Certificates},
+    listeners::CannotListen,
+    pki::standing::Standing,
+    reads::{Consistency, Reads},
+    sessions::{Sessions, tunnels::DialError},
+};
+
+/// How often the access of a request that lasts is checked again.
+const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// Between attempts to connect to a pod that is starting. It doubles.
+const REDIAL_PAUSE_MIN: Duration = Duration::from_millis(5);
+const REDIAL_PAUSE_MAX: Duration = Duration::from_millis(200);
+
+/// The `[proxy]` section of a server that has a listener.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    /// Where it listens, and for what.
+    pub listeners: Vec<(SocketAddr, Scheme)>,
+    /// As clients reach it.
+    pub domain: Domain,
+    /// The Secret with the certificate for HTTPS.
+    pub tls_secret: Option<Key>,
+    /// How long a request waits for a pod that is not ready.
+    pub wait: Duration,
+    /// Of the proxy.
+    pub limits: Limits,
+}
+
+/// The ports, bound and not yet accepting.
+pub(crate) struct Listeners {
+    settings: Settings,
+    ports: Vec<(Port, Scheme)>,
+}
+
+/// What the proxy stands on.
+pub(crate) struct Parts {
+    pub(crate) raft: Handle,
+    pub(crate) reads: Reads,
+    pub(crate) sessions: Arc<Sessions>,
+    pub(crate) authenticator: Authenticator,
+    pub(crate) standing: Standing,
+    pub(crate) audit: Audit,
+    pub(crate) clock: Arc<dyn Clock>,
+}
+
+impl Listeners {
+    pub(crate) async fn bind(settings: Settings, network: &Network) -> Result<Self, CannotListen> {
+        let mut ports = Vec::new();
+        for &(address, scheme) in &settings.listeners {
+            let cannot = |source| CannotListen { address, purpose: "the sandbox proxy", source };
+            ports.push((network.bind(address).await.map_err(cannot)?, scheme));
+        }
+        Ok(Self { settings, ports })
+    }
+
+    /// Serves until the tasks stop.
+    pub(crate) fn serve(self, parts: Parts, tasks: &Tasks) {
+        let Self { settings, ports } = self;
+        let limits = settings.limits;
+        let audit = AccessAudit::new(parts.audit.clone(), parts.clock.clone());
+        let certificates = Certificates::default();
+        let sandboxes = Sandboxes { parts: Arc::new(parts), settings, audit, certificates };
+        let proxy = Proxy::new(Arc::new(sandboxes), limits, tasks.clone());
+        ports.into_iter().for_each(|(port, scheme)| proxy.listen(port, scheme));
+    }
+}
+
+impl Parts {
+    /// A local view needs a recent contact with the leader, so a server that is cut off serves nobody.
+    async fn view(&self, consistency: Consistency) -> Result<View, Failure> {
+        if self.standing.check().is_err() || self.audit.blocks().is_some() {
+            return Err(Failure::Unavailable);
+        }
+        Box::pin(self.reads.at(consistency)).await.map_err(|_| Failure::Unavailable)
+    }
+
+    async fn local_view(&self) -> Result<View, Failure> {
+        self.view(Consistency::Local(Revision::default())).await
+    }
+
+    /// Resolves when the request would not be allowed any more.
+    async fn until_revoked(self: Arc<Self>, request: Request, pods: Vec<Key>) {
+        loop {
+            sleep(RECHECK_INTERVAL).await;
+            let Ok(view) = self.local_view().await else { return };
+            let caller = access::allow(&view, &self.authenticator, &request);
+            if !caller.is_ok_and(|caller| pods.iter().all(|pod| caller.may_reach(&view, pod))) {
+                return;
+            }
+        }
+    }
+}
+
+struct Sandboxes {
+    parts: Arc<Parts>,
+    settings: Settings,
+    audit: AccessAudit,
+    certificates: Certificates,
+}
+
+impl Sandboxes {
+    /// The caller, and what `find` makes of the request. A refusal is final only at a linearizable view: the pod, or the
+    /// permission, may have been created through another server a moment ago.
+    async fn authorize<T>(
+        &self,
+        request: &Request,
+        client: IpAddr,
+        find: impl Fn(&View, &Caller) -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        let decide = |view: &View| {
+            let caller = access::allow(view, &self.parts.authenticator, request)?;
+            self.audit.allowed(&caller, request, client);
+            Ok::<_, Denied>(find(view, &caller)?)
+        };
+        if let Ok(found) = decide(&self.parts.local_view().await?) {
+            return Ok(found);
+        }
+        let mut view = self.parts.view(Consistency::Linearizable).await?;
+        let deadline = Instant::now() + self.settings.wait;
+        loop {
+            let left = deadline.saturating_duration_since(Instant::now());
+            match decide(&view) {
+                Ok(found) => return Ok(found),
+                Err(Denied { failure: Failure::NotReady, .. }) if !left.is_zero() => {}
+                Err(denied) => {
+                    self.audit.denied(&denied, request, client);
+                    return Err(denied.failure);
+                }
+            }
+            let Key { kind, namespace, name } = request.address.key.clone();
+            let interest =
+                Interest { kind, namespace: Some(namespace), node: None, name: Some(name) };
+            let mut changes = self.parts.raft.watch(interest, view.revision());
+            drop(view);
+            let changed = timeout(left.min(RECHECK_INTERVAL), changes.next()).await;
+            if let Ok(Err(WatchError::Closed)) = changed {
+                return Err(Failure::Unavailable);
+            }
+            view = self.parts.local_view().await?;
+        }
+    }
+
+    /// Tries again while the pod is starting. A Service has other endpoints instead.
+    async fn connect(&self, endpoint: &Endpoint) -> Result<Box<dyn Socket>, Failure> {
+        let Parts { sessions, raft, clock, .. } = &*self.parts;
+        let dial = ingress::dial_of(endpoint);
+        let deadline = Instant::now() + self.settings.wait;
+        let mut pause = REDIAL_PAUSE_MIN;
+        loop {
+            let error = match sessions.dial(&dial).await {
+                Ok(connection) => return Ok(Box::new(connection)),
+                Err(error) => error,
+            };
+            let pod = || backends::pod_of(&raft.view(), endpoint);
+            let (failure, may_change) = match error {
+                DialError::Refused(Refusal::NotRunning) => {
+                    pod()?;
+                    (Failure::NotReady, true)
+                }
+                DialError::Refused(Refusal::PortClosed) => {
+                    (Failure::PortClosed, backends::is_starting(&*pod()?, clock.unix_seconds()))
+                }
+                error => (ingress::failure(&error), false),
+            };
+            if !may_change || endpoint.address.is_some() || Instant::now() >= deadline {
+                return Err(failure);
+            }
+            sleep(pause).await;
+            pause = REDIAL_PAUSE_MAX.min(2 * pause);
+        }
+    }
+}
+
+impl Cluster for Sandboxes {
+    fn route<'a>(
+        &'a self,
+        target: &'a Target,
+        head: &'a mut http::request::Parts,
+        client: IpAddr,
+    ) -> BoxFuture<'a, Result<Route, Failure>> {
+        Box::pin(async move {
+            let request = Request::take(&self.settings.domain, target, head)?;
+            if request.opens_link {
+                self.authorize(&request, client, |_, _| Ok(())).await?;
+                return Ok(Route::Respond(Box::new(
+                    request.redirect(&self.settings.domain, head)?,
+                )));
+            }
+            let clock = &*self.parts.clock;
+            let find = |view: &View, caller: &Caller| backends::find(view, &request, caller, clock);
+            let endpoints = self.authorize(&request, client, find).await?;
+            let behind_service =
+                endpoints.iter().filter(|_| request.address.key.kind == Kind::Service);
+            let pods = behind_service.map(backends::key_of).collect();
+            let revoked = Arc::clone(&self.parts).until_revoked(request, pods);
+            Ok(Route::Forward { endpoints, revoked: Some(Box::pin(revoked)) })
+        })
+    }
+
+    fn certificate(&self, _server_name: &str) -> Option<Certificate> {
+        let view = self.parts.raft.view();
+        let secret = view.get(self.settings.tls_secret.as_ref()?)?;
+        self.certificates.of(secret, self.parts.reads.vault())
+    }
+
+    fn dial<'a>(&'a self, to: &'a Endpoint) -> BoxFuture<'a, Result<Box<dyn Socket>, Failure>> {
+        Box::pin(self.connect(to))
+    }
+}

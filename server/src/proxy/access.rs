@@ -1,0 +1,100 @@
+//! Whether a request may reach its port. Only a caller who may learns whether the pod exists.
+
+use std::sync::Arc;
+
+use boss_client::proxy::{Address, PublicPorts};
+use boss_gateway::proxy::{
+    Failure,
+    sandbox::{Request, Source},
+};
+use boss_proto::{annotations, key::Key};
+use boss_raft::state::View;
+
+use crate::{
+    admission::{Refusal, check_reach},
+    auth::{Authenticator, Identity},
+};
+
+/// As whom a request is allowed.
+pub(super) enum Caller {
+    /// The port is public.
+    Anyone,
+    User(Arc<Identity>),
+}
+
+impl Caller {
+    /// Whether the caller may reach this pod behind a Service.
+    pub(super) fn may_reach(&self, view: &View, pod: &Key) -> bool {
+        match self {
+            Self::Anyone => true,
+            Self::User(identity) => check_reach(view, identity, pod).is_ok(),
+        }
+    }
+}
+
+/// A refusal, with what the audit log is told of it.
+pub(super) struct Denied {
+    pub(super) failure: Failure,
+    pub(super) identity: Option<Arc<Identity>>,
+    /// Empty if the audit log has no use for it.
+    pub(super) reason: String,
+}
+
+impl From<Failure> for Denied {
+    fn from(failure: Failure) -> Self {
+        Self { failure, identity: None, reason: String::new() }
+    }
+}
+
+pub(super) fn allow(
+    view: &View,
+    authenticator: &Authenticator,
+    request: &Request,
+) -> Result<Caller, Denied> {
+    if is_public(view, &request.address) {
+        return Ok(Caller::Anyone);
+    }
+    let (token, source) = request.token.as_ref().ok_or(Failure::Unauthenticated)?;
+    let identity = authenticator.identify_token(token).map_err(|error| Denied {
+        failure: Failure::Unauthenticated,
+        identity: None,
+        reason: error.to_string(),
+    })?;
+    match check(view, &identity, &request.address, *source) {
+        Ok(()) => Ok(Caller::User(identity)),
+        Err((failure, reason)) => Err(Denied { failure, identity: Some(identity), reason }),
+    }
+}
+
+fn is_public(view: &View, address: &Address) -> bool {
+    let record = view.get(&address.key);
+    let ports = record.and_then(|it| it.metadata().annotations.get(annotations::PUBLIC_PORTS));
+    ports.and_then(|it| it.parse::<PublicPorts>().ok()).is_some_and(|it| it.contains(address.port))
+}
+
+fn check(
+    view: &View,
+    identity: &Identity,
+    Address { key, port }: &Address,
+    source: Source,
+) -> Result<(), (Failure, String)> {
+    let scope = identity.scope.as_deref();
+    // URLs end up in histories and logs, and a page's service worker sees them.
+    if source != Source::Header && scope.is_none_or(|scope| scope.port.is_none()) {
+        return Err((Failure::Unauthenticated, "only a link's token may be in a URL".to_owned()));
+    }
+    if let Some(scope) = scope {
+        if !scope.names(key) || scope.port.is_some_and(|own| own != *port) {
+            return Err((Failure::Forbidden, "the token is for another pod or port".to_owned()));
+        }
+        if view.get(key).is_none_or(|record| record.metadata().uid != scope.uid) {
+            return Err((Failure::NotFound, String::new()));
+        }
+        let parent = scope.check_parent(view, identity.expires_at);
+        parent.map_err(|withdrawn| (Failure::Unauthenticated, withdrawn.to_string()))?;
+    }
+    check_reach(view, identity, key).map_err(|refusal| match refusal {
+        Refusal::Withdrawn(_) => (Failure::Unauthenticated, refusal.to_string()),
+        _ => (Failure::Forbidden, refusal.to_string()),
+    })
+}

@@ -1,0 +1,85 @@
+//! What the audit log keeps of the sandbox proxy: refused tokens, and one record a minute for each token and port in use.
+
+use std::{
+    collections::HashSet,
+    hash::BuildHasher,
+    net::IpAddr,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use boss_base::clock::Clock;
+use boss_gateway::proxy::{Failure, sandbox::Request};
+
+use super::access::{Caller, Denied};
+use crate::{
+    audit::{Audit, Call},
+    auth::Identity,
+};
+
+const METHOD: &str = "proxy";
+/// With more in one minute, some are recorded twice.
+const SEEN_MAX: usize = 16_384;
+
+pub(super) struct AccessAudit {
+    audit: Audit,
+    clock: Arc<dyn Clock>,
+    /// A minute, and the hashes of what has been recorded in it.
+    seen: Mutex<(u64, HashSet<u64>)>,
+}
+
+impl AccessAudit {
+    pub(super) fn new(audit: Audit, clock: Arc<dyn Clock>) -> Self {
+        Self { audit, clock, seen: Mutex::default() }
+    }
+
+    pub(super) fn allowed(&self, caller: &Caller, request: &Request, client: IpAddr) {
+        if let Caller::User(identity) = caller
+            && self.audit.is_on()
+            && self.is_new(identity, request, client)
+        {
+            self.audit.call(self.call(Some(identity), request, client));
+        }
+    }
+
+    pub(super) fn denied(&self, denied: &Denied, request: &Request, client: IpAddr) {
+        if denied.reason.is_empty() {
+            return;
+        }
+        let code = match denied.failure {
+            Failure::Forbidden => "PERMISSION_DENIED",
+            _ => "UNAUTHENTICATED",
+        };
+        let call = self.call(denied.identity.as_deref(), request, client);
+        self.audit.call(Call { code, message: denied.reason.clone(), ..call });
+    }
+
+    fn is_new(&self, identity: &Identity, request: &Request, client: IpAddr) -> bool {
+        let now = self.clock.unix_seconds() / 60;
+        let mut guard = self.seen.lock().unwrap_or_else(PoisonError::into_inner);
+        let (minute, seen) = &mut *guard;
+        if *minute != now || seen.len() >= SEEN_MAX {
+            *minute = now;
+            seen.clear();
+        }
+        let address = &request.address;
+        let hash = seen.hasher().hash_one((&identity.token_id, &address.key, address.port, client));
+        seen.insert(hash)
+    }
+
+    fn call(&self, identity: Option<&Identity>, request: &Request, client: IpAddr) -> Call {
+        let who = identity.map(|it| (it.username.clone(), it.uid.clone(), it.groups.clone()));
+        let (user, uid, groups) = who.unwrap_or_default();
+        let token = identity.map(|it| format!(" with token {}", it.token_id)).unwrap_or_default();
+        Call {
+            time_ms: self.clock.unix_millis(),
+            user,
+            uid,
+            groups,
+            from: client.to_canonical().to_string(),
+            method: METHOD.to_owned(),
+            object: format!("{} port {}{token}", request.address.key, request.address.port),
+            code: "OK",
+            message: String::new(),
+        }
+    }
+}

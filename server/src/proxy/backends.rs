@@ -1,0 +1,144 @@
+//! Where an allowed request goes, or why it cannot go there yet. Pure.
+
+use std::sync::Arc;
+
+use boss_base::clock::Clock;
+use boss_gateway::proxy::{Endpoint, Failure, Protocol, ingress::Backend, sandbox::Request};
+use boss_proto::{
+    intent::{NetworkMode, PodPhase, RunState, SandboxClass},
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    v1::{Pod, PodSpec, Service, ServiceBackendPort},
+};
+use boss_raft::state::{Record, View};
+
+use super::access::Caller;
+use crate::ingress::endpoints;
+
+/// For this long after its start, a container whose port is closed is taken to be still starting.
+const STARTING_SECONDS: i64 = 10;
+/// The names of container ports at which a pod speaks HTTP/2 with prior knowledge.
+const HTTP2_PORT_NAMES: [&str; 2] = ["h2c", "grpc"];
+
+/// [`Failure::NotReady`] is worth waiting for.
+pub(super) fn find(
+    view: &View,
+    request: &Request,
+    caller: &Caller,
+    clock: &dyn Clock,
+) -> Result<Vec<Endpoint>, Failure> {
+    let record = view.get(&request.address.key).ok_or(Failure::NotFound)?;
+    let name = match caller {
+        Caller::Anyone => format!("public ports of {}", record.key.namespace),
+        Caller::User(identity) => identity.uid.clone(),
+    };
+    let mut found = match record.pod() {
+        Some(pod) => vec![of_pod(record, pod, request.address.port, caller, name)?],
+        None => of_service(view, record, request.address.port, &name, clock.random_u64())?,
+    };
+    if record.kind() == Kind::Service {
+        found.retain(|endpoint| caller.may_reach(view, &key_of(endpoint)));
+    }
+    if request.is_grpc {
+        found.iter_mut().for_each(|endpoint| endpoint.protocol = Protocol::Http2);
+    }
+    if found.is_empty() { Err(Failure::Forbidden) } else { Ok(found) }
+}
+
+fn of_pod(
+    record: &Record,
+    pod: &Pod,
+    port: u16,
+    caller: &Caller,
+    caller_name: String,
+) -> Result<Endpoint, Failure> {
+    let spec = pod.spec.as_ref().ok_or(Failure::NotFound)?;
+    // In the node's network, any other port is the node's.
+    if matches!(caller, Caller::Anyone)
+        && !has_own_loopback(spec)
+        && !endpoints::declares(spec, port)
+    {
+        return Err(Failure::PortClosed);
+    }
+    check_not_over(record)?;
+    if spec.node_name.is_empty() || !takes_requests(pod) {
+        return Err(Failure::NotReady);
+    }
+    let mut ports = spec.containers.iter().flat_map(|container| &container.ports);
+    let is_http2 = ports
+        .any(|it| it.container_port == u32::from(port) && HTTP2_PORT_NAMES.contains(&&*it.name));
+    Ok(Endpoint {
+        caller: caller_name,
+        namespace: record.key.namespace.clone(),
+        node: spec.node_name.clone(),
+        pod_name: record.key.name.clone(),
+        pod_uid: record.metadata().uid.clone(),
+        generation: record.metadata().generation,
+        address: None,
+        port,
+        protocol: if is_http2 { Protocol::Http2 } else { Protocol::Http1 },
+    })
+}
+
+fn of_service(
+    view: &View,
+    record: &Record,
+    port: u16,
+    caller_name: &str,
+    random: u64,
+) -> Result<Vec<Endpoint>, Failure> {
+    let spec = Service::from_object(&record.object).and_then(|service| service.spec.as_ref());
+    if !spec.is_some_and(|spec| spec.ports.iter().any(|it| it.port == u32::from(port))) {
+        return Err(Failure::PortClosed);
+    }
+    let port = ServiceBackendPort { name: String::new(), number: port.into() };
+    let backend = Backend { service: record.key.clone(), port };
+    let found = endpoints::choose(view, &backend, caller_name, random);
+    if found.is_empty() { Err(Failure::NotReady) } else { Ok(found) }
+}
+
+pub(super) fn key_of(endpoint: &Endpoint) -> Key {
+    Key::new(Kind::Pod, &*endpoint.namespace, &*endpoint.pod_name)
+}
+
+/// The endpoint's pod, unless it will not run again by itself.
+pub(super) fn pod_of(view: &View, endpoint: &Endpoint) -> Result<Arc<Record>, Failure> {
+    let record = view.get(&key_of(endpoint)).filter(|it| it.metadata().uid == endpoint.pod_uid);
+    let record = record.ok_or(Failure::NotFound)?;
+    check_not_over(record)?;
+    Ok(Arc::clone(record))
+}
+
+/// Whether a container has started so recently that its server may not listen yet.
+pub(super) fn is_starting(record: &Record, now: u64) -> bool {
+    let now = i64::try_from(now).unwrap_or(i64::MAX);
+    let status = record.pod().and_then(|pod| pod.status.as_ref());
+    let mut containers = status.into_iter().flat_map(|status| &status.container_statuses);
+    containers.any(|container| {
+        let started = container.state.as_ref().and_then(|state| state.running.as_ref()?.started_at);
+        started.is_some_and(|at| now.saturating_sub(at.seconds) < STARTING_SECONDS)
+    })
+}
+
+fn check_not_over(record: &Record) -> Result<(), Failure> {
+    let pod = record.pod().ok_or(Failure::NotFound)?;
+    // A pod that was suspended as idle still wants to run, and is woken by the connection.
+    let is_stopped = pod.spec.as_ref().map(RunState::of) != Some(Ok(RunState::Running));
+    if is_stopped || record.is_terminating() || PodPhase::of(pod).is_terminal() {
+        return Err(Failure::NotRunning);
+    }
+    Ok(())
+}
+
+fn takes_requests(pod: &Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| &status.conditions);
+    PodPhase::of(pod) == PodPhase::Running
+        && conditions.find(|it| it.r#type == "Ready").is_none_or(|ready| ready.status == "True")
+}
+
+fn has_own_loopback(spec: &PodSpec) -> bool {
+    let mode = spec.network.as_ref().and_then(|network| network.mode.parse::<NetworkMode>().ok());
+    SandboxClass::resolve(spec).is_ok_and(|class| class != SandboxClass::Process)
+        && matches!(mode, Some(NetworkMode::Nat | NetworkMode::None))
+}
