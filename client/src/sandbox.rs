@@ -23,6 +23,7 @@ mod files;
 mod lifecycle;
 mod logs;
 mod pipes;
+mod pool;
 mod ports;
 mod process;
 mod stage;
@@ -40,6 +41,7 @@ pub use self::{
     lifecycle::StartOptions,
     logs::{LogOptions, Logs},
     pipes::{Pipes, Reader, Writer},
+    pool::{ClaimOptions, Claimed, Claims},
     ports::PortStream,
     process::{AttachOptions, Begun, Event, ExitStatus, Input, Process},
 };

@@ -26,6 +26,7 @@ mod pod_phase;
 mod pod_security;
 mod pod_times;
 mod policies;
+pub(crate) mod pools;
 pub(crate) mod priority;
 mod refusal;
 mod revocations;
@@ -194,7 +195,7 @@ impl Case<'_> {
             Write::Patch(request) => self.patch(request),
             Write::Apply(request) => self.apply(request),
             Write::Delete(request) => self.delete(request),
-            Write::DeleteCollection(_) => {
+            Write::DeleteCollection(_) | Write::Claim(_) => {
                 Err(Refusal::invalid("operation", "is not one but many", ""))
             }
             Write::Txn(request) => self.txn(request),

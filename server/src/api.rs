@@ -12,6 +12,7 @@ mod health;
 mod impersonation;
 mod join;
 mod placement;
+mod pools;
 mod registry;
 mod tokens;
 
@@ -24,6 +25,7 @@ pub use self::{
     health::HealthService,
     join::JoinService,
     placement::PlacementService,
+    pools::PoolsService,
     registry::RegistryService,
     tokens::{LoginService, TokensParts, TokensService},
 };

@@ -241,6 +241,7 @@ impl App {
                 clock: clock.clone(),
                 tasks: groups.all.clone(),
                 placing: placing.clone(),
+                sessions: sessions.clone(),
                 ingress: config.ingress.clone(),
             }),
             reads: Reads::new(

@@ -50,8 +50,10 @@ use crate::{
             job::{Jobs, OrphanedPods},
             lost_pods::LostPods,
             network_policies::NetworkPolicies,
+            pool_images::PoolImages,
             reconciler::Reconciler,
             replica_set::ReplicaSets,
+            sandbox_pool::SandboxPools,
             scheduling::Scheduling,
             service::Services,
             stateful_set::StatefulSets,
@@ -118,6 +120,8 @@ pub fn start(parts: &Parts) {
     parts.spawn(&events, Reconciler::<DaemonSets>::new);
     parts.spawn(&events, Reconciler::<CronJobs>::new);
     parts.spawn(&events, Reconciler::<StatefulSets>::new);
+    parts.spawn(&events, Reconciler::<SandboxPools>::new);
+    parts.spawn(&events, PoolImages::new);
     parts.spawn(&events, Reconciler::<VolumeClaims>::new);
     parts.spawn(&events, Reconciler::<Services>::new);
     parts.spawn(&events, Ingresses::new);

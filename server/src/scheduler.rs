@@ -1,6 +1,7 @@
 //! Chooses a node and a provider for a pod, and says why. Pure: knows no clock, no network, no storage, no runtime.
 
 mod claims;
+pub mod classes;
 pub mod cluster;
 mod explain;
 mod images;

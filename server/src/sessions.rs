@@ -17,7 +17,7 @@ mod usage;
 mod volumes;
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
     time::Duration,
 };
@@ -26,8 +26,11 @@ use boss_base::{
     clock::Clock,
     tasks::{OnExit, Tasks},
 };
-use boss_proto::ids::{ClusterId, NodeName, ServerId};
-use boss_raft::Handle;
+use boss_proto::{
+    ids::{ClusterId, NodeName, ServerId},
+    kind::Kind,
+};
+use boss_raft::{Handle, state::View};
 use tokio::sync::{Notify, mpsc};
 
 pub use self::{
@@ -144,6 +147,16 @@ impl Sessions {
         let mut liveness = self.liveness();
         liveness.look(now);
         nodes.map(|node| (node, liveness.verdict(node, now))).collect()
+    }
+
+    /// The registered nodes that have no session or have missed several heartbeats, long before they count as lost.
+    pub(crate) fn silent_nodes(&self, view: &View) -> BTreeSet<String> {
+        let (now, liveness) = (self.now(), self.liveness());
+        let names = view.list(Kind::Node, None).map(|node| &node.key.name);
+        names
+            .filter(|name| !liveness.is_reporting(&NodeName::new(&***name), now))
+            .cloned()
+            .collect()
     }
 
     /// Forgets silent nodes that are not registered any more.

@@ -8,6 +8,7 @@ mod forwarding;
 mod incarnation;
 mod large;
 mod peers;
+mod pools;
 mod stream;
 mod streaming;
 mod wire;
@@ -43,6 +44,7 @@ use crate::{
     metric_definitions as metric,
     scheduler::place_on_create::PlaceOnCreate,
     sealing::Vault,
+    sessions::Sessions,
 };
 
 /// A write that finds no leader waits for one this long: most elections take less, and clients give up on an attempt
@@ -69,6 +71,7 @@ struct Shared {
     clock: Arc<dyn Clock>,
     policies: Policies,
     placing: PlaceOnCreate,
+    sessions: Arc<Sessions>,
     ingress: Option<crate::ingress::Settings>,
 }
 
@@ -92,6 +95,8 @@ pub struct Parts {
     pub tasks: Tasks,
     /// Where new pods get their nodes.
     pub placing: PlaceOnCreate,
+    /// Which nodes report: a claim gets no pod of a silent one.
+    pub sessions: Arc<Sessions>,
     /// Which Ingresses this server serves: the authors of others are warned.
     pub ingress: Option<crate::ingress::Settings>,
 }
@@ -125,6 +130,7 @@ impl Writes {
             clock,
             tasks,
             placing,
+            sessions,
             ingress,
         } = parts;
         let entries = Entries::start(raft.clone(), &tasks);
@@ -142,6 +148,7 @@ impl Writes {
             clock,
             policies,
             placing,
+            sessions,
             ingress,
         }))
     }
@@ -220,6 +227,9 @@ impl Writes {
     async fn admit_and_propose(&self, identity: &Identity, write: &Sent) -> Result<Attempt, Error> {
         if let Sent::Read(Write::DeleteCollection(request)) = write {
             return self.delete_collection(identity, write, request).await;
+        }
+        if let Sent::Read(Write::Claim(request)) = write {
+            return Box::pin(self.claim(identity, write, request)).await;
         }
         let mut turn = self.turn_if_large(identity, write, self.foreseen_weight(write)).await?;
         for attempt in 0..ADMISSIONS_MAX {

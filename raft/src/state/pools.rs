@@ -88,4 +88,7 @@ fn ready(conditions: &[Condition]) -> Option<bool> {
 /// Copies the fields that a claim may set in a running pod.
 pub fn copy_claimable(from: &PodSpec, to: &mut PodSpec) {
     to.exec_env.clone_from(&from.exec_env);
+    to.expiry.clone_from(&from.expiry);
+    to.idle.clone_from(&from.idle);
+    to.recovery.clone_from(&from.recovery);
 }

@@ -48,6 +48,10 @@ pub(super) fn check(
                 "owners live in the same namespace, or in none",
             );
         }
+        if owner_key.kind == Kind::SandboxPool && !known && !case.is_server() {
+            let problem = "is SandboxPool: a pool hands out only pods that it has started";
+            report.add(format!("{field}.kind"), problem, "leave the reference out");
+        }
         if owner.block_owner_deletion {
             // Who blocks a deletion decides about the owner.
             case.authorize(&Attributes::on("update", &owner_key).part("finalizers"))?;

@@ -97,9 +97,11 @@ fn objects_of(write: &Write) -> Vec<&Object> {
                 });
             objects.collect()
         }
-        Write::Patch(_) | Write::Apply(_) | Write::Delete(_) | Write::DeleteCollection(_) => {
-            Vec::new()
-        }
+        Write::Patch(_)
+        | Write::Apply(_)
+        | Write::Delete(_)
+        | Write::DeleteCollection(_)
+        | Write::Claim(_) => Vec::new(),
     }
 }
 

@@ -21,6 +21,8 @@ pub enum Write {
     DeleteCollection(v1::DeleteCollectionRequest),
     /// Several operations at once, or others.
     Txn(v1::TxnRequest),
+    /// Take pods out of a pool.
+    Claim(Box<v1::ClaimRequest>),
 }
 
 impl Write {
@@ -35,6 +37,7 @@ impl Write {
             Self::Delete(request) => request.request_id.as_ref(),
             Self::DeleteCollection(_) => None,
             Self::Txn(request) => request.request_id.as_ref(),
+            Self::Claim(request) => request.request_id.as_ref(),
         }
     }
 
@@ -56,6 +59,7 @@ impl Write {
             Self::Delete(request) => request.dry_run,
             Self::DeleteCollection(request) => request.dry_run,
             Self::Txn(request) => request.dry_run,
+            Self::Claim(_) => false,
         }
     }
 }

@@ -118,6 +118,10 @@ const DOORS: &[(&str, Door)] = &[
     ("/boss.v1.Pods/Usage", right("list")),
     // Which nodes there are it only tells those who may list them.
     ("/boss.v1.Placement/Explain", right("get")),
+    // Names of nodes and their messages only for those who may list nodes.
+    ("/boss.v1.SandboxClasses/List", Door::Identity),
+    // And the permission to run commands in the pods of the namespace.
+    ("/boss.v1.Pools/Claim", Door::Right { verb: "create", part: "claim" }),
     ("/boss.v1.Images/List", Door::Right { verb: "get", part: "images" }),
     ("/boss.v1.Images/Import", Door::Right { verb: "create", part: "images" }),
     ("/boss.v1.Images/Pull", Door::Right { verb: "create", part: "images" }),
@@ -281,8 +285,14 @@ const STREAMS_OF_CALLS: [&str; 1] = ["/boss.v1.Registry/WriteStream"];
 /// What the method's calls wait for.
 #[must_use]
 pub fn pace(method: &str) -> Pace {
-    if ["/boss.v1.Auth/", "/boss.v1.Placement/"].iter().any(|it| method.starts_with(it)) {
+    if ["/boss.v1.Auth/", "/boss.v1.Placement/", "/boss.v1.SandboxClasses/"]
+        .iter()
+        .any(|it| method.starts_with(it))
+    {
         return Pace::Read;
+    }
+    if method.starts_with("/boss.v1.Pools/") {
+        return Pace::Write;
     }
     if !method.starts_with("/boss.v1.Registry/") || STREAMS_OF_CALLS.contains(&method) {
         return Pace::Free;
@@ -447,6 +457,7 @@ mod tests {
             "/boss.v1.Registry/DeleteCollection",
             "/boss.v1.Registry/Txn",
             "/boss.v1.Registry/WriteStream",
+            "/boss.v1.Pools/Claim",
             "/boss.v1.Cluster/AddServer",
             "/boss.v1.Cluster/RemoveServer",
             "/boss.v1.Cluster/ReplaceServer",
@@ -468,6 +479,7 @@ mod tests {
             "/boss.v1.Registry/Watch",
             "/boss.v1.Pods/Usage",
             "/boss.v1.Placement/Explain",
+            "/boss.v1.SandboxClasses/List",
             "/boss.v1.Cluster/Status",
             "/boss.v1.Cluster/Members",
             "/boss.v1.Cluster/CheckHashes",

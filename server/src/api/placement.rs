@@ -5,8 +5,9 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     v1::{
-        ExplainPlacementRequest, ExplainPlacementResponse, NodeVerdict, PlacementTerms,
-        PodReference, placement_server::Placement,
+        ExplainPlacementRequest, ExplainPlacementResponse, ListSandboxClassesRequest,
+        ListSandboxClassesResponse, NodeVerdict, PlacementTerms, PodReference,
+        placement_server::Placement, sandbox_classes_server::SandboxClasses,
     },
 };
 use tonic::{Request, Response, Status};
@@ -103,5 +104,16 @@ impl Placement for PlacementService {
     ) -> Result<Response<ExplainPlacementResponse>, Status> {
         let identity = Identity::of(&request)?;
         Ok(Response::new(self.do_explain(&identity, request.into_inner()).await?))
+    }
+}
+
+#[tonic::async_trait]
+impl SandboxClasses for PlacementService {
+    async fn list(
+        &self,
+        request: Request<ListSandboxClassesRequest>,
+    ) -> Result<Response<ListSandboxClassesResponse>, Status> {
+        let identity = Identity::of(&request)?;
+        Ok(Response::new(self.reads.sandbox_classes(&identity).await.map_err(Error::from)?))
     }
 }

@@ -88,7 +88,7 @@ impl RegistryService {
             Reply::Deleted(response) => {
                 WriteResponse { object: response.object, revision: response.revision }
             }
-            Reply::Txn(_) | Reply::Collected(_) => return Err(wrong_answer()),
+            Reply::Txn(_) | Reply::Collected(_) | Reply::Claimed(_) => return Err(wrong_answer()),
         };
         Ok(warning(response, &warnings))
     }
@@ -268,7 +268,7 @@ fn broken_input(status: &Status) -> writes::Error {
 }
 
 /// The answer with what policies want the caller to be told.
-fn warning<T>(message: T, warnings: &[String]) -> Response<T> {
+pub(super) fn warning<T>(message: T, warnings: &[String]) -> Response<T> {
     let mut response = Response::new(message);
     for warning in warnings {
         response
@@ -278,7 +278,7 @@ fn warning<T>(message: T, warnings: &[String]) -> Response<T> {
     response
 }
 
-fn wrong_answer() -> Error {
+pub(super) fn wrong_answer() -> Error {
     writes::Error::BadMessage("the answer is to another question".to_owned()).into()
 }
 

@@ -18,8 +18,9 @@ use boss_proto::{
         images_server::ImagesServer, login_server::LoginServer,
         network_rules_server::NetworkRulesServer, node_join_server::NodeJoinServer,
         node_sessions_server::NodeSessionsServer, placement_server::PlacementServer,
-        pods_server::PodsServer, server_join_server::ServerJoinServer, tokens_server::TokensServer,
-        volumes_server::VolumesServer,
+        pods_server::PodsServer, pools_server::PoolsServer,
+        sandbox_classes_server::SandboxClassesServer, server_join_server::ServerJoinServer,
+        tokens_server::TokensServer, volumes_server::VolumesServer,
     },
 };
 use boss_raft::{Handle, PeerId, PeerService};
@@ -38,8 +39,8 @@ use super::shortcut::{Fork, Shortcut};
 use crate::{
     api::{
         self, AuditService, AuthService, CertificatesService, ClusterService, ForwardService,
-        HealthService, JoinService, PlacementService, RegistryService, TokensParts, TokensService,
-        middleware::AuthorizeLayer,
+        HealthService, JoinService, PlacementService, PoolsService, RegistryService, TokensParts,
+        TokensService, middleware::AuthorizeLayer,
     },
     audit::Audit,
     auth::{Authenticator, Ends, oidc::Provider},
@@ -155,6 +156,14 @@ impl Services {
                 self.reads.clone(),
                 self.sessions.tasks().clone(),
             )))
+            .add_service(
+                PoolsServer::new(PoolsService::new(self.writes.clone()))
+                    .max_decoding_message_size(REQUEST_BYTES_MAX),
+            )
+            .add_service(
+                SandboxClassesServer::new(PlacementService::new(self.reads.clone()))
+                    .max_decoding_message_size(REQUEST_BYTES_MAX),
+            )
             .add_service(NodeSessionsServer::new(self.sessions.node_sessions()))
             .add_service(
                 PodsServer::new(self.sessions.pods(
@@ -217,6 +226,8 @@ fn reflection_builder() -> tonic_reflection::server::Builder<'static> {
         "boss.v1.Audit",
         "boss.v1.NodeSessions",
         "boss.v1.Pods",
+        "boss.v1.Pools",
+        "boss.v1.SandboxClasses",
     ];
     let builder = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)

@@ -2,14 +2,27 @@
 
 use std::sync::Arc;
 
-use boss_proto::{key::Key, kind::Kind};
+use boss_proto::{key::Key, kind::Kind, v1::ListSandboxClassesResponse};
 use boss_raft::state::{Record, rbac::Attributes};
 
 use super::{Consistency, Error, GetQuery, Reads};
 pub use crate::scheduler::why::{Explanation, Verdict};
-use crate::{auth::Identity, scheduler::why};
+use crate::{
+    auth::Identity,
+    scheduler::{classes, why},
+};
 
 impl Reads {
+    /// Where each sandbox class can run now. Anybody may know that; which nodes these are, only who may list nodes.
+    pub async fn sandbox_classes(
+        &self,
+        identity: &Identity,
+    ) -> Result<ListSandboxClassesResponse, Error> {
+        let view = self.at(Consistency::Linearizable).await?;
+        let to_list = Attributes::over("list", Kind::Node, "");
+        Ok(classes::list(&view, view.authorize(&identity.caller(), &to_list).allowed))
+    }
+
     /// A pod that the caller may read, and how the nodes suit it now. Which nodes there are, and what becomes of them, only
     /// those learn who may list nodes.
     pub async fn explain_placement(

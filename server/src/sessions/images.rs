@@ -160,6 +160,30 @@ impl Images for ImagesService {
     }
 }
 
+impl Sessions {
+    /// Has a node pull an image without credentials, for a pool of the namespace.
+    pub(crate) async fn pull_image(
+        &self,
+        node: &NodeName,
+        namespace: &str,
+        image: &str,
+    ) -> Result<(), Status> {
+        let pull = v1::PullImageRequest {
+            node_name: node.to_string(),
+            image: image.to_owned(),
+            ..Default::default()
+        };
+        let start = v1::ImagesStart { body: Some(Asked::Pull(pull)) };
+        let (caller_uid, namespace) = (format!("pools/{namespace}"), namespace.to_owned());
+        let holder = Holder { caller_uid, namespace, ..Holder::default() };
+        let mut answers = self.stream::<streams::Images>(node, holder, &start, nothing()).await?;
+        while let Some(answer) = answers.next().await {
+            granted(answer?)?;
+        }
+        Ok(())
+    }
+}
+
 fn nothing() -> BoxStream<'static, ImportImagesRequest> {
     stream::empty().boxed()
 }

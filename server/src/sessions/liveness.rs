@@ -8,6 +8,8 @@ use boss_proto::ids::{NodeName, ServerId};
 pub const LEASE: Duration = Duration::from_secs(10);
 /// On top of the lease before the leader says that a node is lost: clocks drift, and the leader counts from receipt.
 pub const MARGIN: Duration = Duration::from_secs(2);
+/// Three heartbeats: after so long without one, a node has stopped reporting.
+const SILENCE: Duration = Duration::from_secs(3);
 /// A leader that did not look for so long was stopped itself: what came meanwhile still waits in its sockets.
 const STALL: Duration = Duration::from_secs(5);
 
@@ -123,6 +125,12 @@ impl Liveness {
     #[must_use]
     pub fn holder(&self, node: &NodeName) -> Option<ServerId> {
         self.nodes.get(node)?.holder.map(|holder| holder.server)
+    }
+
+    /// Whether the node has a session, and has reported in the last seconds.
+    #[must_use]
+    pub fn is_reporting(&self, node: &NodeName, now: Duration) -> bool {
+        self.nodes.get(node).is_some_and(|seen| seen.holder.is_some() && seen.at + SILENCE > now)
     }
 
     /// Must be called before a round of verdicts, at least every few seconds: notices that the leader itself stood.
@@ -245,6 +253,17 @@ mod tests {
             Verdict::Alive { until: s(114) },
             "nor did its heartbeat count"
         );
+    }
+
+    #[test]
+    fn a_node_stops_reporting_with_its_session_or_after_three_missed_heartbeats() {
+        let mut liveness = leading();
+        let node = NodeName::new(N);
+        assert!(!liveness.is_reporting(&node, s(100)));
+        liveness.beat(&node, holder(1, 1), s(101));
+        assert!(liveness.is_reporting(&node, s(103)) && !liveness.is_reporting(&node, s(104)));
+        liveness.ended(&node, holder(1, 1));
+        assert!(!liveness.is_reporting(&node, s(101)));
     }
 
     #[test]

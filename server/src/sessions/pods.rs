@@ -135,6 +135,10 @@ impl Pods for PodsService {
         if !user.is_empty() {
             self.allow_user(&allowed, &start.container, &user)?;
         }
+        let env = self.exec_env(&allowed);
+        if !env.is_empty() {
+            start.options.get_or_insert_default().env.splice(..0, env);
+        }
         let input = rest(request.into_inner(), is_input);
         match start.options {
             Some(_) => self.run::<streams::ExecWithOptions>(allowed, &start, input).await,
@@ -335,6 +339,17 @@ impl PodsService {
         }
         let holder = Holder { caller_uid, namespace: key.namespace.clone(), pod_uid };
         Ok(Allowed { rights, pod: key.clone(), node, holder })
+    }
+
+    /// The pod's `spec.execEnv` as `NAME=value`, to go before a command's own variables. The server adds them, because the
+    /// agent may not have seen the claim that set them yet.
+    fn exec_env(&self, allowed: &Allowed) -> Vec<String> {
+        let view = self.reads.view();
+        let record =
+            view.get(&allowed.pod).filter(|it| it.metadata().uid == allowed.holder.pod_uid);
+        let spec = record.and_then(|record| record.pod()?.spec.as_ref());
+        let env = spec.into_iter().flat_map(|spec| &spec.exec_env);
+        env.map(|(name, value)| format!("{name}={value}")).collect()
     }
 
     /// Whether the caller may choose that user for a program in the container.

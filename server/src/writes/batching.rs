@@ -63,7 +63,7 @@ impl Entries {
 fn may_share(operation: &Operation) -> bool {
     matches!(
         operation.action,
-        Some(Action::Create(_) | Action::Update(_) | Action::UpdateStatus(_))
+        Some(Action::Create(_) | Action::Update(_) | Action::UpdateStatus(_) | Action::Claim(_))
     )
 }
 

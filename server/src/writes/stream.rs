@@ -435,7 +435,7 @@ fn result(sequence: u64, return_object: bool, answer: Result<Answer, Error>) -> 
             }
         }
         Ok(Reply::Txn(response)) => (response.revision, Told::Txn(response)),
-        Ok(Reply::Collected(_)) => {
+        Ok(Reply::Collected(_) | Reply::Claimed(_)) => {
             (0, refused(Error::BadMessage("the answer is to another question".to_owned())))
         }
         Err(error) => (0, refused(error)),

@@ -28,6 +28,7 @@ const PATCH: &str = "/boss.v1.Registry/Patch";
 const APPLY: &str = "/boss.v1.Registry/Apply";
 const DELETE: &str = "/boss.v1.Registry/Delete";
 const TXN: &str = "/boss.v1.Registry/Txn";
+const CLAIM: &str = "/boss.v1.Pools/Claim";
 const DELETE_COLLECTION: &str = "/boss.v1.Registry/DeleteCollection";
 
 /// A write as it comes in, on whatever server.
@@ -86,6 +87,7 @@ impl Sent {
             Self::Read(Write::Delete(request)) => request.encoded_len(),
             Self::Read(Write::DeleteCollection(request)) => request.encoded_len(),
             Self::Read(Write::Txn(request)) => request.encoded_len(),
+            Self::Read(Write::Claim(request)) => request.encoded_len(),
         }
     }
 
@@ -114,6 +116,8 @@ impl Sent {
                 DeleteRequest::decode(request).map(|request| Self::Read(Write::Delete(request)))
             }
             TXN => TxnRequest::decode(request).map(|request| Self::Read(Write::Txn(request))),
+            CLAIM => v1::ClaimRequest::decode(request)
+                .map(|request| Self::Read(Write::Claim(Box::new(request)))),
             DELETE_COLLECTION => DeleteCollectionRequest::decode(request)
                 .map(|request| Self::Read(Write::DeleteCollection(request))),
             other => {
@@ -164,6 +168,8 @@ pub enum Reply {
     Txn(TxnResponse),
     /// To a delete of many.
     Collected(DeleteCollectionResponse),
+    /// To a claim from a pool.
+    Claimed(v1::ClaimResponse),
 }
 
 /// A reply with what policies want the caller to be told.
@@ -213,6 +219,7 @@ impl Reply {
             Self::Deleted(response) => response.encode_to_vec(),
             Self::Txn(response) => response.encode_to_vec(),
             Self::Collected(response) => response.encode_to_vec(),
+            Self::Claimed(response) => response.encode_to_vec(),
         })
     }
 
@@ -222,6 +229,7 @@ impl Reply {
             DELETE => DeleteResponse::decode(encoded).map(Self::Deleted),
             TXN => TxnResponse::decode(encoded).map(Self::Txn),
             DELETE_COLLECTION => DeleteCollectionResponse::decode(encoded).map(Self::Collected),
+            CLAIM => v1::ClaimResponse::decode(encoded).map(Self::Claimed),
             // All others leave an object.
             _ => WriteResponse::decode(encoded).map(Self::Written),
         };
@@ -267,6 +275,7 @@ impl Write {
             Self::Apply(request) => (APPLY, request.encode_to_vec()),
             Self::Delete(request) => (DELETE, request.encode_to_vec()),
             Self::Txn(request) => (TXN, request.encode_to_vec()),
+            Self::Claim(request) => (CLAIM, request.encode_to_vec()),
             Self::DeleteCollection(request) => (DELETE_COLLECTION, request.encode_to_vec()),
         };
         (method, Bytes::from(encoded))

@@ -115,6 +115,13 @@ fn check_spec(spec: &PodSpec, report: &mut Report) {
     containers::check(spec, class, report);
     virtual_machine::check(spec, class, report);
     sources::check(spec, report);
+    for (name, value) in &spec.exec_env {
+        let field = format!("spec.execEnv[{name:?}]");
+        if name.is_empty() || name.contains(['=', '\0']) {
+            report.add(&*field, "is no name of a variable", "use letters, digits and underscores");
+        }
+        check_text(&field, value, report);
+    }
     if !spec.service_account_name.is_empty() {
         let name = labels::check_dns_name(&spec.service_account_name);
         report.check("spec.serviceAccountName", name);
@@ -215,6 +222,7 @@ fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
     let rest = PodSpec {
         run_state: stored.run_state.clone(),
         active_deadline_seconds: stored.active_deadline_seconds,
+        exec_env: stored.exec_env.clone(),
         expiry: stored.expiry.clone(),
         idle: stored.idle.clone(),
         recovery: stored.recovery.clone(),

@@ -22,6 +22,10 @@ pub(super) fn check(spec: Option<&SandboxPoolSpec>, report: &mut Report) {
         let problem = format!("is {state}, but a pool keeps running pods");
         report.add("spec.template.spec.runState", problem, "leave it out");
     }
+    if pod.is_some_and(|pod| pod.active_deadline_seconds.is_some()) {
+        let hint = "use expiry.afterSeconds, which counts from the claim";
+        report.add("spec.template.spec.activeDeadlineSeconds", "would end unclaimed pods", hint);
+    }
     check_most("spec.buffer", spec.buffer, SIZE_MAX, report);
     check_most("spec.min", Some(spec.min), SIZE_MAX, report);
     for (field, count) in [("spec.min", spec.min), ("spec.buffer", spec.buffer.unwrap_or(0))] {

@@ -66,6 +66,8 @@ pub(crate) enum Action {
     Status(Object),
     /// Deletes this very object.
     Delete(Arc<Record>),
+    /// Deletes it unless it has changed.
+    DeleteUnchanged(Arc<Record>),
     /// Writes the status of the workload and these objects in one revision, or nothing.
     Together(Object, Vec<(Arc<Record>, Object)>),
 }

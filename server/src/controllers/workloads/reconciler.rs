@@ -172,7 +172,7 @@ impl<W: Workload> Reconciler<W> {
             if let Some(refused) = refused.filter(|refused| refused.again_at_ms > now_ms) {
                 // The same write would be refused again at once, and again.
                 plan.steps.retain(|step| match step.action {
-                    Action::Delete(_) => true,
+                    Action::Delete(_) | Action::DeleteUnchanged(_) => true,
                     Action::Status(_) | Action::Together(..) => !refused.is_status,
                     Action::Create(_) | Action::Update(..) => false,
                 });
@@ -357,6 +357,7 @@ pub(super) fn write_of(
         Action::Update(seen, object) => Write::update(&seen, object),
         Action::Status(object) => Write::status(owner, object),
         Action::Delete(seen) => Write::delete(&seen),
+        Action::DeleteUnchanged(seen) => Write::delete_unchanged(&seen),
         Action::Together(status, others) => {
             let others = others.into_iter().map(|(seen, object)| Write::update(&seen, object));
             Write::together([Write::status(owner, status)].into_iter().chain(others))

@@ -20,7 +20,7 @@ use super::{
 use crate::controllers::conditions::{self, Said};
 
 /// Pods that one plan creates or deletes; others' writes go in between.
-const PODS_PER_PLAN: usize = 512;
+pub(super) const PODS_PER_PLAN: usize = 512;
 /// Failed pods that are kept for people to look at.
 const FAILED_KEPT: usize = 8;
 /// A pod that failed longer ago says nothing about the next one.
@@ -97,7 +97,7 @@ fn keep(seen: Seen<'_>, spec: &ReplicaSetSpec, own: &[&Arc<Record>], plan: &mut 
 }
 
 /// Pods that fail again and again are replaced ever more slowly. How often they did is read from what is left of them.
-fn pause_until(now_ms: u64, own: &[&Arc<Record>]) -> Option<u64> {
+pub(super) fn pause_until(now_ms: u64, own: &[&Arc<Record>]) -> Option<u64> {
     let failed = own.iter().filter(|record| has_ended(record)).map(|record| created_ms(record));
     let recent: Vec<u64> = failed.filter(|at| at + FAILURE_COUNTS_MS > now_ms).collect();
     let last = recent.iter().max()?;
@@ -106,7 +106,7 @@ fn pause_until(now_ms: u64, own: &[&Arc<Record>]) -> Option<u64> {
 }
 
 /// Of what has ended only the youngest are kept.
-fn forget_ended(own: &[&Arc<Record>], plan: &mut Plan) {
+pub(super) fn forget_ended(own: &[&Arc<Record>], plan: &mut Plan) {
     let mut ended: Vec<_> = own.iter().copied().filter(|record| has_ended(record)).collect();
     ended.sort_by_key(|record| (created_ms(record), &record.key));
     let surplus = ended.len().saturating_sub(FAILED_KEPT).min(PODS_PER_PLAN);

@@ -1,0 +1,233 @@
+//! Admits claims from a SandboxPool. A claim is judged as the pod that it would create, so that it cannot get what its caller
+//! could not have asked for; apply then picks a ready pod in its place.
+
+use std::{cell::RefCell, collections::BTreeSet};
+
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    limits::{BATCH_BYTES_MAX, COMMAND_OPERATIONS_MAX, NAME_LEN_MAX},
+    object::Resource,
+    pools::{BATCH_MAX, CLAIM_ANNOTATION, COLD, POOL_LABEL, TEMPLATE_LABEL},
+    raft::v1::{Claim, Operation, operation::Action},
+    references,
+    v1::{ClaimRequest, Object, ObjectMeta, Pod, PodSpec, RequestId, SandboxPool},
+};
+use boss_raft::state::{Digest, Record, View, pools, rbac::Attributes};
+use prost::Message;
+
+use super::{
+    Case, DEFAULT_NAMESPACE, Refusal, Stamp, check_credential, checks, merged::Manager, names,
+    runtime,
+};
+use crate::auth::Identity;
+
+/// Of a request id that the caller has chosen.
+const ID_BYTES_MAX: usize = 256;
+/// A dash and the generated part of a pod's name.
+const SUFFIX_LEN: usize = 6;
+
+/// The claims of one call that are still to be made.
+pub(crate) struct Claims<'a> {
+    /// The call.
+    pub(crate) request: &'a ClaimRequest,
+    /// Their places in it.
+    pub(crate) indexes: &'a [u32],
+    /// Nodes whose heartbeats the leader misses.
+    pub(crate) silent_nodes: &'a BTreeSet<String>,
+}
+
+/// The key of the pool that a request names.
+#[must_use]
+pub(crate) fn pool_key(request: &ClaimRequest) -> Key {
+    let namespace = Some(&*request.namespace).filter(|it| !it.is_empty());
+    Key::new(Kind::SandboxPool, namespace.unwrap_or(DEFAULT_NAMESPACE), &*request.pool)
+}
+
+/// The value of [`TEMPLATE_LABEL`] for the pool's current pods. A changed minimum isolation replaces them, too.
+pub(crate) fn template_hash(view: &View, pool: &Record) -> String {
+    let template = pool.object.template().map(Message::encode_to_vec).unwrap_or_default();
+    let floor = runtime::min_isolation(view, &pool.key.namespace);
+    let digest = Digest::of(&[pool.metadata().uid.as_bytes(), floor.as_bytes(), &template]);
+    format!("{:032x}", u128::from_be_bytes(digest.to_bytes()))
+}
+
+/// A pod of the pool's template, without an owner.
+pub(crate) fn pod_of(pool: &Record) -> Pod {
+    let template = pool.object.template().cloned().unwrap_or_default();
+    let ObjectMeta { mut labels, mut annotations, finalizers, .. } =
+        template.metadata.unwrap_or_default();
+    labels.insert(POOL_LABEL.to_owned(), pool.key.name.clone());
+    annotations.remove(CLAIM_ANNOTATION);
+    let prefix = pool.key.name.get(..NAME_LEN_MAX - SUFFIX_LEN).unwrap_or(&pool.key.name);
+    let metadata = ObjectMeta {
+        namespace: pool.key.namespace.clone(),
+        generate_name: format!("{}-", prefix.trim_end_matches('-')),
+        labels,
+        annotations,
+        finalizers,
+        ..ObjectMeta::default()
+    };
+    Pod { metadata: Some(metadata), spec: template.spec, ..Pod::default() }
+}
+
+/// The operations for the first of the claims, as many as fit into one entry of the log; at least one.
+pub(crate) fn admit(
+    view: &View,
+    identity: &Identity,
+    claims: &Claims<'_>,
+    stamp: Stamp<'_>,
+) -> Result<Vec<Operation>, Refusal> {
+    check_credential(view, identity)?;
+    let Claims { request, indexes, silent_nodes } = *claims;
+    let (caller, notes) = (identity.caller(), RefCell::default());
+    let case_of = |index: u32| Case {
+        view,
+        identity,
+        caller: &caller,
+        request_id: request_id(view, request, index),
+        stamp,
+        dry_run: false,
+        notes: &notes,
+    };
+    let key = pool_key(request);
+    let first = case_of(indexes.first().copied().unwrap_or_default());
+    Attributes::to_claim(&key).iter().try_for_each(|attributes| first.authorize(attributes))?;
+    let key = checks::valid(key)?;
+    check_request(request)?;
+    let mut admitted: Option<(Operation, Claim)> = None;
+    let mut operations = Vec::new();
+    let mut bytes = 0;
+    for index in indexes.iter().take(COMMAND_OPERATIONS_MAX) {
+        let case = case_of(*index);
+        let operation = if case.done().is_some() {
+            // Apply answers a retry from memory, even if the pool has changed or gone.
+            let claim = Claim { pool: Some(key.to_proto()), ..Claim::default() };
+            case.operation(&key, None, None, Action::Claim(claim))
+        } else {
+            let (operation, mut claim) = match admitted.clone() {
+                Some(known) => known,
+                None => match case.claim_from(&key, request, silent_nodes) {
+                    Ok(new) => admitted.insert(new).clone(),
+                    Err(refusal) if operations.is_empty() => return Err(refusal),
+                    Err(_) => break,
+                },
+            };
+            claim.pod.iter_mut().try_for_each(|pod| case.rename_pod(pod))?;
+            let action = Some(Action::Claim(claim));
+            Operation { request_id: case.request_id.clone(), action, ..operation }
+        };
+        bytes += operation.encoded_len();
+        if bytes > BATCH_BYTES_MAX && !operations.is_empty() {
+            break;
+        }
+        operations.push(operation);
+    }
+    Ok(operations)
+}
+
+fn check_request(request: &ClaimRequest) -> Result<(), Refusal> {
+    if request.count > BATCH_MAX {
+        let problem = format!("is {}, the limit is {BATCH_MAX}", request.count);
+        return Err(Refusal::invalid("count", problem, "make several calls"));
+    }
+    match request.request_id.as_ref().map(|id| id.nonce.len()) {
+        Some(len) if !(1..=ID_BYTES_MAX).contains(&len) => {
+            let hint = format!("send 1 to {ID_BYTES_MAX} bytes");
+            Err(Refusal::invalid("requestId.nonce", format!("has {len} bytes"), hint))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// The id of one claim of a call. An id without a revision is one that the caller has chosen and may use from another
+/// process: it is looked for in all that is remembered.
+fn request_id(view: &View, request: &ClaimRequest, index: u32) -> Option<RequestId> {
+    let id = request.request_id.as_ref()?;
+    let pool = pool_key(request).to_string();
+    let nonce = Digest::of(&[b"claim", pool.as_bytes(), &id.nonce, &index.to_le_bytes()]);
+    let seen_revision = match id.seen_revision {
+        0 => view.requests().floor().0,
+        seen => seen,
+    };
+    Some(RequestId { seen_revision, nonce: nonce.to_bytes().to_vec().into() })
+}
+
+impl Case<'_> {
+    /// The operation without its action, and the claim that belongs there.
+    fn claim_from(
+        &self,
+        key: &Key,
+        request: &ClaimRequest,
+        silent_nodes: &BTreeSet<String>,
+    ) -> Result<(Operation, Claim), Refusal> {
+        let pool = self.view.get(key).filter(|it| SandboxPool::from_object(&it.object).is_some());
+        let pool = pool.ok_or_else(|| Refusal::NotFound { key: key.clone() })?;
+        if pool.is_terminating() {
+            return Err(Refusal::BeingDeleted { key: key.clone() });
+        }
+        let mut object = claimed_pod(pool, request)?.into_object();
+        names::generate(self, &mut object)?;
+        let (object, pod_key) = super::take_object(Some(object))?;
+        let mut operation = self.create_as(object, &pod_key, &Manager::Writer(""))?;
+        let pod = match operation.action.take() {
+            Some(Action::Create(create)) => create.object,
+            _ => None,
+        };
+        let template_hash = template_hash(self.view, pool);
+        // Only those that matter: after an election, the leader has not heard of any node yet.
+        let unclaimed = pools::of_template(self.view, pool, &template_hash);
+        let nodes = unclaimed
+            .take_while(|_| !silent_nodes.is_empty())
+            .filter_map(|pod| silent_nodes.get(&references::spec_of(&pod.object)?.node_name));
+        let silent_nodes = nodes.collect::<BTreeSet<_>>().into_iter().cloned().collect();
+        let claim = Claim {
+            pool: Some(key.to_proto()),
+            pool_uid: pool.metadata().uid.clone(),
+            pool_generation: pool.metadata().generation,
+            template_hash,
+            pod,
+            silent_nodes,
+        };
+        Ok((operation, claim))
+    }
+
+    /// Gives a copy of the admitted pod a name and a uid of its own.
+    fn rename_pod(&self, pod: &mut Object) -> Result<(), Refusal> {
+        if let Some(metadata) = pod.metadata_mut() {
+            metadata.name.clear();
+            metadata.uid = (self.stamp.uid)().to_string();
+        }
+        names::generate(self, pod)
+    }
+}
+
+/// The template with what the request adds.
+fn claimed_pod(pool: &Record, request: &ClaimRequest) -> Result<Pod, Refusal> {
+    let overrides = request.overrides.clone().unwrap_or_default();
+    let (said, wanted) =
+        (overrides.metadata.unwrap_or_default(), overrides.spec.unwrap_or_default());
+    let mut claimable = PodSpec::default();
+    pools::copy_claimable(&wanted, &mut claimable);
+    let ObjectMeta { labels, annotations, owner_references, .. } = said.clone();
+    let settable = ObjectMeta { labels, annotations, owner_references, ..ObjectMeta::default() };
+    if claimable != wanted || settable != said {
+        let hint =
+            "set only labels, annotations, ownerReferences, execEnv, expiry, idle and recovery";
+        return Err(Refusal::invalid("overrides", "sets what a running pod cannot change", hint));
+    }
+    let mut pod = pod_of(pool);
+    let metadata = pod.metadata.get_or_insert_default();
+    metadata.labels.extend(said.labels);
+    metadata.labels.insert(POOL_LABEL.to_owned(), pool.key.name.clone());
+    metadata.labels.remove(TEMPLATE_LABEL);
+    metadata.annotations.extend(said.annotations);
+    metadata.annotations.insert(CLAIM_ANNOTATION.to_owned(), COLD.to_owned());
+    metadata.owner_references = said.owner_references;
+    let spec = pod.spec.get_or_insert_default();
+    spec.exec_env.extend(wanted.exec_env);
+    spec.expiry = wanted.expiry.or(spec.expiry.take());
+    spec.idle = wanted.idle.or(spec.idle.take());
+    spec.recovery = wanted.recovery.or(spec.recovery.take());
+    Ok(pod)
+}

@@ -1,0 +1,158 @@
+//! Has nodes pull the images that SandboxPools list, and pull them again once they have been removed.
+
+use std::{
+    collections::{HashMap, HashSet},
+    sync::Arc,
+    time::Duration,
+};
+
+use boss_proto::{
+    ids::NodeName,
+    image::Reference,
+    kind::Kind,
+    object::Resource,
+    references,
+    v1::{Node, SandboxPool},
+};
+use boss_raft::state::{Record, feasible};
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
+
+use crate::{
+    controllers::{
+        Kit,
+        driver::{Controller, Error, NextRun},
+        events::{Note, Recorder, Tone},
+        leader::{Changes, Leader},
+        upkeep::node_health::reference,
+    },
+    sessions::Sessions,
+};
+
+/// Each pass looks at every node for every pool.
+const PASS_INTERVAL: Duration = Duration::from_secs(1);
+/// Before the same node is asked for the same image again: the pull has failed, or the node has no room for the image.
+const RETRY: Duration = Duration::from_secs(60);
+/// For one pull.
+const PULL_MAX: Duration = Duration::from_secs(30 * 60);
+/// Pulls at once for one namespace, so that a slow registry holds up no other tenant.
+const PULLS_PER_NAMESPACE: usize = 8;
+
+/// A node and the full name of an image.
+type Pull = (NodeName, String);
+
+/// Keeps the images of every pool on its nodes.
+pub(crate) struct PoolImages {
+    leader: Leader,
+    sessions: Arc<Sessions>,
+    events: Recorder,
+    changes: Changes,
+    running: FuturesUnordered<BoxFuture<'static, Pull>>,
+    /// The namespace for which each of those runs.
+    namespaces: HashMap<Pull, String>,
+    /// When each recent pull has ended.
+    ended: HashMap<Pull, Duration>,
+}
+
+impl PoolImages {
+    /// For one term.
+    #[must_use]
+    pub(crate) fn new(kit: Kit) -> Self {
+        let Kit { leader, sessions, events, .. } = kit;
+        Self {
+            changes: leader.changes(&[Kind::SandboxPool]),
+            leader,
+            sessions,
+            events,
+            running: FuturesUnordered::new(),
+            namespaces: HashMap::new(),
+            ended: HashMap::new(),
+        }
+    }
+
+    fn start(&mut self, pool: &Record, pull: Pull) {
+        let namespace = pool.key.namespace.clone();
+        let running = self.namespaces.values().filter(|it| **it == namespace).count();
+        let is_known = self.namespaces.contains_key(&pull) || self.ended.contains_key(&pull);
+        if is_known || running >= PULLS_PER_NAMESPACE {
+            return;
+        }
+        self.namespaces.insert(pull.clone(), namespace.clone());
+        let (sessions, events, about) =
+            (self.sessions.clone(), self.events.clone(), reference(pool));
+        let pulling = async move {
+            let (node, image) = &pull;
+            let pulled = sessions.pull_image(node, &namespace, image);
+            let problem = match tokio::time::timeout(PULL_MAX, pulled).await {
+                Ok(Ok(())) => None,
+                Ok(Err(status)) => Some(status.message().to_owned()),
+                Err(_) => Some("it takes too long".to_owned()),
+            };
+            if let Some(problem) = problem {
+                let message = format!("node {node} cannot pull {image}: {problem}");
+                let (source, reason, tone) = (Self::NAME, "FailedPull", Tone::Warning);
+                events.note(Note { about, source, reason, message, tone });
+            }
+            pull
+        };
+        self.running.push(pulling.boxed());
+    }
+}
+
+impl Controller for PoolImages {
+    const NAME: &'static str = "pool-images";
+
+    async fn reconcile(&mut self) -> Result<NextRun, Error> {
+        let view = self.leader.view();
+        let now = self.sessions.now();
+        self.ended.retain(|_, at| *at + RETRY > now);
+        let mut has_images = false;
+        for pool in view.list(Kind::SandboxPool, None).filter(|pool| !pool.is_terminating()) {
+            let images = images_of(pool);
+            let Some(spec) = references::spec_of(&pool.object).filter(|_| !images.is_empty())
+            else {
+                continue;
+            };
+            has_images = true;
+            for record in view.list(Kind::Node, None) {
+                let Some(node) = record.node().filter(|node| feasible::is_for(spec, node)) else {
+                    continue;
+                };
+                let has = names_on(node);
+                for image in images.iter().filter(|image| !has.contains(image)) {
+                    self.start(pool, (NodeName::new(&*record.key.name), image.clone()));
+                }
+            }
+        }
+        let kinds = [Kind::SandboxPool, Kind::Node];
+        let kinds = if has_images { &kinds[..] } else { &kinds[..1] };
+        self.changes = self.leader.changes_after(kinds, view.revision());
+        Ok(if self.ended.is_empty() { NextRun::OnChange } else { NextRun::Within(RETRY) })
+    }
+
+    async fn changed(&mut self) {
+        let Self { changes, running, sessions, namespaces, ended, .. } = self;
+        let news = async {
+            tokio::time::sleep(PASS_INTERVAL).await;
+            changes.next().await;
+        };
+        tokio::select! {
+            () = news => {}
+            Some(pull) = running.next() => {
+                namespaces.remove(&pull);
+                ended.insert(pull, sessions.now());
+            }
+        }
+    }
+}
+
+/// By the names that nodes report.
+fn images_of(pool: &Record) -> Vec<String> {
+    let spec = SandboxPool::from_object(&pool.object).and_then(|pool| pool.spec.as_ref());
+    let images = spec.into_iter().flat_map(|spec| &spec.images);
+    images.filter_map(|image| image.parse::<Reference>().ok()).map(|it| it.to_string()).collect()
+}
+
+fn names_on(node: &Node) -> HashSet<&String> {
+    let images = node.status.iter().flat_map(|status| &status.images);
+    images.flat_map(|image| &image.names).collect()
+}

@@ -1,0 +1,130 @@
+//! Where each sandbox class can run now, from what the nodes report.
+
+use std::collections::BTreeSet;
+
+use boss_proto::{
+    intent::{Isolation, SandboxClass},
+    kind::Kind,
+    object::Resource,
+    v1::{
+        ListSandboxClassesResponse, Node, Provider, RuntimeClass, SandboxClassStatus,
+        UnavailableNodes,
+    },
+};
+use boss_raft::state::{View, feasible};
+
+/// Nodes that are named in one list.
+const NAMED_MAX: usize = 100;
+
+/// Every class with each of its providers. Names of nodes and their providers' messages only with `shows_nodes`.
+#[must_use]
+pub fn list(view: &View, shows_nodes: bool) -> ListSandboxClassesResponse {
+    let nodes: Vec<&Node> = view.list(Kind::Node, None).filter_map(|it| it.node()).collect();
+    let mut items = Vec::new();
+    for class in SandboxClass::ALL {
+        let all = nodes.iter().flat_map(|node| providers(node, *class));
+        let mut names: BTreeSet<&str> = all.map(|provider| &*provider.name).collect();
+        if names.is_empty() {
+            names.insert("");
+        }
+        for name in names {
+            let mut status = status_of(&nodes, *class, name, shows_nodes);
+            status.runtime_classes = runtime_classes(view, *class, name);
+            items.push(status);
+        }
+    }
+    ListSandboxClassesResponse { items, nodes_total: count(nodes.len()) }
+}
+
+fn status_of(
+    nodes: &[&Node],
+    class: SandboxClass,
+    name: &str,
+    shows_nodes: bool,
+) -> SandboxClassStatus {
+    let mut status = SandboxClassStatus {
+        class: class.to_string(),
+        provider: name.to_owned(),
+        ..SandboxClassStatus::default()
+    };
+    let mut starts_us = Vec::new();
+    let mut isolation = None;
+    for node in nodes {
+        let provider = providers(node, class).find(|provider| provider.name == name);
+        let names = match available(node, provider, shows_nodes) {
+            Ok(provider) => {
+                starts_us.extend(Some(provider.start_latency_us).filter(|us| *us > 0));
+                let levels = provider.isolation_levels.iter();
+                isolation =
+                    isolation.max(levels.filter_map(|it| it.parse::<Isolation>().ok()).max());
+                status.nodes_available += 1;
+                &mut status.nodes
+            }
+            Err(reason) => {
+                let groups = &mut status.unavailable;
+                let at = groups.iter().position(|group| group.reason == reason);
+                let at = at.unwrap_or_else(|| {
+                    groups.push(UnavailableNodes { reason, ..UnavailableNodes::default() });
+                    groups.len() - 1
+                });
+                groups[at].count += 1;
+                &mut groups[at].nodes
+            }
+        };
+        if shows_nodes && names.len() < NAMED_MAX {
+            names.extend(node.metadata.as_ref().map(|metadata| metadata.name.clone()));
+        }
+    }
+    status.unavailable.sort_by_key(|group| std::cmp::Reverse(group.count));
+    status.unavailable.truncate(NAMED_MAX);
+    status.isolation = isolation.map(|level| level.to_string()).unwrap_or_default();
+    starts_us.sort_unstable();
+    status.start_ms = starts_us.get(starts_us.len() / 2).map_or(0.0, |us| f64::from(*us) / 1_000.0);
+    status
+}
+
+/// The provider if it can start a sandbox on the node now; otherwise why not.
+fn available<'n>(
+    node: &Node,
+    provider: Option<&'n Provider>,
+    shows_messages: bool,
+) -> Result<&'n Provider, String> {
+    let provider = provider.ok_or("provider not enabled")?;
+    let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
+    if !conditions.any(|it| it.r#type == "Ready" && it.status == "True") {
+        return Err("node not ready".to_owned());
+    }
+    if feasible::is_cordoned(node) {
+        return Err("node cordoned".to_owned());
+    }
+    if let Some(pressure) = super::pressures(node.status.as_ref()).next() {
+        return Err(format!("node under {pressure}"));
+    }
+    match (provider.healthy, shows_messages) {
+        (true, _) => Ok(provider),
+        (false, true) => Err(format!("provider not healthy: {}", provider.reason)),
+        // It may name paths and versions of the host.
+        (false, false) => Err("provider not healthy".to_owned()),
+    }
+}
+
+fn providers(node: &Node, class: SandboxClass) -> impl Iterator<Item = &Provider> {
+    let capabilities = node.status.iter().flat_map(|status| &status.runtime_capabilities);
+    capabilities.flat_map(|capabilities| &capabilities.providers).filter(move |provider| {
+        provider.classes.iter().chain(&provider.handler_classes).any(|it| it == class.as_str())
+    })
+}
+
+fn runtime_classes(view: &View, class: SandboxClass, handler: &str) -> Vec<String> {
+    let selecting = view.list(Kind::RuntimeClass, None).filter(|record| {
+        RuntimeClass::from_object(&record.object).is_some_and(|it| {
+            let of = it.sandbox_class.parse().unwrap_or(SandboxClass::Container);
+            it.handler == handler && of == class
+        })
+    });
+    selecting.map(|record| record.key.name.clone()).collect()
+}
+
+fn count(nodes: usize) -> u32 {
+    u32::try_from(nodes).unwrap_or(u32::MAX)
+}

@@ -1,0 +1,121 @@
+//! The leader's part of a call that claims pods from a SandboxPool. Each claim is one operation; those of a call share entries.
+
+use std::collections::BTreeMap;
+
+use boss_proto::{
+    pools::{BATCH_MAX, CLAIM_ANNOTATION, COLD},
+    v1::{ClaimRequest, ClaimResponse, ClaimedPod},
+};
+use boss_raft::{
+    ProposeError,
+    state::{Outcome, Record, Rejection, View},
+};
+
+use super::{ADMISSIONS_MAX, Answer, Attempt, Error, Reply, Sent, Writes};
+use crate::{
+    admission::{self, pools::Claims},
+    auth::Identity,
+};
+
+/// What a call has got so far.
+#[derive(Default)]
+struct Progress {
+    /// By their places in the call, so that a retry has the same order.
+    pods: BTreeMap<u32, ClaimedPod>,
+    revision: u64,
+    warnings: Vec<String>,
+}
+
+impl Writes {
+    /// Claims as many pods as the rules allow. It is an error only if that is none, or if a retry can tell more.
+    pub(super) async fn claim(
+        &self,
+        identity: &Identity,
+        write: &Sent,
+        request: &ClaimRequest,
+    ) -> Result<Attempt, Error> {
+        let mut progress = Progress::default();
+        let shortfall = match self.claim_all(identity, write, request, &mut progress).await {
+            Ok(()) => String::new(),
+            Err(error) => {
+                let is_passing = matches!(error, Error::NotLeader | Error::Unknown { .. });
+                if progress.pods.is_empty() && error == Error::NotLeader {
+                    return Ok(Attempt::NoLeader);
+                } else if progress.pods.is_empty() {
+                    return Err(error);
+                } else if is_passing && write.is_repeatable() {
+                    return Err(Error::Unknown { retryable: true });
+                }
+                error.to_string()
+            }
+        };
+        let Progress { pods, revision, warnings } = progress;
+        let response = ClaimResponse { pods: pods.into_values().collect(), revision, shortfall };
+        Ok(Attempt::done(Answer { reply: Reply::Claimed(response), warnings }))
+    }
+
+    async fn claim_all(
+        &self,
+        identity: &Identity,
+        write: &Sent,
+        request: &ClaimRequest,
+        progress: &mut Progress,
+    ) -> Result<(), Error> {
+        let mut indexes: Vec<u32> = (0..request.count.clamp(1, BATCH_MAX)).collect();
+        let has_revision = request.request_id.as_ref().is_some_and(|id| id.seen_revision != 0);
+        let mut attempt = 0;
+        while !indexes.is_empty() {
+            let view = self.0.raft.view();
+            let silent_nodes = self.0.sessions.silent_nodes(&view);
+            let claims = Claims { request, indexes: &indexes, silent_nodes: &silent_nodes };
+            let admit =
+                |view: &View| admission::pools::admit(view, identity, &claims, self.stamp(attempt));
+            let (view, operations) = self.admitted(view, admit).await?.ok_or(Error::NotLeader)?;
+            if progress.warnings.is_empty() {
+                progress.warnings = operations.last().map(admission::warnings).unwrap_or_default();
+            }
+            let outcomes =
+                self.decide(&view, write, operations).await.map_err(|error| match error {
+                    ProposeError::NotLeader { .. } => Error::NotLeader,
+                    error => Error::from_propose(error, write.is_repeatable()),
+                })?;
+            let mut again = Vec::new();
+            let mut refused = None;
+            for (index, outcome) in indexes.drain(..outcomes.len()).zip(outcomes) {
+                match outcome {
+                    Outcome::Written { record, revision } => {
+                        progress.pods.insert(index, claimed(&record));
+                        progress.revision = progress.revision.max(revision.0);
+                    }
+                    // Admission chose the id's revision, and the oldest ids were forgotten just then.
+                    Outcome::Rejected(Rejection::RequestExpired { .. }) if !has_revision => {
+                        again.push(index);
+                    }
+                    Outcome::Rejected(rejection) => refused = Some(Box::new(rejection)),
+                    Outcome::Readmit | Outcome::Deleted { .. } | Outcome::Txn { .. } => {
+                        again.push(index);
+                    }
+                }
+            }
+            if let Some(rejection) = refused {
+                let key = Some(admission::pools::pool_key(request));
+                return Err(Error::Rejected { key, rejection });
+            }
+            attempt += usize::from(!again.is_empty());
+            if attempt == ADMISSIONS_MAX {
+                return Err(Error::Unsettled);
+            }
+            indexes.extend(again);
+        }
+        Ok(())
+    }
+}
+
+fn claimed(pod: &Record) -> ClaimedPod {
+    let metadata = pod.metadata();
+    ClaimedPod {
+        name: pod.key.name.clone(),
+        uid: metadata.uid.clone(),
+        warm: metadata.annotations.get(CLAIM_ANNOTATION).is_none_or(|how| how != COLD),
+    }
+}
