@@ -1,5 +1,6 @@
 //! The agent's configuration from file, flags and environment, checked once. Knows nothing of what is built from it.
 
+mod devices;
 mod images;
 pub mod keys;
 mod network;
@@ -23,6 +24,7 @@ use clap::Parser;
 
 use crate::artifacts;
 
+pub use self::devices::Devices;
 pub use self::providers::Providers;
 pub use boss_base::config::Problem;
 
@@ -71,6 +73,8 @@ pub struct Config {
     pub tls: tls::Files,
     /// What the process provider is told.
     pub process: Process,
+    /// Where its GPUs are described.
+    pub devices: Devices,
     /// The optional providers.
     pub providers: Providers,
     /// What the store of images is told.
@@ -134,6 +138,7 @@ fn read(mut root: Section, args: &Args, folder: &Path, problems: &mut Problems) 
     let mut section = root.section("providers", problems);
     let process = read_process(&mut section, problems);
     let providers = providers::read(section, args.detect_providers, folder, problems);
+    let devices = devices::read(&mut root, folder, problems);
     let images = images::read(&mut root, folder, problems);
     let network = network::read(&mut root, problems);
     let trash_retention = volumes::read(&mut root, problems);
@@ -146,6 +151,7 @@ fn read(mut root: Section, args: &Args, folder: &Path, problems: &mut Problems) 
         labels,
         tls: tls?,
         process: process?,
+        devices,
         providers,
         images,
         network,

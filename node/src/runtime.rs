@@ -99,6 +99,17 @@ impl Record {
     }
 }
 
+/// The `classes` and `handler_classes` of a provider's report. Only the provider that is named after its class gets the pods
+/// that name no RuntimeClass.
+pub(crate) fn reported_classes(runtime: &dyn Runtime) -> (Vec<String>, Vec<String>) {
+    let class = vec![runtime.class().to_string()];
+    if runtime.name() == runtime.class().as_str() {
+        (class, Vec::new())
+    } else {
+        (Vec::new(), class)
+    }
+}
+
 /// The life cycle of one provider's sandboxes. Every call is idempotent. A new provider implements [`Provider`], not this.
 pub trait Runtime: Send + Sync + 'static {
     /// The provider's name, unique on a node.

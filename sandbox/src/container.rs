@@ -94,6 +94,8 @@ pub struct Container {
     pub ports: Vec<Port>,
     /// Where it may connect to from there, as its pod says it; empty for the internet.
     pub egress: Vec<String>,
+    /// How many GPUs it gets.
+    pub gpus: u32,
     /// It may call the cluster's servers.
     pub speaks: bool,
     /// The program is process 1 itself, without an init beside it.
@@ -212,6 +214,21 @@ pub struct RootFs {
     pub volumes: Vec<PathBuf>,
     /// The file of the network namespace that it enters, if one was made for it.
     pub network: Option<PathBuf>,
+    /// The CDI names of the devices that it holds.
+    pub device_names: Vec<String>,
+    /// Their device nodes: the only mounts through which a device can be opened.
+    pub devices: Vec<Mount>,
+    /// Created after the mounts, in place of the image's files of those names.
+    pub links: Vec<Link>,
+}
+
+/// A symbolic link in a container.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Link {
+    /// Where it is.
+    pub path: PathBuf,
+    /// What it points to.
+    pub target: PathBuf,
 }
 
 /// A file or directory of the host that is seen in a container.

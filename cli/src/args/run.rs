@@ -69,6 +69,12 @@ pub struct Run {
     /// Memory limit: 512m, 2g
     #[arg(short, long, value_name = "BYTES")]
     pub memory: Option<String>,
+    /// Number of GPUs
+    #[arg(long, value_name = "NUMBER")]
+    pub gpus: Option<u32>,
+    /// Use this directory of the node as the root filesystem, and take no image; the directory stays unchanged
+    #[arg(long, value_name = "DIR")]
+    pub rootfs: Option<String>,
     /// Publish a container port on the node; without NODE_PORT, on a free port. Append `/udp` for UDP
     #[arg(short, long, value_name = "[[ADDRESS:]NODE_PORT:]PORT")]
     pub publish: Vec<String>,

@@ -21,7 +21,7 @@ use tokio::sync::{Mutex, Notify};
 use crate::{
     agent::intent::{self, Refusal},
     network::Networks,
-    runtime::{Error, Runtime, WaitReason, absent, registry},
+    runtime::{Error, Runtime, WaitReason, absent, registry, reported_classes},
 };
 
 /// The reason of a provider before its first trial has ended.
@@ -103,11 +103,13 @@ impl Providers {
     async fn probe_only(&self, is_asked: fn(&str) -> bool) {
         let mut reports = Vec::new();
         for runtime in &self.runtimes {
+            let (classes, handler_classes) = reported_classes(&**runtime);
             reports.push(match is_asked(runtime.name()) {
                 true => self.trial(&**runtime).await,
                 false => v1::Provider {
                     name: runtime.name().to_owned(),
-                    classes: vec![runtime.class().to_string()],
+                    classes,
+                    handler_classes,
                     reason: STARTING.to_owned(),
                     ..v1::Provider::default()
                 },
@@ -247,7 +249,11 @@ impl Providers {
         let class = intent::class(spec)?;
         let reports = self.reports();
         let is_candidate = |report: &&v1::Provider| {
-            report.classes.iter().any(|found| found == class.as_str())
+            report
+                .classes
+                .iter()
+                .chain(&report.handler_classes)
+                .any(|found| found == class.as_str())
                 && is_allowed(pod, &report.name)
         };
         let message = match bound_provider(pod) {

@@ -16,6 +16,7 @@ use std::{
 use boss_base::{backoff::Backoff, clock::Clock};
 use boss_client::{Client, Error, Query, Watch, watch::Item};
 use boss_proto::{
+    features::Feature,
     ids::{NodeName, Uid},
     kind::Kind,
     object::Resource,
@@ -240,14 +241,19 @@ impl Registration {
     }
 
     fn status(&self, claim: u64) -> v1::NodeStatus {
-        let capacity = host::capacity(&self.state_dir, &self.room);
+        let mut capacity = host::capacity(&self.state_dir, &self.room);
+        let mut providers = self.providers.reports();
+        if let Some(gpus) = providers.iter().map(|it| it.devices.len()).max().filter(|it| *it > 0) {
+            capacity.gpu = gpus.to_string();
+            for provider in providers.iter_mut().filter(|it| it.devices.is_empty()) {
+                provider.unsupported.push(Feature::Devices.to_string());
+            }
+        }
         let Seat { state_id, boot_id } = self.seat.clone();
         v1::NodeStatus {
             allocatable: Some(capacity.clone()),
             capacity: Some(capacity),
-            runtime_capabilities: Some(v1::RuntimeCapabilities {
-                providers: self.providers.reports(),
-            }),
+            runtime_capabilities: Some(v1::RuntimeCapabilities { providers }),
             conditions: Vec::new(),
             node_info: Some(v1::NodeInfo { state_id, boot_id, claim, ..host::info() }),
             addresses: self.address.borrow().iter().map(ToString::to_string).collect(),

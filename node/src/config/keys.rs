@@ -31,6 +31,11 @@ pub const KEYS: &[(&str, &str)] = &[
         "as whom process pods run: a name, or user and group like `65534:65534`. Without it as the agent, whose key they \
          can read then",
     ),
+    ("devices.cdi_dirs", "directories of CDI files; default `/etc/cdi` and `/var/run/cdi`"),
+    (
+        "devices.gpu_kinds",
+        "the CDI kinds that count as the resource `gpu`; default `nvidia.com/gpu` and `amd.com/gpu`",
+    ),
     (
         "images.credentials",
         "a file with logins for registries, in the form of Docker's `config.json`",
@@ -74,6 +79,7 @@ mod tests {
     /// What reads the file.
     const READERS: &[&str] = &[
         include_str!("../config.rs"),
+        include_str!("devices.rs"),
         include_str!("images.rs"),
         include_str!("network.rs"),
         include_str!("providers.rs"),

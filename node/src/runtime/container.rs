@@ -1,6 +1,7 @@
 //! The container provider: each sandbox is a process with the files of an image and namespaces of its own. Plans its root file
 //! system; the monitor builds it.
 
+mod gpus;
 mod host_files;
 mod trial;
 mod user_ranges;
@@ -32,7 +33,7 @@ use super::{
     guest::{Guest, NamespaceGuest},
     registry::Options,
 };
-use crate::volumes::open_up;
+use crate::{devices::Devices, volumes::open_up};
 
 /// The provider's name.
 pub(super) const NAME: &str = "container";
@@ -82,6 +83,7 @@ const FEATURES: &[Feature] = &[
     Feature::UserNamespace,
     Feature::HostPorts,
     Feature::Egress,
+    Feature::Devices,
 ];
 
 /// The provider.
@@ -89,11 +91,16 @@ pub(super) struct Containers {
     helper: PathBuf,
     /// Of pods with `hostUsers: false`.
     users: UserRanges,
+    devices: Arc<Devices>,
 }
 
 impl Containers {
     pub(super) fn new(options: &Options) -> Self {
-        Self { helper: options.program.clone(), users: UserRanges::default() }
+        Self {
+            helper: options.program.clone(),
+            users: UserRanges::default(),
+            devices: Arc::clone(&options.devices),
+        }
     }
 
     fn root(&self, spec: &Spec, dir: &Path, resources: &Resources) -> Result<RootFs, Error> {
@@ -121,6 +128,7 @@ impl Containers {
             mounts,
             volumes: image.config.volumes.iter().map(|path| Path::new("/").join(path)).collect(),
             network: resources.network.as_ref().map(|network| network.namespace.clone()),
+            ..RootFs::default()
         })
     }
 }
@@ -142,6 +150,7 @@ impl Provider for Containers {
                 network_modes: modes.iter().map(ToString::to_string).collect(),
                 isolation_levels: vec![Isolation::Namespaced.to_string()],
                 features: FEATURES.iter().map(ToString::to_string).collect(),
+                devices: self.devices.names(),
                 ..Default::default()
             }
         })
@@ -153,18 +162,25 @@ impl Provider for Containers {
 
     fn prepare<'a>(
         &'a self,
-        plan: Plan,
+        mut plan: Plan,
         dir: &'a Path,
         resources: &'a Resources,
     ) -> BoxFuture<'a, Result<Plan, Error>> {
-        Box::pin(
-            async move { Ok(Plan { root: Some(self.root(&plan.spec, dir, resources)?), ..plan }) },
-        )
+        Box::pin(async move {
+            let mut root = self.root(&plan.spec, dir, resources)?;
+            gpus::add(&self.devices, dir, &mut plan.spec, &mut root)?;
+            Ok(Plan { root: Some(root), ..plan })
+        })
     }
 
     fn adopt(&self, plan: &Plan) {
         if let Some(first) = plan.root.as_ref().and_then(|root| root.users) {
             self.users.note(&plan.spec.id, first);
+        }
+        if let Some(root) = &plan.root
+            && let Some(dir) = root.files.parent()
+        {
+            self.devices.adopt(dir, &root.device_names);
         }
     }
 

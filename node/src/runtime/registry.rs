@@ -1,13 +1,16 @@
 //! The providers that this build has, and which of them a node's configuration turns on.
 
-use std::path::PathBuf;
+use std::{path::PathBuf, sync::Arc};
 
 use super::{
     Provider,
     container::{self, Containers},
     process::{self, Processes},
 };
-use crate::config::{self, Config};
+use crate::{
+    config::{self, Config},
+    devices::Devices,
+};
 
 /// What providers are created from.
 #[derive(Debug, Clone)]
@@ -20,6 +23,8 @@ pub struct Options {
     pub process: config::Process,
     /// The other sections of `[providers]`.
     pub providers: config::Providers,
+    /// The node's GPUs.
+    pub devices: Arc<Devices>,
 }
 
 impl Options {
@@ -31,6 +36,7 @@ impl Options {
             state_dir: PathBuf::new(),
             process: config::Process::default(),
             providers: config::Providers::default(),
+            devices: Arc::default(),
         }
     }
 
@@ -42,6 +48,7 @@ impl Options {
             state_dir: config.state_dir.clone(),
             process: config.process,
             providers: config.providers.clone(),
+            devices: Arc::new(Devices::load(&config.devices)),
         }
     }
 }

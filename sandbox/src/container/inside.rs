@@ -9,10 +9,15 @@ use std::{
 };
 
 use rustix::{
-    fs::{CWD, Mode, OFlags, ResolveFlags, fstat, mkdirat, openat2, readlinkat},
+    fs::{
+        AtFlags, CWD, Mode, OFlags, ResolveFlags, fstat, mkdirat, openat2, readlinkat, symlinkat,
+        unlinkat,
+    },
     io::Errno,
     process::fchdir,
 };
+
+use super::Link;
 
 /// As many as the kernel follows.
 const LINKS_MAX: usize = 40;
@@ -64,6 +69,17 @@ impl Inside {
     /// What is at `path`, made if nothing is there, with the directories above it.
     pub(super) fn find_or_make(&self, path: &Path, kind: Kind) -> io::Result<OwnedFd> {
         self.make(path, kind, LINKS_MAX)
+    }
+
+    /// Creates the link in place of a file of its name.
+    pub(super) fn link(&self, link: &Link) -> io::Result<()> {
+        let (Some(above), Some(name)) = (link.path.parent(), link.path.file_name()) else {
+            return Err(io::ErrorKind::InvalidInput.into());
+        };
+        let directory = self.find_or_make(above, Kind::Directory)?;
+        // What cannot be removed makes the creation fail.
+        let _ = unlinkat(&directory, name, AtFlags::empty());
+        Ok(symlinkat(&link.target, &directory, name)?)
     }
 
     fn make(&self, path: &Path, kind: Kind, links_left: usize) -> io::Result<OwnedFd> {

@@ -37,7 +37,9 @@ pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Resu
         |owner| if config.has_joined { Ok(()) } else { sysctls::set(&proc, container, owner) };
     set_sysctls(Owner::Node)?;
     let take = |wanted| take(wanted, is_privileged && users.is_none(), users);
-    let taken: Vec<(OwnedFd, &Mount)> = root.mounts.iter().map(take).collect::<Result<_, _>>()?;
+    let nodes = root.devices.iter().map(|node| self::take(node, true, None));
+    let taken: Vec<(OwnedFd, &Mount)> =
+        root.mounts.iter().map(take).chain(nodes).collect::<Result<_, _>>()?;
     let populated =
         volumes::take_populated(root, |wanted| Ok(self::take(wanted, false, users)?.0))?;
     let limits = Limits::take(limits, is_privileged)?;
@@ -72,6 +74,9 @@ pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Resu
     }
     for (mount, wanted) in taken {
         put(&inside, &mount, wanted).context(format_args!("mount {}", wanted.target.display()))?;
+    }
+    for link in &root.links {
+        inside.link(link).context(format_args!("create the link {}", link.path.display()))?;
     }
     Ok(inside)
 }

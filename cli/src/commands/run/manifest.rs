@@ -2,9 +2,9 @@
 
 use boss_proto::{
     annotations,
-    intent::{NetworkMode, RestartPolicy, SandboxClass},
+    intent::{ArtifactType, NetworkMode, RestartPolicy, SandboxClass},
     v1::{
-        Container, EmptyDirVolume, EnvVar, HostPathVolume, Network, ObjectMeta,
+        Artifact, Container, EmptyDirVolume, EnvVar, HostPathVolume, Network, ObjectMeta,
         PersistentVolumeClaimVolume, Pod, PodSpec, ResourceList, Resources, SecurityContext,
         Volume, VolumeMount,
     },
@@ -39,6 +39,7 @@ pub(super) fn pod(args: &args::Run, around: &Surroundings<'_>) -> Result<Pod, Fa
             let why = "bossctl run has no such option";
             return Err(bad(option, why).or_next("bossctl run --help"));
         }
+        (_, words) if args.rootfs.is_some() => ("", words),
         (_, [name, option, ..]) if option == "--image" || option.starts_with("--image=") => {
             let image = option.strip_prefix("--image=").unwrap_or("IMAGE");
             let why = "the image comes without an option, as with docker";
@@ -81,6 +82,7 @@ pub(super) fn pod(args: &args::Run, around: &Surroundings<'_>) -> Result<Pod, Fa
         termination_grace_period_seconds: Some(args.stop_timeout.unwrap_or(GRACE_SECONDS)),
         network: network(class, args, around.has_networks),
         ttl_seconds_after_finished: ttl(args),
+        artifact: args.rootfs.as_deref().map(|dir| rootfs(class, dir)).transpose()?,
         containers: vec![container],
         volumes,
         ..PodSpec::default()
@@ -99,6 +101,17 @@ pub(super) fn pod(args: &args::Run, around: &Surroundings<'_>) -> Result<Pod, Fa
         ..ObjectMeta::default()
     };
     Ok(Pod { metadata: Some(metadata), spec: Some(spec), ..Pod::default() })
+}
+
+fn rootfs(class: SandboxClass, dir: &str) -> Result<Artifact, Failure> {
+    if class != SandboxClass::Container {
+        return Err(bad("--rootfs", format!("class {class} cannot run from a directory")));
+    }
+    if !dir.starts_with('/') {
+        return Err(bad("--rootfs", "it is a directory of the node: give its absolute path"));
+    }
+    let r#type = ArtifactType::RootFsImage.to_string();
+    Ok(Artifact { r#type, path: dir.to_owned(), ..Artifact::default() })
 }
 
 pub(super) fn bad(option: &str, why: impl std::fmt::Display) -> Failure {
@@ -150,9 +163,10 @@ fn resources(args: &args::Run) -> Option<Resources> {
     let limits = ResourceList {
         cpu: args.cpus.as_deref().map(cores).unwrap_or_default(),
         memory: args.memory.as_deref().map(bytes).unwrap_or_default(),
+        gpu: args.gpus.map(|count| count.to_string()).unwrap_or_default(),
         ..ResourceList::default()
     };
-    let is_bounded = args.cpus.is_some() || args.memory.is_some();
+    let is_bounded = args.cpus.is_some() || args.memory.is_some() || args.gpus.is_some();
     is_bounded.then(|| Resources { limits: Some(limits), ..Resources::default() })
 }
 

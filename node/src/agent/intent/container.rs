@@ -3,13 +3,14 @@
 
 use boss_proto::{
     intent::{NetworkMode, Reason},
+    quantity::Amounts,
     security::{self, Effective},
     v1,
 };
 use boss_sandbox::container::{Container, Network, Port, Seccomp, Security};
 
 use super::Refusal;
-use crate::network::directory::DOMAIN;
+use crate::{agent::engine::order::Role, network::directory::DOMAIN};
 
 /// The kernel's bound, which is also that of a name in the domain name system.
 const HOSTNAME_BYTES_MAX: usize = 63;
@@ -47,6 +48,7 @@ pub(super) fn container(
         // Whichever container starts first makes the network of all.
         ports: ports(spec)?,
         egress: spec.network.as_ref().map(|it| it.egress.clone()).unwrap_or_default(),
+        gpus: gpus(spec, container)?,
         speaks: !spec.service_account_name.is_empty()
             && spec.automount_service_account_token != Some(false),
         without_init: container.init == Some(false),
@@ -61,6 +63,29 @@ pub(super) fn container(
             path => path.into(),
         },
     })
+}
+
+/// No container gets a GPU that the scheduler has not counted. It counts those of the pod, which go to the first container, and
+/// those of the main containers; init containers borrow them.
+fn gpus(spec: &v1::PodSpec, container: &v1::Container) -> Result<u32, Refusal> {
+    let count = |resources: &Option<v1::Resources>| {
+        let lists = resources.iter().flat_map(|it| it.requests.iter().chain(&it.limits));
+        let mut counts = lists.filter_map(|list| Amounts::try_from(list).ok()).map(|it| it.gpu.0);
+        u32::try_from(counts.find(|count| *count > 0).unwrap_or(0)).unwrap_or(u32::MAX)
+    };
+    let (own, of_pod) = (count(&container.resources), count(&spec.resources));
+    let main = spec.containers.iter();
+    let counted = main.fold(of_pod, |sum, it| sum.saturating_add(count(&it.resources)));
+    match spec.containers.iter().position(|it| it.name == container.name) {
+        Some(0) => Ok(own.saturating_add(of_pod)),
+        Some(_) => Ok(own),
+        None if own == 0 => Ok(0),
+        None if own <= counted && Role::of_init(container) != Role::Sidecar => Ok(own),
+        None => Err(Refusal::new(
+            Reason::InvalidSpec,
+            "a sidecar gets no GPU, and an init container no more than the main containers together",
+        )),
+    }
 }
 
 fn sysctls(spec: &v1::PodSpec) -> Vec<(String, String)> {

@@ -36,9 +36,11 @@ impl Monitored {
     pub(super) async fn probe_now(&self) -> v1::Provider {
         let trial = self.trial().await;
         let offer = self.provider.capabilities().await;
+        let (classes, handler_classes) = crate::runtime::reported_classes(self);
         v1::Provider {
             name: self.name().to_owned(),
-            classes: vec![self.class().to_string()],
+            classes,
+            handler_classes,
             healthy: trial.is_ok(),
             // Else what it cannot do although it works.
             reason: trial.err().map_or_else(|| offer.reason.clone(), |error| error.to_string()),

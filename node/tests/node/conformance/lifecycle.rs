@@ -12,7 +12,10 @@ pub(super) async fn a_healthy_provider_says_what_it_can(node: &Fixture<impl Runt
     let provider = node.probe().await;
     assert!(provider.healthy, "{provider:?}");
     assert_eq!(provider.name, node.name());
-    assert_eq!(provider.classes, [node.class().as_str()]);
+    assert_eq!(
+        [&provider.classes[..], &provider.handler_classes].concat(),
+        [node.class().as_str()]
+    );
     assert!(!provider.artifact_types.is_empty() && !provider.isolation_levels.is_empty());
     assert!(node.list(None).unwrap().is_empty(), "the probe leaves nothing behind");
 }

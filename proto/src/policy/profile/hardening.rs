@@ -3,9 +3,10 @@
 
 use super::{ENFORCE_LABEL, Note, Profile};
 use crate::{
+    intent::SandboxClass,
     policy::{Finding, Outcome},
     v1::{
-        AppArmorProfile, Capabilities, Container, ContainerPort, Namespace, Pod,
+        AppArmorProfile, Artifact, Capabilities, Container, ContainerPort, Namespace, Pod,
         PodSecurityContext, PodSpec, SeccompProfile, SecurityContext, Sysctl, Volume,
     },
 };
@@ -30,10 +31,13 @@ const CAPABILITIES: [&str; 13] = [
 /// Whoever runs a pod with a folder of the host has the node's files, so a namespace without a profile does not allow it:
 /// somebody must have said that this one may.
 pub(super) fn unasked_host_files(namespace: &Namespace, pod: &Pod) -> Option<Finding> {
-    let volumes = &pod.spec.as_ref()?.volumes;
-    let index = volumes.iter().position(|volume| volume.host_path.is_some())?;
+    let spec = pod.spec.as_ref()?;
+    let what = match spec.volumes.iter().position(|volume| volume.host_path.is_some()) {
+        Some(index) => format!("spec.volumes[{index}].hostPath: is a folder of the host"),
+        None => format!("spec.artifact.{}: names a file of the host", host_artifact(spec)?),
+    };
     let message = format!(
-        "spec.volumes[{index}].hostPath: is a folder of the host, which only namespaces with the label {ENFORCE_LABEL}={} \
+        "{what}, which only namespaces with the label {ENFORCE_LABEL}={} \
          allow: set it if all who create pods there may have the node's files",
         Profile::Privileged
     );
@@ -43,6 +47,14 @@ pub(super) fn unasked_host_files(namespace: &Namespace, pod: &Pod) -> Option<Fin
         result: Outcome::Denied,
         message,
     })
+}
+
+/// The field by which an artifact names a file of the host. A process has the host's files anyway.
+fn host_artifact(spec: &PodSpec) -> Option<&'static str> {
+    let is_process = matches!(SandboxClass::resolve(spec), Ok(SandboxClass::Process));
+    let Artifact { uri, path, .. } = spec.artifact.as_ref().filter(|_| !is_process)?;
+    let is_file = !uri.is_empty() && super::scheme_of(uri).is_none_or(|scheme| scheme == "file");
+    if path.is_empty() { is_file.then_some("uri") } else { Some("path") }
 }
 
 pub(super) fn check_pod(restricted: bool, spec: &PodSpec, note: &mut Note<'_>) {

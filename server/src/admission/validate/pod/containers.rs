@@ -1,8 +1,8 @@
 //! The containers of a pod together: what they are called, and what only some of them may say.
 
 use boss_proto::{
-    intent::{InitRestartPolicy, SandboxClass, UnknownWord},
-    v1::{Container, PodSpec},
+    intent::{ArtifactType, InitRestartPolicy, SandboxClass, UnknownWord},
+    v1::{Artifact, Container, PodSpec},
 };
 
 use super::{Report, container, lifecycle, ports, security, volumes};
@@ -37,6 +37,14 @@ pub(super) fn check(spec: &PodSpec, class: Option<SandboxClass>, report: &mut Re
 /// An artifact has one for all that name none.
 fn check_images(spec: &PodSpec, report: &mut Report) {
     if spec.artifact.as_ref().is_some_and(|artifact| !artifact.image.is_empty()) {
+        return;
+    }
+    let is_root_fs = |it: &&Artifact| it.r#type == ArtifactType::RootFsImage.as_str();
+    if let Some(artifact) = spec.artifact.as_ref().filter(is_root_fs) {
+        if !artifact.path.starts_with('/') {
+            let next = "name a directory of the node, such as /srv/rootfs";
+            report.add("spec.artifact.path", "is no absolute path", next);
+        }
         return;
     }
     for (field, containers) in

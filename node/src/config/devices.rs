@@ -1,0 +1,36 @@
+//! The section `[devices]`: where CDI files are, and which kinds of devices count as GPUs.
+
+use std::path::{Path, PathBuf};
+
+use boss_base::config::{Problems, Section};
+
+/// The directories of the CDI specification.
+const CDI_DIRS: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
+const GPU_KINDS: [&str; 2] = ["nvidia.com/gpu", "amd.com/gpu"];
+
+/// Which devices a node offers.
+#[derive(Debug, Clone, Default)]
+pub struct Devices {
+    /// Directories of CDI files. A later one overrides a device of an earlier one.
+    pub cdi_dirs: Vec<PathBuf>,
+    /// The CDI kinds whose devices are the resource `gpu`.
+    pub gpu_kinds: Vec<String>,
+}
+
+pub(super) fn read(root: &mut Section, folder: &Path, problems: &mut Problems) -> Devices {
+    let mut section = root.section("devices", problems);
+    let cdi_dirs = match section.has("cdi_dirs") {
+        true => section.texts("cdi_dirs", problems).iter().map(|dir| folder.join(dir)).collect(),
+        false => CDI_DIRS.map(PathBuf::from).into(),
+    };
+    let gpu_kinds: Vec<String> = match section.has("gpu_kinds") {
+        true => section.texts("gpu_kinds", problems),
+        false => GPU_KINDS.map(str::to_owned).into(),
+    };
+    for kind in gpu_kinds.iter().filter(|kind| !kind.contains('/')) {
+        let problem = format!("{kind:?} is no CDI kind: write VENDOR/CLASS, like nvidia.com/gpu");
+        problems.add(section.path("gpu_kinds"), problem);
+    }
+    section.finish(problems);
+    Devices { cdi_dirs, gpu_kinds }
+}

@@ -1,0 +1,83 @@
+//! The GPUs of this node, as its CDI files describe them, and which sandbox holds each.
+
+mod cdi;
+
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+    sync::{Mutex, MutexGuard, PoisonError},
+};
+
+use boss_sandbox::files;
+
+pub use self::cdi::Edits;
+use crate::config;
+
+/// The node has fewer free devices than a container asks for.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("the container needs {wanted} GPUs, and {free} of the node's {all} are free")]
+pub struct TooFew {
+    wanted: usize,
+    free: usize,
+    all: usize,
+}
+
+/// The devices of a node.
+#[derive(Debug, Default)]
+pub struct Devices {
+    /// By their qualified names, like `nvidia.com/gpu=0`.
+    all: BTreeMap<String, Edits>,
+    /// The directory of the sandbox that got each device last.
+    holders: Mutex<BTreeMap<String, PathBuf>>,
+}
+
+impl Devices {
+    /// Reads the CDI files. What cannot be used is logged and left out.
+    #[must_use]
+    pub fn load(config: &config::Devices) -> Self {
+        Self { all: cdi::load(config), holders: Mutex::default() }
+    }
+
+    /// The qualified names.
+    #[must_use]
+    pub fn names(&self) -> Vec<String> {
+        self.all.keys().cloned().collect()
+    }
+
+    /// Gives `wanted` free devices to the sandbox in `dir`, until it has ended or is removed.
+    pub fn allocate(&self, dir: &Path, wanted: usize) -> Result<(Vec<String>, Edits), TooFew> {
+        let mut holders = self.lock();
+        let is_free = |name: &&String| {
+            holders.get(*name).is_none_or(|holder| {
+                holder == dir || !holder.exists() || holder.join(files::EXIT).exists()
+            })
+        };
+        let mut names: Vec<String> = self.all.keys().filter(is_free).cloned().collect();
+        if names.len() < wanted {
+            return Err(TooFew { wanted, free: names.len(), all: self.all.len() });
+        }
+        names.truncate(wanted);
+        holders.retain(|_, holder| holder != dir);
+        let mut edits = Edits::default();
+        for name in &names {
+            holders.insert(name.clone(), dir.to_owned());
+            edits.add(&self.all[name]);
+        }
+        Ok((names, edits))
+    }
+
+    /// Notes the devices that an earlier agent has given to the sandbox in `dir`.
+    pub fn adopt(&self, dir: &Path, names: &[String]) {
+        // One that has ended must not displace the sandbox that got its devices afterwards.
+        if !names.is_empty() && !dir.join(files::EXIT).exists() {
+            self.lock().extend(names.iter().map(|name| (name.clone(), dir.to_owned())));
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, BTreeMap<String, PathBuf>> {
+        self.holders.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests;

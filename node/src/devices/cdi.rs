@@ -1,0 +1,237 @@
+//! Reads files of the Container Device Interface (CDI), and turns each device into what a container needs to use it.
+//!
+//! No hook is run: it would be a program of the host that works on a tenant's files. The effects of NVIDIA's hooks are
+//! reproduced instead.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    os::unix::fs::FileTypeExt,
+    path::{Path, PathBuf},
+};
+
+use boss_sandbox::container::{Link, Mount};
+use serde::Deserialize;
+
+use crate::config;
+
+/// NVIDIA's name for all devices of a file together.
+const ALL: &str = "all";
+/// Hooks of NVIDIA's toolkit that a container works without.
+const OPTIONAL_HOOKS: [&str; 3] =
+    ["chmod", "enable-cuda-compat", "disable-device-node-modification"];
+
+/// What a container gets with devices.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Edits {
+    /// Device nodes.
+    pub nodes: Vec<Mount>,
+    /// Files of the driver.
+    pub mounts: Vec<Mount>,
+    /// Symbolic links to those.
+    pub links: Vec<Link>,
+    /// Names and values of variables.
+    pub env: Vec<(String, String)>,
+    /// For `LD_LIBRARY_PATH`.
+    pub library_dirs: Vec<String>,
+    /// Supplementary groups.
+    pub groups: Vec<u32>,
+}
+
+impl Edits {
+    /// Adds what is not there yet: the devices of one file share its driver.
+    pub(super) fn add(&mut self, other: &Self) {
+        fn merge<T: Clone + PartialEq>(ours: &mut Vec<T>, theirs: &[T]) {
+            for item in theirs {
+                if !ours.contains(item) {
+                    ours.push(item.clone());
+                }
+            }
+        }
+        merge(&mut self.nodes, &other.nodes);
+        merge(&mut self.mounts, &other.mounts);
+        merge(&mut self.links, &other.links);
+        merge(&mut self.env, &other.env);
+        merge(&mut self.library_dirs, &other.library_dirs);
+        merge(&mut self.groups, &other.groups);
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct File {
+    kind: String,
+    devices: Vec<Device>,
+    #[serde(default)]
+    container_edits: ContainerEdits,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Device {
+    name: String,
+    container_edits: ContainerEdits,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct ContainerEdits {
+    env: Vec<String>,
+    device_nodes: Vec<DeviceNode>,
+    mounts: Vec<HostMount>,
+    hooks: Vec<Hook>,
+    additional_gids: Vec<u32>,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct DeviceNode {
+    path: PathBuf,
+    host_path: Option<PathBuf>,
+    #[serde(default)]
+    permissions: String,
+}
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct HostMount {
+    host_path: PathBuf,
+    container_path: PathBuf,
+    #[serde(default)]
+    options: Vec<String>,
+}
+
+#[derive(Deserialize)]
+struct Hook {
+    path: String,
+    #[serde(default)]
+    args: Vec<String>,
+}
+
+/// The usable devices of the GPU kinds, by their qualified names.
+pub(super) fn load(config: &config::Devices) -> BTreeMap<String, Edits> {
+    let mut found = BTreeMap::new();
+    for path in config.cdi_dirs.iter().flat_map(|dir| files_in(dir)) {
+        let file = match read(&path) {
+            Ok(file) if config.gpu_kinds.contains(&file.kind) => file,
+            Ok(_) => continue,
+            Err(problem) => {
+                tracing::warn!(file = %path.display(), problem, "a CDI file is not used");
+                continue;
+            }
+        };
+        let shared = edits(&file.container_edits);
+        for device in file.devices.iter().filter(|device| device.name != ALL) {
+            let name = format!("{}={}", file.kind, device.name);
+            match shared.clone().and_then(|shared| Ok((edits(&device.container_edits)?, shared))) {
+                Ok(both) => drop(found.insert(name, both)),
+                Err(problem) => {
+                    tracing::warn!(file = %path.display(), device = name, problem, "a CDI device is not used");
+                }
+            }
+        }
+    }
+    // NVIDIA lists each GPU by its index and by its UUID.
+    let mut seen = BTreeSet::new();
+    found.retain(|_, (own, _)| {
+        let nodes: BTreeSet<PathBuf> = own.nodes.iter().map(|it| it.source.clone()).collect();
+        nodes.is_empty() || seen.insert(nodes)
+    });
+    let whole = |(name, (own, mut shared)): (String, (Edits, Edits))| {
+        shared.add(&own);
+        (name, shared)
+    };
+    found.into_iter().map(whole).collect()
+}
+
+fn files_in(dir: &Path) -> BTreeSet<PathBuf> {
+    let paths = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    paths.filter(|path| path.extension().is_some_and(|it| it == "json" || it == "yaml")).collect()
+}
+
+fn read(path: &Path) -> Result<File, String> {
+    let text = fs::read_to_string(path).map_err(|error| error.to_string())?;
+    let value = boss_proto::manifest::value_from_yaml(&text).map_err(|error| error.to_string())?;
+    serde_json::from_value(value).map_err(|error| error.to_string())
+}
+
+fn edits(written: &ContainerEdits) -> Result<Edits, String> {
+    let variable = |line: &String| {
+        let (name, value) = line.split_once('=').ok_or(format!("env {line:?} is no NAME=value"))?;
+        Ok::<_, String>((name.to_owned(), value.to_owned()))
+    };
+    let mount = |mount: &HostMount| Mount {
+        source: mount.host_path.clone(),
+        target: mount.container_path.clone(),
+        read_only: mount.options.iter().any(|option| option == "ro"),
+        ..Mount::default()
+    };
+    let mut edits = Edits {
+        nodes: written.device_nodes.iter().map(node).collect::<Result<_, _>>()?,
+        mounts: written.mounts.iter().map(mount).collect(),
+        env: written.env.iter().map(variable).collect::<Result<_, _>>()?,
+        groups: written.additional_gids.clone(),
+        ..Edits::default()
+    };
+    written.hooks.iter().try_for_each(|hook| reproduce(hook, &mut edits))?;
+    Ok(edits)
+}
+
+fn node(node: &DeviceNode) -> Result<Mount, String> {
+    let source = node.host_path.clone().unwrap_or_else(|| node.path.clone());
+    let shown = source.display();
+    let kind = fs::metadata(&source).map_err(|error| format!("{shown}: {error}"))?.file_type();
+    if !kind.is_char_device() && !kind.is_block_device() {
+        return Err(format!("{shown} is no device node"));
+    }
+    let granted = &node.permissions;
+    if !granted.is_empty() && !['r', 'w'].iter().all(|access| granted.contains(*access)) {
+        return Err(format!(
+            "{shown}: permissions {granted:?} cannot be enforced, only rw and rwm"
+        ));
+    }
+    // A read-only mount keeps the host's node from chmod and chown; the device can still be written.
+    Ok(Mount { source, target: node.path.clone(), read_only: true, ..Mount::default() })
+}
+
+/// The arguments are those of `nvidia-cdi-hook COMMAND` or `nvidia-ctk hook COMMAND`.
+fn reproduce(hook: &Hook, edits: &mut Edits) -> Result<(), String> {
+    let mut words = hook.args.iter().skip(1).map(String::as_str).skip_while(|word| *word == "hook");
+    let command = words.next().unwrap_or_default();
+    let words: Vec<&str> = words.collect();
+    let values = |flag: &str| -> Vec<&str> {
+        words.windows(2).filter(|pair| pair[0] == flag).map(|pair| pair[1]).collect()
+    };
+    match command {
+        "create-symlinks" => {
+            for link in values("--link") {
+                let (target, path) =
+                    link.split_once("::").ok_or(format!("--link {link:?} is no TARGET::PATH"))?;
+                edits.links.push(Link { path: path.into(), target: target.into() });
+            }
+        }
+        "update-ldcache" => {
+            for dir in values("--folder") {
+                edits.library_dirs.push(dir.to_owned());
+                let links = library_links(Path::new(dir), &edits.mounts);
+                edits.links.extend(links);
+            }
+        }
+        _ if OPTIONAL_HOOKS.contains(&command) => {}
+        _ => return Err(format!("the hook {} {command} is not supported", hook.path)),
+    }
+    Ok(())
+}
+
+/// The links that `ldconfig` would create in `dir` for the mounted libraries: those that it has created on the host.
+fn library_links(dir: &Path, mounts: &[Mount]) -> Vec<Link> {
+    let libraries = || mounts.iter().filter(|mount| mount.target.parent() == Some(dir));
+    let host_dirs: BTreeSet<&Path> = libraries().filter_map(|it| it.source.parent()).collect();
+    let entries = host_dirs.into_iter().filter_map(|dir| fs::read_dir(dir).ok()).flatten();
+    let link = |entry: fs::DirEntry| {
+        let points_to = entry.path().with_file_name(fs::read_link(entry.path()).ok()?);
+        let library = libraries().find(|mount| mount.source == points_to)?;
+        Some(Link { path: dir.join(entry.file_name()), target: library.target.clone() })
+    };
+    entries.flatten().filter_map(link).collect()
+}

@@ -1,0 +1,71 @@
+use std::{fs, os::unix::fs::symlink};
+
+use boss_sandbox::container::Link;
+
+use super::*;
+
+/// In the form of `nvidia-ctk cdi generate`, with ordinary device nodes.
+const FILE: &str = r#"
+cdiVersion: 0.5.0
+kind: nvidia.com/gpu
+containerEdits:
+  env: [NVIDIA_VISIBLE_DEVICES=void]
+  deviceNodes: [{path: /dev/nvidiactl, hostPath: /dev/null}]
+  mounts: [{hostPath: DIR/libcuda.so.550.1, containerPath: /usr/lib/libcuda.so.550.1, options: [ro, bind]}]
+  hooks:
+  - {hookName: createContainer, path: /usr/bin/nvidia-ctk, args: [nvidia-ctk, hook, update-ldcache, --folder, /usr/lib]}
+  - hookName: createContainer
+    path: /usr/bin/nvidia-cdi-hook
+    args: [nvidia-cdi-hook, create-symlinks, --link, "libcuda.so.1::/usr/lib/libcuda.so"]
+devices:
+- {name: "0", containerEdits: {deviceNodes: [{path: /dev/nvidia0, hostPath: /dev/zero}]}}
+- {name: "1", containerEdits: {deviceNodes: [{path: /dev/nvidia1, hostPath: /dev/full}]}}
+- {name: GPU-aa, containerEdits: {deviceNodes: [{path: /dev/nvidia0, hostPath: /dev/zero}]}}
+- {name: all, containerEdits: {deviceNodes: [{path: /dev/zero}, {path: /dev/full}]}}
+- {name: gone, containerEdits: {deviceNodes: [{path: /dev/no-such-device}]}}
+- {name: read-only, containerEdits: {deviceNodes: [{path: /dev/random, permissions: r}]}}
+- {name: hooked, containerEdits: {hooks: [{hookName: createRuntime, path: /bin/other}]}}
+"#;
+
+fn load(dir: &Path) -> Devices {
+    fs::write(dir.join("gpu.yaml"), FILE.replace("DIR", dir.to_str().unwrap())).unwrap();
+    fs::write(dir.join("broken.json"), "{").unwrap();
+    let gpu_kinds = vec!["nvidia.com/gpu".to_owned()];
+    Devices::load(&config::Devices { cdi_dirs: vec![dir.to_owned()], gpu_kinds })
+}
+
+#[test]
+fn each_usable_gpu_counts_once_and_shares_the_driver_with_the_others() {
+    let dir = tempfile::tempdir().unwrap();
+    symlink("libcuda.so.550.1", dir.path().join("libcuda.so.1")).unwrap();
+    let devices = load(dir.path());
+    assert_eq!(devices.names(), ["nvidia.com/gpu=0", "nvidia.com/gpu=1"]);
+    let (_, edits) = devices.allocate(dir.path(), 2).unwrap();
+    let nodes: Vec<_> = edits.nodes.iter().map(|node| node.target.to_str().unwrap()).collect();
+    assert_eq!(nodes, ["/dev/nvidiactl", "/dev/nvidia0", "/dev/nvidia1"]);
+    assert_eq!((edits.mounts.len(), edits.env.len()), (1, 1));
+    assert_eq!(edits.library_dirs, ["/usr/lib"]);
+    let link = |path: &str, target: &str| Link { path: path.into(), target: target.into() };
+    let soname = link("/usr/lib/libcuda.so.1", "/usr/lib/libcuda.so.550.1");
+    assert_eq!(edits.links, [soname, link("/usr/lib/libcuda.so", "libcuda.so.1")]);
+}
+
+#[test]
+fn a_device_is_held_until_its_sandbox_has_ended_also_across_agents() {
+    let dir = tempfile::tempdir().unwrap();
+    let [a, b, c] = ["a", "b", "c"].map(|name| dir.path().join(name));
+    [&a, &b, &c].iter().for_each(|sandbox| fs::create_dir(sandbox).unwrap());
+    let devices = load(dir.path());
+    let take = |devices: &Devices, sandbox: &Path| devices.allocate(sandbox, 1).map(|it| it.0);
+    let (of_a, of_b) = (take(&devices, &a).unwrap(), take(&devices, &b).unwrap());
+    assert_ne!(of_a, of_b);
+    assert_eq!(take(&devices, &c), Err(TooFew { wanted: 1, free: 0, all: 2 }));
+    fs::write(a.join(files::EXIT), "").unwrap();
+    assert_eq!(take(&devices, &c).unwrap(), of_a);
+
+    let next = load(dir.path());
+    for (sandbox, names) in [(&c, &of_a), (&b, &of_b), (&a, &of_a)] {
+        next.adopt(sandbox, names);
+    }
+    assert!(take(&next, dir.path()).is_err());
+}
