@@ -1,5 +1,6 @@
 //! The agent: wires providers, engine, registration and session together, and takes them down again.
 
+pub mod activity;
 mod config_error;
 pub mod engine;
 pub mod identity;

@@ -227,6 +227,13 @@ impl Networks {
         self.0.find(uid).filter(|_| is_used).map(|network| network.addresses)
     }
 
+    /// The name of the host's end of the link of a pod that runs in a network of its own.
+    #[must_use]
+    pub fn link(&self, uid: &Uid) -> Option<String> {
+        let number = self.0.lock().held.get(uid).filter(|it| !it.wish.only_for_dns)?.number;
+        Some(space::link_name(&self.0.name(), number))
+    }
+
     /// The pod needs its network no more. It is taken away after this returns.
     pub fn release(&self, uid: &Uid) {
         let Some(held) = self.0.forget(uid) else { return };

@@ -9,6 +9,7 @@ pub mod monitored;
 mod process;
 mod provider;
 pub mod registry;
+mod suspend;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
@@ -25,6 +26,7 @@ use futures_util::future::BoxFuture;
 
 use self::guest::Guest;
 pub use self::provider::{EtcFile, Provider, Resources};
+pub use self::suspend::{Frozen, Suspend, Suspension};
 
 /// Why a provider did not do what it was asked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -140,6 +142,18 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Sends the stop signal, and kills it after `grace`. Resolves when its absence is proven.
     fn stop<'a>(&'a self, id: &'a SandboxId, grace: Duration) -> BoxFuture<'a, Result<(), Error>>;
+
+    /// Suspends it; its status stays Running. After an error it is to be resumed.
+    fn suspend<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>>;
+
+    /// Resumes it, if it is suspended. [`Runtime::stop`] does that by itself.
+    fn resume<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>>;
+
+    /// Whether a suspension was begun, by any agent, and it was not resumed since.
+    fn is_suspended(&self, id: &SandboxId) -> bool;
+
+    /// Freezes its processes for a moment, as for a consistent copy of its files.
+    fn freeze<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Frozen, Error>>;
 
     /// Marks its files to be taken over by the next sandbox of its container. If it has ended, also syncs them to disk.
     fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>>;

@@ -18,6 +18,10 @@ pub const RECOVERY_SECONDS_DEFAULT: u32 = 60;
 pub const RECOVERY_SECONDS_MAX: u32 = 86_400;
 /// How an agent's refusal of a stream into a suspended pod begins.
 pub const SUSPENDED_REFUSAL: &str = "the pod is suspended";
+/// The `status.reason` of a pod that its node could not suspend; the node tries again.
+pub const SUSPEND_FAILED: &str = "SuspendFailed";
+/// The `status.reason` of a pod that its node could not resume; the node tries again.
+pub const RESUME_FAILED: &str = "ResumeFailed";
 
 /// Annotation: a new value wakes an idle pod.
 pub const WAKE: &str = "boss.dev/wake";

@@ -6,6 +6,7 @@
 //! So sandboxes join only groups that limit something or count their CPU and memory, and v1 groups through `tasks`.
 
 mod disk;
+mod freezer;
 mod room;
 mod unified;
 mod usage;
@@ -18,6 +19,7 @@ use std::{
 use serde::{Deserialize, Serialize};
 
 use crate::spec::Limits;
+pub use freezer::Freezer;
 pub use room::Room;
 pub use unified::Obstacle;
 pub use usage::{Usage, usage};
@@ -118,6 +120,8 @@ pub struct Layout {
     obstacle: Option<Obstacle>,
     /// The one whose speed is bounded.
     disk: Option<String>,
+    /// The parent of freezer groups.
+    freezer: Option<Freezer>,
 }
 
 impl Layout {
@@ -126,7 +130,7 @@ impl Layout {
     pub fn probe(name: &str) -> Self {
         let mounts = parse_mounts(&fs::read_to_string("/proc/self/mountinfo").unwrap_or_default());
         let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
-        let mut layout = Self::default();
+        let mut layout = Self { freezer: Freezer::probe(&mounts, &own, name), ..Self::default() };
         for mount in mounts.iter().filter(|mount| mount.version == Version::V1) {
             layout.probe_v1(mount, &own, name);
         }
@@ -329,18 +333,25 @@ fn count_kills(text: &str) -> u64 {
 /// Removes a group that has no members any more; one that is not there is fine. Its parent goes with the last group, so
 /// that clusters leave nothing behind.
 pub fn remove(group: &Group) -> io::Result<()> {
-    let removed = fs::remove_dir(&group.dir).or_else(|error| match error.kind() {
+    remove_dir(&group.dir)
+}
+
+fn remove_dir(dir: &Path) -> io::Result<()> {
+    let removed = fs::remove_dir(dir).or_else(|error| match error.kind() {
         // A privileged container has left groups below it.
-        io::ErrorKind::ResourceBusy => {
-            subgroups(&group.dir).iter().rev().chain([&group.dir]).try_for_each(fs::remove_dir)
-        }
+        io::ErrorKind::ResourceBusy => subgroups(dir)
+            .iter()
+            .rev()
+            .map(PathBuf::as_path)
+            .chain([dir])
+            .try_for_each(fs::remove_dir),
         _ => Err(error),
     });
     match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
     }
-    if let Some(parent) = group.dir.parent() {
+    if let Some(parent) = dir.parent() {
         let _ = fs::remove_dir(parent);
     }
     Ok(())

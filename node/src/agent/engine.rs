@@ -21,6 +21,7 @@ pub mod resources;
 pub mod restart;
 mod sandbox_tasks;
 mod sources;
+mod suspension;
 mod termination;
 mod termination_message;
 
@@ -125,6 +126,7 @@ pub struct Engine {
     list: List,
     messages: mpsc::Receiver<Message>,
     sandbox_tasks: SandboxTasks,
+    traffic: suspension::Traffic,
     running: Arc<AtomicU32>,
     evictor: Evictor,
     evictions: mpsc::Receiver<eviction::Request>,
@@ -166,6 +168,7 @@ impl Engine {
             list: List::Incomplete,
             messages,
             sandbox_tasks,
+            traffic: suspension::Traffic::default(),
             running: Arc::default(),
             // Nobody tells of any.
             refusals: mpsc::channel(1).1,
@@ -181,6 +184,7 @@ impl Engine {
 
     /// Runs until the tasks are stopped, or a provider is broken: then only a restart of the agent helps.
     pub async fn run(&mut self, mut items: mpsc::Receiver<Item>) -> Result<(), runtime::Error> {
+        self.sandbox_tasks.spawn("pod traffic", self.traffic.clone().run());
         let token = self.parts.tasks.token();
         loop {
             tokio::select! {
@@ -237,6 +241,7 @@ impl Engine {
                 for uid in uids {
                     self.restart_if_asked(&uid);
                     self.reconcile_one(&uid);
+                    self.sync_suspension(&uid);
                 }
                 self.watch_adopted();
                 self.report_stopped();
@@ -287,6 +292,7 @@ impl Engine {
             self.watch_age(&uid);
         }
         self.reconcile_one(&uid);
+        self.sync_suspension(&uid);
     }
 
     /// The registry itself says that it is gone: no need to ask again.
@@ -368,6 +374,9 @@ impl Engine {
             pod.refusal = Some(Refusal { reason: Reason::StatusUnknown, message });
         }
         pod.begin();
+        if is_lost && pod.attempt > 0 {
+            pod.lose_files();
+        }
         self.watch_age(uid);
         self.sync_pod(uid);
     }
@@ -447,6 +456,7 @@ impl Engine {
             Progress::VolumeFull(full) => {
                 self.end_for_room(&uid, Reason::DiskLimitExceeded, full.to_string())
             }
+            Progress::Suspension(news) => self.handle_suspension(&uid, news),
             Progress::TooOld => self.end_for_age(&uid),
             Progress::VanishConfirmed if !self.wanted.contains_key(&uid) => {
                 tracing::info!(pod = %uid, "the pod is gone from the registry: stopping what is left of it");

@@ -8,7 +8,10 @@ use std::{
 use boss_proto::ids::Uid;
 use tokio::sync::watch;
 
-use super::sandbox::Sandbox;
+use super::{
+    activity::{Activity, Busy, WakeError},
+    sandbox::Sandbox,
+};
 
 /// Executions of one container that are kept: the current one, and the one before for its log.
 const KEPT: usize = 2;
@@ -24,6 +27,8 @@ pub struct Progress {
     pub ended: BTreeSet<String>,
     /// Whether nothing more will come at all.
     pub over: bool,
+    /// Its uses.
+    pub activity: Activity,
 }
 
 /// All pods of this node. Clones share it.
@@ -88,6 +93,21 @@ impl SandboxIndex {
     #[must_use]
     pub fn follow(&self, uid: &Uid) -> Option<watch::Receiver<Progress>> {
         self.pods.lock().expect("no holder panics").get(uid).map(watch::Sender::subscribe)
+    }
+
+    /// Begins a use of the pod once it is awake; an idle pod is woken.
+    pub async fn wake(&self, uid: &Uid) -> Result<Busy, WakeError> {
+        self.activity(uid).wake().await
+    }
+
+    /// Begins a use of the pod without waiting for it.
+    pub fn busy(&self, uid: &Uid) -> Busy {
+        self.activity(uid).busy()
+    }
+
+    /// The uses of a pod; of none, if nothing of it has run here.
+    pub(crate) fn activity(&self, uid: &Uid) -> Activity {
+        self.follow(uid).map(|progress| progress.borrow().activity.clone()).unwrap_or_default()
     }
 
     /// The latest execution of each container of each pod.

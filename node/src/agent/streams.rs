@@ -1,5 +1,5 @@
 //! The streams that a server has asked for in a session: what each is for, and for how long. How they travel is below.
-//! To add a purpose, name it in `PURPOSES` and say in `begin` who does the work.
+//! To add a purpose, name it in `PURPOSES` and say in `work_of` who does the work.
 
 mod attach;
 mod copy;
@@ -56,6 +56,8 @@ const PURPOSES: [&str; 10] = [
     Volumes::NAME,
     Tunnel::NAME,
 ];
+/// Purposes that work while a pod is suspended, and do not count as a use of it.
+const PASSIVE: &[&str] = &[Logs::NAME, Usage::NAME];
 /// Streams at once; each holds some messages in memory.
 const STREAMS_MAX: usize = 128;
 const TOO_MANY: &str = "the node serves too many logs and programs already";
@@ -84,8 +86,20 @@ pub(super) struct Parts {
     pub(super) tasks: Tasks,
 }
 
-/// Starts what the stream is for.
+/// Starts what the stream is for. Unless it is passive, its pod is woken first, and is busy until the stream ends.
 fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, String> {
+    if start.pod_uid.is_empty() || PASSIVE.contains(&start.purpose.as_str()) {
+        return work_of(parts, start, ends);
+    }
+    let activity = parts.index.activity(&Uid::from(start.pod_uid.as_str()));
+    let work = work_of(parts, start, ends)?;
+    Ok(Box::pin(async move {
+        let _busy = activity.wake().await.map_err(|error| error.to_string())?;
+        work.await
+    }))
+}
+
+fn work_of(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, String> {
     let v1::StreamStart { purpose, pod_uid, request } = start;
     let Parts { index, images, claims, usage: history, tasks } = parts.clone();
     match &*purpose {

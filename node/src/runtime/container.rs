@@ -188,6 +188,10 @@ impl Provider for Containers {
         Arc::new(NamespaceGuest::new(dir.to_owned(), self.helper.clone()))
     }
 
+    fn suspension(&self) -> super::Suspension<'_> {
+        super::Suspension::Freezer
+    }
+
     fn writable_layer(&self, dir: &Path) -> Option<PathBuf> {
         Some(upper(dir))
     }

@@ -24,7 +24,7 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::runtime::{
-    Error, Record, Resources, Runtime, Status,
+    Error, Frozen, Record, Resources, Runtime, Status,
     guest::{Guest, NoGuest},
 };
 
@@ -51,6 +51,7 @@ struct Sandbox {
     status: Status,
     values: Values,
     is_kept: bool,
+    is_suspended: bool,
 }
 
 impl Default for FakeRuntime {
@@ -192,6 +193,7 @@ impl Runtime for FakeRuntime {
                 status: Status::Prepared,
                 values: Values::default(),
                 is_kept: false,
+                is_suspended: false,
             };
             self.lock().entry(spec.id.clone()).or_insert_with(fresh);
             Ok(())
@@ -238,6 +240,31 @@ impl Runtime for FakeRuntime {
             self.end(id, ExitKind::Signal { number, out_of_memory: false });
             Ok(())
         })
+    }
+
+    fn suspend<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            if self.is_broken.load(Ordering::Relaxed) {
+                return Err(Error::sandbox(Reason::StopFailed, "no space left on device"));
+            }
+            self.change(id, |sandbox| sandbox.is_suspended = true);
+            Ok(())
+        })
+    }
+
+    fn resume<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async {
+            self.change(id, |sandbox| sandbox.is_suspended = false);
+            Ok(())
+        })
+    }
+
+    fn is_suspended(&self, id: &SandboxId) -> bool {
+        self.lock().get(id).is_some_and(|sandbox| sandbox.is_suspended)
+    }
+
+    fn freeze<'a>(&'a self, _id: &'a SandboxId) -> BoxFuture<'a, Result<Frozen, Error>> {
+        Box::pin(async { Ok(Frozen::default()) })
     }
 
     fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {

@@ -7,6 +7,7 @@ mod lost;
 pub mod owner;
 mod state;
 mod strays;
+mod suspended;
 mod sweep;
 mod trial;
 
@@ -37,7 +38,7 @@ use boss_sandbox::{
 use futures_util::future::BoxFuture;
 
 pub use self::{ended_logs::EndedLogs, strays::end_strays};
-use super::{Error, Provider, Record, Resources, Runtime, Status, guest::Guest};
+use super::{Error, Frozen, Provider, Record, Resources, Runtime, Status, guest::Guest};
 
 /// After the grace period the monitor kills until nothing is left; this long it is waited for before the stop counts
 /// as failed, to be tried again.
@@ -68,15 +69,27 @@ pub struct Monitored {
     settings: Settings,
     /// Of the latest start, in microseconds; 0 before the first.
     start_latency_us: AtomicU32,
+    suspensions: suspended::Locks,
 }
 
 impl Monitored {
     /// Takes over the provider's sandboxes in `settings.root`.
     pub fn open(provider: Box<dyn Provider>, settings: Settings) -> Result<Self, Error> {
-        let runtime = Self { provider, settings, start_latency_us: AtomicU32::new(0) };
+        let runtime = Self {
+            provider,
+            settings,
+            suspensions: suspended::Locks::default(),
+            start_latency_us: AtomicU32::new(0),
+        };
         for id in runtime.list(None)? {
             if let Some(plan) = runtime.read_plan(&id)? {
                 runtime.provider.adopt(&plan);
+            }
+            // An earlier agent may have died while it had frozen the sandbox for a moment.
+            if !runtime.has_mark(&id)
+                && let Err(error) = runtime.thaw(&id)
+            {
+                tracing::warn!(sandbox = %id, %error, "it cannot be thawed");
             }
         }
         Ok(runtime)
@@ -176,6 +189,7 @@ impl Monitored {
     }
 
     async fn stop_now(&self, id: &SandboxId, grace: Duration) -> Result<(), Error> {
+        self.resume_for_stop(id, grace).await;
         if !matches!(self.status_now(id).await?, Status::Running(_)) {
             return Ok(());
         }
@@ -214,6 +228,7 @@ impl Monitored {
         if matches!(self.status_now(id).await?, Status::Running(_)) {
             return Err(Error::sandbox(Reason::RemoveFailed, format!("sandbox {id} still runs")));
         }
+        self.remove_freezer(id);
         if let Some(plan) = read_if_whole::<Plan>(&dir, files::PLAN)? {
             for group in &plan.cgroups {
                 cgroup::remove(group).map_err(failed)?;
@@ -283,6 +298,22 @@ impl Runtime for Monitored {
 
     fn stop<'a>(&'a self, id: &'a SandboxId, grace: Duration) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(self.stop_now(id, grace))
+    }
+
+    fn suspend<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.suspend_now(id))
+    }
+
+    fn resume<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.resume_now(id))
+    }
+
+    fn is_suspended(&self, id: &SandboxId) -> bool {
+        self.has_mark(id)
+    }
+
+    fn freeze<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Frozen, Error>> {
+        Box::pin(self.freeze_now(id))
     }
 
     fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {

@@ -126,6 +126,10 @@ impl Provider for Processes {
         Arc::new(NamespaceGuest::new(dir.to_owned(), self.helper.clone()))
     }
 
+    fn suspension(&self) -> super::Suspension<'_> {
+        super::Suspension::Freezer
+    }
+
     fn writable_layer(&self, _dir: &Path) -> Option<PathBuf> {
         None
     }

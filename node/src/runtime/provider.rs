@@ -9,13 +9,13 @@ use boss_proto::{intent::SandboxClass, v1};
 use boss_sandbox::{SandboxId, Spec, files::Plan};
 use futures_util::future::BoxFuture;
 
-use super::{Error, guest::Guest};
+use super::{Error, Suspension, guest::Guest};
 use crate::{artifacts::Image, network::Network};
 
 /// One way to run sandboxes of a class. It turns a spec into a program for a monitor to run; starting, stopping, logs, exit
 /// codes, cgroups and adoption are the same for all providers.
 ///
-/// No method has a default: nothing may run on the host, or be left behind, by omission. `dir` is always the sandbox's directory.
+/// Only optional abilities have a default: nothing may run on the host, or be left behind, by omission. `dir` is always the sandbox's directory.
 pub trait Provider: Send + Sync + 'static {
     /// Its name: a DNS label, unique on a node. Bindings and sandboxes record it, so it never changes.
     fn name(&self) -> &str;
@@ -45,6 +45,11 @@ pub trait Provider: Send + Sync + 'static {
 
     /// The way into the sandbox: exec, attach, ports, files and usage.
     fn guest(&self, dir: &Path) -> Arc<dyn Guest>;
+
+    /// How its sandboxes are suspended. The feature `suspend` is declared from this, not from [`Provider::capabilities`].
+    fn suspension(&self) -> Suspension<'_> {
+        Suspension::Unsupported
+    }
 
     /// The directory below `dir` for all that the sandbox writes, if it has one. It appears after [`Provider::prepare`]: empty,
     /// or with the files that the container had when its pod was stopped.

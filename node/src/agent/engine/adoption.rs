@@ -114,6 +114,9 @@ impl Engine {
                     first => first.min(running.started_at_us),
                 };
                 container.running = Some(running);
+                if runtime.is_suspended(&id) {
+                    self.adopt_suspended(&id.pod_uid());
+                }
             }
             Status::Ended(exit) => container.last_exit = Some(exit),
             Status::Prepared | Status::Absent => {}
@@ -135,6 +138,7 @@ impl Engine {
             self.learn_health(uid, *index);
         }
         for (uid, index) in found {
+            self.sync_suspension(&uid);
             let is_running = self.pods.get(&uid).is_some_and(Pod::is_running);
             if is_running {
                 self.report(&uid);

@@ -60,6 +60,8 @@ pub(crate) struct Container {
     /// Ends the probes when it is dropped.
     pub(crate) probing: Option<DropGuard>,
     pub(crate) ending: Option<Ending>,
+    /// Its next execution begins without the files that an earlier one has written.
+    pub(crate) has_lost_files: bool,
     /// Found on disk at the start of the agent, and nobody waits for its end yet.
     pub(crate) is_unwatched: bool,
     /// Its pod's object has been seen.
@@ -101,6 +103,7 @@ impl Container {
             has_started: false,
             probing: None,
             ending: None,
+            has_lost_files: false,
             is_unwatched: false,
             is_known: false,
         }

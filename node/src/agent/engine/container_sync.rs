@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use boss_proto::{
     ids::Uid,
-    intent::{PodPhase, Reason, RestartPolicy},
+    intent::{PodPhase, Reason, RestartPolicy, SandboxClass},
     v1,
 };
 use boss_sandbox::{
@@ -53,6 +53,7 @@ impl Engine {
                 }
             }
         }
+        self.sync_suspension(uid);
         if self.pods.get_mut(uid).is_some_and(|pod| std::mem::take(&mut pod.status_changed)) {
             self.report(uid);
         }
@@ -174,17 +175,32 @@ impl Engine {
         let which =
             if has_others { format!("container {}, ", container.name) } else { String::new() };
         let message = format!("started {which}attempt {attempt} with pid {}", running.pid);
+        // The files of a process are the node's, and stay.
+        let has_files = pod.runtime.as_ref().is_some_and(|it| it.class() != SandboxClass::Process);
+        let is_reset = std::mem::take(&mut container.has_lost_files)
+            && has_files
+            && container.role != Role::Init;
+        let reset = is_reset.then(|| format!("container {} has started again without the files that it had written outside volumes", container.name));
+        if is_reset {
+            pod.files_reset_at_us = running.started_at_us;
+        }
         container.running = Some(running);
         container.health = Health::at_start(&container.checks);
         container.has_started |= container.health.has_started;
         self.step(uid, index, Event::Started);
         self.emit(uid, Severity::Normal, "Started", message);
+        if let Some(message) = reset {
+            self.emit(uid, Severity::Warning, "FilesReset", message);
+        }
         // It may have been given up meanwhile.
         self.reconcile_one(uid);
     }
 
     fn handle_health(&mut self, uid: &Uid, index: usize, news: &News) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
+        if pod.sleep.pauses_probes() {
+            return;
+        }
         let grace = pod.grace;
         let container = &mut pod.containers[index];
         // Who is told to end need not answer.
@@ -256,6 +272,7 @@ impl Engine {
             Verdict::Restart { after, failures } => {
                 let is_of_node = matches!(&exit.how, ExitKind::NotStarted { reason, .. } if reason == Reason::ProviderUnavailable.as_str());
                 let after = if is_of_node { after.min(LOOK_PAUSE_MAX) } else { after };
+                container.has_lost_files |= !matches!(exit.how, ExitKind::NotStarted { .. });
                 container.failures = failures;
                 container.backoff = after;
                 self.step(uid, index, Event::EndedForNow);

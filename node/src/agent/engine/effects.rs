@@ -119,7 +119,9 @@ impl Engine {
             return;
         }
         let now_ms = self.parts.clock.unix_millis();
-        let status = status::pod_status(&here.facts(wanted, &self.parts, now_ms));
+        let mut status = status::pod_status(&here.facts(wanted, &self.parts, now_ms));
+        status.files_reset_at = status::timestamp(here.files_reset_at_us);
+        here.sleep.describe(&mut status);
         self.parts.reporter.submit(uid.clone(), wanted.clone(), status);
     }
 

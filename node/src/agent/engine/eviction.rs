@@ -87,6 +87,7 @@ impl Engine {
         } else {
             self.end_for_room(uid, Reason::Evicted, message);
         }
+        self.pods.get_mut(uid)?.lose_files();
         Some(uid.clone())
     }
 }

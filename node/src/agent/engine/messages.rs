@@ -46,6 +46,8 @@ pub(crate) enum Progress {
     },
     /// A volume of the pod holds more than it may.
     VolumeFull(Full),
+    /// The pod is being suspended, or was resumed.
+    Suspension(super::suspension::News),
     /// The pod has had the time that it was given.
     TooOld,
     BackoffOver,

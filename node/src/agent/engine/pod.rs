@@ -23,6 +23,7 @@ use crate::{
             lifecycle::Phase,
             order::{Role, Standing},
             resources::PodResources,
+            suspension::Sleep,
         },
         intent::{self, Refusal},
         probes::Subject,
@@ -56,6 +57,9 @@ pub(crate) struct Pod {
     pub(crate) volume_watch: Option<DropGuard>,
     /// Looks whether it has had its time.
     pub(crate) age_watch: Option<(u32, DropGuard)>,
+    pub(crate) sleep: Sleep,
+    /// When a container last started without the files that it had written, Unix microseconds; 0 if this agent knows of none.
+    pub(crate) files_reset_at_us: u64,
     /// The registry does not know yet how it stands.
     pub(crate) status_changed: bool,
     /// What the provider does for this pod is done one after the other.
@@ -78,6 +82,8 @@ impl Pod {
             is_given_up: false,
             volume_watch: None,
             age_watch: None,
+            sleep: Sleep::default(),
+            files_reset_at_us: 0,
             status_changed: false,
             serial: Arc::default(),
         }
@@ -87,6 +93,11 @@ impl Pod {
     pub(crate) fn begin(&mut self) {
         self.whole = None;
         self.containers.iter_mut().for_each(Container::begin_life);
+    }
+
+    /// What its containers have written is gone.
+    pub(crate) fn lose_files(&mut self) {
+        self.containers.iter_mut().for_each(|container| container.has_lost_files = true);
     }
 
     /// Whether the registry asks for a restart that is new here. If so, forgets why the previous run has ended.
@@ -104,6 +115,7 @@ impl Pod {
     pub(crate) fn set_phase(&mut self, phase: Phase) {
         self.whole = Some(phase);
         (self.volume_watch, self.age_watch) = (None, None);
+        self.sleep = Sleep::default();
         for container in &mut self.containers {
             (container.preparing, container.probing) = (None, None);
         }

@@ -101,6 +101,11 @@ impl PodResources {
         Some(self.networks.as_ref()?.addresses(pod)?.v4.into())
     }
 
+    /// The host's end of its link.
+    pub(crate) fn link(&self, pod: &Uid) -> Option<String> {
+        self.networks.as_ref()?.link(pod)
+    }
+
     /// Frees the address and host ports of a pod of which nothing runs.
     pub fn release_network(&self, pod: &Uid) {
         if let Some(networks) = &self.networks {

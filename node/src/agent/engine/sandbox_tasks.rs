@@ -165,7 +165,7 @@ impl SandboxTasks {
             return;
         };
         let container = &pod.containers[index];
-        if container.checks.are_none() {
+        if container.checks.are_none() || pod.sleep.pauses_probes() {
             return;
         }
         let reply = self.reply(pod, container.attempt);
@@ -446,12 +446,16 @@ impl SandboxTasks {
         });
     }
 
-    fn reply(&self, pod: &Pod, attempt: u32) -> Reply {
+    pub(super) fn reply(&self, pod: &Pod, attempt: u32) -> Reply {
         Reply { uid: pod.uid.clone(), attempt, messages: self.settings.messages.clone() }
     }
 
     /// Ends with the agent: sandboxes do not need it.
-    fn spawn(&self, name: &'static str, work: impl Future<Output = ()> + Send + 'static) {
+    pub(super) fn spawn(
+        &self,
+        name: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
         let token = self.settings.tasks.token();
         self.settings.tasks.spawn(name, OnExit::Log, async move {
             token.run_until_cancelled_owned(work).await;

@@ -25,7 +25,7 @@ use super::{
     ends::{Input, Output},
 };
 use crate::{
-    agent::sandbox_index::SandboxIndex,
+    agent::{activity::Busy, sandbox_index::SandboxIndex},
     runtime::guest::{Connection, DialError},
 };
 
@@ -105,7 +105,7 @@ async fn serve_port(request: Incoming, parts: &Parts) {
         None => Err(unknown_path()),
     };
     match connected {
-        Ok(socket) => {
+        Ok((socket, _busy)) => {
             // An error means that the server has closed it.
             if let Ok(stream) = request.accept() {
                 let _ = stream.bridge(socket).await;
@@ -115,9 +115,11 @@ async fn serve_port(request: Incoming, parts: &Parts) {
     }
 }
 
-/// Through any running container of the pod: they have one network.
-async fn connect(index: &SandboxIndex, target: Target) -> Result<Connection, Refusal> {
+/// Through any running container of the pod: they have one network. An idle pod is woken first.
+async fn connect(index: &SandboxIndex, target: Target) -> Result<(Connection, Busy), Refusal> {
     let Target { pod_uid, address, port } = target;
+    let woken = index.wake(&pod_uid.as_str().into()).await;
+    let busy = woken.map_err(|error| Refusal::Failed(error.to_string()))?;
     for sandbox in all_latest(index, pod_uid).unwrap_or_default() {
         let guest = sandbox.guest();
         let dialled = match address {
@@ -128,7 +130,7 @@ async fn connect(index: &SandboxIndex, target: Target) -> Result<Connection, Ref
             None => guest.dial_port(port).await,
         };
         match dialled {
-            Ok(socket) => return Ok(socket),
+            Ok(socket) => return Ok((socket, busy)),
             Err(DialError::NotRunning) => {}
             Err(DialError::PortClosed) => return Err(Refusal::PortClosed),
             Err(DialError::TimedOut) => return Err(Refusal::TimedOut),

@@ -18,6 +18,8 @@ impl Monitored {
         let state: Option<State> = read_if_whole(&dir, files::STATE)?;
         let plan: Option<Plan> = read_if_whole(&dir, files::PLAN)?;
         let groups = plan.map(|plan| plan.cgroups).unwrap_or_default();
+        // On cgroup v1 a frozen process survives SIGKILL. If this fails, the sweep says so.
+        let _ = self.thaw(id);
         sweep::kill_until_absent(id, state.as_ref(), &groups).await?;
         for group in &groups {
             let _ = cgroup::remove(group);

@@ -113,6 +113,7 @@ impl Monitored {
             match self.status_of_monitor(id).await? {
                 Status::Ended(exit) => {
                     self.provider.ensure_absent(id, &self.dir(id)).await?;
+                    self.remove_freezer(id);
                     self.bound_ended_logs(id, &exit);
                     return Ok(exit);
                 }

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use boss_proto::{intent::Reason, v1};
+use boss_proto::{features::Feature, intent::Reason, v1};
 use boss_sandbox::{SandboxId, Values, files::Exit};
 
 use super::{Monitored, not_created, owner};
@@ -35,7 +35,8 @@ impl Monitored {
 
     pub(super) async fn probe_now(&self) -> v1::Provider {
         let trial = self.trial().await;
-        let offer = self.provider.capabilities().await;
+        let mut offer = self.provider.capabilities().await;
+        offer.features.extend(self.can_suspend().then(|| Feature::Suspend.to_string()));
         let (classes, handler_classes) = crate::runtime::reported_classes(self);
         v1::Provider {
             name: self.name().to_owned(),

@@ -1,0 +1,156 @@
+//! Whether a pod is in use, and the one place where a use wakes it. Streams, tunnels and commands hold a [`Busy`]; the engine
+//! suspends and resumes.
+
+use boss_proto::lifetime::SUSPENDED_REFUSAL;
+use tokio::sync::watch;
+
+/// The uses of one pod. Clones share them.
+#[derive(Clone, Default)]
+pub struct Activity(watch::Sender<State>);
+
+#[derive(Default)]
+struct State {
+    /// Uses that go on.
+    busy: usize,
+    /// Grows at the beginning and at the end of every use.
+    uses: u64,
+    gate: Gate,
+}
+
+/// What a new use finds.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub(crate) enum Gate {
+    /// The pod is not suspended.
+    #[default]
+    Open,
+    /// It is suspended for being idle, or about to be.
+    Idle,
+    /// The same, and a use waits for it.
+    Waking,
+    /// It is suspended on request.
+    Closed,
+    /// The last resume has failed for this reason; the next use tries again.
+    Failed(String),
+}
+
+/// Why a pod cannot be used.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum WakeError {
+    /// Only a resume helps.
+    #[error("{SUSPENDED_REFUSAL}: resume it with bossctl resume")]
+    Suspended,
+    /// Its provider could not resume it.
+    #[error("the pod cannot be woken: {0}")]
+    Failed(String),
+}
+
+/// One use. The pod is not idle until this is dropped.
+#[must_use = "the pod is busy only while this is held"]
+pub struct Busy(Activity);
+
+impl Activity {
+    /// Begins a use, and has an idle pod woken without waiting for that.
+    pub fn busy(&self) -> Busy {
+        self.0.send_if_modified(|state| {
+            state.busy += 1;
+            state.uses += 1;
+            let wakes = matches!(state.gate, Gate::Idle | Gate::Failed(_));
+            if wakes {
+                state.gate = Gate::Waking;
+            }
+            wakes
+        });
+        Busy(self.clone())
+    }
+
+    /// Begins a use once the pod is awake. Any number of callers wait for the same resume.
+    pub async fn wake(&self) -> Result<Busy, WakeError> {
+        let busy = self.busy();
+        match self.until(|gate| !matches!(gate, Gate::Idle | Gate::Waking)).await {
+            Gate::Closed => Err(WakeError::Suspended),
+            Gate::Failed(why) => Err(WakeError::Failed(why)),
+            Gate::Open | Gate::Idle | Gate::Waking => Ok(busy),
+        }
+    }
+
+    /// A use that is over at once.
+    pub(crate) fn touch(&self) {
+        drop(self.busy());
+    }
+
+    /// A count that stays the same while the pod is not used; `None` while it is.
+    pub(crate) fn uses(&self) -> Option<u64> {
+        let state = self.0.borrow();
+        (state.busy == 0).then_some(state.uses)
+    }
+
+    /// Makes later uses wait for a wake, unless there was one since [`Activity::uses`] said `uses`.
+    pub(crate) fn try_idle(&self, uses: u64) -> bool {
+        self.0.send_if_modified(|state| {
+            let is_idle = state.busy == 0 && state.uses == uses;
+            if is_idle {
+                state.gate = Gate::Idle;
+            }
+            is_idle
+        })
+    }
+
+    pub(crate) fn set(&self, gate: Gate) {
+        self.0.send_modify(|state| state.gate = gate);
+    }
+
+    /// Resolves when a use waits for a wake.
+    pub(crate) async fn wanted(&self) {
+        self.until(|gate| *gate == Gate::Waking).await;
+    }
+
+    async fn until(&self, is_meant: impl Fn(&Gate) -> bool) -> Gate {
+        let mut states = self.0.subscribe();
+        let state = states.wait_for(|state| is_meant(&state.gate)).await;
+        state.expect("this holds a sender").gate.clone()
+    }
+}
+
+impl Drop for Busy {
+    fn drop(&mut self) {
+        self.0.0.send_if_modified(|state| {
+            state.busy -= 1;
+            state.uses += 1;
+            false
+        });
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::{FutureExt, future::join_all};
+
+    use super::*;
+
+    #[test]
+    fn a_pod_becomes_idle_only_without_a_use_since_the_last_look() {
+        let activity = Activity::default();
+        let before = activity.uses().unwrap();
+        let busy = activity.busy();
+        assert_eq!(activity.uses(), None);
+        drop(busy);
+        assert!(!activity.try_idle(before));
+        assert!(activity.try_idle(activity.uses().unwrap()));
+    }
+
+    #[test]
+    fn simultaneous_wakes_wait_for_one_resume_and_a_failed_one_is_tried_again() {
+        let activity = Activity::default();
+        activity.set(Gate::Idle);
+        for (gate, are_woken) in [(Gate::Failed("no memory".into()), false), (Gate::Open, true)] {
+            assert!(activity.wanted().now_or_never().is_none());
+            let mut wakes = Box::pin(join_all((0..20).map(|_| activity.wake())));
+            assert!((&mut wakes).now_or_never().is_none());
+            assert!(activity.wanted().now_or_never().is_some());
+            activity.set(gate);
+            assert!(wakes.now_or_never().unwrap().iter().all(|it| it.is_ok() == are_woken));
+        }
+        activity.set(Gate::Closed);
+        assert_eq!(activity.wake().now_or_never().unwrap().err(), Some(WakeError::Suspended));
+    }
+}

@@ -1,0 +1,168 @@
+//! Suspends, resumes and briefly freezes sandboxes. A mark in the directory is there from before a suspension until after the
+//! resume, for whichever agent runs by then.
+
+use std::{
+    collections::BTreeMap,
+    fs, io,
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+
+use boss_proto::intent::Reason;
+use boss_sandbox::{
+    SandboxId,
+    cgroup::{Freezer, Group},
+};
+use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
+
+use super::Monitored;
+use crate::runtime::{Error, Frozen, Suspension};
+
+const MARK: &str = "suspended";
+/// A process in uninterruptible sleep cannot be frozen.
+const FREEZE_MAX: Duration = Duration::from_secs(10);
+const FREEZE_PAUSE: Duration = Duration::from_millis(1);
+
+/// One lock for each sandbox that is being suspended, resumed or frozen.
+#[derive(Default)]
+pub(super) struct Locks(Mutex<BTreeMap<SandboxId, Weak<AsyncMutex<()>>>>);
+
+impl Locks {
+    async fn lock(&self, id: &SandboxId) -> OwnedMutexGuard<()> {
+        self.of(id).lock_owned().await
+    }
+
+    fn of(&self, id: &SandboxId) -> Arc<AsyncMutex<()>> {
+        let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, lock| lock.strong_count() > 0);
+        let lock = all.get(id).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(id.clone(), Arc::downgrade(&lock));
+        lock
+    }
+}
+
+impl Monitored {
+    pub(super) fn can_suspend(&self) -> bool {
+        match self.provider.suspension() {
+            Suspension::Unsupported => false,
+            Suspension::Freezer => self.settings.cgroups.can_freeze(),
+            Suspension::Own(_) => true,
+        }
+    }
+
+    pub(super) fn has_mark(&self, id: &SandboxId) -> bool {
+        self.dir(id).join(MARK).exists()
+    }
+
+    pub(super) async fn suspend_now(&self, id: &SandboxId) -> Result<(), Error> {
+        let dir = self.own_dir(id)?;
+        let _lock = self.suspensions.lock(id).await;
+        if self.read_exit(id)?.is_some() {
+            return Ok(());
+        }
+        fs::write(dir.join(MARK), b"").map_err(failed)?;
+        match self.provider.suspension() {
+            Suspension::Unsupported => Err(failed("its provider cannot suspend")),
+            Suspension::Own(own) => own.suspend(&dir).await,
+            Suspension::Freezer => {
+                let (freezer, groups) = self.freezer(id).ok_or_else(no_freezer)?;
+                self.freeze_all(&freezer, &groups, None).await?;
+                // Not waited for: a wake must not queue behind it.
+                drop(tokio::task::spawn_blocking(move || freezer.reclaim(&groups)));
+                Ok(())
+            }
+        }
+    }
+
+    pub(super) async fn resume_now(&self, id: &SandboxId) -> Result<(), Error> {
+        let _lock = self.suspensions.lock(id).await;
+        if !self.has_mark(id) {
+            return Ok(());
+        }
+        self.thaw(id).map_err(failed)?;
+        let dir = self.dir(id);
+        if let Suspension::Own(own) = self.provider.suspension()
+            && self.read_exit(id)?.is_none()
+        {
+            own.resume(&dir).await?;
+        }
+        fs::remove_file(dir.join(MARK)).map_err(failed)
+    }
+
+    /// A frozen process handles no signal, and on cgroup v1 not even SIGKILL ends it.
+    pub(super) async fn resume_for_stop(&self, id: &SandboxId, grace: Duration) {
+        let resumed = if grace.is_zero() {
+            let _lock = self.suspensions.lock(id).await;
+            self.thaw(id).map_err(failed)
+        } else {
+            self.resume_now(id).await
+        };
+        if let Err(error) = resumed {
+            tracing::warn!(sandbox = %id, %error, "it is stopped without being resumed");
+        }
+    }
+
+    pub(super) async fn freeze_now(&self, id: &SandboxId) -> Result<Frozen, Error> {
+        let lock = self.suspensions.lock(id).await;
+        if self.read_exit(id)?.is_some() {
+            return Ok(Frozen::default());
+        }
+        let (freezer, groups) = self.freezer(id).ok_or_else(no_freezer)?;
+        let stays = self.has_mark(id) && matches!(self.provider.suspension(), Suspension::Freezer);
+        let (own, sandbox) = (freezer.clone(), id.clone());
+        // Shared with a pass of the freezer that outlives this call, so that the thaw comes last.
+        let frozen = Arc::new(Frozen::until(move || {
+            if !stays && let Err(error) = own.thaw() {
+                tracing::error!(%sandbox, %error, "it stays frozen");
+            }
+            drop(lock);
+        }));
+        self.freeze_all(&freezer, &groups, Some(&frozen)).await?;
+        Ok(Frozen::until(move || drop(frozen)))
+    }
+
+    async fn freeze_all(
+        &self,
+        freezer: &Freezer,
+        groups: &[Group],
+        held: Option<&Arc<Frozen>>,
+    ) -> Result<(), Error> {
+        let deadline = self.settings.clock.monotonic() + FREEZE_MAX;
+        while self.settings.clock.monotonic() < deadline {
+            let (freezer, groups, held) = (freezer.clone(), groups.to_vec(), held.cloned());
+            let pass = tokio::task::spawn_blocking(move || {
+                let _held = held;
+                freezer.freeze(&groups)
+            });
+            if pass.await.map_err(failed)?.map_err(failed)? {
+                return Ok(());
+            }
+            tokio::time::sleep(FREEZE_PAUSE).await;
+        }
+        Err(failed("a process is in uninterruptible sleep, and does not freeze"))
+    }
+
+    pub(super) fn thaw(&self, id: &SandboxId) -> io::Result<()> {
+        self.freezer(id).map_or(Ok(()), |(freezer, _)| freezer.thaw())
+    }
+
+    /// For a sandbox that has ended.
+    pub(super) fn remove_freezer(&self, id: &SandboxId) {
+        if let Some(Err(error)) = self.freezer(id).map(|(freezer, _)| freezer.remove()) {
+            tracing::warn!(sandbox = %id, %error, "its freezer group cannot be removed");
+        }
+    }
+
+    fn freezer(&self, id: &SandboxId) -> Option<(Freezer, Vec<Group>)> {
+        let groups = self.read_plan(id).ok()??.cgroups;
+        Some((self.settings.cgroups.freezer(&id.to_string(), &groups)?, groups))
+    }
+}
+
+fn no_freezer() -> Error {
+    failed("the node has no cgroup freezer for the sandbox: run its agent as root")
+}
+
+fn failed(cause: impl std::fmt::Display) -> Error {
+    Error::sandbox(Reason::StopFailed, cause.to_string())
+}

@@ -1,0 +1,193 @@
+//! Freezes and thaws the processes of a sandbox, and moves their memory to swap.
+//!
+//! On version 2 the sandbox's own group is frozen. Elsewhere its processes are moved into a freezer group when they are first
+//! frozen, so that starts and commands do not pay for one more group.
+
+use std::{
+    collections::BTreeSet,
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use super::{
+    Group, Layout, Mount, SWAP_LIMITS, Version, existing_base, make_with_parent, members, own_path,
+    remove_dir, subgroups, trial_name,
+};
+
+/// Of memory that is reclaimed with one write; a thaw ends the reclaim between two.
+const RECLAIM_STEP: u64 = 32 << 20;
+
+/// A group in a hierarchy that can freeze.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Freezer {
+    dir: PathBuf,
+    is_unified: bool,
+}
+
+impl Layout {
+    /// Whether sandboxes have groups, and these can be frozen.
+    #[must_use]
+    pub fn can_freeze(&self) -> bool {
+        self.freezer.is_some() && !self.plan("", &crate::spec::Limits::default()).is_empty()
+    }
+
+    /// The freezer of a sandbox with these groups.
+    #[must_use]
+    pub fn freezer(&self, sandbox: &str, groups: &[Group]) -> Option<Freezer> {
+        let parent = self.freezer.as_ref().filter(|_| !groups.is_empty())?;
+        let own = groups.iter().find(|group| group.is_unified() && parent.is_unified);
+        let dir = own.map_or_else(|| parent.dir.join(sandbox), |group| group.dir.clone());
+        Some(Freezer { dir, is_unified: parent.is_unified })
+    }
+}
+
+impl Freezer {
+    /// The parent of all sandboxes' freezer groups. Version 2 comes first: there SIGKILL ends a frozen process.
+    pub(super) fn probe(mounts: &[Mount], own: &str, name: &str) -> Option<Self> {
+        let unified = mounts.iter().filter(|it| it.version == Version::V2);
+        let legacy = mounts.iter().filter(|it| it.options.split(',').any(|it| it == "freezer"));
+        let mut bases = unified
+            .map(|mount| (mount.point.clone(), true))
+            .chain(legacy.map(|mount| (existing_base(mount, own_path(own, "freezer")), false)));
+        bases.find_map(|(base, is_unified)| {
+            let trial = Self { dir: base.join(trial_name(name)), is_unified };
+            let works = fs::create_dir_all(&trial.dir).is_ok() && trial.control().exists();
+            let _ = fs::remove_dir(&trial.dir);
+            works.then(|| Self { dir: base.join(name), is_unified })
+        })
+    }
+
+    /// Freezes all processes of `groups`, and says whether that is complete. Call it again until it is. May block.
+    pub fn freeze(&self, groups: &[Group]) -> io::Result<bool> {
+        make_with_parent(&self.dir)?;
+        for pid in self.outside(groups) {
+            match fs::write(self.dir.join("cgroup.procs"), pid.to_string()) {
+                Err(error)
+                    if error.raw_os_error() == Some(rustix::io::Errno::SRCH.raw_os_error()) => {}
+                moved => moved?,
+            }
+        }
+        fs::write(self.control(), if self.is_unified { "1" } else { "FROZEN" })?;
+        // In this order: a frozen process forks no other.
+        Ok(self.is_frozen() && self.outside(groups).is_empty())
+    }
+
+    /// Lets the processes run. A group that does not exist is thawed.
+    pub fn thaw(&self) -> io::Result<()> {
+        let mut control = match fs::File::options().write(true).open(self.control()) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            opened => opened?,
+        };
+        let word = if self.is_unified { "0" } else { "THAWED" };
+        io::Write::write_all(&mut control, word.as_bytes())
+    }
+
+    /// Removes the group once its processes have ended.
+    pub fn remove(&self) -> io::Result<()> {
+        remove_dir(&self.dir)
+    }
+
+    /// Moves the memory of frozen `groups` to swap, as far as that works. Without swap it does nothing: the kernel drops file
+    /// pages by itself when it needs them, and dropping them now would only slow the wake. Blocks.
+    pub fn reclaim(&self, groups: &[Group]) {
+        let swaps = fs::read_to_string("/proc/swaps").unwrap_or_default();
+        if swaps.lines().count() < 2 {
+            return;
+        }
+        for group in groups {
+            match group.is_unified() {
+                true => self.reclaim_unified(group),
+                // Only the group of the memory controller has the file.
+                false => drop(fs::write(group.dir.join("memory.force_empty"), "1")),
+            }
+        }
+    }
+
+    fn reclaim_unified(&self, group: &Group) {
+        let (reclaim, swap) = (group.dir.join("memory.reclaim"), group.dir.join(SWAP_LIMITS[1]));
+        // A sandbox with a memory limit may not swap while it runs. Setting the limit back moves nothing in.
+        let limit = group.settings.iter().find(|(name, _)| name == SWAP_LIMITS[1]);
+        if limit.is_some() {
+            let _ = fs::write(&swap, "max");
+        }
+        // It fails when less than a step is left, and has taken that by then.
+        while self.is_frozen() && fs::write(&reclaim, RECLAIM_STEP.to_string()).is_ok() {}
+        if let Some((_, value)) = limit {
+            let _ = fs::write(&swap, value);
+        }
+    }
+
+    fn control(&self) -> PathBuf {
+        self.dir.join(if self.is_unified { "cgroup.freeze" } else { "freezer.state" })
+    }
+
+    fn is_frozen(&self) -> bool {
+        let (file, line) = match self.is_unified {
+            true => ("cgroup.events", "frozen 1"),
+            false => ("freezer.state", "FROZEN"),
+        };
+        fs::read_to_string(self.dir.join(file)).is_ok_and(|text| text.lines().any(|it| it == line))
+    }
+
+    /// The processes of `groups` that are not in the freezer group.
+    fn outside(&self, groups: &[Group]) -> Vec<u32> {
+        if groups.iter().any(|group| group.dir == self.dir) {
+            return Vec::new();
+        }
+        // Read first: a process that is forked meanwhile is born into its parent's freezer group.
+        let all: BTreeSet<u32> = groups.iter().flat_map(|it| members_below(&it.dir)).collect();
+        all.difference(&members_below(&self.dir)).copied().collect()
+    }
+}
+
+fn members_below(dir: &Path) -> BTreeSet<u32> {
+    subgroups(dir).iter().flat_map(|below| members(below)).chain(members(dir)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::{
+        io::{BufRead, BufReader, Write},
+        process::{Command, Stdio},
+    };
+
+    use super::*;
+    use crate::{
+        cgroup::{create, parse_mounts, remove},
+        spec::Limits,
+    };
+
+    #[test]
+    fn a_process_is_frozen_and_thawed_by_each_freezer_of_this_machine() {
+        let name = format!("boss-freezer-test-{}", std::process::id());
+        let mut layout = Layout::probe(&name);
+        if !layout.can_freeze() {
+            return boss_base::skip::missing("needs root and a cgroup freezer");
+        }
+        let mounts = parse_mounts(&fs::read_to_string("/proc/self/mountinfo").unwrap());
+        let own = fs::read_to_string("/proc/self/cgroup").unwrap();
+        for parent in mounts.chunks(1).filter_map(|mount| Freezer::probe(mount, &own, &name)) {
+            layout.freezer = Some(parent);
+            let groups = layout.plan("one", &Limits::default());
+            let mut cat =
+                Command::new("cat").stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+            for group in &groups {
+                create(group).unwrap();
+                fs::write(group.dir.join("cgroup.procs"), cat.id().to_string()).unwrap();
+            }
+            let freezer = layout.freezer("one", &groups).unwrap();
+            while !freezer.freeze(&groups).unwrap() {}
+            assert_eq!(members(&freezer.dir), [cat.id()], "{freezer:?}");
+
+            cat.stdin.take().unwrap().write_all(b"echo\n").unwrap();
+            let output = cat.stdout.take().unwrap();
+            assert_eq!(rustix::io::ioctl_fionread(&output), Ok(0), "{freezer:?}");
+            freezer.thaw().unwrap();
+            assert_eq!(BufReader::new(output).lines().next().unwrap().unwrap(), "echo");
+            assert!(cat.wait().unwrap().success());
+            freezer.remove().unwrap();
+            freezer.thaw().unwrap();
+            groups.iter().for_each(|group| remove(group).unwrap());
+        }
+    }
+}
