@@ -12,6 +12,7 @@ use crate::{
     v1::{self, object::Body},
 };
 
+mod boss_io;
 mod error;
 mod forms;
 mod json;

@@ -4,7 +4,7 @@ use std::mem::take;
 
 use serde_json::{Map, Value, json};
 
-use super::{Manifest, Problem, read_object, to_value};
+use super::{Manifest, Problem, boss_io, read_object, to_value};
 use crate::{API_VERSION, kubernetes, v1};
 
 const KIND: &str = "List";
@@ -45,7 +45,8 @@ fn read(mut said: Value) -> Result<Manifest, Problem> {
     }
     let is_for_kubernetes = said["apiVersion"].as_str().is_some_and(kubernetes::is_version);
     let source = is_for_kubernetes.then(|| said.clone());
-    let ignored = kubernetes::adapt(&mut said).map_err(Problem::Kubernetes)?;
+    let mut ignored = kubernetes::adapt(&mut said).map_err(Problem::Kubernetes)?;
+    ignored.extend(boss_io::adapt(&mut said)?);
     let mut object = read_object(&mut said)?;
     let preconditions = object
         .metadata_mut()
