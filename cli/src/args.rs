@@ -17,6 +17,7 @@ mod login;
 mod maintenance;
 mod node;
 mod policy;
+mod pool;
 mod read;
 mod run;
 mod schema;

@@ -54,6 +54,7 @@ mod port_forward;
 mod ps;
 mod rollout;
 mod run;
+mod sandbox_classes;
 mod scale;
 mod secret;
 mod set;

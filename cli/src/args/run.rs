@@ -2,7 +2,7 @@
 
 use std::{path::PathBuf, time::Duration};
 
-use clap::{Arg, ArgAction, Args, Subcommand};
+use clap::{Arg, ArgAction, Args, Subcommand, builder::ArgPredicate};
 
 use super::DryRun;
 use crate::{
@@ -88,8 +88,19 @@ pub struct Run {
     #[arg(long, value_name = "PROGRAM")]
     pub entrypoint: Option<String>,
     /// Sandbox class; `process` runs a program that is installed on the node, and takes no image
-    #[arg(long, value_name = "CLASS", default_value = "container")]
+    #[arg(
+        long,
+        value_name = "CLASS",
+        default_value = "container",
+        default_value_if("isolation", ArgPredicate::IsPresent, Some(""))
+    )]
     pub class: String,
+    /// Its provider.
+    #[command(flatten)]
+    pub provider: super::pool::ProviderChoice,
+    /// A sandbox from a pool.
+    #[command(flatten)]
+    pub from_pool: super::pool::FromPool,
     /// Delete the pod this long after it exits
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub ttl: Option<Duration>,
@@ -119,7 +130,7 @@ pub struct Run {
     pub output: Option<Format>,
     /// The image and the command; everything after the image is passed to the container
     #[arg(
-        required = true,
+        required_unless_present_any = ["pool"],
         trailing_var_arg = true,
         allow_hyphen_values = true,
         value_name = "IMAGE [COMMAND...]"

@@ -248,6 +248,19 @@ pub enum CreateWorkload {
         #[arg(long, value_name = "LINE")]
         schedule: String,
     },
+    /// Create a SandboxPool, which keeps running sandboxes ready for `run --pool`
+    #[command(alias = "sandboxpool")]
+    Pool {
+        /// What it is called.
+        #[command(flatten)]
+        new: New,
+        /// What its sandboxes run.
+        #[command(flatten)]
+        program: Program,
+        /// How many, and where.
+        #[command(flatten)]
+        settings: super::pool::PoolSettings,
+    },
     /// Create a namespace
     #[command(alias = "ns")]
     Namespace(New),

@@ -9,7 +9,8 @@ use boss_proto::{
     object::Resource,
     v1::{
         Container, ContainerPort, CronJob, CronJobSpec, Deployment, DeploymentSpec, Job, JobSpec,
-        JobTemplateSpec, Network, Object, ObjectMeta, PodSpec, PodTemplateSpec,
+        JobTemplateSpec, Network, Object, ObjectMeta, PodSpec, PodTemplateSpec, SandboxPool,
+        SandboxPoolSpec,
     },
 };
 
@@ -27,6 +28,7 @@ pub(super) async fn run(args: &CreateWorkload, session: &Session) -> Result<Exit
         CreateWorkload::Deployment { new, program, .. } => (Kind::Deployment, new, Some(program)),
         CreateWorkload::Job { new, program, .. } => (Kind::Job, new, Some(program)),
         CreateWorkload::CronJob { new, program, .. } => (Kind::CronJob, new, Some(program)),
+        CreateWorkload::Pool { new, program, .. } => (Kind::SandboxPool, new, Some(program)),
         CreateWorkload::Namespace(new) => (Kind::Namespace, new, None),
         CreateWorkload::ServiceAccount(new) => (Kind::ServiceAccount, new, None),
         CreateWorkload::ConfigMap { new, .. } => (Kind::ConfigMap, new, None),
@@ -93,6 +95,25 @@ fn object(args: &CreateWorkload, network: Option<NetworkMode>) -> Result<Object,
             let spec =
                 CronJobSpec { schedule: schedule.clone(), job_template, ..Default::default() };
             CronJob { spec: Some(spec), ..CronJob::default() }.into_object()
+        }
+        CreateWorkload::Pool { program, settings, .. } => {
+            let mut pod = pod(program, None, network)?;
+            pod.runtime_class_name = settings.provider.runtime.clone().unwrap_or_default();
+            pod.isolation = settings.provider.isolation.clone().unwrap_or_default();
+            if program.image.is_some() {
+                // As for `run`: a refill does not wait for a registry.
+                pod.containers[0].image_pull_policy = "IfNotPresent".to_owned();
+            }
+            // Without one, the servers choose.
+            pod.sandbox_class = settings.class.clone().unwrap_or_default();
+            let spec = SandboxPoolSpec {
+                template: Some(PodTemplateSpec { metadata: None, spec: Some(pod) }),
+                buffer: Some(settings.size),
+                min: settings.min,
+                max: settings.max.unwrap_or_default(),
+                images: settings.keep_image.clone(),
+            };
+            SandboxPool { spec: Some(spec), ..SandboxPool::default() }.into_object()
         }
         CreateWorkload::Namespace(_) => Object::empty(Kind::Namespace),
         CreateWorkload::ServiceAccount(_) => Object::empty(Kind::ServiceAccount),

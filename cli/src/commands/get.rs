@@ -4,6 +4,7 @@ use boss_client::{Query, Read};
 use boss_proto::{ids::Revision, key::Key, kind::Kind, manifest, v1};
 
 use super::{
+    sandbox_classes,
     target::{self, Choice, Target},
     watch,
 };
@@ -24,6 +25,9 @@ pub(super) async fn run(args: &args::Get, session: &Session) -> Result<Exit, Fai
         refuse_selection(&args.selection)?;
         let keys = Choice { files: &args.files, ..Choice::default() }.keys(session).await?;
         return show(&keys, args, session).await;
+    }
+    if sandbox_classes::is_asked(args) {
+        return Box::pin(sandbox_classes::run(args, session)).await;
     }
     let target = target::parse(&args.what)?;
     if args.watch {

@@ -3,6 +3,7 @@
 mod login;
 mod manifest;
 mod new_pod;
+mod pool;
 mod ports;
 mod settings;
 mod volumes;
@@ -31,7 +32,10 @@ use new_pod::NewPod;
 const ATTEMPTS_MAX: usize = 5;
 
 pub(super) async fn run(args: args::Run, session: &Session) -> Result<Exit, Failure> {
-    let ran = Box::pin(create_and_follow(&args, session)).await;
+    let ran = match &args.from_pool.pool {
+        Some(pool) => Box::pin(pool::run(pool, &args, session)).await,
+        None => Box::pin(create_and_follow(&args, session)).await,
+    };
     // Its program's exit codes are others'.
     ran.map_err(|failure| match failure.exit {
         Exit::Program(_) => failure,

@@ -15,6 +15,8 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
                 "-d --name web -p 8080:80 nginx",
             ),
             ("Keep data in a named volume", "-d --name cache -v cache-data:/data redis"),
+            ("Claim a running sandbox from a pool", "-d --pool agents"),
+            ("Run in a sandbox with a kernel of its own", "--isolation kernelIsolated debian date"),
             ("Print the manifest instead of running it", "--dry-run -o yaml nginx"),
         ],
     ),
@@ -94,6 +96,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         "create",
         &[
             ("Create a Deployment", "deployment web --image nginx --replicas 3"),
+            ("Keep five sandboxes ready", "pool agents --image debian --size 5 -- sleep infinity"),
             ("Create a namespace", "namespace shop"),
             ("Create the objects in a manifest", "-f app.yaml"),
         ],

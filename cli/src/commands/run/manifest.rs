@@ -32,7 +32,11 @@ pub(super) struct Surroundings<'a> {
 
 /// The pod that runs it.
 pub(super) fn pod(args: &args::Run, around: &Surroundings<'_>) -> Result<Pod, Failure> {
-    let class = args.class.parse::<SandboxClass>().map_err(|error| bad("--class", error))?;
+    // With --isolation alone there is none, and the pod runs an image.
+    let class = match &*args.class {
+        "" => SandboxClass::Container,
+        said => SandboxClass::from_user(said).map_err(|error| bad("--class", error))?,
+    };
     let (image, words) = match (class, &args.what[..]) {
         (SandboxClass::Process, words) => ("", words),
         (_, [option, ..]) if option.starts_with('-') => {
@@ -77,7 +81,10 @@ pub(super) fn pod(args: &args::Run, around: &Surroundings<'_>) -> Result<Pod, Fa
         (name.to_owned(), value.to_owned())
     });
     let mut spec = PodSpec {
-        sandbox_class: class.to_string(),
+        // As it was written: the servers warn of aliases.
+        sandbox_class: if args.rootfs.is_some() { class.to_string() } else { args.class.clone() },
+        runtime_class_name: args.provider.runtime.clone().unwrap_or_default(),
+        isolation: args.provider.isolation.clone().unwrap_or_default(),
         restart_policy: restart_policy(&args.restart)?.to_string(),
         termination_grace_period_seconds: Some(args.stop_timeout.unwrap_or(GRACE_SECONDS)),
         network: network(class, args, around.has_networks),

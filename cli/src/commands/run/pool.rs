@@ -1,0 +1,165 @@
+//! `bossctl run --pool`: claims running sandboxes in place of creating a pod.
+
+use boss_client::{
+    Sandbox,
+    sandbox::{ClaimOptions, Claimed, Error},
+};
+use boss_proto::v1::PodSpec;
+use clap::Parser;
+
+use super::manifest::{self, Surroundings};
+use crate::{
+    args::{self, Cli, Command},
+    commands::{exec, variables},
+    failure::{Exit, Failure},
+    output,
+    session::Session,
+    terminal,
+};
+
+pub(super) async fn run(pool: &str, args: &args::Run, session: &Session) -> Result<Exit, Failure> {
+    let what = format!("cannot claim from sandboxpools/{}", output::clean(pool));
+    check_usage(args).map_err(|why| Failure::bad_input(&*what, why))?;
+    let options = options(args, &what)?;
+    let (namespace, count) = (&*session.namespace, args.from_pool.count.unwrap_or(1));
+    let claims = Sandbox::claim_many(&session.client, namespace, pool, count, &options);
+    let claims = terminal::waiting("claiming", Box::pin(claims)).await.map_err(|error| {
+        let mut failure = Failure::from_sandbox(&*what, &error);
+        if matches!(error.api(), Some(boss_client::Error::NotFound(_))) {
+            let next = "a pool serves only its own namespace: find it with bossctl get pools -A, and name that with -n";
+            failure.next = Some(next.to_owned());
+        }
+        failure
+    })?;
+    let cold = claims.claimed.iter().filter(|claimed| !claimed.is_warm).count();
+    match cold {
+        0 => {}
+        1 => terminal::note(&format!("sandboxpools/{pool} is empty: starting a new sandbox")),
+        _ => {
+            terminal::note(&format!("sandboxpools/{pool} is empty: starting {cold} new sandboxes"))
+        }
+    }
+    let mut failure = claims.shortfall.map(|why| {
+        let what = format!("claimed only {} of {count}", claims.claimed.len());
+        Failure::new(Exit::Conflict, what, output::clean(&why))
+    });
+    for claimed in &claims.claimed {
+        match until_started(claimed).await {
+            Err(error) => failure = failure.or(Some(error)),
+            Ok(()) if args.detach => terminal::print(&format!("{}\n", claimed.sandbox.key().name)),
+            Ok(()) => return Box::pin(run_command(&claimed.sandbox, args, session)).await,
+        }
+    }
+    failure.map_or(Ok(Exit::Ok), Err)
+}
+
+fn check_usage(args: &args::Run) -> Result<(), &'static str> {
+    match (args.detach, args.what.is_empty()) {
+        (true, false) => Err("the pool has its image and command: name none with --detach"),
+        (true, true) if args.rm || args.interactive || args.tty => {
+            Err("--rm, --interactive and --tty are for a COMMAND, without --detach")
+        }
+        (false, true) => Err("name a COMMAND to run in the sandbox, or use --detach"),
+        _ => Ok(()),
+    }
+}
+
+/// What the command line asks of the sandbox. It is read as for a new pod, and everything that a running pod cannot get is refused.
+fn options(args: &args::Run, what: &str) -> Result<ClaimOptions, Failure> {
+    let env_lines = variables::read_files(&args.env_file)?;
+    let env = variables::merge(&env_lines, &args.env, &variables::own)?;
+    let around = Surroundings {
+        variable: &variables::own,
+        env_lines: Vec::new(),
+        random: 0,
+        has_networks: false,
+    };
+    let Command::Run(plain) = parse(["run", "--detach", "image"])? else {
+        return Err(unreadable());
+    };
+    let asked = args::Run {
+        detach: true,
+        rm: false,
+        interactive: false,
+        tty: false,
+        env: Vec::new(),
+        what: plain.what.clone(),
+        ..args.clone()
+    };
+    let pod = manifest::pod(&asked, &around)?;
+    let mut spec = pod.spec.unwrap_or_default();
+    let options = ClaimOptions {
+        request_id: args.from_pool.request_id.clone(),
+        labels: pod.metadata.unwrap_or_default().labels,
+        env: env.into_iter().collect(),
+        expiry: spec.expiry.take(),
+        idle: spec.idle.take(),
+        recovery: spec.recovery.take(),
+        ..ClaimOptions::default()
+    };
+    let usual: PodSpec = manifest::pod(&plain, &around)?.spec.unwrap_or_default();
+    if spec != usual {
+        let why = "its sandboxes are running already: a claim sets only variables, labels and the lifetime";
+        return Err(
+            Failure::bad_input(what, why).or_next("put the other options into the pool's template")
+        );
+    }
+    Ok(options)
+}
+
+/// A new sandbox that cannot start is deleted: nobody has got its name.
+async fn until_started(claimed: &Claimed) -> Result<(), Failure> {
+    if claimed.is_warm {
+        return Ok(());
+    }
+    let name = &claimed.sandbox.key().name;
+    let started = Box::pin(claimed.sandbox.wait_started());
+    let Err(error) = terminal::waiting(&format!("waiting until pods/{name} runs"), started).await
+    else {
+        return Ok(());
+    };
+    if matches!(error, Error::NotStarted(_)) {
+        remove(&claimed.sandbox).await;
+    }
+    Err(Failure::from_sandbox(format!("cannot start pods/{name}"), &error))
+}
+
+async fn run_command(
+    sandbox: &Sandbox,
+    args: &args::Run,
+    session: &Session,
+) -> Result<Exit, Failure> {
+    let name = &*sandbox.key().name;
+    if !args.rm {
+        terminal::note(&format!("claimed pods/{name}"));
+    }
+    let Command::Exec(mut command) = parse(["exec", name, "--", "true"])? else {
+        return Err(unreadable());
+    };
+    command.command.clone_from(&args.what);
+    (command.stdin, command.tty) = (args.interactive, args.tty);
+    let ended = Box::pin(exec::run(command, session)).await;
+    if args.rm {
+        remove(sandbox).await;
+    }
+    ended
+}
+
+async fn remove(sandbox: &Sandbox) {
+    if let Err(error) = Box::pin(sandbox.delete(Some(0))).await {
+        terminal::note(&format!(
+            "pods/{} stays: it cannot be deleted: {error}",
+            sandbox.key().name
+        ));
+    }
+}
+
+/// A command with the defaults of all its options.
+fn parse<const N: usize>(words: [&str; N]) -> Result<Command, Failure> {
+    let parsed = Cli::try_parse_from(["bossctl"].into_iter().chain(words));
+    parsed.map(|cli| cli.command).map_err(|_| unreadable())
+}
+
+fn unreadable() -> Failure {
+    Failure::bad_input("cannot use --pool", "a BOSS_ variable of the environment has a bad value")
+}

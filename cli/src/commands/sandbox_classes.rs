@@ -1,0 +1,85 @@
+//! `bossctl get sandboxclasses`: where each class can run now. It is a computed view, not a kind.
+
+use boss_proto::{manifest, v1::SandboxClassStatus};
+
+use crate::{
+    args,
+    failure::{Exit, Failure},
+    output::{self, Format, Layout},
+    session::Session,
+    terminal,
+};
+
+const WHAT: &str = "cannot list sandboxclasses";
+const HEADERS: [&str; 8] =
+    ["CLASS", "PROVIDER", "RUNTIME", "ISOLATION", "NODES", "START", "UNAVAILABLE", "AVAILABLE ON"];
+
+/// Whether the command line asks for them.
+pub(super) fn is_asked(args: &args::Get) -> bool {
+    let word = args.what.first().map(|word| word.to_ascii_lowercase());
+    matches!(word.as_deref(), Some("sandboxclasses" | "sandboxclass"))
+}
+
+pub(super) async fn run(args: &args::Get, session: &Session) -> Result<Exit, Failure> {
+    let is_selected = !args.selection.labels.is_empty() || !args.selection.fields.is_empty();
+    let format = match args.output {
+        Layout::Format(format) if !args.watch && !is_selected && args.at.is_none() => format,
+        _ => {
+            let why = "they are computed, so there are no watches, selectors or templates";
+            return Err(Failure::bad_input(WHAT, why).or_next("use -o table, wide, json or yaml"));
+        }
+    };
+    let mut answer = terminal::waiting("asking", session.client.sandbox_classes())
+        .await
+        .map_err(|error| Failure::from_client(WHAT, &error))?;
+    let names = args.what.get(1..).unwrap_or_default();
+    if let Some(name) = names.iter().find(|name| !answer.items.iter().any(|it| it.class == **name))
+    {
+        let failure = Failure::new(Exit::NotFound, WHAT, format!("there is no class {name:?}"));
+        return Err(failure.or_next("bossctl get sandboxclasses"));
+    }
+    answer.items.retain(|item| names.is_empty() || names.contains(&item.class));
+    terminal::print(&match format {
+        Format::Json => format!("{:#}\n", serde_json::json!(answer)),
+        Format::Yaml => manifest::value_to_yaml(&serde_json::json!(answer)),
+        Format::Name => {
+            let mut classes: Vec<_> = answer.items.iter().map(|item| &item.class).collect();
+            classes.dedup();
+            classes
+                .iter()
+                .map(|class| ["sandboxclasses/", &output::clean(class), "\n"].concat())
+                .collect()
+        }
+        Format::Table | Format::Wide => {
+            let is_wide = format == Format::Wide;
+            let rows: Vec<_> =
+                answer.items.iter().map(|item| row(item, answer.nodes_total, is_wide)).collect();
+            let table = output::plain(&HEADERS[..HEADERS.len() - usize::from(!is_wide)], &rows);
+            table.split_inclusive('\n').skip(usize::from(args.no_headers)).collect()
+        }
+    });
+    Ok(Exit::Ok)
+}
+
+fn row(item: &SandboxClassStatus, total: u32, is_wide: bool) -> Vec<String> {
+    let unavailable = item.unavailable.iter().map(|group| {
+        let is_named = !group.nodes.is_empty() && (is_wide || group.count == 1);
+        let nodes = match group.count {
+            _ if is_named => group.nodes.join(","),
+            1 => "1 node".to_owned(),
+            count => format!("{count} nodes"),
+        };
+        format!("{nodes}: {}", group.reason)
+    });
+    let mut cells = vec![
+        item.class.clone(),
+        item.provider.clone(),
+        item.runtime_classes.join(","),
+        item.isolation.clone(),
+        format!("{}/{total}", item.nodes_available),
+        if item.start_ms > 0.0 { format!("{:.0}ms", item.start_ms.ceil()) } else { String::new() },
+        unavailable.collect::<Vec<_>>().join("; "),
+    ];
+    cells.extend(is_wide.then(|| item.nodes.join(",")));
+    cells
+}
