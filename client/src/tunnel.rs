@@ -16,6 +16,10 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use self::{socket::Socket, stream::Stream};
 
+/// The path of a stream in a relayed tunnel that has the agent dial the server itself. Its data is the length of an
+/// `OpenStream` in four bytes, and that message.
+pub const DIRECT_PATH: &str = "/direct";
+
 /// The windows of all streams together, so that no stream waits for the reader of another.
 const CONNECTION_WINDOW_BYTES: u32 =
     POD_CONNECTIONS_PER_NODE_MAX as u32 * POD_CONNECTION_WINDOW_BYTES;

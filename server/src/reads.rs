@@ -118,6 +118,12 @@ impl Reads {
         self.0.raft.view()
     }
 
+    /// The same, unless this server may be cut off from the leader.
+    #[must_use]
+    pub fn recent_view(&self) -> Option<View> {
+        self.0.contact.is_fresh().then(|| self.view())
+    }
+
     /// How far this server is, without asking anybody; 0 while it stands aside, because its registry may be another one.
     #[must_use]
     pub fn revision(&self) -> Revision {

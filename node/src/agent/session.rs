@@ -172,8 +172,9 @@ impl<'a> Open<'a> {
         let heartbeat_interval =
             Duration::from_millis(u64::from(welcome.heartbeat_interval_ms.clamp(100, 60_000)));
         let streams = Streams {
-            session,
+            session: session.clone(),
             parts: Parts {
+                session: Some(session),
                 index: sessions.index.clone(),
                 images: sessions.images.clone(),
                 claims: sessions.claims.clone(),

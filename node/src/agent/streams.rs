@@ -84,6 +84,8 @@ pub(super) struct Parts {
     pub(super) usage: UsageHistory,
     /// Owner of what goes on beside a stream.
     pub(super) tasks: Tasks,
+    /// For dialling the servers; a test has none.
+    pub(super) session: Option<boss_client::Session>,
 }
 
 /// Starts what the stream is for. Unless it is passive, its pod is woken first, and is busy until the stream ends.
@@ -101,7 +103,7 @@ fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Stri
 
 fn work_of(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, String> {
     let v1::StreamStart { purpose, pod_uid, request } = start;
-    let Parts { index, images, claims, usage: history, tasks } = parts.clone();
+    let Parts { index, images, claims, usage: history, tasks, .. } = parts.clone();
     match &*purpose {
         Logs::NAME => {
             let request = read(request)?;

@@ -217,7 +217,22 @@ impl Pods for PodsService {
         let pod = Key::new(Kind::Pod, &*start.namespace, &*start.name);
         Subject::tell(&request, |_| format!("{pod} port {}", start.port));
         // All containers have the same ports.
-        let allowed = self.allow(caller, &pod, &mut String::new(), EXEC).await?;
+        let mut container = String::new();
+        let recent = self.reads.recent_view();
+        let early = recent.and_then(|view| {
+            Self::allow_at(&view, caller.clone(), &pod, &mut container, EXEC).ok()
+        });
+        let early =
+            early.zip(u16::try_from(start.port).ok()).map(|(allowed, port)| allowed.dial(port));
+        // The agent connects while the permission is being confirmed. Until then no byte passes, and the caller learns nothing.
+        let dialling = async {
+            let Some(dial) = &early else { return Ok(None) };
+            Ok::<_, Error>(Some(self.sessions.dial(dial).await))
+        };
+        container.clear();
+        let allowing = self.allow(caller, &pod, &mut container, EXEC);
+        let (dialled, allowed) =
+            Box::pin(futures_util::future::try_join(dialling, allowing)).await?;
         let Ok(port @ 1..) = u16::try_from(start.port) else {
             let problem = format!("{} is no port", start.port);
             return Err(Error::invalid("start.port", problem, "say one from 1 to 65535").into());
@@ -229,7 +244,12 @@ impl Pods for PodsService {
             Some(port_forward_request::Body::End(_)) => true,
             Some(port_forward_request::Body::Start(_)) | None => false,
         });
-        match self.sessions.dial(&allowed.dial(port)).await {
+        let dial = allowed.dial(port);
+        let dialled = match dialled.filter(|_| early.as_ref() == Some(&dial)) {
+            Some(dialled) => dialled,
+            None => self.sessions.dial(&dial).await,
+        };
+        match dialled {
             Ok(connection) => {
                 let lost = self.lost(allowed.rights);
                 let call = PortForward { connection, requests: input, has_flow_control, lost };
@@ -269,6 +289,7 @@ impl Pods for PodsService {
 }
 
 /// Who asks, and which pod of a name they mean.
+#[derive(Clone)]
 struct Caller {
     identity: Arc<Identity>,
     /// `None`: whichever has the name now.
@@ -322,17 +343,26 @@ impl PodsService {
     /// Whether the caller may act in the pod's sandbox, as a program there would. Names the container that is meant.
     async fn allow(
         &self,
+        caller: Caller,
+        key: &Key,
+        container: &mut String,
+        wanted: Wanted,
+    ) -> Result<Allowed, Error> {
+        Self::allow_at(&self.view().await?, caller, key, container, wanted)
+    }
+
+    fn allow_at(
+        view: &View,
         Caller { identity, pod_uid }: Caller,
         key: &Key,
         container: &mut String,
         Wanted { part, runs }: Wanted,
     ) -> Result<Allowed, Error> {
-        let view = self.view().await?;
         let caller_uid = identity.uid.clone();
         let access = Access::Act { part, pod: view.get(key).cloned() };
         let mut rights = Rights::new(identity, key.clone(), access);
-        rights.check(&view)?;
-        let record = stored_pod(&view, key, pod_uid.as_deref())?;
+        rights.check(view)?;
+        let record = stored_pod(view, key, pod_uid.as_deref())?;
         let (node, pod_uid) = target(record, key, container)?;
         if runs {
             check_not_over(record, key)?;

@@ -87,10 +87,11 @@ impl NodeSessions for NodeSessionsService {
         else {
             return Err(Error::invalid("answer", "must be the first frame", "").into());
         };
-        // Only the session of this very node can have called it, and with it the stream ends.
-        let session = self.sessions.table.get(node);
-        let session = session.ok_or_else(|| Error::NotFound(format!("{node} has no session")))?;
-        Ok(Response::new(session.streams.welcome(&answer, frames)?))
+        // Only the session of this very node, or a tunnel through it, can have called it, and with that the stream ends.
+        let streams = self.sessions.table.get(node).map(|session| session.streams);
+        let streams = streams.or_else(|| self.sessions.tunnels.direct_streams(node));
+        let streams = streams.ok_or_else(|| Error::NotFound(format!("{node} has no session")))?;
+        Ok(Response::new(streams.welcome(&answer, frames)?))
     }
 }
 

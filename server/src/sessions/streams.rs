@@ -2,6 +2,7 @@
 //! bytes here, but for the two ends. Knows no rights.
 
 mod between_servers;
+mod direct;
 mod in_session;
 mod own_connection;
 mod places;

@@ -16,15 +16,19 @@ use std::{
 use boss_base::tasks::OnExit;
 pub(crate) use boss_client::tunnel::Socket as PodConnection;
 use boss_client::tunnel::{Broken, Dialer, Refusal, Stream, Target};
+use boss_gateway::proxy::Socket;
 use boss_proto::{ids::NodeName, limits::EXEC_MESSAGE_BYTES_MAX, streams};
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt};
-use tokio::sync::watch;
+use futures_util::{StreamExt, TryStreamExt, future::BoxFuture, stream::BoxStream};
+use tokio::{io::DuplexStream, sync::watch};
 use tokio_util::io::{ReaderStream, StreamReader};
 use tonic::{Code, Status};
 
 use self::budget::{Budget, LimitReached};
-use super::{Sessions, streams::Holder};
+use super::{
+    Sessions,
+    streams::{Holder, Streams},
+};
 use crate::error::Error;
 
 /// A tunnel is closed when it has no connection, and none was opened for this long.
@@ -32,7 +36,16 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// For a connection, with the tunnel if there is none yet. Agents give a pod 5 s on each of two addresses.
 const DIAL_MAX: Duration = Duration::from_secs(15);
 
+/// For a node to dial this server itself, before connections go through the server that holds its session.
+const DIRECT_WAIT_MAX: Duration = Duration::from_millis(200);
+
+/// Where a tunnel's task says how it can be used.
+type Opened = watch::Sender<Option<Result<Dialer, Status>>>;
+/// Carries the traffic of a tunnel until it ends.
+type Traffic = BoxFuture<'static, Result<(), Broken>>;
+
 /// A connection that a caller wants.
+#[derive(PartialEq, Eq)]
 pub(crate) struct Dial {
     /// Whose budget it counts against.
     pub(crate) caller: String,
@@ -84,6 +97,8 @@ struct Tunnel {
     /// `None` while it is being opened.
     dialer: watch::Receiver<Option<Result<Dialer, Status>>>,
     was_used: AtomicBool,
+    /// Where the agent's answer is found if this server does not hold its session.
+    direct: Arc<Streams>,
 }
 
 impl Sessions {
@@ -138,14 +153,15 @@ impl Sessions {
             return Arc::clone(tunnel);
         }
         let (opened, dialer) = watch::channel(None);
-        let tunnel = Arc::new(Tunnel { dialer, was_used: AtomicBool::new(false) });
+        let tunnel =
+            Arc::new(Tunnel { dialer, was_used: AtomicBool::new(false), direct: Arc::default() });
         by_node.insert(node.clone(), Arc::clone(&tunnel));
         let (sessions, node, own) = (Arc::clone(self), node.clone(), Arc::clone(&tunnel));
         self.tasks().spawn("tunnel", OnExit::Log, async move {
             let failure = tokio::select! {
                 () = sessions.tasks().token().cancelled_owned() => None,
                 () = sessions.tunnels.until_idle(&node, &own) => None,
-                ended = sessions.run_tunnel(&node, &opened) => ended.err(),
+                ended = sessions.run_tunnel(&node, &own, &opened) => ended.err(),
             };
             sessions.tunnels.forget(&node, &own);
             if let Some(failure) = failure {
@@ -159,24 +175,78 @@ impl Sessions {
     async fn run_tunnel(
         &self,
         node: &NodeName,
-        opened: &watch::Sender<Option<Result<Dialer, Status>>>,
+        own: &Tunnel,
+        opened: &Opened,
     ) -> Result<(), Status> {
-        let (writer, written) = tokio::io::duplex(EXEC_MESSAGE_BYTES_MAX);
-        let input = ReaderStream::with_capacity(written, EXEC_MESSAGE_BYTES_MAX);
-        let input = input.filter_map(|bytes| std::future::ready(bytes.ok())).boxed();
+        let is_relayed = self.table.get(node).is_none();
+        let (writer, input) = outbound();
         let output = self.stream::<streams::Tunnel>(node, Holder::default(), &(), input);
         let output = tokio::time::timeout(DIAL_MAX, output).await.map_err(|_| {
             Error::Unavailable(format!("node {node} has not opened a tunnel in time; try again"))
         })??;
-        let reader = StreamReader::new(output.map_err(io::Error::other));
-        let handshake = Dialer::handshake(tokio::io::join(reader, writer)).await;
-        let (dialer, traffic) = handshake.map_err(|broken| unavailable(&broken))?;
-        opened.send_replace(Some(Ok(dialer)));
-        if let Err(error) = traffic.await {
+        let (dialer, traffic) = handshake(output, writer).await.map_err(|it| unavailable(&it))?;
+        let offer = |dialer: &Dialer| drop(opened.send_replace(Some(Ok(dialer.clone()))));
+        // The relayed tunnel stays open beside the direct one, which so ends with the node's session.
+        let direct = async {
+            if is_relayed {
+                let mut opening = Box::pin(self.open_direct(dialer.clone(), own));
+                let direct = match tokio::time::timeout(DIRECT_WAIT_MAX, &mut opening).await {
+                    Ok(direct) => direct,
+                    Err(_elapsed) => {
+                        offer(&dialer);
+                        opening.await
+                    }
+                };
+                if let Some((direct, traffic)) = direct {
+                    offer(&direct);
+                    return traffic.await;
+                }
+                tracing::info!(%node, "the node has not dialled this server, so its tunnel stays relayed");
+            }
+            offer(&dialer);
+            std::future::pending().await
+        };
+        let ended = tokio::select! {
+            ended = traffic => ended,
+            ended = direct => ended,
+        };
+        if let Err(error) = ended {
             tracing::info!(%node, %error, "tunnel closed");
+        }
+        if opened.borrow().is_none() {
+            return Err(Error::Unavailable(format!(
+                "node {node} has closed its tunnel; try again"
+            ))
+            .into());
         }
         Ok(())
     }
+
+    /// A second tunnel, which saves the hop through the server that holds the node's session.
+    async fn open_direct(&self, relayed: Dialer, own: &Tunnel) -> Option<(Dialer, Traffic)> {
+        let (writer, input) = outbound();
+        let (output, _order) = self.call_directly(relayed, Arc::clone(&own.direct), input).await?;
+        handshake(output, writer).await.ok()
+    }
+}
+
+/// What is written to the first comes out of the second, in messages.
+fn outbound() -> (DuplexStream, BoxStream<'static, Bytes>) {
+    let (writer, written) = tokio::io::duplex(EXEC_MESSAGE_BYTES_MAX);
+    let messages = ReaderStream::with_capacity(written, EXEC_MESSAGE_BYTES_MAX);
+    (writer, messages.filter_map(|bytes| std::future::ready(bytes.ok())).boxed())
+}
+
+fn handshake(
+    inbound: BoxStream<'static, Result<Bytes, Status>>,
+    writer: DuplexStream,
+) -> BoxFuture<'static, Result<(Dialer, Traffic), Broken>> {
+    let reader = StreamReader::new(inbound.map_err(io::Error::other));
+    let transport: Box<dyn Socket> = Box::new(tokio::io::join(reader, writer));
+    Box::pin(async move {
+        let (dialer, traffic) = Dialer::handshake(transport).await?;
+        Ok((dialer, Box::pin(traffic) as Traffic))
+    })
 }
 
 impl Tunnel {
@@ -192,6 +262,11 @@ impl Tunnel {
 }
 
 impl Tunnels {
+    /// The streams that this server has asked the node for without holding its session.
+    pub(super) fn direct_streams(&self, node: &NodeName) -> Option<Arc<Streams>> {
+        self.lock().get(node).map(|tunnel| Arc::clone(&tunnel.direct))
+    }
+
     async fn until_idle(&self, node: &NodeName, tunnel: &Arc<Tunnel>) {
         loop {
             tokio::time::sleep(IDLE_MAX).await;
@@ -238,7 +313,8 @@ mod tests {
     fn a_tunnel_is_closed_when_it_has_been_idle_and_not_while_it_has_a_connection() {
         let (tunnels, node) = (Tunnels::default(), NodeName::new("n1"));
         let dialer = watch::channel(None).1;
-        let tunnel = Arc::new(Tunnel { dialer, was_used: AtomicBool::new(false) });
+        let tunnel =
+            Arc::new(Tunnel { dialer, was_used: AtomicBool::new(false), direct: Arc::default() });
         tunnels.lock().insert(node.clone(), Arc::clone(&tunnel));
         let connection = Arc::clone(&tunnel);
         assert!(!tunnels.forget_if_idle(&node, &tunnel));

@@ -166,7 +166,14 @@ mod tests {
         };
         let images = images(&dir.path().join("images"));
         let mut running = Box::pin(carrier.run(
-            Parts { index, images, claims: None, usage: Default::default(), tasks: Tasks::new() },
+            Parts {
+                index,
+                images,
+                claims: None,
+                usage: Default::default(),
+                tasks: Tasks::new(),
+                session: None,
+            },
             start,
         ));
         assert!(futures_util::poll!(&mut running).is_pending());

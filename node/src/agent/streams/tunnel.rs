@@ -8,14 +8,16 @@ use std::{
 };
 
 use boss_base::{open_files, tasks::OnExit};
-use boss_client::tunnel::{Incoming, Listener, Refusal, Target};
+use boss_client::tunnel::{DIRECT_PATH, Incoming, Listener, Refusal, Socket, Target};
 use boss_proto::{
     limits::{EXEC_MESSAGE_BYTES_MAX, POD_CONNECTIONS_MAX},
     streams::Tunnel,
+    v1::OpenStream,
 };
 use futures_util::{StreamExt, stream};
+use prost::Message;
 use tokio::{
-    io::{AsyncRead, AsyncWrite},
+    io::{AsyncRead, AsyncReadExt, AsyncWrite},
     sync::Semaphore,
 };
 use tokio_util::io::{ReaderStream, StreamReader};
@@ -23,6 +25,7 @@ use tokio_util::io::{ReaderStream, StreamReader};
 use super::{
     Parts, all_latest,
     ends::{Input, Output},
+    own_connection::Dialling,
 };
 use crate::{
     agent::{activity::Busy, sandbox_index::SandboxIndex},
@@ -91,12 +94,27 @@ async fn accept(transport: impl AsyncRead + AsyncWrite + Unpin, parts: Arc<Parts
 async fn serve(request: Incoming, parts: Arc<Parts>) {
     match request.path().split('/').nth(1) {
         Some("pods") => serve_port(request, &parts).await,
+        _ if request.path() == DIRECT_PATH => serve_direct(request, &parts).await,
         _ => request.refuse(&unknown_path()),
     }
 }
 
 fn unknown_path() -> Refusal {
     Refusal::Failed("the agent does not know this request; upgrade it".to_owned())
+}
+
+/// Dials the server whose tunnel another server relays, and serves a second tunnel there for as long as the first one lasts.
+async fn serve_direct(request: Incoming, parts: &Parts) {
+    let Some(session) = parts.session.clone() else { return request.refuse(&unknown_path()) };
+    let Ok(stream) = request.accept() else { return };
+    let mut socket = Socket::start(&parts.tasks, stream, ());
+    let Ok(length) = socket.read_u32().await else { return };
+    let mut order = Vec::new();
+    let read = socket.take(length.into()).read_to_end(&mut order).await;
+    let (Ok(_), Ok(open)) = (read, OpenStream::decode(&order[..])) else { return };
+    if let Err(problem) = Box::pin(Dialling { session, parts: parts.clone(), open }.run()).await {
+        tracing::info!(%problem, "cannot dial a server for a tunnel, which stays relayed");
+    }
 }
 
 async fn serve_port(request: Incoming, parts: &Parts) {
