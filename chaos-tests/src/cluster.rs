@@ -9,6 +9,7 @@ mod credentials;
 mod growing;
 mod logs;
 mod nodes;
+mod proxy;
 mod restoring;
 mod settings;
 mod simulated;

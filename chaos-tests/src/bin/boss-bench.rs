@@ -11,7 +11,8 @@ use boss_chaos_tests::{
     bench::{
         By, ContainerLoad, NetworkLoad, PlacingLoad, measure_containers, measure_failover,
         measure_idle, measure_judging, measure_kubernetes, measure_networks, measure_overload,
-        measure_placing, measure_pod_start, measure_restarting, measure_revoking, measure_tunnels,
+        measure_placing, measure_pod_start, measure_proxy, measure_restarting, measure_revoking,
+        measure_tunnels,
     },
     cluster::Spec,
     versus::{self, Load},
@@ -121,6 +122,12 @@ enum What {
         /// Further connections, one after the other, in turns.
         #[arg(long, default_value_t = 1_000)]
         runs: usize,
+    },
+    /// Small answers through the sandbox proxy of each server, beside nginx as a reverse proxy; needs nginx and wrk.
+    Proxy {
+        /// Runs of each side, in turns.
+        #[arg(long, default_value_t = 5)]
+        rounds: usize,
     },
     /// Memory, processor time and disk writes of a cluster without work.
     Idle {
@@ -288,6 +295,7 @@ async fn measure(what: What, spec: Spec) -> Result<(String, serde_json::Value), 
         What::Tunnels { open, runs } => {
             text_only(Box::pin(measure_tunnels(spec, open, runs)).await?.to_string())
         }
+        What::Proxy { rounds } => text_only(measure_proxy(spec, rounds).await?),
         What::Idle { minutes } => {
             text_only(measure_idle(spec, Duration::from_secs(60 * minutes)).await.to_string())
         }

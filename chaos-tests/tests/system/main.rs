@@ -55,6 +55,7 @@ mod ingress;
 mod login;
 mod network_policies;
 mod networks;
+mod proxy;
 mod renewals;
 mod revoked_servers;
 mod runs;

@@ -10,8 +10,9 @@ use std::{
 use super::place;
 use crate::{
     bench::{
-        peers::{Docker, output_of, run_to_end},
+        peers::{Docker, run_to_end},
         starts::{Starts, sleeper},
+        wrk::{self, Load, median},
     },
     binaries,
     bossctl_run::Bossctl,
@@ -27,18 +28,10 @@ const PORT: u32 = 8080;
 const SERVE: &str = "echo 'user root; daemon off; master_process off; pid /tmp/pid; error_log stderr; events {} \
     http { access_log off; keepalive_requests 1000000; server { listen 8080; return 200 hello; } }' > /tmp/nginx.conf \
     && exec nginx -c /tmp/nginx.conf";
-const SECONDS: &str = "3s";
 
 /// Which of the hosts for clients docker has, and which the plain process.
 pub(super) const OF_DOCKER: usize = 0;
 const BARE: usize = 1;
-
-/// What wrk says of one run.
-#[derive(Debug, Clone, Copy, PartialEq)]
-struct Load {
-    per_second: f64,
-    p99_ms: f64,
-}
 
 /// The lines of a table.
 pub(super) async fn measure(
@@ -116,26 +109,11 @@ async fn serve_bare(cluster: &Cluster, docker: &Docker) -> Result<Process, Strin
 }
 
 async fn load(cluster: &Cluster, host: Host, is_local: bool) -> Result<Load, String> {
-    let (mut command, address) = match is_local {
+    let (command, address) = match is_local {
         true => (place(cluster, host)?.command(Path::new("wrk")), "127.0.0.1".to_owned()),
         false => (Command::new("wrk"), host.address().to_string()),
     };
-    command.args(["--threads", "1", "--connections", "64", "--latency", "--duration", SECONDS]);
-    let said = output_of(command.arg(format!("http://{address}:{PORT}/"))).await;
-    let said = said.map_err(|error| format!("{error}; on Debian: apt-get install wrk"))?;
-    read(&said).ok_or_else(|| format!("wrk met errors, or was not understood:\n{said}"))
-}
-
-fn read(said: &str) -> Option<Load> {
-    if said.contains("Socket errors") || said.contains("Non-2xx") {
-        return None;
-    }
-    let after = |word| said.lines().find_map(|line| line.trim().strip_prefix(word)).map(str::trim);
-    let p99 = after("99%")?;
-    let units = [("us", 0.001), ("ms", 1.0), ("s", 1_000.0)];
-    let (number, ms) = units.iter().find_map(|(unit, ms)| Some((p99.strip_suffix(unit)?, ms)))?;
-    let per_second = after("Requests/sec:")?.parse().ok()?;
-    Some(Load { per_second, p99_ms: number.parse::<f64>().ok()? * ms })
+    wrk::run(command, 64, &format!("http://{address}:{PORT}/")).await
 }
 
 fn line(name: &str, own: &[Load], bare: &[Load]) -> String {
@@ -143,24 +121,4 @@ fn line(name: &str, own: &[Load], bare: &[Load]) -> String {
     let p99 = median(own.iter().map(|load| load.p99_ms));
     let ratio = median(own.iter().zip(bare).map(|(own, bare)| own.per_second / bare.per_second));
     format!("  {name:<14} {rate:>8.0} a second  {ratio:.2} of no container  p99 {p99:.2} ms")
-}
-
-fn median(numbers: impl Iterator<Item = f64>) -> f64 {
-    let mut numbers: Vec<f64> = numbers.collect();
-    numbers.sort_by(f64::total_cmp);
-    numbers.get(numbers.len() / 2).copied().unwrap_or_default()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_run_counts_in_any_unit_but_not_with_errors() {
-        let said =
-            |p99: &str, more: &str| read(&format!("   99%  {p99}\n{more}Requests/sec: 7.5\n"));
-        assert_eq!(said("500.00us", ""), Some(Load { per_second: 7.5, p99_ms: 0.5 }));
-        assert_eq!(said("1.50s", "").map(|load| load.p99_ms), Some(1_500.0));
-        assert_eq!(said("2.00ms", "  Socket errors: connect 3\n"), None);
-    }
 }

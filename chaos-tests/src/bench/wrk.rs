@@ -1,0 +1,60 @@
+//! HTTP load from wrk.
+
+use std::process::Command;
+
+use super::peers::output_of;
+
+const SECONDS: &str = "3s";
+
+/// What wrk says of one run.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub(super) struct Load {
+    pub(super) per_second: f64,
+    pub(super) p50_ms: f64,
+    pub(super) p99_ms: f64,
+}
+
+/// One run on one thread. `command` starts wrk, and may have further options.
+pub(super) async fn run(mut command: Command, connections: u32, url: &str) -> Result<Load, String> {
+    command.args(["--threads", "1", "--latency", "--duration", SECONDS]);
+    let said = output_of(command.args(["--connections", &connections.to_string(), url])).await;
+    let said = said.map_err(|error| format!("{error}; on Debian: apt-get install wrk"))?;
+    read(&said).ok_or_else(|| format!("wrk met errors, or was not understood:\n{said}"))
+}
+
+fn read(said: &str) -> Option<Load> {
+    if said.contains("Socket errors") || said.contains("Non-2xx") {
+        return None;
+    }
+    let after = |word| said.lines().find_map(|line| line.trim().strip_prefix(word)).map(str::trim);
+    let millis = |word| {
+        let time = after(word)?;
+        let units = [("us", 0.001), ("ms", 1.0), ("s", 1_000.0)];
+        let (number, ms) =
+            units.iter().find_map(|(unit, ms)| Some((time.strip_suffix(unit)?, *ms)))?;
+        Some(number.parse::<f64>().ok()? * ms)
+    };
+    let per_second = after("Requests/sec:")?.parse().ok()?;
+    Some(Load { per_second, p50_ms: millis("50%")?, p99_ms: millis("99%")? })
+}
+
+pub(super) fn median(numbers: impl Iterator<Item = f64>) -> f64 {
+    let mut numbers: Vec<f64> = numbers.collect();
+    numbers.sort_by(f64::total_cmp);
+    numbers.get(numbers.len() / 2).copied().unwrap_or_default()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_run_counts_in_any_unit_but_not_with_errors() {
+        let said = |p99: &str, more: &str| {
+            read(&format!("   50%  0.25ms\n   99%  {p99}\n{more}Requests/sec: 7.5\n"))
+        };
+        assert_eq!(said("500.00us", ""), Some(Load { per_second: 7.5, p50_ms: 0.25, p99_ms: 0.5 }));
+        assert_eq!(said("1.50s", "").map(|load| load.p99_ms), Some(1_500.0));
+        assert_eq!(said("2.00ms", "  Socket errors: connect 3\n"), None);
+    }
+}

@@ -1,0 +1,315 @@
+//! The sandbox proxy and sandbox tokens on a whole cluster: from a client outside to containers.
+
+use std::{net::SocketAddr, time::Duration};
+
+use boss_base::tasks::{OnExit, Tasks};
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Apart, Cluster, Spec, Where},
+    manifests::{self, NAMESPACE},
+    needs, net, wait,
+};
+use boss_client::{
+    Sandbox,
+    proxy::{ERROR_HEADER, PublicPorts, TARGET_HEADER, TOKEN_HEADER},
+    sandbox::{Command, Error},
+};
+use boss_proto::v1;
+use bossctl::dev::shell_image;
+use bytes::Bytes;
+use http::{Request, Response, request::Builder};
+use http_body_util::{BodyExt, Full};
+use hyper::{body::Incoming, client::conn};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::TcpStream,
+};
+
+const HOUR: Duration = Duration::from_secs(3_600);
+const SERVICE: &str = "apiVersion: v1
+kind: Service
+metadata: {name: site}
+spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
+";
+const INGRESS: &str = "apiVersion: networking.k8s.io/v1
+kind: Ingress
+metadata: {name: thief}
+spec: {rules: [{host: '*.default.boss.localhost'}]}
+";
+
+struct World {
+    cluster: Cluster,
+    proxy: SocketAddr,
+    admin: String,
+}
+
+#[test]
+fn the_proxy_leads_to_any_port_of_a_pod_and_only_with_permission() {
+    if !needs::are_met(&[]) {
+        return;
+    }
+    let scenario = async || {
+        let world = Box::pin(World::start()).await;
+        let rest = async {
+            Box::pin(world.a_request_waits_for_its_pod()).await;
+            Box::pin(world.strangers_do_not_learn_which_pods_exist()).await;
+            Box::pin(world.a_link_works_in_a_browser_and_no_token_reaches_the_pod()).await;
+            Box::pin(world.bodies_are_streamed_in_both_versions_of_http()).await;
+            Box::pin(world.a_public_port_needs_no_token()).await;
+            Box::pin(world.a_sandbox_token_allows_one_pod_while_its_creator_may()).await;
+            Box::pin(world.a_request_wakes_an_idle_pod()).await;
+            Box::pin(world.failures_are_told_apart()).await;
+        };
+        // The second one takes the whole time that a request waits.
+        tokio::join!(rest, Box::pin(world.a_pod_that_does_not_start_is_not_ready()));
+    };
+    net::on_own_machine(scenario).expect("root may do this");
+}
+
+fn pod(name: &str, script: &str) -> v1::Pod {
+    let mut pod = manifests::shell_pod(name, script);
+    pod.metadata.get_or_insert_default().labels.insert("app".into(), name.into());
+    let spec = pod.spec.get_or_insert_default();
+    spec.sandbox_class = "container".into();
+    spec.network.get_or_insert_default().mode = "nat".into();
+    spec.containers[0].image = "localhost/shell".into();
+    spec.containers[0].image_pull_policy = "Never".into();
+    pod
+}
+
+/// A GET by host name.
+fn get(port: &str, path: &str) -> Builder {
+    Request::get(path).header("host", format!("{port}.default.boss.localhost"))
+}
+
+/// The proxy's own error, or else the pod's body.
+async fn read(response: Response<Incoming>) -> String {
+    if let Some(error) = response.headers().get(ERROR_HEADER) {
+        return format!("{} {}", response.status().as_u16(), error.to_str().expect("it is a word"));
+    }
+    let body = response.into_body().collect().await.expect("it comes whole").to_bytes();
+    String::from_utf8_lossy(&body).into_owned()
+}
+
+impl World {
+    async fn start() -> Self {
+        let spec = Spec { place: Where::Apart(Apart::default()), ..Spec::default() };
+        let mut cluster = Cluster::prepare(spec);
+        shell_image::lay_down(cluster.layout()).expect("this machine has a shell");
+        let proxy = cluster.enable_proxy("wait_seconds = 20\n[ingress]\nhttp = '0.0.0.0:80'\n")[0];
+        cluster.move_apart(spec.place).await;
+        let cluster = cluster.bring_up().await;
+        let web = pod("web", include_str!("ingress/pod.sh"));
+        cluster.admin().create(web).await.expect("the administrator may");
+        let admin = cluster.token("admin", &["system:admins"]);
+        let world = Self { cluster, proxy, admin };
+        let answers = async || {
+            let text = world.ask(get("8080-web", "/"), &world.admin).await;
+            wait::holds(text == "web\n", text.clone())
+        };
+        world.cluster.wait("the pod answers", answers).await;
+        world
+    }
+
+    fn sandbox(&self, name: &str) -> Sandbox {
+        Sandbox::named(&self.cluster.client(1), NAMESPACE, name)
+    }
+
+    /// Over HTTP/1.1, on a new connection.
+    async fn send(&self, request: Builder, body: Vec<u8>) -> Response<Incoming> {
+        let stream = TokioIo::new(TcpStream::connect(self.proxy).await.expect("it listens"));
+        let (mut sender, connection) = conn::http1::handshake(stream).await.expect("it is open");
+        Tasks::new().spawn("client", OnExit::Log, async { drop(connection.with_upgrades().await) });
+        let request = request.body(Full::new(Bytes::from(body))).expect("it is valid");
+        sender.send_request(request).await.expect("there is a response")
+    }
+
+    async fn ask(&self, request: Builder, token: &str) -> String {
+        let request = if token.is_empty() { request } else { request.header(TOKEN_HEADER, token) };
+        read(self.send(request, Vec::new()).await).await
+    }
+
+    async fn a_request_waits_for_its_pod(&self) {
+        let script =
+            "echo late > /index.html; busybox sleep 1; exec busybox httpd -f -p 127.0.0.1:80 -h /";
+        self.cluster.admin().create(pod("late", script)).await.expect("the administrator may");
+        assert_eq!(self.ask(get("80-late", "/"), &self.admin).await, "late\n");
+    }
+
+    async fn strangers_do_not_learn_which_pods_exist(&self) {
+        let eve = self.cluster.token("eve", &[]);
+        for port in ["8080-web", "8080-absent", "svc-80-absent"] {
+            assert_eq!(self.ask(get(port, "/"), "").await, "401 unauthenticated");
+            assert_eq!(self.ask(get(port, "/"), "a.b.c").await, "401 unauthenticated");
+            assert_eq!(self.ask(get(port, "/"), &eve).await, "403 forbidden");
+        }
+        let refused =
+            Bossctl::of(&self.cluster).run_with_input(&["apply", "-f", "-"], INGRESS).await;
+        assert!(refused.stderr.contains("domain of the sandbox proxy"), "{}", refused.stderr);
+    }
+
+    async fn a_link_works_in_a_browser_and_no_token_reaches_the_pod(&self) {
+        let bossctl = Bossctl::of(&self.cluster);
+        let url = bossctl.succeed(&["url", "web", "8083"]).await;
+        let (origin, token) = url.trim().split_once("/?boss_token=").expect("it is a link");
+        assert_eq!(origin, format!("http://8083-web.default.boss.localhost:{}", self.proxy.port()));
+        let path = format!("/cgi-bin/env?a=1&boss_token={token}");
+        let opened =
+            self.send(get("8083-web", &path).header("accept", "text/html"), Vec::new()).await;
+        assert_eq!(
+            opened.headers()["location"],
+            "//8083-web.default.boss.localhost/cgi-bin/env?a=1"
+        );
+        let cookie = opened.headers()["set-cookie"].to_str().expect("it is text").to_owned();
+        let cookie = format!("own=1; {}", cookie.split(';').next().unwrap_or_default());
+        let bearer = format!("Bearer {}", self.admin);
+        for request in [
+            get("8083-web", "/cgi-bin/env?a=1").header("cookie", &cookie),
+            get("8083-web", &path),
+            get("8083-web", "/cgi-bin/env?a=1").header("authorization", &bearer),
+            get("8083-web", "/cgi-bin/env?a=1").header(TOKEN_HEADER, token),
+        ] {
+            let env = self.ask(request, "").await;
+            assert!(env.lines().any(|line| line == "QUERY_STRING=a=1"), "{env}");
+            // Every token begins so.
+            assert!(!env.contains("eyJ"), "{env}");
+        }
+        assert_eq!(self.ask(get("8080-web", "/"), token).await, "403 forbidden");
+        assert_eq!(self.ask(get("8083-late", "/"), token).await, "403 forbidden");
+        let in_url = get("8083-web", &format!("/?boss_token={}", self.admin));
+        assert_eq!(self.ask(in_url, "").await, "401 unauthenticated");
+        let holder = self.cluster.client(1).with_token(token).expect("it is a token");
+        let ran = Sandbox::named(&holder, NAMESPACE, "web").run(Command::new(["true"]), 0).await;
+        assert!(matches!(ran, Err(Error::PermissionDenied(_))), "{:?}", ran.err());
+
+        bossctl.run_with_input(&["apply", "-f", "-"], SERVICE).await;
+        let url = bossctl.succeed(&["url", "service/site", "80"]).await;
+        let query = &url.trim()[url.find("/?").expect("it is a link")..];
+        assert_eq!(self.ask(get("svc-80-site", query), "").await, "web\n");
+        assert_eq!(self.ask(get("svc-81-site", "/"), &self.admin).await, "502 port-closed");
+    }
+
+    async fn bodies_are_streamed_in_both_versions_of_http(&self) {
+        let post =
+            get("8083-web", "/cgi-bin/count").method("POST").header(TOKEN_HEADER, &self.admin);
+        assert_eq!(read(self.send(post, vec![1; 8_000_000]).await).await, "8000000\n");
+
+        let stream = TokioIo::new(TcpStream::connect(self.proxy).await.expect("it listens"));
+        let handshake = Box::pin(conn::http2::handshake(TokioExecutor::new(), stream));
+        let (mut sender, connection) = handshake.await.expect("it is open");
+        Tasks::new().spawn("client", OnExit::Log, async { drop(connection.await) });
+        let request = Request::get(format!("http://{}/cgi-bin/zeros", self.proxy))
+            .header(TARGET_HEADER, "8083-web.default")
+            .header(TOKEN_HEADER, &self.admin);
+        let request = request.body(Full::new(Bytes::new())).expect("it is valid");
+        let response = sender.send_request(request).await.expect("there is a response");
+        assert_eq!(read(response).await.len(), 8_000_000);
+    }
+
+    async fn a_public_port_needs_no_token(&self) {
+        let (role, binding) = manifests::role_for("pat", &["get", "patch"], &["pods"]);
+        self.cluster.admin().create(role).await.expect("the administrator may");
+        self.cluster.admin().create(binding).await.expect("the administrator may");
+        let ports = PublicPorts::Listed(vec![8083]);
+        let of_pat = Sandbox::named(&self.cluster.client_of("pat", 1), NAMESPACE, "web");
+        let refused = of_pat.set_public_ports(&ports).await;
+        assert!(matches!(refused, Err(Error::PermissionDenied(_))), "{refused:?}");
+
+        let web = self.sandbox("web");
+        web.set_public_ports(&ports).await.expect("the administrator may");
+        assert_eq!(self.ask(get("8083-web", "/"), "").await, "web\n");
+        assert_eq!(self.ask(get("8080-web", "/"), "").await, "401 unauthenticated");
+        let mut events = self.send(get("8083-web", "/cgi-bin/events"), Vec::new()).await;
+        let first = events.frame().await.expect("it goes on").expect("it is well");
+        assert_eq!(first.into_data().expect("it is data"), "data: one\n");
+        web.set_public_ports(&PublicPorts::Listed(Vec::new()))
+            .await
+            .expect("the administrator may");
+        assert!(events.frame().await.expect("it does not end cleanly").is_err());
+    }
+
+    async fn a_sandbox_token_allows_one_pod_while_its_creator_may(&self) {
+        let (role, binding) =
+            manifests::role_for("ann", &["create", "get"], &["pods", "pods/exec"]);
+        self.cluster.admin().create(role).await.expect("the administrator may");
+        self.cluster.admin().create(binding).await.expect("the administrator may");
+        let ann = self.cluster.client_of("ann", 1);
+        let signed = Sandbox::named(&ann, NAMESPACE, "web").token(HOUR).await.expect("she may");
+        let token = signed.token.expect("it is signed").token;
+        let holder = ann.with_token(&token).expect("it is a token");
+        let (own, other) =
+            (Sandbox::named(&holder, NAMESPACE, "web"), Sandbox::named(&holder, NAMESPACE, "late"));
+        own.write_file("/www/note", b"mine").await.expect("it allows files");
+        let output = own.run(Command::new(["busybox", "cat", "/www/note"]), 64).await;
+        assert_eq!(output.expect("it allows commands").stdout, b"mine");
+        own.dial(8083).await.expect("it allows ports");
+        assert_eq!(self.ask(get("8083-web", "/note"), &token).await, "mine");
+        for refused in [
+            other.run(Command::new(["true"]), 0).await.err(),
+            other.dial(80).await.err(),
+            own.pod().await.err(),
+            own.token(HOUR).await.err(),
+        ] {
+            assert!(matches!(refused, Some(Error::PermissionDenied(_))), "{refused:?}");
+        }
+
+        let upgrade = get("8081-web", "/").header(TOKEN_HEADER, &token);
+        let upgrade = upgrade.header("connection", "upgrade").header("upgrade", "websocket");
+        let upgraded = hyper::upgrade::on(self.send(upgrade, Vec::new()).await).await;
+        let mut socket = TokioIo::new(upgraded.expect("it is upgraded"));
+        socket.write_all(b"x").await.expect("it is open");
+        assert_eq!(socket.read_u8().await.expect("it is open"), b'x');
+        let bossctl = Bossctl::of(&self.cluster);
+        bossctl.succeed(&["delete", "rolebinding", "ann"]).await;
+        assert!(socket.read_u8().await.is_err(), "the WebSocket ends with the permission");
+        assert_eq!(self.ask(get("8083-web", "/"), &token).await, "403 forbidden");
+
+        // What was created with a leaked token ends with that.
+        let leaked =
+            bossctl.run(&["token", "create", "--user", "bob", "--group", "system:admins"]).await;
+        let bob = ann.with_token(leaked.stdout.trim()).expect("it is a token");
+        let link =
+            Sandbox::named(&bob, NAMESPACE, "web").url(8083, 2 * HOUR).await.expect("he may");
+        assert_eq!(self.ask(get("8083-web", "/"), &link.token.token).await, "web\n");
+        let id = leaked.stderr.split([' ', ',']).nth(1).expect("its id is shown");
+        bossctl.succeed(&["token", "revoke", id]).await;
+        assert_eq!(self.ask(get("8083-web", "/"), &link.token.token).await, "401 unauthenticated");
+    }
+
+    async fn a_pod_that_does_not_start_is_not_ready(&self) {
+        let parked = manifests::parked_pod("parked");
+        self.cluster.admin().create(parked).await.expect("the administrator may");
+        assert_eq!(self.ask(get("80-parked", "/"), &self.admin).await, "503 not-ready");
+    }
+
+    async fn a_request_wakes_an_idle_pod(&self) {
+        let mut idle = pod("idle", "echo awake > /index.html; exec busybox httpd -f -p 80 -h /");
+        idle.spec.get_or_insert_default().idle =
+            Some(v1::IdlePolicy { after_seconds: 1, ..Default::default() });
+        self.cluster.admin().create(idle).await.expect("the administrator may");
+        let sandbox = self.sandbox("idle");
+        let token = sandbox.url(80, HOUR).await.expect("the administrator may").token.token;
+        let sleeps = async || {
+            let status = sandbox.pod().await.expect("it is there").status.unwrap_or_default();
+            wait::holds(status.sandbox_state == "Suspended", status.sandbox_state.clone())
+        };
+        self.cluster.wait("it is suspended", sleeps).await;
+        assert_eq!(self.ask(get("80-idle", "/"), &token).await, "awake\n");
+    }
+
+    async fn failures_are_told_apart(&self) {
+        assert_eq!(self.ask(get("9-web", "/"), &self.admin).await, "502 port-closed");
+        assert_eq!(self.ask(get("80-absent", "/"), &self.admin).await, "404 not-found");
+
+        let late = self.sandbox("late");
+        let token = late.url(80, HOUR).await.expect("the administrator may").token.token;
+        late.stop(Some(0)).await.expect("it stops");
+        assert_eq!(self.ask(get("80-late", "/"), &token).await, "503 not-running");
+        late.start(Default::default()).await.expect("it starts");
+        assert_eq!(self.ask(get("80-late", "/"), &token).await, "late\n");
+        late.remove(Some(0)).await.expect("it goes");
+        self.cluster.admin().create(manifests::parked_pod("late")).await.expect("the name is free");
+        assert_eq!(self.ask(get("80-late", "/"), &token).await, "404 not-found");
+    }
+}
