@@ -22,6 +22,7 @@ ROOTS = {
     "coordination.k8s.io/v1": ("coordination/v1", "Lease"),
     "meta.k8s.io/v1": (None, "DeleteOptions"),
     "networking.k8s.io/v1": ("networking/v1", "Ingress NetworkPolicy"),
+    "node.k8s.io/v1": ("node/v1", "RuntimeClass"),
     "policy/v1": ("policy/v1", "Eviction PodDisruptionBudget"),
     "rbac.authorization.k8s.io/v1": ("rbac/v1", "ClusterRole ClusterRoleBinding Role RoleBinding"),
     "scheduling.k8s.io/v1": ("scheduling/v1", "PriorityClass"),
