@@ -1,5 +1,6 @@
 //! Measurements of a whole cluster: each gives a report that can be printed. Judges nothing.
 
+mod claims;
 mod containers;
 mod failover;
 mod idle;
@@ -20,6 +21,7 @@ mod tunnels;
 mod whole_command;
 mod wrk;
 
+pub use claims::{Claims, measure_claims};
 pub use containers::{ContainerLoad, Containers, measure_containers};
 pub use failover::{By, Failover, measure_failover};
 pub use idle::{Idle, measure_idle};

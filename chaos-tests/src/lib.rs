@@ -41,6 +41,7 @@ pub mod bench;
 pub mod versus;
 
 pub mod binaries;
+pub mod pools;
 pub mod ports;
 pub mod proc;
 pub mod process;

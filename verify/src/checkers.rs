@@ -6,6 +6,7 @@
 
 pub mod anew;
 pub mod authoriser;
+pub mod claims;
 pub mod coverage;
 pub mod evidence;
 pub mod fresh;

@@ -9,10 +9,10 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 
 use boss_chaos_tests::{
     bench::{
-        By, ContainerLoad, NetworkLoad, PlacingLoad, measure_containers, measure_failover,
-        measure_idle, measure_judging, measure_kubernetes, measure_networks, measure_overload,
-        measure_placing, measure_pod_start, measure_proxy, measure_restarting, measure_revoking,
-        measure_tunnels,
+        By, ContainerLoad, NetworkLoad, PlacingLoad, measure_claims, measure_containers,
+        measure_failover, measure_idle, measure_judging, measure_kubernetes, measure_networks,
+        measure_overload, measure_placing, measure_pod_start, measure_proxy, measure_restarting,
+        measure_revoking, measure_tunnels,
     },
     cluster::Spec,
     versus::{self, Load},
@@ -59,6 +59,15 @@ enum What {
         /// Of how many users, one after the other.
         #[arg(long, default_value_t = 100)]
         runs: usize,
+    },
+    /// Claims from a warm pool: one at a time beside a plain write, then as many as the servers take.
+    Claims {
+        /// Single claims through the leader, and through a follower.
+        #[arg(long, default_value_t = 200)]
+        runs: usize,
+        /// Claims of concurrent callers; at most 10000.
+        #[arg(long, default_value_t = 3_000)]
+        many: u32,
     },
     /// Create of a process pod to Running.
     PodStart {
@@ -274,6 +283,9 @@ async fn measure(what: What, spec: Spec) -> Result<(String, serde_json::Value), 
             }
         }
         What::Revocation { runs } => text_only(measure_revoking(spec, runs).await.to_string()),
+        What::Claims { runs, many } => {
+            text_only(Box::pin(measure_claims(spec, runs, many)).await?.to_string())
+        }
         What::PodStart { pods } => text_only(measure_pod_start(spec, pods).await.to_string()),
         What::Placing { nodes, replicas, rounds, standing } => {
             let load = PlacingLoad { replicas, rounds, standing };

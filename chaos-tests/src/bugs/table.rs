@@ -79,7 +79,10 @@ impl Known {
     /// Whether a simulation can show it: there are no sandboxes in it.
     #[must_use]
     pub fn is_simulated(&self) -> bool {
-        !matches!(self.name, "orphan-sandbox" | "second-sandbox" | "claim-ignored")
+        !matches!(
+            self.name,
+            "orphan-sandbox" | "second-sandbox" | "claim-ignored" | "claimed-pod-stays-in-pool"
+        )
     }
 
     /// Whether this verdict of what is made for the bug shows it.
@@ -109,7 +112,7 @@ impl Known {
 }
 
 /// All that are found by whole clusters. `raft` finds some of them, and two more, in the state machine alone.
-pub const ALL: [Known; 22] = [
+pub const ALL: [Known; 23] = [
     Known::new("stale-read", Layer::Scenario, (3, 0), |cluster| {
         Box::pin(reading::from_a_deposed_leader(cluster))
     })
@@ -208,6 +211,10 @@ pub const ALL: [Known; 22] = [
         Box::pin(working::briefly(cluster))
     })
     .breaks(&["filtered watches tell what concerns them"]),
+    Known::new("claimed-pod-stays-in-pool", Layer::Scenario, (3, 1), |cluster| {
+        Box::pin(crate::pools::claim_under_faults(cluster))
+    })
+    .breaks(&[crate::checkers::claims::PROMISE]),
     Known::new("claim-ignored", Layer::Scenario, (1, 1), |cluster| {
         Box::pin(agents::copy_an_agent(cluster))
     })
@@ -218,7 +225,7 @@ pub const ALL: [Known; 22] = [
 /// The bug of this name.
 #[must_use]
 pub fn named(name: &str) -> Option<&'static Known> {
-    static TABLE: [Known; 22] = ALL;
+    static TABLE: [Known; 23] = ALL;
     TABLE.iter().find(|known| known.name == name)
 }
 

@@ -289,13 +289,13 @@ async fn what_cannot_be_kept_is_told_in_one_message() {
 kind: Pod
 metadata: {name: far}
 spec:
-  runtimeClassName: gvisor
+  hostnameOverride: far
   hostPID: true
   volumes: [{name: data, nfs: {server: files, path: /}}]
   containers: [{name: far, image: example.invalid/far:1}]";
     let refused = bossctl.run_with_input(&["apply", "-f", "-"], pod).await;
     assert_ne!(refused.code, 0);
-    for field in ["spec.hostPID", "spec.runtimeClassName", "spec.volumes[0].nfs"] {
+    for field in ["spec.hostPID", "spec.hostnameOverride", "spec.volumes[0].nfs"] {
         assert!(refused.stderr.contains(field), "{}", refused.stderr);
     }
 }

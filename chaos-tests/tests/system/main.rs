@@ -2,6 +2,7 @@
 
 mod overload;
 mod pods;
+mod pools;
 
 mod agent_restart;
 mod alarms;

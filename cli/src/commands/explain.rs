@@ -167,7 +167,7 @@ mod tests {
         for (what, said) in [
             ("pod.spec.nodeSelector", "KUBERNETES:  honoured"),
             ("pod.spec.schedulerName", "KUBERNETES:  without effect here"),
-            ("pod.spec.runtimeClassName", "KUBERNETES:  refused: cannot be kept"),
+            ("pod.spec.securityContext.seLinuxOptions", "KUBERNETES:  refused: cannot be kept"),
         ] {
             let text = explain(what, false).unwrap();
             assert!(text.contains(said), "{text}");

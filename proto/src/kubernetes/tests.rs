@@ -132,7 +132,7 @@ fn everything_that_cannot_be_kept_is_told_at_once() {
 kind: Pod
 metadata: {name: web}
 spec:
-  runtimeClassName: gvisor
+  hostnameOverride: web
   affinity:
     nodeAffinity:
       requiredDuringSchedulingIgnoredDuringExecution:
@@ -143,7 +143,7 @@ spec:
             "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms[0].matchFields",
             "spec.containers[0].imagepullpolicy",
             "spec.containers[0].resources.limits[\"example.com/fpga\"]",
-            "spec.runtimeClassName",
+            "spec.hostnameOverride",
             "spec.volumes[0].nfs",
         ],
     );
@@ -161,13 +161,13 @@ spec:
 #[test]
 fn what_servers_would_refuse_is_told_with_the_rest() {
     use crate::features::{Feature, NOT_YET};
-    let spec = "{runtimeClassName: gvisor, hostPID: true, containers: [{name: web, image: nginx}]}";
+    let spec = "{hostnameOverride: web, hostPID: true, containers: [{name: web, image: nginx}]}";
     let text = format!(
         "apiVersion: apps/v1\nkind: DaemonSet\nmetadata: {{name: a}}\nspec: {{template: {{spec: {spec}}}}}"
     );
     let host_pid = NOT_YET.contains(&Feature::HostPid).then_some("spec.template.spec.hostPID");
     let expected: Vec<&str> =
-        host_pid.into_iter().chain(["spec.template.spec.runtimeClassName"]).collect();
+        host_pid.into_iter().chain(["spec.template.spec.hostnameOverride"]).collect();
     check_refused(&text, &expected);
 }
 

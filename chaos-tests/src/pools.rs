@@ -1,0 +1,90 @@
+//! Sandbox pools for tests and benchmarks, and clients that claim from one while servers fail.
+
+use boss_client::{Client, Sandbox, sandbox::ClaimOptions};
+use boss_proto::v1;
+use futures_util::future::join_all;
+
+use crate::{
+    checkers::{
+        claims::{self, Answer},
+        judged::Judged,
+    },
+    cluster::Cluster,
+    manifests::{NAMESPACE, metadata, pod},
+    wait,
+};
+
+const POOL: &str = "contended";
+/// Fewer than claim at once, so that some find the pool empty.
+const BUFFER: u32 = 6;
+const CLAIMS_PER_ROUND: usize = 8;
+
+/// A pool of process pods that sleep.
+#[must_use]
+pub fn pool(name: &str, buffer: u32) -> v1::SandboxPool {
+    let template = v1::PodTemplateSpec { metadata: None, spec: pod(name, &["sleep", "600"]).spec };
+    let spec = v1::SandboxPoolSpec {
+        template: Some(template),
+        buffer: Some(buffer),
+        ..Default::default()
+    };
+    v1::SandboxPool { metadata: Some(metadata(name)), spec: Some(spec), ..Default::default() }
+}
+
+/// Waits until the pool has seen its spec, and has so many ready and claimed pods.
+pub async fn wait_for(cluster: &Cluster, name: &str, ready: u32, claimed: u32) {
+    let what = format!("pool {name} has {ready} ready and {claimed} claimed pods");
+    let has = async || {
+        let pool = cluster.admin().get::<v1::SandboxPool>(NAMESPACE, name).await;
+        let pool = pool.map_err(|status| status.to_string())?;
+        let status = pool.status.unwrap_or_default();
+        let is_current = status.observed_generation == pool.metadata.unwrap_or_default().generation;
+        let counts = (status.ready, status.starting, status.claimed);
+        wait::holds(is_current && counts == (ready, 0, claimed), format!("{status:?}"))
+    };
+    cluster.wait(what, has).await;
+}
+
+/// Clients claim at once through all three servers, each request through two of them: undisturbed, while the leadership moves,
+/// and while the leader is killed. In the end every request is sent once more.
+pub async fn claim_under_faults(cluster: &mut Cluster) -> Vec<Judged> {
+    cluster.admin().create(pool(POOL, BUFFER)).await.expect("it is new");
+    wait_for(cluster, POOL, BUFFER, 0).await;
+    let clients: Vec<Client> = cluster.server_ids().map(|id| cluster.client(id)).collect();
+    let mut answers = round(&clients, 0).await;
+    if claims::check(&answers).is_valid() {
+        let leader = cluster.leader().await;
+        let mover = cluster.client(leader);
+        let (told, _) = tokio::join!(round(&clients, 1), mover.transfer_leader(None));
+        answers.extend(told);
+
+        let leader = cluster.leader().await;
+        let kill = async {
+            // After the first answer of the round, with the others on their way.
+            let first = claim(&clients[0], "2-0".to_owned()).await;
+            cluster.kill_server(leader);
+            first
+        };
+        let (first, told) = tokio::join!(kill, round(&clients, 2));
+        answers.extend(told.into_iter().chain(first));
+        cluster.start_server(leader);
+        cluster.wait_for_server(leader).await;
+        for number in 0..3 {
+            answers.extend(round(&clients, number).await);
+        }
+    }
+    vec![Judged { promise: claims::PROMISE, verdict: claims::check(&answers) }]
+}
+
+async fn round(clients: &[Client], number: u32) -> Vec<Answer> {
+    let calls = (0..2 * CLAIMS_PER_ROUND)
+        .map(|call| claim(&clients[call % clients.len()], format!("{number}-{}", call / 2)));
+    join_all(calls).await.into_iter().flatten().collect()
+}
+
+/// `None` without an answer: the request is sent again later.
+async fn claim(client: &Client, request: String) -> Option<Answer> {
+    let options = ClaimOptions { request_id: Some(request.clone()), ..ClaimOptions::default() };
+    let claimed = Box::pin(Sandbox::claim(client, NAMESPACE, POOL, &options)).await.ok()?;
+    Some(Answer { request, uid: claimed.sandbox.uid()?.to_string(), is_warm: claimed.is_warm })
+}

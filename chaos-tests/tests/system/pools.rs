@@ -1,0 +1,227 @@
+//! Warm pools and the choice of a class on a whole cluster, through `bossctl` and the SDK.
+
+use std::{collections::BTreeSet, fs};
+
+use boss_base::tasks::Tasks;
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Cluster, Spec},
+    manifests::{self, parked_pod, role_for},
+    pools::{self, pool, wait_for},
+    registry::{Door, Registry},
+    wait,
+};
+use boss_client::{Sandbox, sandbox::ClaimOptions};
+use boss_proto::v1;
+use bossctl::dev::shell_image;
+
+use crate::containers;
+
+fn words(line: &str) -> Vec<&str> {
+    line.split(' ').collect()
+}
+
+async fn unclaimed(bossctl: &Bossctl) -> BTreeSet<String> {
+    let listed = bossctl.succeed(&words("get pods -o name -l boss.dev/pool-template-hash")).await;
+    listed.lines().map(|line| line.trim_start_matches("pods/").to_owned()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pool_is_created_claimed_from_changed_and_deleted() {
+    let cluster = containers::cluster(Spec::default()).await;
+    let bossctl = Bossctl::of(&cluster);
+    let ok = async |line: &str| bossctl.succeed(&words(line)).await;
+    let fails = async |line: &str, said: &str| {
+        let output = bossctl.run(&words(line)).await;
+        assert!(output.code != 0 && output.stderr.contains(said), "{line}: {output:?}");
+    };
+    ok("create pool warm --image localhost/shell:latest --size 2 --max 4 -- sleep 600").await;
+    wait_for(&cluster, "warm", 2, 0).await;
+    let listed = ok("get pools").await;
+    assert!(listed.contains("warm") && listed.contains("2/2"), "{listed}");
+    let warm = unclaimed(&bossctl).await;
+
+    let claim = "run -d --pool warm -e A=claim -e B=claim -l user=ann --request-id one";
+    let name = ok(claim).await.trim().to_owned();
+    assert!(warm.contains(&name), "{name} is none of {warm:?}");
+    assert_eq!(ok(claim).await.trim(), name, "a retry from another process");
+    assert_eq!(ok("get pods -o name -l user=ann").await, format!("pods/{name}\n"));
+    let echo = ["exec", "-e", "B=exec", name.as_str(), "--", "sh", "-c", "echo $A $B > /f; cat /f"];
+    assert_eq!(bossctl.succeed(&echo).await, "claim exec\n");
+    wait_for(&cluster, "warm", 2, 1).await;
+    let ran = bossctl.run(&["run", "--rm", "--pool", "warm", "sh", "-c", "cat /f || exit 7"]).await;
+    assert_eq!(ran.code, 7, "another sandbox, without that file: {ran:?}");
+    wait_for(&cluster, "warm", 2, 1).await;
+
+    let before = unclaimed(&bossctl).await;
+    let patch = r#"{"spec":{"template":{"metadata":{"labels":{"edition":"two"}}}}}"#;
+    bossctl.succeed(&["patch", "pool", "warm", "-p", patch]).await;
+    cluster
+        .wait("the unclaimed pods are replaced", async || {
+            let now = unclaimed(&bossctl).await;
+            wait::holds(now.len() == 2 && now.is_disjoint(&before), format!("{now:?}"))
+        })
+        .await;
+    wait_for(&cluster, "warm", 2, 1).await;
+
+    let many = bossctl.run(&words("run -d --pool warm --count 5")).await;
+    assert_eq!((many.code, many.stdout.lines().count()), (125, 3), "{many:?}");
+    for said in ["is empty: starting a new sandbox", "claimed only 3 of 5", "spec.max"] {
+        assert!(many.stderr.contains(said), "{many:?}");
+    }
+    wait_for(&cluster, "warm", 0, 4).await;
+    fails("run -d --pool warm", "raise the pool's spec.max").await;
+    fails("run -d --pool warm -m 1g", "the pool's template").await;
+    ok("create namespace other").await;
+    fails("run -d -n other --pool warm", "only its own namespace").await;
+
+    ok(&format!("rm -f {}", many.stdout.trim().replace('\n', " "))).await;
+    wait_for(&cluster, "warm", 2, 1).await;
+    ok("delete pool warm").await;
+    cluster
+        .wait("only the claimed pod is left", async || {
+            let left = ok("get pods -o name").await;
+            wait::holds(left == format!("pods/{name}\n"), left)
+        })
+        .await;
+    assert_eq!(ok(&format!("exec {name} -- cat /f")).await, "claim exec\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pool_avoids_dead_sandboxes_and_silent_nodes_and_keeps_its_images_pulled() {
+    let registry = Registry::start(Door::Open).await.expect("make deps installs one");
+    let archive = registry.folder().join("shell.tar");
+    fs::write(&archive, shell_image::make().expect("this machine has a shell"))
+        .expect("it is ours");
+    let source = format!("docker-archive:{}", archive.display());
+    let image = registry.push(&source, "team/tools:1").await.expect("it takes anything");
+    let cluster = Cluster::prepare(Spec::default());
+    registry.be_known_to(&cluster).expect("the node has a configuration");
+    let mut cluster = cluster.bring_up().await;
+    let (bossctl, client) = (Bossctl::of(&cluster), cluster.client(1));
+    let mut warm = pool("warm", 1);
+    warm.spec.get_or_insert_default().images.push(image);
+    cluster.admin().create(warm).await.expect("the administrator may");
+    wait_for(&cluster, "warm", 1, 0).await;
+    cluster
+        .wait("the node has the image", async || {
+            let images = bossctl.succeed(&["images"]).await;
+            wait::holds(images.contains("team/tools"), images)
+        })
+        .await;
+
+    let dead = unclaimed(&bossctl).await.pop_first().expect("there is one");
+    bossctl.succeed(&["kill", dead.as_str()]).await;
+    cluster.wait_for_phase(&dead, "Failed").await;
+    let expiry = Some(v1::Expiry { after_seconds: 1, ..Default::default() });
+    let expiring = ClaimOptions { expiry, ..ClaimOptions::default() };
+    let claimed = Sandbox::claim(&client, "default", "warm", &expiring).await.expect("it works");
+    assert_ne!(claimed.sandbox.key().name, dead);
+    cluster.wait_until_gone::<v1::Pod>("default", &claimed.sandbox.key().name).await;
+    wait_for(&cluster, "warm", 1, 0).await;
+
+    let alive = unclaimed(&bossctl).await.into_iter().find(|name| *name != dead);
+    let alive = Sandbox::named(&client, "default", &alive.expect("the pool is full"));
+    cluster.kill_node(0);
+    cluster
+        .wait("the server has lost the session", async || {
+            wait::holds(alive.logs(Default::default()).await.is_err(), "the agent answers")
+        })
+        .await;
+    let claimed = Sandbox::claim(&client, "default", "warm", &ClaimOptions::default()).await;
+    assert!(!claimed.expect("a new one is created").is_warm);
+    cluster.start_node(0);
+    wait_for(&cluster, "warm", 1, 1).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_call_creates_claims_or_deletes_a_thousand() {
+    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let (client, tasks) = (cluster.client(1), Tasks::new());
+    let pods = |count: usize| (0..count).map(|at| parked_pod(&format!("p{}", at % 999))).collect();
+    assert!(Sandbox::create_many(&client, &tasks, pods(1_001)).await.is_err());
+    let created =
+        Sandbox::create_many(&client, &tasks, pods(1_000)).await.expect("it is the limit");
+    assert!(created[999].is_err(), "its name is taken");
+    let created: Vec<Sandbox> = created.into_iter().flatten().collect();
+    assert_eq!(created.len(), 999);
+    let deleted = Sandbox::delete_many(&client, &tasks, &created, None).await.expect("it is fewer");
+    assert!(deleted.iter().all(Result::is_ok), "{deleted:?}");
+    let (left, _) = cluster.admin().list::<v1::Pod>("default").await.expect("they can be listed");
+    assert_eq!(left.len(), 0);
+
+    cluster.admin().create(pool("empty", 0)).await.expect("the administrator may");
+    let options = ClaimOptions { request_id: Some("all".to_owned()), ..ClaimOptions::default() };
+    let claim = async || {
+        let claims = Sandbox::claim_many(&client, "default", "empty", 1_000, &options).await;
+        let claimed = claims.expect("it is the limit").claimed.into_iter();
+        claimed.map(|it| it.sandbox.key().name.clone()).collect::<Vec<_>>()
+    };
+    let names = claim().await;
+    assert_eq!(names.iter().collect::<BTreeSet<_>>().len(), 1_000);
+    assert_eq!(claim().await, names);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_sandbox_goes_to_two_callers_while_leaders_change_and_die() {
+    let mut cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
+    for judged in Box::pin(pools::claim_under_faults(&mut cluster)).await {
+        assert!(judged.verdict.is_valid(), "{judged:?}");
+    }
+    cluster.assert_states_are_equal().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn classes_are_listed_chosen_and_bounded_by_a_namespace() {
+    let cluster = containers::cluster(Spec::default()).await;
+    let bossctl = Bossctl::of(&cluster);
+    let ok = async |line: &str| bossctl.succeed(&words(line)).await;
+    let apply = async |manifest: &str| {
+        let applied = bossctl.run_with_input(&["apply", "-f", "-"], manifest).await;
+        assert_eq!(applied.code, 0, "{applied:?}");
+    };
+    let fails = async |line: &str, said: &str| {
+        let output = bossctl.run(&words(line)).await;
+        assert!(output.code != 0 && output.stderr.contains(said), "{line}: {output:?}");
+    };
+    let built_in = ok("get runtimeclasses").await;
+    assert!(built_in.contains("gvisor") && built_in.contains("runsc"), "{built_in}");
+    apply(
+        "{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: native}, handler: container,
+          overhead: {podFixed: {cpu: 10m}}}",
+    )
+    .await;
+    let exported = ok("get runtimeclass native -o yaml --kubernetes").await;
+    assert!(exported.contains("node.k8s.io/v1") && exported.contains("cpu: 10m"), "{exported}");
+    apply(&exported).await;
+    assert_eq!(ok("run --rm --runtime native localhost/shell echo hello").await, "hello\n");
+    fails("run --runtime gvisor localhost/shell true", "no provider runsc").await;
+    fails("run --runtime gviser localhost/shell true", "bossctl get runtimeclasses").await;
+    fails("run --class firecracker localhost/shell true", "means microvm").await;
+    fails("run --isolation kernelIsolated localhost/shell true", "kernelIsolated").await;
+
+    let listed = ok("get sandboxclasses container -o wide").await;
+    for said in ["native", "namespaced", "1/1", cluster.node_name(0)] {
+        assert!(listed.contains(said), "{listed}");
+    }
+    let (role, binding) = role_for("ann", &["create"], &["pods"]);
+    cluster.admin().create(role).await.expect("the administrator may");
+    cluster.admin().create(binding).await.expect("the administrator may");
+    let seen = cluster.client_of("ann", 1).sandbox_classes().await.expect("anybody may");
+    assert!(seen.items.iter().any(|item| item.nodes_available == 1), "{seen:?}");
+    assert!(!format!("{seen:?}").contains(cluster.node_name(0)), "{seen:?}");
+
+    apply(
+        "{apiVersion: boss.io/apps/v1, kind: Deployment, metadata: {name: old}, spec: {replicas: 1,
+          selector: {matchLabels: {app: old}}, template: {metadata: {labels: {app: old}}, spec: {
+            sandbox: {artifact: {type: executable, path: sleep}, isolation: sharedHost, network: {mode: host}},
+            containers: [{name: main, image: '', args: ['600']}], restartPolicy: Never}}}}",
+    )
+    .await;
+    ok("rollout status deployment/old").await;
+
+    ok("label namespace default boss.dev/min-isolation=namespaced").await;
+    let refused = cluster.admin().create(manifests::pod("bare", &["true"])).await;
+    let refused = refused.expect_err("a process shares its host");
+    assert!(refused.message().contains("requires the isolation namespaced"), "{refused:?}");
+}

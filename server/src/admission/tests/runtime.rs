@@ -1,0 +1,242 @@
+//! From a pod's RuntimeClass and isolation to the provider that it is bound to.
+
+use super::*;
+use crate::scheduler::{self, classes};
+
+const RUNTIMES: &str = r#"
+---
+kind: Namespace
+metadata: {name: strict, labels: {boss.dev/min-isolation: kernelIsolated}}
+---
+kind: RuntimeClass
+metadata: {name: gvisor}
+handler: runsc
+isolation: runtimeSandboxed
+overhead: {podFixed: {cpu: "1"}}
+scheduling: {nodeSelector: {zone: a}, tolerations: [{key: sandboxed, operator: Exists}]}
+defaults: {resources: {limits: {memory: 64Mi}}}
+---
+kind: RuntimeClass
+metadata: {name: docker}
+handler: docker
+---
+kind: RuntimeClass
+metadata: {name: absent}
+handler: kata
+---
+kind: Node
+metadata: {name: n2, labels: {zone: a}}
+status:
+  conditions: [{type: Ready, status: "True"}]
+  allocatable: {cpu: "2", memory: 4Gi}
+  runtimeCapabilities:
+    providers:
+      - {name: docker, handlerClasses: [container], healthy: true, isolationLevels: [namespaced], networkModes: [none],
+         startLatencyUs: 10}
+      - {name: runsc, handlerClasses: [container], healthy: true, isolationLevels: [runtimeSandboxed], networkModes: [none],
+         startLatencyUs: 2000}
+      - {name: container, classes: [container], healthy: true, isolationLevels: [namespaced], networkModes: [none],
+         startLatencyUs: 9000}
+      - {name: microvm, classes: [microvm], healthy: true, isolationLevels: [kernelIsolated], networkModes: [none],
+         startLatencyUs: 900000}
+      - {name: wasm, classes: [wasm], reason: /opt/wasm is missing}
+"#;
+
+fn cluster() -> View {
+    registry(&format!("{CLUSTER}{RUNTIMES}"))
+}
+
+fn web(namespace: &str, spec: &str) -> String {
+    format!(
+        "kind: Pod\nmetadata: {{name: web, namespace: {namespace}}}\nspec: {{containers: [{{image: x}}], {spec}}}"
+    )
+}
+
+fn write(view: &View, write: Write) -> Result<Operation, Refusal> {
+    admit(view, &admin(), write, stamp())
+}
+
+/// The registry with the pod created and bound where the scheduler wants it, and the pod; or why it fits nowhere.
+fn bound(view: &View, manifest: &str) -> Result<(View, v1::Pod), String> {
+    let created = write(view, create_of(manifest)).unwrap();
+    let key = proposed(created.clone()).key().unwrap();
+    let view = committed(view, created);
+    let pod = view.get(&key).unwrap();
+    let placed = scheduler::place(&mut scheduler::Cluster::read(&view), pod);
+    let placement = placed.map_err(|no_fit| no_fit.message())?;
+    let bind = log::Bind {
+        pod: Some(key.to_proto()),
+        pod_uid: pod.uid().to_string(),
+        node_name: placement.node.to_string(),
+        reason: placement.reason(),
+        provider: placement.provider,
+    };
+    let view =
+        committed(&view, Operation { action: Some(Proposed::Bind(bind)), ..Default::default() });
+    let pod = view.get(&key).unwrap().pod().unwrap().clone();
+    Ok((view, pod))
+}
+
+/// As `class/provider`.
+fn choice(view: &View, manifest: &str) -> String {
+    match bound(view, manifest) {
+        Ok((_, pod)) => {
+            format!("{}/{}", pod.spec.unwrap().sandbox_class, pod.status.unwrap().provider)
+        }
+        Err(why) => why,
+    }
+}
+
+#[test]
+fn a_pod_gets_the_provider_that_it_asks_for_and_no_other() {
+    let view = cluster();
+    for (namespace, spec, expected) in [
+        ("default", "", "container/container"),
+        ("default", "isolation: namespaced", "container/container"),
+        ("default", "runtimeClassName: docker", "container/docker"),
+        ("default", "runtimeClassName: gvisor", "container/runsc"),
+        ("default", "runtimeClassName: absent", "2 have no provider kata"),
+        ("default", "runtimeClassName: docker, isolation: kernelIsolated", "isolates at least"),
+        ("default", "isolation: runtimeSandboxed", "container/runsc"),
+        ("default", "isolation: kernelIsolated", "microvm/microvm"),
+        ("default", "isolation: hardwareVirtualized", "isolates at least hardwareVirtualized"),
+        ("default", "isolation: kernelIsolated, sandboxClass: container", "isolates at least"),
+        ("default", "sandboxClass: microvm", "microvm/microvm"),
+        ("strict", "", "microvm/microvm"),
+        ("strict", "sandboxClass: container, isolation: namespaced", "microvm/microvm"),
+        ("strict", "runtimeClassName: gvisor", "isolates at least kernelIsolated"),
+    ] {
+        let found = choice(&view, &web(namespace, spec));
+        assert!(found.contains(expected), "{namespace} {spec}: {found}");
+    }
+}
+
+#[test]
+fn an_isolation_alone_gets_the_class_that_is_ready_first_and_the_binding_says_so() {
+    let view = registry(&format!("{CLUSTER}{}", RUNTIMES.replace("900000", "100")));
+    let (_, pod) = bound(&view, &web("default", "isolation: runtimeSandboxed")).unwrap();
+    let spec = pod.spec.unwrap();
+    assert_eq!((&*spec.sandbox_class, spec.candidate_classes.len()), ("microvm", 0));
+    let why = &pod.status.unwrap().conditions[0].message;
+    assert!(why.starts_with("class microvm is ready first with isolation runtimeS"), "{why}");
+}
+
+#[test]
+fn the_scheduler_does_not_choose_a_class_that_a_policy_or_a_quota_forbids() {
+    let asking = web("default", "isolation: kernelIsolated");
+    let policy = "---\nkind: AdmissionPolicy\nmetadata: {name: no-vms}\nspec: {match: {kinds: [Pod]}, \
+                  validations: [{expression: \"object.spec.sandboxClass != 'microvm'\"}]}";
+    let view = registry(&format!("{CLUSTER}{RUNTIMES}{policy}"));
+    let admitted = write(&view, create_of(&asking));
+    let pod = v1::Pod::try_from_object(proposed(admitted.unwrap())).unwrap();
+    assert_eq!(pod.spec.unwrap().candidate_classes, [""; 0]);
+
+    let view = cluster();
+    let view = committed(&view, write(&view, create_of(&asking)).unwrap());
+    let class = boss_proto::intent::SandboxClass::Microvm;
+    assert_eq!(view.held_in("default", boss_raft::state::quota::Counted::PodsOf(class)), 1);
+}
+
+#[test]
+fn a_runtime_class_gives_its_pods_overhead_scheduling_and_defaults() {
+    let view = cluster();
+    let (_, pod) = bound(&view, &web("default", "runtimeClassName: gvisor")).unwrap();
+    let spec = pod.spec.unwrap();
+    assert_eq!((&*spec.isolation, &*spec.node_selector["zone"]), ("runtimeSandboxed", "a"));
+    assert_eq!(spec.tolerations[0].key, "sandboxed");
+    assert_eq!(spec.containers[0].resources.clone().unwrap().limits.unwrap().memory, "64Mi");
+    let large = web("default", "runtimeClassName: gvisor, resources: {requests: {cpu: 1500m}}");
+    assert!(choice(&view, &large).contains("2.5 cpu"), "{}", choice(&view, &large));
+}
+
+#[test]
+fn the_manifest_of_a_bound_pod_can_be_written_again_and_changes_nothing() {
+    for (namespace, spec) in [
+        ("default", "runtimeClassName: gvisor"),
+        ("default", "isolation: kernelIsolated"),
+        ("strict", ""),
+        ("strict", "sandboxClass: container, isolation: namespaced"),
+    ] {
+        let manifest = web(namespace, spec);
+        let (view, pod) = bound(&cluster(), &manifest).unwrap();
+        for again in [update_of(&manifest), apply_of(&manifest)] {
+            let written = write(&view, again).unwrap_or_else(|why| panic!("{manifest}: {why}"));
+            assert_eq!(v1::Pod::try_from_object(proposed(written)).unwrap().spec, pod.spec);
+        }
+    }
+}
+
+#[test]
+fn a_stored_microvm_keeps_the_isolation_of_the_earlier_default() {
+    let stored = web("default", "sandboxClass: microvm, isolation: hardwareVirtualized");
+    let view = registry(&format!("{CLUSTER}---\n{stored}"));
+    let written = write(&view, update_of(&web("default", "sandboxClass: microvm"))).unwrap();
+    let pod = v1::Pod::try_from_object(proposed(written)).unwrap();
+    assert_eq!(pod.spec.unwrap().isolation, "hardwareVirtualized");
+}
+
+#[test]
+fn what_contradicts_a_runtime_class_or_a_namespace_is_refused() {
+    let view = cluster();
+    let class = |more: &str| format!("kind: RuntimeClass\nmetadata: {{name: a}}\n{more}");
+    let process =
+        "kind: Pod\nmetadata: {name: p, namespace: strict}\nspec: {containers: [{command: [a]}]}";
+    for (manifest, field) in [
+        (web("default", "runtimeClassName: gviser"), "spec.runtimeClassName"),
+        (web("default", "runtimeHandler: docker"), "spec.runtimeHandler"),
+        (web("default", "runtimeClassName: gvisor, sandboxClass: vm"), "spec.sandboxClass"),
+        (
+            web("default", "runtimeClassName: gvisor, nodeSelector: {zone: b}"),
+            "spec.nodeSelector[\"zone\"]",
+        ),
+        (web("default", "candidateClasses: [process]"), "spec.candidateClasses"),
+        (process.to_owned(), "spec.sandboxClass"),
+        (class(""), "handler"),
+        (class("handler: a\nisolation: much"), "isolation"),
+        (
+            class("handler: a\nscheduling: {nodeSelector: {'a b': c}}"),
+            "scheduling.nodeSelector[\"a b\"]",
+        ),
+        (
+            "kind: Namespace\nmetadata: {name: a, labels: {boss.dev/min-isolation: much}}"
+                .to_owned(),
+            "metadata.labels[\"boss.dev/min-isolation\"]",
+        ),
+    ] {
+        let fields = invalid_fields(write(&view, create_of(&manifest)));
+        assert!(fields.iter().any(|it| it == field), "{manifest}: {fields:?}");
+    }
+    let changed = update_of("kind: RuntimeClass\nmetadata: {name: docker}\nhandler: runsc");
+    assert_eq!(invalid_fields(write(&view, changed)), ["handler"]);
+}
+
+#[test]
+fn aliases_of_other_hypervisors_warn_once() {
+    let view = cluster();
+    for (class, count) in [("Firecracker", 1), ("cloud-hypervisor", 1), ("microvm", 0)] {
+        let manifest = web("default", &format!("sandboxClass: {class}"));
+        for how in [create_of, apply_of] {
+            let told = warnings(&write(&view, how(&manifest)).unwrap());
+            assert_eq!(told.iter().filter(|it| it.contains("means microvm")).count(), count);
+        }
+    }
+}
+
+#[test]
+fn tenants_see_where_classes_run_without_names_and_messages_of_nodes() {
+    let view = cluster();
+    let find = |shows_nodes: bool, provider: &str| {
+        let items = classes::list(&view, shows_nodes).items;
+        items.into_iter().find(|item| item.provider == provider).unwrap()
+    };
+    let runsc = find(true, "runsc");
+    assert_eq!((runsc.nodes, runsc.runtime_classes), (vec!["n2".into()], vec!["gvisor".into()]));
+    assert_eq!(format!("{} {}", runsc.start_ms, runsc.isolation), "2 runtimeSandboxed");
+    assert!(format!("{:?}", find(true, "wasm")).contains("/opt/wasm is missing"));
+    let told = format!("{:?}", classes::list(&view, false));
+    assert!(
+        !told.contains("n2") && !told.contains("/opt") && told.contains("not healthy"),
+        "{told}"
+    );
+    assert_eq!(find(false, "runsc").nodes_available, 1);
+}
