@@ -130,6 +130,7 @@ pages! {
     a_cluster_is_upgraded_machine_by_machine: "operations",
     pods_are_reached_by_name: "network",
     pods_are_run_and_looked_into: "pods",
+    sandboxes_are_claimed_from_a_pool: "pools",
     policies_and_quotas_hold: "policies",
     secrets_are_kept_and_sealed_anew: "secrets",
     files_are_kept_copied_and_moved: "storage",
