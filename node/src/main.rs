@@ -33,6 +33,7 @@ fn main() -> ExitCode {
     let mut args = env::args_os().skip(1);
     match args.next().as_deref().and_then(|first| first.to_str()) {
         Some("launcher") => return launcher::run(),
+        Some(boss_guest::relay::COMMAND) => return boss_guest::relay::run(),
         Some(copy::COMMAND) => return copy::run(args),
         Some(names::COMMAND) => {
             let folder = args.next().map(PathBuf::from);

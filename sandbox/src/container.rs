@@ -65,6 +65,8 @@ pub const POD_ADDRESS: &str = "\0";
 pub struct Container {
     /// The image, as its pod names it.
     pub image: String,
+    /// What it runs from if it has no image.
+    pub artifact: Option<Artifact>,
     /// When to ask the registry for it: `Always`, `IfNotPresent`, `Never`.
     pub image_pull_policy: String,
     /// With which logins, in this order. They are written nowhere.
@@ -112,6 +114,20 @@ pub struct Container {
     pub has_others: bool,
     /// The file in which its program may say why it ends; empty for none.
     pub termination_message: PathBuf,
+}
+
+/// A module, a disk or a directory, as a pod names it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Artifact {
+    /// An `ArtifactType`.
+    pub kind: String,
+    /// Where to fetch it, without the digest.
+    pub uri: String,
+    /// Where it is on the node.
+    pub path: String,
+    /// `sha256:HEX`, from a URI that ends in `#sha256=HEX`; else empty.
+    pub digest: String,
 }
 
 /// Which network a container has.

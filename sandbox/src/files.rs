@@ -3,7 +3,8 @@
 //! `spec.json` (agent, before the start), `control.sock` (launcher), `state.json` (monitor, once it runs),
 //! `exit.json` (monitor, when all is over; the only one that must survive a power cut, and a full disk: its room is taken at the
 //! start), `log.N` (monitor), `last-words` (monitor, at the end, for a caller that attaches too late),
-//! `termination-message` (the program, if it likes), `pause` (monitor, if its pod shares a PID namespace).
+//! `termination-message` (the program, if it likes), `pause` (monitor, if its pod shares a PID namespace),
+//! `guest.sock` (monitor, for a follower).
 
 use std::{
     fs,
@@ -21,6 +22,8 @@ use crate::{
 
 /// Version of all files here; a higher one was written by a newer agent.
 pub const FORMAT: u32 = 1;
+/// That of a plan with a [`Follower`]. Older monitors refuse it, where they would ignore a new field.
+const FORMAT_WITH_FOLLOWER: u32 = 2;
 /// What the monitor reads.
 pub const PLAN: &str = "spec.json";
 /// That it runs.
@@ -60,6 +63,21 @@ pub struct Plan {
     /// The image that it was prepared from. Plans without a provider have the digest in `root` only.
     #[serde(default)]
     pub image: Option<ImageRef>,
+    /// Set it with [`Plan::follow`].
+    #[serde(default)]
+    pub follower: Option<Follower>,
+}
+
+/// A program of the host that stands for a sandbox which runs elsewhere: in a VM, an engine or another cluster. See
+/// [`boss_guest::follower`] for what it inherits.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Follower {
+    /// `boss-node`, as a rule.
+    pub program: PathBuf,
+    /// Its arguments. Nothing is filled in.
+    pub args: Vec<String>,
+    /// As whom the main process runs unless its pod has `runAsUser`: `name` or `uid`, with `:group` or without.
+    pub user: String,
 }
 
 /// An image as its pod names it, and what that name meant.
@@ -72,6 +90,16 @@ pub struct ImageRef {
 }
 
 impl Plan {
+    /// Has the monitor start `follower` in place of the main process, and a relay in place of each command.
+    pub fn follow(&mut self, follower: Follower) {
+        (self.format, self.follower, self.root) = (FORMAT_WITH_FOLLOWER, Some(follower), None);
+    }
+
+    /// The format that this build writes for such a plan.
+    pub(crate) fn known_format(&self) -> u32 {
+        if self.follower.is_some() { FORMAT_WITH_FOLLOWER } else { FORMAT }
+    }
+
     /// Makes this process, which must have one thread, the user of a sandbox that is no container.
     pub(crate) fn assume_process_user(&self) -> io::Result<()> {
         match (self.user, self.file_group) {

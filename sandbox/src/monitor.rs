@@ -5,6 +5,7 @@ mod attached;
 mod control;
 mod environment;
 mod event_loop;
+mod follower;
 mod inherited;
 mod main_ends;
 mod memory;
@@ -105,8 +106,9 @@ fn start_and_wait(
     let failed = |what: &str, error: io::Error| {
         NotStarted::new(Reason::CreateFailed, format!("{what} in {}: {error}", dir.display()))
     };
-    if plan.format != FORMAT {
-        let message = format!("the plan has format {}, this monitor knows {FORMAT}", plan.format);
+    let known = plan.known_format();
+    if plan.format != known {
+        let message = format!("the plan has format {}, this monitor knows {known}", plan.format);
         return Err(NotStarted::new(Reason::CreateFailed, message));
     }
     let log = LogWriter::create(PathBuf::from(dir), plan.spec.id.attempt, plan.log)
@@ -117,7 +119,13 @@ fn start_and_wait(
         .map_err(|error| failed("cannot take what the sandbox is given", error))?;
     let environment = Environment::new(plan, &values);
     drop(values);
-    let child = spawn::spawn(dir, plan, environment)?;
+    let (child, reports) = match &plan.follower {
+        Some(follower) => {
+            let (child, reports) = follower::start(dir, plan, follower, environment)?;
+            (child, Some(reports))
+        }
+        None => (spawn::spawn(dir, plan, environment)?, None),
+    };
     let running = child.running.clone();
     let state = State {
         format: FORMAT,
@@ -135,13 +143,19 @@ fn start_and_wait(
         write();
     }
     // Else the report goes first: whoever waits for it can also learn it from this process, as long as it lives.
-    server.broadcast(Report::Running(Greeting::new(running)));
+    if !reports.as_ref().is_some_and(follower::Reports::has_failed) {
+        server.broadcast(Report::Running(Greeting::new(running)));
+    }
     if !is_looked_for {
         write();
     }
-    EventLoop::new(plan, child, log, server, signals)
+    let (mut exit, attached) = EventLoop::new(plan, child, log, server, signals)
         .run(dir)
-        .map_err(|error| failed("the monitor failed", error))
+        .map_err(|error| failed("the monitor failed", error))?;
+    if let Some(reports) = reports {
+        reports.amend(&mut exit);
+    }
+    Ok((exit, attached))
 }
 
 /// What the sandbox is given, if the plan says that it is. Nothing of it is left afterwards where another process could

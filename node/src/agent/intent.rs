@@ -187,13 +187,13 @@ pub fn sandbox(pod: &v1::Pod, execution: Execution<'_>, node: Node<'_>) -> Resul
     let (role, container) = found.unwrap_or((Role::Main, &none));
     let workload = match class(spec)? {
         SandboxClass::Process => Workload::Process,
-        // A microVM boots from a container image.
-        SandboxClass::Container | SandboxClass::Microvm => {
+        // All of these have a container's network, volumes and /etc files.
+        SandboxClass::Container
+        | SandboxClass::Microvm
+        | SandboxClass::Vm
+        | SandboxClass::Wasm
+        | SandboxClass::Remote => {
             Workload::Container(Box::new(container::container(&metadata, spec, container)?))
-        }
-        class @ (SandboxClass::Wasm | SandboxClass::Vm | SandboxClass::Remote) => {
-            let message = format!("this build of boss-node cannot run class {class}");
-            return Err(Refusal::new(Reason::UnsupportedClass, message));
         }
     };
     let (program, mut args) = match workload {

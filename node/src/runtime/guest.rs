@@ -6,6 +6,7 @@
 mod namespaces;
 mod none;
 mod process;
+mod protocol;
 
 use std::{
     io,
@@ -28,6 +29,7 @@ pub use self::{
     process::{
         AttachOptions, Attached, Command, Input, Io, Outcome, Output, Session, StartError, Terminal,
     },
+    protocol::ProtocolGuest,
 };
 
 /// For a server in the sandbox to accept a connection.
@@ -121,7 +123,7 @@ pub enum Error {
     /// The sandbox is older than the feature.
     #[error("the sandbox was started by an older agent and does not support {0}: restart the pod")]
     Unsupported(Feature),
-    /// A copy failed; the message is the guest's.
+    /// A copy or another call failed; the message is the guest's.
     #[error("{0}")]
     Copy(String),
     /// The way to the guest failed.

@@ -141,6 +141,7 @@ impl Monitored {
             root: None,
             provider: None,
             image: None,
+            follower: None,
         }
     }
 

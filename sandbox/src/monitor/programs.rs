@@ -24,6 +24,7 @@ use crate::{
     monitor::{
         control::Server,
         environment::Environment,
+        follower,
         memory::MemoryKills,
         spawn::{self, Ends, Exec, NotStarted, TERMINAL_TYPE},
         tree,
@@ -128,6 +129,9 @@ impl Programs {
     ) -> Result<(Pid, Mark), NotStarted> {
         self.started += 1;
         let mark = self.mark.program(self.started);
+        if plan.follower.is_some() {
+            return Ok((follower::relay(plan, mark, program, ends)?, mark));
+        }
         let mut plan = plan.clone();
         (plan.spec.program, plan.spec.args) = (program.program, program.args);
         let mut environment = self.environment.clone();

@@ -1,6 +1,7 @@
 //! The limits of getrlimit(2) that a sandbox starts with: those that it asks for, and its own number of open files whatever the
 //! agent has. Sets none.
 
+use boss_guest::protocol::resource;
 use boss_proto::intent::Reason;
 use rustix::process::{Resource, Rlimit, getrlimit};
 
@@ -59,29 +60,6 @@ fn parse(limit: &spec::Rlimit) -> Result<(Resource, Rlimit), NotStarted> {
     })?;
     let bound = |value: u64| Some(value).filter(|value| *value != u64::MAX);
     Ok((resource, Rlimit { current: bound(limit.soft), maximum: bound(limit.hard) }))
-}
-
-/// The resource that a manifest means.
-fn resource(name: &str) -> Option<Resource> {
-    Some(match name {
-        "as" => Resource::As,
-        "core" => Resource::Core,
-        "cpu" => Resource::Cpu,
-        "data" => Resource::Data,
-        "fsize" => Resource::Fsize,
-        "locks" => Resource::Locks,
-        "memlock" => Resource::Memlock,
-        "msgqueue" => Resource::Msgqueue,
-        "nice" => Resource::Nice,
-        "nofile" => Resource::Nofile,
-        "nproc" => Resource::Nproc,
-        "rss" => Resource::Rss,
-        "rtprio" => Resource::Rtprio,
-        "rttime" => Resource::Rttime,
-        "sigpending" => Resource::Sigpending,
-        "stack" => Resource::Stack,
-        _ => return None,
-    })
 }
 
 #[cfg(test)]

@@ -134,11 +134,25 @@ pub(super) fn spawn(
             (pid, ours, Some(namespaces), pid_one)
         }
     };
+    Ok(Child { pid, running: running(pid), ends, namespaces, pid_one, environment })
+}
+
+/// Of a child that has just been started.
+pub(super) fn running(pid: Pid) -> Running {
     let started_at_us = time::unix_micros();
     let raw = pid.as_raw_nonzero().get().unsigned_abs();
     let start_ticks = ProcStat::read(raw).ok().flatten().map_or(0, |stat| stat.start_ticks);
-    let running = Running { pid: raw, start_ticks, started_at_us };
-    Ok(Child { pid, running, ends, namespaces, pid_one, environment })
+    Running { pid: raw, start_ticks, started_at_us }
+}
+
+/// Starts a program of ours as a process of the host, in the cgroups of `plan`.
+pub(super) fn spawn_on_host(
+    plan: &Plan,
+    mark: Mark,
+    command: Command,
+    ends: &ChildStdio,
+) -> Result<Pid, NotStarted> {
+    Setup::new(plan, mark, "", &join_files(plan)?)?.launch(command, ends, None)
 }
 
 /// Another container of the pod that runs.
@@ -165,6 +179,19 @@ pub(super) enum Ends {
     Terminal(OwnedFd),
 }
 
+impl Ends {
+    pub(super) fn into_stdio(self) -> Result<ChildStdio, NotStarted> {
+        let (is_terminal, [stdin, stdout, stderr]) = match self {
+            Self::Apart(ends) => (false, ends),
+            Self::Terminal(terminal) => {
+                let copy = || terminal.try_clone().map_err(no_ends);
+                (true, [copy()?, copy()?, terminal])
+            }
+        };
+        Ok(ChildStdio { is_terminal, stdin: Some(stdin), stdout, stderr })
+    }
+}
+
 /// A program to run beside the main one.
 pub(super) struct Exec<'a> {
     /// The sandbox's, with this program's command and working directory.
@@ -178,14 +205,11 @@ pub(super) struct Exec<'a> {
 /// Starts a program in a sandbox that runs.
 pub(super) fn spawn_beside(exec: Exec<'_>, ends: Ends) -> Result<Pid, NotStarted> {
     let Exec { plan, mark, environment, namespaces } = exec;
-    let (is_terminal, [stdin, stdout, stderr]) = match ends {
-        Ends::Apart(ends) => (false, ends),
-        Ends::Terminal(terminal) => {
-            let copy = || terminal.try_clone().map_err(no_ends);
-            (true, [copy()?, copy()?, terminal])
-        }
-    };
-    let ends = ChildStdio { is_terminal, stdin: Some(stdin), stdout, stderr };
+    if namespaces.is_none() && plan.spec.workload != Workload::Process {
+        let message = "only a process sandbox runs commands on the host".to_owned();
+        return Err(NotStarted::new(Reason::CreateFailed, message));
+    }
+    let ends = ends.into_stdio()?;
     hand_over(plan.user, &ends)?;
     let mut command = Command::new(&plan.spec.program);
     command.args(&plan.spec.args).env_clear().envs(environment.iter());

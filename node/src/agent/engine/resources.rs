@@ -68,7 +68,10 @@ impl PodResources {
             Workload::Process => return runtime.prepare(spec, &Resources::default()).await,
             Workload::Container(container) => container,
         };
-        let image = self.image(runtime, spec, container).await?;
+        let image = match container.image.is_empty() {
+            true => None,
+            false => Some(self.image(runtime, spec, container).await?),
+        };
         let links = self.service_links(spec, container)?;
         let network = self.network(spec, container).await?;
         let etc_files = etc_files::of(&spec.namespace, container, network.as_ref());
@@ -78,8 +81,10 @@ impl PodResources {
         // The pod's own variables override the links, and may refer to them.
         spec.env.splice(..0, links);
         fill_in_host(&mut spec, network.as_ref());
-        command::complete(&mut spec, &image.config)?;
-        runtime.prepare(&spec, &Resources { image: Some(image), network, etc_files }).await
+        if let Some(image) = &image {
+            command::complete(&mut spec, &image.config)?;
+        }
+        runtime.prepare(&spec, &Resources { image, network, etc_files }).await
     }
 
     /// Stops the sandbox once no Service routes to its pod any more; without a grace period, at once.

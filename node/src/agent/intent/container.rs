@@ -7,7 +7,7 @@ use boss_proto::{
     security::{self, Effective},
     v1,
 };
-use boss_sandbox::container::{Container, Network, Port, Seccomp, Security};
+use boss_sandbox::container::{Artifact, Container, Network, Port, Seccomp, Security};
 
 use super::Refusal;
 use crate::{agent::engine::order::Role, network::directory::DOMAIN};
@@ -23,15 +23,15 @@ pub(super) fn container(
     container: &v1::Container,
 ) -> Result<Container, Refusal> {
     let of_artifact = spec.artifact.as_ref().map(|artifact| &artifact.image);
-    let image = Some(&container.image)
-        .into_iter()
-        .chain(of_artifact)
-        .find(|image| !image.is_empty())
-        .ok_or_else(|| {
-            Refusal::new(Reason::InvalidSpec, "a container needs an image: set its field image")
-        })?;
+    let image = Some(&container.image).into_iter().chain(of_artifact).find(|it| !it.is_empty());
+    let artifact = spec.artifact.as_ref().filter(|_| image.is_none()).and_then(artifact);
+    if image.is_none() && artifact.is_none() {
+        let problem = "a container needs an image: set its field image";
+        return Err(Refusal::new(Reason::InvalidSpec, problem));
+    }
     Ok(Container {
-        image: image.clone(),
+        image: image.cloned().unwrap_or_default(),
+        artifact,
         image_pull_policy: container.image_pull_policy.clone(),
         // They come with the values, when it starts.
         image_logins: Vec::new(),
@@ -86,6 +86,21 @@ fn gpus(spec: &v1::PodSpec, container: &v1::Container) -> Result<u32, Refusal> {
             "a sidecar gets no GPU, and an init container no more than the main containers together",
         )),
     }
+}
+
+/// None unless it names a file or a URL.
+fn artifact(named: &v1::Artifact) -> Option<Artifact> {
+    let (uri, digest) = match named.uri.rsplit_once("#sha256=") {
+        Some((uri, hex)) => (uri, format!("sha256:{hex}")),
+        None => (named.uri.as_str(), String::new()),
+    };
+    let (uri, path) = match uri.strip_prefix("file://") {
+        Some(path) if named.path.is_empty() => ("", path),
+        _ => (uri, named.path.as_str()),
+    };
+    let kind = named.r#type.clone();
+    let artifact = Artifact { kind, uri: uri.to_owned(), path: path.to_owned(), digest };
+    (!uri.is_empty() || !path.is_empty()).then_some(artifact)
 }
 
 fn sysctls(spec: &v1::PodSpec) -> Vec<(String, String)> {

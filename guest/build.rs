@@ -1,0 +1,29 @@
+//! Links `boss-guest` statically: it is the init of VMs whose images have another libc, or none.
+//!
+//! Cargo cannot set `crt-static` for one program of a workspace. So the linker is given scripts, named like the shared libraries
+//! that rustc asks for, which name the static ones.
+
+use std::{env, fs, path::PathBuf};
+
+const SCRIPTS: [(&str, &str); 3] = [
+    ("libc.so", "GROUP(-l:libc.a -l:libgcc_eh.a -l:libgcc.a)"),
+    ("libgcc_s.so", "GROUP(-l:libgcc_eh.a -l:libgcc.a)"),
+    ("libm.so", "INPUT(-l:libm.a)"),
+];
+
+fn main() {
+    println!("cargo::rerun-if-changed=build.rs");
+    let variable = |name| env::var(name).expect("cargo sets it for build scripts");
+    // The program is part of every VM's memory.
+    println!("cargo::rustc-link-arg-bins=-Wl,--strip-all");
+    // Programs for musl are static already.
+    if variable("CARGO_CFG_TARGET_ENV") != "gnu" {
+        return;
+    }
+    let dir = PathBuf::from(variable("OUT_DIR"));
+    for (name, script) in SCRIPTS {
+        fs::write(dir.join(name), script).expect("build scripts may write to OUT_DIR");
+    }
+    println!("cargo::rustc-link-arg-bins=-L{}", dir.display());
+    println!("cargo::rustc-link-arg-bins=-static-pie");
+}

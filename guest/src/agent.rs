@@ -1,0 +1,219 @@
+//! The agent in a VM, once the image is its root: runs the main process and commands, connects to ports, and works on files.
+
+mod child;
+mod files;
+mod machine;
+mod port;
+mod reaper;
+mod users;
+
+use std::{
+    fs::{self, File},
+    io,
+    net::SocketAddr,
+    os::fd::AsFd,
+    sync::{Arc, OnceLock},
+};
+
+use boss_base::archive::{Place, Totals};
+use bytes::Bytes;
+use tokio::{net::TcpStream, sync::Mutex, task::JoinSet};
+use tokio_util::sync::CancellationToken;
+
+use self::{
+    child::{Child, Parting, Signaller, Target},
+    reaper::Reaper,
+};
+use crate::{
+    mux,
+    process::Io,
+    protocol::{self, Exec, Exit, Failure, FailureKind, Usage},
+    server::{self, Backend, ByteStream, Connection, Started},
+};
+
+/// The cgroup of all processes of the VM.
+const CGROUP: &str = "/sys/fs/cgroup/pod";
+
+/// Is the init of a VM. Returns only if it cannot go on.
+#[must_use]
+pub fn run_as_init() -> io::Error {
+    block_on(async {
+        let port = File::options().read(true).write(true).open(machine::init()?)?;
+        Ok(serve(port::bridge(port)?).await)
+    })
+}
+
+/// Answers on standard input and output, which must be pipes or sockets, until they close.
+#[must_use]
+pub fn run_on_stdio() -> io::Error {
+    block_on(async {
+        let input = child::receiver(io::stdin().as_fd().try_clone_to_owned()?)?;
+        let output = child::sender(io::stdout().as_fd().try_clone_to_owned()?)?;
+        Ok(serve(tokio::io::join(input, output)).await)
+    })
+}
+
+fn block_on(agent: impl Future<Output = io::Result<io::Error>>) -> io::Error {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.and_then(|runtime| runtime.block_on(agent)).unwrap_or_else(|error| error)
+}
+
+/// Answers the host on `port` until that closes, and reaps every child of this process. The runtime must have one thread, so that
+/// no child is reaped between its start and its registration.
+pub async fn serve(port: impl ByteStream) -> io::Error {
+    let agent = Arc::new(Agent::default());
+    let mut calls = JoinSet::new();
+    let listening = mux::listen(port, |stream, host_replaced| {
+        let call = Call { agent: Arc::clone(&agent), host_replaced };
+        calls.spawn(async move { server::serve_call(stream, &call).await });
+        while calls.try_join_next().is_some() {}
+    });
+    tokio::select! {
+        biased;
+        Err(error) = agent.reaper.run() => error,
+        error = listening => error,
+    }
+}
+
+#[derive(Default)]
+struct Agent {
+    reaper: Reaper,
+    /// Locked by the call that is attached to it.
+    main: Mutex<Option<Child>>,
+    /// What the main process was started from.
+    started: OnceLock<(Exec, Signaller)>,
+    /// Commands that go on without a caller.
+    released: Mutex<JoinSet<()>>,
+}
+
+struct Call {
+    agent: Arc<Agent>,
+    /// The VM has been restored, and the caller has not hung up.
+    host_replaced: CancellationToken,
+}
+
+impl Agent {
+    fn started(&self) -> Result<&(Exec, Signaller), Failure> {
+        let not_started = || Failure::new(FailureKind::NotRunning, "the container has not started");
+        self.started.get().ok_or_else(not_started)
+    }
+
+    /// Fills in what a command leaves to the main process.
+    fn complete(&self, command: Exec) -> Result<Exec, Failure> {
+        let main = self.started()?.0.clone();
+        let or = |own: String, of_main: String| if own.is_empty() { of_main } else { own };
+        Ok(Exec {
+            argv: command.argv,
+            env: [main.env, command.env].concat(),
+            working_dir: or(command.working_dir, main.working_dir),
+            user: or(command.user, main.user),
+            terminal: command.terminal,
+            has_input: command.has_input,
+            background: command.background,
+            ..main
+        })
+    }
+
+    async fn release(&self, child: Child) {
+        let mut released = self.released.lock().await;
+        while released.try_join_next().is_some() {}
+        released.spawn(child.discard_output());
+    }
+}
+
+impl Backend for Call {
+    async fn exec(&self, exec: Exec, io: Io) -> Exit {
+        let agent = &self.agent;
+        let is_background = exec.background;
+        let mut child = match agent.complete(exec).and_then(|it| Child::spawn(&it, &agent.reaper)) {
+            Ok(child) => child,
+            Err(failure) => return Exit::Failed(failure),
+        };
+        let parting = match is_background {
+            true => Parting::Detached,
+            false => child.attach(io, Target::Group).await,
+        };
+        let exit = match parting {
+            Parting::Ended(exit) => exit,
+            Parting::HungUp if !self.host_replaced.is_cancelled() => return child.hang_up().await,
+            Parting::HungUp | Parting::Detached => Exit::Code(0),
+        };
+        // Its daemons may have its output, too.
+        agent.release(child).await;
+        exit
+    }
+
+    async fn main(&self, exec: Exec, io: Io, started: Started) -> Exit {
+        let mut main = self.agent.main.lock().await;
+        let child = match &mut *main {
+            Some(child) => child,
+            none @ None => {
+                // As containers have it. If this fails, so does the start.
+                let _ = fs::create_dir_all(&exec.working_dir);
+                let child = match Child::spawn(&exec, &self.agent.reaper) {
+                    Ok(child) => none.insert(child),
+                    Err(failure) => return Exit::Failed(failure),
+                };
+                let _ = self.agent.started.set((exec, child.signaller()));
+                child
+            }
+        };
+        started.report().await;
+        match child.attach(io, Target::Process).await {
+            Parting::Ended(exit) => exit,
+            Parting::HungUp | Parting::Detached => {
+                Exit::Failed(Failure::new(FailureKind::Lost, "the main process goes on"))
+            }
+        }
+    }
+
+    async fn signal(&self, number: i32) -> Result<(), Failure> {
+        self.agent.started()?.1.send(number, Target::Process);
+        Ok(())
+    }
+
+    async fn dial(&self, address: SocketAddr) -> Result<Connection, Failure> {
+        let stream = TcpStream::connect(address).await?;
+        stream.set_nodelay(true)?;
+        Ok(Box::new(stream))
+    }
+
+    async fn pack(&self, path: String, io: Io) -> Result<Totals, Failure> {
+        files::pack(&self.agent.complete(Exec::default())?, path, io.output).await
+    }
+
+    async fn unpack(&self, path: String, place: Place, io: Io) -> Result<Totals, Failure> {
+        files::unpack(&self.agent.complete(Exec::default())?, path, place, io.input).await
+    }
+
+    async fn files(&self, request: Bytes) -> Result<Connection, Failure> {
+        let user = boss_files::Start::parse(&request)?.user;
+        files::open(&self.agent.complete(Exec { user, ..Exec::default() })?, request).await
+    }
+
+    async fn machine(
+        &self,
+        request: protocol::machine::Request,
+    ) -> Result<protocol::machine::Response, Failure> {
+        let handled = tokio::task::spawn_blocking(|| machine::handle(request)).await;
+        Ok(handled.map_err(io::Error::other)??)
+    }
+
+    async fn usage(&self) -> Result<Usage, Failure> {
+        let read = || {
+            let current = fs::read_to_string(format!("{CGROUP}/memory.current")).ok()?;
+            let reclaimable = counter(&format!("{CGROUP}/memory.stat"), "inactive_file")?;
+            Some(Usage {
+                cpu_micros: counter(&format!("{CGROUP}/cpu.stat"), "usage_usec")?,
+                memory_bytes: current.trim().parse::<u64>().ok()?.saturating_sub(reclaimable),
+            })
+        };
+        read().ok_or_else(|| Failure::unsupported("usage"))
+    }
+}
+
+/// From a file of the kernel with a name and a number on each line.
+fn counter(path: &str, name: &str) -> Option<u64> {
+    let text = fs::read_to_string(path).ok()?;
+    text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
+}

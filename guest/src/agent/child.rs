@@ -1,0 +1,318 @@
+//! A process that the agent has started: its pipes or terminal, its signals, and its end. It outlives a caller.
+
+use std::{
+    fs,
+    future::pending,
+    io,
+    os::{
+        fd::OwnedFd,
+        unix::{fs::fchown, process::CommandExt},
+    },
+    path::Path,
+    process::Command,
+    time::Duration,
+};
+
+use bytes::BytesMut;
+use nix::{
+    libc,
+    pty::{OpenptyResult, openpty},
+};
+use rustix::{
+    io::{FdFlags, fcntl_setfd, ioctl_fionbio},
+    pipe::{PipeFlags, pipe_with},
+    process::{Pid, Resource, Rlimit, chdir, ioctl_tiocsctty, setrlimit, setsid},
+    termios::{Winsize, tcsetwinsize},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    net::unix::pipe,
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+
+use super::{
+    reaper::{ExitWatch, Reaper},
+    users::User,
+};
+use crate::{
+    process::{Control, Input, Io, Output},
+    protocol::{self, CHUNK_BYTES, Exec, Exit, Failure, FailureKind, Size},
+};
+
+/// Between SIGHUP and SIGKILL.
+const HANG_UP_GRACE: Duration = Duration::from_secs(3);
+/// Its children may keep its output open; they are not waited for longer than this.
+const DRAIN_MAX: Duration = Duration::from_millis(500);
+/// The most that a pipe can hold.
+const DRAIN_BYTES_MAX: usize = 1024 * 1024;
+/// What a terminal takes for the end of its input.
+const END_OF_INPUT: u8 = 4;
+/// As containers have it.
+const OPEN_FILES: Rlimit = Rlimit { current: Some(1024), maximum: Some(512 * 1024) };
+
+pub(super) struct Child {
+    signaller: Signaller,
+    stdin: Option<pipe::Sender>,
+    stdout: pipe::Receiver,
+    /// A terminal has one output only.
+    stderr: Option<pipe::Receiver>,
+}
+
+/// Why a caller is no longer attached.
+pub(super) enum Parting {
+    Ended(Exit),
+    HungUp,
+    Detached,
+}
+
+/// Who gets a signal.
+#[derive(Clone, Copy)]
+pub(super) enum Target {
+    Process,
+    Group,
+}
+
+#[derive(Clone)]
+pub(super) struct Signaller {
+    pid: Pid,
+    exit: ExitWatch,
+}
+
+impl Signaller {
+    /// Does nothing once the process has ended: its number may be another's.
+    #[expect(unsafe_code, reason = "nix and rustix have no real-time signals")]
+    pub(super) fn send(&self, number: i32, target: Target) {
+        let pid = self.pid.as_raw_pid();
+        if self.exit.borrow().is_none() {
+            // SAFETY: takes two numbers.
+            unsafe { libc::kill(if let Target::Group = target { -pid } else { pid }, number) };
+        }
+    }
+
+    async fn ended(&self) -> Exit {
+        let exit = self.exit.clone().wait_for(Option::is_some).await.ok().and_then(|it| it.clone());
+        exit.expect("the reaper sets the exit before it drops the sender")
+    }
+}
+
+impl Child {
+    pub(super) fn spawn(exec: &Exec, reaper: &Reaper) -> Result<Self, Failure> {
+        let user = User::of(exec)?;
+        let (ours, theirs) = exec.terminal.map_or_else(pipes, terminal)?;
+        // The program may open /dev/stdout or its terminal again.
+        theirs.iter().for_each(|end| drop(fchown(end, Some(user.uid), None)));
+        let [stdin, stdout, stderr] = theirs;
+        let spawned = command(exec, user)?.stdin(stdin).stdout(stdout).stderr(stderr).spawn();
+        let pid = Pid::from_child(&spawned.map_err(|error| not_started(exec, &error))?);
+        let signaller = Signaller { pid, exit: reaper.watch(pid) };
+        let has_stdin = exec.terminal.is_some() || (exec.has_input && !exec.background);
+        Ok(Self {
+            signaller,
+            stdin: Some(ours.0).filter(|_| has_stdin),
+            stdout: ours.1,
+            stderr: ours.2,
+        })
+    }
+
+    pub(super) fn signaller(&self) -> Signaller {
+        self.signaller.clone()
+    }
+
+    /// Carries input, output and signals until the process has ended or the caller leaves.
+    pub(super) async fn attach(&mut self, io: Io, target: Target) -> Parting {
+        let Io { input, mut control, output } = io;
+        let Self { signaller, stdin, stdout, stderr } = self;
+        let is_terminal = stderr.is_none();
+        let terminal =
+            is_terminal.then(|| rustix::io::fcntl_dupfd_cloexec(&*stdout, 0).ok()).flatten();
+        let run = async {
+            tokio::join!(
+                forward(Some(stdout), &output, Output::Stdout, signaller),
+                forward(stderr.as_mut(), &output, Output::Stderr, signaller),
+            );
+            signaller.ended().await
+        };
+        let controls = async {
+            loop {
+                match control.recv().await {
+                    Some(Control::Resize(size)) => terminal.iter().for_each(|it| resize(it, size)),
+                    Some(Control::Signal(number)) => signaller.send(number, target),
+                    Some(Control::Detach) => return Parting::Detached,
+                    None => return Parting::HungUp,
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            parting = controls => parting,
+            never = feed(stdin, input, is_terminal) => never,
+            exit = run => Parting::Ended(exit),
+        }
+    }
+
+    /// Sends SIGHUP to its process group, and SIGKILL to what is left of its session after a while.
+    pub(super) async fn hang_up(self) -> Exit {
+        let signaller = self.signaller();
+        signaller.send(libc::SIGHUP, Target::Group);
+        let _ = tokio::join!(timeout(HANG_UP_GRACE, self.discard_output()), sleep(HANG_UP_GRACE));
+        signaller.send(libc::SIGKILL, Target::Group);
+        let processes = fs::read_dir("/proc").into_iter().flatten().flatten();
+        let pids = processes.filter_map(|it| Pid::from_raw(it.file_name().to_str()?.parse().ok()?));
+        // The kernel does not reuse the number of a session that has members.
+        for pid in pids.filter(|pid| is_in_session(*pid, signaller.pid)) {
+            let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
+        }
+        signaller.ended().await
+    }
+
+    /// Reads until nobody writes any more, so that nobody has to wait.
+    pub(super) async fn discard_output(mut self) {
+        let discard = async |from: Option<&mut pipe::Receiver>| {
+            if let Some(from) = from {
+                let _ = tokio::io::copy(from, &mut tokio::io::sink()).await;
+            }
+        };
+        self.stdin = None;
+        tokio::join!(discard(Some(&mut self.stdout)), discard(self.stderr.as_mut()));
+    }
+}
+
+fn is_in_session(pid: Pid, session: Pid) -> bool {
+    let stat = boss_base::proc_stat::ProcStat::read(pid.as_raw_pid().unsigned_abs());
+    matches!(stat, Ok(Some(stat)) if stat.session == session.as_raw_pid().unsigned_abs())
+}
+
+async fn feed(
+    stdin: &mut Option<pipe::Sender>,
+    mut input: mpsc::Receiver<Input>,
+    is_terminal: bool,
+) -> Parting {
+    while let Some(next) = input.recv().await {
+        let Some(open) = stdin else { continue };
+        let stays_open = match next {
+            Input::Data(bytes) => open.write_all(&bytes).await.is_ok(),
+            Input::End => is_terminal && open.write_all(&[END_OF_INPUT]).await.is_ok(),
+        };
+        if !stays_open {
+            *stdin = None;
+        }
+    }
+    pending().await
+}
+
+/// Forwards a pipe until it is closed; soon after the process has ended, only what it holds already.
+async fn forward(
+    from: Option<&mut pipe::Receiver>,
+    to: &mpsc::Sender<Output>,
+    wrap: fn(bytes::Bytes) -> Output,
+    process: &Signaller,
+) {
+    let Some(from) = from else { return };
+    let mut overdue = std::pin::pin!(async {
+        process.ended().await;
+        sleep(DRAIN_MAX).await;
+    });
+    let (mut buffer, mut late_bytes) = (BytesMut::new(), 0);
+    while late_bytes <= DRAIN_BYTES_MAX {
+        // Room first, so that nothing is read for a caller that has left.
+        let Ok(room) = to.reserve().await else { return pending().await };
+        buffer.reserve(CHUNK_BYTES);
+        let length = tokio::select! {
+            biased;
+            length = from.read_buf(&mut buffer) => length.unwrap_or(0),
+            () = &mut overdue => 0,
+        };
+        if length == 0 {
+            return;
+        }
+        room.send(wrap(buffer.split().freeze()));
+        late_bytes += if process.exit.borrow().is_some() { length } else { 0 };
+    }
+}
+
+type Ends = ((pipe::Sender, pipe::Receiver, Option<pipe::Receiver>), [OwnedFd; 3]);
+
+fn pipes() -> io::Result<Ends> {
+    let pipe = || pipe_with(PipeFlags::CLOEXEC);
+    let ((stdin, input), (output, stdout), (errors, stderr)) = (pipe()?, pipe()?, pipe()?);
+    Ok(((sender(input)?, receiver(output)?, Some(receiver(errors)?)), [stdin, stdout, stderr]))
+}
+
+fn terminal(size: Size) -> io::Result<Ends> {
+    let OpenptyResult { master, slave } = openpty(None, None)?;
+    [&master, &slave].into_iter().try_for_each(|end| fcntl_setfd(end, FdFlags::CLOEXEC))?;
+    resize(&master, size);
+    let ours = (sender(master.try_clone()?)?, receiver(master)?, None);
+    Ok((ours, [slave.try_clone()?, slave.try_clone()?, slave]))
+}
+
+pub(super) fn sender(end: OwnedFd) -> io::Result<pipe::Sender> {
+    ioctl_fionbio(&end, true)?;
+    pipe::Sender::from_owned_fd_unchecked(end)
+}
+
+pub(super) fn receiver(end: OwnedFd) -> io::Result<pipe::Receiver> {
+    ioctl_fionbio(&end, true)?;
+    pipe::Receiver::from_owned_fd_unchecked(end)
+}
+
+fn resize(terminal: &OwnedFd, size: Size) {
+    let short = |length: u32| u16::try_from(length).unwrap_or(u16::MAX);
+    let (ws_row, ws_col) = (short(size.rows), short(size.columns));
+    // A program that does not hear of it draws badly, no more.
+    let _ = tcsetwinsize(terminal, Winsize { ws_row, ws_col, ws_xpixel: 0, ws_ypixel: 0 });
+}
+
+#[expect(unsafe_code, reason = "a child has no safe way to get a session and a terminal")]
+fn command(exec: &Exec, user: User) -> Result<Command, Failure> {
+    let other = |problem: String| Failure::new(FailureKind::Other, problem);
+    let (program, args) = exec.argv.split_first().ok_or_else(|| other("no command".to_owned()))?;
+    let dir = if exec.working_dir.is_empty() { "/" } else { &exec.working_dir };
+    // Else the error would look like that of a missing program.
+    if !Path::new(dir).is_dir() {
+        return Err(other(format!("cannot use the working directory {dir:?}: no such directory")));
+    }
+    let dir = std::ffi::CString::new(dir).map_err(io::Error::other)?;
+    let mut limits = Vec::new();
+    for limit in &exec.rlimits {
+        let unknown = || other(format!("{:?} is not a resource of getrlimit(2)", limit.resource));
+        let bound = |value: u64| Some(value).filter(|value| *value != u64::MAX);
+        let resource = protocol::resource(&limit.resource).ok_or_else(unknown)?;
+        limits.push((resource, Rlimit { current: bound(limit.soft), maximum: bound(limit.hard) }));
+    }
+    let mut command = Command::new(program);
+    command.args(args).env_clear().env("HOME", &user.home);
+    command.envs(exec.env.iter().filter_map(|variable| variable.split_once('=')));
+    let (is_terminal, no_new_privileges) = (exec.terminal.is_some(), exec.no_new_privileges);
+    let prepare = move || {
+        setsid()?;
+        if is_terminal {
+            ioctl_tiocsctty(io::stdin())?;
+        }
+        let _ = setrlimit(Resource::Nofile, OPEN_FILES);
+        limits.iter().try_for_each(|(resource, limit)| setrlimit(*resource, *limit))?;
+        super::machine::confine()?;
+        user.assume()?;
+        if no_new_privileges {
+            rustix::thread::set_no_new_privs(true)?;
+        }
+        Ok(chdir(dir.as_c_str())?)
+    };
+    // Initialises the handle, so that the child does not have to.
+    let _ = io::stdin();
+    // SAFETY: `prepare` makes system calls only, and neither allocates nor locks.
+    unsafe { command.pre_exec(prepare) };
+    Ok(command)
+}
+
+fn not_started(exec: &Exec, error: &io::Error) -> Failure {
+    let (kind, next) = match error.raw_os_error() {
+        Some(libc::ENOENT | libc::ENOTDIR) => {
+            (FailureKind::NotFound, "; correct the command, or use an image that has it")
+        }
+        Some(libc::EACCES | libc::ENOEXEC | libc::EISDIR) => (FailureKind::NotExecutable, ""),
+        _ => (FailureKind::Other, ""),
+    };
+    Failure::new(kind, format!("cannot start {:?}: {error}{next}", exec.argv[0]))
+}

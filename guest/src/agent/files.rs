@@ -1,0 +1,83 @@
+//! Copies and file operations, each on a thread that has the user and working directory of a command.
+
+use std::{io, os::unix::net::UnixStream, path::Path, thread};
+
+use boss_base::archive::{self, Joined, Messages, Place, Totals};
+use bytes::Bytes;
+use nix::sched::{CloneFlags, unshare};
+use tokio::sync::{mpsc, oneshot};
+
+use super::users::User;
+use crate::{
+    process::{Input, Output},
+    protocol::{Exec, Failure, FailureKind},
+    server::Connection,
+};
+
+pub(super) async fn pack(
+    like: &Exec,
+    path: String,
+    output: mpsc::Sender<Output>,
+) -> Result<Totals, Failure> {
+    let send = move |piece: Vec<u8>| {
+        output.blocking_send(Output::Stdout(piece.into())).map_err(|_| caller_gone())
+    };
+    copy(like, move || archive::pack(Path::new(&path), Messages::new(send))).await
+}
+
+pub(super) async fn unpack(
+    like: &Exec,
+    path: String,
+    place: Place,
+    mut input: mpsc::Receiver<Input>,
+) -> Result<Totals, Failure> {
+    let next = move || match input.blocking_recv() {
+        Some(Input::Data(bytes)) => Ok(Some(bytes)),
+        Some(Input::End) => Ok(None),
+        None => Err(caller_gone()),
+    };
+    copy(like, move || archive::unpack_in_sandbox(Joined::new(next), Path::new(&path), place)).await
+}
+
+pub(super) async fn open(like: &Exec, request: Bytes) -> Result<Connection, Failure> {
+    let (ours, theirs) = UnixStream::pair()?;
+    // An error means that the caller is gone.
+    spawn_as(like, move || drop(boss_files::serve(&request, &theirs, &theirs))).await?;
+    ours.set_nonblocking(true)?;
+    Ok(Box::new(tokio::net::UnixStream::from_std(ours)?))
+}
+
+async fn copy(
+    like: &Exec,
+    work: impl FnOnce() -> Result<Totals, archive::Error> + Send + 'static,
+) -> Result<Totals, Failure> {
+    let (sender, result) = oneshot::channel();
+    spawn_as(like, move || drop(sender.send(work()))).await?;
+    let failed = |problem: String| Failure::new(FailureKind::Other, problem);
+    let result = result.await.map_err(|_| failed("the copy was interrupted".to_owned()))?;
+    result.map_err(|error| failed(error.to_string()))
+}
+
+/// Returns once the thread has become the user.
+async fn spawn_as(like: &Exec, work: impl FnOnce() + Send + 'static) -> Result<(), Failure> {
+    let (user, working_dir) = (User::of(like)?, like.working_dir.clone());
+    let (sender, entered) = oneshot::channel();
+    thread::Builder::new().spawn(move || {
+        let enter = || {
+            unshare(CloneFlags::CLONE_FS)?;
+            // It may be gone, and absolute paths do not need it.
+            let _ = rustix::process::chdir(working_dir);
+            user.assume()
+        };
+        let entered = enter();
+        let has_entered = entered.is_ok();
+        if sender.send(entered).is_ok() && has_entered {
+            work();
+        }
+    })?;
+    Ok(entered.await.map_err(io::Error::other)??)
+}
+
+fn caller_gone() -> io::Error {
+    io::Error::other("the caller is gone")
+}

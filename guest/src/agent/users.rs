@@ -1,0 +1,127 @@
+//! Who a process runs as: a user of the image, by name or number.
+
+use std::{fs, io};
+
+use rustix::{
+    process::{Gid, Uid},
+    thread::{set_thread_gid, set_thread_groups, set_thread_uid},
+};
+
+use crate::protocol::{Exec, Failure, FailureKind};
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct User {
+    pub(super) uid: u32,
+    gid: u32,
+    groups: Vec<Gid>,
+    pub(super) home: String,
+    /// It is the agent's own, which may lack the capabilities to change anything.
+    is_inherited: bool,
+}
+
+impl User {
+    pub(super) fn of(exec: &Exec) -> Result<Self, Failure> {
+        // An image without the files has no names.
+        let read = |path| fs::read_to_string(path).unwrap_or_default();
+        Self::resolve(exec, &read("/etc/passwd"), &read("/etc/group"))
+            .map_err(|problem| Failure::new(FailureKind::Other, problem))
+    }
+
+    fn resolve(exec: &Exec, passwd: &str, group_file: &str) -> Result<Self, String> {
+        let (user, group) = exec.user.split_once(':').unwrap_or((&exec.user, ""));
+        let own = rustix::process::getuid().as_raw().to_string();
+        let user = if user.is_empty() { &own } else { user };
+        let entry = find(passwd, user, 0).or_else(|| find(passwd, user, 2));
+        let field = |at: usize| entry.as_ref().and_then(|fields| fields.get(at).copied());
+        let uid = id(field(2).unwrap_or(user))
+            .ok_or_else(|| format!("the container has no user {user:?}: see its /etc/passwd"))?;
+        if exec.never_root && uid == 0 {
+            return Err(
+                "the user is root, which the pod forbids: securityContext.runAsNonRoot".into()
+            );
+        }
+        let mut groups = exec.groups.clone();
+        let gid = if group.is_empty() {
+            let is_member = |members: &str| members.split(',').any(|it| Some(it) == field(0));
+            groups.extend(entries(group_file).filter_map(|fields| match fields[..] {
+                [_, _, gid, members, ..] if is_member(members) => id(gid),
+                _ => None,
+            }));
+            field(3).and_then(id).unwrap_or(0)
+        } else {
+            let named = find(group_file, group, 0).and_then(|fields| fields.get(2).copied());
+            id(named.unwrap_or(group)).ok_or_else(|| {
+                format!("the container has no group {group:?}: see its /etc/group")
+            })?
+        };
+        groups.push(gid);
+        groups.retain(|gid| *gid != u32::MAX);
+        groups.sort_unstable();
+        groups.dedup();
+        let home = field(5).filter(|home| !home.is_empty()).unwrap_or("/").to_owned();
+        let is_inherited = exec.user.is_empty() && exec.groups.is_empty();
+        Ok(Self {
+            uid,
+            gid,
+            groups: groups.into_iter().map(Gid::from_raw).collect(),
+            home,
+            is_inherited,
+        })
+    }
+
+    /// Makes the calling thread this user, for good. System calls only.
+    pub(super) fn assume(&self) -> io::Result<()> {
+        if self.is_inherited {
+            return Ok(());
+        }
+        set_thread_groups(&self.groups)?;
+        set_thread_gid(Gid::from_raw(self.gid))?;
+        Ok(set_thread_uid(Uid::from_raw(self.uid))?)
+    }
+}
+
+/// To the kernel the highest number means "unchanged", which is root.
+fn id(text: &str) -> Option<u32> {
+    text.parse().ok().filter(|id| *id != u32::MAX)
+}
+
+fn entries(file: &str) -> impl Iterator<Item = Vec<&str>> {
+    file.lines().map(|line| line.split(':').collect())
+}
+
+fn find<'a>(file: &'a str, value: &str, column: usize) -> Option<Vec<&'a str>> {
+    entries(file).find(|fields| fields.get(column) == Some(&value))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn resolve(user: &str, never_root: bool) -> Result<(u32, u32, Vec<u32>, String), String> {
+        let passwd = "root:x:0:0::/root:/bin/sh\nbroken\napp:x:1000:100::/home/app:/bin/sh\n";
+        let exec = Exec { user: user.into(), groups: vec![7], never_root, ..Exec::default() };
+        let user = User::resolve(&exec, passwd, "users:x:100:\naudio:x:29:other,app\n")?;
+        Ok((user.uid, user.gid, user.groups.iter().map(|it| it.as_raw()).collect(), user.home))
+    }
+
+    #[test]
+    fn users_and_groups_are_found_by_name_or_number() {
+        assert_eq!(resolve("0", false), Ok((0, 0, vec![0, 7], "/root".into())));
+        assert_eq!(resolve("app", true), Ok((1000, 100, vec![7, 29, 100], "/home/app".into())));
+        assert_eq!(resolve("1000", true), resolve("app", true));
+        assert_eq!(resolve("app:audio", true), Ok((1000, 29, vec![7, 29], "/home/app".into())));
+        assert_eq!(resolve("5:6", true), Ok((5, 6, vec![6, 7], "/".into())));
+    }
+
+    #[test]
+    fn unknown_reserved_and_forbidden_users_are_refused() {
+        for (user, problem) in [
+            ("nobody", "no user"),
+            ("4294967295", "no user"),
+            ("app:none", "no group"),
+            ("root", "runAsNonRoot"),
+        ] {
+            assert!(resolve(user, true).unwrap_err().contains(problem), "{user}");
+        }
+    }
+}

@@ -1,0 +1,205 @@
+//! The calling half of the protocol. Each call takes a connection of its own, and trusts nothing that it reads.
+
+use std::{future::pending, io, net::SocketAddr, time::Duration};
+
+use boss_base::archive::{Place, Totals};
+use bytes::Bytes;
+use tokio::{
+    io::{AsyncWrite, AsyncWriteExt},
+    sync::{Semaphore, mpsc},
+};
+
+use crate::{
+    process::{Control, Input, Io, Output},
+    protocol::{
+        ANSWER_BYTES_MAX, CHUNK_BYTES, Exec, Exit, Failure, FailureKind, Frame, Unpack, Usage,
+        WINDOW, machine,
+    },
+    server::ByteStream,
+};
+
+/// For the server's first frame. Calls wait while a VM boots, which may be under emulation.
+const HELLO_MAX: Duration = Duration::from_secs(120);
+
+/// Runs a command beside the main process. Dropping the future hangs up on it.
+pub async fn exec(stream: impl ByteStream, exec: Exec, io: Io) -> Exit {
+    exchange(stream, "exec", Frame::Exec(exec), io, || ())
+        .await
+        .map_or_else(Exit::Failed, Exit::from)
+}
+
+/// Starts the main process or attaches to it, and calls `started` once it runs. Dropping the future leaves it running.
+pub async fn main(stream: impl ByteStream, exec: Exec, io: Io, started: impl FnOnce()) -> Exit {
+    let result = exchange(stream, "main", Frame::Main(exec), io, started).await;
+    result.map_or_else(Exit::Failed, Exit::from)
+}
+
+/// Sends a signal to the main process.
+pub async fn signal(stream: impl ByteStream, number: i32) -> Result<(), Failure> {
+    open(stream, "signal", Frame::Signal(number)).await.map(drop)
+}
+
+/// Turns `stream` into a TCP connection from inside the sandbox.
+pub async fn dial<S: ByteStream>(stream: S, address: SocketAddr) -> Result<S, Failure> {
+    open(stream, "dial", Frame::Dial(address.to_string())).await
+}
+
+/// Turns `stream` into the connection for one file operation.
+pub async fn files<S: ByteStream>(stream: S, request: Bytes) -> Result<S, Failure> {
+    open(stream, "files", Frame::Files(request)).await
+}
+
+/// Receives a tar archive of `path` as standard output.
+pub async fn pack(stream: impl ByteStream, path: &str, io: Io) -> Result<Totals, Failure> {
+    totals(exchange(stream, "pack", Frame::Pack(path.to_owned()), io, || ()).await?)
+}
+
+/// Extracts the input, a tar archive, at `path`.
+pub async fn unpack(
+    stream: impl ByteStream,
+    path: &str,
+    place: Place,
+    io: Io,
+) -> Result<Totals, Failure> {
+    let call = Frame::Unpack(Unpack { path: path.to_owned(), inside: place == Place::Inside });
+    totals(exchange(stream, "unpack", call, io, || ()).await?)
+}
+
+/// The CPU time and memory of the sandbox's processes.
+pub async fn usage(mut stream: impl ByteStream) -> Result<Usage, Failure> {
+    begin(&mut stream, "usage", Frame::ReadUsage(())).await?;
+    match next(&mut stream).await? {
+        Frame::Usage(usage) => Ok(usage),
+        other => Err(Failure::of(other)),
+    }
+}
+
+/// Has a VM's agent act on the VM itself.
+pub async fn machine(
+    mut stream: impl ByteStream,
+    request: machine::Request,
+) -> Result<machine::Response, Failure> {
+    begin(&mut stream, "machine", Frame::Machine(Box::new(request))).await?;
+    match next(&mut stream).await? {
+        Frame::MachineDone(response) => Ok(response),
+        other => Err(Failure::of(other)),
+    }
+}
+
+fn totals(result: Frame) -> Result<Totals, Failure> {
+    match result {
+        Frame::Totals(it) => {
+            Ok(Totals { entries: it.entries, bytes: it.bytes, skipped: it.skipped })
+        }
+        other => Err(Failure::of(other)),
+    }
+}
+
+async fn open<S: ByteStream>(mut stream: S, feature: &str, call: Frame) -> Result<S, Failure> {
+    begin(&mut stream, feature, call).await?;
+    match next(&mut stream).await? {
+        Frame::Done(()) => Ok(stream),
+        other => Err(Failure::of(other)),
+    }
+}
+
+async fn begin(stream: &mut impl ByteStream, feature: &str, call: Frame) -> Result<(), Failure> {
+    let greeting = async {
+        call.write(stream).await.map_err(lost)?;
+        next(stream).await
+    };
+    match tokio::time::timeout(HELLO_MAX, greeting).await {
+        Ok(Ok(Frame::Hello(hello))) if hello.features.iter().any(|it| it == feature) => Ok(()),
+        Ok(Ok(Frame::Hello(_))) => Err(Failure::unsupported(feature)),
+        Ok(other) => Err(Failure::of(other?)),
+        Err(_) => Err(Failure::new(FailureKind::TimedOut, "the guest does not answer")),
+    }
+}
+
+async fn next(reader: &mut (impl tokio::io::AsyncRead + Unpin)) -> Result<Frame, Failure> {
+    loop {
+        if let Some(frame) = Frame::read(reader, ANSWER_BYTES_MAX).await.map_err(lost)? {
+            return Ok(frame);
+        }
+    }
+}
+
+fn lost(error: io::Error) -> Failure {
+    let message = match error.kind() {
+        io::ErrorKind::InvalidData => format!("the guest violated the protocol: {error}"),
+        _ => "the connection to the guest was lost".to_owned(),
+    };
+    Failure::new(FailureKind::Lost, message)
+}
+
+/// Makes a call that has input and output, and returns its result.
+async fn exchange(
+    mut stream: impl ByteStream,
+    feature: &str,
+    call: Frame,
+    io: Io,
+    started: impl FnOnce(),
+) -> Result<Frame, Failure> {
+    begin(&mut stream, feature, call).await?;
+    let (mut reader, writer) = tokio::io::split(stream);
+    let Io { input, control, output } = io;
+    let window = Semaphore::new(WINDOW);
+    let mut started = Some(started);
+    let receive = async {
+        loop {
+            // A caller that has stopped reading may still want the result.
+            match next(&mut reader).await? {
+                Frame::Stdout(bytes) => drop(output.send(Output::Stdout(bytes)).await),
+                Frame::Stderr(bytes) => drop(output.send(Output::Stderr(bytes)).await),
+                Frame::Ack(()) => window.add_permits((window.available_permits() < WINDOW).into()),
+                Frame::Started(()) => started.take().map_or((), |started| started()),
+                result => return Ok(result),
+            }
+        }
+    };
+    let send = async {
+        // A server that has stopped reading has sent its result.
+        let _ = send(writer, input, control, &window).await;
+        pending().await
+    };
+    tokio::select! {
+        result = receive => result,
+        never = send => never,
+    }
+}
+
+async fn send(
+    mut writer: impl AsyncWrite + Unpin,
+    mut input: mpsc::Receiver<Input>,
+    mut control: mpsc::Receiver<Control>,
+    window: &Semaphore,
+) -> io::Result<()> {
+    let (mut unsent, mut has_input) = (Bytes::new(), true);
+    loop {
+        let frame = tokio::select! {
+            biased;
+            control = control.recv() => match control {
+                Some(Control::Resize(size)) => Frame::Resize(size),
+                Some(Control::Signal(number)) => Frame::Signal(number),
+                Some(Control::Detach) => Frame::Detach(()),
+                None => return writer.shutdown().await,
+            },
+            Ok(permit) = window.acquire(), if !unsent.is_empty() => {
+                permit.forget();
+                Frame::Stdin(unsent.split_to(unsent.len().min(CHUNK_BYTES)))
+            }
+            next = input.recv(), if has_input && unsent.is_empty() => {
+                has_input = matches!(next, Some(Input::Data(_)));
+                match next {
+                    Some(Input::Data(bytes)) => {
+                        unsent = bytes;
+                        continue;
+                    }
+                    Some(Input::End) => Frame::StdinEnd(()),
+                    None => continue,
+                }
+            }
+        };
+        frame.write(&mut writer).await?;
+    }
+}

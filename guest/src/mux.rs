@@ -1,0 +1,186 @@
+//! Many byte streams over a VM's one serial port, each with flow control of its own. Only the host opens streams.
+//!
+//! A restored VM may have stopped in the middle of a packet, in either direction. So the host begins with padding that completes
+//! any packet, and a random number; the guest drops its streams and repeats the number, and the host skips all before it.
+
+mod packet;
+mod streams;
+
+use std::{convert::Infallible, io};
+
+use bytes::{Buf, Bytes, BytesMut};
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt},
+    net::UnixListener,
+    sync::mpsc,
+};
+use tokio_util::sync::CancellationToken;
+
+pub use self::streams::Stream;
+use self::{
+    packet::{Kind, PACKET_BYTES_MAX, Packet},
+    streams::{Ends, Streams},
+};
+use crate::{
+    protocol::invalid,
+    server::{self, ByteStream},
+};
+
+/// Of what a restored guest had still to send.
+const SKIPPED_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The host's handle. Clones share the port.
+#[derive(Debug, Clone)]
+pub struct Mux {
+    opened: mpsc::UnboundedSender<Ends>,
+}
+
+impl Mux {
+    /// A new stream. It ends at once if too many are open.
+    pub fn open(&self) -> io::Result<Stream> {
+        let (stream, ends) = streams::pair();
+        self.opened.send(ends).map_err(|_| io::Error::other("the guest's port is closed"))?;
+        Ok(stream)
+    }
+
+    /// Carries every connection on `listener` to the guest.
+    pub async fn forward(&self, listener: &UnixListener) -> Infallible {
+        server::accept(listener, |caller| {
+            let stream = self.open();
+            async move {
+                if let Ok(stream) = stream {
+                    server::copy_both_ways(caller, stream).await;
+                }
+            }
+        })
+        .await
+    }
+}
+
+/// Waits until the guest answers, however long that takes. The future that is returned carries the streams, and ends when the
+/// port closes or the guest violates the protocol.
+pub async fn connect<P: ByteStream + 'static>(
+    mut port: P,
+) -> io::Result<(Mux, impl Future<Output = io::Error> + Send + use<P>)> {
+    let nonce = Bytes::copy_from_slice(&rand::random::<[u8; 16]>());
+    let mut sync = Vec::new();
+    Packet { kind: Kind::Sync, stream: 0, payload: nonce }.encode(&mut sync);
+    port.write_all(&[&[0; PACKET_BYTES_MAX][..], &sync].concat()).await?;
+    let buffer = skip_past(&mut port, &sync).await?;
+    let (opened, to_open) = mpsc::unbounded_channel();
+    Ok((Mux { opened }, async move {
+        let (reader, mut writer) = tokio::io::split(port);
+        let (streams, packets) = Streams::new();
+        tokio::select! {
+            Err(error) = read_as_host(reader, buffer, streams, to_open) => error,
+            Err(error) = write(&mut writer, packets) => error,
+        }
+    }))
+}
+
+/// Returns what came after `mark`.
+async fn skip_past(port: &mut (impl AsyncRead + Unpin), mark: &[u8]) -> io::Result<BytesMut> {
+    let (mut buffer, mut skipped) = (BytesMut::new(), 0);
+    while skipped < SKIPPED_BYTES_MAX {
+        fill(port, &mut buffer).await?;
+        if let Some(at) = buffer.windows(mark.len()).position(|window| window == mark) {
+            return Ok(buffer.split_off(at + mark.len()));
+        }
+        let unwanted = buffer.len().saturating_sub(mark.len());
+        buffer.advance(unwanted);
+        skipped += unwanted;
+    }
+    Err(invalid("the guest floods its port and does not answer"))
+}
+
+async fn read_as_host(
+    mut reader: impl AsyncRead + Unpin,
+    mut buffer: BytesMut,
+    mut streams: Streams,
+    mut to_open: mpsc::UnboundedReceiver<Ends>,
+) -> io::Result<Infallible> {
+    let mut last_id = 0_u32;
+    loop {
+        while let Some(packet) = Packet::decode(&mut buffer)? {
+            streams.deliver(packet)?;
+        }
+        tokio::select! {
+            filled = fill(&mut reader, &mut buffer) => filled?,
+            Some(ends) = to_open.recv() => {
+                last_id = last_id.wrapping_add(1);
+                streams.open(last_id, ends);
+            }
+            () = streams.forget_one() => {}
+        }
+    }
+}
+
+/// The guest's side: calls `accept` for each stream that the host opens. The token is cancelled when a new host connects, before
+/// the streams of the old one end.
+pub async fn listen(
+    port: impl ByteStream,
+    mut accept: impl FnMut(Stream, CancellationToken),
+) -> io::Error {
+    let (mut reader, mut writer) = tokio::io::split(port);
+    let (sessions, mut next_session) = mpsc::unbounded_channel();
+    let writing = async {
+        while let Some(packets) = next_session.recv().await {
+            write(&mut writer, packets).await?;
+        }
+        Ok(())
+    };
+    let reading = async {
+        let (mut streams, _) = Streams::new();
+        let (mut buffer, mut replaced) = (BytesMut::new(), CancellationToken::new());
+        loop {
+            match Packet::decode(&mut buffer) {
+                Ok(Some(sync @ Packet { kind: Kind::Sync, .. })) => {
+                    std::mem::take(&mut replaced).cancel();
+                    let packets;
+                    (streams, packets) = Streams::new();
+                    streams.send_first(sync);
+                    let _ = sessions.send(packets);
+                }
+                Ok(Some(Packet { kind: Kind::Open, stream: id, .. })) => {
+                    let (stream, ends) = streams::pair();
+                    streams.accept(id, ends);
+                    accept(stream, replaced.clone());
+                }
+                Ok(Some(packet)) => streams.deliver(packet)?,
+                // Padding has completed it.
+                Err(_) => {}
+                Ok(None) => tokio::select! {
+                    filled = fill(&mut reader, &mut buffer) => filled?,
+                    () = streams.forget_one() => {}
+                },
+            }
+        }
+    };
+    tokio::select! {
+        Err::<Infallible, _>(error) = reading => error,
+        Err(error) = writing => error,
+    }
+}
+
+/// Cancel safe.
+async fn fill(reader: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<()> {
+    buffer.reserve(PACKET_BYTES_MAX);
+    match reader.read_buf(buffer).await? {
+        0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the guest's port was closed")),
+        _ => Ok(()),
+    }
+}
+
+/// Writes what is waiting together: each write to a virtual port is expensive.
+async fn write(
+    writer: &mut (impl AsyncWrite + Unpin),
+    mut packets: mpsc::Receiver<Packet>,
+) -> io::Result<()> {
+    let (mut waiting, mut bytes) = (Vec::new(), Vec::new());
+    while packets.recv_many(&mut waiting, 8).await > 0 {
+        bytes.clear();
+        waiting.drain(..).for_each(|packet| packet.encode(&mut bytes));
+        writer.write_all(&bytes).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,99 @@
+//! One packet on the port: kind (1 byte), stream (4), length (2), payload, and a trailer (1). Numbers are little-endian; zeros
+//! between packets are padding. Frozen into snapshots of VMs.
+
+use std::io;
+
+use bytes::{Buf, Bytes, BytesMut};
+
+use crate::protocol::invalid;
+
+pub(super) const PAYLOAD_BYTES_MAX: usize = 32 * 1024;
+pub(super) const PACKET_BYTES_MAX: usize = HEADER_BYTES + PAYLOAD_BYTES_MAX + 1;
+const HEADER_BYTES: usize = 7;
+/// Not zero, which tells a whole packet from one that padding has completed.
+const TRAILER: u8 = 0xb5;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Kind {
+    /// From a new host, and back.
+    Sync = 1,
+    Open = 2,
+    Data = 3,
+    /// Half a window of data packets has been consumed.
+    Credit = 4,
+    /// The sender writes no more.
+    End = 5,
+    /// The sender reads no more.
+    Stop = 6,
+}
+
+const KINDS: [Kind; 6] = [Kind::Sync, Kind::Open, Kind::Data, Kind::Credit, Kind::End, Kind::Stop];
+
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Packet {
+    pub(super) kind: Kind,
+    pub(super) stream: u32,
+    pub(super) payload: Bytes,
+}
+
+impl Packet {
+    pub(super) fn empty(kind: Kind, stream: u32) -> Self {
+        Self { kind, stream, payload: Bytes::new() }
+    }
+
+    pub(super) fn encode(&self, into: &mut Vec<u8>) {
+        let length = u16::try_from(self.payload.len()).expect("at most PAYLOAD_BYTES_MAX");
+        into.push(self.kind as u8);
+        into.extend_from_slice(&self.stream.to_le_bytes());
+        into.extend_from_slice(&length.to_le_bytes());
+        into.extend_from_slice(&self.payload);
+        into.push(TRAILER);
+    }
+
+    /// Takes the next packet if it is whole. An error consumes at least one byte.
+    pub(super) fn decode(buffer: &mut BytesMut) -> io::Result<Option<Self>> {
+        // By blocks first: under emulation, a loop over all the padding would delay each start.
+        while buffer.starts_with(&[0; 512]) {
+            buffer.advance(512);
+        }
+        buffer.advance(buffer.iter().take_while(|byte| **byte == 0).count());
+        let Some(mut header) = buffer.get(..HEADER_BYTES) else { return Ok(None) };
+        let (kind, stream, length) = (header.get_u8(), header.get_u32_le(), header.get_u16_le());
+        let kind = KINDS.into_iter().find(|known| *known as u8 == kind);
+        let end = HEADER_BYTES + usize::from(length);
+        let Some(kind) = kind.filter(|_| end < PACKET_BYTES_MAX) else {
+            buffer.advance(1);
+            return Err(invalid("the guest sent garbage on its port"));
+        };
+        if buffer.len() <= end {
+            return Ok(None);
+        }
+        // A copy, so that a small packet that waits does not hold on to a large buffer.
+        let payload = Bytes::copy_from_slice(&buffer[HEADER_BYTES..end]);
+        buffer.advance(end);
+        match buffer.get_u8() {
+            TRAILER => Ok(Some(Self { kind, stream, payload })),
+            _ => Err(invalid("the guest sent a damaged packet on its port")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn padding_drops_a_packet_that_was_cut_anywhere_and_no_other() {
+        let cut = Packet { kind: Kind::Data, stream: 0x0102_0304, payload: vec![3; 300].into() };
+        let next = Packet { kind: Kind::Sync, stream: 0, payload: "nonce".into() };
+        let mut whole = Vec::new();
+        cut.encode(&mut whole);
+        for at in 0..whole.len() {
+            let mut bytes = [&whole[..at], &[0; PACKET_BYTES_MAX]].concat();
+            next.encode(&mut bytes);
+            let mut buffer = BytesMut::from(&bytes[..]);
+            let found = std::iter::from_fn(|| Packet::decode(&mut buffer).transpose());
+            assert_eq!(found.flatten().collect::<Vec<_>>(), std::slice::from_ref(&next), "{at}");
+        }
+    }
+}

@@ -1,0 +1,159 @@
+//! The streams of one connection between host and guest. Delivering a packet never waits, so no stream holds up another.
+
+use std::{collections::HashMap, future::pending, io, sync::Arc};
+
+use bytes::{Bytes, BytesMut};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt, DuplexStream, Join, duplex},
+    sync::{Semaphore, mpsc},
+    task::JoinSet,
+};
+
+use super::packet::{Kind, PAYLOAD_BYTES_MAX, Packet};
+use crate::protocol::invalid;
+
+/// Data packets of one stream that may be on their way.
+const WINDOW: usize = 16;
+/// With [`WINDOW`], bounds what a guest can make its follower hold. The guest may know of more that the host has closed.
+const STREAMS_MAX: usize = 512;
+
+/// One stream. A shutdown closes only the sending half.
+pub type Stream = Join<DuplexStream, DuplexStream>;
+
+/// The other ends of a [`Stream`]. There are two pipes, so that each direction can close alone.
+#[derive(Debug)]
+pub(super) struct Ends {
+    incoming: DuplexStream,
+    outgoing: DuplexStream,
+}
+
+pub(super) fn pair() -> (Stream, Ends) {
+    let (reader, incoming) = duplex(2 * PAYLOAD_BYTES_MAX);
+    let (writer, outgoing) = duplex(2 * PAYLOAD_BYTES_MAX);
+    (tokio::io::join(reader, writer), Ends { incoming, outgoing })
+}
+
+/// Dropping it ends them all.
+pub(super) struct Streams {
+    packets: mpsc::Sender<Packet>,
+    open: HashMap<u32, Entry>,
+    tasks: JoinSet<u32>,
+}
+
+struct Entry {
+    /// None after the peer's end.
+    inbox: Option<mpsc::Sender<Bytes>>,
+    credit: Arc<Semaphore>,
+}
+
+impl Streams {
+    /// Also returns the packets to send.
+    pub(super) fn new() -> (Self, mpsc::Receiver<Packet>) {
+        let (packets, to_send) = mpsc::channel(WINDOW);
+        (Self { packets, open: HashMap::new(), tasks: JoinSet::new() }, to_send)
+    }
+
+    pub(super) fn send_first(&self, packet: Packet) {
+        let _ = self.packets.try_send(packet);
+    }
+
+    pub(super) fn open(&mut self, id: u32, ends: Ends) {
+        if self.open.len() < STREAMS_MAX && !self.open.contains_key(&id) {
+            self.add(id, ends, Some(Packet::empty(Kind::Open, id)));
+        }
+    }
+
+    pub(super) fn accept(&mut self, id: u32, ends: Ends) {
+        self.add(id, ends, None);
+    }
+
+    fn add(&mut self, id: u32, ends: Ends, first: Option<Packet>) {
+        let (inbox, received) = mpsc::channel(WINDOW);
+        let credit = Arc::new(Semaphore::new(WINDOW));
+        self.open.insert(id, Entry { inbox: Some(inbox), credit: Arc::clone(&credit) });
+        let packets = self.packets.clone();
+        self.tasks.spawn(async move {
+            if let Some(first) = first {
+                let _ = packets.send(first).await;
+            }
+            tokio::join!(
+                send(id, ends.outgoing, &credit, &packets),
+                receive(id, ends.incoming, received, &packets)
+            );
+            id
+        });
+    }
+
+    /// Fails if the peer violates the protocol.
+    pub(super) fn deliver(&mut self, packet: Packet) -> io::Result<()> {
+        match (packet.kind, self.open.get_mut(&packet.stream)) {
+            (Kind::Sync | Kind::Open, _) => return Err(invalid("the guest sent a host's packet")),
+            // Both directions have been closed here meanwhile.
+            (_, None) => {}
+            (Kind::Data, Some(entry)) => {
+                let sent = entry.inbox.as_ref().map(|inbox| inbox.try_send(packet.payload));
+                if let Some(Err(mpsc::error::TrySendError::Full(_))) = sent {
+                    return Err(invalid("the guest floods its port"));
+                }
+            }
+            (Kind::Credit, Some(Entry { credit, .. })) => {
+                credit.add_permits(
+                    (WINDOW / 2).min(WINDOW.saturating_sub(credit.available_permits())),
+                );
+            }
+            (Kind::End, Some(entry)) => entry.inbox = None,
+            (Kind::Stop, Some(entry)) => entry.credit.close(),
+        }
+        Ok(())
+    }
+
+    /// Waits until a stream has ended. Cancel safe.
+    pub(super) async fn forget_one(&mut self) {
+        match self.tasks.join_next().await {
+            Some(Ok(id)) => drop(self.open.remove(&id)),
+            Some(Err(_)) => {}
+            None => pending().await,
+        }
+    }
+}
+
+async fn send(id: u32, mut from: DuplexStream, credit: &Semaphore, packets: &mpsc::Sender<Packet>) {
+    let mut buffer = BytesMut::new();
+    loop {
+        buffer.reserve(PAYLOAD_BYTES_MAX);
+        let mut limited = (&mut from).take(PAYLOAD_BYTES_MAX as u64);
+        if !matches!(limited.read_buf(&mut buffer).await, Ok(1..)) {
+            break;
+        }
+        let Ok(permit) = credit.acquire().await else { break };
+        permit.forget();
+        let payload = buffer.split().freeze();
+        let _ = packets.send(Packet { kind: Kind::Data, stream: id, payload }).await;
+    }
+    let _ = packets.send(Packet::empty(Kind::End, id)).await;
+}
+
+async fn receive(
+    id: u32,
+    mut to: DuplexStream,
+    mut received: mpsc::Receiver<Bytes>,
+    packets: &mpsc::Sender<Packet>,
+) {
+    for consumed in (1..=WINDOW / 2).cycle() {
+        let bytes = tokio::select! {
+            next = received.recv() => match next {
+                Some(bytes) => bytes,
+                None => return,
+            },
+            // Nothing is written in this direction: the stream has been dropped.
+            _ = to.read_u8() => break,
+        };
+        if to.write_all(&bytes).await.is_err() {
+            break;
+        }
+        if consumed == WINDOW / 2 {
+            let _ = packets.send(Packet::empty(Kind::Credit, id)).await;
+        }
+    }
+    let _ = packets.send(Packet::empty(Kind::Stop, id)).await;
+}

@@ -1,0 +1,424 @@
+//! The messages of the guest protocol: protobuf, each after its length as four bytes in little-endian order.
+//!
+//! A connection carries one call. The server sends [`Hello`] and the client its call, neither waiting for the other; input and
+//! output follow, and the server's last frame is the result.
+//!
+//! Snapshots of VMs hold old agents, so the protocol only grows: no tag is changed or reused, unknown frames are skipped, and
+//! whatever must not be skipped gets a name in [`FEATURES`].
+
+pub mod machine;
+
+use std::{fmt, io};
+
+use bytes::Bytes;
+use prost::Message;
+use rustix::process::Resource;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+
+/// Raised with each release that adds a feature.
+pub const VERSION: u32 = 1;
+/// The calls of this release.
+pub const FEATURES: [&str; 9] =
+    ["exec", "main", "signal", "dial", "pack", "unpack", "files", "usage", "machine"];
+/// Of the data in one frame.
+pub const CHUNK_BYTES: usize = 64 * 1024;
+/// Frames of input that may be unacknowledged. The server has room for them, so it always gets to the signals behind them.
+pub const WINDOW: usize = 8;
+/// Of a frame to a server: more than the kernel takes as a command with its environment.
+pub const CALL_BYTES_MAX: usize = 8 * 1024 * 1024;
+/// Of a frame from a server.
+pub const ANSWER_BYTES_MAX: usize = 2 * CHUNK_BYTES;
+/// Of the message of a [`Failure`].
+const MESSAGE_CHARS_MAX: usize = 3_000;
+
+#[derive(Message)]
+struct Envelope {
+    #[prost(
+        oneof = "Frame",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 20, 21, 22, 23, 40, 41, 42, 43, 44, 60, 61, 62, 63, 64, 65, 66, 67"
+    )]
+    frame: Option<Frame>,
+}
+
+/// One message in either direction.
+#[derive(Clone, PartialEq, prost::Oneof)]
+pub enum Frame {
+    /// Call: run a command beside the main process.
+    #[prost(message, tag = "1")]
+    Exec(Exec),
+    /// Call: start the main process, or attach to it if it has been started.
+    #[prost(message, tag = "2")]
+    Main(Exec),
+    /// Call: signal the main process. During another call: signal its process.
+    #[prost(int32, tag = "3")]
+    Signal(i32),
+    /// Call: connect to this TCP address. After [`Frame::Done`] the connection carries its bytes.
+    #[prost(string, tag = "4")]
+    Dial(String),
+    /// Call: send a tar archive of this path as output.
+    #[prost(string, tag = "5")]
+    Pack(String),
+    /// Call: extract the input, a tar archive.
+    #[prost(message, tag = "6")]
+    Unpack(Unpack),
+    /// Call: the file operation of this encoded `boss_files::Start`. After [`Frame::Done`] the connection carries its messages.
+    #[prost(bytes = "bytes", tag = "7")]
+    Files(Bytes),
+    /// Call: report [`Frame::Usage`].
+    #[prost(message, tag = "8")]
+    ReadUsage(()),
+    /// Call: act on the VM itself.
+    #[prost(message, tag = "9")]
+    Machine(Box<machine::Request>),
+
+    /// Input; see [`WINDOW`].
+    #[prost(bytes = "bytes", tag = "20")]
+    Stdin(Bytes),
+    /// The end of the input.
+    #[prost(message, tag = "21")]
+    StdinEnd(()),
+    /// A new size of the terminal.
+    #[prost(message, tag = "22")]
+    Resize(Size),
+    /// The process is to go on without the client. Answered with exit code 0.
+    #[prost(message, tag = "23")]
+    Detach(()),
+
+    /// The server's first frame.
+    #[prost(message, tag = "40")]
+    Hello(Hello),
+    /// The main process runs.
+    #[prost(message, tag = "41")]
+    Started(()),
+    /// One frame of input has been consumed.
+    #[prost(message, tag = "42")]
+    Ack(()),
+    /// Standard output, or the terminal's.
+    #[prost(bytes = "bytes", tag = "43")]
+    Stdout(Bytes),
+    /// Standard error.
+    #[prost(bytes = "bytes", tag = "44")]
+    Stderr(Bytes),
+
+    /// Result: success.
+    #[prost(message, tag = "60")]
+    Done(()),
+    /// Result: the call failed.
+    #[prost(message, tag = "61")]
+    Failure(Failure),
+    /// Result: the process exited with this code.
+    #[prost(int32, tag = "62")]
+    Exited(i32),
+    /// Result: this signal killed the process.
+    #[prost(int32, tag = "63")]
+    Killed(i32),
+    /// Result: the kernel killed the process for lack of memory.
+    #[prost(message, tag = "64")]
+    OutOfMemory(()),
+    /// Result of a copy.
+    #[prost(message, tag = "65")]
+    Totals(Totals),
+    /// Result of [`Frame::ReadUsage`].
+    #[prost(message, tag = "66")]
+    Usage(Usage),
+    /// Result of [`Frame::Machine`].
+    #[prost(message, tag = "67")]
+    MachineDone(machine::Response),
+}
+
+/// What a server understands.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Hello {
+    /// Its [`VERSION`].
+    #[prost(uint32, tag = "1")]
+    pub version: u32,
+    /// Its [`FEATURES`].
+    #[prost(string, repeated, tag = "2")]
+    pub features: Vec<String>,
+}
+
+/// A process to start. For a command, what is empty is as for the main process.
+#[derive(Clone, PartialEq, Eq, Message)]
+#[prost(skip_debug)]
+pub struct Exec {
+    /// The program and its arguments.
+    #[prost(string, repeated, tag = "1")]
+    pub argv: Vec<String>,
+    /// `NAME=value`; the last of equal names counts. Those of a command are added to those of the main process.
+    #[prost(string, repeated, tag = "2")]
+    pub env: Vec<String>,
+    /// The working directory.
+    #[prost(string, tag = "3")]
+    pub working_dir: String,
+    /// `user` or `user:group`, as names in the sandbox or as numbers.
+    #[prost(string, tag = "4")]
+    pub user: String,
+    /// Supplementary groups. Of the main process only; they hold for commands too.
+    #[prost(uint32, repeated, tag = "5")]
+    pub groups: Vec<u32>,
+    /// Resource limits. Of the main process only; they hold for commands too.
+    #[prost(message, repeated, tag = "6")]
+    pub rlimits: Vec<Rlimit>,
+    /// The size of its terminal. Without one, it gets three pipes.
+    #[prost(message, optional, tag = "7")]
+    pub terminal: Option<Size>,
+    /// Input may follow.
+    #[prost(bool, tag = "8")]
+    pub has_input: bool,
+    /// Its output is discarded, and a successful start is reported as exit code 0.
+    #[prost(bool, tag = "9")]
+    pub background: bool,
+    /// Refuse to run as root. Of the main process only; it holds for commands too.
+    #[prost(bool, tag = "10")]
+    pub never_root: bool,
+    /// Set `no_new_privs`. Of the main process only; it holds for commands too.
+    #[prost(bool, tag = "11")]
+    pub no_new_privileges: bool,
+}
+
+/// Arguments and variables may hold secrets.
+impl fmt::Debug for Exec {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Exec").field("program", &self.argv.first()).finish_non_exhaustive()
+    }
+}
+
+/// One limit of getrlimit(2).
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Rlimit {
+    /// Its name without prefix, in lower case: `nofile`.
+    #[prost(string, tag = "1")]
+    pub resource: String,
+    /// The limit that applies; `u64::MAX` for none.
+    #[prost(uint64, tag = "2")]
+    pub soft: u64,
+    /// How far the process may raise it.
+    #[prost(uint64, tag = "3")]
+    pub hard: u64,
+}
+
+/// The resource that [`Rlimit::resource`], or a manifest, names.
+#[must_use]
+pub fn resource(name: &str) -> Option<Resource> {
+    Some(match name {
+        "as" => Resource::As,
+        "core" => Resource::Core,
+        "cpu" => Resource::Cpu,
+        "data" => Resource::Data,
+        "fsize" => Resource::Fsize,
+        "locks" => Resource::Locks,
+        "memlock" => Resource::Memlock,
+        "msgqueue" => Resource::Msgqueue,
+        "nice" => Resource::Nice,
+        "nofile" => Resource::Nofile,
+        "nproc" => Resource::Nproc,
+        "rss" => Resource::Rss,
+        "rtprio" => Resource::Rtprio,
+        "rttime" => Resource::Rttime,
+        "sigpending" => Resource::Sigpending,
+        "stack" => Resource::Stack,
+        _ => return None,
+    })
+}
+
+/// The size of a terminal, in characters.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Size {
+    /// Its height.
+    #[prost(uint32, tag = "1")]
+    pub rows: u32,
+    /// Its width.
+    #[prost(uint32, tag = "2")]
+    pub columns: u32,
+}
+
+/// Where an archive goes.
+#[derive(Clone, PartialEq, Eq, Message)]
+pub struct Unpack {
+    /// In the sandbox.
+    #[prost(string, tag = "1")]
+    pub path: String,
+    /// Into the directory at `path`, which is created if need be.
+    #[prost(bool, tag = "2")]
+    pub inside: bool,
+}
+
+/// What a copy consisted of.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Totals {
+    /// Files, directories and links.
+    #[prost(uint64, tag = "1")]
+    pub entries: u64,
+    /// In files.
+    #[prost(uint64, tag = "2")]
+    pub bytes: u64,
+    /// Devices, sockets and pipes.
+    #[prost(uint64, tag = "3")]
+    pub skipped: u64,
+}
+
+/// What all processes of a sandbox use.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub struct Usage {
+    /// CPU time since the start.
+    #[prost(uint64, tag = "1")]
+    pub cpu_micros: u64,
+    /// The working set.
+    #[prost(uint64, tag = "2")]
+    pub memory_bytes: u64,
+}
+
+/// Why a call failed.
+#[derive(Clone, PartialEq, Eq, Message, thiserror::Error)]
+#[error("{message}")]
+pub struct Failure {
+    /// Read it with `kind()`.
+    #[prost(enumeration = "FailureKind", tag = "1")]
+    pub kind: i32,
+    /// For the user.
+    #[prost(string, tag = "2")]
+    pub message: String,
+}
+
+/// What a caller can do about a [`Failure`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, prost::Enumeration)]
+#[repr(i32)]
+pub enum FailureKind {
+    /// Only the message tells.
+    Other = 0,
+    /// The program does not exist.
+    NotFound = 1,
+    /// The program exists and cannot be executed.
+    NotExecutable = 2,
+    /// The main process does not run.
+    NotRunning = 3,
+    /// The server does not have this call.
+    Unsupported = 4,
+    /// Nothing listens on the port.
+    Refused = 5,
+    /// No answer came in time.
+    TimedOut = 6,
+    /// The connection broke, so the outcome is unknown.
+    Lost = 7,
+}
+
+impl Failure {
+    /// Shortens the message and replaces its control characters: it may come from a guest, and is shown on terminals.
+    pub fn new(kind: FailureKind, message: impl Into<String>) -> Self {
+        let printable = |it: char| if it.is_control() && it != '\n' { ' ' } else { it };
+        let message = message.into().chars().take(MESSAGE_CHARS_MAX).map(printable).collect();
+        Self { kind: kind.into(), message }
+    }
+
+    /// Of a server that lacks `what`.
+    #[must_use]
+    pub fn unsupported(what: &str) -> Self {
+        Self::new(FailureKind::Unsupported, format!("this sandbox does not support {what}"))
+    }
+
+    /// The failure that a result stands for when it is not the expected one.
+    pub(crate) fn of(result: Frame) -> Self {
+        match result {
+            Frame::Failure(failure) => Self::new(failure.kind(), failure.message),
+            _ => Self::new(FailureKind::Lost, "the guest sent an unexpected answer"),
+        }
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        let kind = match error.kind() {
+            io::ErrorKind::ConnectionRefused => FailureKind::Refused,
+            io::ErrorKind::TimedOut => FailureKind::TimedOut,
+            _ => FailureKind::Other,
+        };
+        Self::new(kind, error.to_string())
+    }
+}
+
+/// How a process ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Exit {
+    /// It exited with this code.
+    Code(i32),
+    /// This signal killed it.
+    Signal(i32),
+    /// The kernel killed it for lack of memory.
+    OutOfMemory,
+    /// It never ran or, with [`FailureKind::Lost`], nobody knows how it ended.
+    Failed(Failure),
+}
+
+impl From<Exit> for Frame {
+    fn from(exit: Exit) -> Self {
+        match exit {
+            Exit::Code(code) => Self::Exited(code),
+            Exit::Signal(number) => Self::Killed(number),
+            Exit::OutOfMemory => Self::OutOfMemory(()),
+            Exit::Failed(failure) => Self::Failure(failure),
+        }
+    }
+}
+
+impl From<Frame> for Exit {
+    fn from(result: Frame) -> Self {
+        match result {
+            Frame::Exited(code @ 0..=255) => Self::Code(code),
+            Frame::Killed(number @ 1..=64) => Self::Signal(number),
+            Frame::OutOfMemory(()) => Self::OutOfMemory,
+            other => Self::Failed(Failure::of(other)),
+        }
+    }
+}
+
+impl Frame {
+    /// With its length before it.
+    #[must_use]
+    pub fn to_bytes(self) -> Vec<u8> {
+        let envelope = Envelope { frame: Some(self) };
+        let length = envelope.encoded_len();
+        let mut bytes = Vec::with_capacity(4 + length);
+        bytes.extend(u32::try_from(length).unwrap_or(u32::MAX).to_le_bytes());
+        envelope.encode(&mut bytes).expect("a vector grows");
+        bytes
+    }
+
+    /// Writes it.
+    pub async fn write(self, writer: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+        writer.write_all(&self.to_bytes()).await
+    }
+
+    /// Reads one frame and nothing beyond it; `None` for one of a later release. Not cancel safe.
+    pub async fn read(
+        reader: &mut (impl AsyncRead + Unpin),
+        bytes_max: usize,
+    ) -> io::Result<Option<Self>> {
+        let mut body = body(reader.read_u32_le().await?, bytes_max)?;
+        reader.read_exact(&mut body).await?;
+        decode(body)
+    }
+
+    /// [`Frame::read`] without a runtime.
+    pub fn read_blocking(reader: &mut impl io::Read, bytes_max: usize) -> io::Result<Option<Self>> {
+        let mut length = [0; 4];
+        reader.read_exact(&mut length)?;
+        let mut body = body(u32::from_le_bytes(length), bytes_max)?;
+        reader.read_exact(&mut body)?;
+        decode(body)
+    }
+}
+
+fn body(length: u32, bytes_max: usize) -> io::Result<Vec<u8>> {
+    match length as usize {
+        length if length <= bytes_max => Ok(vec![0; length]),
+        _ => Err(invalid(format!("a frame of {length} bytes is too long"))),
+    }
+}
+
+fn decode(body: Vec<u8>) -> io::Result<Option<Frame>> {
+    Ok(Envelope::decode(Bytes::from(body)).map_err(|error| invalid(error.to_string()))?.frame)
+}
+
+pub(crate) fn invalid(problem: impl Into<String>) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, problem.into())
+}

@@ -1,0 +1,64 @@
+//! `boss-node relay`: what a monitor starts in place of a command when its sandbox has a follower. It runs the command through the
+//! follower's socket and ends as the command did, so sessions and durable commands need no code for each class.
+
+use std::{
+    io::{self, Write},
+    process::ExitCode,
+};
+
+use nix::libc;
+use tokio::net::UnixStream;
+
+use crate::{
+    SOCKET, client, follower,
+    protocol::{Exit, FailureKind},
+    stdio,
+};
+
+/// The word that comes first on its command line.
+pub const COMMAND: &str = "relay";
+
+/// Runs in the sandbox's directory.
+#[must_use]
+pub fn run() -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let exit = runtime.and_then(|runtime| runtime.block_on(relay()));
+    match exit.unwrap_or_else(|error| Exit::Failed(error.into())) {
+        Exit::Code(code) => ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX)),
+        Exit::Signal(number) => die_of(number),
+        Exit::OutOfMemory => die_of(libc::SIGKILL),
+        Exit::Failed(failure) => {
+            // A terminal is in raw mode.
+            let end = if rustix::termios::isatty(io::stderr()) { "\r\n" } else { "\n" };
+            let _ = write!(io::stderr(), "{failure}{end}");
+            // As a shell and `docker run` have them.
+            ExitCode::from(match failure.kind() {
+                FailureKind::NotFound => 127,
+                FailureKind::NotExecutable => 126,
+                _ => 125,
+            })
+        }
+    }
+}
+
+async fn relay() -> io::Result<Exit> {
+    let [command] = follower::inherited()?;
+    let exec = follower::read_command(command)?;
+    let stream = UnixStream::connect(SOCKET).await?;
+    let (io, stdio) = stdio::bridge(exec.terminal.is_some())?;
+    Ok(tokio::join!(client::exec(stream, exec, io), stdio).0)
+}
+
+#[expect(unsafe_code, reason = "nix has no real-time signals")]
+fn die_of(number: i32) -> ExitCode {
+    // No process dies of these, whatever a guest says.
+    if ![libc::SIGSTOP, libc::SIGTSTP, libc::SIGTTIN, libc::SIGTTOU].contains(&number) {
+        let _ = nix::sys::prctl::set_dumpable(false);
+        // SAFETY: both take numbers, and the default action runs no code of ours.
+        unsafe {
+            libc::signal(number, libc::SIG_DFL);
+            libc::raise(number);
+        }
+    }
+    ExitCode::from(u8::try_from(128 + number).unwrap_or(u8::MAX))
+}

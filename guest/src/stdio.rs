@@ -1,0 +1,115 @@
+//! Makes this process stand for another: its standard streams, its signals and the size of its terminal become an [`Io`].
+
+use std::{
+    fs::File,
+    io::{self, Read, Write},
+    os::fd::AsFd,
+    task::Poll,
+    thread,
+};
+
+use bytes::Bytes;
+use nix::libc;
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::{mpsc, oneshot},
+};
+
+use crate::{
+    process::{self, Caller, Control, Input, Io, Output},
+    protocol::{CHUNK_BYTES, Size},
+};
+
+/// Beside the real-time signals. The others cannot be caught, or are about this process itself.
+const FORWARDED: [i32; 12] = [
+    libc::SIGHUP,
+    libc::SIGINT,
+    libc::SIGQUIT,
+    libc::SIGABRT,
+    libc::SIGUSR1,
+    libc::SIGUSR2,
+    libc::SIGALRM,
+    libc::SIGTERM,
+    libc::SIGCONT,
+    libc::SIGTSTP,
+    libc::SIGWINCH,
+    libc::SIGPWR,
+];
+
+/// The future must be polled for signals to be forwarded. It ends when the [`Io`]'s output is dropped and all of it is written.
+/// Needs a runtime. The monitor has put the terminal, if there is one, into raw mode.
+pub fn bridge(is_terminal: bool) -> io::Result<(Io, impl Future<Output = ()> + Send)> {
+    let (Caller { input, control, output }, io) = process::channel();
+    let numbers = FORWARDED.into_iter().chain(libc::SIGRTMIN()..=libc::SIGRTMAX());
+    let mut signals = numbers
+        .map(|number| Ok((number, signal(SignalKind::from_raw(number))?)))
+        .collect::<io::Result<Vec<_>>>()?;
+    // Threads, because a terminal is shared with others who do not expect O_NONBLOCK.
+    let (stdin, stdout, stderr) = (own(io::stdin())?, own(io::stdout())?, own(io::stderr())?);
+    let (written, all_written) = oneshot::channel::<()>();
+    thread::Builder::new().spawn(move || read(stdin, &input))?;
+    thread::Builder::new().spawn(move || {
+        write(output, stdout, stderr);
+        drop(written);
+    })?;
+    let forward = async move {
+        // The size may have changed before the handler was there.
+        let mut next = is_terminal.then_some(libc::SIGWINCH);
+        loop {
+            let event = match next {
+                Some(libc::SIGWINCH) if is_terminal => size().map(Control::Resize),
+                other => other.map(Control::Signal),
+            };
+            if let Some(event) = event {
+                let _ = control.send(event).await;
+            }
+            next = std::future::poll_fn(|context| {
+                let arrived = signals.iter_mut().find_map(|(number, signal)| {
+                    signal.poll_recv(context).is_ready().then_some(*number)
+                });
+                arrived.map_or(Poll::Pending, |number| Poll::Ready(Some(number)))
+            })
+            .await;
+        }
+    };
+    Ok((io, async {
+        tokio::select! {
+            _ = all_written => {}
+            () = forward => {}
+        }
+    }))
+}
+
+fn own(stream: impl AsFd) -> io::Result<File> {
+    Ok(stream.as_fd().try_clone_to_owned()?.into())
+}
+
+fn size() -> Option<Size> {
+    let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
+    Some(Size { rows: size.ws_row.into(), columns: size.ws_col.into() })
+}
+
+fn read(mut stdin: File, input: &mpsc::Sender<Input>) {
+    let mut buffer = vec![0; CHUNK_BYTES];
+    loop {
+        let data = match stdin.read(&mut buffer) {
+            Ok(length @ 1..) => Bytes::copy_from_slice(&buffer[..length]),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
+            Ok(_) | Err(_) => break,
+        };
+        if input.blocking_send(Input::Data(data)).is_err() {
+            return;
+        }
+    }
+    let _ = input.blocking_send(Input::End);
+}
+
+fn write(mut output: mpsc::Receiver<Output>, mut stdout: File, mut stderr: File) {
+    while let Some(next) = output.blocking_recv() {
+        // Without a reader, the exit status still counts.
+        let _ = match next {
+            Output::Stdout(bytes) => stdout.write_all(&bytes),
+            Output::Stderr(bytes) => stderr.write_all(&bytes),
+        };
+    }
+}

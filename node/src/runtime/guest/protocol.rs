@@ -1,0 +1,297 @@
+//! The guest of a sandbox that has a follower, by the guest protocol. What outlives a caller, sessions and the main process, is
+//! the monitor's as in every class.
+
+use std::{
+    fs::File,
+    future::pending,
+    io,
+    net::SocketAddr,
+    os::fd::AsRawFd,
+    path::PathBuf,
+    sync::atomic::{AtomicBool, Ordering},
+    time::Duration,
+};
+
+use boss_guest::{
+    SOCKET, client,
+    process::{self, Caller, Control},
+    protocol::{Exec, Exit, Failure, FailureKind, Size},
+};
+use boss_sandbox::{control, files};
+use bytes::Bytes;
+use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
+use tokio::{net::UnixStream, sync::mpsc};
+
+use super::{
+    AttachOptions, Command, Connection, DialError, Error, Guest, Input, Io, NamespaceGuest,
+    Outcome, Output, Place, Session, StartError, TerminalSize, Totals, Usage,
+};
+
+/// For a call that a guest answers from memory.
+const ANSWER_MAX: Duration = Duration::from_secs(10);
+const TERMINAL_TYPE: &str = "xterm";
+const SIGKILL: i32 = 9;
+
+/// The guest behind a follower's socket.
+#[derive(Debug, Clone)]
+pub struct ProtocolGuest {
+    dir: PathBuf,
+    /// Only for calls to the monitor: its other calls would reach the follower's namespaces, which are the host's.
+    monitor: NamespaceGuest,
+}
+
+impl ProtocolGuest {
+    /// The guest of the sandbox in `dir`. `helper` is the `boss-node` program.
+    #[must_use]
+    pub fn new(dir: PathBuf, helper: PathBuf) -> Self {
+        Self { monitor: NamespaceGuest::new(dir.clone(), helper), dir }
+    }
+
+    async fn connect(&self) -> Result<UnixStream, Error> {
+        let connect = async {
+            // The directory's own path may be too long for a socket's address.
+            let dir = File::open(&self.dir)?;
+            UnixStream::connect(format!("/proc/self/fd/{}/{SOCKET}", dir.as_raw_fd())).await
+        };
+        connect.await.map_err(|error| match control::means_no_monitor(&error) {
+            true => Error::NotRunning,
+            false => Error::Io(error),
+        })
+    }
+
+    async fn connect_for_files(&self) -> Result<UnixStream, Error> {
+        self.connect().await.map_err(|error| match error {
+            Error::NotRunning if self.dir.join(files::EXIT).exists() => Error::Copy(
+                "the files of this sandbox can be reached only while it runs: start the pod".into(),
+            ),
+            Error::NotRunning => Error::NotStarted,
+            other => other,
+        })
+    }
+
+    async fn run(&self, command: Command, io: Io<'_>) -> Result<Outcome, Error> {
+        let stream = self.connect().await?;
+        let (Caller { input, control, mut output }, theirs) = process::channel();
+        let (has_terminal, has_detached) = (command.terminal.is_some(), AtomicBool::new(false));
+        let Io { input: mut from_caller, output: to_caller } = io;
+        let feed = async {
+            // A command that does not read its input may still write.
+            while let Some(next) = from_caller.next().await {
+                match next {
+                    Input::Data(bytes) => drop(input.send(process::Input::Data(bytes)).await),
+                    Input::End => drop(input.send(process::Input::End).await),
+                    Input::Resize(to) => drop(control.send(Control::Resize(size(to))).await),
+                    Input::Detach if has_terminal => {
+                        has_detached.store(true, Ordering::Relaxed);
+                        let _ = control.send(Control::Detach).await;
+                    }
+                    Input::Detach => break,
+                }
+            }
+            if !has_terminal {
+                let _ = input.send(process::Input::End).await;
+            }
+            pending::<Exit>().await
+        };
+        let forward = async {
+            while let Some(next) = output.recv().await {
+                let next = match next {
+                    process::Output::Stdout(bytes) => Output::Stdout(bytes),
+                    process::Output::Stderr(bytes) => Output::Stderr(bytes),
+                };
+                // A caller that has stopped reading may still want the exit status.
+                let _ = to_caller.send(next).await;
+            }
+        };
+        let call = async { tokio::join!(client::exec(stream, exec(command), theirs), forward).0 };
+        let exit = tokio::select! {
+            exit = call => exit,
+            never = feed => never,
+        };
+        match has_detached.load(Ordering::Relaxed) {
+            true => Ok(Outcome::Detached),
+            false => outcome(exit),
+        }
+    }
+
+    /// Opens the connection for one file operation.
+    pub async fn open_files(&self, request: Bytes) -> Result<Connection, Error> {
+        let opened = client::files(self.connect_for_files().await?, request).await;
+        Ok(Box::new(opened.map_err(error)?))
+    }
+}
+
+impl Guest for ProtocolGuest {
+    fn exec<'a>(&'a self, command: Command, io: Io<'a>) -> BoxFuture<'a, Result<Outcome, Error>> {
+        Box::pin(self.run(command, io))
+    }
+
+    fn open_session<'a>(
+        &'a self,
+        session: Session,
+        io: Io<'a>,
+    ) -> BoxFuture<'a, Result<Outcome, Error>> {
+        self.monitor.open_session(session, io)
+    }
+
+    fn hang_up<'a>(&'a self, session: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        self.monitor.hang_up(session)
+    }
+
+    fn attach<'a>(
+        &'a self,
+        options: AttachOptions,
+        io: Io<'a>,
+    ) -> BoxFuture<'a, Result<Outcome, Error>> {
+        self.monitor.attach(options, io)
+    }
+
+    fn signal(&self, number: i32) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(async move {
+            match in_time(client::signal(self.connect().await?, number)).await {
+                Ok(()) => Ok(()),
+                // SIGKILL must also end a sandbox whose guest hangs.
+                Err(failure) if failure.kind() == FailureKind::Unsupported || number == SIGKILL => {
+                    self.monitor.signal(number).await
+                }
+                Err(failure) => Err(error(failure)),
+            }
+        })
+    }
+
+    fn dial(&self, address: SocketAddr) -> BoxFuture<'_, Result<Connection, DialError>> {
+        Box::pin(async move {
+            let stream = self.connect().await.map_err(|error| match error {
+                Error::Io(error) => DialError::Failed(error),
+                _ => DialError::NotRunning,
+            })?;
+            match client::dial(stream, address).await {
+                Ok(stream) => Ok(Box::new(stream) as Connection),
+                Err(failure) => Err(match failure.kind() {
+                    FailureKind::Refused => DialError::PortClosed,
+                    FailureKind::TimedOut => DialError::TimedOut,
+                    FailureKind::NotRunning => DialError::NotRunning,
+                    _ => DialError::Failed(io::Error::other(failure)),
+                }),
+            }
+        })
+    }
+
+    fn pack<'a>(
+        &'a self,
+        path: &'a str,
+        archive: mpsc::Sender<Bytes>,
+    ) -> BoxFuture<'a, Result<Totals, Error>> {
+        Box::pin(async move {
+            let stream = self.connect_for_files().await?;
+            let (Caller { control: _control, mut output, .. }, io) = process::channel();
+            let forward = async {
+                while let Some(process::Output::Stdout(bytes)) = output.recv().await {
+                    archive.send(bytes).await.map_err(|_| given_up("the receiver has left"))?;
+                }
+                output.close();
+                Ok::<_, Error>(())
+            };
+            let call = async { client::pack(stream, path, io).await.map_err(error) };
+            Ok(tokio::try_join!(call, forward)?.0)
+        })
+    }
+
+    fn unpack<'a>(
+        &'a self,
+        path: &'a str,
+        place: Place,
+        mut archive: BoxStream<'a, io::Result<Bytes>>,
+    ) -> BoxFuture<'a, Result<Totals, Error>> {
+        Box::pin(async move {
+            let stream = self.connect_for_files().await?;
+            let (Caller { input, control: _control, .. }, io) = process::channel();
+            let feed = async {
+                while let Some(next) = archive.next().await {
+                    match next {
+                        Ok(bytes) => drop(input.send(process::Input::Data(bytes)).await),
+                        Err(error) => return given_up(error),
+                    }
+                }
+                let _ = input.send(process::Input::End).await;
+                pending().await
+            };
+            tokio::select! {
+                totals = client::unpack(stream, path, place, io) => totals.map_err(error),
+                error = feed => Err(error),
+            }
+        })
+    }
+
+    fn usage(&self) -> BoxFuture<'_, Result<Usage, Error>> {
+        Box::pin(async {
+            match in_time(client::usage(self.connect().await?)).await {
+                Ok(usage) => Ok(Usage {
+                    cpu_time: Duration::from_micros(usage.cpu_micros),
+                    memory_bytes: usage.memory_bytes,
+                }),
+                Err(failure) if failure.kind() == FailureKind::Unsupported => {
+                    self.monitor.usage().await
+                }
+                Err(failure) => Err(error(failure)),
+            }
+        })
+    }
+}
+
+async fn in_time<T>(call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    let late = |_| Failure::new(FailureKind::TimedOut, "the guest does not answer");
+    tokio::time::timeout(ANSWER_MAX, call).await.map_err(late)?
+}
+
+fn exec(command: Command) -> Exec {
+    let Command { argv, terminal, env, working_dir, user, background } = command;
+    let term =
+        terminal.as_ref().map(|it| if it.term.is_empty() { TERMINAL_TYPE } else { &it.term });
+    let added = env.iter().map(|(name, value)| format!("{name}={value}"));
+    Exec {
+        argv,
+        env: term.map(|term| format!("TERM={term}")).into_iter().chain(added).collect(),
+        working_dir,
+        user,
+        terminal: terminal.as_ref().map(|terminal| size(terminal.size)),
+        has_input: true,
+        background,
+        ..Exec::default()
+    }
+}
+
+fn size(size: TerminalSize) -> Size {
+    Size { rows: size.rows.into(), columns: size.columns.into() }
+}
+
+fn outcome(exit: Exit) -> Result<Outcome, Error> {
+    let failure = match exit {
+        Exit::Code(code) => return Ok(Outcome::Exited(code)),
+        Exit::Signal(number) => return Ok(Outcome::Signaled(number)),
+        Exit::OutOfMemory => return Ok(Outcome::Signaled(SIGKILL)),
+        Exit::Failed(failure) => failure,
+    };
+    let why = match failure.kind() {
+        FailureKind::NotFound => StartError::NotFound,
+        FailureKind::NotExecutable => StartError::NotExecutable,
+        FailureKind::Other | FailureKind::Refused => StartError::Other,
+        FailureKind::Lost => return Err(Error::Ended),
+        FailureKind::NotRunning | FailureKind::Unsupported | FailureKind::TimedOut => {
+            return Err(error(failure));
+        }
+    };
+    Ok(Outcome::NotStarted(why, failure.message))
+}
+
+fn error(failure: Failure) -> Error {
+    match failure.kind() {
+        FailureKind::NotRunning => Error::NotRunning,
+        FailureKind::Lost | FailureKind::TimedOut => Error::Io(io::Error::other(failure)),
+        _ => Error::Copy(failure.message),
+    }
+}
+
+fn given_up(reason: impl std::fmt::Display) -> Error {
+    Error::Copy(format!("the copy was given up: {reason}"))
+}
