@@ -343,6 +343,7 @@ impl Case<'_> {
         self.fill_claim(old, &mut object, &mut report);
         self.admit_snapshot(key, old, &mut object, &mut report)?;
         self.fill_lifetime(old, &mut object, &mut report);
+        self.check_lifetime_end(key, old, &object)?;
         validate::new_object(old, &object, &mut report);
         validate::times(old, &object, self.now_s(), &mut report);
         // A pod that was created before its range stays as it is.

@@ -48,6 +48,7 @@ use crate::{
             finished_pods::FinishedPods,
             ingresses::Ingresses,
             job::{Jobs, OrphanedPods},
+            lifetimes::Lifetimes,
             lost_pods::LostPods,
             network_policies::NetworkPolicies,
             pool_images::PoolImages,
@@ -132,6 +133,7 @@ pub fn start(parts: &Parts) {
     parts.spawn(&events, |kit| Evictions::new(kit.leader, kit.clock, kit.events));
     parts.spawn(&events, |kit| FailingNodes::new(kit.leader, kit.clock, kit.events));
     parts.spawn(&events, |kit| FinishedPods::new(kit.leader, kit.clock, kit.ended_pods_max));
+    parts.spawn(&events, Lifetimes::new);
     parts.spawn(&events, |kit| Namespaces::new(kit.leader));
     parts.spawn(&events, |kit| Garbage::new(kit.leader, kit.events));
     parts.spawn(&events, |kit| EventWriter::new(kit.leader, kit.events));

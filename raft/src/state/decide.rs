@@ -12,6 +12,7 @@ mod failure;
 mod fields;
 mod pools;
 mod qos;
+mod replace;
 mod restart;
 mod txn;
 mod update;

@@ -2,6 +2,7 @@
 
 use boss_proto::{
     intent::RunState,
+    key::Key,
     lifetime::{
         self, EXPIRY_SECONDS_MAX, ExpiryAction, RECOVERY_SECONDS_MAX, RecoveryPolicy, expires_at_ms,
     },
@@ -10,8 +11,12 @@ use boss_proto::{
     quantity::MilliCpu,
     v1::{Expiry, Object, Pod, PodSpec, object::Body},
 };
+use boss_raft::state::rbac::Attributes;
 
-use super::{Case, Report};
+use super::{Case, Refusal, Report};
+
+/// The last second that RFC 3339 can write.
+const UNIX_SECONDS_MAX: i64 = 253_402_300_799;
 
 impl Case<'_> {
     /// Sets the expiry time of a pod that is created or updated; other objects stay as they are.
@@ -29,6 +34,45 @@ impl Case<'_> {
             carry_over(before, spec, self.stamp.now_ms, report);
         }
         lifetime::arm(spec, self.stamp.now_ms);
+    }
+
+    /// Whoever has a pod deleted sooner, or recreated, needs the permission to delete it.
+    pub(super) fn check_lifetime_end(
+        &self,
+        key: &Key,
+        stored: Option<&Object>,
+        object: &Object,
+    ) -> Result<(), Refusal> {
+        let ends = |object: &Object| Some(Ends::of(Pod::from_object(object)?.spec.as_ref()?));
+        let (Some(before), Some(now)) = (stored.and_then(ends), ends(object)) else {
+            return Ok(());
+        };
+        let is_sooner = now.deleted_ms < before.deleted_ms || now.recreated_s < before.recreated_s;
+        if is_sooner { self.authorize(&Attributes::on("delete", key)) } else { Ok(()) }
+    }
+}
+
+/// When a pod loses its files; the largest number for never.
+struct Ends {
+    deleted_ms: u64,
+    /// After a failure; below zero for a reset.
+    recreated_s: i64,
+}
+
+impl Ends {
+    fn of(spec: &PodSpec) -> Self {
+        let deletes = spec.expiry.as_ref().and_then(ExpiryAction::of) == Some(ExpiryAction::Delete);
+        let recreated_s = match &spec.recovery {
+            Some(it) if it.reset => -1,
+            Some(it) if it.policy == RecoveryPolicy::Recreate.as_str() => {
+                it.after_seconds.unwrap_or(lifetime::RECOVERY_SECONDS_DEFAULT).into()
+            }
+            Some(_) | None => i64::MAX,
+        };
+        Self {
+            deleted_ms: expires_at_ms(spec).filter(|_| deletes).unwrap_or(u64::MAX),
+            recreated_s,
+        }
     }
 }
 
@@ -88,6 +132,11 @@ pub(super) fn check(spec: &PodSpec, report: &mut Report) {
 /// Rules of an expiry that stands at `field`.
 pub(super) fn check_expiry(field: &str, expiry: &Expiry, report: &mut Report) {
     report.word::<ExpiryAction>(format!("{field}.action"), &expiry.action);
+    if let Some(at) = expiry.expires_at
+        && !((0..=UNIX_SECONDS_MAX).contains(&at.seconds) && (0..1_000_000_000).contains(&at.nanos))
+    {
+        report.add(format!("{field}.expiresAt"), "is no time between 1970 and 9999", "");
+    }
     let seconds = expiry.after_seconds;
     if seconds > EXPIRY_SECONDS_MAX {
         let problem = format!("is {seconds}, the longest is {EXPIRY_SECONDS_MAX}");
@@ -144,6 +193,7 @@ mod tests {
             (spec("", None, EXPIRY_SECONDS_MAX), true),
             (spec("", None, EXPIRY_SECONDS_MAX + 1), false),
             (spec("", None, 0), false),
+            (spec("", Some(u64::MAX), 0), false),
             (recovering(RECOVERY_SECONDS_MAX), true),
             (recovering(RECOVERY_SECONDS_MAX + 1), false),
             (idle, false),

@@ -61,6 +61,12 @@ impl Write {
         Self { action, preconditions, admission_epoch, admitted_revision, admitted }
     }
 
+    /// Makes the create of a pod take the place of the one with its name, unless that has changed since `seen`.
+    #[must_use]
+    pub(crate) fn replacing(self, seen: &Record) -> Self {
+        Self { preconditions: Some(unchanged(seen)), ..self }
+    }
+
     /// Replaces an object unless it has changed since `seen`.
     #[must_use]
     pub(crate) fn update(seen: &Record, object: impl Into<Object>) -> Self {

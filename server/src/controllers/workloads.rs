@@ -11,6 +11,7 @@ pub(crate) mod failing_nodes;
 pub(crate) mod finished_pods;
 pub(crate) mod ingresses;
 pub(crate) mod job;
+pub(crate) mod lifetimes;
 pub(crate) mod lost_pods;
 pub(crate) mod network_policies;
 pub(crate) mod pool_images;

@@ -8,7 +8,7 @@ use boss_proto::{
     v1::{self, PodStatus, object::Body},
 };
 
-use super::{Answer, Case, Refused, Verdict, fields, invalid, qos};
+use super::{Answer, Case, Refused, Verdict, fields, invalid, qos, replace};
 use crate::{
     bugs::{self, Bug},
     state::{
@@ -20,7 +20,7 @@ use crate::{
 };
 
 pub(super) fn decide(case: &Case<'_>, create: &Create) -> Refused<Verdict> {
-    if let Some(stored) = case.stored {
+    if let Some(stored) = case.stored.filter(|stored| !replace::is_asked(case, stored)) {
         return Err(Outcome::Rejected(Rejection::AlreadyExists { current: stored.revision }));
     }
     check_namespace(case.registry, &case.key)?;
@@ -45,7 +45,11 @@ pub(super) fn decide(case: &Case<'_>, create: &Create) -> Refused<Verdict> {
     first_status(case, &mut object)?;
     qos::set_class(case.registry, &mut object);
     case.check_quota(&object)?;
-    case.put(object, Answer::Written)
+    let created = case.put(object, Answer::Written)?;
+    match case.stored {
+        Some(stored) => replace::decide(case, stored, created),
+        None => Ok(created),
+    }
 }
 
 /// The status that an object begins with. What others report later, a creator cannot claim.

@@ -3,6 +3,7 @@
 mod given;
 mod host_ports;
 mod immutable;
+mod lifetime;
 mod qos;
 mod restart;
 

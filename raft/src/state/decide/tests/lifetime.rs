@@ -1,0 +1,75 @@
+//! Suspended pods, infrastructure failures, and pods that are recreated.
+
+use super::*;
+
+fn set_run_state(pod: &Record, state: &str) -> Action {
+    update(edited(pod, |pod| pod.spec.as_mut().unwrap().run_state = state.to_owned()))
+}
+
+fn report(pod: &Record, phase: &str, state: &str, reason: &str) -> Action {
+    update_status(edited(pod, |pod| {
+        let status = pod.status.as_mut().unwrap();
+        (status.phase, status.sandbox_state) = (phase.to_owned(), state.to_owned());
+        status.reason = reason.to_owned();
+    }))
+}
+
+fn used_cpu(cluster: &Cluster) -> u64 {
+    cluster.state.used_on(&NodeName::from("n1")).amounts.cpu_millis
+}
+
+#[test]
+fn a_suspended_pod_frees_its_cpu_and_is_resumed_only_where_there_is_room() {
+    let mut cluster = Cluster::new();
+    let pod = bind_large_pod(&mut cluster, "a");
+    cluster.must(admin(), set_run_state(&pod, "Suspended"));
+    assert_eq!(used_cpu(&cluster), 3_000, "it is not frozen yet");
+    cluster.must(agent(), report(&pod, "Running", "Suspended", "Suspended"));
+    let other = bind_large_pod(&mut cluster, "b");
+    assert_eq!(field(cluster.act(admin(), set_run_state(&pod, "Running"))), "spec.runState");
+
+    cluster.must(agent(), report(&other, "Running", "Suspended", "Idle"));
+    assert_eq!(used_cpu(&cluster), 0);
+    cluster.must(admin(), set_run_state(&pod, "Running"));
+    assert_eq!(used_cpu(&cluster), 3_000, "it has its room before its node reports");
+    cluster.must(agent(), report(&other, "Running", "Running", ""));
+    assert_eq!(used_cpu(&cluster), 6_000, "a wake is never refused");
+}
+
+#[test]
+fn a_pod_names_its_infrastructure_failure_from_apply_version_9_on() {
+    for (version, expected) in [(8, ""), (9, "NodeLost")] {
+        let version = crate::state::ApplyVersion::from_number(version);
+        let mut cluster = Cluster::of_version(version, Limits::default());
+        let pod = cluster.bound_pod("a");
+        let failure =
+            |pod: Record| pod.pod().unwrap().status.clone().unwrap().infrastructure_failure;
+        assert_eq!(failure(cluster.must(servers(), report(&pod, "Unknown", "", ""))), expected);
+        assert_eq!(failure(cluster.must(agent(), report(&pod, "Running", "Running", ""))), "");
+    }
+}
+
+#[test]
+fn only_the_leader_recreates_a_pod_and_only_the_one_that_it_has_seen() {
+    let mut cluster = Cluster::new();
+    let old = bind_large_pod(&mut cluster, "a");
+    let mut new = pod("a");
+    "second".clone_into(&mut new.metadata_mut().unwrap().uid);
+    let mut recreate = |caller: Caller, revision: u64| {
+        let uid = Some(old.uid().to_string());
+        let operation = Operation {
+            preconditions: Some(v1::Preconditions { uid, resource_version: Some(revision) }),
+            leader_term: Some(1),
+            ..cluster.admitted(caller, create(new.clone()))
+        };
+        cluster.apply(operation)
+    };
+    for (caller, revision) in [(admin(), old.revision.0), (servers(), old.revision.0 - 1)] {
+        assert!(matches!(rejection(recreate(caller, revision)), Rejection::AlreadyExists { .. }));
+    }
+    assert!(matches!(recreate(servers(), old.revision.0), Outcome::Txn { succeeded: true, .. }));
+    let stored = cluster.state.get(&key("a")).unwrap();
+    assert_eq!((stored.uid(), stored.bound_to()), (Uid::from("second"), None));
+    assert_eq!(stored.revision, Revision(old.revision.0 + 2));
+    assert_eq!(used_cpu(&cluster), 0);
+}
