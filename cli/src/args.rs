@@ -13,6 +13,7 @@ mod edit;
 mod help;
 mod image;
 mod label;
+mod lifetime;
 mod login;
 mod maintenance;
 mod node;
@@ -46,6 +47,7 @@ pub use self::{
     edit::Edit,
     image::{Image, ImportImages, ListImages, OnNodes, PruneImages, PullImage, RemoveImages},
     label::Label,
+    lifetime::{Extend, Lifetime, NamedPods, OnExpiry},
     login::Login,
     maintenance::{Cordon, Drain, Taint},
     node::{JoinNode, Node},
@@ -131,6 +133,14 @@ pub enum Command {
     Start(Start),
     /// Restart pods
     Restart(Stop),
+    /// Suspend pods, keeping their processes and memory for `resume`
+    Suspend(NamedPods),
+    /// Resume pods that are suspended
+    Resume(NamedPods),
+    /// Postpone the expiry of a pod
+    Extend(Extend),
+    /// Recreate pods under their names, without their files
+    Reset(NamedPods),
     /// Send a signal to the main process of pods
     Kill(Kill),
     /// Show CPU and memory usage of pods or nodes

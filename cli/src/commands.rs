@@ -41,6 +41,7 @@ mod keyboard;
 mod kill;
 mod kubeconfig;
 mod label;
+mod lifetime;
 mod lock;
 mod login;
 mod logs;
@@ -118,6 +119,9 @@ fn changes_one_by_one(command: &Command) -> bool {
             | Command::Stop(_)
             | Command::Start(_)
             | Command::Restart(_)
+            | Command::Suspend(_)
+            | Command::Resume(_)
+            | Command::Reset(_)
             | Command::Kill(_)
             | Command::Rm(_)
             | Command::Cordon(_)
@@ -140,6 +144,10 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Stop(args) => stop::stop(&args, &Session::open(global)?).await,
         Command::Start(args) => stop::start(&args, &Session::open(global)?).await,
         Command::Restart(args) => stop::restart(&args, &Session::open(global)?).await,
+        Command::Suspend(args) => Box::pin(lifetime::suspend(&args, &Session::open(global)?)).await,
+        Command::Resume(args) => Box::pin(lifetime::resume(&args, &Session::open(global)?)).await,
+        Command::Extend(args) => Box::pin(lifetime::extend(&args, &Session::open(global)?)).await,
+        Command::Reset(args) => Box::pin(lifetime::reset(&args, &Session::open(global)?)).await,
         Command::Rm(args) => stop::remove(&args, &Session::open(global)?).await,
         Command::Inspect(args) => get::inspect(&args, &Session::open(global)?).await,
         Command::Apply(args) => apply::run(&args, &Session::open(global)?).await,

@@ -178,6 +178,7 @@ impl Failure {
         let exit = match error {
             Error::NotFound(cause)
             | Error::NotRunning(cause)
+            | Error::Suspended(cause)
             | Error::PortClosed(cause)
             | Error::FileNotFound(cause)
             | Error::ConnectionLost(cause)
@@ -188,6 +189,7 @@ impl Failure {
             Error::Cancelled => Exit::Interrupted,
             Error::NotStarted(_)
             | Error::NoExitCode(_)
+            | Error::Infrastructure(_)
             | Error::TooLarge { .. }
             | Error::Archive(_) => Exit::Failed,
         };

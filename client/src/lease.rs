@@ -125,6 +125,17 @@ impl HeldLease {
         self.over.get().map_or(most, left).min(most)
     }
 
+    /// For objects that are to be deleted when the lease ends, as when this process dies.
+    #[must_use]
+    pub fn owner_reference(&self) -> v1::OwnerReference {
+        v1::OwnerReference {
+            kind: Kind::Lease.as_str().to_owned(),
+            name: self.renewal.key.name.clone(),
+            uid: self.renewal.uid.to_string(),
+            ..v1::OwnerReference::default()
+        }
+    }
+
     /// Gives it back, for the next one to take at once.
     pub async fn release(self) -> Result<(), Error> {
         self.renewal.give_back().await

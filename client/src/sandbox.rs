@@ -19,8 +19,10 @@
 mod access;
 mod command;
 mod error;
+mod failure;
 mod files;
 mod lifecycle;
+mod lifetime;
 mod logs;
 mod pipes;
 mod pool;
@@ -37,6 +39,7 @@ use boss_proto::{annotations, ids::Uid, key::Key, kind::Kind, object::Resource, 
 pub use self::{
     command::{Command, Output, Terminal, TerminalSession},
     error::{Error, NotStarted, NotStartedReason},
+    failure::Failure,
     files::{Download, Upload},
     lifecycle::StartOptions,
     logs::{LogOptions, Logs},
@@ -190,7 +193,7 @@ impl Sandbox {
     pub async fn pod(&self) -> Result<v1::Pod, Error> {
         let pod = into_pod(Box::pin(self.client.get(&self.key)).await?)?;
         match &self.uid {
-            Some(uid) if uid.as_str() != uid_of(&pod) => Err(Error::deleted()),
+            Some(uid) if uid.as_str() != uid_of(&pod) => Err(self.replaced_by(&pod)),
             _ => Ok(pod),
         }
     }

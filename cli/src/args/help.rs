@@ -15,7 +15,10 @@ pub(super) const GLOBAL_OPTIONS: &str = "Global options";
 /// Commands that stand in no group are listed last.
 const GROUPS: [(&str, &str); 7] = [
     ("Get started", "dev context login logout whoami"),
-    ("Containers", "run ps stop start restart kill rm inspect image volume"),
+    (
+        "Containers",
+        "run ps stop start restart suspend resume extend reset kill rm inspect image volume",
+    ),
     (
         "Objects",
         "apply create get describe edit patch replace delete label annotate diff wait watch txn",

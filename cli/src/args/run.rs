@@ -104,6 +104,9 @@ pub struct Run {
     /// Delete the pod this long after it exits
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub ttl: Option<Duration>,
+    /// When it expires, and when it is suspended.
+    #[command(flatten)]
+    pub lifetime: super::Lifetime,
     /// Set a label on the pod
     #[arg(short, long, value_name = "NAME=VALUE")]
     pub label: Vec<String>,

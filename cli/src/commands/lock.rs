@@ -60,7 +60,7 @@ pub(super) async fn run(args: args::Lock, session: &Session) -> Result<Exit, Fai
     ended.map(guard::exit_of).map_err(failed)
 }
 
-fn this_process() -> String {
+pub(super) fn this_process() -> String {
     let machine = rustix::system::uname();
     format!("{}/{}", machine.nodename().to_string_lossy(), std::process::id())
 }

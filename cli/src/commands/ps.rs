@@ -170,7 +170,10 @@ fn status(pod: &v1::Pod, now: u64) -> String {
     let container = status.container_statuses.first().cloned().unwrap_or_default();
     let state = container.state.unwrap_or_default();
     let ago = |seconds: Option<i64>| output::age(seconds, now);
-    match (State::of(pod), state.running, state.terminated) {
+    let why = boss_kubernetes::columns::pod::pause_or_failure(pod)
+        .map(|why| format!(" ({why})"))
+        .unwrap_or_default();
+    let shown = match (State::of(pod), state.running, state.terminated) {
         (State::Runs, Some(running), _) => {
             format!("Up {}", ago(running.started_at.map(|time| time.seconds)))
         }
@@ -187,7 +190,8 @@ fn status(pod: &v1::Pod, now: u64) -> String {
         (State::Waits, ..) if status.reason.is_empty() => "Created".to_owned(),
         (State::Waits, ..) => status.reason,
         (State::Lost, ..) => "Unknown".to_owned(),
-    }
+    };
+    shown + &why
 }
 
 #[cfg(test)]

@@ -1,5 +1,6 @@
 //! `bossctl run`: a program in a new pod, as people know it from `docker run`.
 
+mod lease;
 mod login;
 mod manifest;
 mod new_pod;
@@ -24,6 +25,7 @@ use crate::{
     session::{FIELD_MANAGER, Session},
     terminal,
 };
+use lease::Lease;
 use login::Login;
 use manifest::Surroundings;
 use new_pod::NewPod;
@@ -34,7 +36,7 @@ const ATTEMPTS_MAX: usize = 5;
 pub(super) async fn run(args: args::Run, session: &Session) -> Result<Exit, Failure> {
     let ran = match &args.from_pool.pool {
         Some(pool) => Box::pin(pool::run(pool, &args, session)).await,
-        None => Box::pin(create_and_follow(&args, session)).await,
+        None => Box::pin(create_with_lease(&args, session)).await,
     };
     // Its program's exit codes are others'.
     ran.map_err(|failure| match failure.exit {
@@ -43,7 +45,21 @@ pub(super) async fn run(args: args::Run, session: &Session) -> Result<Exit, Fail
     })
 }
 
-async fn create_and_follow(args: &args::Run, session: &Session) -> Result<Exit, Failure> {
+async fn create_with_lease(args: &args::Run, session: &Session) -> Result<Exit, Failure> {
+    let Some(seconds) = args.lifetime.lease else {
+        return Box::pin(create_and_follow(args, None, session)).await;
+    };
+    let lease = Lease::take(seconds, SystemClock.random_u64(), session).await?;
+    let ran = Box::pin(create_and_follow(args, Some(&lease), session)).await;
+    lease.release().await;
+    ran
+}
+
+async fn create_and_follow(
+    args: &args::Run,
+    lease: Option<&Lease>,
+    session: &Session,
+) -> Result<Exit, Failure> {
     if args.interactive
         && args.tty
         && !args.detach
@@ -65,6 +81,7 @@ async fn create_and_follow(args: &args::Run, session: &Session) -> Result<Exit, 
     let mut signals = Signals::listen(signals::FORWARDED);
     let mut attempt = 1;
     loop {
+        pod.metadata.get_or_insert_default().owner_references.extend(lease.map(Lease::owner));
         let new = create_with_login(pod.clone(), args, session).await?;
         let started = tokio::select! {
             started = new.until_started() => started,

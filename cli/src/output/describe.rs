@@ -90,12 +90,26 @@ fn pairs<'a>(entries: impl IntoIterator<Item = (&'a String, &'a String)>) -> Str
     entries.into_iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(", ")
 }
 
+fn lifetime_lines(page: &mut Page, pod: &v1::Pod) {
+    let (Some(spec), Some(status)) = (&pod.spec, &pod.status) else { return };
+    page.line("Failure", &status.infrastructure_failure);
+    if let Some((expiry, at)) = spec.expiry.as_ref().and_then(|it| Some((it, it.expires_at?))) {
+        let action = if expiry.action.is_empty() { "Delete" } else { &expiry.action };
+        page.line("Expires", &format!("{} ({action})", rfc3339(at.seconds)));
+    }
+    page.line(
+        "Files reset",
+        &status.files_reset_at.map(|at| rfc3339(at.seconds)).unwrap_or_default(),
+    );
+}
+
 fn pod_lines(page: &mut Page, pod: &v1::Pod, now: u64) {
     let spec = pod.spec.clone().unwrap_or_default();
     let status = pod.status.clone().unwrap_or_default();
     page.line("Status", &pod::state(pod));
     page.line("Reason", &status.reason);
     page.line("Message", &status.message);
+    lifetime_lines(page, pod);
     page.line(
         "Class",
         &if status.class.is_empty() { pod::class(&spec) } else { status.class.clone() },

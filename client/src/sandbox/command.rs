@@ -116,6 +116,18 @@ impl Sandbox {
         stdin: impl Into<Bytes>,
         limit: usize,
     ) -> Result<Output, Error> {
+        match Box::pin(self.run_to_end(command, stdin.into(), limit)).await {
+            Err(error) => Err(self.explain(error).await),
+            output => output,
+        }
+    }
+
+    async fn run_to_end(
+        &self,
+        command: Command,
+        stdin: Bytes,
+        limit: usize,
+    ) -> Result<Output, Error> {
         let process = self.spawn(command).await?;
         let input = process.input();
         let feed = async {

@@ -3,7 +3,7 @@
 use std::io;
 
 use boss_base::archive;
-use boss_proto::streams::PORT_CLOSED;
+use boss_proto::{lifetime::SUSPENDED_REFUSAL, streams::PORT_CLOSED};
 
 use crate::{Detail, Error as Api};
 
@@ -33,6 +33,12 @@ pub enum Error {
     /// The container does not run: not yet, not now, or no more.
     #[error(transparent)]
     NotRunning(Api),
+    /// The pod is suspended on request; [`Sandbox::resume`](super::Sandbox::resume) helps.
+    #[error(transparent)]
+    Suspended(Api),
+    /// The sandbox has ended or is out of reach, and its program is not the cause.
+    #[error(transparent)]
+    Infrastructure(super::Failure),
     /// Nothing in the pod listens on the port.
     #[error(transparent)]
     PortClosed(Api),
@@ -101,7 +107,7 @@ pub enum NotStartedReason {
     Failed,
     /// It has run, and has exited.
     Exited,
-    /// It is stopped.
+    /// It is stopped, or suspended on request.
     Stopped,
 }
 
@@ -112,6 +118,7 @@ impl Error {
         match self {
             Self::NotFound(error)
             | Self::NotRunning(error)
+            | Self::Suspended(error)
             | Self::PortClosed(error)
             | Self::FileNotFound(error)
             | Self::ConnectionLost(error)
@@ -120,6 +127,7 @@ impl Error {
             Self::NotStarted(_)
             | Self::NotRestartable(_)
             | Self::NoExitCode(_)
+            | Self::Infrastructure(_)
             | Self::TimedOut(_)
             | Self::TooLarge { .. }
             | Self::Archive(_)
@@ -169,6 +177,7 @@ impl From<Api> for Error {
         let variant = match (&error, reason.as_str()) {
             (_, POD_ENDED) => Self::NotRunning,
             (_, PORT_CLOSED) => Self::PortClosed,
+            (_, NODE_REFUSED) if message.contains(SUSPENDED_REFUSAL) => Self::Suspended,
             (_, NODE_REFUSED) if message.starts_with(NOTHING_LISTENS) => Self::PortClosed,
             (Api::Precondition(_), _) | (_, NODE_REFUSED) if says_not_running => Self::NotRunning,
             (_, NODE_REFUSED) => Self::Api,
@@ -187,7 +196,10 @@ impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         let kind = match &error {
             Error::NotFound(_) | Error::FileNotFound(_) => io::ErrorKind::NotFound,
-            Error::NotRunning(_) | Error::NotStarted(_) => io::ErrorKind::NotConnected,
+            Error::NotRunning(_)
+            | Error::Suspended(_)
+            | Error::Infrastructure(_)
+            | Error::NotStarted(_) => io::ErrorKind::NotConnected,
             Error::PortClosed(_) => io::ErrorKind::ConnectionRefused,
             Error::ConnectionLost(_) => io::ErrorKind::ConnectionReset,
             Error::PermissionDenied(_) => io::ErrorKind::PermissionDenied,

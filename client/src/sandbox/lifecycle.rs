@@ -5,6 +5,7 @@ use std::time::{Duration, SystemTime};
 use boss_proto::{
     annotations,
     intent::{PodPhase, RunState},
+    lifetime::{self, Suspension},
     limits::GRACE_PERIOD_SECONDS_MAX,
     pod_restart, v1,
 };
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 
 use super::{
     Error, NotStartedReason, Sandbox, into_pod,
+    lifetime::extended,
     stage::{Stage, has_failed_to_start, is_stopped},
     uid_of, version_of,
     wait::within,
@@ -19,9 +21,9 @@ use super::{
 use crate::{DeleteOptions, Detail, PatchOptions, WriteOptions};
 
 /// After its grace period a container is killed; a node that needs longer than this has other troubles.
-const KILL_MAX: Duration = Duration::from_secs(30);
+pub(super) const KILL_MAX: Duration = Duration::from_secs(30);
 /// Its image is there, but init containers run again.
-const START_MAX: Duration = Duration::from_secs(120);
+pub(super) const START_MAX: Duration = Duration::from_secs(120);
 /// Status reports and other callers write to the pod, too.
 const CONFLICTS_MAX: usize = 16;
 
@@ -66,6 +68,9 @@ impl Sandbox {
         }
         let started = self.reach(&starting, |pod| match Stage::of_start(pod) {
             _ if is_stopped(pod) => Stage::Waiting(String::new()),
+            _ if lifetime::suspension(pod) == Some(Suspension::Requested) => {
+                Stage::Waiting(String::new())
+            }
             // Its container still shows the exit of the run before.
             Stage::Reached if has_exited && has_failed_to_start(pod) => {
                 Stage::never(NotStartedReason::Failed, pod)
@@ -90,31 +95,47 @@ impl Sandbox {
     }
 
     /// Lets the pod live for at least `remaining` from now, by this machine's clock, and returns when it will end; `None` if it has
-    /// no end. Never shortens its life.
+    /// no end. Moves its expiry time and its `activeDeadlineSeconds`, and never shortens its life.
     ///
     /// # Errors
-    /// [`Error::NotRunning`] when the pod has ended. The cluster refuses it for a pod whose deadline was not created extendable, as
-    /// [`Sandbox::create`] does.
+    /// [`Error::NotRunning`] when the pod is being deleted, or has ended and has no expiry. The cluster refuses it for a pod whose
+    /// deadline was not created extendable, as [`Sandbox::create`] does.
     pub async fn extend(&self, remaining: Duration) -> Result<Option<SystemTime>, Error> {
         let mut conflicts = 0;
         loop {
             let pod = self.pod().await?;
-            if PodPhase::of(&pod).is_terminal() {
+            let now = Duration::from_millis(self.client.clock().unix_millis());
+            let expiry = extended(&pod, now, remaining);
+            let has_ended = PodPhase::of(&pod).is_terminal();
+            let is_deleted =
+                pod.metadata.as_ref().is_some_and(|it| it.deletion_timestamp.is_some());
+            if is_deleted || (has_ended && expiry.is_none()) {
                 let ended = crate::Error::Precondition(Detail::new("it has ended"));
                 return Err(Error::NotRunning(ended));
             }
-            let now = Duration::from_millis(self.client.clock().unix_millis());
-            let Some(Deadline { from, seconds }) = Deadline::of(&pod, now) else { return Ok(None) };
-            let needed = now.saturating_add(remaining).saturating_sub(from);
-            let needed = needed.as_secs().saturating_add(u64::from(needed.subsec_nanos() > 0));
-            let wanted = u32::try_from(needed).unwrap_or(u32::MAX).max(seconds);
-            let end = SystemTime::UNIX_EPOCH.checked_add(from + Duration::from_secs(wanted.into()));
-            if wanted == seconds {
+            let (mut spec, mut ends) = (serde_json::Map::new(), Vec::new());
+            if let Some((at_ms, is_later)) = expiry {
+                ends.push(Duration::from_millis(at_ms));
+                let later = json!({ "expiresAt": lifetime::timestamp(at_ms) });
+                spec.extend(is_later.then(|| ("expiry".to_owned(), later)));
+            }
+            if let Some(Deadline { from, seconds }) = Deadline::of(&pod, now).filter(|_| !has_ended)
+            {
+                let needed = now.saturating_add(remaining).saturating_sub(from);
+                let needed = needed.as_secs().saturating_add(u64::from(needed.subsec_nanos() > 0));
+                let wanted = u32::try_from(needed).unwrap_or(u32::MAX).max(seconds);
+                ends.push(from + Duration::from_secs(wanted.into()));
+                spec.extend(
+                    (wanted > seconds).then(|| ("activeDeadlineSeconds".to_owned(), json!(wanted))),
+                );
+            }
+            let end =
+                ends.into_iter().min().and_then(|end| SystemTime::UNIX_EPOCH.checked_add(end));
+            if spec.is_empty() {
                 return Ok(end);
             }
             // With the precondition, this cannot undo a longer extension by another caller.
-            let patch = json!({ "spec": { "activeDeadlineSeconds": wanted } });
-            match self.write(&pod, &patch, Some(version_of(&pod))).await {
+            match self.write(&pod, &json!({ "spec": spec }), Some(version_of(&pod))).await {
                 Err(crate::Error::Conflict { .. }) if conflicts < CONFLICTS_MAX => conflicts += 1,
                 written => return Ok(written.map(|_| end)?),
             }
@@ -148,7 +169,7 @@ impl Sandbox {
     }
 
     /// Changes this very pod, in whichever version.
-    async fn patch(&self, pod: &v1::Pod, patch: &Value) -> Result<v1::Pod, Error> {
+    pub(super) async fn patch(&self, pod: &v1::Pod, patch: &Value) -> Result<v1::Pod, Error> {
         match self.write(pod, patch, None).await {
             Ok(written) => into_pod(written),
             Err(crate::Error::Conflict { .. }) => Err(Error::deleted()),
@@ -198,13 +219,13 @@ fn run_state(state: RunState, grace_seconds: Option<u32>, options: StartOptions)
     })
 }
 
-fn grace(pod: &v1::Pod, given: Option<u32>) -> Duration {
+pub(super) fn grace(pod: &v1::Pod, given: Option<u32>) -> Duration {
     let own = pod.spec.as_ref().and_then(|spec| spec.termination_grace_period_seconds);
     Duration::from_secs(given.or(own).unwrap_or(GRACE_PERIOD_SECONDS_MAX).into())
 }
 
 /// For waits that the pod's deletion ends just as well.
-fn or_gone(waited: Result<(), Error>) -> Result<(), Error> {
+pub(super) fn or_gone(waited: Result<(), Error>) -> Result<(), Error> {
     match waited {
         Err(Error::NotFound(_)) => Ok(()),
         waited => waited,

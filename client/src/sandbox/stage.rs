@@ -54,8 +54,10 @@ impl Stage {
     /// On the way to containers that all run and pass their readiness probes.
     pub(super) fn of_readiness(pod: &v1::Pod) -> Self {
         let status = pod.status.clone().unwrap_or_default();
-        if pod.spec.as_ref().is_some_and(|spec| spec.run_state == RunState::Stopped.as_str()) {
-            let message = "it is stopped".to_owned();
+        if let Some(Ok(state @ (RunState::Stopped | RunState::Suspended))) =
+            pod.spec.as_ref().map(RunState::of)
+        {
+            let message = format!("it is {}", state.as_str().to_lowercase());
             return Self::Never(NotStarted { reason: Reason::Stopped, message, exit_code: None });
         }
         let unready =

@@ -2,6 +2,7 @@
 
 use boss_proto::{
     intent::{PodPhase, SandboxClass},
+    lifetime::{self, InfrastructureFailure},
     v1,
 };
 
@@ -60,6 +61,13 @@ fn exit_code(pod: &v1::Pod) -> String {
     code.map_or_else(String::new, |code| code.to_string())
 }
 
+/// Why it is suspended, or its infrastructure failure.
+#[must_use]
+pub fn pause_or_failure(pod: &v1::Pod) -> Option<&'static str> {
+    let failure = InfrastructureFailure::of(pod).map(InfrastructureFailure::as_str);
+    failure.or_else(|| Some(lifetime::suspension(pod)?.as_str()))
+}
+
 /// The phase, or that it is about to go, or why nothing of it runs although it is to.
 #[must_use]
 pub fn state(pod: &v1::Pod) -> String {
@@ -70,7 +78,10 @@ pub fn state(pod: &v1::Pod) -> String {
     }
     let phase = PodPhase::of(pod);
     if phase == PodPhase::Pending && pod.status.as_ref().is_some_and(|it| it.reason == "Stopped") {
-        return "Stopped".to_owned();
+        return pause_or_failure(pod).unwrap_or("Stopped").to_owned();
+    }
+    if let Some(cause) = lifetime::suspension(pod) {
+        return cause.to_string();
     }
     let is_container =
         pod.spec.as_ref().map(SandboxClass::resolve) == Some(Ok(SandboxClass::Container));

@@ -17,6 +17,10 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
             ("Keep data in a named volume", "-d --name cache -v cache-data:/data redis"),
             ("Claim a running sandbox from a pool", "-d --pool agents"),
             ("Run in a sandbox with a kernel of its own", "--isolation kernelIsolated debian date"),
+            (
+                "Keep a sandbox for an hour, suspended while it is idle",
+                "-d --expires 1h --idle 5m debian sleep infinity",
+            ),
             ("Print the manifest instead of running it", "--dry-run -o yaml nginx"),
         ],
     ),
@@ -30,6 +34,16 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("stop", &[("Stop a pod, and kill it after 30 seconds", "-t 30 web")]),
     ("start", &[("Start a pod and attach to it", "-ai shell")]),
     ("restart", &[("Restart two pods", "web cache")]),
+    ("suspend", &[("Freeze a pod until it is resumed", "agent")]),
+    ("resume", &[("Let a suspended pod run again", "agent")]),
+    (
+        "extend",
+        &[
+            ("Keep a pod for at least 30 more minutes", "agent 30m"),
+            ("Let it expire sooner", "--exact agent 1m"),
+        ],
+    ),
+    ("reset", &[("Start over with fresh files, on any node", "agent")]),
     ("kill", &[("Make a server reload its configuration", "-s HUP web")]),
     ("rm", &[("Remove a pod even if it is running", "-f web")]),
     ("inspect", &[("Show a pod as JSON", "web")]),

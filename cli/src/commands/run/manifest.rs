@@ -95,6 +95,7 @@ pub(super) fn pod(args: &args::Run, around: &Surroundings<'_>) -> Result<Pod, Fa
         ..PodSpec::default()
     };
     settings::apply(&args.settings, &mut spec)?;
+    crate::commands::lifetime::apply(&args.lifetime, &mut spec);
     let marks = [
         (!args.detach && !args.dry_run.is_dry()).then_some(annotations::AWAITS_ATTACH),
         args.rm.then_some(annotations::REMOVE_WHEN_STOPPED),

@@ -13,6 +13,7 @@ use crate::{
     args,
     commands::{
         attach::{self, Attaching, Outcome},
+        lifetime,
         signals::{self, Signals},
     },
     failure::{Exit, Failure, NOT_RUN},
@@ -50,6 +51,11 @@ impl<'a> NewPod<'a> {
         let has_raw_terminal = self.args.interactive && self.args.tty;
         let end = match self.attaching().run(signals).await? {
             Outcome::Ended(end) => end,
+            // Its pod ends with this command.
+            Outcome::Detached if self.args.lifetime.lease.is_some() => return Ok(Exit::Ok),
+            Outcome::Signalled(number) if self.args.lifetime.lease.is_some() => {
+                return Ok(signals::exit(number));
+            }
             Outcome::Detached => return Ok(attach::leave(name, Exit::Ok)),
             // The node stops the program when it is reached again.
             Outcome::Signalled(signals::SIGTERM) if self.args.rm && !has_raw_terminal => {
@@ -59,12 +65,13 @@ impl<'a> NewPod<'a> {
             Outcome::Signalled(number) => return Ok(attach::leave(name, signals::exit(number))),
             Outcome::Unread => return Ok(self.break_pipe().await),
         };
-        if self.args.rm {
+        let exit = lifetime::explain_exit(&self.sandbox, attach::exit(&end)).await;
+        if self.args.rm || self.args.lifetime.lease.is_some() {
             self.remove().await;
         } else if self.args.restart != "no" {
             terminal::note(&format!("pods/{name} may start it again: bossctl attach {name}"));
         }
-        Ok(attach::exit(&end))
+        Ok(exit)
     }
 
     /// As a shell does it with the programs before `head`.

@@ -5,7 +5,7 @@ use boss_proto::{key::Key, kind::Kind, v1};
 use futures_util::{StreamExt, stream::FuturesOrdered};
 
 use crate::{
-    commands::{observe, target},
+    commands::{lifetime, observe, target},
     failure::{Exit, Failure},
     session::Session,
     terminal,
@@ -46,7 +46,14 @@ async fn wait(pod: &str, session: &Session) -> Result<u8, Failure> {
 
 async fn until_exit(key: &Key, known: &v1::Pod, session: &Session) -> Result<u8, Failure> {
     let what = format!("cannot wait for {key}");
-    session.sandbox_of(known).wait_exit_after(known).await.map_err(|error| match error {
+    let sandbox = session.sandbox_of(known);
+    let waited = sandbox.wait_exit_after(known).await;
+    lifetime::explain_exit(
+        &sandbox,
+        waited.as_ref().map_or(Exit::Failed, |code| Exit::Program(*code)),
+    )
+    .await;
+    waited.map_err(|error| match error {
         Error::NotFound(_) => {
             Failure::new(Exit::NotFound, what, "it was deleted before it had an exit code")
         }

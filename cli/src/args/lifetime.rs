@@ -1,0 +1,75 @@
+//! The command line of a sandbox's lifetime: expiry, lease, idling, suspension and reset.
+
+use std::time::Duration;
+
+use clap::{Args, ValueEnum};
+
+/// The options of `run`.
+#[derive(Debug, Clone, Args)]
+pub struct Lifetime {
+    /// Expire this long after the pod is created; `bossctl extend` postpones it
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    pub expires: Option<u32>,
+    /// What happens when the pod expires [default: delete]
+    #[arg(long, value_enum, value_name = "ACTION", requires = "expires")]
+    pub on_expiry: Option<OnExpiry>,
+    /// Suspend the pod after this long without use; any use wakes it
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    pub idle: Option<u32>,
+    /// Delete the pod when this command ends, or TIME after it has died or lost the cluster [default: 15s]
+    #[arg(
+        long,
+        value_name = "TIME",
+        value_parser = seconds,
+        num_args = 0..=1,
+        default_missing_value = "15s",
+        require_equals = true,
+        conflicts_with_all = ["detach", "output", "dry_run", "pool"]
+    )]
+    pub lease: Option<u32>,
+    /// Recreate the pod, without its files, this long after its node is lost or has evicted it [default: it stays failed]
+    #[arg(long, value_name = "TIME", value_parser = seconds)]
+    pub recreate_after: Option<u32>,
+}
+
+/// What happens to a pod that has expired.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum OnExpiry {
+    /// Delete it
+    Delete,
+    /// Stop it, and keep it with its files and logs
+    Stop,
+    /// Suspend it
+    Suspend,
+}
+
+/// Which pod is to live for how long.
+#[derive(Debug, Clone, Args)]
+pub struct Extend {
+    /// The pod
+    pub pod: String,
+    /// It expires no sooner than this long from now
+    #[arg(value_name = "TIME", value_parser = seconds)]
+    pub seconds: u32,
+    /// Expire exactly then, also if that is sooner, or if the pod has no expiry yet
+    #[arg(long)]
+    pub exact: bool,
+}
+
+/// Which pods to suspend, resume or reset.
+#[derive(Debug, Clone, Args)]
+pub struct NamedPods {
+    /// The pods
+    #[arg(required = true, value_name = "POD")]
+    pub pods: Vec<String>,
+}
+
+/// A duration in whole seconds, rounded up.
+fn seconds(text: &str) -> Result<u32, String> {
+    let time: Duration = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    match u32::try_from(time.as_nanos().div_ceil(1_000_000_000)) {
+        Ok(0) => Err("it must be longer than 0s".to_owned()),
+        Ok(seconds) if seconds <= boss_proto::lifetime::EXPIRY_SECONDS_MAX => Ok(seconds),
+        Ok(_) | Err(_) => Err("it must be shorter than ten years".to_owned()),
+    }
+}

@@ -1,0 +1,128 @@
+//! `bossctl extend`, `suspend`, `resume` and `reset`, and what `run` and `wait` say of a pod's lifetime.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use boss_client::{Sandbox, sandbox::Error};
+use boss_proto::{
+    lifetime::{self, ExpiryAction, InfrastructureFailure, RecoveryPolicy},
+    v1,
+};
+
+use super::{observe, stop};
+use crate::{
+    args::{self, OnExpiry},
+    failure::{Exit, Failure, NOT_RUN},
+    output,
+    session::Session,
+    terminal,
+};
+
+/// Its image may have to be pulled on another node.
+const READY_MAX: Duration = Duration::from_secs(300);
+/// For the status to follow the end of a program.
+const STATUS_MAX: Duration = Duration::from_secs(2);
+
+pub(super) async fn extend(args: &args::Extend, session: &Session) -> Result<Exit, Failure> {
+    let sandbox = find(&args.pod, session).await?;
+    let key = sandbox.key();
+    let what = format!("cannot extend {key}");
+    let end = if args.exact {
+        let before = sandbox.origin().and_then(|pod| pod.spec.as_ref()?.expiry.clone());
+        let expiry = v1::Expiry {
+            expires_at: None,
+            after_seconds: args.seconds,
+            ..before.unwrap_or_default()
+        };
+        let at = |pod: v1::Pod| lifetime::expires_at_ms(&pod.spec?);
+        let written = Box::pin(sandbox.set_expiry(Some(expiry))).await;
+        written.map(|pod| at(pod).map(|ms| UNIX_EPOCH + Duration::from_millis(ms)))
+    } else {
+        Box::pin(sandbox.extend(Duration::from_secs(args.seconds.into()))).await
+    };
+    let Some(end) = end.map_err(|error| Failure::from_sandbox(&*what, &error))? else {
+        let failure = Failure::new(Exit::Conflict, what, "it does not expire");
+        return Err(failure.or_next("--exact gives it an expiry, at which it is deleted"));
+    };
+    terminal::print(&format!("{key} expires at {}\n", humantime::format_rfc3339_seconds(end)));
+    Ok(Exit::Ok)
+}
+
+pub(super) async fn suspend(args: &args::NamedPods, session: &Session) -> Result<Exit, Failure> {
+    each("suspend", args, session, async |sandbox: &Sandbox| sandbox.suspend().await).await
+}
+
+pub(super) async fn resume(args: &args::NamedPods, session: &Session) -> Result<Exit, Failure> {
+    each("resume", args, session, async |sandbox: &Sandbox| sandbox.resume().await.map(drop)).await
+}
+
+pub(super) async fn reset(args: &args::NamedPods, session: &Session) -> Result<Exit, Failure> {
+    let reset = async |sandbox: &Sandbox| {
+        let new = Box::pin(sandbox.reset()).await?;
+        let late = || Error::TimedOut("it is recreated, and does not run yet".to_owned());
+        let started = tokio::time::timeout(READY_MAX, Box::pin(new.wait_started())).await;
+        started.map_err(|_elapsed| late())?.map(drop)
+    };
+    each("reset", args, session, reset).await
+}
+
+async fn each(
+    verb: &str,
+    args: &args::NamedPods,
+    session: &Session,
+    act: impl AsyncFn(&Sandbox) -> Result<(), Error>,
+) -> Result<Exit, Failure> {
+    let one = async |pod: &str| {
+        let sandbox = find(pod, session).await?;
+        let key = sandbox.key();
+        let done = terminal::waiting(&format!("waiting for {key}"), Box::pin(act(&sandbox))).await;
+        done.map_err(|error| {
+            Failure::from_sandbox(format!("cannot {verb} {key}"), &error)
+                .or_next(format!("bossctl describe pod {}", key.name))
+        })
+    };
+    stop::each(&args.pods, one).await
+}
+
+async fn find(pod: &str, session: &Session) -> Result<Sandbox, Failure> {
+    Ok(session.sandbox_of(&observe::fetch_pod(&stop::key(pod, session)?, session).await?))
+}
+
+/// Writes the options of `run` into its pod.
+pub(super) fn apply(args: &args::Lifetime, spec: &mut v1::PodSpec) {
+    let action = args.on_expiry.map(|action| match action {
+        OnExpiry::Delete => ExpiryAction::Delete,
+        OnExpiry::Stop => ExpiryAction::Stop,
+        OnExpiry::Suspend => ExpiryAction::Suspend,
+    });
+    let action = action.map(|action| action.to_string()).unwrap_or_default();
+    spec.expiry =
+        args.expires.map(|after_seconds| v1::Expiry { expires_at: None, after_seconds, action });
+    spec.idle = args.idle.map(|after_seconds| v1::IdlePolicy { after_seconds, cpu: String::new() });
+    spec.recovery = args.recreate_after.map(|seconds| v1::Recovery {
+        policy: RecoveryPolicy::Recreate.to_string(),
+        after_seconds: Some(seconds),
+        reset: false,
+    });
+}
+
+/// Names the infrastructure failure behind the end of a pod's program, if there is one. Returns how `run` is to exit: with the
+/// program's code, as `docker run` does after a kill for memory, unless the pod has expired.
+pub(super) async fn explain_exit(sandbox: &Sandbox, exit: Exit) -> Exit {
+    // A program may exit with 0 on the signal of an expiry. Otherwise a success takes no further call.
+    let expires = sandbox.origin().is_some_and(|pod| pod.spec.iter().any(|it| it.expiry.is_some()));
+    if exit.code() == 0 && !expires {
+        return exit;
+    }
+    let found = async {
+        // Only the node knows of a kill for memory, and it tells the registry a moment later.
+        if exit.code() == 137 {
+            let _ = sandbox.wait_exit().await;
+        }
+        sandbox.failure().await
+    };
+    let Ok(Ok(Some(failure))) = tokio::time::timeout(STATUS_MAX, Box::pin(found)).await else {
+        return exit;
+    };
+    terminal::note(&output::clean(&format!("{} did not exit by itself: {failure}", sandbox.key())));
+    if failure.reason == InfrastructureFailure::Expired { Exit::Program(NOT_RUN) } else { exit }
+}

@@ -1,0 +1,144 @@
+//! Suspends, resumes and resets a pod, and changes its expiry, idle policy and recovery policy.
+
+use std::time::Duration;
+
+use boss_proto::{
+    intent::{PodPhase, RunState, SandboxState},
+    lifetime::{self, RESUME_FAILED, SUSPEND_FAILED, Suspension},
+    v1,
+};
+use serde_json::{Value, json};
+
+use super::{
+    Error, Failure, Sandbox,
+    lifecycle::{KILL_MAX, START_MAX, grace, or_gone},
+    wait::within,
+};
+use crate::Detail;
+
+impl Sandbox {
+    /// Suspends the pod and waits for that. It keeps its processes and memory, and nothing but [`Sandbox::resume`] wakes it. If its
+    /// node cannot suspend it, it goes on running.
+    pub async fn suspend(&self) -> Result<(), Error> {
+        let pod = self.pod().await?;
+        check_alive(&pod)?;
+        let suspending = self.patch(&pod, &json!({ "spec": { "runState": "Suspended" } })).await?;
+        let done = |pod: &v1::Pod| lifetime::suspension(pod) == Some(Suspension::Requested);
+        let Some(why) = self.settle(&suspending, done, SUSPEND_FAILED).await? else {
+            return Ok(());
+        };
+        self.patch(&pod, &json!({ "spec": { "runState": "Running" } })).await?;
+        Err(refused(format!("its node cannot suspend it, and it goes on running: {why}")))
+    }
+
+    /// Resumes a suspended pod, or wakes an idle one, and waits until it runs. Returns whether it was suspended.
+    ///
+    /// # Errors
+    /// The cluster refuses it while the pod's CPU request does not fit its node or its quota; the pod stays suspended.
+    pub async fn resume(&self) -> Result<bool, Error> {
+        let pod = self.pod().await?;
+        check_alive(&pod)?;
+        let is_requested = pod.spec.as_ref().map(RunState::of) == Some(Ok(RunState::Suspended));
+        let patch = match (is_requested, is_suspended(&pod)) {
+            (true, _) => json!({ "spec": { "runState": "Running" } }),
+            (false, true) => {
+                let unique = super::version_of(&pod).to_string();
+                json!({ "metadata": { "annotations": { lifetime::WAKE: unique } } })
+            }
+            (false, false) => return Ok(false),
+        };
+        let resuming = self.patch(&pod, &patch).await?;
+        match self.settle(&resuming, |pod| !is_suspended(pod), RESUME_FAILED).await? {
+            None => Ok(true),
+            Some(why) => Err(refused(format!("its node cannot resume it, and tries again: {why}"))),
+        }
+    }
+
+    /// Stops the pod and replaces it by one with the same name and spec, a new uid, and none of its files outside claims. Works on
+    /// a lost node too. Returns the new pod without waiting for its start; this sandbox is gone then.
+    pub async fn reset(&self) -> Result<Self, Error> {
+        let pod = self.pod().await?;
+        let resetting =
+            self.patch(&pod, &json!({ "spec": { "recovery": { "reset": true } } })).await?;
+        let late = |waited| format!("it is not recreated after {waited}; its events say why");
+        let gone = self.watch_until(&resetting, |_| None);
+        or_gone(within(grace(&pod, None) + KILL_MAX, gone, late).await)?;
+        let new = Self::get(&self.client, &self.key.namespace, &self.key.name).await?;
+        Ok(Self { uid: new.uid, client: new.client, origin: new.origin, ..self.clone() })
+    }
+
+    /// Replaces the pod's expiry, also by an earlier one; `None` removes it. Without a time, `after_seconds` counts from now by this
+    /// machine's clock.
+    pub async fn set_expiry(&self, expiry: Option<v1::Expiry>) -> Result<v1::Pod, Error> {
+        let mut spec = v1::PodSpec { expiry, ..v1::PodSpec::default() };
+        lifetime::arm(&mut spec, self.client.clock().unix_millis());
+        let value = spec.expiry.map(|it| {
+            json!({ "expiresAt": it.expires_at, "afterSeconds": it.after_seconds, "action": it.action })
+        });
+        self.set("expiry", value).await
+    }
+
+    /// Replaces the pod's idle policy; `None` removes it, which wakes the pod.
+    pub async fn set_idle(&self, idle: Option<v1::IdlePolicy>) -> Result<v1::Pod, Error> {
+        self.set("idle", idle.map(|it| json!({ "afterSeconds": it.after_seconds, "cpu": it.cpu })))
+            .await
+    }
+
+    /// Replaces the pod's recovery policy and its delay.
+    pub async fn set_recovery(&self, recovery: v1::Recovery) -> Result<v1::Pod, Error> {
+        let value = json!({ "policy": recovery.policy, "afterSeconds": recovery.after_seconds });
+        self.set("recovery", Some(value)).await
+    }
+
+    async fn set(&self, field: &str, value: Option<Value>) -> Result<v1::Pod, Error> {
+        self.patch(&self.pod().await?, &json!({ "spec": { field: value } })).await
+    }
+
+    /// Waits until the pod is `done`. Returns the node's message instead if it reports the reason `failed`.
+    async fn settle(
+        &self,
+        known: &v1::Pod,
+        done: impl Fn(&v1::Pod) -> bool,
+        failed: &str,
+    ) -> Result<Option<String>, Error> {
+        let settled = self.watch_until(known, |pod| {
+            let status = pod.status.as_ref().filter(|status| status.reason == failed);
+            match (check_alive(pod), status) {
+                (Err(error), _) => Some(Err(error)),
+                (Ok(()), Some(status)) => Some(Ok(Some(status.message.clone()))),
+                (Ok(()), None) => done(pod).then_some(Ok(None)),
+            }
+        });
+        let late = |waited| format!("its node has not done it after {waited}, and goes on trying");
+        within(START_MAX, settled, late).await?
+    }
+}
+
+/// The expiry time that lets the pod live for `remaining` from `now`, in Unix milliseconds, and whether that is later than its own.
+pub(super) fn extended(pod: &v1::Pod, now: Duration, remaining: Duration) -> Option<(u64, bool)> {
+    let own_ms = lifetime::expires_at_ms(pod.spec.as_ref()?)?;
+    let remaining = remaining.min(Duration::from_secs(lifetime::EXPIRY_SECONDS_MAX.into()));
+    let wanted_ms = u64::try_from((now + remaining).as_millis()).ok()?;
+    Some((wanted_ms.max(own_ms), wanted_ms > own_ms))
+}
+
+pub(super) fn is_suspended(pod: &v1::Pod) -> bool {
+    pod.status.as_ref().is_some_and(|it| it.sandbox_state == SandboxState::Suspended.as_str())
+}
+
+fn check_alive(pod: &v1::Pod) -> Result<(), Error> {
+    if let Some(failure) = Failure::of(pod) {
+        return Err(Error::Infrastructure(failure));
+    }
+    let why = match pod.spec.as_ref().map(RunState::of) {
+        _ if PodPhase::of(pod).is_terminal() => "it has exited",
+        Some(Ok(RunState::Stopped)) => "it is stopped",
+        _ => return Ok(()),
+    };
+    let detail = Detail { hint: "start it first".to_owned(), ..Detail::new(why) };
+    Err(Error::NotRunning(crate::Error::Precondition(detail)))
+}
+
+fn refused(message: String) -> Error {
+    Error::Api(crate::Error::Precondition(Detail::new(message)))
+}
