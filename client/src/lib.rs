@@ -31,6 +31,7 @@ pub mod sandbox;
 mod selected;
 mod servers;
 mod session;
+mod snapshots;
 mod tokens;
 #[doc(hidden)]
 pub mod tunnel;

@@ -1,6 +1,7 @@
 //! The protocol of tunnels, for servers and agents: HTTP/2 in which the server is the client, and each stream is bytes in both
 //! directions. The path of a request says what the stream is for, such as a TCP connection to a pod.
 
+mod messages;
 mod socket;
 mod stream;
 
@@ -14,7 +15,11 @@ use bytes::Bytes;
 use http::{HeaderValue, Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-pub use self::{socket::Socket, stream::Stream};
+pub use self::{
+    messages::{frame_message, read_message, write_message},
+    socket::Socket,
+    stream::Stream,
+};
 
 /// The path of a stream in a relayed tunnel that has the agent dial the server itself. Its data is the length of an
 /// `OpenStream` in four bytes, and that message.

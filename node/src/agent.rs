@@ -14,6 +14,7 @@ pub mod sandbox;
 pub mod sandbox_index;
 pub mod session;
 mod shutdown;
+pub mod snapshots;
 pub mod status;
 pub mod streams;
 pub mod volumes;
@@ -204,12 +205,14 @@ pub async fn run(start: Start) -> Result<(), Error> {
     };
     sizes.watch();
     let is_next = Arc::default();
+    let fetcher = snapshots::Fetcher::new(client.clone(), images.clone());
     let mut engine = Engine::new(Parts {
         node: start.config.name.clone(),
         host_ip,
         allocatable,
         providers: providers.clone(),
-        resources: PodResources::new(images.clone(), Some(networks.clone())),
+        resources: PodResources::new(images.clone(), Some(networks.clone()))
+            .with_fetcher(fetcher.clone()),
         reporter,
         events,
         index: index.clone(),
@@ -223,6 +226,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     });
     engine.adopt(&found).await.map_err(Error::Adopt)?;
     images.keep_room();
+    fetcher.start_reviews(&tasks);
     DiskPressure::watch(&start.config.state_dir, &engine, index.clone());
     networks.resume().await.map_err(Error::Networks)?;
     network::server_guard::start(&client, servers, &networks, &tasks);

@@ -1,6 +1,8 @@
 //! Images on this node: fetched or imported, verified, unpacked once, shared by all containers, kept while they are used.
 //! Knows no pods; containers mount what [`Image::layers`] names.
 
+mod blobs;
+mod capture;
 mod decompress;
 mod digest;
 mod documents;
@@ -9,13 +11,17 @@ mod import;
 mod index;
 mod layers;
 mod layout;
+mod pack;
 mod platform;
 pub mod preload;
 mod progress;
 mod pull;
+mod push;
 mod registries;
 mod registry;
 mod removal;
+mod snapshots;
+mod transfer;
 mod unpack;
 mod uses;
 
@@ -24,7 +30,7 @@ use std::{
     fmt,
     ops::Deref,
     path::PathBuf,
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
 };
 
 use boss_base::{
@@ -37,7 +43,21 @@ use tokio::sync::{Semaphore, SemaphorePermit, broadcast, oneshot, watch};
 
 pub use boss_proto::image::{Credentials, Digest, Login, Reference};
 
-pub(crate) use self::digest::of as digest_of;
+pub use self::{
+    blobs::Blob,
+    capture::Capture,
+    error::Error,
+    progress::{Progress, Seen},
+    pull::PullPolicy,
+    registries::{Registries, Registry},
+    removal::{Removed, Watermarks},
+    snapshots::{Saved, StoredFile},
+};
+pub(crate) use self::{
+    capture::Origin,
+    digest::of as digest_of,
+    transfer::{Incoming, Peers, check_architecture},
+};
 use self::{
     digest::Hashing,
     index::{Access, Index, Record},
@@ -45,13 +65,6 @@ use self::{
     pull::Flights,
     registry::Clients,
     uses::{Use, Uses},
-};
-pub use self::{
-    error::Error,
-    progress::{Progress, Seen},
-    pull::PullPolicy,
-    registries::{Registries, Registry},
-    removal::{Removed, Watermarks},
 };
 
 /// A subscriber that lags further behind garbage collection misses the oldest removals.
@@ -71,6 +84,10 @@ pub struct Image {
     pub layers: Vec<PathBuf>,
     /// What its files hold, unpacked.
     pub size_bytes: u64,
+    /// Whether it came from an archive, so that no registry need have it.
+    pub is_imported: bool,
+    /// Of a snapshot that has files besides its layers.
+    pub saved: Option<Saved>,
 }
 
 /// What an image says of its containers; a pod may say otherwise.
@@ -145,6 +162,8 @@ struct Store {
     unpacking: Semaphore,
     clients: Clients,
     flights: Mutex<Flights>,
+    /// A lock for each image and blob that is on its way from another node.
+    transfers: Mutex<BTreeMap<Digest, Weak<tokio::sync::Mutex<()>>>>,
     changed: watch::Sender<()>,
     collected: broadcast::Sender<Removed>,
 }
@@ -191,16 +210,17 @@ impl Images {
             unpacking,
             clients,
             flights: Mutex::default(),
+            transfers: Mutex::default(),
             changed: watch::Sender::default(),
             collected: broadcast::Sender::new(UNREPORTED_REMOVALS_MAX),
         })))
     }
 
-    /// All images, the most recently used first.
+    /// All images but snapshots, the most recently used first.
     #[must_use]
     pub fn list(&self) -> Vec<Image> {
         let index = self.index();
-        let mut records: Vec<_> = index.all().collect();
+        let mut records: Vec<_> = index.all().filter(|it| it.snapshot.is_none()).collect();
         records.sort_by_key(|record| std::cmp::Reverse(record.last_used_s));
         records.into_iter().map(|record| self.image(record)).collect()
     }
@@ -349,14 +369,17 @@ impl Images {
     fn image(&self, record: &Record) -> Image {
         // Images repeat layers, the empty one most of all, and overlayfs takes no folder twice. The highest hides all that the
         // same one below says.
-        let is_highest = |(at, layer): &(usize, &Digest)| !record.layers[at + 1..].contains(layer);
-        let layers = record.layers.iter().enumerate().filter(is_highest);
+        let stacked = record.stacked();
+        let is_highest = |(at, layer): &(usize, &Digest)| !stacked[at + 1..].contains(layer);
+        let layers = stacked.iter().enumerate().filter(is_highest);
         Image {
             digest: record.digest.clone(),
             names: record.names.iter().cloned().collect(),
             config: record.config.clone(),
             layers: layers.map(|(_, layer)| self.layers().folder(layer)).collect(),
             size_bytes: record.size_bytes,
+            is_imported: record.is_imported(),
+            saved: self.saved(record),
         }
     }
 

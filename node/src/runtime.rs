@@ -27,6 +27,7 @@ use futures_util::future::BoxFuture;
 use self::guest::Guest;
 pub use self::provider::{EtcFile, Provider, Resources};
 pub use self::suspend::{Frozen, Suspend, Suspension};
+use crate::artifacts::{self, Capture};
 
 /// Why a provider did not do what it was asked.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -62,6 +63,19 @@ impl Error {
     /// A failure of one sandbox.
     pub fn sandbox(reason: Reason, message: impl Into<String>) -> Self {
         Self::Sandbox { reason, message: message.into() }
+    }
+
+    fn no_snapshots(provider: &str) -> Self {
+        let message = format!(
+            "provider {provider} takes no snapshots: use `bossctl cp`, or another sandbox class"
+        );
+        Self::sandbox(Reason::InvalidSpec, message)
+    }
+}
+
+impl From<artifacts::Error> for Error {
+    fn from(error: artifacts::Error) -> Self {
+        Self::sandbox(Reason::CreateFailed, error.to_string())
     }
 }
 
@@ -154,6 +168,15 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// Freezes its processes for a moment, as for a consistent copy of its files.
     fn freeze<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Frozen, Error>>;
+
+    /// Saves it for a snapshot, and leaves it running.
+    fn capture<'a>(
+        &'a self,
+        _id: &'a SandboxId,
+        _into: &'a mut Capture,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(std::future::ready(Err(Error::no_snapshots(self.name()))))
+    }
 
     /// Marks its files to be taken over by the next sandbox of its container. If it has ended, also syncs them to disk.
     fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>>;

@@ -175,6 +175,10 @@ impl<'a> Open<'a> {
             session: session.clone(),
             parts: Parts {
                 session: Some(session),
+                fetcher: Some(super::snapshots::Fetcher::new(
+                    sessions.client.clone(),
+                    sessions.images.clone(),
+                )),
                 index: sessions.index.clone(),
                 images: sessions.images.clone(),
                 claims: sessions.claims.clone(),

@@ -86,6 +86,8 @@ pub(super) struct Parts {
     pub(super) tasks: Tasks,
     /// For dialling the servers; a test has none.
     pub(super) session: Option<boss_client::Session>,
+    /// For snapshots; a test has none.
+    pub(super) fetcher: Option<super::snapshots::Fetcher>,
 }
 
 /// Starts what the stream is for. Unless it is passive, its pod is woken first, and is busy until the stream ends.

@@ -54,10 +54,30 @@ impl<R: Read> Hashing<R> {
         Self { source, context: Context::new(function(expected)) }
     }
 
+    /// For bytes whose digest is not known yet.
+    pub(super) fn sha256(source: R) -> Self {
+        Self { source, context: Context::new(&SHA256) }
+    }
+
+    /// The digest of what was read through [`Self::sha256`].
+    pub(super) fn into_sha256(self) -> Digest {
+        make("sha256", self.context.finish().as_ref())
+    }
+
+    /// Reads what is left, and says how many bytes that were.
+    pub(super) fn drain(&mut self) -> io::Result<u64> {
+        let (mut buffer, mut bytes) = (vec![0; 64 * 1024], 0);
+        loop {
+            match self.read(&mut buffer)? {
+                0 => return Ok(bytes),
+                count => bytes += count as u64,
+            }
+        }
+    }
+
     /// Reads what is left and says what all of it was.
     pub(super) fn finish(mut self, expected: &Digest) -> io::Result<Digest> {
-        let mut buffer = vec![0; 64 * 1024];
-        while self.read(&mut buffer)? > 0 {}
+        self.drain()?;
         Ok(make(expected.algorithm(), self.context.finish().as_ref()))
     }
 }

@@ -2,7 +2,10 @@
 
 use std::{io, path::PathBuf, sync::Arc};
 
-use boss_proto::image::{BadCredentials, BadName, Digest, Reference};
+use boss_proto::{
+    image::{BadCredentials, BadName, Digest, Reference},
+    quantity::Bytes,
+};
 
 /// Why an image cannot be had. Everybody who waited for the same download gets the same one.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -123,6 +126,14 @@ pub enum Error {
         /// What failed.
         source: Arc<io::Error>,
     },
+    /// A snapshot cannot be taken, fetched or used; the text names the next step.
+    #[error("{0}")]
+    Snapshot(String),
+    /// A snapshot is larger than what its namespace's quota leaves.
+    #[error(
+        "it is larger than the {0} bytes that the quota snapshots.storage leaves: delete other snapshots, or raise the quota"
+    )]
+    OverQuota(Bytes),
     /// The agent is ending.
     #[error("the agent is ending: the image is fetched by the next one")]
     Ending,
@@ -150,8 +161,16 @@ impl Error {
             | Self::InUse(_)
             | Self::Newer { .. }
             | Self::Io { .. }
+            | Self::Snapshot(_)
+            | Self::OverQuota(_)
             | Self::Ending => "ErrImagePull",
         }
+    }
+
+    pub(super) fn damaged(digest: &str) -> Self {
+        Self::Snapshot(format!(
+            "the node's copy of the blob {digest} is damaged or gone: check its disk"
+        ))
     }
 
     pub(super) fn malformed(what: impl Into<String>, problem: impl ToString) -> Self {

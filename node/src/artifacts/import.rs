@@ -106,6 +106,7 @@ impl Images {
             last_used_s: self.now_s(),
             access: Access::Anybody,
             source: Source::Import,
+            snapshot: None,
         };
         self.put(record).await
     }

@@ -16,7 +16,7 @@ const FORMAT: u32 = 1;
 const FILE: &str = "index.json";
 
 /// One image.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct Record {
     /// Of its manifest.
@@ -34,6 +34,17 @@ pub(super) struct Record {
     pub(super) access: Access,
     #[serde(default)]
     pub(super) source: Source,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) snapshot: Option<Snapshot>,
+}
+
+/// What makes an image a snapshot.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct Snapshot {
+    /// Of its PodSnapshot.
+    pub(super) uid: String,
+    pub(super) content: boss_proto::v1::ImageContent,
 }
 
 /// Where an image came from. Of two sources of the same image the later variant counts.
@@ -48,6 +59,17 @@ pub(super) enum Source {
 }
 
 impl Record {
+    /// The layers, without the files of a snapshot.
+    pub(super) fn stacked(&self) -> &[Digest] {
+        let count = self.snapshot.as_ref().map(|snapshot| snapshot.content.layers.len());
+        count.and_then(|count| self.layers.get(..count)).unwrap_or(&self.layers)
+    }
+
+    /// Whether other nodes may copy it for any pod.
+    pub(super) fn is_imported(&self) -> bool {
+        self.snapshot.is_none() && !self.is_collectable()
+    }
+
     /// Whether garbage collection may remove the image: only what a registry can deliver again.
     pub(super) fn is_collectable(&self) -> bool {
         match self.source {
@@ -202,6 +224,11 @@ impl Index {
         let Login { username, password } = login;
         // Names hold no zero bytes.
         digest::of(format!("{}\0{username}\0{password}", self.salt).as_bytes()).hex().to_owned()
+    }
+
+    /// A digest that cannot be computed outside of this store.
+    pub(super) fn salted(&self, text: &str) -> Digest {
+        digest::of(format!("{}\n{text}", self.salt).as_bytes())
     }
 
     /// All layers that some image needs.

@@ -6,6 +6,8 @@
 //! names the boot in which it was made, and after another one the layer goes. `layers/DIGEST/implicit`, if it exists, lists
 //! the directories without an entry, separated by NUL.
 
+mod archives;
+
 use std::{
     collections::BTreeSet,
     ffi::OsStr,
@@ -19,11 +21,12 @@ use boss_base::files::{PRIVATE, create_private_directory, write_atomic};
 use boss_sandbox::proc_stat::boot_id;
 use serde::{Deserialize, Serialize};
 
+pub(super) use self::archives::{Archive, Staged};
 use super::{
     Digest, Error,
     decompress::{Bounded, Budget, decompress},
     digest::{self, Hashing},
-    unpack::{Borrowed, Inherited, Ownership, Stacked, Unpacked, lend, remove_tree, unpack},
+    unpack::{Borrowed, Inherited, Ownership, Split, Stacked, Unpacked, lend, remove_tree, unpack},
     uses::{Use, Uses},
 };
 
@@ -114,7 +117,7 @@ impl Layers {
         if self.size_bytes(name).is_some() {
             return Ok(());
         }
-        let new = self.new_folder().join(format!("{:016x}", rand::random::<u64>()));
+        let new = self.staging_path();
         let folder = new.join("fs");
         let made = fs::create_dir_all(&folder)
             .and_then(|()| fill(&folder))
@@ -132,8 +135,18 @@ impl Layers {
 
     /// Unpacks a layer, which may be compressed. Blocks. The archive must be the one that `layer` names.
     pub(super) fn add(&self, layer: &Digest, packed: impl Read) -> Result<(), Error> {
-        let new = self.new_folder().join(format!("{:016x}", rand::random::<u64>()));
-        let added = self.unpack(layer, packed, &new).and_then(|()| self.keep(layer, &new));
+        self.add_as(layer, layer, packed)
+    }
+
+    /// The same under another name than its digest.
+    pub(super) fn add_as(
+        &self,
+        name: &Digest,
+        layer: &Digest,
+        packed: impl Read,
+    ) -> Result<(), Error> {
+        let new = self.staging_path();
+        let added = self.unpack(layer, packed, &new).and_then(|()| self.keep(name, &new));
         if added.is_err() {
             self.discard(&new);
         }
@@ -169,7 +182,7 @@ impl Layers {
             if needed.contains(&layer) {
                 continue;
             }
-            let old = self.new_folder().join(format!("{:016x}", rand::random::<u64>()));
+            let old = self.staging_path();
             let moved = self.uses.unless_used(&layer, || fs::rename(self.all().join(&name), &old));
             if let Some(moved) = moved {
                 moved?;
@@ -195,14 +208,17 @@ impl Layers {
         let what = || format!("the layer {layer}");
         let budget = Budget::new(self.bytes_max);
         let source = decompress(packed).map_err(|error| Error::malformed(what(), error))?;
-        let mut archive = Hashing::new(Bounded { source, budget: budget.clone() }, layer);
+        let split = Split::create(&new.join(archives::RECORD)).map_err(Error::io("write", new))?;
+        let mut archive =
+            Hashing::new(split.tee(Bounded { source, budget: budget.clone() }), layer);
         let limit = |error| match error {
             Error::Io { source, .. } if source.kind() == io::ErrorKind::FileTooLarge => {
                 Error::TooLarge { bytes_max: self.bytes_max }
             }
             error => error,
         };
-        let unpacked = unpack(&mut archive, &budget, &folder, self.ownership).map_err(limit)?;
+        let unpacked =
+            unpack(&mut archive, &budget, &folder, self.ownership, &split).map_err(limit)?;
         // The checksum of the compression stands behind the last entry.
         let unread = |error: io::Error| match error.kind() {
             io::ErrorKind::InvalidData
@@ -214,6 +230,9 @@ impl Layers {
         let found = archive.finish(layer).map_err(unread)?;
         if found != *layer {
             return Err(Error::DigestMismatch { what: what(), expected: layer.clone(), found });
+        }
+        if let Some(bytes) = split.finish().map_err(Error::io("write", new))? {
+            Archive { digest: found, bytes, is_file: false }.write(new)?;
         }
         describe(new, unpacked)
     }

@@ -147,6 +147,7 @@ impl Images {
             last_used_s: self.now_s(),
             access,
             source: Source::Registry,
+            snapshot: None,
             digest: found.digest.clone(),
         };
         self.put(record).await?;

@@ -9,6 +9,7 @@ mod login;
 mod refusal;
 mod retry;
 mod tls;
+mod upload;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,7 +23,9 @@ use std::{
 
 use ::http::{
     HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri,
-    header::{ACCEPT, AUTHORIZATION, LOCATION, RANGE, USER_AGENT, WWW_AUTHENTICATE},
+    header::{
+        ACCEPT, AUTHORIZATION, CONTENT_LENGTH, LOCATION, RANGE, USER_AGENT, WWW_AUTHENTICATE,
+    },
 };
 use boss_base::{clock::Clock, tasks::Tasks};
 use bytes::Bytes;
@@ -37,7 +40,10 @@ use super::{
     registries::Registries,
 };
 
-pub(super) use self::download::{CHUNKS_MAX, Received};
+pub(super) use self::{
+    download::{CHUNKS_MAX, Received},
+    upload::Upload,
+};
 
 const REDIRECTS_MAX: usize = 5;
 const AGENT: &str = concat!("boss-node/", env!("CARGO_PKG_VERSION"));
@@ -322,6 +328,9 @@ fn request(
     }
     if let Some(authorization) = authorization {
         request = request.header(AUTHORIZATION, authorization);
+    }
+    if question.method == Method::POST {
+        request = request.header(CONTENT_LENGTH, 0);
     }
     if question.offset > 0 {
         request = request.header(RANGE, format!("bytes={}-", question.offset));

@@ -1,5 +1,5 @@
 //! Removes images on request, and garbage-collects the least recently used ones when the disk fills. Never removes an image
-//! that a container uses, and never collects an imported one.
+//! that a container uses, and never collects an imported one or a snapshot.
 
 use std::time::Duration;
 
@@ -63,7 +63,7 @@ impl Images {
     pub async fn prune(&self) -> Result<Removed, Error> {
         let store = self.clone();
         let prune = move || {
-            let unused = store.unused(|_| true);
+            let unused = store.unused(|record| record.snapshot.is_none());
             store.remove_images(&unused)
         };
         self.run_blocking("image-prune", prune).await
@@ -175,15 +175,15 @@ impl Images {
         self.remove_where(images, |_| true)
     }
 
-    fn remove_where(
+    pub(super) fn remove_where(
         &self,
         images: &[Digest],
-        may_go: fn(&Record) -> bool,
+        may_go: impl Fn(&Record) -> bool,
     ) -> Result<Removed, Error> {
         let mut removed = Removed::default();
         let mut index = self.index();
         for image in images {
-            if !index.get(image).is_some_and(may_go) {
+            if !index.get(image).is_some_and(&may_go) {
                 continue;
             }
             let record = self.uses().unless_used(image, || index.remove(image)).flatten();
@@ -202,7 +202,7 @@ impl Images {
     }
 
     /// The least recently used first.
-    fn unused(&self, may_go: fn(&Record) -> bool) -> Vec<Digest> {
+    pub(super) fn unused(&self, may_go: impl Fn(&Record) -> bool) -> Vec<Digest> {
         let index = self.index();
         let mut unused: Vec<_> = index
             .all()
@@ -255,7 +255,8 @@ fn choose(index: &Index, what: &str) -> Result<Chosen, Error> {
     if hex.len() < ID_LEN_MIN {
         return Err(not_found());
     }
-    let mut found = index.all().filter(|record| record.digest.hex().starts_with(hex));
+    let images = index.all().filter(|record| record.snapshot.is_none());
+    let mut found = images.filter(|record| record.digest.hex().starts_with(hex));
     match (found.next(), found.next()) {
         (Some(record), None) => Ok(Chosen::Image(record.digest.clone())),
         _ => Err(not_found()),

@@ -9,6 +9,7 @@ mod lend;
 mod path;
 mod pax;
 mod sparse;
+mod split;
 mod tree;
 
 use std::{
@@ -30,6 +31,7 @@ use super::{Error, decompress::Budget};
 pub(super) use self::{
     inherit::{Inherited, Stacked},
     lend::{Borrowed, lend},
+    split::{Assembled, Split},
     tree::remove_tree,
 };
 
@@ -60,12 +62,13 @@ pub(super) struct Unpacked {
     pub(super) implicit: Vec<PathBuf>,
 }
 
-/// Unpacks into `folder`, which is there and empty.
+/// Unpacks into `folder`, which is there and empty. `archive` is read through `split`.
 pub(super) fn unpack(
     archive: impl Read,
     budget: &Budget,
     folder: &Path,
     ownership: Ownership,
+    split: &Split,
 ) -> Result<Unpacked, Error> {
     let mut tree = Tree::open(folder, ownership).map_err(Error::io("open", folder))?;
     let mut at = String::from("its beginning");
@@ -78,7 +81,10 @@ pub(super) fn unpack(
             budget.end_header();
             let Some(entry) = entry else { break };
             at = String::from_utf8_lossy(&entry.name).into_owned();
-            size_bytes += unpack_entry(&mut tree, entry, &mut archive, budget)?;
+            size_bytes += unpack_entry(&mut tree, entry, &mut archive, budget, split)?;
+        }
+        if tree.has_replaced() {
+            split.invalidate();
         }
         let implicit = tree.implicit_directories();
         Ok(Unpacked { size_bytes, borrowed: tree.finish()?, implicit })
@@ -103,6 +109,7 @@ fn unpack_entry(
     entry: Entry,
     data: impl Read,
     budget: &Budget,
+    split: &Split,
 ) -> io::Result<u64> {
     let Entry { kind, name, link_name, attributes, device, size, holes } = entry;
     let path = clean(&name)?;
@@ -134,7 +141,9 @@ fn unpack_entry(
         }
         EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse => {
             budget.take(holes.bytes())?;
-            return tree.write_file(&path, &mut holes.expand(data), &attributes);
+            let is_as_archived = size > 0 && holes.bytes() == 0 && tree.can_read(&attributes);
+            let write = || tree.write_file(&path, &mut holes.expand(data), &attributes);
+            return if is_as_archived { split.file(&path, write) } else { write() };
         }
         EntryType::Directory => Node::Folder,
         EntryType::Symlink => Node::Link(link_name),

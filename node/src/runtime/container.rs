@@ -33,6 +33,7 @@ use super::{
     guest::{Guest, NamespaceGuest},
     registry::Options,
 };
+use crate::artifacts::Capture;
 use crate::{devices::Devices, volumes::open_up};
 
 /// The provider's name.
@@ -74,6 +75,7 @@ const FEATURES: &[Feature] = &[
     Feature::FieldVariables,
     Feature::ResourceVariables,
     Feature::PullPolicy,
+    Feature::Snapshots,
     Feature::Stdin,
     Feature::Tty,
     Feature::NoInit,
@@ -194,6 +196,16 @@ impl Provider for Containers {
 
     fn writable_layer(&self, dir: &Path) -> Option<PathBuf> {
         Some(upper(dir))
+    }
+
+    fn capture<'a>(
+        &'a self,
+        plan: &'a Plan,
+        dir: &'a Path,
+        into: &'a mut Capture,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        let first_user = plan.root.as_ref().and_then(|root| root.users);
+        Box::pin(async move { Ok(into.add_layer(&upper(dir), first_user).await?) })
     }
 
     fn disk_usage(&self, _plan: &Plan, dir: &Path) -> Option<u64> {

@@ -317,6 +317,24 @@ impl Runtime for Monitored {
         Box::pin(self.freeze_now(id))
     }
 
+    fn capture<'a>(
+        &'a self,
+        id: &'a SandboxId,
+        into: &'a mut crate::artifacts::Capture,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let dir = self.own_dir(id)?;
+            let plan =
+                self.read_plan(id)?.ok_or_else(|| unknown(io::ErrorKind::NotFound.into()))?;
+            let freezes = matches!(self.provider.suspension(), super::Suspension::Freezer);
+            let _held = match freezes {
+                true => (Some(self.freeze_now(id).await?), None),
+                false => (None, Some(self.suspensions.lock(id).await)),
+            };
+            self.provider.capture(&plan, &dir, into).await
+        })
+    }
+
     fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let dir = self.own_dir(id)?;

@@ -10,7 +10,10 @@ use boss_sandbox::{SandboxId, Spec, files::Plan};
 use futures_util::future::BoxFuture;
 
 use super::{Error, Suspension, guest::Guest};
-use crate::{artifacts::Image, network::Network};
+use crate::{
+    artifacts::{Capture, Image},
+    network::Network,
+};
 
 /// One way to run sandboxes of a class. It turns a spec into a program for a monitor to run; starting, stopping, logs, exit
 /// codes, cgroups and adoption are the same for all providers.
@@ -49,6 +52,18 @@ pub trait Provider: Send + Sync + 'static {
     /// How its sandboxes are suspended. The feature `suspend` is declared from this, not from [`Provider::capabilities`].
     fn suspension(&self) -> Suspension<'_> {
         Suspension::Unsupported
+    }
+
+    /// Saves the sandbox for a snapshot, if the provider declares the feature `snapshots`. With [`Suspension::Freezer`] its
+    /// processes are frozen meanwhile; otherwise it pauses and resumes the sandbox itself. The future is run to its end. Named
+    /// files come back in the image of [`Resources`].
+    fn capture<'a>(
+        &'a self,
+        _plan: &'a Plan,
+        _dir: &'a Path,
+        _into: &'a mut Capture,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(std::future::ready(Err(Error::no_snapshots(self.name()))))
     }
 
     /// The directory below `dir` for all that the sandbox writes, if it has one. It appears after [`Provider::prepare`]: empty,

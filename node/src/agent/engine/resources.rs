@@ -4,6 +4,7 @@ mod command;
 mod etc_files;
 mod images;
 mod pull_progress;
+mod snapshots;
 
 use std::{
     collections::BTreeMap,
@@ -22,6 +23,7 @@ use boss_sandbox::{
 
 use self::images::Pull;
 use crate::{
+    agent::snapshots::Fetcher,
     artifacts::{Held, Images},
     network::{Network, Networks, Wish},
     runtime::{Error, Resources, Runtime, WaitReason},
@@ -33,6 +35,8 @@ pub struct PodResources {
     images: Images,
     /// None on a node without pod networks.
     networks: Option<Networks>,
+    /// None on a node that asks no server.
+    fetcher: Option<Fetcher>,
     sandboxes: Arc<Mutex<BTreeMap<SandboxId, Allocation>>>,
 }
 
@@ -58,7 +62,13 @@ impl PodResources {
     /// Of no pod yet.
     #[must_use]
     pub fn new(images: Images, networks: Option<Networks>) -> Self {
-        Self { images, networks, sandboxes: Arc::default() }
+        Self { images, networks, fetcher: None, sandboxes: Arc::default() }
+    }
+
+    /// Pods may name snapshots, and images that were imported on other nodes.
+    #[must_use]
+    pub fn with_fetcher(self, fetcher: Fetcher) -> Self {
+        Self { fetcher: Some(fetcher), ..self }
     }
 
     /// Prepares what the sandbox needs, and then has `runtime` prepare the sandbox. The first container of a pod claims the

@@ -17,7 +17,7 @@ pub(crate) fn to_proto(image: &Image) -> NodeImage {
         names: image.names.clone(),
         digest: image.digest.to_string(),
         size: Bytes(image.size_bytes).to_string(),
-        ..NodeImage::default()
+        imported: image.is_imported,
     }
 }
 
@@ -26,7 +26,10 @@ pub(crate) fn to_proto(image: &Image) -> NodeImage {
 #[must_use]
 pub(crate) fn reported(images: &[Image]) -> Vec<NodeImage> {
     let mut bytes = 0;
-    let mut reported: Vec<_> = images.iter().take(IMAGES_MAX).map(short).collect();
+    // Other nodes find an imported image by this list only.
+    let (imported, pulled): (Vec<_>, Vec<_>) = images.iter().partition(|image| image.is_imported);
+    let mut reported: Vec<_> =
+        imported.into_iter().chain(pulled).take(IMAGES_MAX).map(short).collect();
     reported.retain(|image| {
         bytes += image.encoded_len();
         bytes <= BYTES_MAX
@@ -56,6 +59,8 @@ mod tests {
             config: ImageConfig::default(),
             layers: Vec::new(),
             size_bytes: 1 << 20,
+            is_imported: false,
+            saved: None,
         }
     }
 

@@ -173,6 +173,7 @@ mod tests {
                 usage: Default::default(),
                 tasks: Tasks::new(),
                 session: None,
+                fetcher: None,
             },
             start,
         ));

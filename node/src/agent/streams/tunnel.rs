@@ -94,6 +94,13 @@ async fn accept(transport: impl AsyncRead + AsyncWrite + Unpin, parts: Arc<Parts
 async fn serve(request: Incoming, parts: Arc<Parts>) {
     match request.path().split('/').nth(1) {
         Some("pods") => serve_port(request, &parts).await,
+        Some("snapshots") => match &parts.fetcher {
+            Some(fetcher) => {
+                crate::agent::snapshots::calls::serve(request, fetcher, &parts.index, &parts.tasks)
+                    .await;
+            }
+            None => request.refuse(&unknown_path()),
+        },
         _ if request.path() == DIRECT_PATH => serve_direct(request, &parts).await,
         _ => request.refuse(&unknown_path()),
     }

@@ -15,7 +15,7 @@ use boss_base::{
 };
 use bytes::Bytes;
 use http::{Request, Response, Uri, uri::Scheme};
-use http_body_util::Full;
+use http_body_util::{BodyExt, Full, combinators::UnsyncBoxBody};
 use hyper::body::Incoming;
 use hyper_rustls::HttpsConnector;
 use hyper_util::{
@@ -40,10 +40,17 @@ const ANSWER_MAX: Duration = Duration::from_secs(60);
 
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
+/// Of a request.
+pub(super) type Body = UnsyncBoxBody<Bytes, std::io::Error>;
+
+pub(super) fn full(body: Full<Bytes>) -> Body {
+    body.map_err(|never| -> std::io::Error { match never {} }).boxed_unsync()
+}
+
 /// Asks registries; clones share their connections.
 #[derive(Clone)]
 pub(super) struct Http {
-    client: Client<HttpsConnector<Route>, Full<Bytes>>,
+    client: Client<HttpsConnector<Route>, Body>,
     has_system_cas: bool,
 }
 
@@ -71,9 +78,18 @@ impl Http {
         &self,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, String> {
-        match tokio::time::timeout(ANSWER_MAX, self.client.request(request)).await {
+        self.send_within(request.map(full), ANSWER_MAX).await
+    }
+
+    /// The same for a request that takes long to send.
+    pub(super) async fn send_within(
+        &self,
+        request: Request<Body>,
+        patience: Duration,
+    ) -> Result<Response<Incoming>, String> {
+        match tokio::time::timeout(patience, self.client.request(request)).await {
             Ok(answered) => answered.map_err(|error| explain(&error, self.has_system_cas)),
-            Err(_) => Err(format!("it does not answer within {} s", ANSWER_MAX.as_secs())),
+            Err(_) => Err(format!("it does not answer within {} s", patience.as_secs())),
         }
     }
 }

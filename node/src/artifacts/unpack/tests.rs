@@ -23,7 +23,11 @@ fn unpack_into(folder: &Path, layer: &Layer) -> Result<Unpacked, Error> {
 fn unpack_within(bytes_max: u64, folder: &Path, layer: &Layer) -> Result<Unpacked, Error> {
     let budget = Budget::new(bytes_max);
     let archive = Bounded { source: &layer.tar()[..], budget: budget.clone() };
-    unpack(archive, &budget, folder, ownership())
+    unpack(archive, &budget, folder, ownership(), &unrecorded())
+}
+
+fn unrecorded() -> Split {
+    Split::create(Path::new("/dev/null")).unwrap()
 }
 
 /// Unpacks into `root` beside a folder `outside` that must stay as it is.
@@ -215,7 +219,7 @@ fn unpack_bytes(archive: &[u8]) -> Result<tempfile::TempDir, Error> {
     let dir = tempfile::tempdir().unwrap();
     let budget = Budget::new(16 << 20);
     let archive = Bounded { source: archive, budget: budget.clone() };
-    unpack(archive, &budget, dir.path(), ownership()).map(|_| dir)
+    unpack(archive, &budget, dir.path(), ownership(), &unrecorded()).map(|_| dir)
 }
 
 #[test]

@@ -67,6 +67,7 @@ pub(super) struct Tree {
     latest: Option<(PathBuf, Rc<OwnedFd>)>,
     borrowed: Vec<Borrowed>,
     buffer: Vec<u8>,
+    has_replaced: bool,
 }
 
 impl Tree {
@@ -75,7 +76,25 @@ impl Tree {
         let folders = [(PathBuf::new(), Folder { mode: DEFAULT_MODE, modified: None })];
         let buffer = vec![0; BUFFER_BYTES];
         let folders = folders.into();
-        Ok(Self { root, ownership, folders, latest: None, borrowed: Vec::new(), buffer })
+        Ok(Self {
+            root,
+            ownership,
+            folders,
+            latest: None,
+            borrowed: Vec::new(),
+            buffer,
+            has_replaced: false,
+        })
+    }
+
+    /// Whether an entry has taken the place of another.
+    pub(super) fn has_replaced(&self) -> bool {
+        self.has_replaced
+    }
+
+    /// Whether this process can read a file with these attributes again.
+    pub(super) fn can_read(&self, attributes: &Attributes) -> bool {
+        self.ownership == Ownership::Kept || attributes.mode & 0o400 != 0
     }
 
     /// Gives the root its attributes.
@@ -350,6 +369,7 @@ impl Tree {
             Err(Errno::EXIST) => {
                 // It may be the open folder.
                 self.latest = None;
+                self.has_replaced = true;
                 remove(parent, name)?;
                 Ok(make()?)
             }

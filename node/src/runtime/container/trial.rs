@@ -60,6 +60,8 @@ fn image(dir: &Path) -> io::Result<Image> {
         config: ImageConfig::default(),
         layers: vec![layer],
         size_bytes: program.len() as u64,
+        is_imported: false,
+        saved: None,
     })
 }
 

@@ -28,7 +28,7 @@ const FREEZE_PAUSE: Duration = Duration::from_millis(1);
 pub(super) struct Locks(Mutex<BTreeMap<SandboxId, Weak<AsyncMutex<()>>>>);
 
 impl Locks {
-    async fn lock(&self, id: &SandboxId) -> OwnedMutexGuard<()> {
+    pub(super) async fn lock(&self, id: &SandboxId) -> OwnedMutexGuard<()> {
         self.of(id).lock_owned().await
     }
 

@@ -1,9 +1,9 @@
 //! Finds or pulls the image of a container, by its pull policy.
 
-use boss_proto::intent::Reason;
+use boss_proto::{intent::Reason, snapshots};
 use boss_sandbox::{SandboxId, Spec, container::Container};
 
-use super::{PodResources, pull_progress::PullProgress};
+use super::{PodResources, pull_progress::PullProgress, snapshots::check_provider};
 use crate::{
     artifacts::{self, Digest, Held, Image, Progress, PullPolicy, Reference},
     runtime::{Error, Record, Runtime, WaitReason},
@@ -44,8 +44,13 @@ impl PodResources {
         let kept = kept_digest(runtime, spec, &container.image);
         let held = match kept.as_ref().and_then(|digest| self.images.hold(digest)) {
             Some(held) => held,
+            None if snapshots::name_of(&container.image).is_some() => {
+                let held = Box::pin(self.snapshot(runtime, spec, container)).await;
+                held.map_err(|error| Error::NotYet(not_pulled(&error)))?
+            }
             None => self.pull(spec, container, kept).await.map_err(Error::NotYet)?,
         };
+        check_provider(runtime, &held)?;
         let image = Image::clone(&held);
         self.update(spec, |allocation| {
             allocation.image = Some(held);
@@ -75,7 +80,11 @@ impl PodResources {
         let progress = Progress::default();
         let pull = Pull { image: container.image.clone(), progress: progress.clone() };
         self.update(spec, |allocation| allocation.pull = Some(pull));
-        let held = self.images.ensure(&name, policy, &container.image_logins, &progress).await;
+        let mut held = self.images.ensure(&name, policy, &container.image_logins, &progress).await;
+        // After the registry, so that no node can replace an image that a registry delivers.
+        if held.is_err() && policy != PullPolicy::Always && !self.images.has(&name) {
+            held = Box::pin(self.imported(spec, &name)).await.unwrap_or(held);
+        }
         if held.is_err() || progress.look().layers == 0 {
             self.update(spec, |allocation| allocation.pull = None);
         }

@@ -1,0 +1,71 @@
+//! Images that come from other nodes: snapshots, and images that were imported there.
+
+use std::time::Duration;
+
+use boss_proto::intent::Reason;
+use boss_sandbox::{Spec, container::Container};
+
+use super::PodResources;
+use crate::{
+    artifacts::{self, Held, Image, Reference},
+    runtime::{Error, Runtime},
+};
+
+/// A container that restarts, or that has failed to pull, waits so long for the servers.
+const RESOLVE_MAX: Duration = Duration::from_secs(5);
+
+impl PodResources {
+    /// The snapshot that the container names. If it is deleted, or no server answers, a container that restarts gets the one that
+    /// it had.
+    pub(super) async fn snapshot(
+        &self,
+        runtime: &dyn Runtime,
+        spec: &Spec,
+        container: &Container,
+    ) -> Result<Held, artifacts::Error> {
+        let unasked =
+            || artifacts::Error::Snapshot("no server says which snapshot it is".to_owned());
+        let fetcher = self.fetcher.as_ref().ok_or_else(unasked)?;
+        let resolving = fetcher.resolve(&spec.namespace, &container.image);
+        let source = match self.earlier_image(runtime, spec, &container.image) {
+            None => resolving.await?,
+            Some(earlier) => match tokio::time::timeout(RESOLVE_MAX, resolving).await {
+                Ok(Ok(source)) => source,
+                Ok(Err(_)) | Err(_) => return Ok(earlier),
+            },
+        };
+        fetcher.snapshot(&source, &container.image_logins).await
+    }
+
+    /// The image of this name that was imported on another node; `None` if there is none.
+    pub(super) async fn imported(
+        &self,
+        spec: &Spec,
+        name: &Reference,
+    ) -> Option<Result<Held, artifacts::Error>> {
+        let (fetcher, image) = (self.fetcher.as_ref()?, name.to_string());
+        let resolved = tokio::time::timeout(RESOLVE_MAX, fetcher.resolve(&spec.namespace, &image));
+        let source = resolved.await.ok()?.ok()?;
+        Some(fetcher.imported(name, &source).await)
+    }
+
+    fn earlier_image(&self, runtime: &dyn Runtime, spec: &Spec, name: &str) -> Option<Held> {
+        let ids = runtime.list(Some(&spec.id.pod_uid())).ok()?;
+        let earlier = ids.iter().rev().filter(|id| id.attempt < spec.id.attempt);
+        let mut images = earlier.filter_map(|id| runtime.inspect(id).ok()?.image);
+        self.images.hold(&images.find(|image| image.name == name)?.digest.parse().ok()?)
+    }
+}
+
+/// Only the provider that has saved a sandbox's memory or disk can read them.
+pub(super) fn check_provider(runtime: &dyn Runtime, image: &Image) -> Result<(), Error> {
+    let Some(saved) = image.saved.as_ref().filter(|saved| saved.provider != runtime.name()) else {
+        return Ok(());
+    };
+    let message = format!(
+        "the snapshot was taken by provider {}, and provider {} cannot restore it: give the pod the sandbox class of the source",
+        saved.provider,
+        runtime.name()
+    );
+    Err(Error::sandbox(Reason::InvalidSpec, message))
+}

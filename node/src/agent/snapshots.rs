@@ -1,0 +1,147 @@
+//! Fetches snapshots and imported images from other nodes, through a server, and removes the snapshots that the servers no longer
+//! need here.
+
+pub(super) mod calls;
+
+use std::{io, time::Duration};
+
+use boss_base::tasks::{OnExit, Tasks};
+use boss_client::{Client, Session};
+use boss_proto::{
+    ids::ServerId,
+    v1::{self, blobs_client::BlobsClient},
+};
+use futures_util::{StreamExt, future::BoxFuture, stream};
+use tokio::sync::OnceCell;
+use tokio_util::io::StreamReader;
+use tonic::transport::Channel;
+
+use crate::artifacts::{
+    Credentials, Error, Held, Images, Incoming, Peers, Reference, check_architecture,
+};
+
+/// How often a node that has snapshots asks which of them are deleted.
+const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
+/// Uids in one request.
+const REVIEW_UIDS_MAX: usize = 2_000;
+/// A transfer that brings nothing for so long is given up for the next node.
+const STALL_MAX: Duration = Duration::from_secs(30);
+
+/// Fetches into the node's store. Clones are the same one.
+#[derive(Clone)]
+pub struct Fetcher {
+    client: Client,
+    images: Images,
+}
+
+impl Fetcher {
+    /// `client` has the node's certificate.
+    #[must_use]
+    pub fn new(client: Client, images: Images) -> Self {
+        Self { client, images }
+    }
+
+    /// Removes deleted snapshots from now on. To be started once the sandboxes of earlier agents hold their images.
+    pub(super) fn start_reviews(&self, tasks: &Tasks) {
+        let (fetcher, token) = (self.clone(), tasks.token());
+        let reviews = async move {
+            loop {
+                tokio::time::sleep(REVIEW_INTERVAL).await;
+                fetcher.review().await;
+            }
+        };
+        tasks.spawn("snapshot-review", OnExit::Log, async move {
+            token.run_until_cancelled(reviews).await;
+        });
+    }
+
+    /// What an image name means in a namespace. A name that neither is a snapshot nor was imported anywhere is not found.
+    pub(super) async fn resolve(&self, namespace: &str, image: &str) -> Result<Source, Error> {
+        let request =
+            v1::ResolveImageRequest { namespace: namespace.to_owned(), image: image.to_owned() };
+        let resolved = self.client.resolve_image(request.clone()).await;
+        let resolved = resolved.map_err(|error| Error::Snapshot(error.to_string()))?;
+        Ok(Source { request, resolved, session: self.client.session(), channel: OnceCell::new() })
+    }
+
+    /// The snapshot for a pod that has these credentials.
+    pub(super) async fn snapshot(
+        &self,
+        source: &Source,
+        credentials: &[Credentials],
+    ) -> Result<Held, Error> {
+        if let Some(content) = &source.resolved.content {
+            check_architecture(content)?;
+            self.images.check_base(content, credentials).await?;
+        }
+        self.images.fetch_snapshot(&source.resolved, source).await
+    }
+
+    /// An image that was imported on another node.
+    pub(super) async fn imported(&self, name: &Reference, source: &Source) -> Result<Held, Error> {
+        self.images.fetch_imported(name, &source.resolved, source).await
+    }
+
+    /// Returns when this node has a copy of the snapshot that survives a power cut.
+    async fn store(&self, request: &v1::ResolveImageRequest) -> Result<String, Error> {
+        let source = self.resolve(&request.namespace, &request.image).await?;
+        let _held = self.images.fetch_snapshot(&source.resolved, &source).await?;
+        self.images.sync().await?;
+        Ok(source.resolved.snapshot_uid)
+    }
+
+    async fn review(&self) {
+        for uids in self.images.snapshot_uids().chunks(REVIEW_UIDS_MAX) {
+            // Without the servers everything stays.
+            let Ok(review) = self.client.review_snapshots(uids.to_vec()).await else { return };
+            if let Err(error) = self.images.remove_snapshots(review).await {
+                tracing::warn!(%error, "cannot remove deleted snapshots");
+            }
+        }
+    }
+}
+
+/// One image on other nodes.
+pub(super) struct Source {
+    request: v1::ResolveImageRequest,
+    resolved: v1::ResolvedImage,
+    session: Session,
+    /// A connection of its own, so that blobs delay neither heartbeats nor watches.
+    channel: OnceCell<Channel>,
+}
+
+impl Source {
+    async fn read(&self, node: &str, digest: &str) -> Result<Incoming, String> {
+        let address = self.resolved.server_address.parse().ok();
+        let dial = || self.session.dial(ServerId(self.resolved.server_id), address.as_ref());
+        let channel = self.channel.get_or_try_init(dial).await;
+        let channel = channel.map_err(|error| error.to_string())?.clone();
+        let request = self.session.request(v1::ReadBlobRequest {
+            namespace: self.request.namespace.clone(),
+            image: self.request.image.clone(),
+            node_name: node.to_owned(),
+            digest: digest.to_owned(),
+        });
+        let opened = BlobsClient::new(channel).read(request).await;
+        let chunks = opened.map_err(|status| status.message().to_owned())?.into_inner();
+        let bytes = stream::try_unfold(chunks, |mut chunks| async move {
+            let next = tokio::time::timeout(STALL_MAX, chunks.message()).await?;
+            let chunk = next.map_err(|status| io::Error::other(status.message().to_owned()))?;
+            io::Result::Ok(chunk.map(|chunk| (chunk.data, chunks)))
+        });
+        Ok(Box::new(StreamReader::new(bytes.fuse().boxed())))
+    }
+}
+
+impl Peers for Source {
+    fn open<'a>(
+        &'a self,
+        node: &'a str,
+        digest: &'a str,
+    ) -> BoxFuture<'a, Result<Incoming, String>> {
+        Box::pin(async move {
+            let opened = tokio::time::timeout(STALL_MAX, Box::pin(self.read(node, digest))).await;
+            opened.unwrap_or_else(|_| Err("it does not answer".to_owned()))
+        })
+    }
+}

@@ -1,0 +1,140 @@
+//! What servers ask about snapshots and blobs, each call in a stream of their tunnel. They have checked the permissions.
+
+use boss_base::tasks::{OnExit, Tasks};
+use boss_client::tunnel::{Incoming, Socket, read_message, write_message};
+use boss_proto::{
+    ids::Uid,
+    v1::{self, snapshot_call::Body},
+};
+use tokio::{
+    io::{AsyncReadExt, AsyncWriteExt},
+    sync::oneshot,
+};
+
+use super::Fetcher;
+use crate::{
+    agent::sandbox_index::SandboxIndex,
+    artifacts::{self, Credentials, Images, Origin, Reference},
+    runtime,
+};
+
+/// Why a call has failed.
+#[derive(Debug, thiserror::Error)]
+enum Failure {
+    #[error(transparent)]
+    Store(#[from] artifacts::Error),
+    #[error(transparent)]
+    Provider(#[from] runtime::Error),
+    #[error("{0}")]
+    Other(&'static str),
+}
+
+/// Answers one call.
+pub(in crate::agent) async fn serve(
+    request: Incoming,
+    fetcher: &Fetcher,
+    index: &SandboxIndex,
+    tasks: &Tasks,
+) {
+    let Ok(stream) = request.accept() else { return };
+    let mut socket = Socket::start(tasks, stream, ());
+    let Ok(v1::SnapshotCall { body }) = read_message(&mut socket).await else { return };
+    let images = &fetcher.images;
+    let mut answer = v1::SnapshotAnswer::default();
+    let mut outgoing = None;
+    let done = async {
+        match body {
+            Some(Body::Capture(call)) => {
+                answer.content = Some(capture_to_end(call, images, index, tasks).await?);
+            }
+            Some(Body::Store(request)) => answer.uids.push(fetcher.store(&request).await?),
+            Some(Body::List(_)) => answer.uids = images.intact_snapshot_uids().await?,
+            Some(Body::Describe(name)) => {
+                answer.content = Some(images.describe(&reference(&name)?).await?);
+            }
+            Some(Body::Send(call)) => outgoing = Some(images.outgoing(&call).await?),
+            Some(Body::Push(call)) => answer.digest = push(call, images).await?,
+            None => return Err(Failure::Other("the agent does not know this call: upgrade it")),
+        }
+        Ok::<(), Failure>(())
+    };
+    let done = Box::pin(done).await;
+    if let Err(failure) = done {
+        "NodeError".clone_into(&mut answer.reason);
+        answer.message = failure.to_string();
+    }
+    let (Ok(()), Some(outgoing)) = (write_message(&mut socket, &answer).await, outgoing) else {
+        return;
+    };
+    match outgoing.send(socket).await {
+        // Until the server closes the stream: a slow receiver needs longer than a dropped socket lingers.
+        Ok(mut socket) => drop(socket.shutdown().await.and(socket.read_u8().await)),
+        Err(error) => tracing::info!(%error, "a blob was not sent"),
+    }
+}
+
+/// Goes on if the server goes away: a provider must resume what it has paused, and the next leader asks for the result.
+async fn capture_to_end(
+    call: v1::CaptureCall,
+    images: &Images,
+    index: &SandboxIndex,
+    tasks: &Tasks,
+) -> Result<v1::ImageContent, Failure> {
+    let (done, result) = oneshot::channel();
+    let (images, index) = (images.clone(), index.clone());
+    tasks.spawn("snapshot", OnExit::Log, async move {
+        let _ = done.send(Box::pin(capture(call, &images, &index)).await);
+    });
+    result.await.unwrap_or_else(|_| Err(Failure::Other("the agent has stopped: try again")))
+}
+
+async fn capture(
+    call: v1::CaptureCall,
+    images: &Images,
+    index: &SandboxIndex,
+) -> Result<v1::ImageContent, Failure> {
+    let v1::CaptureCall { snapshot_uid, pod_uid, container, bytes_max } = call;
+    let _turn = images.lock_snapshot(&snapshot_uid).await;
+    if let Some((_, content)) = images.snapshot(&snapshot_uid) {
+        return Ok(content);
+    }
+    let (pod, container) = (Uid::from(pod_uid), container.unwrap_or_default());
+    let gone =
+        || Failure::Other("the node does not have the container's files: start the pod first");
+    let progress = index.follow(&pod).ok_or_else(gone)?;
+    let sandbox = progress.borrow().of(&container.name).next_back().cloned().ok_or_else(gone)?;
+    // An idle pod is woken. One that was suspended on request stays so, and is captured as it is.
+    let _busy = index.wake(&pod).await;
+    let (runtime, id) = (&sandbox.runtime, &sandbox.id);
+    let no_image =
+        || Failure::Other("the pod has no image: snapshots are taken of containers and VMs");
+    let image = runtime.inspect(id)?.image.ok_or_else(no_image)?;
+    let counted = sandbox.clone();
+    let bytes = tokio::task::spawn_blocking(move || counted.runtime.disk_usage(&counted.id)).await;
+    let mut capture = images.begin_capture(bytes.ok().flatten().unwrap_or(0), bytes_max).await?;
+    runtime.capture(id, &mut capture).await?;
+    // The files of a sandbox that has ended may have been removed meanwhile.
+    runtime.inspect(id)?.spec.ok_or_else(gone)?;
+    let origin = Origin {
+        snapshot_uid,
+        provider: runtime.name().to_owned(),
+        image: image.digest.parse().map_err(|_| no_image())?,
+        image_name: image.name,
+        container,
+    };
+    Ok(capture.complete(origin).await?)
+}
+
+async fn push(call: v1::PushCall, images: &Images) -> Result<String, Failure> {
+    let request = call.request.unwrap_or_default();
+    let credentials = match &request.docker_config[..] {
+        [] => Vec::new(),
+        text => vec![Credentials::parse(text).map_err(artifacts::Error::from)?],
+    };
+    let to = reference(&request.image)?;
+    Ok(images.push_snapshot(&call.snapshot_uid, &to, &credentials).await?.to_string())
+}
+
+fn reference(name: &str) -> Result<Reference, artifacts::Error> {
+    Ok(name.parse()?)
+}

@@ -1,0 +1,148 @@
+//! Finds and stores layers and plain files (modules, kernels, disks, memory) by the digests of their bytes.
+//!
+//! A pull skips a layer that is here under its digest, so a tenant's own manifest could name any such layer. What belongs to a
+//! snapshot is therefore stored under a private name, derived from the digest with the index's secret salt.
+
+use std::path::PathBuf;
+
+use boss_proto::{quantity::Bytes, v1};
+
+use super::{
+    Digest, Error, Images, digest,
+    layers::{Archive, Staged},
+    uses::Use,
+};
+
+/// A damaged copy keeps its name for as long as containers use it, so a digest has several private names.
+const PRIVATE_NAMES: u8 = 4;
+
+/// A plain file of the store, which is kept for as long as this lives. Never write to it.
+#[derive(Debug)]
+pub struct Blob {
+    /// Of its bytes.
+    pub digest: Digest,
+    /// Where it is.
+    pub path: PathBuf,
+    _used: Use,
+}
+
+/// A layer or a file that is here, and stays for as long as this lives.
+#[derive(Debug)]
+pub(super) struct Located {
+    /// What the store calls it.
+    pub(super) name: Digest,
+    pub(super) archive: Archive,
+    used: Use,
+}
+
+impl Located {
+    pub(super) fn to_proto(&self, name: &str, base: bool) -> v1::StoredBlob {
+        v1::StoredBlob {
+            digest: self.archive.digest.to_string(),
+            size: Bytes(self.archive.bytes).to_string(),
+            name: name.to_owned(),
+            base,
+        }
+    }
+}
+
+impl Images {
+    /// Where to create a file for [`Images::add_blob`]. The next agent removes what is left there.
+    #[must_use]
+    pub fn staging_path(&self) -> PathBuf {
+        self.layers().staging_path()
+    }
+
+    /// Moves a file into the store, under its SHA-256.
+    pub async fn add_blob(&self, staged: PathBuf) -> Result<Blob, Error> {
+        let store = self.clone();
+        let add = move || {
+            let place = store.layers().stage_file()?;
+            place.take_file(&staged)?;
+            let archive = place.seal()?;
+            let name = public_name(&archive.digest, true);
+            let used = store.uses().take([name.clone()]);
+            store.layers().keep_staged(&name, &place)?;
+            Ok(Blob { digest: archive.digest, path: store.layers().file(&name), _used: used })
+        };
+        let blob = self.run_blocking("blob-add", add).await?;
+        self.sync_later();
+        Ok(blob)
+    }
+
+    /// The file that [`Images::add_blob`] has stored, unless it has been removed since. Files of snapshots are never found.
+    #[must_use]
+    pub fn blob(&self, digest: &Digest) -> Option<Blob> {
+        let Located { name, used, .. } = self.at(public_name(digest, true), digest, true)?;
+        Some(Blob { digest: digest.clone(), path: self.layers().file(&name), _used: used })
+    }
+
+    /// An intact copy under any name. Only for digests that the servers or a record of this store give.
+    pub(super) fn locate(&self, digest: &Digest, is_file: bool) -> Option<Located> {
+        let names = [public_name(digest, is_file)].into_iter();
+        let mut names = names.chain(self.private_names(digest, is_file));
+        names.find_map(|name| self.at(name, digest, is_file))
+    }
+
+    /// The first name that is free for a new copy.
+    pub(super) fn free_name(
+        &self,
+        digest: &Digest,
+        is_file: bool,
+        is_public: bool,
+    ) -> Result<(Digest, Use), Error> {
+        let public = is_public.then(|| public_name(digest, is_file));
+        let mut names = public.into_iter().chain(self.private_names(digest, is_file));
+        let name =
+            names.find(|name| self.layers().size_bytes(name).is_none()).ok_or_else(|| {
+                let problem = "has been damaged on this node several times: check the node's disk";
+                Error::Snapshot(format!("the blob {digest} {problem}"))
+            })?;
+        Ok((name.clone(), self.uses().take([name])))
+    }
+
+    /// Stores what a snapshot has made, unless the same is here already. Blocks.
+    pub(super) fn keep_private(&self, staged: &Staged) -> Result<Located, Error> {
+        let archive = staged.seal()?;
+        if let Some(same) = self.locate(&archive.digest, archive.is_file) {
+            return Ok(same);
+        }
+        let (name, used) = self.free_name(&archive.digest, archive.is_file, false)?;
+        self.layers().keep_staged(&name, staged)?;
+        Ok(Located { name, archive, used })
+    }
+
+    /// A layer of an image in a form that other nodes can verify. One without an archive is copied, once. Blocks.
+    pub(super) fn portable(&self, layer: &Digest) -> Result<Located, Error> {
+        let layers = self.layers();
+        let known = layers.archive(layer).map(|it| it.digest).or_else(|| layers.copy_of(layer));
+        if let Some(located) = known.and_then(|digest| self.locate(&digest, false)) {
+            return Ok(located);
+        }
+        let bytes_max = self.options().unpacked_bytes_max;
+        let copy =
+            self.keep_private(&layers.stage_copy(&layers.folder(layer), None, bytes_max)?)?;
+        layers.note_copy(layer, &copy.archive.digest);
+        Ok(copy)
+    }
+
+    fn at(&self, name: Digest, digest: &Digest, is_file: bool) -> Option<Located> {
+        // Before the look, so that no removal comes in between.
+        let used = self.uses().take([name.clone()]);
+        let archive = self.layers().archive(&name)?;
+        (archive.digest == *digest && archive.is_file == is_file).then_some(Located {
+            name,
+            archive,
+            used,
+        })
+    }
+
+    fn private_names(&self, digest: &Digest, is_file: bool) -> Vec<Digest> {
+        let index = self.index();
+        (0..PRIVATE_NAMES).map(|copy| index.salted(&format!("{is_file} {copy} {digest}"))).collect()
+    }
+}
+
+fn public_name(digest: &Digest, is_file: bool) -> Digest {
+    if is_file { digest::of(format!("file {digest}").as_bytes()) } else { digest.clone() }
+}

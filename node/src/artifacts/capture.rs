@@ -1,0 +1,233 @@
+//! Takes a snapshot: what a provider saves of a sandbox, on top of the sandbox's image. The provider only copies; digests are
+//! computed afterwards, when the sandbox runs again.
+
+use std::path::{Path, PathBuf};
+
+use boss_proto::{
+    quantity::Bytes,
+    snapshots::{self, LAYERS_MAX},
+    v1,
+};
+
+use super::{
+    Digest, Error, ImageConfig, Images, Reference,
+    blobs::Located,
+    index::{Access, Record},
+    layers::Staged,
+    platform::Platform,
+    snapshots::digest_of,
+};
+
+/// What a provider saves of a sandbox. Nothing of it stays unless the snapshot is completed.
+pub struct Capture {
+    store: Images,
+    /// What the namespace's quota leaves.
+    quota: Option<u64>,
+    layers: Vec<Staged>,
+    /// By their names in the snapshot.
+    files: Vec<(String, PathBuf)>,
+    stored: Vec<(String, Digest)>,
+    version: String,
+    cpu_features: Vec<String>,
+}
+
+/// What a snapshot is taken of.
+pub(crate) struct Origin {
+    pub(crate) snapshot_uid: String,
+    pub(crate) provider: String,
+    /// As the pod names it.
+    pub(crate) image_name: String,
+    pub(crate) image: Digest,
+    /// Its command and its variables replace those of the image.
+    pub(crate) container: v1::Container,
+}
+
+impl Capture {
+    /// Where to create the file of this name, on the file system of the store. It may be sparse.
+    pub fn file(&mut self, name: &str) -> PathBuf {
+        let path = self.store.staging_path();
+        self.files.push((name.to_owned(), path.clone()));
+        path
+    }
+
+    /// Includes a file that the store has already: a blob, or a file of the snapshot that the sandbox came from.
+    pub fn add_stored(&mut self, name: &str, digest: Digest) {
+        self.stored.push((name.to_owned(), digest));
+    }
+
+    /// Copies the upper directory of an overlay, as a layer above the image's. `first_user` is the host's number of the
+    /// container's root, if the container has a user namespace.
+    pub async fn add_layer(&mut self, upper: &Path, first_user: Option<u32>) -> Result<(), Error> {
+        let (store, upper) = (self.store.clone(), upper.to_owned());
+        let limit = store.options().unpacked_bytes_max;
+        let quota = self.quota.filter(|quota| *quota < limit);
+        let copy = move || store.layers().stage_copy(&upper, first_user, quota.unwrap_or(limit));
+        match (self.store.run_blocking("snapshot-copy", copy).await, quota) {
+            (Err(Error::TooLarge { .. }), Some(left)) => return Err(Error::OverQuota(Bytes(left))),
+            (staged, _) => self.layers.push(staged?),
+        }
+        Ok(())
+    }
+
+    /// Records what the files require of the provider and of the CPU, for [`Saved::check`](super::Saved::check).
+    pub fn require(&mut self, version: &str, cpu_features: Vec<String>) {
+        version.clone_into(&mut self.version);
+        self.cpu_features = cpu_features;
+    }
+
+    /// Stores the snapshot. It is not synced to disk yet.
+    pub(crate) async fn complete(self, origin: Origin) -> Result<v1::ImageContent, Error> {
+        let store = self.store.clone();
+        let completed = store.run_blocking("snapshot-seal", move || self.seal(&origin)).await;
+        if completed.is_err() {
+            store.remove_rest().await;
+        }
+        completed
+    }
+
+    fn seal(&self, origin: &Origin) -> Result<v1::ImageContent, Error> {
+        let store = &self.store;
+        let parent = store.index().get(&origin.image).cloned().ok_or_else(|| {
+            Error::Snapshot(format!("the node no longer has the image {}", origin.image_name))
+        })?;
+        let mut kept = Vec::new();
+        let mut content = store.content_of(&parent, &mut kept)?;
+        if parent.snapshot.is_none() && parent.access != Access::Anybody {
+            let name: Reference = origin.image_name.parse()?;
+            content.private_base = name.at(parent.digest.clone()).to_string();
+        }
+        for staged in &self.layers {
+            let layer = store.keep_private(staged)?;
+            content.layers.push(layer.to_proto("", false));
+            kept.push(layer);
+        }
+        self.keep_files(&mut content, &mut kept)?;
+        self.check_limits(&content)?;
+        content.config = config_json(&with_container(parent.config, &origin.container))?;
+        content.provider.clone_from(&origin.provider);
+        content.provider_version.clone_from(&self.version);
+        content.cpu_features.clone_from(&self.cpu_features);
+        content.digest = digest_of(&origin.snapshot_uid).to_string();
+        store.put_snapshot(&origin.snapshot_uid, &content, &kept)?;
+        Ok(content)
+    }
+
+    fn keep_files(
+        &self,
+        content: &mut v1::ImageContent,
+        kept: &mut Vec<Located>,
+    ) -> Result<(), Error> {
+        let store = &self.store;
+        for (name, path) in &self.files {
+            let staged = store.layers().stage_file()?;
+            staged.take_file(path)?;
+            let file = store.keep_private(&staged)?;
+            content.files.push(file.to_proto(name, false));
+            kept.push(file);
+        }
+        for (name, digest) in &self.stored {
+            let file = store.locate(digest, true).ok_or_else(|| {
+                Error::Snapshot(format!("the node no longer has an intact copy of the file {name}"))
+            })?;
+            content.files.push(file.to_proto(name, store.blob(digest).is_some()));
+            kept.push(file);
+        }
+        Ok(())
+    }
+
+    fn check_limits(&self, content: &v1::ImageContent) -> Result<(), Error> {
+        if content.layers.len() > LAYERS_MAX {
+            return Err(Error::Snapshot(format!(
+                "it would have more than {LAYERS_MAX} layers, one for each snapshot that the pod descends from: \
+                 copy the files to a new pod with `bossctl cp`"
+            )));
+        }
+        match self.quota {
+            Some(left) if snapshots::own_bytes(content) > left => {
+                Err(Error::OverQuota(Bytes(left)))
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Drop for Capture {
+    fn drop(&mut self) {
+        for (_, path) in &self.files {
+            // Those that were stored are no longer there.
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+impl Images {
+    /// Begins a snapshot of about `bytes`. It is refused at once if the disk has no room for that.
+    pub(crate) async fn begin_capture(
+        &self,
+        bytes: u64,
+        quota: Option<u64>,
+    ) -> Result<Capture, Error> {
+        self.reserve(bytes).await?;
+        Ok(Capture {
+            store: self.clone(),
+            quota,
+            layers: Vec::new(),
+            files: Vec::new(),
+            stored: Vec::new(),
+            version: String::new(),
+            cpu_features: Vec::new(),
+        })
+    }
+
+    /// The layers and the configuration of an image or a snapshot. Appends the layers to `kept`. Blocks.
+    pub(super) fn content_of(
+        &self,
+        record: &Record,
+        kept: &mut Vec<Located>,
+    ) -> Result<v1::ImageContent, Error> {
+        let mut content = v1::ImageContent {
+            config: config_json(&record.config)?,
+            architecture: Platform::here().architecture,
+            digest: record.digest.to_string(),
+            ..v1::ImageContent::default()
+        };
+        let Some(snapshot) = &record.snapshot else {
+            for layer in &record.layers {
+                let layer = self.portable(layer)?;
+                content.layers.push(layer.to_proto("", true));
+                kept.push(layer);
+            }
+            return Ok(content);
+        };
+        for blob in &snapshot.content.layers {
+            let layer = blob.digest.parse().ok().and_then(|digest| self.locate(&digest, false));
+            kept.push(layer.ok_or_else(|| Error::damaged(&blob.digest))?);
+        }
+        content.layers.clone_from(&snapshot.content.layers);
+        content.private_base.clone_from(&snapshot.content.private_base);
+        Ok(content)
+    }
+}
+
+fn config_json(config: &ImageConfig) -> Result<String, Error> {
+    serde_json::to_string(config).map_err(|error| Error::malformed("the configuration", error))
+}
+
+/// As `docker commit` does. A command that replaces the entrypoint becomes the default arguments, so that `run --from NAME --
+/// COMMAND` replaces it in turn.
+fn with_container(mut config: ImageConfig, container: &v1::Container) -> ImageConfig {
+    if !container.command.is_empty() {
+        config.entrypoint.clear();
+    }
+    if !container.command.is_empty() || !container.args.is_empty() {
+        config.command = [&container.command[..], &container.args[..]].concat();
+    }
+    if !container.working_dir.is_empty() {
+        config.working_dir.clone_from(&container.working_dir);
+    }
+    for variable in container.env.iter().filter(|variable| variable.value_from.is_none()) {
+        config.env.retain(|(name, _)| *name != variable.name);
+        config.env.push((variable.name.clone(), variable.value.clone()));
+    }
+    config
+}

@@ -1,0 +1,219 @@
+//! Layers and plain files as the bytes that their digests name: for snapshots, other nodes and registries. A plain file is kept
+//! like a layer that holds nothing else.
+//!
+//! `archive.json` in a layer's directory has that digest, and `archive.zst` the record from which its archive is assembled. Layers
+//! of older agents and derived ones have neither.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read, Seek, SeekFrom, Write},
+    path::{Path, PathBuf},
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Layers, describe};
+use crate::artifacts::{
+    Digest, Error,
+    decompress::{Bounded, Budget},
+    digest::{self, Hashing},
+    pack::{Owners, Pack},
+    unpack::{Assembled, Ownership, Split, Unpacked, remove_tree, unpack},
+};
+
+const ARCHIVE: &str = "archive.json";
+pub(super) const RECORD: &str = "archive.zst";
+/// The digest of the copy of a layer that has no archive of its own.
+const COPY: &str = "copy";
+/// The name of a plain file.
+const FILE: &str = "blob";
+/// Files are written in pieces of this size, and a piece of zeros becomes a hole.
+const PIECE_BYTES: usize = 64 * 1024;
+
+/// The bytes that a layer or a file stands for.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(in crate::artifacts) struct Archive {
+    pub(in crate::artifacts) digest: Digest,
+    pub(in crate::artifacts) bytes: u64,
+    pub(in crate::artifacts) is_file: bool,
+}
+
+/// A layer or a file that has no name yet. It is removed unless it is kept.
+#[derive(Debug)]
+pub(in crate::artifacts) struct Staged {
+    dir: PathBuf,
+    is_file: bool,
+}
+
+impl Staged {
+    /// Makes the file at `path`, on the store's file system, its plain file.
+    pub(in crate::artifacts) fn take_file(&self, path: &Path) -> Result<(), Error> {
+        fs::rename(path, self.dir.join("fs").join(FILE)).map_err(Error::io("store", path))
+    }
+
+    /// Creates the plain file. Blocks.
+    pub(in crate::artifacts) fn write_file(&self, mut source: impl Read) -> io::Result<()> {
+        let mut file = File::create(self.dir.join("fs").join(FILE))?;
+        let (mut piece, zeros) = (Vec::with_capacity(PIECE_BYTES), vec![0_u8; PIECE_BYTES]);
+        while source.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut piece)? > 0 {
+            if piece == zeros {
+                file.seek(SeekFrom::Current(PIECE_BYTES as i64))?;
+            } else {
+                file.write_all(&piece)?;
+            }
+            piece.clear();
+        }
+        let length = file.stream_position()?;
+        file.set_len(length)
+    }
+
+    /// Computes its digest. Blocks.
+    pub(in crate::artifacts) fn seal(&self) -> Result<Archive, Error> {
+        let hash = || {
+            let mut source = Hashing::sha256(open(&self.dir, self.is_file)?);
+            let bytes = source.drain()?;
+            io::Result::Ok(Archive { digest: source.into_sha256(), bytes, is_file: self.is_file })
+        };
+        let archive = hash().map_err(Error::io("read", &self.dir))?;
+        if self.is_file {
+            describe(&self.dir, Unpacked { size_bytes: archive.bytes, ..Unpacked::default() })?;
+        }
+        archive.write(&self.dir)?;
+        Ok(archive)
+    }
+}
+
+impl Drop for Staged {
+    fn drop(&mut self) {
+        if let Err(error) = remove_tree(&self.dir) {
+            tracing::warn!(directory = %self.dir.display(), %error, "cannot remove an unfinished blob; the next agent tries again");
+        }
+    }
+}
+
+impl Archive {
+    pub(super) fn write(&self, layer: &Path) -> Result<(), Error> {
+        let file = layer.join(ARCHIVE);
+        let written = serde_json::to_vec(self).map_err(io::Error::other);
+        written.and_then(|json| fs::write(&file, json)).map_err(Error::io("write", &file))
+    }
+}
+
+impl Layers {
+    /// What the layer or file of this name stands for; none if it is not here, or cannot be read back.
+    pub(in crate::artifacts) fn archive(&self, name: &Digest) -> Option<Archive> {
+        serde_json::from_slice(&fs::read(self.place(name).join(ARCHIVE)).ok()?).ok()
+    }
+
+    /// Its bytes, unverified.
+    pub(in crate::artifacts) fn read(
+        &self,
+        name: &Digest,
+        is_file: bool,
+    ) -> io::Result<Box<dyn Read>> {
+        open(&self.place(name), is_file)
+    }
+
+    /// The path of a plain file.
+    pub(in crate::artifacts) fn file(&self, name: &Digest) -> PathBuf {
+        self.folder(name).join(FILE)
+    }
+
+    /// It no longer has the bytes of its digest. Containers that use it keep it.
+    pub(in crate::artifacts) fn mark_damaged(&self, name: &Digest) {
+        let _ = fs::remove_file(self.place(name).join(ARCHIVE));
+    }
+
+    /// The digest of the copy that was made of a layer without an archive.
+    pub(in crate::artifacts) fn copy_of(&self, name: &Digest) -> Option<Digest> {
+        fs::read_to_string(self.place(name).join(COPY)).ok()?.parse().ok()
+    }
+
+    pub(in crate::artifacts) fn note_copy(&self, name: &Digest, copy: &Digest) {
+        // Without the note it is copied again.
+        let _ = fs::write(self.place(name).join(COPY), copy.as_str());
+    }
+
+    /// An empty place for a plain file.
+    pub(in crate::artifacts) fn stage_file(&self) -> Result<Staged, Error> {
+        self.stage(true)
+    }
+
+    /// Copies a directory that overlayfs has written. `first_user` is the container's root, unless that is the host's. Blocks.
+    pub(in crate::artifacts) fn stage_copy(
+        &self,
+        directory: &Path,
+        first_user: Option<u32>,
+        bytes_max: u64,
+    ) -> Result<Staged, Error> {
+        let owners = match self.ownership {
+            Ownership::Kept => first_user.map_or(Owners::Host, Owners::From),
+            Ownership::Recorded => Owners::Root,
+        };
+        let mut pack = Pack::open(directory, owners).map_err(Error::io("open", directory))?;
+        let staged = self.stage(false)?;
+        let split = Split::create(&staged.dir.join(RECORD));
+        let split = split.map_err(Error::io("write", &self.dir))?;
+        let budget = Budget::new(bytes_max);
+        let archive = split.tee(Bounded { source: &mut pack, budget: budget.clone() });
+        let unpacked = fill(archive, &budget, &staged.dir, self.ownership, &split);
+        if let Some(failure) = pack.failure() {
+            return Err(Error::Snapshot(format!("cannot read {failure}")));
+        }
+        let unpacked = unpacked.map_err(|error| match error {
+            Error::Io { source, .. } if source.kind() == io::ErrorKind::FileTooLarge => {
+                Error::TooLarge { bytes_max }
+            }
+            error => self.without_place(error),
+        })?;
+        split.finish().map_err(Error::io("write", &self.dir))?;
+        describe(&staged.dir, unpacked)?;
+        Ok(staged)
+    }
+
+    /// Gives what was sealed its name.
+    pub(in crate::artifacts) fn keep_staged(
+        &self,
+        name: &Digest,
+        staged: &Staged,
+    ) -> Result<(), Error> {
+        self.keep(name, &staged.dir).map_err(|error| self.without_place(error))
+    }
+
+    /// A path that nothing has, and that the next agent removes.
+    pub(in crate::artifacts) fn staging_path(&self) -> PathBuf {
+        self.new_folder().join(format!("{:016x}", rand::random::<u64>()))
+    }
+
+    fn stage(&self, is_file: bool) -> Result<Staged, Error> {
+        let staged = Staged { dir: self.staging_path(), is_file };
+        fs::create_dir_all(staged.dir.join("fs")).map_err(Error::io("write", &self.dir))?;
+        Ok(staged)
+    }
+
+    fn place(&self, name: &Digest) -> PathBuf {
+        self.all().join(digest::file_name(name))
+    }
+}
+
+/// Unpacks the archive, and reads it to its end.
+fn fill(
+    mut archive: impl Read,
+    budget: &Budget,
+    layer: &Path,
+    ownership: Ownership,
+    split: &Split,
+) -> Result<Unpacked, Error> {
+    let unpacked = unpack(&mut archive, budget, &layer.join("fs"), ownership, split)?;
+    io::copy(&mut archive, &mut io::sink()).map_err(Error::io("write", layer))?;
+    Ok(unpacked)
+}
+
+fn open(layer: &Path, is_file: bool) -> io::Result<Box<dyn Read>> {
+    let root = layer.join("fs");
+    if is_file {
+        return Ok(Box::new(File::open(root.join(FILE))?));
+    }
+    Ok(Box::new(Assembled::open(&layer.join(RECORD), &root)?))
+}

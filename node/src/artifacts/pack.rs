@@ -1,0 +1,358 @@
+//! Reads a directory that overlayfs has written as the archive of an OCI layer. The directory is a container's, so no link in it
+//! is followed. Knows no store.
+
+use std::{
+    collections::HashMap,
+    ffi::OsStr,
+    fs::{File, Metadata},
+    io::{self, Cursor, Read, Take},
+    os::unix::{
+        ffi::OsStrExt,
+        fs::{FileTypeExt, MetadataExt},
+    },
+    path::{Path, PathBuf},
+};
+
+use boss_sandbox::container::USERS;
+use rustix::{
+    fs::{Dir, Mode, OFlags, ResolveFlags, fgetxattr, flistxattr, openat2, readlinkat},
+    io::Errno,
+};
+use tar::{EntryType, Header};
+
+const BLOCK_BYTES: u64 = 512;
+/// The kernel's limit for the names of a file's attributes, and for one value.
+const XATTR_BYTES_MAX: usize = 64 * 1024;
+/// Owners outside of a container's range, as the container sees them.
+const NOBODY: u32 = 65_534;
+
+type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
+
+/// How the owners on the host become those in the container.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Owners {
+    /// They are the same.
+    Host,
+    /// The container's root is this user of the host.
+    From(u32),
+    /// The agent is not root: all files of a layer belong to the container's root.
+    Root,
+}
+
+impl Owners {
+    fn inside(self, id: u32) -> u32 {
+        match self {
+            Self::Host => id,
+            Self::From(first) => id.checked_sub(first).filter(|id| *id < USERS).unwrap_or(NOBODY),
+            Self::Root => 0,
+        }
+    }
+
+    /// File capabilities and access control lists name users, too.
+    fn convert(self, name: &[u8], value: &mut Vec<u8>) {
+        const REVISION_3_BYTES: usize = 24;
+        const NAMED_TAGS: [u8; 2] = [2, 8];
+        if matches!(self, Self::Host) {
+            return;
+        }
+        if name == b"security.capability" && value.len() == REVISION_3_BYTES {
+            // Revision 2 is the same without the user namespace's root.
+            value.truncate(REVISION_3_BYTES - 4);
+            value[3] = 2;
+        } else if name.starts_with(b"system.posix_acl_") && value.len() >= 4 {
+            for entry in value[4..].chunks_exact_mut(8).filter(|it| NAMED_TAGS.contains(&it[0])) {
+                let id = u32::from_le_bytes([entry[4], entry[5], entry[6], entry[7]]);
+                entry[4..].copy_from_slice(&self.inside(id).to_le_bytes());
+            }
+        }
+    }
+}
+
+/// The archive, made while it is read.
+pub(super) struct Pack {
+    root: File,
+    owners: Owners,
+    /// The next one is last.
+    pending: Vec<PathBuf>,
+    /// The first name of each file that has several, by device and inode.
+    linked: HashMap<(u64, u64), PathBuf>,
+    headers: Cursor<Vec<u8>>,
+    contents: Option<Take<File>>,
+    /// Zeros that the contents of the current file are followed by.
+    padding: usize,
+    is_closed: bool,
+    current: PathBuf,
+    buffer: Vec<u8>,
+    failure: Option<String>,
+}
+
+impl Pack {
+    pub(super) fn open(directory: &Path, owners: Owners) -> io::Result<Self> {
+        let root = File::open(directory)?;
+        Ok(Self {
+            pending: children(&root, Path::new(""))?,
+            root,
+            owners,
+            linked: HashMap::new(),
+            headers: Cursor::default(),
+            contents: None,
+            padding: 0,
+            is_closed: false,
+            current: PathBuf::new(),
+            buffer: vec![0; XATTR_BYTES_MAX],
+            failure: None,
+        })
+    }
+
+    /// Which file could not be read, and why.
+    pub(super) fn failure(&self) -> Option<&str> {
+        self.failure.as_deref()
+    }
+
+    fn read_next(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let count = self.headers.read(buffer)?;
+            if count > 0 || buffer.is_empty() {
+                return Ok(count);
+            }
+            if let Some(contents) = self.contents.as_mut().filter(|it| it.limit() > 0) {
+                return match contents.read(buffer)? {
+                    0 => Err(io::Error::other("it has changed while it was read; try again")),
+                    count => Ok(count),
+                };
+            }
+            let mut headers = vec![0; std::mem::take(&mut self.padding)];
+            match self.pending.pop() {
+                Some(path) => self.add(path, &mut headers)?,
+                None if self.is_closed => return Ok(0),
+                None => {
+                    self.is_closed = true;
+                    headers.extend([0; 2 * BLOCK_BYTES as usize]);
+                }
+            }
+            self.headers = Cursor::new(headers);
+        }
+    }
+
+    fn add(&mut self, path: PathBuf, out: &mut Vec<u8>) -> io::Result<()> {
+        self.current.clone_from(&path);
+        let name = path.file_name().unwrap_or_default().as_bytes();
+        if name.starts_with(b".wh.") {
+            return Err(io::Error::other("images reserve names that begin with .wh.; rename it"));
+        }
+        let handle = self.open_below(&path, OFlags::PATH)?;
+        let metadata = handle.metadata()?;
+        let kind = metadata.file_type();
+        if kind.is_socket() {
+            return Ok(());
+        }
+        if kind.is_char_device() && metadata.rdev() == 0 {
+            let whiteout = [&b".wh."[..], name].concat();
+            return marker(&path.with_file_name(OsStr::from_bytes(&whiteout)), out);
+        }
+        let mut entry = Entry::of(&path, &metadata, self.owners);
+        if !kind.is_dir() && metadata.nlink() > 1 {
+            let first = self.linked.entry((metadata.dev(), metadata.ino()));
+            let first = first.or_insert_with(|| path.clone());
+            if *first != path {
+                return entry.link(EntryType::Link, first.as_os_str().as_bytes(), out);
+            }
+        }
+        if kind.is_symlink() {
+            let target = readlinkat(&handle, "", Vec::new())?;
+            return entry.link(EntryType::Symlink, target.as_bytes(), out);
+        }
+        if !kind.is_dir() && !kind.is_file() {
+            return entry.special(&metadata, out);
+        }
+        let file = self.open_below(&path, OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY)?;
+        if file.metadata()?.ino() != metadata.ino() {
+            return Err(io::Error::other("it has changed while it was read; try again"));
+        }
+        let (xattrs, is_opaque) = self.xattrs(&file)?;
+        for (name, value) in xattrs {
+            entry.record(&[&b"SCHILY.xattr."[..], &name].concat(), &value);
+        }
+        if kind.is_file() {
+            self.padding = padding(metadata.len());
+            self.contents = Some(file.take(metadata.len()));
+            return entry.write(EntryType::Regular, metadata.len(), out);
+        }
+        self.pending.extend(children(&file, &path)?);
+        entry.write(EntryType::Directory, 0, out)?;
+        if is_opaque { marker(&path.join(".wh..wh..opq"), out) } else { Ok(()) }
+    }
+
+    fn open_below(&self, path: &Path, flags: OFlags) -> io::Result<File> {
+        let flags = flags | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS;
+        Ok(openat2(&self.root, path, flags, Mode::empty(), resolve)?.into())
+    }
+
+    /// The file's own attributes, and whether overlayfs has marked it as opaque.
+    fn xattrs(&mut self, file: &File) -> io::Result<(Xattrs, bool)> {
+        let length = match flistxattr(file, &mut self.buffer[..]) {
+            Err(Errno::NOTSUP) => 0,
+            listed => listed?,
+        };
+        let names = self.buffer[..length].to_vec();
+        let of_overlay: &[u8] = match self.owners {
+            Owners::Host | Owners::From(_) => b"trusted.overlay.",
+            Owners::Root => b"user.overlay.",
+        };
+        let (mut xattrs, mut is_opaque) = (Xattrs::new(), false);
+        for name in names.split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
+            let length = fgetxattr(file, name, &mut self.buffer[..])?;
+            let mut value = self.buffer[..length].to_vec();
+            match name.strip_prefix(of_overlay) {
+                Some(b"opaque") => is_opaque = value == b"y",
+                Some(b"redirect" | b"metacopy") => {
+                    let problem = "overlayfs has stored a reference in its place; set redirect_dir=N \
+                                   and metacopy=N for the node's kernel module overlay";
+                    return Err(io::Error::other(problem));
+                }
+                Some(_) => {}
+                // The label is the node's.
+                None if name == b"security.selinux" => {}
+                None if name.contains(&b'=') => {
+                    return Err(io::Error::other("an extended attribute has = in its name"));
+                }
+                None => {
+                    self.owners.convert(name, &mut value);
+                    xattrs.push((name.to_vec(), value));
+                }
+            }
+        }
+        xattrs.sort();
+        Ok((xattrs, is_opaque))
+    }
+}
+
+impl Read for Pack {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let read = self.read_next(buffer);
+        if let Err(error) = &read {
+            self.failure = Some(format!("{:?}: {error}", Path::new("/").join(&self.current)));
+        }
+        read
+    }
+}
+
+/// In descending order, so that equal directories give equal archives.
+fn children(directory: &File, path: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut children = Vec::new();
+    for entry in Dir::read_from(directory)? {
+        let entry = entry?;
+        let name = entry.file_name().to_bytes();
+        if !matches!(name, b"." | b"..") {
+            children.push(path.join(OsStr::from_bytes(name)));
+        }
+    }
+    children.sort_by(|one, other| other.cmp(one));
+    Ok(children)
+}
+
+/// An empty file whose name says what is deleted.
+fn marker(path: &Path, out: &mut Vec<u8>) -> io::Result<()> {
+    Entry::named(path).write(EntryType::Regular, 0, out)
+}
+
+fn padding(length: u64) -> usize {
+    (length.wrapping_neg() % BLOCK_BYTES) as usize
+}
+
+/// A header, and the PAX records for what it cannot hold.
+struct Entry {
+    header: Header,
+    records: Vec<u8>,
+}
+
+impl Entry {
+    fn named(path: &Path) -> Self {
+        let mut entry = Self { header: blank_header(), records: Vec::new() };
+        let path = path.as_os_str().as_bytes();
+        if !fill(&mut entry.header.as_old_mut().name, path) {
+            entry.record(b"path", path);
+        }
+        entry
+    }
+
+    fn of(path: &Path, metadata: &Metadata, owners: Owners) -> Self {
+        let mut entry = Self::named(path);
+        entry.header.set_mode(metadata.mode() & 0o7777);
+        entry.header.set_uid(owners.inside(metadata.uid()).into());
+        entry.header.set_gid(owners.inside(metadata.gid()).into());
+        let (seconds, nanoseconds) = (metadata.mtime(), metadata.mtime_nsec());
+        entry.header.set_mtime(u64::try_from(seconds).unwrap_or_default());
+        // Build tools compare times to the nanosecond.
+        if seconds < 0 {
+            entry.record(b"mtime", seconds.to_string().as_bytes());
+        } else if nanoseconds > 0 {
+            entry.record(b"mtime", format!("{seconds}.{nanoseconds:09}").as_bytes());
+        }
+        entry
+    }
+
+    /// A record begins with its own length, those digits included.
+    fn record(&mut self, key: &[u8], value: &[u8]) {
+        let rest = key.len() + value.len() + " =\n".len();
+        let mut length = rest;
+        while length != rest + length.to_string().len() {
+            length = rest + length.to_string().len();
+        }
+        for part in [length.to_string().as_bytes(), b" ", key, b"=", value, b"\n"] {
+            self.records.extend_from_slice(part);
+        }
+    }
+
+    fn link(mut self, kind: EntryType, target: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+        if !fill(&mut self.header.as_old_mut().linkname, target) {
+            self.record(b"linkpath", target);
+        }
+        self.write(kind, 0, out)
+    }
+
+    fn special(mut self, metadata: &Metadata, out: &mut Vec<u8>) -> io::Result<()> {
+        self.header.set_device_major(rustix::fs::major(metadata.rdev()))?;
+        self.header.set_device_minor(rustix::fs::minor(metadata.rdev()))?;
+        let kind = match metadata.file_type() {
+            kind if kind.is_char_device() => EntryType::Char,
+            kind if kind.is_block_device() => EntryType::Block,
+            _ => EntryType::Fifo,
+        };
+        self.write(kind, 0, out)
+    }
+
+    fn write(self, kind: EntryType, size: u64, out: &mut Vec<u8>) -> io::Result<()> {
+        let mut push = |mut header: Header, kind: EntryType, size: u64, data: &[u8]| {
+            header.set_entry_type(kind);
+            header.set_size(size);
+            header.set_cksum();
+            out.extend_from_slice(header.as_bytes());
+            out.extend_from_slice(data);
+            out.resize(out.len() + padding(data.len() as u64), 0);
+        };
+        if !self.records.is_empty() {
+            let mut header = blank_header();
+            header.set_path("PaxHeader")?;
+            push(header, EntryType::XHeader, self.records.len() as u64, &self.records);
+        }
+        push(self.header, kind, size, &[]);
+        Ok(())
+    }
+}
+
+fn blank_header() -> Header {
+    let mut header = Header::new_ustar();
+    header.set_mode(0);
+    header.set_uid(0);
+    header.set_gid(0);
+    header
+}
+
+/// Copies as much as fits, and says whether that is all.
+fn fill(field: &mut [u8], text: &[u8]) -> bool {
+    let length = text.len().min(field.len());
+    field[..length].copy_from_slice(&text[..length]);
+    length == text.len()
+}

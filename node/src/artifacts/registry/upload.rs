@@ -1,0 +1,141 @@
+//! Uploads blobs and manifests. A blob goes in one request, which every registry supports.
+
+use std::{fs::File, io, os::unix::fs::FileExt, sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use futures_util::stream;
+use http::{
+    Method, Request, StatusCode, Uri,
+    header::{AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, LOCATION, USER_AGENT},
+};
+use http_body_util::{BodyExt, StreamBody};
+use hyper::body::Frame;
+
+use super::{AGENT, Question, Reply, Repository, blob, http::Body, origin, refusal, resolve};
+use crate::artifacts::{Digest, Error, digest};
+
+const PIECE_BYTES: u64 = 256 * 1024;
+/// An upload may take a minute, and a second more for so many bytes.
+const BYTES_PER_SECOND_MIN: u64 = 256 * 1024;
+
+/// What is uploaded. It can be sent again after a challenge.
+pub(in crate::artifacts) struct Upload {
+    pub(in crate::artifacts) digest: Digest,
+    pub(in crate::artifacts) bytes: u64,
+    source: Source,
+}
+
+enum Source {
+    Memory(Bytes),
+    File(Arc<File>),
+}
+
+impl Upload {
+    pub(in crate::artifacts) fn of_bytes(text: String) -> Self {
+        let (digest, bytes) = (digest::of(text.as_bytes()), text.len() as u64);
+        Self { digest, bytes, source: Source::Memory(text.into()) }
+    }
+
+    pub(in crate::artifacts) fn of_file(file: File, digest: Digest, bytes: u64) -> Self {
+        Self { digest, bytes, source: Source::File(Arc::new(file)) }
+    }
+
+    fn body(&self) -> Body {
+        let (file, bytes) = match &self.source {
+            Source::Memory(bytes) => return super::http::full(bytes.clone().into()),
+            Source::File(file) => (Arc::clone(file), self.bytes),
+        };
+        // The file was written a moment ago, so a piece is read from the page cache.
+        let pieces = (0..bytes).step_by(PIECE_BYTES as usize).map(move |offset| {
+            let mut piece = vec![0; PIECE_BYTES.min(bytes - offset) as usize];
+            file.read_exact_at(&mut piece, offset)?;
+            io::Result::Ok(Frame::data(Bytes::from(piece)))
+        });
+        StreamBody::new(stream::iter(pieces)).boxed_unsync()
+    }
+}
+
+impl Repository {
+    /// Uploads a blob unless the repository has it.
+    pub(in crate::artifacts) async fn put_blob(&self, upload: &Upload) -> Result<(), Error> {
+        let path = "blobs/uploads/".to_owned();
+        let begin = Question { method: Method::POST, path, accept: None, offset: 0 };
+        let head = Question { method: Method::HEAD, ..blob(&upload.digest, 0) };
+        // A repository that does not exist yet may refuse to be read.
+        if self.exchange(&head).await?.response.status() == StatusCode::OK {
+            return Ok(());
+        }
+        let begun = self.exchange(&begin).await?;
+        let location = begun.response.headers().get(LOCATION).and_then(|it| it.to_str().ok());
+        let location = location.filter(|_| begun.response.status().is_success()).map(str::to_owned);
+        let Some(location) = location else { return Err(self.not_accepted(begun).await) };
+        let url = self
+            .uri(&self.url)
+            .and_then(|base| resolve(&base, &location).map_err(|problem| self.unusable(problem)))?;
+        let joint = if url.contains('?') { '&' } else { '?' };
+        self.put(
+            &format!("{url}{joint}digest={}", upload.digest),
+            "application/octet-stream",
+            upload,
+        )
+        .await
+    }
+
+    /// Uploads a manifest under the image's tag.
+    pub(in crate::artifacts) async fn put_manifest(
+        &self,
+        media_type: &str,
+        upload: &Upload,
+    ) -> Result<(), Error> {
+        let url = format!("{}/manifests/{}", self.url, self.image.version());
+        self.put(&url, media_type, upload).await
+    }
+
+    async fn put(&self, url: &str, media_type: &str, upload: &Upload) -> Result<(), Error> {
+        if url.starts_with("http://") && !self.is_plain {
+            return Err(self.unusable(format!("it wants an upload without TLS, to {url}")));
+        }
+        let uri = self.uri(url)?;
+        let origin = origin(&uri);
+        let patience = Duration::from_secs(60 + upload.bytes / BYTES_PER_SECOND_MIN);
+        let mut may_log_in = true;
+        loop {
+            let mut request = Request::put(&uri)
+                .header(USER_AGENT, AGENT)
+                .header(CONTENT_TYPE, media_type)
+                .header(CONTENT_LENGTH, upload.bytes);
+            let authorization = self.authorizations().get(&origin).cloned();
+            if let Some(authorization) = authorization {
+                request = request.header(AUTHORIZATION, authorization);
+            }
+            let request = request.body(upload.body());
+            let request = request.map_err(|error| self.unusable(error.to_string()))?;
+            let response = self.http.send_within(request, patience).await;
+            let response = response.map_err(|problem| self.unusable(problem))?;
+            match response.status() {
+                status if status.is_success() => return Ok(()),
+                StatusCode::UNAUTHORIZED if std::mem::take(&mut may_log_in) => {
+                    let headers = response.headers().clone();
+                    self.log_in(&origin, &headers).await?;
+                }
+                _ => return Err(self.not_accepted(Reply { origin, response }).await),
+            }
+        }
+    }
+
+    async fn not_accepted(&self, reply: Reply) -> Error {
+        let status = reply.response.status();
+        let answer =
+            format!("it answers an upload with {status}{}", refusal::reason(reply.response).await);
+        match status {
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                self.denied(format!("{answer}: use `docker login` with an account that may push"))
+            }
+            _ => self.unusable(answer),
+        }
+    }
+
+    fn uri(&self, url: &str) -> Result<Uri, Error> {
+        url.parse().map_err(|_| self.unusable(format!("it leads to {url:?}, which is no address")))
+    }
+}

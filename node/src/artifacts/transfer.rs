@@ -1,0 +1,303 @@
+//! Copies snapshots and imported images from node to node, blob by blob. Both ends verify each blob. Knows no connection.
+
+use std::{
+    io::{self, Read, Write},
+    sync::{Arc, Weak},
+};
+
+use boss_proto::{snapshots, v1};
+use futures_util::future::BoxFuture;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::io::SyncIoBridge;
+
+use super::{
+    Digest, Error, Held, Images, Reference,
+    blobs::Located,
+    digest::Hashing,
+    index::{Record, Source},
+    names_of,
+    platform::Platform,
+};
+
+const PIECE_BYTES: usize = 128 * 1024;
+
+/// The bytes of a blob as they arrive.
+pub(crate) type Incoming = Box<dyn AsyncRead + Send + Unpin>;
+
+/// The way to the other nodes.
+pub(crate) trait Peers: Sync {
+    /// Asks a node for a blob.
+    fn open<'a>(
+        &'a self,
+        node: &'a str,
+        digest: &'a str,
+    ) -> BoxFuture<'a, Result<Incoming, String>>;
+}
+
+/// A blob that another node has asked for.
+pub(crate) struct Outgoing {
+    store: Images,
+    blob: Located,
+}
+
+impl Outgoing {
+    /// Sends it. A blob that no longer has its digest is marked as damaged, so that the servers have it copied anew.
+    pub(crate) async fn send<W: AsyncWrite + Send + Unpin + 'static>(
+        self,
+        to: W,
+    ) -> Result<W, Error> {
+        let (store, mut to) = (self.store.clone(), SyncIoBridge::new(to));
+        let send = move || self.store.write_verified(&self.blob, &mut to).map(|()| to.into_inner());
+        store.run_blocking("blob-send", send).await
+    }
+}
+
+impl Images {
+    /// What an imported image consists of.
+    pub(crate) async fn describe(&self, name: &Reference) -> Result<v1::ImageContent, Error> {
+        let (record, held) = self.imported(name)?;
+        let store = self.clone();
+        let describe = move || {
+            let _held = held;
+            store.content_of(&record, &mut Vec::new())
+        };
+        self.run_blocking("image-describe", describe).await
+    }
+
+    /// A blob of the snapshot or the imported image that the call names, and no other.
+    pub(crate) async fn outgoing(&self, call: &v1::SendBlobCall) -> Result<Outgoing, Error> {
+        let content = if call.snapshot_uid.is_empty() {
+            self.describe(&call.image.parse()?).await?
+        } else {
+            let digest = super::snapshots::digest_of(&call.snapshot_uid);
+            let snapshot = self.index().get(&digest).and_then(|record| record.snapshot.clone());
+            snapshot
+                .ok_or_else(|| Error::Snapshot("the node has no copy of it".to_owned()))?
+                .content
+        };
+        let mut named = blobs_of(&content).filter(|(blob, _)| blob.digest == call.digest);
+        let blob =
+            named.find_map(|(blob, is_file)| self.locate(&blob.digest.parse().ok()?, is_file));
+        Ok(Outgoing {
+            store: self.clone(),
+            blob: blob.ok_or_else(|| Error::damaged(&call.digest))?,
+        })
+    }
+
+    /// Held while the snapshot is captured or fetched.
+    pub(crate) async fn lock_snapshot(&self, uid: &str) -> tokio::sync::OwnedMutexGuard<()> {
+        self.transfer_lock(&super::snapshots::digest_of(uid)).lock_owned().await
+    }
+
+    /// The snapshot, fetched from the nodes that have it unless it is here.
+    pub(crate) async fn fetch_snapshot(
+        &self,
+        resolved: &v1::ResolvedImage,
+        peers: &dyn Peers,
+    ) -> Result<Held, Error> {
+        let uid = resolved.snapshot_uid.clone();
+        if let Some((held, _)) = self.snapshot(&uid) {
+            return Ok(held);
+        }
+        let digest = super::snapshots::digest_of(&uid);
+        let _turn = self.lock_snapshot(&uid).await;
+        if let Some((held, _)) = self.snapshot(&uid) {
+            return Ok(held);
+        }
+        let _used = self.uses().take([digest.clone()]);
+        let content = resolved.content.clone().unwrap_or_default();
+        let blobs = self.fetch_blobs(&content, &resolved.nodes, peers).await?;
+        let store = self.clone();
+        self.run_blocking("snapshot-put", move || store.put_snapshot(&uid, &content, &blobs))
+            .await?;
+        self.hold(&digest).ok_or_else(|| Error::NotFound(digest.to_string()))
+    }
+
+    /// Copies an image that was imported on other nodes. Here it counts as imported, too.
+    pub(crate) async fn fetch_imported(
+        &self,
+        name: &Reference,
+        resolved: &v1::ResolvedImage,
+        peers: &dyn Peers,
+    ) -> Result<Held, Error> {
+        let content = resolved.content.clone().unwrap_or_default();
+        check_architecture(&content)?;
+        let digest = parse(&content.digest)?;
+        let _turn = self.transfer_lock(&digest).lock_owned().await;
+        let _used = self.uses().take([digest.clone()]);
+        let known = self.index().get(&digest).cloned();
+        let mut blobs = Vec::new();
+        let record = match known {
+            Some(known) if known.is_imported() => known,
+            // Another node cannot prove the digest of a manifest, so its word must not change or open what is here.
+            Some(_) => return Err(Error::NeverPulled(name.clone())),
+            None => {
+                let layers = v1::ImageContent { files: Vec::new(), ..content };
+                blobs.extend(self.fetch_blobs(&layers, &resolved.nodes, peers).await?);
+                self.record_of(digest.clone(), &layers, &blobs)?
+            }
+        };
+        let names = names_of(name, &digest).into();
+        self.put(Record { names, source: Source::Import, ..record }).await?;
+        self.hold(&digest).ok_or_else(|| Error::NotFound(name.to_string()))
+    }
+
+    /// Writes the bytes of a blob, and fails afterwards if they were not those of its digest. Blocks.
+    pub(super) fn write_verified(&self, blob: &Located, to: &mut impl Write) -> Result<(), Error> {
+        let digest = &blob.archive.digest;
+        let damaged = || {
+            tracing::warn!(%digest, "a blob is damaged; it is copied again if another node has it");
+            self.layers().mark_damaged(&blob.name);
+            Error::damaged(digest.as_str())
+        };
+        // The agent may lack descriptors or memory for a moment: that says nothing of the blob.
+        let unread = |error: io::Error| match rustix::io::Errno::from_io_error(&error) {
+            Some(
+                rustix::io::Errno::MFILE | rustix::io::Errno::NFILE | rustix::io::Errno::NOMEM,
+            ) => Error::io("read a blob in", &self.settings().dir)(error),
+            _ => damaged(),
+        };
+        let source = self.layers().read(&blob.name, blob.archive.is_file).map_err(unread)?;
+        let mut source = Hashing::new(source, digest);
+        let mut piece = Vec::with_capacity(PIECE_BYTES);
+        while source.by_ref().take(PIECE_BYTES as u64).read_to_end(&mut piece).map_err(unread)? > 0
+        {
+            to.write_all(&piece).map_err(Error::io("copy a blob of", &self.settings().dir))?;
+            piece.clear();
+        }
+        if source.finish(digest).map_err(unread)? == *digest { Ok(()) } else { Err(damaged()) }
+    }
+
+    fn imported(&self, name: &Reference) -> Result<(Record, Held), Error> {
+        let known = self.known(name).filter(|(record, _)| record.is_imported());
+        known.ok_or_else(|| Error::NotFound(name.to_string()))
+    }
+
+    /// Pods that wait for the same image fetch it once.
+    fn transfer_lock(&self, digest: &Digest) -> Arc<tokio::sync::Mutex<()>> {
+        let mut all = self.0.transfers.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+        all.retain(|_, lock| lock.strong_count() > 0);
+        let lock = all.get(digest).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(digest.clone(), Arc::downgrade(&lock));
+        lock
+    }
+
+    /// The layers and then the files, each from the first node that delivers it.
+    async fn fetch_blobs(
+        &self,
+        content: &v1::ImageContent,
+        nodes: &[String],
+        peers: &dyn Peers,
+    ) -> Result<Vec<Located>, Error> {
+        let wanted: Vec<_> = blobs_of(content).collect();
+        let mut all = Vec::new();
+        for (blob, is_file) in wanted {
+            let digest = parse(&blob.digest)?;
+            let is_public = blob.base && content.private_base.is_empty();
+            let wanted = Wanted { digest, bytes: snapshots::blob_bytes(blob), is_file, is_public };
+            match self.fetch_blob(&wanted, nodes, peers).await {
+                Ok(located) => all.push(located),
+                Err(error @ Error::DiskFull(_)) => {
+                    drop(all);
+                    self.remove_rest().await;
+                    return Err(error);
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(all)
+    }
+
+    async fn fetch_blob(
+        &self,
+        wanted: &Wanted,
+        nodes: &[String],
+        peers: &dyn Peers,
+    ) -> Result<Located, Error> {
+        let digest = &wanted.digest;
+        // Snapshots of one pod share layers.
+        let _turn =
+            self.transfer_lock(&super::digest::of(digest.as_str().as_bytes())).lock_owned().await;
+        if let Some(located) = self.locate(digest, wanted.is_file) {
+            return Ok(located);
+        }
+        // Files are mostly holes.
+        self.reserve(if wanted.is_file { 0 } else { wanted.bytes }).await?;
+        let mut problems = Vec::new();
+        for node in nodes {
+            let problem = match peers.open(node, digest.as_str()).await {
+                Ok(source) => match self.receive(wanted.clone(), source).await {
+                    Ok(located) => return Ok(located),
+                    Err(Error::DigestMismatch { .. } | Error::Malformed { .. }) => {
+                        "what it has sent is damaged or incomplete".to_owned()
+                    }
+                    Err(error @ Error::Io { .. }) => error.to_string(),
+                    Err(error) => return Err(error),
+                },
+                Err(problem) => problem,
+            };
+            problems.push(format!("node {node}: {problem}"));
+        }
+        if problems.is_empty() {
+            problems.push("no other node has it".to_owned());
+        }
+        Err(Error::Snapshot(format!(
+            "cannot fetch the blob {digest} ({}): bring back a node that has an intact copy, or take a new snapshot",
+            problems.join("; ")
+        )))
+    }
+
+    async fn receive(&self, wanted: Wanted, source: Incoming) -> Result<Located, Error> {
+        let _permit = self.unpacking().await?;
+        let (store, source) = (self.clone(), SyncIoBridge::new(source).take(wanted.bytes));
+        let receive = move || {
+            let Wanted { digest, is_file, is_public, .. } = wanted;
+            let (name, _used) = store.free_name(&digest, is_file, is_public)?;
+            let what = || format!("the blob {digest}");
+            if is_file {
+                let staged = store.layers().stage_file()?;
+                staged.write_file(source).map_err(Error::io("write", &store.settings().dir))?;
+                let found = staged.seal()?.digest;
+                if found != digest {
+                    return Err(Error::DigestMismatch { what: what(), expected: digest, found });
+                }
+                store.layers().keep_staged(&name, &staged)?;
+            } else {
+                store.layers().add_as(&name, &digest, source)?;
+            }
+            let located = store.locate(&digest, is_file);
+            located.ok_or_else(|| Error::malformed(what(), "it cannot be read back"))
+        };
+        self.run_blocking("blob-receive", receive).await
+    }
+}
+
+/// A blob that is to be fetched.
+#[derive(Clone)]
+struct Wanted {
+    digest: Digest,
+    bytes: u64,
+    is_file: bool,
+    /// Whether pulls may find it.
+    is_public: bool,
+}
+
+/// Refuses what was made for another CPU architecture.
+pub(crate) fn check_architecture(content: &v1::ImageContent) -> Result<(), Error> {
+    let (made_on, here) = (&content.architecture, Platform::here().architecture);
+    if *made_on == here {
+        return Ok(());
+    }
+    Err(Error::Snapshot(format!(
+        "it was made on {made_on}, and this node is {here}: select a node of that architecture with nodeSelector"
+    )))
+}
+
+/// The layers and then the files, each with whether it is a file.
+fn blobs_of(content: &v1::ImageContent) -> impl Iterator<Item = (&v1::StoredBlob, bool)> {
+    content.layers.iter().map(|it| (it, false)).chain(content.files.iter().map(|it| (it, true)))
+}
+
+fn parse(digest: &str) -> Result<Digest, Error> {
+    digest.parse().map_err(|error| Error::malformed("a digest of the image", error))
+}

@@ -1,0 +1,162 @@
+//! Records what an archive has besides the contents of its files, so that the very same archive can be assembled again from the
+//! unpacked layer, as tar-split does for Docker. A layer is thus stored once, and still verified by its digest on other nodes.
+//!
+//! The record is a zstd stream of segments: a kind, a length and a count of bytes, both as 64-bit little-endian numbers, and
+//! those bytes. They are a part of the archive, or the path of a file of that length.
+
+use std::{
+    cell::{Cell, RefCell},
+    ffi::OsStr,
+    fs::File,
+    io::{self, BufReader, BufWriter, Read, Take, Write},
+    os::unix::ffi::OsStrExt,
+    path::Path,
+};
+
+use rustix::{
+    fs::{Mode, OFlags, ResolveFlags, openat2},
+    io::Errno,
+};
+
+use super::invalid;
+
+const LITERAL: u8 = b'L';
+const FILE: u8 = b'F';
+/// The record is mostly zeros, which the fastest level compresses as well as any.
+const LEVEL: i32 = 1;
+
+/// Writes the record while an archive is unpacked.
+pub(in crate::artifacts) struct Split {
+    record: RefCell<zstd::Encoder<'static, BufWriter<File>>>,
+    is_in_file: Cell<bool>,
+    is_exact: Cell<bool>,
+    bytes: Cell<u64>,
+}
+
+/// Passes an archive on, and records it.
+struct Tee<'a, R> {
+    source: R,
+    split: &'a Split,
+}
+
+impl Split {
+    pub(in crate::artifacts) fn create(path: &Path) -> io::Result<Self> {
+        let record = zstd::Encoder::new(BufWriter::new(File::create(path)?), LEVEL)?;
+        Ok(Self {
+            record: RefCell::new(record),
+            is_in_file: Cell::new(false),
+            is_exact: Cell::new(true),
+            bytes: Cell::new(0),
+        })
+    }
+
+    /// The archive is to be read through this, without a buffer above it.
+    pub(in crate::artifacts) fn tee(&self, source: impl Read) -> impl Read {
+        Tee { source, split: self }
+    }
+
+    /// The length of the archive; `None` if it cannot be assembled again.
+    pub(in crate::artifacts) fn finish(self) -> io::Result<Option<u64>> {
+        self.record.into_inner().finish()?.flush()?;
+        Ok(self.is_exact.get().then_some(self.bytes.get()))
+    }
+
+    /// What `write` reads of the archive becomes the file at `path`.
+    pub(super) fn file(
+        &self,
+        path: &Path,
+        write: impl FnOnce() -> io::Result<u64>,
+    ) -> io::Result<u64> {
+        self.is_in_file.set(true);
+        let size = write()?;
+        self.is_in_file.set(false);
+        self.add(FILE, size, path.as_os_str().as_bytes())?;
+        Ok(size)
+    }
+
+    /// An entry has replaced another, whose contents may be gone.
+    pub(super) fn invalidate(&self) {
+        self.is_exact.set(false);
+    }
+
+    fn add(&self, kind: u8, length: u64, bytes: &[u8]) -> io::Result<()> {
+        let mut record = self.record.borrow_mut();
+        record.write_all(&[kind])?;
+        record.write_all(&length.to_le_bytes())?;
+        record.write_all(&(bytes.len() as u64).to_le_bytes())?;
+        record.write_all(bytes)
+    }
+}
+
+impl<R: Read> Read for Tee<'_, R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let count = self.source.read(buffer)?;
+        self.split.bytes.set(self.split.bytes.get() + count as u64);
+        if count > 0 && !self.split.is_in_file.get() {
+            self.split.add(LITERAL, count as u64, &buffer[..count])?;
+        }
+        Ok(count)
+    }
+}
+
+/// The archive that a record and its layer's files stand for. Files that have changed show in its digest.
+pub(in crate::artifacts) struct Assembled {
+    record: Take<zstd::Decoder<'static, BufReader<File>>>,
+    root: File,
+    file: Option<Take<File>>,
+}
+
+impl Assembled {
+    pub(in crate::artifacts) fn open(record: &Path, root: &Path) -> io::Result<Self> {
+        let record = zstd::Decoder::new(File::open(record)?)?.take(0);
+        Ok(Self { record, root: File::open(root)?, file: None })
+    }
+
+    /// Whether there is another segment.
+    fn next_segment(&mut self) -> io::Result<bool> {
+        let (mut kind, mut length, mut count) = ([0], [0; 8], [0; 8]);
+        let record = self.record.get_mut();
+        if record.read(&mut kind)? == 0 {
+            return Ok(false);
+        }
+        record.read_exact(&mut length)?;
+        record.read_exact(&mut count)?;
+        self.record.set_limit(u64::from_le_bytes(count));
+        self.file = match kind[0] {
+            LITERAL => None,
+            FILE => {
+                let mut path = Vec::new();
+                self.record.read_to_end(&mut path)?;
+                Some(self.open_file(OsStr::from_bytes(&path))?.take(u64::from_le_bytes(length)))
+            }
+            _ => return Err(invalid("the record of its archive is damaged")),
+        };
+        Ok(true)
+    }
+
+    /// Resolves the path as it was resolved when the file was written.
+    fn open_file(&self, path: &OsStr) -> io::Result<File> {
+        let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+        let resolve = ResolveFlags::IN_ROOT | ResolveFlags::NO_MAGICLINKS;
+        loop {
+            match openat2(&self.root, path, flags, Mode::empty(), resolve) {
+                Err(Errno::AGAIN | Errno::INTR) => {}
+                opened => return Ok(opened?.into()),
+            }
+        }
+    }
+}
+
+impl Read for Assembled {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        loop {
+            let count = match &mut self.file {
+                Some(file) => file.read(buffer)?,
+                None => self.record.read(buffer)?,
+            };
+            if count > 0 || buffer.is_empty() || !self.next_segment()? {
+                return Ok(count);
+            }
+        }
+    }
+}
