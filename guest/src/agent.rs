@@ -49,6 +49,11 @@ pub fn run_on_stdio() -> io::Error {
     block_on(async {
         let input = child::receiver(io::stdin().as_fd().try_clone_to_owned()?)?;
         let output = child::sender(io::stdout().as_fd().try_clone_to_owned()?)?;
+        // Programs that log to /proc/1/fd/1 must not write into the protocol.
+        let null = File::options().read(true).write(true).open("/dev/null")?;
+        nix::unistd::dup2_stdin(&null)?;
+        nix::unistd::dup2_stdout(&null)?;
+        nix::unistd::dup2_stderr(&null)?;
         Ok(serve(tokio::io::join(input, output)).await)
     })
 }

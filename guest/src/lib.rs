@@ -18,5 +18,9 @@ pub mod mux;
 
 /// The file name of the agent, which is installed beside `boss-node`.
 pub const PROGRAM: &str = "boss-guest";
+/// The agent's argument for answering on its standard input and output, as PID 1 of a container.
+pub const STDIO: &str = "stdio";
+/// Its argument, before the file of a network namespace, for staying in that until its input ends.
+pub const HOLD_NETWORK: &str = "hold-network";
 /// The follower's socket in the sandbox's directory.
 pub const SOCKET: &str = "guest.sock";

@@ -2,18 +2,31 @@
 
 use std::{
     env,
+    fs::File,
     io::{self, Write},
     process::{self, ExitCode},
 };
 
 use boss_guest::agent;
+use nix::sched::{CloneFlags, setns};
 
 fn main() -> ExitCode {
     let error = match env::args().nth(1).as_deref() {
-        Some("stdio") => agent::run_on_stdio(),
+        Some(boss_guest::STDIO) => agent::run_on_stdio(),
+        Some(boss_guest::HOLD_NETWORK) => match hold_network() {
+            Ok(()) => return ExitCode::SUCCESS,
+            Err(error) => error,
+        },
         _ if process::id() == 1 => agent::run_as_init(),
         _ => io::Error::other("this program is the init of a sandbox; boss-node starts it"),
     };
     let _ = writeln!(io::stderr(), "boss-guest: {error}");
     ExitCode::FAILURE
+}
+
+/// Enters the namespace, says so with one line, and waits.
+fn hold_network() -> io::Result<()> {
+    setns(File::open(env::args_os().nth(2).unwrap_or_default())?, CloneFlags::CLONE_NEWNET)?;
+    writeln!(io::stdout())?;
+    io::copy(&mut io::stdin(), &mut io::sink()).map(drop)
 }

@@ -70,6 +70,13 @@ use self::{
 /// A subscriber that lags further behind garbage collection misses the oldest removals.
 const UNREPORTED_REMOVALS_MAX: usize = 256;
 
+/// The files of a directory as a tar archive, with their owners, links and extended attributes.
+pub(crate) fn archive_of(
+    directory: &std::path::Path,
+) -> std::io::Result<impl std::io::Read + Send + use<>> {
+    pack::Pack::open(directory, pack::Owners::Host)
+}
+
 /// An image that is on this node, unpacked.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Image {

@@ -1,6 +1,7 @@
 //! The agent's configuration from file, flags and environment, checked once. Knows nothing of what is built from it.
 
 mod devices;
+mod external;
 mod images;
 pub mod keys;
 mod network;
@@ -25,6 +26,7 @@ use clap::Parser;
 use crate::artifacts;
 
 pub use self::devices::Devices;
+pub use self::external::{Docker, OciRuntime};
 pub use self::providers::Providers;
 pub use boss_base::config::Problem;
 

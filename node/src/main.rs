@@ -18,6 +18,7 @@ use boss_node::{
     config::{Args, Config},
     identity,
     network::names,
+    runtime::external,
     simulate,
     state_dir::StateDir,
 };
@@ -34,6 +35,7 @@ fn main() -> ExitCode {
     match args.next().as_deref().and_then(|first| first.to_str()) {
         Some("launcher") => return launcher::run(),
         Some(boss_guest::relay::COMMAND) => return boss_guest::relay::run(),
+        Some(external::follower::COMMAND) => return external::follower::run(args),
         Some(copy::COMMAND) => return copy::run(args),
         Some(names::COMMAND) => {
             let folder = args.next().map(PathBuf::from);

@@ -3,6 +3,7 @@
 
 pub mod absent;
 mod container;
+pub mod external;
 pub mod fake;
 pub mod guest;
 pub mod monitored;

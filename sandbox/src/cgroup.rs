@@ -309,6 +309,24 @@ fn make_with_parent(dir: &Path) -> io::Result<()> {
     made
 }
 
+/// The groups that a process is in, in every hierarchy that is mounted.
+pub fn of_process(pid: u32) -> io::Result<Vec<Group>> {
+    let listed = fs::read_to_string(format!("/proc/{pid}/cgroup"))?;
+    let group = |mount: Mount| {
+        let (path, join) = match mount.version {
+            Version::V1 => {
+                (mount.options.split(',').find_map(|it| own_path(&listed, it))?, JOIN_V1)
+            }
+            Version::V2 => (own_path(&listed, "")?, JOIN_V2),
+        };
+        let dir = mount.point.join(path.trim_start_matches('/'));
+        let group = Group { dir, join: join.into(), controllers: Vec::new(), settings: Vec::new() };
+        group.dir.exists().then_some(group)
+    };
+    let mounts = parse_mounts(&fs::read_to_string("/proc/self/mountinfo")?);
+    Ok(mounts.into_iter().filter_map(group).collect())
+}
+
 /// The processes in a group; none if there is no such group.
 #[must_use]
 pub fn members(dir: &Path) -> Vec<u32> {

@@ -3,6 +3,7 @@
 
 mod copying;
 mod devices;
+pub mod external;
 mod fork;
 mod identity;
 pub(crate) mod init;

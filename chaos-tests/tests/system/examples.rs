@@ -36,6 +36,8 @@ const CHECKED: [&str; 18] = [
     "volumes.yaml",
     "admission-policy.yaml",
 ];
+/// Those that the tests of their providers run.
+const OF_PROVIDERS: &[&str] = &["docker-pod.yaml", "gvisor-pod.yaml"];
 /// Not applied but done.
 const TRANSACTION: &str = "txn.yaml";
 
@@ -47,7 +49,10 @@ fn every_example_is_checked_and_says_what_it_shows() {
         .map(|entry| entry.path())
         .collect();
     let names: BTreeSet<_> = files.iter().filter_map(|path| path.file_name()?.to_str()).collect();
-    assert_eq!(names, CHECKED.into_iter().chain([TRANSACTION]).collect());
+    assert_eq!(
+        names,
+        CHECKED.into_iter().chain(OF_PROVIDERS.iter().copied()).chain([TRANSACTION]).collect()
+    );
     for file in &files {
         let text = fs::read_to_string(file).expect("it is a text");
         assert!(text.starts_with("# "), "{} begins without a comment", file.display());

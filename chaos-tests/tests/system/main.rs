@@ -60,6 +60,7 @@ mod proxy;
 mod renewals;
 mod revoked_servers;
 mod runs;
+mod runtimes;
 mod sdk;
 mod sessions;
 mod signing_keys;

@@ -31,6 +31,17 @@ pub const KEYS: &[(&str, &str)] = &[
         "as whom process pods run: a name, or user and group like `65534:65534`. Without it as the agent, whose key they \
          can read then",
     ),
+    (
+        "providers.docker.socket",
+        "the socket of Docker or podman; default `/var/run/docker.sock`. Without the section the provider is off",
+    ),
+    ("providers.runsc.program", "gVisor's program; default `runsc` in the `PATH`"),
+    ("providers.runsc.args", "more flags for it, like `--platform=kvm`"),
+    (
+        "providers.oci.NAME.program",
+        "an OCI runtime with the command line of runc; default NAME in the `PATH`",
+    ),
+    ("providers.oci.NAME.args", "flags that come before each of its commands"),
     ("devices.cdi_dirs", "directories of CDI files; default `/etc/cdi` and `/var/run/cdi`"),
     (
         "devices.gpu_kinds",
@@ -80,6 +91,7 @@ mod tests {
     const READERS: &[&str] = &[
         include_str!("../config.rs"),
         include_str!("devices.rs"),
+        include_str!("external.rs"),
         include_str!("images.rs"),
         include_str!("network.rs"),
         include_str!("providers.rs"),

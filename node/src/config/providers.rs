@@ -4,18 +4,28 @@ use std::path::Path;
 
 use boss_base::config::{Problems, Section};
 
+use super::external::{self, Docker, OciRuntime};
+
 /// The settings of each optional provider; none for one that is off.
 #[derive(Debug, Clone, Default)]
 pub struct Providers {
     /// Whether those that need no settings are on without a section.
     pub detect: bool,
+    /// Docker or podman.
+    pub docker: Option<Docker>,
+    /// gVisor and other OCI runtimes.
+    pub oci: Vec<OciRuntime>,
 }
 
 impl Providers {
     /// Every provider of this build, with default settings: for the manual and the conformance suite.
     #[must_use]
     pub fn all() -> Self {
-        Self { detect: true }
+        Self {
+            detect: true,
+            docker: Some(Docker::default()),
+            oci: ["runsc", "runc"].map(OciRuntime::named).into(),
+        }
     }
 }
 
@@ -23,18 +33,21 @@ impl Providers {
 pub(super) fn read(
     mut section: Section,
     detect: Option<bool>,
-    _folder: &Path,
+    folder: &Path,
     problems: &mut Problems,
 ) -> Providers {
     let from_file = section.flag("detect", problems);
     let detect = detect.or(from_file).unwrap_or(true);
-    let providers = Providers { detect };
+    let docker = enabled(&mut section, "docker", false, problems);
+    let docker = docker.map(|it| external::read_docker(it, folder, problems));
+    let runsc = enabled(&mut section, "runsc", detect, problems);
+    let oci = external::read_runtimes(runsc, &mut section, folder, problems);
+    let providers = Providers { detect, docker, oci };
     section.finish(problems);
     providers
 }
 
 /// The section of a provider that is on. A provider that is detected has an empty one.
-#[allow(dead_code, reason = "no optional provider is registered")]
 fn enabled(
     providers: &mut Section,
     name: &str,

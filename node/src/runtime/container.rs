@@ -106,33 +106,43 @@ impl Containers {
     }
 
     fn root(&self, spec: &Spec, dir: &Path, resources: &Resources) -> Result<RootFs, Error> {
-        let (Workload::Container(container), Some(image)) = (&spec.workload, &resources.image)
-        else {
-            return Err(Error::sandbox(Reason::InvalidSpec, "provider container needs an image"));
-        };
-        let files = dir.join(FILES);
-        fs::create_dir_all(files.join(WORK)).map_err(not_created)?;
-        let mut mounts =
-            host_files::write(dir, container, &resources.etc_files).map_err(not_created)?;
-        mounts.extend(container.mounts.iter().cloned());
+        let root = root_fs(spec, dir, resources)?;
         // An agent that is not root gives no container the host's users.
-        let has_own_users = container.own_users && rustix::process::geteuid().is_root();
-        let user = match container.security.user_name.as_str() {
-            "" => &image.config.user,
-            named => named,
-        };
-        Ok(RootFs {
-            image: image.digest.to_string(),
-            layers: image.layers.clone(),
-            files,
-            user: user.to_owned(),
-            users: has_own_users.then(|| self.users.take(&spec.id)).transpose()?,
-            mounts,
-            volumes: image.config.volumes.iter().map(|path| Path::new("/").join(path)).collect(),
-            network: resources.network.as_ref().map(|network| network.namespace.clone()),
-            ..RootFs::default()
-        })
+        let has_own_users = matches!(&spec.workload, Workload::Container(it) if it.own_users)
+            && rustix::process::geteuid().is_root();
+        Ok(RootFs { users: has_own_users.then(|| self.users.take(&spec.id)).transpose()?, ..root })
     }
+}
+
+/// Plans a container's root file system, and creates its directories and `/etc` files in `dir`.
+pub(super) fn root_fs(spec: &Spec, dir: &Path, resources: &Resources) -> Result<RootFs, Error> {
+    let (Workload::Container(container), Some(image)) = (&spec.workload, &resources.image) else {
+        return Err(Error::sandbox(Reason::InvalidSpec, "a container needs an image"));
+    };
+    let files = dir.join(FILES);
+    fs::create_dir_all(files.join(WORK)).map_err(not_created)?;
+    let mut mounts =
+        host_files::write(dir, container, &resources.etc_files).map_err(not_created)?;
+    mounts.extend(container.mounts.iter().cloned());
+    let user = match container.security.user_name.as_str() {
+        "" => &image.config.user,
+        named => named,
+    };
+    Ok(RootFs {
+        image: image.digest.to_string(),
+        layers: image.layers.clone(),
+        files,
+        user: user.to_owned(),
+        mounts,
+        volumes: image.config.volumes.iter().map(|path| Path::new("/").join(path)).collect(),
+        network: resources.network.as_ref().map(|network| network.namespace.clone()),
+        ..RootFs::default()
+    })
+}
+
+/// A container whose image is made on the spot, in `dir`.
+pub(super) fn trial_sandbox(id: SandboxId, dir: &Path) -> Result<(Spec, Resources), Error> {
+    Ok((trial::spec(id), trial::resources(dir).map_err(not_created)?))
 }
 
 impl Provider for Containers {
@@ -148,7 +158,9 @@ impl Provider for Containers {
         let modes = [NetworkMode::None, NetworkMode::Host, NetworkMode::Nat];
         Box::pin(async move {
             v1::Provider {
-                artifact_types: vec![ArtifactType::ContainerImage.to_string()],
+                artifact_types: [ArtifactType::ContainerImage, ArtifactType::RootFsImage]
+                    .map(|it| it.to_string())
+                    .into(),
                 network_modes: modes.iter().map(ToString::to_string).collect(),
                 isolation_levels: vec![Isolation::Namespaced.to_string()],
                 features: FEATURES.iter().map(ToString::to_string).collect(),
@@ -159,7 +171,7 @@ impl Provider for Containers {
     }
 
     fn trial(&self, id: SandboxId, dir: &Path) -> Result<(Spec, Resources), Error> {
-        Ok((trial::spec(id), trial::resources(dir).map_err(not_created)?))
+        trial_sandbox(id, dir)
     }
 
     fn prepare<'a>(

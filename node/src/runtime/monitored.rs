@@ -37,6 +37,7 @@ use boss_sandbox::{
 };
 use futures_util::future::BoxFuture;
 
+pub(super) use self::sweep::kill_until_absent;
 pub use self::{ended_logs::EndedLogs, strays::end_strays};
 use super::{Error, Frozen, Provider, Record, Resources, Runtime, Status, guest::Guest};
 

@@ -5,6 +5,7 @@ use std::{path::PathBuf, sync::Arc};
 use super::{
     Provider,
     container::{self, Containers},
+    external::{Engine, External},
     process::{self, Processes},
 };
 use crate::{
@@ -64,6 +65,10 @@ pub fn is_built_in(name: &str) -> bool {
 pub fn providers(options: &Options) -> Vec<Box<dyn Provider>> {
     let mut all: Vec<Box<dyn Provider>> = vec![Box::new(Processes::new(options))];
     all.push(Box::new(Containers::new(options)));
+    let docker = options.providers.docker.iter().cloned().map(Engine::Docker);
+    for engine in docker.chain(options.providers.oci.iter().cloned().map(Engine::Oci)) {
+        all.push(Box::new(External::new(engine, options)));
+    }
     all
 }
 

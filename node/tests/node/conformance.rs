@@ -153,7 +153,6 @@ macro_rules! suite {
 }
 
 /// The same in `make test-long`. `make test` runs the `short` cases, one after the other on one fixture.
-#[allow(unused_macros, reason = "no slow provider is registered")]
 macro_rules! slow_suite {
     ($name:literal; short: [$($case:path),* $(,)?]; groups: [$($group:ident),* $(,)?]) => {
         #[tokio::test]

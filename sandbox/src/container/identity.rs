@@ -10,10 +10,12 @@ use super::{Security, inside::Inside};
 /// A user of a container, by numbers.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Identity {
-    pub(crate) uid: u32,
-    pub(crate) gid: u32,
+    /// Its user.
+    pub uid: u32,
+    /// Its primary group.
+    pub gid: u32,
     /// The supplementary groups, with `gid`: a setgid program must not be able to shed it.
-    pub(crate) groups: Vec<u32>,
+    pub groups: Vec<u32>,
     /// What HOME says unless the pod or the image does.
     pub(crate) home: String,
 }

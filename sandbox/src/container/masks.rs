@@ -15,7 +15,7 @@ use super::{
 };
 
 /// They tell of the host and of others on it.
-const HIDDEN_IN_PROC: [&str; 10] = [
+pub(super) const HIDDEN_IN_PROC: [&str; 10] = [
     "acpi",
     "asound",
     "interrupts",
@@ -27,9 +27,9 @@ const HIDDEN_IN_PROC: [&str; 10] = [
     "timer_list",
     "timer_stats",
 ];
-const HIDDEN_IN_SYS: [&str; 2] = ["firmware", "devices/virtual/powercap"];
+pub(super) const HIDDEN_IN_SYS: [&str; 2] = ["firmware", "devices/virtual/powercap"];
 /// Whoever writes there changes the host.
-const FIXED_IN_PROC: [&str; 5] = ["bus", "fs", "irq", "sys", "sysrq-trigger"];
+pub(super) const FIXED_IN_PROC: [&str; 5] = ["bus", "fs", "irq", "sys", "sysrq-trigger"];
 
 /// Hides and fixes below `proc` and `sys`, which are mounted already.
 pub(super) fn apply(proc: &OwnedFd, sys: &OwnedFd) -> io::Result<()> {

@@ -50,8 +50,7 @@ pub(crate) struct Privileges {
 
 impl Privileges {
     pub(crate) fn new(security: &Security) -> io::Result<Self> {
-        let capabilities = chosen(security)
-            .map_err(|problem| io::Error::new(io::ErrorKind::InvalidInput, problem))?;
+        let capabilities = of(security)?;
         let filter = match security.seccomp {
             Seccomp::Default if !security.privileged => Some(seccomp::filter(capabilities)),
             Seccomp::Default | Seccomp::Unconfined => None,
@@ -110,6 +109,11 @@ fn explain(error: Errno) -> io::Error {
         ),
         other => other.into(),
     }
+}
+
+/// The capabilities that a container is to have.
+pub(super) fn of(security: &Security) -> io::Result<CapabilitySet> {
+    chosen(security).map_err(|problem| io::Error::new(io::ErrorKind::InvalidInput, problem))
 }
 
 fn chosen(security: &Security) -> Result<CapabilitySet, UnknownCapability> {

@@ -95,7 +95,7 @@ fn create_empty() -> io::Result<OwnedFd> {
 }
 
 /// What is mounted from now on must not be seen outside.
-fn keep_apart() -> io::Result<()> {
+pub(super) fn keep_apart() -> io::Result<()> {
     mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)
         .context("keep mounts apart from the host's")
 }
@@ -121,7 +121,7 @@ fn system_files(is_privileged: bool) -> io::Result<OwnedFd> {
     }
 }
 
-fn take<'m>(
+pub(super) fn take<'m>(
     wanted: &'m Mount,
     has_devices: bool,
     users: Option<&Users>,
@@ -192,7 +192,7 @@ fn overlay(config: ContainerConfig<'_>, is_real_root: bool) -> io::Result<()> {
 
 /// What becomes of the container's own files.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Top {
+pub(super) enum Top {
     /// They change.
     Written,
     /// They are one more layer.
@@ -201,7 +201,12 @@ enum Top {
 
 /// Layers are named by descriptor, from the directory of descriptors: hundreds of them fit into the kernel's page, and none can be
 /// exchanged for a link meanwhile.
-fn put_together(root: &RootFs, top: Top, flags: MountFlags, is_real_root: bool) -> io::Result<()> {
+pub(super) fn put_together(
+    root: &RootFs,
+    top: Top,
+    flags: MountFlags,
+    is_real_root: bool,
+) -> io::Result<()> {
     let directory = |path: &Path| {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         open(path, flags, Mode::empty()).context(format_args!("open {}", path.display()))
@@ -263,7 +268,7 @@ pub(super) fn enter_rest<'r>(
 }
 
 #[expect(unsafe_code, reason = "unshare is unsafe for what it does with descriptors")]
-fn unshare_files() -> io::Result<()> {
+pub(super) fn unshare_files() -> io::Result<()> {
     // SAFETY: descriptors stay shared; there is one thread.
     Ok(unsafe { unshare_unsafe(UnshareFlags::NEWNS) }?)
 }

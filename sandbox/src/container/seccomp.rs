@@ -4,6 +4,7 @@
 mod bpf;
 #[cfg(target_arch = "x86_64")]
 mod compat;
+pub(super) mod oci;
 
 use std::io;
 
@@ -20,73 +21,90 @@ const MACHINE: u32 = 0xc000_00b7;
 #[cfg(target_arch = "riscv64")]
 const MACHINE: u32 = 0xc000_00f3;
 
+/// The name of a system call, after `SYS_`, and its number.
+type Call = (&'static str, c_long);
+
+macro_rules! call {
+    ($name:ident) => {
+        (stringify!($name), libc::$name)
+    };
+}
+
 /// Nobody needs them in a container.
-const NEVER: &[c_long] = &[
-    libc::SYS_add_key,
-    libc::SYS_io_uring_enter,
-    libc::SYS_io_uring_register,
-    libc::SYS_io_uring_setup,
-    libc::SYS_keyctl,
-    libc::SYS_nfsservctl,
-    libc::SYS_request_key,
-    libc::SYS_swapoff,
-    libc::SYS_swapon,
-    libc::SYS_userfaultfd,
+const NEVER: &[Call] = &[
+    call!(SYS_add_key),
+    call!(SYS_io_uring_enter),
+    call!(SYS_io_uring_register),
+    call!(SYS_io_uring_setup),
+    call!(SYS_keyctl),
+    call!(SYS_nfsservctl),
+    call!(SYS_request_key),
+    call!(SYS_swapoff),
+    call!(SYS_swapon),
+    call!(SYS_userfaultfd),
     #[cfg(target_arch = "x86_64")]
-    libc::SYS__sysctl,
+    call!(SYS__sysctl),
     #[cfg(target_arch = "x86_64")]
-    libc::SYS_sysfs,
+    call!(SYS_sysfs),
     #[cfg(target_arch = "x86_64")]
-    libc::SYS_uselib,
+    call!(SYS_uselib),
     #[cfg(target_arch = "x86_64")]
-    libc::SYS_ustat,
+    call!(SYS_ustat),
 ];
 
 /// They come with a capability. The kernel asks for it, too, but for some only once it has done much of the work.
-const WITH: &[(CapabilitySet, &[c_long])] = &[
+const WITH: &[(CapabilitySet, &[Call])] = &[
     (
         CapabilitySet::SYS_ADMIN,
         &[
-            libc::SYS_fanotify_init,
-            libc::SYS_fsconfig,
-            libc::SYS_fsmount,
-            libc::SYS_fsopen,
-            libc::SYS_fspick,
-            libc::SYS_lookup_dcookie,
-            libc::SYS_mount,
-            libc::SYS_mount_setattr,
-            libc::SYS_move_mount,
-            libc::SYS_open_tree,
-            libc::SYS_pivot_root,
-            libc::SYS_quotactl,
-            libc::SYS_quotactl_fd,
-            libc::SYS_setdomainname,
-            libc::SYS_sethostname,
-            libc::SYS_setns,
-            libc::SYS_umount2,
-            libc::SYS_unshare,
+            call!(SYS_fanotify_init),
+            call!(SYS_fsconfig),
+            call!(SYS_fsmount),
+            call!(SYS_fsopen),
+            call!(SYS_fspick),
+            call!(SYS_lookup_dcookie),
+            call!(SYS_mount),
+            call!(SYS_mount_setattr),
+            call!(SYS_move_mount),
+            call!(SYS_open_tree),
+            call!(SYS_pivot_root),
+            call!(SYS_quotactl),
+            call!(SYS_quotactl_fd),
+            call!(SYS_setdomainname),
+            call!(SYS_sethostname),
+            call!(SYS_setns),
+            call!(SYS_umount2),
+            call!(SYS_unshare),
         ],
     ),
-    (CapabilitySet::SYS_ADMIN.union(CapabilitySet::BPF), &[libc::SYS_bpf]),
-    (CapabilitySet::SYS_ADMIN.union(CapabilitySet::PERFMON), &[libc::SYS_perf_event_open]),
-    (CapabilitySet::SYS_ADMIN.union(CapabilitySet::SYSLOG), &[libc::SYS_syslog]),
-    (CapabilitySet::SYS_BOOT, &[libc::SYS_kexec_file_load, libc::SYS_kexec_load, libc::SYS_reboot]),
+    (CapabilitySet::SYS_ADMIN.union(CapabilitySet::BPF), &[call!(SYS_bpf)]),
+    (CapabilitySet::SYS_ADMIN.union(CapabilitySet::PERFMON), &[call!(SYS_perf_event_open)]),
+    (CapabilitySet::SYS_ADMIN.union(CapabilitySet::SYSLOG), &[call!(SYS_syslog)]),
+    (
+        CapabilitySet::SYS_BOOT,
+        &[call!(SYS_kexec_file_load), call!(SYS_kexec_load), call!(SYS_reboot)],
+    ),
     (
         CapabilitySet::SYS_MODULE,
-        &[libc::SYS_delete_module, libc::SYS_finit_module, libc::SYS_init_module],
+        &[call!(SYS_delete_module), call!(SYS_finit_module), call!(SYS_init_module)],
     ),
-    (CapabilitySet::SYS_PACCT, &[libc::SYS_acct]),
-    (CapabilitySet::SYS_CHROOT, &[libc::SYS_chroot]),
-    (CapabilitySet::SYS_PTRACE, &[libc::SYS_kcmp, libc::SYS_pidfd_getfd]),
-    (CapabilitySet::SYS_TIME, &[libc::SYS_clock_settime, libc::SYS_settimeofday]),
-    (CapabilitySet::SYS_TTY_CONFIG, &[libc::SYS_vhangup]),
-    (CapabilitySet::DAC_READ_SEARCH, &[libc::SYS_open_by_handle_at]),
+    (CapabilitySet::SYS_PACCT, &[call!(SYS_acct)]),
+    (CapabilitySet::SYS_CHROOT, &[call!(SYS_chroot)]),
+    (CapabilitySet::SYS_PTRACE, &[call!(SYS_kcmp), call!(SYS_pidfd_getfd)]),
+    (CapabilitySet::SYS_TIME, &[call!(SYS_clock_settime), call!(SYS_settimeofday)]),
+    (CapabilitySet::SYS_TTY_CONFIG, &[call!(SYS_vhangup)]),
+    (CapabilitySet::DAC_READ_SEARCH, &[call!(SYS_open_by_handle_at)]),
     (
         CapabilitySet::SYS_NICE,
-        &[libc::SYS_mbind, libc::SYS_migrate_pages, libc::SYS_move_pages, libc::SYS_set_mempolicy],
+        &[
+            call!(SYS_mbind),
+            call!(SYS_migrate_pages),
+            call!(SYS_move_pages),
+            call!(SYS_set_mempolicy),
+        ],
     ),
     #[cfg(target_arch = "x86_64")]
-    (CapabilitySet::SYS_RAWIO, &[libc::SYS_ioperm, libc::SYS_iopl]),
+    (CapabilitySet::SYS_RAWIO, &[call!(SYS_ioperm), call!(SYS_iopl)]),
 ];
 
 /// The filter for a program with these capabilities.
@@ -99,7 +117,7 @@ fn machines(capabilities: CapabilitySet) -> impl Iterator<Item = Calls> {
     let clones = [libc::SYS_clone, libc::SYS_clone3].map(number);
     let native = Calls {
         machine: MACHINE,
-        refused: refused(NEVER, WITH, capabilities).map(number).collect(),
+        refused: refused(NEVER, WITH, capabilities).map(|(_, call)| number(call)).collect(),
         personality: number(libc::SYS_personality),
         socket: number(libc::SYS_socket),
         clones: (!capabilities.contains(CapabilitySet::SYS_ADMIN)).then_some(clones),

@@ -1,6 +1,7 @@
 //! The images, networks and DNS of pods: prepares them, hands them to whichever provider runs the pod, and releases them.
 
 mod command;
+mod directory;
 mod etc_files;
 mod images;
 mod pull_progress;
@@ -14,7 +15,10 @@ use std::{
     time::Duration,
 };
 
-use boss_proto::{ids::Uid, intent::Reason};
+use boss_proto::{
+    ids::Uid,
+    intent::{Reason, SandboxClass},
+};
 use boss_sandbox::{
     SandboxId, Spec, Workload,
     container::{self, Container, POD_ADDRESS},
@@ -79,6 +83,9 @@ impl PodResources {
             Workload::Container(container) => container,
         };
         let image = match container.image.is_empty() {
+            true if runtime.class() == SandboxClass::Container => {
+                Some(directory::image(container)?)
+            }
             true => None,
             false => Some(self.image(runtime, spec, container).await?),
         };

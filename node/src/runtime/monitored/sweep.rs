@@ -21,7 +21,7 @@ const ROUND: Duration = Duration::from_millis(20);
 const ROUNDS_MAX: usize = 500;
 
 /// SIGKILL until nothing bears a mark of the sandbox any more.
-pub(super) async fn kill_until_absent(
+pub(in crate::runtime) async fn kill_until_absent(
     id: &SandboxId,
     state: Option<&State>,
     groups: &[cgroup::Group],

@@ -1,31 +1,50 @@
 //! Finds out whether this machine can run sandboxes of a provider, by running one from start to end.
 
-use std::sync::atomic::Ordering;
+use std::{
+    net::{Ipv4Addr, Ipv6Addr},
+    sync::atomic::Ordering,
+};
 
-use boss_proto::{features::Feature, intent::Reason, v1};
-use boss_sandbox::{SandboxId, Values, files::Exit};
+use boss_proto::{
+    features::Feature,
+    intent::{NetworkMode, Reason, SandboxClass},
+    v1,
+};
+use boss_sandbox::{
+    SandboxId, Spec, Values, Workload, container,
+    files::{Exit, ExitKind},
+};
 
 use super::{Monitored, not_created, owner};
-use crate::runtime::{Error, Runtime};
+use crate::{
+    network::{Addresses, Network},
+    runtime::{Error, Resources, Runtime, registry},
+};
 
 impl Monitored {
-    async fn run_trial(&self, id: &SandboxId) -> Result<Exit, Error> {
+    async fn run_trial(&self, id: &SandboxId, mode: Option<NetworkMode>) -> Result<Exit, Error> {
         let dir = self.dir(id);
         owner::create(&dir, self.name()).map_err(not_created)?;
-        let (spec, resources) = self.provider.trial(id.clone(), &dir)?;
+        let (mut spec, mut resources) = self.provider.trial(id.clone(), &dir)?;
+        if let Some(mode) = mode {
+            connect(mode, &mut spec, &mut resources);
+        }
         self.prepare_now(&spec, &resources).await?;
         self.start_new(id, &Values::default()).await?;
         self.wait_now(id).await
     }
 
     /// Runs the provider's trial sandbox, which also measures the start latency, and removes it.
-    async fn trial(&self) -> Result<(), Error> {
+    async fn trial(&self, mode: Option<NetworkMode>) -> Result<(), Error> {
         let id = SandboxId { uid: format!("probe-{}", self.name()), attempt: 1 };
         self.remove_now(&id).await?;
-        let result = self.run_trial(&id).await;
+        let result = self.run_trial(&id, mode).await;
         self.remove_now(&id).await?;
         match result? {
             exit if exit.is_success() => Ok(()),
+            Exit {
+                how: ExitKind::NotStarted { message, .. } | ExitKind::Lost { message }, ..
+            } => Err(Error::sandbox(Reason::StartFailed, format!("a trial run failed: {message}"))),
             exit => Err(Error::sandbox(
                 Reason::StartFailed,
                 format!("a trial run failed: {:?}", exit.how),
@@ -33,10 +52,26 @@ impl Monitored {
         }
     }
 
+    /// Withdraws the modes with which another runtime's container does not start. Its first trial has had no network.
+    async fn try_network_modes(&self, offer: &mut v1::Provider) {
+        for mode in [NetworkMode::Host, NetworkMode::Nat] {
+            if let Err(error) = self.trial(Some(mode)).await {
+                offer.network_modes.retain(|offered| offered != mode.as_str());
+                offer.reason = format!("no network mode {mode}: {error}");
+            }
+        }
+    }
+
     pub(super) async fn probe_now(&self) -> v1::Provider {
-        let trial = self.trial().await;
+        let trial = self.trial(None).await;
         let mut offer = self.provider.capabilities().await;
         offer.features.extend(self.can_suspend().then(|| Feature::Suspend.to_string()));
+        if trial.is_ok()
+            && self.class() == SandboxClass::Container
+            && !registry::is_built_in(self.name())
+        {
+            Box::pin(self.try_network_modes(&mut offer)).await;
+        }
         let (classes, handler_classes) = crate::runtime::reported_classes(self);
         v1::Provider {
             name: self.name().to_owned(),
@@ -49,5 +84,20 @@ impl Monitored {
             start_latency_us: self.start_latency_us.load(Ordering::Relaxed),
             ..offer
         }
+    }
+}
+
+/// Gives a trial's container a network. The agent's own namespace stands in for a pod's: what is tried is whether the runtime
+/// can join one.
+fn connect(mode: NetworkMode, spec: &mut Spec, resources: &mut Resources) {
+    let Workload::Container(container) = &mut spec.workload else { return };
+    container.network = container::Network::Host;
+    if mode == NetworkMode::Nat {
+        container.network = container::Network::Nat;
+        resources.network = Some(Network {
+            namespace: format!("/proc/{}/ns/net", std::process::id()).into(),
+            addresses: Addresses { v4: Ipv4Addr::LOCALHOST, v6: Ipv6Addr::LOCALHOST },
+            resolver: Ipv4Addr::LOCALHOST,
+        });
     }
 }

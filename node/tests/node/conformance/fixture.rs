@@ -65,7 +65,6 @@ impl Setup {
     }
 
     /// Keeps a back end alive until the test ends. It is not started in an agent that is to be killed: that uses the test's.
-    #[allow(dead_code, reason = "no provider with a daemon is registered")]
     pub(super) fn hold<T: 'static>(&mut self, start: impl FnOnce(&Path) -> T) {
         if std::env::var_os(AGENT_ROOT).is_none() {
             self.held.push(Box::new(start(&self.root)));

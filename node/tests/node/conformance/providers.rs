@@ -1,12 +1,14 @@
 //! The fixture and the groups of each provider.
 
 mod container;
+mod docker;
+mod oci;
 mod process;
 
 use boss_node::runtime::registry;
 
 /// Those that have a module here, in alphabetical order.
-const PROVIDERS: &[&str] = &["container", "process"];
+const PROVIDERS: &[&str] = &["container", "docker", "process", "runc", "runsc"];
 
 #[test]
 fn every_registered_provider_is_in_the_suite() {

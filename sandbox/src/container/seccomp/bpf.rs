@@ -10,7 +10,7 @@ use nix::libc::{
 const X32: u32 = 0x4000_0000;
 
 /// Flags of clone(2) that make namespaces.
-const NAMESPACES: libc::c_int = libc::CLONE_NEWNS
+pub(super) const NAMESPACES: libc::c_int = libc::CLONE_NEWNS
     | libc::CLONE_NEWCGROUP
     | libc::CLONE_NEWUTS
     | libc::CLONE_NEWIPC
@@ -19,10 +19,11 @@ const NAMESPACES: libc::c_int = libc::CLONE_NEWNS
     | libc::CLONE_NEWNET;
 
 /// As a program asks for the usual behaviour of Linux, for that of 32 bits, or for the current one.
-const PERSONALITIES: [u32; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
+pub(super) const PERSONALITIES: [u32; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
 /// No network namespace confines them: the kernel's crypto API, and the way from a virtual machine to its host.
-const REFUSED_FAMILIES: [u32; 2] = [libc::AF_ALG.unsigned_abs(), libc::AF_VSOCK.unsigned_abs()];
+pub(super) const REFUSED_FAMILIES: [u32; 2] =
+    [libc::AF_ALG.unsigned_abs(), libc::AF_VSOCK.unsigned_abs()];
 
 /// Numbers that are passed over with one comparison.
 const GROUP: usize = 8;

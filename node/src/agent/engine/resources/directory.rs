@@ -1,0 +1,38 @@
+//! A directory of the node as a container's image.
+
+use std::{fs, path::PathBuf};
+
+use boss_proto::intent::{ArtifactType, Reason};
+use boss_sandbox::container::Container;
+
+use crate::{
+    artifacts::{Image, ImageConfig, digest_of},
+    runtime::Error,
+};
+
+/// The directory is its only layer, which overlayfs never writes to.
+pub(super) fn image(container: &Container) -> Result<Image, Error> {
+    let artifact =
+        container.artifact.as_ref().filter(|it| it.kind == ArtifactType::RootFsImage.as_str());
+    let Some(path) = artifact.map(|it| PathBuf::from(&it.path)).filter(|path| path.is_absolute())
+    else {
+        return Err(Error::sandbox(
+            Reason::InvalidSpec,
+            "a container needs an image: set its field image",
+        ));
+    };
+    if let Err(error) = fs::read_dir(&path) {
+        let message =
+            format!("cannot use {} of the node as the root file system: {error}", path.display());
+        return Err(Error::sandbox(Reason::CreateFailed, message));
+    }
+    Ok(Image {
+        digest: digest_of(path.as_os_str().as_encoded_bytes()),
+        names: Vec::new(),
+        config: ImageConfig::default(),
+        layers: vec![path],
+        size_bytes: 0,
+        saved: None,
+        is_imported: false,
+    })
+}

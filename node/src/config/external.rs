@@ -1,0 +1,116 @@
+//! The sections `[providers.docker]`, `[providers.runsc]` and `[providers.oci.NAME]`.
+
+use std::path::{Path, PathBuf};
+
+use boss_base::config::{Problems, Section};
+use boss_proto::intent::{Isolation, SandboxClass};
+use serde::{Deserialize, Serialize};
+
+const DOCKER_SOCKET: &str = "/var/run/docker.sock";
+
+/// Docker or podman.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Docker {
+    /// Where its Engine API listens.
+    pub socket: PathBuf,
+}
+
+impl Default for Docker {
+    fn default() -> Self {
+        Self { socket: DOCKER_SOCKET.into() }
+    }
+}
+
+/// A runtime with the command line of runc.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct OciRuntime {
+    /// The name of its provider, which is the handler of a RuntimeClass.
+    pub name: String,
+    /// A path, or a name in the agent's `PATH`.
+    pub program: PathBuf,
+    /// Flags that come before each of its commands.
+    pub args: Vec<String>,
+    /// It is gVisor's `runsc`.
+    pub is_gvisor: bool,
+}
+
+impl OciRuntime {
+    /// The program of that name in the `PATH`.
+    #[must_use]
+    pub fn named(name: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            program: name.into(),
+            args: Vec::new(),
+            is_gvisor: name == "runsc",
+        }
+    }
+
+    /// What its sandboxes give.
+    #[must_use]
+    pub fn isolation(&self) -> Isolation {
+        if self.is_gvisor { Isolation::RuntimeSandboxed } else { Isolation::Namespaced }
+    }
+}
+
+pub(super) fn read_docker(mut section: Section, folder: &Path, problems: &mut Problems) -> Docker {
+    let socket = section.text("socket", problems).and_then(|text| {
+        let path = text.strip_prefix("unix://").unwrap_or(&text);
+        if path.contains("://") {
+            let problem = format!("is {text:?}: name a Unix socket of this machine");
+            return problems.none(section.path("socket"), problem);
+        }
+        std::path::absolute(folder.join(path)).ok()
+    });
+    section.finish(problems);
+    socket.map_or_else(Docker::default, |socket| Docker { socket })
+}
+
+/// `runsc`, if it has a section, and those in `[providers.oci]`.
+pub(super) fn read_runtimes(
+    runsc: Option<Section>,
+    providers: &mut Section,
+    folder: &Path,
+    problems: &mut Problems,
+) -> Vec<OciRuntime> {
+    let mut all = Vec::from_iter(runsc.map(|it| read_runtime("runsc", it, folder, problems)));
+    let mut oci = providers.section("oci", problems);
+    for name in oci.keys() {
+        let is_label = name.len() <= 63
+            && name.starts_with(|first: char| first.is_ascii_lowercase())
+            && name.bytes().all(|it| it.is_ascii_lowercase() || it.is_ascii_digit() || it == b'-');
+        if !is_label {
+            problems
+                .add(oci.path(&name), "is no provider name: use lowercase letters, digits and -");
+        } else if name.parse::<SandboxClass>().is_ok() || ["docker", "runsc"].contains(&&*name) {
+            problems.add(
+                oci.path(&name),
+                "is the name of a class or of another provider: choose another",
+            );
+        }
+        all.push(read_runtime(&name, oci.section(&name, problems), folder, problems));
+    }
+    all
+}
+
+fn read_runtime(
+    name: &str,
+    mut section: Section,
+    folder: &Path,
+    problems: &mut Problems,
+) -> OciRuntime {
+    let default = OciRuntime::named(name);
+    let program = section.text("program", problems).map(|text| match text.contains('/') {
+        true => std::path::absolute(folder.join(&text)).unwrap_or_else(|_| text.into()),
+        false => text.into(),
+    });
+    let program = program.unwrap_or(default.program);
+    let runtime = OciRuntime {
+        name: default.name,
+        is_gvisor: default.is_gvisor || program.ends_with("runsc"),
+        program,
+        args: section.texts("args", problems),
+    };
+    section.finish(problems);
+    runtime
+}

@@ -1,0 +1,291 @@
+//! The providers whose containers another runtime creates: Docker or podman, gVisor, and any OCI runtime.
+//!
+//! The monitor runs a [`follower`], which has the runtime start our guest agent as PID 1 of the container, with the pod's user,
+//! capabilities and limits. The pod's program, `exec`, files and ports then go through the guest protocol on that agent's
+//! standard input and output, so they are the same for every runtime and have no more permissions than the container.
+
+mod docker;
+pub mod follower;
+mod oci;
+
+use std::{
+    env, fs, io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use boss_proto::{
+    features::Feature,
+    intent::{ArtifactType, Isolation, NetworkMode, Reason, SandboxClass},
+    v1,
+};
+use boss_sandbox::{
+    SandboxId, Spec, cgroup,
+    container::{FILES, RootFs, UPPER, external},
+    disk_usage::DiskUsage,
+    files::{self, Follower, Plan},
+};
+use futures_util::future::BoxFuture;
+use serde::{Deserialize, Serialize};
+
+use super::{
+    Error, Provider, Resources, Suspension, container,
+    guest::{Guest, ProtocolGuest},
+    monitored,
+    registry::Options,
+};
+use crate::config::{Docker, OciRuntime};
+
+/// In a sandbox's directory: its [`Launch`].
+const LAUNCH: &str = "launch.json";
+/// In the state directory: where volumes are mounted for the runtime. Not below a sandbox's directory, whose removal is recursive.
+const STAGING: &str = "staging";
+
+/// What these containers honour of a pod. They share no IPC namespace, so a pod has one at a time.
+const FEATURES: &[Feature] = &[
+    Feature::InitContainers,
+    Feature::StartupProbes,
+    Feature::ReadinessProbes,
+    Feature::LivenessProbes,
+    Feature::PostStart,
+    Feature::PreStop,
+    Feature::ActiveDeadline,
+    Feature::TerminationMessage,
+    Feature::EmptyDir,
+    Feature::HostPath,
+    Feature::ConfigMaps,
+    Feature::Secrets,
+    Feature::Projected,
+    Feature::DownwardApi,
+    Feature::PersistentVolumes,
+    Feature::SubPath,
+    Feature::FsGroup,
+    Feature::Users,
+    Feature::UserNames,
+    Feature::Capabilities,
+    Feature::ReadOnlyRoot,
+    Feature::NoNewPrivileges,
+    Feature::Seccomp,
+    Feature::Hostname,
+    Feature::HostAliases,
+    Feature::Dns,
+    Feature::FieldVariables,
+    Feature::ResourceVariables,
+    Feature::PullPolicy,
+    Feature::Stdin,
+    Feature::Tty,
+    Feature::Stop,
+    Feature::StopSignal,
+    Feature::PullSecrets,
+    Feature::HostPorts,
+    Feature::Egress,
+];
+
+/// What creates the containers.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) enum Engine {
+    Docker(Docker),
+    Oci(OciRuntime),
+}
+
+/// What the follower needs beside the plan.
+#[derive(Serialize, Deserialize)]
+struct Launch {
+    engine: Engine,
+    root: RootFs,
+    /// The program `boss-guest`.
+    agent: PathBuf,
+    staging: PathBuf,
+    /// The settings of cgroups that limit the disk's speed.
+    disk_limits: Vec<(String, String)>,
+}
+
+/// One such provider.
+pub(super) struct External {
+    engine: Engine,
+    helper: PathBuf,
+    state_dir: PathBuf,
+}
+
+impl External {
+    pub(super) fn new(engine: Engine, options: &Options) -> Self {
+        Self { engine, helper: options.program.clone(), state_dir: options.state_dir.clone() }
+    }
+
+    /// The engine with the path of its program, and the guest agent; or what is missing.
+    fn find(&self) -> Result<(Engine, PathBuf), Error> {
+        let missing = |message: String| Error::sandbox(Reason::ProviderUnavailable, message);
+        let engine = match &self.engine {
+            Engine::Docker(docker) if docker.socket.exists() => self.engine.clone(),
+            Engine::Docker(Docker { socket }) => {
+                let next = "start Docker, or correct providers.docker.socket";
+                return Err(missing(format!("there is no socket {}: {next}", socket.display())));
+            }
+            Engine::Oci(runtime) => {
+                let path = env::var_os("PATH").unwrap_or_default();
+                let mut candidates = env::split_paths(&path).map(|dir| dir.join(&runtime.program));
+                let program = candidates.find(|it| it.is_absolute() && it.is_file());
+                let program = program.ok_or_else(|| {
+                    let shown = runtime.program.display();
+                    missing(format!("{shown} was not found: install it, or set the provider's program in node.toml"))
+                })?;
+                Engine::Oci(OciRuntime { program, ..runtime.clone() })
+            }
+        };
+        if !rustix::process::geteuid().is_root() {
+            return Err(missing(format!(
+                "provider {} needs an agent that runs as root",
+                self.name()
+            )));
+        }
+        let own = fs::read_link(&self.helper).unwrap_or_else(|_| self.helper.clone());
+        let agent = own.with_file_name(boss_guest::PROGRAM);
+        if !agent.is_file() {
+            return Err(missing(format!(
+                "{} is missing: install it beside boss-node",
+                agent.display()
+            )));
+        }
+        Ok((engine, agent))
+    }
+
+    fn staging(&self, id: &SandboxId) -> PathBuf {
+        self.state_dir.join(STAGING).join(id.to_string())
+    }
+
+    fn complete(&self, mut plan: Plan, dir: &Path, resources: &Resources) -> Result<Plan, Error> {
+        let (engine, agent) = self.find()?;
+        let root = container::root_fs(&plan.spec, dir, resources)?;
+        // The runtime creates the container's cgroups, and the follower then names those in the plan.
+        let settings = std::mem::take(&mut plan.cgroups).into_iter().flat_map(|it| it.settings);
+        let disk_limits = settings
+            .filter(|(name, _)| name.starts_with("blkio.") || name.starts_with("io."))
+            .collect();
+        let launch =
+            Launch { engine, root, agent, staging: self.staging(&plan.spec.id), disk_limits };
+        files::write_for_this_boot(dir, LAUNCH, &launch).map_err(|error| {
+            Error::sandbox(Reason::CreateFailed, format!("cannot write {LAUNCH}: {error}"))
+        })?;
+        let args = vec![follower::COMMAND.to_owned(), dir.display().to_string()];
+        plan.follow(Follower { program: self.helper.clone(), args, user: String::new() });
+        Ok(plan)
+    }
+}
+
+impl Provider for External {
+    fn name(&self) -> &str {
+        match &self.engine {
+            Engine::Docker(_) => "docker",
+            Engine::Oci(runtime) => &runtime.name,
+        }
+    }
+
+    fn class(&self) -> SandboxClass {
+        SandboxClass::Container
+    }
+
+    fn capabilities(&self) -> BoxFuture<'_, v1::Provider> {
+        let isolation = match &self.engine {
+            Engine::Docker(_) => Isolation::Namespaced,
+            Engine::Oci(runtime) => runtime.isolation(),
+        };
+        let modes = [NetworkMode::None, NetworkMode::Host, NetworkMode::Nat];
+        Box::pin(async move {
+            v1::Provider {
+                artifact_types: vec![ArtifactType::ContainerImage.to_string()],
+                network_modes: modes.iter().map(ToString::to_string).collect(),
+                isolation_levels: vec![isolation.to_string()],
+                features: FEATURES.iter().map(ToString::to_string).collect(),
+                unsupported: vec![Feature::StoppedFiles.to_string()],
+                ..Default::default()
+            }
+        })
+    }
+
+    fn trial(&self, id: SandboxId, dir: &Path) -> Result<(Spec, Resources), Error> {
+        self.find()?;
+        container::trial_sandbox(id, dir)
+    }
+
+    fn prepare<'a>(
+        &'a self,
+        plan: Plan,
+        dir: &'a Path,
+        resources: &'a Resources,
+    ) -> BoxFuture<'a, Result<Plan, Error>> {
+        Box::pin(async move { self.complete(plan, dir, resources) })
+    }
+
+    fn adopt(&self, _plan: &Plan) {}
+
+    fn guest(&self, dir: &Path) -> Arc<dyn Guest> {
+        Arc::new(ProtocolGuest::new(dir.to_owned(), self.helper.clone()))
+    }
+
+    fn suspension(&self) -> Suspension<'_> {
+        Suspension::Freezer
+    }
+
+    fn writable_layer(&self, dir: &Path) -> Option<PathBuf> {
+        Some(match self.engine {
+            Engine::Docker(_) => dir.join(docker::LAYER),
+            Engine::Oci(_) => dir.join(FILES).join(UPPER),
+        })
+    }
+
+    fn disk_usage(&self, _plan: &Plan, dir: &Path) -> Option<u64> {
+        let upper = match self.engine {
+            Engine::Docker(_) => docker::Layer::read(dir)?.upper?,
+            Engine::Oci(_) => dir.join(FILES).join(UPPER),
+        };
+        let mut usage = DiskUsage::default();
+        usage.add_folder(&upper);
+        Some(usage.bytes())
+    }
+
+    /// By the container's cgroups, so that it needs no daemon. Before those are known, the container runs only the guest agent,
+    /// which exits with its follower.
+    fn ensure_absent<'a>(
+        &'a self,
+        id: &'a SandboxId,
+        dir: &'a Path,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let plan: Option<Plan> = files::read(dir, files::PLAN).unwrap_or_default();
+            let groups = plan.map(|plan| plan.cgroups).unwrap_or_default();
+            if groups.iter().all(|group| cgroup::members(&group.dir).is_empty()) {
+                return Ok(());
+            }
+            monitored::kill_until_absent(id, None, &groups).await
+        })
+    }
+
+    fn remove<'a>(&'a self, id: &'a SandboxId, dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let failed = |error: io::Error| Error::sandbox(Reason::RemoveFailed, error.to_string());
+            let launch: Option<Launch> = files::read(dir, LAUNCH).unwrap_or_default();
+            let removed = match launch.map(|launch| launch.engine) {
+                Some(Engine::Docker(docker)) => {
+                    docker::remove(&docker, id, dir, &self.state_dir).await
+                }
+                Some(Engine::Oci(runtime)) => oci::delete(&runtime, &name(id, dir), dir).await,
+                None => Ok(()),
+            };
+            // Nothing of it runs, so a runtime that is gone must not keep a pod from being deleted.
+            if let Err(error) = removed {
+                tracing::warn!(sandbox = %id, %error, "the runtime has not removed the container");
+            }
+            external::unstage(&self.staging(id)).map_err(failed)
+        })
+    }
+}
+
+/// The container's name in its runtime. Nodes on one machine may share a daemon and have trial sandboxes of the same id.
+fn name(id: &SandboxId, dir: &Path) -> String {
+    format!("boss-{id}-{}", short_hash(dir.as_os_str().as_encoded_bytes(), 4))
+}
+
+fn short_hash(bytes: &[u8], length: usize) -> String {
+    let hash = ring::digest::digest(&ring::digest::SHA256, bytes);
+    hash.as_ref().iter().take(length).map(|byte| format!("{byte:02x}")).collect()
+}

@@ -1,0 +1,271 @@
+//! Starts and removes a container through the Engine API of Docker or podman.
+
+mod api;
+mod images;
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use boss_guest::server::Connection;
+use boss_sandbox::{
+    SandboxId,
+    container::{
+        Identity, Mount, Network, Security, UPPER,
+        external::{self, Root},
+    },
+    files,
+};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use tokio::io::AsyncReadExt;
+
+use self::api::Api;
+use super::{
+    follower::{AGENT, CPU_PERIOD_US, STEP_MAX, Started, Wanted, in_time},
+    name,
+};
+use crate::config::Docker;
+
+/// In a sandbox's directory: stands for its writable layer, which the daemon has, and passes to the next sandbox of a stopped pod.
+pub(super) const LAYER: &str = "docker";
+const LAYER_FILE: &str = "layer.json";
+/// Where the container that enters the pod's network namespace finds it.
+const NAMESPACE: &str = "/dev/.boss-network";
+/// For each call of a removal, which the pod's deletion waits for.
+const REMOVE_MAX: Duration = Duration::from_secs(10);
+
+/// Where the daemon has the files that a container has written.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Layer {
+    container: String,
+    /// The image with the files of earlier sandboxes, if there were any.
+    image: Option<String>,
+    /// Its upper directory in overlayfs, once it has started.
+    pub(super) upper: Option<PathBuf>,
+}
+
+impl Layer {
+    pub(super) fn read(dir: &Path) -> Option<Self> {
+        files::read(&dir.join(LAYER), LAYER_FILE).ok().flatten()
+    }
+
+    fn write(&self, dir: &Path) -> io::Result<()> {
+        files::write(&dir.join(LAYER), LAYER_FILE, self)
+    }
+}
+
+pub(super) async fn start(docker: &Docker, wanted: &Wanted<'_>) -> io::Result<Started> {
+    let api = Api { socket: &docker.socket, timeout: STEP_MAX };
+    let started = create_and_start(api, wanted).await;
+    // The container has mounts of its own by now. The removal of the sandbox tries again.
+    let _ = external::unstage(&wanted.launch.staging);
+    started
+}
+
+async fn create_and_start(api: Api<'_>, wanted: &Wanted<'_>) -> io::Result<Started> {
+    let (dir, name) = (wanted.dir, &wanted.name);
+    let is_podman = api.get("/version").await?["Components"].to_string().contains("Podman");
+    let root = mount_root(wanted)?;
+    let image = images::import(api, &wanted.launch.root, &root).await?;
+    let earlier = Layer::read(dir);
+    let committed = match &earlier {
+        Some(earlier) => Some(commit(api, earlier).await?),
+        None => None,
+    };
+
+    let mut mounts = wanted.mounts();
+    let volumes = mounts.len();
+    if wanted.container.network == Network::Nat {
+        let source = wanted.launch.root.network.clone().ok_or(io::ErrorKind::NotFound)?;
+        mounts.push(Mount { source, target: NAMESPACE.into(), ..Mount::default() });
+    }
+    let staged = mounts.iter().zip(external::stage(&mounts, &wanted.launch.staging)?);
+    let binds: Vec<Value> = staged
+        .map(|(it, source)| json!({"Type": "bind", "Source": source, "Target": it.target, "ReadOnly": it.read_only}))
+        .collect();
+    let mut config =
+        config(wanted, committed.as_ref().unwrap_or(&image), &root.identity, is_podman)?;
+    config["HostConfig"]["Mounts"] = json!(binds[..volumes]);
+    // The last two are the guest agent and the namespace.
+    let holder = match wanted.container.network {
+        Network::Nat => Some(hold_network(api, wanted, &image, &binds[volumes - 1..]).await?),
+        Network::None | Network::Host => None,
+    };
+    api.post(&format!("/containers/create?name={name}"), Some(&config)).await?;
+    let mut layer = Layer { container: name.clone(), image: committed, upper: None };
+    layer.write(dir)?;
+    let stream = api.attach(name).await?;
+    api.post(&format!("/containers/{name}/start"), None).await?;
+    drop(holder);
+    if let Some(earlier) = earlier {
+        // Else it goes with its own sandbox, or as garbage.
+        let _ = remove_container(api, &earlier.container).await;
+    }
+
+    let found = api.get(&format!("/containers/{name}/json")).await?;
+    let Some(upper) = found["GraphDriver"]["Data"]["UpperDir"].as_str() else {
+        let problem = "Docker does not use the storage driver overlay2, without which disk limits cannot be enforced";
+        return Err(io::Error::other(problem));
+    };
+    layer.upper = Some(upper.into());
+    layer.write(dir)?;
+    let pid = found["State"]["Pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
+    let (Some(pid @ 1..), Some(id)) = (pid, found["Id"].as_str().filter(|id| !id.is_empty()))
+    else {
+        return Err(io::Error::other(format!(
+            "the guest agent has exited with {}",
+            found["State"]["ExitCode"]
+        )));
+    };
+    Ok(Started { stream, pid, id: id.to_owned() })
+}
+
+/// On a thread of its own: this one must keep the daemon's mount namespace.
+fn mount_root(wanted: &Wanted<'_>) -> io::Result<Root> {
+    let root = &wanted.launch.root;
+    fs::create_dir_all(root.files.join(UPPER))?;
+    let security = Security { read_only_root: false, ..wanted.container.security.clone() };
+    let mounted = std::thread::scope(|scope| scope.spawn(|| Root::mount(root, &security)).join());
+    mounted.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
+/// An image with the files of the pod's stopped container.
+async fn commit(api: Api<'_>, earlier: &Layer) -> io::Result<String> {
+    let path = format!("/commit?container={}&pause=false", earlier.container);
+    let answer = Api { timeout: images::COPY_MAX, ..api }.post(&path, Some(&json!({}))).await;
+    let id = answer.and_then(|it| {
+        it["Id"].as_str().map(str::to_owned).ok_or(io::ErrorKind::InvalidData.into())
+    });
+    id.map_err(|error| {
+        io::Error::other(format!("cannot take over the files of the stopped container: {error}"))
+    })
+}
+
+/// Docker cannot put a container into an existing network namespace, only into that of another container. So one that runs
+/// nothing but our agent enters the pod's, and exits when the connection is dropped.
+async fn hold_network(
+    api: Api<'_>,
+    wanted: &Wanted<'_>,
+    image: &str,
+    mounts: &[Value],
+) -> io::Result<Connection> {
+    let name = holder_of(&wanted.name);
+    let mut config = base_config(wanted, image, &[AGENT, boss_guest::HOLD_NETWORK, NAMESPACE]);
+    config["Hostname"] = json!(wanted.container.hostname);
+    let host = &mut config["HostConfig"];
+    (host["NetworkMode"], host["CapAdd"]) = (json!("none"), json!(["CAP_SYS_ADMIN"]));
+    host["Mounts"] = json!(mounts);
+    api.post(&format!("/containers/create?name={name}"), Some(&config)).await?;
+    let mut stream = api.attach(&name).await?;
+    api.post(&format!("/containers/{name}/start"), None).await?;
+    in_time("the guest agent", stream.read_u8()).await.map_err(|error| {
+        io::Error::other(format!("a container cannot enter the pod's network namespace: {error}"))
+    })?;
+    Ok(stream)
+}
+
+fn holder_of(container: &str) -> String {
+    format!("{container}-network")
+}
+
+fn base_config(wanted: &Wanted<'_>, image: &str, entrypoint: &[&str]) -> Value {
+    json!({
+        "Image": image,
+        "Entrypoint": entrypoint,
+        "Labels": {images::POD_LABEL: images::label(wanted.dir.parent().unwrap_or(wanted.dir))},
+        "AttachStdin": true,
+        "OpenStdin": true,
+        "StdinOnce": true,
+        // Its output is the guest protocol.
+        "HostConfig": {"LogConfig": {"Type": "none"}, "CapDrop": ["ALL"], "IpcMode": "private"},
+    })
+}
+
+fn config(
+    wanted: &Wanted<'_>,
+    image: &str,
+    identity: &Identity,
+    is_podman: bool,
+) -> io::Result<Value> {
+    let (container, security) = (wanted.container, &wanted.container.security);
+    let mut config = base_config(wanted, image, &[AGENT, boss_guest::STDIO]);
+    config["User"] = json!(format!("{}:{}", identity.uid, identity.gid));
+    config["WorkingDir"] = json!(wanted.working_dir);
+    // Docker takes the name of the container whose network it shares, and refuses another.
+    if is_podman || container.network != Network::Nat {
+        config["Hostname"] = json!(container.hostname);
+    }
+    let profile = match external::seccomp_profile(security)? {
+        None => "unconfined".to_owned(),
+        Some(profile) if is_podman => {
+            let file = wanted.dir.join("seccomp.json");
+            fs::write(&file, profile.to_string())?;
+            file.display().to_string()
+        }
+        Some(profile) => profile.to_string(),
+    };
+    let mut options = vec![format!("seccomp={profile}")];
+    options.extend(security.no_new_privileges.then(|| "no-new-privileges".to_owned()));
+    // podman would make them ambient, so that a user who is not root had them.
+    let capabilities = match is_podman && identity.uid != 0 {
+        true => Vec::new(),
+        false => external::capabilities(security)?,
+    };
+    let network = match container.network {
+        Network::None => "none".to_owned(),
+        Network::Host => "host".to_owned(),
+        Network::Nat => format!("container:{}", holder_of(&wanted.name)),
+    };
+    let limits = &wanted.resources;
+    for (key, value) in [
+        ("NetworkMode", json!(network)),
+        ("GroupAdd", json!(identity.groups.iter().map(u32::to_string).collect::<Vec<_>>())),
+        ("CapAdd", json!(capabilities)),
+        ("SecurityOpt", json!(options)),
+        ("MaskedPaths", json!(external::masked_paths())),
+        ("ReadonlyPaths", json!(external::read_only_paths())),
+        ("ReadonlyRootfs", json!(security.read_only_root)),
+        ("Memory", json!(limits.memory_bytes)),
+        ("MemorySwap", json!(limits.memory_bytes)),
+        ("CpuShares", json!(limits.cpu_shares)),
+        ("CpuQuota", json!(limits.cpu_quota_us)),
+        ("CpuPeriod", json!(limits.cpu_quota_us.map(|_| CPU_PERIOD_US))),
+        ("PidsLimit", json!(limits.tasks)),
+    ] {
+        config["HostConfig"][key] = value;
+    }
+    Ok(config)
+}
+
+/// Removes the sandbox's container, unless a later sandbox is to take over its files, and what it was to take over itself.
+pub(super) async fn remove(
+    docker: &Docker,
+    id: &SandboxId,
+    dir: &Path,
+    state_dir: &Path,
+) -> io::Result<()> {
+    let api = Api { socket: &docker.socket, timeout: REMOVE_MAX };
+    let own = name(id, dir);
+    let siblings = fs::read_dir(dir.parent().unwrap_or(dir))?.flatten().map(|entry| entry.path());
+    let others: Vec<Layer> =
+        siblings.filter(|it| it != dir).filter_map(|it| Layer::read(&it)).collect();
+    if others.iter().all(|layer| layer.container != own) {
+        remove_container(api, &own).await?;
+    }
+    if let Some(layer) = Layer::read(dir) {
+        remove_container(api, &layer.container).await?;
+        if let Some(image) = layer.image {
+            api.delete(&format!("/images/{image}")).await?;
+        }
+    }
+    images::collect_garbage(api, state_dir).await
+}
+
+async fn remove_container(api: Api<'_>, name: &str) -> io::Result<()> {
+    api.delete(&format!("/containers/{name}?force=1")).await?;
+    // Last: podman keeps it for as long as the other exists.
+    api.delete(&format!("/containers/{}?force=1", holder_of(name))).await
+}

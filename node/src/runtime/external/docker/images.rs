@@ -1,0 +1,73 @@
+//! Gives the daemon the images of Boss' store, and removes what Boss no longer has. The daemon never pulls: that would bypass
+//! the checks of pull credentials.
+
+use std::{
+    fs::File,
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use boss_sandbox::container::{RootFs, external::Root};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode_str, percent_encode};
+use serde_json::json;
+
+use super::{super::short_hash, api::Api};
+use crate::artifacts;
+
+/// The label of an image that names its top layer in the store.
+const LAYER_LABEL: &str = "dev.boss.layer";
+/// The label of a container that names its pod's directory.
+pub(super) const POD_LABEL: &str = "dev.boss.pod-directory";
+/// For a large image on a slow disk.
+pub(super) const COPY_MAX: Duration = Duration::from_secs(30 * 60);
+
+/// The name of the image in the daemon. It is imported, as one layer, unless it is there.
+pub(super) async fn import(api: Api<'_>, root_fs: &RootFs, root: &Root) -> io::Result<String> {
+    let layer = root_fs.layers.last().ok_or_else(|| io::Error::other("the image has no layers"))?;
+    let key = format!("{} {}", root_fs.image, layer.display());
+    let name = format!("localhost/boss-{}", short_hash(key.as_bytes(), 16));
+    // Other sandboxes of this image wait for one import.
+    let lock = File::open(layer)?;
+    lock.lock()?;
+    match api.get(&format!("/images/{name}/json")).await {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+        found => return found.map(|_| name),
+    }
+    let change = escape(format!("LABEL {LAYER_LABEL}={}", label(layer)).as_bytes());
+    let path = format!("/images/create?fromSrc=-&repo={name}&changes={change}");
+    Api { timeout: COPY_MAX, ..api }.upload(&path, artifacts::archive_of(&root.path())?).await?;
+    Ok(name)
+}
+
+/// Removes this node's containers whose pods are gone, and its images that have left the store. Such containers stay behind when
+/// the daemon is down at a pod's deletion.
+pub(super) async fn collect_garbage(api: Api<'_>, state_dir: &Path) -> io::Result<()> {
+    for (kind, key, options) in [("containers", POD_LABEL, "?force=1"), ("images", LAYER_LABEL, "")]
+    {
+        let filters = escape(json!({"label": [key]}).to_string().as_bytes());
+        let all = if kind == "containers" { "all=1&" } else { "" };
+        let listed = api.get(&format!("/{kind}/json?{all}filters={filters}")).await?;
+        for object in listed.as_array().map_or(&[][..], Vec::as_slice) {
+            let (Some(id), Some(path)) = (object["Id"].as_str(), object["Labels"][key].as_str())
+            else {
+                continue;
+            };
+            let path = PathBuf::from(&*percent_decode_str(path).decode_utf8_lossy());
+            if path.starts_with(state_dir) && matches!(path.try_exists(), Ok(false)) {
+                // One that another still needs goes in a later round.
+                let _ = api.delete(&format!("/{kind}/{id}{options}")).await;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// A path as the value of a label, which needs no quotes in a Dockerfile.
+pub(super) fn label(path: &Path) -> String {
+    escape(path.as_os_str().as_encoded_bytes()).replace("%2F", "/")
+}
+
+fn escape(bytes: &[u8]) -> String {
+    percent_encode(bytes, NON_ALPHANUMERIC).to_string()
+}

@@ -1,0 +1,205 @@
+//! `boss-node follow-container DIR`: has the runtime start the container, runs the pod's program in it, and ends as that does.
+
+use std::{
+    ffi::OsString,
+    fs, io,
+    path::{Path, PathBuf},
+    process::ExitCode,
+    time::Duration,
+};
+
+use boss_guest::{
+    client,
+    follower::Follower,
+    mux,
+    protocol::{Exit, Failure, FailureKind},
+    server::Connection,
+    stdio,
+};
+use boss_sandbox::{
+    Workload,
+    cgroup::{self, Group},
+    container::{Container, Mount},
+    files::{self, Plan},
+    spec::Limits,
+};
+use nix::libc::SIGKILL;
+
+use super::{Engine, LAUNCH, Launch, docker, name, oci};
+
+/// The word that comes first on its command line.
+pub const COMMAND: &str = "follow-container";
+
+/// Where a container has the guest agent. `/dev` is a tmpfs, so the image's files stay as they are.
+pub(super) const AGENT: &str = "/dev/.boss-guest";
+/// For the runtime to do one thing, and for the guest agent's first answer.
+pub(super) const STEP_MAX: Duration = Duration::from_secs(60);
+pub(super) const CPU_PERIOD_US: u64 = 100_000;
+
+/// What the guest agent takes, beyond the container's limits.
+const AGENT_OVERHEAD: Overhead = Overhead { memory_bytes: 4 << 20, tasks: 3 };
+/// The same with gVisor's kernel, which has threads of its own.
+const GVISOR_OVERHEAD: Overhead = Overhead { memory_bytes: 48 << 20, tasks: 512 };
+
+struct Overhead {
+    memory_bytes: u64,
+    tasks: u64,
+}
+
+/// The container to start.
+pub(super) struct Wanted<'a> {
+    pub(super) dir: &'a Path,
+    pub(super) name: String,
+    pub(super) launch: &'a Launch,
+    pub(super) container: &'a Container,
+    pub(super) working_dir: PathBuf,
+    pub(super) resources: CgroupLimits,
+}
+
+impl Wanted<'_> {
+    /// Its volumes and files, and last the guest agent.
+    pub(super) fn mounts(&self) -> Vec<Mount> {
+        let source = self.launch.agent.clone();
+        let agent = Mount { source, target: AGENT.into(), read_only: true, ..Mount::default() };
+        self.launch.root.mounts.iter().cloned().chain([agent]).collect()
+    }
+}
+
+/// Limits in the units of cgroups v1, which all runtimes take.
+pub(super) struct CgroupLimits {
+    pub(super) memory_bytes: Option<u64>,
+    pub(super) cpu_quota_us: Option<u64>,
+    pub(super) cpu_shares: Option<u64>,
+    pub(super) tasks: Option<u64>,
+}
+
+impl CgroupLimits {
+    fn of(limits: &Limits, overhead: &Overhead) -> Self {
+        let quota = |millis: u64| (millis.saturating_mul(CPU_PERIOD_US) / 1_000).max(1_000);
+        let shares = |millis: u64| (millis.saturating_mul(1_024) / 1_000).clamp(2, 262_144);
+        Self {
+            memory_bytes: limits
+                .memory_bytes_max
+                .map(|it| it.saturating_add(overhead.memory_bytes)),
+            cpu_quota_us: limits.cpu_millis_max.map(quota),
+            cpu_shares: limits.cpu_millis_requested.map(shares),
+            tasks: limits.tasks_max.map(|it| it.saturating_add(overhead.tasks)),
+        }
+    }
+}
+
+/// A container in which the guest agent runs.
+pub(super) struct Started {
+    /// The agent's standard input and output.
+    pub(super) stream: Connection,
+    /// A process of the host in the container's cgroups.
+    pub(super) pid: u32,
+    /// What the paths of those cgroups contain.
+    pub(super) id: String,
+}
+
+/// Runs the sandbox whose directory is the first argument.
+#[must_use]
+pub fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+    let Some(dir) = args.next().map(PathBuf::from) else { return ExitCode::from(2) };
+    // One thread: the mount namespace that it creates must be that of the runtime's processes.
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    // It comes back only without a way to tell the monitor why.
+    let _ = runtime.and_then(|runtime| runtime.block_on(Box::pin(follow(&dir))));
+    ExitCode::FAILURE
+}
+
+async fn follow(dir: &Path) -> io::Result<()> {
+    let Follower { mut main, listener, mut status } = Follower::inherit()?;
+    let (started, groups) = match start(dir).await {
+        Ok(started) => started,
+        Err(error) => {
+            status.exit(Exit::Failed(Failure::new(FailureKind::Other, error.to_string())))
+        }
+    };
+    // The runtime has given the agent its user and groups.
+    (main.user, main.groups) = Default::default();
+    let running = async {
+        let (mux, driver) = in_time("the guest agent", mux::connect(started.stream)).await?;
+        let (io, stdio) = stdio::bridge(main.terminal.is_some())?;
+        let program = client::main(mux.open()?, main, io, || status.started());
+        tokio::select! {
+            biased;
+            (exit, ()) = async { tokio::join!(program, stdio) } => Ok(exit),
+            error = driver => Err(error),
+            never = mux.forward(&listener) => match never {},
+        }
+    };
+    let exit = running.await.unwrap_or_else(|error: io::Error| {
+        Exit::Failed(Failure::new(FailureKind::Lost, error.to_string()))
+    });
+    // The agent's own count is that of the whole machine.
+    let lacked_memory = cgroup::memory_kills(&groups) > 0;
+    status.exit(match exit {
+        Exit::Signal(SIGKILL) | Exit::OutOfMemory if lacked_memory => Exit::OutOfMemory,
+        Exit::OutOfMemory => Exit::Signal(SIGKILL),
+        Exit::Failed(failure) if failure.kind() == FailureKind::Lost => {
+            // gVisor holds the memory of all its processes, so the kernel kills all of it.
+            if lacked_memory { Exit::OutOfMemory } else { lost(&failure.message) }
+        }
+        exit => exit,
+    })
+}
+
+fn lost(why: &str) -> Exit {
+    let message = format!(
+        "lost the connection to the container: its runtime or Docker daemon has stopped, or has killed it ({why})"
+    );
+    Exit::Failed(Failure::new(FailureKind::Lost, message))
+}
+
+async fn start(dir: &Path) -> io::Result<(Started, Vec<Group>)> {
+    let mut plan: Plan = files::read(dir, files::PLAN)?.ok_or(io::ErrorKind::NotFound)?;
+    let launch: Launch = files::read(dir, LAUNCH)?.ok_or(io::ErrorKind::NotFound)?;
+    let Workload::Container(container) = &plan.spec.workload else {
+        return Err(io::Error::other("the plan names no container"));
+    };
+    let is_gvisor = matches!(&launch.engine, Engine::Oci(runtime) if runtime.is_gvisor);
+    let overhead = if is_gvisor { GVISOR_OVERHEAD } else { AGENT_OVERHEAD };
+    let wanted = Wanted {
+        dir,
+        name: name(&plan.spec.id, dir),
+        launch: &launch,
+        container,
+        working_dir: Path::new("/").join(plan.spec.working_dir.as_deref().unwrap_or_default()),
+        resources: CgroupLimits::of(&plan.spec.limits, &overhead),
+    };
+    let started = match &launch.engine {
+        Engine::Docker(docker) => docker::start(docker, &wanted).await?,
+        Engine::Oci(runtime) => oci::start(runtime, &wanted).await?,
+    };
+    let mut groups = cgroup::of_process(started.pid)?;
+    // A runtime may leave it in a shared cgroup of some hierarchy, whose other members must never be killed or frozen with it.
+    groups.retain(|group| group.dir.to_string_lossy().contains(&started.id));
+    if groups.is_empty() {
+        return Err(io::Error::other(
+            "the runtime has given the container no cgroup on this machine",
+        ));
+    }
+    for (name, value) in &launch.disk_limits {
+        let mut files = groups.iter().map(|group| group.dir.join(name));
+        if let Some(file) = files.find(|file| file.exists()) {
+            fs::write(file, value)?;
+        }
+    }
+    // From there the agent reads its usage, and proves its absence.
+    plan.cgroups.clone_from(&groups);
+    files::write_for_this_boot(dir, files::PLAN, &plan)?;
+    Ok((started, groups))
+}
+
+/// Gives up on `who` after [`STEP_MAX`].
+pub(super) async fn in_time<T>(
+    who: &str,
+    step: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    tokio::time::timeout(STEP_MAX, step).await.unwrap_or_else(|_| {
+        let message = format!("{who} has not answered for {} seconds", STEP_MAX.as_secs());
+        Err(io::Error::new(io::ErrorKind::TimedOut, message))
+    })
+}

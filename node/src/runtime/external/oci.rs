@@ -1,0 +1,179 @@
+//! Starts and deletes a container through the command line of an OCI runtime.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    process::Stdio,
+    time::Duration,
+};
+
+use boss_sandbox::container::{
+    Identity, Mount, Network,
+    external::{self, Root},
+};
+use serde_json::{Value, json};
+use tokio::{io::AsyncReadExt, process::Command};
+
+use super::follower::{AGENT, CPU_PERIOD_US, Started, Wanted, in_time};
+use crate::config::OciRuntime;
+
+/// In a sandbox's directory: the bundle, and the runtime's own state.
+const BUNDLE: &str = "bundle";
+const STATE: &str = "runtime";
+/// Of what a runtime says about a failure.
+const MESSAGE_BYTES_MAX: u64 = 2_048;
+/// A process that it has left behind may keep its error output open.
+const MESSAGE_WAIT: Duration = Duration::from_secs(1);
+
+pub(super) async fn start(runtime: &OciRuntime, wanted: &Wanted<'_>) -> io::Result<Started> {
+    let (root_fs, security) = (&wanted.launch.root, &wanted.container.security);
+    let root = Root::mount(root_fs, security)?;
+    let mut mounts = wanted.mounts();
+    if runtime.is_gvisor && mounts.iter().all(|mount| mount.target != Path::new("/tmp")) {
+        // gVisor would keep an empty /tmp in memory, where a stopped pod loses it.
+        root.create_tmp()?;
+        let (source, read_only) = (root_fs.files.clone(), security.read_only_root);
+        let tmp =
+            Mount { source, part: "tmp".into(), target: "/tmp".into(), read_only, populate: false };
+        mounts.insert(0, tmp);
+    }
+    let staged = external::stage(&mounts, &wanted.launch.staging)?;
+    let bundle = wanted.dir.join(BUNDLE);
+    fs::create_dir_all(&bundle)?;
+    let config = config(runtime, wanted, &root.identity, mounts.iter().zip(staged))?;
+    fs::write(bundle.join("config.json"), config.to_string())?;
+
+    // Not `run`, which removes the cgroups before they can tell of a lack of memory.
+    let mut create = command(runtime, wanted.dir, wanted.container.network);
+    create.arg("create").arg("--bundle").arg(&bundle).arg("--pid-file").arg(bundle.join("pid"));
+    let mut child =
+        create.arg(&wanted.name).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    let ends = child.stdout.take().zip(child.stdin.take());
+    let (output, input) = ends.expect("both are piped");
+    finish(runtime, child).await?;
+    let pid = fs::read_to_string(bundle.join("pid"))?.trim().parse().map_err(io::Error::other)?;
+    let mut start = command(runtime, wanted.dir, wanted.container.network);
+    finish(runtime, start.arg("start").arg(&wanted.name).spawn()?).await?;
+    let stream = Box::new(tokio::io::join(output, input));
+    Ok(Started { stream, pid, id: wanted.name.clone() })
+}
+
+/// Removes the runtime's state and cgroups.
+pub(super) async fn delete(runtime: &OciRuntime, name: &str, dir: &Path) -> io::Result<()> {
+    if !dir.join(STATE).exists() {
+        return Ok(());
+    }
+    let mut delete = command(runtime, dir, Network::None);
+    finish(runtime, delete.args(["delete", "--force", name]).spawn()?).await
+}
+
+fn command(runtime: &OciRuntime, dir: &Path, network: Network) -> Command {
+    let mut command = Command::new(&runtime.program);
+    command.arg("--root").arg(dir.join(STATE));
+    if runtime.is_gvisor {
+        // Its own network stack would take the pod's addresses away from the namespace, which outlives this container.
+        let network = if network == Network::None { "none" } else { "host" };
+        command.arg(format!("--network={network}")).arg("--overlay2=none");
+    }
+    command.args(&runtime.args).env_clear().env("PATH", "/usr/sbin:/usr/bin:/sbin:/bin");
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped()).kill_on_drop(true);
+    command
+}
+
+async fn finish(runtime: &OciRuntime, mut child: tokio::process::Child) -> io::Result<()> {
+    let status = in_time(&runtime.name, child.wait()).await?;
+    if status.success() {
+        return Ok(());
+    }
+    let mut said = Vec::new();
+    if let Some(stderr) = child.stderr.take() {
+        let mut stderr = stderr.take(MESSAGE_BYTES_MAX);
+        let _ = tokio::time::timeout(MESSAGE_WAIT, stderr.read_to_end(&mut said)).await;
+    }
+    let said = String::from_utf8_lossy(&said);
+    Err(io::Error::other(format!("{} failed ({status}): {}", runtime.name, said.trim())))
+}
+
+fn config<'a>(
+    runtime: &OciRuntime,
+    wanted: &Wanted<'_>,
+    identity: &Identity,
+    staged: impl Iterator<Item = (&'a Mount, PathBuf)>,
+) -> io::Result<Value> {
+    let (container, security) = (wanted.container, &wanted.container.security);
+    let bounding = external::capabilities(security)?;
+    let held = if identity.uid == 0 { &bounding[..] } else { &[][..] };
+    let mut mounts = system_mounts();
+    mounts.extend(staged.map(|(mount, source)| {
+        let options = ["rbind", "nosuid", "nodev", if mount.read_only { "ro" } else { "rw" }];
+        json!({"destination": mount.target, "type": "bind", "source": source, "options": options})
+    }));
+    let mut namespaces =
+        ["pid", "ipc", "uts", "mount", "cgroup"].map(|it| json!({"type": it})).to_vec();
+    let mut sysctl = json!({});
+    match container.network {
+        Network::Host => {}
+        Network::None => {
+            namespaces.push(json!({"type": "network"}));
+            sysctl["net.ipv4.ip_unprivileged_port_start"] = json!("0");
+        }
+        Network::Nat => {
+            let path = wanted.launch.root.network.as_ref().ok_or(io::ErrorKind::NotFound)?;
+            namespaces.push(json!({"type": "network", "path": path}));
+        }
+    }
+    // With cgroups v1 a relative path is below the agent's own, like those of native containers.
+    let is_unified = Path::new("/sys/fs/cgroup/cgroup.controllers").exists();
+    let limits = &wanted.resources;
+    let mut config = json!({
+        "ociVersion": "1.0.2",
+        "hostname": container.hostname,
+        "root": {"path": wanted.launch.root.files, "readonly": security.read_only_root},
+        "process": {
+            "args": [AGENT, boss_guest::STDIO],
+            "env": [],
+            "cwd": wanted.working_dir,
+            "user": {"uid": identity.uid, "gid": identity.gid, "additionalGids": identity.groups},
+            "capabilities": {"bounding": bounding, "permitted": held, "effective": held},
+            "noNewPrivileges": security.no_new_privileges,
+        },
+        "mounts": mounts,
+        "linux": {
+            "namespaces": namespaces,
+            "sysctl": sysctl,
+            "cgroupsPath": format!("{}{}", if is_unified { "/" } else { "" }, wanted.name),
+            "resources": {
+                "devices": [{"allow": false, "access": "rwm"}],
+                "memory": {"limit": limits.memory_bytes, "swap": limits.memory_bytes},
+                "cpu": {
+                    "shares": limits.cpu_shares,
+                    "quota": limits.cpu_quota_us,
+                    "period": limits.cpu_quota_us.map(|_| CPU_PERIOD_US),
+                },
+                "pids": limits.tasks.map(|limit| json!({"limit": limit})),
+            },
+        },
+    });
+    // gVisor has its own /proc, /sys and system calls.
+    if !runtime.is_gvisor {
+        config["linux"]["maskedPaths"] = json!(external::masked_paths());
+        config["linux"]["readonlyPaths"] = json!(external::read_only_paths());
+        config["linux"]["seccomp"] = json!(external::seccomp_profile(security)?);
+    }
+    Ok(config)
+}
+
+fn system_mounts() -> Vec<Value> {
+    let all = [
+        ("/proc", "proc", "nosuid,noexec,nodev"),
+        ("/sys", "sysfs", "nosuid,noexec,nodev,ro"),
+        ("/dev", "tmpfs", "nosuid,mode=755,size=64m"),
+        ("/dev/pts", "devpts", "nosuid,noexec,newinstance,ptmxmode=0666,mode=0620,gid=5"),
+        ("/dev/shm", "tmpfs", "nosuid,noexec,nodev,mode=1777,size=64m"),
+    ];
+    let mount = |(path, kind, options): (&str, &str, &str)| {
+        let options: Vec<&str> = options.split(',').collect();
+        json!({"destination": path, "type": kind, "source": kind, "options": options})
+    };
+    all.map(mount).into()
+}

@@ -1,0 +1,62 @@
+//! The provider `docker`, on a daemon of the test's own: Docker's, and podman's.
+
+use std::{
+    os::unix::net::UnixStream,
+    path::Path,
+    process::{Child, Command},
+};
+
+use boss_node::config::Docker;
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{super::*, oci::can_run};
+
+struct Daemon(Child);
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
+        let _ = self.0.wait();
+    }
+}
+
+async fn open(kind: &str, program: &str, test: &'static str) -> Option<Fixture> {
+    can_run(program).then_some(())?;
+    let mut setup = Setup::new();
+    let dir = setup.root.join("d");
+    let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/container-daemon");
+    setup.hold(|_| Daemon(Command::new(script).arg(kind).arg(&dir).spawn().unwrap()));
+    let socket = dir.join("socket");
+    until("the daemon listens", || UnixStream::connect(&socket).is_ok()).await;
+    setup.options.providers.docker = Some(Docker { socket });
+    Some(setup.open("docker", container_node::spec, test).await)
+}
+
+async fn fixture(test: &'static str) -> Option<Fixture> {
+    open("docker", "dockerd", test).await
+}
+
+slow_suite!("docker"; short: [
+    lifecycle::a_sandbox_goes_from_nothing_to_nothing,
+    exec::a_command_gets_all_its_input_and_its_outputs_stay_apart,
+    limits::a_program_beyond_its_memory_limit_is_killed_and_the_exit_says_so,
+    survival::no_process_is_left_after_the_monitor_is_killed,
+]; groups: [
+    lifecycle, ownership, output, exits, limits, adoption, stop, exec, attach, terminals, sessions,
+    files, ports, usage,
+]);
+
+mod podman {
+    mod long {
+        use super::super::*;
+
+        async fn fixture(test: &'static str) -> Option<Fixture> {
+            open("podman", "podman", test).await
+        }
+
+        suite!("docker"; groups: [
+            lifecycle, ownership, output, exits, limits, adoption, stop, exec, attach, terminals,
+            sessions, files, ports, usage,
+        ]);
+    }
+}

@@ -1,0 +1,89 @@
+//! The providers of OCI runtimes: gVisor, and runc for all others.
+
+use std::{
+    fs,
+    path::PathBuf,
+    process::{Command, Stdio},
+};
+
+use boss_node::config::OciRuntime;
+
+use super::super::*;
+
+/// Whether the tests can use `program`; if not, they are reported as skipped.
+pub(super) fn can_run(program: &str) -> bool {
+    let is_installed = Command::new(program).arg("--version").output().is_ok();
+    let can_run = is_installed && rustix::process::geteuid().is_root();
+    if !can_run {
+        boss_base::skip::missing(format!("it needs root and {program}"));
+    }
+    can_run
+}
+
+/// Deletes the containers that a case has not removed, with their cgroups.
+struct Leftovers {
+    program: &'static str,
+    sandboxes: PathBuf,
+}
+
+impl Drop for Leftovers {
+    fn drop(&mut self) {
+        let below =
+            |dir: PathBuf| fs::read_dir(dir).into_iter().flatten().flatten().map(|it| it.path());
+        let states = below(self.sandboxes.clone()).flat_map(below).map(|dir| dir.join("runtime"));
+        for state in states.filter(|state| state.exists()) {
+            let run = |args: &[&str]| {
+                let mut command = Command::new(self.program);
+                command.arg("--root").arg(&state).args(args).stderr(Stdio::null());
+                command.output().map(|it| it.stdout).unwrap_or_default()
+            };
+            for name in String::from_utf8_lossy(&run(&["list", "--quiet"])).lines() {
+                run(&["delete", "--force", name]);
+            }
+        }
+    }
+}
+
+async fn open(program: &'static str, test: &'static str) -> Option<Fixture> {
+    can_run(program).then_some(())?;
+    let mut setup = Setup::new();
+    setup.options.providers.oci = vec![OciRuntime::named(program)];
+    setup.hold(|root| Leftovers { program, sandboxes: root.join("sandboxes") });
+    Some(setup.open(program, container_node::spec, test).await)
+}
+
+mod runc {
+    use super::*;
+
+    async fn fixture(test: &'static str) -> Option<Fixture> {
+        open("runc", test).await
+    }
+
+    slow_suite!("runc"; short: [
+        lifecycle::a_healthy_provider_says_what_it_can,
+        exits::death_by_a_signal_is_reported_with_its_number,
+        limits::a_program_beyond_its_memory_limit_is_killed_and_the_exit_says_so,
+        survival::no_process_is_left_after_the_monitor_is_killed,
+    ]; groups: [
+        lifecycle, ownership, output, exits, limits, adoption, stop, exec, attach, terminals, sessions,
+        files, ports, usage,
+    ]);
+}
+
+mod runsc {
+    use super::*;
+
+    async fn fixture(test: &'static str) -> Option<Fixture> {
+        open("runsc", test).await
+    }
+
+    slow_suite!("runsc"; short: [
+        lifecycle::a_sandbox_goes_from_nothing_to_nothing,
+        terminals::a_terminal_has_its_type_and_follows_the_callers_size,
+        files::a_file_goes_in_and_out_unchanged,
+        limits::a_program_beyond_its_memory_limit_is_killed_and_the_exit_says_so,
+    ]; groups: [
+        lifecycle, ownership, output, exits, limits, adoption, stop, exec, attach, terminals, sessions,
+        files, ports, usage,
+    ]);
+}

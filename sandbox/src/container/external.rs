@@ -1,0 +1,140 @@
+//! The parts of a container that Boss decides even when another runtime creates it: its root file system, volumes, user,
+//! capabilities, seccomp profile and masked paths. They come from the same code as those of a native container.
+
+use std::{
+    fs::{self, File},
+    io,
+    os::fd::AsRawFd,
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    fs::{FileType, Mode, OFlags, fstat, open},
+    mount::{MountFlags, MountPropagationFlags, UnmountFlags, mount_change, unmount},
+    process::{chdir, chroot, fchdir},
+};
+use serde_json::Value;
+
+use super::{
+    Context, Identity, Mount, RootFs, Seccomp, Security,
+    inside::{Inside, Kind, is_plain},
+    masks, mounts, privileges, root, seccomp, volumes,
+};
+
+/// The image's layers with the container's writable layer, mounted at [`RootFs::files`].
+pub struct Root {
+    directory: File,
+    /// The user of the container's program.
+    pub identity: Identity,
+}
+
+impl Root {
+    /// Mounts it in a new mount namespace of the calling thread, and fills empty volumes from the image. Needs root.
+    pub fn mount(root: &RootFs, security: &Security) -> io::Result<Self> {
+        root::unshare_files().context("create a mount namespace")?;
+        root::keep_apart()?;
+        let populated =
+            volumes::take_populated(root, |wanted| Ok(root::take(wanted, false, None)?.0))?;
+        root::put_together(root, root::Top::Written, MountFlags::NODEV, true)
+            .context("put the image's layers together")?;
+        let (host, directory) = (File::open("/")?, File::open(&root.files)?);
+        let inside = Inside::new(directory.try_clone()?.into());
+        // No link in the image may lead to the host's files meanwhile.
+        fchdir(&directory)?;
+        chroot(".")?;
+        let prepared = volumes::prepare(&inside, root, &populated, security.read_only_root);
+        fchdir(&host)?;
+        chroot(".")?;
+        chdir("/")?;
+        prepared?;
+        Ok(Self { identity: Identity::find(&inside, &root.user, security)?, directory })
+    }
+
+    /// A path that leads to it from every thread of this process.
+    #[must_use]
+    pub fn path(&self) -> PathBuf {
+        format!("/proc/self/fd/{}", self.directory.as_raw_fd()).into()
+    }
+
+    /// Creates `/tmp` unless the image has it.
+    pub fn create_tmp(&self) -> io::Result<()> {
+        let (inside, path) = (Inside::new(self.directory.try_clone()?.into()), Path::new("/tmp"));
+        if inside.find(path).is_err() {
+            let made = inside.find_or_make(path, Kind::Directory).context("create /tmp")?;
+            rustix::fs::chmodat(
+                &made,
+                ".",
+                Mode::from_raw_mode(0o1777),
+                rustix::fs::AtFlags::empty(),
+            )?;
+        }
+        Ok(())
+    }
+}
+
+/// Mounts the sources at numbered places in `staging`, and returns those: with the subPath resolved, and without devices or
+/// setuid programs. A runtime that bind-mounts such a place cannot be led elsewhere by a link in the volume.
+pub fn stage(wanted: &[Mount], staging: &Path) -> io::Result<Vec<PathBuf>> {
+    boss_base::files::create_private_directory(staging)?;
+    let one = |(index, wanted): (usize, &Mount)| {
+        if !is_plain(&wanted.target) {
+            let problem =
+                format!("{}: the path must be absolute, without ..", wanted.target.display());
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, problem));
+        }
+        let (mount, _) = root::take(wanted, false, None)?;
+        let place = staging.join(index.to_string());
+        match FileType::from_raw_mode(fstat(&mount)?.st_mode) {
+            FileType::Directory => fs::create_dir(&place)?,
+            _ => drop(File::create_new(&place)?),
+        }
+        mounts::attach(&mount, open(&place, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)?;
+        // Else unmounting it would also unmount what is mounted below the source.
+        mount_change(&place, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC)?;
+        Ok(place)
+    };
+    wanted.iter().enumerate().map(one).collect()
+}
+
+/// Undoes [`stage`]. Removes nothing recursively: a place that is still mounted holds a volume's data.
+pub fn unstage(staging: &Path) -> io::Result<()> {
+    let entries = match fs::read_dir(staging) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries?,
+    };
+    for entry in entries {
+        let place = entry?.path();
+        let _ = mount_change(&place, MountPropagationFlags::PRIVATE | MountPropagationFlags::REC);
+        let _ = unmount(&place, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW);
+        fs::remove_dir(&place).or_else(|_| fs::remove_file(&place))?;
+    }
+    fs::remove_dir(staging)
+}
+
+/// The names of its capabilities, with `CAP_`. It gets none that this process lacks.
+pub fn capabilities(security: &Security) -> io::Result<Vec<String>> {
+    let own = rustix::thread::capabilities(None)?.permitted;
+    let kept = privileges::of(security)?.intersection(own);
+    Ok(kept.iter_names().map(|(name, _)| format!("CAP_{name}")).collect())
+}
+
+/// Its seccomp profile in the form of the OCI runtime specification; none if it is unconfined.
+pub fn seccomp_profile(security: &Security) -> io::Result<Option<Value>> {
+    Ok(match security.seccomp {
+        Seccomp::Default => Some(seccomp::oci::profile(privileges::of(security)?)),
+        Seccomp::Unconfined => None,
+    })
+}
+
+/// The paths that it must not see.
+#[must_use]
+pub fn masked_paths() -> Vec<String> {
+    let in_proc = masks::HIDDEN_IN_PROC.iter().map(|path| format!("/proc/{path}"));
+    in_proc.chain(masks::HIDDEN_IN_SYS.iter().map(|path| format!("/sys/{path}"))).collect()
+}
+
+/// The paths that it must not change.
+#[must_use]
+pub fn read_only_paths() -> Vec<String> {
+    masks::FIXED_IN_PROC.iter().map(|path| format!("/proc/{path}")).collect()
+}
