@@ -63,8 +63,8 @@ impl Workload for Services {
             let cidrs = |record: &Record| record.node().map(pod_cidrs);
             let is_same = event.kind == EventKind::Modified
                 && event.previous.as_deref().and_then(cidrs) == cidrs(&event.record);
-            // Otherwise all of them.
-            return is_same.then(Vec::new);
+            let services = (!is_same).then(|| view.list(Kind::Service, None));
+            return Some(services.into_iter().flatten().map(|it| it.key.clone()).collect());
         }
         let now = (event.kind != EventKind::Deleted).then_some(&*event.record);
         let before = event.previous.as_deref();
