@@ -25,6 +25,9 @@ pub(crate) use prober::pre_stop;
 /// A hook that takes longer hangs, whatever the pod's author has thought.
 const POST_START_MAX: Duration = Duration::from_secs(3_600);
 
+/// Before the first extra readiness probe. Each further one comes after half the time that has passed since the first probe.
+const EXTRA_PROBE_DELAY: Duration = Duration::from_millis(10);
+
 /// What is known of a container that runs.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Health {
@@ -170,7 +173,10 @@ impl Examination {
             true => probe.period.mul_f64((self.clock.random_u64() % 1_000) as f64 / 1_000.0),
             false => Duration::ZERO,
         };
-        Rounds { examination: self, probe, judge: Judge::new(probe), pause: wait.max(spread) }
+        // A success threshold above 1 asks for successes that are a period apart.
+        let is_eager = probe.kind == Kind::Readiness && probe.successes <= 1 && !self.is_adopted;
+        let (judge, pause) = (Judge::new(probe), wait.max(spread));
+        Rounds { examination: self, probe, judge, pause, is_eager, is_first: true }
     }
 }
 
@@ -181,6 +187,9 @@ struct Rounds<'a> {
     judge: Judge,
     /// Before the next question.
     pause: Duration,
+    /// After a first failure, the probe is repeated before its period is over.
+    is_eager: bool,
+    is_first: bool,
 }
 
 impl Rounds<'_> {
@@ -189,8 +198,18 @@ impl Rounds<'_> {
         let Examination { subject, clock, known, .. } = self.examination;
         let mut is_told = false;
         loop {
+            let is_early = !std::mem::take(&mut self.is_first)
+                && std::mem::take(&mut self.is_eager)
+                && self.judge.has_passed() != Some(true);
+            if is_early {
+                if self.passes_early().await
+                    && let Some(verdict) = self.judge.hear(Ok(()))
+                {
+                    self.pause = self.probe.period;
+                    return verdict;
+                }
             // A sleep of nothing takes a millisecond, too.
-            if !self.pause.is_zero() {
+            } else if !self.pause.is_zero() {
                 tokio::time::sleep(self.pause).await;
             }
             let began = clock.monotonic();
@@ -214,6 +233,25 @@ impl Rounds<'_> {
             }
             if let Some(verdict) = heard {
                 return verdict;
+            }
+        }
+    }
+
+    /// Probes at growing intervals until one passes or the pause is over. The first probe follows the start within
+    /// milliseconds, when few servers listen yet. Failures count for nothing.
+    async fn passes_early(&self) -> bool {
+        let Examination { subject, clock, .. } = self.examination;
+        let began = clock.monotonic();
+        loop {
+            let passed = clock.monotonic().saturating_sub(began);
+            let (delay, left) =
+                (EXTRA_PROBE_DELAY.max(passed / 2), self.pause.saturating_sub(passed));
+            tokio::time::sleep(delay.min(left)).await;
+            if delay >= left {
+                return false;
+            }
+            if prober::run(&self.probe.action, subject, self.probe.timeout).await.is_ok() {
+                return true;
             }
         }
     }
