@@ -70,6 +70,8 @@ run: programs ## Start 3 servers and a node here, run the example pod, stay up u
 
 # Tests that cannot run on this machine append their name and the reason to this file.
 export BOSS_SKIPPED := $(CARGO_TARGET_DIR)/skipped-tests
+# Docker, podman and gVisor, as .ci/test-tools unpacks them.
+test test-long: export PATH := $(PATH):$(CARGO_TARGET_DIR)/tools/runtimes
 
 test: deps ## Everything that must pass, the whole-system tests too
 	./.ci/test-tools
@@ -83,7 +85,9 @@ upgrade: deps ## Upgrade a cluster of the last release to this build, under load
 	release=$$(./.ci/release) && BOSS_RELEASE=$$release $(CARGO) nextest run --locked --workspace \
 	    --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^upgrade::/)'
 
-test-long: deps ## Compare the REST API with a real kube-apiserver; needs root
+test-long: deps ## Run the long matrices, and compare the REST API with a real kube-apiserver; needs root
+	./.ci/test-tools
+	$(CARGO) nextest run --locked --workspace --ignore-default-filter -E 'test(/(^|::)long::/)'
 	./.ci/kubernetes
 	$(CARGO) nextest run --locked --workspace --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^differential::/)'
 

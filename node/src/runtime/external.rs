@@ -34,7 +34,10 @@ use super::{
     monitored,
     registry::Options,
 };
-use crate::config::{Docker, OciRuntime};
+use crate::{
+    artifacts::Capture,
+    config::{Docker, OciRuntime},
+};
 
 /// In a sandbox's directory: its [`Launch`].
 const LAUNCH: &str = "launch.json";
@@ -185,9 +188,9 @@ impl Provider for External {
     }
 
     fn capabilities(&self) -> BoxFuture<'_, v1::Provider> {
-        let isolation = match &self.engine {
-            Engine::Docker(_) => Isolation::Namespaced,
-            Engine::Oci(runtime) => runtime.isolation(),
+        let (isolation, snapshots) = match &self.engine {
+            Engine::Docker(_) => (Isolation::Namespaced, None),
+            Engine::Oci(runtime) => (runtime.isolation(), Some(&Feature::Snapshots)),
         };
         let modes = [NetworkMode::None, NetworkMode::Host, NetworkMode::Nat];
         Box::pin(async move {
@@ -195,7 +198,7 @@ impl Provider for External {
                 artifact_types: vec![ArtifactType::ContainerImage.to_string()],
                 network_modes: modes.iter().map(ToString::to_string).collect(),
                 isolation_levels: vec![isolation.to_string()],
-                features: FEATURES.iter().map(ToString::to_string).collect(),
+                features: FEATURES.iter().chain(snapshots).map(ToString::to_string).collect(),
                 unsupported: vec![Feature::StoppedFiles.to_string()],
                 ..Default::default()
             }
@@ -224,6 +227,20 @@ impl Provider for External {
 
     fn suspension(&self) -> Suspension<'_> {
         Suspension::Freezer
+    }
+
+    fn capture<'a>(
+        &'a self,
+        _plan: &'a Plan,
+        dir: &'a Path,
+        into: &'a mut Capture,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            match self.engine {
+                Engine::Docker(_) => Err(Error::no_snapshots(self.name())),
+                Engine::Oci(_) => Ok(into.add_layer(&dir.join(FILES).join(UPPER), None).await?),
+            }
+        })
     }
 
     fn writable_layer(&self, dir: &Path) -> Option<PathBuf> {
