@@ -211,6 +211,12 @@ pub struct Deleted {
     pub gone: bool,
 }
 
+impl std::fmt::Debug for Client {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Client").finish_non_exhaustive()
+    }
+}
+
 impl Client {
     /// A client that connects when it is first used. Call it inside a tokio runtime.
     ///

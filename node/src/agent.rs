@@ -159,7 +159,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     monitored::end_strays(&start.sandboxes).await.map_err(Error::Adopt)?;
     let found = owner::list(&start.sandboxes, None).map_err(Error::Sandboxes)?;
     let providers =
-        Providers::new(open_runtimes(&start.config, &settings)?, Some(networks.clone()));
+        Providers::new(open_runtimes(&start.config, &client, &settings)?, Some(networks.clone()));
     providers.start(&tasks).await;
 
     let reporter = Reporter::default();
@@ -336,10 +336,11 @@ fn sandbox_settings(start: &Start) -> Result<monitored::Settings, Error> {
 /// One for each provider, with the sandboxes that an earlier agent has left it.
 fn open_runtimes(
     config: &Config,
+    client: &Client,
     settings: &monitored::Settings,
 ) -> Result<Vec<Arc<dyn Runtime>>, Error> {
     let mut runtimes: Vec<Arc<dyn Runtime>> = Vec::new();
-    for provider in registry::providers(&registry::Options::of(config)) {
+    for provider in registry::providers(&registry::Options::of(config, client)) {
         runtimes.push(Arc::new(Monitored::open(provider, settings.clone()).map_err(Error::Adopt)?));
     }
     Ok(runtimes)

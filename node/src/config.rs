@@ -6,6 +6,7 @@ mod images;
 pub mod keys;
 mod network;
 mod providers;
+mod remote;
 mod volumes;
 
 use std::{
@@ -28,6 +29,7 @@ use crate::artifacts;
 pub use self::devices::Devices;
 pub use self::external::{Docker, OciRuntime};
 pub use self::providers::Providers;
+pub use self::remote::Remote;
 pub use boss_base::config::Problem;
 
 /// The agent of Boss on one machine: runs the pods that are bound to it.

@@ -19,6 +19,7 @@ use boss_node::{
     identity,
     network::names,
     runtime::external,
+    runtime::remote,
     simulate,
     state_dir::StateDir,
 };
@@ -44,6 +45,7 @@ fn main() -> ExitCode {
                 names::run(&folder, &table)
             });
         }
+        Some(remote::follower::COMMAND) => return remote::follower::run(args),
         Some(simulate::COMMAND) => return pretend(),
         _ => {}
     }

@@ -10,6 +10,7 @@ pub mod monitored;
 mod process;
 mod provider;
 pub mod registry;
+pub mod remote;
 mod suspend;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};

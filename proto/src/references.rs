@@ -22,11 +22,17 @@ pub fn of(namespace: &str, spec: &PodSpec) -> BTreeSet<Key> {
     named(spec).map(|(kind, name)| Key::new(kind, namespace, name)).collect()
 }
 
-/// Whether the node of the pod needs this object of its namespace: to give it to containers, or to pull their images.
+/// The Secret with which the pods of class `remote` in its namespace are run in another cluster. No container sees it.
+pub const REMOTE_SECRET: &str = "remote-cluster";
+
+/// Whether the node of the pod needs this object of its namespace: to give it to containers, to pull their images, or to run
+/// them in another cluster.
 #[must_use]
 pub fn names(spec: &PodSpec, kind: Kind, name: &str) -> bool {
     let pulls = spec.image_pull_secrets.iter().any(|secret| secret.name == name);
-    named(spec).any(|found| found == (kind, name)) || (kind == Kind::Secret && pulls)
+    let logs_in =
+        name == REMOTE_SECRET && spec.sandbox_class == crate::intent::SandboxClass::Remote.as_str();
+    named(spec).any(|found| found == (kind, name)) || (kind == Kind::Secret && (pulls || logs_in))
 }
 
 /// The secrets with which images of a pod in this namespace are pulled. No container sees them, and each goes to its own

@@ -57,6 +57,7 @@ mod login;
 mod network_policies;
 mod networks;
 mod proxy;
+mod remote;
 mod renewals;
 mod revoked_servers;
 mod runs;

@@ -17,6 +17,7 @@ mod pod;
 mod preparation;
 mod pull_secrets;
 pub mod reconcile;
+mod remote;
 pub mod resources;
 pub mod restart;
 mod sandbox_tasks;

@@ -17,6 +17,11 @@ pub const KEYS: &[(&str, &str)] = &[
         "providers.detect",
         "whether providers that need no settings are on without a section of their own; default `true`",
     ),
+    (
+        "providers.remote.servers",
+        "API servers of the cluster that runs this node's pods of class `remote`, as `host:port`",
+    ),
+    ("providers.remote.ca", "the file with that cluster's CA certificate"),
     ("providers.process.concurrency_max", "sandboxes that it runs at once; default 0, no bound"),
     (
         "providers.process.tasks_max",
@@ -95,6 +100,7 @@ mod tests {
         include_str!("images.rs"),
         include_str!("network.rs"),
         include_str!("providers.rs"),
+        include_str!("remote.rs"),
         include_str!("volumes.rs"),
     ];
 

@@ -11,6 +11,8 @@ use super::external::{self, Docker, OciRuntime};
 pub struct Providers {
     /// Whether those that need no settings are on without a section.
     pub detect: bool,
+    /// The cluster that runs pods of class `remote`.
+    pub remote: Option<super::Remote>,
     /// Docker or podman.
     pub docker: Option<Docker>,
     /// gVisor and other OCI runtimes.
@@ -22,6 +24,7 @@ impl Providers {
     #[must_use]
     pub fn all() -> Self {
         Self {
+            remote: Some(super::Remote::default()),
             detect: true,
             docker: Some(Docker::default()),
             oci: ["runsc", "runc"].map(OciRuntime::named).into(),
@@ -42,7 +45,13 @@ pub(super) fn read(
     let docker = docker.map(|it| external::read_docker(it, folder, problems));
     let runsc = enabled(&mut section, "runsc", detect, problems);
     let oci = external::read_runtimes(runsc, &mut section, folder, problems);
-    let providers = Providers { detect, docker, oci };
+    let providers = Providers {
+        remote: enabled(&mut section, "remote", false, problems)
+            .map(|it| super::remote::read(it, folder, problems)),
+        detect,
+        docker,
+        oci,
+    };
     section.finish(problems);
     providers
 }

@@ -7,6 +7,7 @@ use super::{
     container::{self, Containers},
     external::{Engine, External},
     process::{self, Processes},
+    remote::Remotes,
 };
 use crate::{
     config::{self, Config},
@@ -24,6 +25,8 @@ pub struct Options {
     pub process: config::Process,
     /// The other sections of `[providers]`.
     pub providers: config::Providers,
+    /// Of this cluster, with the node's identity.
+    pub client: Option<boss_client::Client>,
     /// The node's GPUs.
     pub devices: Arc<Devices>,
 }
@@ -37,18 +40,20 @@ impl Options {
             state_dir: PathBuf::new(),
             process: config::Process::default(),
             providers: config::Providers::default(),
+            client: None,
             devices: Arc::default(),
         }
     }
 
     /// The agent's own.
     #[must_use]
-    pub fn of(config: &Config) -> Self {
+    pub fn of(config: &Config, client: &boss_client::Client) -> Self {
         Self {
             program: "/proc/self/exe".into(),
             state_dir: config.state_dir.clone(),
             process: config.process,
             providers: config.providers.clone(),
+            client: Some(client.clone()),
             devices: Arc::new(Devices::load(&config.devices)),
         }
     }
@@ -68,6 +73,9 @@ pub fn providers(options: &Options) -> Vec<Box<dyn Provider>> {
     let docker = options.providers.docker.iter().cloned().map(Engine::Docker);
     for engine in docker.chain(options.providers.oci.iter().cloned().map(Engine::Oci)) {
         all.push(Box::new(External::new(engine, options)));
+    }
+    if let Some(config) = &options.providers.remote {
+        all.push(Box::new(Remotes::new(options, config)));
     }
     all
 }

@@ -71,9 +71,12 @@ macro_rules! group {
         ]);
     };
     (limits) => {
+        group!(pod_limits);
+        cases!(limits: [a_task_limit_stops_forks]);
+    };
+    (pod_limits) => {
         cases!(limits: [
             a_program_beyond_its_memory_limit_is_killed_and_the_exit_says_so,
-            a_task_limit_stops_forks,
             rlimits_apply,
         ]);
     };

@@ -60,6 +60,8 @@ pub(crate) struct Container {
     /// Ends the probes when it is dropped.
     pub(crate) probing: Option<DropGuard>,
     pub(crate) ending: Option<Ending>,
+    /// Of a remote sandbox that has not started yet, or cannot be reached.
+    pub(crate) remote: Option<crate::runtime::remote::Notice>,
     /// Its next execution begins without the files that an earlier one has written.
     pub(crate) has_lost_files: bool,
     /// Found on disk at the start of the agent, and nobody waits for its end yet.
@@ -103,6 +105,7 @@ impl Container {
             has_started: false,
             probing: None,
             ending: None,
+            remote: None,
             has_lost_files: false,
             is_unwatched: false,
             is_known: false,

@@ -118,6 +118,7 @@ impl Engine {
 
     /// Looks after a container that runs.
     pub(super) fn watch(&mut self, uid: &Uid, index: usize, is_adopted: bool) {
+        self.watch_remote(uid, index);
         let Some(pod) = self.pods.get_mut(uid) else { return };
         self.sandbox_tasks.watch_for_end(pod, index);
         self.sandbox_tasks.watch_disk(pod, index);
@@ -152,6 +153,7 @@ impl Engine {
             Progress::Exited(exit, words) => self.handle_end(uid, index, exit, words),
             Progress::Health(news) => self.handle_health(uid, index, &news),
             Progress::DiskOver { bytes, bytes_max } => self.end_for_disk(uid, bytes, bytes_max),
+            Progress::Remote(notice) => self.handle_remote(uid, index, notice),
             Progress::BackoffOver => self.step(uid, index, Event::BackoffOver),
             _ => {}
         }

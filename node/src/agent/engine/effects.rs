@@ -122,6 +122,7 @@ impl Engine {
         let mut status = status::pod_status(&here.facts(wanted, &self.parts, now_ms));
         status.files_reset_at = status::timestamp(here.files_reset_at_us);
         here.sleep.describe(&mut status);
+        super::remote::describe(here, &mut status);
         self.parts.reporter.submit(uid.clone(), wanted.clone(), status);
     }
 

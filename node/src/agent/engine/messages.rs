@@ -48,6 +48,8 @@ pub(crate) enum Progress {
     VolumeFull(Full),
     /// The pod is being suspended, or was resumed.
     Suspension(super::suspension::News),
+    /// What the follower of a remote sandbox says now.
+    Remote(Option<runtime::remote::Notice>),
     /// The pod has had the time that it was given.
     TooOld,
     BackoffOver,

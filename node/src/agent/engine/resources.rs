@@ -80,6 +80,12 @@ impl PodResources {
     pub async fn prepare(&self, runtime: &dyn Runtime, spec: &Spec) -> Result<(), Error> {
         let container = match &spec.workload {
             Workload::Process => return runtime.prepare(spec, &Resources::default()).await,
+            // The other cluster has its image and its network.
+            Workload::Container(_)
+                if runtime.class() == boss_proto::intent::SandboxClass::Remote =>
+            {
+                return runtime.prepare(spec, &Resources::default()).await;
+            }
             Workload::Container(container) => container,
         };
         let image = match container.image.is_empty() {

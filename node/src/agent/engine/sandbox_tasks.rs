@@ -7,7 +7,13 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_client::{Client, DeleteOptions, Error as ClientError};
-use boss_proto::{ids::Uid, intent::Reason, key::Key, object::Resource, v1};
+use boss_proto::{
+    ids::Uid,
+    intent::{Reason, SandboxClass},
+    key::Key,
+    object::Resource,
+    v1,
+};
 use boss_sandbox::{
     SandboxId,
     files::{Exit, ExitKind},
@@ -165,7 +171,7 @@ impl SandboxTasks {
             return;
         };
         let container = &pod.containers[index];
-        if container.checks.are_none() || pod.sleep.pauses_probes() {
+        if container.checks.are_none() || container.remote.is_some() || pod.sleep.pauses_probes() {
             return;
         }
         let reply = self.reply(pod, container.attempt);
@@ -176,12 +182,16 @@ impl SandboxTasks {
             is_adopted,
             clock: Arc::clone(&self.settings.clock),
         };
+        let is_remote = pod.runtime.as_ref().is_some_and(|it| it.class() == SandboxClass::Remote);
         let over = CancellationToken::new();
         pod.containers[index].probing = Some(over.clone().drop_guard());
         self.spawn("probes", async move {
             let (sender, mut told) = mpsc::channel::<News>(1);
             let passing = async {
                 while let Some(news) = told.recv().await {
+                    if is_remote && matches!(news, News::Sick { .. }) {
+                        tokio::time::sleep(super::remote::PROBE_DOUBT).await;
+                    }
                     reply.tell(Progress::Health(news)).await;
                 }
             };

@@ -174,7 +174,10 @@ fn response(containers: Vec<Container>, before: &Samples, after: &Samples) -> v1
     let mut pods = BTreeMap::new();
     for Container { namespace, pod: name, sandbox: Sandbox { id, container, .. } } in containers {
         let uid = id.uid.clone();
-        let Some((used, window)) = measure(&Source::Sandbox(id)) else { continue };
+        let source = Source::Sandbox(id);
+        let Some((used, window)) = measure(&source) else { continue };
+        let cpu_total_micros =
+            u64::try_from(after[&source].usage.cpu_time.as_micros()).unwrap_or(u64::MAX);
         let key = (namespace.clone(), name.clone(), uid.clone());
         let pod =
             pods.entry(key).or_insert(v1::PodUsage { namespace, name, uid, ..Default::default() });
@@ -183,7 +186,11 @@ fn response(containers: Vec<Container>, before: &Samples, after: &Samples) -> v1
         sum.memory_bytes = sum.memory_bytes.saturating_add(used.memory_bytes);
         pod.window_millis =
             pod.window_millis.max(u32::try_from(window.as_millis()).unwrap_or(u32::MAX));
-        pod.containers.push(v1::ContainerUsage { name: container, usage: Some(used) });
+        pod.containers.push(v1::ContainerUsage {
+            name: container,
+            usage: Some(used),
+            cpu_total_micros,
+        });
     }
     let node = measure(&Source::Node).map(|(used, _)| used);
     v1::UsageResponse { pods: pods.into_values().collect(), node }

@@ -26,7 +26,9 @@ async fn groups_of(name: &str) -> Vec<&'static str> {
         ("ownership", true),
         ("output", has_shell),
         ("exits", has_shell),
-        ("limits", has_shell),
+        // The limit of tasks is a setting of the node that runs the sandbox.
+        ("limits", has_shell && provider.class() != SandboxClass::Remote),
+        ("pod_limits", provider.class() == SandboxClass::Remote),
         ("adoption", has_shell),
         ("stop", has(Feature::Stop)),
         ("exec", has(Feature::Exec)),

@@ -6,6 +6,7 @@ use boss_node::runtime::{
     Runtime,
     guest::{AttachOptions, Command, Error, Input, Outcome, StartError},
 };
+use boss_proto::intent::SandboxClass;
 
 use super::{
     Fixture, GRACE,
@@ -33,7 +34,14 @@ pub(super) async fn a_command_tells_a_signal_from_a_program_that_cannot_be_run(n
         [("no-such-program", StartError::NotFound), ("/dev/null", StartError::NotExecutable)]
     {
         let command = Command { argv: vec![program.to_owned()], ..Command::default() };
-        let Outcome::NotStarted(error, message) = run(&*guest, command).await.0 else {
+        let (outcome, caller) = run(&*guest, command).await;
+        if node.class() == SandboxClass::Remote {
+            // The API reports it as a shell does.
+            assert_eq!(Some(outcome), expected.shell_code().map(Outcome::Exited));
+            assert!(String::from_utf8_lossy(&caller.stderr).contains(program));
+            continue;
+        }
+        let Outcome::NotStarted(error, message) = outcome else {
             panic!("{program} was run");
         };
         assert!(error == expected && message.contains(program), "{error:?}: {message}");
@@ -45,7 +53,10 @@ pub(super) async fn a_command_has_the_environment_of_its_sandbox_and_its_own_opt
     node: &Fixture,
 ) {
     let (id, guest) = idle(node, "exec-options").await;
-    assert_eq!(output_of(&*guest, "echo $BOSS_SANDBOX_ID").await, format!("{id}\n"));
+    let seen = output_of(&*guest, "echo $BOSS_SANDBOX_ID").await;
+    // A remote sandbox has the id that its own cluster has given it.
+    let is_remote = node.class() == SandboxClass::Remote;
+    assert!(seen == format!("{id}\n") || (is_remote && seen.ends_with("-1\n")), "{seen}");
     let env = vec![("COLOR".to_owned(), "light blue".to_owned())];
     let command = Command { env, working_dir: "/dev".to_owned(), ..shell("echo $COLOR; pwd") };
     assert_eq!(run(&*guest, command).await.1.text(), "light blue\n/dev\n");

@@ -4,11 +4,12 @@ mod container;
 mod docker;
 mod oci;
 mod process;
+mod remote;
 
 use boss_node::runtime::registry;
 
 /// Those that have a module here, in alphabetical order.
-const PROVIDERS: &[&str] = &["container", "docker", "process", "runc", "runsc"];
+const PROVIDERS: &[&str] = &["container", "docker", "process", "remote", "runc", "runsc"];
 
 #[test]
 fn every_registered_provider_is_in_the_suite() {

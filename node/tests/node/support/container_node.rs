@@ -62,6 +62,11 @@ pub(crate) async fn resources(root: &Path) -> PodResources {
     resources_with(root, None, image(Builder::new(Vec::new()), &[])).await
 }
 
+/// The archive of the image that [`spec`] names.
+pub(crate) fn busybox_image() -> Vec<u8> {
+    image(Builder::new(Vec::new()), &[])
+}
+
 async fn resources_with(root: &Path, networks: Option<Networks>, image: Vec<u8>) -> PodResources {
     let images = harness::images(root);
     images.import(Cursor::new(image), &[]).await.unwrap();

@@ -68,7 +68,11 @@ spec: {{scaleTargetRef: {{@Deployment, name: web}}, maxReplicas: 20, {spec}}}",
                 namespace: "default".to_owned(),
                 name: pod.key.name.clone(),
                 usage,
-                containers: vec![ContainerUsage { name: "main".to_owned(), usage }],
+                containers: vec![ContainerUsage {
+                    name: "main".to_owned(),
+                    usage,
+                    cpu_total_micros: 0,
+                }],
                 ..PodUsage::default()
             }
         });

@@ -1,0 +1,149 @@
+//! Pods of class `remote`: one cluster runs them in another.
+
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Cluster, Spec},
+    manifests::{self, NAMESPACE},
+    needs, wait,
+};
+use boss_client::{Query, Sandbox, sandbox::Command};
+use boss_proto::{kind::Kind, v1};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use crate::containers;
+
+const POD: &str = "faraway";
+/// As docs/classes.md has it.
+const ROLE: &str = "apiVersion: boss.dev/v1
+kind: Role
+metadata: {name: near}
+rules:
+- {verbs: [get, list, watch, create, patch, delete], resources: [pods]}
+- {verbs: [get, create], resources: [pods/log, pods/exec, pods/attach]}
+- {verbs: [get, create, delete], resources: [secrets]}
+---
+apiVersion: boss.dev/v1
+kind: RoleBinding
+metadata: {name: near}
+roleRef: {kind: Role, name: near}
+subjects: [{kind: User, name: near}]
+";
+const WITH_SECRET: &str = "apiVersion: v1
+kind: Secret
+metadata: {name: app}
+stringData: {KEY: hush}
+---
+apiVersion: boss.dev/v1
+kind: Pod
+metadata: {name: once}
+spec:
+  sandboxClass: remote
+  restartPolicy: Never
+  containers:
+  - {image: localhost/shell, imagePullPolicy: Never, command: [sh, -c, 'echo $KEY; exit 3'], envFrom: [{secretRef: {name: app}}]}
+";
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_remote_pod_works_like_a_local_one_and_a_lost_connection_starts_no_second_copy() {
+    if !needs::is_root() {
+        return;
+    }
+    let mut far = Box::pin(containers::cluster(Spec::default())).await;
+    apply(&far, ROLE).await;
+    let near = Cluster::prepare(Spec::default());
+    let (server, ca) = (&far.addresses(1).api, far.layout().ca_path());
+    near.configure_nodes(&format!(
+        "[providers.remote]\nservers = ['{server}']\nca = '{}'\n",
+        ca.display()
+    ));
+    let near = Box::pin(near.bring_up()).await;
+    let bossctl = Bossctl::of(&near);
+
+    bossctl.succeed(&["apply", "-f", &manifests::example("remote-pod.yaml")]).await;
+    says(&near, "Pending", "remote-cluster").await;
+    set_token(&near, &far.token("near", &[])).await;
+    bossctl.succeed(&["wait", "pod/faraway", "--for=condition=Ready"]).await;
+    let sandbox = Sandbox::named(&near.client(1), NAMESPACE, POD);
+    Box::pin(commands_files_and_ports_work(&near, &sandbox)).await;
+
+    sandbox.stop(None).await.expect("it stops");
+    sandbox.start(Default::default()).await.expect("it starts");
+    bossctl.succeed(&["wait", "pod/faraway", "--for=condition=Ready"]).await;
+    assert_eq!(starts(&sandbox).await, 2, "its files are kept");
+
+    far.kill_server(1);
+    says(&near, "Unknown", "may still run").await;
+    far.start_server(1);
+    near.wait_for_phase(POD, "Running").await;
+    far.wait_for_node(0).await;
+    // The token ends, and the Secret gets a new one.
+    Bossctl::of(&far).succeed(&["auth", "revoke-subject", "near"]).await;
+    says(&near, "Unknown", "revoked").await;
+    let token = Bossctl::of(&far).succeed(&["token", "create", "--user", "near"]).await;
+    set_token(&near, token.trim()).await;
+    near.wait_for_phase(POD, "Running").await;
+    assert_eq!((starts(&sandbox).await, all(&far, Kind::Pod).await.len()), (2, 1));
+
+    apply(&near, WITH_SECRET).await;
+    let once = Sandbox::named(&near.client(1), NAMESPACE, "once");
+    assert_eq!(once.wait_exit().await.expect("it ends"), 3);
+    assert_eq!(bossctl.succeed(&["logs", "once"]).await, "hush\n");
+    assert!(!format!("{:?}", all(&far, Kind::Pod).await).contains("hush"));
+
+    once.remove(Some(0)).await.expect("it goes");
+    sandbox.remove(Some(0)).await.expect("it goes");
+    let nothing_is_left = async || {
+        let left = all(&far, Kind::Pod).await.len() + all(&far, Kind::Secret).await.len();
+        wait::holds(left == 0, format!("{left} objects are left"))
+    };
+    far.wait("the other cluster is clean", nothing_is_left).await;
+}
+
+async fn commands_files_and_ports_work(near: &Cluster, sandbox: &Sandbox) {
+    let bossctl = Bossctl::of(near);
+    assert_eq!(bossctl.succeed(&["logs", POD]).await, "started\n");
+    assert_eq!(bossctl.run(&["exec", POD, "--", "sh", "-c", "exit 7"]).await.code, 7);
+    sandbox.write_file("/note", b"from near").await.expect("it takes files");
+    let mut port = sandbox.dial(8080).await.expect("it listens");
+    port.write_all(b"GET /note HTTP/1.0\r\n\r\n").await.expect("it is open");
+    let mut answer = String::new();
+    port.read_to_string(&mut answer).await.expect("it answers");
+    assert!(answer.ends_with("from near"), "{answer}");
+    let is_measured = async || {
+        let top = bossctl.run(&["top", "pods"]).await.stdout;
+        wait::holds(top.contains(POD), top.clone())
+    };
+    near.wait("top shows it", is_measured).await;
+}
+
+/// The example adds a line to its page each time.
+async fn starts(sandbox: &Sandbox) -> usize {
+    let page = sandbox.run(Command::new(["cat", "/index.html"]), 4_096).await.expect("it runs");
+    String::from_utf8_lossy(&page.stdout).lines().count()
+}
+
+async fn says(near: &Cluster, phase: &str, words: &str) {
+    near.wait_for_pod(POD, words, |pod| {
+        let status = pod.status.clone().unwrap_or_default();
+        wait::holds(status.phase == phase && status.message.contains(words), "not yet")
+    })
+    .await;
+}
+
+async fn all(cluster: &Cluster, kind: Kind) -> Vec<v1::Object> {
+    let query = Query::all(kind).in_namespace(NAMESPACE);
+    cluster.client(1).list(&query).await.expect("the administrator may").objects
+}
+
+async fn set_token(near: &Cluster, token: &str) {
+    let secret = serde_json::json!({
+        "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "remote-cluster"},
+        "stringData": {"token": token},
+    });
+    apply(near, &secret.to_string()).await;
+}
+
+async fn apply(cluster: &Cluster, manifest: &str) {
+    let output = Bossctl::of(cluster).run_with_input(&["apply", "-f", "-"], manifest).await;
+    assert_eq!(output.code, 0, "{}", output.stderr);
+}

@@ -1,0 +1,30 @@
+//! The section `[providers.remote]`: the other cluster. Only a node's configuration names one, never a pod.
+
+use std::path::{Path, PathBuf};
+
+use boss_base::config::{Problems, Section};
+use boss_client::Endpoint;
+use serde::{Deserialize, Serialize};
+
+/// The cluster that runs this node's pods of class `remote`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Remote {
+    /// Its API servers, as `host:port`.
+    pub servers: Vec<String>,
+    /// The file with its CA certificate.
+    pub ca: PathBuf,
+}
+
+pub(super) fn read(mut section: Section, folder: &Path, problems: &mut Problems) -> Remote {
+    let servers = section.texts("servers", problems);
+    if servers.is_empty() {
+        problems.add(section.path("servers"), "must name a server of the other cluster");
+    }
+    if let Some(wrong) = servers.iter().find_map(|it| it.parse::<Endpoint>().err()) {
+        problems.add(section.path("servers"), wrong.to_string());
+    }
+    let ca = folder.join(section.required_text("ca", problems).unwrap_or_default());
+    section.finish(problems);
+    // Followers have another working directory.
+    Remote { servers, ca: std::path::absolute(&ca).unwrap_or(ca) }
+}

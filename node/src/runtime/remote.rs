@@ -1,0 +1,166 @@
+//! The remote provider: each sandbox is a container in another Boss cluster, for which a follower stands on this node.
+
+mod backend;
+mod cleanup;
+pub mod follower;
+mod manifest;
+mod state;
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use boss_client::Client;
+use boss_proto::{
+    features::Feature,
+    intent::{ArtifactType, Isolation, NetworkMode, Reason, SandboxClass},
+    v1,
+};
+use boss_sandbox::{
+    SandboxId, Spec, Workload,
+    files::{Follower, Plan},
+};
+use futures_util::future::BoxFuture;
+
+pub(crate) use self::state::{Notice, State};
+use super::{
+    Error, Provider, Resources, WaitReason,
+    guest::{Guest, ProtocolGuest},
+    registry::Options,
+};
+use crate::config;
+
+/// The provider's name.
+const NAME: &str = "remote";
+
+/// What the other cluster is asked for, or this node does through the follower.
+const FEATURES: [Feature; 19] = [
+    Feature::StartupProbes,
+    Feature::ReadinessProbes,
+    Feature::LivenessProbes,
+    Feature::PostStart,
+    Feature::PreStop,
+    Feature::StopSignal,
+    Feature::ActiveDeadline,
+    Feature::FieldVariables,
+    Feature::ResourceVariables,
+    Feature::Users,
+    Feature::UserNames,
+    Feature::ReadOnlyRoot,
+    Feature::Hostname,
+    Feature::Egress,
+    Feature::PullPolicy,
+    Feature::Stdin,
+    Feature::Tty,
+    Feature::Stop,
+    Feature::Restart,
+];
+
+/// The provider.
+pub(super) struct Remotes {
+    config: config::Remote,
+    program: PathBuf,
+    /// Of this cluster, for the Secrets with the credentials.
+    client: Option<Client>,
+}
+
+impl Remotes {
+    pub(super) fn new(options: &Options, config: &config::Remote) -> Self {
+        let (program, client) = (options.program.clone(), options.client.clone());
+        Self { config: config.clone(), program, client }
+    }
+
+    async fn complete(&self, mut plan: Plan, dir: &Path) -> Result<Plan, Error> {
+        if !matches!(plan.spec.workload, Workload::Container(_)) {
+            return Err(Error::sandbox(Reason::InvalidSpec, "provider remote runs only images"));
+        }
+        let state = State::new(dir);
+        let created = match (&*plan.spec.namespace, &self.client) {
+            // The trial is of no pod.
+            ("", _) | (_, None) => state.create(&self.config, "", None),
+            (namespace, Some(client)) => {
+                let login = state::read_login(client, namespace).await.map_err(|message| {
+                    let (reason, waiting) = (Reason::ConfigMissing, "CreateContainerConfigError");
+                    Error::NotYet(WaitReason { reason, waiting, message })
+                })?;
+                state.create(&self.config, namespace, Some(&login))
+            }
+        };
+        created.map_err(|error| Error::sandbox(Reason::CreateFailed, error.to_string()))?;
+        // The limits hold in the other cluster.
+        plan.cgroups.clear();
+        let args = vec![follower::COMMAND.to_owned(), dir.display().to_string()];
+        plan.follow(Follower { program: self.program.clone(), args, user: String::new() });
+        Ok(plan)
+    }
+}
+
+impl Provider for Remotes {
+    fn name(&self) -> &'static str {
+        NAME
+    }
+
+    fn class(&self) -> SandboxClass {
+        SandboxClass::Remote
+    }
+
+    fn capabilities(&self) -> BoxFuture<'_, v1::Provider> {
+        Box::pin(async {
+            v1::Provider {
+                artifact_types: vec![ArtifactType::ContainerImage.to_string()],
+                network_modes: vec![NetworkMode::None.to_string(), NetworkMode::Nat.to_string()],
+                isolation_levels: vec![Isolation::Namespaced.to_string()],
+                features: FEATURES.iter().map(ToString::to_string).collect(),
+                unsupported: vec![Feature::StoppedFiles.to_string()],
+                ..Default::default()
+            }
+        })
+    }
+
+    fn trial(&self, id: SandboxId, _dir: &Path) -> Result<(Spec, Resources), Error> {
+        let workload = Workload::Container(Box::default());
+        Ok((Spec { program: NAME.to_owned(), workload, ..Spec::empty(id) }, Resources::default()))
+    }
+
+    fn prepare<'a>(
+        &'a self,
+        plan: Plan,
+        dir: &'a Path,
+        _resources: &'a Resources,
+    ) -> BoxFuture<'a, Result<Plan, Error>> {
+        Box::pin(self.complete(plan, dir))
+    }
+
+    fn adopt(&self, _plan: &Plan) {}
+
+    fn guest(&self, dir: &Path) -> Arc<dyn Guest> {
+        Arc::new(ProtocolGuest::new(dir.to_owned(), self.program.clone()))
+    }
+
+    fn writable_layer(&self, dir: &Path) -> Option<PathBuf> {
+        Some(State::new(dir).layer())
+    }
+
+    fn disk_usage(&self, _plan: &Plan, _dir: &Path) -> Option<u64> {
+        None
+    }
+
+    fn ensure_absent<'a>(
+        &'a self,
+        _id: &'a SandboxId,
+        dir: &'a Path,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let stopped = cleanup::stop(&State::new(dir), self.client.as_ref()).await;
+            stopped.map_err(|problem| Error::sandbox(Reason::StatusUnknown, problem))
+        })
+    }
+
+    fn remove<'a>(&'a self, _id: &'a SandboxId, dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let deleted = cleanup::delete(&State::new(dir), self.client.as_ref()).await;
+            deleted.map_err(|problem| Error::sandbox(Reason::RemoveFailed, problem))
+        })
+    }
+}

@@ -1,0 +1,194 @@
+//! Answers the node's calls to a remote sandbox with calls to the other cluster.
+
+use std::{future::pending, net::SocketAddr, time::Duration};
+
+use boss_base::archive::{Place, Totals};
+use boss_client::{
+    Client, Sandbox,
+    sandbox::{Command, Error, Event, ExitStatus, Process, Terminal},
+};
+use boss_guest::{
+    process::{Control, Input, Io, Output},
+    protocol::{Exec, Exit, Failure, FailureKind, Usage},
+    server::{Backend, Connection},
+};
+use boss_proto::v1;
+use futures_util::stream;
+use nix::libc;
+use tokio::sync::mpsc;
+
+/// Usage is answered at once if the remote node was asked within this time before.
+const USAGE_WINDOW: Duration = Duration::from_secs(600);
+
+pub(super) struct RemoteBackend {
+    client: Client,
+    sandbox: Sandbox,
+}
+
+impl RemoteBackend {
+    pub(super) fn new(client: &Client, sandbox: &Sandbox) -> Self {
+        Self { client: client.clone(), sandbox: sandbox.clone() }
+    }
+
+    async fn run(&self, exec: Exec, io: Io) -> Result<Exit, Error> {
+        let Io { mut input, mut control, output } = io;
+        let mut process = self.sandbox.spawn(command(exec)).await?;
+        let remote = process.input();
+        // The other cluster's exec takes no signals: dropping the process hangs up on it.
+        let hang_up = async {
+            loop {
+                match control.recv().await {
+                    Some(Control::Resize(size)) => remote.resize(size.rows, size.columns).await,
+                    Some(Control::Detach) => {
+                        remote.detach().await;
+                        return pending().await;
+                    }
+                    Some(Control::Signal(
+                        number @ (libc::SIGHUP
+                        | libc::SIGINT
+                        | libc::SIGQUIT
+                        | libc::SIGTERM
+                        | libc::SIGKILL),
+                    )) => return number,
+                    Some(Control::Signal(_)) => {}
+                    None => return libc::SIGHUP,
+                }
+            }
+        };
+        let mut bytes = 0;
+        tokio::select! {
+            ended = exchange(&mut process, &mut input, &output, &mut bytes) => Ok(exit_of(&ended?)),
+            number = hang_up => Ok(Exit::Signal(number)),
+        }
+    }
+}
+
+impl Backend for RemoteBackend {
+    async fn exec(&self, exec: Exec, io: Io) -> Exit {
+        Box::pin(self.run(exec, io)).await.unwrap_or_else(|error| Exit::Failed(failure(error)))
+    }
+
+    async fn signal(&self, number: i32) -> Result<(), Failure> {
+        Box::pin(self.sandbox.signal(number.cast_unsigned())).await.map_err(failure)
+    }
+
+    async fn dial(&self, address: SocketAddr) -> Result<Connection, Failure> {
+        if !address.ip().is_loopback() {
+            return Err(Failure::new(FailureKind::Refused, "only its own ports can be reached"));
+        }
+        Ok(Box::new(Box::pin(self.sandbox.dial(address.port())).await.map_err(failure)?))
+    }
+
+    async fn pack(&self, path: String, io: Io) -> Result<Totals, Failure> {
+        let mut download = Box::pin(self.sandbox.read_archive(&path)).await.map_err(failure)?;
+        while let Some(bytes) = download.next().await.map_err(failure)? {
+            if io.output.send(Output::Stdout(bytes)).await.is_err() {
+                break;
+            }
+        }
+        Ok(download.totals())
+    }
+
+    async fn unpack(&self, path: String, place: Place, io: Io) -> Result<Totals, Failure> {
+        let upload = Box::pin(self.sandbox.write_archive(&path, place)).await.map_err(failure)?;
+        // The end of the stream would tell the other cluster that the archive is whole.
+        let (broken, mut is_broken) = mpsc::channel::<()>(1);
+        let archive = stream::unfold((io.input, broken), |(mut input, broken)| async move {
+            match input.recv().await {
+                Some(Input::Data(bytes)) => Some((bytes, (input, broken))),
+                Some(Input::End) => None,
+                None => {
+                    let _ = broken.try_send(());
+                    pending().await
+                }
+            }
+        });
+        tokio::select! {
+            sent = Box::pin(upload.send(archive)) => sent.map_err(failure),
+            Some(()) = is_broken.recv() => Err(Failure::new(FailureKind::Other, "the archive broke off")),
+        }
+    }
+
+    async fn usage(&self) -> Result<Usage, Failure> {
+        let (key, pod) = (self.sandbox.key(), Box::pin(self.sandbox.pod()).await.map_err(failure)?);
+        let request = v1::UsageRequest {
+            node_name: pod.spec.unwrap_or_default().node_name,
+            namespace: key.namespace.clone(),
+            window_seconds_max: u32::try_from(USAGE_WINDOW.as_secs()).unwrap_or(u32::MAX),
+        };
+        let answer = Box::pin(self.client.usage(request)).await.map_err(|it| failure(it.into()))?;
+        let own = answer.pods.into_iter().filter(|pod| pod.name == key.name);
+        let container = own.flat_map(|pod| pod.containers).next();
+        let container =
+            container.ok_or_else(|| Failure::new(FailureKind::NotRunning, "it has ended"))?;
+        let memory_bytes = container.usage.map_or(0, |usage| usage.memory_bytes);
+        Ok(Usage { cpu_micros: container.cpu_total_micros, memory_bytes })
+    }
+}
+
+/// Copies input and output until the process has ended, and adds the bytes of output to `count`.
+pub(super) async fn exchange(
+    process: &mut Process,
+    input: &mut mpsc::Receiver<Input>,
+    output: &mpsc::Sender<Output>,
+    count: &mut u64,
+) -> Result<ExitStatus, Error> {
+    let remote = process.input();
+    let feed = async {
+        while let Some(next) = input.recv().await {
+            match next {
+                Input::Data(bytes) => _ = remote.write(bytes).await,
+                Input::End => remote.close().await,
+            }
+        }
+        pending().await
+    };
+    let read = async {
+        loop {
+            let (length, next) = match process.next().await? {
+                Event::Stdout(bytes) => (bytes.len(), Output::Stdout(bytes)),
+                Event::Stderr(bytes) => (bytes.len(), Output::Stderr(bytes)),
+                Event::Exited(status) => return Ok(status),
+            };
+            *count += length as u64;
+            let _ = output.send(next).await;
+        }
+    };
+    tokio::select! {
+        ended = read => ended,
+        never = feed => never,
+    }
+}
+
+fn command(exec: Exec) -> Command {
+    let pairs = exec.env.iter().filter_map(|pair| pair.split_once('='));
+    let env: Vec<_> = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let terminal = exec.terminal.map(|size| Terminal {
+        size: Some(v1::TerminalSize { rows: size.rows, columns: size.columns }),
+        term: env
+            .iter()
+            .rfind(|(name, _)| name == "TERM")
+            .map(|it| it.1.clone())
+            .unwrap_or_default(),
+        session: None,
+    });
+    let Exec { argv: args, working_dir, user, background, .. } = exec;
+    Command { args, env, working_dir, user, terminal, background }
+}
+
+fn exit_of(status: &ExitStatus) -> Exit {
+    match (status.signal(), status.code()) {
+        (Some(number), _) => Exit::Signal(number.cast_signed()),
+        (None, Some(code)) => Exit::Code(code.into()),
+        (None, None) => Exit::Failed(Failure::new(FailureKind::Lost, status.message())),
+    }
+}
+
+fn failure(error: Error) -> Failure {
+    let kind = match &error {
+        Error::NotRunning(_) | Error::NotFound(_) => FailureKind::NotRunning,
+        Error::PortClosed(_) => FailureKind::Refused,
+        _ => FailureKind::Other,
+    };
+    Failure::new(kind, error.to_string())
+}

@@ -1,0 +1,114 @@
+//! What the agent does in the other cluster once a follower is gone: proves that its pod does not run, and deletes it.
+
+use std::{io, time::Duration};
+
+use boss_client::{Client, DeleteOptions, Error as Api, sandbox};
+use boss_proto::{intent::RunState, key::Key, kind::Kind, object::Resource};
+
+use super::{
+    manifest,
+    state::{Notice, Record, State},
+};
+
+/// For one attempt; the engine tries again.
+const ATTEMPT_MAX: Duration = Duration::from_secs(3);
+/// For reading the Secret after a failed one.
+const REFRESH_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error(transparent)]
+    Remote(#[from] sandbox::Error),
+}
+
+/// `local` is a client of this cluster. An error is for the pod's status.
+pub(super) async fn stop(state: &State, local: Option<&Client>) -> Result<(), String> {
+    if state.is_absent() {
+        return Ok(());
+    }
+    let stopped = attempt(state, local, stop_pod(state)).await;
+    let stopped =
+        stopped.map_err(|problem| format!("it may still run in the remote cluster: {problem}"));
+    match &stopped {
+        Ok(()) => state.mark_absent(),
+        Err(problem) => state.set_notice(Some(&Notice::Unknown(problem.clone()))),
+    }
+    stopped
+}
+
+/// With its files.
+pub(super) async fn delete(state: &State, local: Option<&Client>) -> Result<(), String> {
+    let deleted = attempt(state, local, delete_pod(state)).await;
+    deleted.map_err(|problem| format!("cannot delete it in the remote cluster: {problem}"))
+}
+
+async fn attempt(
+    state: &State,
+    local: Option<&Client>,
+    work: impl Future<Output = Result<(), Error>>,
+) -> Result<(), String> {
+    let problem = match tokio::time::timeout(ATTEMPT_MAX, Box::pin(work)).await {
+        Ok(Ok(())) => return Ok(()),
+        Ok(Err(error)) => error.to_string(),
+        Err(_elapsed) => "no answer in time".to_owned(),
+    };
+    if let Some(local) = local {
+        let _ = tokio::time::timeout(REFRESH_MAX, state.refresh_token(local)).await;
+    }
+    Err(problem)
+}
+
+async fn stop_pod(state: &State) -> Result<(), Error> {
+    let Some(record) = state.record()? else { return Ok(()) };
+    let client = state.connect()?;
+    if !record.was_seen && Box::pin(take_name(state, &client, &record)).await? {
+        return Ok(());
+    }
+    let sandbox = record.sandbox(&client);
+    let stopped = match sandbox.pod().await {
+        Ok(pod) if manifest::is_at_rest(&pod) => Ok(()),
+        // No node would report it as stopped, and it has no files.
+        Ok(pod) if pod.spec.as_ref().is_some_and(|spec| spec.node_name.is_empty()) => {
+            state.set_record(&Record { was_seen: false, ..record })?;
+            Box::pin(sandbox.remove(Some(0))).await
+        }
+        Ok(_) => Box::pin(sandbox.stop(Some(0))).await,
+        Err(error) => Err(error),
+    };
+    match stopped {
+        Ok(()) | Err(sandbox::Error::NotFound(_)) => Ok(()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// The follower's request to create the pod may still be on its way. A stopped pod of that name makes it fail. `false` if
+/// the pod is there.
+async fn take_name(state: &State, client: &Client, record: &Record) -> Result<bool, Error> {
+    let mut pod = manifest::pod(&state.plan()?.spec, record);
+    pod.spec.get_or_insert_default().run_state = RunState::Stopped.to_string();
+    match client.create(pod.into_object()).await {
+        Ok(_) => Ok(true),
+        Err(error @ (Api::Unavailable(_) | Api::Timeout(_) | Api::Overloaded(_))) => {
+            Err(sandbox::Error::from(error).into())
+        }
+        // After a refusal by the rules, the other request is refused too, unless it was first.
+        Err(_) => Ok(false),
+    }
+}
+
+async fn delete_pod(state: &State) -> Result<(), Error> {
+    let Some(record) = state.record()? else { return Ok(()) };
+    let client = state.connect()?;
+    record.sandbox(&client).delete(Some(0)).await?;
+    if !record.has_secret {
+        return Ok(());
+    }
+    let secret = Key::new(Kind::Secret, record.namespace, record.name);
+    match client.delete(&secret, &DeleteOptions::default()).await {
+        // A token that may not create Secrets has created none.
+        Ok(_) | Err(Api::NotFound(_) | Api::Forbidden(_)) => Ok(()),
+        Err(error) => Err(sandbox::Error::from(error).into()),
+    }
+}

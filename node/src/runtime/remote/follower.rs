@@ -1,0 +1,364 @@
+//! `boss-node remote DIR`: starts the pod in the other cluster, has its input, output and signals as its own, and ends as it
+//! does. While the other cluster cannot be reached, it waits.
+
+use std::{
+    cell::{Cell, RefCell},
+    ffi::OsString,
+    future::pending,
+    io,
+    path::Path,
+    process::ExitCode,
+    sync::Arc,
+    time::Duration,
+};
+
+use boss_client::{
+    Client, Error as Api, Sandbox,
+    sandbox::{AttachOptions, Error, LogOptions, StartOptions},
+};
+use boss_guest::{
+    follower::{Follower, Status},
+    process::{Control, Input, Io, Output},
+    protocol::{Exec, Exit, Failure, FailureKind},
+    server, stdio,
+};
+use boss_proto::{intent::PodPhase, object::Resource, v1};
+use boss_sandbox::Spec;
+use bytes::Bytes;
+use futures_util::TryFutureExt;
+use nix::libc;
+use tokio::{
+    net::UnixListener,
+    sync::mpsc,
+    time::{sleep, timeout},
+};
+
+use super::{
+    backend::{self, RemoteBackend},
+    manifest,
+    state::{Notice, Record, State},
+};
+
+/// The first argument of `boss-node`.
+pub const COMMAND: &str = "remote";
+
+/// How often the other cluster is asked for the pod, and how long it may take to answer.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+const ANSWER_MAX: Duration = Duration::from_secs(5);
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+
+/// Runs to the end of the sandbox. The only argument is its directory.
+pub fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let (Some(dir), Ok(runtime)) = (args.next(), runtime) else { return ExitCode::FAILURE };
+    runtime.block_on(Box::pin(async {
+        let Ok(Follower { main, listener, mut status }) = Follower::inherit() else {
+            return ExitCode::FAILURE;
+        };
+        let state = State::new(Path::new(&dir));
+        let ended = Box::pin(follow(&state, &main, listener, &mut status)).await;
+        status.exit(ended.unwrap_or_else(Exit::Failed))
+    }))
+}
+
+async fn follow(
+    state: &State,
+    main: &Exec,
+    listener: UnixListener,
+    status: &mut Status,
+) -> Result<Exit, Failure> {
+    let (client, spec) = (state.connect()?, state.plan()?.spec);
+    if spec.namespace.is_empty() {
+        return trial(&client).await;
+    }
+    let record = match state.record()? {
+        Some(record) => record,
+        None => Record {
+            namespace: state.settings()?.remote_namespace,
+            name: format!("remote-{}", spec.id),
+            was_seen: false,
+            has_secret: !spec.given.is_empty(),
+        },
+    };
+    let remote = RemotePod { state, client, spec, record, has_started: Cell::new(false) };
+    let (io, written) = stdio::bridge(main.terminal.is_some())?;
+    let run = async {
+        tokio::select! {
+            ended = Box::pin(remote.run(main, io, listener, status)) => ended,
+            never = Box::pin(remote.check_contact()) => never,
+        }
+    };
+    tokio::join!(run, written).0
+}
+
+/// A node has no credential: a server that asks for one is there, and has a certificate of the configured CA.
+async fn trial(client: &Client) -> Result<Exit, Failure> {
+    let problem = match timeout(ANSWER_MAX, Box::pin(client.who_am_i())).await {
+        Ok(Ok(_) | Err(Api::Unauthenticated(_))) => return Ok(Exit::Code(0)),
+        Ok(Err(error)) => error.to_string(),
+        Err(_elapsed) => "no server answers".to_owned(),
+    };
+    let message = format!("cannot reach the cluster of [providers.remote]: {problem}");
+    Err(Failure::new(FailureKind::Other, message))
+}
+
+struct RemotePod<'a> {
+    state: &'a State,
+    client: Client,
+    spec: Spec,
+    record: Record,
+    has_started: Cell<bool>,
+}
+
+impl RemotePod<'_> {
+    async fn run(
+        &self,
+        main: &Exec,
+        io: Io,
+        listener: UnixListener,
+        status: &mut Status,
+    ) -> Result<Exit, Failure> {
+        let Io { mut input, mut control, output } = io;
+        let sandbox = tokio::select! {
+            started = Box::pin(self.start(main)) => started?,
+            number = next_signal(&mut control) => return Ok(Exit::Signal(number)),
+        };
+        self.has_started.set(true);
+        self.state.set_notice(None);
+        status.started();
+
+        let terminal = Terminal::default();
+        let mut copying = Box::pin(async {
+            match manifest::is_interactive(&self.spec) {
+                true => copy_attached(&sandbox, &mut input, &output, &terminal).await,
+                false => copy_log(&sandbox, &output).await,
+            }
+        });
+        let mut is_copied = false;
+        let ended = tokio::select! {
+            ended = Box::pin(until_at_rest(&sandbox)) => ended,
+            never = async { copying.as_mut().await; is_copied = true; pending().await } => never,
+            never = Box::pin(forward_control(&sandbox, &mut control, &terminal)) => never,
+            never = server::serve(listener, Arc::new(RemoteBackend::new(&self.client, &sandbox))) => match never {},
+        };
+        self.state.mark_absent();
+        let pod = ended.ok_or_else(|| lost("it was deleted in the remote cluster"))?;
+        match (is_copied, manifest::is_stopped(&pod)) {
+            (true, _) => {}
+            // The log of a stopped pod has no end.
+            (false, true) => drop(timeout(ANSWER_MAX, copying).await),
+            (false, false) => copying.await,
+        }
+        Ok(manifest::exit_of(&pod))
+    }
+
+    /// Creates the pod, or starts the one that an earlier sandbox has left with its files.
+    async fn start(&self, main: &Exec) -> Result<Sandbox, Failure> {
+        let named = self.record.sandbox(&self.client);
+        // Tells an old cluster, a bad token and a missing permission before anything is created.
+        match retry(|| named.token(Duration::from_secs(1))).await {
+            Err(Error::Api(Api::Internal(detail))) if detail.reason == "UNIMPLEMENTED" => {
+                let message = "the remote cluster is older than Boss 0.3.0: upgrade it";
+                return Err(Failure::new(FailureKind::Other, message));
+            }
+            Ok(_) | Err(Error::NotFound(_)) => {}
+            Err(error) => return Err(refused(&error)),
+        }
+        let found = match retry(|| named.pod()).await {
+            Ok(pod) => Some(pod),
+            Err(Error::NotFound(_)) => None,
+            Err(error) => return Err(refused(&error)),
+        };
+        self.set_seen(found.is_some())?;
+        if found.is_none() && self.record.was_seen {
+            return Err(lost("its pod in the remote cluster was deleted, with its files"));
+        }
+        if self.record.has_secret {
+            self.create(self.secret(main)).await?;
+        }
+        if let Some(pod) = found {
+            let sandbox = Sandbox::of(&self.client, pod);
+            let options = StartOptions { awaits_attach: manifest::is_interactive(&self.spec) };
+            // Never repeated: the program may have run meanwhile.
+            Box::pin(sandbox.start(options)).await.map_err(|error| refused(&error))?;
+            return Ok(sandbox);
+        }
+        self.create(manifest::pod(&self.spec, &self.record).into_object()).await?;
+        let pod = retry(|| named.pod()).await.map_err(|error| refused(&error))?;
+        let sandbox = Sandbox::of(&self.client, pod);
+        self.set_seen(true)?;
+        retry(|| sandbox.wait_started()).await.map_err(|error| refused(&error))?;
+        Ok(sandbox)
+    }
+
+    fn set_seen(&self, was_seen: bool) -> io::Result<()> {
+        self.state.set_record(&Record { was_seen, ..self.record.clone() })
+    }
+
+    /// With the variables that this node has read from Secrets and ConfigMaps.
+    fn secret(&self, main: &Exec) -> v1::Object {
+        let pairs = main.env.iter().filter_map(|pair| pair.split_once('='));
+        let given = pairs.filter(|(name, _)| self.spec.given.iter().any(|it| it == name));
+        let data = given.map(|(name, value)| (name.to_owned(), Bytes::from(value.to_owned())));
+        let metadata = Some(manifest::metadata(&self.spec, &self.record));
+        v1::Secret { metadata, data: data.collect(), ..Default::default() }.into_object()
+    }
+
+    /// The name is this sandbox's alone, so an object that has it already is from an earlier attempt.
+    async fn create(&self, object: v1::Object) -> Result<(), Failure> {
+        match retry(|| self.client.create(object.clone()).err_into::<Error>()).await {
+            Ok(_) | Err(Error::Api(Api::AlreadyExists(_))) => Ok(()),
+            Err(error) => Err(refused(&error)),
+        }
+    }
+
+    /// Keeps the notice current, for ever.
+    async fn check_contact<T>(&self) -> T {
+        let sandbox = self.record.sandbox(&self.client);
+        loop {
+            let unknown =
+                |why: &str| Some(Notice::Unknown(format!("{why}; the pod may still run there")));
+            let starting = |why: String| (!self.has_started.get()).then_some(Notice::Starting(why));
+            let notice = match timeout(ANSWER_MAX, Box::pin(sandbox.pod())).await {
+                Ok(Ok(pod)) if PodPhase::of(&pod) == PodPhase::Unknown => {
+                    unknown("its node in the remote cluster does not answer")
+                }
+                Ok(Ok(pod)) => starting(pod.status.unwrap_or_default().message),
+                Ok(Err(Error::NotFound(_))) => starting(String::new()),
+                Ok(Err(error)) => unknown(&format!("the remote cluster says: {error}")),
+                Err(_elapsed) => unknown("the remote cluster cannot be reached"),
+            };
+            self.state.set_notice(notice.as_ref());
+            sleep(CHECK_INTERVAL).await;
+        }
+    }
+}
+
+fn lost(message: &str) -> Failure {
+    Failure::new(FailureKind::Lost, message)
+}
+
+fn refused(error: &Error) -> Failure {
+    let kind = match error {
+        Error::NotStarted(why) if why.exit_code == Some(127) => FailureKind::NotFound,
+        Error::NotStarted(why) if why.exit_code == Some(126) => FailureKind::NotExecutable,
+        _ => FailureKind::Other,
+    };
+    Failure::new(kind, format!("in the remote cluster: {error}"))
+}
+
+/// Repeats a call for as long as the cluster cannot be reached.
+async fn retry<T, F: Future<Output = Result<T, Error>>>(call: impl Fn() -> F) -> Result<T, Error> {
+    loop {
+        match Box::pin(call()).await {
+            Err(error) if error.is_transient() => sleep(RETRY_PAUSE).await,
+            done => return done,
+        }
+    }
+}
+
+/// `None` if the pod was deleted. Outlasts every other error, such as a token that has yet to be replaced.
+async fn until_at_rest(sandbox: &Sandbox) -> Option<v1::Pod> {
+    loop {
+        let watched = async {
+            let at_rest = |pod: &v1::Pod| manifest::is_at_rest(pod).then(|| pod.clone());
+            sandbox.watch_until(&sandbox.pod().await?, at_rest).await
+        };
+        match Box::pin(watched).await {
+            Ok(pod) => return Some(pod),
+            Err(Error::NotFound(_)) => return None,
+            Err(_) => sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+/// The next signal that would end a program.
+async fn next_signal(control: &mut mpsc::Receiver<Control>) -> i32 {
+    loop {
+        match control.recv().await {
+            Some(Control::Signal(libc::SIGWINCH | libc::SIGCONT | libc::SIGTSTP)) => {}
+            Some(Control::Signal(number)) => return number,
+            Some(Control::Resize(_) | Control::Detach) => {}
+            None => return pending().await,
+        }
+    }
+}
+
+/// The present connection to an interactive main process.
+type Terminal = RefCell<Option<boss_client::sandbox::Input>>;
+
+async fn forward_control<T>(
+    sandbox: &Sandbox,
+    control: &mut mpsc::Receiver<Control>,
+    terminal: &Terminal,
+) -> T {
+    while let Some(next) = control.recv().await {
+        match next {
+            Control::Signal(number) => drop(retry(|| sandbox.signal(number.cast_unsigned())).await),
+            Control::Resize(size) => {
+                let input = terminal.borrow().clone();
+                if let Some(input) = input {
+                    input.resize(size.rows, size.columns).await;
+                }
+            }
+            Control::Detach => {}
+        }
+    }
+    pending().await
+}
+
+/// Returns at the end of the log. After an interruption it goes on behind the last record.
+async fn copy_log(sandbox: &Sandbox, output: &mpsc::Sender<Output>) {
+    let mut last = None;
+    loop {
+        let copied = async {
+            let mut log =
+                sandbox.logs(LogOptions { follow: true, ..LogOptions::default() }).await?;
+            while let Some(record) = log.next().await? {
+                if last >= Some(record.sequence) {
+                    continue;
+                }
+                last = Some(record.sequence);
+                let end: &[u8] = if record.partial { b"" } else { b"\n" };
+                let bytes = [&record.content[..], end].concat().into();
+                let next = if record.stream == "stderr" {
+                    Output::Stderr(bytes)
+                } else {
+                    Output::Stdout(bytes)
+                };
+                let _ = output.send(next).await;
+            }
+            Ok(())
+        };
+        match Box::pin(copied).await {
+            Ok(()) | Err(Error::NotFound(_)) => return,
+            Err(_) => sleep(RETRY_PAUSE).await,
+        }
+    }
+}
+
+/// Returns when the process has ended. After an interruption it goes on with what the remote node still has.
+async fn copy_attached(
+    sandbox: &Sandbox,
+    input: &mut mpsc::Receiver<Input>,
+    output: &mpsc::Sender<Output>,
+    terminal: &Terminal,
+) {
+    let mut after = None;
+    loop {
+        let copied = async {
+            let size = rustix::termios::tcgetwinsize(io::stdout()).ok();
+            let size = size
+                .map(|it| v1::TerminalSize { rows: it.ws_row.into(), columns: it.ws_col.into() });
+            let mut process =
+                sandbox.attach(AttachOptions { size, after, ..Default::default() }).await?;
+            let offset = after.insert(process.begun().await?.map_or(0, |begun| begun.offset));
+            terminal.replace(Some(process.input()));
+            backend::exchange(&mut process, input, output, offset).await
+        };
+        match Box::pin(copied).await {
+            Ok(_) | Err(Error::NotFound(_) | Error::NotRunning(_)) => return,
+            Err(_) => sleep(RETRY_PAUSE).await,
+        }
+    }
+}

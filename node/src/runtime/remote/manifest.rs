@@ -1,0 +1,177 @@
+//! The pod that the other cluster is asked for, and what its status means. Pure.
+
+use boss_guest::protocol::{Exit, Failure, FailureKind};
+use boss_proto::{
+    annotations,
+    intent::{NetworkMode, PodPhase, RestartPolicy, SandboxClass},
+    v1,
+};
+use boss_sandbox::{
+    Spec, Workload,
+    container::{Container, Network, POD_ADDRESS},
+    spec::SANDBOX_ID_VARIABLE,
+};
+
+use super::state::Record;
+
+/// The label of remote pods and their Secrets, with the uid of the pod that they run for.
+const UID_LABEL: &str = "boss.dev/remote-of";
+/// The annotation with that pod's namespace and name.
+const NAME_ANNOTATION: &str = "boss.dev/remote-of";
+
+pub(super) fn metadata(spec: &Spec, record: &Record) -> v1::ObjectMeta {
+    v1::ObjectMeta {
+        namespace: record.namespace.clone(),
+        name: record.name.clone(),
+        labels: [(UID_LABEL.to_owned(), spec.id.uid.clone())].into(),
+        annotations: [(NAME_ANNOTATION.to_owned(), format!("{}/{}", spec.namespace, spec.name))]
+            .into(),
+        ..Default::default()
+    }
+}
+
+/// Whether the main process is followed by attaching to it; else by its log, which loses nothing while the connection is lost.
+pub(super) fn is_interactive(spec: &Spec) -> bool {
+    spec.attachment.terminal || spec.attachment.input
+}
+
+/// It has no secret in it. Restarts, probes and hooks stay with this node.
+pub(super) fn pod(spec: &Spec, record: &Record) -> v1::Pod {
+    let container = match &spec.workload {
+        Workload::Container(container) => (**container).clone(),
+        Workload::Process => Container::default(),
+    };
+    let mut metadata = metadata(spec, record);
+    if is_interactive(spec) {
+        metadata.annotations.insert(annotations::AWAITS_ATTACH.to_owned(), "true".to_owned());
+    }
+    let mode = if container.network == Network::Nat { NetworkMode::Nat } else { NetworkMode::None };
+    let groups = &container.security.groups;
+    let pod_spec = v1::PodSpec {
+        sandbox_class: SandboxClass::Container.to_string(),
+        restart_policy: RestartPolicy::Never.to_string(),
+        hostname: container.hostname.replace('.', "-"),
+        network: Some(v1::Network { mode: mode.to_string(), egress: container.egress.clone() }),
+        automount_service_account_token: Some(false),
+        security_context: (!groups.is_empty()).then(|| v1::PodSecurityContext {
+            supplemental_groups: groups.clone(),
+            ..Default::default()
+        }),
+        containers: vec![main_container(spec, record, &container)],
+        ..Default::default()
+    };
+    v1::Pod { metadata: Some(metadata), spec: Some(pod_spec), ..Default::default() }
+}
+
+fn main_container(spec: &Spec, record: &Record, container: &Container) -> v1::Container {
+    let secret_ref =
+        Some(v1::ObjectNameReference { name: record.name.clone(), ..Default::default() });
+    let from_secret = v1::EnvFromSource { secret_ref, ..Default::default() };
+    let is_own = |name: &String| name != SANDBOX_ID_VARIABLE && !spec.given.contains(name);
+    let security = &container.security;
+    let rlimit = |it: &boss_sandbox::spec::Rlimit| v1::Rlimit {
+        r#type: it.resource.clone(),
+        soft: it.soft,
+        hard: it.hard,
+    };
+    v1::Container {
+        name: "main".to_owned(),
+        image: container.image.clone(),
+        image_pull_policy: container.image_pull_policy.clone(),
+        command: Some(spec.program.clone()).filter(|it| !it.is_empty()).into_iter().collect(),
+        args: spec.args.clone(),
+        env: spec.env.iter().filter(|(name, _)| is_own(name)).map(variable).collect(),
+        env_from: record.has_secret.then_some(from_secret).into_iter().collect(),
+        working_dir: spec.working_dir.clone().unwrap_or_default(),
+        resources: Some(resources(spec)),
+        rlimits: spec.rlimits.iter().map(rlimit).collect(),
+        security_context: Some(v1::SecurityContext {
+            run_as_user: security.user,
+            run_as_group: security.group,
+            run_as_user_name: security.user_name.clone(),
+            run_as_non_root: security.never_root.then_some(true),
+            read_only_root_filesystem: security.read_only_root.then_some(true),
+            allow_privilege_escalation: security.no_new_privileges.then_some(false),
+            ..Default::default()
+        }),
+        stdin: spec.attachment.input,
+        stdin_once: spec.attachment.input_once,
+        tty: spec.attachment.terminal,
+        ..Default::default()
+    }
+}
+
+fn variable((name, value): &(String, String)) -> v1::EnvVar {
+    if value != POD_ADDRESS {
+        return v1::EnvVar { name: name.clone(), value: value.clone(), value_from: None };
+    }
+    let field = v1::FieldReference { field_path: "status.podIP".to_owned(), ..Default::default() };
+    let value_from = Some(v1::EnvVarSource { field_ref: Some(field), ..Default::default() });
+    v1::EnvVar { name: name.clone(), value: String::new(), value_from }
+}
+
+fn resources(spec: &Spec) -> v1::Resources {
+    let cpu = |millis: Option<u64>| millis.map(|it| format!("{it}m")).unwrap_or_default();
+    let bytes = |bytes: Option<u64>| bytes.map(|it| it.to_string()).unwrap_or_default();
+    let limits = &spec.limits;
+    v1::Resources {
+        requests: Some(v1::ResourceList {
+            cpu: cpu(limits.cpu_millis_requested),
+            ..Default::default()
+        }),
+        limits: Some(v1::ResourceList {
+            cpu: cpu(limits.cpu_millis_max),
+            memory: bytes(limits.memory_bytes_max),
+            disk: bytes(limits.disk_bytes_max),
+            ..Default::default()
+        }),
+    }
+}
+
+pub(super) fn is_stopped(pod: &v1::Pod) -> bool {
+    pod.status.as_ref().is_some_and(|status| status.reason == "Stopped")
+}
+
+/// Whether nothing of it runs, or will by itself.
+pub(super) fn is_at_rest(pod: &v1::Pod) -> bool {
+    is_stopped(pod) || PodPhase::of(pod).is_terminal()
+}
+
+/// How a pod that is at rest has ended.
+pub(super) fn exit_of(pod: &v1::Pod) -> Exit {
+    let status = pod.status.clone().unwrap_or_default();
+    let state = status.container_statuses.first().and_then(|it| it.state.as_ref());
+    match state.and_then(|state| state.terminated.as_ref()) {
+        Some(end) if end.reason == "OOMKilled" => Exit::OutOfMemory,
+        Some(end) if end.signal > 0 => Exit::Signal(end.signal.cast_signed()),
+        Some(end) if end.exit_code >= 0 => Exit::Code(end.exit_code),
+        _ => {
+            let message = format!("the remote cluster has ended it: {}", status.message);
+            Exit::Failed(Failure::new(FailureKind::Lost, message))
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_sandbox::SandboxId;
+
+    use super::*;
+
+    #[test]
+    fn what_comes_from_secrets_is_named_and_not_written_into_the_pod() {
+        let pair = |name: &str, value: &str| (name.to_owned(), value.to_owned());
+        let spec = Spec {
+            args: vec!["$(KEY)".to_owned()],
+            env: vec![pair("KEY", "overridden"), pair("A", "1"), pair(SANDBOX_ID_VARIABLE, "u-1")],
+            given: vec!["KEY".to_owned()],
+            ..Spec::empty(SandboxId { uid: "u".to_owned(), attempt: 1 })
+        };
+        let (namespace, name) = ("burst".to_owned(), "r".to_owned());
+        let pod = pod(&spec, &Record { namespace, name, was_seen: false, has_secret: true });
+        let container = pod.spec.unwrap().containers.remove(0);
+        assert_eq!(container.env, [variable(&pair("A", "1"))]);
+        assert_eq!(container.env_from[0].secret_ref.as_ref().unwrap().name, "r");
+        assert_eq!((container.command.len(), container.args), (0, spec.args));
+    }
+}

@@ -1,0 +1,193 @@
+//! The files in a remote sandbox's directory, which its follower and the agent share.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use boss_base::files::{PRIVATE, write_atomic};
+use boss_client::{Client, Config, Credentials, Endpoint, Sandbox, Source};
+use boss_proto::{key::Key, kind::Kind, labels, object::Resource, references::REMOTE_SECRET, v1};
+use boss_sandbox::files::{self, Plan};
+use serde::{Deserialize, Serialize};
+
+use crate::config;
+
+const SETTINGS: &str = "remote.json";
+/// On the disk, because the remote pod must be stopped and deleted also after a reboot, and after its Secret is gone.
+const TOKEN: &str = "remote-token";
+const NOTICE: &str = "remote-notice.json";
+/// The remote pod is known not to run.
+const ABSENT: &str = "remote-absent";
+/// The writable layer: whichever sandbox of the pod has it owns the remote pod, with its files.
+const LAYER: &str = "remote-pod";
+const RECORD: &str = "pod.json";
+
+/// What a namespace's Secret says.
+pub(super) struct Login {
+    token: Vec<u8>,
+    /// In the other cluster.
+    namespace: String,
+}
+
+/// Fixed when the sandbox is prepared.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Settings {
+    pub(super) cluster: config::Remote,
+    /// Where the Secret is; empty for the trial.
+    pub(super) local_namespace: String,
+    pub(super) remote_namespace: String,
+}
+
+/// The pod in the other cluster. Written before that is created.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct Record {
+    pub(super) namespace: String,
+    pub(super) name: String,
+    /// If not, a request to create it may still be on its way.
+    pub(super) was_seen: bool,
+    /// A Secret of the same name has the variables that come from Secrets and ConfigMaps.
+    pub(super) has_secret: bool,
+}
+
+impl Record {
+    pub(super) fn sandbox(&self, client: &Client) -> Sandbox {
+        Sandbox::named(client, &self.namespace, &self.name)
+    }
+}
+
+/// Why a sandbox whose follower has started is not simply running.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Notice {
+    /// The other cluster has not started it yet.
+    Starting(String),
+    /// It may run or not.
+    Unknown(String),
+}
+
+/// The directory of one sandbox.
+#[derive(Debug, Clone)]
+pub(crate) struct State {
+    dir: PathBuf,
+}
+
+/// An error is for the pod's status.
+pub(super) async fn read_login(client: &Client, namespace: &str) -> Result<Login, String> {
+    let key = Key::new(Kind::Secret, namespace, REMOTE_SECRET);
+    let problem = |what: String| {
+        format!(
+            "the Secret {REMOTE_SECRET} must have a token of the remote cluster in its key token: {what}"
+        )
+    };
+    let object = Box::pin(client.get(&key)).await.map_err(|error| problem(error.to_string()))?;
+    let value = |name: &str| {
+        let data = &v1::Secret::from_object(&object)?.data;
+        Some(data.get(name)?.trim_ascii().to_vec()).filter(|value| !value.is_empty())
+    };
+    let token = value("token").ok_or_else(|| problem("there is no such key".to_owned()))?;
+    let namespace = value("namespace").map(|name| String::from_utf8_lossy(&name).into_owned());
+    let namespace = namespace.unwrap_or_else(|| "default".to_owned());
+    labels::check_name(&namespace).map_err(|_| {
+        format!("the key namespace of the Secret {REMOTE_SECRET} is not a valid name")
+    })?;
+    Ok(Login { token, namespace })
+}
+
+impl State {
+    pub(crate) fn new(dir: &Path) -> Self {
+        Self { dir: dir.to_owned() }
+    }
+
+    pub(super) fn create(
+        &self,
+        cluster: &config::Remote,
+        local_namespace: &str,
+        login: Option<&Login>,
+    ) -> io::Result<()> {
+        if let Some(login) = login {
+            write_atomic(&self.dir.join(TOKEN), &login.token, PRIVATE)?;
+        }
+        let settings = Settings {
+            cluster: cluster.clone(),
+            local_namespace: local_namespace.to_owned(),
+            remote_namespace: login.map(|login| login.namespace.clone()).unwrap_or_default(),
+        };
+        self.set_notice(Some(&Notice::Starting(String::new())));
+        files::write(&self.dir, SETTINGS, &settings)
+    }
+
+    pub(super) fn settings(&self) -> io::Result<Settings> {
+        files::read(&self.dir, SETTINGS)?.ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    pub(super) fn plan(&self) -> io::Result<Plan> {
+        files::read(&self.dir, files::PLAN)?.ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+
+    /// A client of the other cluster. It reads the token again when that is refused.
+    pub(super) fn connect(&self) -> io::Result<Client> {
+        let Settings { cluster, local_namespace, .. } = self.settings()?;
+        let servers: Result<Vec<Endpoint>, _> =
+            cluster.servers.iter().map(|it| it.parse()).collect();
+        let credentials = match local_namespace.is_empty() {
+            true => Credentials::Anonymous,
+            false => Credentials::Token(Source::File(self.dir.join(TOKEN))),
+        };
+        let config =
+            servers.map(|servers| Config::new(servers, Source::File(cluster.ca), credentials));
+        config.and_then(Client::connect).map_err(io::Error::other)
+    }
+
+    /// Takes over a token that has replaced the one in the Secret. Without one, the old token stays.
+    pub(crate) async fn refresh_token(&self, local: &Client) {
+        let Ok(settings) = self.settings() else { return };
+        let path = self.dir.join(TOKEN);
+        if let Ok(login) = read_login(local, &settings.local_namespace).await
+            && fs::read(&path).is_ok_and(|old| old != login.token)
+            && let Err(error) = write_atomic(&path, &login.token, PRIVATE)
+        {
+            tracing::warn!(%error, "cannot keep the new token of the remote cluster");
+        }
+    }
+
+    pub(super) fn layer(&self) -> PathBuf {
+        self.dir.join(LAYER)
+    }
+
+    pub(super) fn record(&self) -> io::Result<Option<Record>> {
+        files::read(&self.layer(), RECORD)
+    }
+
+    /// The plan is made durable first: an agent that finds none after a power cut would start a second copy.
+    pub(super) fn set_record(&self, record: &Record) -> io::Result<()> {
+        fs::File::open(self.dir.join(files::PLAN))?.sync_all()?;
+        for directory in self.dir.ancestors().take(3) {
+            boss_base::files::sync_directory(directory)?;
+        }
+        files::write(&self.layer(), RECORD, record)
+    }
+
+    pub(crate) fn notice(&self) -> Option<Notice> {
+        files::read(&self.dir, NOTICE).ok().flatten()
+    }
+
+    /// Only the pod's status depends on it.
+    pub(super) fn set_notice(&self, notice: Option<&Notice>) {
+        if self.notice().as_ref() != notice {
+            let _ = match notice {
+                Some(notice) => files::write_for_this_boot(&self.dir, NOTICE, notice),
+                None => fs::remove_file(self.dir.join(NOTICE)),
+            };
+        }
+    }
+
+    /// Whether the remote pod is known not to run, or the sandbox has been removed.
+    pub(crate) fn is_absent(&self) -> bool {
+        self.dir.join(ABSENT).exists() || !self.dir.exists()
+    }
+
+    /// Without the mark, the other cluster is asked once more.
+    pub(super) fn mark_absent(&self) {
+        let _ = fs::write(self.dir.join(ABSENT), b"");
+    }
+}

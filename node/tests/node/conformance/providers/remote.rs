@@ -1,0 +1,90 @@
+//! The provider `remote`, with a local cluster as the other one. That cluster also holds the Secret with its own token.
+
+use std::{
+    fs,
+    net::{Ipv4Addr, TcpListener},
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use boss_client::{Client, Config, Credentials, Source};
+use boss_node::config::Remote;
+use boss_proto::{object::Resource, references::REMOTE_SECRET, v1};
+
+use super::super::*;
+use crate::support::sandboxes::BOSS_NODE;
+
+/// Stops the cluster when it is dropped.
+struct DevCluster(PathBuf);
+
+impl DevCluster {
+    /// Leaves its address in the file `server`, and an administrator's token in `token`.
+    fn start(root: &Path) -> Self {
+        let cluster = Self(root.join("far"));
+        // Below the ports that the kernel hands out.
+        let is_free = |first: &u16| {
+            (*first..first + 10).all(|port| TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok())
+        };
+        let mut candidates = std::iter::repeat_with(|| 10 * rand::random_range(1_000..1_500));
+        let port = candidates.find(is_free).unwrap().to_string();
+        let up = ["dev", "up", "--detach", "--no-context", "--servers", "1", "--base-port", &port];
+        assert!(cluster.bossctl(&up));
+        fs::write(root.join("server"), format!("127.0.0.1:{port}")).unwrap();
+        fs::write(root.join("image.tar"), container_node::busybox_image()).unwrap();
+        assert!(cluster.bossctl(&["image", "import", "image.tar"]));
+        let token =
+            ["token", "create", "--user", "near", "--group", "system:admins", "--out", "token"];
+        assert!(cluster.bossctl(&token));
+        cluster
+    }
+
+    fn bossctl(&self, args: &[&str]) -> bool {
+        let mut command = Command::new(Path::new(BOSS_NODE).with_file_name("bossctl"));
+        command.args(args).current_dir(self.0.parent().unwrap());
+        command.env("BOSS_DEV_DIR", &self.0).env("BOSS_DETECT_PROVIDERS", "false");
+        command.env("BOSS_CONFIG", self.0.join("bossctl.toml"));
+        command.status().unwrap().success()
+    }
+}
+
+impl Drop for DevCluster {
+    fn drop(&mut self) {
+        self.bossctl(&["dev", "down"]);
+    }
+}
+
+async fn fixture(test: &'static str) -> Option<Fixture> {
+    let mut setup = Setup::new();
+    setup.hold(DevCluster::start);
+    let read = |name: &str| fs::read_to_string(setup.root.join(name)).unwrap();
+    let (server, token, ca) = (read("server"), read("token"), setup.root.join("far/pki/ca.crt"));
+    let credentials = Credentials::Token(Source::Inline(token.clone()));
+    let config = Config::new(vec![server.parse().unwrap()], Source::File(ca.clone()), credentials);
+    let client = Client::connect(config).unwrap();
+    let namespace = container_node::spec("any", "true", &[]).namespace;
+    let metadata =
+        v1::ObjectMeta { namespace, name: REMOTE_SECRET.to_owned(), ..Default::default() };
+    let string_data = [("token".to_owned(), token)].into();
+    let secret = v1::Secret { metadata: Some(metadata), string_data, ..Default::default() };
+    match client.create(secret.into_object()).await {
+        Ok(_) | Err(boss_client::Error::AlreadyExists(_)) => {}
+        Err(error) => panic!("{error}"),
+    }
+    setup.options.client = Some(client);
+    setup.options.providers.remote = Some(Remote { servers: vec![server], ca });
+    Some(setup.open("remote", container_node::spec, test).await)
+}
+
+slow_suite!("remote";
+    short: [
+        lifecycle::a_healthy_provider_says_what_it_can,
+        lifecycle::a_sandbox_goes_from_nothing_to_nothing,
+        output::both_streams_are_kept_apart_up_to_their_last_byte,
+        exec::a_command_gets_all_its_input_and_its_outputs_stay_apart,
+        files::a_file_goes_in_and_out_unchanged,
+    ];
+    groups: [
+        lifecycle, ownership, output, exits, pod_limits, adoption, stop, exec, attach, terminals, sessions,
+        files, ports, usage,
+    ]
+);
