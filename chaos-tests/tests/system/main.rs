@@ -24,6 +24,7 @@ mod hash_check;
 mod joining;
 mod large_objects;
 mod leases;
+mod lifetimes;
 mod linearizability;
 mod load;
 mod manual;

@@ -1,0 +1,177 @@
+//! Lifetimes of sandboxes on a whole cluster: expiry, leases and recovery, while the leader, agents and nodes fail.
+
+mod suspension;
+
+use std::time::Duration;
+
+use boss_base::clock::{Clock, SystemClock};
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Cluster, Spec},
+    look,
+    manifests::{role_for, shell_pod},
+    wait,
+};
+use boss_client::{
+    Client, Query, Sandbox,
+    sandbox::{Command, Error, Failure, StartOptions},
+};
+use boss_proto::{
+    kind::Kind,
+    lifetime::{self, InfrastructureFailure},
+    object::Resource,
+    v1,
+};
+
+const READY_MAX: Duration = Duration::from_secs(60);
+const HOUR: Duration = Duration::from_secs(3_600);
+
+fn shell(script: &str) -> Command {
+    Command::new(["/bin/sh", "-c", script])
+}
+
+async fn ready(client: &Client, pod: v1::Pod) -> Sandbox {
+    let sandbox = Sandbox::create(client, pod).await.expect("the administrator may");
+    sandbox.wait_ready(READY_MAX).await.expect("it starts");
+    sandbox
+}
+
+fn sleeper(name: &str, change: impl FnOnce(&mut v1::PodSpec)) -> v1::Pod {
+    let mut pod = shell_pod(name, "echo started; exec sleep 600");
+    change(pod.spec.get_or_insert_default());
+    pod
+}
+
+fn expiry(after_seconds: u32, action: &str) -> Option<v1::Expiry> {
+    Some(v1::Expiry { expires_at: None, after_seconds, action: action.to_owned() })
+}
+
+/// The reasons of the events about pods of this name.
+async fn events(client: &Client, name: &str) -> Vec<String> {
+    let listed = client.list(&Query::all(Kind::Event)).await.expect("the administrator may");
+    let all = listed.objects.iter().filter_map(v1::Event::from_object);
+    let is_about = |it: &&v1::Event| it.involved_object.as_ref().is_some_and(|it| it.name == name);
+    all.filter(is_about).map(|event| event.reason.clone()).collect()
+}
+
+async fn wait_for_event(cluster: &Cluster, client: &Client, name: &str, reason: &str) {
+    let is_there = async || {
+        let reasons = events(client, name).await;
+        wait::holds(reasons.iter().any(|it| it == reason), format!("{reasons:?}"))
+    };
+    cluster.wait(format!("pod {name} has the event {reason}"), is_there).await;
+}
+
+async fn wait_for_reason(cluster: &Cluster, name: &str, reason: &str) -> v1::Pod {
+    let has_it = |pod: &v1::Pod| {
+        let is_so = pod.status.as_ref().is_some_and(|status| status.reason == reason);
+        wait::holds(is_so, "not yet").map(|()| pod.clone())
+    };
+    cluster.wait_for_pod(name, reason, has_it).await
+}
+
+#[track_caller]
+fn assert_failure<T: std::fmt::Debug>(result: Result<T, Error>, expected: InfrastructureFailure) {
+    let is_it = matches!(&result, Err(Error::Infrastructure(Failure { reason, .. })) if *reason == expected);
+    assert!(is_it, "{result:?} is not {expected}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pods_expire_as_they_say_across_a_new_leader_and_a_new_agent() {
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 1, ..Spec::default() }).await;
+    let leader = cluster.leader().await;
+    let client = cluster.client(leader % 3 + 1);
+    let bossctl = Bossctl::of(&cluster);
+    let mut all = Vec::new();
+    for (name, action) in [("gone", ""), ("record", "Stop"), ("later", "Delete")] {
+        all.push(ready(&client, sleeper(name, |spec| spec.expiry = expiry(600, action))).await);
+    }
+    let [gone, record, later] = &all[..] else { unreachable!() };
+    Box::pin(only_who_may_delete_a_pod_shortens_its_life(&cluster, gone)).await;
+    let process = look::process_of(&gone.pod().await.unwrap()).expect("it runs");
+
+    gone.set_expiry(expiry(3, "")).await.unwrap();
+    record.set_expiry(expiry(3, "Stop")).await.unwrap();
+    let end = later.extend(HOUR).await.unwrap().expect("it expires");
+    assert_eq!(later.extend(HOUR / 2).await.unwrap(), Some(end), "it is never shortened");
+    cluster.kill_server(leader);
+    cluster.kill_node(0);
+    cluster.start_node(0);
+
+    assert_failure(gone.wait_result().await, InfrastructureFailure::Expired);
+    cluster.wait_until_gone::<v1::Pod>("default", "gone").await;
+    assert!(!process.is_alive());
+    assert_failure(gone.run(shell("true"), 64).await, InfrastructureFailure::Expired);
+
+    wait_for_reason(&cluster, "record", "Stopped").await;
+    assert_failure(record.run(shell("true"), 64).await, InfrastructureFailure::Expired);
+    assert!(bossctl.succeed(&["get", "pod", "record"]).await.contains(" Expired "));
+    assert_eq!(bossctl.succeed(&["logs", "record"]).await, "started\n");
+    assert!(bossctl.succeed(&["extend", "record", "1h"]).await.contains("expires at"));
+    assert!(record.start(StartOptions::default()).await.unwrap());
+    assert_eq!(record.failure().await.unwrap(), None);
+
+    // Within the minute before its time.
+    let expires_at = Some(lifetime::timestamp(SystemClock.unix_millis() + 55_000));
+    later.set_expiry(Some(v1::Expiry { expires_at, ..Default::default() })).await.unwrap();
+    wait_for_event(&cluster, &client, "later", "Expiring").await;
+
+    let line = "run --class process --expires 2s --on-expiry stop sleep 600";
+    let output = bossctl.run(&line.split(' ').collect::<Vec<_>>()).await;
+    assert!(output.code == 125 && output.stderr.contains("Expired: "), "{output:?}");
+}
+
+async fn only_who_may_delete_a_pod_shortens_its_life(cluster: &Cluster, sandbox: &Sandbox) {
+    let (role, binding) = role_for("ann", &["get", "patch", "update"], &["pods"]);
+    cluster.admin().create(role).await.expect("the administrator may");
+    cluster.admin().create(binding).await.expect("the administrator may");
+    let hers = Sandbox::of(&cluster.client_of("ann", 1), sandbox.pod().await.unwrap());
+    hers.extend(HOUR).await.expect("she may change it");
+    let shortened = hers.set_expiry(expiry(1, "")).await;
+    assert!(matches!(shortened, Err(Error::PermissionDenied(_))), "{shortened:?}");
+    assert!(matches!(hers.reset().await, Err(Error::PermissionDenied(_))));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_pod_of_a_lost_node_stays_failed_or_is_recreated_and_a_leased_one_ends_with_its_client() {
+    let mut cluster = Cluster::start(Spec { servers: 1, nodes: 2, ..Spec::default() }).await;
+    let client = cluster.client(1);
+    let bossctl = Bossctl::of(&cluster);
+    bossctl.succeed(&["cordon", cluster.node_name(1)]).await;
+    let recovery = v1::Recovery { policy: "Recreate".into(), after_seconds: Some(1), reset: false };
+    let moving = ready(&client, sleeper("moving", |spec| spec.recovery = Some(recovery))).await;
+    let staying = ready(&client, sleeper("staying", |_| {})).await;
+    let old = look::process_of(&moving.pod().await.unwrap()).expect("it runs");
+    bossctl.succeed(&["uncordon", cluster.node_name(1)]).await;
+    bossctl.succeed(&["cordon", cluster.node_name(0)]).await;
+    cluster.kill_node(0);
+
+    let line = "run --class process --name leased --lease=3s sleep 600";
+    let run = bossctl.start(&line.split(' ').collect::<Vec<_>>(), None);
+    let leased = look::process_of(&cluster.wait_for_phase("leased", "Running").await).unwrap();
+    assert_failure(staying.wait_result().await, InfrastructureFailure::NodeLost);
+    assert!(leased.is_alive(), "its client has renewed the lease");
+    run.process().kill_now();
+
+    let is_new = |pod: &v1::Pod| {
+        let said = &pod.metadata.as_ref().unwrap().annotations;
+        wait::holds(said.get(lifetime::RECREATED_FOR).is_some_and(|it| it == "NodeLost"), "not yet")
+    };
+    cluster.wait_for_pod("moving", "is recreated", is_new).await;
+    let new = cluster.wait_for_phase("moving", "Running").await;
+    assert_eq!(new.spec.unwrap().node_name, cluster.node_name(1));
+    wait_for_event(&cluster, &client, "moving", "Recreated").await;
+    assert_failure(moving.run(shell("true"), 64).await, InfrastructureFailure::NodeLost);
+    assert!(moving.pod().await.unwrap_err().to_string().contains("without its files"));
+
+    assert!(bossctl.succeed(&["ps", "-a"]).await.contains("Unknown (NodeLost)"));
+    bossctl.succeed(&["reset", "staying"]).await;
+    let new = cluster.wait_for_phase("staying", "Running").await;
+    assert_eq!(new.spec.unwrap().node_name, cluster.node_name(1));
+
+    cluster.start_node(0);
+    let has_ended = async || wait::holds(!old.is_alive(), "it runs");
+    cluster.wait("the node stops the pod that was replaced", has_ended).await;
+    cluster.wait_until_gone::<v1::Pod>("default", "leased").await;
+    assert!(!leased.is_alive());
+}

@@ -1,0 +1,255 @@
+//! Containers that are suspended on request and while idle, on one cluster with pod networks.
+
+use std::{fs, path::Path};
+
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Apart, Cluster, Spec, Where},
+    http, look, needs,
+    net::{self, Host},
+    wait,
+};
+use boss_client::{
+    Client, Sandbox,
+    sandbox::{Error, StartOptions},
+};
+use boss_proto::{
+    lifetime::{self, InfrastructureFailure},
+    manifest,
+    object::Resource,
+    v1,
+};
+use futures_util::future::join_all;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+
+use super::{
+    READY_MAX, assert_failure, events, expiry, ready, shell, wait_for_event, wait_for_reason,
+};
+
+const SERVER: &str = "command: [busybox, httpd, -f, -p, '8080', -h, /etc]";
+const SLEEPER: &str = "command: [sleep, '600']";
+/// It would restart a container that is probed while it is frozen.
+const PROBE: &str = "livenessProbe: {httpGet: {port: 8080, path: /hostname}, periodSeconds: 1, timeoutSeconds: 3, failureThreshold: 1, initialDelaySeconds: 1}";
+const IDLE: &str = "idle: {afterSeconds: 1}";
+
+fn object(text: &str) -> v1::Object {
+    manifest::from_yaml(&format!("apiVersion: boss.dev/v1\n{text}")).unwrap().remove(0)
+}
+
+fn pod(name: &str, spec: &str, container: &str) -> v1::Pod {
+    let text = format!(
+        "kind: Pod\nmetadata: {{name: {name}, namespace: default, labels: {{app: {name}}}}}\n\
+         spec: {{network: {{mode: nat}}, terminationGracePeriodSeconds: 600, \
+         containers: [{{name: main, image: localhost/shell, imagePullPolicy: Never, {container}}}], {spec}}}"
+    );
+    v1::Pod::try_from_object(object(&text)).unwrap()
+}
+
+/// As the kernel says it, of either freezer.
+fn is_frozen(pod: &v1::Pod) -> bool {
+    let pid = look::process_of(pod).expect("it has a process").pid;
+    let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).expect("it is alive");
+    let paths = groups.lines().filter_map(|line| line.split_once(":/").map(|(_, path)| path));
+    paths.flat_map(|path| ["", "unified", "freezer"].map(|tree| (tree, path))).any(
+        |(tree, path)| {
+            let group = Path::new("/sys/fs/cgroup").join(tree).join(path);
+            let says =
+                |file, word| fs::read_to_string(group.join(file)).is_ok_and(|it| it.contains(word));
+            says("cgroup.events", "frozen 1") || says("freezer.state", "FROZEN")
+        },
+    )
+}
+
+async fn wait_until_idle(cluster: &Cluster, name: &str) -> v1::Pod {
+    let is_idle = |pod: &v1::Pod| {
+        let is_so = lifetime::suspension(pod) == Some(lifetime::Suspension::Idle) && is_frozen(pod);
+        wait::holds(is_so, "it is awake").map(|()| pod.clone())
+    };
+    cluster.wait_for_pod(name, "is idle", is_idle).await
+}
+
+async fn output(sandbox: &Sandbox, script: &str) -> String {
+    let output = sandbox.run(shell(script), 1 << 10).await.expect("it answers");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[test]
+fn containers_are_suspended_woken_adopted_and_ended() {
+    if !needs::are_met(&[]) {
+        return;
+    }
+    let spec =
+        Spec { servers: 1, nodes: 1, place: Where::Apart(Apart::default()), ..Spec::default() };
+    let all = async || {
+        let mut cluster = crate::containers::cluster(spec).await;
+        let client = cluster.client(1);
+        // Each has pods of its own, and mostly waits.
+        let (web, paused, ..) = tokio::join!(
+            Box::pin(any_use_wakes_an_idle_pod(&cluster, &client)),
+            Box::pin(a_suspended_pod_keeps_its_memory_and_frees_its_cpu(&cluster, &client)),
+            Box::pin(a_busy_pod_is_not_idle(&cluster, &client)),
+            Box::pin(lost_files_and_memory_are_reported(&cluster, &client)),
+        );
+        Box::pin(a_new_agent_takes_over_frozen_pods(&mut cluster, &web, &paused)).await;
+    };
+    net::on_own_machine(async || Box::pin(all()).await).expect("root may do this");
+}
+
+async fn any_use_wakes_an_idle_pod(cluster: &Cluster, client: &Client) -> Sandbox {
+    let service = "kind: Service\nmetadata: {name: web, namespace: default}\n\
+                   spec: {type: NodePort, selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}";
+    let service = v1::Service::try_from_object(client.create(object(service)).await.unwrap());
+    let port = service.unwrap().spec.unwrap().ports[0].node_port;
+    let web = ready(client, pod("web", IDLE, &format!("{SERVER}, {PROBE}"))).await;
+    let sleep = async || wait_until_idle(cluster, "web").await;
+
+    sleep().await;
+    web.wait_ready(READY_MAX).await.expect("an idle pod is ready");
+    let answers = join_all((0..20).map(|_| output(&web, "hostname")));
+    assert_eq!(answers.await, ["web\n"; 20]);
+
+    sleep().await;
+    web.write_file("/etc/note", b"awake").await.expect("it is woken");
+
+    sleep().await;
+    let mut stream = web.dial(8080).await.expect("it is woken");
+    stream.write_all(b"GET /note HTTP/1.0\r\n\r\n").await.unwrap();
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer).await.unwrap();
+    assert!(answer.ends_with("awake"), "{answer}");
+    drop(stream);
+
+    sleep().await;
+    let address = format!("{}:{port}", Host::node(0).address());
+    let answer = http::get(&address, "/note").await;
+    assert_eq!(answer.expect("the Service leads to it").1, "awake");
+
+    sleep().await;
+    assert!(web.resume().await.unwrap());
+    assert!(!events(client, "web").await.contains(&"Unhealthy".to_owned()));
+    web
+}
+
+async fn a_busy_pod_is_not_idle(cluster: &Cluster, client: &Client) {
+    let spin = "command: [sh, -c, 'while :; do :; done'], resources: {limits: {cpu: 200m}}";
+    let computing = ready(client, pod("computing", "idle: {afterSeconds: 2, cpu: 5m}", spin)).await;
+    let running = ready(client, pod("running", "", SLEEPER)).await;
+    let connected = ready(client, pod("connected", "", SERVER)).await;
+    let mut command = running.spawn(shell("echo; sleep 600")).await.unwrap();
+    command.next().await.expect("it runs");
+    let listens = async || connected.dial(8080).await;
+    let connection = cluster.wait("the server listens", listens).await;
+    for sandbox in [&running, &connected] {
+        let idle = v1::IdlePolicy { after_seconds: 1, cpu: String::new() };
+        sandbox.set_idle(Some(idle)).await.unwrap();
+    }
+
+    ready(client, pod("unused", "idle: {afterSeconds: 4}", SLEEPER)).await;
+    wait_for_reason(cluster, "unused", "Idle").await;
+    for name in ["computing", "running", "connected"] {
+        assert!(!events(client, name).await.contains(&"Suspended".to_owned()), "{name}");
+    }
+    computing.remove(Some(0)).await.unwrap();
+    drop((command, connection));
+    for name in ["running", "connected"] {
+        wait_until_idle(cluster, name).await;
+    }
+    // The grace period is longer than the test waits: only a thawed process gets the signal.
+    running.stop(None).await.expect("a frozen pod stops");
+    connected.remove(Some(0)).await.expect("a frozen pod is killed");
+}
+
+async fn a_suspended_pod_keeps_its_memory_and_frees_its_cpu(
+    cluster: &Cluster,
+    client: &Client,
+) -> Sandbox {
+    let bossctl = Bossctl::of(cluster);
+    let node = cluster.admin().get::<v1::Node>("", cluster.node_name(0)).await.unwrap();
+    let cpu = node.status.unwrap().allocatable.unwrap().cpu;
+    let millis = cpu.parse::<boss_proto::quantity::MilliCpu>().unwrap().0 * 6 / 10;
+    let large = format!("resources: {{requests: {{cpu: {millis}m}}}}");
+    let paused = ready(client, pod("paused", "", &format!("{SERVER}, {PROBE}, {large}"))).await;
+    let before = look::process_of(&paused.pod().await.unwrap()).unwrap();
+
+    assert_eq!(bossctl.succeed(&["suspend", "paused"]).await, "paused\n");
+    let suspended = paused.pod().await.unwrap();
+    assert!(is_frozen(&suspended));
+    assert_eq!(look::condition(&suspended, "Ready").unwrap().status, "False");
+    assert!(bossctl.succeed(&["get", "pod", "paused"]).await.contains(" Suspended "));
+    for refused in
+        [paused.run(shell("true"), 64).await.map(drop), paused.dial(8080).await.map(drop)]
+    {
+        assert!(matches!(refused, Err(Error::Suspended(_))), "{refused:?}");
+    }
+
+    let other = ready(client, pod("other", "", &format!("{SLEEPER}, {large}"))).await;
+    let refused = bossctl.run(&["resume", "paused"]).await;
+    let names_next_step =
+        refused.stderr.contains("too little room") && refused.stderr.contains("try: ");
+    assert!(refused.code != 0 && names_next_step, "{refused:?}");
+    assert!(is_frozen(&suspended));
+
+    other.set_expiry(expiry(1, "Suspend")).await.unwrap();
+    wait_for_reason(cluster, "other", "Suspended").await;
+    bossctl.succeed(&["resume", "paused"]).await;
+    assert_eq!(output(&paused, "hostname").await, "paused\n");
+    let resumed = paused.wait_ready(READY_MAX).await.unwrap();
+    assert_eq!(look::process_of(&resumed).unwrap().pid, before.pid);
+    other.remove(None).await.expect("a frozen pod gets its signal");
+    paused
+}
+
+async fn lost_files_and_memory_are_reported(cluster: &Cluster, client: &Client) {
+    let script = "command: [sh, -c, 'until [ -e /end ]; do sleep 0.1; done']";
+    let restarting = ready(client, pod("restarting", "restartPolicy: Always", script)).await;
+    restarting.stop(Some(0)).await.unwrap();
+    restarting.start(StartOptions::default()).await.unwrap();
+    assert_eq!(restarting.files_reset_at().await.unwrap(), None, "a stop keeps the files");
+    // The container may end before the answer.
+    let _ = restarting.write_file("/end", b"").await;
+    wait_for_event(cluster, client, "restarting", "FilesReset").await;
+    let is_reset = async || restarting.files_reset_at().await.unwrap().ok_or("not yet");
+    cluster.wait("its status says so", is_reset).await;
+
+    let old = ready(client, pod("old", "", SLEEPER)).await;
+    old.write_file("/file", b"").await.unwrap();
+    let new = old.reset().await.unwrap();
+    let said = new.wait_ready(READY_MAX).await.unwrap().metadata.unwrap().annotations;
+    assert_eq!(said[lifetime::REPLACES], old.uid().unwrap().as_str());
+    assert_eq!(output(&new, "[ -e /file ] || echo fresh").await, "fresh\n");
+    assert!(matches!(old.run(shell("true"), 64).await, Err(Error::NotFound(_))));
+
+    let grow =
+        "command: [sh, -c, 'x=x; while :; do x=$x$x; done'], resources: {limits: {memory: 32Mi}}";
+    let growing = Sandbox::create(client, pod("growing", "", grow)).await.unwrap();
+    assert_failure(growing.wait_result().await, InfrastructureFailure::OutOfMemory);
+    assert_eq!(growing.wait_exit().await.unwrap(), 137);
+    let exiting =
+        Sandbox::create(client, pod("exiting", "", "command: [sh, -c, 'exit 137']")).await;
+    assert_eq!(exiting.unwrap().wait_result().await.unwrap(), 137);
+}
+
+async fn a_new_agent_takes_over_frozen_pods(
+    cluster: &mut Cluster,
+    web: &Sandbox,
+    paused: &Sandbox,
+) {
+    paused.suspend().await.unwrap();
+    let frozen = [wait_until_idle(cluster, "web").await, paused.pod().await.unwrap()];
+    cluster.kill_node(0);
+    cluster.start_node(0);
+    let is_refused = async || {
+        let ran = paused.run(shell("true"), 64).await;
+        wait::holds(matches!(ran, Err(Error::Suspended(_))), format!("{ran:?}"))
+    };
+    cluster.wait("the new agent refuses commands, too", is_refused).await;
+    assert!(frozen.iter().all(is_frozen));
+
+    assert_eq!(output(web, "cat /etc/note").await, "awake");
+    assert!(paused.resume().await.unwrap());
+    assert_eq!(output(paused, "hostname").await, "paused\n");
+    for (sandbox, before) in [web, paused].into_iter().zip(&frozen) {
+        let now = sandbox.wait_ready(READY_MAX).await.unwrap();
+        assert_eq!(look::process_of(&now).unwrap().pid, look::process_of(before).unwrap().pid);
+    }
+}
