@@ -18,6 +18,7 @@ mod setting;
 mod spread;
 mod starts;
 mod tunnels;
+mod waking;
 mod whole_command;
 mod wrk;
 
@@ -37,3 +38,4 @@ pub use revoking::{Revoking, measure_revoking};
 pub use setting::Setting;
 pub use spread::Spread;
 pub use tunnels::{Tunnels, measure_tunnels};
+pub use waking::{Waking, measure_waking};

@@ -12,7 +12,7 @@ use boss_chaos_tests::{
         By, ContainerLoad, NetworkLoad, PlacingLoad, measure_claims, measure_containers,
         measure_failover, measure_idle, measure_judging, measure_kubernetes, measure_networks,
         measure_overload, measure_placing, measure_pod_start, measure_proxy, measure_restarting,
-        measure_revoking, measure_tunnels,
+        measure_revoking, measure_tunnels, measure_waking,
     },
     cluster::Spec,
     versus::{self, Load},
@@ -68,6 +68,12 @@ enum What {
         /// Claims of concurrent callers; at most 10000.
         #[arg(long, default_value_t = 3_000)]
         many: u32,
+    },
+    /// From a frozen container to its first answer, beside `docker unpause`.
+    Wake {
+        /// Of each kind of wake.
+        #[arg(long, default_value_t = 100)]
+        runs: usize,
     },
     /// Create of a process pod to Running.
     PodStart {
@@ -240,10 +246,11 @@ async fn main() -> ExitCode {
     let todo = match args.what {
         What::All => {
             vec![
-                What::PodStart { pods: 100 },
-                What::Idle { minutes: 3 },
-                What::Failover { runs: 20, by: By::Kill },
-            ]
+                    What::Wake { runs } => text_only(measure_waking(spec, runs).await?.to_string()),
+            What::PodStart { pods: 100 },
+                    What::Idle { minutes: 3 },
+                    What::Failover { runs: 20, by: By::Kill },
+                ]
         }
         one => vec![one],
     };
