@@ -132,6 +132,7 @@ pages! {
     pods_are_run_and_looked_into: "pods",
     sandboxes_are_claimed_from_a_pool: "pools",
     policies_and_quotas_hold: "policies",
+    sandboxes_expire_sleep_and_are_reset: "sandboxes",
     secrets_are_kept_and_sealed_anew: "secrets",
     files_are_kept_copied_and_moved: "storage",
     trouble_is_found: "trouble",
