@@ -21,7 +21,7 @@ use tokio::{
 };
 
 use crate::{
-    descriptors,
+    commands, descriptors,
     files::{self, Exit, ExitKind},
     stdio::TerminalSize,
     wire,
@@ -142,6 +142,8 @@ pub enum Request {
         /// Its number.
         number: i32,
     },
+    /// About a command that outlives its client.
+    Command(commands::Request),
 }
 
 impl Request {
@@ -180,6 +182,8 @@ pub enum Report {
     LogGrew,
     /// How the program ended that this peer had run.
     Ran(ExitKind),
+    /// The answer to [`Request::Command`].
+    Command(Result<u64, commands::Refusal>),
 }
 
 /// A Unix socket's address has room for 107 bytes only; through the directory's descriptor any path fits.
@@ -223,7 +227,7 @@ impl Connection {
             match self.next().await? {
                 Some(Report::Running(greeting)) => return Ok(Some(greeting)),
                 Some(Report::Ended(_)) | None => return Ok(None),
-                Some(Report::Starting | Report::LogGrew | Report::Ran(_)) => {}
+                Some(Report::Starting | Report::LogGrew | Report::Ran(_) | Report::Command(_)) => {}
             }
         }
     }

@@ -1,10 +1,11 @@
 //! The helper process of a copy: it takes on the files, user and permissions that `exec` has in a sandbox, whether that runs or
-//! not, and packs or unpacks an archive. Knows no agent.
+//! not, and packs or unpacks an archive, or performs a file operation. Knows no agent.
 
 use std::{
     ffi::{OsStr, OsString},
-    fs,
+    fs::{self, File},
     io::{self, Read, Write},
+    os::fd::AsFd,
     path::{Path, PathBuf},
     process::ExitCode,
 };
@@ -35,10 +36,13 @@ pub enum Operation {
     UnpackInto,
     /// They go, with all that other users of the container have made.
     Remove,
+    /// The file operation that comes first on standard input, which is a socket for its input and output.
+    Serve,
 }
 
 impl Operation {
-    const ALL: [Self; 4] = [Self::Pack, Self::UnpackAs, Self::UnpackInto, Self::Remove];
+    const ALL: [Self; 5] =
+        [Self::Pack, Self::UnpackAs, Self::UnpackInto, Self::Remove, Self::Serve];
 
     fn as_str(self) -> &'static str {
         match self {
@@ -46,6 +50,7 @@ impl Operation {
             Self::UnpackAs => "as",
             Self::UnpackInto => "into",
             Self::Remove => "away",
+            Self::Serve => "serve",
         }
     }
 }
@@ -96,6 +101,10 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     let operation = Operation::ALL.into_iter().find(|it| operation == OsStr::new(it.as_str()));
     let running = serde_json::from_slice::<Option<Running>>(running.as_encoded_bytes());
     let (Some(operation), Ok(running)) = (operation, running) else { return ExitCode::from(2) };
+    if operation == Operation::Serve {
+        return serve(Path::new(dir), running.as_ref())
+            .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS);
+    }
     let (code, text) = match copy(Path::new(dir), operation, Path::new(path), running.as_ref()) {
         Ok(Totals { entries, bytes, skipped }) => (0, format!("{entries} {bytes} {skipped}")),
         Err(error) => (1, error.to_string()),
@@ -103,6 +112,23 @@ pub fn run(args: impl Iterator<Item = OsString>) -> ExitCode {
     // Whoever does not read it knows the exit code.
     let _ = io::stderr().write_all(text.as_bytes());
     ExitCode::from(code)
+}
+
+fn serve(dir: &Path, running: Option<&Running>) -> io::Result<()> {
+    // Unbuffered: a watch polls it.
+    let socket = &File::from(io::stdin().as_fd().try_clone_to_owned()?);
+    let request = boss_files::read_frame(socket)?;
+    let start = boss_files::Start::parse(&request)?;
+    let paths = [&start.path, &start.destination].into_iter().filter(|path| !path.is_empty());
+    let paths: Vec<&Path> = paths.map(Path::new).collect();
+    match enter(
+        dir,
+        &Access { paths: &paths, is_written: start.is_write(), user: &start.user },
+        running,
+    ) {
+        Ok(()) => boss_files::serve(&request, socket, socket),
+        Err(error) => boss_files::fail(socket, &error),
+    }
 }
 
 fn copy(
@@ -116,14 +142,15 @@ fn copy(
             container::gain_capabilities().and_then(|()| fs::remove_dir_all(dir.join(path)));
         return removed.map(|()| Totals::default()).map_err(Error::Remove);
     }
-    enter(dir, operation, path, running).map_err(Error::Enter)?;
+    let access = Access { paths: &[path], is_written: operation != Operation::Pack, user: "" };
+    enter(dir, &access, running).map_err(Error::Enter)?;
     let copied = match operation {
         // Standard output alone would be flushed at each line break.
         Operation::Pack => archive::pack(path, Messages::new(write_piece)),
         Operation::UnpackAs => {
             archive::unpack_in_sandbox(Joined::new(read_frame), path, Place::Named)
         }
-        Operation::UnpackInto | Operation::Remove => {
+        Operation::UnpackInto | Operation::Remove | Operation::Serve => {
             archive::unpack_in_sandbox(Joined::new(read_frame), path, Place::Inside)
         }
     };
@@ -149,27 +176,34 @@ fn refuse_gone_volume(path: &Path, gone: &[PathBuf]) -> io::Result<()> {
     }
 }
 
-fn enter(
-    dir: &Path,
-    operation: Operation,
-    path: &Path,
-    running: Option<&Running>,
-) -> io::Result<()> {
+/// What the helper needs of a sandbox's files.
+struct Access<'a> {
+    paths: &'a [&'a Path],
+    is_written: bool,
+    /// Empty for the sandbox's own.
+    user: &'a str,
+}
+
+fn enter(dir: &Path, access: &Access<'_>, running: Option<&Running>) -> io::Result<()> {
+    let &Access { paths, is_written, user } = access;
     let plan: Plan = files::read(dir, files::PLAN)?.ok_or(io::ErrorKind::NotFound)?;
     // An absolute path needs no working directory, which may be gone.
-    let working_dir =
-        plan.spec.working_dir.as_deref().filter(|_| path.is_relative()).unwrap_or("/");
+    let is_relative = paths.iter().any(|path| path.is_relative());
+    let working_dir = plan.spec.working_dir.as_deref().filter(|_| is_relative).unwrap_or("/");
     umask(Mode::WGRP | Mode::WOTH);
     match (&plan.spec.workload, &plan.root) {
         (Workload::Container(container), Some(root)) => {
             let state = running.and_then(|_| files::read::<State>(dir, files::STATE).ok()?);
             let identity = state.and_then(|state| state.identity);
-            let target = CopyTarget { container, root, running, identity };
-            let gone = container::enter_for_copy(target, operation != Operation::Pack)?;
+            let target = CopyTarget { container, root, running, identity, user };
+            let gone = container::enter_for_copy(target, is_written)?;
             container::change_directory(working_dir)?;
-            refuse_gone_volume(path, &gone)
+            paths.iter().try_for_each(|path| refuse_gone_volume(path, &gone))
         }
         (Workload::Container(_), None) => Err(io::ErrorKind::NotFound.into()),
+        (Workload::Process, _) if !user.is_empty() => Err(io::Error::other(
+            "only containers have other users: processes run as the one in node.toml",
+        )),
         (Workload::Process, _) => {
             plan.assume_process_user()?;
             Ok(chdir(working_dir)?)

@@ -5,6 +5,7 @@
 //! start), `log.N` (monitor), `last-words` (monitor, at the end, for a caller that attaches too late),
 //! `termination-message` (the program, if it likes), `pause` (monitor, if its pod shares a PID namespace),
 //! `guest.sock` (monitor, for a follower).
+//! The directory `commands` is described in [`crate::commands`].
 
 use std::{
     fs,

@@ -8,6 +8,7 @@ pub mod values;
 pub mod variables;
 
 pub mod attach;
+pub mod commands;
 pub mod control;
 pub mod copy;
 mod descriptors;

@@ -2,6 +2,7 @@
 //! and stops it. One thread, poll(2), no runtime. Knows no pod, no policy, no network.
 
 mod attached;
+mod commands;
 mod control;
 mod environment;
 mod event_loop;
@@ -111,6 +112,7 @@ fn start_and_wait(
         let message = format!("the plan has format {}, this monitor knows {known}", plan.format);
         return Err(NotStarted::new(Reason::CreateFailed, message));
     }
+    commands::take_over(dir, plan);
     let log = LogWriter::create(PathBuf::from(dir), plan.spec.id.attempt, plan.log)
         .map_err(|error| failed("cannot make the log", error))?;
     // Without it the end is written like any other file.
@@ -149,7 +151,7 @@ fn start_and_wait(
     if !is_looked_for {
         write();
     }
-    let (mut exit, attached) = EventLoop::new(plan, child, log, server, signals)
+    let (mut exit, attached) = EventLoop::new(dir, plan, child, log, server, signals)
         .run(dir)
         .map_err(|error| failed("the monitor failed", error))?;
     if let Some(reports) = reports {

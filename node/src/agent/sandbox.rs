@@ -27,6 +27,11 @@ impl Sandbox {
         self.runtime.guest(&self.id)
     }
 
+    /// Whether a command runs in it, whichever agent has started that.
+    pub(crate) fn runs_command(&self) -> bool {
+        self.runtime.log_dir(&self.id).is_some_and(|dir| boss_sandbox::commands::any_running(&dir))
+    }
+
     /// Connects to its monitor, which tells when the log grows; `None` when nothing of it runs.
     pub(crate) async fn connect(&self) -> io::Result<Option<Connection>> {
         let Some(dir) = self.runtime.log_dir(&self.id) else { return Ok(None) };

@@ -2,9 +2,12 @@
 //! To add a purpose, name it in `PURPOSES` and say in `work_of` who does the work.
 
 mod attach;
+mod calls;
+mod commands;
 mod copy;
 pub mod ends;
 mod exec;
+mod files;
 mod guest;
 mod images;
 pub(super) mod in_session;

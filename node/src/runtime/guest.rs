@@ -80,6 +80,10 @@ pub trait Guest: Send + Sync + 'static {
         archive: BoxStream<'a, io::Result<Bytes>>,
     ) -> BoxFuture<'a, Result<Totals, Error>>;
 
+    /// Opens the connection for one file operation of the crate `boss_files`; `request` is its encoded `FileStart`. Works, like a
+    /// copy, in a sandbox that has ended if the provider can reach its files.
+    fn files(&self, request: Bytes) -> BoxFuture<'_, Result<Connection, Error>>;
+
     /// The CPU time and memory of all its processes.
     fn usage(&self) -> BoxFuture<'_, Result<Usage, Error>>;
 }

@@ -16,11 +16,13 @@ pub(crate) struct CopyTarget<'a> {
     pub(crate) running: Option<&'a Running>,
     /// The user that its start has found; without it the user is looked up as the next start would.
     pub(crate) identity: Option<Identity>,
+    /// Another user to become; empty for none.
+    pub(crate) user: &'a str,
 }
 
 /// This process must have one thread. Returns the mount paths of the volumes that no longer exist.
 pub(crate) fn enter_for_copy(
-    CopyTarget { container, root, running, identity }: CopyTarget<'_>,
+    CopyTarget { container, root, running, identity, user }: CopyTarget<'_>,
     is_written: bool,
 ) -> io::Result<Vec<PathBuf>> {
     let mut gone = Vec::new();
@@ -39,11 +41,11 @@ pub(crate) fn enter_for_copy(
             }
         }
     }
+    let inside = || File::open("/").map(|root| Inside::new(root.into()));
     let identity = match identity {
+        _ if !user.is_empty() => Identity::find_other(&inside()?, user, &container.security)?,
         Some(identity) => identity,
-        None => {
-            Identity::find(&Inside::new(File::open("/")?.into()), &root.user, &container.security)?
-        }
+        None => Identity::find(&inside()?, &root.user, &container.security)?,
     };
     Privileges::new(&container.security)?.assume(&identity)?;
     Ok(gone)

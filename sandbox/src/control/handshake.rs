@@ -20,6 +20,8 @@ pub enum Feature {
     Sessions,
     /// [`Request::RunWithOptions`].
     ExecOptions,
+    /// [`Request::Command`].
+    Commands,
     /// One of a newer release, after the agent was rolled back.
     #[serde(other)]
     Unknown,
@@ -27,7 +29,8 @@ pub enum Feature {
 
 impl Feature {
     /// Those of this release.
-    const ALL: [Self; 4] = [Self::Attach, Self::Detach, Self::Sessions, Self::ExecOptions];
+    const ALL: [Self; 5] =
+        [Self::Attach, Self::Detach, Self::Sessions, Self::ExecOptions, Self::Commands];
     /// Those of release 0.2.0, which lists none. Never add to these.
     const OF_0_2: [Self; 4] = [Self::Attach, Self::Detach, Self::Sessions, Self::ExecOptions];
 }
@@ -39,6 +42,7 @@ impl fmt::Display for Feature {
             Self::Detach => "detaching from a command",
             Self::Sessions => "resumable sessions",
             Self::ExecOptions => "the options of exec",
+            Self::Commands => "commands that outlive their client",
             Self::Unknown => "this request",
         })
     }
@@ -87,7 +91,7 @@ async fn is_older_than_0_2(dir: &Path) -> io::Result<bool> {
     loop {
         match connection.next().await? {
             Some(Report::Ran(_) | Report::Ended(_)) => return Ok(false),
-            Some(Report::Starting | Report::Running(_) | Report::LogGrew) => {}
+            Some(Report::Starting | Report::Running(_) | Report::LogGrew | Report::Command(_)) => {}
             None => return Ok(true),
         }
     }

@@ -15,8 +15,9 @@ use crate::{
     descriptors, wire,
 };
 
-/// The agent needs one, each follower of the log and each program one more; beyond that new ones are turned away.
-const PEERS_MAX: usize = 64;
+/// The agent needs one, each follower of the log, each program and each reader of a command one more; beyond that new ones are
+/// turned away.
+const PEERS_MAX: usize = 384;
 
 /// All peers of one sandbox.
 pub(super) struct Server {

@@ -25,6 +25,7 @@ use crate::{
     logs::{record::Stream, writer::LogWriter},
     monitor::{
         attached::{Attached, Joining},
+        commands::{Commands, Context},
         control::Server,
         memory::MemoryKills,
         pid_one::PidOne,
@@ -57,6 +58,7 @@ pub(super) struct EventLoop<'a> {
     signals: &'a SignalFd,
     programs: Programs,
     sessions: Sessions,
+    commands: Commands,
     memory: MemoryKills,
     ending: Ending,
     told: Told,
@@ -70,6 +72,7 @@ struct Pipe {
 
 impl<'a> EventLoop<'a> {
     pub(super) fn new(
+        dir: &Path,
         plan: &'a Plan,
         child: Child,
         log: LogWriter,
@@ -93,6 +96,7 @@ impl<'a> EventLoop<'a> {
             signals,
             programs: Programs::new(plan, child.environment, child.namespaces),
             sessions: Sessions::default(),
+            commands: Commands::new(dir),
             memory: MemoryKills::new(&plan.cgroups),
             ending: Ending::default(),
             told: Told::default(),
@@ -118,6 +122,7 @@ impl<'a> EventLoop<'a> {
             let is_over = self.reap()?;
             let now = time::boottime();
             self.sessions.pass_on(&mut buffer, &mut self.programs, self.server, now);
+            self.commands.pass_on(&mut buffer, &mut self.programs, self.server, is_over);
             if is_over {
                 self.drain(&mut buffer);
                 self.log.finish(time::unix_micros());
@@ -147,6 +152,8 @@ impl<'a> EventLoop<'a> {
         let now = time::boottime();
         self.programs.reaped(&reaped.others, &mut self.memory, now, self.server);
         self.sessions.reaped(&reaped.others, &mut self.memory, now);
+        let is_ending = self.ending.has_begun() || reaped.main.is_some();
+        self.commands.reaped(&reaped.others, &mut self.memory, is_ending);
         if let Some(status) = reaped.main {
             self.how = Some(tree::exit_kind(status, self.memory.has_killed(now)));
             self.ending.main_has_ended(now);
@@ -167,6 +174,7 @@ impl<'a> EventLoop<'a> {
             Call::Others => {
                 self.programs.hang_up_on_all();
                 self.sessions.hang_up_on_all();
+                self.commands.hang_up_on_all();
                 self.told.tell_all(|pid| !reads_from_pipe(pid));
             }
             Call::Readers => self.told.tell_all(reads_from_pipe),
@@ -190,6 +198,7 @@ impl<'a> EventLoop<'a> {
             .chain(self.attached.poll_fds())
             .chain(self.programs.poll_fds())
             .chain(self.sessions.poll_fds(time::boottime()))
+            .chain(self.commands.poll_fds())
             .collect();
         match poll(&mut waiting, timeout.as_ref()) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
@@ -201,8 +210,8 @@ impl<'a> EventLoop<'a> {
     fn timeout(&self) -> Option<Duration> {
         let now = time::boottime();
         let of_main = [self.ending.next(), self.attached.next()];
-        let next = of_main.into_iter().chain([self.programs.next(), self.sessions.next()]);
-        let next = next.flatten().min();
+        let of_others = [self.programs.next(), self.sessions.next(), self.commands.next()];
+        let next = of_main.into_iter().chain(of_others).flatten().min();
         // What is to be killed may take a while to go.
         let next = next.map(|next| if next <= now { KILL_ROUND } else { next - now });
         [next, self.line_due, self.awaits_orphans.then_some(KILL_ROUND)].into_iter().flatten().min()
@@ -302,6 +311,15 @@ impl<'a> EventLoop<'a> {
                     let open =
                         Open { peer_id: received.peer_id, session, socket: received.descriptors };
                     self.sessions.open(open, self.plan, &mut self.programs, self.server);
+                }
+                Request::Command(request) => {
+                    let context = Context {
+                        plan: self.plan,
+                        programs: &mut self.programs,
+                        server: self.server,
+                        is_ending: self.ending.has_begun(),
+                    };
+                    self.commands.handle(received.peer_id, request, context);
                 }
                 Request::Signal { number } => self.signal(number),
                 Request::Run(program) | Request::RunWithOptions(program) => {

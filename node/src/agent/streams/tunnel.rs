@@ -93,6 +93,8 @@ async fn accept(transport: impl AsyncRead + AsyncWrite + Unpin, parts: Arc<Parts
 /// The first segment of the path chooses the handler. A handler is dropped when the tunnel ends.
 async fn serve(request: Incoming, parts: Arc<Parts>) {
     match request.path().split('/').nth(1) {
+        Some("commands") => Box::pin(super::commands::serve(request, &parts)).await,
+        Some("files") => Box::pin(super::files::serve(request, &parts)).await,
         Some("pods") => serve_port(request, &parts).await,
         Some("snapshots") => match &parts.fetcher {
             Some(fetcher) => {

@@ -5,6 +5,7 @@ mod attach;
 mod copy;
 mod dial;
 mod exec;
+mod files;
 mod monitor;
 mod session;
 mod usage;
@@ -90,6 +91,10 @@ impl Guest for NamespaceGuest {
         archive: BoxStream<'a, io::Result<Bytes>>,
     ) -> BoxFuture<'a, Result<Totals, Error>> {
         Box::pin(self.copier().unpack(path, place, archive))
+    }
+
+    fn files(&self, request: Bytes) -> BoxFuture<'_, Result<Connection, Error>> {
+        Box::pin(files::open(self.copier(), request))
     }
 
     fn usage(&self) -> BoxFuture<'_, Result<Usage, Error>> {

@@ -65,6 +65,10 @@ impl Guest for NoGuest {
         Box::pin(async { Err(Error::NotStarted) })
     }
 
+    fn files(&self, _request: Bytes) -> BoxFuture<'_, Result<Connection, Error>> {
+        Box::pin(async { Err(Error::NotStarted) })
+    }
+
     fn usage(&self) -> BoxFuture<'_, Result<Usage, Error>> {
         Box::pin(async { Err(Error::NotRunning) })
     }

@@ -115,7 +115,7 @@ impl ProtocolGuest {
     }
 
     /// Opens the connection for one file operation.
-    pub async fn open_files(&self, request: Bytes) -> Result<Connection, Error> {
+    async fn open_files(&self, request: Bytes) -> Result<Connection, Error> {
         let opened = client::files(self.connect_for_files().await?, request).await;
         Ok(Box::new(opened.map_err(error)?))
     }
@@ -221,6 +221,10 @@ impl Guest for ProtocolGuest {
                 error = feed => Err(error),
             }
         })
+    }
+
+    fn files(&self, request: Bytes) -> BoxFuture<'_, Result<Connection, Error>> {
+        Box::pin(self.open_files(request))
     }
 
     fn usage(&self) -> BoxFuture<'_, Result<Usage, Error>> {

@@ -184,7 +184,8 @@ async fn until_idle(
         let (uses, now) = (activity.uses(), clock.monotonic());
         let allowed_us = now.saturating_sub(before).as_millis() * u128::from(cpu_millis);
         let used = cpu.zip(cpu_before).map(|(cpu, before)| cpu.saturating_sub(before));
-        let is_quiet = used.is_some_and(|used| used.as_micros() <= allowed_us);
+        let is_quiet = used.is_some_and(|used| used.as_micros() <= allowed_us)
+            && !wanted.sandboxes.iter().any(Sandbox::runs_command);
         match uses.filter(|_| is_quiet && uses == uses_before) {
             Some(uses) if now.saturating_sub(quiet_since) >= after && activity.try_idle(uses) => {
                 return;

@@ -57,21 +57,29 @@ impl Copier<'_> {
         }
     }
 
-    async fn spawn(&self, operation: Operation, path: &str) -> Result<Child, Error> {
+    /// The helper, without its input and output.
+    pub(super) async fn command(&self, operation: Operation, path: &str) -> Result<Command, Error> {
         let running = match self.monitor.ask_main_process().await {
             Ok(running) => Some(running),
             Err(Error::NotRunning) if self.monitor.has_ended() => None,
             Err(Error::NotRunning) => return Err(Error::NotStarted),
             Err(error) => return Err(error),
         };
-        Command::new(self.helper)
+        let mut command = Command::new(self.helper);
+        command
             .args(copy::arguments(&self.monitor.dir, operation, path, running.as_ref()))
             .env_clear()
+            // Ctrl-C for the agent must not end it before it has cleaned up.
+            .process_group(0);
+        Ok(command)
+    }
+
+    async fn spawn(&self, operation: Operation, path: &str) -> Result<Child, Error> {
+        self.command(operation, path)
+            .await?
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
-            // Ctrl-C for the agent must not end it before it has cleaned up.
-            .process_group(0)
             // One that unpacks cleans up when its input ends early.
             .kill_on_drop(operation == Operation::Pack)
             .spawn()

@@ -107,7 +107,7 @@ pub(super) async fn wait(connection: &mut Connection) -> Result<Outcome, Error> 
         match connection.next().await? {
             Some(Report::Ran(how)) => return Ok(outcome(how, None)),
             Some(Report::Ended(_)) | None => return Err(Error::Ended),
-            Some(Report::Starting | Report::Running(_) | Report::LogGrew) => {}
+            Some(Report::Starting | Report::Running(_) | Report::LogGrew | Report::Command(_)) => {}
         }
     }
 }

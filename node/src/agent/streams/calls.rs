@@ -1,0 +1,141 @@
+//! What calls for commands and files share: how one begins in a tunnel, finds its sandbox, and is counted against its pod's limits.
+
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, Mutex, PoisonError, Weak},
+    time::Duration,
+};
+
+use boss_client::tunnel::{Incoming, Socket};
+use boss_proto::{
+    commands::{NOT_RUNNING, SANDBOX_ERROR, TOO_MANY_COMMANDS},
+    ids::Uid,
+    limits::REQUEST_BYTES_MAX,
+    v1::{ContainerRef, SandboxFailure},
+};
+use bytes::Bytes;
+use tokio::{
+    io::AsyncReadExt,
+    sync::{OwnedSemaphorePermit, Semaphore},
+};
+
+use super::{Parts, guest::shorten};
+use crate::{
+    agent::{
+        activity::{Busy, WakeError},
+        sandbox::Sandbox,
+    },
+    runtime::guest,
+};
+
+/// For a slot, when its holders are quick.
+const QUEUE_MAX: Duration = Duration::from_secs(30);
+
+/// One call about one pod. The server has authorized it.
+pub(super) struct Call<'a> {
+    pub(super) parts: &'a Parts,
+    pub(super) uid: Uid,
+}
+
+/// Accepts a stream to `/KIND/UID`, and reads its first frame.
+pub(super) async fn accept(incoming: Incoming, parts: &Parts) -> Option<(Call<'_>, Socket, Bytes)> {
+    let uid = Uid::from(incoming.path().split('/').nth(2).unwrap_or_default());
+    let mut socket = Socket::start(&parts.tasks, incoming.accept().ok()?, ());
+    let length = socket.read_u32().await.ok()? as usize;
+    // The server adds the pod's variables to the caller's request.
+    let mut request = vec![0; Some(length).filter(|it| *it <= 2 * REQUEST_BYTES_MAX)?];
+    socket.read_exact(&mut request).await.ok()?;
+    Some((Call { parts, uid }, socket, request.into()))
+}
+
+impl Call<'_> {
+    /// The sandboxes of the container that are kept, the latest first. Never empty.
+    pub(super) fn sandboxes(
+        &self,
+        target: Option<&ContainerRef>,
+    ) -> Result<Vec<Sandbox>, SandboxFailure> {
+        let container = target.map_or("", |target| &target.container);
+        let all: Vec<Sandbox> = match self.parts.index.follow(&self.uid) {
+            Some(progress) => progress.borrow().of(container).rev().cloned().collect(),
+            None => Vec::new(),
+        };
+        if all.is_empty() { Err(of_guest(guest::Error::NotStarted)) } else { Ok(all) }
+    }
+
+    /// Wakes the pod if it is idle.
+    pub(super) async fn wake(&self) -> Result<Busy, SandboxFailure> {
+        self.parts.index.wake(&self.uid).await.map_err(|error| match error {
+            WakeError::Suspended => failure(NOT_RUNNING, error),
+            WakeError::Failed(_) => failure(SANDBOX_ERROR, error),
+        })
+    }
+}
+
+pub(super) fn failure(reason: &str, message: impl ToString) -> SandboxFailure {
+    SandboxFailure { reason: reason.to_owned(), message: shorten(&message.to_string()) }
+}
+
+pub(super) fn of_guest(error: guest::Error) -> SandboxFailure {
+    use guest::Error::{Ended, NotRunning, NotStarted};
+    let is_down = matches!(error, NotRunning | NotStarted | Ended);
+    failure(if is_down { NOT_RUNNING } else { SANDBOX_ERROR }, error)
+}
+
+/// A limit that applies to each pod, over all tunnels.
+pub(super) struct Slots {
+    /// What is counted, in plural.
+    what: &'static str,
+    max: usize,
+    pods: Mutex<BTreeMap<Uid, Weak<Semaphore>>>,
+}
+
+impl Slots {
+    pub(super) const fn new(what: &'static str, max: usize) -> Self {
+        Self { what, max, pods: Mutex::new(BTreeMap::new()) }
+    }
+
+    /// For what lasts.
+    pub(super) fn take(&self, uid: &Uid) -> Result<OwnedSemaphorePermit, SandboxFailure> {
+        self.of(uid).try_acquire_owned().map_err(|_| self.refusal())
+    }
+
+    /// For what is soon over.
+    pub(super) async fn queue(&self, uid: &Uid) -> Result<OwnedSemaphorePermit, SandboxFailure> {
+        let acquired = tokio::time::timeout(QUEUE_MAX, self.of(uid).acquire_owned()).await;
+        acquired.ok().and_then(Result::ok).ok_or_else(|| self.refusal())
+    }
+
+    fn of(&self, uid: &Uid) -> Arc<Semaphore> {
+        let mut pods = self.pods.lock().unwrap_or_else(PoisonError::into_inner);
+        pods.get(uid).and_then(Weak::upgrade).unwrap_or_else(|| {
+            pods.retain(|_, slots| slots.strong_count() > 0);
+            let slots = Arc::new(Semaphore::new(self.max));
+            pods.insert(uid.clone(), Arc::downgrade(&slots));
+            slots
+        })
+    }
+
+    fn refusal(&self) -> SandboxFailure {
+        let Self { what, max, .. } = self;
+        failure(
+            TOO_MANY_COMMANDS,
+            format!("the pod has {max} {what}, which is the limit; end some"),
+        )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_pod_at_its_limit_is_refused_and_another_is_not() {
+        let (slots, a, b) = (Slots::new("watches", 1), Uid::from("a"), Uid::from("b"));
+        let held = slots.take(&a).unwrap();
+        assert_eq!(slots.take(&a).unwrap_err().reason, TOO_MANY_COMMANDS);
+        assert!(slots.take(&b).is_ok());
+        drop(held);
+        assert!(slots.take(&a).is_ok());
+        assert_eq!(slots.pods.lock().unwrap().len(), 1);
+    }
+}

@@ -1,0 +1,249 @@
+//! A call about commands in a tunnel. The monitor starts and controls them; their records and output are read from its files.
+
+mod convert;
+mod monitor;
+
+use std::{io, path::PathBuf, time::Duration};
+
+use boss_base::bugs::{self, Bug};
+use boss_client::tunnel::{Incoming, Socket};
+use boss_proto::{
+    commands::{
+        COMMAND_EXISTS, COMMAND_FINISHED, COMMAND_NOT_FOUND, NOT_RUNNING, SANDBOX_ERROR, frame,
+    },
+    v1::{
+        self, NodeCommandRequest, NodeCommandResponse, SandboxFailure,
+        command_response::Body as Response, node_command_request::Body as Asked,
+        node_command_response::Body as Answer,
+    },
+};
+use boss_sandbox::commands::{Request, Start, Store, output::Reader, record::Record};
+use prost::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, WriteHalf};
+
+use self::monitor::Monitor;
+use super::{
+    Parts,
+    calls::{self, Call, Slots, failure},
+};
+use crate::agent::sandbox::Sandbox;
+
+/// Each reader has a connection to the monitor, which takes a limited number.
+static READERS: Slots = Slots::new("readers of commands", 256);
+/// Between two looks at a running command whose monitor does not answer.
+const POLL_PAUSE: Duration = Duration::from_millis(50);
+
+/// Serves `/commands/UID`.
+pub(super) async fn serve(incoming: Incoming, parts: &Parts) {
+    let Some((call, socket, request)) = calls::accept(incoming, parts).await else { return };
+    let (mut from_server, to_server) = tokio::io::split(socket);
+    let mut serving = Serving { call, out: BufWriter::new(to_server) };
+    let request = NodeCommandRequest::decode(request).unwrap_or_default();
+    let last = tokio::select! {
+        served = Box::pin(serving.run(request)) => match served {
+            Ok(()) => Answer::End(v1::CallEnd {}),
+            Err(failure) => Answer::Failure(failure),
+        },
+        // The server sends nothing more, until it closes the stream.
+        _ = from_server.read_u8() => return,
+    };
+    let _ = serving.write(last).await;
+    let _ = serving.out.flush().await;
+}
+
+struct Serving<'a> {
+    call: Call<'a>,
+    out: BufWriter<WriteHalf<Socket>>,
+}
+
+/// A command's files.
+struct Found {
+    id: String,
+    dir: PathBuf,
+    record: Record,
+    /// Keeps `dir` valid.
+    _store: Store,
+}
+
+type Served<T = ()> = Result<T, SandboxFailure>;
+
+impl Serving<'_> {
+    async fn run(&mut self, request: NodeCommandRequest) -> Served {
+        match request.body {
+            Some(Asked::Start(start)) => {
+                self.start(start, request.exec_env.into_iter().collect()).await
+            }
+            Some(Asked::Follow(follow)) => {
+                let _slot = READERS.take(&self.call.uid)?;
+                let sandboxes = self.call.sandboxes(follow.target.as_ref())?;
+                let found = self.find(&sandboxes, follow.id).await?;
+                let monitor = Monitor::connect(&sandboxes[0], None).await.ok();
+                let offset =
+                    if bugs::on(Bug::CommandOutputSkipped) { u64::MAX } else { follow.offset };
+                self.follow(found, offset, monitor).await
+            }
+            Some(Asked::Get(get)) => {
+                let found = self.find(&self.call.sandboxes(get.target.as_ref())?, get.id).await?;
+                self.send(Response::Command(convert::command(&found.id, &found.record))).await
+            }
+            Some(Asked::List(list)) => self.list(&self.call.sandboxes(list.target.as_ref())?).await,
+            Some(Asked::Control(control)) => self.control(control).await,
+            None => Err(failure(SANDBOX_ERROR, "the agent does not know this request; upgrade it")),
+        }
+    }
+
+    async fn start(
+        &mut self,
+        request: v1::StartCommandRequest,
+        base_env: Vec<(String, String)>,
+    ) -> Served {
+        let v1::StartCommandRequest { target, id, spec, follow } = request;
+        let _slot = follow.then(|| READERS.take(&self.call.uid)).transpose()?;
+        let spec = convert::spec(spec.unwrap_or_default());
+        let mut start = Start { id: id.clone(), spec: spec.clone(), base_env, follow };
+        if bugs::on(Bug::CommandRunTwice)
+            && self.find(&self.call.sandboxes(target.as_ref())?, id.clone()).await.is_ok()
+        {
+            start.id.push_str("-again");
+        }
+        let started = self.ask(target.as_ref(), Request::Start(start)).await;
+        let found = self.find(&self.call.sandboxes(target.as_ref())?, id.clone()).await;
+        let (found, monitor) = match (started, found) {
+            (Ok(monitor), Ok(found)) => (found, Some(monitor)),
+            (Ok(_), Err(error)) if error.reason == COMMAND_NOT_FOUND => {
+                let message =
+                    format!("command {id:?} may have run, and its record is gone; use a new id");
+                return Err(failure(COMMAND_EXISTS, message));
+            }
+            // A retry finds the record although the container has stopped since.
+            (Err(_), Ok(found)) => (found, None),
+            (Ok(_), Err(error)) | (Err(error), Err(_)) => return Err(error),
+        };
+        if found.record.spec != spec {
+            let message =
+                format!("command {id:?} exists with other arguments or options; use a new id");
+            return Err(failure(COMMAND_EXISTS, message));
+        }
+        match follow {
+            true => self.follow(found, 0, monitor).await,
+            false => self.send(Response::Command(convert::command(&id, &found.record))).await,
+        }
+    }
+
+    async fn control(&mut self, request: v1::ControlCommandRequest) -> Served {
+        let (target, id) = (request.target.clone(), request.id.clone());
+        match self.ask(target.as_ref(), Request::Control(convert::control(request))).await {
+            Err(error) if error.reason == NOT_RUNNING => {
+                let found = self.find(&self.call.sandboxes(target.as_ref())?, id.clone()).await?;
+                let finished =
+                    |_| failure(COMMAND_FINISHED, format!("command {id:?} has finished"));
+                Err(found.record.end.map_or(error, finished))
+            }
+            asked => asked.map(drop),
+        }
+    }
+
+    /// Wakes the pod for a request to its monitor.
+    async fn ask(&self, target: Option<&v1::ContainerRef>, request: Request) -> Served<Monitor> {
+        let _busy = self.call.wake().await?;
+        Monitor::connect(&self.call.sandboxes(target)?[0], Some(request)).await
+    }
+
+    async fn list(&mut self, sandboxes: &[Sandbox]) -> Served {
+        let Some(store) = store(sandboxes) else { return Ok(()) };
+        let (store, ids) = self.read(move || store.ids().map(|ids| (store, ids))).await?;
+        for id in ids {
+            let Some(dir) = store.dir_of(&id) else { continue };
+            if let Some(record) = self.read(move || Record::read(&dir)).await? {
+                self.send(Response::Command(convert::command(&id, &record))).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn follow(&mut self, found: Found, offset: u64, mut monitor: Option<Monitor>) -> Served {
+        let Found { id, dir, record, _store } = found;
+        self.send(Response::Command(convert::command(&id, &record))).await?;
+        let mut reader = Reader::new(dir.clone(), offset.min(record.output_bytes));
+        let mut finished = record.end.is_some().then_some(record);
+        // As the monitor has last said it. It is more than what is on disk if that was full.
+        let mut length = 0;
+        // A command that has just been started has nothing to read yet.
+        let mut is_drained = finished.is_none();
+        loop {
+            let is_complete =
+                |record: &mut Record| is_drained || reader.offset() >= record.output_bytes;
+            if let Some(record) = finished.take_if(is_complete) {
+                return self.send(Response::Finished(convert::command(&id, &record))).await;
+            }
+            self.out.flush().await.map_err(broken)?;
+            let offset = if is_drained { reader.offset().max(length) } else { reader.offset() };
+            match &mut monitor {
+                Some(open) => match open.wait(&id, offset).await {
+                    Some(told) => length = told,
+                    None => monitor = None,
+                },
+                None if is_drained => tokio::time::sleep(POLL_PAUSE).await,
+                None => {}
+            }
+            let (dir, is_known) = (dir.clone(), finished.is_some());
+            let read = move || {
+                // Before the output, which is then known to be complete.
+                let has_finished = !is_known && !Record::is_running(&dir);
+                let record = has_finished.then(|| Record::read(&dir)).transpose()?;
+                Ok((reader.read()?, reader, record))
+            };
+            let (chunks, returned, record) = self.read(read).await?;
+            (reader, is_drained) = (returned, chunks.is_empty());
+            if let Some(record) = record {
+                finished = Some(record.ok_or_else(|| not_found(&id))?);
+            }
+            for chunk in chunks {
+                self.send(Response::Output(convert::output(chunk))).await?;
+            }
+        }
+    }
+
+    async fn find(&self, sandboxes: &[Sandbox], id: String) -> Served<Found> {
+        let store = store(sandboxes).ok_or_else(|| not_found(&id))?;
+        let dir = store.dir_of(&id).ok_or_else(|| not_found(&id))?;
+        let read = move || Ok((Record::read(&dir)?, dir, store));
+        let (record, dir, _store) = self.read(read).await?;
+        Ok(Found { record: record.ok_or_else(|| not_found(&id))?, id, dir, _store })
+    }
+
+    async fn read<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> io::Result<T> + Send + 'static,
+    ) -> Served<T> {
+        let read = self.call.parts.tasks.run_blocking("read commands", work).await;
+        read.unwrap_or_else(|_| Err(io::ErrorKind::Interrupted.into())).map_err(|error| {
+            failure(SANDBOX_ERROR, format!("the node cannot read the command's files: {error}"))
+        })
+    }
+
+    async fn send(&mut self, response: Response) -> Served {
+        self.write(Answer::Response(v1::CommandResponse { body: Some(response) })).await
+    }
+
+    async fn write(&mut self, answer: Answer) -> Served {
+        self.out
+            .write_all(&frame(&NodeCommandResponse { body: Some(answer) }))
+            .await
+            .map_err(broken)
+    }
+}
+
+/// The second pass finds a store that a starting monitor has taken over during the first.
+fn store(sandboxes: &[Sandbox]) -> Option<Store> {
+    let open = |sandbox: &Sandbox| Store::open(&sandbox.runtime.log_dir(&sandbox.id)?);
+    sandboxes.iter().chain(sandboxes).find_map(open)
+}
+
+fn not_found(id: &str) -> SandboxFailure {
+    failure(COMMAND_NOT_FOUND, format!("there is no command {id:?}"))
+}
+
+fn broken(error: io::Error) -> SandboxFailure {
+    failure(SANDBOX_ERROR, error)
+}

@@ -1,0 +1,92 @@
+//! Between the API's messages and the monitor's.
+
+use boss_proto::v1::{self, command::State};
+use boss_sandbox::{
+    commands::{
+        Control, Spec,
+        output::Chunk,
+        record::{End, Record},
+    },
+    control::{PROGRAM_NOT_FOUND, PROGRAM_NOT_RUNNABLE},
+    files::ExitKind,
+    logs::record::Stream,
+    stdio::TerminalSize,
+};
+
+use crate::agent::{status::timestamp, streams::guest};
+
+/// What a shell adds to the number of a signal.
+const SIGNAL_BASE: i32 = 128;
+
+pub(super) fn spec(spec: v1::CommandSpec) -> Spec {
+    let v1::CommandSpec { args, env, working_dir, user, stdin, terminal, timeout_ms, labels } =
+        spec;
+    Spec { args, env, working_dir, user, stdin, terminal: terminal.map(size), timeout_ms, labels }
+}
+
+pub(super) fn control(request: v1::ControlCommandRequest) -> Control {
+    Control {
+        id: request.id,
+        request_id: request.request_id,
+        resize: request.resize.map(size),
+        input: request.input.into(),
+        close_input: request.close_input,
+        signal: i32::try_from(request.signal).unwrap_or(0),
+    }
+}
+
+fn size(size: v1::TerminalSize) -> TerminalSize {
+    let (size, default) = (guest::terminal_size(&size), TerminalSize::default());
+    let or = |side: u16, default| if side == 0 { default } else { side };
+    TerminalSize { rows: or(size.rows, default.rows), columns: or(size.columns, default.columns) }
+}
+
+pub(super) fn output(Chunk { offset, stream, data }: Chunk) -> v1::CommandOutput {
+    v1::CommandOutput { offset, is_stderr: stream == Stream::Stderr, data: data.into() }
+}
+
+pub(super) fn command(id: &str, record: &Record) -> v1::Command {
+    let Spec { args, env, working_dir, user, stdin, terminal, timeout_ms, labels } =
+        record.spec.clone();
+    let terminal =
+        terminal.map(|it| v1::TerminalSize { rows: it.rows.into(), columns: it.columns.into() });
+    let spec =
+        v1::CommandSpec { args, env, working_dir, user, stdin, terminal, timeout_ms, labels };
+    let running = v1::Command { state: State::Running.into(), ..v1::Command::default() };
+    v1::Command {
+        id: id.to_owned(),
+        spec: Some(spec),
+        pid: record.pid,
+        started_at: timestamp(record.started_at_us),
+        output_bytes: record.output_bytes,
+        ..record.end.as_ref().map_or(running, ended)
+    }
+}
+
+fn ended(end: &End) -> v1::Command {
+    let (state, message) = match &end.how {
+        ExitKind::NotStarted { message, .. } => (State::NotStarted, message.as_str()),
+        ExitKind::Lost { message } => (State::Interrupted, message.as_str()),
+        _ if end.timed_out => (State::TimedOut, "it was killed at its timeout"),
+        ExitKind::Signal { out_of_memory: true, .. } => {
+            (State::OutOfMemory, "it was killed at the container's memory limit")
+        }
+        _ if end.interrupted => (State::Interrupted, "its container stopped while it ran"),
+        ExitKind::Code(_) | ExitKind::Signal { .. } => (State::Exited, ""),
+    };
+    let (exit_code, signal) = match &end.how {
+        ExitKind::Code(code) => (Some(*code), 0),
+        ExitKind::Signal { number, .. } => (Some(SIGNAL_BASE + number), number.unsigned_abs()),
+        ExitKind::NotStarted { reason, .. } if reason == PROGRAM_NOT_FOUND => (Some(127), 0),
+        ExitKind::NotStarted { reason, .. } if reason == PROGRAM_NOT_RUNNABLE => (Some(126), 0),
+        ExitKind::NotStarted { .. } | ExitKind::Lost { .. } => (None, 0),
+    };
+    v1::Command {
+        state: state.into(),
+        exit_code,
+        signal,
+        message: guest::shorten(message),
+        finished_at: timestamp(end.finished_at_us),
+        ..v1::Command::default()
+    }
+}

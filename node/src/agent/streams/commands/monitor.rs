@@ -1,0 +1,69 @@
+//! A connection to a monitor, for requests about commands.
+
+use boss_proto::{ids::Uid, v1::SandboxFailure};
+use boss_sandbox::{
+    commands::Request,
+    control::{self, Connection, Feature, Report},
+};
+
+use crate::{
+    agent::{
+        sandbox::Sandbox,
+        streams::calls::{Slots, failure, of_guest},
+    },
+    runtime::guest::Error,
+};
+
+/// A monitor turns connections away beyond its limit, also those by which the agent sees that it lives. Older ones take 64.
+static REQUESTS: Slots = Slots::new("requests waiting for its monitor", 16);
+
+pub(super) struct Monitor(Connection);
+
+impl Monitor {
+    /// Connects, and has the monitor perform a request if there is one.
+    pub(super) async fn connect(
+        sandbox: &Sandbox,
+        request: Option<Request>,
+    ) -> Result<Self, SandboxFailure> {
+        let _slot = REQUESTS.queue(&Uid::from(sandbox.id.uid.as_str())).await?;
+        let mut monitor = Self::open(sandbox).await.map_err(of_guest)?;
+        if let Some(request) = request {
+            monitor.ask(request).await?;
+        }
+        Ok(monitor)
+    }
+
+    async fn open(sandbox: &Sandbox) -> Result<Self, Error> {
+        let dir = sandbox.runtime.log_dir(&sandbox.id).ok_or(Error::NotRunning)?;
+        // The socket of an exiting monitor still takes connections, and never answers them.
+        if dir.join(boss_sandbox::files::EXIT).exists() {
+            return Err(Error::NotRunning);
+        }
+        let mut connection = sandbox.connect().await?.ok_or(Error::NotRunning)?;
+        let greeting = connection.greeting().await?.ok_or(Error::NotRunning)?;
+        match greeting.supports(Feature::Commands, &dir).await? {
+            true => Ok(Self(connection)),
+            false => Err(Error::Unsupported(Feature::Commands)),
+        }
+    }
+
+    /// Waits for output beyond the offset or the command's end. Returns the length of the output while the command runs, and `None`
+    /// if the monitor is gone.
+    pub(super) async fn wait(&mut self, id: &str, offset: u64) -> Option<u64> {
+        self.ask(Request::Wait { id: id.to_owned(), offset }).await.ok()
+    }
+
+    async fn ask(&mut self, request: Request) -> Result<u64, SandboxFailure> {
+        let ended = || of_guest(Error::Ended);
+        self.0.send(&control::Request::Command(request)).await.map_err(|_| ended())?;
+        loop {
+            match self.0.next().await.map_err(|error| of_guest(error.into()))? {
+                Some(Report::Command(answer)) => {
+                    return answer.map_err(|refusal| failure(&refusal.reason, refusal.message));
+                }
+                Some(Report::Ended(_)) | None => return Err(ended()),
+                Some(_) => {}
+            }
+        }
+    }
+}

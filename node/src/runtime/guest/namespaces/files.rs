@@ -1,0 +1,27 @@
+//! Performs a file operation in a helper process that has the sandbox's files and user.
+
+use std::{
+    io,
+    os::{fd::OwnedFd, unix::net::UnixStream as StdUnixStream},
+    process::Stdio,
+};
+
+use boss_sandbox::copy::Operation;
+use bytes::Bytes;
+use tokio::{io::AsyncWriteExt, net::UnixStream};
+
+use super::copy::Copier;
+use crate::runtime::guest::{Connection, Error};
+
+/// The helper cleans up and exits when the connection is closed.
+pub(super) async fn open(copier: Copier<'_>, request: Bytes) -> Result<Connection, Error> {
+    let (ours, theirs) = StdUnixStream::pair()?;
+    let mut helper = copier.command(Operation::Serve, "").await?;
+    helper.stdin(OwnedFd::from(theirs)).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+    drop(helper);
+    ours.set_nonblocking(true)?;
+    let mut socket = UnixStream::from_std(ours)?;
+    socket.write_u32(u32::try_from(request.len()).map_err(io::Error::other)?).await?;
+    socket.write_all(&request).await?;
+    Ok(Box::new(socket))
+}

@@ -1,0 +1,271 @@
+//! A command's output on disk. Both streams share one sequence of offsets. It is kept in segment files, each named by its first
+//! offset and made of frames: one byte for the stream, a little-endian `u32` length, the data.
+
+use std::{
+    collections::VecDeque,
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::fs::FileExt,
+    path::{Path, PathBuf},
+};
+
+use crate::logs::record::Stream;
+
+/// Of a frame, and of a [`Chunk`].
+pub const CHUNK_BYTES_MAX: usize = 64 * 1024;
+const HEADER_BYTES: usize = 5;
+/// Several whole frames.
+const READ_BYTES: u64 = 4 * (CHUNK_BYTES_MAX + HEADER_BYTES) as u64;
+/// What is kept is split into this many segments; one more is being written.
+const SEGMENTS: u64 = 8;
+
+/// Consecutive output of one stream.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Chunk {
+    /// Of its first byte.
+    pub offset: u64,
+    /// Where it was written.
+    pub stream: Stream,
+    /// Never empty.
+    pub data: Vec<u8>,
+}
+
+/// The monitor's end.
+pub(crate) struct Writer {
+    dir: PathBuf,
+    kept_bytes: u64,
+    /// The first offsets of the segments.
+    segments: VecDeque<u64>,
+    current: Option<File>,
+    length: u64,
+}
+
+impl Writer {
+    /// Keeps the last `kept_bytes` at least.
+    pub(crate) fn new(dir: PathBuf, kept_bytes: u64) -> Self {
+        Self { dir, kept_bytes, segments: VecDeque::new(), current: None, length: 0 }
+    }
+
+    /// All bytes that were appended.
+    pub(crate) fn length(&self) -> u64 {
+        self.length
+    }
+
+    /// What a full disk does not take is a gap for readers; the command goes on.
+    pub(crate) fn append(&mut self, stream: Stream, data: &[u8]) {
+        for data in data.chunks(CHUNK_BYTES_MAX) {
+            if self.write(stream, data).is_err() {
+                // Readers ignore the torn frame at the end of a segment.
+                self.current = None;
+                if self.segments.back() == Some(&self.length) {
+                    self.segments.pop_back();
+                    let _ = fs::remove_file(segment_path(&self.dir, self.length));
+                }
+            }
+            self.length += data.len() as u64;
+        }
+        while self.segments.get(1).is_some_and(|next| self.length - next >= self.kept_bytes)
+            && let Some(oldest) = self.segments.pop_front()
+        {
+            let _ = fs::remove_file(segment_path(&self.dir, oldest));
+        }
+    }
+
+    fn write(&mut self, stream: Stream, data: &[u8]) -> io::Result<()> {
+        let is_full = |first: &u64| self.length - first >= self.kept_bytes / SEGMENTS;
+        let is_full = self.segments.back().is_some_and(is_full);
+        let mut file = match self.current.take().filter(|_| !is_full) {
+            Some(file) => file,
+            None => {
+                let file = File::create_new(segment_path(&self.dir, self.length))?;
+                self.segments.push_back(self.length);
+                file
+            }
+        };
+        let length = (data.len() as u32).to_le_bytes();
+        file.write_all(&[&[u8::from(stream == Stream::Stderr)][..], &length, data].concat())?;
+        self.current = Some(file);
+        Ok(())
+    }
+}
+
+/// Reads output in order, while it is written.
+#[derive(Debug)]
+pub struct Reader {
+    dir: PathBuf,
+    offset: u64,
+    segment: Option<Segment>,
+}
+
+#[derive(Debug)]
+struct Segment {
+    file: File,
+    first: u64,
+    /// Of the next frame in the file.
+    position: u64,
+    /// Of the next frame in the output.
+    offset: u64,
+}
+
+impl Reader {
+    /// For the command in `dir`, from this offset on.
+    #[must_use]
+    pub fn new(dir: PathBuf, offset: u64) -> Self {
+        Self { dir, offset, segment: None }
+    }
+
+    /// Up to which it has read.
+    #[must_use]
+    pub fn offset(&self) -> u64 {
+        self.offset
+    }
+
+    /// The next chunks; none when there are no more for now. Output that is gone is skipped.
+    pub fn read(&mut self) -> io::Result<Vec<Chunk>> {
+        loop {
+            // Listed first: a segment that has a successor does not grow any more.
+            let firsts = segments(&self.dir)?;
+            let next = match &mut self.segment {
+                Some(segment) => {
+                    while let Some(chunks) = segment.read(self.offset)? {
+                        if !chunks.is_empty() {
+                            self.offset = segment.offset;
+                            return Ok(chunks);
+                        }
+                    }
+                    firsts.iter().find(|first| **first > segment.first)
+                }
+                None => firsts.iter().rfind(|first| **first <= self.offset).or(firsts.first()),
+            };
+            let Some(&first) = next else { return Ok(Vec::new()) };
+            match File::open(segment_path(&self.dir, first)) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                file => {
+                    self.segment = Some(Segment { file: file?, first, position: 0, offset: first });
+                }
+            }
+        }
+    }
+}
+
+impl Segment {
+    /// Of the next frames, what lies at or after `from`; `None` if there is no whole frame.
+    fn read(&mut self, from: u64) -> io::Result<Option<Vec<Chunk>>> {
+        let unread = self.file.metadata()?.len().saturating_sub(self.position);
+        let mut bytes = vec![0; unread.min(READ_BYTES) as usize];
+        self.file.read_exact_at(&mut bytes, self.position)?;
+        let (mut rest, mut chunks) = (&bytes[..], Vec::<Chunk>::new());
+        while let Some((&[stream, a, b, c, d], body)) = rest.split_first_chunk::<HEADER_BYTES>()
+            && let length @ 1..=CHUNK_BYTES_MAX = u32::from_le_bytes([a, b, c, d]) as usize
+            && let Some((data, after)) = body.split_at_checked(length)
+        {
+            let stream = if stream == 0 { Stream::Stdout } else { Stream::Stderr };
+            let skipped = from.saturating_sub(self.offset).min(length as u64);
+            let data = &data[skipped as usize..];
+            match chunks.last_mut() {
+                _ if data.is_empty() => {}
+                Some(last)
+                    if last.stream == stream && last.data.len() + data.len() <= CHUNK_BYTES_MAX =>
+                {
+                    last.data.extend_from_slice(data);
+                }
+                _ => {
+                    chunks.push(Chunk { offset: self.offset + skipped, stream, data: data.into() })
+                }
+            }
+            self.offset += length as u64;
+            rest = after;
+        }
+        let taken = (bytes.len() - rest.len()) as u64;
+        self.position += taken;
+        Ok((taken > 0).then_some(chunks))
+    }
+}
+
+/// The offset after the last output on disk.
+pub(super) fn length(dir: &Path) -> io::Result<u64> {
+    let mut reader = Reader::new(dir.to_owned(), u64::MAX);
+    reader.read()?;
+    Ok(reader.segment.map_or(0, |segment| segment.offset))
+}
+
+/// Removes all output of a finished command.
+pub(crate) fn remove(dir: &Path) {
+    for first in segments(dir).unwrap_or_default() {
+        let _ = fs::remove_file(segment_path(dir, first));
+    }
+}
+
+/// Their first offsets, in order. A command that has been removed has none.
+fn segments(dir: &Path) -> io::Result<Vec<u64>> {
+    let entries = match fs::read_dir(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
+        entries => entries?,
+    };
+    let mut firsts: Vec<u64> =
+        entries.filter_map(|entry| entry.ok()?.file_name().to_str()?.parse().ok()).collect();
+    firsts.sort_unstable();
+    Ok(firsts)
+}
+
+fn segment_path(dir: &Path, first: u64) -> PathBuf {
+    dir.join(first.to_string())
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    const KEPT: u64 = 400;
+
+    /// Each byte with its offset and stream.
+    fn read_all(reader: &mut Reader) -> Vec<(u64, Stream, u8)> {
+        let next = || Some(reader.read().unwrap()).filter(|chunks| !chunks.is_empty());
+        let bytes = |Chunk { offset, stream, data }| {
+            (offset..).zip(data).map(move |(offset, byte)| (offset, stream, byte))
+        };
+        std::iter::from_fn(next).flatten().flat_map(bytes).collect()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 64, failure_persistence: None, ..ProptestConfig::default() })]
+
+        #[test]
+        fn a_reader_that_keeps_up_gets_everything_and_a_late_one_gets_the_end(
+            writes in prop::collection::vec((any::<bool>(), prop::collection::vec(any::<u8>(), 1..60)), 0..40),
+            from in 0..1_500_u64,
+        ) {
+            let dir = tempfile::tempdir().unwrap();
+            let mut writer = Writer::new(dir.path().to_owned(), KEPT);
+            let mut live = Reader::new(dir.path().to_owned(), 0);
+            let (mut written, mut seen) = (Vec::new(), Vec::new());
+            for (is_stderr, data) in writes {
+                let stream = if is_stderr { Stream::Stderr } else { Stream::Stdout };
+                written.extend((writer.length()..).zip(&data).map(|(at, byte)| (at, stream, *byte)));
+                writer.append(stream, &data);
+                seen.extend(read_all(&mut live));
+            }
+            prop_assert_eq!(&seen, &written);
+            prop_assert_eq!(length(dir.path()).unwrap(), writer.length());
+
+            let late = read_all(&mut Reader::new(dir.path().to_owned(), from));
+            let wanted = writer.length().saturating_sub(from);
+            prop_assert!(written.ends_with(&late));
+            prop_assert!((wanted.min(KEPT)..=wanted.min(2 * KEPT)).contains(&(late.len() as u64)));
+        }
+    }
+
+    #[test]
+    fn output_that_cannot_be_written_is_a_gap() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut writer = Writer::new(dir.path().to_owned(), KEPT);
+        writer.append(Stream::Stdout, b"a");
+        writer.current = Some(File::options().write(true).open("/dev/full").unwrap());
+        writer.append(Stream::Stdout, b"bc");
+        writer.append(Stream::Stderr, b"d");
+        let read = read_all(&mut Reader::new(dir.path().to_owned(), 0));
+        assert_eq!(read, [(0, Stream::Stdout, b'a'), (3, Stream::Stderr, b'd')]);
+    }
+}

@@ -1,0 +1,156 @@
+//! A command's record: lines of JSON, appended as things happen. The monitor keeps the file locked while the command runs, so a
+//! record that has neither an end nor a lock has lost its monitor.
+
+use std::{
+    fs::File,
+    io::{self, BufRead, BufReader, Read, Write},
+    path::Path,
+};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Spec, is_locked, output};
+use crate::files::ExitKind;
+
+pub(crate) const FILE: &str = "record";
+
+/// What is known of a command.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record {
+    /// What was asked for.
+    pub spec: Spec,
+    /// Unix time in microseconds.
+    pub started_at_us: u64,
+    /// As the sandbox sees it; 0 if it never ran.
+    pub pid: u32,
+    /// Its output so far, including what was discarded.
+    pub output_bytes: u64,
+    /// `None` while it runs.
+    pub end: Option<End>,
+}
+
+/// How a command ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct End {
+    /// What became of its process.
+    pub how: ExitKind,
+    /// It was killed at its timeout.
+    pub timed_out: bool,
+    /// Its sandbox was ending.
+    pub interrupted: bool,
+    /// Unix time in microseconds; 0 if it is unknown.
+    pub finished_at_us: u64,
+}
+
+/// Lines that a reader does not know are skipped.
+#[derive(Serialize, Deserialize)]
+enum Line {
+    StartedAtUs(u64),
+    Spec(Spec),
+    Pid(u32),
+    Finished { end: End, output_bytes: u64 },
+}
+
+impl Record {
+    /// That of the command in `dir`; `None` if there is none, or no whole one.
+    pub fn read(dir: &Path) -> io::Result<Option<Self>> {
+        let mut file = match File::open(dir.join(FILE)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+            file => file?,
+        };
+        // Before the contents: the end is written before the lock is released.
+        let is_running = is_locked(&file);
+        let mut bytes = Vec::new();
+        file.read_to_end(&mut bytes)?;
+        let (mut spec, mut started_at_us, mut pid, mut finished) = (None, 0, 0, None);
+        for line in bytes.split(|byte| *byte == b'\n') {
+            match serde_json::from_slice(line) {
+                Ok(Line::StartedAtUs(time)) => started_at_us = time,
+                Ok(Line::Spec(read)) => spec = Some(read),
+                Ok(Line::Pid(read)) => pid = read,
+                Ok(Line::Finished { end, output_bytes }) => finished = Some((end, output_bytes)),
+                Err(_) => {}
+            }
+        }
+        let Some(spec) = spec else { return Ok(None) };
+        let (end, output_bytes) = match finished {
+            Some((end, output_bytes)) => (Some(end), output_bytes),
+            None => ((!is_running).then(End::lost), output::length(dir)?),
+        };
+        Ok(Some(Self { spec, started_at_us, pid, output_bytes, end }))
+    }
+
+    /// Whether the command in `dir` runs. If not, its record and output are final.
+    #[must_use]
+    pub fn is_running(dir: &Path) -> bool {
+        File::open(dir.join(FILE)).is_ok_and(|file| is_locked(&file))
+    }
+
+    /// Reads only the first line.
+    pub(crate) fn started_at_us(dir: &Path) -> Option<u64> {
+        let mut line = String::new();
+        BufReader::with_capacity(64, File::open(dir.join(FILE)).ok()?).read_line(&mut line).ok()?;
+        match serde_json::from_str(&line).ok()? {
+            Line::StartedAtUs(time) => Some(time),
+            Line::Spec(_) | Line::Pid(_) | Line::Finished { .. } => None,
+        }
+    }
+}
+
+impl End {
+    fn lost() -> Self {
+        let message = "its exit status is lost: its sandbox or node has failed".to_owned();
+        let how = ExitKind::Lost { message };
+        Self { how, timed_out: false, interrupted: true, finished_at_us: 0 }
+    }
+}
+
+/// The monitor's end of a record. It holds the lock.
+pub(crate) struct Writer(File);
+
+impl Writer {
+    pub(crate) fn create(dir: &Path, spec: Spec, started_at_us: u64) -> io::Result<Self> {
+        let mut writer = Self(File::create_new(dir.join(FILE))?);
+        writer.0.lock()?;
+        writer.append(&[Line::StartedAtUs(started_at_us), Line::Spec(spec)])?;
+        Ok(writer)
+    }
+
+    /// On a full disk the pid stays unknown.
+    pub(crate) fn started(&mut self, pid: u32) {
+        let _ = self.append(&[Line::Pid(pid)]);
+    }
+
+    /// On a full disk the end may be lost, and readers say so.
+    pub(crate) fn finish(mut self, end: End, output_bytes: u64) {
+        let _ = self.append(&[Line::Finished { end, output_bytes }]);
+    }
+
+    fn append(&mut self, lines: &[Line]) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        for line in lines {
+            serde_json::to_writer(&mut bytes, line)?;
+            bytes.push(b'\n');
+        }
+        self.0.write_all(&bytes)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_record_whose_monitor_is_gone_is_interrupted() {
+        let dir = tempfile::tempdir().unwrap();
+        let read = || Record::read(dir.path()).unwrap();
+        assert_eq!(read(), None);
+        let mut writer = Writer::create(dir.path(), Spec::default(), 5).unwrap();
+        writer.started(7);
+        assert_eq!(read().map(|it| (it.started_at_us, it.pid, it.end)), Some((5, 7, None)));
+        writer.0.write_all(b"{\"Finished\":{\"end").unwrap();
+        drop(writer);
+        assert_eq!(read().unwrap().end, Some(End::lost()));
+        assert_eq!(Record::started_at_us(dir.path()), Some(5));
+    }
+}

@@ -1,0 +1,139 @@
+//! Bounds what finished commands leave on disk. The oldest output goes first, then the oldest records. The ids of removed records
+//! are remembered as hashes, so that a late retry is refused and not run again.
+
+use std::{
+    collections::VecDeque,
+    fs::{self, DirBuilder, File},
+    io::{self, Write},
+    os::unix::fs::DirBuilderExt,
+    path::{Path, PathBuf},
+};
+
+use boss_proto::limits::{COMMAND_IDS_REMEMBERED, COMMAND_RECORDS_BYTES_MAX, COMMAND_RECORDS_MAX};
+
+use crate::commands::{
+    ids_in, output,
+    record::{self, Record},
+};
+
+/// Little-endian `u64`s. The dot keeps it apart from ids.
+const REMOVED: &str = ".removed";
+
+/// The finished commands of one container.
+pub(super) struct History {
+    dir: PathBuf,
+    records_max: usize,
+    bytes_max: u64,
+    /// Oldest first.
+    finished: VecDeque<Finished>,
+    removed: Vec<u64>,
+}
+
+struct Finished {
+    id: String,
+    record_bytes: u64,
+    output_bytes: u64,
+}
+
+impl History {
+    /// Creates `dir`, or reads what earlier sandboxes have left there.
+    pub(super) fn open(dir: PathBuf) -> io::Result<Self> {
+        // Arguments and variables may be secrets.
+        DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
+        let mut ids: Vec<String> = ids_in(&dir)?.collect();
+        ids.sort_by_cached_key(|id| Record::started_at_us(&dir.join(id)));
+        let finished = ids.into_iter().map(|id| Finished::measure(&dir, id)).collect();
+        let hashes = fs::read(dir.join(REMOVED)).unwrap_or_default();
+        let removed = hashes.as_chunks::<8>().0.iter().copied().map(u64::from_le_bytes).collect();
+        let (records_max, bytes_max) = (COMMAND_RECORDS_MAX, COMMAND_RECORDS_BYTES_MAX);
+        Ok(Self { dir, records_max, bytes_max, finished, removed })
+    }
+
+    pub(super) fn has_removed(&self, id: &str) -> bool {
+        self.removed.contains(&hash(id))
+    }
+
+    /// Adds a command that has finished, and makes room. What is being read stays.
+    pub(super) fn add(&mut self, id: String, is_read: impl Fn(&str) -> bool) {
+        self.finished.push_back(Finished::measure(&self.dir, id));
+        let mut bytes: u64 = self.finished.iter().map(Finished::bytes).sum();
+        for old in &mut self.finished {
+            if bytes > self.bytes_max && old.output_bytes > 0 && !is_read(&old.id) {
+                output::remove(&self.dir.join(&old.id));
+                bytes -= std::mem::take(&mut old.output_bytes);
+            }
+        }
+        // Output that is being read is no reason to remove the records of others.
+        let mut bytes: u64 = self.finished.iter().map(|it| it.record_bytes).sum();
+        while (self.finished.len() > self.records_max || bytes > self.bytes_max)
+            && let Some(at) = self.finished.iter().position(|old| !is_read(&old.id))
+            && let Some(old) = self.finished.remove(at)
+        {
+            bytes -= old.record_bytes;
+            // On a full disk only this monitor remembers it.
+            let _ = self.remember(&old.id);
+            let _ = fs::remove_dir_all(self.dir.join(&old.id));
+        }
+    }
+
+    fn remember(&mut self, id: &str) -> io::Result<()> {
+        self.removed.push(hash(id));
+        let path = self.dir.join(REMOVED);
+        if self.removed.len() < 2 * COMMAND_IDS_REMEMBERED {
+            let mut file = File::options().create(true).append(true).open(path)?;
+            return file.write_all(&hash(id).to_le_bytes());
+        }
+        self.removed.drain(..COMMAND_IDS_REMEMBERED);
+        let bytes: Vec<u8> = self.removed.iter().flat_map(|hash| hash.to_le_bytes()).collect();
+        let new = path.with_extension("new");
+        fs::write(&new, bytes).and_then(|()| fs::rename(new, path))
+    }
+}
+
+impl Finished {
+    fn measure(dir: &Path, id: String) -> Self {
+        let (mut record_bytes, mut output_bytes) = (0, 0);
+        for entry in fs::read_dir(dir.join(&id)).into_iter().flatten().flatten() {
+            let is_record = entry.file_name() == record::FILE;
+            let sum = if is_record { &mut record_bytes } else { &mut output_bytes };
+            *sum += entry.metadata().map_or(0, |metadata| metadata.len());
+        }
+        Self { id, record_bytes, output_bytes }
+    }
+
+    fn bytes(&self) -> u64 {
+        self.record_bytes + self.output_bytes
+    }
+}
+
+/// FNV-1a, which stays the same in every release.
+fn hash(id: &str) -> u64 {
+    let step = |hash: u64, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3);
+    id.bytes().fold(0xcbf2_9ce4_8422_2325, step)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn old_output_goes_first_then_old_records_and_their_ids_stay_known() {
+        let dir = tempfile::tempdir().unwrap();
+        let open = || History::open(dir.path().to_owned()).unwrap();
+        let mut history = History { records_max: 3, bytes_max: 250, ..open() };
+        let mut finish = |id: &str| {
+            fs::create_dir(dir.path().join(id)).unwrap();
+            fs::write(dir.path().join(id).join(record::FILE), [0; 10]).unwrap();
+            fs::write(dir.path().join(id).join("0"), [0; 100]).unwrap();
+            history.add(id.to_owned(), |id| id == "read");
+        };
+        let exists = |path: &str| dir.path().join(path).exists();
+        ["read", "a", "b"].into_iter().for_each(&mut finish);
+        assert!(exists("read/0") && exists("a/record") && !exists("a/0") && exists("b/0"));
+        finish("c");
+        assert!(exists("read/0") && !exists("a") && exists("b/record") && exists("c/0"));
+        let next = open();
+        assert!(next.has_removed("a") && !next.has_removed("b"));
+        assert_eq!(next.finished.len(), 3);
+    }
+}

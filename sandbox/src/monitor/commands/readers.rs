@@ -1,0 +1,112 @@
+//! How far each reader of a command's output is. A command is paused before it would overwrite what a reader still needs, unless
+//! that reader is stuck. Pure.
+
+use std::time::Duration;
+
+use boss_proto::limits::COMMAND_OUTPUT_BYTES_KEPT;
+
+/// Less than is kept: the rest is in buffers on the way, and is read again after a reconnect.
+const LAG_BYTES_MAX: u64 = COMMAND_OUTPUT_BYTES_KEPT / 4 * 3;
+/// A reader that has taken nothing for this long is stuck.
+const PATIENCE: Duration = Duration::from_secs(30);
+/// The same, if it has disconnected or another reader waits for output.
+const SHORT_PATIENCE: Duration = Duration::from_secs(2);
+
+/// The readers of all commands.
+#[derive(Default)]
+pub(super) struct Readers(Vec<Reader>);
+
+struct Reader {
+    peer_id: u64,
+    command: String,
+    offset: u64,
+    /// It has asked for more, and has no answer yet.
+    is_waiting: bool,
+    is_connected: bool,
+    active_at: Duration,
+}
+
+impl Readers {
+    pub(super) fn note(
+        &mut self,
+        peer_id: u64,
+        command: String,
+        offset: u64,
+        is_waiting: bool,
+        now: Duration,
+    ) {
+        self.0.retain(|reader| reader.peer_id != peer_id);
+        let is_connected = true;
+        self.0.push(Reader { peer_id, command, offset, is_waiting, is_connected, active_at: now });
+    }
+
+    /// Whether the command has a reader that is connected.
+    pub(super) fn has(&self, command: &str) -> bool {
+        self.0.iter().any(|reader| reader.is_connected && reader.command == command)
+    }
+
+    /// The peers whose wait is over, each with the `length` of its command's output, which only a running command has.
+    pub(super) fn wake(
+        &mut self,
+        length: impl Fn(&str) -> Option<u64>,
+        is_connected: impl Fn(u64) -> bool,
+        now: Duration,
+    ) -> Vec<(u64, u64)> {
+        let mut woken = Vec::new();
+        self.0.retain_mut(|reader| {
+            let length = length(&reader.command);
+            if reader.is_connected && !is_connected(reader.peer_id) {
+                (reader.is_connected, reader.is_waiting, reader.active_at) = (false, false, now);
+            }
+            if reader.is_waiting && length.is_none_or(|length| length > reader.offset) {
+                (reader.is_waiting, reader.active_at) = (false, now);
+                woken.push((reader.peer_id, length.unwrap_or(0)));
+            }
+            reader.is_connected || (length.is_some() && now < reader.active_at + SHORT_PATIENCE)
+        });
+        woken
+    }
+
+    /// Until when the output of a command, which has `length` bytes, is not read unless a reader advances.
+    pub(super) fn pause_until(
+        &self,
+        command: &str,
+        length: u64,
+        now: Duration,
+    ) -> Option<Duration> {
+        let readers = || self.0.iter().filter(|reader| reader.command == command);
+        let is_wanted = readers().any(|reader| reader.is_waiting);
+        let stuck_at = |reader: &Reader| match is_wanted || !reader.is_connected {
+            true => reader.active_at + SHORT_PATIENCE,
+            false => reader.active_at + PATIENCE,
+        };
+        let behind = readers().filter(|it| length.saturating_sub(it.offset) > LAG_BYTES_MAX);
+        behind.map(stuck_at).filter(|until| now < *until).max()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_command_waits_for_a_reader_that_reads_and_not_for_one_that_is_stuck() {
+        let (at, far) = (Duration::from_secs, LAG_BYTES_MAX + 1);
+        let mut readers = Readers::default();
+        readers.note(1, "a".into(), 0, false, at(0));
+        assert_eq!(readers.pause_until("a", LAG_BYTES_MAX, at(1)), None);
+        assert_eq!(readers.pause_until("b", far, at(1)), None);
+        assert_eq!(readers.pause_until("a", far, at(29)), Some(at(30)));
+        assert_eq!(readers.pause_until("a", far, at(30)), None);
+
+        readers.note(1, "a".into(), 0, false, at(40));
+        readers.note(2, "a".into(), far, true, at(41));
+        assert!(readers.wake(|_| Some(far), |_| true, at(41)).is_empty());
+        assert_eq!(readers.pause_until("a", far, at(41)), Some(at(42)));
+        assert_eq!(readers.pause_until("a", far, at(42)), None);
+        assert_eq!(readers.wake(|_| Some(far + 1), |_| true, at(42)), [(2, far + 1)]);
+
+        assert!(readers.wake(|_| None, |_| false, at(43)).is_empty());
+        assert!(readers.0.is_empty());
+    }
+}

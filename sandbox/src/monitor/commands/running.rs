@@ -1,0 +1,295 @@
+//! One command from its start to the end of its record: its process, input, output and timeout.
+
+use std::{
+    collections::VecDeque,
+    fs::{self, File},
+    io::{self, Read, Write},
+    os::fd::OwnedFd,
+    path::PathBuf,
+    time::Duration,
+};
+
+use boss_proto::{
+    commands::{INPUT_CLOSED, INPUT_FULL, SANDBOX_ERROR},
+    limits::{COMMAND_OUTPUT_BYTES_KEPT, COMMAND_UNREAD_INPUT_BYTES_MAX},
+};
+use rustix::{
+    event::{PollFd, PollFlags},
+    pipe::fcntl_getpipe_size,
+    process::{Pid, Signal, kill_process_group},
+    termios::tcsetwinsize,
+};
+
+use super::Context;
+use crate::{
+    commands::{
+        Control, Refusal, Spec, Start, output,
+        record::{self, End},
+    },
+    control::{Options, Program},
+    files::ExitKind,
+    logs::record::Stream,
+    monitor::{
+        main_ends::{self, ParentStdio, winsize},
+        programs::Programs,
+        spawn::{self, Ends, NotStarted},
+        time,
+    },
+    spec::Attachment,
+    stdio::TerminalSize,
+};
+
+/// After a command has exited, for the processes that it has left behind to close its output.
+const LAST_OUTPUT_MAX: Duration = Duration::from_millis(200);
+/// What a terminal takes for the end of its input.
+const END_OF_INPUT: u8 = 4;
+
+/// A command whose record has no end yet.
+pub(super) struct Running {
+    pub(super) id: String,
+    /// Its output is not read meanwhile, because a reader is behind.
+    pub(super) paused_until: Option<Duration>,
+    pid: Pid,
+    record: record::Writer,
+    output: output::Writer,
+    stdio: ParentStdio,
+    unread_input: VecDeque<u8>,
+    /// The input is closed once it is written.
+    is_input_complete: bool,
+    deadline: Option<Duration>,
+    timed_out: bool,
+    /// With the time until which its last output is waited for.
+    exit: Option<(End, Duration)>,
+}
+
+impl Running {
+    /// If the program does not start, its record says why.
+    pub(super) fn start(
+        Start { id, spec, base_env, .. }: Start,
+        dir: PathBuf,
+        mut record: record::Writer,
+        context: &mut Context<'_>,
+    ) -> Option<Self> {
+        let timeout = Duration::from_millis(spec.timeout_ms.into());
+        let (pid, stdio) = match launch(spec, base_env, context) {
+            Ok(launched) => launched,
+            Err(NotStarted { reason, message, program }) => {
+                let reason = program.unwrap_or_else(|| reason.to_string());
+                record.finish(end(ExitKind::NotStarted { reason, message }), 0);
+                return None;
+            }
+        };
+        // Behind a follower, the child is only a relay.
+        if context.plan.follower.is_none() {
+            record.started(pid_inside(pid));
+        }
+        Some(Self {
+            id,
+            paused_until: None,
+            pid,
+            record,
+            output: output::Writer::new(dir, COMMAND_OUTPUT_BYTES_KEPT),
+            stdio,
+            unread_input: VecDeque::new(),
+            is_input_complete: false,
+            deadline: (!timeout.is_zero()).then(|| time::boottime() + timeout),
+            timed_out: false,
+            exit: None,
+        })
+    }
+
+    /// Its process, until that has been reaped and the number may be another's.
+    pub(super) fn process(&self) -> Option<Pid> {
+        self.exit.is_none().then_some(self.pid)
+    }
+
+    /// Of its output.
+    pub(super) fn length(&self) -> u64 {
+        self.output.length()
+    }
+
+    /// Does all of it, or nothing.
+    pub(super) fn control(&mut self, control: &Control) -> Result<(), Refusal> {
+        let Control { id, resize, input, close_input, signal, .. } = control;
+        if !input.is_empty() && (self.stdio.input.is_none() || self.is_input_complete) {
+            let message = format!("the input of command {id:?} is closed, or was not asked for");
+            return Err(Refusal::new(INPUT_CLOSED, message));
+        }
+        if self.unread_input.len() + input.len() > COMMAND_UNREAD_INPUT_BYTES_MAX {
+            let message = format!("command {id:?} has not read its earlier input; try again");
+            return Err(Refusal::new(INPUT_FULL, message));
+        }
+        match (resize, &self.stdio.terminal) {
+            (Some(size), Some(terminal)) => set_size(terminal, *size),
+            (Some(_), None) => {
+                return Err(Refusal::new(SANDBOX_ERROR, format!("command {id:?} has no terminal")));
+            }
+            (None, _) => {}
+        }
+        self.unread_input.extend(input);
+        match (close_input, &self.stdio.terminal) {
+            (true, Some(_)) => self.unread_input.push_back(END_OF_INPUT),
+            (true, None) => self.is_input_complete = true,
+            (false, _) => {}
+        }
+        self.write_input();
+        if let Some(signal) = Signal::from_named_raw(*signal) {
+            self.signal(signal);
+        }
+        Ok(())
+    }
+
+    fn signal(&self, signal: Signal) {
+        if let Some(pid) = self.process() {
+            let _ = kill_process_group(pid, signal);
+        }
+    }
+
+    pub(super) fn exited(&mut self, how: ExitKind, interrupted: bool, now: Duration) {
+        // It may have exited by itself at the last moment.
+        let timed_out = self.timed_out && !matches!(how, ExitKind::Code(0));
+        self.exit = Some((End { timed_out, interrupted, ..end(how) }, now + LAST_OUTPUT_MAX));
+        self.deadline = None;
+    }
+
+    pub(super) fn poll_fds(&self) -> impl Iterator<Item = PollFd<'_>> {
+        let outputs = self.stdio.outputs.iter().filter(|_| self.paused_until.is_none());
+        let input = self.stdio.input.iter().filter(|_| !self.unread_input.is_empty());
+        outputs
+            .map(|(_, pipe)| PollFd::new(pipe, PollFlags::IN))
+            .chain(input.map(|pipe| PollFd::new(pipe, PollFlags::OUT)))
+    }
+
+    pub(super) fn next(&self) -> Option<Duration> {
+        let last_output = self.exit.as_ref().map(|(_, until)| *until);
+        [self.deadline, self.paused_until, last_output].into_iter().flatten().min()
+    }
+
+    pub(super) fn pass_on(&mut self, buffer: &mut [u8], now: Duration) {
+        if self.deadline.take_if(|deadline| *deadline <= now).is_some() {
+            self.timed_out = true;
+            self.signal(Signal::KILL);
+        }
+        self.write_input();
+        if self.paused_until.is_none() {
+            let output = &mut self.output;
+            self.stdio.outputs.retain_mut(|pipe| copy(pipe, output, buffer).is_some());
+            // A terminal that no process has open any more takes no input either.
+            if self.stdio.outputs.is_empty() && self.stdio.terminal.is_some() {
+                self.stdio.input = None;
+            }
+        }
+    }
+
+    fn write_input(&mut self) {
+        while let Some(input) = &mut self.stdio.input
+            && !self.unread_input.is_empty()
+        {
+            match input.write(self.unread_input.as_slices().0) {
+                Ok(length @ 1..) => drop(self.unread_input.drain(..length)),
+                Err(error) if is_temporary(&error) => return,
+                Ok(_) | Err(_) => self.stdio.input = None,
+            }
+        }
+        self.unread_input = VecDeque::new();
+        if self.is_input_complete {
+            self.stdio.input = None;
+        }
+    }
+
+    pub(super) fn is_over(&self, now: Duration) -> bool {
+        self.exit.as_ref().is_some_and(|(_, until)| self.stdio.outputs.is_empty() || *until <= now)
+    }
+
+    /// Records what its pipes still hold and how it ended, and returns its id.
+    pub(super) fn finish(mut self, buffer: &mut [u8], programs: &mut Programs) -> String {
+        self.stdio.outputs.retain_mut(|pipe| {
+            let mut left = fcntl_getpipe_size(&pipe.1).unwrap_or(buffer.len());
+            loop {
+                match copy(pipe, &mut self.output, buffer) {
+                    None => return false,
+                    Some(length) if length == 0 || length >= left => return true,
+                    Some(length) => left -= length,
+                }
+            }
+        });
+        // A daemon that it has started would die of a closed pipe. No peer has the id 0.
+        programs.release(0, self.stdio.outputs.into_iter().map(|(_, it)| it.into()).collect());
+        // Without an end, readers take the record for lost.
+        if let Some((end, _)) = self.exit {
+            self.record.finish(end, self.output.length());
+        }
+        self.id
+    }
+}
+
+fn launch(
+    spec: Spec,
+    mut env: Vec<(String, String)>,
+    context: &mut Context<'_>,
+) -> Result<(Pid, ParentStdio), NotStarted> {
+    let (ours, theirs) = make_stdio(&spec, context.programs.terminals()).map_err(spawn::no_ends)?;
+    let Spec { args, working_dir, user, terminal, .. } = spec;
+    let pairs = spec.env.iter().filter_map(|variable| variable.split_once('='));
+    env.extend(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    let mut args = args.into_iter();
+    let program = Program {
+        program: args.next().unwrap_or_default(),
+        args: args.collect(),
+        terminal: terminal.is_some(),
+        terminal_type: String::new(),
+        options: Options { env, working_dir, user, background: false },
+    };
+    Ok((context.programs.launch(context.plan, program, theirs)?.0, ours))
+}
+
+fn make_stdio(spec: &Spec, terminals: Option<&OwnedFd>) -> io::Result<(ParentStdio, Ends)> {
+    if let Some(size) = spec.terminal {
+        let (ours, theirs) = main_ends::open_terminal(true, terminals)?;
+        ours.terminal.iter().for_each(|terminal| set_size(terminal, size));
+        return Ok((ours, Ends::Terminal(theirs)));
+    }
+    let (mut ours, theirs) =
+        main_ends::make(&Attachment { input: true, ..Attachment::default() }, None)?;
+    ours.input = ours.input.filter(|_| spec.stdin);
+    let stdin = theirs.stdin.ok_or(io::ErrorKind::BrokenPipe)?;
+    Ok((ours, Ends::Apart([stdin, theirs.stdout, theirs.stderr])))
+}
+
+/// Records one read, and returns its length; `None` at the end of the pipe.
+fn copy(
+    (stream, pipe): &mut (Stream, File),
+    output: &mut output::Writer,
+    buffer: &mut [u8],
+) -> Option<usize> {
+    match pipe.read(buffer) {
+        Ok(length @ 1..) => {
+            output.append(*stream, &buffer[..length]);
+            Some(length)
+        }
+        Err(error) if is_temporary(&error) => Some(0),
+        Ok(_) | Err(_) => None,
+    }
+}
+
+fn is_temporary(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::Interrupted)
+}
+
+fn set_size(terminal: &File, TerminalSize { rows, columns }: TerminalSize) {
+    // A program that does not hear of it draws badly, no more.
+    let _ = tcsetwinsize(terminal, winsize(rows, columns));
+}
+
+fn end(how: ExitKind) -> End {
+    End { how, timed_out: false, interrupted: false, finished_at_us: time::unix_micros() }
+}
+
+/// A child's number in its own PID namespace.
+fn pid_inside(pid: Pid) -> u32 {
+    let pid = pid.as_raw_nonzero().get().unsigned_abs();
+    let status = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
+    numbers.and_then(|it| it.split_ascii_whitespace().last()?.parse().ok()).unwrap_or(pid)
+}
