@@ -51,6 +51,16 @@ pub enum Error {
     /// The node of a pod cannot do what is asked of it there, or not yet; these are its words.
     #[error("{0}")]
     NodeRefused(String),
+    /// A node or a guest has refused a call about commands or files.
+    #[error("{message}")]
+    InSandbox {
+        /// Of the status.
+        code: tonic::Code,
+        /// One of [`boss_proto::commands`].
+        reason: &'static str,
+        /// Its words.
+        message: String,
+    },
     /// Nothing in the pod listens on the port.
     #[error("nothing in the pod takes a connection to port {0}: connection refused")]
     PortClosed(u16),

@@ -15,10 +15,10 @@ use boss_proto::{
     v1::{
         audit_server::AuditServer, auth_server::AuthServer,
         certificates_server::CertificatesServer, cluster_server::ClusterServer,
-        images_server::ImagesServer, login_server::LoginServer,
-        network_rules_server::NetworkRulesServer, node_join_server::NodeJoinServer,
-        node_sessions_server::NodeSessionsServer, placement_server::PlacementServer,
-        pods_server::PodsServer, pools_server::PoolsServer,
+        commands_server::CommandsServer, files_server::FilesServer, images_server::ImagesServer,
+        login_server::LoginServer, network_rules_server::NetworkRulesServer,
+        node_join_server::NodeJoinServer, node_sessions_server::NodeSessionsServer,
+        placement_server::PlacementServer, pods_server::PodsServer, pools_server::PoolsServer,
         sandbox_classes_server::SandboxClassesServer, server_join_server::ServerJoinServer,
         tokens_server::TokensServer, volumes_server::VolumesServer,
     },
@@ -124,6 +124,8 @@ impl Services {
             proxy_url: self.proxy_url.clone(),
         });
         let certificates = CertificatesService::new(self.raft.clone(), self.members.clone());
+        let pods =
+            self.sessions.pods(self.reads.clone(), self.ends.clone(), self.authenticator.clone());
         let routes = Routes::default()
             .add_service(ClusterServer::new(cluster).max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(
@@ -166,13 +168,12 @@ impl Services {
             )
             .add_service(NodeSessionsServer::new(self.sessions.node_sessions()))
             .add_service(
-                PodsServer::new(self.sessions.pods(
-                    self.reads.clone(),
-                    self.ends.clone(),
-                    self.authenticator.clone(),
-                ))
-                .max_decoding_message_size(REQUEST_BYTES_MAX),
+                CommandsServer::new(pods.clone()).max_decoding_message_size(REQUEST_BYTES_MAX),
             )
+            .add_service(
+                FilesServer::new(pods.clone()).max_decoding_message_size(REQUEST_BYTES_MAX),
+            )
+            .add_service(PodsServer::new(pods).max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(
                 ImagesServer::new(self.sessions.images(self.reads.clone()))
                     .max_decoding_message_size(REQUEST_BYTES_MAX),
@@ -226,6 +227,8 @@ fn reflection_builder() -> tonic_reflection::server::Builder<'static> {
         "boss.v1.Audit",
         "boss.v1.NodeSessions",
         "boss.v1.Pods",
+        "boss.v1.Commands",
+        "boss.v1.Files",
         "boss.v1.Pools",
         "boss.v1.SandboxClasses",
     ];

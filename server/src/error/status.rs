@@ -128,6 +128,7 @@ fn describe(error: &Error) -> (Code, ErrorInfo) {
         Error::NodeRefused(_) => {
             (Code::Unavailable, retryable(NODE_REFUSED, "the agent's log on the node may say more"))
         }
+        Error::InSandbox { code, reason, .. } => (*code, info(reason, "")),
         Error::PortClosed(_) => (Code::Unavailable, info(PORT_CLOSED, "")),
         Error::TooManyConnections(_) => (
             Code::ResourceExhausted,

@@ -1,6 +1,9 @@
 //! `boss.v1.Pods`: what people ask of running pods. Checks the right, finds the node, leaves the rest to the session.
 
+mod commands;
 mod exec_options;
+mod files;
+mod node_calls;
 mod port_forward;
 
 use std::{future, sync::Arc, time::Duration};

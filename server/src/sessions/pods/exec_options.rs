@@ -49,7 +49,7 @@ fn is_variable(text: &str) -> bool {
     !text.contains('\0') && text.split_once('=').is_some_and(|(name, _)| !name.is_empty())
 }
 
-fn is_user(text: &str) -> bool {
+pub(super) fn is_user(text: &str) -> bool {
     let is_word = |word: &str| !word.is_empty() && word.bytes().all(|it| it.is_ascii_graphic());
     text.len() <= USER_BYTES_MAX && text.split(':').count() <= 2 && text.split(':').all(is_word)
 }

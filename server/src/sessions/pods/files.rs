@@ -1,0 +1,136 @@
+//! `boss.v1.Files`: checks permission and request, and carries the operation to the pod's node. What comes back is a guest's, and
+//! is only decoded and bounded here.
+
+use std::future::pending;
+
+use boss_proto::{
+    commands::frame,
+    limits::EXEC_MESSAGE_BYTES_MAX,
+    v1::{
+        FileRequest, FileResponse, FileStart, file_request::Body as Said,
+        file_response::Body as Answer, file_start::Operation, files_server::Files,
+    },
+};
+use bytes::Bytes;
+use futures_util::{StreamExt, stream, stream::BoxStream};
+use tokio::io::{AsyncWrite, AsyncWriteExt};
+use tonic::{Request, Response, Status, Streaming};
+
+use super::{
+    Answers, Caller, PodsService, exec_options, first,
+    node_calls::{Frames, pod_of, refusal},
+    rest,
+};
+use crate::{audit::Subject, error::Error};
+
+/// Linux's `PATH_MAX`, without the zero byte.
+const PATH_BYTES_MAX: usize = 4_095;
+const MODE_MAX: u32 = 0o7777;
+
+#[tonic::async_trait]
+impl Files for PodsService {
+    type OperateStream = Answers<FileResponse>;
+
+    async fn operate(
+        &self,
+        mut request: Request<Streaming<FileRequest>>,
+    ) -> Result<Response<Self::OperateStream>, Status> {
+        let caller = Caller::of(&request)?;
+        let start = first(request.get_mut(), |request| match request.body {
+            Some(Said::Start(start)) => Some(start),
+            _ => None,
+        });
+        let mut start = start.await?;
+        Subject::tell(&request, |_| subject(&start));
+        let target = start.target.get_or_insert_default();
+        let allowed = self.allow_in(caller, target).await?;
+        let container = target.container.clone();
+        check(&start)?;
+        if !start.user.is_empty() {
+            self.allow_user(&allowed, &container, &start.user)?;
+        }
+        let contents = match start.operation() {
+            Operation::Write => rest(request.into_inner(), |said| match &said.body {
+                Some(Said::Data(bytes)) => bytes.len() <= EXEC_MESSAGE_BYTES_MAX,
+                Some(Said::End(_)) => true,
+                Some(Said::Start(_)) | None => false,
+            }),
+            // The end of the input would end a watch.
+            _ => stream::pending().boxed(),
+        };
+        // Not as the head, which may arrive twice.
+        let (reader, writer) =
+            tokio::io::split(self.call_node(&allowed, "files", Bytes::new()).await?);
+        let sending = Box::pin(send(writer, frame(&start), contents));
+        let frames = Frames::new(reader, 2 * EXEC_MESSAGE_BYTES_MAX);
+        let responses = stream::try_unfold(Some((frames, sending)), |state| async move {
+            let Some((mut frames, mut sending)) = state else { return Ok(None) };
+            let response = tokio::select! {
+                response = frames.next::<FileResponse>() => response?,
+                never = &mut sending => never,
+            };
+            match response.body {
+                Some(Answer::Failure(failure)) => Err(refusal(failure)),
+                Some(Answer::End(_)) => Ok(Some((response, None))),
+                _ => Ok(Some((response, Some((frames, sending))))),
+            }
+        });
+        Ok(self.while_allowed(allowed, responses.boxed()))
+    }
+}
+
+/// Never resolves: if the node takes no more, its response says why.
+async fn send(
+    mut writer: impl AsyncWrite + Unpin,
+    start: Bytes,
+    mut contents: BoxStream<'static, FileRequest>,
+) -> FileResponse {
+    let mut next = start;
+    while writer.write_all(&next).await.is_ok() {
+        let Some(request) = contents.next().await else { break };
+        next = frame(&request);
+    }
+    let _ = writer.shutdown().await;
+    pending().await
+}
+
+fn subject(start: &FileStart) -> String {
+    let pod = pod_of(&start.target.clone().unwrap_or_default());
+    let operation = start.operation().as_str_name().to_lowercase();
+    let mut subject = format!("{pod} {operation} {}", start.path);
+    for (word, text) in [("to", &start.destination), ("as", &start.user)] {
+        if !text.is_empty() {
+            subject = format!("{subject} {word} {text}");
+        }
+    }
+    subject
+}
+
+fn check(start: &FileStart) -> Result<(), Error> {
+    let refuse = |field: &str, problem: &str, hint: &str| {
+        Err(Error::invalid(format!("start.{field}"), problem, hint))
+    };
+    if start.operation() == Operation::Unspecified {
+        return refuse("operation", "is missing or unknown", "name one that this server knows");
+    }
+    let destination =
+        (start.operation() == Operation::Move).then_some(("destination", &start.destination));
+    for (field, path) in [("path", &start.path)].into_iter().chain(destination) {
+        if path.is_empty() || path.len() > PATH_BYTES_MAX || path.contains('\0') {
+            return refuse(
+                field,
+                "is empty, too long, or has a zero byte",
+                "name a file or a directory",
+            );
+        }
+    }
+    for (field, user) in [("user", &start.user), ("owner", &start.owner)] {
+        if !user.is_empty() && !exec_options::is_user(user) {
+            return refuse(field, "is no user", "write USER or USER:GROUP, as names or numbers");
+        }
+    }
+    if start.mode.is_some_and(|mode| mode > MODE_MAX) {
+        return refuse("mode", "has more than permission bits", "use at most 07777");
+    }
+    Ok(())
+}

@@ -1,0 +1,108 @@
+//! What calls for commands and files share: a stream of frames in the node's tunnel, and the statuses for what goes wrong there.
+//! Checks no permissions.
+
+use boss_client::tunnel::Refusal;
+use boss_proto::{
+    commands::{
+        COMMAND_EXISTS, COMMAND_FINISHED, COMMAND_NOT_FOUND, DIRECTORY_NOT_EMPTY, FILE_ERROR,
+        FILE_EXISTS, FILE_NOT_FOUND, FILE_PERMISSION_DENIED, INPUT_CLOSED, INPUT_FULL,
+        IS_A_DIRECTORY, NO_SPACE, NOT_A_DIRECTORY, NOT_RUNNING, SANDBOX_ERROR, TOO_MANY_COMMANDS,
+    },
+    key::Key,
+    kind::Kind,
+    v1::{ContainerRef, SandboxFailure},
+};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use prost::Message;
+use tokio::io::AsyncRead;
+use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
+use tonic::{Code, Status};
+
+use super::{Allowed, PodsService};
+use crate::{
+    error::{Error, status},
+    sessions::tunnels::{DialError, OpenPath, PodConnection},
+};
+
+/// The reasons that a node may give. A guest's words are untrusted, and must not pass for the server's own.
+const REASONS: [(&str, Code); 15] = [
+    (COMMAND_NOT_FOUND, Code::NotFound),
+    (COMMAND_EXISTS, Code::AlreadyExists),
+    (COMMAND_FINISHED, Code::FailedPrecondition),
+    (TOO_MANY_COMMANDS, Code::ResourceExhausted),
+    (INPUT_CLOSED, Code::FailedPrecondition),
+    (INPUT_FULL, Code::ResourceExhausted),
+    (NOT_RUNNING, Code::FailedPrecondition),
+    (FILE_NOT_FOUND, Code::NotFound),
+    (FILE_EXISTS, Code::AlreadyExists),
+    (IS_A_DIRECTORY, Code::FailedPrecondition),
+    (NOT_A_DIRECTORY, Code::FailedPrecondition),
+    (DIRECTORY_NOT_EMPTY, Code::FailedPrecondition),
+    (FILE_PERMISSION_DENIED, Code::FailedPrecondition),
+    (NO_SPACE, Code::ResourceExhausted),
+    (FILE_ERROR, Code::FailedPrecondition),
+];
+
+impl PodsService {
+    /// Opens `/KIND/UID` on the pod's node. `head` may arrive twice.
+    pub(super) async fn call_node(
+        &self,
+        allowed: &Allowed,
+        kind: &str,
+        head: Bytes,
+    ) -> Result<PodConnection, Status> {
+        let holder = allowed.holder.clone();
+        let open = OpenPath {
+            path: format!("/{kind}/{}", holder.pod_uid),
+            caller: holder.caller_uid,
+            namespace: holder.namespace,
+            pod_uid: holder.pod_uid,
+            node: allowed.node.clone(),
+            head,
+        };
+        Box::pin(self.sessions.open_path(&open)).await.map_err(|error| {
+            let node = &allowed.node;
+            let error = match error {
+                DialError::Unreachable(status) => return status::in_pod(status, &allowed.pod),
+                DialError::Limit(_) | DialError::Refused(Refusal::TooMany) => {
+                    Error::TooManyConnections(error.to_string())
+                }
+                DialError::Unsupported(_) | DialError::Refused(Refusal::Failed(_)) => {
+                    let message =
+                        format!("the agent of node {node} is too old for {kind}; upgrade it");
+                    Error::Precondition(message)
+                }
+                DialError::Refused(_) => Error::Unavailable(format!("node {node}: {error}")),
+            };
+            error.into()
+        })
+    }
+}
+
+pub(super) fn pod_of(target: &ContainerRef) -> Key {
+    Key::new(Kind::Pod, &*target.namespace, &*target.name)
+}
+
+pub(super) fn refusal(SandboxFailure { reason, message }: SandboxFailure) -> Status {
+    let known = REASONS.into_iter().find(|(known, _)| *known == reason);
+    let (reason, code) = known.unwrap_or((SANDBOX_ERROR, Code::FailedPrecondition));
+    Error::InSandbox { code, reason, message }.into()
+}
+
+/// What the node sends.
+pub(super) struct Frames<R>(FramedRead<R, LengthDelimitedCodec>);
+
+impl<R: AsyncRead + Unpin> Frames<R> {
+    pub(super) fn new(reader: R, frame_bytes_max: usize) -> Self {
+        Self(LengthDelimitedCodec::builder().max_frame_length(frame_bytes_max).new_read(reader))
+    }
+
+    /// Every call has a last frame, so the end of the stream is an error. Cancel-safe.
+    pub(super) async fn next<M: Message + Default>(&mut self) -> Result<M, Status> {
+        let frame = self.0.next().await.and_then(Result::ok);
+        frame.and_then(|frame| M::decode(frame.freeze()).ok()).ok_or_else(|| {
+            Error::Unavailable("the connection to the sandbox was interrupted".to_owned()).into()
+        })
+    }
+}
