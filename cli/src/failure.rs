@@ -181,6 +181,16 @@ impl Failure {
             | Error::Suspended(cause)
             | Error::PortClosed(cause)
             | Error::FileNotFound(cause)
+            | Error::FileExists(cause)
+            | Error::IsADirectory(cause)
+            | Error::NotADirectory(cause)
+            | Error::DirectoryNotEmpty(cause)
+            | Error::FilePermissionDenied(cause)
+            | Error::NoSpace(cause)
+            | Error::CommandNotFound(cause)
+            | Error::CommandExists(cause)
+            | Error::CommandFinished(cause)
+            | Error::InputClosed(cause)
             | Error::ConnectionLost(cause)
             | Error::PermissionDenied(cause)
             | Error::Api(cause) => return Self::from_client(what, cause),
@@ -191,6 +201,7 @@ impl Failure {
             | Error::NoExitCode(_)
             | Error::Infrastructure(_)
             | Error::TooLarge { .. }
+            | Error::OutputLost { .. }
             | Error::Archive(_) => Exit::Failed,
         };
         Self::new(exit, what, clean(&error.to_string()))

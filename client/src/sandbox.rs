@@ -18,8 +18,11 @@
 
 mod access;
 mod command;
+mod command_stream;
+mod commands;
 mod error;
 mod failure;
+mod file_operations;
 mod files;
 mod lifecycle;
 mod lifetime;
@@ -38,8 +41,11 @@ use boss_proto::{annotations, ids::Uid, key::Key, kind::Kind, object::Resource, 
 
 pub use self::{
     command::{Command, Output, Terminal, TerminalSession},
+    command_stream::{CommandEvent, CommandOutput, CommandStream},
+    commands::{CommandHandle, CommandOptions},
     error::{Error, NotStarted, NotStartedReason},
     failure::Failure,
+    file_operations::{FileReader, FileWatch, FileWriter, Files},
     files::{Download, Upload},
     lifecycle::StartOptions,
     logs::{LogOptions, Logs},

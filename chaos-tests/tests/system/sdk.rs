@@ -130,7 +130,7 @@ async fn files_are_read_and_written(cluster: &Cluster, sandbox: &Sandbox) {
     }
     let missing = sandbox.read_file(&format!("{there}/missing"), LIMIT).await;
     assert!(matches!(missing, Err(Error::FileNotFound(_))), "{missing:?}");
-    assert!(matches!(sandbox.read_file(&there, 2 * LIMIT).await, Err(Error::Api(_))));
+    assert!(matches!(sandbox.read_file(&there, 2 * LIMIT).await, Err(Error::IsADirectory(_))));
     sandbox.write_file(&there, b"x").await.expect_err("a file does not replace a directory");
 
     let (here, back) = (cluster.folder().join("here"), cluster.folder().join("back"));

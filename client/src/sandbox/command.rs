@@ -20,7 +20,7 @@ pub struct Command {
     pub user: String,
     /// With one, all that the command writes is standard output.
     pub terminal: Option<Terminal>,
-    /// Nobody waits for it or reads its output: it is reported as exited with 0 once it has started.
+    /// Nobody waits for it or reads its output: [`Sandbox::spawn`] reports it as exited with 0 once it has started.
     pub background: bool,
 }
 
@@ -63,12 +63,17 @@ impl Command {
         Self { args: args.into_iter().map(Into::into).collect(), ..Self::default() }
     }
 
-    fn into_start(self, sandbox: &Sandbox) -> Result<v1::ExecStart, Error> {
+    /// As `NAME=VALUE`.
+    pub(super) fn variables(&self) -> Result<Vec<String>, Error> {
         if let Some((name, _)) = self.env.iter().find(|(name, _)| name.contains('=')) {
             return Err(Error::invalid(format!("env: the name {name:?} has a \"=\" in it")));
         }
+        Ok(self.env.iter().map(|(name, value)| format!("{name}={value}")).collect())
+    }
+
+    fn into_start(self, sandbox: &Sandbox) -> Result<v1::ExecStart, Error> {
         let options = v1::ExecOptions {
-            env: self.env.iter().map(|(name, value)| format!("{name}={value}")).collect(),
+            env: self.variables()?,
             working_dir: self.working_dir,
             user: self.user,
             background: self.background,

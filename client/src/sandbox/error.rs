@@ -3,7 +3,7 @@
 use std::io;
 
 use boss_base::archive;
-use boss_proto::{lifetime::SUSPENDED_REFUSAL, streams::PORT_CLOSED};
+use boss_proto::{commands, lifetime::SUSPENDED_REFUSAL, streams::PORT_CLOSED};
 
 use crate::{Detail, Error as Api};
 
@@ -45,6 +45,36 @@ pub enum Error {
     /// There is no such file or directory in the sandbox.
     #[error(transparent)]
     FileNotFound(Api),
+    /// The path exists already in the sandbox.
+    #[error(transparent)]
+    FileExists(Api),
+    /// The path names a directory, and a file was expected.
+    #[error(transparent)]
+    IsADirectory(Api),
+    /// The path, or one of its parents, is no directory.
+    #[error(transparent)]
+    NotADirectory(Api),
+    /// The directory has entries.
+    #[error(transparent)]
+    DirectoryNotEmpty(Api),
+    /// The container's user lacks a permission on the file, or its file system is read-only.
+    #[error(transparent)]
+    FilePermissionDenied(Api),
+    /// A file system of the sandbox or its node is full.
+    #[error(transparent)]
+    NoSpace(Api),
+    /// The container has no record of the command.
+    #[error(transparent)]
+    CommandNotFound(Api),
+    /// The id has been used: with other arguments, or by a command whose record is gone.
+    #[error(transparent)]
+    CommandExists(Api),
+    /// The command takes no more input or signals.
+    #[error(transparent)]
+    CommandFinished(Api),
+    /// The command has no standard input, or no longer.
+    #[error(transparent)]
+    InputClosed(Api),
     /// The server or the node cannot be reached, or no longer. A command that had started may still run.
     #[error(transparent)]
     ConnectionLost(Api),
@@ -71,6 +101,12 @@ pub enum Error {
     TooLarge {
         /// In bytes.
         limit: usize,
+    },
+    /// A part of a command's output is no longer kept.
+    #[error("{bytes} bytes of the output are no longer kept: follow the command to read the rest")]
+    OutputLost {
+        /// How much.
+        bytes: u64,
     },
     /// A file on this machine, or an archive, cannot be read or written.
     #[error(transparent)]
@@ -121,6 +157,16 @@ impl Error {
             | Self::Suspended(error)
             | Self::PortClosed(error)
             | Self::FileNotFound(error)
+            | Self::FileExists(error)
+            | Self::IsADirectory(error)
+            | Self::NotADirectory(error)
+            | Self::DirectoryNotEmpty(error)
+            | Self::FilePermissionDenied(error)
+            | Self::NoSpace(error)
+            | Self::CommandNotFound(error)
+            | Self::CommandExists(error)
+            | Self::CommandFinished(error)
+            | Self::InputClosed(error)
             | Self::ConnectionLost(error)
             | Self::PermissionDenied(error)
             | Self::Api(error) => Some(error),
@@ -130,6 +176,7 @@ impl Error {
             | Self::Infrastructure(_)
             | Self::TimedOut(_)
             | Self::TooLarge { .. }
+            | Self::OutputLost { .. }
             | Self::Archive(_)
             | Self::Cancelled => None,
         }
@@ -177,7 +224,21 @@ impl From<Api> for Error {
         let variant = match (&error, reason.as_str()) {
             (_, POD_ENDED) => Self::NotRunning,
             (_, PORT_CLOSED) => Self::PortClosed,
-            (_, NODE_REFUSED) if message.contains(SUSPENDED_REFUSAL) => Self::Suspended,
+            (_, NODE_REFUSED | commands::NOT_RUNNING) if message.contains(SUSPENDED_REFUSAL) => {
+                Self::Suspended
+            }
+            (_, commands::NOT_RUNNING) => Self::NotRunning,
+            (_, commands::FILE_NOT_FOUND) => Self::FileNotFound,
+            (_, commands::FILE_EXISTS) => Self::FileExists,
+            (_, commands::IS_A_DIRECTORY) => Self::IsADirectory,
+            (_, commands::NOT_A_DIRECTORY) => Self::NotADirectory,
+            (_, commands::DIRECTORY_NOT_EMPTY) => Self::DirectoryNotEmpty,
+            (_, commands::FILE_PERMISSION_DENIED) => Self::FilePermissionDenied,
+            (_, commands::NO_SPACE) => Self::NoSpace,
+            (_, commands::COMMAND_NOT_FOUND) => Self::CommandNotFound,
+            (_, commands::COMMAND_EXISTS) => Self::CommandExists,
+            (_, commands::COMMAND_FINISHED) => Self::CommandFinished,
+            (_, commands::INPUT_CLOSED) => Self::InputClosed,
             (_, NODE_REFUSED) if message.starts_with(NOTHING_LISTENS) => Self::PortClosed,
             (Api::Precondition(_), _) | (_, NODE_REFUSED) if says_not_running => Self::NotRunning,
             (_, NODE_REFUSED) => Self::Api,
@@ -195,19 +256,30 @@ impl From<Api> for Error {
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         let kind = match &error {
-            Error::NotFound(_) | Error::FileNotFound(_) => io::ErrorKind::NotFound,
+            Error::NotFound(_) | Error::FileNotFound(_) | Error::CommandNotFound(_) => {
+                io::ErrorKind::NotFound
+            }
+            Error::FileExists(_) | Error::CommandExists(_) => io::ErrorKind::AlreadyExists,
+            Error::IsADirectory(_) => io::ErrorKind::IsADirectory,
+            Error::NotADirectory(_) => io::ErrorKind::NotADirectory,
+            Error::DirectoryNotEmpty(_) => io::ErrorKind::DirectoryNotEmpty,
+            Error::NoSpace(_) => io::ErrorKind::StorageFull,
+            Error::CommandFinished(_) | Error::InputClosed(_) => io::ErrorKind::BrokenPipe,
             Error::NotRunning(_)
             | Error::Suspended(_)
             | Error::Infrastructure(_)
             | Error::NotStarted(_) => io::ErrorKind::NotConnected,
             Error::PortClosed(_) => io::ErrorKind::ConnectionRefused,
             Error::ConnectionLost(_) => io::ErrorKind::ConnectionReset,
-            Error::PermissionDenied(_) => io::ErrorKind::PermissionDenied,
+            Error::PermissionDenied(_) | Error::FilePermissionDenied(_) => {
+                io::ErrorKind::PermissionDenied
+            }
             Error::TimedOut(_) => io::ErrorKind::TimedOut,
             Error::Api(_)
             | Error::NotRestartable(_)
             | Error::NoExitCode(_)
             | Error::TooLarge { .. }
+            | Error::OutputLost { .. }
             | Error::Archive(_)
             | Error::Cancelled => io::ErrorKind::Other,
         };

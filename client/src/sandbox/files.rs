@@ -1,9 +1,9 @@
-//! Files of a sandbox, which travel as tar archives. They are there until the pod is deleted, and are read and written with the
+//! Trees of files of a sandbox, which travel as tar archives. They are there until the pod is deleted, and are read and written with the
 //! permissions of its user. Local files are packed and unpacked on a blocking thread.
 
 use std::{
     future::pending,
-    io::{self, Read},
+    io,
     path::{Path, PathBuf},
     pin::pin,
 };
@@ -17,7 +17,7 @@ use boss_proto::{
     v1::{self, copy_response::Body as Answer},
 };
 use bytes::Bytes;
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{Stream, StreamExt};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -26,10 +26,6 @@ use crate::{Copy, CopyInput, client::incomplete};
 
 /// Messages between an archive on disk and the cluster.
 const MESSAGES_MAX: usize = 4;
-/// What an archive of one file has besides its contents: headers, a long name, padding.
-const ARCHIVE_OVERHEAD_BYTES: usize = 16 * 1024;
-/// Of a file that is written from memory.
-const FILE_MODE: u32 = 0o644;
 
 /// A tar archive on its way out of a sandbox.
 pub struct Download {
@@ -41,42 +37,6 @@ pub struct Download {
 pub struct Upload(Box<Copy>);
 
 impl Sandbox {
-    /// The contents of a regular file.
-    ///
-    /// # Errors
-    /// [`Error::FileNotFound`]; [`Error::TooLarge`] when it has more than `limit` bytes.
-    pub async fn read_file(&self, path: &str, limit: usize) -> Result<Vec<u8>, Error> {
-        let mut download = self.read_archive(path).await?;
-        let mut archive = Vec::new();
-        while let Some(bytes) = download.next().await? {
-            archive.extend_from_slice(&bytes);
-            if archive.len() > limit.saturating_add(ARCHIVE_OVERHEAD_BYTES) {
-                return Err(Error::TooLarge { limit });
-            }
-        }
-        match only_file(&archive, limit).map_err(archive::Error::Archive)? {
-            Some(contents) if contents.len() > limit => Err(Error::TooLarge { limit }),
-            Some(contents) => Ok(contents),
-            None => Err(Error::invalid(format!("{path} is not a regular file"))),
-        }
-    }
-
-    /// Creates or replaces a file, whole or not at all, with mode 0644. Its directory is created if the one above that exists.
-    pub async fn write_file(&self, path: &str, contents: &[u8]) -> Result<(), Error> {
-        let (directory, name) = match path.rsplit_once('/') {
-            Some(("", name)) => ("/", name),
-            Some(split) => split,
-            None => (".", path),
-        };
-        if matches!(name, "" | "." | "..") {
-            return Err(Error::invalid(format!("the path {path:?} names no file")));
-        }
-        let now = self.client.clock().unix_seconds();
-        let archive = archive_of(name, contents, now).map_err(archive::Error::Archive)?;
-        let upload = self.write_archive(directory, Place::Inside).await?;
-        upload.send(stream::iter([archive.into()])).await.map(drop)
-    }
-
     /// Copies a local file or tree into `path` if that is a directory, else as `path`. With `/.` at its end, `source` stands for
     /// what is in it.
     pub async fn upload(&self, source: impl AsRef<Path>, path: &str) -> Result<Totals, Error> {
@@ -243,28 +203,4 @@ async fn blocking(
 
 fn totals(end: &v1::CopyEnd) -> Totals {
     Totals { entries: end.entries, bytes: end.bytes, skipped: end.skipped }
-}
-
-fn archive_of(name: &str, contents: &[u8], modified: u64) -> io::Result<Vec<u8>> {
-    let mut header = tar::Header::new_gnu();
-    header.set_size(contents.len() as u64);
-    header.set_mode(FILE_MODE);
-    header.set_mtime(modified);
-    let mut archive =
-        tar::Builder::new(Vec::with_capacity(contents.len() + ARCHIVE_OVERHEAD_BYTES));
-    archive.append_data(&mut header, name, contents)?;
-    archive.into_inner()
-}
-
-/// The first entry if it is a file, up to one byte more than `limit`: a sparse file is larger than its archive.
-fn only_file(archive: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
-    let mut archive = tar::Archive::new(archive);
-    let Some(entry) = archive.entries()?.next().transpose()? else { return Ok(None) };
-    let kind = entry.header().entry_type();
-    if !kind.is_file() && !kind.is_gnu_sparse() {
-        return Ok(None);
-    }
-    let mut contents = Vec::new();
-    entry.take((limit as u64).saturating_add(1)).read_to_end(&mut contents)?;
-    Ok(Some(contents))
 }

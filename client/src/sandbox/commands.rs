@@ -1,0 +1,215 @@
+//! Commands that outlive their client: each has an id and a record on the pod's node, and can be found again through any server.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use boss_base::backoff::Backoff;
+use boss_proto::{
+    commands::INPUT_FULL,
+    limits::{COMMAND_INPUT_BYTES_MAX, MESSAGE_BYTES_MAX},
+    v1::{self, commands_client::CommandsClient},
+};
+use bytes::Bytes;
+
+use super::{Command, CommandOutput, CommandStream, Error, Sandbox};
+use crate::{Connection, Error as Api};
+
+const SIGKILL: u32 = 9;
+/// Between two offers of input to a command that does not read.
+const INPUT_PAUSE: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
+
+/// How a [`Command`] is started and recorded.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct CommandOptions {
+    /// At most 63 letters, digits, dashes and underscores; random if empty. A second start with the same id and arguments runs
+    /// nothing, and returns the first command.
+    pub id: String,
+    /// Keeps standard input open for [`CommandHandle::write`]. Otherwise it is empty. A terminal always takes input.
+    pub stdin: bool,
+    /// After this long the node kills the command's process group. At most 49 days.
+    pub timeout: Option<Duration>,
+    /// Returned with its record; at most 4 KiB together.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// Names one command of a sandbox. Clones are cheap, and dropping one leaves the command running. A retry of any call does nothing
+/// twice.
+#[derive(Clone)]
+pub struct CommandHandle {
+    pub(super) sandbox: Sandbox,
+    pub(super) id: String,
+}
+
+impl Sandbox {
+    /// Starts a command and follows its output, in one round trip. With [`Command::background`] the output is asked for only when
+    /// the stream is first read. A program that cannot be started is no error: its record says `NOT_STARTED`.
+    ///
+    /// # Errors
+    /// [`Error::CommandExists`] if the id has been used with other arguments.
+    pub async fn start_command(
+        &self,
+        command: Command,
+        options: CommandOptions,
+    ) -> Result<CommandStream, Error> {
+        let id = match options.id.is_empty() {
+            true => format!("{:016x}", self.client.clock().random_u64()),
+            false => options.id.clone(),
+        };
+        let (target, follow) = (Some(self.target()), !command.background);
+        let spec = Some(spec(command, options)?);
+        let request = v1::StartCommandRequest { target, id: id.clone(), spec, follow };
+        Box::pin(CommandStream::start(self.command(id), request)).await
+    }
+
+    /// Runs a command to its end. Unlike with [`Sandbox::run`], that survives the loss of a server or a restart of the agent, and
+    /// dropping the future leaves the command running.
+    ///
+    /// # Errors
+    /// As [`CommandStream::output`].
+    pub async fn run_command(
+        &self,
+        command: Command,
+        options: CommandOptions,
+        limit: usize,
+    ) -> Result<CommandOutput, Error> {
+        Box::pin(self.start_command(command, options).await?.output(limit)).await
+    }
+
+    /// The command with this id, without asking whether there is one.
+    #[must_use]
+    pub fn command(&self, id: impl Into<String>) -> CommandHandle {
+        CommandHandle { sandbox: self.clone(), id: id.into() }
+    }
+
+    /// The records of the container's commands, running and finished, oldest first.
+    pub async fn commands(&self) -> Result<Vec<v1::Command>, Error> {
+        let request = v1::ListCommandsRequest { target: Some(self.target()) };
+        let send = |connection, request| async move { client(connection).list(request).await };
+        let mut records = Box::new(self.client.open(request, send).await?);
+        let mut all = Vec::new();
+        while let Some(record) = records.message().await.map_err(|it| Api::from_status(&it))? {
+            all.push(record);
+        }
+        Ok(all)
+    }
+
+    pub(super) fn target(&self) -> v1::ContainerRef {
+        v1::ContainerRef {
+            namespace: self.key.namespace.clone(),
+            name: self.key.name.clone(),
+            container: self.container.clone(),
+        }
+    }
+}
+
+impl CommandHandle {
+    /// Its id.
+    #[must_use]
+    pub fn id(&self) -> &str {
+        &self.id
+    }
+
+    /// Its record as it is now.
+    ///
+    /// # Errors
+    /// [`Error::CommandNotFound`].
+    pub async fn get(&self) -> Result<v1::Command, Error> {
+        let request =
+            v1::GetCommandRequest { target: Some(self.sandbox.target()), id: self.id.clone() };
+        let send = |connection, request| async move { client(connection).get(request).await };
+        Ok(self.sandbox.client.ask(request, send).await?)
+    }
+
+    /// Follows its output after so many bytes; `u64::MAX` means from now on. Output that is no longer kept is reported as
+    /// [`CommandEvent::Skipped`](super::CommandEvent::Skipped).
+    pub async fn follow(&self, offset: u64) -> Result<CommandStream, Error> {
+        Box::pin(CommandStream::follow(self.clone(), offset)).await
+    }
+
+    /// Waits for its end, and returns its record.
+    pub async fn wait(&self) -> Result<v1::Command, Error> {
+        Box::pin(self.follow(u64::MAX).await?.wait()).await
+    }
+
+    /// Writes to its standard input or terminal. Waits while the command has 1 MiB of unread input.
+    ///
+    /// # Errors
+    /// [`Error::InputClosed`], [`Error::CommandFinished`].
+    pub async fn write(&self, bytes: impl Into<Bytes>) -> Result<(), Error> {
+        let mut bytes = bytes.into();
+        while !bytes.is_empty() {
+            let input = bytes.split_to(bytes.len().min(COMMAND_INPUT_BYTES_MAX));
+            self.control(v1::ControlCommandRequest { input, ..Default::default() }).await?;
+        }
+        Ok(())
+    }
+
+    /// Closes its standard input. A terminal gets Ctrl-D instead.
+    pub async fn close_input(&self) -> Result<(), Error> {
+        self.control(v1::ControlCommandRequest { close_input: true, ..Default::default() }).await
+    }
+
+    /// Gives its terminal another size.
+    pub async fn resize(&self, size: v1::TerminalSize) -> Result<(), Error> {
+        self.control(v1::ControlCommandRequest { resize: Some(size), ..Default::default() }).await
+    }
+
+    /// Sends a signal to its process group.
+    ///
+    /// # Errors
+    /// [`Error::CommandFinished`].
+    pub async fn signal(&self, signal: u32) -> Result<(), Error> {
+        self.control(v1::ControlCommandRequest { signal, ..Default::default() }).await
+    }
+
+    /// Sends SIGKILL to its process group.
+    pub async fn kill(&self) -> Result<(), Error> {
+        self.signal(SIGKILL).await
+    }
+
+    async fn control(&self, mut request: v1::ControlCommandRequest) -> Result<(), Error> {
+        let api = &self.sandbox.client;
+        request.target = Some(self.sandbox.target());
+        request.id.clone_from(&self.id);
+        request.request_id = api.clock().random_u64();
+        let send = |connection, request| async move { client(connection).control(request).await };
+        let mut backoff = Backoff::new(INPUT_PAUSE.0, INPUT_PAUSE.1);
+        loop {
+            match api.ask(request.clone(), send).await {
+                Ok(_) => return Ok(()),
+                Err(error) if error.detail().reason == INPUT_FULL => {}
+                Err(error) => return Err(error.into()),
+            }
+            let pause = backoff.next_delay(&**api.clock());
+            tokio::time::sleep(pause).await;
+        }
+    }
+}
+
+pub(super) fn client(connection: Connection) -> CommandsClient<Connection> {
+    CommandsClient::new(connection).max_decoding_message_size(MESSAGE_BYTES_MAX)
+}
+
+fn spec(command: Command, options: CommandOptions) -> Result<v1::CommandSpec, Error> {
+    let mut env = command.variables()?;
+    let Command { args, working_dir, user, terminal, .. } = command;
+    if let Some(terminal) = &terminal {
+        if terminal.session.is_some() {
+            return Err(Error::invalid("terminal.session: a command is found again by its id"));
+        }
+        if !terminal.term.is_empty() {
+            env.insert(0, format!("TERM={}", terminal.term));
+        }
+    }
+    let timeout_ms = options.timeout.map_or(0, |timeout| timeout.as_millis().max(1));
+    Ok(v1::CommandSpec {
+        args,
+        env,
+        working_dir,
+        user,
+        stdin: options.stdin,
+        terminal: terminal.map(|terminal| terminal.size.unwrap_or_default()),
+        timeout_ms: u32::try_from(timeout_ms)
+            .map_err(|_| Error::invalid("timeout: it is longer than 49 days; leave it out"))?,
+        labels: options.labels,
+    })
+}

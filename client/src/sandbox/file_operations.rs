@@ -1,0 +1,288 @@
+//! Operations on single files and directories of a sandbox. They need nothing in its image, and work while it is stopped. A relative
+//! path starts at the container's working directory.
+
+use boss_proto::{
+    commands::NOT_RUNNING,
+    limits::EXEC_MESSAGE_BYTES_MAX,
+    v1::{
+        self, FileStart, file_request::Body as Said, file_response::Body as Answer,
+        file_start::Operation, files_client::FilesClient,
+    },
+};
+use bytes::Bytes;
+
+use super::{Error, Sandbox};
+use crate::{Detail, Error as Api, client::incomplete, conversation::Conversation, servers::Usage};
+
+/// Of a listing. A guest that sends more is not believed.
+const ENTRIES_MAX: usize = 100_000;
+
+/// The files of a sandbox's container.
+#[derive(Clone)]
+pub struct Files {
+    sandbox: Sandbox,
+    user: String,
+    owner: String,
+}
+
+/// The contents of a file on their way out of a sandbox.
+pub struct FileReader {
+    call: Call,
+    info: v1::FileInfo,
+}
+
+/// A file that is being written. It replaces the old one at [`FileWriter::finish`]; dropped before that, it leaves the old one.
+pub struct FileWriter(Call);
+
+/// Changes in a directory. Dropping it ends the watch.
+pub struct FileWatch(Call);
+
+/// One operation.
+struct Call {
+    conversation: Box<Conversation<v1::FileRequest, v1::FileResponse>>,
+    has_ended: bool,
+}
+
+impl Sandbox {
+    /// Its files, with the permissions of the container's user.
+    #[must_use]
+    pub fn files(&self) -> Files {
+        Files { sandbox: self.clone(), user: String::new(), owner: String::new() }
+    }
+
+    /// As [`Files::read`].
+    pub async fn read_file(&self, path: &str, limit: usize) -> Result<Vec<u8>, Error> {
+        self.files().read(path, limit).await
+    }
+
+    /// As [`Files::write`].
+    pub async fn write_file(&self, path: &str, contents: &[u8]) -> Result<(), Error> {
+        self.files().write(path, Bytes::copy_from_slice(contents)).await.map(drop)
+    }
+}
+
+impl Files {
+    /// Acts with the permissions of this `USER` or `USER:GROUP`, if the caller may run commands as that user.
+    #[must_use]
+    pub fn user(self, user: impl Into<String>) -> Self {
+        Self { user: user.into(), ..self }
+    }
+
+    /// Gives what is created to this `USER` or `USER:GROUP`.
+    #[must_use]
+    pub fn owner(self, owner: impl Into<String>) -> Self {
+        Self { owner: owner.into(), ..self }
+    }
+
+    /// The contents of a regular file.
+    ///
+    /// # Errors
+    /// [`Error::FileNotFound`], [`Error::IsADirectory`]; [`Error::TooLarge`] when it has more than `limit` bytes.
+    pub async fn read(&self, path: &str, limit: usize) -> Result<Vec<u8>, Error> {
+        let mut reader = self.open(path, 0, Some((limit as u64).saturating_add(1))).await?;
+        let mut contents = Vec::new();
+        while let Some(bytes) = reader.next().await? {
+            contents.extend_from_slice(&bytes);
+            if contents.len() > limit {
+                return Err(Error::TooLarge { limit });
+            }
+        }
+        Ok(contents)
+    }
+
+    /// Begins to read a regular file at an offset, up to `length` bytes.
+    pub async fn open(
+        &self,
+        path: &str,
+        offset: u64,
+        length: Option<u64>,
+    ) -> Result<FileReader, Error> {
+        let mut call =
+            self.call(FileStart { offset, length, ..self.start(Operation::Read, path) }).await?;
+        Ok(FileReader { info: call.info().await?, call })
+    }
+
+    /// Creates or replaces a file atomically, and creates its parents. A replaced file keeps its mode and owner; a new one has 0644.
+    ///
+    /// # Errors
+    /// [`Error::IsADirectory`], [`Error::FilePermissionDenied`], [`Error::NoSpace`].
+    pub async fn write(
+        &self,
+        path: &str,
+        contents: impl Into<Bytes>,
+    ) -> Result<v1::FileInfo, Error> {
+        let mut writer = self.create(path, None).await?;
+        writer.write(contents).await?;
+        writer.finish().await
+    }
+
+    /// Begins to write a file as [`Files::write`] does, with these permission bits.
+    pub async fn create(&self, path: &str, mode: Option<u32>) -> Result<FileWriter, Error> {
+        self.call(FileStart { mode, ..self.start(Operation::Write, path) }).await.map(FileWriter)
+    }
+
+    /// Describes a file or directory, or the target of a symbolic link.
+    pub async fn stat(&self, path: &str) -> Result<v1::FileInfo, Error> {
+        self.call(self.start(Operation::Stat, path)).await?.info().await
+    }
+
+    /// The entries of a directory down to `depth` levels, sorted by name, at most 100,000. Links are not descended into.
+    pub async fn list(&self, path: &str, depth: u32) -> Result<Vec<v1::FileInfo>, Error> {
+        let mut call = self.call(FileStart { depth, ..self.start(Operation::List, path) }).await?;
+        let mut entries = Vec::new();
+        while let Some(Answer::Info(info)) = call.next().await? {
+            if entries.len() == ENTRIES_MAX {
+                return Err(incomplete("more entries than a listing has").into());
+            }
+            entries.push(info);
+        }
+        Ok(entries)
+    }
+
+    /// Creates a directory and its parents, with 0755 unless `mode` is given.
+    ///
+    /// # Errors
+    /// [`Error::FileExists`].
+    pub async fn make_dir(&self, path: &str, mode: Option<u32>) -> Result<v1::FileInfo, Error> {
+        let start = FileStart { mode, ..self.start(Operation::MakeDirectory, path) };
+        self.call(start).await?.info().await
+    }
+
+    /// Moves a file or directory. The destination's parents are created, and a file there is replaced.
+    pub async fn rename(&self, from: &str, to: &str) -> Result<v1::FileInfo, Error> {
+        let start = FileStart { destination: to.to_owned(), ..self.start(Operation::Move, from) };
+        self.call(start).await?.info().await
+    }
+
+    /// Removes a file, a link or a directory.
+    ///
+    /// # Errors
+    /// [`Error::FileNotFound`]; [`Error::DirectoryNotEmpty`] without `recursive`.
+    pub async fn remove(&self, path: &str, recursive: bool) -> Result<(), Error> {
+        let start = FileStart { recursive, ..self.start(Operation::Remove, path) };
+        self.call(start).await?.next().await.map(drop)
+    }
+
+    /// Watches a directory of a running container. Every change after this has returned is reported.
+    pub async fn watch(&self, path: &str, recursive: bool) -> Result<FileWatch, Error> {
+        let mut call =
+            self.call(FileStart { recursive, ..self.start(Operation::Watch, path) }).await?;
+        call.info().await?;
+        Ok(FileWatch(call))
+    }
+
+    fn start(&self, operation: Operation, path: &str) -> FileStart {
+        FileStart {
+            target: Some(self.sandbox.target()),
+            operation: operation.into(),
+            path: path.to_owned(),
+            user: self.user.clone(),
+            owner: self.owner.clone(),
+            ..FileStart::default()
+        }
+    }
+
+    async fn call(&self, start: FileStart) -> Result<Call, Error> {
+        let is_write = start.operation() == Operation::Write;
+        let usage = if is_write { Usage::Sending } else { Usage::Receiving };
+        let first = v1::FileRequest { body: Some(Said::Start(start)) };
+        let send = |connection, request| async move {
+            FilesClient::new(connection).operate(request).await
+        };
+        let conversation = Box::pin(self.sandbox.client.converse_on(usage, first, send)).await?;
+        Ok(Call { conversation: Box::new(conversation), has_ended: false })
+    }
+}
+
+impl Call {
+    /// `None` after the last response. Cancel-safe.
+    async fn next(&mut self) -> Result<Option<Answer>, Error> {
+        while !self.has_ended {
+            let response = self.conversation.answers.message().await;
+            let response = response.map_err(|status| Api::from_status(&status))?;
+            let cut = || Api::Timeout(Detail::new("the answer ended before it was complete"));
+            match response.ok_or_else(cut)?.body {
+                Some(Answer::End(_)) => self.has_ended = true,
+                Some(answer) => return Ok(Some(answer)),
+                None => {}
+            }
+        }
+        Ok(None)
+    }
+
+    async fn info(&mut self) -> Result<v1::FileInfo, Error> {
+        match self.next().await? {
+            Some(Answer::Info(info)) => Ok(info),
+            _ => Err(incomplete("no description of the file").into()),
+        }
+    }
+
+    /// If the sandbox takes no more, its response says why.
+    async fn send(&mut self, body: Said) -> Result<(), Error> {
+        let requests = self.conversation.said.clone();
+        tokio::select! {
+            biased;
+            Ok(()) = requests.send(v1::FileRequest { body: Some(body) }) => Ok(()),
+            early = self.next() => early.and(Err(incomplete("an answer before the file's end").into())),
+        }
+    }
+}
+
+impl FileReader {
+    /// The file as it was when it was opened.
+    #[must_use]
+    pub fn info(&self) -> &v1::FileInfo {
+        &self.info
+    }
+
+    /// The next bytes; `None` at the end. Cancel-safe.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Error> {
+        match self.call.next().await? {
+            Some(Answer::Data(bytes)) => Ok(Some(bytes)),
+            Some(_) => Err(incomplete("something else than the file's contents").into()),
+            None => Ok(None),
+        }
+    }
+}
+
+impl FileWriter {
+    /// Appends bytes. An error of the sandbox may be told only by a later call.
+    pub async fn write(&mut self, bytes: impl Into<Bytes>) -> Result<(), Error> {
+        let mut bytes = bytes.into();
+        while !bytes.is_empty() {
+            self.0
+                .send(Said::Data(bytes.split_to(bytes.len().min(EXEC_MESSAGE_BYTES_MAX))))
+                .await?;
+        }
+        Ok(())
+    }
+
+    /// Puts the file in its place.
+    pub async fn finish(mut self) -> Result<v1::FileInfo, Error> {
+        self.0.send(Said::End(v1::CallEnd {})).await?;
+        self.0.info().await
+    }
+}
+
+impl FileWatch {
+    /// The next change. Cancel-safe. A watch does not reconnect, because it would miss changes.
+    ///
+    /// # Errors
+    /// [`Error::FileNotFound`] when the directory is removed; [`Error::NotRunning`] when the container stops.
+    pub async fn next(&mut self) -> Result<v1::FileEvent, Error> {
+        loop {
+            match self.0.next().await? {
+                Some(Answer::Event(event)) => return Ok(event),
+                Some(_) => {}
+                None => {
+                    let detail = Detail::new("the container is not running");
+                    return Err(Api::Precondition(Detail {
+                        reason: NOT_RUNNING.to_owned(),
+                        ..detail
+                    })
+                    .into());
+                }
+            }
+        }
+    }
+}
