@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::{
     child::{Child, Parting, Signaller, Target},
+    machine::CGROUP,
     reaper::Reaper,
 };
 use crate::{
@@ -30,9 +31,6 @@ use crate::{
     protocol::{self, Exec, Exit, Failure, FailureKind, Usage},
     server::{self, Backend, ByteStream, Connection, Started},
 };
-
-/// The cgroup of all processes of the VM.
-const CGROUP: &str = "/sys/fs/cgroup/pod";
 
 /// Is the init of a VM. Returns only if it cannot go on.
 #[must_use]

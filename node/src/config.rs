@@ -7,6 +7,7 @@ pub mod keys;
 mod network;
 mod providers;
 mod remote;
+mod vm;
 mod volumes;
 
 use std::{
@@ -30,6 +31,7 @@ pub use self::devices::Devices;
 pub use self::external::{Docker, OciRuntime};
 pub use self::providers::Providers;
 pub use self::remote::Remote;
+pub use self::vm::Vm;
 pub use boss_base::config::Problem;
 
 /// The agent of Boss on one machine: runs the pods that are bound to it.

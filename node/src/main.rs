@@ -18,8 +18,8 @@ use boss_node::{
     config::{Args, Config},
     identity,
     network::names,
-    runtime::external,
     runtime::remote,
+    runtime::{external, vm},
     simulate,
     state_dir::StateDir,
 };
@@ -37,6 +37,7 @@ fn main() -> ExitCode {
         Some("launcher") => return launcher::run(),
         Some(boss_guest::relay::COMMAND) => return boss_guest::relay::run(),
         Some(external::follower::COMMAND) => return external::follower::run(args),
+        Some(vm::helper::COMMAND) => return vm::helper::run(args),
         Some(copy::COMMAND) => return copy::run(args),
         Some(names::COMMAND) => {
             let folder = args.next().map(PathBuf::from);

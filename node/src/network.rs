@@ -118,6 +118,19 @@ pub struct Network {
     pub resolver: Ipv4Addr,
 }
 
+impl Network {
+    /// What a virtual machine needs to take the place of the pod's link. The resolver is the gateway.
+    pub(crate) fn link(&self) -> boss_vm::network::Link {
+        boss_vm::network::Link {
+            namespace: self.namespace.clone(),
+            mac: self.addresses.link(),
+            gateway_mac: Addresses::of(self.resolver).link(),
+            v4: (self.addresses.v4, self.resolver),
+            v6: (self.addresses.v6, space::GATEWAY_V6),
+        }
+    }
+}
+
 /// All of them. Clones are the same.
 #[derive(Clone)]
 pub struct Networks(Arc<Shared>);

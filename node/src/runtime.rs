@@ -12,6 +12,7 @@ mod provider;
 pub mod registry;
 pub mod remote;
 mod suspend;
+pub mod vm;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 

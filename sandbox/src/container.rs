@@ -13,6 +13,7 @@ mod masks;
 mod mounts;
 mod namespaces;
 mod network;
+pub mod outside;
 mod pause;
 mod privileges;
 mod root;
@@ -115,6 +116,8 @@ pub struct Container {
     pub has_others: bool,
     /// The file in which its program may say why it ends; empty for none.
     pub termination_message: PathBuf,
+    /// Set if it is a virtual machine that boots a disk image, and so has no command.
+    pub boot_disk: Option<BootDisk>,
 }
 
 /// A module, a disk or a directory, as a pod names it.
@@ -129,6 +132,15 @@ pub struct Artifact {
     pub path: String,
     /// `sha256:HEX`, from a URI that ends in `#sha256=HEX`; else empty.
     pub digest: String,
+}
+
+/// What a pod says of its disk image.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BootDisk {
+    /// `raw` or `qcow2`; empty to go by the file's name.
+    pub format: String,
+    /// For cloud-init.
+    pub user_data: String,
 }
 
 /// Which network a container has.

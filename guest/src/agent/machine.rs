@@ -1,24 +1,266 @@
-//! What the init of a VM does to the VM itself.
+//! The machine around the agent, which is its PID 1. [`init`] does what is the same for all pods, and is part of every saved warm
+//! guest. [`handle`] does the rest.
 
-use std::{io, path::PathBuf};
+mod network;
+mod root;
+mod volumes;
 
-use crate::protocol::machine::{Request, Response};
+use std::{
+    fmt::Display,
+    fs::{self, File},
+    io::{self, Read},
+    os::fd::AsRawFd,
+    path::{Path, PathBuf},
+    sync::{
+        Mutex, PoisonError,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
-/// Returns the device of the port to the host.
+use nix::libc;
+use rustix::{
+    mount::{MountFlags, mount},
+    thread::{CapabilitySet, remove_capability_from_bounding_set},
+    time::{ClockId, Timespec, clock_settime},
+};
+
+use self::volumes::Volumes;
+use crate::protocol::machine::{
+    AGENT_PORT, Action, Configuration, MODULES, Moment, Request, Response,
+};
+
+/// The cgroup of all processes. The agent is in it so that they inherit it; the kernel never kills PID 1 for memory.
+pub(super) const CGROUP: &str = "/sys/fs/cgroup/pod";
+/// What the node keeps of a termination message.
+const TERMINATION_MESSAGE_BYTES_MAX: u64 = 4096;
+/// The first two are those of a pod's network namespace. The others bound what a killed machine loses to about two seconds.
+const SYSCTLS: [(&str, &str); 5] = [
+    ("net.ipv4.ip_unprivileged_port_start", "0"),
+    ("net.ipv4.ping_group_range", "0 2147483647"),
+    ("vm.dirty_expire_centisecs", "100"),
+    ("vm.dirty_writeback_centisecs", "100"),
+    ("kernel.panic", "-1"),
+];
+
+/// All of them where the agent is not the init of a VM.
+static CAPABILITIES: AtomicU64 = AtomicU64::new(u64::MAX);
+static STATE: Mutex<State> =
+    Mutex::new(State { disks: None, volumes: Volumes::NONE, termination_message: None });
+
+struct State {
+    /// Until they are mounted.
+    disks: Option<root::Disks>,
+    volumes: Volumes,
+    termination_message: Option<PathBuf>,
+}
+
+/// Mounts the kernel's file systems and loads the drivers. Returns the device of the agent's port.
 pub(super) fn init() -> io::Result<PathBuf> {
-    Err(io::Error::other("this build cannot boot a VM"))
+    let plain = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
+    for (kind, path, flags, options) in [
+        ("devtmpfs", "/dev", MountFlags::NOSUID, c""),
+        ("proc", "/proc", plain, c""),
+        ("sysfs", "/sys", plain, c""),
+        ("cgroup2", "/sys/fs/cgroup", plain, c""),
+        ("devpts", "/dev/pts", MountFlags::NOSUID, c"gid=5,mode=620,ptmxmode=666"),
+        ("tmpfs", "/dev/shm", MountFlags::NOSUID | MountFlags::NODEV, c"mode=1777"),
+        ("mqueue", "/dev/mqueue", plain, c""),
+    ] {
+        fs::create_dir_all(path)?;
+        mount(kind, path, kind, flags, options).context(format_args!("mount {path}"))?;
+    }
+    for (name, target) in [("fd", ""), ("stdin", "/0"), ("stdout", "/1"), ("stderr", "/2")] {
+        std::os::unix::fs::symlink(format!("/proc/self/fd{target}"), Path::new("/dev").join(name))?;
+    }
+    load_modules()?;
+    // The initramfs is never freed, and what it holds is no longer needed.
+    fs::remove_dir_all(Path::new("/").join(MODULES))?;
+    SYSCTLS.iter().try_for_each(|(name, value)| set_sysctl(name, value))?;
+    network::init().context("set up the loopback interface")?;
+    fs::write("/sys/fs/cgroup/cgroup.subtree_control", "+memory +pids")?;
+    fs::create_dir(CGROUP)?;
+    set_cgroup("cgroup.procs", "1")?;
+    STATE.lock().unwrap_or_else(PoisonError::into_inner).disks = Some(root::Disks::find()?);
+    find_port(AGENT_PORT)
 }
 
-pub(super) fn handle(_request: Request) -> io::Result<Response> {
-    Err(io::Error::other("this is not a VM"))
+/// Carries out one request. Blocks.
+pub(super) fn handle(request: Request) -> io::Result<Response> {
+    let Some(action) = request.action else { return Ok(Response::default()) };
+    let mut state = STATE.lock().unwrap_or_else(PoisonError::into_inner);
+    match action {
+        Action::Configure(configuration) => state.configure(&configuration)?,
+        Action::Freeze(()) => {
+            fs::write("/sys/fs/cgroup/cgroup.procs", "1")?;
+            set_cgroup("cgroup.freeze", "1")?;
+            rustix::fs::sync();
+            volumes::pause(true);
+        }
+        Action::Thaw(moment) => {
+            renew(&moment)?;
+            thaw()?;
+        }
+        Action::Sync(()) => rustix::fs::sync(),
+        Action::Finish(()) => return Ok(state.finish()),
+    }
+    Ok(Response::default())
 }
 
-/// Runs in each child before it becomes its user.
+/// Takes from this process what the pod may not have. For the time between fork and exec.
 pub(super) fn confine() -> io::Result<()> {
+    let kept = CAPABILITIES.load(Ordering::Relaxed);
+    for bit in (0..u64::BITS).map(|number| 1 << number).filter(|bit| kept & bit == 0) {
+        match remove_capability_from_bounding_set(CapabilitySet::from_bits_retain(bit)) {
+            // The kernel has no more.
+            Err(rustix::io::Errno::INVAL) => break,
+            removed => removed?,
+        }
+    }
     Ok(())
 }
 
-/// Processes that the kernel has killed for lack of memory.
+/// How many processes the kernel has killed for want of memory.
 pub(super) fn oom_kills() -> u64 {
     super::counter("/proc/vmstat", "oom_kill").unwrap_or(0)
+}
+
+impl State {
+    fn configure(&mut self, wanted: &Configuration) -> io::Result<()> {
+        renew(&wanted.moment.clone().unwrap_or_default())?;
+        let is_restored = self.disks.is_none();
+        match self.disks.take() {
+            Some(disks) => disks.enter()?,
+            None => root::set_read_only(false)?,
+        }
+        self.volumes.unmount();
+        rustix::system::sethostname(wanted.hostname.as_bytes()).context("set the host name")?;
+        for file in &wanted.etc_files {
+            root::put_etc_file(file, is_restored)
+                .context(format_args!("write /etc/{}", file.name))?;
+        }
+        network::configure(wanted.network.as_ref(), is_restored).context("set up the network")?;
+        wanted.sysctls.iter().try_for_each(|it| set_sysctl(&it.name, &it.value))?;
+        wanted.limits.iter().try_for_each(|it| set_cgroup(&it.name, &it.value))?;
+        if wanted.read_only_root && !is_restored {
+            wanted.writable_paths.iter().try_for_each(|path| root::keep_writable(path))?;
+        }
+        self.volumes = Volumes::mount(&wanted.volumes)?;
+        if !wanted.termination_message.is_empty() {
+            let path = Path::new(&wanted.termination_message);
+            self.termination_message = Some(root::put_message_file(path)?);
+        }
+        if wanted.read_only_root {
+            root::set_read_only(true)?;
+        }
+        CAPABILITIES.store(wanted.capabilities, Ordering::Relaxed);
+        if is_restored { thaw() } else { Ok(()) }
+    }
+
+    fn finish(&self) -> Response {
+        // PID 1 as a process group means all processes but the caller.
+        let _ = rustix::process::kill_process_group(
+            rustix::process::Pid::INIT,
+            rustix::process::Signal::KILL,
+        );
+        rustix::fs::sync();
+        let mut termination_message = Vec::new();
+        if let Some(Ok(file)) = self.termination_message.as_ref().map(File::open) {
+            let _ = file.take(TERMINATION_MESSAGE_BYTES_MAX).read_to_end(&mut termination_message);
+        }
+        Response { termination_message }
+    }
+}
+
+fn thaw() -> io::Result<()> {
+    volumes::pause(false);
+    set_cgroup("cgroup.freeze", "0")?;
+    set_cgroup("cgroup.procs", "1")
+}
+
+fn renew(moment: &Moment) -> io::Result<()> {
+    reseed(&moment.seed).context("seed the random number generator")?;
+    let now = Timespec {
+        tv_sec: (moment.unix_millis / 1_000).cast_signed(),
+        tv_nsec: (moment.unix_millis % 1_000 * 1_000_000).cast_signed(),
+    };
+    clock_settime(ClockId::Realtime, now).context("set the clock")
+}
+
+/// A write to `/dev/urandom` alone would not change its output for up to a minute.
+#[expect(unsafe_code, reason = "no crate of ours has the ioctls of /dev/random")]
+fn reseed(seed: &[u8]) -> io::Result<()> {
+    const RNDADDENTROPY: libc::Ioctl = 0x4008_5203;
+    const RNDRESEEDCRNG: libc::Ioctl = 0x5207;
+    #[repr(C)]
+    struct Entropy {
+        bits: libc::c_int,
+        length: libc::c_int,
+        bytes: [u8; 32],
+    }
+    let bytes = seed.try_into().map_err(|_| io::ErrorKind::InvalidInput)?;
+    let entropy = Entropy { bits: 256, length: 32, bytes };
+    let random = File::open("/dev/urandom")?;
+    let fd = random.as_raw_fd();
+    // SAFETY: the kernel reads `entropy`, which holds as many bytes as it says; the second call has no argument.
+    let is_done = unsafe {
+        libc::ioctl(fd, RNDADDENTROPY, &raw const entropy) == 0
+            && libc::ioctl(fd, RNDRESEEDCRNG, 0) == 0
+    };
+    if is_done { Ok(()) } else { Err(io::Error::last_os_error()) }
+}
+
+fn load_modules() -> io::Result<()> {
+    let entries = fs::read_dir(Path::new("/").join(MODULES))?;
+    let mut modules: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
+    modules.sort();
+    modules.iter().try_for_each(|module| {
+        rustix::system::finit_module(File::open(module)?, c"", 0)
+            .context(format_args!("load the kernel module {}", module.display()))
+    })
+}
+
+/// Waits for it: ports appear, and get their names, some time after their driver is loaded. The host has the timeout.
+#[expect(clippy::disallowed_methods, reason = "without udev nothing announces a port's name")]
+fn find_port(name: &str) -> io::Result<PathBuf> {
+    loop {
+        match find_device("/sys/class/virtio-ports", "name", name) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {
+                std::thread::sleep(std::time::Duration::from_millis(2));
+            }
+            found => return found,
+        }
+    }
+}
+
+/// The device of a class in sysfs whose `attribute` has this value.
+fn find_device(class: &str, attribute: &str, value: &str) -> io::Result<PathBuf> {
+    let has_value = |entry: &fs::DirEntry| {
+        fs::read_to_string(entry.path().join(attribute)).is_ok_and(|it| it.trim_end() == value)
+    };
+    let found = fs::read_dir(class)?.flatten().find(has_value);
+    let missing = || io::Error::new(io::ErrorKind::NotFound, format!("there is no device {value}"));
+    Ok(Path::new("/dev").join(found.ok_or_else(missing)?.file_name()))
+}
+
+fn set_sysctl(name: &str, value: &str) -> io::Result<()> {
+    let path = if name.contains('/') { name.to_owned() } else { name.replace('.', "/") };
+    fs::write(format!("/proc/sys/{path}"), value).context(format_args!("set the sysctl {name}"))
+}
+
+fn set_cgroup(name: &str, value: &str) -> io::Result<()> {
+    fs::write(Path::new(CGROUP).join(name), value).context(format_args!("write {name}"))
+}
+
+/// Says what could not be done, for people who see nothing but the message.
+trait Context<T> {
+    fn context(self, what: impl Display) -> io::Result<T>;
+}
+
+impl<T, E: Into<io::Error>> Context<T> for Result<T, E> {
+    fn context(self, what: impl Display) -> io::Result<T> {
+        self.map_err(|error| {
+            let error = error.into();
+            io::Error::new(error.kind(), format!("cannot {what}: {error}"))
+        })
+    }
 }

@@ -53,6 +53,39 @@ pub const KEYS: &[(&str, &str)] = &[
         "the CDI kinds that count as the resource `gpu`; default `nvidia.com/gpu` and `amd.com/gpu`",
     ),
     (
+        "providers.microvm.accelerator",
+        "`kvm`, `emulation`, or `auto` (default): KVM if a trial boot under it succeeds",
+    ),
+    (
+        "providers.microvm.qemu",
+        "QEMU 8.2 or later; default `qemu-system-x86_64` in the usual directories",
+    ),
+    (
+        "providers.microvm.kernel",
+        "a directory with `boot/vmlinuz-VERSION` and `lib/modules/VERSION`; default /var/lib/boss-kernel, else an installed cloud kernel",
+    ),
+    (
+        "providers.microvm.cache_dir",
+        "for the unpacked kernel and warm guests; default /var/cache/boss-vm",
+    ),
+    (
+        "providers.microvm.memory_mib",
+        "memory of a machine whose pod has no memory limit; default 512",
+    ),
+    (
+        "providers.microvm.disk_gib",
+        "size of a machine's writable disk, which is sparse; default 16",
+    ),
+    (
+        "providers.microvm.timeout_seconds",
+        "how long a guest may take to boot or to answer; default 120",
+    ),
+    (
+        "providers.microvm.warm_starts",
+        "whether machines are restored from a saved guest instead of booting; default `true`",
+    ),
+    ("providers.vm", "the same keys, for the class `vm`"),
+    (
         "images.credentials",
         "a file with logins for registries, in the form of Docker's `config.json`",
     ),
@@ -101,6 +134,7 @@ mod tests {
         include_str!("network.rs"),
         include_str!("providers.rs"),
         include_str!("remote.rs"),
+        include_str!("vm.rs"),
         include_str!("volumes.rs"),
     ];
 

@@ -13,6 +13,10 @@ pub struct Providers {
     pub detect: bool,
     /// The cluster that runs pods of class `remote`.
     pub remote: Option<super::Remote>,
+    /// The provider `microvm`.
+    pub microvm: Option<super::Vm>,
+    /// The provider `vm`.
+    pub vm: Option<super::Vm>,
     /// Docker or podman.
     pub docker: Option<Docker>,
     /// gVisor and other OCI runtimes.
@@ -26,6 +30,8 @@ impl Providers {
         Self {
             remote: Some(super::Remote::default()),
             detect: true,
+            microvm: Some(super::Vm::default()),
+            vm: Some(super::Vm::default()),
             docker: Some(Docker::default()),
             oci: ["runsc", "runc"].map(OciRuntime::named).into(),
         }
@@ -45,7 +51,13 @@ pub(super) fn read(
     let docker = docker.map(|it| external::read_docker(it, folder, problems));
     let runsc = enabled(&mut section, "runsc", detect, problems);
     let oci = external::read_runtimes(runsc, &mut section, folder, problems);
+    let [microvm, vm] = ["microvm", "vm"].map(|name| {
+        enabled(&mut section, name, detect, problems)
+            .map(|it| super::vm::read(it, folder, problems))
+    });
     let providers = Providers {
+        microvm,
+        vm,
         remote: enabled(&mut section, "remote", false, problems)
             .map(|it| super::remote::read(it, folder, problems)),
         detect,

@@ -26,7 +26,7 @@ const THIS: &str = "/proc/thread-self/ns/net";
 const NAME: &str = "eth0";
 const LOOPBACK: u32 = 1;
 /// Next hop of the pod's IPv6 route; nobody has the address, only the link's is used.
-const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
+pub(super) const GATEWAY_V6: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 1);
 /// Programs that are not root serve port 80 and ask with `ping`, as elsewhere in containers.
 const SETTINGS: [(&str, &str); 2] =
     [("ip_unprivileged_port_start", "0"), ("ping_group_range", "0 2147483647")];

@@ -2,6 +2,8 @@
 
 use std::{path::PathBuf, sync::Arc};
 
+use boss_vm::hardware::Board;
+
 use super::{
     Provider,
     container::{self, Containers},
@@ -73,6 +75,13 @@ pub fn providers(options: &Options) -> Vec<Box<dyn Provider>> {
     let docker = options.providers.docker.iter().cloned().map(Engine::Docker);
     for engine in docker.chain(options.providers.oci.iter().cloned().map(Engine::Oci)) {
         all.push(Box::new(External::new(engine, options)));
+    }
+    for (board, config) in
+        [(Board::Microvm, &options.providers.microvm), (Board::Q35, &options.providers.vm)]
+    {
+        if let Some(config) = config {
+            all.push(Box::new(super::vm::Machines::new(board, config, options)));
+        }
     }
     if let Some(config) = &options.providers.remote {
         all.push(Box::new(Remotes::new(options, config)));

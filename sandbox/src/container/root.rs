@@ -283,7 +283,7 @@ fn map_layer(layer: &Path, users: &Users) -> io::Result<()> {
 }
 
 /// The overlay in which this process is becomes the root, and the host's is let go.
-fn leave_host() -> io::Result<()> {
+pub(super) fn leave_host() -> io::Result<()> {
     let host = File::open("/")?;
     pivot_root(".", ".")?;
     fchdir(&host)?;

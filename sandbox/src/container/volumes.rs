@@ -44,16 +44,22 @@ pub(super) fn prepare(
     populated: &[(OwnedFd, &Path)],
     is_read_only: bool,
 ) -> io::Result<()> {
+    populate_all(populated)?;
+    let is_mounted = |path: &Path| root.mounts.iter().any(|mount| path.starts_with(&mount.target));
+    for path in root.volumes.iter().filter(|path| is_plain(path) && !is_mounted(path)) {
+        declare(inside, path, is_read_only)
+            .context(format_args!("make the image's volume {}", path.display()))?;
+    }
+    Ok(())
+}
+
+/// Fills each from its target in this process' root.
+pub(super) fn populate_all(populated: &[(OwnedFd, &Path)]) -> io::Result<()> {
     for (volume, target) in populated {
         fchdir(volume)?;
         populate(target)
             .context(format_args!("fill the volume at {} from the image", target.display()))?;
         chdir("/")?;
-    }
-    let is_mounted = |path: &Path| root.mounts.iter().any(|mount| path.starts_with(&mount.target));
-    for path in root.volumes.iter().filter(|path| is_plain(path) && !is_mounted(path)) {
-        declare(inside, path, is_read_only)
-            .context(format_args!("make the image's volume {}", path.display()))?;
     }
     Ok(())
 }

@@ -104,7 +104,7 @@ impl PodResources {
         // The pod's own variables override the links, and may refer to them.
         spec.env.splice(..0, links);
         fill_in_host(&mut spec, network.as_ref());
-        if let Some(image) = &image {
+        if let Some(image) = image.as_ref().filter(|_| container.boot_disk.is_none()) {
             command::complete(&mut spec, &image.config)?;
         }
         runtime.prepare(&spec, &Resources { image, network, etc_files }).await

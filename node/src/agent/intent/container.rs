@@ -2,12 +2,12 @@
 //! of its pod. Pure.
 
 use boss_proto::{
-    intent::{NetworkMode, Reason},
+    intent::{ArtifactType, NetworkMode, Reason},
     quantity::Amounts,
     security::{self, Effective},
     v1,
 };
-use boss_sandbox::container::{Artifact, Container, Network, Port, Seccomp, Security};
+use boss_sandbox::container::{Artifact, BootDisk, Container, Network, Port, Seccomp, Security};
 
 use super::Refusal;
 use crate::{agent::engine::order::Role, network::directory::DOMAIN};
@@ -32,6 +32,7 @@ pub(super) fn container(
     Ok(Container {
         image: image.cloned().unwrap_or_default(),
         artifact,
+        boot_disk: boot_disk(spec),
         image_pull_policy: container.image_pull_policy.clone(),
         // They come with the values, when it starts.
         image_logins: Vec::new(),
@@ -101,6 +102,12 @@ fn artifact(named: &v1::Artifact) -> Option<Artifact> {
     let kind = named.r#type.clone();
     let artifact = Artifact { kind, uri: uri.to_owned(), path: path.to_owned(), digest };
     (!uri.is_empty() || !path.is_empty()).then_some(artifact)
+}
+
+fn boot_disk(spec: &v1::PodSpec) -> Option<BootDisk> {
+    spec.artifact.as_ref().filter(|it| it.r#type == ArtifactType::DiskImage.as_str())?;
+    let machine = spec.virtual_machine.clone().unwrap_or_default();
+    Some(BootDisk { format: machine.disk_format, user_data: machine.user_data })
 }
 
 fn sysctls(spec: &v1::PodSpec) -> Vec<(String, String)> {

@@ -81,7 +81,11 @@ impl Monitored {
             // Else what it cannot do although it works.
             reason: trial.err().map_or_else(|| offer.reason.clone(), |error| error.to_string()),
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            start_latency_us: self.start_latency_us.load(Ordering::Relaxed),
+            // A provider whose trial sandbox is no real start has measured one itself.
+            start_latency_us: self
+                .start_latency_us
+                .load(Ordering::Relaxed)
+                .max(offer.start_latency_us),
             ..offer
         }
     }

@@ -5,11 +5,13 @@ mod docker;
 mod oci;
 mod process;
 mod remote;
+mod vm;
 
 use boss_node::runtime::registry;
 
 /// Those that have a module here, in alphabetical order.
-const PROVIDERS: &[&str] = &["container", "docker", "process", "remote", "runc", "runsc"];
+const PROVIDERS: &[&str] =
+    &["container", "docker", "microvm", "process", "remote", "runc", "runsc", "vm"];
 
 #[test]
 fn every_registered_provider_is_in_the_suite() {

@@ -1,0 +1,107 @@
+//! The root file system: the image below a writable disk, and the files that the node puts over the image's.
+
+use std::{
+    fs::{self, File, Permissions},
+    io,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
+
+use rustix::{
+    mount::{MountFlags, mount, mount_bind, mount_move, mount_remount},
+    process::{chdir, chroot},
+};
+
+use super::{Context, find_device};
+use crate::protocol::machine::{IMAGE_DISK, Setting, WRITABLE_DISK};
+
+/// The agent's own files, which are on no disk.
+pub(super) const OWN: &str = "/dev/.boss";
+
+/// The devices of both disks.
+pub(super) struct Disks {
+    image: PathBuf,
+    writable: PathBuf,
+}
+
+impl Disks {
+    /// Reads nothing from them: a warm guest is saved with empty ones.
+    pub(super) fn find() -> io::Result<Self> {
+        ["/image", "/disk", "/new", OWN].into_iter().try_for_each(fs::create_dir_all)?;
+        let find = |serial| find_device("/sys/block", "serial", serial);
+        Ok(Self { image: find(IMAGE_DISK)?, writable: find(WRITABLE_DISK)? })
+    }
+
+    /// Makes them the root of all threads of this process.
+    pub(super) fn enter(self) -> io::Result<()> {
+        mount(&self.image, "/image", "erofs", MountFlags::RDONLY, None)
+            .context("mount the image")?;
+        let options = c"discard,noinit_itable,commit=1";
+        mount(&self.writable, "/disk", "ext4", MountFlags::NOATIME, options)
+            .context("mount the writable disk")?;
+        ["/disk/upper", "/disk/work"].into_iter().try_for_each(fs::create_dir_all)?;
+        let options = c"lowerdir=/image,upperdir=/disk/upper,workdir=/disk/work";
+        mount("overlay", "/new", "overlay", MountFlags::empty(), options)
+            .context("mount the root file system")?;
+        for name in ["dev", "proc", "sys"] {
+            let place = Path::new("/new").join(name);
+            make_place(&place, true)?;
+            mount_move(Path::new("/").join(name), place).context(format_args!("mount /{name}"))?;
+        }
+        chdir("/new")?;
+        mount_move(".", "/")?;
+        chroot(".")?;
+        Ok(chdir("/")?)
+    }
+}
+
+pub(super) fn set_read_only(is_read_only: bool) -> io::Result<()> {
+    let flags = if is_read_only { MountFlags::RDONLY } else { MountFlags::empty() };
+    mount_remount("/", MountFlags::BIND | flags, "").context("remount the root file system")
+}
+
+/// A mount of its own stays writable when the root becomes read-only.
+pub(super) fn keep_writable(path: &str) -> io::Result<()> {
+    let is_directory = make_place(Path::new(path), true).is_ok();
+    if is_directory && fs::canonicalize(path)? != Path::new("/") {
+        mount_bind(path, path).context(format_args!("make the image's volume {path}"))?;
+    }
+    Ok(())
+}
+
+/// A restored machine has the mount already, and gets the new content.
+pub(super) fn put_etc_file(file: &Setting, is_mounted: bool) -> io::Result<()> {
+    let source = Path::new(OWN).join(&file.name);
+    fs::write(&source, &file.value)?;
+    if is_mounted { Ok(()) } else { put(&source, &Path::new("/etc").join(&file.name)) }
+}
+
+/// Returns where the message can be read, whatever becomes of `target`.
+pub(super) fn put_message_file(target: &Path) -> io::Result<PathBuf> {
+    let source = Path::new(OWN).join("termination-message");
+    File::create(&source)?.set_permissions(Permissions::from_mode(0o666))?;
+    put(&source, target).context(format_args!("mount {}", target.display()))?;
+    Ok(source)
+}
+
+/// Mounts a file or directory at `target`, which is created if it is missing.
+pub(super) fn put(source: &Path, target: &Path) -> io::Result<()> {
+    make_place(target, source.is_dir())?;
+    Ok(mount_bind(source, target)?)
+}
+
+fn make_place(place: &Path, is_directory: bool) -> io::Result<()> {
+    match fs::metadata(place) {
+        Ok(found) if found.is_dir() == is_directory => return Ok(()),
+        Ok(_) if is_directory => return Err(io::ErrorKind::NotADirectory.into()),
+        Ok(_) => return Err(io::ErrorKind::IsADirectory.into()),
+        // Such as a resolv.conf that leads to the files of systemd-resolved.
+        Err(_) if place.is_symlink() => fs::remove_file(place)?,
+        Err(_) => {}
+    }
+    if is_directory {
+        return fs::create_dir_all(place);
+    }
+    place.parent().map(fs::create_dir_all).transpose()?;
+    File::create(place).map(drop)
+}

@@ -1,0 +1,82 @@
+//! The sections `[providers.microvm]` and `[providers.vm]`, which have the same keys.
+
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use boss_base::config::{Problems, Section};
+use boss_vm::hardware::Accelerator;
+
+/// What a provider of virtual machines is told.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Vm {
+    /// QEMU, if it is not in one of the usual directories.
+    pub qemu: Option<PathBuf>,
+    /// A directory with `boot/vmlinuz-VERSION` and `lib/modules/VERSION`.
+    pub kernel: Option<PathBuf>,
+    /// For the unpacked kernel, the trial's result and warm guests.
+    pub cache_dir: PathBuf,
+    /// None: KVM if it works.
+    pub accelerator: Option<Accelerator>,
+    /// Of a machine whose pod has no memory limit.
+    pub memory_mib: u64,
+    /// Of the writable disk of a pod without a disk limit.
+    pub disk_gib: u64,
+    /// How long a guest may take to boot, or to answer.
+    pub timeout: Duration,
+    /// Whether machines are restored from a saved guest instead of booting.
+    pub warm_starts: bool,
+}
+
+impl Default for Vm {
+    fn default() -> Self {
+        Self {
+            qemu: None,
+            kernel: None,
+            cache_dir: "/var/cache/boss-vm".into(),
+            accelerator: None,
+            memory_mib: 512,
+            disk_gib: 16,
+            timeout: Duration::from_secs(120),
+            warm_starts: true,
+        }
+    }
+}
+
+pub(super) fn read(mut section: Section, folder: &Path, problems: &mut Problems) -> Vm {
+    let default = Vm::default();
+    // Followers run in another working directory.
+    let path = |text: String| std::path::absolute(folder.join(text)).ok();
+    let accelerator = match section.text("accelerator", problems).as_deref() {
+        None | Some("auto") => None,
+        Some("kvm") => Some(Accelerator::Kvm),
+        Some("emulation") => Some(Accelerator::Emulation),
+        Some(other) => problems
+            .none(section.path("accelerator"), format!("is {other:?}: use auto, kvm or emulation")),
+    };
+    let memory_mib = section.number("memory_mib", problems);
+    let disk_gib = section.number("disk_gib", problems);
+    let timeout_seconds = section.number("timeout_seconds", problems);
+    for (key, value, min, max) in [
+        ("memory_mib", memory_mib, 256, 1 << 20),
+        ("disk_gib", disk_gib, 1, 4_096),
+        ("timeout_seconds", timeout_seconds, 1, 3_600),
+    ] {
+        if value.is_some_and(|value| !(min..=max).contains(&value)) {
+            problems.add(section.path(key), format!("must be between {min} and {max}"));
+        }
+    }
+    let config = Vm {
+        qemu: section.text("qemu", problems).and_then(path),
+        kernel: section.text("kernel", problems).and_then(path),
+        cache_dir: section.text("cache_dir", problems).and_then(path).unwrap_or(default.cache_dir),
+        accelerator,
+        memory_mib: memory_mib.unwrap_or(default.memory_mib),
+        disk_gib: disk_gib.unwrap_or(default.disk_gib),
+        timeout: timeout_seconds.map_or(default.timeout, Duration::from_secs),
+        warm_starts: section.flag("warm_starts", problems).unwrap_or(default.warm_starts),
+    };
+    section.finish(problems);
+    config
+}

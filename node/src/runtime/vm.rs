@@ -1,0 +1,376 @@
+//! The providers `microvm` and `vm`: each sandbox is a virtual machine in QEMU. Plans the machine; the follower in `boss_vm` runs it.
+
+mod disk_image;
+pub mod helper;
+mod size;
+mod snapshot;
+
+use std::{
+    fs, io,
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, PoisonError},
+    thread,
+};
+
+use boss_proto::{
+    features::Feature,
+    intent::{ArtifactType, Isolation, NetworkMode, Reason, SandboxClass},
+    v1,
+};
+use boss_sandbox::{
+    SandboxId, Spec, Workload,
+    container::{Container, FILES, Network, RootFs},
+    files::{self, Follower, Plan},
+    spec::Limits,
+};
+use boss_vm::{
+    control::{self, Request},
+    disk,
+    follower::{self, Root},
+    hardware::{Accelerator, Board, Host, Shape},
+    prepare::Settings,
+};
+use futures_util::future::BoxFuture;
+
+use self::helper::{EROFS, Job, Machine};
+use super::{
+    Error, Provider, Resources, Suspend, Suspension,
+    guest::{Guest, ProtocolGuest},
+    registry::Options,
+};
+use crate::{artifacts::Capture, config};
+
+/// In a sandbox's directory: the directory of its writable disk.
+const LAYER: &str = "disks";
+/// In the node's state directory: the cache of root file systems.
+const IMAGES: &str = "vm-images";
+
+/// What machines with our agent honour of a pod. The containers of a pod share no kernel, so only init containers are possible.
+const FEATURES: &[Feature] = &[
+    Feature::InitContainers,
+    Feature::StartupProbes,
+    Feature::ReadinessProbes,
+    Feature::LivenessProbes,
+    Feature::PostStart,
+    Feature::PreStop,
+    Feature::ActiveDeadline,
+    Feature::TerminationMessage,
+    Feature::EmptyDir,
+    Feature::HostPath,
+    Feature::ConfigMaps,
+    Feature::Secrets,
+    Feature::Projected,
+    Feature::DownwardApi,
+    Feature::PersistentVolumes,
+    Feature::SubPath,
+    Feature::FsGroup,
+    Feature::Users,
+    Feature::UserNames,
+    Feature::Capabilities,
+    Feature::Privileged,
+    Feature::ReadOnlyRoot,
+    Feature::NoNewPrivileges,
+    // The runtime's default is QEMU's filter: the guest's system calls never reach the host.
+    Feature::Seccomp,
+    Feature::Sysctls,
+    Feature::Hostname,
+    Feature::HostAliases,
+    Feature::Dns,
+    Feature::FieldVariables,
+    Feature::ResourceVariables,
+    Feature::PullPolicy,
+    Feature::Stdin,
+    Feature::Tty,
+    Feature::Stop,
+    Feature::StopSignal,
+    Feature::PullSecrets,
+    Feature::HostPorts,
+    Feature::Egress,
+];
+
+/// One of the two providers.
+pub(super) struct Machines {
+    board: Board,
+    config: config::Vm,
+    program: PathBuf,
+    images: PathBuf,
+    /// What the latest trial has found.
+    host: Mutex<Option<Host>>,
+}
+
+impl Machines {
+    pub(super) fn new(board: Board, config: &config::Vm, options: &Options) -> Self {
+        Self {
+            board,
+            config: config.clone(),
+            program: options.program.clone(),
+            images: options.state_dir.join(IMAGES),
+            host: Mutex::default(),
+        }
+    }
+
+    fn settings(&self) -> Settings {
+        let program = fs::read_link(&self.program).unwrap_or_else(|_| self.program.clone());
+        Settings {
+            qemu: self.config.qemu.clone(),
+            kernel: self.config.kernel.clone(),
+            agent: program.with_file_name(boss_guest::PROGRAM),
+            cache: self.config.cache_dir.clone(),
+            accelerator: self.config.accelerator,
+            timeout: self.config.timeout,
+        }
+    }
+
+    fn shape(&self, board: Board, limits: &Limits, has_agent: bool) -> Shape {
+        let memory = rustix::system::sysinfo();
+        let node = size::Node {
+            cpus: thread::available_parallelism().map_or(1, |count| count.get() as u32),
+            memory_mib: (memory.totalram * u64::from(memory.mem_unit)) >> 20,
+            default_memory_mib: self.config.memory_mib,
+        };
+        size::shape(board, limits, has_agent, node)
+    }
+
+    /// One that only tries the host. Both providers share that trial.
+    fn job(&self) -> Job {
+        let trial = self.shape(Board::Microvm, &Limits::default(), true);
+        Job { settings: self.settings(), trial, warm: None, root: None, images: None }
+    }
+
+    async fn prepare_trial(&self) -> Result<(), Error> {
+        let (host, _) = self.job().run(&self.program).await.map_err(not_created)?;
+        *self.host.lock().unwrap_or_else(PoisonError::into_inner) = Some(host);
+        self.sweep_images().await;
+        Ok(())
+    }
+
+    async fn prepare_machine(
+        &self,
+        spec: &Spec,
+        container: &Container,
+        dir: &Path,
+        resources: &Resources,
+    ) -> Result<follower::Plan, Error> {
+        let refuse = |message| Err(Error::sandbox(Reason::InvalidSpec, message));
+        let artifact = container.artifact.clone().unwrap_or_default();
+        let node_path = Some(artifact.path).filter(|it| !it.is_empty()).map(PathBuf::from);
+        if container.network == Network::Host {
+            return refuse("a virtual machine cannot use the node's network: use the mode nat");
+        }
+        if node_path.is_none() && resources.image.is_none() {
+            return refuse("a virtual machine needs an image, or spec.artifact.path");
+        }
+        let has_agent = container.boot_disk.is_none();
+        let mut shape = self.shape(self.board, &spec.limits, has_agent);
+        let disk_bytes = size::disk_bytes(&spec.limits, self.config.disk_gib);
+        let mut job = self.job();
+        let (host, guest) = if has_agent {
+            let saved = snapshot::adopt(resources, dir, &spec.limits, &mut shape)?;
+            job.warm = Some(shape).filter(|_| self.config.warm_starts && saved.is_none());
+            job.images = Some(self.images.clone()).filter(|_| node_path.is_none());
+            let image = resources.image.as_ref();
+            job.root = Some(RootFs {
+                image: image.map(|it| it.digest.to_string()).unwrap_or_default(),
+                layers: node_path.map_or_else(
+                    || image.iter().flat_map(|it| it.layers.clone()).collect(),
+                    |it| vec![it],
+                ),
+                files: dir.join(FILES),
+                mounts: container.mounts.clone(),
+                ..RootFs::default()
+            });
+            let (host, warm) = job.run(&self.program).await.map_err(not_created)?;
+            let snapshot = saved.map(|saved| snapshot::check(saved, &host));
+            (
+                host,
+                follower::Guest::Root(Root { image: dir.join(EROFS), disk_bytes, warm, snapshot }),
+            )
+        } else {
+            let image = disk_image::of(spec, container, node_path, resources, disk_bytes)?;
+            let (host, _) = job.run(&self.program).await.map_err(not_created)?;
+            (host, follower::Guest::DiskImage(image))
+        };
+        Ok(follower::Plan {
+            host,
+            shape,
+            timeout: self.config.timeout,
+            disk: writable_disk(dir),
+            link: resources.network.as_ref().map(crate::network::Network::link),
+            guest,
+        })
+    }
+
+    async fn sweep_images(&self) {
+        let images = self.images.clone();
+        let _ = tokio::task::spawn_blocking(move || helper::sweep_images(&images)).await;
+    }
+}
+
+impl Provider for Machines {
+    fn name(&self) -> &str {
+        self.class().as_str()
+    }
+
+    fn class(&self) -> SandboxClass {
+        match self.board {
+            Board::Microvm => SandboxClass::Microvm,
+            Board::Q35 => SandboxClass::Vm,
+        }
+    }
+
+    fn capabilities(&self) -> BoxFuture<'_, v1::Provider> {
+        let host = self.host.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let has_kvm = host.as_ref().is_some_and(|host| host.accelerator == Accelerator::Kvm);
+        let levels =
+            [Some(Isolation::KernelIsolated), has_kvm.then_some(Isolation::HardwareVirtualized)];
+        let (artifacts, more): (&[_], &[_]) = match self.board {
+            Board::Microvm => (&[ArtifactType::ContainerImage], &[Feature::Snapshots]),
+            // A copy of a guest without the agent would keep its source's address and random numbers.
+            Board::Q35 => (
+                &[ArtifactType::ContainerImage, ArtifactType::RootFsImage, ArtifactType::DiskImage],
+                &[],
+            ),
+        };
+        let emulated = host.as_ref().filter(|_| !has_kvm);
+        let report = v1::Provider {
+            artifact_types: artifacts.iter().map(ToString::to_string).collect(),
+            network_modes: [NetworkMode::None, NetworkMode::Nat].map(|it| it.to_string()).into(),
+            isolation_levels: levels.iter().flatten().map(ToString::to_string).collect(),
+            features: FEATURES.iter().chain(more).map(ToString::to_string).collect(),
+            // The host never mounts what a guest has written.
+            unsupported: vec![Feature::StoppedFiles.to_string()],
+            reason: emulated.map_or_else(String::new, |host| {
+                format!("{}, without KVM: {}", host.accelerator, host.kvm_problem)
+            }),
+            start_latency_us: host.as_ref().map_or(0, |host| host.warm_start_us),
+            ..Default::default()
+        };
+        Box::pin(async { report })
+    }
+
+    /// The trial boot is its preparation, whose result is remembered until the host reboots.
+    fn trial(&self, id: SandboxId, _dir: &Path) -> Result<(Spec, Resources), Error> {
+        self.settings().check().map_err(not_created)?;
+        let program = self.program.to_string_lossy().into_owned();
+        let spec = Spec { program, args: vec![helper::COMMAND.to_owned()], ..Spec::empty(id) };
+        Ok((spec, Resources::default()))
+    }
+
+    fn prepare<'a>(
+        &'a self,
+        mut plan: Plan,
+        dir: &'a Path,
+        resources: &'a Resources,
+    ) -> BoxFuture<'a, Result<Plan, Error>> {
+        Box::pin(async move {
+            let container = match &plan.spec.workload {
+                Workload::Container(container) => container,
+                Workload::Process
+                    if Path::new(&plan.spec.program) == self.program
+                        && plan.spec.args == [helper::COMMAND] =>
+                {
+                    return self.prepare_trial().await.map(|()| plan);
+                }
+                Workload::Process => {
+                    let message = format!("provider {} needs an image", self.name());
+                    return Err(Error::sandbox(Reason::InvalidSpec, message));
+                }
+            };
+            let image = resources.image.as_ref().map(|it| it.config.clone()).unwrap_or_default();
+            let named = Some(container.security.user_name.clone()).filter(|it| !it.is_empty());
+            let machine = Machine {
+                plan: self.prepare_machine(&plan.spec, container, dir, resources).await?,
+                etc_files: resources
+                    .etc_files
+                    .iter()
+                    .map(|it| (it.name.into(), it.content.clone()))
+                    .collect(),
+                image_volumes: image.volumes,
+            };
+            files::write_for_this_boot(dir, helper::MACHINE, &machine).map_err(not_created)?;
+            size::widen(&mut plan.cgroups, machine.plan.shape);
+            if matches!(machine.plan.guest, follower::Guest::DiskImage(_)) {
+                // SIGTERM presses the power button.
+                plan.spec.stop_signal.clear();
+            }
+            let args = [helper::COMMAND, helper::FOLLOW, &dir.to_string_lossy()].map(str::to_owned);
+            let user = named.unwrap_or(image.user);
+            plan.follow(Follower { program: self.program.clone(), args: args.into(), user });
+            Ok(plan)
+        })
+    }
+
+    fn adopt(&self, _plan: &Plan) {}
+
+    fn guest(&self, dir: &Path) -> Arc<dyn Guest> {
+        Arc::new(ProtocolGuest::new(dir.to_owned(), self.program.clone()))
+    }
+
+    fn suspension(&self) -> Suspension<'_> {
+        Suspension::Own(self)
+    }
+
+    fn capture<'a>(
+        &'a self,
+        _plan: &'a Plan,
+        dir: &'a Path,
+        into: &'a mut Capture,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            match self.board {
+                Board::Microvm => snapshot::capture(dir, into).await,
+                Board::Q35 => Err(Error::no_snapshots(self.name())),
+            }
+        })
+    }
+
+    fn writable_layer(&self, dir: &Path) -> Option<PathBuf> {
+        Some(dir.join(LAYER))
+    }
+
+    fn disk_usage(&self, _plan: &Plan, dir: &Path) -> Option<u64> {
+        Some(fs::metadata(writable_disk(dir)).map_or(0, |disk| disk.blocks() * 512))
+    }
+
+    fn ensure_absent<'a>(
+        &'a self,
+        _id: &'a SandboxId,
+        _dir: &'a Path,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async { Ok(()) })
+    }
+
+    fn remove<'a>(
+        &'a self,
+        _id: &'a SandboxId,
+        _dir: &'a Path,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async {
+            self.sweep_images().await;
+            Ok(())
+        })
+    }
+}
+
+impl Suspend for Machines {
+    fn suspend<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async { control::ask(dir, &Request::Suspend).await.map_err(not_suspended) })
+    }
+
+    fn resume<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async { control::ask(dir, &Request::Resume).await.map_err(not_suspended) })
+    }
+}
+
+fn writable_disk(dir: &Path) -> PathBuf {
+    dir.join(LAYER).join(disk::WRITABLE)
+}
+
+fn not_created(error: io::Error) -> Error {
+    Error::sandbox(Reason::CreateFailed, error.to_string())
+}
+
+fn not_suspended(error: io::Error) -> Error {
+    Error::sandbox(Reason::StopFailed, error.to_string())
+}

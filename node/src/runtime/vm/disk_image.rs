@@ -1,0 +1,79 @@
+//! Finds the disk image that a pod boots: a file of the node, or the one file in the directory `/disk` of a container image, as
+//! KubeVirt's container disks have it.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+};
+
+use boss_proto::intent::Reason;
+use boss_sandbox::{Spec, container::Container};
+use boss_vm::{
+    disk::{self, Format},
+    follower::DiskImage,
+};
+
+use crate::runtime::{Error, Resources};
+
+pub(super) fn of(
+    spec: &Spec,
+    container: &Container,
+    node_path: Option<PathBuf>,
+    resources: &Resources,
+    disk_bytes: u64,
+) -> Result<DiskImage, Error> {
+    let refuse = |message: String| Error::sandbox(Reason::InvalidSpec, message);
+    let said = container.boot_disk.clone().unwrap_or_default();
+    let mut layers = resources.image.iter().flat_map(|image| image.layers.iter().rev());
+    let path = node_path.or_else(|| layers.find_map(|it| in_layer(it))).ok_or_else(|| {
+        refuse(format!("the image {} must have exactly one file in /disk", container.image))
+    })?;
+    let format = match said.format.as_str() {
+        "qcow2" => Format::Qcow2,
+        "" if path.extension().is_some_and(|it| it == "qcow2") => Format::Qcow2,
+        _ => Format::Raw,
+    };
+    disk::open_image(&path, format).map_err(|error| refuse(error.to_string()))?;
+    let resolv_conf = resources.etc_files.iter().find(|file| file.name == "resolv.conf");
+    Ok(DiskImage {
+        path,
+        format,
+        disk_bytes,
+        instance_id: spec.id.uid.clone(),
+        hostname: container.hostname.clone(),
+        resolv_conf: resolv_conf.map(|file| file.content.clone()).unwrap_or_default(),
+        user_data: said.user_data,
+    })
+}
+
+/// Follows no symlink, which would lead to a file of the node.
+fn in_layer(layer: &Path) -> Option<PathBuf> {
+    let dir = Some(layer.join("disk")).filter(|dir| !dir.is_symlink())?;
+    let entries = fs::read_dir(dir).ok()?.flatten();
+    let mut files = entries.filter(|entry| entry.file_type().is_ok_and(|it| it.is_file()));
+    files.next().filter(|_| files.next().is_none()).map(|entry| entry.path())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn a_symlink_in_an_image_is_no_disk() {
+        let root = tempfile::tempdir().unwrap();
+        let [plain, linked_dir, linked_file] = ["a", "b", "c"].map(|name| root.path().join(name));
+        for dir in [&plain.join("disk"), &linked_dir, &linked_file.join("disk")] {
+            fs::create_dir_all(dir).unwrap();
+        }
+        let file = plain.join("disk/os.img");
+        fs::write(&file, "").unwrap();
+        symlink(plain.join("disk"), linked_dir.join("disk")).unwrap();
+        symlink(&file, linked_file.join("disk/os.img")).unwrap();
+        assert_eq!(
+            [&plain, &linked_dir, &linked_file].map(|it| in_layer(it)),
+            [Some(file), None, None]
+        );
+    }
+}

@@ -1,0 +1,198 @@
+//! `boss-node vm`: the processes that do for a machine what the agent's threads must not, as they create namespaces and fork.
+//! `prepare` boots what has to be booted and makes root file systems; `follow` is the follower.
+
+use std::{
+    ffi::OsString,
+    fs,
+    io::{self, Write},
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    process::{ExitCode, Stdio},
+    thread,
+};
+
+use boss_guest::protocol::machine::{Configuration, Setting};
+use boss_sandbox::{
+    Workload,
+    container::{RootFs, UPPER, WORK, outside},
+    files,
+};
+use boss_vm::{
+    cache::Cache,
+    disk,
+    follower::{self, Pod},
+    hardware::{Host, Saved, Shape},
+    prepare::Settings,
+};
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt;
+
+/// The first argument of `boss-node`.
+pub const COMMAND: &str = "vm";
+pub(super) const FOLLOW: &str = "follow";
+const PREPARE: &str = "prepare";
+/// In a sandbox's directory: a [`Machine`].
+pub(super) const MACHINE: &str = "vm.json";
+/// In a sandbox's directory, and in an entry of the cache of images: the root file system.
+pub(super) const EROFS: &str = "root.erofs";
+/// In an entry of the cache of images: the directories that it was made from.
+const LAYERS: &str = "layers.json";
+
+/// What a follower reads beside the sandbox's plan.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Machine {
+    pub(super) plan: follower::Plan,
+    pub(super) etc_files: Vec<(String, String)>,
+    /// What the image declares with `VOLUME`.
+    pub(super) image_volumes: Vec<String>,
+}
+
+/// What `prepare` does.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Job {
+    pub(super) settings: Settings,
+    pub(super) trial: Shape,
+    pub(super) warm: Option<Shape>,
+    /// Its layers become [`EROFS`] beside its `files`, unless that exists, and fill its volumes.
+    pub(super) root: Option<RootFs>,
+    /// The cache of images; none for layers that may change.
+    pub(super) images: Option<PathBuf>,
+}
+
+impl Job {
+    /// Runs it in a process, which is killed if this future is dropped.
+    pub(super) async fn run(&self, program: &Path) -> io::Result<(Host, Option<Saved>)> {
+        let mut command = tokio::process::Command::new(program);
+        command.args([COMMAND, PREPARE]).env_clear().kill_on_drop(true);
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+        if let Some(mut input) = child.stdin.take() {
+            input.write_all(&serde_json::to_vec(self)?).await?;
+        }
+        let output = child.wait_with_output().await?;
+        let answer: Result<_, String> = serde_json::from_slice(&output.stdout)
+            .unwrap_or_else(|_| Err(format!("boss-node vm prepare has ended ({})", output.status)));
+        answer.map_err(io::Error::other)
+    }
+
+    async fn perform(self) -> io::Result<(Host, Option<Saved>)> {
+        let host = self.settings.host(self.trial).await?;
+        if let Some(root) = &self.root {
+            for name in [UPPER, WORK] {
+                fs::create_dir_all(root.files.join(name))?;
+                fs::set_permissions(root.files.join(name), fs::Permissions::from_mode(0o755))?;
+            }
+            self.make_root(root).await?;
+            if root.mounts.iter().any(|mount| mount.populate) {
+                on_thread(|| outside::populate_volumes(root))?;
+            }
+        }
+        match self.warm {
+            Some(shape) => Ok((host.clone(), Some(self.settings.warm(&host, shape).await?))),
+            None => Ok((host, None)),
+        }
+    }
+
+    async fn make_root(&self, root: &RootFs) -> io::Result<()> {
+        let own = root.files.with_file_name(EROFS);
+        let make = |erofs: &Path| {
+            on_thread(|| {
+                outside::mount_image(root)?;
+                disk::make_erofs(&root.files, erofs)
+            })
+        };
+        match &self.images {
+            _ if own.exists() => Ok(()),
+            None => {
+                let staged = own.with_extension("new");
+                make(&staged).and_then(|()| fs::rename(&staged, &own))
+            }
+            Some(images) => {
+                let fill = async |dir: &Path| {
+                    files::write(dir, LAYERS, &root.layers)?;
+                    make(&dir.join(EROFS))
+                };
+                let key = format!("{} {:?}", root.image, root.layers);
+                let entry = Cache::open(images)?.entry("image", &key, fill).await?;
+                fs::hard_link(entry.join(EROFS), own)
+            }
+        }
+    }
+}
+
+/// Removes the root file systems of images that the node no longer has. Blocks.
+pub(super) fn sweep_images(images: &Path) {
+    let Some(Ok(cache)) = images.exists().then(|| Cache::open(images)) else { return };
+    for entry in cache.entries() {
+        let layers: Option<Vec<PathBuf>> = files::read(&entry, LAYERS).ok().flatten();
+        if layers.is_none_or(|layers| !layers.iter().all(|layer| layer.exists())) {
+            cache.remove(&entry);
+        }
+    }
+}
+
+/// The arguments are those after [`COMMAND`].
+pub fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
+    let result = match (args.next().as_deref().and_then(|it| it.to_str()), args.next()) {
+        (Some(PREPARE), None) => prepare(),
+        (Some(FOLLOW), Some(dir)) => Err(follower::run(dir.as_ref(), || read(dir.as_ref()))),
+        // The trial sandbox: its preparation was the trial.
+        (None, _) => Ok(()),
+        _ => Err(io::Error::other("this command is for the agent to start")),
+    };
+    result.map_or_else(
+        |error| {
+            let _ = writeln!(io::stderr(), "boss-node {COMMAND}: {error}");
+            ExitCode::FAILURE
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+fn prepare() -> io::Result<()> {
+    let job: Job = serde_json::from_reader(io::stdin().lock())?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    let answer = runtime.block_on(Box::pin(job.perform())).map_err(|error| error.to_string());
+    io::stdout().write_all(&serde_json::to_vec(&answer)?)
+}
+
+fn read(dir: &Path) -> io::Result<(follower::Plan, Pod)> {
+    let machine: Machine = files::read(dir, MACHINE)?.ok_or(io::ErrorKind::NotFound)?;
+    let plan: files::Plan = files::read(dir, files::PLAN)?.ok_or(io::ErrorKind::NotFound)?;
+    let Workload::Container(wanted) = &plan.spec.workload else {
+        return Err(io::ErrorKind::InvalidData.into());
+    };
+    let settings = |pairs: &[(String, String)]| {
+        pairs.iter().cloned().map(|(name, value)| Setting { name, value }).collect()
+    };
+    let limit = |name: &str, value: Option<u64>| {
+        (name.to_owned(), value.map_or_else(|| "max".to_owned(), |value| value.to_string()))
+    };
+    let limits = &plan.spec.limits;
+    let configuration = Configuration {
+        moment: None,
+        network: None,
+        hostname: wanted.hostname.clone(),
+        etc_files: settings(&machine.etc_files),
+        volumes: wanted.mounts.iter().map(|it| it.target.to_string_lossy().into_owned()).collect(),
+        sysctls: settings(&wanted.sysctls),
+        limits: settings(&[
+            limit("memory.max", limits.memory_bytes_max),
+            limit("pids.max", limits.tasks_max),
+        ]),
+        read_only_root: wanted.security.read_only_root,
+        writable_paths: machine.image_volumes,
+        capabilities: outside::capabilities_of(&wanted.security)?,
+        termination_message: wanted.termination_message.to_string_lossy().into_owned(),
+    };
+    let volumes = wanted.mounts.iter().map(outside::take_volume).collect::<Result<_, _>>()?;
+    let termination_message = dir.join(files::TERMINATION_MESSAGE);
+    Ok((machine.plan, Pod { configuration, volumes, termination_message }))
+}
+
+/// For work that leaves its thread in another mount namespace.
+fn on_thread(work: impl FnOnce() -> io::Result<()> + Send) -> io::Result<()> {
+    thread::scope(|scope| {
+        let thread = thread::Builder::new().spawn_scoped(scope, work)?;
+        thread.join().map_err(|_| io::Error::other("a thread has panicked"))?
+    })
+}

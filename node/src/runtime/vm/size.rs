@@ -1,0 +1,78 @@
+//! From a container's limits to the size of its machine, and to the limits of QEMU on the host. Pure.
+
+use boss_sandbox::{cgroup::Group, spec::Limits};
+use boss_vm::hardware::{Board, CPUS_MAX, Shape};
+
+const MIB: u64 = 1 << 20;
+const MEMORY_MIB_MIN: u64 = 256;
+/// What the guest's kernel and agent take, beside a 32nd of the memory for page tables and page descriptors.
+const KERNEL_MIB: u64 = 96;
+/// QEMU with its translated code, the follower, and the second QEMU that saves a guest.
+const OVERHEAD_MIB: u64 = 256;
+/// Threads of QEMU and the follower, and the relays of commands. The pod's own limit holds in the guest.
+const HOST_TASKS_MAX: u64 = 2_048;
+
+/// What the node has.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Node {
+    pub(super) cpus: u32,
+    pub(super) memory_mib: u64,
+    /// For a machine without a memory limit.
+    pub(super) default_memory_mib: u64,
+}
+
+/// With our kernel, the limit is that of the container's processes, and sizes are coarse so that few warm guests serve all pods.
+/// A disk image gets as much memory as the limit says.
+pub(super) fn shape(board: Board, limits: &Limits, has_agent: bool, node: Node) -> Shape {
+    let memory_mib =
+        match limits.memory_bytes_max.map(|bytes| bytes.div_ceil(MIB).min(node.memory_mib)) {
+            None => node.default_memory_mib,
+            Some(limit) if has_agent => {
+                let needed = (limit + limit / 32 + KERNEL_MIB).max(MEMORY_MIB_MIN);
+                needed.next_multiple_of((needed.next_power_of_two() / 8).max(128))
+            }
+            Some(limit) => limit,
+        };
+    let millis = limits.cpu_millis_max.or(limits.cpu_millis_requested).unwrap_or(0);
+    let cpus = u32::try_from(millis.div_ceil(1_000)).unwrap_or(u32::MAX);
+    Shape { board, memory_mib, cpus: cpus.min(node.cpus).clamp(1, CPUS_MAX) }
+}
+
+/// Twice the limit: a pod that exceeds it is ended by the agent, as a container is, before its writes fail.
+pub(super) fn disk_bytes(limits: &Limits, default_gib: u64) -> u64 {
+    limits.disk_bytes_max.map_or(0, |limit| limit.saturating_mul(2)).max(default_gib << 30)
+}
+
+/// Makes room in the sandbox's cgroups for the whole machine.
+pub(super) fn widen(groups: &mut [Group], shape: Shape) {
+    for (name, value) in groups.iter_mut().flat_map(|group| &mut group.settings) {
+        match name.as_str() {
+            "memory.max" | "memory.limit_in_bytes" | "memory.memsw.limit_in_bytes" => {
+                *value = ((shape.memory_mib + OVERHEAD_MIB) * MIB).to_string();
+            }
+            "pids.max" => *value = HOST_TASKS_MAX.to_string(),
+            _ => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_machine_has_room_for_its_limits_and_no_more_than_the_node() {
+        let node = Node { cpus: 4, memory_mib: 8_192, default_memory_mib: 512 };
+        let size = |memory_mib: Option<u64>, cpu_millis_max, has_agent| {
+            let memory_bytes_max = memory_mib.map(|mib| mib * MIB);
+            let limits = Limits { memory_bytes_max, cpu_millis_max, ..Limits::default() };
+            let shape = shape(Board::Microvm, &limits, has_agent, node);
+            (shape.memory_mib, shape.cpus)
+        };
+        assert_eq!(size(None, None, true), (512, 1));
+        assert_eq!(size(Some(16), Some(100), true), (256, 1));
+        assert_eq!(size(Some(512), Some(1_001), true), (640, 2));
+        assert_eq!(size(Some(1 << 40), Some(u64::MAX), true), (10_240, 4));
+        assert_eq!(size(Some(300), None, false), (300, 1));
+    }
+}

@@ -1,0 +1,103 @@
+//! The files of a microVM's snapshot. The root file system is one of them: the guest's memory holds positions in that very file,
+//! and another node would lay out the same image differently.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+};
+
+use boss_proto::intent::Reason;
+use boss_sandbox::{files, spec::Limits};
+use boss_vm::{
+    control::{self, Request, Snapshot},
+    hardware::{self, Accelerator, Host, Shape},
+};
+
+use super::helper::{EROFS, MACHINE, Machine};
+use crate::{
+    artifacts::{Capture, Saved},
+    runtime::{Error, Resources},
+};
+
+const MEMORY: &str = "memory";
+const DEVICES: &str = "devices";
+const DISK: &str = "disk";
+const ROOT: &str = "root";
+const SHAPE: &str = "shape";
+
+/// Saves the running or suspended machine in `dir`.
+pub(super) async fn capture(dir: &Path, into: &mut Capture) -> Result<(), Error> {
+    let captured = async {
+        let machine: Machine = files::read(dir, MACHINE)?.ok_or(io::ErrorKind::NotFound)?;
+        let (version, cpu_features) = requirements(&machine.plan.host);
+        into.require(&version, cpu_features);
+        fs::write(into.file(SHAPE), serde_json::to_vec(&machine.plan.shape)?)?;
+        fs::hard_link(dir.join(EROFS), into.file(ROOT))?;
+        let saved = hardware::Saved { memory: into.file(MEMORY), devices: into.file(DEVICES) };
+        let request = Request::Snapshot(Snapshot { saved, disk: into.file(DISK) });
+        control::ask(dir, &request).await.map_err(|error| match error.kind() {
+            io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
+                io::Error::other("a snapshot of a microVM needs it running: start the pod")
+            }
+            _ => error,
+        })
+    };
+    captured.await.map_err(|error| Error::sandbox(Reason::CreateFailed, error.to_string()))
+}
+
+/// If the sandbox's image is a snapshot of a machine: gives the sandbox its root file system and its shape.
+pub(super) fn adopt<'a>(
+    resources: &'a Resources,
+    dir: &Path,
+    limits: &Limits,
+    shape: &mut Shape,
+) -> Result<Option<&'a Saved>, Error> {
+    let Some(saved) = resources.image.as_ref().and_then(|it| it.saved.as_ref()) else {
+        return Ok(None);
+    };
+    let read = || {
+        let _ = fs::remove_file(dir.join(EROFS));
+        fs::hard_link(file(saved, ROOT)?, dir.join(EROFS))?;
+        io::Result::Ok(serde_json::from_slice::<Shape>(&fs::read(file(saved, SHAPE)?)?)?)
+    };
+    let own = read().map_err(super::not_created)?;
+    if limits.memory_bytes_max.is_some() && own.memory_mib != shape.memory_mib {
+        let message = format!(
+            "the snapshot is of a machine with {} MiB, and this memory limit needs one with {} MiB: use the limit of its source",
+            own.memory_mib, shape.memory_mib
+        );
+        return Err(Error::sandbox(Reason::InvalidSpec, message));
+    }
+    *shape = own;
+    Ok(Some(saved))
+}
+
+/// The files to restore, or why this host cannot. That is no error yet: a stopped pod boots from its own disk, on any host.
+pub(super) fn check(saved: &Saved, host: &Host) -> Result<Snapshot, String> {
+    let (version, cpu_features) = requirements(host);
+    saved.check(&version, &cpu_features).map_err(|error| error.to_string())?;
+    let file = |name| file(saved, name).map_err(|error| error.to_string());
+    Ok(Snapshot {
+        saved: hardware::Saved { memory: file(MEMORY)?, devices: file(DEVICES)? },
+        disk: file(DISK)?,
+    })
+}
+
+fn file(saved: &Saved, name: &str) -> io::Result<PathBuf> {
+    let missing = || io::Error::other(format!("the snapshot has no file {name}: take a new one"));
+    saved.files.get(name).map(|file| file.path.clone()).ok_or_else(missing)
+}
+
+/// The CPU's model stands for the rate of its time stamp counter, by which a guest keeps time.
+fn requirements(host: &Host) -> (String, Vec<String>) {
+    let cpu = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let field = |name: &str| {
+        let mut fields = cpu.lines().filter_map(|line| line.split_once(':'));
+        fields.find(|(key, _)| key.trim() == name).map_or("", |(_, value)| value.trim())
+    };
+    let release: Vec<&str> = host.qemu_version.split('.').take(2).collect();
+    let (release, accelerator, model) = (release.join("."), host.accelerator, field("model name"));
+    let flags = if accelerator == Accelerator::Kvm { field("flags") } else { "" };
+    let version = format!("with QEMU {release} and {accelerator} on {model}");
+    (version, flags.split_ascii_whitespace().map(str::to_owned).collect())
+}

@@ -1,0 +1,152 @@
+//! Files that machines share and that can be made again: unpacked kernels, the results of trials, warm guests, root file systems.
+//! Several processes may use one cache.
+
+use std::{
+    fs::{self, DirBuilder, File},
+    io,
+    os::unix::fs::{DirBuilderExt, MetadataExt},
+    path::{Path, PathBuf},
+};
+
+use boss_base::clock::{Clock, SystemClock};
+use rustix::fs::{FlockOperation, Timespec, Timestamps, UTIME_NOW, flock, futimens};
+use sha2::{Digest, Sha256};
+
+use crate::Context;
+
+/// Beyond these, the entries that were used longest ago are removed. A warm guest takes about 100 MiB.
+const ENTRIES_KEPT: usize = 12;
+/// Covers the time between a sandbox's preparation and its start.
+const UNUSED_SECONDS_MIN: i64 = 600;
+
+/// A directory of entries, each a directory that never changes.
+pub struct Cache(PathBuf);
+
+impl Cache {
+    /// Creates it for root alone.
+    pub fn open(dir: &Path) -> io::Result<Self> {
+        let created = DirBuilder::new().recursive(true).mode(0o700).create(dir);
+        created.context(format_args!("create {}", dir.display()))?;
+        Ok(Self(dir.to_owned()))
+    }
+
+    /// The entry of this kind for `key`. If there is none, `make` fills a directory, while others who want the same one wait.
+    pub async fn entry(
+        &self,
+        kind: &str,
+        key: &str,
+        make: impl AsyncFnOnce(&Path) -> io::Result<()>,
+    ) -> io::Result<PathBuf> {
+        let entry = self.0.join(format!("{kind}-{}", hash(key)));
+        if touch(&entry).is_ok() {
+            return Ok(entry);
+        }
+        // One at a time for each kind, which also bounds the boots that pods of many sizes cause.
+        let lock = File::create(self.0.join(format!(".{kind}.lock")))?;
+        flock(&lock, FlockOperation::LockExclusive)?;
+        if entry.exists() {
+            return Ok(entry);
+        }
+        let staged = self.0.join(format!(".{kind}.new"));
+        let _ = fs::remove_dir_all(&staged);
+        fs::create_dir(&staged)?;
+        let made = make(&staged).await.and_then(|()| fs::rename(&staged, &entry));
+        let _ = fs::remove_dir_all(&staged);
+        made.map(|()| entry)
+    }
+
+    /// Removes the entries that were used longest ago, if there are too many.
+    pub(crate) fn prune(&self) {
+        let with_time = |path: PathBuf| Some((fs::metadata(&path).ok()?.mtime(), path));
+        let mut entries: Vec<(i64, PathBuf)> = self.entries().filter_map(with_time).collect();
+        entries.sort();
+        entries.truncate(entries.len().saturating_sub(ENTRIES_KEPT));
+        let now = SystemClock.unix_seconds().cast_signed();
+        for (_, path) in entries.iter().filter(|(used, _)| now - used > UNUSED_SECONDS_MIN) {
+            self.remove(path);
+        }
+    }
+
+    /// All of them.
+    pub fn entries(&self) -> impl Iterator<Item = PathBuf> {
+        let all = fs::read_dir(&self.0).into_iter().flatten().flatten();
+        all.filter(|entry| is_entry(&entry.file_name().to_string_lossy())).map(|entry| entry.path())
+    }
+
+    /// Removes an entry, unless a running machine holds it.
+    pub fn remove(&self, entry: &Path) {
+        let Ok(opened) = File::open(entry) else { return };
+        let removed = self.0.join(".removed");
+        let _ = fs::remove_dir_all(&removed);
+        if flock(&opened, FlockOperation::NonBlockingLockExclusive).is_ok() {
+            let _ = fs::rename(entry, &removed).and_then(|()| fs::remove_dir_all(&removed));
+        }
+    }
+}
+
+/// Keeps an entry for as long as the result is open.
+pub(crate) fn hold(entry: &Path) -> io::Result<File> {
+    let held = File::open(entry).context(format_args!("use {}", entry.display()))?;
+    flock(&held, FlockOperation::LockShared)?;
+    Ok(held)
+}
+
+/// A text that changes when the file does.
+pub(crate) fn identity(file: &Path) -> io::Result<String> {
+    let found = fs::metadata(file).context(format_args!("read {}", file.display()))?;
+    Ok(format!("{} {} {}.{}", found.ino(), found.len(), found.mtime(), found.mtime_nsec()))
+}
+
+/// A file name for any text.
+fn hash(key: &str) -> String {
+    Sha256::digest(key)[..16].iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The directory may be one that somebody else uses, too.
+fn is_entry(name: &str) -> bool {
+    let hash = name.split_once('-').map_or("", |(_, hash)| hash);
+    hash.len() == 32 && hash.bytes().all(|it| it.is_ascii_hexdigit())
+}
+
+fn touch(entry: &Path) -> io::Result<()> {
+    let now = Timespec { tv_sec: 0, tv_nsec: UTIME_NOW };
+    Ok(futimens(File::open(entry)?, &Timestamps { last_access: now, last_modification: now })?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::SystemTime;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn an_entry_is_made_once_and_a_failure_leaves_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        let cache = Cache::open(dir.path()).unwrap();
+        let fail =
+            async |dir: &Path| fs::write(dir.join("part"), "").and(Err(io::Error::other("no")));
+        assert!(cache.entry("warm", "key", fail).await.is_err());
+        let entry = cache.entry("warm", "key", async |_| Ok(())).await.unwrap();
+        assert_eq!(fs::read_dir(&entry).unwrap().count(), 0);
+        assert_eq!(cache.entry("warm", "key", fail).await.unwrap(), entry);
+    }
+
+    #[tokio::test]
+    async fn old_entries_are_removed_unless_they_are_held() {
+        let dir = tempfile::tempdir().unwrap();
+        let cache = Cache::open(dir.path()).unwrap();
+        let entry = async |key: &str| cache.entry("warm", key, async |_| Ok(())).await.unwrap();
+        let (old, held, foreign) =
+            (entry("old").await, entry("held").await, dir.path().join("a-b"));
+        fs::create_dir(&foreign).unwrap();
+        let _held = hold(&held).unwrap();
+        for path in [&old, &held, &foreign] {
+            File::open(path).unwrap().set_modified(SystemTime::UNIX_EPOCH).unwrap();
+        }
+        for key in 0..ENTRIES_KEPT {
+            entry(&key.to_string()).await;
+        }
+        cache.prune();
+        assert_eq!([old.exists(), held.exists(), foreign.exists()], [false, true, true]);
+    }
+}

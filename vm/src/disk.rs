@@ -1,0 +1,187 @@
+//! The files behind a machine's disks.
+
+use std::{
+    fs::{self, File},
+    io::{self, Read, Write},
+    os::unix::fs::{FileExt, OpenOptionsExt},
+    path::Path,
+    process::Command,
+};
+
+use rustix::{
+    fs::{OFlags, SeekFrom, seek},
+    io::Errno,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{Context, run_tool};
+
+/// The largest disk.
+pub const BYTES_MAX: u64 = 4 << 40;
+/// The name of the writable disk in a sandbox's writable layer.
+pub const WRITABLE: &str = "disk";
+
+const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
+const QCOW2_EXTERNAL_DATA: u64 = 1 << 2;
+
+/// Of a tenant's disk image. It is never detected: a raw disk may begin with anything that its guest has written there.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Format {
+    /// The disk's bytes.
+    Raw,
+    /// QEMU's format.
+    Qcow2,
+}
+
+/// Writes an EROFS image of a directory.
+pub fn make_erofs(source: &Path, image: &Path) -> io::Result<()> {
+    let mut mkfs = Command::new("mkfs.erofs");
+    run_tool(mkfs.arg("--quiet").arg(image).arg(source))?;
+    File::open(image)?.sync_all()
+}
+
+/// Writes an empty ext4 file system. It takes about 200 KiB of the host's disk.
+pub(crate) fn make_ext4(image: &Path, bytes: u64) -> io::Result<()> {
+    create(image, |staged| {
+        File::create(staged)?.set_len(bytes.min(BYTES_MAX))?;
+        let mut mkfs = Command::new("mke2fs");
+        mkfs.args(["-q", "-t", "ext4", "-b", "4096", "-m", "0", "-J", "size=32"]);
+        mkfs.args(["-O", "sparse_super2,^resize_inode"]);
+        mkfs.args(["-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard,num_backup_sb=0"]);
+        run_tool(mkfs.arg(staged)).map(drop)
+    })
+}
+
+/// Writes an empty qcow2 file, which names no backing file.
+pub(crate) fn make_overlay(image: &Path, bytes: u64) -> io::Result<()> {
+    let mut command = Command::new("qemu-img");
+    command.args(["create", "-q", "-f", "qcow2"]);
+    create(image, |staged| run_tool(command.arg(staged).arg(bytes.to_string())).map(drop))
+}
+
+/// Writes a sparse file without its holes, which would all be hashed and transferred with a snapshot: its length, and then the
+/// offset, length and bytes of each extent. Numbers have 64 bits, little-endian.
+pub(crate) fn pack(source: &Path, packed: &Path) -> io::Result<()> {
+    let (source, mut packed) = (File::open(source)?, File::create(packed)?);
+    packed.write_all(&source.metadata()?.len().to_le_bytes())?;
+    let mut end = 0;
+    loop {
+        let start = match seek(&source, SeekFrom::Data(end)) {
+            Err(Errno::NXIO) => return Ok(()),
+            start => start?,
+        };
+        end = seek(&source, SeekFrom::Hole(start))?;
+        packed.write_all(&[start, end - start].map(u64::to_le_bytes).concat())?;
+        seek(&source, SeekFrom::Start(start))?;
+        io::copy(&mut (&source).take(end - start), &mut packed)?;
+    }
+}
+
+/// Undoes [`pack`].
+pub(crate) fn unpack(packed: &Path, target: &Path) -> io::Result<()> {
+    let packed = File::open(packed)?;
+    let number = || {
+        let mut bytes = [0; 8];
+        (&packed).read_exact(&mut bytes).map(|()| u64::from_le_bytes(bytes))
+    };
+    create(target, |staged| {
+        let mut target = File::create(staged)?;
+        target.set_len(number()?)?;
+        loop {
+            let start = match number() {
+                Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
+                start => start?,
+            };
+            seek(&target, SeekFrom::Start(start))?;
+            io::copy(&mut (&packed).take(number()?), &mut target)?;
+        }
+    })
+}
+
+/// Opens a tenant's disk image, and returns it with the size that its guest sees. Refuses one that refers to other files.
+pub fn open_image(path: &Path, format: Format) -> io::Result<(File, u64)> {
+    let refuse = |problem: &str| io::Error::new(io::ErrorKind::InvalidData, problem);
+    let file =
+        File::options().read(true).custom_flags(OFlags::NONBLOCK.bits().cast_signed()).open(path);
+    let file = file.context(format_args!("open the disk image {}", path.display()))?;
+    let found = file.metadata()?;
+    if !found.is_file() || found.len() == 0 {
+        return Err(refuse("the disk image is empty, or not a regular file"));
+    }
+    let bytes = match format {
+        Format::Raw => found.len(),
+        Format::Qcow2 => {
+            let mut header = [0; 80];
+            let _ = file.read_exact_at(&mut header, 0);
+            qcow2_size(&header).map_err(refuse)?
+        }
+    };
+    match bytes <= BYTES_MAX {
+        true => Ok((file, bytes)),
+        false => Err(refuse("the disk image is larger than 4 TiB")),
+    }
+}
+
+fn qcow2_size(header: &[u8; 80]) -> Result<u64, &'static str> {
+    let number = |at: usize, bytes: usize| {
+        header[at..at + bytes].iter().fold(0, |number, byte| number << 8 | u64::from(*byte))
+    };
+    if !header.starts_with(QCOW2_MAGIC) {
+        return Err(
+            "the disk image is not in the format qcow2: correct spec.virtualMachine.diskFormat",
+        );
+    }
+    let has_data_file = number(4, 4) >= 3 && number(72, 8) & QCOW2_EXTERNAL_DATA != 0;
+    if number(8, 8) != 0 || has_data_file {
+        return Err(
+            "the disk image refers to a backing file or data file, which is never followed: \
+                    make one file of it with qemu-img convert",
+        );
+    }
+    Ok(number(24, 8))
+}
+
+/// The file appears whole or not at all.
+fn create(path: &Path, make: impl FnOnce(&Path) -> io::Result<()>) -> io::Result<()> {
+    let staged = path.with_extension("new");
+    let made = make(&staged).and_then(|()| fs::rename(&staged, path));
+    let _ = fs::remove_file(&staged);
+    made
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::MetadataExt;
+
+    use super::*;
+
+    #[test]
+    fn a_qcow2_image_that_refers_to_another_file_is_refused() {
+        let header = |changes: &[(usize, u8)]| {
+            let mut header = [0; 80];
+            header[..8].copy_from_slice(b"QFI\xfb\0\0\0\x03");
+            changes.iter().for_each(|(at, byte)| header[*at] = *byte);
+            qcow2_size(&header)
+        };
+        assert_eq!(header(&[(29, 1)]), Ok(65_536));
+        assert!(header(&[(15, 104)]).unwrap_err().contains("backing file"));
+        assert!(header(&[(79, 4)]).unwrap_err().contains("data file"));
+        assert!(header(&[(0, 0)]).unwrap_err().contains("diskFormat"));
+    }
+
+    #[test]
+    fn a_packed_disk_comes_back_with_its_bytes_and_holes() {
+        let dir = tempfile::tempdir().unwrap();
+        let (source, target) = (dir.path().join("source"), dir.path().join("target"));
+        let file = File::create(&source).unwrap();
+        file.set_len(8 << 20).unwrap();
+        [0, 3 << 20].into_iter().for_each(|at| file.write_all_at(b"data", at).unwrap());
+        let packed = dir.path().join("packed");
+        pack(&source, &packed).unwrap();
+        assert!(fs::metadata(&packed).unwrap().len() < 1 << 20);
+        unpack(&packed, &target).unwrap();
+        assert!(fs::read(&source).unwrap() == fs::read(&target).unwrap());
+        assert!(fs::metadata(&target).unwrap().blocks() <= file.metadata().unwrap().blocks());
+    }
+}

@@ -1,0 +1,179 @@
+//! The program that stands for a machine under its sandbox's monitor. It starts QEMU, has the input and output of the guest's main
+//! process as its own, and ends with that process's exit status.
+
+mod disk_image;
+mod supervisor;
+
+use std::{
+    fs::{self, File},
+    io,
+    os::fd::OwnedFd,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use boss_guest::{
+    client,
+    follower::{Follower, Status},
+    protocol::{
+        Exec, Exit, Failure, FailureKind,
+        machine::{Action, Configuration},
+    },
+    stdio,
+};
+use serde::{Deserialize, Serialize};
+use tokio::net::UnixListener;
+
+pub use self::disk_image::DiskImage;
+use self::supervisor::Supervisor;
+use crate::{
+    control::Snapshot,
+    disk, file_server,
+    hardware::{Host, Saved, Shape},
+    machine::{Agent, Machine},
+    network::{self, Link},
+    qemu::{Devices, Disk, Start},
+    tail::Tail,
+};
+
+const TERMINATION_MESSAGE_BYTES_MAX: usize = 4096;
+
+/// What to run. The node writes it when it prepares a sandbox.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Plan {
+    /// QEMU and the kernel.
+    pub host: Host,
+    /// What the guest sees.
+    pub shape: Shape,
+    /// How long the guest may take to boot, or to answer.
+    pub timeout: Duration,
+    /// The writable disk. It is created unless a stopped pod has left it.
+    pub disk: PathBuf,
+    /// None for a machine without a network.
+    pub link: Option<Link>,
+    /// What it boots.
+    pub guest: Guest,
+}
+
+/// What a machine boots.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Guest {
+    /// Our kernel and agent, and a root file system.
+    Root(Root),
+    /// A tenant's disk, with its own kernel.
+    DiskImage(DiskImage),
+}
+
+/// A root file system, and where its guest's memory comes from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Root {
+    /// The EROFS image.
+    pub image: PathBuf,
+    /// The size of a new writable disk.
+    pub disk_bytes: u64,
+    /// Restored instead of a boot.
+    pub warm: Option<Saved>,
+    /// Restored instead of that, unless the pod has a disk already. An error says why this host cannot restore it.
+    pub snapshot: Option<Result<Snapshot, String>>,
+}
+
+/// What a guest with the agent gets of its pod.
+pub struct Pod {
+    /// Without the network and the moment, which the follower adds.
+    pub configuration: Configuration,
+    /// Detached mounts, in the order of their targets in the configuration.
+    pub volumes: Vec<OwnedFd>,
+    /// Where the termination message goes.
+    pub termination_message: PathBuf,
+}
+
+/// Is the follower of the sandbox in `dir`. Returns only if no monitor has started this process.
+pub fn run(dir: &Path, read: impl FnOnce() -> io::Result<(Plan, Pod)>) -> io::Error {
+    let follow = async {
+        let Follower { main, listener, mut status } = Follower::inherit()?;
+        let followed = async {
+            let (plan, pod) = read()?;
+            let sandbox = Sandbox { dir, plan: &plan, main, listener, status: &mut status };
+            match &plan.guest {
+                Guest::Root(root) => Box::pin(follow_agent(sandbox, root, pod)).await,
+                Guest::DiskImage(image) => Box::pin(disk_image::follow(sandbox, image)).await,
+            }
+        };
+        let failed =
+            |error: io::Error| Exit::Failed(Failure::new(FailureKind::Other, error.to_string()));
+        let exit = followed.await.unwrap_or_else(failed);
+        status.exit(exit)
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.and_then(|runtime| runtime.block_on(follow)).unwrap_or_else(|error| error)
+}
+
+/// What every follower has.
+struct Sandbox<'a> {
+    dir: &'a Path,
+    plan: &'a Plan,
+    main: Exec,
+    listener: UnixListener,
+    status: &'a mut Status,
+}
+
+async fn follow_agent(sandbox: Sandbox<'_>, root: &Root, pod: Pod) -> io::Result<Exit> {
+    let Sandbox { dir, plan, main, listener, status } = sandbox;
+    let Pod { mut configuration, volumes, termination_message } = pod;
+    let (io, stdio) = stdio::bridge(main.terminal.is_some())?;
+    let saved = match &root.snapshot {
+        _ if plan.disk.exists() => root.warm.as_ref(),
+        Some(Err(problem)) => return Err(io::Error::other(problem.clone())),
+        Some(Ok(snapshot)) => {
+            disk::unpack(&snapshot.disk, &plan.disk).map(|()| Some(&snapshot.saved))?
+        }
+        None => disk::make_ext4(&plan.disk, root.disk_bytes).map(|()| root.warm.as_ref())?,
+    };
+    let tap = match plan.link.as_ref().map(Link::connect).transpose()? {
+        Some(connected) => {
+            configuration.network = Some(connected.network);
+            connected.tap
+        }
+        None => network::unconnected_tap()?,
+    };
+    let (tail, output) = Tail::new()?;
+    let (mut devices, ports) = Devices::new(&output, true, tap)?;
+    devices.read_only = Disk::Raw(File::open(&root.image)?);
+    devices.writable = Disk::Raw(open_writable(&plan.disk)?);
+    // Stays open without volumes, too: the port of a warm guest is connected.
+    let _port = ports.volumes.try_clone()?;
+    if !volumes.is_empty() {
+        file_server::start(volumes, ports.volumes)?;
+    }
+    let mut machine = Machine::new(&plan.host, plan.shape, plan.timeout, devices, tail)?;
+    machine.start(saved.map_or(Start::Boot, Start::Restore)).await?;
+    let mut agent = Agent::connect(&machine, ports.agent).await?;
+    configuration.moment = Some(supervisor::moment()?);
+    let configuring = agent.ask(Some(Action::Configure(Box::new(configuration))));
+    machine.guard().run("the guest was not set up", configuring).await?;
+
+    let mux = agent.mux.clone();
+    let stream = mux.open()?;
+    let mut supervisor = Supervisor::new(dir, &plan.disk, machine, Some(agent))?;
+    let run = async {
+        let main = async {
+            tokio::select! {
+                biased;
+                exit = client::main(stream, main, io, || status.started()) => exit,
+                never = mux.forward(&listener) => match never {},
+            }
+        };
+        let exit = supervisor.run(main).await;
+        let mut message = supervisor.finish(&exit).await;
+        message.truncate(TERMINATION_MESSAGE_BYTES_MAX);
+        if !message.is_empty() {
+            let _ = fs::write(termination_message, message);
+        }
+        exit
+    };
+    Ok(tokio::join!(run, stdio).0)
+}
+
+fn open_writable(disk: &Path) -> io::Result<File> {
+    File::options().read(true).write(true).open(disk)
+}

@@ -1,0 +1,189 @@
+//! Watches a running machine, and suspends, resumes and saves it on request.
+
+use std::{
+    fs::{self, File},
+    future::pending,
+    io::{self, Read},
+    path::{Path, PathBuf},
+    pin::pin,
+    time::Duration,
+};
+
+use boss_base::{
+    clock::{Clock, SystemClock},
+    files::create_private_directory,
+};
+use boss_guest::protocol::{
+    Exit, Failure, FailureKind,
+    machine::{Action, Moment, Response},
+};
+use tokio::{
+    net::UnixListener,
+    signal::unix::{Signal, SignalKind, signal},
+};
+
+use crate::{
+    control::{self, Request, Snapshot},
+    disk,
+    hardware::Saved,
+    machine::{self, Agent, Machine},
+    qemu::Start,
+};
+
+/// The directory of a suspended guest, in the sandbox's.
+const SUSPENDED: &str = "suspended-guest";
+const HEARTBEAT: Duration = Duration::from_secs(10);
+
+pub(super) struct Supervisor {
+    machine: Machine,
+    /// None for a disk image.
+    agent: Option<Agent>,
+    disk: PathBuf,
+    suspended: PathBuf,
+    requests: UnixListener,
+    stop_signal: Signal,
+}
+
+impl Supervisor {
+    pub(super) fn new(
+        dir: &Path,
+        disk: &Path,
+        machine: Machine,
+        agent: Option<Agent>,
+    ) -> io::Result<Self> {
+        Ok(Self {
+            machine,
+            agent,
+            disk: disk.to_owned(),
+            suspended: dir.join(SUSPENDED),
+            requests: control::listen(dir)?,
+            stop_signal: signal(SignalKind::terminate())?,
+        })
+    }
+
+    /// Until `main` has ended, or the machine.
+    pub(super) async fn run(&mut self, main: impl Future<Output = Exit>) -> Exit {
+        let mut main = pin!(main);
+        let has_agent = self.agent.is_some();
+        // What the agent is asked next, without a pause.
+        let mut next = None;
+        loop {
+            let (guard, is_suspended) = (self.machine.guard(), self.machine.is_suspended());
+            let agent = self.agent.as_mut().filter(|_| !is_suspended);
+            let heartbeat = heartbeat(&self.machine, agent, next.take());
+            tokio::select! {
+                biased;
+                status = guard.ended => return match status.success() && !has_agent {
+                    true => Exit::Code(0),
+                    false => lost(&guard.tail.explain(&machine::describe(status))),
+                },
+                error = heartbeat => return lost(&error),
+                exit = &mut main => return exit,
+                Ok((request, caller)) = control::accept(&self.requests) => {
+                    control::answer(caller, &Box::pin(self.handle(request)).await).await;
+                }
+                // The agent forwards the signal. SIGKILL may come next, and would lose the guest's page cache.
+                _ = self.stop_signal.recv() => match has_agent {
+                    true => next = Some(Action::Sync(())),
+                    false => drop(self.machine.call("system_powerdown").await),
+                },
+            }
+        }
+    }
+
+    /// Turns the machine off, with all that it has written on its disk if it still answers. Returns the termination message.
+    pub(super) async fn finish(mut self, exit: &Exit) -> Vec<u8> {
+        let is_lost = matches!(exit, Exit::Failed(it) if it.kind() == FailureKind::Lost);
+        let response = if is_lost { None } else { self.ask(Action::Finish(())).await.ok() };
+        self.machine.kill().await;
+        response.unwrap_or_default().termination_message
+    }
+
+    async fn handle(&mut self, request: Request) -> io::Result<()> {
+        match (request, self.machine.is_suspended()) {
+            (Request::Suspend, false) => self.suspend().await,
+            (Request::Resume, true) => self.resume().await,
+            (Request::Suspend, true) | (Request::Resume, false) => Ok(()),
+            (Request::Snapshot(Snapshot { saved, disk }), true) => {
+                let own = Saved::within(&self.suspended);
+                fs::hard_link(&own.memory, &saved.memory)?;
+                fs::hard_link(&own.devices, &saved.devices)?;
+                disk::pack(&self.disk, &disk)
+            }
+            (Request::Snapshot(Snapshot { saved, disk }), false) => {
+                let result = self.save(&saved).await.and_then(|()| disk::pack(&self.disk, &disk));
+                let continued = self.go_on().await;
+                result.and(continued)
+            }
+        }
+    }
+
+    async fn suspend(&mut self) -> io::Result<()> {
+        let _ = fs::remove_dir_all(&self.suspended);
+        create_private_directory(&self.suspended)?;
+        if let Err(error) = self.save(&Saved::within(&self.suspended)).await {
+            let _ = self.go_on().await;
+            return Err(error);
+        }
+        self.machine.kill().await;
+        Ok(())
+    }
+
+    async fn resume(&mut self) -> io::Result<()> {
+        self.machine.start(Start::Restore(&Saved::within(&self.suspended))).await?;
+        // QEMU's mapping keeps the memory.
+        let _ = fs::remove_dir_all(&self.suspended);
+        self.ask(Action::Thaw(moment()?)).await.map(drop)
+    }
+
+    /// Leaves the guest frozen and stopped. Its disk is complete without its memory: a stopped pod may continue from it.
+    async fn save(&mut self, saved: &Saved) -> io::Result<()> {
+        self.ask(Action::Freeze(())).await?;
+        self.machine.save(saved).await
+    }
+
+    async fn go_on(&mut self) -> io::Result<()> {
+        self.machine.call("cont").await?;
+        self.ask(Action::Thaw(moment()?)).await.map(drop)
+    }
+
+    /// Does nothing without an agent.
+    async fn ask(&mut self, action: Action) -> io::Result<Response> {
+        match &mut self.agent {
+            Some(agent) => {
+                self.machine.guard().run("the guest failed", agent.ask(Some(action))).await
+            }
+            None => Ok(Response::default()),
+        }
+    }
+}
+
+/// Carries the agent's streams, until it sends garbage or no longer answers.
+async fn heartbeat(
+    machine: &Machine,
+    agent: Option<&mut Agent>,
+    mut next: Option<Action>,
+) -> io::Error {
+    let Some(agent) = agent else { return pending().await };
+    loop {
+        let guard = machine.guard();
+        if next.is_none() {
+            // If it fails, so does the question.
+            let _ = tokio::time::timeout(HEARTBEAT.min(guard.timeout / 2), agent.drive()).await;
+        }
+        if let Err(error) = guard.run("the guest is out of order", agent.ask(next.take())).await {
+            return error;
+        }
+    }
+}
+
+/// A new seed, and the time.
+pub(super) fn moment() -> io::Result<Moment> {
+    let mut seed = vec![0; 32];
+    File::open("/dev/urandom")?.read_exact(&mut seed)?;
+    Ok(Moment { seed, unix_millis: SystemClock.unix_millis() })
+}
+
+fn lost(error: &io::Error) -> Exit {
+    Exit::Failed(Failure::new(FailureKind::Lost, error.to_string()))
+}

@@ -1,0 +1,183 @@
+//! Starts a program without privileges: as a user of its own, in new mount, PID, network, IPC and UTS namespaces, with a read-only
+//! root that holds the host's programs and libraries, and nothing else but the files that it is given.
+
+use std::{
+    fs::{self, File, Permissions},
+    io,
+    os::{
+        fd::{BorrowedFd, OwnedFd, RawFd},
+        unix::{fs::PermissionsExt, process::CommandExt},
+    },
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    sync::mpsc,
+    thread,
+};
+
+use nix::{
+    sched::{CloneFlags, unshare},
+    sys::signal::{self, SigSet},
+};
+use rustix::{
+    fs::{CWD, FileType, Mode, mknodat},
+    io::{FdFlags, fcntl_setfd},
+    mount::{
+        MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_bind, mount_change,
+        mount_remount, unmount,
+    },
+    process::{Pid, PidfdFlags, Signal, chdir, pidfd_open, pidfd_send_signal, pivot_root, umask},
+};
+use tokio::sync::watch;
+
+use crate::Context;
+
+/// Above the ranges of pods with user namespaces. The PID of this process is added.
+const FIRST_USER: u32 = 0x7100_0000;
+/// Where a new root is put together: every host has it, and nothing is taken from below it.
+pub(crate) const NEW_ROOT: &str = "/sys";
+const OF_HOST: [&str; 4] = ["/usr", "/lib", "/lib64", "/etc/ld.so.cache"];
+
+/// What a program gets.
+#[derive(Default)]
+pub(crate) struct Jail {
+    /// Host files by their absolute paths inside, and whether they are writable.
+    pub(crate) files: Vec<(PathBuf, PathBuf, bool)>,
+    /// Files that are only in memory, by their absolute paths.
+    pub(crate) texts: Vec<(PathBuf, String)>,
+    /// Devices of the host.
+    pub(crate) devices: Vec<&'static str>,
+    /// Stay open; the caller keeps them until the start has returned.
+    pub(crate) descriptors: Vec<RawFd>,
+}
+
+/// A program in a jail. It is killed when this is dropped, or when this process dies.
+pub(crate) struct Jailed {
+    process: OwnedFd,
+    status: watch::Receiver<Option<ExitStatus>>,
+}
+
+/// The user and group of the programs that this process starts.
+pub(crate) fn user() -> u32 {
+    FIRST_USER + std::process::id()
+}
+
+impl Jail {
+    /// A thread enters the namespaces, and stays as the program's parent.
+    pub(crate) fn start(self, command: Command) -> io::Result<Jailed> {
+        let (started, process) = mpsc::channel();
+        let (ended, status) = watch::channel(None);
+        thread::Builder::new().name("jail".to_owned()).spawn(move || {
+            match self.enter().and_then(|()| self.spawn(command)) {
+                Ok(mut child) => {
+                    let process = pidfd_open(Pid::from_child(&child), PidfdFlags::empty());
+                    let _ = started.send(process.map_err(io::Error::from));
+                    let _ = ended.send(child.wait().ok());
+                }
+                Err(error) => drop(started.send(Err(error))),
+            }
+        })?;
+        Ok(Jailed { process: process.recv().map_err(io::Error::other)??, status })
+    }
+
+    fn enter(&self) -> io::Result<()> {
+        let others = CloneFlags::CLONE_NEWPID | CloneFlags::CLONE_NEWNET;
+        begin_root(others | CloneFlags::CLONE_NEWIPC | CloneFlags::CLONE_NEWUTS)?;
+        for path in OF_HOST.iter().map(Path::new).filter(|path| path.exists()) {
+            bind(path, &place(path)?, false)?;
+        }
+        for (inside, source, is_writable) in &self.files {
+            bind(source, &place(inside)?, *is_writable)?;
+        }
+        for (inside, text) in &self.texts {
+            fs::write(place(inside)?, text)?;
+        }
+        for device in self.devices.iter().map(Path::new) {
+            let number = rustix::fs::stat(device).context(format_args!("use {device:?}"))?.st_rdev;
+            let node = place(device)?;
+            mknodat(CWD, &node, FileType::CharacterDevice, Mode::empty(), number)?;
+            fs::set_permissions(node, Permissions::from_mode(0o666))?;
+        }
+        enter_root()
+    }
+
+    #[expect(unsafe_code, reason = "code between fork and exec")]
+    fn spawn(&self, mut command: Command) -> io::Result<Child> {
+        let descriptors = self.descriptors.clone();
+        // Signals to the whole sandbox are for the guest's processes, which get them through the follower.
+        let blocked = SigSet::from_iter([signal::SIGTERM, signal::SIGINT, signal::SIGHUP]);
+        let prepare = move || {
+            for descriptor in &descriptors {
+                // SAFETY: the caller keeps them open.
+                fcntl_setfd(unsafe { BorrowedFd::borrow_raw(*descriptor) }, FdFlags::empty())?;
+            }
+            rustix::process::setsid()?;
+            rustix::thread::set_no_new_privs(true)?;
+            rustix::process::set_parent_process_death_signal(Some(Signal::KILL))?;
+            Ok(blocked.thread_block()?)
+        };
+        command.env_clear().stdin(Stdio::null()).stdout(Stdio::null()).uid(user()).gid(user());
+        // SAFETY: `prepare` only makes system calls.
+        let child = unsafe { command.pre_exec(prepare) }.spawn();
+        child.context(format_args!("start {}", command.get_program().display()))
+    }
+}
+
+impl Jailed {
+    /// Resolves when it is gone.
+    pub(crate) fn ended(&self) -> impl Future<Output = ExitStatus> + use<> {
+        let mut status = self.status.clone();
+        async move { status.wait_for(Option::is_some).await.ok().and_then(|it| *it).unwrap_or_default() }
+    }
+
+    /// Resolves when it can no longer write to any file.
+    pub(crate) async fn kill(self) {
+        let ended = self.ended();
+        drop(self);
+        ended.await;
+    }
+}
+
+impl Drop for Jailed {
+    fn drop(&mut self) {
+        let _ = pidfd_send_signal(&self.process, Signal::KILL);
+    }
+}
+
+/// Gives this thread a mount namespace and `others` of its own, and an empty file system at [`NEW_ROOT`].
+pub(crate) fn begin_root(others: CloneFlags) -> io::Result<()> {
+    unshare(CloneFlags::CLONE_NEWNS | others).context("create namespaces")?;
+    umask(Mode::from_raw_mode(0o022));
+    mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+    Ok(mount("tmpfs", NEW_ROOT, "tmpfs", MountFlags::NOSUID, c"mode=755")?)
+}
+
+/// Makes [`NEW_ROOT`] this thread's read-only root, and lets go of the host's.
+pub(crate) fn enter_root() -> io::Result<()> {
+    mount_remount(NEW_ROOT, MountFlags::BIND | MountFlags::RDONLY | MountFlags::NOSUID, "")?;
+    chdir(NEW_ROOT)?;
+    pivot_root(".", ".").context("leave the host's files")?;
+    unmount(".", UnmountFlags::DETACH)?;
+    Ok(chdir("/")?)
+}
+
+/// The path in the new root, with the directories above it.
+fn place(inside: &Path) -> io::Result<PathBuf> {
+    let place = Path::new(NEW_ROOT).join(inside.strip_prefix("/").unwrap_or(inside));
+    place.parent().map(fs::create_dir_all).transpose()?;
+    Ok(place)
+}
+
+fn bind(source: &Path, place: &Path, is_writable: bool) -> io::Result<()> {
+    if source.is_dir() {
+        fs::create_dir_all(place)?
+    } else {
+        drop(File::create(place)?)
+    }
+    mount_bind(source, place).context(format_args!("use {}", source.display()))?;
+    let access = if is_writable { MountFlags::empty() } else { MountFlags::RDONLY };
+    Ok(mount_remount(
+        place,
+        MountFlags::BIND | MountFlags::NOSUID | MountFlags::NODEV | access,
+        "",
+    )?)
+}

@@ -1,0 +1,204 @@
+//! Finds the guests' kernel, and makes of it what QEMU boots: the uncompressed kernel, and an initramfs with the agent and drivers.
+
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::{self, Seek, Write},
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use boss_guest::protocol::machine::MODULES;
+use rustix::fs::{MemfdFlags, memfd_create};
+
+use crate::{Context, run_tool};
+
+/// The name of the kernel in an entry of the cache.
+pub const KERNEL: &str = "kernel";
+/// The name of the initramfs beside it.
+pub const INITRAMFS: &str = "initramfs";
+/// Where `make deps` unpacks Debian's cloud kernel.
+pub const PREPARED: &str = "/var/lib/boss-kernel";
+
+/// What guests need. One that has no file is taken to be built in.
+const DRIVERS: [&str; 9] = [
+    "virtio_mmio",
+    "virtio_pci",
+    "virtio_console",
+    "virtio_blk",
+    "virtio_net",
+    "ext4",
+    "erofs",
+    "overlay",
+    "fuse",
+];
+/// By their magic numbers, with the programs that decompress them.
+const COMPRESSIONS: [(&[u8], &str); 3] =
+    [(b"\x02\x21\x4c\x18", "lz4"), (b"\xfd7zXZ\0", "xz"), (b"\x28\xb5\x2f\xfd", "zstd")];
+const PAGE_BYTES: usize = 4096;
+
+/// A kernel as its package installs it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Kernel {
+    /// Like `6.1.0-37-cloud-amd64`.
+    pub version: String,
+    /// `boot/vmlinuz-VERSION`.
+    pub image: PathBuf,
+    root: PathBuf,
+}
+
+impl Kernel {
+    /// The newest in the configured directory. Without one: the prepared kernel, else a cloud kernel that the host has installed.
+    pub fn find(configured: Option<&Path>) -> io::Result<Self> {
+        let (found, problem) = match configured {
+            Some(root) => (
+                Self::newest(root, ""),
+                format!("{} has no boot/vmlinuz-VERSION: correct the key kernel", root.display()),
+            ),
+            None => (
+                Self::newest(Path::new(PREPARED), "")
+                    .or_else(|| Self::newest(Path::new("/"), "-cloud-")),
+                format!(
+                    "there is no guest kernel: run `make deps` as root, which unpacks Debian's cloud kernel into {PREPARED}"
+                ),
+            ),
+        };
+        found.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, problem))
+    }
+
+    fn newest(root: &Path, flavour: &str) -> Option<Self> {
+        let kernel = |entry: fs::DirEntry| {
+            let version = entry.file_name().to_str()?.strip_prefix("vmlinuz-")?.to_owned();
+            Some(Self { version, image: entry.path(), root: root.to_owned() })
+        };
+        let numbers = |kernel: &Self| -> Vec<u64> {
+            kernel.version.split(['.', '-', '+']).filter_map(|it| it.parse().ok()).collect()
+        };
+        let all = fs::read_dir(root.join("boot")).ok()?.flatten().filter_map(kernel);
+        all.filter(|it| it.version.contains(flavour)).max_by_key(numbers)
+    }
+
+    /// Writes [`KERNEL`] and [`INITRAMFS`] into `dir`.
+    pub(crate) fn unpack(&self, agent: &Path, dir: &Path) -> io::Result<()> {
+        let image = fs::read(&self.image)?;
+        // Booting the ELF file saves its decompression, which takes seconds under emulation. That needs the PVH entry point.
+        let config = fs::read_to_string(self.root.join(format!("boot/config-{}", self.version)));
+        let has_pvh = config.is_ok_and(|it| it.contains("CONFIG_PVH=y"));
+        let elf = payload(&image).filter(|_| has_pvh).and_then(|it| decompress(it).ok().flatten());
+        write_public(&dir.join(KERNEL), elf.as_ref().unwrap_or(&image))?;
+
+        let mut archive = Vec::new();
+        let program = fs::read(agent).context(format_args!("read {}", agent.display()))?;
+        append(&mut archive, "init", 0o100_755, &program);
+        append(&mut archive, MODULES, 0o040_755, &[]);
+        let mut files = BTreeMap::new();
+        for modules in ["lib/modules", "usr/lib/modules"] {
+            list_modules(&self.root.join(modules).join(&self.version), &mut files);
+        }
+        let mut count = 0;
+        for driver in DRIVERS {
+            append_module(&mut archive, &mut files, &mut count, driver)?;
+        }
+        append(&mut archive, "TRAILER!!!", 0, &[]);
+        // With any other size, QEMU lets it overlap the ACPI tables of a microvm.
+        archive.resize(archive.len().next_multiple_of(PAGE_BYTES), 0);
+        write_public(&dir.join(INITRAMFS), &archive)
+    }
+}
+
+/// QEMU's user reads it, whatever the umask is.
+fn write_public(path: &Path, bytes: &[u8]) -> io::Result<()> {
+    fs::write(path, bytes)?;
+    fs::set_permissions(path, std::os::unix::fs::PermissionsExt::from_mode(0o644))
+}
+
+/// The compressed kernel in a bzImage, without the length that follows it.
+fn payload(image: &[u8]) -> Option<&[u8]> {
+    let number = |at: usize| Some(u32::from_le_bytes(*image.get(at..)?.first_chunk()?) as usize);
+    let setup_bytes = (usize::from(*image.get(0x1f1)?) + 1) * 512;
+    image.get(setup_bytes + number(0x248)?..)?.get(..number(0x24c)?.checked_sub(4)?)
+}
+
+/// None if it is not compressed in a known way.
+fn decompress(bytes: &[u8]) -> io::Result<Option<Vec<u8>>> {
+    let Some((_, tool)) = COMPRESSIONS.iter().find(|(magic, _)| bytes.starts_with(magic)) else {
+        return Ok(None);
+    };
+    let mut input = File::from(memfd_create("compressed", MemfdFlags::CLOEXEC)?);
+    input.write_all(bytes)?;
+    input.rewind()?;
+    run_tool(Command::new(tool).arg("-dc").stdin(input)).map(Some)
+}
+
+fn list_modules(dir: &Path, files: &mut BTreeMap<String, PathBuf>) {
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        if entry.file_type().is_ok_and(|it| it.is_dir()) {
+            list_modules(&entry.path(), files);
+        } else if let Some((name, _)) = entry.file_name().to_string_lossy().split_once(".ko") {
+            files.insert(name.replace('-', "_"), entry.path());
+        }
+    }
+}
+
+/// After the modules that it depends on. A package has no `modules.dep`: that is made when it is installed.
+fn append_module(
+    archive: &mut Vec<u8>,
+    files: &mut BTreeMap<String, PathBuf>,
+    count: &mut u32,
+    name: &str,
+) -> io::Result<()> {
+    let Some(path) = files.remove(&name.replace('-', "_")) else { return Ok(()) };
+    let module = fs::read(path)?;
+    let module = decompress(&module)?.unwrap_or(module);
+    let depends = module.split(|byte| *byte == 0).find_map(|it| it.strip_prefix(b"depends="));
+    for other in String::from_utf8_lossy(depends.unwrap_or_default()).split(',') {
+        append_module(archive, files, count, other)?;
+    }
+    *count += 1;
+    append(archive, &format!("{MODULES}/{count:03}-{name}.ko"), 0o100_644, &module);
+    Ok(())
+}
+
+/// One entry of a cpio archive in the format `newc`.
+fn append(archive: &mut Vec<u8>, name: &str, mode: usize, content: &[u8]) {
+    archive.extend(b"070701");
+    // Inode, mode, user, group, links, time, size, four device numbers, the name's length, checksum.
+    for field in [0, mode, 0, 0, 1, 0, content.len(), 0, 0, 0, 0, name.len() + 1, 0] {
+        archive.extend(format!("{field:08x}").bytes());
+    }
+    for part in [format!("{name}\0").as_bytes(), content] {
+        archive.extend(part);
+        archive.resize(archive.len().next_multiple_of(4), 0);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_newest_kernel_is_found_and_its_modules_are_in_dependency_order() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, content: &str| {
+            let path = root.path().join(path);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, content).unwrap();
+        };
+        assert!(
+            Kernel::find(Some(root.path())).unwrap_err().to_string().contains("no boot/vmlinuz")
+        );
+        write("boot/vmlinuz-6.9.0-1", "old");
+        write("boot/vmlinuz-6.12.0-1", "new");
+        write("lib/modules/6.12.0-1/fs/erofs.ko", "\0depends=lib-crc,absent\0");
+        write("lib/modules/6.12.0-1/lib-crc.ko", "\0depends=erofs\0");
+        write("lib/modules/6.12.0-1/unused.ko", "");
+        write("agent", "");
+        let kernel = Kernel::find(Some(root.path())).unwrap();
+        kernel.unpack(&root.path().join("agent"), root.path()).unwrap();
+        assert_eq!(fs::read(root.path().join(KERNEL)).unwrap(), b"new");
+        let archive = fs::read_to_string(root.path().join(INITRAMFS)).unwrap();
+        assert_eq!(archive.len() % PAGE_BYTES, 0);
+        assert!(archive.contains("001-lib-crc.ko") && archive.contains("002-erofs.ko"));
+        assert!(!archive.contains("unused"));
+    }
+}

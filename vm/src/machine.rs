@@ -1,0 +1,204 @@
+//! A machine over the lives of its QEMU processes, and the connection to its agent. Nothing here waits without a timeout, and
+//! every error has the console's last lines.
+
+use std::{
+    fs::{self, File},
+    future::pending,
+    io,
+    os::unix::net::UnixStream,
+    pin::Pin,
+    process::ExitStatus,
+    sync::Arc,
+    time::Duration,
+};
+
+use boss_guest::{
+    client,
+    mux::{self, Mux},
+    protocol::machine::{Action, Request, Response},
+};
+
+use crate::{
+    cache,
+    hardware::{Host, Saved, Shape},
+    qemu::{self, Devices, Qemu, Start},
+    tail::Tail,
+};
+
+/// Saving moves all of a guest's memory, and gets this many timeouts.
+const SAVE_TIMEOUTS: u32 = 10;
+
+/// One machine.
+pub(crate) struct Machine {
+    host: Host,
+    shape: Shape,
+    timeout: Duration,
+    devices: Devices,
+    tail: Arc<Tail>,
+    /// None while it is suspended.
+    qemu: Option<Qemu>,
+    /// Every QEMU of this machine opens the kernel.
+    _boot: File,
+}
+
+impl Machine {
+    /// Without a QEMU yet. `tail` reads what `devices` write their errors to.
+    pub(crate) fn new(
+        host: &Host,
+        shape: Shape,
+        timeout: Duration,
+        devices: Devices,
+        tail: Arc<Tail>,
+    ) -> io::Result<Self> {
+        let _boot = cache::hold(&host.boot)?;
+        Ok(Self { host: host.clone(), shape, timeout, devices, tail, qemu: None, _boot })
+    }
+
+    pub(crate) async fn start(&mut self, start: Start<'_>) -> io::Result<()> {
+        let mut qemu = Qemu::spawn(&self.host, self.shape, &self.devices, start)?;
+        let guard = self.guard_of(Some(&qemu));
+        guard.run("QEMU did not start", qemu.begin(start)).await?;
+        self.qemu = Some(qemu);
+        Ok(())
+    }
+
+    pub(crate) fn is_suspended(&self) -> bool {
+        self.qemu.is_none()
+    }
+
+    /// For work that depends on the present QEMU.
+    pub(crate) fn guard(&self) -> Guard {
+        self.guard_of(self.qemu.as_ref())
+    }
+
+    fn guard_of(&self, qemu: Option<&Qemu>) -> Guard {
+        let ended: Ended = match qemu {
+            Some(qemu) => Box::pin(qemu.process.ended()),
+            None => Box::pin(pending()),
+        };
+        Guard { ended, timeout: self.timeout, tail: Arc::clone(&self.tail) }
+    }
+
+    /// Runs a QMP command without arguments.
+    pub(crate) async fn call(&mut self, command: &str) -> io::Result<()> {
+        let guard = self.guard();
+        guard.run("QEMU failed", running(&mut self.qemu)?.call(command)).await
+    }
+
+    /// Saves a machine that was started into `saved`, and ends it.
+    pub(crate) async fn save_in_place(&mut self, saved: &Saved) -> io::Result<()> {
+        let guard = self.guard_of(None);
+        let qemu = self.qemu.take().ok_or(io::ErrorKind::NotFound)?;
+        guard.run("the guest was not saved", qemu.save(saved)).await
+    }
+
+    /// Stops the guest and saves it in new files; `cont` continues it. QEMU cannot write private memory to a file that others can
+    /// map, so the guest migrates to a second QEMU whose memory is that file. If that one fails, this one is unharmed.
+    pub(crate) async fn save(&mut self, saved: &Saved) -> io::Result<()> {
+        self.call("stop").await?;
+        let (tail, output) = Tail::new()?;
+        let (devices, _ports) = Devices::unconnected(&output, self.devices.has_agent)?;
+        let (sending, receiving) = UnixStream::pair()?;
+        let start = Start::ReceiveInto(saved, &receiving);
+        let mut receiver = Qemu::spawn(&self.host, self.shape, &devices, start)?;
+        let timeout = self.timeout * SAVE_TIMEOUTS;
+        let guard = Guard { ended: Box::pin(receiver.process.ended()), timeout, tail };
+        let source = running(&mut self.qemu)?;
+        let moved = async { tokio::try_join!(receiver.begin(start), source.send(sending)) };
+        let problem = "the guest was not saved, which a full disk can cause";
+        let result = match guard.run(problem, moved).await {
+            Ok(_) => self.guard().run(problem, receiver.save(saved)).await,
+            Err(error) => {
+                receiver.process.kill().await;
+                drop(receiving);
+                let _ = self.call("migrate_cancel").await;
+                Err(error)
+            }
+        };
+        if result.is_err() {
+            let _ = (fs::remove_file(&saved.memory), fs::remove_file(&saved.devices));
+        }
+        result
+    }
+
+    /// Ends QEMU at once.
+    pub(crate) async fn kill(&mut self) {
+        if let Some(qemu) = self.qemu.take() {
+            qemu.process.kill().await;
+        }
+    }
+}
+
+fn running(qemu: &mut Option<Qemu>) -> io::Result<&mut Qemu> {
+    qemu.as_mut().ok_or_else(|| io::Error::other("the virtual machine is suspended"))
+}
+
+type Ended = Pin<Box<dyn Future<Output = ExitStatus>>>;
+
+/// Watches one piece of work.
+pub(crate) struct Guard {
+    pub(crate) ended: Ended,
+    pub(crate) timeout: Duration,
+    pub(crate) tail: Arc<Tail>,
+}
+
+impl Guard {
+    /// Fails with `problem` when the work does, when it takes too long, or when QEMU ends.
+    pub(crate) async fn run<T>(
+        self,
+        problem: &str,
+        work: impl Future<Output = io::Result<T>>,
+    ) -> io::Result<T> {
+        let cause = tokio::select! {
+            biased;
+            done = tokio::time::timeout(self.timeout, work) => match done {
+                Ok(Ok(result)) => return Ok(result),
+                Ok(Err(error)) => error.to_string(),
+                Err(_) => format!("no answer within {} s", self.timeout.as_secs()),
+            },
+            status = self.ended => describe(status),
+        };
+        Err(self.tail.explain(&format!("{problem}: {cause}")))
+    }
+}
+
+/// Why a machine is gone.
+pub(crate) fn describe(status: ExitStatus) -> String {
+    match status.success() {
+        true => "the guest has turned off or restarted".to_owned(),
+        false => format!("QEMU has ended ({status})"),
+    }
+}
+
+/// The connection to the agent. Nothing is sent or received unless a method is being polled, which keeps bytes from a QEMU that is
+/// being saved.
+pub(crate) struct Agent {
+    pub(crate) mux: Mux,
+    driver: Pin<Box<dyn Future<Output = io::Error>>>,
+    /// Why the driver has ended.
+    failure: Option<String>,
+}
+
+impl Agent {
+    pub(crate) async fn connect(machine: &Machine, port: UnixStream) -> io::Result<Self> {
+        let connecting = mux::connect(qemu::asynchronous(port)?);
+        let (mux, driver) = machine.guard().run("the guest did not boot", connecting).await?;
+        Ok(Self { mux, driver: Box::pin(driver), failure: None })
+    }
+
+    /// Carries all streams until the guest violates the protocol.
+    pub(crate) async fn drive(&mut self) -> io::Error {
+        if self.failure.is_none() {
+            self.failure = Some(self.driver.as_mut().await.to_string());
+        }
+        io::Error::other(self.failure.clone().unwrap_or_default())
+    }
+
+    pub(crate) async fn ask(&mut self, action: Option<Action>) -> io::Result<Response> {
+        let asking = client::machine(self.mux.open()?, Request { action });
+        tokio::select! {
+            answer = asking => answer.map_err(io::Error::other),
+            error = self.drive() => Err(error),
+        }
+    }
+}

@@ -1,0 +1,228 @@
+//! What is done before a sandbox starts, and once for all that can share it: the trial boot, and warm guests.
+
+use std::{
+    env, fs, io,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use boss_base::{
+    clock::{Clock, SystemClock},
+    proc_stat::boot_id,
+};
+use serde::{Deserialize, Serialize};
+
+use crate::{
+    Context, PATH,
+    cache::{self, Cache},
+    hardware::{Accelerator, Host, Saved, Shape},
+    kernel::Kernel,
+    machine::{Agent, Machine},
+    qemu::{Devices, Start},
+    run_tool,
+    tail::Tail,
+};
+
+const QEMU: &str = "qemu-system-x86_64";
+/// The first that can map a read-only file as a guest's memory.
+const QEMU_MIN: [u32; 2] = [8, 2];
+const TOOLS: [&str; 3] = ["mkfs.erofs", "mke2fs", "qemu-img"];
+/// A guest boots in under a second with KVM. Where KVM opens and does not work, it prints nothing, for ever.
+const KVM_TRIAL: Duration = Duration::from_secs(8);
+/// How long a failed trial is remembered at most.
+const RETRY_SECONDS: u64 = 300;
+const RESULT: &str = "result.json";
+
+/// What a node's configuration says.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Settings {
+    /// QEMU; looked for in the usual directories if absent.
+    pub qemu: Option<PathBuf>,
+    /// See [`Kernel::find`].
+    pub kernel: Option<PathBuf>,
+    /// The program `boss-guest`.
+    pub agent: PathBuf,
+    /// The [`Cache`]. Nothing of a pod is in it, so all agents of a host may share it.
+    pub cache: PathBuf,
+    /// If absent: KVM if it works, else emulation.
+    pub accelerator: Option<Accelerator>,
+    /// How long a guest may take to boot, or to answer.
+    pub timeout: Duration,
+}
+
+impl Settings {
+    /// Finds QEMU and the kernel, or says what is missing. Starts nothing.
+    pub fn check(&self) -> io::Result<(PathBuf, Kernel)> {
+        if !cfg!(target_arch = "x86_64") {
+            return Err(io::Error::other("virtual machines run on x86-64 nodes only"));
+        }
+        if !rustix::process::geteuid().is_root() {
+            return Err(io::Error::other("virtual machines need an agent that runs as root"));
+        }
+        let find = |name: &Path| {
+            let found = env::split_paths(PATH).map(|dir| dir.join(name)).find(|it| it.is_file());
+            let problem = format!("{} is not installed: run `make deps` as root", name.display());
+            fs::canonicalize(found.ok_or_else(|| io::Error::other(problem))?)
+        };
+        let qemu = find(self.qemu.as_deref().unwrap_or(Path::new(QEMU)))?;
+        TOOLS.iter().try_for_each(|tool| find(Path::new(tool)).map(drop))?;
+        if !self.agent.is_file() {
+            let agent = self.agent.display();
+            return Err(io::Error::other(format!(
+                "{agent} is missing: install it beside boss-node"
+            )));
+        }
+        Ok((qemu, Kernel::find(self.kernel.as_deref())?))
+    }
+
+    /// What this host can do. Found out by booting and restoring a guest of this shape, once for each boot of the host.
+    pub async fn host(&self, shape: Shape) -> io::Result<Host> {
+        let (qemu, kernel) = self.check()?;
+        let cache = Cache::open(&self.cache)?;
+        // No entry is synced to disk, so none outlasts a boot.
+        let key = boot_id() + &cache::identity(&kernel.image)? + &cache::identity(&self.agent)?;
+        let boot = cache.entry("boot", &key, async |dir| kernel.unpack(&self.agent, dir)).await?;
+        let key = format!("{} {:?}", host_key(&qemu, &boot)?, self.accelerator);
+        let keep_success = async |dir: &Path| {
+            let period = SystemClock.unix_seconds() / RETRY_SECONDS;
+            let try_once = async |dir: &Path| {
+                let result = self.trial(&qemu, &kernel, &boot, shape).await;
+                write(dir, &result.map_err(|error| error.to_string()))
+            };
+            let key = format!("{key} {period} {:?}", self.timeout);
+            write(dir, &Ok(read(&cache.entry("trial", &key, try_once).await?)?))
+        };
+        read(&cache.entry("host", &key, keep_success).await?)
+    }
+
+    /// A guest whose kernel has booted and whose agent waits. It has seen no image and no pod, so all of them can share it.
+    pub async fn warm(&self, host: &Host, shape: Shape) -> io::Result<Saved> {
+        self.warm_within(host, shape, self.timeout).await
+    }
+
+    async fn warm_within(&self, host: &Host, shape: Shape, timeout: Duration) -> io::Result<Saved> {
+        let key = format!("{} {} {shape:?}", host_key(&host.qemu, &host.boot)?, host.accelerator);
+        let boot = async |dir: &Path| {
+            let saved = Saved::within(dir);
+            let (mut machine, _agent) =
+                start(host, shape, timeout, Start::BootInto(&saved)).await?;
+            machine.save_in_place(&saved).await
+        };
+        let cache = Cache::open(&self.cache)?;
+        let entry = cache.entry("warm", &key, boot).await;
+        cache.prune();
+        Ok(Saved::within(&entry?))
+    }
+
+    async fn trial(
+        &self,
+        qemu: &Path,
+        kernel: &Kernel,
+        boot: &Path,
+        shape: Shape,
+    ) -> io::Result<Host> {
+        let mut host = Host {
+            qemu: qemu.to_owned(),
+            qemu_version: qemu_version(qemu)?,
+            accelerator: Accelerator::Kvm,
+            kvm_problem: String::new(),
+            tsc_khz: tsc_khz().await,
+            kernel_version: kernel.version.clone(),
+            boot: boot.to_owned(),
+            warm_start_us: 0,
+        };
+        let under_kvm = async |timeout| {
+            fs::File::options().read(true).write(true).open("/dev/kvm").context("open /dev/kvm")?;
+            self.warm_within(&host, shape, timeout).await.map(drop)
+        };
+        let kvm_problem = match self.accelerator {
+            Some(Accelerator::Emulation) => {
+                Some("it is turned off in the configuration".to_owned())
+            }
+            Some(Accelerator::Kvm) => under_kvm(self.timeout).await.map(|()| None)?,
+            None => under_kvm(KVM_TRIAL).await.err().map(|error| error.to_string()),
+        };
+        if let Some(problem) = kvm_problem {
+            (host.accelerator, host.kvm_problem) = (Accelerator::Emulation, problem);
+        }
+        let saved = self.warm(&host, shape).await;
+        let saved = saved.context(format_args!("use the kernel {}", kernel.image.display()))?;
+        let began = SystemClock.monotonic();
+        start(&host, shape, self.timeout, Start::Restore(&saved)).await?;
+        let took = SystemClock.monotonic().saturating_sub(began);
+        Ok(Host { warm_start_us: u32::try_from(took.as_micros()).unwrap_or(u32::MAX), ..host })
+    }
+}
+
+/// A machine of no pod, whose agent has answered.
+async fn start(
+    host: &Host,
+    shape: Shape,
+    timeout: Duration,
+    start: Start<'_>,
+) -> io::Result<(Machine, impl Sized + use<>)> {
+    let (tail, output) = Tail::new()?;
+    let (devices, ports) = Devices::unconnected(&output, true)?;
+    let mut machine = Machine::new(host, shape, timeout, devices, tail)?;
+    machine.start(start).await?;
+    let mut agent = Agent::connect(&machine, ports.agent).await?;
+    machine.guard().run("the guest did not boot", agent.ask(None)).await?;
+    // A guest that is saved with closed ports would first have to notice that they are open.
+    Ok((machine, (agent, ports.volumes)))
+}
+
+fn host_key(qemu: &Path, boot: &Path) -> io::Result<String> {
+    Ok(format!("{} {}", cache::identity(qemu)?, boot.display()))
+}
+
+fn write(dir: &Path, result: &Result<Host, String>) -> io::Result<()> {
+    fs::write(dir.join(RESULT), serde_json::to_vec(result)?)
+}
+
+fn read(entry: &Path) -> io::Result<Host> {
+    serde_json::from_slice::<Result<Host, String>>(&fs::read(entry.join(RESULT))?)?
+        .map_err(io::Error::other)
+}
+
+fn qemu_version(qemu: &Path) -> io::Result<String> {
+    let output = run_tool(Command::new(qemu).arg("-version"))?;
+    let output = String::from_utf8_lossy(&output);
+    let version = output.split_ascii_whitespace().skip_while(|it| *it != "version").nth(1);
+    let version = version.unwrap_or("of an unknown version");
+    match version.split('.').map_while(|it| it.parse::<u32>().ok()).ge(QEMU_MIN) {
+        true => Ok(version.to_owned()),
+        false => Err(io::Error::other(format!(
+            "QEMU {version} is older than 8.2: run `make deps` as root, which installs Debian's backport"
+        ))),
+    }
+}
+
+/// Measured, because Linux tells it only in its boot messages.
+async fn tsc_khz() -> u64 {
+    // The reading that was interrupted least.
+    let sample = || {
+        let read = |_| {
+            let (before, ticks) = (SystemClock.monotonic(), ticks());
+            (SystemClock.monotonic().saturating_sub(before), before, ticks)
+        };
+        (0..8).map(read).min().map_or((Duration::ZERO, 0), |(_, time, ticks)| (time, ticks))
+    };
+    let (began, first) = sample();
+    tokio::time::sleep(Duration::from_millis(50)).await;
+    let (ended, last) = sample();
+    let nanos = ended.saturating_sub(began).as_nanos().max(1);
+    (u128::from(last.wrapping_sub(first)) * 1_000_000 / nanos) as u64
+}
+
+#[cfg(target_arch = "x86_64")]
+#[expect(unsafe_code, reason = "an instruction of the CPU")]
+fn ticks() -> u64 {
+    // SAFETY: every x86-64 CPU has it, and it touches no memory.
+    unsafe { std::arch::x86_64::_rdtsc() }
+}
+
+#[cfg(not(target_arch = "x86_64"))]
+fn ticks() -> u64 {
+    0
+}

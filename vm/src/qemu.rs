@@ -1,0 +1,348 @@
+//! One QEMU process: its command line, and restoring and saving its guest. No text of a pod is on that command line: files have
+//! fixed names in the jail, or are passed as descriptors.
+
+use std::{
+    fs::{self, File, Permissions},
+    io,
+    os::{
+        fd::{AsFd, AsRawFd, OwnedFd},
+        unix::{
+            fs::{OpenOptionsExt, PermissionsExt, fchown},
+            net::UnixStream,
+        },
+    },
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use boss_guest::protocol::machine::{AGENT_PORT, IMAGE_DISK, VOLUMES_PORT, WRITABLE_DISK};
+use serde_json::{Value, json};
+
+use crate::{
+    Context,
+    disk::{self, Format},
+    hardware::{Accelerator, Board, Host, Saved, Shape},
+    jail::{self, Jail, Jailed},
+    kernel::{INITRAMFS, KERNEL},
+    network,
+    qmp::Qmp,
+};
+
+const SECCOMP: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny";
+const KERNEL_ARGUMENTS: &str =
+    "console=ttyS0 quiet panic=-1 reboot=t cryptomgr.notests no_timer_check";
+
+/// A disk's content.
+pub(crate) enum Disk {
+    /// Zeros, as many as the largest disk has. A warm guest keeps this size in mind, and never reads beyond its file systems.
+    Empty,
+    /// A file as it is.
+    Raw(File),
+    /// A qcow2 file of ours over a tenant's image.
+    Overlay { top: File, base: File, format: Format },
+    /// FAT with these files, for cloud-init.
+    Seed(Vec<(&'static str, String)>),
+}
+
+/// QEMU's ends of all devices. They outlast the process, so the next one continues with the same.
+pub(crate) struct Devices {
+    /// Whether the guest is our kernel with the agent. Else it boots from the writable disk.
+    pub(crate) has_agent: bool,
+    pub(crate) errors: OwnedFd,
+    pub(crate) console: OwnedFd,
+    pub(crate) agent: OwnedFd,
+    pub(crate) volumes: OwnedFd,
+    pub(crate) tap: OwnedFd,
+    pub(crate) mac: [u8; 6],
+    pub(crate) read_only: Disk,
+    pub(crate) writable: Disk,
+}
+
+/// The other ends of the agent's ports.
+pub(crate) struct Ports {
+    pub(crate) agent: UnixStream,
+    pub(crate) volumes: UnixStream,
+}
+
+impl Devices {
+    /// With empty disks and a link that leads nowhere. The console and QEMU's errors go to `output`.
+    pub(crate) fn unconnected(output: &OwnedFd, has_agent: bool) -> io::Result<(Self, Ports)> {
+        Self::new(output, has_agent, network::unconnected_tap()?)
+    }
+
+    pub(crate) fn new(
+        output: &OwnedFd,
+        has_agent: bool,
+        tap: OwnedFd,
+    ) -> io::Result<(Self, Ports)> {
+        let (agent, their_agent) = UnixStream::pair()?;
+        let (volumes, their_volumes) = UnixStream::pair()?;
+        let devices = Self {
+            has_agent,
+            errors: output.try_clone()?,
+            console: output.try_clone()?,
+            agent: their_agent.into(),
+            volumes: their_volumes.into(),
+            tap,
+            mac: [0x0a, 0x58, 0, 0, 0, 0],
+            read_only: Disk::Empty,
+            writable: Disk::Empty,
+        };
+        Ok((devices, Ports { agent, volumes }))
+    }
+}
+
+/// Where a guest's memory is, and where its state comes from.
+#[derive(Clone, Copy)]
+pub(crate) enum Start<'a> {
+    /// It boots, in anonymous memory.
+    Boot,
+    /// It boots in these files, to be saved.
+    BootInto(&'a Saved),
+    /// It comes from another QEMU through the socket, to be saved in these files.
+    ReceiveInto(&'a Saved, &'a UnixStream),
+    /// It continues from these files, which it cannot change.
+    Restore(&'a Saved),
+}
+
+/// A running process.
+pub(crate) struct Qemu {
+    pub(crate) process: Jailed,
+    qmp: Qmp,
+}
+
+impl Qemu {
+    /// Starts the process. [`Qemu::begin`] comes next.
+    pub(crate) fn spawn(
+        host: &Host,
+        shape: Shape,
+        devices: &Devices,
+        start: Start<'_>,
+    ) -> io::Result<Self> {
+        let (qmp, their_qmp) = UnixStream::pair()?;
+        let mut line = CommandLine { command: Command::new(&host.qemu), jail: Jail::default() };
+        line.command.args(["-nodefaults", "-no-user-config", "-display", "none"]);
+        line.add("-sandbox", SECCOMP);
+        line.chardev("qmp", &their_qmp);
+        line.add("-mon", "chardev=qmp,mode=control");
+        line.machine(host, shape);
+        line.memory(shape, start)?;
+        line.devices(shape.board, devices);
+        if devices.has_agent {
+            line.kernel(host, shape.board);
+        }
+        // The firmware and libraries of a QEMU that is installed elsewhere.
+        if let Some(prefix) = host.qemu.ancestors().nth(2).filter(|it| it.parent().is_some()) {
+            line.jail.files.extend(
+                (!prefix.starts_with("/usr")).then(|| (prefix.into(), prefix.into(), false)),
+            );
+        }
+        line.command.stderr(devices.errors.try_clone()?);
+        let process = line.jail.start(line.command)?;
+        Ok(Self { process, qmp: Qmp::new(asynchronous(qmp)?) })
+    }
+
+    /// Loads the guest's state, if it has one. A restored guest runs afterwards.
+    pub(crate) async fn begin(&mut self, start: Start<'_>) -> io::Result<()> {
+        self.call("qmp_capabilities").await?;
+        match start {
+            Start::Boot | Start::BootInto(_) => Ok(()),
+            Start::ReceiveInto(_, socket) => {
+                self.pass(socket).await?;
+                self.qmp.migrate("migrate-incoming", "fd:stream", false).await
+            }
+            Start::Restore(_) => {
+                self.qmp.migrate("migrate-incoming", "file:/devices", true).await?;
+                self.call("cont").await
+            }
+        }
+    }
+
+    /// Runs a QMP command without arguments.
+    pub(crate) async fn call(&mut self, command: &str) -> io::Result<()> {
+        self.qmp.call(command, json!({})).await.map(drop)
+    }
+
+    /// Sends the whole guest, which must be stopped, to a QEMU that receives it.
+    pub(crate) async fn send(&mut self, socket: UnixStream) -> io::Result<()> {
+        self.pass(&socket).await?;
+        drop(socket);
+        self.qmp.migrate("migrate", "fd:stream", false).await
+    }
+
+    /// Completes the files that it was started into. It must never run again, as it would write to them.
+    pub(crate) async fn save(mut self, saved: &Saved) -> io::Result<()> {
+        self.call("stop").await?;
+        self.qmp.migrate("migrate", "file:/devices", true).await?;
+        self.process.kill().await;
+        for path in [&saved.memory, &saved.devices] {
+            fchown(File::open(path)?, Some(0), Some(0))?;
+        }
+        Ok(())
+    }
+
+    async fn pass(&mut self, socket: &UnixStream) -> io::Result<()> {
+        self.qmp.call_with("getfd", json!({"fdname": "stream"}), &[socket.as_fd()]).await.map(drop)
+    }
+}
+
+pub(crate) fn asynchronous(socket: UnixStream) -> io::Result<tokio::net::UnixStream> {
+    socket.set_nonblocking(true)?;
+    tokio::net::UnixStream::from_std(socket)
+}
+
+struct CommandLine {
+    command: Command,
+    jail: Jail,
+}
+
+impl CommandLine {
+    fn add(&mut self, option: &str, value: impl ToString) {
+        self.command.arg(option).arg(value.to_string());
+    }
+
+    fn descriptor(&mut self, descriptor: &impl AsRawFd) -> i32 {
+        self.jail.descriptors.push(descriptor.as_raw_fd());
+        descriptor.as_raw_fd()
+    }
+
+    fn chardev(&mut self, id: &str, socket: &impl AsRawFd) {
+        let fd = self.descriptor(socket);
+        self.add("-chardev", format!("socket,id={id},fd={fd}"));
+    }
+
+    fn machine(&mut self, host: &Host, shape: Shape) {
+        let board = match shape.board {
+            Board::Microvm => "microvm,pit=on,pic=on,rtc=on,acpi=on",
+            Board::Q35 => "q35,graphics=off,sata=off,smbus=off,smm=off,vmport=off",
+        };
+        self.add("-machine", format!("{board},memory-backend=ram"));
+        self.add("-smp", shape.cpus);
+        self.jail.devices = vec!["/dev/null", "/dev/urandom"];
+        match host.accelerator {
+            Accelerator::Kvm => {
+                self.jail.devices.push("/dev/kvm");
+                self.command.args(["-accel", "kvm", "-cpu", "host,vmx=off,svm=off"]);
+            }
+            // A fifth level of page tables would slow down every miss of the emulated TLB.
+            Accelerator::Emulation => {
+                self.command.args(["-accel", "tcg,tb-size=96", "-cpu", "max,la57=off"]);
+            }
+        }
+    }
+
+    fn memory(&mut self, shape: Shape, start: Start<'_>) -> io::Result<()> {
+        let size = format!("id=ram,size={}M", shape.memory_mib);
+        let (saved, is_written) = match start {
+            Start::Boot => {
+                self.add("-object", format!("memory-backend-ram,{size}"));
+                return Ok(());
+            }
+            Start::BootInto(saved) | Start::ReceiveInto(saved, _) => (saved, true),
+            Start::Restore(saved) => (saved, false),
+        };
+        for (inside, path) in [("/memory", &saved.memory), ("/devices", &saved.devices)] {
+            lend(path, is_written).context(format_args!("use {}", path.display()))?;
+            self.jail.files.push((inside.into(), path.clone(), is_written));
+        }
+        let sharing = if is_written { "share=on" } else { "share=off,readonly=on,rom=off" };
+        self.add("-object", format!("memory-backend-file,{size},mem-path=/memory,{sharing}"));
+        if !matches!(start, Start::BootInto(_)) {
+            self.command.args(["-S", "-incoming", "defer"]);
+        }
+        Ok(())
+    }
+
+    fn kernel(&mut self, host: &Host, board: Board) {
+        for (option, name) in [("-kernel", KERNEL), ("-initrd", INITRAMFS)] {
+            self.jail.files.push((Path::new("/").join(name), host.boot.join(name), false));
+            self.add(option, format!("/{name}"));
+        }
+        let mut arguments = KERNEL_ARGUMENTS.to_owned();
+        if host.accelerator == Accelerator::Emulation {
+            // An emulated CPU does not speculate.
+            arguments += &format!(" tsc_early_khz={} tsc=reliable mitigations=off", host.tsc_khz);
+        }
+        if board == Board::Microvm {
+            arguments += " pci=off";
+        }
+        self.add("-append", arguments);
+        self.command.arg("-no-reboot");
+    }
+
+    fn devices(&mut self, board: Board, devices: &Devices) {
+        let (bus, no_rom) = match board {
+            Board::Microvm => ("device", ""),
+            Board::Q35 => ("pci", ",romfile="),
+        };
+        self.chardev("console", &devices.console);
+        self.add("-serial", "chardev:console");
+        for (serial, disk, is_read_only) in
+            [(WRITABLE_DISK, &devices.writable, false), (IMAGE_DISK, &devices.read_only, true)]
+        {
+            let mut node = self.disk(disk, is_read_only);
+            node["node-name"] = serial.into();
+            self.add("-blockdev", node);
+            let first = if is_read_only || devices.has_agent { "" } else { ",bootindex=0" };
+            self.add("-device", format!("virtio-blk-{bus},drive={serial},serial={serial}{first}"));
+        }
+        let tap = self.descriptor(&devices.tap);
+        self.add("-netdev", format!("tap,id=net,fd={tap}"));
+        let mac = devices.mac.map(|byte| format!("{byte:02x}")).join(":");
+        self.add("-device", format!("virtio-net-{bus},netdev=net,mac={mac}{no_rom}"));
+        if !devices.has_agent {
+            return self.add("-device", format!("virtio-rng-{bus}"));
+        }
+        self.add("-device", format!("virtio-serial-{bus},max_ports=3"));
+        for (name, socket) in [(AGENT_PORT, &devices.agent), (VOLUMES_PORT, &devices.volumes)] {
+            self.chardev(name, socket);
+            self.add("-device", format!("virtserialport,chardev={name},name={name}"));
+        }
+    }
+
+    /// Every format is named and every backing file is given, so QEMU neither probes nor opens anything by itself.
+    fn disk(&mut self, disk: &Disk, is_read_only: bool) -> Value {
+        let mut node = match disk {
+            Disk::Empty => {
+                json!({"driver": "null-co", "size": disk::BYTES_MAX, "read-zeroes": true})
+            }
+            Disk::Raw(file) => self.file(file),
+            Disk::Overlay { top, base, format } => {
+                let mut base =
+                    json!({"driver": format, "file": self.file(base), "read-only": true});
+                if *format == Format::Qcow2 {
+                    base["backing"] = Value::Null;
+                }
+                json!({"driver": "qcow2", "file": self.file(top), "backing": base})
+            }
+            Disk::Seed(files) => {
+                let texts = files
+                    .iter()
+                    .map(|(name, text)| (PathBuf::from("/seed").join(name), text.clone()));
+                self.jail.texts.extend(texts);
+                json!({"driver": "vvfat", "dir": "/seed", "label": "cidata", "floppy": true})
+            }
+        };
+        node["read-only"] = is_read_only.into();
+        node["discard"] = "unmap".into();
+        node
+    }
+
+    fn file(&mut self, file: &File) -> Value {
+        let fd = self.descriptor(file);
+        self.add("-add-fd", format!("fd={fd},set={fd}"));
+        json!({"driver": "file", "filename": format!("/dev/fdset/{fd}"), "locking": "off"})
+    }
+}
+
+/// QEMU opens these files by name. The directories above them keep other users of the host out.
+fn lend(path: &Path, is_written: bool) -> io::Result<()> {
+    if is_written {
+        let file = File::options().write(true).create_new(true).mode(0o644).open(path)?;
+        return fchown(&file, Some(jail::user()), None);
+    }
+    match fs::metadata(path)?.permissions().mode() {
+        mode if mode & 0o004 == 0 => fs::set_permissions(path, Permissions::from_mode(0o444)),
+        _ => Ok(()),
+    }
+}
