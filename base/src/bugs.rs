@@ -30,6 +30,7 @@ pub enum Bug {
     CommandRunTwice,
     CommandOutputSkipped,
     ClaimedPodStaysInPool,
+    SnapshotNotCopied,
 }
 
 /// What chooses the bug of a process, in a build that has them.
@@ -83,7 +84,7 @@ mod chosen {
     use super::{Bug, Refused, VARIABLE};
 
     /// Every bug by its name, with what it does.
-    const NAMES: [(&str, Bug); 25] = [
+    const NAMES: [(&str, Bug); 26] = [
         // A leader answers reads without asking whether it still leads.
         ("stale-read", Bug::StaleRead),
         // The log answers before it has written.
@@ -100,6 +101,8 @@ mod chosen {
         ("double-bind", Bug::DoubleBind),
         // A claim leaves the pod in its pool, where the next claim finds it.
         ("claimed-pod-stays-in-pool", Bug::ClaimedPodStaysInPool),
+        // A snapshot is acknowledged when its own node has it, and is copied to no other.
+        ("snapshot-not-copied", Bug::SnapshotNotCopied),
         // Rights are looked up in a table that the removal of a binding does not renew.
         ("stale-rights", Bug::StaleRights),
         // Request ids are forgotten after a second, and nobody is told.

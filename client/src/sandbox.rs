@@ -31,6 +31,7 @@ mod pipes;
 mod pool;
 mod ports;
 mod process;
+mod snapshots;
 mod stage;
 mod wait;
 
@@ -53,6 +54,7 @@ pub use self::{
     pool::{ClaimOptions, Claimed, Claims},
     ports::PortStream,
     process::{AttachOptions, Begun, Event, ExitStatus, Input, Process},
+    snapshots::SnapshotOptions,
 };
 use crate::{Client, WriteOptions, client::incomplete};
 

@@ -10,6 +10,10 @@ use crate::{
 pub const IMAGE_PREFIX: &str = "snapshot.boss.dev/";
 /// The path of tunnel streams that carry a `SnapshotCall`.
 pub const TUNNEL_PATH: &str = "/snapshots";
+/// Label of a fork, and of the temporary snapshot that it starts from: the name of the source pod.
+pub const FORKED_FROM: &str = "boss.dev/forked-from";
+/// The most forks that one call makes.
+pub const FORKS_MAX: usize = 1_000;
 /// Nodes that store a snapshot, unless its spec says otherwise.
 pub const REPLICAS_DEFAULT: u32 = 2;
 /// The limit for `spec.replicas`.

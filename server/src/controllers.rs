@@ -51,6 +51,7 @@ use crate::{
             lifetimes::Lifetimes,
             lost_pods::LostPods,
             network_policies::NetworkPolicies,
+            pod_snapshots::PodSnapshots,
             pool_images::PoolImages,
             reconciler::Reconciler,
             replica_set::ReplicaSets,
@@ -134,6 +135,7 @@ pub fn start(parts: &Parts) {
     parts.spawn(&events, |kit| FailingNodes::new(kit.leader, kit.clock, kit.events));
     parts.spawn(&events, |kit| FinishedPods::new(kit.leader, kit.clock, kit.ended_pods_max));
     parts.spawn(&events, Lifetimes::new);
+    parts.spawn(&events, PodSnapshots::new);
     parts.spawn(&events, |kit| Namespaces::new(kit.leader));
     parts.spawn(&events, |kit| Garbage::new(kit.leader, kit.events));
     parts.spawn(&events, |kit| EventWriter::new(kit.leader, kit.events));

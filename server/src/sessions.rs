@@ -10,6 +10,7 @@ mod pods;
 mod relay;
 mod rights;
 mod session;
+pub(crate) mod snapshots;
 mod streams;
 mod table;
 pub(crate) mod tunnels;

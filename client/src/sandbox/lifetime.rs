@@ -58,11 +58,15 @@ impl Sandbox {
     /// a lost node too. Returns the new pod without waiting for its start; this sandbox is gone then.
     pub async fn reset(&self) -> Result<Self, Error> {
         let pod = self.pod().await?;
-        let resetting =
-            self.patch(&pod, &json!({ "spec": { "recovery": { "reset": true } } })).await?;
+        Box::pin(self.reset_with(&pod, &json!({ "spec": { "recovery": { "reset": true } } }))).await
+    }
+
+    /// The same with a patch that asks for the reset.
+    pub(super) async fn reset_with(&self, pod: &v1::Pod, patch: &Value) -> Result<Self, Error> {
+        let resetting = self.patch(pod, patch).await?;
         let late = |waited| format!("it is not recreated after {waited}; its events say why");
         let gone = self.watch_until(&resetting, |_| None);
-        or_gone(within(grace(&pod, None) + KILL_MAX, gone, late).await)?;
+        or_gone(within(grace(pod, None) + KILL_MAX, gone, late).await)?;
         let new = Self::get(&self.client, &self.key.namespace, &self.key.name).await?;
         Ok(Self { uid: new.uid, client: new.client, origin: new.origin, ..self.clone() })
     }

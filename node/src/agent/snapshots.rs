@@ -111,6 +111,11 @@ pub(super) struct Source {
 }
 
 impl Source {
+    /// Whether it is this image of the node.
+    pub(super) fn is(&self, image: &Held) -> bool {
+        self.resolved.content.as_ref().is_some_and(|it| it.digest == image.digest.as_str())
+    }
+
     async fn read(&self, node: &str, digest: &str) -> Result<Incoming, String> {
         let address = self.resolved.server_address.parse().ok();
         let dial = || self.session.dial(ServerId(self.resolved.server_id), address.as_ref());

@@ -216,18 +216,20 @@ fn config_json(config: &ImageConfig) -> Result<String, Error> {
 /// As `docker commit` does. A command that replaces the entrypoint becomes the default arguments, so that `run --from NAME --
 /// COMMAND` replaces it in turn.
 fn with_container(mut config: ImageConfig, container: &v1::Container) -> ImageConfig {
+    // A pod writes `$$` for `$`; an image's values are not expanded.
+    let literal = |text: &String| text.replace("$$", "$");
     if !container.command.is_empty() {
         config.entrypoint.clear();
     }
     if !container.command.is_empty() || !container.args.is_empty() {
-        config.command = [&container.command[..], &container.args[..]].concat();
+        config.command = container.command.iter().chain(&container.args).map(literal).collect();
     }
     if !container.working_dir.is_empty() {
         config.working_dir.clone_from(&container.working_dir);
     }
     for variable in container.env.iter().filter(|variable| variable.value_from.is_none()) {
         config.env.retain(|(name, _)| *name != variable.name);
-        config.env.push((variable.name.clone(), variable.value.clone()));
+        config.env.push((variable.name.clone(), literal(&variable.value)));
     }
     config
 }

@@ -21,7 +21,8 @@ fn the_table_names_every_pod_template_and_number_of_replicas_in_the_schema() {
         let scaled =
             json!({"apiVersion": "boss.dev/v1", "kind": kind.as_str(), "spec": {"replicas": 3}});
         let scaled = manifest::from_value(scaled).ok();
-        assert_eq!(scaled.is_some(), kind.has_scale(), "{kind}");
+        // The replicas of a snapshot are no pods.
+        assert_eq!(scaled.is_some(), kind.has_scale() || kind == Kind::PodSnapshot, "{kind}");
         assert_eq!(scaled.and_then(|it| it.replicas()), kind.has_scale().then_some(3), "{kind}");
     }
 }

@@ -10,7 +10,7 @@ use boss_proto::{
 use super::{Case, checks::Report};
 
 /// Who tells of something on a server, beside the agents of nodes.
-const SERVER_SOURCES: [&str; 22] = [
+const SERVER_SOURCES: [&str; 24] = [
     "autoscaler",
     "bootstrap",
     "cron-jobs",
@@ -23,11 +23,13 @@ const SERVER_SOURCES: [&str; 22] = [
     "garbage-collector",
     "jobs",
     "leases",
+    "lifetimes",
     "lost-pods",
     "membership",
     "namespaces",
     "network-policies",
     "node-health",
+    "pod-snapshots",
     "replica-sets",
     "scheduler",
     "services",

@@ -7,7 +7,7 @@ use boss_proto::{
     object::Resource,
     references,
     snapshots::{self, REPLICAS_MAX},
-    v1::{Object, PodSnapshot, PodSnapshotSpec, object::Body},
+    v1::{Container, Object, Pod, PodSnapshot, PodSnapshotSpec, PodSpec, object::Body},
 };
 use boss_raft::{ApplyVersion, state::rbac::Attributes};
 
@@ -25,6 +25,11 @@ impl Case<'_> {
         let has_snapshots = self.view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS;
         if !has_snapshots && !newly_used(old, object).is_empty() {
             return Err(Refusal::NotYet { what: "snapshots as images".to_owned() });
+        }
+        if let (Some(stored), Some(pod)) =
+            (old.and_then(Pod::from_object), Pod::from_object(object))
+        {
+            self.check_restore(key, stored, pod, report)?;
         }
         let Some(Body::PodSnapshot(snapshot)) = &mut object.body else { return Ok(()) };
         let spec = snapshot.spec.get_or_insert_default();
@@ -68,6 +73,45 @@ impl Case<'_> {
         Ok(())
     }
 
+    /// A restore ends the pod, so it is refused unless its successor can start from the snapshot.
+    fn check_restore(
+        &self,
+        key: &Key,
+        stored: &Pod,
+        pod: &Pod,
+        report: &mut Report,
+    ) -> Result<(), Refusal> {
+        let (Some(before), Some(spec)) = (&stored.spec, &pod.spec) else { return Ok(()) };
+        if !is_reset(spec) || is_reset(before) {
+            return Ok(());
+        }
+        let provider = stored.status.as_ref().map_or("", |status| &status.provider);
+        for (index, container) in spec.containers.iter().enumerate() {
+            let Some(name) = snapshots::name_of(&container.image) else { continue };
+            let key = Key::new(Kind::PodSnapshot, &*key.namespace, name);
+            self.authorize(&Attributes::on("get", &key))?;
+            let snapshot = self.view.get(&key).and_then(|it| PodSnapshot::from_object(&it.object));
+            let content = snapshot.and_then(|it| it.status.as_ref()?.content.as_ref());
+            let of_other = content.filter(|it| {
+                !it.files.is_empty() && !provider.is_empty() && it.provider != provider
+            });
+            let problem = match (snapshot, of_other) {
+                (None, _) => {
+                    Some(format!("there is no snapshot {name}: see `bossctl get snapshots`"))
+                }
+                (_, Some(content)) => Some(format!(
+                    "only provider {} can restore snapshot {name}: use `bossctl run --from`",
+                    content.provider
+                )),
+                (Some(snapshot), None) => snapshots::obstacle(snapshot),
+            };
+            if let Some(problem) = problem {
+                report.add(format!("spec.containers[{index}].image"), problem, "");
+            }
+        }
+        Ok(())
+    }
+
     /// The status says which blobs a name stands for, and which nodes get them.
     pub(super) fn check_snapshot_status(&self, key: &Key) -> Result<(), Refusal> {
         if key.kind == Kind::PodSnapshot && !self.is_server() {
@@ -76,6 +120,21 @@ impl Case<'_> {
         }
         Ok(())
     }
+}
+
+fn is_reset(spec: &PodSpec) -> bool {
+    spec.recovery.as_ref().is_some_and(|recovery| recovery.reset)
+}
+
+/// The containers of a bound pod without the one change that they may have: a reset may name snapshots as their images.
+pub(super) fn before_restore(stored: &PodSpec, new: &PodSpec) -> Vec<Container> {
+    let mut containers = new.containers.clone();
+    for (container, before) in containers.iter_mut().zip(&stored.containers) {
+        if is_reset(new) && !is_reset(stored) && snapshots::name_of(&container.image).is_some() {
+            container.image.clone_from(&before.image);
+        }
+    }
+    containers
 }
 
 fn keep_source(stored: &PodSnapshotSpec, spec: &mut PodSnapshotSpec, report: &mut Report) {

@@ -131,6 +131,11 @@ const DOORS: &[(&str, Door)] = &[
     ("/boss.v1.Volumes/List", right("list")),
     ("/boss.v1.Volumes/Restore", right("create")),
     ("/boss.v1.Volumes/Purge", right("delete")),
+    ("/boss.v1.PodSnapshots/Push", right("get")),
+    // Only for what is assigned to the node, or named by its pods.
+    ("/boss.v1.Blobs/Resolve", Door::Agent),
+    ("/boss.v1.Blobs/Read", Door::Agent),
+    ("/boss.v1.Blobs/Review", Door::Agent),
     ("/grpc.health.v1.Health/Check", Door::Open),
     ("/grpc.health.v1.Health/Watch", Door::Open),
     ("/grpc.reflection.v1.ServerReflection/ServerReflectionInfo", Door::Identity),
@@ -205,7 +210,7 @@ pub enum Pace {
 }
 
 /// Methods that give somebody a credential or the whole registry, or do something of which the log knows nothing.
-const ALWAYS_KEPT: [&str; 19] = [
+const ALWAYS_KEPT: [&str; 20] = [
     "/boss.v1.Cluster/TransferLeader",
     "/boss.v1.Tokens/Create",
     "/boss.v1.Tokens/CreateForSandbox",
@@ -225,6 +230,7 @@ const ALWAYS_KEPT: [&str; 19] = [
     "/boss.v1.Images/Prune",
     "/boss.v1.Volumes/Restore",
     "/boss.v1.Volumes/Purge",
+    "/boss.v1.PodSnapshots/Push",
 ];
 
 /// Whether the audit keeps every answer of the method.
@@ -234,7 +240,7 @@ pub fn is_always_kept(method: &str) -> bool {
 }
 
 /// Methods whose answers last: the middleware ends them with their caller's credential.
-const STREAMS: [&str; 19] = [
+const STREAMS: [&str; 20] = [
     "/boss.v1.NetworkRules/Watch",
     "/boss.v1.Registry/Watch",
     "/boss.v1.Registry/WriteStream",
@@ -252,6 +258,7 @@ const STREAMS: [&str; 19] = [
     "/boss.v1.Images/Import",
     "/boss.v1.Images/Pull",
     "/boss.v1.Audit/Read",
+    "/boss.v1.Blobs/Read",
     "/boss.v1.Cluster/SaveSnapshot",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
@@ -502,6 +509,9 @@ mod tests {
             "/boss.v1.Commands/List",
             "/boss.v1.Images/List",
             "/boss.v1.Volumes/List",
+            "/boss.v1.Blobs/Resolve",
+            "/boss.v1.Blobs/Read",
+            "/boss.v1.Blobs/Review",
             "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
         ];
         for (method, door) in

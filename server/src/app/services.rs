@@ -13,12 +13,13 @@ use boss_proto::{
     peer::v1::forward_server::ForwardServer,
     raft::v1::peer_server::PeerServer,
     v1::{
-        audit_server::AuditServer, auth_server::AuthServer,
+        audit_server::AuditServer, auth_server::AuthServer, blobs_server::BlobsServer,
         certificates_server::CertificatesServer, cluster_server::ClusterServer,
         commands_server::CommandsServer, files_server::FilesServer, images_server::ImagesServer,
         login_server::LoginServer, network_rules_server::NetworkRulesServer,
         node_join_server::NodeJoinServer, node_sessions_server::NodeSessionsServer,
-        placement_server::PlacementServer, pods_server::PodsServer, pools_server::PoolsServer,
+        placement_server::PlacementServer, pod_snapshots_server::PodSnapshotsServer,
+        pods_server::PodsServer, pools_server::PoolsServer,
         sandbox_classes_server::SandboxClassesServer, server_join_server::ServerJoinServer,
         tokens_server::TokensServer, volumes_server::VolumesServer,
     },
@@ -49,7 +50,10 @@ use crate::{
     pki::standing::Standing,
     reads::Reads,
     sealing::Vault,
-    sessions::Sessions,
+    sessions::{
+        Sessions,
+        snapshots::{BlobsService, PodSnapshotsService},
+    },
     writes::{Peers, Writes},
 };
 
@@ -180,6 +184,17 @@ impl Services {
             )
             .add_service(
                 VolumesServer::new(self.sessions.volumes(self.reads.clone()))
+                    .max_decoding_message_size(REQUEST_BYTES_MAX),
+            )
+            .add_service(
+                PodSnapshotsServer::new(PodSnapshotsService::new(
+                    self.sessions.clone(),
+                    self.reads.clone(),
+                ))
+                .max_decoding_message_size(REQUEST_BYTES_MAX),
+            )
+            .add_service(
+                BlobsServer::new(BlobsService::new(self.sessions.clone(), self.reads.clone()))
                     .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(HealthServer::new(HealthService::new(

@@ -16,7 +16,8 @@ use boss_raft::state::{Record, View};
 use super::Identity;
 
 /// Services that ask for themselves what is an agent's, or speak of the caller only.
-const SERVICES: [&str; 3] = ["/boss.v1.Registry/", "/boss.v1.Auth/", "/boss.v1.Tokens/"];
+const SERVICES: [&str; 4] =
+    ["/boss.v1.Registry/", "/boss.v1.Auth/", "/boss.v1.Tokens/", "/boss.v1.Blobs/"];
 /// What agents call of others.
 const METHODS: [&str; 6] = [
     "/boss.v1.NetworkRules/Watch",

@@ -14,6 +14,7 @@ pub(crate) mod job;
 pub(crate) mod lifetimes;
 pub(crate) mod lost_pods;
 pub(crate) mod network_policies;
+pub(crate) mod pod_snapshots;
 pub(crate) mod pool_images;
 pub(crate) mod reconciler;
 pub(crate) mod replica_set;

@@ -226,6 +226,7 @@ fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
         expiry: stored.expiry.clone(),
         idle: stored.idle.clone(),
         recovery: stored.recovery.clone(),
+        containers: crate::admission::snapshots::before_restore(stored, new),
         ..new.clone()
     };
     if *stored != rest {

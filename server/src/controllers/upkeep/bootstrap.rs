@@ -186,7 +186,10 @@ const READ: [&str; 3] = ["get", "list", "watch"];
 const WRITE: [&str; 4] = ["create", "update", "patch", "delete"];
 const NETWORK_POLICIES: &str = "networkpolicies";
 /// What the roles lacked before apply version 9.
-const ADDED_FOR_SANDBOXES: &[&str] = &[NETWORK_POLICIES, "runtimeclasses", "sandboxpools", CLAIM];
+const ADDED_FOR_SANDBOXES: &[&str] =
+    &[NETWORK_POLICIES, "runtimeclasses", "sandboxpools", SNAPSHOTS, CLAIM];
+/// Not for `view`: `get` on a snapshot gives its files.
+const SNAPSHOTS: &str = "podsnapshots";
 const CLAIM: &str = "sandboxpools/claim";
 const REVOCATIONS: &str = "revocations";
 /// What people who run workloads work with.
@@ -255,6 +258,7 @@ fn roles() -> [Object; 6] {
         rule(&WRITE, &[&WORKLOADS[..], &SCALE].concat()),
         rule(&["create"], &INSIDE),
         rule(&["create"], &[CLAIM]),
+        rule(&[&READ[..], &WRITE].concat(), &[SNAPSHOTS]),
     ];
     // Not `get`: an upgrade would show every secret to those who are bound to the role already.
     let edit = [&view[..], &write, &[rule(&WRITE, &["secrets"])]].concat();

@@ -30,8 +30,8 @@ impl PodResources {
         let source = match self.earlier_image(runtime, spec, &container.image) {
             None => resolving.await?,
             Some(earlier) => match tokio::time::timeout(RESOLVE_MAX, resolving).await {
-                Ok(Ok(source)) => source,
-                Ok(Err(_)) | Err(_) => return Ok(earlier),
+                Ok(Ok(source)) if !source.is(&earlier) => source,
+                Ok(_) | Err(_) => return Ok(earlier),
             },
         };
         fetcher.snapshot(&source, &container.image_logins).await

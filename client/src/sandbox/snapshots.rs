@@ -1,0 +1,254 @@
+//! Takes snapshots of a pod, rolls it back to one, and forks it.
+
+use std::time::Duration;
+
+use boss_proto::{
+    ids::Revision,
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    pod_restart,
+    snapshots::{self, FORKED_FROM, FORKS_MAX, Phase},
+    v1,
+};
+use futures_util::{StreamExt, future::join_all, stream};
+use serde_json::json;
+
+use super::{Error, Progress, Sandbox, uid_of, wait::within};
+use crate::{
+    DeleteOptions, Detail, PatchOptions, Query, WriteOptions,
+    client::incomplete,
+    watch::{EventKind, Item},
+};
+
+/// For a snapshot to be captured and copied, unless the caller says otherwise.
+const SNAPSHOT_MAX: Duration = Duration::from_secs(600);
+/// The snapshot of a fork whose client dies goes after this time.
+const FORK_TTL_SECONDS: u32 = 900;
+/// Creations and deletions at a time.
+const WRITES_AT_ONCE: usize = 64;
+/// Of the source's name in those of its forks, which add a suffix.
+const NAME_BYTES_MAX: usize = 50;
+
+/// How to take a snapshot.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SnapshotOptions {
+    /// How many nodes store a copy; two by default.
+    pub replicas: Option<u32>,
+    /// It is deleted after this time, but not while a pod uses it.
+    pub ttl: Option<Duration>,
+    /// Of the PodSnapshot.
+    pub labels: std::collections::BTreeMap<String, String>,
+    /// Return as soon as pods can start from it, before it is acknowledged.
+    pub no_wait: bool,
+    /// Ten minutes by default. The cluster goes on after it.
+    pub timeout: Option<Duration>,
+}
+
+impl Sandbox {
+    /// Saves the container's files, and the memory of a VM, as a PodSnapshot. The pod keeps running. Volumes are not included.
+    /// Returns when the snapshot is acknowledged: synced to disk on all its nodes. One that fails is deleted.
+    pub async fn snapshot(
+        &self,
+        name: &str,
+        options: SnapshotOptions,
+    ) -> Result<v1::PodSnapshot, Error> {
+        let SnapshotOptions { replicas, ttl, labels, no_wait, timeout } = options;
+        let (namespace, name) = (self.key.namespace.clone(), name.to_owned());
+        let spec = v1::PodSnapshotSpec {
+            pod_name: self.key.name.clone(),
+            pod_uid: self.uid.as_ref().map(ToString::to_string).unwrap_or_default(),
+            container: self.container.clone(),
+            replicas,
+            ttl_seconds: ttl.map(|ttl| u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX)),
+        };
+        let metadata = v1::ObjectMeta { namespace, name, labels, ..Default::default() };
+        let new =
+            v1::PodSnapshot { metadata: Some(metadata), spec: Some(spec), ..Default::default() };
+        let write = WriteOptions { dry_run: false, field_manager: self.field_manager.clone() };
+        let created = into_snapshot(self.client.create_with(new.into_object(), &write).await?)?;
+        let late = |waited| {
+            format!(
+                "it is not ready after {waited}; the cluster goes on: see `bossctl get snapshots -o wide`"
+            )
+        };
+        within(timeout.unwrap_or(SNAPSHOT_MAX), self.await_snapshot(created, no_wait), late).await
+    }
+
+    /// Rolls the pod back: replaces it, as [`Sandbox::reset`] does, by one whose container starts from the snapshot. If the
+    /// snapshot cannot be used, the cluster refuses it and the pod stays as it is. Returns the new pod without waiting for its start.
+    pub async fn restore(&self, name: &str) -> Result<Self, Error> {
+        let pod = self.pod().await?;
+        let key = Key::new(Kind::PodSnapshot, &*self.key.namespace, name);
+        let snapshot = into_snapshot(Box::pin(self.client.get(&key)).await.map_err(Error::Api)?)?;
+        let mut containers = pod.spec.as_ref().map(|it| it.containers.clone()).unwrap_or_default();
+        let of_snapshot = snapshot.spec.map(|spec| spec.container).unwrap_or_default();
+        let position = |name: &str| containers.iter().position(|it| it.name == name);
+        let chosen = match self.container.as_str() {
+            "" => position(&of_snapshot).or((containers.len() == 1).then_some(0)),
+            named => position(named),
+        };
+        let unknown =
+            || Error::invalid("the pod has no such container: name one of its containers");
+        containers[chosen.ok_or_else(unknown)?].image = snapshots::image(name);
+        let patch = json!({ "spec": { "containers": containers, "recovery": { "reset": true } } });
+        Box::pin(self.reset_with(&pod, &patch)).await
+    }
+
+    /// Creates `count` copies of the pod that start with its files, and with its memory if it is a VM. Each has a name, uid,
+    /// address, host name and token of its own, and no host ports. Either all are created or none. Does not wait for their start.
+    pub async fn fork(&self, count: usize) -> Result<Vec<Self>, Error> {
+        if !(1..=FORKS_MAX).contains(&count) {
+            return Err(Error::invalid(format!("one call makes 1 to {FORKS_MAX} forks")));
+        }
+        let source = self.pod().await?;
+        let name = &self.key.name;
+        let base = name[..name.len().min(NAME_BYTES_MAX)].trim_end_matches('-');
+        let unique = || format!("{base}-{:08x}", self.client.clock().random_u64() as u32);
+        let options = SnapshotOptions {
+            ttl: Some(Duration::from_secs(FORK_TTL_SECONDS.into())),
+            labels: [(FORKED_FROM.to_owned(), name.clone())].into(),
+            no_wait: true,
+            ..SnapshotOptions::default()
+        };
+        let mut template = fork_of(&source);
+        let mut captures = Vec::new();
+        let mut names = Vec::new();
+        for container in template.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
+            let (name, options) = (unique(), options.clone());
+            let of = self.clone().with_uid(uid_of(&source).into()).container(&*container.name);
+            container.image = snapshots::image(&name);
+            names.push(name.clone());
+            captures.push(Box::pin(async move { of.snapshot(&name, options).await }));
+        }
+        let captured: Result<Vec<_>, Error> = join_all(captures).await.into_iter().collect();
+        let forks = match captured {
+            Ok(_) => {
+                Box::pin(self.create_all(&template, (0..count).map(|_| unique()).collect())).await
+            }
+            Err(error) => Err(error),
+        };
+        // From now on only the forks keep the snapshots. If this fails, they expire later.
+        for name in names {
+            let key = Key::new(Kind::PodSnapshot, &*self.key.namespace, name);
+            let patch = json!({ "spec": { "ttlSeconds": 0 } });
+            let _ = Box::pin(self.client.patch(&key, &patch, &PatchOptions::default())).await;
+        }
+        forks
+    }
+
+    async fn create_all(&self, template: &v1::Pod, names: Vec<String>) -> Result<Vec<Self>, Error> {
+        let mut creations = Vec::new();
+        for name in names {
+            let mut pod = template.clone();
+            pod.metadata.get_or_insert_default().name = name;
+            creations.push(Box::pin(Self::create_as(&self.client, pod, &self.field_manager)));
+        }
+        let results: Vec<_> = stream::iter(creations).buffered(WRITES_AT_ONCE).collect().await;
+        let (mut forks, mut failure) = (Vec::new(), None);
+        for result in results {
+            match result {
+                Ok(fork) => forks.push(fork.container(&*self.container)),
+                Err(error) => failure = failure.or(Some(error)),
+            }
+        }
+        let Some(failure) = failure else { return Ok(forks) };
+        for some in forks.chunks(WRITES_AT_ONCE) {
+            let deletions: Vec<_> = some.iter().map(|fork| fork.delete(Some(0))).collect();
+            join_all(deletions).await;
+        }
+        Err(failure)
+    }
+
+    async fn await_snapshot(
+        &self,
+        mut snapshot: v1::PodSnapshot,
+        no_wait: bool,
+    ) -> Result<v1::PodSnapshot, Error> {
+        let created = snapshot.metadata.clone().unwrap_or_default();
+        let query = Query::all(Kind::PodSnapshot).in_namespace(&*created.namespace);
+        let after = Revision(created.resource_version);
+        let mut watch = self.client.watch_after(query.named(&*created.name), after);
+        let deleted = || refused("the snapshot was deleted before it was ready".to_owned());
+        loop {
+            match Phase::of(&snapshot) {
+                Phase::Ready => return Ok(snapshot),
+                Phase::Captured if no_wait => return Ok(snapshot),
+                Phase::Pending | Phase::Captured => {}
+                Phase::Failed | Phase::Lost => break,
+            }
+            if let Some(status) = snapshot.status.as_ref().filter(|it| !it.message.is_empty()) {
+                self.tell(Progress::Waiting(&status.message));
+            }
+            let object = match watch.next().await? {
+                Item::Restarted { mut objects, .. } => objects.pop().ok_or_else(deleted)?,
+                Item::Event { kind: EventKind::Deleted, .. } => return Err(deleted()),
+                Item::Event { object, .. } => object,
+                Item::Bookmark(_) | Item::Interrupted(_) => continue,
+            };
+            snapshot = into_snapshot(object)?;
+            if snapshot.metadata.as_ref().is_none_or(|it| it.uid != created.uid) {
+                return Err(deleted());
+            }
+        }
+        // So that the name is free for the next attempt. If this fails, the snapshot stays and says why it has failed.
+        let key = Key::new(Kind::PodSnapshot, created.namespace, created.name);
+        let same = DeleteOptions { uid: Some(created.uid.as_str().into()), ..Default::default() };
+        let _ = self.client.delete(&key, &same).await;
+        Err(refused(snapshot.status.unwrap_or_default().message))
+    }
+}
+
+/// A copy without what belongs to the source alone. It has no name yet.
+fn fork_of(source: &v1::Pod) -> v1::Pod {
+    let own = source.metadata.clone().unwrap_or_default();
+    let mut labels = own.labels;
+    // A workload would take a pod with its labels for one of its own.
+    let is_owned = pod_restart::workload(source).is_some();
+    labels.retain(|name, _| !is_owned && !name.starts_with("boss.dev/"));
+    labels.insert(FORKED_FROM.to_owned(), own.name);
+    let mut spec = v1::PodSpec {
+        node_name: String::new(),
+        run_state: String::new(),
+        hostname: String::new(),
+        priority: None,
+        ..source.spec.clone().unwrap_or_default()
+    };
+    spec.recovery.iter_mut().for_each(|recovery| recovery.reset = false);
+    if let Some(expiry) = spec.expiry.as_mut().filter(|expiry| expiry.after_seconds > 0) {
+        expiry.expires_at = None;
+    }
+    if !spec.host_network {
+        let ports = spec.containers.iter_mut().flat_map(|container| &mut container.ports);
+        ports.for_each(|port| (port.host_port, port.host_ip) = (0, String::new()));
+    }
+    if let Some(node) = source.spec.as_ref().map(|it| &it.node_name).filter(|it| !it.is_empty()) {
+        prefer_node(&mut spec, node);
+    }
+    let metadata = v1::ObjectMeta { namespace: own.namespace, labels, ..Default::default() };
+    v1::Pod { metadata: Some(metadata), spec: Some(spec), ..Default::default() }
+}
+
+/// On the source's node the forks share its copy of the files. Any other preference of the pod weighs at least as much.
+fn prefer_node(spec: &mut v1::PodSpec, node: &str) {
+    const LABEL: &str = "kubernetes.io/hostname";
+    let preferred = &mut spec.affinity.get_or_insert_default().preferred;
+    // That of the fork that the source is.
+    preferred.retain(|term| {
+        let mut requirements = term.preference.iter().flat_map(|it| &it.match_expressions);
+        term.weight != 1 || !requirements.all(|it| it.key == LABEL)
+    });
+    let (key, operator, values) = (LABEL.to_owned(), "In".to_owned(), vec![node.to_owned()]);
+    let match_expressions = vec![v1::LabelRequirement { key, operator, values }];
+    let preference = Some(v1::NodeSelectorTerm { match_expressions });
+    preferred.push(v1::PreferredTerm { weight: 1, preference });
+}
+
+fn into_snapshot(object: v1::Object) -> Result<v1::PodSnapshot, Error> {
+    let snapshot = v1::PodSnapshot::try_from_object(object);
+    Ok(snapshot.map_err(|_| incomplete("an object that is no snapshot"))?)
+}
+
+fn refused(message: String) -> Error {
+    Error::Api(crate::Error::Precondition(Detail::new(message)))
+}

@@ -1,0 +1,92 @@
+//! What a snapshot needs of the registry: its source, its namespace's quota, and the pods that use it. Pure.
+
+use boss_proto::{
+    intent::PodPhase,
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    quantity::Bytes,
+    snapshots::{self, Phase},
+    v1::{self, PodSnapshotStatus},
+};
+use boss_raft::state::{View, quota::Counted};
+use prost::Message;
+
+use super::copies::set;
+
+/// Leaves room in an object for metadata and nodes.
+const CONTENT_BYTES_MAX: usize = 64 * 1024;
+
+/// How the source of a snapshot stands.
+pub(super) enum Source<'a> {
+    Gone,
+    NotStarted,
+    On(String, &'a v1::Pod),
+}
+
+pub(super) fn find<'a>(view: &'a View, namespace: &str, spec: &v1::PodSnapshotSpec) -> Source<'a> {
+    let record = view.get(&Key::new(Kind::Pod, namespace, &*spec.pod_name));
+    let record = record.filter(|it| it.metadata().uid == spec.pod_uid && !it.is_terminating());
+    let Some((record, pod)) = record.and_then(|it| Some((it, it.pod()?))) else {
+        return Source::Gone;
+    };
+    let has_run = pod.status.as_ref().is_some_and(|status| {
+        let mut states = status.container_statuses.iter().filter_map(|it| it.state.as_ref());
+        PodPhase::of(pod) != PodPhase::Pending || states.any(|state| state.terminated.is_some())
+    });
+    match record.bound_to() {
+        Some(node) if has_run => Source::On(node.to_string(), pod),
+        Some(_) | None => Source::NotStarted,
+    }
+}
+
+pub(super) fn container<'a>(pod: &'a v1::Pod, name: &str) -> Option<&'a v1::Container> {
+    pod.spec.as_ref()?.containers.iter().find(|container| container.name == name)
+}
+
+/// What `snapshots.storage` leaves, if a quota limits it.
+pub(super) fn quota_left(view: &View, namespace: &str) -> Option<u64> {
+    let what = Counted::SnapshotStorage;
+    let limits = view.list(Kind::ResourceQuota, Some(namespace)).filter_map(|record| {
+        let spec = v1::ResourceQuota::from_object(&record.object)?.spec.as_ref()?;
+        what.amount(spec.hard.get(&what.to_string())?).ok()
+    });
+    let used = u64::try_from(view.held_in(namespace, what)).unwrap_or(u64::MAX);
+    Some(limits.min()?.saturating_sub(used))
+}
+
+/// The status of a snapshot that `node` has captured. Takes its size from `left`: others may have been captured meanwhile.
+pub(super) fn captured(
+    mut status: PodSnapshotStatus,
+    node: &str,
+    content: &v1::ImageContent,
+    left: &mut Option<u64>,
+) -> PodSnapshotStatus {
+    let bytes = snapshots::own_bytes(content);
+    if content.encoded_len() > CONTENT_BYTES_MAX {
+        let message =
+            "its command, variables and labels are too large: move variables to a ConfigMap";
+        set(&mut status, Phase::Failed, "TooLarge", message.to_owned());
+    } else if left.is_some_and(|left| bytes > left) {
+        let message =
+            "it exceeds the quota snapshots.storage: delete other snapshots, or raise the quota";
+        set(&mut status, Phase::Failed, "QuotaExceeded", message.to_owned());
+    } else {
+        *left = left.map(|left| left - bytes);
+        set(&mut status, Phase::Captured, "", String::new());
+        status.size = Bytes(bytes).to_string();
+        status.nodes = vec![node.to_owned()];
+        status.content = Some(content.clone());
+    }
+    status
+}
+
+/// The names of the snapshots that pods of the namespace use that have not ended.
+pub(super) fn in_use<'a>(view: &'a View, namespace: &str) -> Vec<&'a str> {
+    let pods = view.list(Kind::Pod, Some(namespace)).filter_map(|record| record.pod());
+    let specs =
+        pods.filter(|pod| !PodPhase::of(pod).is_terminal()).filter_map(|pod| pod.spec.as_ref());
+    let mut names: Vec<_> = specs.flat_map(snapshots::used_by).collect();
+    names.sort_unstable();
+    names
+}

@@ -1,0 +1,174 @@
+//! Calls about snapshots to agents, through their tunnels, and `boss.v1.PodSnapshots`.
+
+mod blobs;
+
+use std::sync::Arc;
+
+use boss_client::tunnel::{Refusal, frame_message, read_message};
+use boss_proto::{
+    ids::NodeName,
+    image::Reference,
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    snapshots::{self, TUNNEL_PATH},
+    v1::{self, pod_snapshots_server::PodSnapshots, snapshot_call::Body},
+};
+use boss_raft::state::{View, rbac::Attributes};
+use tonic::{Request, Response, Status};
+
+pub(crate) use self::blobs::BlobsService;
+use super::{
+    Sessions,
+    tunnels::{DialError, OpenPath, PodConnection},
+};
+use crate::{
+    admission::authorize,
+    audit::Subject,
+    auth::Identity,
+    error::Error,
+    reads::{Consistency, Reads},
+};
+
+/// In place of a namespace, which cannot have this name: tenants' connections and snapshots have separate budgets.
+const BUDGET: &str = "/snapshots";
+
+/// Why a call has no result.
+#[derive(Debug, Clone, thiserror::Error)]
+pub(crate) enum CallError {
+    /// The agent has not answered. The call may be repeated.
+    #[error("{0}")]
+    Unreachable(String),
+    /// The agent has answered that it cannot.
+    #[error("{0}")]
+    Failed(String),
+}
+
+impl From<CallError> for Error {
+    fn from(error: CallError) -> Self {
+        match error {
+            CallError::Unreachable(why) => Self::Unavailable(why),
+            CallError::Failed(why) => Self::Precondition(why),
+        }
+    }
+}
+
+impl Sessions {
+    /// Asks an agent. What follows the answer can be read from the connection. `caller` is whose budget it counts against.
+    pub(crate) async fn call_about_snapshots(
+        self: &Arc<Self>,
+        caller: &str,
+        node: &str,
+        call: Body,
+    ) -> Result<(v1::SnapshotAnswer, PodConnection), CallError> {
+        let open = OpenPath {
+            caller: caller.to_owned(),
+            namespace: BUDGET.to_owned(),
+            pod_uid: format!("{BUDGET}/{node}"),
+            node: NodeName::new(node),
+            path: TUNNEL_PATH.to_owned(),
+            head: frame_message(&v1::SnapshotCall { body: Some(call) }),
+        };
+        let mut connection = self.open_path(&open).await.map_err(|error| match error {
+            DialError::Unsupported(_) | DialError::Refused(Refusal::Failed(_)) => {
+                CallError::Failed(format!(
+                    "the agent of node {node} knows no snapshots: upgrade it"
+                ))
+            }
+            error => CallError::Unreachable(error.to_string()),
+        })?;
+        let answer = read_message::<v1::SnapshotAnswer>(&mut connection).await;
+        let answer = answer.map_err(|error| {
+            CallError::Unreachable(format!("the connection to node {node} broke: {error}"))
+        })?;
+        if answer.reason.is_empty() {
+            Ok((answer, connection))
+        } else {
+            Err(CallError::Failed(answer.message))
+        }
+    }
+}
+
+/// `boss.v1.PodSnapshots`.
+#[derive(Clone)]
+pub(crate) struct PodSnapshotsService {
+    sessions: Arc<Sessions>,
+    reads: Reads,
+}
+
+impl PodSnapshotsService {
+    /// Answers from `reads`, and asks agents through `sessions`.
+    #[must_use]
+    pub(crate) fn new(sessions: Arc<Sessions>, reads: Reads) -> Self {
+        Self { sessions, reads }
+    }
+}
+
+#[tonic::async_trait]
+impl PodSnapshots for PodSnapshotsService {
+    async fn push(
+        &self,
+        request: Request<v1::PushSnapshotRequest>,
+    ) -> Result<Response<v1::PushSnapshotResponse>, Status> {
+        let identity = Identity::of(&request).map_err(Error::from)?;
+        let key =
+            Key::new(Kind::PodSnapshot, &*request.get_ref().namespace, &*request.get_ref().name);
+        Subject::tell(&request, |request| format!("{key} to {}", request.image));
+        let request = request.into_inner();
+        let view = self.reads.at(Consistency::Linearizable).await.map_err(Error::from)?;
+        authorize(&view, &identity, &Attributes::on("get", &key)).map_err(Error::from)?;
+        check_target(&request.image)?;
+        let (snapshot_uid, status) = usable(&view, &key)?;
+        let Some(node) = ready_first(&view, status.nodes.clone()).into_iter().next() else {
+            return Err(Error::Precondition(format!("no node has a copy of {key}")).into());
+        };
+        let call = Body::Push(v1::PushCall { snapshot_uid, request: Some(request) });
+        let answered = self.sessions.call_about_snapshots(&identity.uid, &node, call).await;
+        // Not Unavailable, which a client would repeat for as long as a push may take.
+        let (answer, _) = answered.map_err(|error| Error::Precondition(error.to_string()))?;
+        Ok(Response::new(v1::PushSnapshotResponse { digest: answer.digest }))
+    }
+}
+
+fn check_target(image: &str) -> Result<(), Error> {
+    let hint = "use REGISTRY/NAME:TAG";
+    match image.parse::<Reference>() {
+        Err(problem) => Err(Error::invalid("image", problem.to_string(), hint)),
+        Ok(to) if to.digest().is_some() => Err(Error::invalid("image", "has a digest", hint)),
+        Ok(_) if snapshots::name_of(image).is_some() => {
+            Err(Error::invalid("image", "names a snapshot, not a registry", hint))
+        }
+        Ok(_) => Ok(()),
+    }
+}
+
+/// The uid and the status of a snapshot that pods can start from.
+fn usable<'v>(view: &'v View, key: &Key) -> Result<(String, &'v v1::PodSnapshotStatus), Error> {
+    let missing = || {
+        Error::NotFound(format!(
+            "there is no snapshot {:?} in namespace {}: see `bossctl get snapshots`",
+            key.name, key.namespace
+        ))
+    };
+    let record = view.get(key).ok_or_else(missing)?;
+    let snapshot = v1::PodSnapshot::from_object(&record.object).ok_or_else(missing)?;
+    if let Some(obstacle) = snapshots::obstacle(snapshot) {
+        return Err(Error::Precondition(obstacle));
+    }
+    Ok((record.metadata().uid.clone(), snapshot.status.as_ref().ok_or_else(missing)?))
+}
+
+/// The others come last, because they may have returned a moment ago.
+fn ready_first(view: &View, mut nodes: Vec<String>) -> Vec<String> {
+    nodes.sort_by_key(|name| {
+        let node = view.get(&Key::cluster(Kind::Node, &**name)).and_then(|record| record.node());
+        !node.is_some_and(is_ready)
+    });
+    nodes
+}
+
+/// Whether the node's agent reports.
+pub(crate) fn is_ready(node: &v1::Node) -> bool {
+    let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
+    conditions.any(|condition| condition.r#type == "Ready" && condition.status == "True")
+}

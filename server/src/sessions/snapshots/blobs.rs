@@ -1,0 +1,233 @@
+//! `boss.v1.Blobs`: passes snapshots and imported images from one node to another. A node gets the snapshots that are assigned to
+//! it and the images that its pods name, and nothing by digest alone. Stores nothing.
+
+use std::{collections::HashSet, sync::Arc};
+
+use boss_proto::{
+    ids::NodeName,
+    image::Reference,
+    key::Key,
+    kind::Kind,
+    limits::EXEC_MESSAGE_BYTES_MAX,
+    object::Resource,
+    snapshots::{self, Phase},
+    v1::{self, blobs_server::Blobs, snapshot_call::Body},
+};
+use boss_raft::state::View;
+use futures_util::{StreamExt, stream::BoxStream};
+use tokio_util::io::ReaderStream;
+use tonic::{Request, Response, Status};
+
+use super::{ready_first, usable};
+use crate::{
+    auth::Identity,
+    error::Error,
+    reads::{Consistency, Reads},
+    sessions::Sessions,
+};
+
+/// So many nodes that have an imported image are tried.
+const SOURCES_MAX: usize = 3;
+
+/// `boss.v1.Blobs`.
+#[derive(Clone)]
+pub(crate) struct BlobsService {
+    sessions: Arc<Sessions>,
+    reads: Reads,
+}
+
+impl BlobsService {
+    /// Answers from `reads`, and asks agents through `sessions`.
+    #[must_use]
+    pub(crate) fn new(sessions: Arc<Sessions>, reads: Reads) -> Self {
+        Self { sessions, reads }
+    }
+
+    async fn begin(&self, identity: &Identity) -> Result<(NodeName, View), Error> {
+        let refused = || Error::Forbidden("only the agents of nodes copy blobs".to_owned());
+        let node = identity.node().ok_or_else(refused)?.clone();
+        Ok((node, self.reads.at(Consistency::Linearizable).await?))
+    }
+}
+
+#[tonic::async_trait]
+impl Blobs for BlobsService {
+    type ReadStream = BoxStream<'static, Result<v1::BlobChunk, Status>>;
+
+    async fn resolve(
+        &self,
+        request: Request<v1::ResolveImageRequest>,
+    ) -> Result<Response<v1::ResolvedImage>, Status> {
+        let identity = Identity::of(&request).map_err(Error::from)?;
+        let v1::ResolveImageRequest { namespace, image } = request.into_inner();
+        let (node, view) = self.begin(&identity).await?;
+        let mut resolved = find(&view, &node, &namespace, &image)?;
+        if let (None, Some(source)) = (&resolved.content, resolved.nodes.first()) {
+            let call = Body::Describe(image);
+            let answered = self.sessions.call_about_snapshots(&identity.uid, source, call).await;
+            let (answer, _) = answered.map_err(|error| Error::Precondition(error.to_string()))?;
+            resolved.content = answer.content;
+        }
+        let id = self.sessions.parts.server_id;
+        let own = self.sessions.parts.handle.members().into_iter().find(|member| member.id == id);
+        resolved.server_id = id.0;
+        resolved.server_address = own.map(|member| member.api).unwrap_or_default();
+        Ok(Response::new(resolved))
+    }
+
+    async fn read(
+        &self,
+        request: Request<v1::ReadBlobRequest>,
+    ) -> Result<Response<Self::ReadStream>, Status> {
+        let identity = Identity::of(&request).map_err(Error::from)?;
+        let v1::ReadBlobRequest { namespace, image, node_name, digest } = request.into_inner();
+        let (node, view) = self.begin(&identity).await?;
+        let v1::ResolvedImage { snapshot_uid, nodes, .. } = find(&view, &node, &namespace, &image)?;
+        if !nodes.contains(&node_name) {
+            return Err(Error::NotFound(format!("it no longer has {image}")).into());
+        }
+        let call = Body::Send(v1::SendBlobCall { snapshot_uid, image, digest });
+        let answered = self.sessions.call_about_snapshots(&identity.uid, &node_name, call).await;
+        let (_, connection) = answered.map_err(Error::from)?;
+        let chunks = ReaderStream::with_capacity(connection, EXEC_MESSAGE_BYTES_MAX);
+        let chunks = chunks.map(|read| match read {
+            Ok(data) => Ok(v1::BlobChunk { data }),
+            Err(error) => Err(Status::from(Error::Unavailable(error.to_string()))),
+        });
+        Ok(Response::new(chunks.boxed()))
+    }
+
+    async fn review(
+        &self,
+        request: Request<v1::SnapshotUids>,
+    ) -> Result<Response<v1::SnapshotReview>, Status> {
+        let identity = Identity::of(&request).map_err(Error::from)?;
+        let (node, view) = self.begin(&identity).await?;
+        Ok(Response::new(review(&view, &node, request.into_inner().uids)))
+    }
+}
+
+/// What the name means for this node, and which other nodes have it. An imported image has no content yet.
+fn find(
+    view: &View,
+    node: &NodeName,
+    namespace: &str,
+    image: &str,
+) -> Result<v1::ResolvedImage, Error> {
+    let refused = || Error::Forbidden(format!("{image} is not assigned to node {node}"));
+    let Some(name) = snapshots::name_of(image) else {
+        let wanted = image.parse::<Reference>().map_err(|_| refused())?;
+        if !has_pod(view, node, namespace, |it| {
+            it.parse::<Reference>().is_ok_and(|it| it == wanted)
+        }) {
+            return Err(refused());
+        }
+        let nodes = importers(view, node, &wanted);
+        if nodes.is_empty() {
+            return Err(Error::NotFound(format!("{image} was imported on no node")));
+        }
+        return Ok(v1::ResolvedImage { nodes, ..v1::ResolvedImage::default() });
+    };
+    let key = Key::new(Kind::PodSnapshot, namespace, name);
+    let snapshot = view.get(&key).and_then(|record| v1::PodSnapshot::from_object(&record.object));
+    let is_assigned = snapshot.is_some_and(|snapshot| is_assigned(snapshot, node));
+    if !is_assigned && !has_pod(view, node, namespace, |it| it == image) {
+        return Err(refused());
+    }
+    let (snapshot_uid, status) = usable(view, &key)?;
+    let others = status.nodes.iter().filter(|other| *other != node.as_str()).cloned().collect();
+    let (content, nodes) = (status.content.clone(), ready_first(view, others));
+    Ok(v1::ResolvedImage { snapshot_uid, content, nodes, ..v1::ResolvedImage::default() })
+}
+
+fn is_assigned(snapshot: &v1::PodSnapshot, node: &NodeName) -> bool {
+    let mut nodes = snapshot.status.iter().flat_map(|it| it.nodes.iter().chain(&it.pending_nodes));
+    nodes.any(|other| other == node.as_str())
+}
+
+/// Whether a pod that is bound to the node names such an image.
+fn has_pod(view: &View, node: &NodeName, namespace: &str, is_it: impl Fn(&str) -> bool) -> bool {
+    let pods = view.pods_on_node(node).filter(|record| record.key.namespace == namespace);
+    let specs = pods.filter_map(|record| record.pod()?.spec.as_ref());
+    let mut containers = specs.flat_map(|it| it.containers.iter().chain(&it.init_containers));
+    containers.any(|container| is_it(&container.image))
+}
+
+/// The other Ready nodes that report an imported image of this name. If they differ, those that have the first one's.
+fn importers(view: &View, asking: &NodeName, name: &Reference) -> Vec<String> {
+    let full = name.digest().map_or_else(|| name.clone(), |digest| name.at(digest.clone()));
+    let full = full.to_string();
+    let others = view.list(Kind::Node, None).filter(|record| record.key.name != asking.as_str());
+    let found = others.filter_map(|record| {
+        let images = &record.node().filter(|node| super::is_ready(node))?.status.as_ref()?.images;
+        let image = images.iter().find(|image| image.imported && image.names.contains(&full))?;
+        Some((&record.key.name, &image.digest))
+    });
+    let found: Vec<_> = found.collect();
+    let same = found.iter().filter(|(_, digest)| *digest == found[0].1);
+    same.map(|(node, _)| (*node).clone()).take(SOURCES_MAX).collect()
+}
+
+fn review(view: &View, node: &NodeName, uids: Vec<String>) -> v1::SnapshotReview {
+    let mut deleted: HashSet<String> = uids.into_iter().collect();
+    let mut unassigned = Vec::new();
+    for record in view.list(Kind::PodSnapshot, None) {
+        let Some(uid) = deleted.take(&record.metadata().uid) else { continue };
+        let Some(snapshot) = v1::PodSnapshot::from_object(&record.object) else { continue };
+        match Phase::of(snapshot) {
+            Phase::Failed => drop(deleted.insert(uid)),
+            Phase::Ready if !is_assigned(snapshot, node) => unassigned.push(uid),
+            Phase::Pending | Phase::Captured | Phase::Ready | Phase::Lost => {}
+        }
+    }
+    v1::SnapshotReview { deleted: deleted.into_iter().collect(), unassigned }
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_proto::{
+        manifest,
+        raft::v1::{UpdateStatus, operation::Action},
+    };
+
+    use super::*;
+    use crate::controllers::testing::{after, registry_of};
+
+    const OBJECTS: [&str; 3] = [
+        "kind: Namespace\nmetadata: {name: a}",
+        "kind: PodSnapshot\nmetadata: {name: s, namespace: a, uid: s}\n\
+         status: {phase: Ready, nodes: [holds], pendingNodes: [copies]}",
+        "kind: Node\nmetadata: {name: holds, uid: holds}\nstatus: {conditions: [{type: Ready, status: 'True'}], \
+         images: [{names: ['docker.io/library/app:1'], imported: true}, {names: ['docker.io/library/pulled:1']}]}",
+    ];
+
+    #[test]
+    fn a_node_without_pods_gets_only_the_snapshots_that_are_assigned_to_it() {
+        let object = |text: &str| {
+            manifest::from_yaml(&format!("apiVersion: boss.dev/v1\n{text}")).unwrap().remove(0)
+        };
+        let objects = OBJECTS.map(object);
+        let mut view = registry_of(objects.to_vec());
+        for object in objects.into_iter().skip(1) {
+            view = after(&view, Action::UpdateStatus(UpdateStatus { object: Some(object) }));
+        }
+        let [holds, copies, other] = ["holds", "copies", "other"].map(NodeName::new);
+        assert_eq!(find(&view, &copies, "a", "snapshot.boss.dev/s").unwrap().nodes, ["holds"]);
+        for (node, namespace, image) in [
+            (&other, "a", "snapshot.boss.dev/s"),
+            (&copies, "b", "snapshot.boss.dev/s"),
+            (&copies, "a", "app:1"),
+        ] {
+            assert!(
+                matches!(find(&view, node, namespace, image), Err(Error::Forbidden(_))),
+                "{image}"
+            );
+        }
+        assert_eq!(importers(&view, &other, &"app:1".parse().unwrap()), ["holds"]);
+        assert!(importers(&view, &other, &"pulled:1".parse().unwrap()).is_empty());
+
+        let reviewed = review(&view, &other, vec!["s".to_owned(), "gone".to_owned()]);
+        assert_eq!([reviewed.deleted, reviewed.unassigned], [["gone"], ["s"]]);
+        assert_eq!(review(&view, &holds, vec!["s".to_owned()]), v1::SnapshotReview::default());
+    }
+}
