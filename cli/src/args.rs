@@ -17,6 +17,7 @@ mod lifetime;
 mod login;
 mod maintenance;
 mod node;
+mod pod_snapshot;
 mod policy;
 mod pool;
 mod read;
@@ -51,6 +52,7 @@ pub use self::{
     login::Login,
     maintenance::{Cordon, Drain, Taint},
     node::{JoinNode, Node},
+    pod_snapshot::{CreateSnapshot, Fork, PodSnapshot},
     policy::{Policy, TestPolicy},
     read::{Describe, Diff, Events, Exec, Get, Lock, LockGuard, Logs, Selection, Watch, Why},
     run::{
@@ -141,6 +143,11 @@ pub enum Command {
     Extend(Extend),
     /// Recreate pods under their names, without their files
     Reset(NamedPods),
+    /// Take, restore and push snapshots of pods; for backups of the cluster, see `cluster snapshot`
+    #[command(subcommand)]
+    Snapshot(PodSnapshot),
+    /// Copy a running pod with its files, and print the names of the copies
+    Fork(Fork),
     /// Send a signal to the main process of pods
     Kill(Kill),
     /// Show CPU and memory usage of pods or nodes

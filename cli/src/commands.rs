@@ -49,6 +49,7 @@ mod manifests;
 mod node;
 mod observe;
 mod patch;
+mod pod_snapshot;
 mod pods_of;
 mod policy;
 mod port_forward;
@@ -122,6 +123,7 @@ fn changes_one_by_one(command: &Command) -> bool {
             | Command::Suspend(_)
             | Command::Resume(_)
             | Command::Reset(_)
+            | Command::Fork(_)
             | Command::Kill(_)
             | Command::Rm(_)
             | Command::Cordon(_)
@@ -147,6 +149,8 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Suspend(args) => Box::pin(lifetime::suspend(&args, &Session::open(global)?)).await,
         Command::Resume(args) => Box::pin(lifetime::resume(&args, &Session::open(global)?)).await,
         Command::Extend(args) => Box::pin(lifetime::extend(&args, &Session::open(global)?)).await,
+        Command::Snapshot(args) => Box::pin(pod_snapshot::run(args, &Session::open(global)?)).await,
+        Command::Fork(args) => Box::pin(pod_snapshot::fork(&args, &Session::open(global)?)).await,
         Command::Reset(args) => Box::pin(lifetime::reset(&args, &Session::open(global)?)).await,
         Command::Rm(args) => stop::remove(&args, &Session::open(global)?).await,
         Command::Inspect(args) => get::inspect(&args, &Session::open(global)?).await,

@@ -101,6 +101,9 @@ pub struct Run {
     /// A sandbox from a pool.
     #[command(flatten)]
     pub from_pool: super::pool::FromPool,
+    /// Start from this snapshot, in place of an image; without a COMMAND, run that of its source
+    #[arg(long, value_name = "NAME", value_parser = super::not_blank, conflicts_with_all = ["pool", "rootfs"])]
+    pub from: Option<String>,
     /// Delete the pod this long after it exits
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
     pub ttl: Option<Duration>,
@@ -133,7 +136,7 @@ pub struct Run {
     pub output: Option<Format>,
     /// The image and the command; everything after the image is passed to the container
     #[arg(
-        required_unless_present_any = ["pool"],
+        required_unless_present_any = ["from", "pool"],
         trailing_var_arg = true,
         allow_hyphen_values = true,
         value_name = "IMAGE [COMMAND...]"

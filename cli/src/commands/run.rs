@@ -33,10 +33,12 @@ use new_pod::NewPod;
 /// Only a node knows which of its ports are free, so a port that was chosen here can be refused.
 const ATTEMPTS_MAX: usize = 5;
 
-pub(super) async fn run(args: args::Run, session: &Session) -> Result<Exit, Failure> {
-    let ran = match &args.from_pool.pool {
-        Some(pool) => Box::pin(pool::run(pool, &args, session)).await,
-        None => Box::pin(create_with_lease(&args, session)).await,
+pub(super) async fn run(mut args: args::Run, session: &Session) -> Result<Exit, Failure> {
+    let filled = Box::pin(super::pod_snapshot::fill_run(&mut args, session)).await;
+    let ran = match (filled, &args.from_pool.pool) {
+        (Err(failure), _) => Err(failure),
+        (Ok(()), Some(pool)) => Box::pin(pool::run(pool, &args, session)).await,
+        (Ok(()), None) => Box::pin(create_with_lease(&args, session)).await,
     };
     // Its program's exit codes are others'.
     ran.map_err(|failure| match failure.exit {

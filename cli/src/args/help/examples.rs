@@ -34,6 +34,15 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("stop", &[("Stop a pod, and kill it after 30 seconds", "-t 30 web")]),
     ("start", &[("Start a pod and attach to it", "-ai shell")]),
     ("restart", &[("Restart two pods", "web cache")]),
+    (
+        "snapshot",
+        &[
+            ("Save a pod's files on two nodes", "create agent prepared"),
+            ("Roll the pod back", "restore agent prepared"),
+            ("Publish the snapshot as an image", "push prepared registry.example/team/agent:1"),
+        ],
+    ),
+    ("fork", &[("Start ten copies of a pod", "agent --count 10")]),
     ("suspend", &[("Freeze a pod until it is resumed", "agent")]),
     ("resume", &[("Let a suspended pod run again", "agent")]),
     (

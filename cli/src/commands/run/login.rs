@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use boss_base::clock::{Clock, SystemClock};
 use boss_client::{DeleteOptions, Error, PatchOptions};
 use boss_proto::{
-    image::Reference,
     key::Key,
     kind::Kind,
     object::Resource,
@@ -26,8 +25,9 @@ impl Login {
     /// Makes the secret and names it in the pod, if the person has a login there. Who may make no secrets runs what is public.
     pub(super) async fn lend(pod: &mut Pod, session: &Session) -> Result<Option<Self>, Failure> {
         let spec = pod.spec.get_or_insert_default();
-        let image = spec.containers.first().map(|container| container.image.parse::<Reference>());
-        let Some(Ok(image)) = image else { return Ok(None) };
+        let image = spec.containers.first().map_or("", |container| &container.image);
+        let image = Box::pin(crate::commands::pod_snapshot::image_to_pull(image, session)).await;
+        let Some(image) = image else { return Ok(None) };
         let config = image::own_login(&image).await;
         if config.is_empty() {
             return Ok(None);

@@ -1,0 +1,66 @@
+//! The command line of pod snapshots and forks. Knows no command's work.
+
+use std::time::Duration;
+
+use clap::{Args, Subcommand};
+
+/// What to do with snapshots of pods.
+#[derive(Debug, Clone, Subcommand)]
+pub enum PodSnapshot {
+    /// Save the files of a pod, and the memory of a VM; the pod keeps running
+    Create(CreateSnapshot),
+    /// Roll a pod back: recreate it under its name from a snapshot
+    Restore {
+        /// The pod
+        pod: String,
+        /// The snapshot
+        #[arg(value_parser = super::not_blank)]
+        name: String,
+        /// Container name [default: the one that the snapshot was taken of]
+        #[arg(short, long, default_value = "", hide_default_value = true)]
+        container: String,
+    },
+    /// Push a snapshot to a registry as an OCI image, with your credentials of `docker login`
+    Push {
+        /// The snapshot
+        #[arg(value_parser = super::not_blank)]
+        name: String,
+        /// The image to push to: REGISTRY/NAME:TAG
+        reference: String,
+    },
+}
+
+/// Which snapshot to take.
+#[derive(Debug, Clone, Args)]
+pub struct CreateSnapshot {
+    /// The pod
+    pub pod: String,
+    /// Name of the snapshot
+    #[arg(value_parser = super::not_blank)]
+    pub name: String,
+    /// Container name [default: the first one]
+    #[arg(short, long, default_value = "", hide_default_value = true)]
+    pub container: String,
+    /// Number of nodes that store a copy [default: 2]
+    #[arg(long, value_name = "NUMBER")]
+    pub replicas: Option<u32>,
+    /// Delete the snapshot after this time, once no pod uses it
+    #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration)]
+    pub expires: Option<Duration>,
+    /// Return once pods can start from it, before it is durable
+    #[arg(long)]
+    pub no_wait: bool,
+}
+
+/// Which pod to copy.
+#[derive(Debug, Clone, Args)]
+pub struct Fork {
+    /// The pod
+    pub pod: String,
+    /// Number of copies
+    #[arg(long, value_name = "NUMBER", default_value_t = 1)]
+    pub count: usize,
+    /// Do not wait until the copies have started
+    #[arg(long)]
+    pub no_wait: bool,
+}

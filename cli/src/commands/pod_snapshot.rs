@@ -1,0 +1,199 @@
+//! `bossctl snapshot` and `bossctl fork`, and the option `--from` of `run`.
+
+use std::time::Duration;
+
+use boss_client::{
+    Sandbox,
+    sandbox::{Error, Progress, SnapshotOptions},
+};
+use boss_proto::{
+    image::Reference,
+    intent::SandboxClass,
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    snapshots::{self, Phase},
+    v1,
+};
+use futures_util::{StreamExt, stream};
+
+use super::{image, observe, stop};
+use crate::{
+    args,
+    failure::{Exit, Failure},
+    output,
+    session::Session,
+    terminal,
+};
+
+/// The snapshot may have to be copied to another node.
+const START_MAX: Duration = Duration::from_secs(300);
+/// Each fork that is waited for takes a watch.
+const WATCHES_AT_ONCE: usize = 16;
+
+pub(super) async fn run(args: args::PodSnapshot, session: &Session) -> Result<Exit, Failure> {
+    match args {
+        args::PodSnapshot::Create(args) => Box::pin(create(&args, session)).await,
+        args::PodSnapshot::Restore { pod, name, container } => {
+            let sandbox = find(&pod, session).await?.container(container);
+            Box::pin(restore(&sandbox, &name)).await
+        }
+        args::PodSnapshot::Push { name, reference } => {
+            Box::pin(push(name, &reference, session)).await
+        }
+    }
+}
+
+async fn create(args: &args::CreateSnapshot, session: &Session) -> Result<Exit, Failure> {
+    let sandbox = find(&args.pod, session).await?.container(&*args.container);
+    let sandbox = sandbox.on_progress(|progress| {
+        if let Progress::Waiting(why) = progress {
+            terminal::note(&format!("waiting: {}", output::clean(why)));
+        }
+    });
+    let key = Key::new(Kind::PodSnapshot, &*sandbox.key().namespace, &*args.name);
+    let options = SnapshotOptions {
+        replicas: args.replicas,
+        ttl: args.expires,
+        no_wait: args.no_wait,
+        ..SnapshotOptions::default()
+    };
+    let taking = Box::pin(sandbox.snapshot(&args.name, options));
+    let taken = terminal::waiting(&format!("waiting for {key}"), taking).await;
+    let snapshot = taken.map_err(|error| {
+        Failure::from_sandbox(format!("cannot take a snapshot of {}", sandbox.key()), &error)
+    })?;
+    let copies = snapshot.status.as_ref().map_or(0, |status| status.nodes.len());
+    if Phase::of(&snapshot) == Phase::Ready && copies == 1 && args.replicas != Some(1) {
+        terminal::note(
+            "warning: no other node can store a copy: the snapshot is lost with its node",
+        );
+    }
+    terminal::print(&format!("{key} created\n"));
+    Ok(Exit::Ok)
+}
+
+async fn restore(sandbox: &Sandbox, name: &str) -> Result<Exit, Failure> {
+    let key = sandbox.key();
+    let restoring = async { started(&Box::pin(sandbox.restore(name)).await?).await };
+    let restored = terminal::waiting(&format!("waiting for {key}"), Box::pin(restoring)).await;
+    restored.map_err(|error| Failure::from_sandbox(format!("cannot restore {key}"), &error))?;
+    terminal::print(&format!("{key} restored\n"));
+    Ok(Exit::Ok)
+}
+
+async fn push(name: String, reference: &str, session: &Session) -> Result<Exit, Failure> {
+    let what = format!("cannot push snapshot {name}");
+    let to: Reference = reference.parse().map_err(|problem| Failure::bad_input(&*what, problem))?;
+    let mut logins = vec![image::own_login(&to).await];
+    if let Some(base) = private_base(&fetch(&name, session).await?) {
+        logins.push(image::own_login(&base).await);
+    }
+    let request = v1::PushSnapshotRequest {
+        namespace: session.namespace.clone(),
+        name,
+        image: to.to_string(),
+        docker_config: merged(&logins).into(),
+    };
+    let pushed =
+        terminal::waiting("pushing", Box::pin(session.client.push_snapshot(request))).await;
+    let digest = pushed.map_err(|error| Failure::from_sandbox(what, &Error::Api(error)))?;
+    terminal::print(&format!("{to}@{digest}\n"));
+    Ok(Exit::Ok)
+}
+
+/// One Docker config.json with the credentials of several; empty if none has any.
+fn merged(configs: &[Vec<u8>]) -> Vec<u8> {
+    let mut auths = serde_json::Map::new();
+    for config in configs.iter().rev() {
+        let config: serde_json::Value = serde_json::from_slice(config).unwrap_or_default();
+        auths.extend(config["auths"].as_object().cloned().unwrap_or_default());
+    }
+    if auths.is_empty() {
+        return Vec::new();
+    }
+    serde_json::json!({ "auths": auths }).to_string().into_bytes()
+}
+
+pub(super) async fn fork(args: &args::Fork, session: &Session) -> Result<Exit, Failure> {
+    let source = find(&args.pod, session).await?;
+    let what = format!("cannot fork {}", source.key());
+    let forks = terminal::waiting("forking", Box::pin(source.fork(args.count))).await;
+    let forks = forks.map_err(|error| Failure::from_sandbox(what, &error))?;
+    let mut starts = Vec::new();
+    for fork in forks.iter().filter(|_| !args.no_wait) {
+        starts.push(Box::pin(async move { (fork.key(), started(fork).await) }));
+    }
+    let starts = stream::iter(starts).buffered(WATCHES_AT_ONCE).collect::<Vec<_>>();
+    let starts = terminal::waiting("waiting for the forks", starts).await;
+    // Also those that have not started: they exist.
+    forks.iter().for_each(|fork| terminal::print(&format!("{}\n", fork.key().name)));
+    for (key, start) in starts {
+        start.map_err(|error| {
+            Failure::from_sandbox(format!("{key} has not started"), &error)
+                .or_next(format!("bossctl describe pod {}", key.name))
+        })?;
+    }
+    Ok(Exit::Ok)
+}
+
+/// Makes `run --from NAME` a run of the snapshot's image, with the class and the limits of its source unless others are given.
+pub(super) async fn fill_run(args: &mut args::Run, session: &Session) -> Result<(), Failure> {
+    let Some(name) = &args.from else { return Ok(()) };
+    let snapshot = fetch(name, session).await?;
+    if let Some(obstacle) = snapshots::obstacle(&snapshot) {
+        return Err(Failure::bad_input("cannot use --from", obstacle));
+    }
+    args.what.insert(0, snapshots::image(name));
+    let status = snapshot.status.unwrap_or_default();
+    // Files alone run in every class.
+    let has_memory = status.content.is_some_and(|content| !content.files.is_empty());
+    if has_memory && args.class == SandboxClass::Container.as_str() {
+        args.class = status.class;
+    }
+    let limits = status.resources.and_then(|resources| resources.limits).unwrap_or_default();
+    for (given, own) in [(&mut args.cpus, limits.cpu), (&mut args.memory, as_bytes(&limits.memory))]
+    {
+        if given.is_none() && !own.is_empty() {
+            *given = Some(own);
+        }
+    }
+    Ok(())
+}
+
+/// The image whose credentials a pod needs to run `image`: for a snapshot, its base image if that is private.
+pub(super) async fn image_to_pull(image: &str, session: &Session) -> Option<Reference> {
+    match snapshots::name_of(image) {
+        Some(name) => private_base(&fetch(name, session).await.ok()?),
+        None => image.parse().ok(),
+    }
+}
+
+/// `--memory` reads `64M` as Docker does, so a quantity is passed as a plain number.
+fn as_bytes(quantity: &str) -> String {
+    quantity.parse::<boss_proto::quantity::Bytes>().map(|it| it.0.to_string()).unwrap_or_default()
+}
+
+fn private_base(snapshot: &v1::PodSnapshot) -> Option<Reference> {
+    let base = &snapshot.status.as_ref()?.content.as_ref()?.private_base;
+    base.parse().ok().filter(|_| !base.is_empty())
+}
+
+async fn fetch(name: &str, session: &Session) -> Result<v1::PodSnapshot, Failure> {
+    let key = Key::new(Kind::PodSnapshot, &*session.namespace, name);
+    let object = Box::pin(session.client.get(&key)).await.map_err(|error| {
+        Failure::from_sandbox(format!("cannot get {key}"), &Error::Api(error))
+            .or_next("bossctl get snapshots")
+    })?;
+    Ok(v1::PodSnapshot::try_from_object(object).unwrap_or_default())
+}
+
+async fn started(sandbox: &Sandbox) -> Result<(), Error> {
+    let late = || Error::TimedOut("it exists, and does not run yet".to_owned());
+    let started = tokio::time::timeout(START_MAX, Box::pin(sandbox.wait_started())).await;
+    started.map_err(|_elapsed| late())?.map(drop)
+}
+
+async fn find(pod: &str, session: &Session) -> Result<Sandbox, Failure> {
+    Ok(session.sandbox_of(&observe::fetch_pod(&stop::key(pod, session)?, session).await?))
+}
