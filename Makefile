@@ -25,7 +25,7 @@ BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(DEBUG)/bossctl
 CARGO := cargo
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build programs tools production run test test-long upgrade check reference fix fmt security python clippy doc run-server run-node \
+.PHONY: help deps build programs wasm tools production run test test-long upgrade check reference fix fmt security python clippy doc run-server run-node \
         apply-example get-example get-pods watch-pods delete-example bench bench-etcd bench-log bench-judging chaos test-systemd simulate soak bugs bugged simulated-bugs points fuzz clean-dev
 
 help: ## Show this list
@@ -48,6 +48,13 @@ build: deps ## Build the three programs with optimisation
 programs: deps ## Build the three programs without optimisation, which is quick
 	$(CARGO) build --locked --workspace --bin boss-server --bin boss-node --bin bossctl
 
+# A workspace of its own, which takes longer to build than all the rest.
+WASM := --locked --manifest-path wasm/Cargo.toml --target-dir $(CARGO_TARGET_DIR)/wasm
+
+wasm: deps ## Build boss-wasm, which nodes need for the class wasm, and put it beside boss-node
+	$(CARGO) build --release $(WASM)
+	for dir in debug release production; do install -D -t $(CARGO_TARGET_DIR)/$$dir $(CARGO_TARGET_DIR)/wasm/release/boss-wasm; done
+
 tools: deps ## Build the programs and the tools for benchmarks and chaos
 	$(CARGO) build --locked --release $(TOOLS)
 
@@ -55,7 +62,7 @@ tools: deps ## Build the programs and the tools for benchmarks and chaos
 PROFILE := $(CARGO_TARGET_DIR)/boss-server.profdata
 HOST = $(shell rustc -vV | sed -n 's/^host: //p')
 
-production: deps ## Build the binaries for clusters that are to be fast, into the folder `production`
+production: deps wasm ## Build the binaries for clusters that are to be fast, into the folder `production`
 	$(CARGO) build --locked --profile production --workspace --bin boss-node --bin bossctl
 	test -e $(PROFILE) || ./.ci/profile $(HOST) $(PROFILE)
 	RUSTFLAGS="-Cprofile-use=$(PROFILE)" $(CARGO) build --locked --profile production --target $(HOST) -p boss-server --bin boss-server
@@ -75,6 +82,7 @@ test test-long: export PATH := $(PATH):$(CARGO_TARGET_DIR)/tools/runtimes
 
 test: deps ## Everything that must pass, the whole-system tests too
 	./.ci/test-tools
+	$(CARGO) build $(WASM)
 	rm -f $(BOSS_SKIPPED)
 	$(CARGO) nextest run --locked --workspace
 	$(CARGO) test --locked --workspace --doc
@@ -95,6 +103,7 @@ check: fmt security python clippy doc ## Formatting, lints and documentation, wi
 
 fmt: ## Check the formatting
 	$(CARGO) fmt --all -- --check
+	$(CARGO) fmt --manifest-path wasm/Cargo.toml -- --check
 
 security: ## Check that the tests exist which docs/promises.md names
 	./.ci/check-security
@@ -108,6 +117,7 @@ python: deps ## Lint the Python files, and check the types of those that are not
 
 clippy: ## Lints, warnings are errors
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
+	$(CARGO) clippy $(WASM) -- -D warnings
 
 doc: ## Build the documentation, warnings are errors
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
@@ -118,6 +128,7 @@ reference: deps ## Write docs/reference and the tables of docs/metrics.md from t
 fix: ## Format, and apply what clippy can repair
 	$(CARGO) clippy --fix --locked --workspace --all-targets --allow-dirty --allow-staged
 	$(CARGO) fmt --all
+	$(CARGO) fmt --manifest-path wasm/Cargo.toml
 
 run-server: programs ## Run server N of the state folder in the foreground
 	@test -d $(BOSS_DEV_DIR) || $(DEBUG)/bossctl dev init --dir $(BOSS_DEV_DIR) --servers 1 --nodes 1

@@ -9,6 +9,7 @@ mod providers;
 mod remote;
 mod vm;
 mod volumes;
+mod wasm;
 
 use std::{
     collections::BTreeMap,
@@ -32,6 +33,7 @@ pub use self::external::{Docker, OciRuntime};
 pub use self::providers::Providers;
 pub use self::remote::Remote;
 pub use self::vm::Vm;
+pub use self::wasm::Wasm;
 pub use boss_base::config::Problem;
 
 /// The agent of Boss on one machine: runs the pods that are bound to it.

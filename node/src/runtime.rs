@@ -13,6 +13,7 @@ pub mod registry;
 pub mod remote;
 mod suspend;
 pub mod vm;
+mod wasm;
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 

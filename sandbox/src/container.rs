@@ -69,6 +69,8 @@ pub struct Container {
     pub image: String,
     /// What it runs from if it has no image.
     pub artifact: Option<Artifact>,
+    /// What only a WebAssembly module needs.
+    pub wasm: Wasm,
     /// When to ask the registry for it: `Always`, `IfNotPresent`, `Never`.
     pub image_pull_policy: String,
     /// With which logins, in this order. They are written nowhere.
@@ -141,6 +143,41 @@ pub struct BootDisk {
     pub format: String,
     /// For cloud-init.
     pub user_data: String,
+}
+
+/// How a WebAssembly module is called.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Wasm {
+    /// The export to call; empty for the usual one.
+    pub function: String,
+    /// The container's first TCP port, on which a `wasi:http` component is served.
+    pub port: Option<u32>,
+}
+
+/// A program of the host that alone runs in a container, and interprets what its commands name. Such a container has no `/proc`,
+/// `/sys` or `/dev`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Interpreter {
+    /// `boss-wasm`, which is static.
+    pub program: PathBuf,
+    /// Its options for the main process.
+    pub args: Vec<String>,
+    /// What the main process runs.
+    pub module: Module,
+    /// The program by which a command runs the same.
+    pub name: String,
+}
+
+/// What an [`Interpreter`] is to run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Module {
+    /// Its machine code, in this file of the host.
+    Compiled(PathBuf),
+    /// The start fails with this message: there is none.
+    Missing(String),
+    /// The start fails with this message: it cannot be compiled or linked.
+    Invalid(String),
 }
 
 /// Which network a container has.
@@ -249,6 +286,8 @@ pub struct RootFs {
     pub devices: Vec<Mount>,
     /// Created after the mounts, in place of the image's files of those names.
     pub links: Vec<Link>,
+    /// Set it with [`crate::files::Plan::interpret`].
+    pub interpreter: Option<Interpreter>,
 }
 
 /// A symbolic link in a container.

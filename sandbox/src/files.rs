@@ -18,13 +18,13 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
     Fence, FileGroup, Spec, User, cgroup,
-    container::{Identity, RootFs},
+    container::{Identity, Interpreter, RootFs},
 };
 
 /// Version of all files here; a higher one was written by a newer agent.
 pub const FORMAT: u32 = 1;
-/// That of a plan with a [`Follower`]. Older monitors refuse it, where they would ignore a new field.
-const FORMAT_WITH_FOLLOWER: u32 = 2;
+/// That of a plan with a [`Follower`] or an [`Interpreter`]. Older monitors refuse it, where they would ignore a new field.
+const FORMAT_INDIRECT: u32 = 2;
 /// What the monitor reads.
 pub const PLAN: &str = "spec.json";
 /// That it runs.
@@ -93,12 +93,26 @@ pub struct ImageRef {
 impl Plan {
     /// Has the monitor start `follower` in place of the main process, and a relay in place of each command.
     pub fn follow(&mut self, follower: Follower) {
-        (self.format, self.follower, self.root) = (FORMAT_WITH_FOLLOWER, Some(follower), None);
+        (self.format, self.follower, self.root) = (FORMAT_INDIRECT, Some(follower), None);
+    }
+
+    /// Has the monitor start nothing but `interpreter` in the container, whose root must be planned.
+    pub fn interpret(&mut self, interpreter: Interpreter) {
+        self.format = FORMAT_INDIRECT;
+        self.root.get_or_insert_default().interpreter = Some(interpreter);
+    }
+
+    pub(crate) fn interpreter(&self) -> Option<&Interpreter> {
+        self.root.as_ref()?.interpreter.as_ref()
     }
 
     /// The format that this build writes for such a plan.
     pub(crate) fn known_format(&self) -> u32 {
-        if self.follower.is_some() { FORMAT_WITH_FOLLOWER } else { FORMAT }
+        if self.follower.is_some() || self.interpreter().is_some() {
+            FORMAT_INDIRECT
+        } else {
+            FORMAT
+        }
     }
 
     /// Makes this process, which must have one thread, the user of a sandbox that is no container.

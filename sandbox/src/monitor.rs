@@ -8,6 +8,7 @@ mod environment;
 mod event_loop;
 mod follower;
 mod inherited;
+mod interpreter;
 mod main_ends;
 mod memory;
 mod pid_one;
@@ -157,6 +158,7 @@ fn start_and_wait(
     if let Some(reports) = reports {
         reports.amend(&mut exit);
     }
+    exit.how = interpreter::exit_kind(plan, exit.how);
     Ok((exit, attached))
 }
 

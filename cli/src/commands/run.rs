@@ -3,6 +3,7 @@
 mod lease;
 mod login;
 mod manifest;
+mod module;
 mod new_pod;
 mod pool;
 mod ports;

@@ -266,7 +266,10 @@ fn program(
 }
 
 fn command(container: &v1::Container) -> Option<(String, Vec<String>)> {
-    let (program, args) = container.command.split_first()?;
+    let Some((program, args)) = container.command.split_first() else {
+        let module = container.wasm.as_ref().filter(|module| !module.path.is_empty())?;
+        return Some((module.path.clone(), Vec::new()));
+    };
     (!program.is_empty()).then(|| (program.clone(), args.to_vec()))
 }
 

@@ -182,6 +182,20 @@ impl Descriptor {
 }
 
 impl Manifest {
+    /// If it is a WebAssembly artifact, the configuration of an image that runs its module.
+    pub(super) fn as_module(&self) -> Option<Configuration> {
+        let [layer] = &self.layers[..] else { return None };
+        layer
+            .media_type
+            .as_deref()
+            .filter(|it| *it == "application/wasm" || it.ends_with("+wasm"))?;
+        let mut config = oci_spec::image::Config::default();
+        config.set_entrypoint(Some(vec![format!("/{}", super::layers::module::FILE)]));
+        let platform = Platform { architecture: "wasm".into(), os: "wasi".into(), variant: None };
+        let rootfs = RootFs { diff_ids: vec![layer.digest.clone()] };
+        Some(Configuration { platform, config: Some(config), rootfs })
+    }
+
     /// The error for a manifest whose media types are not those of an image. Only to explain why it cannot be read as one:
     /// usable images have wrong media types too often to refuse them for that.
     pub(super) fn as_artifact(&self) -> Option<Error> {

@@ -7,12 +7,13 @@
 //! the directories without an entry, separated by NUL.
 
 mod archives;
+pub(super) mod module;
 
 use std::{
     collections::BTreeSet,
     ffi::OsStr,
     fs::{self, File},
-    io::{self, Read},
+    io::{self, BufRead, BufReader, Read},
     os::unix::ffi::OsStrExt,
     path::{Path, PathBuf},
 };
@@ -208,6 +209,10 @@ impl Layers {
         let what = || format!("the layer {layer}");
         let budget = Budget::new(self.bytes_max);
         let source = decompress(packed).map_err(|error| Error::malformed(what(), error))?;
+        let mut source = BufReader::new(source);
+        if source.fill_buf().is_ok_and(|start| start.starts_with(module::MAGIC)) {
+            return describe(new, module::unpack(layer, Bounded { source, budget }, &folder)?);
+        }
         let split = Split::create(&new.join(archives::RECORD)).map_err(Error::io("write", new))?;
         let mut archive =
             Hashing::new(split.tee(Bounded { source, budget: budget.clone() }), layer);

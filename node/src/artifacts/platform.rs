@@ -33,6 +33,10 @@ impl Platform {
 
     /// How well an image for `self` runs on `machine`: the highest is best, none means not at all.
     pub(super) fn fits(&self, machine: &Self) -> Option<u32> {
+        // Every machine can run a module, but a native image is preferred.
+        if self.architecture == "wasm" {
+            return Some(0);
+        }
         if self.os != machine.os {
             return None;
         }

@@ -274,6 +274,9 @@ async fn resolve(
         match Document::parse(&format!("the manifest of {name}"), &bytes)? {
             Document::Index(index) => digest = index.choose(&machine)?.digest.clone(),
             Document::Manifest(manifest) => {
+                if let Some(configuration) = manifest.as_module() {
+                    return Ok(Resolved { digest, names, manifest, configuration });
+                }
                 let bytes = repository.configuration(&manifest.config.digest).await?;
                 let what = format!("the configuration of {name}");
                 let configuration = Configuration::parse_for(&what, &bytes, &machine)

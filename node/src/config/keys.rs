@@ -40,6 +40,7 @@ pub const KEYS: &[(&str, &str)] = &[
         "providers.docker.socket",
         "the socket of Docker or podman; default `/var/run/docker.sock`. Without the section the provider is off",
     ),
+    ("providers.wasm.program", "`boss-wasm`; default: the one beside `boss-node`"),
     ("providers.runsc.program", "gVisor's program; default `runsc` in the `PATH`"),
     ("providers.runsc.args", "more flags for it, like `--platform=kvm`"),
     (
@@ -136,6 +137,7 @@ mod tests {
         include_str!("remote.rs"),
         include_str!("vm.rs"),
         include_str!("volumes.rs"),
+        include_str!("wasm.rs"),
     ];
 
     #[test]

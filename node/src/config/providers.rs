@@ -17,6 +17,8 @@ pub struct Providers {
     pub microvm: Option<super::Vm>,
     /// The provider `vm`.
     pub vm: Option<super::Vm>,
+    /// The provider `wasm`.
+    pub wasm: Option<super::Wasm>,
     /// Docker or podman.
     pub docker: Option<Docker>,
     /// gVisor and other OCI runtimes.
@@ -30,6 +32,7 @@ impl Providers {
         Self {
             remote: Some(super::Remote::default()),
             detect: true,
+            wasm: Some(super::Wasm::default()),
             microvm: Some(super::Vm::default()),
             vm: Some(super::Vm::default()),
             docker: Some(Docker::default()),
@@ -60,6 +63,8 @@ pub(super) fn read(
         vm,
         remote: enabled(&mut section, "remote", false, problems)
             .map(|it| super::remote::read(it, folder, problems)),
+        wasm: enabled(&mut section, "wasm", detect, problems)
+            .map(|it| super::wasm::read(it, folder, problems)),
         detect,
         docker,
         oci,

@@ -30,7 +30,7 @@ fn probe_in(path: OsString, kvm: &Path) -> Vec<v1::Provider> {
         driver(SandboxClass::Microvm, &["firecracker", "cloud-hypervisor", "qemu-system-x86_64"]);
     let vm = driver(SandboxClass::Vm, &["qemu-system-x86_64", "virsh"]);
     vec![
-        unhealthy(SandboxClass::Wasm, "this build of boss-node has no wasm engine".to_owned()),
+        unhealthy(SandboxClass::Wasm, "it is off: add [providers.wasm] to node.toml".to_owned()),
         unhealthy(SandboxClass::Microvm, format!("{microvm}; {}", describe_kvm(kvm))),
         unhealthy(SandboxClass::Vm, format!("{vm}; {}", describe_kvm(kvm))),
         unhealthy(SandboxClass::Remote, "no remote endpoint is configured".to_owned()),

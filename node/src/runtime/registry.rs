@@ -72,6 +72,9 @@ pub fn is_built_in(name: &str) -> bool {
 pub fn providers(options: &Options) -> Vec<Box<dyn Provider>> {
     let mut all: Vec<Box<dyn Provider>> = vec![Box::new(Processes::new(options))];
     all.push(Box::new(Containers::new(options)));
+    if let Some(config) = &options.providers.wasm {
+        all.push(Box::new(super::wasm::Modules::new(config, options)));
+    }
     let docker = options.providers.docker.iter().cloned().map(Engine::Docker);
     for engine in docker.chain(options.providers.oci.iter().cloned().map(Engine::Oci)) {
         all.push(Box::new(External::new(engine, options)));

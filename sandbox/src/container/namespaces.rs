@@ -86,7 +86,8 @@ impl Namespaces {
         let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
         let terminals = openat(CWD, format!("/proc/{holder}/root/dev/pts"), flags, Mode::empty());
         // Without it, programs have terminals of the host, which have no names in the container.
-        let terminals = terminals.ok();
+        // The /dev of an interpreter's container is the pod's to fill.
+        let terminals = terminals.ok().filter(|_| config.root.interpreter.is_none());
         let opened = || {
             move_into_link_name_space(open(&"pid")?.as_fd(), None)?;
             // The mounts last: they take away /proc.

@@ -57,20 +57,27 @@ pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Resu
     }
     set_sysctls(Owner::Container)?;
     let is_real_root = is_real_root && users.is_none();
-    let sys = system_files(is_privileged)?;
-    let devices = Devices::prepare(is_privileged, is_real_root)?;
+    // Through /proc, what an interpreter runs could write to the interpreter's memory.
+    let system = match root.interpreter {
+        None => {
+            Some((system_files(is_privileged)?, Devices::prepare(is_privileged, is_real_root)?))
+        }
+        Some(_) => None,
+    };
     leave_host().context("leave the host's files")?;
 
     let inside = Inside::new(open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
     volumes::prepare(&inside, root, &populated, container.security.read_only_root)?;
-    for (mount, path) in [(&proc, "/proc"), (&sys, "/sys")] {
-        let place = inside.find_or_make(Path::new(path), Kind::Directory)?;
-        mounts::attach(mount, place).context(format_args!("mount {path}"))?;
-    }
-    limits.attach(&inside)?;
-    devices.attach(&inside)?;
-    if !is_privileged {
-        masks::apply(&proc, &sys)?;
+    if let Some((sys, devices)) = system {
+        for (mount, path) in [(&proc, "/proc"), (&sys, "/sys")] {
+            let place = inside.find_or_make(Path::new(path), Kind::Directory)?;
+            mounts::attach(mount, place).context(format_args!("mount {path}"))?;
+        }
+        limits.attach(&inside)?;
+        devices.attach(&inside)?;
+        if !is_privileged {
+            masks::apply(&proc, &sys)?;
+        }
     }
     for (mount, wanted) in taken {
         put(&inside, &mount, wanted).context(format_args!("mount {}", wanted.target.display()))?;

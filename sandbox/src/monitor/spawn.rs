@@ -34,7 +34,7 @@ use crate::{
     mark::Mark,
     monitor::{
         environment::Environment,
-        inherited,
+        inherited, interpreter,
         main_ends::{self, ChildStdio, ParentStdio},
         pid_one::PidOne,
         program_file::ProgramFile,
@@ -114,7 +114,8 @@ pub(super) fn spawn(
         .map(|config| ContainerConfig { has_joined: sibling.is_some(), ..config });
     let pause = sibling.map(Sibling::join).transpose().map_err(not_prepared)?.flatten();
     let setup = Setup::new(plan, Mark::of(&plan.spec.id), environment.path(), &groups)?;
-    let command = command(plan, &environment);
+    let mut command = command(plan, &environment);
+    interpreter::wrap(plan, &mut command, true)?;
     let (pid, ends, namespaces, pid_one) = match config {
         None => {
             let (ours, theirs) = main_ends::make(&plan.spec.attachment, None).map_err(no_ends)?;
@@ -213,6 +214,7 @@ pub(super) fn spawn_beside(exec: Exec<'_>, ends: Ends) -> Result<Pid, NotStarted
     hand_over(plan.user, &ends)?;
     let mut command = Command::new(&plan.spec.program);
     command.args(&plan.spec.args).env_clear().envs(environment.iter());
+    interpreter::wrap(plan, &mut command, false)?;
     Setup::new(plan, mark, environment.path(), &join_files(plan)?)?
         .launch(command, &ends, namespaces)
 }
@@ -327,7 +329,7 @@ impl<'a> Setup<'a> {
         config: ContainerConfig<'_>,
         pause: Option<Pause>,
     ) -> Result<(Pid, ParentStdio, Namespaces, PidOne), NotStarted> {
-        if pause.is_none() && !config.container.without_init {
+        if pause.is_none() && !config.container.without_init && self.plan.interpreter().is_none() {
             let Created { first, namespaces, ours, theirs } =
                 self.create(config, |ends, place| self.become_init(&command, ends, place))?;
             let (pid, init) = self.launch_with_init(command, first, &theirs, &namespaces)?;
@@ -443,7 +445,11 @@ impl<'a> Setup<'a> {
         place: Place<'_>,
     ) -> Result<(), StepError> {
         step(Step::Descriptors, || {
-            let stdin = ends.stdin.as_ref().map(OwnedFd::try_clone).transpose()?;
+            let mut stdin = ends.stdin.as_ref().map(OwnedFd::try_clone).transpose()?;
+            if stdin.is_none() && self.plan.interpreter().is_some() {
+                // Its container has no /dev/null.
+                stdin = Some(io::pipe()?.0.into());
+            }
             command.stdin(stdin.map_or_else(Stdio::null, Stdio::from));
             command.stdout(ends.stdout.try_clone()?).stderr(ends.stderr.try_clone()?);
             Ok(())

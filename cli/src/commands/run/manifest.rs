@@ -254,6 +254,7 @@ fn network(class: SandboxClass, args: &args::Run, has_networks: bool) -> Option<
         Some(mode) if matches!(&**mode, "bridge" | "default") => own(),
         Some(mode) => mode.clone(),
         None if class == SandboxClass::Container && (has_networks || asks) => own(),
+        None if class == SandboxClass::Wasm && asks => own(),
         None => return None,
     };
     Some(Network { mode, egress: args.egress.clone() })

@@ -2,12 +2,14 @@
 //! of its pod. Pure.
 
 use boss_proto::{
-    intent::{ArtifactType, NetworkMode, Reason},
+    intent::{ArtifactType, NetworkMode, Reason, SandboxClass},
     quantity::Amounts,
     security::{self, Effective},
     v1,
 };
-use boss_sandbox::container::{Artifact, BootDisk, Container, Network, Port, Seccomp, Security};
+use boss_sandbox::container::{
+    Artifact, BootDisk, Container, Network, Port, Seccomp, Security, Wasm,
+};
 
 use super::Refusal;
 use crate::{agent::engine::order::Role, network::directory::DOMAIN};
@@ -25,13 +27,24 @@ pub(super) fn container(
     let of_artifact = spec.artifact.as_ref().map(|artifact| &artifact.image);
     let image = Some(&container.image).into_iter().chain(of_artifact).find(|it| !it.is_empty());
     let artifact = spec.artifact.as_ref().filter(|_| image.is_none()).and_then(artifact);
-    if image.is_none() && artifact.is_none() {
+    // It can be in a volume.
+    let names_module =
+        super::class(spec) == Ok(SandboxClass::Wasm) && super::command(container).is_some();
+    if image.is_none() && artifact.is_none() && !names_module {
         let problem = "a container needs an image: set its field image";
         return Err(Refusal::new(Reason::InvalidSpec, problem));
     }
     Ok(Container {
         image: image.cloned().unwrap_or_default(),
         artifact,
+        wasm: Wasm {
+            function: container.wasm.as_ref().map(|it| it.entrypoint.clone()).unwrap_or_default(),
+            port: container
+                .ports
+                .iter()
+                .find(|it| it.protocol != "UDP")
+                .map(|it| it.container_port),
+        },
         boot_disk: boot_disk(spec),
         image_pull_policy: container.image_pull_policy.clone(),
         // They come with the values, when it starts.

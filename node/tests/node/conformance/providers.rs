@@ -6,12 +6,13 @@ mod oci;
 mod process;
 mod remote;
 mod vm;
+mod wasm;
 
 use boss_node::runtime::registry;
 
 /// Those that have a module here, in alphabetical order.
 const PROVIDERS: &[&str] =
-    &["container", "docker", "microvm", "process", "remote", "runc", "runsc", "vm"];
+    &["container", "docker", "microvm", "process", "remote", "runc", "runsc", "vm", "wasm"];
 
 #[test]
 fn every_registered_provider_is_in_the_suite() {

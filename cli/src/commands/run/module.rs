@@ -1,0 +1,123 @@
+//! A WebAssembly module of this machine for `bossctl run`: it is imported as an image of one file, named by its digest.
+
+use std::{io, path::Path};
+
+use boss_client::Error;
+use boss_proto::{intent::SandboxClass, v1};
+use bytes::Bytes;
+use futures_util::{future::try_join_all, stream};
+use ring::digest::{SHA256, digest};
+use serde_json::json;
+
+use super::manifest::bad;
+use crate::{args, failure::Failure, output::node_is_ready, session::Session, terminal};
+
+/// What nodes compile.
+const MODULE_BYTES_MAX: usize = 256 * 1024 * 1024;
+const PIECE_BYTES: usize = 64 * 1024;
+/// Of the part of an image's name that is taken from the file's.
+const NAME_CHARS_MAX: usize = 40;
+
+/// If `args` name a local module, brings it to the nodes that run modules, and names its image instead.
+pub(super) async fn upload(args: &mut args::Run, session: &Session) -> Result<(), Failure> {
+    let is_wasm = matches!(SandboxClass::from_user(&args.class), Ok(SandboxClass::Wasm));
+    let Some(file) = args.what.first().filter(|it| is_wasm && is_local(it)) else { return Ok(()) };
+    let module = boss_base::files::read_bounded(Path::new(file), MODULE_BYTES_MAX);
+    let module = module.map_err(|error| bad(file, error))?;
+    let stem = stem(file);
+    let image = format!("localhost/wasm/{stem}:{}", &sha256(&module)[..32]);
+    if !args.dry_run.is_dry() {
+        let archive =
+            archive(&format!("{stem}.wasm"), &module).map_err(|error| bad(file, error))?;
+        let imported =
+            terminal::waiting("uploading", import(&image, archive.into(), session)).await;
+        imported.map_err(|error| {
+            let failure = Failure::from_client(format!("cannot upload {file}"), &error);
+            match error {
+                Error::Forbidden(_) => failure.or_next(
+                    "ask for the permission to import images, or push the module to a registry",
+                ),
+                _ => failure,
+            }
+        })?;
+    }
+    args.what[0] = image;
+    "never".clone_into(&mut args.pull);
+    Ok(())
+}
+
+/// No image has a name that begins like a path.
+fn is_local(word: &str) -> bool {
+    let has_suffix = word.ends_with(".wasm") || word.ends_with(".wat");
+    word.starts_with(['.', '/']) || (has_suffix && Path::new(word).exists())
+}
+
+/// The file's name, fit for an image.
+fn stem(file: &str) -> String {
+    let name =
+        Path::new(file).file_stem().unwrap_or_default().to_string_lossy().to_ascii_lowercase();
+    let fit = name.chars().map(|it| if it.is_ascii_alphanumeric() { it } else { '-' });
+    match fit.take(NAME_CHARS_MAX).collect::<String>().trim_matches('-') {
+        "" => "module".to_owned(),
+        stem => stem.to_owned(),
+    }
+}
+
+/// Without such a node it does nothing: the scheduler says why the pod cannot run.
+async fn import(image: &str, archive: Bytes, session: &Session) -> Result<(), Error> {
+    let nodes = session.client.api::<v1::Node>("").list().await?.items.into_iter();
+    let names =
+        nodes.filter(node_is_ready).filter(has_provider).filter_map(|it| Some(it.metadata?.name));
+    let archive = &archive;
+    let bring = |node_name: String| async move {
+        let present = session.client.images(&node_name).await?;
+        if present.iter().flat_map(|it| &it.names).all(|name| name != image) {
+            let pieces = archive.chunks(PIECE_BYTES).map(|piece| Ok(archive.slice_ref(piece)));
+            let pieces: Vec<io::Result<Bytes>> = pieces.collect();
+            let start = v1::ImportImagesStart { node_name, names: vec![image.to_owned()] };
+            session.client.import_images(start, stream::iter(pieces)).await?;
+        }
+        Ok::<_, Error>(())
+    };
+    try_join_all(names.map(bring)).await.map(drop)
+}
+
+/// Healthy or not: its trial may still be running.
+fn has_provider(node: &v1::Node) -> bool {
+    let known = node.status.iter().filter_map(|status| status.runtime_capabilities.as_ref());
+    let mut classes = known.flat_map(|it| &it.providers).flat_map(|it| &it.classes);
+    classes.any(|class| class == SandboxClass::Wasm.as_str())
+}
+
+/// As `docker save` writes it.
+fn archive(name: &str, module: &[u8]) -> io::Result<Vec<u8>> {
+    let layer = tar_of(&[(name, module)])?;
+    let config = json!({
+        "os": "wasip1", "architecture": "wasm", "config": { "Entrypoint": [format!("/{name}")] },
+        "rootfs": { "type": "layers", "diff_ids": [format!("sha256:{}", sha256(&layer))] },
+    });
+    let manifest = json!([{ "Config": "config.json", "Layers": ["layer.tar"] }]);
+    tar_of(&[
+        ("layer.tar", &layer),
+        ("config.json", config.to_string().as_bytes()),
+        ("manifest.json", manifest.to_string().as_bytes()),
+    ])
+}
+
+fn tar_of(files: &[(&str, &[u8])]) -> io::Result<Vec<u8>> {
+    let mut archive = tar::Builder::new(Vec::new());
+    for (name, content) in files {
+        let mut header = tar::Header::new_gnu();
+        header.set_size(content.len() as u64);
+        header.set_mode(0o644);
+        header.set_uid(0);
+        header.set_gid(0);
+        header.set_mtime(0);
+        archive.append_data(&mut header, name, *content)?;
+    }
+    archive.into_inner()
+}
+
+fn sha256(bytes: &[u8]) -> String {
+    digest(&SHA256, bytes).as_ref().iter().map(|byte| format!("{byte:02x}")).collect()
+}

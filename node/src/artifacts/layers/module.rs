@@ -1,0 +1,33 @@
+//! The one layer of a WebAssembly artifact, which is the module itself and no archive.
+
+use std::{
+    fs::{self, File, Permissions},
+    io::{self, Read},
+    os::unix::fs::PermissionsExt,
+    path::Path,
+};
+
+use crate::artifacts::{Digest, Error, digest::Hashing, unpack::Unpacked};
+
+/// How a module begins, and no archive.
+pub(super) const MAGIC: &[u8] = b"\0asm";
+/// Its name in the root of the layer.
+pub(in crate::artifacts) const FILE: &str = "module.wasm";
+
+/// Writes the module, which must be the one that `layer` names, into `folder`.
+pub(super) fn unpack(layer: &Digest, module: impl Read, folder: &Path) -> Result<Unpacked, Error> {
+    let mut module = Hashing::new(module, layer);
+    let mut write = || -> io::Result<u64> {
+        let mut file = File::create(folder.join(FILE))?;
+        file.set_permissions(Permissions::from_mode(0o644))?;
+        fs::set_permissions(folder, Permissions::from_mode(0o755))?;
+        io::copy(&mut module, &mut file)
+    };
+    let size_bytes = write().map_err(Error::io("write", folder))?;
+    let found = module.finish(layer).map_err(Error::io("read", folder))?;
+    if found != *layer {
+        let what = format!("the module {layer}");
+        return Err(Error::DigestMismatch { what, expected: layer.clone(), found });
+    }
+    Ok(Unpacked { size_bytes, ..Unpacked::default() })
+}

@@ -1,0 +1,18 @@
+//! The section `[providers.wasm]`.
+
+use std::path::{Path, PathBuf};
+
+use boss_base::config::{Problems, Section};
+
+/// The settings of the provider `wasm`.
+#[derive(Debug, Clone, Default)]
+pub struct Wasm {
+    /// `boss-wasm`, unless it is beside `boss-node`.
+    pub program: Option<PathBuf>,
+}
+
+pub(super) fn read(mut section: Section, folder: &Path, problems: &mut Problems) -> Wasm {
+    let program = section.text("program", problems);
+    section.finish(problems);
+    Wasm { program: program.and_then(|path| std::path::absolute(folder.join(path)).ok()) }
+}

@@ -1,0 +1,230 @@
+//! The wasm provider: each sandbox is a container in which only `boss-wasm` runs. Volumes, network, limits, copies and stop and
+//! start are therefore those of containers; this module finds the pod's module and has it compiled.
+
+mod cache;
+mod source;
+mod tool;
+
+use std::{
+    fs, io,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use boss_proto::{
+    features::Feature,
+    intent::{ArtifactType, Isolation, Reason, SandboxClass},
+    v1,
+};
+use boss_sandbox::{
+    SandboxId, Spec, Workload,
+    container::{Artifact, Container, Interpreter, Module},
+    files::Plan,
+};
+use futures_util::future::BoxFuture;
+
+use self::{cache::Cache, source::Source, tool::Tool};
+use super::{
+    Error, Provider, Resources, Suspension, container::Containers, guest::Guest, registry::Options,
+};
+use crate::{
+    artifacts::{Capture, Image, ImageConfig, digest_of},
+    config,
+};
+
+/// What containers have and modules do not.
+const LACKING: [Feature; 5] = [
+    Feature::Privileged,
+    Feature::SharedProcesses,
+    Feature::UserNamespace,
+    Feature::Devices,
+    Feature::Sysctls,
+];
+/// In the sandbox's directory: a link to the compiled module, which the cache may drop meanwhile.
+const COMPILED: &str = "module.cwasm";
+
+/// The provider.
+pub(super) struct Modules {
+    containers: Containers,
+    /// `boss-wasm`, unless it is beside `node_program`.
+    program: Option<PathBuf>,
+    node_program: PathBuf,
+    cache: Cache,
+}
+
+impl Modules {
+    pub(super) fn new(config: &config::Wasm, options: &Options) -> Self {
+        Self {
+            containers: Containers::new(options),
+            program: config.program.clone(),
+            node_program: options.program.clone(),
+            cache: Cache::new(options.state_dir.join("wasm")),
+        }
+    }
+
+    fn tool(&self) -> Result<Tool, Error> {
+        let beside = || {
+            // After an upgrade, /proc/self/exe leads to a deleted file in the right directory.
+            let own = fs::read_link(&self.node_program);
+            own.unwrap_or_else(|_| self.node_program.clone()).with_file_name("boss-wasm")
+        };
+        let program = self.program.clone().unwrap_or_else(beside);
+        Tool::at(&program).map_err(|error| {
+            let message = format!(
+                "{}: {error}; build it with `make wasm`, or set providers.wasm.program",
+                program.display()
+            );
+            Error::sandbox(Reason::ProviderUnavailable, message)
+        })
+    }
+
+    async fn complete(
+        &self,
+        mut plan: Plan,
+        dir: &Path,
+        resources: &Resources,
+    ) -> Result<Plan, Error> {
+        let Workload::Container(container) = &plan.spec.workload else {
+            return Err(Error::sandbox(Reason::InvalidSpec, "provider wasm runs no processes"));
+        };
+        let tool = self.tool()?;
+        let source = Source::of(&plan.spec, container, resources);
+        let module = match source {
+            Ok(source) => self.cache.link(&tool, source, dir, &dir.join(COMPILED)).await?,
+            Err(why) => Module::Missing(why),
+        };
+        let number = |number: Option<u64>| number.map(|it| it.to_string()).unwrap_or_default();
+        let args = vec![
+            container.wasm.function.clone(),
+            number(container.wasm.port.map(u64::from)),
+            number(plan.spec.limits.memory_bytes_max),
+            container.termination_message.display().to_string(),
+        ];
+        if plan.spec.program.is_empty() {
+            plan.spec.program = container.artifact.as_ref().map(file_name).unwrap_or_default();
+        }
+        if let Workload::Container(container) = &mut plan.spec.workload {
+            // The scheduler refuses both; either would bring more than boss-wasm into the container.
+            (container.shares_processes, container.security.privileged) = (false, false);
+        }
+        let name = plan.spec.program.clone();
+        let mut resources = resources.clone();
+        if resources.image.is_none() {
+            resources.image = Some(empty_image(dir).map_err(not_created)?);
+        }
+        let mut plan = self.containers.prepare(plan, dir, &resources).await?;
+        plan.interpret(Interpreter { program: tool.program, args, module, name });
+        Ok(plan)
+    }
+}
+
+impl Provider for Modules {
+    fn name(&self) -> &str {
+        "wasm"
+    }
+
+    fn class(&self) -> SandboxClass {
+        SandboxClass::Wasm
+    }
+
+    fn capabilities(&self) -> BoxFuture<'_, v1::Provider> {
+        Box::pin(async {
+            let mut offer = self.containers.capabilities().await;
+            offer.features.retain(|word| LACKING.iter().all(|it| it.to_string() != *word));
+            let types = [ArtifactType::WasmModule, ArtifactType::ContainerImage];
+            v1::Provider {
+                artifact_types: types.iter().map(ToString::to_string).collect(),
+                isolation_levels: vec![Isolation::RuntimeSandboxed.to_string()],
+                network_modes: offer.network_modes,
+                features: offer.features,
+                ..Default::default()
+            }
+        })
+    }
+
+    fn trial(&self, id: SandboxId, dir: &Path) -> Result<(Spec, Resources), Error> {
+        self.tool()?;
+        let path = dir.join("trial.wat");
+        fs::write(&path, r#"(module (func (export "_start")))"#).map_err(not_created)?;
+        let artifact = Artifact { path: path.display().to_string(), ..Artifact::default() };
+        let container = Container { artifact: Some(artifact), ..Container::default() };
+        let workload = Workload::Container(Box::new(container));
+        Ok((Spec { workload, ..Spec::empty(id) }, Resources::default()))
+    }
+
+    fn prepare<'a>(
+        &'a self,
+        plan: Plan,
+        dir: &'a Path,
+        resources: &'a Resources,
+    ) -> BoxFuture<'a, Result<Plan, Error>> {
+        Box::pin(self.complete(plan, dir, resources))
+    }
+
+    fn adopt(&self, _plan: &Plan) {}
+
+    fn guest(&self, dir: &Path) -> Arc<dyn Guest> {
+        self.containers.guest(dir)
+    }
+
+    fn suspension(&self) -> Suspension<'_> {
+        Suspension::Freezer
+    }
+
+    fn capture<'a>(
+        &'a self,
+        plan: &'a Plan,
+        dir: &'a Path,
+        into: &'a mut Capture,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        self.containers.capture(plan, dir, into)
+    }
+
+    fn writable_layer(&self, dir: &Path) -> Option<PathBuf> {
+        self.containers.writable_layer(dir)
+    }
+
+    fn disk_usage(&self, plan: &Plan, dir: &Path) -> Option<u64> {
+        self.containers.disk_usage(plan, dir)
+    }
+
+    fn ensure_absent<'a>(
+        &'a self,
+        id: &'a SandboxId,
+        dir: &'a Path,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        self.containers.ensure_absent(id, dir)
+    }
+
+    fn remove<'a>(&'a self, id: &'a SandboxId, dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
+        self.containers.remove(id, dir)
+    }
+}
+
+/// What a module from an artifact has as its first argument.
+fn file_name(artifact: &Artifact) -> String {
+    let place = if artifact.path.is_empty() { &artifact.uri } else { &artifact.path };
+    let without_query = place.split('?').next().unwrap_or_default();
+    without_query.rsplit('/').next().filter(|name| !name.is_empty()).unwrap_or("module").to_owned()
+}
+
+/// The root file system of a module without an image.
+fn empty_image(dir: &Path) -> io::Result<Image> {
+    let layer = dir.join("empty");
+    fs::create_dir_all(&layer)?;
+    fs::set_permissions(&layer, fs::Permissions::from_mode(0o755))?;
+    Ok(Image {
+        digest: digest_of(&[]),
+        names: Vec::new(),
+        config: ImageConfig::default(),
+        layers: vec![layer],
+        size_bytes: 0,
+        is_imported: false,
+        saved: None,
+    })
+}
+
+fn not_created(error: io::Error) -> Error {
+    Error::sandbox(Reason::CreateFailed, format!("cannot prepare the module: {error}"))
+}

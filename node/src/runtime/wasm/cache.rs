@@ -1,0 +1,229 @@
+//! Compiled modules, by the digest of their source. Each is compiled once, however many pods wait for it.
+
+use std::{
+    collections::HashMap,
+    fs::{self, File},
+    io::{self, Read},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::{Arc, Mutex, MutexGuard, PoisonError, Weak},
+};
+
+use boss_base::files;
+use boss_proto::intent::Reason;
+use boss_sandbox::container::Module;
+use tokio::sync::Semaphore;
+
+use super::{
+    not_created,
+    source::{Download, Source},
+    tool::{MODULE_BYTES_MAX, Tool, too_large},
+};
+use crate::{
+    artifacts::digest_of,
+    runtime::{Error, WaitReason},
+};
+
+/// Beyond it, the modules go that were used longest ago.
+const CACHE_BYTES_MAX: u64 = 2 << 30;
+const COMPILERS_MAX: usize = 2;
+/// Downloads wait for the network, but each holds its module in memory.
+const DOWNLOADS_MAX: usize = 8;
+/// Of the files whose digests are remembered.
+const DIGESTS_MAX: usize = 4_096;
+
+/// Device, inode, length and the time of the last change, which nobody can set.
+type FileVersion = (u64, u64, u64, i64, i64);
+type Turn = tokio::sync::Mutex<()>;
+
+pub(super) struct Cache {
+    dir: PathBuf,
+    /// So that a cached module is not read at each start.
+    digests: Mutex<HashMap<FileVersion, String>>,
+    /// For the entries that are being made.
+    turns: Mutex<HashMap<PathBuf, Weak<Turn>>>,
+    compilers: Semaphore,
+    downloads: Semaphore,
+}
+
+impl Cache {
+    pub(super) fn new(dir: PathBuf) -> Self {
+        Self {
+            dir,
+            digests: Mutex::default(),
+            turns: Mutex::default(),
+            compilers: Semaphore::new(COMPILERS_MAX),
+            downloads: Semaphore::new(DOWNLOADS_MAX),
+        }
+    }
+
+    /// Makes `link` a hard link to the compiled module. `dir` is the sandbox's directory.
+    pub(super) async fn link(
+        &self,
+        tool: &Tool,
+        source: Source<'_>,
+        dir: &Path,
+        link: &Path,
+    ) -> Result<Module, Error> {
+        // Of an attempt that failed later.
+        let _ = fs::remove_file(link);
+        let linked = match source {
+            Source::File(file) => self.link_file(tool, file, link).await,
+            Source::Url(download) => self.link_download(tool, &download, dir, link).await,
+        };
+        Ok(linked?.map_or_else(Module::Invalid, |()| Module::Compiled(link.to_owned())))
+    }
+
+    async fn link_file(
+        &self,
+        tool: &Tool,
+        file: File,
+        link: &Path,
+    ) -> Result<Result<(), String>, Error> {
+        let about = file.metadata().map_err(not_created)?;
+        if about.len() > MODULE_BYTES_MAX {
+            return Ok(Err(too_large(MODULE_BYTES_MAX)));
+        }
+        let version = (about.dev(), about.ino(), about.len(), about.ctime(), about.ctime_nsec());
+        let known = lock(&self.digests).get(&version).cloned();
+        if known.is_some_and(|digest| share(&self.entry(tool, &digest), link).is_ok()) {
+            return Ok(Ok(()));
+        }
+        let _compiler = self.compilers.acquire().await;
+        // The bytes that are hashed are those that are compiled, whoever changes the file.
+        let (module, digest) = blocking(move || {
+            let mut module = Vec::new();
+            file.take(MODULE_BYTES_MAX).read_to_end(&mut module)?;
+            let digest = digest_of(&module).to_string();
+            Ok((module, digest))
+        })
+        .await?;
+        let entry = self.entry(tool, &digest);
+        {
+            let mut digests = lock(&self.digests);
+            if digests.len() >= DIGESTS_MAX {
+                digests.clear();
+            }
+            digests.insert(version, digest);
+        }
+        let _turn = self.turn(&entry).lock_owned().await;
+        match share(&entry, link) {
+            Ok(()) => Ok(Ok(())),
+            Err(_) => self.compile(tool, &module, entry, link).await,
+        }
+    }
+
+    async fn link_download(
+        &self,
+        tool: &Tool,
+        from: &Download<'_>,
+        dir: &Path,
+        link: &Path,
+    ) -> Result<Result<(), String>, Error> {
+        let entry = self.entry(tool, &format!("{} in {}", from.digest, from.namespace));
+        let _turn = self.turn(&entry).lock_owned().await;
+        if share(&entry, link).is_ok() {
+            return Ok(Ok(()));
+        }
+        let not_yet = |why: String| {
+            let (reason, message) =
+                (Reason::ArtifactFetchFailed, format!("cannot download the module: {why}"));
+            Error::NotYet(WaitReason { reason, waiting: reason.as_str(), message })
+        };
+        let _download = self.downloads.acquire().await;
+        let module = tool.download(from, dir).await.map_err(not_yet)?;
+        let (found, module) =
+            blocking(move || Ok((digest_of(&module).to_string(), module))).await?;
+        if !found.eq_ignore_ascii_case(from.digest) {
+            return Err(not_yet(format!("its digest is {found}, not {}", from.digest)));
+        }
+        let _compiler = self.compilers.acquire().await;
+        self.compile(tool, &module, entry, link).await
+    }
+
+    async fn compile(
+        &self,
+        tool: &Tool,
+        module: &[u8],
+        entry: PathBuf,
+        link: &Path,
+    ) -> Result<Result<(), String>, Error> {
+        let compiled = match tool.compile(module).await {
+            Ok(compiled) => compiled,
+            Err(why) => return Ok(Err(why)),
+        };
+        let (dir, link) = (self.dir.clone(), link.to_owned());
+        let store = move || {
+            files::create_private_directory(&dir)?;
+            evict(&dir, CACHE_BYTES_MAX.saturating_sub(compiled.len() as u64))?;
+            // Synced: machine code that a power cut has damaged would be executed.
+            files::write_atomic(&entry, &compiled, files::PRIVATE)?;
+            share(&entry, &link)
+        };
+        blocking(store).await.map(Ok)
+    }
+
+    fn entry(&self, tool: &Tool, source: &str) -> PathBuf {
+        let key = digest_of(format!("{source} by {}", tool.identity).as_bytes());
+        self.dir.join(key.as_str().replace(':', "-"))
+    }
+
+    fn turn(&self, entry: &Path) -> Arc<Turn> {
+        let mut turns = lock(&self.turns);
+        turns.retain(|_, turn| turn.strong_count() > 0);
+        let turn = turns.get(entry).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(entry.to_owned(), Arc::downgrade(&turn));
+        turn
+    }
+}
+
+/// A new link also sets the entry's time of change, by which it is evicted.
+fn share(entry: &Path, link: &Path) -> io::Result<()> {
+    match fs::hard_link(entry, link) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => fs::copy(entry, link).map(drop),
+        linked => linked,
+    }
+}
+
+fn evict(dir: &Path, bytes_max: u64) -> io::Result<()> {
+    let described =
+        fs::read_dir(dir)?.flatten().filter_map(|it| Some((it.metadata().ok()?, it.path())));
+    let mut entries: Vec<_> = described.collect();
+    entries.sort_by_key(|(about, _)| std::cmp::Reverse((about.ctime(), about.ctime_nsec())));
+    let mut bytes = 0;
+    for (about, path) in entries {
+        bytes += about.len();
+        if bytes > bytes_max {
+            let _ = fs::remove_file(path);
+        }
+    }
+    Ok(())
+}
+
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Result<T, Error> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(io::Error::other).and_then(|done| done).map_err(not_created)
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn eviction_keeps_the_limit_and_the_modules_of_sandboxes() {
+        let (cache, sandbox) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        for name in ["a", "b", "c"] {
+            fs::write(cache.path().join(name), [0; 10]).unwrap();
+            share(&cache.path().join(name), &sandbox.path().join(name)).unwrap();
+        }
+        evict(cache.path(), 25).unwrap();
+        let count = |dir: &Path| fs::read_dir(dir).unwrap().count();
+        assert_eq!((count(cache.path()), count(sandbox.path())), (2, 3));
+    }
+}

@@ -1,0 +1,118 @@
+//! Runs `boss-wasm` on the node, to download and to compile. It gives up root by itself.
+
+use std::{
+    fs, io,
+    os::unix::fs::{MetadataExt, PermissionsExt},
+    path::{Path, PathBuf},
+    process::Stdio,
+    sync::LazyLock,
+    time::Duration,
+};
+
+use tokio::{
+    io::{AsyncRead, AsyncReadExt, AsyncWriteExt},
+    process::Command,
+};
+
+use super::source::Download;
+
+/// Of a module as it comes.
+pub(super) const MODULE_BYTES_MAX: u64 = 256 * 1024 * 1024;
+const COMPILED_BYTES_MAX: u64 = 4 * MODULE_BYTES_MAX;
+const MESSAGE_BYTES_MAX: u64 = 2_048;
+const RUN_MAX: Duration = Duration::from_secs(300);
+
+/// Compiled code uses all that the CPU has, and a state directory may move to another machine.
+static CPU: LazyLock<String> = LazyLock::new(|| {
+    let info = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let features =
+        info.lines().find(|line| line.starts_with("flags") || line.starts_with("Features"));
+    features.unwrap_or_default().to_owned()
+});
+
+/// The program.
+pub(super) struct Tool {
+    pub(super) program: PathBuf,
+    /// Differs whenever its output for a module may.
+    pub(super) identity: String,
+}
+
+impl Tool {
+    pub(super) fn at(program: &Path) -> io::Result<Self> {
+        let file = fs::metadata(program)?;
+        let identity = format!("{} {}.{} {}", file.len(), file.mtime(), file.mtime_nsec(), *CPU);
+        Ok(Self { program: program.to_owned(), identity })
+    }
+
+    /// The error is for the user.
+    pub(super) async fn compile(&self, module: &[u8]) -> Result<Vec<u8>, String> {
+        run(Command::new(&self.program).arg("compile"), module, COMPILED_BYTES_MAX).await
+    }
+
+    /// `dir` is the sandbox's directory. Does not check the digest.
+    pub(super) async fn download(
+        &self,
+        from: &Download<'_>,
+        dir: &Path,
+    ) -> Result<Vec<u8>, String> {
+        let mut command = Command::new(&self.program);
+        command.args(["fetch", from.url]);
+        match &from.resources.network {
+            Some(network) => {
+                let root = dir.join("download");
+                write_etc_files(from, &root).map_err(|error| error.to_string())?;
+                command.arg(root).arg(&network.namespace)
+            }
+            None => command.args(["", ""]),
+        };
+        run(&mut command, &[], MODULE_BYTES_MAX).await
+    }
+}
+
+fn write_etc_files(from: &Download<'_>, root: &Path) -> io::Result<()> {
+    let etc = root.join("etc");
+    let for_all = |path: &Path| fs::set_permissions(path, fs::Permissions::from_mode(0o755));
+    fs::create_dir_all(&etc)?;
+    for file in &from.resources.etc_files {
+        fs::write(etc.join(file.name), &file.content)?;
+        for_all(&etc.join(file.name))?;
+    }
+    for_all(root).and_then(|()| for_all(&etc))
+}
+
+async fn run(command: &mut Command, input: &[u8], bytes_max: u64) -> Result<Vec<u8>, String> {
+    command.env_clear().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let run = async {
+        let mut child = command.kill_on_drop(true).spawn()?;
+        let mut stdin = child.stdin.take().expect("it is piped");
+        // If it stops reading, it says why.
+        let _ = stdin.write_all(input).await;
+        drop(stdin);
+        let stdout = read(child.stdout.take().expect("it is piped"), bytes_max + 1);
+        let stderr = read(child.stderr.take().expect("it is piped"), MESSAGE_BYTES_MAX);
+        let (output, message) = tokio::try_join!(stdout, stderr)?;
+        let status = child.wait().await?;
+        let problem = match String::from_utf8_lossy(&message).trim() {
+            _ if output.len() as u64 > bytes_max => too_large(bytes_max),
+            _ if status.success() => return Ok(output),
+            "" => format!("boss-wasm ended with {status}"),
+            message => message.to_owned(),
+        };
+        Err(io::Error::other(problem))
+    };
+    match tokio::time::timeout(RUN_MAX, run).await {
+        Ok(ran) => ran.map_err(|error: io::Error| error.to_string()),
+        Err(_) => Err(format!("it takes more than {} s", RUN_MAX.as_secs())),
+    }
+}
+
+/// Closes the pipe at the limit, which ends the writer.
+async fn read(from: impl AsyncRead + Unpin, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::new();
+    from.take(bytes_max).read_to_end(&mut bytes).await?;
+    Ok(bytes)
+}
+
+pub(super) fn too_large(bytes_max: u64) -> String {
+    format!("it is larger than {} MiB", bytes_max >> 20)
+}

@@ -1,0 +1,41 @@
+//! The provider `wasm`.
+
+use std::path::{Path, PathBuf};
+
+use boss_node::config::Wasm;
+use boss_sandbox::{Spec, Workload, container::Mount};
+
+use super::super::*;
+use crate::support::sandboxes::BOSS_NODE;
+
+async fn fixture(test: &'static str) -> Option<Fixture> {
+    let program = Path::new(BOSS_NODE).ancestors().nth(2).unwrap().join("wasm/debug/boss-wasm");
+    if !program.exists() {
+        boss_base::skip::missing("boss-wasm, which `make test` builds");
+        return None;
+    }
+    let mut setup = Setup::new();
+    setup.options.providers.wasm = Some(Wasm { program: Some(program) });
+    Some(setup.open("wasm", spec, test).await)
+}
+
+/// Modules have no shell, but there is one for each script of the cases.
+fn spec(uid: &str, program: &str, args: &[&str]) -> Spec {
+    let program = match (program, args) {
+        ("sh", [_, "exit 3"]) => "/modules/exit.wat",
+        ("sh" | "sleep", _) => "/modules/sleep.wat",
+        _ => program,
+    };
+    let mut spec = container_node::spec(uid, program, &[]);
+    let Workload::Container(container) = &mut spec.workload else { unreachable!() };
+    let source = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../wasm/modules");
+    container.mounts.push(Mount {
+        source,
+        target: "/modules".into(),
+        read_only: true,
+        ..Mount::default()
+    });
+    spec
+}
+
+suite!("wasm"; groups: [lifecycle, ownership]);

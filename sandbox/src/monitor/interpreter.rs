@@ -1,0 +1,89 @@
+//! Containers in which only an interpreter runs. Their root file system is the pod's to change, so the interpreter is executed by
+//! descriptor, and gets commands and variables as data.
+
+use std::{
+    ffi::{CString, OsStr},
+    fs::File,
+    io,
+    os::{
+        fd::AsRawFd,
+        unix::{ffi::OsStrExt, process::CommandExt},
+    },
+    process::Command,
+};
+
+use boss_proto::intent::Reason;
+use nix::{libc::SIGABRT, unistd::fexecve};
+use rustix::io::{FdFlags, fcntl_setfd};
+
+use crate::{
+    container::{Interpreter, Module},
+    control::{PROGRAM_NOT_FOUND, PROGRAM_NOT_RUNNABLE},
+    files::{ExitKind, Plan},
+    monitor::spawn::NotStarted,
+    spec::SANDBOX_ID_VARIABLE,
+};
+
+/// Before the name of each variable. `boss-wasm` takes it off.
+const VARIABLE_PREFIX: &str = "WASI_";
+
+/// Has `command` execute the plan's interpreter, if it has one, with its own words as arguments.
+#[expect(unsafe_code, reason = "Command cannot execute a descriptor")]
+pub(super) fn wrap(plan: &Plan, command: &mut Command, is_main: bool) -> Result<(), NotStarted> {
+    let Some(Interpreter { program, args, module, name }) = plan.interpreter() else {
+        return Ok(());
+    };
+    let wanted = command.get_program();
+    let refuse = |word: &str, why: &str| NotStarted {
+        reason: Reason::StartFailed,
+        message: format!("cannot start {wanted:?}: {why}"),
+        program: Some(word.to_owned()),
+    };
+    let failed = |error: io::Error| {
+        NotStarted::new(Reason::CreateFailed, format!("cannot start the interpreter: {error}"))
+    };
+    let compiled = match module {
+        _ if !is_main && wanted != OsStr::new(name) => None,
+        Module::Compiled(path) => Some(File::open(path).map_err(failed)?),
+        Module::Missing(why) => return Err(refuse(PROGRAM_NOT_FOUND, why)),
+        Module::Invalid(why) => return Err(refuse(PROGRAM_NOT_RUNNABLE, why)),
+    };
+    let number = compiled.as_ref().map(|file| file.as_raw_fd().to_string()).unwrap_or_default();
+    let own = ["boss-wasm", "run", &number].into_iter().chain(args.iter().map(|arg| {
+        // They describe the main process.
+        if is_main { arg.as_str() } else { "" }
+    }));
+    let words = own.map(OsStr::new).chain([wanted]).chain(command.get_args());
+    let argv = c_strings(words.map(|word| word.as_bytes().to_vec())).map_err(failed)?;
+    let variables = command.get_envs().filter_map(|(name, value)| {
+        Some([VARIABLE_PREFIX.as_bytes(), name.as_bytes(), b"=", value?.as_bytes()].concat())
+    });
+    let id = format!("{SANDBOX_ID_VARIABLE}={}", plan.spec.id).into_bytes();
+    let env = c_strings(variables.chain([id])).map_err(failed)?;
+    let program = File::open(program).map_err(failed)?;
+    let execute = move || -> io::Result<()> {
+        compiled.iter().try_for_each(|file| fcntl_setfd(file, FdFlags::empty()))?;
+        let Err(error) = fexecve(&program, &argv, &env);
+        Err(error.into())
+    };
+    // SAFETY: it runs in a fork of a process with one thread.
+    unsafe { command.pre_exec(execute) };
+    Ok(())
+}
+
+/// No signal kills PID 1, so the interpreter exits with 128 and the number, which no module can. The code of SIGABRT is that of a
+/// trap.
+pub(super) fn exit_kind(plan: &Plan, how: ExitKind) -> ExitKind {
+    match how {
+        ExitKind::Code(code @ 129..=159)
+            if plan.interpreter().is_some() && code != 128 + SIGABRT =>
+        {
+            ExitKind::Signal { number: code - 128, out_of_memory: false }
+        }
+        other => other,
+    }
+}
+
+fn c_strings(texts: impl Iterator<Item = Vec<u8>>) -> io::Result<Vec<CString>> {
+    texts.map(|text| CString::new(text).map_err(io::Error::other)).collect()
+}
