@@ -1,6 +1,8 @@
 //! The objects that every cluster has from its first second: namespaces, roles, bindings. Makes what is missing and
 //! puts back the rights that Boss itself needs.
 
+use std::time::Duration;
+
 use boss_proto::{
     ids::Uid,
     kind::Kind,
@@ -23,6 +25,9 @@ use crate::controllers::{
 
 pub(crate) use crate::admission::{DEFAULT_NAMESPACE, SYSTEM_NAMESPACE};
 use crate::admission::{priority::BUILT_IN, runtime};
+
+/// Between two looks at the apply version while servers are upgraded.
+const VERSION_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Keeps the built-in objects.
 pub(crate) struct Bootstrap {
@@ -49,7 +54,8 @@ impl Controller for Bootstrap {
     const NAME: &'static str = "bootstrap";
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
-        let writes = repairs(&self.leader.view());
+        let view = self.leader.view();
+        let writes = repairs(&view);
         for outcome in self.leader.write(writes).await? {
             match outcome {
                 // Somebody was faster; the change wakes us up again.
@@ -67,7 +73,9 @@ impl Controller for Bootstrap {
                 _ => {}
             }
         }
-        Ok(NextRun::OnChange)
+        // A raised version changes no object, and brings kinds with built-in objects.
+        let is_newest = view.apply_version() >= ApplyVersion::NEWEST;
+        Ok(if is_newest { NextRun::OnChange } else { NextRun::Within(VERSION_INTERVAL) })
     }
 
     async fn changed(&mut self) {
