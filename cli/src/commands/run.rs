@@ -36,10 +36,9 @@ const ATTEMPTS_MAX: usize = 5;
 
 pub(super) async fn run(mut args: args::Run, session: &Session) -> Result<Exit, Failure> {
     let filled = Box::pin(super::pod_snapshot::fill_run(&mut args, session)).await;
-    let ran = match (filled, &args.from_pool.pool) {
-        (Err(failure), _) => Err(failure),
-        (Ok(()), Some(pool)) => Box::pin(pool::run(pool, &args, session)).await,
-        (Ok(()), None) => Box::pin(create_with_lease(&args, session)).await,
+    let ran = match filled {
+        Ok(()) => Box::pin(create_with_lease(&args, session)).await,
+        Err(failure) => Err(failure),
     };
     // Its program's exit codes are others'.
     ran.map_err(|failure| match failure.exit {
@@ -63,6 +62,9 @@ async fn create_and_follow(
     lease: Option<&Lease>,
     session: &Session,
 ) -> Result<Exit, Failure> {
+    if let Some(pool) = &args.from_pool.pool {
+        return Box::pin(pool::run(pool, args, lease.map(Lease::owner), session)).await;
+    }
     if args.interactive
         && args.tty
         && !args.detach

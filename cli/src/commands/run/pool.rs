@@ -4,7 +4,7 @@ use boss_client::{
     Sandbox,
     sandbox::{ClaimOptions, Claimed, Error},
 };
-use boss_proto::v1::PodSpec;
+use boss_proto::v1::{OwnerReference, PodSpec};
 use clap::Parser;
 
 use super::manifest::{self, Surroundings};
@@ -17,10 +17,15 @@ use crate::{
     terminal,
 };
 
-pub(super) async fn run(pool: &str, args: &args::Run, session: &Session) -> Result<Exit, Failure> {
+pub(super) async fn run(
+    pool: &str,
+    args: &args::Run,
+    owner: Option<OwnerReference>,
+    session: &Session,
+) -> Result<Exit, Failure> {
     let what = format!("cannot claim from sandboxpools/{}", output::clean(pool));
     check_usage(args).map_err(|why| Failure::bad_input(&*what, why))?;
-    let options = options(args, &what)?;
+    let options = ClaimOptions { owners: owner.into_iter().collect(), ..options(args, &what)? };
     let (namespace, count) = (&*session.namespace, args.from_pool.count.unwrap_or(1));
     let claims = Sandbox::claim_many(&session.client, namespace, pool, count, &options);
     let claims = terminal::waiting("claiming", Box::pin(claims)).await.map_err(|error| {
@@ -130,7 +135,7 @@ async fn run_command(
     session: &Session,
 ) -> Result<Exit, Failure> {
     let name = &*sandbox.key().name;
-    if !args.rm {
+    if !args.rm && args.lifetime.lease.is_none() {
         terminal::note(&format!("claimed pods/{name}"));
     }
     let Command::Exec(mut command) = parse(["exec", name, "--", "true"])? else {
