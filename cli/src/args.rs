@@ -16,6 +16,7 @@ mod label;
 mod lifetime;
 mod login;
 mod maintenance;
+pub(crate) mod mcp;
 mod node;
 mod pod_snapshot;
 mod policy;
@@ -209,6 +210,8 @@ pub enum Command {
     PortForward(cp::PortForward),
     /// Print a signed link to an HTTP port of a pod or Service
     Url(url::Url),
+    /// Give an AI agent sandboxes as tools, by the Model Context Protocol on standard input and output
+    Mcp(mcp::Mcp),
     /// Run a local command while holding a Lease, and exit with its exit code
     Lock(Lock),
     /// What `lock` starts its program through

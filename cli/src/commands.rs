@@ -46,6 +46,7 @@ mod lock;
 mod login;
 mod logs;
 mod manifests;
+mod mcp;
 mod node;
 mod observe;
 mod patch;
@@ -89,7 +90,11 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
     if cli.command.follows_program()
         || matches!(
             cli.command,
-            Command::Dev(_) | Command::Bench(_) | Command::Verify(_) | Command::Lock(_)
+            Command::Dev(_)
+                | Command::Bench(_)
+                | Command::Verify(_)
+                | Command::Lock(_)
+                | Command::Mcp(_)
         )
     {
         return Box::pin(dispatch(cli)).await;
@@ -198,6 +203,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Cp(args) => cp::run(args, &Session::open(global)?).await,
         Command::PortForward(args) => port_forward::run(args, &Session::open(global)?).await,
         Command::Url(args) => url::run(&args, &Session::open(global)?).await,
+        Command::Mcp(args) => Box::pin(mcp::run(&args, &Session::open(global)?)).await,
         Command::Lock(args) => lock::run(args, &Session::open(global)?).await,
         Command::LockGuard(args) => lock::guard::run(args).await,
         Command::Events(args) => events::run(&args, &Session::open(global)?).await,

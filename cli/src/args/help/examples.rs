@@ -55,6 +55,10 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("reset", &[("Start over with fresh files, on any node", "agent")]),
     ("kill", &[("Make a server reload its configuration", "-s HUP web")]),
     ("rm", &[("Remove a pod even if it is running", "-f web")]),
+    (
+        "mcp",
+        &[("Serve sandboxes that reach only PyPI", "--egress pypi.org,files.pythonhosted.org")],
+    ),
     ("inspect", &[("Show a pod as JSON", "web")]),
     (
         "attach",

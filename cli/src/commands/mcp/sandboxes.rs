@@ -1,0 +1,192 @@
+//! The sandboxes that a model can reach: only pods with our label. Those of this session are owned by a Lease that it renews,
+//! so they end with it however it ends.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use boss_base::{
+    clock::{Clock, SystemClock},
+    tasks::Tasks,
+};
+use boss_client::{
+    HeldLease, LeaseOptions, PatchOptions, Sandbox,
+    sandbox::{self, ClaimOptions, Error},
+};
+use boss_proto::v1;
+use futures_util::{FutureExt, future::join_all};
+use serde_json::json;
+use tokio::sync::Mutex;
+
+use crate::{
+    args::mcp::Mcp,
+    commands::{lock, run::has_networks},
+    session::Session,
+};
+
+/// Forks keep it, which they would not with the prefix `boss.dev/`.
+const LABEL: &str = "mcp.boss.dev/sandbox";
+/// Longer than an election or a short loss of the network.
+const LEASE: Duration = Duration::from_secs(60);
+/// Includes the pull of an image.
+const START_MAX: Duration = Duration::from_secs(600);
+
+/// Creates and finds the sandboxes of a session.
+pub(super) struct Sandboxes<'a> {
+    args: &'a Mcp,
+    session: &'a Session,
+    /// Taken with the first sandbox, and again if it was lost.
+    lease: Mutex<Option<HeldLease>>,
+    renewals: Tasks,
+}
+
+impl<'a> Sandboxes<'a> {
+    pub(super) fn new(args: &'a Mcp, session: &'a Session) -> Self {
+        Self { args, session, lease: Mutex::new(None), renewals: Tasks::new() }
+    }
+
+    /// A sandbox that runs. One that cannot start is deleted.
+    pub(super) async fn create(
+        &self,
+        image: Option<String>,
+        env: BTreeMap<String, String>,
+        keep: bool,
+    ) -> Result<Sandbox, String> {
+        let Session { client, namespace, .. } = self.session;
+        let labels = BTreeMap::from([(LABEL.to_owned(), "true".to_owned())]);
+        let owners = if keep || self.args.keep { Vec::new() } else { vec![self.owner().await?] };
+        let created = match (&self.args.pool, image) {
+            (Some(_), Some(_)) => {
+                return Err("this server's sandboxes have a fixed image: name none".to_owned());
+            }
+            (Some(pool), None) => {
+                let options = ClaimOptions { labels, owners, env, ..ClaimOptions::default() };
+                Box::pin(Sandbox::claim(client, namespace, pool, &options))
+                    .await
+                    .map(|it| it.sandbox)
+            }
+            (None, image) => {
+                let mut pod = self.pod(image.as_ref().unwrap_or(&self.args.image)).await;
+                pod.spec.get_or_insert_default().exec_env = env;
+                let metadata = pod.metadata.get_or_insert_default();
+                (metadata.labels, metadata.owner_references) = (labels, owners);
+                Box::pin(Sandbox::create(client, pod)).await
+            }
+        };
+        let sandbox = created.map_err(told)?;
+        Box::pin(all_ready(std::slice::from_ref(&sandbox))).await?;
+        Ok(sandbox)
+    }
+
+    /// Running copies, which end with the session if their source does.
+    pub(super) async fn fork(&self, name: &str, count: usize) -> Result<Vec<Sandbox>, String> {
+        let source = self.get(name).await?;
+        let forks = Box::pin(source.fork(count)).await.map_err(told)?;
+        let metadata = source.origin().and_then(|pod| pod.metadata.as_ref());
+        let patch =
+            json!({ "metadata": { "ownerReferences": metadata.map(|it| &it.owner_references) } });
+        let options = PatchOptions::default();
+        let patches = forks.iter().map(|it| self.session.client.patch(it.key(), &patch, &options));
+        if let Some(error) = join_all(patches).await.into_iter().find_map(Result::err) {
+            delete_all(&forks).await;
+            return Err(told(error.into()));
+        }
+        Box::pin(all_ready(&forks)).await?;
+        Ok(forks)
+    }
+
+    pub(super) async fn get(&self, name: &str) -> Result<Sandbox, String> {
+        let found =
+            Box::pin(Sandbox::get(&self.session.client, &self.session.namespace, name)).await;
+        let is_ours = |sandbox: &Sandbox| {
+            let metadata = sandbox.origin().and_then(|pod| pod.metadata.as_ref());
+            metadata.is_some_and(|it| it.labels.contains_key(LABEL))
+        };
+        match found {
+            Ok(sandbox) if is_ours(&sandbox) => Ok(sandbox),
+            Ok(_) | Err(Error::NotFound(_)) => {
+                Err(format!("there is no sandbox {name:?}: list_sandboxes shows those that exist"))
+            }
+            Err(error) => Err(told(error)),
+        }
+    }
+
+    pub(super) async fn list(&self) -> Result<Vec<v1::Pod>, String> {
+        let api = self.session.client.api::<v1::Pod>(&*self.session.namespace);
+        let listed = Box::pin(api.list_by(&api.query().labels(LABEL))).await;
+        let mut pods = listed.map_err(|error| told(error.into()))?.items;
+        pods.retain(|pod| pod.metadata.as_ref().is_some_and(|it| it.deletion_timestamp.is_none()));
+        Ok(pods)
+    }
+
+    /// The garbage collector deletes the session's sandboxes after this.
+    pub(super) async fn end(&self) {
+        let lease = self.lease.lock().await.take();
+        if let Some(lease) = lease {
+            // Otherwise it runs out.
+            let _ = lease.release().await;
+        }
+    }
+
+    async fn owner(&self) -> Result<v1::OwnerReference, String> {
+        let mut lease = self.lease.lock().await;
+        if let Some(held) = lease.as_ref().filter(|held| held.lost().now_or_never().is_none()) {
+            return Ok(held.owner_reference());
+        }
+        let random = SystemClock.random_u64();
+        let options = LeaseOptions {
+            namespace: self.session.namespace.clone(),
+            name: format!("mcp-{random:016x}"),
+            holder: lock::this_process(),
+            duration: LEASE,
+        };
+        let held = Box::pin(self.session.client.hold(&options, &self.renewals)).await;
+        Ok(lease.insert(held.map_err(|error| told(error.into()))?).owner_reference())
+    }
+
+    async fn pod(&self, image: &str) -> v1::Pod {
+        let Mcp { class, provider, memory, network, egress, .. } = self.args;
+        let mut pod = sandbox::pod(&self.session.namespace, "", image, ["sleep", "2147483647"]);
+        "mcp-".clone_into(&mut pod.metadata.get_or_insert_default().generate_name);
+        let mode = match network {
+            Some(mode) => mode.as_str(),
+            None if !egress.is_empty() || Box::pin(has_networks(self.session)).await => "nat",
+            None => "none",
+        };
+        let spec = pod.spec.get_or_insert_default();
+        spec.network = Some(v1::Network { mode: mode.to_owned(), egress: egress.clone() });
+        spec.sandbox_class = class.clone().unwrap_or_default();
+        spec.runtime_class_name = provider.runtime.clone().unwrap_or_default();
+        spec.isolation = provider.isolation.clone().unwrap_or_default();
+        spec.termination_grace_period_seconds = Some(0);
+        let of = |memory: &str| {
+            Some(v1::ResourceList { memory: memory.to_owned(), ..Default::default() })
+        };
+        for container in &mut spec.containers {
+            "IfNotPresent".clone_into(&mut container.image_pull_policy);
+            // They wait most of the time, so they reserve little.
+            container.resources = Some(v1::Resources { requests: of("16Mi"), limits: of(memory) });
+        }
+        pod
+    }
+}
+
+/// Deletes all of them if one does not start.
+async fn all_ready(sandboxes: &[Sandbox]) -> Result<(), String> {
+    let waits = sandboxes.iter().map(|sandbox| sandbox.wait_ready(START_MAX));
+    let Some(error) = join_all(waits).await.into_iter().find_map(Result::err) else {
+        return Ok(());
+    };
+    delete_all(sandboxes).await;
+    Err(format!("the sandbox cannot start: {error}"))
+}
+
+async fn delete_all(sandboxes: &[Sandbox]) {
+    join_all(sandboxes.iter().map(|sandbox| sandbox.delete(Some(0)))).await;
+}
+
+/// An error with its next step, for the model.
+pub(super) fn told(error: Error) -> String {
+    match error.api().and_then(boss_client::Error::hint) {
+        Some(hint) => format!("{error}; {hint}"),
+        None => error.to_string(),
+    }
+}

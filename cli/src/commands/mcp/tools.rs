@@ -1,0 +1,280 @@
+//! The tools: what a model is told of each, and what a call does. Results and errors are text for the model.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use base64::{Engine, prelude::BASE64_STANDARD};
+use boss_client::{
+    Sandbox,
+    sandbox::{Command, CommandEvent, CommandOptions},
+};
+use boss_proto::v1::command::State;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::oneshot;
+
+use super::{
+    excerpt::Excerpt,
+    sandboxes::{Sandboxes, told},
+};
+
+const TIMEOUT_SECONDS_DEFAULT: u32 = 60;
+const TIMEOUT_SECONDS_MAX: u32 = 86_400;
+/// Of one `read_file`.
+const READ_BYTES_MAX: u64 = 64 << 10;
+const FORKS_MAX: usize = 50;
+const LINK_LIFETIME: Duration = Duration::from_secs(3_600);
+
+#[derive(Deserialize)]
+#[serde(tag = "tool", content = "arguments", rename_all = "snake_case", deny_unknown_fields)]
+enum Tool {
+    CreateSandbox {
+        image: Option<String>,
+        env: Option<BTreeMap<String, String>>,
+        keep: Option<bool>,
+    },
+    ListSandboxes {},
+    DeleteSandbox {
+        sandbox: String,
+    },
+    RunCommand {
+        sandbox: String,
+        command: String,
+        timeout_seconds: Option<u32>,
+        cwd: Option<String>,
+    },
+    ReadFile {
+        sandbox: String,
+        path: String,
+        offset: Option<u64>,
+        base64: Option<bool>,
+    },
+    WriteFile {
+        sandbox: String,
+        path: String,
+        content: String,
+        base64: Option<bool>,
+    },
+    ForkSandbox {
+        sandbox: String,
+        count: Option<usize>,
+    },
+    GetPortUrl {
+        sandbox: String,
+        port: u16,
+    },
+}
+
+/// The tools as `tools/list` describes them.
+pub(super) fn list() -> Vec<Value> {
+    let of = |kind: &str, about: &str| json!({ "type": kind, "description": about });
+    let tool = |name: &str, about: &str, properties: Value, required: &[&str]| {
+        let schema = json!({ "type": "object", "properties": properties, "required": required, "additionalProperties": false });
+        let hints = json!({ "readOnlyHint": matches!(name, "list_sandboxes" | "read_file") });
+        json!({ "name": name, "description": about, "inputSchema": schema, "annotations": hints })
+    };
+    let (sandbox, path) = (of("string", "Name of the sandbox."), of("string", "Path of the file."));
+    let base64 = of("boolean", "The content is Base64, for binary files.");
+    let env = json!({ "type": "object", "additionalProperties": { "type": "string" }, "description": "Environment variables for its commands." });
+    vec![
+        tool(
+            "create_sandbox",
+            "Start an isolated Linux sandbox and return its name. Its files and background processes last between commands.",
+            json!({ "image": of("string", "Container image; optional."), "env": env, "keep": of("boolean", "Keep it after this session. Only if the user asks for that.") }),
+            &[],
+        ),
+        tool("list_sandboxes", "List the sandboxes with their images and states.", json!({}), &[]),
+        tool(
+            "delete_sandbox",
+            "Delete a sandbox with all its files.",
+            json!({ "sandbox": sandbox }),
+            &["sandbox"],
+        ),
+        tool(
+            "run_command",
+            "Run a shell command and return its exit code and output. Long output loses its middle. Start a server as `COMMAND >log 2>&1 &`.",
+            json!({
+                "sandbox": sandbox,
+                "command": of("string", "Run by sh -c."),
+                "timeout_seconds": of("integer", "The command is killed after this time; default 60."),
+                "cwd": of("string", "Absolute path of the working directory."),
+            }),
+            &["sandbox", "command"],
+        ),
+        tool(
+            "read_file",
+            "Read up to 64 KiB of a file.",
+            json!({ "sandbox": sandbox, "path": path, "offset": of("integer", "Bytes to skip."), "base64": base64 }),
+            &["sandbox", "path"],
+        ),
+        tool(
+            "write_file",
+            "Create or replace a file, and create its directories.",
+            json!({ "sandbox": sandbox, "path": path, "content": of("string", "The whole content."), "base64": base64 }),
+            &["sandbox", "path", "content"],
+        ),
+        tool(
+            "fork_sandbox",
+            "Start copies of a sandbox that have its files, and return their names.",
+            json!({ "sandbox": sandbox, "count": of("integer", "1 to 50; default 1.") }),
+            &["sandbox"],
+        ),
+        tool(
+            "get_port_url",
+            "Return a URL that reaches an HTTP port of a sandbox for an hour. Anybody who has the URL can use it.",
+            json!({ "sandbox": sandbox, "port": of("integer", "The port in the sandbox.") }),
+            &["sandbox", "port"],
+        ),
+    ]
+}
+
+/// Only a command heeds `cancelled`: the other tools are left to finish, so that nothing stays half done.
+pub(super) async fn call(
+    sandboxes: &Sandboxes<'_>,
+    name: &str,
+    arguments: Value,
+    cancelled: oneshot::Receiver<()>,
+) -> Result<String, String> {
+    let arguments = if arguments.is_null() { json!({}) } else { arguments };
+    let tool: Tool = serde_json::from_value(json!({ "tool": name, "arguments": arguments }))
+        .map_err(|problem| format!("bad arguments: {problem}"))?;
+    match tool {
+        Tool::CreateSandbox { image, env, keep } => {
+            let created = sandboxes.create(image, env.unwrap_or_default(), keep == Some(true));
+            Ok(Box::pin(created).await?.key().name.clone())
+        }
+        Tool::ListSandboxes {} => {
+            let described = sandboxes.list().await?.into_iter().map(|pod| {
+                let (metadata, status) = (pod.metadata.unwrap_or_default(), pod.status.unwrap_or_default());
+                let image = pod.spec.and_then(|spec| Some(spec.containers.first()?.image.clone()));
+                let is_kept = metadata.owner_references.is_empty();
+                json!({ "name": metadata.name, "image": image, "state": status.phase, "kept": is_kept })
+            });
+            Ok(described.collect::<Value>().to_string())
+        }
+        Tool::DeleteSandbox { sandbox } => {
+            Box::pin(sandboxes.get(&sandbox).await?.delete(Some(0))).await.map_err(told)?;
+            Ok(format!("deleted {sandbox}"))
+        }
+        Tool::RunCommand { sandbox, command, timeout_seconds, cwd } => {
+            let seconds = timeout_seconds.unwrap_or(TIMEOUT_SECONDS_DEFAULT);
+            if !(1..=TIMEOUT_SECONDS_MAX).contains(&seconds) {
+                return Err(format!("timeout_seconds is 1 to {TIMEOUT_SECONDS_MAX}"));
+            }
+            let shell = Command::new(["sh", "-c", command.as_str()]);
+            let command = Command { working_dir: cwd.unwrap_or_default(), ..shell };
+            Box::pin(run(&sandboxes.get(&sandbox).await?, command, seconds, cancelled)).await
+        }
+        Tool::ReadFile { sandbox, path, offset, base64 } => {
+            let sandbox = sandboxes.get(&sandbox).await?;
+            Box::pin(read(&sandbox, &path, offset.unwrap_or(0), base64 == Some(true))).await
+        }
+        Tool::WriteFile { sandbox, path, content, base64 } => {
+            let bytes = match base64 {
+                Some(true) => BASE64_STANDARD
+                    .decode(content)
+                    .map_err(|problem| format!("content is not Base64: {problem}"))?,
+                _ => content.into_bytes(),
+            };
+            let files = sandboxes.get(&sandbox).await?.files();
+            let written = Box::pin(files.write(&path, bytes)).await.map_err(told)?;
+            Ok(format!("wrote {} bytes to {}", written.size, written.path))
+        }
+        Tool::ForkSandbox { sandbox, count } => {
+            let count = Some(count.unwrap_or(1)).filter(|count| (1..=FORKS_MAX).contains(count));
+            let count = count.ok_or_else(|| format!("count is 1 to {FORKS_MAX}"))?;
+            let forks = Box::pin(sandboxes.fork(&sandbox, count)).await?;
+            Ok(forks.iter().map(|fork| &*fork.key().name).collect::<Vec<_>>().join("\n"))
+        }
+        Tool::GetPortUrl { sandbox, port } => {
+            let sandbox = sandboxes.get(&sandbox).await?;
+            Ok(Box::pin(sandbox.url(port, LINK_LIFETIME)).await.map_err(told)?.url())
+        }
+    }
+}
+
+/// An exit code is a result, whichever it is. A command that did not end by itself is an error.
+async fn run(
+    sandbox: &Sandbox,
+    command: Command,
+    seconds: u32,
+    mut cancelled: oneshot::Receiver<()>,
+) -> Result<String, String> {
+    let timeout = Some(Duration::from_secs(seconds.into()));
+    let options = CommandOptions { timeout, ..CommandOptions::default() };
+    let mut stream = Box::pin(sandbox.start_command(command, options)).await.map_err(told)?;
+    let handle = stream.handle().clone();
+    let (mut stdout, mut stderr) = (Excerpt::default(), Excerpt::default());
+    let record = loop {
+        let event = tokio::select! {
+            event = Box::pin(stream.next()) => event.map_err(told)?,
+            _ = &mut cancelled => {
+                // If this fails, the timeout ends it.
+                let _ = Box::pin(handle.kill()).await;
+                return Err("cancelled".to_owned());
+            }
+        };
+        match event {
+            CommandEvent::Stdout(bytes) => stdout.push(&bytes),
+            CommandEvent::Stderr(bytes) => stderr.push(&bytes),
+            CommandEvent::Skipped(bytes) => {
+                stdout.push(format!("\n[{bytes} bytes lost]\n").as_bytes());
+            }
+            CommandEvent::Finished(record) => break record,
+        }
+    };
+    let mut text = match record.state() {
+        State::Exited => format!("exit code {}", record.exit_code.unwrap_or_default()),
+        State::TimedOut => {
+            format!("killed after {seconds} seconds: raise timeout_seconds if it needs longer")
+        }
+        State::OutOfMemory => "killed at the sandbox's memory limit".to_owned(),
+        State::NotStarted => format!("it could not start: {}", record.message),
+        State::Interrupted | State::Running | State::Unspecified => {
+            "the sandbox ended while the command ran".to_owned()
+        }
+    };
+    for (name, output) in [("stdout", stdout.into_text()), ("stderr", stderr.into_text())] {
+        if !output.is_empty() {
+            text = format!("{text}\n--- {name}\n{output}");
+        }
+    }
+    if record.state() == State::Exited { Ok(text) } else { Err(text) }
+}
+
+async fn read(
+    sandbox: &Sandbox,
+    path: &str,
+    offset: u64,
+    as_base64: bool,
+) -> Result<String, String> {
+    let files = sandbox.files();
+    let mut reader =
+        Box::pin(files.open(path, offset, Some(READ_BYTES_MAX))).await.map_err(told)?;
+    let mut bytes = Vec::new();
+    while (bytes.len() as u64) < READ_BYTES_MAX
+        && let Some(more) = reader.next().await.map_err(told)?
+    {
+        bytes.extend_from_slice(&more);
+    }
+    let size = reader.info().size;
+    let is_cut = offset.saturating_add(bytes.len() as u64) < size;
+    let text = if as_base64 {
+        BASE64_STANDARD.encode(&bytes)
+    } else {
+        match str::from_utf8(&bytes) {
+            Ok(_) => {}
+            // The next read begins with the character that the limit has split.
+            Err(problem) if is_cut && problem.error_len().is_none() => {
+                bytes.truncate(problem.valid_up_to())
+            }
+            Err(_) => return Err("it is not UTF-8 text: read it with base64: true".to_owned()),
+        }
+        String::from_utf8_lossy(&bytes).into_owned()
+    };
+    let next = offset.saturating_add(bytes.len() as u64);
+    Ok(if is_cut {
+        format!("{text}\n[cut: the file has {size} bytes; continue with offset {next}]")
+    } else {
+        text
+    })
+}
