@@ -6,7 +6,7 @@ use boss_proto::v1::{self, command_response::Body};
 use bytes::Bytes;
 use tonic::Streaming;
 
-use super::{CommandHandle, Error, Progress, commands::client};
+use super::{CommandHandle, Error, Progress, Sandbox, commands::client};
 use crate::{Detail, Error as Api};
 
 /// Before the next attempt.
@@ -169,7 +169,7 @@ impl CommandStream {
                 (*self.record, self.is_finished, self.responses) = (record, true, None);
             }
             Ok(Some(Body::Command(_)) | None) => {}
-            // Whatever it was, the next call tells whether it lasts: a credential may just have been renewed.
+            // A credential that has expired may have a successor.
             Err(cause) => {
                 self.responses = None;
                 self.handle.sandbox.tell(Progress::Interrupted(&cause));
@@ -191,25 +191,41 @@ enum Opening {
     Follow(u64),
 }
 
-/// Tries until the node answers with the command's record, or the pod says that its infrastructure has failed.
+/// Tries until the node answers with the command's record.
 async fn connect(
     handle: &CommandHandle,
     opening: Opening,
 ) -> Result<(Box<v1::Command>, Responses), Error> {
-    let (sandbox, clock) = (&handle.sandbox, handle.sandbox.client.clock());
-    let deadline = clock.monotonic() + OUTAGE_MAX;
+    let outage = Outage::of(&handle.sandbox);
     loop {
-        let cause = match Box::pin(open(handle, &opening)).await {
+        match Box::pin(open(handle, &opening)).await {
             Ok(opened) => return Ok(opened),
-            Err(cause) => cause,
-        };
-        let error = Box::pin(sandbox.explain(cause.clone().into())).await;
+            Err(cause) => outage.bear(cause).await?,
+        }
+    }
+}
+
+/// The patience of a call that may be repeated.
+pub(super) struct Outage<'a> {
+    sandbox: &'a Sandbox,
+    deadline: Duration,
+}
+
+impl<'a> Outage<'a> {
+    pub(super) fn of(sandbox: &'a Sandbox) -> Self {
+        Self { sandbox, deadline: sandbox.client.clock().monotonic() + OUTAGE_MAX }
+    }
+
+    /// Pauses before the next attempt, unless the error will last or the pod says that its infrastructure has failed.
+    pub(super) async fn bear(&self, cause: Api) -> Result<(), Error> {
+        let error = Box::pin(self.sandbox.explain(cause.clone().into())).await;
         let is_outage = error.is_transient() && !matches!(cause, Api::Overloaded(_));
-        if !is_outage || clock.monotonic() >= deadline {
+        if !is_outage || self.sandbox.client.clock().monotonic() >= self.deadline {
             return Err(error);
         }
-        sandbox.tell(Progress::Interrupted(&cause));
+        self.sandbox.tell(Progress::Interrupted(&cause));
         tokio::time::sleep(RETRY_PAUSE).await;
+        Ok(())
     }
 }
 

@@ -10,7 +10,7 @@ use boss_proto::{
 };
 use bytes::Bytes;
 
-use super::{Command, CommandOutput, CommandStream, Error, Sandbox};
+use super::{Command, CommandOutput, CommandStream, Error, Sandbox, command_stream::Outage};
 use crate::{Connection, Error as Api};
 
 const SIGKILL: u32 = 9;
@@ -173,14 +173,17 @@ impl CommandHandle {
         request.request_id = api.clock().random_u64();
         let send = |connection, request| async move { client(connection).control(request).await };
         let mut backoff = Backoff::new(INPUT_PAUSE.0, INPUT_PAUSE.1);
+        let mut outage = Outage::of(&self.sandbox);
         loop {
             match api.ask(request.clone(), send).await {
                 Ok(_) => return Ok(()),
-                Err(error) if error.detail().reason == INPUT_FULL => {}
-                Err(error) => return Err(error.into()),
+                Err(error) if error.detail().reason == INPUT_FULL => {
+                    let pause = backoff.next_delay(&**api.clock());
+                    tokio::time::sleep(pause).await;
+                    outage = Outage::of(&self.sandbox);
+                }
+                Err(error) => outage.bear(error).await?,
             }
-            let pause = backoff.next_delay(&**api.clock());
-            tokio::time::sleep(pause).await;
         }
     }
 }
