@@ -6,10 +6,12 @@ mod auth;
 mod bench;
 mod certs;
 mod cluster;
+pub(crate) mod command;
 mod context;
 pub(crate) mod cp;
 mod dev;
 mod edit;
+pub(crate) mod file;
 mod help;
 mod image;
 mod label;
@@ -204,6 +206,12 @@ pub enum Command {
     Logs(Logs),
     /// Run a command in a running pod, and exit with its exit code
     Exec(Exec),
+    /// Run commands in a pod that outlive the connection, and find them again
+    #[command(name = "command", subcommand)]
+    Commands(command::Commands),
+    /// Read, write, list and watch files in a pod
+    #[command(subcommand)]
+    File(file::File),
     /// Copy files and directories to and from a pod
     Cp(cp::Cp),
     /// Forward local ports to a pod, workload or Service
@@ -305,6 +313,7 @@ impl Command {
     pub fn follows_program(&self) -> bool {
         match self {
             Self::Run(_) | Self::Attach(_) | Self::Exec(_) => true,
+            Self::Commands(commands) => commands.follows(),
             Self::Start(start) => start.attach || start.interactive,
             _ => false,
         }

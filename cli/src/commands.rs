@@ -18,6 +18,7 @@ mod bench;
 mod bulk;
 mod certs;
 mod cluster;
+mod command;
 mod context;
 mod cordon;
 mod cp;
@@ -33,6 +34,7 @@ mod events;
 mod exec;
 mod explain;
 mod expose;
+mod file;
 mod get;
 mod image;
 mod interruption;
@@ -200,6 +202,8 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Watch(args) => watch::run(&args, &Session::open(global)?).await,
         Command::Logs(args) => logs::run(&args, &Session::open(global)?).await,
         Command::Exec(args) => exec::run(args, &Session::open(global)?).await,
+        Command::Commands(args) => Box::pin(command::run(args, &Session::open(global)?)).await,
+        Command::File(args) => file::run(&args, &Session::open(global)?).await,
         Command::Cp(args) => cp::run(args, &Session::open(global)?).await,
         Command::PortForward(args) => port_forward::run(args, &Session::open(global)?).await,
         Command::Url(args) => url::run(&args, &Session::open(global)?).await,

@@ -24,7 +24,7 @@ const GROUPS: [(&str, &str); 7] = [
         "apply create get describe edit patch replace delete label annotate diff wait watch txn",
     ),
     ("Workloads", "rollout scale autoscale expose set"),
-    ("Debugging", "logs exec attach cp port-forward url events top why"),
+    ("Debugging", "logs exec command attach file cp port-forward url events top why"),
     ("Nodes and control plane", "node cordon uncordon drain taint cluster bench verify"),
     ("Security", "auth token secret certs policy audit"),
 ];

@@ -8,7 +8,7 @@ use std::{
 };
 
 use boss_base::tasks::{OnExit, Tasks};
-use boss_client::sandbox::Input;
+use boss_client::sandbox::{CommandHandle, Error, Input};
 use boss_proto::{limits::EXEC_MESSAGE_BYTES_MAX, v1};
 use bytes::Bytes;
 use rustix::termios::{OptionalActions, Termios, tcgetattr, tcgetwinsize, tcsetattr};
@@ -17,6 +17,7 @@ use tokio::{
     sync::mpsc,
 };
 
+use crate::{output::clean, terminal};
 pub use keys::DetachKeys;
 
 mod keys;
@@ -26,6 +27,47 @@ const INPUT_MAX: usize = 64;
 const EVENTS_MAX: usize = 8;
 /// For a size to find the program.
 const EVENT_WAIT_MAX: Duration = Duration::from_secs(5);
+
+/// What takes the keys. One that has ended or does not read may still have output, so nothing fails here.
+pub(super) trait Program {
+    async fn take(&self, bytes: Bytes);
+    async fn take_end(&self);
+    async fn take_size(&self, size: v1::TerminalSize);
+}
+
+impl Program for Input {
+    async fn take(&self, bytes: Bytes) {
+        self.write(bytes).await;
+    }
+
+    async fn take_end(&self) {
+        self.close().await;
+    }
+
+    async fn take_size(&self, size: v1::TerminalSize) {
+        self.resize(size.rows, size.columns).await;
+    }
+}
+
+impl Program for CommandHandle {
+    async fn take(&self, bytes: Bytes) {
+        match self.write(bytes).await {
+            Ok(()) | Err(Error::CommandFinished(_) | Error::InputClosed(_)) => {}
+            Err(error) => terminal::note(&format!(
+                "warning: input may be lost: {}",
+                clean(&error.to_string())
+            )),
+        }
+    }
+
+    async fn take_end(&self) {
+        let _ = self.close_input().await;
+    }
+
+    async fn take_size(&self, size: v1::TerminalSize) {
+        let _ = self.resize(size).await;
+    }
+}
 
 /// What is listened to.
 pub(super) struct Options {
@@ -80,23 +122,20 @@ impl Keyboard {
     }
 
     /// Passes everything on, until the user detaches. May be dropped and called again, for another connection.
-    pub(super) async fn pass_on(&mut self, program: Input) {
+    pub(super) async fn pass_on(&mut self, program: impl Program) {
         let Self { input, events, .. } = self;
         let typing = async {
             while let Some(bytes) = input.recv().await {
-                // Who does not read may still write.
-                program.write(bytes).await;
+                program.take(bytes).await;
             }
-            program.close().await;
+            program.take_end().await;
             std::future::pending().await
         };
         let happening = async {
             while let Some(event) = events.recv().await {
                 let Event::Resized(size) = event else { return };
                 // A program that reads nothing must not keep the user from detaching.
-                let _ =
-                    tokio::time::timeout(EVENT_WAIT_MAX, program.resize(size.rows, size.columns))
-                        .await;
+                let _ = tokio::time::timeout(EVENT_WAIT_MAX, program.take_size(size)).await;
             }
             std::future::pending().await
         };

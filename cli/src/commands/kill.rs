@@ -66,7 +66,7 @@ fn running(pod: &v1::Pod) -> Vec<v1::ContainerRunning> {
     all.filter_map(|container| container.state.clone()?.running).collect()
 }
 
-fn number(text: &str) -> Result<u32, Failure> {
+pub(super) fn number(text: &str) -> Result<u32, Failure> {
     let name = text.to_ascii_uppercase();
     let name = name.strip_prefix("SIG").unwrap_or(&name);
     let known = SIGNALS.iter().find(|(known, _)| *known == name).map(|(_, number)| *number);

@@ -82,6 +82,20 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
+        "command",
+        &[
+            ("Start a build that survives a lost connection", "run -d --id build box -- make"),
+            ("Print its output, and wait for its end", "follow box build"),
+        ],
+    ),
+    (
+        "file",
+        &[
+            ("Print a file", "read box:/etc/os-release"),
+            ("Print changes below a directory", "watch -r box:/src"),
+        ],
+    ),
+    (
         "cp",
         &[
             ("Copy a file from a pod", "web:/var/log/app.log ."),

@@ -1,0 +1,116 @@
+//! The arguments of `bossctl file`.
+
+use clap::{Args, Subcommand};
+
+use super::cp::Location;
+
+/// Single files and directories of a pod.
+#[derive(Debug, Subcommand)]
+pub enum File {
+    /// Print a file
+    #[command(alias = "cat")]
+    Read(PodPath),
+    /// Replace a file atomically with standard input, and create its parents
+    Write(NewFile),
+    /// Describe a file or directory
+    Stat {
+        #[command(flatten)]
+        at: PodPath,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: super::Answer,
+    },
+    /// List a directory
+    #[command(alias = "list")]
+    Ls {
+        #[command(flatten)]
+        at: PodPath,
+        /// Levels to descend
+        #[arg(long, default_value_t = 1)]
+        depth: u32,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: super::Answer,
+    },
+    /// Create a directory and its parents
+    Mkdir(NewFile),
+    /// Move a file or directory within the container
+    Mv {
+        #[command(flatten)]
+        at: PodPath,
+        /// Its new path
+        destination: String,
+    },
+    /// Remove a file or directory
+    Rm {
+        #[command(flatten)]
+        at: PodPath,
+        /// Also what is in the directory
+        #[arg(short, long)]
+        recursive: bool,
+    },
+    /// Print the changes in a directory
+    Watch {
+        #[command(flatten)]
+        at: PodPath,
+        /// Also those in its subdirectories
+        #[arg(short, long)]
+        recursive: bool,
+    },
+}
+
+/// A path in a pod, and whose permissions apply.
+#[derive(Debug, Args)]
+pub struct PodPath {
+    /// The pod and the path in it
+    #[arg(value_name = "POD:PATH", value_parser = in_pod)]
+    pub location: (String, String),
+    /// Container name [default: the pod's default container]
+    #[arg(short, long, default_value = "", hide_default_value = true)]
+    pub container: String,
+    /// Act as this user; needs the permission to create such a pod [default: the container's]
+    #[arg(short, long, value_name = "USER[:GROUP]", value_parser = super::not_blank)]
+    pub user: Option<String>,
+}
+
+/// A file or directory to create.
+#[derive(Debug, Args)]
+pub struct NewFile {
+    /// Where.
+    #[command(flatten)]
+    pub at: PodPath,
+    /// Permission bits, in octal [default: those of a replaced file, else 644 or 755]
+    #[arg(short, long, value_parser = octal)]
+    pub mode: Option<u32>,
+    /// Owner of what is created
+    #[arg(long, value_name = "USER[:GROUP]", value_parser = super::not_blank)]
+    pub owner: Option<String>,
+}
+
+impl File {
+    /// The path that it is about.
+    #[must_use]
+    pub fn at(&self) -> &PodPath {
+        match self {
+            Self::Read(at)
+            | Self::Write(NewFile { at, .. })
+            | Self::Mkdir(NewFile { at, .. })
+            | Self::Stat { at, .. }
+            | Self::Ls { at, .. }
+            | Self::Mv { at, .. }
+            | Self::Rm { at, .. }
+            | Self::Watch { at, .. } => at,
+        }
+    }
+}
+
+fn in_pod(text: &str) -> Result<(String, String), String> {
+    match text.parse::<Location>()? {
+        Location::Pod { pod, path } => Ok((pod, path)),
+        Location::Here(_) | Location::Stream => Err("write POD:PATH".to_owned()),
+    }
+}
+
+fn octal(text: &str) -> Result<u32, String> {
+    u32::from_str_radix(text, 8).map_err(|_| "write it in octal, such as 644".to_owned())
+}

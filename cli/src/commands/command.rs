@@ -1,0 +1,236 @@
+//! `bossctl command`: starts, lists, follows and signals commands that outlive bossctl.
+
+use boss_client::{
+    Sandbox,
+    sandbox::{
+        Command, CommandEvent, CommandHandle, CommandOptions, CommandStream, Error, Terminal,
+    },
+};
+use boss_proto::v1::{self, command::State};
+use tokio::sync::mpsc;
+
+use super::{
+    keyboard::{self, DetachKeys, Keyboard, Options},
+    kill,
+    signals::{self, Signals},
+    target, variables,
+};
+use crate::{
+    args::{
+        Answer,
+        command::{Commands, InContainer, ListCommands, NamedCommand, RunCommand},
+    },
+    failure::{Exit, Failure},
+    output::{self, clean},
+    session::Session,
+    terminal,
+};
+
+const HEADERS: [&str; 7] = ["ID", "STATE", "EXIT", "PID", "OUTPUT", "AGE", "COMMAND"];
+/// Of the column `COMMAND`.
+const COMMAND_CHARS_MAX: usize = 60;
+/// As `timeout` exits.
+const TIMED_OUT: u8 = 124;
+/// As `docker run` exits when the program is not the cause.
+const NO_EXIT_CODE: u8 = 125;
+/// The signal for a program whose output nobody reads.
+const PIPE: u32 = 13;
+
+pub(super) async fn run(args: Commands, session: &Session) -> Result<Exit, Failure> {
+    match args {
+        Commands::Run(args) => Box::pin(start(*args, session)).await,
+        Commands::Ls(args) => list(&args, session).await,
+        Commands::Follow(args) => {
+            let (handle, failed) = find("follow", &args.command, session)?;
+            let mut signals = Signals::listen(signals::TERMINATING);
+            let stream = tokio::select! {
+                stream = terminal::waiting("asking", handle.follow(args.offset)) => stream,
+                number = signals.termination() => return Ok(signals::exit(number)),
+            };
+            let keys = args.stdin.then_some(args.detach_keys);
+            let pod = &args.command.place.pod;
+            Box::pin(follow(stream.map_err(&failed)?, pod, keys, signals)).await.map_err(failed)
+        }
+        Commands::Wait(command) => {
+            let (handle, failed) = find("wait for", &command, session)?;
+            Ok(exit(&handle.wait().await.map_err(failed)?))
+        }
+        Commands::Input { command, close } => {
+            let (handle, failed) = find("send input to", &command, session)?;
+            send_input(&handle, close).await.map(|()| Exit::Ok).map_err(failed)
+        }
+        Commands::Kill { command, signal } => {
+            let (handle, failed) = find("signal", &command, session)?;
+            handle.signal(kill::number(&signal)?).await.map(|()| Exit::Ok).map_err(failed)
+        }
+    }
+}
+
+fn sandbox(place: &InContainer, session: &Session) -> Result<Sandbox, Failure> {
+    Ok(session.sandbox(&target::pod(&place.pod)?).container(&place.container))
+}
+
+/// The command, and what makes a failure of its errors.
+fn find(
+    verb: &str,
+    command: &NamedCommand,
+    session: &Session,
+) -> Result<(CommandHandle, impl Fn(Error) -> Failure + use<>), Failure> {
+    let sandbox = sandbox(&command.place, session)?;
+    let what = format!("cannot {verb} command {} of {}", command.id, sandbox.key());
+    Ok((sandbox.command(&command.id), move |error: Error| Failure::from_sandbox(&what, &error)))
+}
+
+async fn start(args: RunCommand, session: &Session) -> Result<Exit, Failure> {
+    let sandbox = sandbox(&args.place, session)?;
+    let what =
+        format!("cannot run {} in {}", args.command.first().map_or("", |it| it), sandbox.key());
+    let failed = |error: Error| Failure::from_sandbox(&what, &error);
+    let of_files = variables::read_files(&args.env_file)?;
+    let term = std::env::var("TERM").unwrap_or_default();
+    let command = Command {
+        args: args.command,
+        env: variables::merge(&of_files, &args.env, &variables::own)?,
+        working_dir: args.workdir.unwrap_or_default(),
+        user: args.user.unwrap_or_default(),
+        terminal: args.tty.then(|| Terminal { size: keyboard::size(), term, session: None }),
+        background: args.detach,
+    };
+    let options = CommandOptions {
+        id: args.id.unwrap_or_default(),
+        stdin: args.stdin,
+        timeout: args.time_limit,
+        labels: args.label.into_iter().collect(),
+    };
+    let starting = terminal::waiting("asking", sandbox.start_command(command, options));
+    if args.detach {
+        let stream = starting.await.map_err(failed)?;
+        terminal::print(&format!("{}\n", stream.handle().id()));
+        let has_failed = stream.record().state() == State::NotStarted;
+        return Ok(if has_failed { exit(stream.record()) } else { Exit::Ok });
+    }
+    let mut signals = Signals::listen(signals::TERMINATING);
+    let stream = tokio::select! {
+        stream = starting => stream.map_err(failed)?,
+        number = signals.termination() => return Ok(signals::exit(number)),
+    };
+    let keys = args.stdin.then_some(args.detach_keys);
+    Box::pin(follow(stream, &args.place.pod, keys, signals)).await.map_err(failed)
+}
+
+/// With `detach_keys`, standard input is forwarded.
+async fn follow(
+    mut stream: CommandStream,
+    pod: &str,
+    detach_keys: Option<DetachKeys>,
+    mut signals: Signals,
+) -> Result<Exit, Error> {
+    let handle = stream.handle().clone();
+    let has_terminal = stream.record().spec.as_ref().is_some_and(|spec| spec.terminal.is_some());
+    let raw = has_terminal && keyboard::is_terminal();
+    let mut keyboard =
+        detach_keys.map(|detach_keys| Keyboard::open(Options { stdin: true, raw, detach_keys }));
+    let typing = async {
+        let Some(keyboard) = &mut keyboard else { return std::future::pending().await };
+        if let Some(size) = keyboard::size().filter(|_| raw) {
+            // It may have finished.
+            let _ = handle.resize(size).await;
+        }
+        keyboard.pass_on(handle.clone()).await;
+    };
+    let ended = tokio::select! {
+        record = print_output(&mut stream) => record?.ok_or(signals::exit(PIPE)),
+        () = Box::pin(typing) => Err(Exit::Ok),
+        number = signals.termination() => Err(signals::exit(number)),
+    };
+    drop(keyboard);
+    Ok(match ended {
+        Ok(record) => exit(&record),
+        Err(left) => {
+            terminal::note(&format!("\nit runs on: bossctl command follow {pod} {}", handle.id()));
+            left
+        }
+    })
+}
+
+/// `None` when nobody reads standard output any more, as behind `head`.
+async fn print_output(stream: &mut CommandStream) -> Result<Option<Box<v1::Command>>, Error> {
+    loop {
+        // Output can arrive faster than it is printed, and keys and signals must still get their turn.
+        tokio::task::yield_now().await;
+        match stream.next().await? {
+            CommandEvent::Stdout(bytes) => {
+                if !terminal::is_read(&bytes) {
+                    return Ok(None);
+                }
+            }
+            CommandEvent::Stderr(bytes) => terminal::note_bytes(&bytes),
+            CommandEvent::Skipped(bytes) => {
+                terminal::note(&format!("warning: {bytes} bytes of output are no longer kept"));
+            }
+            CommandEvent::Finished(record) => return Ok(Some(record)),
+        }
+    }
+}
+
+/// Says why, unless the command has ended by itself.
+fn exit(record: &v1::Command) -> Exit {
+    if record.state() != State::Exited {
+        terminal::note(&format!(
+            "error: command {}: {}",
+            clean(&record.id),
+            clean(&record.message)
+        ));
+    }
+    let code = record.exit_code.and_then(|code| u8::try_from(code).ok());
+    Exit::Program(match record.state() {
+        State::TimedOut => TIMED_OUT,
+        State::Exited | State::OutOfMemory | State::NotStarted => code.unwrap_or(NO_EXIT_CODE),
+        State::Interrupted | State::Running | State::Unspecified => NO_EXIT_CODE,
+    })
+}
+
+async fn send_input(handle: &CommandHandle, close: bool) -> Result<(), Error> {
+    let (sender, mut input) = mpsc::channel(1);
+    // A thread of its own, which may be in a read when the process ends.
+    std::thread::spawn(move || keyboard::read_input(&sender));
+    while let Some(bytes) = input.recv().await {
+        handle.write(bytes).await?;
+    }
+    if close { handle.close_input().await } else { Ok(()) }
+}
+
+async fn list(args: &ListCommands, session: &Session) -> Result<Exit, Failure> {
+    let sandbox = sandbox(&args.place, session)?;
+    let records = match &args.id {
+        Some(id) => sandbox.command(id).get().await.map(|record| vec![record]),
+        None => sandbox.commands().await,
+    };
+    let what = format!("cannot list the commands of {}", sandbox.key());
+    let records = records.map_err(|error| Failure::from_sandbox(what, &error))?;
+    match args.output {
+        Answer::Table if records.is_empty() => terminal::note("no commands"),
+        Answer::Table => {
+            let rows: Vec<_> = records.iter().map(|record| row(record, session.now())).collect();
+            terminal::print(&output::plain(&HEADERS, &rows));
+        }
+        Answer::Json => {
+            terminal::print(&format!("{:#}\n", serde_json::json!({ "items": records })))
+        }
+    }
+    Ok(Exit::Ok)
+}
+
+fn row(record: &v1::Command, now: u64) -> Vec<String> {
+    let line = record.spec.as_ref().map(|spec| spec.args.join(" ")).unwrap_or_default();
+    let or_dash = |number: Option<i64>| number.map_or_else(|| "-".to_owned(), |it| it.to_string());
+    vec![
+        clean(&record.id),
+        format!("{:?}", record.state()),
+        or_dash(record.exit_code.map(i64::from)),
+        or_dash(Some(i64::from(record.pid)).filter(|pid| *pid > 0)),
+        record.output_bytes.to_string(),
+        output::age(record.started_at.map(|at| at.seconds), now),
+        clean(&line.chars().take(COMMAND_CHARS_MAX).collect::<String>()),
+    ]
+}

@@ -1,0 +1,110 @@
+//! `bossctl file`: operations on single files and directories of a pod.
+
+use std::io::{self, Read};
+
+use boss_client::sandbox::{Error, FileWriter, Files};
+use boss_proto::{
+    limits::EXEC_MESSAGE_BYTES_MAX,
+    v1::{self, file_info::Type},
+};
+use tokio::sync::mpsc;
+
+use super::target;
+use crate::{
+    args::{Answer, file::File},
+    failure::{Exit, Failure},
+    output::{self, clean},
+    session::Session,
+    terminal,
+};
+
+const HEADERS: [&str; 7] = ["TYPE", "MODE", "OWNER", "GROUP", "SIZE", "MODIFIED", "PATH"];
+
+pub(super) async fn run(args: &File, session: &Session) -> Result<Exit, Failure> {
+    let at = args.at();
+    let (pod, path) = &at.location;
+    let sandbox = session.sandbox(&target::pod(pod)?).container(&at.container);
+    let files = sandbox.files().user(at.user.clone().unwrap_or_default());
+    let done = Box::pin(perform(args, files, path)).await;
+    done.map(|()| Exit::Ok)
+        .map_err(|error| Failure::from_sandbox(sandbox.key().to_string(), &error))
+}
+
+async fn perform(args: &File, files: Files, path: &str) -> Result<(), Error> {
+    match args {
+        File::Read(_) => {
+            let mut reader = files.open(path, 0, None).await?;
+            while let Some(bytes) = reader.next().await? {
+                terminal::print_bytes(&bytes);
+            }
+        }
+        File::Write(new) => {
+            let files = files.owner(new.owner.clone().unwrap_or_default());
+            write_input(files.create(path, new.mode).await?).await?;
+        }
+        File::Stat { output, .. } => print(&[files.stat(path).await?], *output),
+        File::Ls { depth, output, .. } => print(&files.list(path, *depth).await?, *output),
+        File::Mkdir(new) => {
+            files.owner(new.owner.clone().unwrap_or_default()).make_dir(path, new.mode).await?;
+        }
+        File::Mv { destination, .. } => drop(files.rename(path, destination).await?),
+        File::Rm { recursive, .. } => files.remove(path, *recursive).await?,
+        File::Watch { recursive, .. } => {
+            let mut watch = files.watch(path, *recursive).await?;
+            terminal::note(&format!("watching {}", clean(path)));
+            loop {
+                let event = watch.next().await?;
+                terminal::print(&format!("{:?} {}\n", event.r#type(), clean(&event.path)));
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Input that cannot be read to its end leaves the old file.
+async fn write_input(mut writer: FileWriter) -> Result<(), Error> {
+    let (sender, mut input) = mpsc::channel(4);
+    // A thread of its own, which may be in a read when the process ends.
+    std::thread::spawn(move || {
+        loop {
+            let mut bytes = Vec::with_capacity(EXEC_MESSAGE_BYTES_MAX);
+            let read = io::stdin().take(EXEC_MESSAGE_BYTES_MAX as u64).read_to_end(&mut bytes);
+            if matches!(read, Ok(0)) || sender.blocking_send(read.map(|_| bytes)).is_err() {
+                return;
+            }
+        }
+    });
+    while let Some(read) = input.recv().await {
+        writer.write(read.map_err(boss_base::archive::Error::Archive)?).await?;
+    }
+    writer.finish().await.map(drop)
+}
+
+fn print(entries: &[v1::FileInfo], format: Answer) {
+    terminal::print(&match format {
+        Answer::Table => output::plain(&HEADERS, &entries.iter().map(row).collect::<Vec<_>>()),
+        Answer::Json => format!("{:#}\n", serde_json::json!({ "items": entries })),
+    });
+}
+
+fn row(entry: &v1::FileInfo) -> Vec<String> {
+    let kind = match entry.r#type() {
+        Type::File => "file",
+        Type::Directory => "directory",
+        Type::Symlink => "symlink",
+        Type::Other | Type::Unspecified => "other",
+    };
+    let path = match entry.symlink_target.as_str() {
+        "" => entry.path.clone(),
+        target => format!("{} -> {target}", entry.path),
+    };
+    vec![
+        kind.to_owned(),
+        format!("{:04o}", entry.mode),
+        clean(&entry.owner),
+        clean(&entry.group),
+        entry.size.to_string(),
+        output::rfc3339(entry.modified_seconds),
+        clean(&path),
+    ]
+}
