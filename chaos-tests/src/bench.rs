@@ -1,6 +1,7 @@
 //! Measurements of a whole cluster: each gives a report that can be printed. Judges nothing.
 
 mod claims;
+mod commands;
 mod containers;
 mod failover;
 mod idle;
@@ -23,6 +24,7 @@ mod whole_command;
 mod wrk;
 
 pub use claims::{Claims, measure_claims};
+pub use commands::{Commands, measure_commands};
 pub use containers::{ContainerLoad, Containers, measure_containers};
 pub use failover::{By, Failover, measure_failover};
 pub use idle::{Idle, measure_idle};

@@ -3,6 +3,7 @@
 
 pub mod clock;
 pub mod cluster;
+pub mod commands;
 pub mod disk;
 pub mod echo_server;
 pub(crate) mod groups;

@@ -7,6 +7,7 @@
 pub mod anew;
 pub mod authoriser;
 pub mod claims;
+pub mod commands;
 pub mod coverage;
 pub mod evidence;
 pub mod fresh;

@@ -9,10 +9,10 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 
 use boss_chaos_tests::{
     bench::{
-        By, ContainerLoad, NetworkLoad, PlacingLoad, measure_claims, measure_containers,
-        measure_failover, measure_idle, measure_judging, measure_kubernetes, measure_networks,
-        measure_overload, measure_placing, measure_pod_start, measure_proxy, measure_restarting,
-        measure_revoking, measure_tunnels, measure_waking,
+        By, ContainerLoad, NetworkLoad, PlacingLoad, measure_claims, measure_commands,
+        measure_containers, measure_failover, measure_idle, measure_judging, measure_kubernetes,
+        measure_networks, measure_overload, measure_placing, measure_pod_start, measure_proxy,
+        measure_restarting, measure_revoking, measure_tunnels, measure_waking,
     },
     cluster::Spec,
     versus::{self, Load},
@@ -72,6 +72,12 @@ enum What {
     /// From a frozen container to its first answer, beside `docker unpause`.
     Wake {
         /// Of each kind of wake.
+        #[arg(long, default_value_t = 100)]
+        runs: usize,
+    },
+    /// Running `true` in a container through each server, beside `docker exec`.
+    Commands {
+        /// Of each kind, through each server.
         #[arg(long, default_value_t = 100)]
         runs: usize,
     },
@@ -290,6 +296,7 @@ async fn measure(what: What, spec: Spec) -> Result<(String, serde_json::Value), 
             }
         }
         What::Revocation { runs } => text_only(measure_revoking(spec, runs).await.to_string()),
+        What::Commands { runs } => text_only(measure_commands(spec, runs).await?.to_string()),
         What::Claims { runs, many } => {
             text_only(Box::pin(measure_claims(spec, runs, many)).await?.to_string())
         }

@@ -81,7 +81,12 @@ impl Known {
     pub fn is_simulated(&self) -> bool {
         !matches!(
             self.name,
-            "orphan-sandbox" | "second-sandbox" | "claim-ignored" | "claimed-pod-stays-in-pool"
+            "orphan-sandbox"
+                | "command-run-twice"
+                | "command-output-skipped"
+                | "second-sandbox"
+                | "claim-ignored"
+                | "claimed-pod-stays-in-pool"
         )
     }
 
@@ -112,7 +117,7 @@ impl Known {
 }
 
 /// All that are found by whole clusters. `raft` finds some of them, and two more, in the state machine alone.
-pub const ALL: [Known; 23] = [
+pub const ALL: [Known; 25] = [
     Known::new("stale-read", Layer::Scenario, (3, 0), |cluster| {
         Box::pin(reading::from_a_deposed_leader(cluster))
     })
@@ -215,6 +220,14 @@ pub const ALL: [Known; 23] = [
         Box::pin(crate::pools::claim_under_faults(cluster))
     })
     .breaks(&[crate::checkers::claims::PROMISE]),
+    Known::new("command-run-twice", Layer::Scenario, (3, 1), |cluster| {
+        Box::pin(crate::commands::run_under_faults(cluster))
+    })
+    .breaks(&[crate::checkers::commands::RUNS_ONCE]),
+    Known::new("command-output-skipped", Layer::Scenario, (3, 1), |cluster| {
+        Box::pin(crate::commands::run_under_faults(cluster))
+    })
+    .breaks(&[crate::checkers::commands::NO_GAP]),
     Known::new("claim-ignored", Layer::Scenario, (1, 1), |cluster| {
         Box::pin(agents::copy_an_agent(cluster))
     })
@@ -225,7 +238,7 @@ pub const ALL: [Known; 23] = [
 /// The bug of this name.
 #[must_use]
 pub fn named(name: &str) -> Option<&'static Known> {
-    static TABLE: [Known; 23] = ALL;
+    static TABLE: [Known; 25] = ALL;
     TABLE.iter().find(|known| known.name == name)
 }
 

@@ -48,6 +48,7 @@ mod bad_configuration;
 mod bad_credentials;
 mod bad_manifests;
 mod certificates;
+mod commands;
 mod containers;
 mod copies;
 mod exec;

@@ -1,0 +1,131 @@
+//! Clients that start and read commands while the agent and the leader are killed.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use boss_client::{
+    Client, Sandbox,
+    sandbox::{Command, CommandEvent, CommandOptions, Error},
+};
+use futures_util::future::try_join_all;
+
+use crate::{
+    checkers::{
+        Verdict,
+        commands::{self, Reading},
+        judged::Judged,
+    },
+    cluster::Cluster,
+    manifests::{NAMESPACE, shell_pod},
+};
+
+const POD: &str = "commanded";
+const COMMANDS_PER_ROUND: usize = 3;
+const LINES: usize = 40;
+/// So that retries come before, during and after the fault.
+const START_SPACING: Duration = Duration::from_millis(15);
+
+/// What happens in a round, once a command has written something.
+#[derive(Debug, Clone, Copy)]
+enum Fault {
+    KillAgent,
+    KillLeader,
+    None,
+}
+
+/// Each command is started through all three servers and read by each of those clients. The last round starts those of the first
+/// once more.
+pub async fn run_under_faults(cluster: &mut Cluster) -> Vec<Judged> {
+    cluster.admin().create(shell_pod(POD, "exec sleep 86411")).await.expect("it is new");
+    cluster.wait_for_phase(POD, "Running").await;
+    let ledger = cluster.folder().join("ledger");
+    let (once, whole) = match Box::pin(rounds(cluster, &ledger.display().to_string())).await {
+        Ok(readings) => {
+            let runs = std::fs::read_to_string(&ledger).unwrap_or_default();
+            let runs: Vec<String> = runs.lines().map(str::to_owned).collect();
+            let expected: String = (0..LINES).map(|line| line.to_string() + "\n").collect();
+            (commands::check_runs(&readings, &runs), commands::check_output(&readings, &expected))
+        }
+        Err(error) => {
+            let unknown = Verdict::Unknown(format!("a client gave up: {error}"));
+            (unknown.clone(), unknown)
+        }
+    };
+    vec![
+        Judged { promise: commands::RUNS_ONCE, verdict: once },
+        Judged { promise: commands::NO_GAP, verdict: whole },
+    ]
+}
+
+async fn rounds(cluster: &mut Cluster, ledger: &str) -> Result<Vec<Reading>, Error> {
+    let mut readings = Vec::new();
+    for (round, fault) in [(0, Fault::KillAgent), (1, Fault::KillLeader), (0, Fault::None)] {
+        let clients: Vec<Client> = cluster.server_ids().map(|id| cluster.client(id)).collect();
+        let leader = cluster.leader().await;
+        let (wrote, mut has_written) = tokio::sync::watch::channel(false);
+        let servers = clients.len();
+        let readers = (0..COMMANDS_PER_ROUND * servers).map(|call| {
+            let (client, wrote) = (&clients[call % servers], &wrote);
+            async move {
+                tokio::time::sleep(START_SPACING * call as u32).await;
+                let id = format!("c{round}-{}", call / servers);
+                Box::pin(read(client, id, ledger, wrote)).await
+            }
+        });
+        let nemesis = async {
+            let _ = has_written.wait_for(|it| *it).await;
+            match fault {
+                Fault::KillAgent => {
+                    cluster.kill_node(0);
+                    cluster.start_node(0);
+                }
+                Fault::KillLeader => {
+                    cluster.kill_server(leader);
+                    cluster.start_server(leader);
+                    cluster.wait_for_server(leader).await;
+                }
+                Fault::None => {}
+            }
+            Ok(())
+        };
+        readings.extend(tokio::try_join!(try_join_all(readers), nemesis)?.0);
+    }
+    Ok(readings)
+}
+
+async fn read(
+    client: &Client,
+    id: String,
+    ledger: &str,
+    wrote: &tokio::sync::watch::Sender<bool>,
+) -> Result<Reading, Error> {
+    let reconnects = Arc::new(AtomicUsize::new(0));
+    let counter = Arc::clone(&reconnects);
+    let sandbox = Sandbox::named(client, NAMESPACE, POD).on_progress(move |_| {
+        counter.fetch_add(1, Ordering::Relaxed);
+    });
+    let script = format!(
+        "echo {id} >> {ledger}; i=0; while [ $i -lt {LINES} ]; do echo $i; echo $i >&2; i=$((i+1)); sleep 0.03; done"
+    );
+    let options = CommandOptions { id: id.clone(), ..CommandOptions::default() };
+    let mut stream =
+        sandbox.start_command(Command::new(["/bin/sh", "-c", &script]), options).await?;
+    let mut reading = Reading { id, ..Reading::default() };
+    loop {
+        let event = stream.next().await?;
+        wrote.send_replace(true);
+        match event {
+            CommandEvent::Stdout(bytes) => reading.stdout += &String::from_utf8_lossy(&bytes),
+            CommandEvent::Stderr(bytes) => reading.stderr += &String::from_utf8_lossy(&bytes),
+            CommandEvent::Skipped(_) => {}
+            CommandEvent::Finished(_) => {
+                return Ok(Reading { reconnects: reconnects.load(Ordering::Relaxed), ..reading });
+            }
+        }
+    }
+}
