@@ -125,6 +125,7 @@ pages! {
     the_audit_is_read_and_checked: "audit",
     the_registry_is_saved_every_hour_and_restored: "backup",
     certificates_are_renewed_revoked_and_replaced: "certificates",
+    commands_are_run_and_files_are_used: "commands",
     programs_are_installed_and_removed: "install",
     machines_are_added_replaced_and_removed: "members",
     a_cluster_is_upgraded_machine_by_machine: "operations",
