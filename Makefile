@@ -38,15 +38,15 @@ deps: ## Install what the build and the tests need
 	@./.ci/deps
 
 # What clusters run. The tools for tests take far longer to build and are built where they are needed.
-PROGRAMS := --package boss-server --package boss-node --package bossctl --bins
+PROGRAMS := --package boss-server --package boss-node --package boss-guest --package bossctl --bins
 TOOLS := $(PROGRAMS) --package boss-chaos-tests
 
-build: deps ## Build the three programs with optimisation
+build: deps ## Build the programs with optimisation
 	$(CARGO) build --locked --release $(PROGRAMS)
 
 # With --workspace, dependencies get the same features as in `make test`, so they are built once for both.
-programs: deps ## Build the three programs without optimisation, which is quick
-	$(CARGO) build --locked --workspace --bin boss-server --bin boss-node --bin bossctl
+programs: deps ## Build the programs without optimisation, which is quick
+	$(CARGO) build --locked --workspace --bin boss-server --bin boss-node --bin boss-guest --bin bossctl
 
 # A workspace of its own, which takes longer to build than all the rest.
 WASM := --locked --manifest-path wasm/Cargo.toml --target-dir $(CARGO_TARGET_DIR)/wasm
@@ -63,7 +63,7 @@ PROFILE := $(CARGO_TARGET_DIR)/boss-server.profdata
 HOST = $(shell rustc -vV | sed -n 's/^host: //p')
 
 production: deps wasm ## Build the binaries for clusters that are to be fast, into the folder `production`
-	$(CARGO) build --locked --profile production --workspace --bin boss-node --bin bossctl
+	$(CARGO) build --locked --profile production --workspace --bin boss-node --bin boss-guest --bin bossctl
 	test -e $(PROFILE) || ./.ci/profile $(HOST) $(PROFILE)
 	RUSTFLAGS="-Cprofile-use=$(PROFILE)" $(CARGO) build --locked --profile production --target $(HOST) -p boss-server --bin boss-server
 	cp $(CARGO_TARGET_DIR)/$(HOST)/production/boss-server $(CARGO_TARGET_DIR)/production/

@@ -35,7 +35,11 @@ use new_pod::NewPod;
 const ATTEMPTS_MAX: usize = 5;
 
 pub(super) async fn run(mut args: args::Run, session: &Session) -> Result<Exit, Failure> {
-    let filled = Box::pin(super::pod_snapshot::fill_run(&mut args, session)).await;
+    let fill = async {
+        super::pod_snapshot::fill_run(&mut args, session).await?;
+        module::upload(&mut args, session).await
+    };
+    let filled = Box::pin(fill).await;
     let ran = match filled {
         Ok(()) => Box::pin(create_with_lease(&args, session)).await,
         Err(failure) => Err(failure),
