@@ -20,6 +20,7 @@ mod spread;
 mod starts;
 mod tunnels;
 mod waking;
+mod wasm;
 mod whole_command;
 mod wrk;
 
@@ -41,3 +42,4 @@ pub use setting::Setting;
 pub use spread::Spread;
 pub use tunnels::{Tunnels, measure_tunnels};
 pub use waking::{Waking, measure_waking};
+pub use wasm::{WasmStart, measure_wasm};

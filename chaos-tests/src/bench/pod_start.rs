@@ -28,10 +28,10 @@ pub struct PodStart {
 
 /// One pod; times from the sending of the create, but for the last two.
 #[derive(Debug, Clone, Copy, Default)]
-struct Sample {
+pub(super) struct Sample {
     acknowledged: Duration,
     seen_bound: Duration,
-    seen_running: Duration,
+    pub(super) seen_running: Duration,
     /// By the servers' and the node's own stamps: created to `scheduledAt`.
     created_to_scheduled: Duration,
     /// `scheduledAt` to `runtimeReadyAt`.
@@ -53,17 +53,21 @@ pub async fn measure_pod_start(spec: Spec, pods: usize) -> PodStart {
     );
     let mut samples = Vec::with_capacity(pods);
     for number in 0..pods {
-        samples.push(measure_one(&client, &mut watch, &format!("p{number}")).await);
+        samples.push(
+            measure_one(&client, &mut watch, pod(&format!("p{number}"), &["sleep", "300"])).await,
+        );
     }
     PodStart { setting, samples }
 }
 
-async fn measure_one(client: &Client, watch: &mut Watch, name: &str) -> Sample {
+pub(super) async fn measure_one(client: &Client, watch: &mut Watch, pod: v1::Pod) -> Sample {
+    let name = pod.metadata.as_ref().map(|it| it.name.clone()).unwrap_or_default();
+    let name = name.as_str();
     let api: Api<v1::Pod> = client.api("default");
     let start = Instant::now();
     let mut sample = Sample::default();
     let create = async {
-        let created = api.create(pod(name, &["sleep", "300"])).await;
+        let created = api.create(pod).await;
         created.unwrap_or_else(|error| panic!("{name} was not created: {error}"));
         start.elapsed()
     };

@@ -12,7 +12,7 @@ use boss_chaos_tests::{
         By, ContainerLoad, NetworkLoad, PlacingLoad, measure_claims, measure_commands,
         measure_containers, measure_failover, measure_idle, measure_judging, measure_kubernetes,
         measure_networks, measure_overload, measure_placing, measure_pod_start, measure_proxy,
-        measure_restarting, measure_revoking, measure_tunnels, measure_waking,
+        measure_restarting, measure_revoking, measure_tunnels, measure_waking, measure_wasm,
     },
     cluster::Spec,
     versus::{self, Load},
@@ -80,6 +80,15 @@ enum What {
         /// Of each kind, through each server.
         #[arg(long, default_value_t = 100)]
         runs: usize,
+    },
+    /// Create of a pod with a cached WebAssembly module to Running, beside a process pod and wasmtime for Python. Needs `make wasm`.
+    Wasm {
+        /// Of each, in turns.
+        #[arg(long, default_value_t = 100)]
+        runs: usize,
+        /// A Python that has the package wasmtime.
+        #[arg(long, default_value = "python3")]
+        python: PathBuf,
     },
     /// Create of a process pod to Running.
     PodStart {
@@ -299,6 +308,9 @@ async fn measure(what: What, spec: Spec) -> Result<(String, serde_json::Value), 
         What::Commands { runs } => text_only(measure_commands(spec, runs).await?.to_string()),
         What::Claims { runs, many } => {
             text_only(Box::pin(measure_claims(spec, runs, many)).await?.to_string())
+        }
+        What::Wasm { runs, python } => {
+            text_only(Box::pin(measure_wasm(spec, runs, &python)).await?.to_string())
         }
         What::PodStart { pods } => text_only(measure_pod_start(spec, pods).await.to_string()),
         What::Placing { nodes, replicas, rounds, standing } => {

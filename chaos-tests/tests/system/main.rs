@@ -40,6 +40,7 @@ mod simulation;
 mod sprint;
 mod stateful_sets;
 mod upgrade;
+mod wasm;
 mod workloads;
 mod writes;
 

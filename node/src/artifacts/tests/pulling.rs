@@ -320,3 +320,23 @@ async fn a_registry_with_an_authority_of_its_own_is_reached_through_a_proxy() {
     let refused = images.ensure(&name, policy, &[], &Progress::default()).await.unwrap_err();
     assert!(refused.to_string().contains("not trusted"), "{refused}");
 }
+
+#[tokio::test]
+async fn a_webassembly_artifact_is_an_image_of_one_file_that_has_its_digest() {
+    let server = RegistryServer::start(Behaviour::default()).await;
+    let module = b"\0asm\x01\0\0\0";
+    let digest = digest_of(module);
+    let manifest = json!({
+        "config": {"mediaType": "application/vnd.wasm.config.v0+json", "digest": digest_of(b"{}"), "size": 2},
+        "layers": [{"mediaType": "application/wasm", "digest": digest, "size": module.len()}],
+    });
+    server.push_manifest("1", manifest.to_string().into());
+    let (node, name) = (Node::new(server.registries()), format!("{}/team/app:1", server.name));
+    server.push_blob(&digest, Bytes::from_static(b"\0asm\x02\0\0\0"));
+    assert!(matches!(node.pull(&name).await, Err(Error::DigestMismatch { .. })));
+    server.push_blob(&digest, Bytes::from_static(module));
+    let held = node.pull(&name).await.unwrap();
+    assert_eq!(held.config.entrypoint, ["/module.wasm"]);
+    assert_eq!(fs::read(held.layers[0].join("module.wasm")).unwrap(), module);
+    node.assert_clean(1);
+}

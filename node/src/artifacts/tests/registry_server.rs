@@ -115,6 +115,10 @@ impl RegistryServer {
         digest
     }
 
+    pub(super) fn push_blob(&self, digest: &Digest, blob: Bytes) {
+        self.shared.blobs.lock().unwrap().insert(digest.to_string(), blob);
+    }
+
     pub(super) fn push_manifest(&self, tag: &str, manifest: Bytes) {
         let mut manifests = self.shared.manifests.lock().unwrap();
         manifests.insert(digest::of(&manifest).to_string(), manifest.clone());
