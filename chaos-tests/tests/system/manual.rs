@@ -135,6 +135,7 @@ pages! {
     policies_and_quotas_hold: "policies",
     sandboxes_expire_sleep_and_are_reset: "sandboxes",
     secrets_are_kept_and_sealed_anew: "secrets",
+    pods_are_saved_rolled_back_and_forked: "snapshots",
     files_are_kept_copied_and_moved: "storage",
     trouble_is_found: "trouble",
 }
