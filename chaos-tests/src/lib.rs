@@ -33,6 +33,7 @@ pub mod nemesis;
 pub mod report;
 pub mod sample;
 pub mod simulation;
+pub mod snapshots;
 pub mod sprint;
 
 pub mod checkers;

@@ -23,6 +23,7 @@ pub mod search;
 pub mod selections;
 pub mod sets;
 pub mod shortest;
+pub mod snapshots;
 pub mod watches;
 pub mod witness;
 

@@ -10,9 +10,10 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 use boss_chaos_tests::{
     bench::{
         By, ContainerLoad, NetworkLoad, PlacingLoad, measure_claims, measure_commands,
-        measure_containers, measure_failover, measure_idle, measure_judging, measure_kubernetes,
-        measure_networks, measure_overload, measure_placing, measure_pod_start, measure_proxy,
-        measure_restarting, measure_revoking, measure_tunnels, measure_waking, measure_wasm,
+        measure_containers, measure_failover, measure_forks, measure_idle, measure_judging,
+        measure_kubernetes, measure_networks, measure_overload, measure_placing, measure_pod_start,
+        measure_proxy, measure_restarting, measure_revoking, measure_tunnels, measure_waking,
+        measure_wasm,
     },
     cluster::Spec,
     versus::{self, Load},
@@ -89,6 +90,15 @@ enum What {
         /// A Python that has the package wasmtime.
         #[arg(long, default_value = "python3")]
         python: PathBuf,
+    },
+    /// Forks of a container that has written 100 MiB, beside `docker commit`.
+    Fork {
+        /// How many forks.
+        #[arg(long, default_value_t = 10)]
+        runs: usize,
+        /// Copies that each makes.
+        #[arg(long, default_value_t = 50)]
+        count: usize,
     },
     /// Create of a process pod to Running.
     PodStart {
@@ -303,6 +313,9 @@ async fn measure(what: What, spec: Spec) -> Result<(String, serde_json::Value), 
             } else {
                 Err(restarting.to_string())
             }
+        }
+        What::Fork { runs, count } => {
+            text_only(measure_forks(spec, runs, count).await?.to_string())
         }
         What::Revocation { runs } => text_only(measure_revoking(spec, runs).await.to_string()),
         What::Commands { runs } => text_only(measure_commands(spec, runs).await?.to_string()),

@@ -87,6 +87,7 @@ impl Known {
                 | "second-sandbox"
                 | "claim-ignored"
                 | "claimed-pod-stays-in-pool"
+                | "snapshot-not-copied"
         )
     }
 
@@ -117,7 +118,7 @@ impl Known {
 }
 
 /// All that are found by whole clusters. `raft` finds some of them, and two more, in the state machine alone.
-pub const ALL: [Known; 25] = [
+pub const ALL: [Known; 26] = [
     Known::new("stale-read", Layer::Scenario, (3, 0), |cluster| {
         Box::pin(reading::from_a_deposed_leader(cluster))
     })
@@ -228,6 +229,10 @@ pub const ALL: [Known; 25] = [
         Box::pin(crate::commands::run_under_faults(cluster))
     })
     .breaks(&[crate::checkers::commands::NO_GAP]),
+    Known::new("snapshot-not-copied", Layer::Scenario, (3, 3), |cluster| {
+        Box::pin(crate::snapshots::restore_after_losses_and_heal(cluster))
+    })
+    .breaks(&[crate::checkers::snapshots::PROMISE]),
     Known::new("claim-ignored", Layer::Scenario, (1, 1), |cluster| {
         Box::pin(agents::copy_an_agent(cluster))
     })
@@ -238,7 +243,7 @@ pub const ALL: [Known; 25] = [
 /// The bug of this name.
 #[must_use]
 pub fn named(name: &str) -> Option<&'static Known> {
-    static TABLE: [Known; 25] = ALL;
+    static TABLE: [Known; 26] = ALL;
     TABLE.iter().find(|known| known.name == name)
 }
 

@@ -68,6 +68,7 @@ mod runtimes;
 mod sdk;
 mod sessions;
 mod signing_keys;
+mod snapshots;
 mod speaking;
 mod streams;
 mod teams;

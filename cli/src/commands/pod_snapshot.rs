@@ -69,7 +69,7 @@ async fn create(args: &args::CreateSnapshot, session: &Session) -> Result<Exit, 
             "warning: no other node can store a copy: the snapshot is lost with its node",
         );
     }
-    terminal::print(&format!("{key} created\n"));
+    terminal::print(&format!("{}/{} created\n", key.kind.plural(), key.name));
     Ok(Exit::Ok)
 }
 
@@ -78,7 +78,7 @@ async fn restore(sandbox: &Sandbox, name: &str) -> Result<Exit, Failure> {
     let restoring = async { started(&Box::pin(sandbox.restore(name)).await?).await };
     let restored = terminal::waiting(&format!("waiting for {key}"), Box::pin(restoring)).await;
     restored.map_err(|error| Failure::from_sandbox(format!("cannot restore {key}"), &error))?;
-    terminal::print(&format!("{key} restored\n"));
+    terminal::print(&format!("pods/{} restored\n", key.name));
     Ok(Exit::Ok)
 }
 

@@ -13,6 +13,7 @@ mod public_registries;
 mod pulling;
 mod registry_server;
 mod small_disk;
+mod snapshots;
 mod tls;
 mod trees;
 

@@ -164,3 +164,16 @@ async fn an_image_of_an_older_agent_is_collected_only_if_it_is_known_to_be_pulle
     collect_all(&images, &server).await;
     assert_eq!(tags(&images), ["unknown"]);
 }
+
+#[tokio::test]
+async fn a_disk_that_fills_in_the_middle_of_a_snapshot_keeps_nothing_of_it() {
+    let Some(disk) = SmallDisk::mount(6) else { return };
+    let upper = tempfile::tempdir().unwrap();
+    fs::write(upper.path().join("big"), vec![b'x'; 8 * MEGABYTE]).unwrap();
+    let images = Images::open(settings(disk.path(), Registries::default())).unwrap();
+    let (mut capture, _) = super::snapshots::begin(&images, &layers()).await;
+    let full = capture.add_layer(upper.path(), None).await.unwrap_err();
+    assert!(full.to_string().contains("is full: free some space"), "{full}");
+    assert_eq!(fs::read_dir(disk.path().join("new")).unwrap().count(), 0);
+    assert!(matches!(images.begin_capture(8 << 20, None).await, Err(Error::DiskFull(_))));
+}

@@ -39,7 +39,7 @@ const PACKAGES: [&str; 9] = [
 
 /// All that can be seen of a file.
 #[derive(Debug, PartialEq, Eq)]
-struct Seen {
+pub(super) struct Seen {
     mode: u32,
     owner: (u32, u32),
     modified: i64,
@@ -144,7 +144,7 @@ fn merged(image: Image, place: PathBuf) -> BTreeMap<PathBuf, Seen> {
     std::thread::spawn(look).join().unwrap()
 }
 
-fn look(root: &Path) -> BTreeMap<PathBuf, Seen> {
+pub(super) fn look(root: &Path) -> BTreeMap<PathBuf, Seen> {
     let mut seen = BTreeMap::new();
     let mut first_paths = HashMap::new();
     let mut folders = vec![PathBuf::new()];

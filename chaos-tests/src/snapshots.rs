@@ -1,0 +1,146 @@
+//! Clients that take snapshots of containers while the leader and a node fail, and restore them afterwards.
+
+use std::{cell::RefCell, fs, time::Duration};
+
+use boss_client::{
+    Client, Sandbox,
+    sandbox::{self, Command, SnapshotOptions},
+};
+use boss_proto::{snapshots, v1};
+use bossctl::dev::shell_image;
+use futures_util::future::join_all;
+
+use crate::{
+    bossctl_run::Bossctl,
+    checkers::{
+        judged::Judged,
+        snapshots::{PROMISE, Taken, check},
+    },
+    cluster::{Cluster, PATIENCE},
+    manifests::NAMESPACE,
+    wait,
+};
+
+/// Of each pod, before the leader is killed and again before the node is.
+const SNAPSHOTS_PER_ROUND: usize = 2;
+/// For the snapshots that are on their way when the node is lost.
+const INTERRUPTED_MAX: Duration = Duration::from_secs(2);
+/// Long enough for a node to fail once to fetch a snapshot, and to try again.
+const RESTORE_MAX: Duration = Duration::from_secs(40);
+
+/// A container that sleeps, without a network, on this node.
+#[must_use]
+pub fn sleeper(name: &str, image: &str, node: &str) -> v1::Pod {
+    let mut pod = sandbox::pod(NAMESPACE, name, image, ["sleep", "600"]);
+    let spec = pod.spec.get_or_insert_default();
+    "Never".clone_into(&mut spec.containers[0].image_pull_policy);
+    spec.network = Some(v1::Network { mode: "none".to_owned(), ..Default::default() });
+    spec.node_selector.insert("kubernetes.io/hostname".to_owned(), node.to_owned());
+    spec.termination_grace_period_seconds = Some(0);
+    pod
+}
+
+/// The output of a script that has to succeed.
+pub async fn shell(sandbox: &Sandbox, script: &str) -> Result<String, String> {
+    let output = Box::pin(sandbox.run(Command::new(["sh", "-ec", script]), 1 << 16)).await;
+    let output = output.map_err(|error| error.to_string())?;
+    wait::holds(output.status.success(), String::from_utf8_lossy(&output.stderr))?;
+    Ok(String::from_utf8_lossy(&output.stdout).into_owned())
+}
+
+/// Imports the image of the examples on these nodes, or on all.
+pub async fn import_shell(cluster: &Cluster, options: &[&str]) {
+    let archive = cluster.folder().join("shell.tar");
+    fs::write(&archive, shell_image::make().expect("this machine has a shell"))
+        .expect("it is ours");
+    let import = ["image", "import", archive.to_str().expect("it is text")];
+    Bossctl::of(cluster).succeed(&[&import[..], options].concat()).await;
+}
+
+/// Needs three servers and three nodes. The first node stays down, for the caller to look at what follows.
+pub async fn restore_after_losses(cluster: &mut Cluster) -> Vec<Judged> {
+    import_shell(cluster, &[]).await;
+    let client = cluster.client(1);
+    let mut sources = Vec::new();
+    for index in 0..2 {
+        let pod = sleeper(&format!("source-{index}"), shell_image::NAME, cluster.node_name(index));
+        let source = Box::pin(Sandbox::create(&client, pod)).await.expect("it is new");
+        Box::pin(source.wait_ready(PATIENCE)).await.expect("it starts");
+        sources.push(source);
+    }
+    let all = RefCell::new(Vec::new());
+    let asked = async |count: usize| {
+        let has = async || wait::holds(all.borrow().len() >= count, "fewer were asked for");
+        wait::or_fail(wait::until("snapshots are taken", 2 * PATIENCE, has).await);
+    };
+    let faults = async {
+        asked(SNAPSHOTS_PER_ROUND * sources.len()).await;
+        let leader = cluster.leader().await;
+        cluster.kill_server(leader);
+        cluster.start_server(leader);
+        asked((2 * SNAPSHOTS_PER_ROUND + 1) * sources.len()).await;
+        let has_one = async || {
+            let is_kept = |it: &Taken| it.is_acknowledged && it.is_of_lost_node;
+            wait::holds(all.borrow().iter().any(is_kept), "none is acknowledged")
+        };
+        cluster.wait("the first node has a snapshot", has_one).await;
+        cluster.kill_node(0);
+        let more = all.borrow().len() + 1;
+        let _ = tokio::time::timeout(INTERRUPTED_MAX, asked(more)).await;
+    };
+    let takers = sources.iter().enumerate().map(|(index, it)| take_for_ever(it, index == 0, &all));
+    tokio::select! {
+        () = Box::pin(faults) => {}
+        _ = join_all(takers) => {}
+    }
+    let mut all = all.into_inner();
+    let node = cluster.node_name(2);
+    join_all(all.iter_mut().map(|taken| restore(&client, node, taken))).await;
+    vec![Judged { promise: PROMISE, verdict: check(&all) }]
+}
+
+/// Writes, takes a snapshot, and begins again. Stops at one whose outcome is unknown: it may be captured after a later write.
+async fn take_for_ever(source: &Sandbox, is_of_lost_node: bool, all: &RefCell<Vec<Taken>>) {
+    for number in 0_u32.. {
+        let name = format!("{}-{number}", source.key().name);
+        let script = format!("echo {name} > /written");
+        if wait::until("it is written", PATIENCE, async || shell(source, &script).await)
+            .await
+            .is_err()
+        {
+            break;
+        }
+        let at = all.borrow().len();
+        all.borrow_mut().push(Taken {
+            name: name.clone(),
+            written: format!("{name}\n"),
+            is_acknowledged: false,
+            is_of_lost_node,
+            restored: Err("it was not tried".to_owned()),
+        });
+        if Box::pin(source.snapshot(&name, SnapshotOptions::default())).await.is_err() {
+            break;
+        }
+        all.borrow_mut()[at].is_acknowledged = true;
+    }
+    std::future::pending().await
+}
+
+async fn restore(client: &Client, node: &str, taken: &mut Taken) {
+    let pod = sleeper(&format!("of-{}", taken.name), &snapshots::image(&taken.name), node);
+    let sandbox = Box::pin(Sandbox::create(client, pod)).await.expect("it is new");
+    let read = async || {
+        Box::pin(sandbox.wait_ready(RESTORE_MAX)).await.map_err(|error| error.to_string())?;
+        shell(&sandbox, "cat /written").await
+    };
+    let patience = if taken.is_acknowledged { RESTORE_MAX } else { INTERRUPTED_MAX };
+    taken.restored = wait::until("it is read", patience, read).await.map_err(|it| it.to_string());
+}
+
+/// The same for the search for bugs, which expects all nodes to run in the end.
+pub async fn restore_after_losses_and_heal(cluster: &mut Cluster) -> Vec<Judged> {
+    let judged = Box::pin(restore_after_losses(cluster)).await;
+    cluster.start_node(0);
+    cluster.wait_for_node(0).await;
+    judged
+}

@@ -1,0 +1,296 @@
+//! Snapshots and forks of containers on whole clusters: what they keep, where they go, and who may use them.
+#![allow(clippy::unwrap_used, reason = "its functions are parts of tests")]
+
+use std::{fs, path::PathBuf, process::Command};
+
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Cluster, PATIENCE, Spec},
+    needs,
+    process::{Exit, Process},
+    registry::{Door, LOGIN, Registry},
+    snapshots::{import_shell, restore_after_losses, shell, sleeper},
+    wait,
+};
+use boss_client::{
+    Client, Sandbox,
+    sandbox::{Error, SnapshotOptions},
+};
+use boss_proto::{snapshots::image, v1};
+use bossctl::dev::shell_image;
+use serde_json::json;
+
+/// Deletes a file of the image, and makes every kind of file.
+const CHANGES: &str = "busybox rm /bin/uname; busybox mkdir -p /work/deep; cd /work
+    echo one > file; busybox ln file deep/same; busybox ln -s /nowhere link; busybox mkfifo pipe
+    busybox chown 1234:5678 file; busybox chmod 4750 file; busybox head -c 3000000 /dev/urandom > large";
+const LOOK: &str = "test ! -e /bin/uname; cd /work; busybox stat -c '%n %F %a %u:%g %h %y' file deep deep/same link pipe
+    busybox sha256sum file large";
+
+async fn start(client: &Client, pod: v1::Pod) -> Sandbox {
+    let sandbox = Box::pin(Sandbox::create(client, pod)).await.expect("it is admitted");
+    Box::pin(sandbox.wait_ready(PATIENCE)).await.expect("it starts");
+    sandbox
+}
+
+async fn status(cluster: &Cluster, name: &str) -> v1::PodSnapshotStatus {
+    let snapshot = cluster.admin().get::<v1::PodSnapshot>("default", name).await;
+    snapshot.expect("it exists").status.unwrap_or_default()
+}
+
+async fn refusal(bossctl: &Bossctl, line: &str, said: &str) {
+    let output = bossctl.run(&line.split(' ').collect::<Vec<_>>()).await;
+    assert!(output.code != 0 && output.stderr.contains(said), "{line}: {output:?}");
+}
+
+async fn apply(bossctl: &Bossctl, manifests: &[&str]) {
+    let documents: Vec<_> =
+        manifests.iter().map(|it| format!("apiVersion: boss.dev/v1\n{it}\n")).collect();
+    let output = bossctl.run_with_input(&["apply", "-f", "-"], &documents.join("---\n")).await;
+    assert_eq!(output.code, 0, "{}", output.stderr);
+}
+
+/// The copies of the file `/work/large` in the store of a node.
+fn stored(cluster: &Cluster, node: usize) -> Vec<PathBuf> {
+    let layers =
+        fs::read_dir(cluster.state_of(node).join("images/layers")).expect("it has a store");
+    layers.flatten().map(|it| it.path().join("fs/work/large")).filter(|it| it.exists()).collect()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_container_is_saved_started_elsewhere_rolled_back_and_forked() {
+    if !needs::is_root() {
+        return;
+    }
+    let cluster = Cluster::start(Spec { nodes: 3, ..Spec::default() }).await;
+    import_shell(&cluster, &["--node", "node-1"]).await;
+    let (bossctl, client) = (Bossctl::of(&cluster), cluster.client(1));
+    let mut pod = sleeper("source", shell_image::NAME, "node-1");
+    pod.spec.get_or_insert_default().host_users = Some(false);
+    let source = start(&client, pod).await;
+    shell(&source, CHANGES).await.unwrap();
+    let before = shell(&source, LOOK).await.unwrap();
+    assert!(before.contains("file regular file 4750 1234:5678 2"), "{before}");
+
+    bossctl.succeed(&["snapshot", "create", "source", "saved"]).await;
+    let saved = status(&cluster, "saved").await;
+    assert_eq!((&*saved.phase, saved.nodes.len()), ("Ready", 2), "{saved:?}");
+    let listed = bossctl.succeed(&["get", "snapshots"]).await;
+    assert!(listed.contains("Ready") && listed.contains("2/2"), "{listed}");
+    let other = if saved.nodes.contains(&"node-2".to_owned()) { 2 } else { 1 };
+    assert_eq!((0..3).map(|node| stored(&cluster, node).len()).sum::<usize>(), 2);
+    shell(&source, "echo two > /work/file").await.expect("the source goes on");
+    bossctl.succeed(&["image", "prune", "--all", "--node", cluster.node_name(3 - other)]).await;
+
+    // Neither the snapshot nor the image was ever on this node.
+    let elsewhere =
+        start(&client, sleeper("elsewhere", &image("saved"), cluster.node_name(other))).await;
+    assert_eq!(shell(&elsewhere, LOOK).await.unwrap(), before);
+    let imported =
+        start(&client, sleeper("imported", shell_image::NAME, cluster.node_name(other))).await;
+    shell(&imported, "uname; test ! -e /work").await.unwrap();
+    let run = ["run", "--rm", "--network", "none", "--from", "saved", "--", "cat", "/work/file"];
+    assert_eq!(bossctl.succeed(&run).await, "one\n");
+
+    refusal(&bossctl, "snapshot restore source typo", "typo").await;
+    refusal(&bossctl, "snapshot create typo new", "typo").await;
+    refusal(&bossctl, "snapshot create source saved", "exists").await;
+    refusal(&bossctl, "snapshot create source new --replicas 6", "1 to 5").await;
+    refusal(&bossctl, "fork source --count 0", "1 to 1000").await;
+    assert_eq!(shell(&source, "cat /work/file").await.unwrap(), "two\n");
+    bossctl.succeed(&["snapshot", "restore", "source", "saved"]).await;
+    let source = Sandbox::get(&client, "default", "source").await.unwrap();
+    assert_eq!(shell(&source, LOOK).await.unwrap(), before);
+
+    Box::pin(forks_are_separate_and_share_one_copy(&cluster, &source)).await;
+    Box::pin(tenants_are_kept_out(&cluster)).await;
+    Box::pin(quota_and_expiry_hold(&cluster, &source)).await;
+
+    // A running pod keeps the files of a deleted snapshot, until it goes itself.
+    bossctl.succeed(&["delete", "snapshot", "saved"]).await;
+    Box::pin(source.remove(Some(0))).await.unwrap();
+    let copies = |count: usize| {
+        let all: Vec<_> = (0..3).flat_map(|node| stored(&cluster, node)).collect();
+        wait::holds(all.len() == count, format!("{all:?}"))
+    };
+    cluster.wait("only the copy in use is left", async || copies(1)).await;
+    assert_eq!(shell(&elsewhere, LOOK).await.unwrap(), before);
+    Box::pin(elsewhere.remove(Some(0))).await.unwrap();
+    cluster.wait("no copy is left", async || copies(0)).await;
+}
+
+async fn forks_are_separate_and_share_one_copy(cluster: &Cluster, source: &Sandbox) {
+    shell(source, "busybox rm -r /work/deep; busybox mkdir /work/deep; echo forked > /work/file")
+        .await
+        .unwrap();
+    let names = Bossctl::of(cluster).succeed(&["fork", "source", "--count", "3"]).await;
+    let mut forks = Vec::new();
+    for name in names.lines() {
+        let fork = Sandbox::get(&cluster.client(1), "default", name).await.unwrap();
+        let said =
+            shell(&fork, "hostname; cat /work/file; ls /work/deep; echo own > /work/file").await;
+        assert_eq!(said.unwrap(), format!("{name}\nforked\n"));
+        forks.push(fork);
+    }
+    assert_eq!((forks.len(), stored(cluster, 0).len()), (3, 1));
+    assert_eq!(shell(source, "cat /work/file").await.unwrap(), "forked\n");
+    let has = async |count: usize| {
+        let (all, _) = cluster.admin().list::<v1::PodSnapshot>("default").await.unwrap();
+        wait::holds(all.len() == count, format!("{all:?}"))
+    };
+    for fork in forks {
+        has(2).await.expect("the temporary snapshot stays for the forks");
+        Box::pin(fork.remove(Some(0))).await.unwrap();
+    }
+    cluster.wait("the temporary snapshot is gone", async || has(1).await).await;
+}
+
+async fn tenants_are_kept_out(cluster: &Cluster) {
+    let binding = |namespace: &str, role: &str| {
+        format!(
+            "kind: RoleBinding\nmetadata: {{name: eve, namespace: {namespace}}}\n\
+             roleRef: {{kind: ClusterRole, name: {role}}}\nsubjects: [{{kind: User, name: eve}}]"
+        )
+    };
+    let role = "kind: ClusterRole\nmetadata: {name: no-exec}\nrules: [{verbs: [get, create], resources: [pods]}, \
+                {verbs: [create, update], resources: [podsnapshots, podsnapshots/status]}]";
+    let (own, here) = (binding("other", "edit"), binding("default", "no-exec"));
+    apply(&Bossctl::of(cluster), &["kind: Namespace\nmetadata: {name: other}", role, &own, &here])
+        .await;
+    let eve = cluster.client_of("eve", 1);
+    let taken =
+        Box::pin(Sandbox::named(&eve, "default", "source").snapshot("hers", Default::default()))
+            .await;
+    assert!(
+        matches!(&taken, Err(Error::PermissionDenied(why)) if why.to_string().contains("exec")),
+        "{taken:?}"
+    );
+    let used =
+        Box::pin(Sandbox::create(&eve, sleeper("hers", &image("saved"), "node-1"))).await.err();
+    assert!(matches!(used, Some(Error::PermissionDenied(_))), "{used:?}");
+    let saved = cluster.admin().get::<v1::PodSnapshot>("default", "saved").await.unwrap();
+    let rewritten = cluster.user("eve").update_status(saved).await.err().expect("it is refused");
+    assert!(rewritten.message().contains("by the servers only"), "{rewritten}");
+    let (namespace, name, to) =
+        ("default".to_owned(), "saved".to_owned(), "localhost/x:1".to_owned());
+    let pushed = eve
+        .push_snapshot(v1::PushSnapshotRequest { namespace, name, image: to, ..Default::default() })
+        .await;
+    assert!(matches!(pushed, Err(boss_client::Error::Forbidden(_))), "{pushed:?}");
+
+    // In her namespace, on a node that has the snapshot, neither its name nor its digest means anything.
+    let digest = status(cluster, "saved").await.content.unwrap().digest;
+    for (name, image) in [("name", image("saved")), ("digest", format!("localhost/shell@{digest}"))]
+    {
+        let mut pod = sleeper(name, &image, "node-1");
+        "other".clone_into(&mut pod.metadata.get_or_insert_default().namespace);
+        let sandbox = Box::pin(Sandbox::create(&eve, pod)).await.unwrap();
+        let why = Box::pin(sandbox.wait_ready(PATIENCE)).await.unwrap_err();
+        let said = if name == "name" {
+            "no snapshot \"saved\" in namespace other"
+        } else {
+            "not on this node"
+        };
+        assert!(why.to_string().contains(said), "{why}");
+    }
+}
+
+async fn quota_and_expiry_hold(cluster: &Cluster, source: &Sandbox) {
+    let bossctl = Bossctl::of(cluster);
+    bossctl
+        .succeed(&["snapshot", "create", "source", "brief", "--expires", "1h", "--replicas", "1"])
+        .await;
+    assert_eq!(status(cluster, "brief").await.nodes, ["node-1"]);
+    // Each counts the three megabytes that they share.
+    let quota = "kind: ResourceQuota\nmetadata: {name: q}\nspec: {hard: {snapshots.storage: 8Mi}}";
+    apply(&bossctl, &[quota]).await;
+    refusal(&bossctl, "snapshot create source more", "quota snapshots.storage").await;
+    bossctl.succeed(&["patch", "snapshot", "brief", "-p", r#"{"spec": {"ttlSeconds": 1}}"#]).await;
+    cluster.wait_until_gone::<v1::PodSnapshot>("default", "brief").await;
+    Box::pin(source.snapshot("more", SnapshotOptions::default()))
+        .await
+        .expect("there is room again");
+    bossctl.succeed(&["delete", "snapshot", "more"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_snapshot_is_pushed_as_an_image_and_a_private_base_keeps_its_pull_check() {
+    if !needs::is_root() {
+        return;
+    }
+    let registry = Registry::start(Door::Locked).await.expect("make deps installs one");
+    let archive = registry.folder().join("shell.tar");
+    fs::write(&archive, shell_image::make().unwrap()).unwrap();
+    let base = registry
+        .push(&format!("docker-archive:{}", archive.display()), "team/shell:1")
+        .await
+        .unwrap();
+    let cluster = Cluster::prepare(Spec::default());
+    registry.be_known_to(&cluster).unwrap();
+    let cluster = cluster.bring_up().await;
+    let (member, stranger) = (Bossctl::of(&cluster), Bossctl::of(&cluster));
+    let login = json!({"auths": {registry.name(): {"username": LOGIN.0, "password": LOGIN.1}}});
+    fs::create_dir(member.home().join(".docker")).unwrap();
+    fs::write(member.home().join(".docker/config.json"), login.to_string()).unwrap();
+    let run = ["run", "--network", "none", "--stop-timeout", "0"];
+    member
+        .succeed(
+            &[&run[..], &["-d", "--name", "source", "-e", "A=b", &base, "sleep", "600"]].concat(),
+        )
+        .await;
+    let source = Sandbox::get(&cluster.client(1), "default", "source").await.unwrap();
+    shell(&source, CHANGES).await.unwrap();
+    let before = shell(&source, LOOK).await.unwrap();
+    let created = member.run(&["snapshot", "create", "source", "saved"]).await;
+    assert!(created.code == 0 && created.stderr.contains("lost with its node"), "{created:?}");
+
+    let to = format!("{}/team/saved:1", registry.name());
+    refusal(&stranger, "run --rm --network none --from saved -- true", "needs credentials").await;
+    refusal(&stranger, &format!("snapshot push saved {to}"), "needs credentials").await;
+    refusal(&member, "snapshot push saved snapshot.boss.dev/other", "not a registry").await;
+    let script = format!("test $A = b; {LOOK}");
+    let look = ["sh", "-ec", &script];
+    assert_eq!(
+        member.succeed(&[&run[..], &["--rm", "--from", "saved", "--"], &look].concat()).await,
+        before
+    );
+    let pushed = member.succeed(&["snapshot", "push", "saved", &to]).await;
+    assert!(pushed.starts_with(&format!("{to}@sha256:")), "{pushed}");
+
+    // skopeo verifies each blob, and umoci each layer's digest.
+    let (layout, bundle) = (registry.folder().join("layout"), registry.folder().join("bundle"));
+    let (layout, credentials) =
+        (format!("{}:1", layout.display()), format!("--src-creds={}:{}", LOGIN.0, LOGIN.1));
+    let mut copy = Command::new("skopeo");
+    copy.args(["copy", "--quiet", "--src-tls-verify=false", &credentials]);
+    copy.args([format!("docker://{to}"), format!("oci:{layout}")]);
+    let mut unpack = Command::new("umoci");
+    unpack.args(["unpack", "--image", &layout]).arg(&bundle);
+    for mut command in [copy, unpack] {
+        let process = Process::spawn(&mut command).expect("make deps installs it");
+        assert_eq!(process.wait(PATIENCE).await.unwrap(), Exit::Code(0), "{command:?}");
+    }
+    assert_eq!(fs::read(bundle.join("rootfs/work/deep/same")).unwrap(), b"one\n");
+    assert!(bundle.join("rootfs/bin/sh").exists() && !bundle.join("rootfs/bin/uname").exists());
+    assert_eq!(member.succeed(&[&run[..], &["--rm", &to], &look].concat()).await, before);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn acknowledged_snapshots_survive_a_leader_and_their_node_and_are_copied_again() {
+    if !needs::is_root() {
+        return;
+    }
+    let mut cluster = Cluster::start(Spec { servers: 3, nodes: 3, ..Spec::default() }).await;
+    let judged = Box::pin(restore_after_losses(&mut cluster)).await;
+    let is_copied = async || {
+        let mut nodes = status(&cluster, "source-0-0").await.nodes;
+        nodes.sort();
+        wait::holds(nodes == ["node-2", "node-3"], format!("{nodes:?}"))
+    };
+    let copied = wait::until("it has two copies again", PATIENCE, is_copied).await;
+    // Its agent thaws what it has left frozen.
+    cluster.start_node(0);
+    cluster.wait_for_node(0).await;
+    assert!(judged[0].verdict.is_valid(), "{:?}", judged[0].verdict);
+    wait::or_fail(copied);
+}

@@ -1,0 +1,236 @@
+//! Snapshots from store to store: what they keep, what a damaged or missing copy does, and who finds their blobs.
+
+use std::{
+    fs,
+    io::Cursor,
+    os::unix::fs::{MetadataExt, symlink},
+    path::{Path, PathBuf},
+};
+
+use boss_proto::v1;
+use futures_util::future::BoxFuture;
+use rustix::fs::{CWD, FileType, Mode, XattrFlags, mknodat, setxattr};
+use tempfile::TempDir;
+
+use super::{
+    layers,
+    making::{Layer, docker_archive},
+    name, open,
+    trees::look,
+};
+use crate::artifacts::*;
+
+/// Stores by their nodes' names, which are their positions.
+struct Stores<'a>(&'a [&'a Images], v1::SendBlobCall);
+
+impl Peers for Stores<'_> {
+    fn open<'a>(
+        &'a self,
+        node: &'a str,
+        digest: &'a str,
+    ) -> BoxFuture<'a, Result<Incoming, String>> {
+        Box::pin(async move {
+            let call = v1::SendBlobCall { digest: digest.to_owned(), ..self.1.clone() };
+            let store = self.0[node.parse::<usize>().unwrap()];
+            let outgoing = store.outgoing(&call).await.map_err(|error| error.to_string())?;
+            let (to, from) = tokio::io::duplex(16 << 20);
+            // As on a network, the receiver gets what was sent before an error.
+            let _ = outgoing.send(to).await;
+            Ok(Box::new(from) as Incoming)
+        })
+    }
+}
+
+async fn fetch(into: &Images, content: &v1::ImageContent, from: &[&Images]) -> Result<Held, Error> {
+    let resolved = v1::ResolvedImage {
+        snapshot_uid: "uid".to_owned(),
+        content: Some(content.clone()),
+        nodes: (0..from.len()).map(|at| at.to_string()).collect(),
+        ..Default::default()
+    };
+    let call = v1::SendBlobCall { snapshot_uid: "uid".to_owned(), ..Default::default() };
+    into.fetch_snapshot(&resolved, &Stores(from, call)).await
+}
+
+/// Begins a snapshot above an image of these layers.
+pub(super) async fn begin(images: &Images, base: &[Layer]) -> (Capture, Origin) {
+    let imported = images.import(Cursor::new(docker_archive("app:1", base)), &[]).await.unwrap();
+    let origin = Origin {
+        snapshot_uid: "uid".to_owned(),
+        provider: "test".to_owned(),
+        image_name: "app:1".to_owned(),
+        image: imported[0].digest.clone(),
+        container: v1::Container::default(),
+    };
+    (images.begin_capture(0, None).await.unwrap(), origin)
+}
+
+/// A store with a snapshot of `upper`.
+async fn store_with(dir: &Path, upper: &Path, base: &[Layer]) -> (Images, v1::ImageContent) {
+    let images = open(&dir.join("first"));
+    let (mut capture, origin) = begin(&images, base).await;
+    capture.add_layer(upper, None).await.unwrap();
+    let content = capture.complete(origin).await.unwrap();
+    (images, content)
+}
+
+fn upper_with_file() -> (TempDir, PathBuf) {
+    let dir = tempfile::tempdir().unwrap();
+    let upper = dir.path().join("upper");
+    fs::create_dir(&upper).unwrap();
+    fs::write(upper.join("file"), "secret").unwrap();
+    (dir, upper)
+}
+
+#[tokio::test]
+async fn a_layer_arrives_on_another_node_as_overlayfs_has_written_it() {
+    if !rustix::process::geteuid().is_root() {
+        return boss_base::skip::missing("only root writes the attributes of overlayfs");
+    }
+    let (dir, upper) = upper_with_file();
+    let deep = upper.join("d".repeat(200)).join("line\nbreak");
+    fs::create_dir_all(&deep).unwrap();
+    fs::write(deep.join("empty"), "").unwrap();
+    fs::hard_link(deep.join("empty"), upper.join("same")).unwrap();
+    symlink("/".repeat(300), upper.join("link")).unwrap();
+    std::os::unix::fs::chown(upper.join("file"), Some(3_000_000), Some(7)).unwrap();
+    mknodat(CWD, upper.join("gone"), FileType::CharacterDevice, Mode::empty(), 0).unwrap();
+    setxattr(&deep, "trusted.overlay.opaque", b"y", XattrFlags::empty()).unwrap();
+    setxattr(upper.join("file"), "user.note", b"a\n\0b", XattrFlags::empty()).unwrap();
+    // Two layers have no archive: one with a replaced entry, and the one derived for the link.
+    let twice = Layer::new().file("a", b"old", 0o644).file("a", b"new!", 0o644);
+    let base = [twice, Layer::new().hard_link("b", "a")];
+    let (first, content) = store_with(dir.path(), &upper, &base).await;
+
+    let second = open(&dir.path().join("second"));
+    drop(fetch(&second, &content, &[&first]).await.unwrap());
+    let third = open(&dir.path().join("third"));
+    let held = fetch(&third, &content, &[&second]).await.unwrap();
+    let (mut ours, mut theirs) = (look(held.layers.last().unwrap()), look(&upper));
+    // A whiteout has no time of its own.
+    let gone = [ours.remove(Path::new("gone")), theirs.remove(Path::new("gone"))];
+    assert!(gone.iter().all(Option::is_some));
+    assert_eq!(ours, theirs);
+    let [copied, own] =
+        [held.layers.last().unwrap(), &upper].map(|it| it.join("file").metadata().unwrap());
+    assert_eq!(copied.mtime_nsec(), own.mtime_nsec());
+    assert_eq!(fs::read(held.layers[0].join("a")).unwrap(), b"new!");
+    assert_eq!(fs::read(held.layers[2].join("b")).unwrap(), b"new!");
+}
+
+#[tokio::test]
+async fn owners_and_capabilities_are_those_inside_the_user_namespace() {
+    if !rustix::process::geteuid().is_root() {
+        return boss_base::skip::missing("only root gives files to other users");
+    }
+    const FIRST: u32 = 0x4000_0000;
+    let (dir, upper) = upper_with_file();
+    std::os::unix::fs::chown(upper.join("file"), Some(FIRST + 5), Some(9)).unwrap();
+    let mut capability = vec![1_u8, 0, 0, 3, 0, 4];
+    capability.resize(20, 0);
+    capability.extend(FIRST.to_le_bytes());
+    setxattr(upper.join("file"), "security.capability", &capability, XattrFlags::empty()).unwrap();
+    let images = open(&dir.path().join("store"));
+    let (mut capture, origin) = begin(&images, &layers()).await;
+    capture.add_layer(&upper, Some(FIRST)).await.unwrap();
+    capture.complete(origin).await.unwrap();
+    let file = images.snapshot("uid").unwrap().0.layers[2].join("file");
+    assert_eq!(file.metadata().map(|it| (it.uid(), it.gid())).unwrap(), (5, 65_534));
+    let mut value = [0_u8; 64];
+    let length = rustix::fs::getxattr(&file, "security.capability", &mut value[..]).unwrap();
+    assert_eq!((length, &value[..6]), (20, &[1, 0, 0, 2, 0, 4][..]));
+}
+
+#[tokio::test]
+async fn a_damaged_copy_is_refused_by_both_ends_and_replaced_from_another_node() {
+    let (dir, upper) = upper_with_file();
+    let (first, content) = store_with(dir.path(), &upper, &layers()).await;
+    let [second, third] = ["second", "third"].map(|name| open(&dir.path().join(name)));
+    drop(fetch(&second, &content, &[&first]).await.unwrap());
+    fs::write(first.snapshot("uid").unwrap().0.layers[2].join("file"), "rotten").unwrap();
+
+    let refused = fetch(&third, &content, &[&first]).await.unwrap_err().to_string();
+    assert!(refused.contains("damaged") && refused.contains("take a new snapshot"), "{refused}");
+    assert!(first.intact_snapshot_uids().await.unwrap().is_empty());
+    for (into, from) in [(&third, &[&first, &second][..]), (&first, &[&third][..])] {
+        let held = fetch(into, &content, from).await.unwrap();
+        assert_eq!(fs::read(held.layers[2].join("file")).unwrap(), b"secret");
+    }
+}
+
+#[tokio::test]
+async fn no_image_reaches_the_blobs_of_a_snapshot_and_only_its_deletion_removes_them() {
+    let (dir, upper) = upper_with_file();
+    let (images, content) = store_with(dir.path(), &upper, &layers()).await;
+    let layer: Digest = content.layers[2].digest.parse().unwrap();
+    // This is how pulls and imports decide that they have a layer already.
+    assert_eq!(images.layers().size_bytes(&layer), None);
+    let call = v1::SendBlobCall {
+        image: "app:1".to_owned(),
+        digest: layer.to_string(),
+        ..Default::default()
+    };
+    assert!(images.outgoing(&call).await.is_err());
+    assert!(images.remove(&content.digest).await.is_err());
+    images.prune().await.unwrap();
+    assert!(images.list().is_empty() && !images.has(&name("app:1")));
+
+    let images = open(&dir.path().join("first"));
+    let review = |deleted: &[&str]| v1::SnapshotReview {
+        deleted: deleted.iter().map(|it| (*it).to_owned()).collect(),
+        unassigned: vec!["uid".to_owned()],
+    };
+    images.remove_snapshots(review(&[])).await.unwrap();
+    let (held, _) = images.snapshot("uid").expect("it was used a moment ago");
+    images.remove_snapshots(review(&["uid"])).await.unwrap();
+    assert!(held.layers.iter().all(|layer| layer.exists()));
+    drop(held);
+    images.remove_snapshots(review(&["uid"])).await.unwrap();
+    assert_eq!(fs::read_dir(dir.path().join("first/layers")).unwrap().count(), 0);
+}
+
+#[tokio::test]
+async fn files_travel_with_their_holes_and_are_refused_on_another_cpu_or_version() {
+    let dir = tempfile::tempdir().unwrap();
+    let [first, second] = ["first", "second"].map(|name| open(&dir.path().join(name)));
+    let staged = first.staging_path();
+    fs::write(&staged, "kernel").unwrap();
+    let kernel = first.add_blob(staged).await.unwrap();
+    assert_eq!(kernel.digest, digest_of(b"kernel"));
+    let (mut capture, origin) = begin(&first, &layers()).await;
+    fs::File::create(capture.file("memory")).unwrap().set_len(8 << 20).unwrap();
+    capture.add_stored("kernel", kernel.digest.clone());
+    capture.require("7.2", vec!["avx2".to_owned()]);
+    let content = capture.complete(origin).await.unwrap();
+    assert_eq!(boss_proto::snapshots::own_bytes(&content), 8 << 20);
+
+    let held = fetch(&second, &content, &[&first]).await.unwrap();
+    let saved = held.saved.as_ref().unwrap();
+    let memory = saved.files["memory"].path.metadata().unwrap();
+    assert_eq!((held.layers.len(), memory.len(), memory.blocks()), (2, 8 << 20, 0));
+    assert!(
+        second.blob(&kernel.digest).is_some()
+            && second.blob(&saved.files["memory"].digest).is_none()
+    );
+    let avx2 = ["avx2".to_owned()];
+    saved.check("7.2", &avx2).unwrap();
+    let other = v1::ImageContent { architecture: "s390x".to_owned(), ..content };
+    for (refused, said) in [
+        (saved.check("8.0", &avx2), "has 8.0"),
+        (saved.check("7.2", &[]), "(avx2)"),
+        (check_architecture(&other), "s390x"),
+    ] {
+        let why = refused.unwrap_err().to_string();
+        assert!(why.contains(said) && why.contains("nodeSelector"), "{why}");
+    }
+}
+
+#[tokio::test]
+async fn what_no_image_can_hold_is_refused_with_its_path() {
+    let (dir, upper) = upper_with_file();
+    fs::write(upper.join(".wh.file"), "").unwrap();
+    let images = open(&dir.path().join("store"));
+    let refused = begin(&images, &layers()).await.0.add_layer(&upper, None).await.unwrap_err();
+    assert!(refused.to_string().contains("\"/.wh.file\": images reserve"), "{refused}");
+    assert_eq!(fs::read_dir(dir.path().join("store/new")).unwrap().count(), 0);
+}
