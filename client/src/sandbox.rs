@@ -23,6 +23,7 @@ mod commands;
 mod error;
 mod failure;
 mod file_operations;
+mod file_relay;
 mod files;
 mod lifecycle;
 mod lifetime;

@@ -6,7 +6,10 @@ use boss_chaos_tests::{
     manifests::{self, NAMESPACE},
     needs, wait,
 };
-use boss_client::{Query, Sandbox, sandbox::Command};
+use boss_client::{
+    Query, Sandbox,
+    sandbox::{Command, Error},
+};
 use boss_proto::{kind::Kind, v1};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -104,6 +107,11 @@ async fn commands_files_and_ports_work(near: &Cluster, sandbox: &Sandbox) {
     assert_eq!(bossctl.succeed(&["logs", POD]).await, "started\n");
     assert_eq!(bossctl.run(&["exec", POD, "--", "sh", "-c", "exit 7"]).await.code, 7);
     sandbox.write_file("/note", b"from near").await.expect("it takes files");
+    let files = sandbox.files();
+    files.write("/other", "12345").await.expect("it takes file operations");
+    assert_eq!(files.stat("/other").await.expect("it is there").size, 5);
+    let missing = files.stat("/absent").await;
+    assert!(matches!(missing, Err(Error::FileNotFound(_))), "{missing:?}");
     let mut port = sandbox.dial(8080).await.expect("it listens");
     port.write_all(b"GET /note HTTP/1.0\r\n\r\n").await.expect("it is open");
     let mut answer = String::new();

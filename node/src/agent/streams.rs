@@ -108,7 +108,7 @@ fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Stri
 
 fn work_of(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, String> {
     let v1::StreamStart { purpose, pod_uid, request } = start;
-    let Parts { index, images, claims, usage: history, tasks, .. } = parts.clone();
+    let Parts { index, images, claims, usage: history, .. } = parts.clone();
     match &*purpose {
         Logs::NAME => {
             let request = read(request)?;

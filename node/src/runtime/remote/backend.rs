@@ -2,19 +2,24 @@
 
 use std::{future::pending, net::SocketAddr, time::Duration};
 
-use boss_base::archive::{Place, Totals};
+use boss_base::{
+    archive::{Place, Totals},
+    tasks::{OnExit, Tasks},
+};
 use boss_client::{
     Client, Sandbox,
     sandbox::{Command, Error, Event, ExitStatus, Process, Terminal},
 };
 use boss_guest::{
     process::{Control, Input, Io, Output},
-    protocol::{Exec, Exit, Failure, FailureKind, Usage},
+    protocol::{CHUNK_BYTES, Exec, Exit, Failure, FailureKind, Usage},
     server::{Backend, Connection},
 };
 use boss_proto::v1;
+use bytes::Bytes;
 use futures_util::stream;
 use nix::libc;
+use prost::Message;
 use tokio::sync::mpsc;
 
 /// Usage is answered at once if the remote node was asked within this time before.
@@ -107,6 +112,16 @@ impl Backend for RemoteBackend {
             sent = Box::pin(upload.send(archive)) => sent.map_err(failure),
             Some(()) = is_broken.recv() => Err(Failure::new(FailureKind::Other, "the archive broke off")),
         }
+    }
+
+    async fn files(&self, request: Bytes) -> Result<Connection, Failure> {
+        let start = v1::FileStart::decode(request);
+        let start = start.map_err(|error| Failure::new(FailureKind::Other, error.to_string()))?;
+        let (ours, theirs) = tokio::io::duplex(CHUNK_BYTES);
+        let sandbox = self.sandbox.clone();
+        let relay = async move { sandbox.relay_file_operation(start, ours).await };
+        Tasks::new().spawn("file operation", OnExit::Log, relay);
+        Ok(Box::new(theirs))
     }
 
     async fn usage(&self) -> Result<Usage, Failure> {

@@ -1,0 +1,78 @@
+//! Passes a file operation on to a sandbox, for a node that stands in for it in another cluster.
+
+use std::future::pending;
+
+use boss_proto::{
+    commands::{SANDBOX_ERROR, frame},
+    v1::{
+        self, file_request::Body as Said, file_response::Body as Answer, files_client::FilesClient,
+    },
+};
+use futures_util::StreamExt;
+use prost::Message;
+use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
+
+use super::Sandbox;
+use crate::{Error as Api, conversation::Conversation};
+
+impl Sandbox {
+    /// Performs the operation here, whichever pod it names. `socket` carries its further requests and its responses as frames,
+    /// as a guest's does; the end of its input ends the operation.
+    #[doc(hidden)]
+    pub async fn relay_file_operation(
+        &self,
+        start: v1::FileStart,
+        socket: impl AsyncRead + AsyncWrite,
+    ) {
+        let (reader, mut writer) = tokio::io::split(socket);
+        if let Err(error) = Box::pin(self.relay(start, reader, &mut writer)).await {
+            let reason =
+                Some(&*error.detail().reason).filter(|it| !it.is_empty()).unwrap_or(SANDBOX_ERROR);
+            let failure =
+                v1::SandboxFailure { reason: reason.to_owned(), message: error.to_string() };
+            let response = v1::FileResponse { body: Some(Answer::Failure(failure)) };
+            let _ = writer.write_all(&frame(&response)).await;
+        }
+    }
+
+    async fn relay(
+        &self,
+        start: v1::FileStart,
+        reader: impl AsyncRead + Unpin,
+        writer: &mut (impl AsyncWrite + Unpin),
+    ) -> Result<(), Api> {
+        let start = v1::FileStart { target: Some(self.target()), ..start };
+        let first = v1::FileRequest { body: Some(Said::Start(start)) };
+        let send = |connection, request| async move {
+            FilesClient::new(connection).operate(request).await
+        };
+        let Conversation { said, mut answers } = self.client.converse(first, send).await?;
+        let requests = async {
+            let mut frames = FramedRead::new(reader, LengthDelimitedCodec::new());
+            while let Some(Ok(bytes)) = frames.next().await
+                && let Ok(request) = v1::FileRequest::decode(bytes.freeze())
+            {
+                let is_last = matches!(request.body, Some(Said::End(_)));
+                if said.send(request).await.is_err() || is_last {
+                    // The response is still to come.
+                    pending::<()>().await;
+                }
+            }
+        };
+        let responses = async {
+            while let Some(response) =
+                answers.message().await.map_err(|it| Api::from_status(&it))?
+            {
+                if writer.write_all(&frame(&response)).await.is_err() {
+                    break;
+                }
+            }
+            Ok(())
+        };
+        tokio::select! {
+            () = requests => Ok(()),
+            ended = responses => ended,
+        }
+    }
+}
