@@ -60,6 +60,7 @@ mod login;
 mod network_policies;
 mod networks;
 mod proxy;
+mod python;
 mod remote;
 mod renewals;
 mod revoked_servers;

@@ -1,0 +1,132 @@
+//! The Python SDK from its built wheel, and `bossctl mcp` with the published client.
+
+use std::{fs, path::PathBuf};
+
+use boss_chaos_tests::{
+    binaries,
+    bossctl_run::Bossctl,
+    cluster::{Cluster, Spec},
+    kubernetes_clients::Clients,
+    manifests, wait,
+};
+use bossctl::dev::shell_image;
+
+use crate::containers;
+
+const IMAGE: &str = "localhost/shell:latest";
+
+fn source(path: &str) -> String {
+    manifests::examples().join("../..").join(path).display().to_string()
+}
+
+fn python(cluster: &Cluster, mut variables: Vec<(&'static str, PathBuf)>) -> Bossctl {
+    variables.push(("PYTHONDONTWRITEBYTECODE", "1".into()));
+    Bossctl::of(cluster).of_program(Clients::path("python"), variables)
+}
+
+/// Python imports the wheel as it is, so a file that is missing from it fails the test.
+async fn with_sdk(cluster: &Cluster, mut variables: Vec<(&'static str, PathBuf)>) -> Bossctl {
+    const BUILD: &str = "import os, sys, hatchling.build as b; os.chdir(sys.argv[1]); print(b.build_wheel(sys.argv[2]))";
+    let (project, directory) = (source("python"), cluster.folder().display().to_string());
+    let wheel = python(cluster, Vec::new()).succeed(&["-c", BUILD, &project, &directory]).await;
+    variables.push(("PYTHONPATH", cluster.folder().join(wheel.trim())));
+    python(cluster, variables)
+}
+
+async fn cluster_with_proxy() -> (Cluster, String) {
+    let mut cluster = Cluster::prepare(Spec::default());
+    shell_image::lay_down(cluster.layout()).expect("this machine has a shell");
+    let proxy = cluster.enable_proxy("")[0].to_string();
+    (cluster.bring_up().await, proxy)
+}
+
+async fn wait_for_no_pods(cluster: &Cluster) {
+    let bossctl = Bossctl::of(cluster);
+    let none = async || {
+        let left = bossctl.succeed(&["get", "pods", "-o", "name"]).await;
+        wait::holds(left.is_empty(), left)
+    };
+    cluster.wait("no pod is left", none).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sdk_passes_its_tests() {
+    if !Clients::are_installed() {
+        return;
+    }
+    let (cluster, proxy) = cluster_with_proxy().await;
+    let token = cluster.token("admin", &["system:admins"]);
+    let variables = vec![("PROXY_ADDRESS", proxy.into()), ("ADMIN_TOKEN", token.into())];
+    with_sdk(&cluster, variables).await.succeed(&[source("python/tests/test_sdk.py")]).await;
+    wait_for_no_pods(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_examples_run() {
+    if !Clients::are_installed() {
+        return;
+    }
+    let cluster = containers::cluster(Spec::default()).await;
+    let python = with_sdk(&cluster, Vec::new()).await;
+    let examples = [
+        ("hello", "42\nexit code 3\n"),
+        ("stream", "step 1\nstep 2\nstep 3\nfinished\n"),
+        ("fork", "prepared, attempt 0\nprepared, attempt 1\nprepared, attempt 2\nprepared\n"),
+        ("pool", "hello ann\n"),
+        ("evaluate", "180 passed, 20 failed\n"),
+    ];
+    assert_eq!(fs::read_dir(source("python/examples")).unwrap().count(), examples.len());
+    for (name, expected) in examples {
+        let example = source(&format!("python/examples/{name}.py"));
+        assert_eq!(python.succeed(&[example.as_str(), IMAGE]).await, expected, "{name}");
+    }
+    wait_for_no_pods(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_sdk_does_everything_once_while_servers_and_the_agent_are_killed() {
+    if !Clients::are_installed() {
+        return;
+    }
+    let mut cluster = containers::cluster(Spec { servers: 3, ..Spec::default() }).await;
+    let python = with_sdk(&cluster, Vec::new()).await;
+    let running = python.start(&[source("python/tests/failover.py")], None);
+    let goes_on = async |cluster: &Cluster| {
+        let rounds = || running.stdout().lines().count();
+        let wanted = rounds() + 2;
+        let more = async || wait::holds(rounds() >= wanted, running.stderr());
+        cluster.wait("the program makes two more rounds", more).await;
+    };
+    goes_on(&cluster).await;
+    // Each in turn, so that both the leader and the program's own server are among them.
+    for id in cluster.server_ids() {
+        cluster.kill_server(id);
+        goes_on(&cluster).await;
+        cluster.start_server(id);
+        cluster.wait_for_server(id).await;
+    }
+    cluster.kill_node(0);
+    cluster.start_node(0);
+    goes_on(&cluster).await;
+    fs::write(python.home().join("stop"), "").unwrap();
+    let output = running.end().await;
+    assert_eq!(output.code, 0, "{}", output.stderr);
+    wait_for_no_pods(&cluster).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_published_mcp_client_uses_every_tool() {
+    if !Clients::are_installed() {
+        return;
+    }
+    let (cluster, _) = cluster_with_proxy().await;
+    let bossctl = binaries::find("bossctl").unwrap().display().to_string();
+    let script = source("chaos-tests/tests/system/python/mcp_tools.py");
+    let kept = python(&cluster, Vec::new()).succeed(&[script.as_str(), &bossctl, IMAGE]).await;
+    let bossctl = Bossctl::of(&cluster);
+    let only_kept = async || {
+        let left = bossctl.succeed(&["get", "pods", "-o", "name"]).await;
+        wait::holds(left == format!("pods/{kept}"), left)
+    };
+    cluster.wait("the session's sandboxes have ended with it", only_kept).await;
+}

@@ -1,0 +1,54 @@
+"""Sandboxes on a Boss cluster. See docs/python.md."""
+
+from ._blocking import Client, Command, Files, Sandbox
+from ._client import AsyncClient, SandboxClass
+from ._commands import AsyncCommand, Output, Result
+from ._config import Config
+from ._errors import (
+    ApiError,
+    BossError,
+    CommandFailed,
+    CommandTimeout,
+    ConfigError,
+    FileError,
+    InfrastructureError,
+    NoSuchFile,
+    NotFound,
+    NotStarted,
+    OutputLost,
+    PermissionDenied,
+    Unavailable,
+)
+from ._files import AsyncFiles, FileInfo
+from ._options import Options
+from ._sandbox import AsyncSandbox
+
+__all__ = [
+    "ApiError",
+    "AsyncClient",
+    "AsyncCommand",
+    "AsyncFiles",
+    "AsyncSandbox",
+    "BossError",
+    "Client",
+    "Command",
+    "CommandFailed",
+    "CommandTimeout",
+    "Config",
+    "ConfigError",
+    "FileError",
+    "FileInfo",
+    "Files",
+    "InfrastructureError",
+    "NoSuchFile",
+    "NotFound",
+    "NotStarted",
+    "Options",
+    "Output",
+    "OutputLost",
+    "PermissionDenied",
+    "Result",
+    "Sandbox",
+    "SandboxClass",
+    "Unavailable",
+]

@@ -1,0 +1,231 @@
+"""The synchronous API. It runs the asynchronous one on an event loop in a thread of its own."""
+
+import asyncio
+import atexit
+import builtins
+import contextlib
+import functools
+import os
+import threading
+from collections.abc import Callable, Coroutine
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
+
+from . import _client
+from ._client import AsyncClient
+from ._commands import AsyncCommand, Output
+from ._config import Config
+from ._errors import BossError
+from ._files import AsyncFiles
+from ._options import Options
+from ._sandbox import AsyncSandbox
+
+A = TypeVar("A")
+T = TypeVar("T")
+P = ParamSpec("P")
+
+_CLEANUP_SECONDS = 5
+
+
+class _Runner:
+    _lock = threading.Lock()
+    _instance: "_Runner | None" = None
+
+    def __init__(self) -> None:
+        self.loop, self.pid = asyncio.new_event_loop(), os.getpid()
+        self.thread = threading.Thread(target=self.loop.run_forever, name="boss-sdk", daemon=True)
+        self.thread.start()
+        atexit.register(self._stop)
+
+    @classmethod
+    def get(cls) -> "_Runner":
+        with cls._lock:
+            cls._instance = cls._instance or cls()
+            return cls._instance
+
+    def _stop(self) -> None:
+        """gRPC's own threads must end before the interpreter does."""
+        if self.pid == os.getpid():
+            if client := _client._defaults.pop(self.loop, None):
+                _block(client.close())
+            self.loop.call_soon_threadsafe(self.loop.stop)
+            self.thread.join(_CLEANUP_SECONDS)
+
+
+def _block(work: Coroutine[Any, Any, T]) -> T:
+    runner, ended = _Runner.get(), threading.Event()
+    # Either would wait forever.
+    if runner.pid != os.getpid() or threading.current_thread() is runner.thread:
+        work.close()
+        raise BossError("the SDK cannot be called from on_output, or after os.fork(): use threads, or 'spawn'")
+
+    async def until_ended() -> T:
+        try:
+            return await work
+        finally:
+            ended.set()
+
+    future = asyncio.run_coroutine_threadsafe(until_ended(), runner.loop)
+    try:
+        return future.result()
+    except BaseException:
+        # After Ctrl-C, the call still kills its command or deletes its pods.
+        future.cancel()
+        ended.wait(_CLEANUP_SECONDS)
+        raise
+
+
+class _Wrapper(Generic[A]):
+    _inner: A
+
+    @classmethod
+    def _of(cls, inner: A) -> Self:
+        new = object.__new__(cls)
+        new._inner = inner
+        return new
+
+    def __repr__(self) -> str:
+        return repr(self._inner)
+
+
+def _blocking(method: Callable[Concatenate[A, P], Coroutine[Any, Any, T]]) -> Callable[Concatenate[Any, P], T]:
+    @functools.wraps(method)
+    def call(self: _Wrapper[A], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        return _block(method(self._inner, *args, **kwargs))
+
+    return call
+
+
+class Client(_Wrapper[AsyncClient]):
+    """A connection to a cluster. Threads may share it."""
+
+    def __init__(self, config: Config | None = None, *, namespace: str | None = None, patience: float = 60) -> None:
+        self._inner = AsyncClient(config, namespace=namespace, patience=patience)
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    close = _blocking(AsyncClient.close)
+    classes = _blocking(AsyncClient.classes)
+    delete_pool = _blocking(AsyncClient.delete_pool)
+    delete_snapshot = _blocking(AsyncClient.delete_snapshot)
+
+
+def _unwrap(client: Client | None) -> AsyncClient | None:
+    return client._inner if client else None
+
+
+class Files(_Wrapper[AsyncFiles]):
+    """The files of one sandbox."""
+
+    read = _blocking(AsyncFiles.read)
+    read_text = _blocking(AsyncFiles.read_text)
+    write = _blocking(AsyncFiles.write)
+    upload = _blocking(AsyncFiles.upload)
+    download = _blocking(AsyncFiles.download)
+    stat = _blocking(AsyncFiles.stat)
+    list = _blocking(AsyncFiles.list)
+    mkdir = _blocking(AsyncFiles.mkdir)
+    move = _blocking(AsyncFiles.move)
+    remove = _blocking(AsyncFiles.remove)
+
+
+class Command(_Wrapper[AsyncCommand]):
+    """A command in a sandbox. Iterating over it yields its output as it is written."""
+
+    @property
+    def id(self) -> str:
+        return self._inner.id
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> Output:
+        with contextlib.suppress(StopAsyncIteration):
+            return _block(self._inner.__anext__())
+        raise StopIteration
+
+    write = _blocking(AsyncCommand.write)
+    close_stdin = _blocking(AsyncCommand.close_stdin)
+    kill = _blocking(AsyncCommand.kill)
+    wait = _blocking(AsyncCommand.wait)
+
+
+def _starting(
+    method: Callable[Concatenate[AsyncSandbox, P], Coroutine[Any, Any, AsyncCommand]],
+) -> Callable[Concatenate[Any, P], Command]:
+    @functools.wraps(method)
+    def call(self: "Sandbox", /, *args: P.args, **kwargs: P.kwargs) -> Command:
+        return Command._of(_block(method(self._inner, *args, **kwargs)))
+
+    return call
+
+
+class Sandbox(_Wrapper[AsyncSandbox]):
+    """Creates or claims a sandbox, and waits until it runs. Leaving its `with` block deletes it."""
+
+    def __init__(self, image: str | None = None, *, client: Client | None = None, **options: Unpack[Options]) -> None:
+        self._inner = _block(AsyncSandbox.create(image, client=_unwrap(client), **options))
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.delete()
+
+    @classmethod
+    def create_many(
+        cls, count: int, image: str | None = None, *, client: Client | None = None, **options: Unpack[Options]
+    ) -> builtins.list[Self]:
+        """Up to 1,000 sandboxes: all of them, or none."""
+        return [cls._of(it) for it in _block(AsyncSandbox.create_many(count, image, client=_unwrap(client), **options))]
+
+    @classmethod
+    def get(cls, name: str, *, client: Client | None = None) -> Self:
+        """A pod that exists, whoever created it."""
+        return cls._of(_block(AsyncSandbox.get(name, client=_unwrap(client))))
+
+    @classmethod
+    def list(cls, selector: str, *, client: Client | None = None) -> builtins.list[Self]:
+        """The pods that a label selector such as `team=a` matches, except those that are being deleted."""
+        return [cls._of(it) for it in _block(AsyncSandbox.list(selector, client=_unwrap(client)))]
+
+    @staticmethod
+    def create_pool(
+        name: str, size: int, image: str | None = None, /, *, client: Client | None = None, **options: Unpack[Options]
+    ) -> None:
+        """Creates a SandboxPool that keeps `size` such sandboxes ready, and waits until it does."""
+        _block(AsyncSandbox.create_pool(name, size, image, client=_unwrap(client), **options))
+
+    @property
+    def name(self) -> str:
+        return self._inner.name
+
+    @property
+    def warm(self) -> bool:
+        """Whether it was ready in a pool."""
+        return self._inner.warm
+
+    @property
+    def files(self) -> Files:
+        return Files._of(self._inner.files)
+
+    def command(self, id: str) -> Command:
+        """A command that was started earlier, with its output from the beginning."""
+        return Command._of(self._inner.command(id))
+
+    def fork(self, count: int = 1) -> builtins.list[Self]:
+        """Running copies with this sandbox's files: all of them, or none. They outlive it."""
+        return [self._of(it) for it in _block(self._inner.fork(count))]
+
+    run = _blocking(AsyncSandbox.run)
+    start = _starting(AsyncSandbox.start)
+    url = _blocking(AsyncSandbox.url)
+    connect = _blocking(AsyncSandbox.connect)
+    snapshot = _blocking(AsyncSandbox.snapshot)
+    restore = _blocking(AsyncSandbox.restore)
+    set_expiry = _blocking(AsyncSandbox.set_expiry)
+    manifest = _blocking(AsyncSandbox.manifest)
+    delete = _blocking(AsyncSandbox.delete)

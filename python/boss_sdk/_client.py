@@ -1,0 +1,160 @@
+"""A connection to a cluster, and the few registry calls that sandboxes need."""
+
+import asyncio
+import json
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Self
+
+from . import _schema
+from ._config import Config
+from ._errors import ApiError, NotFound, PermissionDenied
+from ._transport import Transport, receive
+
+_BODIES = {"Pod": "pod", "PodSnapshot": "pod_snapshot", "SandboxPool": "sandbox_pool"}
+_WATCH_DELETED = 3
+
+
+@dataclass(frozen=True)
+class SandboxClass:
+    """A row of `bossctl get sandboxclasses`. `unavailable` counts the other nodes by their reason."""
+
+    name: str
+    provider: str
+    isolation: str
+    nodes_available: int
+    start_ms: float
+    unavailable: Mapping[str, int]
+
+
+class AsyncClient:
+    """Belongs to one event loop. A call fails after `patience` seconds without a server that answers."""
+
+    def __init__(self, config: Config | None = None, *, namespace: str | None = None, patience: float = 60) -> None:
+        config = config or Config.load()
+        self.namespace = namespace or config.namespace
+        self._transport = Transport(config, patience)
+        self._network: str | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Closes the connections. Sandboxes keep running."""
+        await self._transport.close()
+
+    async def classes(self) -> list[SandboxClass]:
+        """Where each class of sandbox can run now."""
+        listed = await self._transport.read("SandboxClasses/List")
+        return [
+            SandboxClass(
+                getattr(it, "class"),
+                it.provider,
+                it.isolation,
+                it.nodes_available,
+                it.start_ms,
+                {why.reason: why.count for why in it.unavailable},
+            )
+            for it in listed.items
+        ]
+
+    async def delete_pool(self, name: str) -> None:
+        """Claimed sandboxes keep running."""
+        await self._delete("SandboxPool", name)
+
+    async def delete_snapshot(self, name: str) -> None:
+        """A snapshot that does not exist is no error."""
+        await self._delete("PodSnapshot", name)
+
+    async def _default_network(self) -> str:
+        """As for `bossctl run`: a network, unless no node can provide one."""
+        if self._network is None:
+            try:
+                nodes = (await self._transport.read("Registry/List", kind="Node", limit=100)).items
+            except PermissionDenied:
+                nodes = []
+            providers = [it for node in nodes for it in node.node.status.runtime_capabilities.providers]
+            self._network = "nat" if not providers or any("nat" in it.network_modes for it in providers) else "none"
+        return self._network
+
+    def _key(self, kind: str, name: str) -> dict[str, str]:
+        return {"kind": kind, "namespace": self.namespace, "name": name}
+
+    async def _get(self, kind: str, name: str, patience: float | None = None) -> Any:
+        response = await self._transport.read("Registry/Get", patience, key=self._key(kind, name))
+        return getattr(response.object, _BODIES[kind])
+
+    async def _create(self, new: Any) -> Any:
+        body = _BODIES[new.DESCRIPTOR.name]
+        new.metadata.namespace = self.namespace
+        response = await self._transport.write("Registry/Create", object={body: new}, field_manager="boss-sdk")
+        return getattr(response.object, body)
+
+    async def _patch(self, known: Any, patch: Mapping[str, Any]) -> Any:
+        kind = known.DESCRIPTOR.name
+        response = await self._transport.write(
+            "Registry/Patch",
+            key=self._key(kind, known.metadata.name),
+            merge_patch=json.dumps(patch).encode(),
+            preconditions={"uid": known.metadata.uid},
+            field_manager="boss-sdk",
+        )
+        return getattr(response.object, _BODIES[kind])
+
+    async def _delete(self, kind: str, name: str, uid: str = "") -> None:
+        try:
+            await self._transport.write("Registry/Delete", key=self._key(kind, name), preconditions={"uid": uid or None})
+        except ApiError as error:
+            # The uid is the only precondition.
+            if error.reason not in ("NOT_FOUND", "CONFLICT"):
+                raise
+
+    async def _until(self, known: Any, is_there: Callable[[Any], bool]) -> Any:
+        """The first version of an object that `is_there` accepts; None if it is deleted before."""
+        kind, name, uid = known.DESCRIPTOR.name, known.metadata.name, known.metadata.uid
+        revision = known.metadata.resource_version
+
+        async def attempt() -> Any:
+            request = _schema.message("WatchRequest", **self._key(kind, name), from_revision=revision)
+            call = self._transport.open("unary_stream", "Registry/Watch", request)
+            try:
+                while True:
+                    event = (await receive(call)).event
+                    found = getattr(event.object, _BODIES[kind])
+                    if event.type and (event.type == _WATCH_DELETED or found.metadata.uid != uid):
+                        return None
+                    if event.type and is_there(found):
+                        return found
+            finally:
+                call.cancel()
+
+        while not is_there(known):
+            try:
+                return await self._transport.retry(attempt)
+            except ApiError as error:
+                if error.reason != "EXPIRED":
+                    raise
+            try:
+                response = await self._transport.read("Registry/Get", key=self._key(kind, name))
+            except NotFound:
+                return None
+            known, revision = getattr(response.object, _BODIES[kind]), response.revision
+            if known.metadata.uid != uid:
+                return None
+        return known
+
+
+_defaults: dict[asyncio.AbstractEventLoop, AsyncClient] = {}
+
+
+def default() -> AsyncClient:
+    """The running loop's client for callers who pass none."""
+    for closed in [loop for loop in list(_defaults) if loop.is_closed()]:
+        _defaults.pop(closed, None)
+    loop = asyncio.get_running_loop()
+    if loop not in _defaults:
+        _defaults[loop] = AsyncClient()
+    return _defaults[loop]

@@ -1,0 +1,193 @@
+"""Commands. The node keeps their records and output, so a lost connection neither ends nor repeats one."""
+
+import asyncio
+import contextlib
+import math
+import os
+import secrets
+import signal
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Any, Self
+
+from . import _options, _schema
+from ._errors import ApiError, BossError, CommandFailed, CommandTimeout, InfrastructureError, OutputLost
+from ._pod import Pod
+from ._transport import ATTEMPT_SECONDS, receive
+
+OUTPUT_BYTES_MAX = 64 << 20
+_INPUT_BYTES = 128 << 10
+
+
+@dataclass(frozen=True)
+class Output:
+    """A piece of output. It can end within a line or a character."""
+
+    data: bytes
+    is_stderr: bool
+
+
+@dataclass(frozen=True)
+class Result:
+    """How a command ended. `exit_code` is as a shell reports it."""
+
+    exit_code: int
+    stdout_bytes: bytes
+    stderr_bytes: bytes
+
+    @property
+    def stdout(self) -> str:
+        return self.stdout_bytes.decode(errors="replace")
+
+    @property
+    def stderr(self) -> str:
+        return self.stderr_bytes.decode(errors="replace")
+
+
+def specify(
+    command: str | Sequence[str],
+    env: Mapping[str, str] | None,
+    cwd: str,
+    user: str,
+    timeout: _options.Duration | None,
+    stdin: bool,
+) -> Any:
+    return _schema.message(
+        "CommandSpec",
+        args=["sh", "-c", command] if isinstance(command, str) else command,
+        env=[f"{name}={value}" for name, value in (env or {}).items()],
+        working_dir=cwd,
+        user=user,
+        stdin=stdin,
+        timeout_ms=0 if timeout is None else math.ceil(_options.seconds(timeout) * 1000),
+    )
+
+
+class AsyncCommand:
+    """A command in a sandbox. Iterating over it yields its output as it is written."""
+
+    def __init__(self, pod: Pod, id: str | None = None, spec: Any = None) -> None:
+        self.id = id or os.urandom(12).hex()
+        self._pod, self._unstarted = pod, spec
+        self._offset = 0
+        self._call: Any = None
+        self._finished: Any = None
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> Output:
+        while self._finished is None:
+            response = await self._pod.retry(self._receive)
+            if response.HasField("finished"):
+                self._finished = response.finished
+                self._hang_up()
+                self._skip_to(response.finished.output_bytes)
+            elif response.HasField("output"):
+                output = response.output
+                self._skip_to(output.offset)
+                if data := output.data[self._offset - output.offset :]:
+                    self._offset += len(data)
+                    return Output(data, output.is_stderr)
+        raise StopAsyncIteration
+
+    async def write(self, data: bytes | str) -> None:
+        """Needs `stdin=True`."""
+        data = data.encode() if isinstance(data, str) else data
+        for start in range(0, len(data), _INPUT_BYTES):
+            await self._control(input=data[start : start + _INPUT_BYTES])
+
+    async def close_stdin(self) -> None:
+        await self._control(close_input=True)
+
+    async def kill(self, signal: int = signal.SIGKILL) -> None:
+        """Signals the process group. A command that has finished is no error."""
+        try:
+            await self._control(signal=signal)
+        except ApiError as error:
+            if error.reason != "COMMAND_FINISHED":
+                raise
+
+    async def wait(
+        self,
+        *,
+        check: bool = False,
+        on_output: Callable[[Output], object] | None = None,
+        limit: int = OUTPUT_BYTES_MAX,
+    ) -> Result:
+        """The result, with the output that has not been read yet: at most `limit` bytes."""
+        stdout, stderr = bytearray(), bytearray()
+        async for output in self:
+            (stderr if output.is_stderr else stdout).extend(output.data)
+            if len(stdout) + len(stderr) > limit:
+                self._hang_up()
+                raise OutputLost(f"the output exceeds {limit} bytes: iterate over the command instead", "TOO_LARGE")
+            if on_output:
+                on_output(output)
+        record = self._finished
+        state = _schema.enum_name(record, "state")
+        if state == "NOT_STARTED":
+            stderr.extend(record.message.encode())
+        result = Result(record.exit_code, bytes(stdout), bytes(stderr))
+        if state == "TIMED_OUT":
+            raise CommandTimeout(f"the command was killed after {record.spec.timeout_ms / 1000:g} s", result)
+        if state == "OUT_OF_MEMORY":
+            raise InfrastructureError("the command was killed at the sandbox's memory limit", "OutOfMemory")
+        if state not in ("EXITED", "NOT_STARTED") or not record.HasField("exit_code"):
+            error = InfrastructureError(record.message or "the sandbox stopped while the command ran", "Interrupted")
+            await self._pod.explain(error)
+            raise error
+        if check and result.exit_code:
+            raise CommandFailed(f"the command exited with {result.exit_code}: {result.stderr[-1000:].strip()}", result)
+        return result
+
+    async def _start(self) -> None:
+        await self._pod.retry(self._receive)
+
+    async def _feed(self, data: bytes | str) -> None:
+        try:
+            await self.write(data)
+            await self.close_stdin()
+        except ApiError as error:
+            # A command need not read its input.
+            if error.reason not in ("COMMAND_FINISHED", "INPUT_CLOSED"):
+                raise
+
+    async def _abandon(self) -> None:
+        self._hang_up()
+        if self._finished is None:
+            with contextlib.suppress(BossError, TimeoutError):
+                await asyncio.wait_for(self.kill(), 2)
+
+    async def _receive(self) -> Any:
+        if self._call is None:
+            named = {"target": self._pod.target, "id": self.id}
+            if self._unstarted is None:
+                request = _schema.message("FollowCommandRequest", **named, offset=self._offset)
+                self._call = self._pod.open("unary_stream", "Commands/Follow", request)
+            else:
+                request = _schema.message("StartCommandRequest", **named, spec=self._unstarted, follow=True)
+                self._call = self._pod.open("unary_stream", "Commands/Start", request)
+        try:
+            response = await receive(self._call)
+        except BaseException:
+            self._hang_up()
+            raise
+        self._unstarted = None
+        return response
+
+    def _skip_to(self, offset: int) -> None:
+        if (lost := offset - self._offset) > 0:
+            self._offset = offset
+            self._hang_up()
+            raise OutputLost(f"{lost} bytes of the output are no longer kept; reading again continues after them")
+
+    def _hang_up(self) -> None:
+        if self._call is not None:
+            self._call.cancel()
+            self._call = None
+
+    async def _control(self, **fields: Any) -> None:
+        named = {"target": self._pod.target, "id": self.id, "request_id": secrets.randbits(64) | 1}
+        request = _schema.message("ControlCommandRequest", **named, **fields)
+        await self._pod.retry(lambda: self._pod.open("unary_unary", "Commands/Control", request, timeout=ATTEMPT_SECONDS))

@@ -1,0 +1,68 @@
+"""Exceptions, by what the caller does next. An exit code is no exception unless the caller asks for one."""
+
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from ._commands import Result
+
+
+class BossError(Exception):
+    """The base class. `reason` is for programs, the message for people."""
+
+    def __init__(self, message: str, reason: str = "") -> None:
+        super().__init__(message)
+        self.reason = reason
+
+
+class ConfigError(BossError):
+    """There is no usable context or service account."""
+
+
+class ApiError(BossError):
+    """The cluster refused the request. Repeating it unchanged does not help."""
+
+    field = ""
+
+
+class NotFound(ApiError):
+    """The object does not exist."""
+
+
+class PermissionDenied(ApiError):
+    """The caller is not authenticated, lacks a permission, or is over a quota."""
+
+
+class FileError(ApiError):
+    """An operation on a file in the sandbox failed."""
+
+
+class NoSuchFile(FileError):
+    """The path does not exist in the sandbox."""
+
+
+class InfrastructureError(BossError):
+    """The sandbox has ended or is out of reach. The result of its program is unknown."""
+
+
+class Unavailable(InfrastructureError):
+    """No server, or the sandbox's node, answered in time. A request that was sent may have taken effect."""
+
+
+class NotStarted(InfrastructureError):
+    """The sandbox did not start, and was deleted."""
+
+
+class OutputLost(BossError):
+    """A part of a command's output is no longer kept, or exceeds the caller's limit."""
+
+
+class CommandFailed(BossError):
+    """A command that ran with `check=True` exited with a code other than 0."""
+
+    def __init__(self, message: str, result: "Result") -> None:
+        super().__init__(message)
+        self.result = result
+
+
+class CommandTimeout(CommandFailed):
+    """A command was killed after its timeout. `result` has its output until then."""

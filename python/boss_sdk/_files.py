@@ -1,0 +1,126 @@
+"""Files in a sandbox. They need no program in its image."""
+
+import io
+import os
+from collections.abc import Callable
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any, BinaryIO
+
+from . import _schema
+from ._errors import FileError
+from ._pod import Pod
+from ._transport import receive, send
+
+CHUNK_BYTES = 64 << 10
+
+
+@dataclass(frozen=True)
+class FileInfo:
+    """`type` is file, directory, symlink or other."""
+
+    path: str
+    type: str
+    size: int
+    mode: int
+    modified: datetime
+
+
+class AsyncFiles:
+    """The files of one sandbox."""
+
+    def __init__(self, pod: Pod) -> None:
+        self._pod = pod
+
+    async def read(self, path: str) -> bytes:
+        content = io.BytesIO()
+        await self._read(path, content)
+        return content.getvalue()
+
+    async def read_text(self, path: str) -> str:
+        return (await self.read(path)).decode()
+
+    async def write(self, path: str, data: bytes | str, *, mode: int | None = None) -> None:
+        """Replaces the file, and creates its directory."""
+        await self._write(path, io.BytesIO(data.encode() if isinstance(data, str) else data), mode)
+
+    async def upload(self, local: str | os.PathLike[str], path: str) -> None:
+        """Streams one file into the sandbox, with its permissions."""
+        with open(local, "rb") as source:  # noqa: ASYNC230
+            await self._write(path, source, os.fstat(source.fileno()).st_mode & 0o777)
+
+    async def download(self, path: str, local: str | os.PathLike[str]) -> None:
+        """Streams one file out of the sandbox."""
+        # A wrong path must not empty the local file.
+        await self.stat(path)
+        with open(local, "wb") as destination:  # noqa: ASYNC230
+            await self._read(path, destination)
+
+    async def stat(self, path: str) -> FileInfo:
+        return (await self._pod.retry(lambda: self._operate("STAT", path)))[0]
+
+    async def list(self, path: str, *, depth: int = 1) -> list[FileInfo]:
+        return await self._pod.retry(lambda: self._operate("LIST", path, depth=depth))
+
+    async def mkdir(self, path: str) -> None:
+        """With its parents. A directory that exists is no error."""
+        try:
+            await self._pod.retry(lambda: self._operate("MAKE_DIRECTORY", path))
+        except FileError as error:
+            if error.reason != "FILE_EXISTS" or (await self.stat(path)).type != "directory":
+                raise
+
+    async def move(self, path: str, destination: str) -> None:
+        await self._once("MOVE", path, destination=destination)
+
+    async def remove(self, path: str, *, recursive: bool = False) -> None:
+        await self._once("REMOVE", path, recursive=recursive)
+
+    async def _once(self, operation: str, path: str, **fields: Any) -> None:
+        """For what is not safe to repeat. The first call finds a server that reaches the node."""
+        await self.stat(path)
+        await self._pod.retry(lambda: self._operate(operation, path, **fields), patience=0)
+
+    async def _read(self, path: str, destination: BinaryIO) -> None:
+        async def attempt() -> None:
+            # From the beginning, because the file may have been replaced.
+            destination.seek(0)
+            destination.truncate()
+            await self._operate("READ", path, on_data=destination.write)
+
+        await self._pod.retry(attempt)
+
+    async def _write(self, path: str, source: BinaryIO, mode: int | None) -> None:
+        await self._pod.retry(lambda: self._operate("WRITE", path, source=source, mode=mode))
+
+    async def _operate(
+        self,
+        operation: str,
+        path: str,
+        source: BinaryIO | None = None,
+        on_data: Callable[[bytes], object] | None = None,
+        **fields: Any,
+    ) -> "_Infos":
+        start = {"target": self._pod.target, "operation": operation, "path": path, **fields}
+        call, infos = self._pod.open("stream_stream", "Files/Operate"), []
+        try:
+            is_open = await send(call, _schema.message("FileRequest", start=start))
+            if source is not None:
+                source.seek(0)
+                while is_open and (data := source.read(CHUNK_BYTES)):
+                    is_open = await send(call, _schema.message("FileRequest", data=data))
+                await send(call, _schema.message("FileRequest", end={}))
+            while not (response := await receive(call)).HasField("end"):
+                if response.HasField("info"):
+                    it = response.info
+                    modified = datetime.fromtimestamp(it.modified_seconds, UTC)
+                    infos.append(FileInfo(it.path, _schema.enum_name(it, "type").lower(), it.size, it.mode, modified))
+                elif on_data:
+                    on_data(response.data)
+        finally:
+            call.cancel()
+        return infos
+
+
+# In the class, `list` is a method.
+_Infos = list[FileInfo]

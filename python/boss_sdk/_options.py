@@ -1,0 +1,139 @@
+"""Turns what a caller asks for into a pod. Pure."""
+
+import math
+import os
+import re
+from collections.abc import Mapping, Sequence
+from datetime import timedelta
+from typing import Any, TypedDict
+
+from . import _schema
+
+Duration = str | float | timedelta
+
+FORKED_FROM = "boss.dev/forked-from"
+SNAPSHOT_REGISTRY = "snapshot.boss.dev/"
+_UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
+_PART = r"(\d+(?:\.\d+)?)(ms|s|m|h|d)"
+_HOSTNAME = "kubernetes.io/hostname"
+_OF_CLAIM = {"pool", "env", "labels", "expires", "idle", "start_timeout"}
+
+
+class Options(TypedDict, total=False):
+    """The keyword arguments of a new sandbox. docs/python.md describes them."""
+
+    pool: str
+    snapshot: str
+    name: str
+    command: Sequence[str]
+    env: Mapping[str, str]
+    labels: Mapping[str, str]
+    expires: Duration | None
+    idle: Duration
+    cpu: str | float
+    memory: str
+    network: str
+    egress: Sequence[str]
+    sandbox_class: str
+    runtime: str
+    isolation: str
+    spec: Mapping[str, Any]
+    start_timeout: Duration
+
+
+def seconds(duration: Duration) -> float:
+    if isinstance(duration, timedelta):
+        value = duration.total_seconds()
+    elif not isinstance(duration, str):
+        value = duration
+    elif re.fullmatch(f"(?:{_PART})+", duration):
+        value = sum(float(number) * _UNITS[unit] for number, unit in re.findall(_PART, duration))
+    else:
+        raise ValueError(f"{duration!r} is not a duration, such as '90s' or '1h30m'")
+    if not 0 < value < math.inf:
+        raise ValueError(f"a duration must be positive, not {duration!r}")
+    return value
+
+
+def whole_seconds(duration: Duration) -> int:
+    return math.ceil(seconds(duration))
+
+
+def unique(base: str) -> str:
+    return f"{base[:46].rstrip('-')}-{os.urandom(6).hex()}"
+
+
+def check(image: str | None, options: Options) -> None:
+    """No option is ever ignored."""
+    if unknown := options.keys() - Options.__annotations__.keys():
+        raise TypeError(f"unknown option {min(unknown)!r}")
+    if (image is not None) + ("pool" in options) + ("snapshot" in options) != 1:
+        raise ValueError("name exactly one of an image, pool= and snapshot=")
+    if "pool" in options and (fixed := options.keys() - _OF_CLAIM):
+        raise ValueError(f"{min(fixed)}= cannot be used with pool=: the pool's template decides it")
+    if isinstance(options.get("egress"), str) or isinstance(options.get("command"), str):
+        raise TypeError("egress= and command= take a list")
+
+
+def overrides(options: Options) -> Any:
+    """What a claim may set, too."""
+    template = _schema.message("PodTemplateSpec", metadata={"labels": options.get("labels")})
+    template.spec.exec_env.update(options.get("env", {}))
+    if (expires := options.get("expires", "1h")) is not None:
+        template.spec.expiry.after_seconds = whole_seconds(expires)
+    if "idle" in options:
+        template.spec.idle.after_seconds = whole_seconds(options["idle"])
+    return template
+
+
+def template(image: str | None, options: Options, default_network: str) -> Any:
+    new = overrides(options)
+    spec = new.spec
+    spec.sandbox_class = options.get("sandbox_class", "")
+    spec.runtime_class_name = options.get("runtime", "")
+    spec.isolation = options.get("isolation", "")
+    spec.restart_policy, spec.termination_grace_period_seconds = "Never", 0
+    spec.automount_service_account_token = False
+    spec.network.egress.extend(options.get("egress", ()))
+    # To the cluster, an empty list means no restriction.
+    by_egress = ("nat" if options["egress"] else "none") if "egress" in options else default_network
+    spec.network.mode = options.get("network", by_egress)
+    if "egress" in options and not options["egress"] and spec.network.mode != "none":
+        raise ValueError("an empty egress= allows nothing, which needs network='none'")
+    main = spec.containers.add(name="main", image_pull_policy="IfNotPresent")
+    main.image = SNAPSHOT_REGISTRY + options["snapshot"] if image is None else image
+    main.command.extend(options.get("command", ["sleep", "2147483647"]))
+    # Sandboxes wait most of the time, so they reserve little.
+    if "cpu" in options:
+        main.resources.limits.cpu, main.resources.requests.cpu = str(options["cpu"]), "1m"
+    if "memory" in options:
+        main.resources.limits.memory, main.resources.requests.memory = options["memory"], "4Mi"
+    _schema.merge(dict(options.get("spec", {})), spec)
+    return new
+
+
+def fork_of(source: Any) -> Any:
+    """A copy without what belongs to the source alone. It has no name yet."""
+    fork = _schema.message("Pod", spec=source.spec)
+    # A workload would take a pod with its labels for one of its own.
+    if not any(owner.controller for owner in source.metadata.owner_references):
+        fork.metadata.labels.update({k: v for k, v in source.metadata.labels.items() if not k.startswith("boss.dev/")})
+    fork.metadata.labels[FORKED_FROM] = source.metadata.name
+    spec = fork.spec
+    for field in ("node_name", "run_state", "hostname", "priority"):
+        spec.ClearField(field)
+    if spec.recovery.reset:
+        spec.recovery.reset = False
+    if spec.expiry.after_seconds:
+        spec.expiry.ClearField("expires_at")
+    for container in () if spec.host_network else spec.containers:
+        for port in container.ports:
+            port.host_port, port.host_ip = 0, ""
+    # On the source's node, forks share its copy of the files. The source's own preference is replaced.
+    preferred = spec.affinity.preferred
+    for term in list(preferred):
+        if term.weight == 1 and all(it.key == _HOSTNAME for it in term.preference.match_expressions):
+            preferred.remove(term)
+    here = {"key": _HOSTNAME, "operator": "In", "values": [source.spec.node_name]}
+    preferred.add(weight=1, preference={"match_expressions": [here]})
+    return fork

@@ -1,0 +1,287 @@
+"""The asynchronous sandbox, which the synchronous one wraps."""
+
+import asyncio
+import builtins
+import contextlib
+import copy
+import socket
+import time
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from datetime import UTC, datetime
+from typing import Any, Self, TypeVar, Unpack
+
+from google.protobuf import json_format
+
+from . import _client, _commands, _options, _ports, _schema, _snapshots
+from ._client import AsyncClient
+from ._commands import AsyncCommand, Output, Result
+from ._errors import ApiError, BossError, NotStarted, Unavailable
+from ._files import AsyncFiles
+from ._options import Duration, Options
+from ._pod import Pod, is_ready
+
+T = TypeVar("T")
+
+_COUNT_MAX = 1000
+_AT_ONCE = 32
+# Includes the pull of an image.
+_START_TIMEOUT = "10m"
+# The snapshot of a fork whose client dies is deleted after this time.
+_FORK_TTL_SECONDS = 900
+
+
+class AsyncSandbox:
+    """A running pod. Leaving its `async with` block deletes it."""
+
+    def __init__(self, client: AsyncClient, pod: Any, warm: bool = False) -> None:
+        self._pod = Pod(client, pod)
+        self.name: str = pod.metadata.name
+        self.warm = warm
+        self.files = AsyncFiles(self._pod)
+
+    def __repr__(self) -> str:
+        return f"<sandbox {self.name}>"
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.delete()
+
+    @classmethod
+    async def create(cls, image: str | None = None, *, client: AsyncClient | None = None, **options: Unpack[Options]) -> Self:
+        """Creates or claims a sandbox, and waits until it runs."""
+        return (await cls.create_many(1, image, client=client, **options))[0]
+
+    @classmethod
+    async def create_many(
+        cls, count: int, image: str | None = None, *, client: AsyncClient | None = None, **options: Unpack[Options]
+    ) -> builtins.list[Self]:
+        """Up to 1,000 sandboxes: all of them, or none."""
+        _options.check(image, options)
+        _check_count(count)
+        client, timeout = client or _client.default(), _options.seconds(options.get("start_timeout", _START_TIMEOUT))
+        if "pool" in options:
+            return await cls._claim(client, count, options, timeout)
+        if "name" in options and count > 1:
+            raise ValueError("name= names one sandbox: use labels= for many")
+        template = _options.template(image, options, await client._default_network())
+        pod = _schema.message("Pod", metadata=template.metadata, spec=template.spec)
+        return await cls._launch(client, pod, count, "sandbox", timeout, options.get("name"))
+
+    @classmethod
+    async def get(cls, name: str, *, client: AsyncClient | None = None) -> Self:
+        """A pod that exists, whoever created it."""
+        client = client or _client.default()
+        return cls(client, await client._get("Pod", name))
+
+    @classmethod
+    async def list(cls, selector: str, *, client: AsyncClient | None = None) -> builtins.list[Self]:
+        """The pods that a label selector such as `team=a` matches, except those that are being deleted."""
+        client, found, token = client or _client.default(), [], b""
+        query = {"kind": "Pod", "namespace": client.namespace, "label_selector": selector, "limit": 500}
+        while True:
+            page = await client._transport.read("Registry/List", **query, page_token=token)
+            found += [cls(client, it.pod) for it in page.items if not it.pod.metadata.HasField("deletion_timestamp")]
+            if not (token := page.next_page_token):
+                return found
+
+    @staticmethod
+    async def create_pool(
+        name: str, size: int, image: str | None = None, /, *, client: AsyncClient | None = None, **options: Unpack[Options]
+    ) -> None:
+        """Creates a SandboxPool that keeps `size` such sandboxes ready, and waits until it does."""
+        _options.check(image, options)
+        if of_claim := options.keys() & {"pool", "name", "expires", "idle"}:
+            raise ValueError(f"{min(of_claim)}= cannot be used for a pool")
+        client, timeout = client or _client.default(), _options.seconds(options.get("start_timeout", _START_TIMEOUT))
+        template = _options.template(image, {**options, "expires": None}, await client._default_network())
+        spec = {"template": template, "buffer": size}
+        pool = await client._create(_schema.message("SandboxPool", metadata={"name": name}, spec=spec))
+        try:
+            await asyncio.wait_for(client._until(pool, lambda it: it.status.ready >= size), timeout)
+        except TimeoutError:
+            await client._delete("SandboxPool", name, pool.metadata.uid)
+            raise NotStarted(f"pool {name} is not ready after {timeout:g} s", "TIMEOUT") from None
+
+    async def run(
+        self,
+        command: str | Sequence[str],
+        *,
+        env: Mapping[str, str] | None = None,
+        cwd: str = "",
+        user: str = "",
+        input: bytes | str | None = None,
+        timeout: Duration | None = None,
+        check: bool = False,
+        on_output: Callable[[Output], object] | None = None,
+        limit: int = _commands.OUTPUT_BYTES_MAX,
+    ) -> Result:
+        """Runs a command to its end, once. A string is run by `sh -c`. An interrupted call kills the command."""
+        running = AsyncCommand(self._pod, spec=_commands.specify(command, env, cwd, user, timeout, input is not None))
+        try:
+            await running._start()
+            waiting = running.wait(check=check, on_output=on_output, limit=limit)
+            if input is None:
+                return await waiting
+            tasks = asyncio.create_task(waiting), asyncio.create_task(running._feed(input))
+            try:
+                return (await asyncio.gather(*tasks))[0]
+            finally:
+                for task in tasks:
+                    task.cancel()
+        except BaseException:
+            await running._abandon()
+            raise
+
+    async def start(
+        self,
+        command: str | Sequence[str],
+        *,
+        env: Mapping[str, str] | None = None,
+        cwd: str = "",
+        user: str = "",
+        stdin: bool = False,
+        timeout: Duration | None = None,
+    ) -> AsyncCommand:
+        """Starts a command that keeps running without this program."""
+        running = AsyncCommand(self._pod, spec=_commands.specify(command, env, cwd, user, timeout, stdin))
+        await running._start()
+        # Output that nobody reads would occupy the connection.
+        running._hang_up()
+        return running
+
+    def command(self, id: str) -> AsyncCommand:
+        """A command that was started earlier, with its output from the beginning."""
+        return AsyncCommand(self._pod, id)
+
+    async def url(self, port: int, *, expires: Duration = "1h") -> str:
+        """A URL of the cluster's proxy. Anyone who has it can reach this port until it expires."""
+        return await _ports.url(self._pod, port, _options.whole_seconds(expires))
+
+    async def connect(self, port: int) -> socket.socket:
+        """A socket that is connected to a TCP port of the sandbox."""
+        return await _ports.connect(self._pod, port)
+
+    async def snapshot(self, name: str | None = None, *, expires: Duration | None = None) -> str:
+        """Saves the files, and the memory of a VM. Returns the name, for `snapshot=`, when its copies are on disk."""
+        name, ttl = name or _options.unique(self.name), None if expires is None else _options.whole_seconds(expires)
+        await _snapshots.take(self._pod, name, ("Ready",), {}, ttl_seconds=ttl)
+        return name
+
+    async def restore(self, snapshot: str) -> None:
+        """Rolls the sandbox back. It keeps its name; its commands end."""
+        pod, client = self._pod, self._pod.client
+        container = (await client._get("PodSnapshot", snapshot)).spec.container
+        containers = [json_format.MessageToDict(it) for it in (await pod.refresh()).spec.containers]
+        next((it for it in containers if it["name"] == container), containers[0])["image"] = _options.SNAPSHOT_REGISTRY + snapshot
+        await pod.patch({"spec": {"containers": containers, "recovery": {"reset": True}}})
+        await client._until(pod.known, lambda _: False)
+        pod.known = await client._get("Pod", self.name)
+        await pod.until(is_ready)
+
+    async def fork(self, count: int = 1) -> builtins.list[Self]:
+        """Running copies with this sandbox's files: all of them, or none. They outlive it."""
+        _check_count(count)
+        client, taken = self._pod.client, []
+        fork = _options.fork_of(await self._pod.refresh())
+        try:
+            for container in fork.spec.containers:
+                name, labels = _options.unique(self.name), {_options.FORKED_FROM: self.name}
+                spec = {"container": container.name, "ttl_seconds": _FORK_TTL_SECONDS}
+                taken.append(await _snapshots.take(self._pod, name, ("Captured", "Ready"), labels, **spec))
+                container.image = _options.SNAPSHOT_REGISTRY + name
+            return await self._launch(client, fork, count, self.name, _options.seconds(_START_TIMEOUT))
+        finally:
+            # From now on only the forks keep the snapshots. If this fails, they expire later.
+            for snapshot in taken:
+                with contextlib.suppress(BossError):
+                    await client._patch(snapshot, {"spec": {"ttlSeconds": 0}})
+
+    async def set_expiry(self, expires: Duration) -> None:
+        """The sandbox expires this long from now, by this machine's clock."""
+        at = datetime.fromtimestamp(time.time() + _options.seconds(expires), UTC)
+        await self._pod.patch({"spec": {"expiry": {"expiresAt": at.isoformat().replace("+00:00", "Z")}}})
+
+    async def manifest(self) -> dict[str, Any]:
+        """The pod as the cluster has it now, with its status."""
+        return json_format.MessageToDict(await self._pod.refresh())
+
+    async def delete(self) -> None:
+        """Does not wait for the node. A sandbox that is gone already is no error."""
+        await self._pod.client._delete("Pod", self.name, self._pod.known.metadata.uid)
+
+    @classmethod
+    async def _launch(
+        cls, client: AsyncClient, template: Any, count: int, base: str, timeout: float, name: str | None = None
+    ) -> builtins.list[Self]:
+        uids: dict[str, str] = {}
+
+        async def create(chosen: str) -> Self:
+            pod = copy.deepcopy(template)
+            pod.metadata.name = chosen
+            try:
+                created = await client._create(pod)
+            except (Unavailable, asyncio.CancelledError):
+                # It may exist. A name that the caller chose could be another pod's.
+                uids.update({} if name else {chosen: ""})
+                raise
+            uids[chosen] = created.metadata.uid
+            return cls(client, created)
+
+        async with _all_or_none(client, uids, timeout):
+            sandboxes: builtins.list[Self] = await _each(create, [name or _options.unique(base) for _ in range(count)])
+            await _each(lambda it: it._pod.until(is_ready), sandboxes)
+        return sandboxes
+
+    @classmethod
+    async def _claim(cls, client: AsyncClient, count: int, options: Options, timeout: float) -> builtins.list[Self]:
+        request = {"namespace": client.namespace, "pool": options["pool"], "count": count}
+        claimed = await client._transport.write("Pools/Claim", **request, overrides=_options.overrides(options))
+
+        async def ready(it: Any) -> Self:
+            sandbox = cls(client, await client._get("Pod", it.name), it.warm)
+            await sandbox._pod.until(is_ready)
+            return sandbox
+
+        async with _all_or_none(client, {it.name: it.uid for it in claimed.pods}, timeout):
+            if len(claimed.pods) < count:
+                raise ApiError(f"only {len(claimed.pods)} of {count} can be claimed: {claimed.shortfall}", "POOL_EXHAUSTED")
+            return await _each(ready, claimed.pods)
+
+
+def _check_count(count: int) -> None:
+    if not 1 <= count <= _COUNT_MAX:
+        raise ValueError(f"one call makes 1 to {_COUNT_MAX} sandboxes, not {count}")
+
+
+async def _each(work: Callable[[Any], Awaitable[T]], items: Iterable[Any]) -> list[T]:
+    """Some at a time. After a failure nothing new begins, and what has begun is finished."""
+    slots, failures = asyncio.Semaphore(_AT_ONCE), list[Exception]()
+
+    async def one(item: Any) -> Any:
+        async with slots:
+            try:
+                return None if failures else await work(item)
+            except Exception as error:  # noqa: BLE001
+                failures.append(error)
+
+    results = await asyncio.gather(*map(one, items))
+    if failures:
+        raise failures[0]
+    return results
+
+
+@contextlib.asynccontextmanager
+async def _all_or_none(client: AsyncClient, uids: dict[str, str], timeout: float) -> AsyncIterator[None]:
+    """Deletes the pods if the block fails, is cancelled or takes too long."""
+    try:
+        async with asyncio.timeout(timeout):
+            yield
+    except BaseException as error:
+        # Those that cannot be deleted expire.
+        with contextlib.suppress(BossError):
+            await _each(lambda it: client._delete("Pod", *it), uids.items())
+        if isinstance(error, TimeoutError):
+            raise NotStarted(f"the sandbox is not ready after {timeout:g} s", "TIMEOUT") from None
+        raise

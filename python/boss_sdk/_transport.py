@@ -1,0 +1,177 @@
+"""One call over many attempts: which server, how long, again or not."""
+
+import asyncio
+import os
+import random
+import time
+import warnings
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+
+import grpc
+
+from . import _schema
+from ._config import Config
+from ._errors import ApiError, BossError, ConfigError, FileError, NoSuchFile, NotFound, PermissionDenied, Unavailable
+
+T = TypeVar("T")
+
+ATTEMPT_SECONDS = 10.0
+# Servers remember request ids for a limited number of revisions, so an id must name a recent one.
+_REVISION_SECONDS = 10.0
+_CHANNEL = [
+    # Every server's certificate has this name, whatever its address.
+    ("grpc.ssl_target_name_override", "boss-server"),
+    ("grpc.enable_http_proxy", 0),
+    ("grpc.enable_retries", 0),
+    ("grpc.initial_reconnect_backoff_ms", 100),
+    ("grpc.max_reconnect_backoff_ms", 1000),
+    ("grpc.keepalive_time_ms", 10_000),
+    ("grpc.keepalive_timeout_ms", 10_000),
+    ("grpc.http2.ping_timeout_ms", 10_000),
+    ("grpc.http2.max_pings_without_data", 0),
+    ("grpc.max_receive_message_length", 64 << 20),
+]
+_TRANSIENT = {"NOT_LEADER", "UNAVAILABLE", "TIMEOUT", "INPUT_FULL"}
+_BROKEN = {"UNAVAILABLE", "DEADLINE_EXCEEDED", "CANCELLED", "UNKNOWN", "INTERNAL"}
+_FILES = {"FILE_EXISTS", "FILE_ERROR", "FILE_PERMISSION_DENIED", "NO_SPACE"}
+_DIRECTORIES = {"IS_A_DIRECTORY", "NOT_A_DIRECTORY", "DIRECTORY_NOT_EMPTY"}
+_CLASSES: dict[str, type[ApiError]] = {
+    "NOT_FOUND": NotFound,
+    "FORBIDDEN": PermissionDenied,
+    "UNAUTHENTICATED": PermissionDenied,
+    "CREDENTIALS_REVOKED": PermissionDenied,
+    "FILE_NOT_FOUND": NoSuchFile,
+    **dict.fromkeys(_FILES | _DIRECTORIES, FileError),
+}
+# A server looks up a request id before it gives these answers, so they are certain after a lost attempt too.
+_CERTAIN = {"CONFLICT", "NOT_FOUND", "ALREADY_EXISTS"}
+
+
+def translate(error: Any) -> BossError:
+    """The exception for a gRPC status. Only `Unavailable` is worth another attempt."""
+    info = _schema.message("ErrorInfo")
+    for name, value in error.trailing_metadata() or ():
+        if name == "boss-error-bin":
+            info.ParseFromString(value)
+    text = "; ".join(filter(None, [error.details(), info.hint]))
+    reason = info.reason or error.code().name
+    is_overload = reason == "RESOURCE_EXHAUSTED" and info.retryable
+    if reason in _TRANSIENT or is_overload or (not info.reason and reason in _BROKEN):
+        return Unavailable(text, reason)
+    refusal = _CLASSES.get(reason, ApiError)(text, reason)
+    refusal.field = info.field
+    return refusal
+
+
+class Transport:
+    def __init__(self, config: Config, patience: float) -> None:
+        if not config.servers:
+            raise ConfigError("the configuration names no server")
+        self.config, self.patience = config, patience
+        self._channels: dict[int, Any] = {}
+        self._current = random.randrange(len(config.servers))
+        self._revision, self._revision_until = 0, 0.0
+
+    async def close(self) -> None:
+        while self._channels:
+            await self._channels.popitem()[1].close()
+
+    def open(self, shape: str, name: str, *request: Any, uid: str = "", timeout: float | None = None) -> Any:
+        """Begins a call at the current server. `shape` is unary_unary, unary_stream or stream_stream."""
+        config = self.config
+        if self._current not in self._channels:
+            credentials = grpc.ssl_channel_credentials(config.ca, config.key, config.certificate)
+            self._channels[self._current] = grpc.aio.secure_channel(config.servers[self._current], credentials, _CHANNEL)
+        sent, received = _schema.method(name)
+        call = getattr(self._channels[self._current], shape)(f"/boss.v1.{name}", sent.SerializeToString, received.FromString)
+        token = config.bearer()
+        metadata = [("authorization", f"Bearer {token}")] if token else []
+        if uid:
+            metadata.append(("boss-pod-uid", uid))
+        return call(*request, metadata=metadata, timeout=timeout)
+
+    async def retry(
+        self,
+        attempt: Callable[[], Awaitable[T]],
+        explain: Callable[[BossError], Awaitable[None]] | None = None,
+        patience: float | None = None,
+    ) -> T:
+        """Repeats an attempt that is safe to repeat, at one server after another. `explain` may raise a better error."""
+        deadline, pause = None, 0.01
+        while True:
+            server = self._current
+            try:
+                return await attempt()
+            except grpc.aio.AioRpcError as status:
+                error = translate(status)
+            except Unavailable as interrupted:
+                error = interrupted
+            # Concurrent calls fail together, and must not skip a server each.
+            if isinstance(error, Unavailable) and server == self._current:
+                self._current = (server + 1) % len(self.config.servers)
+            deadline = deadline or time.monotonic() + (self.patience if patience is None else patience)
+            if explain:
+                await explain(error)
+            if not isinstance(error, Unavailable) or time.monotonic() >= deadline:
+                raise error
+            await asyncio.sleep(pause * random.uniform(0.5, 1))
+            pause = min(pause * 2, 0.5)
+
+    async def read(self, name: str, patience: float | None = None, /, **fields: Any) -> Any:
+        """A call that changes nothing."""
+        request = _schema.method(name)[0](**fields)
+        return await self.retry(lambda: self.open("unary_unary", name, request, timeout=ATTEMPT_SECONDS), None, patience)
+
+    async def write(self, name: str, /, **fields: Any) -> Any:
+        """A call that takes effect once: all attempts have the same request id."""
+        request = _schema.method(name)[0](**fields)
+        if time.monotonic() >= self._revision_until:
+            await self._learn_revision()
+        request.request_id.seen_revision, request.request_id.nonce = self._revision, os.urandom(16)
+        attempts = 0
+
+        async def attempt() -> Any:
+            nonlocal attempts
+            attempts += 1
+            call = self.open("unary_unary", name, request, timeout=ATTEMPT_SECONDS)
+            response = await call
+            for key, value in await call.initial_metadata():
+                if key == "boss-warning-bin":
+                    warnings.warn(value.decode(errors="replace"), stacklevel=1)
+            return response
+
+        try:
+            response = await self.retry(attempt)
+        except ApiError as error:
+            if attempts > 1 and error.reason not in _CERTAIN:
+                text = f"an attempt without an answer may have taken effect; the next one was refused: {error}"
+                raise Unavailable(text, "OUTCOME_UNKNOWN") from error
+            if error.reason != "REQUEST_EXPIRED":
+                raise
+            await self._learn_revision()
+            request.request_id.seen_revision = self._revision
+            response = await self.retry(attempt)
+        self._revision = max(self._revision, response.revision)
+        return response
+
+    async def _learn_revision(self) -> None:
+        self._revision = (await self.read("Auth/WhoAmI")).revision
+        self._revision_until = time.monotonic() + _REVISION_SECONDS
+
+
+async def receive(call: Any) -> Any:
+    """The next response of a stream that must not end yet."""
+    response = await call.read()
+    if response is grpc.aio.EOF:
+        raise Unavailable("the stream ended early", "UNAVAILABLE")
+    return response
+
+
+async def send(call: Any, request: Any) -> bool:
+    """False if the call has ended. Reading it then says why."""
+    try:
+        await call.write(request)
+    except (asyncio.InvalidStateError, grpc.aio.AioRpcError):
+        return False
+    return True

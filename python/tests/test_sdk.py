@@ -1,0 +1,135 @@
+"""The SDK on a real cluster. The system test `python::` runs this with the built wheel."""
+
+import dataclasses
+import http.client
+import os
+import tempfile
+import time
+import unittest
+from pathlib import Path
+from unittest import mock
+from urllib.parse import urlsplit
+
+import boss_sdk as boss
+from boss_sdk import Sandbox
+
+IMAGE = "localhost/shell:latest"
+
+
+class OneSandbox(unittest.TestCase):
+    box: Sandbox
+
+    @classmethod
+    def setUpClass(cls) -> None:
+        cls.box = cls.enterClassContext(Sandbox(IMAGE, network="none", env={"A": "box"}, labels={"test": "one"}))
+
+    def test_an_exit_code_is_a_result(self) -> None:
+        result = self.box.run("echo $A $B; echo é >&2; pwd; exit 3", env={"B": "run"}, cwd="/bin")
+        self.assertEqual((result.exit_code, result.stderr), (3, "é\n"))
+        self.assertRegex(result.stdout, "^box run\n.*/bin\n$")
+        self.assertEqual(self.box.run(["no-such-program"]).exit_code, 127)
+        with self.assertRaises(boss.CommandFailed) as failed:
+            self.box.run("exit 4", check=True)
+        self.assertEqual(failed.exception.result.exit_code, 4)
+
+    def test_a_timeout_keeps_the_output(self) -> None:
+        with self.assertRaises(boss.CommandTimeout) as late:
+            self.box.run("echo begun; sleep 600", timeout="1s")
+        self.assertEqual(late.exception.result.stdout, "begun\n")
+
+    def test_input_and_output_are_streamed(self) -> None:
+        data = os.urandom(1 << 20)
+        self.assertEqual(self.box.run("cat", input=data).stdout_bytes, data)
+        self.assertEqual(self.box.run("true", input=data).exit_code, 0)
+        with self.assertRaises(boss.OutputLost):
+            self.box.run("while echo more; do :; done", limit=1000)
+        cat = self.box.start("cat", stdin=True)
+        cat.write("one\n")
+        self.assertEqual(next(cat).data, b"one\n")
+        cat.kill()
+        self.assertEqual(cat.wait().exit_code, 137)
+        self.assertEqual(Sandbox.get(self.box.name).command(cat.id).wait().stdout, "one\n")
+
+    def test_files(self) -> None:
+        files, data = self.box.files, os.urandom(3 << 20)
+        files.write("/d/e/f", data, mode=0o600)
+        files.mkdir("/d/e")
+        files.move("/d/e/f", "/d/g")
+        self.assertEqual([(it.path, it.type) for it in files.list("/d")], [("/d/e", "directory"), ("/d/g", "file")])
+        with tempfile.NamedTemporaryFile() as local:
+            files.download("/d/g", local.name)
+            files.upload(local.name, "/d/h")
+        self.assertEqual(files.read("/d/h"), data)
+        with self.assertRaises(boss.FileError) as refused:
+            files.write("/d/g/below", data)
+        self.assertEqual(refused.exception.reason, "NOT_A_DIRECTORY")
+        files.remove("/d", recursive=True)
+        self.assertRaises(boss.NoSuchFile, files.read, "/d/g")
+
+    def test_ports(self) -> None:
+        self.box.files.write("/www/index.html", "served")
+        self.box.run("busybox httpd -p 8080 -h /www >/dev/null 2>&1", check=True)
+        direct = http.client.HTTPConnection("sandbox")
+        direct.sock = self.box.connect(8080)
+        direct.request("GET", "/")
+        self.assertEqual(direct.getresponse().read(), b"served")
+        self.assertRaises(boss.BossError, self.box.connect, 8081)
+        url = urlsplit(self.box.url(8080))
+        proxy = http.client.HTTPConnection(os.environ["PROXY_ADDRESS"])
+        self.addCleanup(proxy.close)
+        proxy.request("GET", f"/?{url.query}", headers={"Host": url.netloc})
+        self.assertEqual(proxy.getresponse().read(), b"served")
+
+    def test_a_service_account_directory_configures_a_client(self) -> None:
+        config, directory = boss.Config.load(), Path(self.enterContext(tempfile.TemporaryDirectory()))
+        files = {"servers": "\n".join(config.servers), "ca.crt": config.ca.decode(), "namespace": "default"}
+        for name, text in {**files, "token": os.environ["ADMIN_TOKEN"]}.items():
+            (directory / name).write_text(text)
+        with mock.patch.dict(os.environ, BOSS_CONFIG="", BOSS_ACCOUNT_DIR=str(directory)):
+            account = boss.Config.load()
+        with boss.Client(account) as client:
+            self.assertEqual([it.name for it in Sandbox.list("test=one", client=client)], [self.box.name])
+            self.assertTrue(any(it.name == "container" and it.nodes_available for it in client.classes()))
+        with boss.Client(dataclasses.replace(account, token_file=None, token="wrong")) as client:
+            self.assertRaises(boss.PermissionDenied, client.classes)
+
+
+class Lives(unittest.TestCase):
+    def test_a_snapshot_is_started_from_and_restored(self) -> None:
+        with Sandbox(IMAGE) as box:
+            box.files.write("/state", "saved")
+            snapshot = box.snapshot(expires="5m")
+            box.files.write("/state", "changed")
+            with Sandbox(snapshot=snapshot) as copy:
+                self.assertEqual(copy.files.read_text("/state"), "saved")
+            box.restore(snapshot)
+            self.assertEqual(box.run("cat /state").stdout, "saved")
+
+    def test_the_end_of_a_sandbox_is_no_exit_code(self) -> None:
+        with Sandbox(IMAGE) as box:
+            sleeping = box.start("sleep 600")
+            box.set_expiry("1s")
+            with self.assertRaises(boss.InfrastructureError) as ended:
+                sleeping.wait()
+            self.assertEqual(ended.exception.reason, "Expired")
+            self.assertRaises(boss.InfrastructureError, box.run, "true")
+
+    def test_a_sandbox_that_cannot_start_leaves_nothing(self) -> None:
+        with self.assertRaises(boss.NotStarted) as failed:
+            Sandbox.create_many(3, IMAGE, labels={"test": "nowhere"}, spec={"nodeSelector": {"no": "node"}})
+        self.assertEqual(failed.exception.reason, "Unschedulable")
+        self.assertEqual(Sandbox.list("test=nowhere"), [])
+
+    def test_bad_input_is_refused_by_name(self) -> None:
+        began = time.monotonic()
+        self.assertRaisesRegex(TypeError, "egres", Sandbox, IMAGE, egres=["a"])
+        self.assertRaisesRegex(ValueError, "egress", Sandbox, pool="warm", egress=["example.com"])
+        self.assertRaisesRegex(ValueError, "soon", Sandbox, IMAGE, expires="soon")
+        self.assertRaisesRegex(ValueError, "nodeSelecter", Sandbox, IMAGE, spec={"nodeSelecter": {}})
+        self.assertRaisesRegex(boss.ApiError, "memory", Sandbox, IMAGE, memory="much")
+        self.assertRaises(boss.NotFound, Sandbox, pool="missing")
+        self.assertLess(time.monotonic() - began, 30, "a refusal was retried")
+
+
+if __name__ == "__main__":
+    unittest.main()
