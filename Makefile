@@ -113,7 +113,7 @@ PYTHON_TOOLS := $(CARGO_TARGET_DIR)/tools/linters/bin
 python: deps ## Lint the Python files, and check the types of those that are not tests
 	test -x $(PYTHON_TOOLS)/mypy || { python3 -m venv $(dir $(PYTHON_TOOLS)) && $(PYTHON_TOOLS)/pip install --quiet mypy==2.5.0 ruff==0.17.8; }
 	$(PYTHON_TOOLS)/ruff check --no-cache .
-	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools
+	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools gateway/src/compat/e2b/interpreter.py
 
 clippy: ## Lints, warnings are errors
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings

@@ -22,6 +22,7 @@ pub mod manifests;
 pub mod needs;
 pub mod registry;
 pub mod rest;
+pub mod serve;
 pub mod tokens;
 pub mod typing;
 pub mod workload;

@@ -27,6 +27,7 @@ mod read;
 mod run;
 mod schema;
 mod secret;
+pub(crate) mod serve;
 mod snapshot;
 mod token;
 pub(crate) mod url;
@@ -218,6 +219,8 @@ pub enum Command {
     PortForward(cp::PortForward),
     /// Print a signed link to an HTTP port of a pod or Service
     Url(url::Url),
+    /// Serve the APIs of E2B, BoxRun and fast-sandbox on this machine
+    Serve(serve::Serve),
     /// Give an AI agent sandboxes as tools, by the Model Context Protocol on standard input and output
     Mcp(mcp::Mcp),
     /// Run a local command while holding a Lease, and exit with its exit code

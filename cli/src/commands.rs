@@ -62,6 +62,7 @@ mod run;
 mod sandbox_classes;
 mod scale;
 mod secret;
+mod serve;
 mod set;
 mod shortened;
 mod signals;
@@ -206,6 +207,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::File(args) => file::run(&args, &Session::open(global)?).await,
         Command::Cp(args) => cp::run(args, &Session::open(global)?).await,
         Command::PortForward(args) => port_forward::run(args, &Session::open(global)?).await,
+        Command::Serve(args) => Box::pin(serve::run(args, &Session::open(global)?)).await,
         Command::Url(args) => url::run(&args, &Session::open(global)?).await,
         Command::Mcp(args) => Box::pin(mcp::run(&args, &Session::open(global)?)).await,
         Command::Lock(args) => lock::run(args, &Session::open(global)?).await,

@@ -13,14 +13,16 @@ mod revocation;
 pub mod sandbox;
 mod target;
 
-use std::{net::IpAddr, sync::Arc, time::Duration};
+use std::{net::IpAddr, ops::ControlFlow, sync::Arc, time::Duration};
 
 use axum::body::Body;
 use boss_base::{net::Port, tasks::Tasks, tls::Slots};
 use futures_util::future::BoxFuture;
-use http::{Response, request::Parts};
+use http::{Request, Response, request::Parts};
+use hyper::body::Incoming;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+pub(crate) use self::listener::Executor;
 use self::pool::Pool;
 pub use self::{
     certificate::{BadCertificate, Certificate},
@@ -33,6 +35,14 @@ const CONNECTIONS_MAX: usize = 8_192;
 
 /// What the proxy needs of the server that runs it.
 pub trait Cluster: Send + Sync + 'static {
+    /// Takes a request that is not for a pod, with its body, and gives any other back.
+    fn intercept(
+        &self,
+        request: Request<Incoming>,
+    ) -> ControlFlow<BoxFuture<'static, Response<Body>>, Request<Incoming>> {
+        ControlFlow::Continue(request)
+    }
+
     /// Where a request goes. The pod gets `head` as this leaves it.
     fn route<'a>(
         &'a self,

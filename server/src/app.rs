@@ -255,6 +255,7 @@ impl App {
             vault,
             provider,
             token_issuer: config.token_issuer.clone(),
+            compat: config.compat.clone(),
             proxy_url: config.proxy.as_ref().map(|it| it.domain.url().to_owned()),
             authenticator: authenticator.clone(),
             ends: standing.ends.clone(),

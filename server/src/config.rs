@@ -2,6 +2,7 @@
 
 mod audit;
 mod compaction;
+mod compat;
 mod ingress;
 pub mod keys;
 mod oidc;
@@ -98,6 +99,8 @@ pub struct Config {
     pub ingress: Option<crate::ingress::Settings>,
     /// Where it serves the sandbox proxy, if it does.
     pub proxy: Option<crate::proxy::Settings>,
+    /// What the sandboxes of the compatibility APIs are made of.
+    pub compat: boss_gateway::compat::Settings,
     /// Its certificate, key and the cluster's CA.
     pub tls: tls::Files,
     /// Public keys of those who sign tokens.
@@ -181,6 +184,7 @@ struct Raw {
     http: Option<SocketAddr>,
     ingress: Option<crate::ingress::Settings>,
     proxy: Option<crate::proxy::Settings>,
+    compat: boss_gateway::compat::Settings,
     tls: Option<tls::Files>,
     token_keys: Vec<PathBuf>,
     token_issuer: Option<String>,
@@ -219,6 +223,7 @@ impl Raw {
         let http = listen.address("http", args.bind_http.as_deref(), "--bind-http", problems);
         listen.finish(problems);
         let proxy = proxy::read(&mut root, problems);
+        let compat = compat::read(&mut root, problems);
         let ingress =
             ingress::read(&mut root, proxy.as_ref().map(|it| it.domain.clone()), problems);
 
@@ -263,6 +268,7 @@ impl Raw {
             http,
             ingress,
             proxy,
+            compat,
             tls,
             token_keys,
             token_issuer,
@@ -293,6 +299,7 @@ impl Raw {
             listen: Listen { api: self.api?, peer: self.peer?, http: self.http? },
             ingress: self.ingress,
             proxy: self.proxy,
+            compat: self.compat,
             tls: self.tls?,
             token_keys: self.token_keys,
             token_issuer: self.token_issuer,

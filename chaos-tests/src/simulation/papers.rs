@@ -102,6 +102,7 @@ impl Papers {
             token_keys: vec![self.folder.join("token.pem")],
             ingress: None,
             proxy: None,
+            compat: Default::default(),
             token_issuer: None,
             oidc: None,
             ca_key: None,

@@ -17,7 +17,7 @@ const GROUPS: [(&str, &str); 7] = [
     ("Get started", "dev context login logout whoami"),
     (
         "Containers",
-        "run ps stop start restart suspend resume extend reset snapshot fork kill rm inspect image volume mcp",
+        "run ps stop start restart suspend resume extend reset snapshot fork kill rm inspect image volume serve mcp",
     ),
     (
         "Objects",

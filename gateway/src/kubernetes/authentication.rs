@@ -2,15 +2,11 @@
 
 use boss_client::{Caller, Client};
 use boss_proto::limits::HEADER_LIST_BYTES_MAX;
-use http::{
-    HeaderValue, StatusCode,
-    header::{AUTHORIZATION, HOST, ORIGIN},
-    request::Parts,
-    uri::Authority,
-};
+use http::{StatusCode, header::AUTHORIZATION, request::Parts};
 use hyper::upgrade::OnUpgrade;
 
 use super::{Config, status::Status};
+use crate::origin;
 
 /// What HTTP/2 counts for each header beside its name and value.
 const HEADER_OVERHEAD_BYTES: usize = 32;
@@ -29,18 +25,10 @@ pub(super) fn check_headers(request: &Parts) -> Result<(), Status> {
             message,
         ));
     }
-    if request.headers.get_all(ORIGIN).iter().any(|origin| !is_same_origin(request, origin)) {
+    if origin::is_foreign(request) {
         return Err(Status::forbidden("requests from another origin are not allowed"));
     }
     Ok(())
-}
-
-/// Compares host and port. WebSocket libraries send `http` as the scheme whatever they dial.
-fn is_same_origin(request: &Parts, origin: &HeaderValue) -> bool {
-    let header = || request.headers.get(HOST)?.to_str().ok();
-    let host = request.uri.authority().map(Authority::as_str).or_else(header);
-    let origin = origin.to_str().ok().and_then(|origin| origin.split_once("://"));
-    host.zip(origin).is_some_and(|(host, (_, origin))| host.eq_ignore_ascii_case(origin))
 }
 
 /// A client that acts as the caller, or as the user whom the caller impersonates, and the caller's uid.

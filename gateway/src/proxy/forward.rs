@@ -1,6 +1,6 @@
 //! The way of one request: route, connect, send, and stream the response back. Buffers no body.
 
-use std::sync::Arc;
+use std::{ops::ControlFlow, sync::Arc};
 
 use axum::body::Body;
 use boss_base::tasks::OnExit;
@@ -51,7 +51,13 @@ impl Proxy {
         open: OpenRequest,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Failure> {
-        let (mut head, body) = request.into_parts();
+        let (mut head, body) = match self.cluster.intercept(request) {
+            ControlFlow::Continue(request) => request.into_parts(),
+            ControlFlow::Break(response) => {
+                let touch = move || open.touch();
+                return Ok(response.await.map(|body| observe(body, touch)));
+            }
+        };
         let client = &open.client;
         let (target, authority) = Target::of(&head, client.server_name.clone())?;
         let upgrade = std::mem::take(&mut head.extensions).remove::<OnUpgrade>();

@@ -78,6 +78,12 @@ impl Client {
     }
 }
 
+impl OpenRequest {
+    pub(super) fn touch(&self) {
+        self.client.activity.touch();
+    }
+}
+
 impl Drop for OpenRequest {
     fn drop(&mut self) {
         self.client.activity.touch();
@@ -87,7 +93,7 @@ impl Drop for OpenRequest {
 
 /// Runs the tasks of hyper, which end with their connections.
 #[derive(Clone)]
-pub(super) struct Executor(pub(super) Tasks);
+pub(crate) struct Executor(pub(crate) Tasks);
 
 impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executor {
     fn execute(&self, future: F) {

@@ -17,6 +17,10 @@ use super::{Failure, Target, target::normalize_host};
 /// Browsers let no other host of the domain set a cookie with this prefix, which needs TLS.
 const SECURE_COOKIE: &str = "__Host-boss_token";
 const PLAIN_COOKIE: &str = "boss_token";
+/// Where E2B's clients send a sandbox token for a port that is not public.
+pub(crate) const E2B_TOKEN_HEADER: &str = "e2b-traffic-access-token";
+/// Ends the sandbox token within such a value.
+pub(crate) const E2B_TOKEN_SEPARATOR: char = '~';
 /// The `iss` of the cluster's tokens.
 const ISSUER: &str = "boss";
 
@@ -104,8 +108,10 @@ impl Request {
         let by_header = || named?.to_str().ok()?.parse::<Address>().ok();
         let address = by_host.or_else(by_header).ok_or(Failure::BadAddress)?;
 
-        let own_header = head.headers.remove(TOKEN_HEADER);
-        let own_header = own_header.and_then(|value| Some(value.to_str().ok()?.to_owned()));
+        let own_header = [TOKEN_HEADER, E2B_TOKEN_HEADER].map(|name| head.headers.remove(name));
+        let own_header = own_header.into_iter().flatten().find_map(|value| {
+            Some(value.to_str().ok()?.split(E2B_TOKEN_SEPARATOR).next()?.to_owned())
+        });
         let bearer = take_cluster_bearer(&mut head.headers);
         let query = take_parameter(&mut head.uri)?;
         let cookie = take_cookie(&mut head.headers, domain.cookie_name())

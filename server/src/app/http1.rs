@@ -4,7 +4,6 @@ use std::{convert::Infallible, pin::pin, time::Duration};
 
 use axum::body::Body;
 use boss_base::tls::TlsStream;
-use boss_gateway::kubernetes::Api;
 use boss_proto::limits::HEADER_LIST_BYTES_HARD_MAX;
 use futures_util::FutureExt;
 use http::Request;
@@ -12,16 +11,18 @@ use hyper::{body::Incoming, server::conn::http1::Builder, service::service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio_util::sync::CancellationToken;
 
+use super::http_apis::Apis;
+
 /// Until the headers of the next request are complete, so it closes idle connections too. Longer than the usual polling periods:
 /// a request that meets the closing fails.
 const HEADERS_TIMEOUT: Duration = Duration::from_secs(75);
 
 /// Until the client closes or upgrades the connection, or until its last response after `stopping`.
-pub(super) async fn serve(stream: TlsStream, api: Api, stopping: CancellationToken) {
+pub(super) async fn serve(stream: TlsStream, api: Apis, stopping: CancellationToken) {
     let peer = stream.peer().clone();
     let service = service_fn(move |mut request: Request<Incoming>| {
         request.extensions_mut().insert(peer.clone());
-        api.clone().serve(request.map(Body::new)).map(Ok::<_, Infallible>).boxed()
+        api.serve(request.map(Body::new)).map(Ok::<_, Infallible>).boxed()
     });
     let connection = Builder::new()
         .timer(TokioTimer::new())

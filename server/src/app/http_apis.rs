@@ -8,7 +8,10 @@ use std::{
 
 use boss_base::{tasks::Tasks, tls::PeerInfo};
 use boss_client::{Client, InProcess};
-use boss_gateway::kubernetes::{Api, Config, Host};
+use boss_gateway::{
+    compat::{self, Access},
+    kubernetes::{self, Host},
+};
 use futures_util::{
     FutureExt,
     future::{BoxFuture, Either},
@@ -26,16 +29,47 @@ use crate::auth::Authenticator;
 /// The gRPC services behind authentication, flow control and audit.
 pub(super) type Grpc = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
-/// The Kubernetes API over this server's own gRPC services.
-pub(super) fn kubernetes(grpc: Grpc, services: &Services, tasks: &Tasks) -> Api {
+/// The Kubernetes API and the compatibility APIs, which have no path in common.
+#[derive(Clone)]
+pub(super) struct Apis {
+    kubernetes: kubernetes::Api,
+    compat: compat::Api,
+}
+
+impl Apis {
+    pub(super) fn serve(
+        &self,
+        request: Request<axum::body::Body>,
+    ) -> BoxFuture<'static, Response<axum::body::Body>> {
+        match compat::Api::has_path(request.uri().path()) {
+            true => self.compat.clone().serve(request),
+            false => self.kubernetes.clone().serve(request).boxed(),
+        }
+    }
+}
+
+/// The APIs over this server's own gRPC services.
+pub(super) fn mount(grpc: Grpc, services: &Services, tasks: &Tasks) -> Apis {
     let reads = services.reads.clone();
     let client = Client::in_process(InProcess {
         service: grpc.clone(),
         clock: services.clock.clone(),
         revision: Arc::new(move || reads.revision()),
     });
-    let host = Box::new(ThisServer { authenticator: services.authenticator.clone(), grpc });
-    Api::new(Config { client, host, clock: services.clock.clone(), tasks: tasks.clone() })
+    let host = || {
+        Box::new(ThisServer { authenticator: services.authenticator.clone(), grpc: grpc.clone() })
+    };
+    let (clock, tasks) = (services.clock.clone(), tasks.clone());
+    let compat = compat::Api::new(compat::Config {
+        client: client.clone(),
+        access: Access::Callers(host()),
+        settings: services.compat.clone(),
+        clock: clock.clone(),
+        tasks: tasks.clone(),
+    });
+    let kubernetes =
+        kubernetes::Api::new(kubernetes::Config { client, host: host(), clock, tasks });
+    Apis { kubernetes, compat }
 }
 
 struct ThisServer {
@@ -67,7 +101,7 @@ impl Host for ThisServer {
 #[derive(Clone)]
 pub(super) struct ByContentType<S> {
     pub(super) grpc: S,
-    pub(super) http: Api,
+    pub(super) http: Apis,
 }
 
 impl<S> Service<Request<Body>> for ByContentType<S>
@@ -84,10 +118,12 @@ where
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
         let content_type = request.headers().get(CONTENT_TYPE);
-        if content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc")) {
+        if content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+            && !compat::Api::has_path(request.uri().path())
+        {
             return Either::Left(self.grpc.call(request));
         }
-        let response = self.http.clone().serve(request.map(axum::body::Body::new));
+        let response = self.http.serve(request.map(axum::body::Body::new));
         Either::Right(response.map(|response| Ok(response.map(Body::new))).boxed())
     }
 }

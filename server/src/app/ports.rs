@@ -67,7 +67,7 @@ pub(super) fn serve_clients(
 ) {
     let token = tasks.token();
     let grpc = authorize.layer(services.for_clients(token.clone()));
-    let http = http_apis::kubernetes(Grpc::new(grpc.clone()), services, tasks);
+    let http = http_apis::mount(Grpc::new(grpc.clone()), services, tasks);
     let service = ByContentType { grpc, http: http.clone() };
     let owner = tasks.clone();
     let http2 = listener.accept(tasks).filter_map(move |accepted| match accepted {

@@ -92,6 +92,8 @@ pub(super) struct Services {
     pub(super) token_issuer: Option<String>,
     /// Where clients reach the sandbox proxy.
     pub(super) proxy_url: Option<String>,
+    /// What the sandboxes of the compatibility APIs are made of.
+    pub(super) compat: boss_gateway::compat::Settings,
     pub(super) audit: Audit,
     /// Whether this server may serve anybody.
     pub(super) standing: Standing,

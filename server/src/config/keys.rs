@@ -43,6 +43,11 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     ("proxy.connections_per_address", "as `ingress.connections_per_address`"),
     ("proxy.response_timeout_seconds", "as `ingress.response_timeout_seconds`"),
+    (
+        "compat.class",
+        "sandbox class for the APIs of E2B, BoxRun and fast-sandbox: `container` (default), `microvm` or `vm`",
+    ),
+    ("compat.e2b_image", "image of E2B's default templates; default `python:3.12`"),
     ("advertise.api", "what clients are told, if it differs from `members`"),
     ("advertise.peer", "what other servers are told, if it differs from `members`"),
     ("tls.certificate", "its certificate"),
@@ -144,13 +149,14 @@ mod tests {
     use super::*;
 
     /// What reads the file.
-    const READERS: [&str; 6] = [
+    const READERS: [&str; 7] = [
         include_str!("../config.rs"),
         include_str!("audit.rs"),
         include_str!("compaction.rs"),
         include_str!("ingress.rs"),
         include_str!("oidc.rs"),
         include_str!("proxy.rs"),
+        include_str!("compat.rs"),
     ];
 
     #[test]

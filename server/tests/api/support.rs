@@ -352,6 +352,7 @@ fn config(
         token_keys: vec![folder.join("token.pem")],
         ingress: None,
         proxy: None,
+        compat: Default::default(),
         token_issuer: None,
         oidc: None,
         ca_key: None,

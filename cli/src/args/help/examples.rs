@@ -104,6 +104,19 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
+        "serve",
+        &[
+            (
+                "Serve on 127.0.0.1:9090, and print the variables that the SDKs read",
+                "--e2b-image python:3.12",
+            ),
+            (
+                "Run each sandbox as a microVM, and create BoxRun's socket",
+                "--class microvm --socket",
+            ),
+        ],
+    ),
+    (
         "url",
         &[
             ("Print a link to port 8080 of a pod, valid for an hour", "web 8080"),

@@ -77,6 +77,7 @@ impl Cluster {
             token_keys: vec![self.folder.path().join("tokens.pem")],
             ingress: None,
             proxy: None,
+            compat: Default::default(),
             token_issuer: None,
             oidc: None,
             ca_key: None,

@@ -1,0 +1,68 @@
+//! `bossctl serve` as a real process, on ports of its own.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use crate::{
+    bossctl_run::{Bossctl, Running},
+    cluster::Cluster,
+    wait,
+};
+
+/// It is killed when this is dropped.
+pub struct Serve {
+    bossctl: Bossctl,
+    args: Vec<String>,
+    running: Running,
+    variables: BTreeMap<String, String>,
+}
+
+impl Serve {
+    /// As the cluster's administrator, with these further arguments.
+    pub async fn start(cluster: &Cluster, args: &[&str]) -> Self {
+        let bossctl = Bossctl::of(cluster);
+        let args: Vec<String> = args.iter().map(|arg| (*arg).to_owned()).collect();
+        let (running, variables) = launch(&bossctl, "127.0.0.1:0", &args).await;
+        Self { bossctl, args, running, variables }
+    }
+
+    /// Of the APIs.
+    #[must_use]
+    pub fn url(&self) -> &str {
+        &self.variables["E2B_API_URL"]
+    }
+
+    /// What it has printed for its user to export.
+    #[must_use]
+    pub fn variables(&self) -> &BTreeMap<String, String> {
+        &self.variables
+    }
+
+    /// Kills it, and starts it again on the same ports. It has another key then.
+    pub async fn restart(&mut self) {
+        self.running.process().end();
+        let address = self.url().trim_start_matches("http://").to_owned();
+        (self.running, self.variables) = launch(&self.bossctl, &address, &self.args).await;
+    }
+}
+
+async fn launch(
+    bossctl: &Bossctl,
+    address: &str,
+    args: &[String],
+) -> (Running, BTreeMap<String, String>) {
+    let all = ["serve", "--listen", address].into_iter().chain(args.iter().map(String::as_str));
+    let running = bossctl.start(&all.collect::<Vec<_>>(), None);
+    let printed = wait::until(
+        "bossctl serve has printed its variables",
+        Duration::from_secs(60),
+        async || {
+            let printed = running.stdout();
+            let is_whole = printed.contains("BOXRUN_PORT=") && printed.ends_with('\n');
+            if is_whole { Ok(printed) } else { Err(running.stderr()) }
+        },
+    );
+    let printed = wait::or_fail(printed.await);
+    let pairs = printed.lines().filter_map(|line| line.strip_prefix("export ")?.split_once('='));
+    let variables = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    (running, variables)
+}

@@ -1,0 +1,29 @@
+//! What `serve` takes.
+
+use std::{net::SocketAddr, path::PathBuf};
+
+use boss_gateway::compat::Settings;
+use boss_proto::intent::SandboxClass;
+use clap::Args;
+
+/// `bossctl serve`.
+#[derive(Debug, Args)]
+#[command(
+    after_help = "Requests act with your credential and in your namespace. Only your own user on this machine can connect; that \
+    includes pods on the host network that run as that user. Traffic into sandboxes uses the next port, and needs a sandbox token \
+    or a public port."
+)]
+pub struct Serve {
+    /// Loopback address and port
+    #[arg(long, value_name = "ADDRESS", default_value = "127.0.0.1:9090")]
+    pub listen: SocketAddr,
+    /// Also listen on a Unix socket; without a path, where BoxRun's SDK looks for one
+    #[arg(long, value_name = "PATH")]
+    pub socket: Option<Option<PathBuf>>,
+    /// Sandbox class: container, microvm or vm
+    #[arg(long, default_value = "container", value_parser = Settings::parse_class)]
+    pub class: SandboxClass,
+    /// Image of E2B's default templates
+    #[arg(long, value_name = "IMAGE", default_value = Settings::E2B_IMAGE)]
+    pub e2b_image: String,
+}

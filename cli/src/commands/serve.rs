@@ -1,0 +1,150 @@
+//! `bossctl serve`: the APIs of E2B, BoxRun and fast-sandbox on this machine, for as long as the command runs.
+
+use std::{
+    fs, io,
+    net::SocketAddr,
+    os::unix::fs::{FileTypeExt, PermissionsExt},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use boss_base::{
+    clock::SystemClock,
+    net::{Network, Port},
+    sealing,
+    tasks::Tasks,
+};
+use boss_gateway::{
+    compat::{Access, Api, Config, Settings},
+    local,
+    proxy::sandbox::Domain,
+};
+use boss_proto::intent::SandboxClass;
+use tokio::{
+    net::{TcpListener, UnixListener, UnixStream},
+    signal::unix::{SignalKind, signal},
+};
+
+use crate::{
+    args::serve::Serve,
+    failure::{Exit, Failure},
+    session::Session,
+    terminal,
+};
+
+const WHAT: &str = "cannot serve";
+/// With port 0, how often a free port may turn out to have a neighbor that is taken.
+const ATTEMPTS_MAX: usize = 16;
+
+pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure> {
+    if !args.listen.ip().is_loopback() {
+        let failure =
+            Failure::bad_input(WHAT, format!("{} is no loopback address", args.listen.ip()));
+        return Err(failure.or_next("other machines use the servers' API port, with a token"));
+    }
+    session.client.who_am_i().await.map_err(|error| Failure::from_client(WHAT, &error))?;
+    let (listener, address, traffic) = bind(args.listen).await.map_err(|error| {
+        Failure::new(Exit::Failed, WHAT, format!("{} and the next port: {error}", args.listen))
+            .or_next("choose others: --listen 127.0.0.1:PORT")
+    })?;
+    let traffic_address = SocketAddr::new(address.ip(), address.port() + 1);
+    // Browsers and most resolvers take every name below localhost for this machine.
+    let sandbox_url = format!("http://localhost:{}", traffic_address.port());
+    let domain = Domain::from_url(&sandbox_url).expect("it has a scheme, a name and a port");
+    let random = sealing::random::<20>().map_err(failed)?;
+    let key = random.iter().fold("e2b_".to_owned(), |key, byte| format!("{key}{byte:02x}"));
+
+    let (tasks, namespace) = (Tasks::new(), session.namespace.clone());
+    let api = Api::new(Config {
+        client: session.client.clone(),
+        access: Access::Owner { namespace: namespace.clone(), key: key.clone(), sandbox_url },
+        settings: Settings { class: args.class, e2b_image: args.e2b_image },
+        clock: Arc::new(SystemClock),
+        tasks: tasks.clone(),
+    });
+    let _socket = match args.socket {
+        Some(path) => Some(serve_socket(path, api.clone(), &tasks).await?),
+        None => None,
+    };
+    local::serve_tcp(listener, api.clone(), &tasks);
+    local::serve_sandboxes(traffic, api, session.client.clone(), domain, namespace.clone());
+
+    let kernel = match args.class {
+        SandboxClass::Container => ", which share their node's kernel; --class microvm gives VMs",
+        _ => "",
+    };
+    terminal::note(&format!("sandboxes are {} pods in namespace {namespace}{kernel}", args.class));
+    terminal::print(&format!(
+        "export E2B_API_URL=http://{address}\nexport E2B_SANDBOX_URL=http://{traffic_address}\n\
+         export E2B_API_KEY={key}\nexport BOXRUN_HOST={}\nexport BOXRUN_PORT={}\n",
+        address.ip(),
+        address.port(),
+    ));
+    let mut terminated = signal(SignalKind::terminate()).map_err(failed)?;
+    let mut hung_up = signal(SignalKind::hangup()).map_err(failed)?;
+    tokio::select! {
+        failure = tasks.failed() => Err(Failure::new(Exit::Failed, WHAT, failure)),
+        _ = terminated.recv() => Ok(Exit::Ok),
+        _ = hung_up.recv() => Ok(Exit::Ok),
+    }
+}
+
+fn failed(error: impl std::fmt::Display) -> Failure {
+    Failure::new(Exit::Failed, WHAT, error)
+}
+
+/// A port and the next one.
+async fn bind(wanted: SocketAddr) -> io::Result<(TcpListener, SocketAddr, Port)> {
+    let mut attempts = 0;
+    loop {
+        let listener = TcpListener::bind(wanted).await?;
+        let address = listener.local_addr()?;
+        let next = match address.port().checked_add(1) {
+            Some(port) => Network::default().bind(SocketAddr::new(address.ip(), port)).await,
+            None => Err(io::ErrorKind::AddrNotAvailable.into()),
+        };
+        match next {
+            Err(_) if wanted.port() == 0 && attempts < ATTEMPTS_MAX => attempts += 1,
+            next => return Ok((listener, address, next?)),
+        }
+    }
+}
+
+/// Removes the file: BoxRun's SDK would not fall back to TCP while it exists.
+struct SocketFile(PathBuf);
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        let _ = fs::remove_file(&self.0);
+    }
+}
+
+async fn serve_socket(
+    path: Option<PathBuf>,
+    api: Api,
+    tasks: &Tasks,
+) -> Result<SocketFile, Failure> {
+    let default = || Some(std::env::home_dir()?.join(".boxrun/boxrun.sock"));
+    let path = path.or_else(default).ok_or_else(|| {
+        Failure::bad_input(WHAT, "there is no home directory")
+            .or_next("name the socket: --socket PATH")
+    })?;
+    let listener = bind_socket(&path).await.map_err(|error| {
+        Failure::new(Exit::Failed, WHAT, format!("{}: {error}", path.display()))
+            .or_next("choose another path: --socket PATH")
+    })?;
+    local::serve_unix(listener, api, tasks);
+    Ok(SocketFile(path))
+}
+
+/// Replaces a socket at which nobody listens, and nothing else.
+async fn bind_socket(path: &Path) -> io::Result<UnixListener> {
+    path.parent().map(fs::create_dir_all).transpose()?;
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|it| it.file_type().is_socket());
+    if is_socket && UnixStream::connect(path).await.is_err() {
+        fs::remove_file(path)?;
+    }
+    let listener = UnixListener::bind(path)?;
+    fs::set_permissions(path, fs::Permissions::from_mode(0o600))?;
+    Ok(listener)
+}

@@ -1,0 +1,160 @@
+//! The APIs of other sandbox systems. Their sandboxes are pods, and each request becomes calls of the SDK with its caller's credential.
+
+mod body;
+mod credential;
+mod e2b;
+mod pods;
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use boss_base::{clock::Clock, tasks::Tasks};
+use boss_client::Client;
+use boss_proto::intent::SandboxClass;
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{Request, Response, StatusCode, request::Parts};
+use serde_json::json;
+
+pub use self::credential::Access;
+use crate::origin;
+
+/// What an operator chooses.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settings {
+    /// Of all sandboxes. A container has a user namespace.
+    pub class: SandboxClass,
+    /// The image of E2B's templates `base` and `code-interpreter-v1`.
+    pub e2b_image: String,
+}
+
+impl Settings {
+    /// The default of [`Settings::e2b_image`]. E2B's SDK needs bash, and `run_code` python3.
+    pub const E2B_IMAGE: &str = "python:3.12";
+
+    /// A class that runs container images, by its name.
+    pub fn parse_class(text: &str) -> Result<SandboxClass, String> {
+        match SandboxClass::from_user(text) {
+            Ok(class @ (SandboxClass::Container | SandboxClass::Microvm | SandboxClass::Vm)) => {
+                Ok(class)
+            }
+            _ => Err(format!("must be container, microvm or vm, not {text:?}")),
+        }
+    }
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self { class: SandboxClass::Container, e2b_image: Self::E2B_IMAGE.to_owned() }
+    }
+}
+
+/// What the APIs are made of.
+pub struct Config {
+    /// See [`Access`] for whose credential it has.
+    pub client: Client,
+    /// As whom requests act.
+    pub access: Access,
+    /// What sandboxes are made of.
+    pub settings: Settings,
+    /// For expiry times and names.
+    pub clock: Arc<dyn Clock>,
+    /// Owns what outlives a request.
+    pub tasks: Tasks,
+}
+
+/// All of the APIs. Clones are the same.
+#[derive(Clone)]
+pub struct Api(Arc<Shared>);
+
+struct Shared {
+    config: Config,
+    e2b: e2b::State,
+}
+
+/// Which API a request is for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Route {
+    E2b,
+    /// E2B's calls into a sandbox, which bring a sandbox token.
+    E2bSandbox,
+}
+
+impl Route {
+    fn of(path: &str) -> Option<Self> {
+        let first = path.split('/').nth(1).unwrap_or_default();
+        match first {
+            "sandboxes" | "snapshots" | "templates" | "v2" | "v3" => Some(Self::E2b),
+            "health"
+            | "files"
+            | "execute"
+            | "contexts"
+            | "uploads"
+            | "process.Process"
+            | "filesystem.Filesystem" => Some(Self::E2bSandbox),
+            _ => None,
+        }
+    }
+}
+
+impl Api {
+    /// The APIs over this client.
+    #[must_use]
+    pub fn new(config: Config) -> Self {
+        Self(Arc::new(Shared { config, e2b: e2b::State::default() }))
+    }
+
+    /// Whether the path is one of theirs.
+    #[must_use]
+    pub fn has_path(path: &str) -> bool {
+        Route::of(path).is_some()
+    }
+
+    /// Answers one request. Its extensions are passed on with every call that it causes. Boxed, so that the code is generated once,
+    /// in this crate.
+    #[must_use]
+    pub fn serve(self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        let (parts, body) = request.into_parts();
+        let route = Route::of(parts.uri.path());
+        // A sandbox token is never sent by itself, as a certificate is.
+        if route != Some(Route::E2bSandbox) && origin::is_foreign(&parts) {
+            return refuse(StatusCode::FORBIDDEN, "requests from another origin are not allowed");
+        }
+        let request = Request::from_parts(parts, body);
+        match route {
+            Some(Route::E2b) => e2b::serve(self, request).boxed(),
+            Some(Route::E2bSandbox) => self.serve_sandbox(request),
+            None => refuse(StatusCode::NOT_FOUND, "no API has this path"),
+        }
+    }
+
+    /// Answers a call into a sandbox, with no credential but the request's sandbox token.
+    pub(crate) fn serve_sandbox(
+        self,
+        request: Request<Body>,
+    ) -> BoxFuture<'static, Response<Body>> {
+        e2b::serve_sandbox(self, request).boxed()
+    }
+
+    /// Whether a request to the listener for sandbox traffic is for [`Api::serve_sandbox`], and not for a port of a sandbox.
+    pub(crate) fn is_for_sandbox_api(request: &Parts) -> bool {
+        e2b::names_own_port(request)
+    }
+
+    fn clock(&self) -> &Arc<dyn Clock> {
+        &self.0.config.clock
+    }
+
+    pub(crate) fn tasks(&self) -> &Tasks {
+        &self.0.config.tasks
+    }
+
+    fn settings(&self) -> &Settings {
+        &self.0.config.settings
+    }
+}
+
+/// An error that the clients of all these APIs can show.
+pub(crate) fn refuse(status: StatusCode, message: &str) -> BoxFuture<'static, Response<Body>> {
+    let error = json!({ "code": status.as_u16(), "message": message });
+    std::future::ready(body::reply(status, &error)).boxed()
+}

@@ -1,0 +1,68 @@
+//! Bodies of requests and responses, with their limits.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use bytes::Bytes;
+use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE, request::Parts};
+use multer::{Constraints, Multipart, SizeLimit};
+use serde::{Serialize, de::DeserializeOwned};
+
+/// Of a body that is held in memory.
+pub(super) const BYTES_MAX: usize = 1 << 20;
+/// Of an upload, which is streamed.
+pub(super) const UPLOAD_BYTES_MAX: u64 = 10 << 30;
+/// For all of a body that is held in memory.
+const READ_MAX: Duration = Duration::from_secs(30);
+
+pub(super) async fn bytes(body: Body) -> Result<Bytes, String> {
+    match tokio::time::timeout(READ_MAX, axum::body::to_bytes(body, BYTES_MAX)).await {
+        Ok(Ok(bytes)) => Ok(bytes),
+        Ok(Err(_)) => Err(format!("the body is incomplete, or has more than {BYTES_MAX} bytes")),
+        Err(_) => Err(format!("the body has not arrived within {} s", READ_MAX.as_secs())),
+    }
+}
+
+pub(super) async fn json<T: DeserializeOwned>(body: Body) -> Result<T, String> {
+    parse(&bytes(body).await?)
+}
+
+/// No text is an empty object. An error names the field.
+pub(super) fn parse<T: DeserializeOwned>(text: &[u8]) -> Result<T, String> {
+    let text = if text.trim_ascii().is_empty() { b"{}".as_slice() } else { text };
+    let mut reader = serde_json::Deserializer::from_slice(text);
+    serde_path_to_error::deserialize(&mut reader).map_err(|error| match error.path().to_string() {
+        root if root == "." => error.inner().to_string(),
+        path => format!("{path}: {}", error.inner()),
+    })
+}
+
+pub(super) fn multipart(request: &Parts, body: Body) -> Result<Multipart<'static>, String> {
+    let content_type = request.headers.get(CONTENT_TYPE).and_then(|it| it.to_str().ok());
+    let boundary = multer::parse_boundary(content_type.unwrap_or_default());
+    let boundary = boundary.map_err(|_| "the body must be multipart/form-data".to_owned())?;
+    let limits = Constraints::new().size_limit(SizeLimit::new().whole_stream(UPLOAD_BYTES_MAX));
+    Ok(Multipart::with_constraints(body.into_data_stream(), boundary, limits))
+}
+
+pub(super) fn reply(status: StatusCode, value: &impl Serialize) -> Response<Body> {
+    let text = serde_json::to_vec(value).expect("responses have only text as keys");
+    let mut response = typed("application/json", text.into());
+    *response.status_mut() = status;
+    response
+}
+
+pub(super) fn typed(content_type: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    let headers = response.headers_mut();
+    headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
+    // What a sandbox has written must never be shown as a page of this origin.
+    headers.insert("x-content-type-options", HeaderValue::from_static("nosniff"));
+    response
+}
+
+pub(super) fn empty(status: StatusCode) -> Response<Body> {
+    let mut response = Response::new(Body::empty());
+    *response.status_mut() = status;
+    response
+}

@@ -1,0 +1,147 @@
+//! As whom a request acts, and in which namespace.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use boss_client::{Client, Detail, Error};
+use http::{HeaderValue, header::AUTHORIZATION, request::Parts};
+use hyper::upgrade::OnUpgrade;
+use subtle::ConstantTimeEq;
+
+use super::Api;
+use crate::kubernetes::Host;
+
+const API_KEY: &str = "x-api-key";
+const NAMESPACE: &str = "boss-namespace";
+const SERVICE_ACCOUNT_PREFIX: &str = "system:serviceaccount:";
+
+/// Whose credential the calls to the cluster have.
+pub enum Access {
+    /// Each request's own. The client has none.
+    Callers(Box<dyn Host>),
+    /// That of the client, whose user has started the listener and is the only one who can connect to it.
+    Owner {
+        /// Of all sandboxes.
+        namespace: String,
+        /// A request may bring this key, and no other.
+        key: String,
+        /// The listener for sandbox traffic, as a URL with a domain.
+        sandbox_url: String,
+    },
+}
+
+/// Who has sent a request.
+pub(super) struct Caller {
+    pub(super) client: Client,
+    pub(super) namespace: String,
+    pub(super) uid: String,
+}
+
+/// A token or key, with the namespace that came before it.
+#[derive(Debug, Default, PartialEq, Eq)]
+struct Shown {
+    namespace: String,
+    token: String,
+}
+
+impl Api {
+    /// Comes before a body is read.
+    pub(super) async fn authenticate(&self, request: &Parts) -> Result<Caller, Error> {
+        let shown = shown(request)?;
+        let config = &self.0.config;
+        if let Access::Owner { namespace, key, .. } = &config.access {
+            if shown.is_some_and(|it| !bool::from(it.token.as_bytes().ct_eq(key.as_bytes()))) {
+                return Err(unauthenticated(
+                    "the key is not the one that bossctl serve has printed",
+                ));
+            }
+            let (client, namespace) = (config.client.clone(), namespace.clone());
+            return Ok(Caller { client, namespace, uid: String::new() });
+        }
+        let client = self.for_caller(request, shown.as_ref().map(|it| &*it.token))?;
+        let user = Box::pin(client.who_am_i()).await?;
+        let named = request.headers.get(NAMESPACE).and_then(|it| it.to_str().ok());
+        let account = user.username.strip_prefix(SERVICE_ACCOUNT_PREFIX);
+        let namespace = (shown.as_ref().map(|it| &*it.namespace).filter(|it| !it.is_empty()))
+            .or(named)
+            .or(account.and_then(|it| it.split(':').next()));
+        Ok(Caller { client, namespace: namespace.unwrap_or("default").to_owned(), uid: user.uid })
+    }
+
+    /// A client with this sandbox token and nothing else. On a server the token is verified before a body is read.
+    pub(super) async fn with_sandbox_token(
+        &self,
+        request: &Parts,
+        token: &str,
+    ) -> Result<Client, Error> {
+        let Access::Callers(host) = &self.0.config.access else {
+            return self.0.config.client.with_token(token);
+        };
+        let client = self.for_caller(request, Some(token))?;
+        let (mut bare, ()) = http::Request::new(()).into_parts();
+        bare.headers.insert(AUTHORIZATION, bearer(token)?);
+        if host.identify(&bare).is_none()
+            && let Err(error @ Error::Unauthenticated(_)) = Box::pin(client.who_am_i()).await
+        {
+            return Err(error);
+        }
+        Ok(client)
+    }
+
+    fn for_caller(&self, request: &Parts, token: Option<&str>) -> Result<Client, Error> {
+        let mut extensions = request.extensions.clone();
+        extensions.remove::<OnUpgrade>();
+        let authorization = token.map(bearer).transpose()?;
+        Ok(self.0.config.client.for_caller(boss_client::Caller { authorization, extensions }))
+    }
+}
+
+fn bearer(token: &str) -> Result<HeaderValue, Error> {
+    HeaderValue::try_from(format!("Bearer {token}"))
+        .map_err(|_| unauthenticated("this is no token"))
+}
+
+/// `X-API-KEY: [NAMESPACE:]TOKEN`, the same as a bearer token, or Basic authentication with the namespace as user name.
+fn shown(request: &Parts) -> Result<Option<Shown>, Error> {
+    let text = |value: &HeaderValue| String::from_utf8_lossy(value.as_bytes()).trim().to_owned();
+    let whole = match (request.headers.get(API_KEY), request.headers.get(AUTHORIZATION)) {
+        (Some(key), _) => text(key),
+        (None, None) => return Ok(None),
+        (None, Some(value)) => match text(value).split_once(' ') {
+            Some((scheme, token)) if scheme.eq_ignore_ascii_case("bearer") => {
+                token.trim().to_owned()
+            }
+            Some((scheme, pair)) if scheme.eq_ignore_ascii_case("basic") => {
+                let pair =
+                    STANDARD.decode(pair.trim()).ok().and_then(|it| String::from_utf8(it).ok());
+                pair.ok_or_else(|| unauthenticated("the Basic credentials are not base64"))?
+            }
+            _ => return Err(unauthenticated("use Bearer or Basic authentication")),
+        },
+    };
+    let (namespace, token) = whole.split_once(':').unwrap_or(("", &whole));
+    Ok(Some(Shown { namespace: namespace.to_owned(), token: token.to_owned() }))
+}
+
+fn unauthenticated(message: &str) -> Error {
+    Error::Unauthenticated(Detail { message: message.to_owned(), ..Detail::default() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_found_in_each_form_with_its_namespace() {
+        let of = |name: &str, value: &str| {
+            let request = http::Request::builder().header(name, value).body(()).unwrap();
+            let found = shown(&request.into_parts().0).ok()?;
+            found.map(|it| format!("{}/{}", it.namespace, it.token))
+        };
+        assert_eq!(of("x-api-key", "a.b.c\t").as_deref(), Some("/a.b.c"));
+        assert_eq!(of("x-api-key", "team:a.b.c").as_deref(), Some("team/a.b.c"));
+        assert_eq!(of("authorization", "bearer a.b.c").as_deref(), Some("/a.b.c"));
+        let basic = format!("Basic {}", STANDARD.encode("team:a.b.c"));
+        assert_eq!(of("authorization", &basic).as_deref(), Some("team/a.b.c"));
+        assert_eq!(of("authorization", "Basic !"), None);
+        assert_eq!(of("authorization", "Digest x"), None);
+    }
+}

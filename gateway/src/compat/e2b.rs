@@ -1,0 +1,158 @@
+//! E2B's API: the REST calls about sandboxes and templates, and the calls that its SDKs send into a sandbox. The gateway answers
+//! those too, so an image needs nothing of E2B's.
+
+mod build;
+mod connect;
+mod create;
+mod envd;
+mod filesystem;
+mod interpreter;
+mod problem;
+mod process;
+mod sandboxes;
+mod templates;
+mod tokens;
+mod transfer;
+mod watchers;
+
+use std::collections::BTreeMap;
+
+use axum::body::Body;
+use http::{Request, Response, StatusCode, request::Parts};
+use percent_encoding::percent_decode_str;
+
+use self::{envd::Inside, problem::Problem};
+use super::{Api, credential::Caller};
+
+/// The value of [`super::pods::API_LABEL`].
+const API: &str = "e2b";
+/// Which port of a sandbox the SDK means.
+const PORT_HEADER: &str = "e2b-sandbox-port";
+/// Those of E2B's agent and of its code interpreter.
+const OWN_PORTS: [&str; 2] = ["49983", "49999"];
+
+/// What is remembered between requests. Nothing of a sandbox is lost with it.
+#[derive(Default)]
+pub(super) struct State {
+    tokens: tokens::Recent,
+    watchers: watchers::Watchers,
+}
+
+type Reply = Result<Response<Body>, Problem>;
+
+/// An authenticated REST request.
+struct Call {
+    api: Api,
+    caller: Caller,
+    parts: Parts,
+}
+
+pub(super) async fn serve(api: Api, request: Request<Body>) -> Response<Body> {
+    let (parts, body) = request.into_parts();
+    let reply = match api.authenticate(&parts).await {
+        Ok(caller) => dispatch(&Call { api, caller, parts }, body).await,
+        Err(error) => Err(error.into()),
+    };
+    reply.unwrap_or_else(Problem::into_response)
+}
+
+async fn dispatch(call: &Call, body: Body) -> Reply {
+    let decode = |segment| percent_decode_str(segment).decode_utf8_lossy();
+    let segments: Vec<_> = call.parts.uri.path().split('/').skip(1).map(decode).collect();
+    let segments: Vec<&str> = segments.iter().map(|segment| &**segment).collect();
+    let path = segments.strip_prefix(&["v2"]).unwrap_or(&segments);
+    match (call.parts.method.as_str(), path) {
+        ("POST", ["sandboxes"]) => Box::pin(create::create(call, body)).await,
+        ("GET", ["sandboxes"]) => Box::pin(sandboxes::list(call)).await,
+        ("GET", ["sandboxes", id]) => Box::pin(sandboxes::get(call, id)).await,
+        ("DELETE", ["sandboxes", id]) => Box::pin(sandboxes::kill(call, id)).await,
+        ("POST", ["sandboxes", id, "connect" | "resume"]) => {
+            Box::pin(sandboxes::connect(call, id, body)).await
+        }
+        ("POST", ["sandboxes", id, "timeout"]) => {
+            Box::pin(sandboxes::timeout(call, id, body)).await
+        }
+        ("POST", ["sandboxes", id, "pause"]) => Box::pin(sandboxes::pause(call, id, body)).await,
+        ("POST", ["sandboxes", id, "fork"]) => Box::pin(sandboxes::fork(call, id, body)).await,
+        ("GET", ["sandboxes", id, "metrics"]) => Box::pin(sandboxes::metrics(call, id)).await,
+        ("POST", ["sandboxes", id, "snapshots"]) => {
+            Box::pin(templates::snapshot(call, id, body)).await
+        }
+        ("GET", ["snapshots"]) => Box::pin(templates::list_snapshots(call)).await,
+        ("GET", ["templates", "aliases", name]) => Box::pin(templates::alias(call, name)).await,
+        ("DELETE", ["templates", name]) => Box::pin(templates::delete(call, name)).await,
+        ("POST", ["v3", "templates"]) => Box::pin(build::request(call, body)).await,
+        ("GET", ["templates", id, "files", hash]) => {
+            Box::pin(build::upload_link(call, id, hash)).await
+        }
+        ("POST", ["templates", id, "builds", build]) => {
+            Box::pin(build::start(call, id, build, body)).await
+        }
+        ("GET", ["templates", id, "builds", build, "status"]) => {
+            Box::pin(build::status(call, id, build)).await
+        }
+        _ => Err(unsupported(&call.parts)),
+    }
+}
+
+/// Whether a request that may be for any port of a sandbox is for one that the gateway stands in for.
+pub(super) fn names_own_port(request: &Parts) -> bool {
+    let host = crate::origin::authority(request).unwrap_or_default();
+    let port =
+        host.split_once('-').map(|(port, _)| port).filter(|port| port.parse::<u16>().is_ok());
+    // Signed links and uploads have neither a port nor a header.
+    port.or(header(request, PORT_HEADER)).map_or_else(
+        || !request.headers.contains_key(boss_client::proxy::TARGET_HEADER),
+        |port| OWN_PORTS.contains(&port),
+    )
+}
+
+pub(super) async fn serve_sandbox(api: Api, request: Request<Body>) -> Response<Body> {
+    let (parts, body) = request.into_parts();
+    let path = parts.uri.path().to_owned();
+    let (first, rest) =
+        path.trim_start_matches('/').split_once('/').unwrap_or((path.trim_start_matches('/'), ""));
+    let form = connect::Form::of(&parts);
+    let answer = async {
+        let inside = Box::pin(Inside::of(api, parts)).await?;
+        match (inside.parts.method.as_str(), first) {
+            ("POST", "process.Process") => Box::pin(process::call(&inside, rest, body)).await,
+            ("POST", "filesystem.Filesystem") => {
+                Box::pin(filesystem::call(&inside, rest, body)).await
+            }
+            ("GET", "health") => Box::pin(transfer::health(&inside)).await,
+            ("GET", "files") => Box::pin(transfer::download(&inside)).await,
+            ("POST", "files") => Box::pin(transfer::upload(&inside, body)).await,
+            ("PUT", "uploads") => Box::pin(build::upload(&inside, rest, body)).await,
+            (_, "execute" | "contexts") => Box::pin(interpreter::call(&inside, body)).await,
+            _ => Err(unsupported(&inside.parts)),
+        }
+    };
+    answer.await.unwrap_or_else(|problem| form.error(problem))
+}
+
+fn unsupported(request: &Parts) -> Problem {
+    let message = format!("Boss does not support {} {}", request.method, request.uri.path());
+    Problem::new(StatusCode::NOT_IMPLEMENTED, message)
+}
+
+fn header<'r>(request: &'r Parts, name: &str) -> Option<&'r str> {
+    request.headers.get(name)?.to_str().ok()
+}
+
+/// A parameter that is given twice has both values, with a comma between them.
+fn query(request: &Parts) -> BTreeMap<String, String> {
+    let mut all = BTreeMap::<String, String>::new();
+    for (name, value) in form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes())
+    {
+        let joined = |before: &mut String| *before = format!("{before},{value}");
+        all.entry(name.into_owned()).and_modify(joined).or_insert_with(|| value.to_string());
+    }
+    all
+}
+
+/// A number among the parameters.
+fn number(query: &BTreeMap<String, String>, name: &str) -> Result<Option<usize>, Problem> {
+    let parsed = query.get(name).map(|text| text.parse()).transpose();
+    parsed.map_err(|_| Problem::invalid(format!("{name}: must be a number")))
+}

@@ -1,0 +1,200 @@
+//! The calls that build a template. Uploaded files and the state of each build are files in a staging pod, which expires when it is
+//! no longer used; so any server can answer each call.
+
+mod steps;
+
+use std::time::Duration;
+
+use axum::body::Body;
+use boss_base::tasks::OnExit;
+use boss_client::{Error as ApiError, Sandbox, sandbox::Error};
+use boss_proto::v1;
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use self::steps::{Builder, Plan};
+use super::{
+    Call, Inside, Problem, Reply, create, number, query,
+    templates::{self, Published, Template},
+    tokens, transfer,
+};
+use crate::{
+    compat::{Access, body, credential::Caller, pods},
+    origin,
+};
+
+/// Of the pods in which steps run.
+pub(super) const BUILDER_PREFIX: &str = "e2b-build-";
+const STAGING_PREFIX: &str = "e2b-files-";
+/// After its last use.
+const STAGING_LIFETIME: Duration = Duration::from_secs(900);
+/// A build rewrites its state at least this often.
+const HEARTBEAT: Duration = Duration::from_secs(10);
+/// Without that for this long, whatever ran the build has ended.
+const SILENCE_MAX_MS: u64 = 60_000;
+const STATE_BYTES_MAX: usize = 4 << 20;
+/// Of one response.
+const LOG_ENTRIES_MAX: usize = 100;
+
+/// How a build stands.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+struct State {
+    published: Published,
+    /// `waiting`, `building`, `ready` or `error`.
+    status: String,
+    /// In E2B's form.
+    log: Vec<Value>,
+    reason: Option<Value>,
+    updated_ms: u64,
+}
+
+/// The staging pod of a template, and one build.
+struct Staging {
+    sandbox: Sandbox,
+    path: String,
+}
+
+impl Staging {
+    fn of(call: &Call, template: &str, build: &str) -> Result<Self, Problem> {
+        let name = format!("{STAGING_PREFIX}{}", templates::id_of(template));
+        let sandbox = Sandbox::named(&call.caller.client, &call.caller.namespace, &name);
+        Ok(Self { sandbox, path: format!("/e2b/builds/{}", checked("buildID", build)?) })
+    }
+
+    async fn read(&self) -> Result<State, Problem> {
+        match Box::pin(self.sandbox.files().user("0").read(&self.path, STATE_BYTES_MAX)).await {
+            Ok(text) => Ok(body::parse(&text)?),
+            Err(Error::FileNotFound(_) | Error::NotFound(_)) => {
+                Err(Problem::not_found("there is no such build"))
+            }
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    async fn write(&self, call: &Call, state: State) -> Result<(), Problem> {
+        let state = State { updated_ms: call.api.clock().unix_millis(), ..state };
+        let text = serde_json::to_vec(&state).expect("it is text");
+        Box::pin(self.sandbox.files().user("0").write(&self.path, text)).await?;
+        Ok(())
+    }
+}
+
+/// An id that becomes a file's name.
+fn checked<'t>(field: &str, id: &'t str) -> Result<&'t str, Problem> {
+    let is_plain = (1..=128).contains(&id.len()) && id.bytes().all(|it| it.is_ascii_alphanumeric());
+    if is_plain { Ok(id) } else { Err(format!("{field}: must be letters and digits").into()) }
+}
+
+fn upload_path(hash: &str) -> Result<String, Problem> {
+    Ok(format!("/e2b/files/{}", checked("filesHash", hash)?))
+}
+
+pub(super) async fn request(call: &Call, body: Body) -> Reply {
+    #[derive(Default, Deserialize)]
+    #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+    struct Request {
+        #[serde(alias = "alias")]
+        name: String,
+        tags: Option<Vec<String>>,
+        cpu_count: Option<u32>,
+        #[serde(rename = "memoryMB")]
+        memory_mb: Option<u32>,
+    }
+    let Request { name, tags, cpu_count: cpus, memory_mb: memory_mib } = body::json(body).await?;
+    let tags = tags.unwrap_or_default();
+    let base = name.split(':').next().unwrap_or_default();
+    if base.is_empty() {
+        return Err(Problem::invalid("name: is missing"));
+    }
+    let tagged = tags.iter().map(|tag| format!("{base}:{tag}"));
+    let names: Vec<String> = [name.clone()].into_iter().chain(tagged).collect();
+    let (id, build) = (templates::id_of(&name), format!("b{:016x}", call.api.clock().random_u64()));
+    let staging = Staging::of(call, &id, &build)?;
+    let small = Template { cpus: Some(1), memory_mib: Some(256), ..Template::default() };
+    let image = &call.api.settings().e2b_image;
+    let mut pod =
+        create::pod_of(call, &staging.sandbox.key().name, image, &small, vec!["none".to_owned()]);
+    pod.spec.get_or_insert_default().expiry = Some(expiry());
+    match Box::pin(pods::launch(&call.api, &call.caller.client, pod)).await {
+        Err(Error::Api(ApiError::AlreadyExists(_))) => {
+            Box::pin(staging.sandbox.extend(STAGING_LIFETIME)).await?;
+            Box::pin(staging.sandbox.wait_started()).await?;
+        }
+        launched => drop(launched?),
+    }
+    let template = Template { cpus, memory_mib, ..Template::default() };
+    let published = Published { names: names.clone(), template };
+    staging
+        .write(call, State { published, status: "waiting".to_owned(), ..State::default() })
+        .await?;
+    let reply = json!({ "templateID": id, "buildID": build, "public": false, "names": names, "tags": tags, "aliases": [base] });
+    Ok(body::reply(StatusCode::ACCEPTED, &reply))
+}
+
+fn expiry() -> v1::Expiry {
+    v1::Expiry { after_seconds: STAGING_LIFETIME.as_secs() as u32, ..v1::Expiry::default() }
+}
+
+pub(super) async fn upload_link(call: &Call, template: &str, hash: &str) -> Reply {
+    let sandbox = Staging::of(call, template, hash)?.sandbox;
+    Box::pin(sandbox.extend(STAGING_LIFETIME)).await?;
+    let present = Box::pin(sandbox.files().user("0").stat(&upload_path(hash)?)).await.is_ok();
+    let signed = Box::pin(sandbox.token(STAGING_LIFETIME)).await?.token.unwrap_or_default();
+    let token = tokens::join(&signed.token, &tokens::Defaults::default());
+    let scheme = match call.api.0.config.access {
+        Access::Owner { .. } => "http",
+        Access::Callers(_) => "https",
+    };
+    let host = origin::authority(&call.parts).unwrap_or_default();
+    let url = format!("{scheme}://{host}/uploads/{hash}?token={token}");
+    Ok(body::reply(StatusCode::CREATED, &json!({ "present": present, "url": url })))
+}
+
+pub(super) async fn upload(inside: &Inside, hash: &str, body: Body) -> Reply {
+    let files = inside.sandbox.files().user("0");
+    Box::pin(transfer::write(&files, &upload_path(hash)?, transfer::of_body(body))).await?;
+    Ok(body::empty(StatusCode::OK))
+}
+
+pub(super) async fn start(call: &Call, template: &str, build: &str, body: Body) -> Reply {
+    let plan: Plan = body::json(body).await?;
+    plan.check()?;
+    let staging = Staging::of(call, template, build)?;
+    let mut state = staging.read().await?;
+    if state.status == "waiting" {
+        "building".clone_into(&mut state.status);
+        staging.write(call, state.clone()).await?;
+        let Caller { client, namespace, uid } = &call.caller;
+        let caller =
+            Caller { client: client.clone(), namespace: namespace.clone(), uid: uid.clone() };
+        let own = Call { api: call.api.clone(), caller, parts: call.parts.clone() };
+        let (name, stopping) = (format!("{BUILDER_PREFIX}{build}"), call.api.tasks().token());
+        call.api.tasks().spawn("e2b build", OnExit::Log, async move {
+            let builder = Builder::new(&own, &staging, state);
+            stopping.run_until_cancelled(Box::pin(builder.run(&name, &plan))).await;
+        });
+    }
+    Ok(body::empty(StatusCode::ACCEPTED))
+}
+
+pub(super) async fn status(call: &Call, template: &str, build: &str) -> Reply {
+    let mut state = Staging::of(call, template, build)?.read().await?;
+    let silent_ms = call.api.clock().unix_millis().saturating_sub(state.updated_ms);
+    if state.status == "building" && silent_ms > SILENCE_MAX_MS {
+        "error".clone_into(&mut state.status);
+        state.reason =
+            Some(json!({ "message": "the server that ran the build has stopped: build again" }));
+    }
+    let offset = number(&query(&call.parts), "logsOffset")?.unwrap_or_default();
+    let entries: Vec<&Value> = state.log.iter().skip(offset).take(LOG_ENTRIES_MAX).collect();
+    let lines: Vec<&Value> = entries.iter().map(|entry| &entry["message"]).collect();
+    let mut reply = json!({
+        "templateID": template, "buildID": build, "status": state.status, "logs": lines, "logEntries": entries,
+    });
+    if let Some(reason) = state.reason {
+        reply["reason"] = reason;
+    }
+    Ok(body::reply(StatusCode::OK, &reply))
+}

@@ -1,0 +1,315 @@
+//! Runs the steps of a template in a pod, and takes its snapshot.
+
+use std::sync::{Mutex, MutexGuard};
+
+use boss_client::{
+    Sandbox,
+    sandbox::{Command, CommandEvent, CommandOptions},
+};
+use boss_proto::{lifetime, v1::command::State as CommandState};
+use futures_util::{StreamExt, TryStreamExt};
+use serde::Deserialize;
+use serde_json::{Value, json};
+use tokio::sync::Notify;
+
+use super::{HEARTBEAT, STAGING_LIFETIME, Staging, State, expiry, upload_path};
+use crate::compat::{
+    e2b::{
+        Call, Problem, create,
+        templates::{self, Published, Template},
+        transfer,
+    },
+    pods::{self, Provisional},
+};
+
+/// Of the output of all steps. Their beginnings and the reason of a failure are logged in any case.
+const LOG_ENTRIES_MAX: usize = 2_000;
+const LINE_BYTES_MAX: usize = 256;
+const STEPS_MAX: usize = 500;
+/// Where the files of a COPY step are unpacked first.
+const UNPACKED: &str = "/.e2b-copy";
+
+/// COPY as in a Dockerfile. Its arguments: the directory with the files, a pattern, the target, an owner and a mode.
+const COPY: &str = r#"set -e
+from=$1 pattern=$2 target=$3 owner=$4 mode=$5
+trap 'rm -rf "$from"' EXIT
+cd "$from"
+chown -hR "$owner" .
+[ -z "$mode" ] || chmod -R "$mode" .
+make() { [ -d "$1" ] || { make "$(dirname "$1")"; mkdir "$1"; chown "$owner" "$1"; }; }
+shopt -s dotglob globstar nullglob
+IFS=
+if [ -e "$pattern" ]; then set -- "$pattern"; else set -- $pattern; fi
+for item; do
+    if [ -d "$item" ] && [ ! -L "$item" ]; then
+        make "$target"
+        for entry in "$item"/*; do cp -a -- "$entry" "$target/"; done
+    elif [ $# -gt 1 ] || [ "${target%/}" != "$target" ]; then
+        make "$target"
+        cp -a -- "$item" "$target/"
+    else
+        make "$(dirname "$target")"
+        cp -a -- "$item" "$target"
+    fi
+done"#;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+pub(super) struct Plan {
+    from_image: Option<String>,
+    from_template: Option<String>,
+    from_image_registry: Value,
+    /// No step is cached.
+    #[serde(rename = "force")]
+    _force: Option<bool>,
+    steps: Vec<Step>,
+    start_cmd: Option<String>,
+    ready_cmd: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct Step {
+    r#type: String,
+    args: Vec<String>,
+    files_hash: Option<String>,
+}
+
+impl Plan {
+    pub(super) fn check(&self) -> Result<(), Problem> {
+        if !self.from_image_registry.is_null() {
+            return Err(Problem::unsupported("fromImageRegistry"));
+        }
+        if self.steps.len() > STEPS_MAX {
+            return Err(format!("steps: a template has at most {STEPS_MAX}").into());
+        }
+        let is_known =
+            |step: &Step| ["COPY", "RUN", "ENV", "WORKDIR", "USER"].contains(&&*step.r#type);
+        match self.steps.iter().position(|step| !is_known(step)) {
+            Some(index) => {
+                Err(format!("steps[{index}].type: must be COPY, RUN, ENV, WORKDIR or USER").into())
+            }
+            None => Ok(()),
+        }
+    }
+}
+
+/// One build.
+pub(super) struct Builder<'a> {
+    call: &'a Call,
+    staging: &'a Staging,
+    state: Mutex<State>,
+    /// The log has grown.
+    changed: Notify,
+}
+
+impl<'a> Builder<'a> {
+    pub(super) fn new(call: &'a Call, staging: &'a Staging, state: State) -> Self {
+        Self { call, staging, state: Mutex::new(state), changed: Notify::new() }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().expect("no holder panics")
+    }
+
+    pub(super) async fn run(&self, name: &str, plan: &Plan) {
+        let mut step = "base".to_owned();
+        let built = tokio::select! {
+            built = Box::pin(self.build(name, plan, &mut step)) => built,
+            never = Box::pin(self.report(name)) => never,
+        };
+        let mut state = self.state().clone();
+        state.status = if built.is_ok() { "ready" } else { "error" }.to_owned();
+        state.reason =
+            built.err().map(|problem| json!({ "message": problem.message, "step": step }));
+        if let Err(problem) = self.staging.write(self.call, state).await {
+            tracing::warn!(
+                build = name,
+                why = problem.message,
+                "the result of a build was not recorded"
+            );
+        }
+    }
+
+    /// Writes the state when it changes, and keeps both pods from expiring. The next round repeats what fails.
+    async fn report(&self, name: &str) -> Result<(), Problem> {
+        let builder = Sandbox::named(&self.call.caller.client, &self.call.caller.namespace, name);
+        let (clock, mut extended) = (self.call.api.clock(), self.call.api.clock().monotonic());
+        loop {
+            let _ = tokio::time::timeout(HEARTBEAT, self.changed.notified()).await;
+            let state = self.state().clone();
+            let _ = self.staging.write(self.call, state).await;
+            if clock.monotonic().saturating_sub(extended) > STAGING_LIFETIME / 8 {
+                extended = clock.monotonic();
+                let _ = Box::pin(self.staging.sandbox.extend(STAGING_LIFETIME)).await;
+                let _ = Box::pin(builder.extend(STAGING_LIFETIME)).await;
+            }
+            tokio::time::sleep(HEARTBEAT / 50).await;
+        }
+    }
+
+    fn log(&self, text: &[u8]) {
+        let message = String::from_utf8_lossy(&text[..text.len().min(LINE_BYTES_MAX)]);
+        let timestamp = pods::rfc3339(&lifetime::timestamp(self.call.api.clock().unix_millis()));
+        self.state()
+            .log
+            .push(json!({ "timestamp": timestamp, "message": message, "level": "info" }));
+        self.changed.notify_one();
+    }
+
+    async fn build(&self, name: &str, plan: &Plan, at: &mut String) -> Result<(), Problem> {
+        let call = self.call;
+        let Published { names, template: asked } = self.state().published.clone();
+        let (image, mut template) = match (&plan.from_image, &plan.from_template) {
+            (Some(image), _) if image != "e2bdev/base" => (image.clone(), Template::default()),
+            (_, base) => {
+                Box::pin(templates::resolve(call, base.as_deref().unwrap_or_default())).await?
+            }
+        };
+        (template.cpus, template.memory_mib) = (asked.cpus, asked.memory_mib);
+        self.log(format!("FROM {image}").as_bytes());
+        let mut pod = create::pod_of(call, name, &image, &template, vec!["internet".to_owned()]);
+        pod.spec.get_or_insert_default().expiry = Some(expiry());
+        let (sandbox, _) = Box::pin(pods::launch(&call.api, &call.caller.client, pod)).await?;
+        let builder = Provisional::new(sandbox, call.api.tasks());
+        Box::pin(create::add_user(&builder.sandbox)).await?;
+        for (index, step) in plan.steps.iter().enumerate() {
+            *at = (index + 1).to_string();
+            self.log(format!("{} {}", step.r#type, step.args.join(" ")).as_bytes());
+            Box::pin(self.step(&builder.sandbox, step, &mut template)).await?;
+        }
+        "finalize".clone_into(at);
+        if let Some(command) = &plan.start_cmd {
+            template.start_command.clone_from(command);
+        }
+        if let Some(command) = &plan.ready_cmd {
+            template.ready_command.clone_from(command);
+        }
+        Box::pin(templates::publish(call, &builder.sandbox, &Published { names, template }))
+            .await?;
+        Ok(())
+    }
+
+    async fn step(
+        &self,
+        sandbox: &Sandbox,
+        step: &Step,
+        template: &mut Template,
+    ) -> Result<(), Problem> {
+        let arg = |index: usize| step.args.get(index).map_or("", String::as_str);
+        let shell = |template: &Template, user: &str, args: &[&str]| {
+            let mut defaults = template.defaults.clone();
+            defaults.workdir = defaults.resolve("");
+            if !user.is_empty() {
+                user.clone_into(&mut defaults.user);
+            }
+            let args = ["/bin/bash"].iter().chain(args).map(|it| (*it).to_owned());
+            let mut command = defaults.command(args.collect(), "");
+            command.env.extend(template.env.clone());
+            command
+        };
+        let owner = format!("{}:", template.defaults.user());
+        match &*step.r#type {
+            "RUN" => self.execute(sandbox, shell(template, arg(1), &["-l", "-c", arg(0)])).await,
+            "ENV" => {
+                for [name, value] in step.args.as_chunks::<2>().0 {
+                    // As in a Dockerfile, $NAME is replaced and no command is run.
+                    let quoted =
+                        value.replace('\\', "\\\\").replace('"', "\\\"").replace('`', "\\`");
+                    let script = format!("printf %s \"{}\"", quoted.replace("$(", "\\$("));
+                    let command = shell(template, "", &["-c", &script]);
+                    let output =
+                        Box::pin(sandbox.run_command(command, CommandOptions::default(), 1 << 17))
+                            .await?;
+                    if !output.success() {
+                        return Err(format!(
+                            "ENV {name}: {}",
+                            String::from_utf8_lossy(&output.stderr)
+                        )
+                        .into());
+                    }
+                    template
+                        .env
+                        .insert(name.clone(), String::from_utf8_lossy(&output.stdout).into_owned());
+                }
+                Ok(())
+            }
+            "WORKDIR" => {
+                let directory = template.defaults.resolve(arg(0));
+                let script = r#"[ -d "$1" ] || { mkdir -p "$1" && chown "$2" "$1"; }"#;
+                self.execute(
+                    sandbox,
+                    shell(template, "root", &["-c", script, "-", &directory, &owner]),
+                )
+                .await?;
+                template.defaults.workdir = directory;
+                Ok(())
+            }
+            "USER" => {
+                let script = r#"id -u "$1" >/dev/null 2>&1 || useradd -m "$1" || adduser -D "$1""#;
+                self.execute(sandbox, shell(template, "root", &["-c", script, "-", arg(0)]))
+                    .await?;
+                // The working directory stays, also if it was the home of the user before.
+                template.defaults.workdir = template.defaults.resolve("");
+                arg(0).clone_into(&mut template.defaults.user);
+                Ok(())
+            }
+            _ => {
+                Box::pin(self.unpack(sandbox, step.files_hash.as_deref().unwrap_or_default()))
+                    .await?;
+                let slash = if arg(1).ends_with(['/', '.']) { "/" } else { "" };
+                let target = format!("{}{slash}", template.defaults.resolve(arg(1)));
+                let owner = if arg(2).is_empty() { &owner } else { arg(2) };
+                let args = ["-c", COPY, "-", UNPACKED, arg(0), &target, owner, arg(3)];
+                self.execute(sandbox, shell(template, "root", &args)).await
+            }
+        }
+    }
+
+    /// From the staging pod into the builder.
+    async fn unpack(&self, sandbox: &Sandbox, hash: &str) -> Result<(), Problem> {
+        let (files, path) = (self.staging.sandbox.files().user("0"), upload_path(hash)?);
+        let magic = Box::pin(files.open(&path, 0, Some(2))).await?.next().await?;
+        let reader = Box::pin(files.open(&path, 0, None)).await?;
+        let mut archive = transfer::contents(reader).map_err(Problem::from).boxed();
+        if magic.as_deref() == Some(&[0x1f, 0x8b][..]) {
+            archive = transfer::gunzip(archive);
+        }
+        let upload = sandbox.files().user("0");
+        Box::pin(transfer::write(&upload, &format!("{UNPACKED}.tar"), archive)).await?;
+        let script = format!(
+            "mkdir -p {UNPACKED} && tar -xf {UNPACKED}.tar -C {UNPACKED} && rm {UNPACKED}.tar"
+        );
+        let command = Command { user: "0".to_owned(), ..Command::new(["sh", "-c", &script]) };
+        self.execute(sandbox, command).await
+    }
+
+    /// Logs the output. An error has its last line.
+    async fn execute(&self, sandbox: &Sandbox, command: Command) -> Result<(), Problem> {
+        let mut output =
+            Box::pin(sandbox.start_command(command, CommandOptions::default())).await?;
+        let mut last = String::new();
+        let record = loop {
+            let bytes = match Box::pin(output.next()).await? {
+                CommandEvent::Stdout(bytes) | CommandEvent::Stderr(bytes) => bytes,
+                CommandEvent::Skipped(_) => continue,
+                CommandEvent::Finished(record) => break record,
+            };
+            for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+                last =
+                    String::from_utf8_lossy(&line[..line.len().min(LINE_BYTES_MAX)]).into_owned();
+                if self.state().log.len() < LOG_ENTRIES_MAX {
+                    self.log(line);
+                }
+            }
+        };
+        match (record.state(), record.exit_code) {
+            (CommandState::Exited, Some(0)) => Ok(()),
+            (CommandState::Exited, Some(code)) => Err(format!("exit status {code}: {last}").into()),
+            (CommandState::OutOfMemory, _) => {
+                Err(Problem::invalid("out of memory: raise memoryMB"))
+            }
+            _ => Err(Problem::invalid(record.message)),
+        }
+    }
+}

@@ -1,0 +1,310 @@
+//! Creates a sandbox: the request's fields become a pod, which gets E2B's user and its template's start command.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use axum::body::Body;
+use boss_client::{
+    Error as ApiError, Sandbox,
+    proxy::PublicPorts,
+    sandbox::{Command, CommandOptions, Error},
+};
+use boss_proto::{annotations, lifetime::ExpiryAction, v1};
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::{
+    API, Call, Problem, Reply, header,
+    sandboxes::{self, RECORD, Record},
+    templates::{self, Template},
+};
+use crate::compat::{
+    Api, body,
+    pods::{self, API_LABEL, Provisional, Shape},
+};
+
+/// E2B's defaults.
+pub(super) const TIMEOUT_SECONDS: u32 = 300;
+const CPUS: u32 = 2;
+const MEMORY_MIB: u32 = 512;
+/// For the ready command of a template to succeed.
+const READY_MAX: Duration = Duration::from_secs(300);
+/// Of the output of a command that prepares a sandbox.
+const OUTPUT_BYTES_MAX: usize = 1 << 20;
+
+/// Adds E2B's default user to an image that lacks it.
+const ADD_USER: &str = r#"set -e
+grep -q '^user:' /etc/passwd 2>/dev/null && [ -d /home/user ] && exit
+if ! grep -q '^user:' /etc/passwd 2>/dev/null; then
+    id=1000
+    while grep -q "^[^:]*:[^:]*:$id:" /etc/passwd /etc/group 2>/dev/null; do id=$((id + 1)); done
+    echo "user:x:$id:$id::/home/user:/bin/bash" >>/etc/passwd
+    echo "user:x:$id:" >>/etc/group
+    [ ! -e /etc/shadow ] || echo 'user:*:1::::::' >>/etc/shadow
+fi
+mkdir -p /home/user /etc/sudoers.d
+echo 'user ALL=(ALL:ALL) NOPASSWD: ALL' >/etc/sudoers.d/user
+chown user: /home/user"#;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Request {
+    #[serde(rename = "templateID")]
+    template_id: String,
+    timeout: Option<u32>,
+    cpu_count: Option<u32>,
+    #[serde(rename = "memoryMB")]
+    memory_mb: Option<u32>,
+    auto_pause: Option<bool>,
+    auto_pause_memory: Option<bool>,
+    auto_resume: Option<AutoResume>,
+    /// Every sandbox needs its token.
+    #[serde(rename = "secure")]
+    _secure: Option<bool>,
+    #[serde(rename = "allow_internet_access")]
+    allow_internet_access: Option<bool>,
+    network: Option<Network>,
+    metadata: Option<BTreeMap<String, String>>,
+    env_vars: Option<BTreeMap<String, String>>,
+    paused_retention_seconds: Value,
+    mcp: Value,
+    iam: Value,
+    volume_mounts: Option<Vec<Value>>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+struct AutoResume {
+    enabled: bool,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Network {
+    allow_public_traffic: Option<bool>,
+    allow_out: Option<Vec<String>>,
+    deny_out: Option<Vec<String>>,
+}
+
+impl Request {
+    fn check(&self) -> Result<(), Problem> {
+        let unsupported = [
+            ("pausedRetentionSeconds", !self.paused_retention_seconds.is_null()),
+            ("mcp", !self.mcp.is_null()),
+            ("iam", !self.iam.is_null()),
+            ("volumeMounts", self.volume_mounts.as_ref().is_some_and(|it| !it.is_empty())),
+        ];
+        if let Some((field, _)) = unsupported.into_iter().find(|(_, is_set)| *is_set) {
+            return Err(Problem::unsupported(field));
+        }
+        match [("cpuCount", self.cpu_count), ("memoryMB", self.memory_mb)]
+            .iter()
+            .find(|it| it.1 == Some(0))
+        {
+            Some((field, _)) => Err(format!("{field}: must be at least 1").into()),
+            None => Ok(()),
+        }
+    }
+
+    /// E2B allows the internet except `denyOut`, and `allowOut` in any case. A pod has only a list of what is allowed.
+    fn egress(&self) -> Result<Vec<String>, Problem> {
+        let network = self.network.as_ref();
+        let denied = network.and_then(|it| it.deny_out.clone()).unwrap_or_default();
+        let denies_all = denied.iter().any(|it| it == "0.0.0.0/0");
+        if !denied.is_empty() && !denies_all {
+            let why =
+                "network.denyOut: Boss supports only 0.0.0.0/0; list what is allowed in allowOut";
+            return Err(Problem::invalid(why));
+        }
+        let mut allowed = network.and_then(|it| it.allow_out.clone()).unwrap_or_default();
+        allowed.iter_mut().filter(|it| *it == "0.0.0.0/0").for_each(|it| "internet".clone_into(it));
+        if !denies_all && self.allow_internet_access != Some(false) {
+            allowed.push("internet".to_owned());
+        }
+        allowed.dedup();
+        Ok(if allowed.is_empty() { vec!["none".to_owned()] } else { allowed })
+    }
+
+    /// An expiry, or for a sandbox that pauses and wakes by itself an idle policy.
+    fn lifetime(&self, spec: &mut v1::PodSpec) -> Result<(), Problem> {
+        let after_seconds = self.timeout.unwrap_or(TIMEOUT_SECONDS).max(1);
+        let wakes = self.auto_resume.as_ref().is_some_and(|it| it.enabled);
+        let action = match (self.auto_pause == Some(true), self.auto_pause_memory != Some(false)) {
+            (true, true) if wakes => {
+                spec.idle = Some(v1::IdlePolicy { after_seconds, ..v1::IdlePolicy::default() });
+                return Ok(());
+            }
+            _ if wakes => return Err(Problem::invalid("autoResume: needs autoPause with memory")),
+            (true, true) => ExpiryAction::Suspend,
+            (true, false) => ExpiryAction::Stop,
+            (false, _) => ExpiryAction::Delete,
+        };
+        spec.expiry =
+            Some(v1::Expiry { after_seconds, action: action.to_string(), expires_at: None });
+        Ok(())
+    }
+}
+
+pub(super) async fn create(call: &Call, body: Body) -> Reply {
+    let request: Request = body::json(body).await?;
+    request.check()?;
+    let (image, mut template) = Box::pin(templates::resolve(call, &request.template_id)).await?;
+    template.cpus = request.cpu_count.or(template.cpus);
+    template.memory_mib = request.memory_mb.or(template.memory_mib);
+    template.env.extend(request.env_vars.clone().unwrap_or_default());
+    let unique = match header(&call.parts, "idempotency-key") {
+        Some(key) => format!("{}/{key}", call.caller.uid),
+        None => format!("{}/{}", call.api.clock().random_u64(), call.api.clock().random_u64()),
+    };
+    let mut pod =
+        pod_of(call, &pods::derived_name("i", &unique), &image, &template, request.egress()?);
+    request.lifetime(pod.spec.get_or_insert_default())?;
+    let is_public = request.network.as_ref().and_then(|it| it.allow_public_traffic) != Some(false);
+    let record = Record {
+        template_id: request.template_id,
+        metadata: request.metadata.unwrap_or_default(),
+        // The variables are in the pod's spec.
+        template: Template { env: BTreeMap::new(), ..template },
+    };
+    let metadata = pod.metadata.get_or_insert_default();
+    metadata.labels.insert(API_LABEL.to_owned(), API.to_owned());
+    metadata
+        .annotations
+        .insert(RECORD.to_owned(), serde_json::to_string(&record).expect("it is text"));
+    if is_public {
+        metadata
+            .annotations
+            .insert(annotations::PUBLIC_PORTS.to_owned(), PublicPorts::All.to_string());
+    }
+    let (namespace, name) = (metadata.namespace.clone(), metadata.name.clone());
+
+    let sandbox = match Box::pin(pods::launch(&call.api, &call.caller.client, pod)).await {
+        Ok((sandbox, _)) => sandbox,
+        // A retry.
+        Err(Error::Api(ApiError::AlreadyExists(_))) => {
+            let sandbox = Box::pin(Sandbox::get(&call.caller.client, &namespace, &name)).await?;
+            Box::pin(sandbox.wait_started()).await?;
+            sandbox
+        }
+        Err(error) => {
+            let problem = Problem::from(error);
+            let message = format!("template {:?}: {}", record.template_id, problem.message);
+            return Err(Problem { message, ..problem });
+        }
+    };
+    let sandbox = Provisional::new(sandbox, call.api.tasks());
+    let prepare = async {
+        Box::pin(add_user(&sandbox.sandbox)).await?;
+        Box::pin(start_template(&call.api, &sandbox.sandbox, &record.template)).await
+    };
+    let access = Box::pin(sandboxes::access(call, &sandbox.sandbox, &record));
+    let ((), access) = tokio::try_join!(prepare, access)?;
+    sandbox.keep();
+    Ok(body::reply(StatusCode::CREATED, &access))
+}
+
+/// Without a lifetime, and not yet known as E2B's.
+pub(super) fn pod_of(
+    call: &Call,
+    name: &str,
+    image: &str,
+    template: &Template,
+    egress: Vec<String>,
+) -> v1::Pod {
+    let shape = Shape {
+        namespace: &call.caller.namespace,
+        name,
+        image,
+        cpu_millis: u64::from(template.cpus.unwrap_or(CPUS)) * 1_000,
+        memory_mib: template.memory_mib.unwrap_or(MEMORY_MIB).into(),
+        egress,
+    };
+    let mut pod = pods::new(call.api.settings(), &shape);
+    pod.spec.get_or_insert_default().exec_env = template.env.clone();
+    pod
+}
+
+pub(super) async fn add_user(sandbox: &Sandbox) -> Result<(), Problem> {
+    let command = Command {
+        user: "0".to_owned(),
+        working_dir: "/".to_owned(),
+        ..Command::new(["sh", "-c", ADD_USER])
+    };
+    // With an id, so that a retry that overtakes its request does not add the user twice.
+    let options = CommandOptions { id: "e2b-user".to_owned(), ..CommandOptions::default() };
+    let output = Box::pin(sandbox.run_command(command, options, OUTPUT_BYTES_MAX)).await?;
+    if output.success() {
+        return Ok(());
+    }
+    let (message, stderr) = (&output.record.message, String::from_utf8_lossy(&output.stderr));
+    Err(format!("the user `user` cannot be added to the image: {message}{}", stderr.trim()).into())
+}
+
+/// A snapshot of a container has no processes, so the start command runs in each sandbox.
+pub(super) async fn start_template(
+    api: &Api,
+    sandbox: &Sandbox,
+    template: &Template,
+) -> Result<(), Problem> {
+    let Template { defaults, start_command, ready_command, .. } = template;
+    let shell = |text: &str| {
+        defaults.command(["/bin/bash", "-l", "-c", text].map(str::to_owned).into(), "")
+    };
+    if !start_command.is_empty() {
+        let command = Command { background: true, ..shell(start_command) };
+        let labels = [("e2b.template".to_owned(), "start".to_owned())].into();
+        let records = Box::pin(sandbox.commands()).await?;
+        let is_running = |it: &v1::Command| it.state() == v1::command::State::Running;
+        if !records
+            .iter()
+            .filter(|it| is_running(it))
+            .flat_map(|it| &it.spec)
+            .any(|it| it.labels == labels)
+        {
+            let options = CommandOptions { labels, ..CommandOptions::default() };
+            Box::pin(sandbox.start_command(command, options)).await?;
+        }
+    }
+    let began = api.clock().monotonic();
+    while !ready_command.is_empty() {
+        let waited = api.clock().monotonic().saturating_sub(began);
+        let Some(left) = READY_MAX.checked_sub(waited) else {
+            let why =
+                format!("the ready command has not succeeded within {} s", READY_MAX.as_secs());
+            return Err(Problem::invalid(why));
+        };
+        let options = CommandOptions { timeout: Some(left), ..CommandOptions::default() };
+        let started = Box::pin(sandbox.start_command(shell(ready_command), options)).await?;
+        if Box::pin(started.wait()).await?.exit_code == Some(0) {
+            break;
+        }
+        tokio::time::sleep((waited / 4).max(Duration::from_millis(20))).await;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn network_rules_are_honoured_or_refused_by_name() {
+        let egress = |fields: &str| {
+            let request = body::parse::<Request>(format!("{{{fields}}}").as_bytes())?;
+            request.egress().map(|all| all.join(" ")).map_err(|problem| problem.message)
+        };
+        for (fields, expected) in [
+            ("", "internet"),
+            (r#""allow_internet_access": false"#, "none"),
+            (r#""network": {"denyOut": ["0.0.0.0/0"]}"#, "none"),
+            (r#""network": {"denyOut": ["0.0.0.0/0"], "allowOut": ["pypi.org"]}"#, "pypi.org"),
+            (r#""network": {"allowOut": ["0.0.0.0/0"]}"#, "internet"),
+        ] {
+            assert_eq!(egress(fields).as_deref(), Ok(expected), "{fields}");
+        }
+        for field in ["denyOut", "rules", "dnsServers"] {
+            let refused = egress(&format!(r#""network": {{"{field}": ["8.8.8.8"]}}"#)).unwrap_err();
+            assert!(refused.contains(&format!("network.{field}")), "{refused}");
+        }
+    }
+}

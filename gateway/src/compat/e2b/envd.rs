@@ -1,0 +1,143 @@
+//! A call into a sandbox: its token, its user, and what its paths mean.
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use boss_client::{
+    Sandbox,
+    sandbox::{Command, Files},
+};
+use http::{Method, StatusCode, header::AUTHORIZATION, request::Parts};
+
+use super::{
+    Problem, header, query,
+    tokens::{self, Defaults, Signed},
+};
+use crate::{compat::Api, proxy::sandbox::E2B_TOKEN_HEADER};
+
+/// E2B's default user.
+const USER: &str = "user";
+
+/// A request with a sandbox token.
+pub(super) struct Inside {
+    pub(super) api: Api,
+    pub(super) parts: Parts,
+    pub(super) sandbox: Sandbox,
+    pub(super) defaults: Defaults,
+}
+
+impl Inside {
+    pub(super) async fn of(api: Api, parts: Parts) -> Result<Self, Problem> {
+        let refused = |why: &str| Problem::new(StatusCode::UNAUTHORIZED, why);
+        let access_token = access_token(&api, &parts).map_err(refused)?;
+        let (token, scope, mut defaults) = tokens::split(&access_token)
+            .ok_or_else(|| refused("this is no access token of a sandbox"))?;
+        if header(&parts, "e2b-sandbox-id").is_some_and(|id| id != scope.name) {
+            return Err(refused("the access token is that of another sandbox"));
+        }
+        let client = api.with_sandbox_token(&parts, token).await;
+        let client = client.map_err(|error| Problem::inside(error.into()))?;
+        let sandbox = Sandbox::named(&client, &scope.namespace, &scope.name)
+            .with_uid(scope.uid.as_str().into());
+        if let Some(user) = named_user(&parts) {
+            defaults.user = user;
+        }
+        Ok(Self { api, parts, sandbox, defaults })
+    }
+
+    /// They act as root, and the user owns what is created.
+    pub(super) fn files(&self) -> Files {
+        self.sandbox.files().user("0").owner(self.defaults.user())
+    }
+}
+
+impl Defaults {
+    pub(super) fn user(&self) -> &str {
+        if self.user.is_empty() { USER } else { &self.user }
+    }
+
+    fn home(&self) -> String {
+        match self.user() {
+            "root" | "0" => "/root".to_owned(),
+            user => format!("/home/{user}"),
+        }
+    }
+
+    /// An absolute path. `~` is the user's home, and a relative path starts at the working directory.
+    pub(super) fn resolve(&self, path: &str) -> String {
+        let (base, rest) = match path.strip_prefix('~') {
+            _ if path.starts_with('/') => return path.to_owned(),
+            Some(rest) if rest.is_empty() || rest.starts_with('/') => (self.home(), rest),
+            _ if self.workdir.is_empty() => (self.home(), path),
+            _ => (self.workdir.clone(), path),
+        };
+        let parts = rest.split('/').filter(|part| !matches!(*part, "" | "."));
+        parts.fold(base, |path, part| format!("{}/{part}", path.trim_end_matches('/')))
+    }
+
+    /// A command of this user, with the variables that a login would set.
+    pub(super) fn command(&self, args: Vec<String>, workdir: &str) -> Command {
+        let user = self.user();
+        let env = [("HOME", &*self.home()), ("USER", user), ("LOGNAME", user)]
+            .map(|(name, value)| (name.to_owned(), value.to_owned()));
+        Command {
+            env: env.into(),
+            working_dir: self.resolve(workdir),
+            user: user.to_owned(),
+            ..Command::new(args)
+        }
+    }
+}
+
+fn access_token(api: &Api, request: &Parts) -> Result<String, &'static str> {
+    if let Some(token) = header(request, "x-access-token").or(header(request, E2B_TOKEN_HEADER)) {
+        return Ok(token.to_owned());
+    }
+    let mut query = query(request);
+    if let Some(token) = query.remove("token").filter(|_| request.method == Method::PUT) {
+        return Ok(token);
+    }
+    let signature = query.get("signature").filter(|_| request.uri.path() == "/files");
+    let signature = signature.ok_or("the header X-Access-Token is missing")?;
+    let text = |name: &str| query.get(name).map(String::as_str);
+    let link = Signed {
+        path: text("path").unwrap_or_default(),
+        operation: if request.method == Method::GET { "read" } else { "write" },
+        user: text("username").unwrap_or_default(),
+        expiration: text("signature_expiration"),
+    };
+    let now = api.clock().unix_seconds();
+    if link.expiration.is_some_and(|end| !end.parse::<u64>().is_ok_and(|end| end >= now)) {
+        return Err("the link has expired");
+    }
+    api.0.e2b.tokens.find(&link, signature).ok_or("the signature is wrong, or its token is too old")
+}
+
+/// From the query, or from Basic authentication without a password.
+fn named_user(request: &Parts) -> Option<String> {
+    let basic = || {
+        let pair = header(request, AUTHORIZATION.as_str())?.strip_prefix("Basic ")?;
+        let pair = String::from_utf8(STANDARD.decode(pair).ok()?).ok()?;
+        Some(pair.split(':').next()?.to_owned())
+    };
+    query(request).remove("username").or_else(basic).filter(|user| !user.is_empty())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn paths_start_at_the_home_or_the_working_directory() {
+        let plain = Defaults::default();
+        let built = Defaults { user: "root".to_owned(), workdir: "/".to_owned() };
+        for (path, of_plain, of_built) in [
+            ("", "/home/user", "/"),
+            ("./a/b/", "/home/user/a/b", "/a/b"),
+            ("~", "/home/user", "/root"),
+            ("~/a", "/home/user/a", "/root/a"),
+            ("~a", "/home/user/~a", "/~a"),
+            ("/tmp/a", "/tmp/a", "/tmp/a"),
+        ] {
+            assert_eq!((&*plain.resolve(path), &*built.resolve(path)), (of_plain, of_built));
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! E2B's code interpreter. It is a command of the sandbox, started by the first call, that reads requests from its standard input and
+//! writes responses as lines. So it needs no port, and its variables outlive whatever serves this API.
+
+use std::{convert::Infallible, time::Duration};
+
+use axum::body::Body;
+use base64::{Engine, engine::general_purpose::STANDARD};
+use boss_base::tasks::{OnExit, Tasks};
+use boss_client::sandbox::{CommandEvent, CommandHandle, CommandOptions, CommandStream};
+use boss_proto::v1::command::State;
+use bytes::{Bytes, BytesMut};
+use futures_util::{StreamExt, stream};
+use http::StatusCode;
+use serde_json::{Value, json};
+
+use super::{Inside, Problem, Reply};
+use crate::compat::{body, pods};
+
+const PROGRAM: &str = include_str!("interpreter.py");
+/// Of a request in one line. Each line is one write, so those of simultaneous requests do not mix.
+const PIECE_BYTES: usize = 48 << 10;
+/// Of one line of a response. The interpreter stays below it.
+const LINE_BYTES_MAX: usize = 24 << 20;
+/// Interpreters that have ended keep their ids.
+const GENERATIONS_MAX: usize = 64;
+const KEEPALIVE: Duration = Duration::from_secs(5);
+
+/// One request to the interpreter. It is interrupted if this is dropped before the end of its response.
+struct Exchange {
+    id: String,
+    output: Box<CommandStream>,
+    buffer: BytesMut,
+    /// How much of the buffer has no newline.
+    searched: usize,
+    /// `None` after the end.
+    tasks: Option<Tasks>,
+}
+
+pub(super) async fn call(inside: &Inside, body: Body) -> Reply {
+    let arguments: Value = body::json(body).await?;
+    let (method, path) = (inside.parts.method.as_str(), inside.parts.uri.path());
+    let request = json!({ "method": method, "path": path, "body": arguments }).to_string();
+    let command = Box::pin(running(inside)).await?;
+    let output = Box::new(command.follow(u64::MAX).await.map_err(Problem::inside)?);
+    let id = format!("{:016x}", inside.api.clock().random_u64());
+    let tasks = Some(inside.api.tasks().clone());
+    let mut exchange = Exchange { id, output, buffer: BytesMut::new(), searched: 0, tasks };
+    let mut pieces = request.as_bytes().chunks(PIECE_BYTES).peekable();
+    while let Some(piece) = pieces.next() {
+        let verb = if pieces.peek().is_some() { "more" } else { "last" };
+        let line = format!("{} {verb} {}\n", exchange.id, STANDARD.encode(piece));
+        Box::pin(command.write(line)).await.map_err(Problem::inside)?;
+    }
+    let status =
+        exchange.next_line().await?.and_then(|it| StatusCode::from_bytes(it.trim_ascii()).ok());
+    let mut response = body::typed("application/json", lines(exchange));
+    *response.status_mut() =
+        status.filter(|it| it.as_u16() >= 200).unwrap_or(StatusCode::BAD_GATEWAY);
+    Ok(response)
+}
+
+/// A start with a known id starts nothing, so simultaneous calls agree on one interpreter.
+async fn running(inside: &Inside) -> Result<CommandHandle, Problem> {
+    let defaults = &inside.defaults;
+    let name = pods::derived_name("e2b-code-", &format!("{defaults:?}{PROGRAM}"));
+    for generation in 0..GENERATIONS_MAX {
+        let mut command =
+            defaults.command(["python3", "-c", PROGRAM, PROGRAM].map(str::to_owned).into(), "");
+        command.background = true;
+        let id = format!("{name}-{generation}");
+        let options = CommandOptions { id, stdin: true, ..CommandOptions::default() };
+        let started =
+            inside.sandbox.start_command(command, options).await.map_err(Problem::inside)?;
+        match started.record().state() {
+            State::Running => return Ok(started.handle().clone()),
+            State::NotStarted => {
+                let why = &started.record().message;
+                return Err(format!("run_code needs python3 in the sandbox's image: {why}").into());
+            }
+            _ => {}
+        }
+    }
+    Err(format!("the code interpreter has ended {GENERATIONS_MAX} times: create another sandbox")
+        .into())
+}
+
+fn lines(exchange: Exchange) -> Body {
+    let lines = stream::unfold(Some(exchange), |exchange| async move {
+        let mut exchange = exchange?;
+        let line = |value: Value| Bytes::from(format!("{value}\n"));
+        let next = tokio::time::timeout(KEEPALIVE, Box::pin(exchange.next_line())).await;
+        match next {
+            Err(_) => Some((line(json!({ "type": "keepalive" })), Some(exchange))),
+            Ok(Ok(next)) => Some((next?, Some(exchange))),
+            Ok(Err(Problem { message, .. })) => {
+                let error = json!({ "type": "error", "name": "SandboxError", "value": message, "traceback": "" });
+                Some((line(error), None))
+            }
+        }
+    });
+    Body::from_stream(lines.map(Ok::<_, Infallible>))
+}
+
+impl Exchange {
+    /// With its newline; `None` at the end of the response. Cancel-safe.
+    async fn next_line(&mut self) -> Result<Option<Bytes>, Problem> {
+        loop {
+            while let Some(at) = self.buffer[self.searched..].iter().position(|byte| *byte == b'\n')
+            {
+                let line =
+                    self.buffer.split_to(std::mem::take(&mut self.searched) + at + 1).freeze();
+                match line.strip_prefix(self.id.as_bytes()) {
+                    Some(b"\n") => {
+                        self.tasks = None;
+                        return Ok(None);
+                    }
+                    Some(_) => return Ok(Some(line.slice(self.id.len() + 1..))),
+                    None => {}
+                }
+            }
+            self.searched = self.buffer.len();
+            let why = match Box::pin(self.output.next()).await.map_err(Problem::inside)? {
+                CommandEvent::Stdout(bytes) if self.searched <= LINE_BYTES_MAX => {
+                    self.buffer.extend_from_slice(&bytes);
+                    continue;
+                }
+                CommandEvent::Stderr(_) => continue,
+                CommandEvent::Stdout(_) | CommandEvent::Skipped(_) => {
+                    "it has written too much at once"
+                }
+                CommandEvent::Finished(_) => "it has ended, and the next call starts another one",
+            };
+            return Err(Problem::new(
+                StatusCode::INTERNAL_SERVER_ERROR,
+                format!("code interpreter: {why}"),
+            ));
+        }
+    }
+}
+
+impl Drop for Exchange {
+    fn drop(&mut self) {
+        let Some(tasks) = &self.tasks else { return };
+        let (command, line) = (self.output.handle().clone(), format!("{} cancel -\n", self.id));
+        tasks.spawn("e2b interrupt", OnExit::Log, async move {
+            // An interpreter that has ended runs nothing.
+            let _ = Box::pin(command.write(line)).await;
+        });
+    }
+}

@@ -1,0 +1,114 @@
+//! Errors as E2B's SDKs expect them: they choose the exception by the status, and sometimes by words of the message.
+
+use axum::body::Body;
+use boss_client::{
+    Error as ApiError,
+    sandbox::{Error, NotStartedReason},
+};
+use http::{Response, StatusCode};
+use serde_json::json;
+
+use crate::compat::body;
+
+/// Why a request has failed.
+#[derive(Debug, Clone)]
+pub(super) struct Problem {
+    pub(super) status: StatusCode,
+    pub(super) message: String,
+}
+
+impl Problem {
+    pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
+    }
+
+    pub(super) fn invalid(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    pub(super) fn not_found(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::NOT_FOUND, message)
+    }
+
+    /// A field that would otherwise be dropped.
+    pub(super) fn unsupported(field: &str) -> Self {
+        Self::invalid(format!("{field}: Boss does not support it; leave it out"))
+    }
+
+    /// Of a call into a sandbox that is dead or paused.
+    pub(super) fn gone(why: impl std::fmt::Display) -> Self {
+        Self::new(StatusCode::BAD_GATEWAY, format!("The sandbox was not found: {why}"))
+    }
+
+    /// Of a call into a sandbox, where 404 means a file or a process.
+    pub(super) fn inside(error: Error) -> Self {
+        let status = match &error {
+            Error::NotFound(_)
+            | Error::NotRunning(_)
+            | Error::Suspended(_)
+            | Error::Infrastructure(_) => return Self::gone(error),
+            // A sandbox token ends with its pod.
+            Error::PermissionDenied(ApiError::Unauthenticated(detail))
+                if detail.reason == "CREDENTIALS_REVOKED" =>
+            {
+                return Self::gone("it was deleted, or its token was revoked");
+            }
+            Error::FileNotFound(_) | Error::CommandNotFound(_) | Error::CommandFinished(_) => {
+                StatusCode::NOT_FOUND
+            }
+            Error::FileExists(_) => StatusCode::CONFLICT,
+            Error::IsADirectory(_) | Error::NotADirectory(_) | Error::InputClosed(_) => {
+                StatusCode::BAD_REQUEST
+            }
+            Error::FilePermissionDenied(_) => StatusCode::FORBIDDEN,
+            Error::NoSpace(_) => StatusCode::INSUFFICIENT_STORAGE,
+            _ => return error.into(),
+        };
+        Self::new(status, error.to_string())
+    }
+
+    pub(super) fn into_response(self) -> Response<Body> {
+        body::reply(self.status, &json!({ "code": self.status.as_u16(), "message": self.message }))
+    }
+}
+
+/// The messages of [`body`].
+impl From<String> for Problem {
+    fn from(message: String) -> Self {
+        Self::invalid(message)
+    }
+}
+
+impl From<ApiError> for Problem {
+    fn from(error: ApiError) -> Self {
+        Self::new(status_of(&error), error.to_string())
+    }
+}
+
+impl From<Error> for Problem {
+    fn from(error: Error) -> Self {
+        let status = match &error {
+            Error::NotStarted(why) if why.reason == NotStartedReason::Image => {
+                StatusCode::NOT_FOUND
+            }
+            Error::NotRunning(_) | Error::Suspended(_) => StatusCode::CONFLICT,
+            Error::Infrastructure(_) => StatusCode::NOT_FOUND,
+            Error::TimedOut(_) => StatusCode::GATEWAY_TIMEOUT,
+            _ => error.api().map_or(StatusCode::INTERNAL_SERVER_ERROR, status_of),
+        };
+        Self::new(status, error.to_string())
+    }
+}
+
+fn status_of(error: &ApiError) -> StatusCode {
+    match error {
+        ApiError::NotFound(_) => StatusCode::NOT_FOUND,
+        ApiError::Conflict { .. } | ApiError::AlreadyExists(_) => StatusCode::CONFLICT,
+        ApiError::Invalid { .. } | ApiError::Precondition(_) => StatusCode::BAD_REQUEST,
+        ApiError::Forbidden(_) => StatusCode::FORBIDDEN,
+        ApiError::Unauthenticated(_) => StatusCode::UNAUTHORIZED,
+        ApiError::Overloaded(_) => StatusCode::TOO_MANY_REQUESTS,
+        ApiError::Unavailable(_) | ApiError::Timeout(_) => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    }
+}

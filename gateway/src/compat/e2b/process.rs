@@ -1,0 +1,245 @@
+//! The service `process.Process`: E2B's processes are commands with a record on the node, found again by their pid.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use axum::body::Body;
+use base64::{Engine, engine::general_purpose::STANDARD};
+use boss_client::sandbox::{CommandEvent, CommandHandle, CommandOptions, CommandStream, Terminal};
+use boss_proto::v1::{self, command::State};
+use futures_util::{StreamExt, stream};
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{
+    Inside, Problem, Reply,
+    connect::{self, Messages},
+    header, unsupported,
+};
+use crate::compat::body;
+
+/// On the commands that are listed; its value is the caller's tag.
+const TAG_LABEL: &str = "e2b.tag";
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Start {
+    process: Config,
+    pty: Option<Pty>,
+    stdin: Option<bool>,
+    tag: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Config {
+    cmd: String,
+    args: Vec<String>,
+    envs: BTreeMap<String, String>,
+    cwd: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Pty {
+    size: Size,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Size {
+    cols: u32,
+    rows: u32,
+}
+
+/// Any request about a running process.
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct About {
+    process: Selector,
+    signal: Value,
+    input: Input,
+    pty: Option<Pty>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Selector {
+    pid: Option<u32>,
+    tag: Option<String>,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct Input {
+    stdin: String,
+    pty: String,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default)]
+struct StreamedInput {
+    start: Option<About>,
+    data: Option<About>,
+}
+
+impl From<Pty> for v1::TerminalSize {
+    fn from(Pty { size }: Pty) -> Self {
+        Self { rows: size.rows, columns: size.cols }
+    }
+}
+
+impl Input {
+    async fn send(&self, command: &CommandHandle) -> Result<(), Problem> {
+        let bytes = STANDARD.decode(if self.pty.is_empty() { &self.stdin } else { &self.pty });
+        let bytes = bytes.map_err(|_| Problem::invalid("input: is not base64"))?;
+        Box::pin(command.write(bytes)).await.map_err(Problem::inside)
+    }
+}
+
+pub(super) async fn call(inside: &Inside, method: &str, body: Body) -> Reply {
+    match method {
+        "Start" => Box::pin(start(inside, Messages::only(body).await?)).await,
+        "Connect" => {
+            let about: About = Messages::only(body).await?;
+            let command = find(inside, &about.process).await?;
+            events(inside, command.follow(u64::MAX).await.map_err(Problem::inside)?)
+        }
+        "List" => {
+            let processes: Vec<Value> = running(inside).await?.iter().map(listed).collect();
+            connect::unary(&json!({ "processes": processes }))
+        }
+        "StreamInput" => Box::pin(stream_input(inside, Messages::new(body))).await,
+        "SendInput" | "SendSignal" | "CloseStdin" | "Update" => {
+            Box::pin(control(inside, method, body::json(body).await?)).await?;
+            connect::unary(&json!({}))
+        }
+        _ => Err(unsupported(&inside.parts)),
+    }
+}
+
+async fn start(inside: &Inside, start: Start) -> Reply {
+    let Config { cmd, args, envs, cwd } = start.process;
+    let mut command = inside.defaults.command([cmd].into_iter().chain(args).collect(), &cwd);
+    command.env.extend(envs);
+    command.terminal =
+        start.pty.map(|pty| Terminal { size: Some(pty.into()), ..Terminal::default() });
+    let timeout = header(&inside.parts, "connect-timeout-ms").and_then(|it| it.parse::<u32>().ok());
+    let options = CommandOptions {
+        // Old SDKs do not say, and expect an open input.
+        stdin: start.stdin.unwrap_or(true),
+        timeout: timeout.filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms.into())),
+        labels: [(TAG_LABEL.to_owned(), start.tag)].into(),
+        ..CommandOptions::default()
+    };
+    let output = inside.sandbox.start_command(command, options).await.map_err(Problem::inside)?;
+    match output.record().state() {
+        State::NotStarted => Err(Problem::invalid(&*output.record().message)),
+        _ => events(inside, output),
+    }
+}
+
+async fn control(inside: &Inside, method: &str, about: About) -> Result<(), Problem> {
+    let command = find(inside, &about.process).await?;
+    let done = match (method, about.pty) {
+        ("SendInput", _) => return about.input.send(&command).await,
+        ("CloseStdin", _) => Box::pin(command.close_input()).await,
+        ("Update", Some(pty)) => Box::pin(command.resize(pty.into())).await,
+        ("Update", None) => Ok(()),
+        _ if about.signal == "SIGNAL_SIGKILL" || about.signal == 9 => {
+            Box::pin(command.kill()).await
+        }
+        _ if about.signal == "SIGNAL_SIGTERM" || about.signal == 15 => {
+            Box::pin(command.signal(15)).await
+        }
+        _ => return Err(Problem::invalid("signal: must be SIGNAL_SIGTERM or SIGNAL_SIGKILL")),
+    };
+    done.map_err(Problem::inside)
+}
+
+async fn stream_input(inside: &Inside, mut messages: Messages) -> Reply {
+    let mut command = None;
+    while let Some(StreamedInput { start, data }) = messages.next().await? {
+        if let Some(start) = start {
+            command = Some(find(inside, &start.process).await?);
+        }
+        if let Some(data) = data {
+            let command =
+                command.as_ref().ok_or_else(|| Problem::invalid("data came before start"))?;
+            data.input.send(command).await?;
+        }
+    }
+    connect::streamed(&inside.parts, stream::iter([Ok(json!({}))]), json!({}))
+}
+
+async fn running(inside: &Inside) -> Result<Vec<v1::Command>, Problem> {
+    let mut all = Box::pin(inside.sandbox.commands()).await.map_err(Problem::inside)?;
+    all.retain(|record| record.state() == State::Running && tag(record).is_some());
+    Ok(all)
+}
+
+fn tag(record: &v1::Command) -> Option<&String> {
+    record.spec.as_ref()?.labels.get(TAG_LABEL)
+}
+
+async fn find(inside: &Inside, wanted: &Selector) -> Result<CommandHandle, Problem> {
+    let is_meant = |record: &v1::Command| match wanted.pid {
+        Some(pid) => record.pid == pid,
+        None => tag(record) == wanted.tag.as_ref(),
+    };
+    let record = running(inside).await?.into_iter().find(is_meant);
+    let record = record.ok_or_else(|| Problem::not_found("no such process is running"))?;
+    Ok(inside.sandbox.command(record.id))
+}
+
+fn listed(record: &v1::Command) -> Value {
+    let spec = record.spec.clone().unwrap_or_default();
+    let envs = spec.env.iter().filter_map(|variable| variable.split_once('='));
+    let envs: BTreeMap<_, _> =
+        envs.filter(|(name, _)| !["HOME", "USER", "LOGNAME"].contains(name)).collect();
+    let (cmd, args) = (spec.args.first(), spec.args.get(1..));
+    json!({
+        "pid": record.pid,
+        "tag": tag(record).filter(|tag| !tag.is_empty()),
+        "config": { "cmd": cmd, "args": args, "envs": envs, "cwd": spec.working_dir },
+    })
+}
+
+fn events(inside: &Inside, output: CommandStream) -> Reply {
+    let started = json!({ "start": { "pid": output.record().pid } });
+    let has_terminal = output.record().spec.as_ref().is_some_and(|spec| spec.terminal.is_some());
+    let stdout = if has_terminal { "pty" } else { "stdout" };
+    let rest = stream::unfold(Some(Box::new(output)), move |output| async move {
+        let mut output = output?;
+        let (name, bytes) = loop {
+            match Box::pin(output.next()).await {
+                Ok(CommandEvent::Stdout(bytes)) => break (stdout, bytes),
+                Ok(CommandEvent::Stderr(bytes)) => break ("stderr", bytes),
+                Ok(CommandEvent::Skipped(_)) => {}
+                Ok(CommandEvent::Finished(record)) => return Some((ended(&record), None)),
+                Err(error) => return Some((Err(Problem::inside(error)), None)),
+            }
+        };
+        Some((Ok(json!({ "data": { name: STANDARD.encode(bytes) } })), Some(output)))
+    });
+    let all = stream::iter([Ok(started)]).chain(rest);
+    let messages = all.map(|event| event.map(|event| json!({ "event": event })));
+    connect::streamed(&inside.parts, messages, json!({ "event": { "keepalive": {} } }))
+}
+
+fn ended(record: &v1::Command) -> Result<Value, Problem> {
+    let (code, status) = match (record.state(), record.exit_code, record.signal) {
+        (State::TimedOut, ..) => {
+            return Err(Problem::new(StatusCode::GATEWAY_TIMEOUT, "the command has timed out"));
+        }
+        (State::OutOfMemory, ..) => (-1, "killed: out of memory".to_owned()),
+        (State::Exited, Some(code), 0) => (code, format!("exit status {code}")),
+        (State::Exited, _, signal) => (-1, format!("signal: {signal}")),
+        (State::NotStarted, ..) => return Err(Problem::invalid(&*record.message)),
+        _ => return Err(Problem::gone("it has ended while the command ran")),
+    };
+    let error = (code != 0).then_some(&status);
+    Ok(
+        json!({ "end": { "exitCode": code, "exited": code >= 0, "status": status, "error": error } }),
+    )
+}

@@ -1,0 +1,368 @@
+//! The REST calls about sandboxes that exist.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use axum::body::Body;
+use boss_client::{
+    PatchOptions, Query, Sandbox,
+    sandbox::{Error, StartOptions},
+};
+use boss_proto::{
+    annotations,
+    intent::{PodPhase, RunState},
+    kind::Kind,
+    lifetime, v1,
+};
+use futures_util::future::join_all;
+use http::{HeaderValue, Response, StatusCode};
+use percent_encoding::percent_decode_str;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{
+    API, Call, Problem, Reply,
+    create::{self, TIMEOUT_SECONDS},
+    number, query,
+    templates::Template,
+    tokens,
+};
+use crate::compat::{
+    Access, body,
+    pods::{self, API_LABEL, Provisional},
+};
+
+/// The annotation with a [`Record`].
+pub(super) const RECORD: &str = "e2b.boss.dev/sandbox";
+/// The SDKs choose their features by it.
+const ENVD_VERSION: &str = "0.6.13";
+/// The longest that the cluster signs. `connect` gives a new token.
+pub(super) const TOKEN_LIFETIME: Duration = Duration::from_secs(31 * 86_400);
+const FORKS_MAX: usize = 100;
+const PAGE_MAX: usize = 100;
+
+/// What E2B knows of a sandbox, and a pod has no field for.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Record {
+    pub(super) template_id: String,
+    pub(super) metadata: BTreeMap<String, String>,
+    pub(super) template: Template,
+}
+
+/// A sandbox that runs or is paused.
+pub(super) struct Found {
+    pub(super) sandbox: Sandbox,
+    pub(super) pod: v1::Pod,
+    pub(super) record: Record,
+}
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Options {
+    timeout: Option<u32>,
+    memory: Option<bool>,
+    count: Option<usize>,
+    /// Of older SDKs, which send it again with a resume.
+    #[serde(rename = "autoPause")]
+    _auto_pause: Option<bool>,
+    /// A container has no guest to ask.
+    #[serde(rename = "requireHealthyGuest")]
+    _require_healthy_guest: Option<bool>,
+}
+
+impl Found {
+    fn of(call: &Call, pod: v1::Pod) -> Option<Self> {
+        let metadata = pod.metadata.as_ref()?;
+        let record = serde_json::from_str(metadata.annotations.get(RECORD)?).ok()?;
+        let is_alive = metadata.deletion_timestamp.is_none() && !PodPhase::of(&pod).is_terminal();
+        is_alive.then(|| Self {
+            sandbox: Sandbox::of(&call.caller.client, pod.clone()),
+            pod,
+            record,
+        })
+    }
+
+    fn run_state(&self) -> RunState {
+        self.pod.spec.as_ref().and_then(|spec| RunState::of(spec).ok()).unwrap_or(RunState::Running)
+    }
+
+    fn state(&self) -> &'static str {
+        let runs =
+            self.run_state() == RunState::Running && lifetime::suspension(&self.pod).is_none();
+        if runs { "running" } else { "paused" }
+    }
+
+    fn created_ms(&self) -> u64 {
+        let created = self.pod.metadata.as_ref().and_then(|it| it.creation_timestamp.as_ref());
+        created.map_or(0, lifetime::unix_ms)
+    }
+
+    fn detail(&self, now_ms: u64) -> Value {
+        let (cpu_millis, memory_mib) = pods::limits(&self.pod);
+        let spec = self.pod.spec.clone().unwrap_or_default();
+        let idle_ms = spec.idle.as_ref().map_or(0, |idle| u64::from(idle.after_seconds) * 1_000);
+        let end_ms = lifetime::expires_at_ms(&spec).unwrap_or(now_ms + idle_ms);
+        json!({
+            "templateID": self.record.template_id,
+            "alias": self.record.template_id,
+            "sandboxID": self.sandbox.key().name,
+            "clientID": spec.node_name,
+            "envdVersion": ENVD_VERSION,
+            "startedAt": pods::rfc3339(&lifetime::timestamp(self.created_ms())),
+            "endAt": pods::rfc3339(&lifetime::timestamp(end_ms)),
+            "cpuCount": cpu_millis.div_ceil(1_000),
+            "memoryMB": memory_mib,
+            "diskSizeMB": 0,
+            "state": self.state(),
+            "metadata": self.record.metadata,
+            "pausedRetentionSeconds": null,
+            "expiresAt": null,
+        })
+    }
+
+    /// Makes it end, or pause, so many seconds from now.
+    async fn set_timeout(&self, seconds: u32) -> Result<v1::Pod, Error> {
+        let spec = self.pod.spec.clone().unwrap_or_default();
+        let after_seconds = seconds.max(1);
+        if let Some(idle) = spec.idle {
+            return Box::pin(self.sandbox.set_idle(Some(v1::IdlePolicy { after_seconds, ..idle })))
+                .await;
+        }
+        let expiry =
+            v1::Expiry { after_seconds, expires_at: None, ..spec.expiry.unwrap_or_default() };
+        Box::pin(self.sandbox.set_expiry(Some(expiry))).await
+    }
+}
+
+pub(super) async fn find(call: &Call, id: &str) -> Result<Found, Problem> {
+    let unknown = || Problem::not_found(format!("sandbox {id:?} was not found"));
+    if boss_proto::labels::check_dns_name(id).is_err() {
+        return Err(unknown());
+    }
+    match Box::pin(Sandbox::named(&call.caller.client, &call.caller.namespace, id).pod()).await {
+        Ok(pod) => Found::of(call, pod).ok_or_else(unknown),
+        Err(Error::NotFound(_)) => Err(unknown()),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// What the SDK needs to call into the sandbox.
+pub(super) async fn access(
+    call: &Call,
+    sandbox: &Sandbox,
+    record: &Record,
+) -> Result<Value, Problem> {
+    let signed = Box::pin(sandbox.token(TOKEN_LIFETIME)).await?;
+    let token = tokens::join(&signed.token.unwrap_or_default().token, &record.template.defaults);
+    call.api.0.e2b.tokens.add(&token);
+    let url = match &call.api.0.config.access {
+        Access::Owner { sandbox_url, .. } => sandbox_url,
+        Access::Callers(_) => &signed.proxy_url,
+    };
+    // Without a domain the SDK would send requests for ports to E2B's own.
+    let domain = url.split_once("://").map_or("no-sandbox-proxy.invalid", |(_, domain)| domain);
+    Ok(json!({
+        "templateID": record.template_id,
+        "sandboxID": sandbox.key().name,
+        "clientID": "",
+        "envdVersion": ENVD_VERSION,
+        "envdAccessToken": token,
+        "trafficAccessToken": token,
+        "domain": format!("{}.{domain}", sandbox.key().namespace),
+    }))
+}
+
+pub(super) async fn get(call: &Call, id: &str) -> Reply {
+    Ok(body::reply(StatusCode::OK, &find(call, id).await?.detail(call.api.clock().unix_millis())))
+}
+
+pub(super) async fn list(call: &Call) -> Reply {
+    let query = query(&call.parts);
+    let text = |name: &str| query.get(name).map_or("", String::as_str);
+    let known = ["metadata", "state", "order", "limit", "nextToken", "template"];
+    if let Some(other) = query.keys().find(|name| !known.contains(&name.as_str())) {
+        return Err(Problem::unsupported(other));
+    }
+    let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
+    let wanted = form_urlencoded::parse(text("metadata").as_bytes());
+    let wanted: Vec<_> = wanted.map(|(name, value)| (decode(&name), decode(&value))).collect();
+    let own = Query::all(Kind::Pod)
+        .in_namespace(&*call.caller.namespace)
+        .labels(format!("{API_LABEL}={API}"));
+    let pods =
+        Box::pin(call.caller.client.api::<v1::Pod>(&*call.caller.namespace).list_by(&own)).await?;
+    let found = pods.items.into_iter().filter_map(|pod| Found::of(call, pod)).filter(|it| {
+        wanted.iter().all(|(name, value)| it.record.metadata.get(name) == Some(value))
+            && (text("state").is_empty()
+                || text("state").split(',').any(|state| state == it.state()))
+            && (text("template").is_empty() || text("template") == it.record.template_id)
+    });
+    let now_ms = call.api.clock().unix_millis();
+    page(
+        &query,
+        found.map(|it| (it.created_ms(), it.sandbox.key().name.clone(), it.detail(now_ms))),
+    )
+}
+
+/// Newest first. A token is the time and name of the last item, so it stays good when others come and go.
+pub(super) fn page(
+    query: &BTreeMap<String, String>,
+    items: impl Iterator<Item = (u64, String, Value)>,
+) -> Reply {
+    let mut items: Vec<_> =
+        items.map(|(ms, name, item)| (format!("{ms:016}-{name}"), item)).collect();
+    items.sort_by(|one, other| one.0.cmp(&other.0));
+    let is_ascending = query.get("order").is_some_and(|order| order == "asc");
+    if !is_ascending {
+        items.reverse();
+    }
+    if let Some(last) = query.get("nextToken").filter(|token| !token.is_empty()) {
+        items.retain(|(place, _)| if is_ascending { place > last } else { place < last });
+    }
+    let limit = number(query, "limit")?.unwrap_or(PAGE_MAX).clamp(1, PAGE_MAX);
+    let next = (items.len() > limit).then(|| HeaderValue::try_from(&*items[limit - 1].0).ok());
+    let items: Vec<Value> = items.into_iter().take(limit).map(|(_, item)| item).collect();
+    let mut response: Response<Body> = body::reply(StatusCode::OK, &items);
+    if let Some(token) = next.flatten() {
+        response.headers_mut().insert("x-next-token", token);
+    }
+    Ok(response)
+}
+
+pub(super) async fn kill(call: &Call, id: &str) -> Reply {
+    Box::pin(find(call, id).await?.sandbox.remove(Some(0))).await?;
+    Ok(body::empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn timeout(call: &Call, id: &str, body: Body) -> Reply {
+    let Options { timeout, .. } = body::json(body).await?;
+    let seconds = timeout.ok_or_else(|| Problem::invalid("timeout: is missing"))?;
+    let found = find(call, id).await?;
+    if found.run_state() != RunState::Running {
+        return Err(Problem::not_found(format!("sandbox {id:?} is paused")));
+    }
+    found.set_timeout(seconds).await?;
+    Ok(body::empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn pause(call: &Call, id: &str, body: Body) -> Reply {
+    let Options { memory, .. } = body::json(body).await?;
+    let found = find(call, id).await?;
+    if found.run_state() != RunState::Running {
+        return Err(Problem::new(
+            StatusCode::CONFLICT,
+            format!("sandbox {id:?} is paused already"),
+        ));
+    }
+    // A paused sandbox has no timeout. Its action is kept for the time after the resume.
+    let expiry = found.pod.spec.as_ref().and_then(|spec| spec.expiry.clone());
+    if expiry.is_some() {
+        found.set_timeout(lifetime::EXPIRY_SECONDS_MAX).await?;
+    }
+    let paused = match memory {
+        Some(false) => Box::pin(found.sandbox.stop(Some(0))).await,
+        _ => Box::pin(found.sandbox.suspend()).await,
+    };
+    if paused.is_err() && expiry.is_some() {
+        Box::pin(found.sandbox.set_expiry(expiry)).await?;
+    }
+    paused?;
+    Ok(body::empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn connect(call: &Call, id: &str, body: Body) -> Reply {
+    let Options { timeout, memory, .. } = body::json(body).await?;
+    let seconds = timeout.unwrap_or(TIMEOUT_SECONDS);
+    let found = find(call, id).await?;
+    let (sandbox, was) = (&found.sandbox, found.run_state());
+    if was == RunState::Suspended && memory == Some(false) {
+        Box::pin(sandbox.stop(Some(0))).await?;
+    }
+    if was == RunState::Running {
+        Box::pin(sandbox.extend(Duration::from_secs(seconds.into()))).await?;
+    } else if was == RunState::Suspended && memory != Some(false) {
+        Box::pin(sandbox.resume()).await?;
+        found.set_timeout(seconds).await?;
+    } else {
+        Box::pin(sandbox.start(StartOptions::default())).await?;
+        found.set_timeout(seconds).await?;
+        Box::pin(create::start_template(&call.api, sandbox, &found.record.template)).await?;
+    }
+    let status = if was == RunState::Running { StatusCode::OK } else { StatusCode::CREATED };
+    Ok(body::reply(status, &access(call, sandbox, &found.record).await?))
+}
+
+pub(super) async fn fork(call: &Call, id: &str, body: Body) -> Reply {
+    let Options { timeout, count, .. } = body::json(body).await?;
+    let count = count.unwrap_or(1);
+    if !(1..=FORKS_MAX).contains(&count) {
+        return Err(format!("count: must be 1 to {FORKS_MAX}").into());
+    }
+    let source = find(call, id).await?;
+    let forks = Box::pin(source.sandbox.fork(count)).await?;
+    let forks: Vec<_> =
+        forks.into_iter().map(|it| Provisional::new(it, call.api.tasks())).collect();
+    let seconds = timeout.unwrap_or(TIMEOUT_SECONDS);
+    let adopted = forks.into_iter().map(|fork| Box::pin(adopt(call, &source, fork, seconds)));
+    let results =
+        join_all(adopted.collect::<Vec<_>>()).await.into_iter().map(|result| match result {
+            Ok(access) => json!({ "sandbox": access }),
+            Err(Problem { status, message }) => {
+                json!({ "error": { "code": status.as_u16(), "message": message } })
+            }
+        });
+    Ok(body::reply(StatusCode::CREATED, &results.collect::<Vec<_>>()))
+}
+
+/// Makes a forked pod a sandbox of E2B's, like its source.
+async fn adopt(
+    call: &Call,
+    source: &Found,
+    fork: Provisional,
+    seconds: u32,
+) -> Result<Value, Problem> {
+    let own = source.pod.metadata.as_ref().map(|it| &it.annotations);
+    let copied = |name: &str| own.and_then(|all| all.get(name));
+    let annotations = json!({ RECORD: copied(RECORD), annotations::PUBLIC_PORTS: copied(annotations::PUBLIC_PORTS) });
+    let patch = json!({ "metadata": { "labels": { API_LABEL: API }, "annotations": annotations } });
+    let sandbox = fork.sandbox.clone();
+    Box::pin(call.caller.client.patch(sandbox.key(), &patch, &PatchOptions::default())).await?;
+    let found = Found {
+        pod: Box::pin(sandbox.wait_started()).await?,
+        sandbox,
+        record: source.record.clone(),
+    };
+    found.set_timeout(seconds).await?;
+    Box::pin(create::start_template(&call.api, &found.sandbox, &found.record.template)).await?;
+    let access = access(call, &found.sandbox, &found.record).await?;
+    fork.keep();
+    Ok(access)
+}
+
+/// One sample, taken now.
+pub(super) async fn metrics(call: &Call, id: &str) -> Reply {
+    let found = find(call, id).await?;
+    let request = v1::UsageRequest {
+        node_name: found.pod.spec.as_ref().map(|spec| spec.node_name.clone()).unwrap_or_default(),
+        namespace: call.caller.namespace.clone(),
+        window_seconds_max: 30,
+    };
+    let usage = Box::pin(call.caller.client.usage(request)).await?;
+    let (cpu_millis, memory_mib) = pods::limits(&found.pod);
+    let now_ms = call.api.clock().unix_millis();
+    let samples = usage.pods.into_iter().filter(|pod| pod.name == id).filter_map(|pod| pod.usage);
+    let samples = samples.map(|usage| {
+        json!({
+            "timestamp": pods::rfc3339(&lifetime::timestamp(now_ms)),
+            "timestampUnix": now_ms / 1_000,
+            "cpuCount": cpu_millis.div_ceil(1_000),
+            "cpuUsedPct": f64::from(usage.cpu_millis) * 100.0 / cpu_millis.max(1) as f64,
+            "memUsed": usage.memory_bytes,
+            "memTotal": memory_mib << 20,
+            "memCache": 0,
+            "diskUsed": 0,
+            "diskTotal": 0,
+        })
+    });
+    Ok(body::reply(StatusCode::OK, &samples.collect::<Vec<_>>()))
+}

@@ -1,0 +1,195 @@
+//! Templates and snapshots. Both are PodSnapshots: a name is a label, and means the newest ready snapshot that has it.
+
+use std::collections::BTreeMap;
+
+use axum::body::Body;
+use boss_client::{DeleteOptions, PatchOptions, Query, Sandbox, sandbox::SnapshotOptions};
+use boss_proto::{
+    kind::Kind,
+    lifetime,
+    snapshots::{self, Phase},
+    v1,
+};
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::{API, Call, Problem, Reply, query, sandboxes, tokens::Defaults};
+use crate::compat::{
+    body,
+    pods::{self, API_LABEL},
+};
+
+/// The annotation of a snapshot with its [`Published`].
+const PUBLISHED: &str = "e2b.boss.dev/template";
+/// Before the id of a name, in a label's key.
+const NAME_LABEL: &str = "e2b.boss.dev/";
+const DEFAULT_TEMPLATES: [&str; 3] = ["", "base", "code-interpreter-v1"];
+
+/// What sandboxes get from a template beside its files.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub(super) struct Template {
+    pub(super) defaults: Defaults,
+    pub(super) env: BTreeMap<String, String>,
+    pub(super) start_command: String,
+    pub(super) ready_command: String,
+    pub(super) cpus: Option<u32>,
+    pub(super) memory_mib: Option<u32>,
+}
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Published {
+    pub(super) names: Vec<String>,
+    pub(super) template: Template,
+}
+
+struct Stored {
+    metadata: v1::ObjectMeta,
+    source: String,
+    published: Published,
+}
+
+/// The same for each build of a name. An id is its own id.
+pub(super) fn id_of(name: &str) -> String {
+    let name = name.strip_suffix(":default").unwrap_or(name);
+    let digits = name.strip_prefix('t').filter(|it| it.len() == 20);
+    match digits.is_some_and(|it| it.bytes().all(|digit| digit.is_ascii_hexdigit())) {
+        true => name.to_owned(),
+        false => pods::derived_name("t", name),
+    }
+}
+
+fn label_of(name: &str) -> String {
+    format!("{NAME_LABEL}{}", id_of(name))
+}
+
+/// The usable ones with this label, newest first.
+async fn stored(call: &Call, selector: String) -> Result<Vec<Stored>, Problem> {
+    let namespace = &*call.caller.namespace;
+    let query = Query::all(Kind::PodSnapshot).in_namespace(namespace).labels(selector);
+    let all =
+        Box::pin(call.caller.client.api::<v1::PodSnapshot>(namespace).list_by(&query)).await?.items;
+    let ready = all.into_iter().filter(|it| Phase::of(it) == Phase::Ready).filter_map(|snapshot| {
+        let metadata = snapshot.metadata?;
+        let published = serde_json::from_str(metadata.annotations.get(PUBLISHED)?).ok()?;
+        Some(Stored { metadata, source: snapshot.spec?.pod_name, published })
+    });
+    let mut ready: Vec<Stored> = ready.collect();
+    ready.sort_by_key(|it| std::cmp::Reverse(created_ms(it)));
+    Ok(ready)
+}
+
+fn created_ms(stored: &Stored) -> u64 {
+    stored.metadata.creation_timestamp.as_ref().map_or(0, lifetime::unix_ms)
+}
+
+/// The image of a template or snapshot. Any other name is taken for an image's.
+pub(super) async fn resolve(call: &Call, name: &str) -> Result<(String, Template), Problem> {
+    if DEFAULT_TEMPLATES.contains(&name) {
+        return Ok((call.api.settings().e2b_image.clone(), Template::default()));
+    }
+    match stored(call, label_of(name)).await?.into_iter().next() {
+        Some(it) => Ok((snapshots::image(&it.metadata.name), it.published.template)),
+        None if id_of(name) == name => Err(unknown(name)),
+        None => Ok((name.to_owned(), Template::default())),
+    }
+}
+
+/// Takes a snapshot, and then moves the names to it. Returns its id.
+pub(super) async fn publish(
+    call: &Call,
+    sandbox: &Sandbox,
+    published: &Published,
+) -> Result<String, Problem> {
+    let clock = call.api.clock();
+    let id = pods::derived_name("t", &format!("{}/{}", clock.random_u64(), clock.random_u64()));
+    let own = || published.names.iter().chain([&id]).map(|name| (label_of(name), String::new()));
+    let labels = own().chain([(API_LABEL.to_owned(), API.to_owned())]).collect();
+    // It expires unless it gets its annotation.
+    let options = SnapshotOptions {
+        labels,
+        ttl: Some(std::time::Duration::from_secs(3_600)),
+        ..Default::default()
+    };
+    Box::pin(sandbox.snapshot(&id, options)).await?;
+    let annotation = serde_json::to_string(published).expect("it is text");
+    let complete = json!({ "metadata": { "annotations": { PUBLISHED: annotation } }, "spec": { "ttlSeconds": null } });
+    patch(call, &id, &complete).await?;
+    for name in &published.names {
+        for older in stored(call, label_of(name)).await?.iter().skip(1) {
+            let mut kept = older.published.clone();
+            kept.names.retain(|it| id_of(it) != id_of(name));
+            // A build that no name leads to is of no use. The id of a snapshot is known to its caller.
+            let is_unused =
+                kept.names.is_empty() && older.source.starts_with(super::build::BUILDER_PREFIX);
+            let annotation = serde_json::to_string(&kept).expect("it is text");
+            let metadata = json!({ "labels": { label_of(name): null }, "annotations": { PUBLISHED: annotation } });
+            let change =
+                json!({ "metadata": metadata, "spec": { "ttlSeconds": is_unused.then_some(0) } });
+            patch(call, &older.metadata.name, &change).await?;
+        }
+    }
+    Ok(id)
+}
+
+async fn patch(call: &Call, name: &str, patch: &Value) -> Result<(), Problem> {
+    let key = call.caller.client.api::<v1::PodSnapshot>(&*call.caller.namespace).key(name);
+    Box::pin(call.caller.client.patch(&key, patch, &PatchOptions::default())).await?;
+    Ok(())
+}
+
+pub(super) async fn snapshot(call: &Call, id: &str, body: Body) -> Reply {
+    #[derive(Default, Deserialize)]
+    #[serde(default, deny_unknown_fields)]
+    struct Request {
+        name: Option<String>,
+        /// That is decided by the sandbox class.
+        #[serde(rename = "memory")]
+        _memory: Option<bool>,
+    }
+    let request: Request = body::json(body).await?;
+    let found = sandboxes::find(call, id).await?;
+    let env = found.pod.spec.map(|spec| spec.exec_env).unwrap_or_default();
+    let names: Vec<String> = request.name.into_iter().collect();
+    let published = Published { names, template: Template { env, ..found.record.template } };
+    let id = Box::pin(publish(call, &found.sandbox, &published)).await?;
+    Ok(body::reply(StatusCode::CREATED, &json!({ "snapshotID": id, "names": published.names })))
+}
+
+pub(super) async fn list_snapshots(call: &Call) -> Reply {
+    let query = query(&call.parts);
+    let selector =
+        query.get("name").map_or_else(|| format!("{API_LABEL}={API}"), |name| label_of(name));
+    let is_meant = |it: &Stored| match query.get("sandboxID") {
+        Some(id) => it.source == *id,
+        None => !it.source.starts_with(super::build::BUILDER_PREFIX),
+    };
+    let items = stored(call, selector).await?.into_iter().filter(is_meant).map(|it| {
+        let item = json!({ "snapshotID": it.metadata.name, "names": it.published.names });
+        (created_ms(&it), it.metadata.name, item)
+    });
+    sandboxes::page(&query, items)
+}
+
+pub(super) async fn alias(call: &Call, name: &str) -> Reply {
+    if !DEFAULT_TEMPLATES.contains(&name) && stored(call, label_of(name)).await?.is_empty() {
+        return Err(unknown(name));
+    }
+    Ok(body::reply(StatusCode::OK, &json!({ "templateID": id_of(name), "public": false })))
+}
+
+/// Sandboxes that run keep their files.
+pub(super) async fn delete(call: &Call, name: &str) -> Reply {
+    let all = stored(call, label_of(name)).await?;
+    let api = call.caller.client.api::<v1::PodSnapshot>(&*call.caller.namespace);
+    for stored in &all {
+        Box::pin(api.delete(&stored.metadata.name, &DeleteOptions::default())).await?;
+    }
+    if all.is_empty() { Err(unknown(name)) } else { Ok(body::empty(StatusCode::NO_CONTENT)) }
+}
+
+fn unknown(name: &str) -> Problem {
+    Problem::not_found(format!("template {name:?} was not found"))
+}

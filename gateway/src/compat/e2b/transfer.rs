@@ -1,0 +1,147 @@
+//! The contents of files on their way into and out of a sandbox. Nothing is held in memory.
+
+use std::io::Write;
+
+use axum::body::Body;
+use boss_client::sandbox::{Error, FileReader, Files};
+use boss_proto::v1;
+use bytes::Bytes;
+use flate2::write::MultiGzDecoder;
+use futures_util::{
+    Stream, StreamExt, TryStreamExt,
+    stream::{self, BoxStream},
+};
+use http::{
+    HeaderValue, StatusCode,
+    header::{CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_TYPE},
+};
+use serde_json::json;
+
+use super::{Inside, Problem, Reply, filesystem::name_of, header, query};
+use crate::compat::body::{self, UPLOAD_BYTES_MAX};
+
+/// Inflates to 4 MiB at most.
+const GZIP_PIECE_BYTES: usize = 4_096;
+/// In one multipart request.
+const FILES_MAX: usize = 10_000;
+
+/// Bytes, or why there are no more.
+pub(super) type Chunks<'a> = BoxStream<'a, Result<Bytes, Problem>>;
+
+pub(super) async fn health(inside: &Inside) -> Reply {
+    inside.files().stat("/").await.map_err(Problem::inside)?;
+    Ok(body::empty(StatusCode::NO_CONTENT))
+}
+
+pub(super) async fn download(inside: &Inside) -> Reply {
+    let path = inside.defaults.resolve(&query(&inside.parts).remove("path").unwrap_or_default());
+    let reader = inside.files().open(&path, 0, None).await.map_err(Problem::inside)?;
+    let mut response = body::typed("application/octet-stream", Body::from_stream(contents(reader)));
+    response.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
+    Ok(response)
+}
+
+pub(super) fn contents(reader: FileReader) -> impl Stream<Item = Result<Bytes, Error>> + Send {
+    stream::try_unfold(Box::new(reader), |mut reader| async move {
+        Ok(Box::pin(reader.next()).await?.map(|bytes| (bytes, reader)))
+    })
+}
+
+pub(super) async fn upload(inside: &Inside, body: Body) -> Reply {
+    let mut chunks = of_body(body);
+    if header(&inside.parts, CONTENT_ENCODING.as_str()) == Some("gzip") {
+        chunks = gunzip(chunks);
+    }
+    let (files, mut written) = (inside.files(), Vec::new());
+    let path = query(&inside.parts).remove("path").filter(|path| !path.is_empty());
+    let missing = || Problem::invalid("path: is missing");
+    if header(&inside.parts, CONTENT_TYPE.as_str()).is_some_and(|it| it.starts_with("multipart/")) {
+        let body = Body::from_stream(chunks.map_err(|problem| problem.message));
+        let mut parts = body::multipart(&inside.parts, body)?;
+        while let Some(part) = parts.next_field().await.map_err(|error| error.to_string())? {
+            if part.name() != Some("file") {
+                continue;
+            }
+            // A signed link is good for its own path only.
+            if written.len() >= if path.is_some() { 1 } else { FILES_MAX } {
+                return Err(
+                    format!("send one file with a path, or at most {FILES_MAX} without").into()
+                );
+            }
+            let path =
+                inside.defaults.resolve(path.as_deref().or(part.file_name()).ok_or_else(missing)?);
+            let chunks = part.map_err(|error| Problem::invalid(error.to_string())).boxed();
+            written.push(Box::pin(write(&files, &path, chunks)).await?);
+        }
+    } else {
+        let path = inside.defaults.resolve(&path.ok_or_else(missing)?);
+        written.push(Box::pin(write(&files, &path, chunks)).await?);
+    }
+    let entry =
+        |it: &v1::FileInfo| json!({ "path": it.path, "name": name_of(&it.path), "type": "file" });
+    Ok(body::reply(StatusCode::OK, &written.iter().map(entry).collect::<Vec<_>>()))
+}
+
+pub(super) fn of_body(body: Body) -> Chunks<'static> {
+    body.into_data_stream().map_err(|_| Problem::invalid("the upload was interrupted")).boxed()
+}
+
+/// After an error the file is as it was.
+pub(super) async fn write(
+    files: &Files,
+    path: &str,
+    mut chunks: Chunks<'_>,
+) -> Result<v1::FileInfo, Problem> {
+    let mut writer = files.create(path, None).await.map_err(Problem::inside)?;
+    let mut total = 0;
+    while let Some(bytes) = chunks.try_next().await? {
+        total += bytes.len() as u64;
+        if total > UPLOAD_BYTES_MAX {
+            let message = format!("an upload has at most {} GiB", UPLOAD_BYTES_MAX >> 30);
+            return Err(Problem::new(StatusCode::PAYLOAD_TOO_LARGE, message));
+        }
+        writer.write(bytes).await.map_err(Problem::inside)?;
+    }
+    writer.finish().await.map_err(Problem::inside)
+}
+
+pub(super) fn gunzip(compressed: Chunks<'static>) -> Chunks<'static> {
+    let start = Some((compressed, Bytes::new(), MultiGzDecoder::new(Vec::new())));
+    let damaged = |error: std::io::Error| Problem::invalid(format!("this is not gzip: {error}"));
+    let pieces = stream::try_unfold(start, move |state| async move {
+        let Some((mut compressed, mut pending, mut decoder)) = state else { return Ok(None) };
+        if pending.is_empty() {
+            match compressed.try_next().await? {
+                Some(bytes) => pending = bytes,
+                None => return Ok(Some((Bytes::from(decoder.finish().map_err(damaged)?), None))),
+            }
+        }
+        let piece = pending.split_to(pending.len().min(GZIP_PIECE_BYTES));
+        decoder.write_all(&piece).map_err(damaged)?;
+        let plain = Bytes::from(std::mem::take(decoder.get_mut()));
+        Ok::<_, Problem>(Some((plain, Some((compressed, pending, decoder)))))
+    });
+    pieces.boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use flate2::{Compression, write::GzEncoder};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn gzip_is_inflated_in_small_pieces_and_a_cut_stream_is_an_error() {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::default());
+        encoder.write_all(&vec![7; 20 << 20]).unwrap();
+        let compressed = encoder.finish().unwrap();
+        let sizes = async |bytes: &[u8]| {
+            let plain = gunzip(of_body(bytes.to_vec().into()));
+            plain.map_ok(|piece| piece.len()).try_collect::<Vec<_>>().await
+        };
+        let whole = sizes(&compressed).await.unwrap();
+        assert_eq!(whole.iter().sum::<usize>(), 20 << 20);
+        assert!(whole.iter().all(|size| *size <= 5 << 20), "{whole:?}");
+        assert!(sizes(&compressed[..compressed.len() - 9]).await.is_err());
+    }
+}

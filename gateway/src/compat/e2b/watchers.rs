@@ -1,0 +1,121 @@
+//! Watches whose events a client polls, as E2B's synchronous Python SDK does. They end with this process.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use boss_base::{sealing, tasks::OnExit};
+use futures_util::{StreamExt, stream::BoxStream};
+use http::StatusCode;
+use serde_json::Value;
+use tokio::sync::Notify;
+
+use super::{Inside, Problem, filesystem::overflow};
+
+/// Of one sandbox. The cluster limits the streams of a caller too.
+const WATCHERS_MAX: usize = 32;
+/// Between two polls.
+const EVENTS_MAX: usize = 4_096;
+/// A watcher that is not polled for this long is removed.
+const UNPOLLED_MAX: Duration = Duration::from_secs(600);
+
+/// By the uid of the pod, and by an id that cannot be guessed.
+#[derive(Clone, Default)]
+pub(super) struct Watchers(Arc<Mutex<HashMap<(String, String), Watcher>>>);
+
+#[derive(Default)]
+struct Watcher {
+    events: Vec<Value>,
+    /// Told after the events.
+    failure: Option<Problem>,
+    /// It was polled or removed.
+    touched: Arc<Notify>,
+}
+
+impl Watchers {
+    fn lock(&self) -> MutexGuard<'_, HashMap<(String, String), Watcher>> {
+        self.0.lock().expect("no holder panics")
+    }
+
+    pub(super) fn start(
+        &self,
+        inside: &Inside,
+        events: BoxStream<'static, Result<Value, Problem>>,
+    ) -> Result<String, Problem> {
+        let random = sealing::random::<16>();
+        let random =
+            random.map_err(|it| Problem::new(StatusCode::INTERNAL_SERVER_ERROR, it.to_string()))?;
+        let id = format!("{:032x}", u128::from_be_bytes(random));
+        let (key, watcher) = (key(inside, &id), Watcher::default());
+        let touched = Arc::clone(&watcher.touched);
+        let mut all = self.lock();
+        if all.keys().filter(|(uid, _)| *uid == key.0).count() >= WATCHERS_MAX {
+            let message = format!("a sandbox has at most {WATCHERS_MAX} watchers: stop one");
+            return Err(Problem::new(StatusCode::TOO_MANY_REQUESTS, message));
+        }
+        all.insert(key.clone(), watcher);
+        drop(all);
+        let (watchers, stopping) = (self.clone(), inside.api.tasks().token());
+        inside.api.tasks().spawn("e2b watcher", OnExit::Log, async move {
+            let is_polled = async {
+                while tokio::time::timeout(UNPOLLED_MAX, touched.notified()).await.is_ok()
+                    && watchers.lock().contains_key(&key)
+                {}
+            };
+            let collect = async {
+                watchers.collect(&key, events).await;
+                std::future::pending::<()>().await;
+            };
+            tokio::select! {
+                () = is_polled => {}
+                () = collect => {}
+                () = stopping.cancelled() => {}
+            }
+            watchers.lock().remove(&key);
+        });
+        Ok(id)
+    }
+
+    async fn collect(
+        &self,
+        key: &(String, String),
+        mut events: BoxStream<'static, Result<Value, Problem>>,
+    ) {
+        while let Some(next) = events.next().await {
+            let mut all = self.lock();
+            let Some(watcher) = all.get_mut(key) else { return };
+            match next {
+                Ok(event) if watcher.events.len() < EVENTS_MAX => watcher.events.push(event),
+                other => {
+                    watcher.failure = Some(other.err().unwrap_or_else(overflow));
+                    return;
+                }
+            }
+        }
+    }
+
+    pub(super) fn take_events(&self, inside: &Inside, id: &str) -> Result<Vec<Value>, Problem> {
+        let mut all = self.lock();
+        let watcher = all.get_mut(&key(inside, id)).ok_or_else(unknown)?;
+        watcher.touched.notify_one();
+        match &watcher.failure {
+            Some(failure) if watcher.events.is_empty() => Err(failure.clone()),
+            _ => Ok(std::mem::take(&mut watcher.events)),
+        }
+    }
+
+    pub(super) fn remove(&self, inside: &Inside, id: &str) -> Result<(), Problem> {
+        self.lock().remove(&key(inside, id)).ok_or_else(unknown)?.touched.notify_one();
+        Ok(())
+    }
+}
+
+fn key(inside: &Inside, id: &str) -> (String, String) {
+    (inside.sandbox.uid().map(ToString::to_string).unwrap_or_default(), id.to_owned())
+}
+
+fn unknown() -> Problem {
+    Problem::not_found("there is no such watcher: it was stopped, or its server has restarted")
+}

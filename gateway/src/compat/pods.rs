@@ -1,0 +1,154 @@
+//! The pods that stand for other systems' sandboxes: what they look like, and how one is started.
+
+use std::time::Duration;
+
+use boss_base::tasks::{OnExit, Tasks};
+use boss_client::{
+    Client, Detail, Error as ApiError, Sandbox,
+    sandbox::{self, Error},
+};
+use boss_proto::{
+    intent::{NetworkMode, SandboxClass},
+    quantity::{Bytes, MilliCpu},
+    v1,
+};
+use pbjson_types::Timestamp;
+use ring::digest::{SHA256, digest};
+
+use super::{Api, Settings};
+
+/// Which API has created an object.
+pub(super) const API_LABEL: &str = "boss.dev/api";
+/// Most of these sandboxes wait most of the time, so they reserve little.
+const REQUEST: (u64, u64) = (10, 32);
+/// Nodes are compared only with limits above these cores and MiB, which spares the usual sandbox a list of all nodes.
+const MODEST: (u64, u64) = (2_000, 1_024);
+/// Includes the pull of the image. Most clients give up earlier.
+const START_MAX: Duration = Duration::from_secs(600);
+
+/// What a foreign request asks for.
+pub(super) struct Shape<'a> {
+    pub(super) namespace: &'a str,
+    pub(super) name: &'a str,
+    pub(super) image: &'a str,
+    pub(super) cpu_millis: u64,
+    pub(super) memory_mib: u64,
+    pub(super) egress: Vec<String>,
+}
+
+/// A pod whose main process only waits.
+pub(super) fn new(settings: &Settings, shape: &Shape<'_>) -> v1::Pod {
+    let mut pod = sandbox::pod(shape.namespace, shape.name, shape.image, ["sleep", "2147483647"]);
+    let list = |cpu_millis: u64, memory_mib: u64| {
+        let (cpu, memory) = (format!("{cpu_millis}m"), format!("{memory_mib}Mi"));
+        Some(v1::ResourceList { cpu, memory, ..v1::ResourceList::default() })
+    };
+    let spec = pod.spec.get_or_insert_default();
+    spec.sandbox_class = settings.class.to_string();
+    spec.host_users = (settings.class == SandboxClass::Container).then_some(false);
+    spec.network =
+        Some(v1::Network { mode: NetworkMode::Nat.to_string(), egress: shape.egress.clone() });
+    for container in &mut spec.containers {
+        container.image_pull_policy = "IfNotPresent".to_owned();
+        container.resources = Some(v1::Resources {
+            requests: list(shape.cpu_millis.min(REQUEST.0), shape.memory_mib.min(REQUEST.1)),
+            limits: list(shape.cpu_millis, shape.memory_mib),
+        });
+    }
+    pod
+}
+
+/// The limits of the first container, in thousandths of a core and MiB.
+pub(super) fn limits(pod: &v1::Pod) -> (u64, u64) {
+    let container = pod.spec.as_ref().and_then(|spec| spec.containers.first());
+    container.and_then(|it| it.resources.as_ref()?.limits.as_ref()).map_or((0, 0), amounts)
+}
+
+fn amounts(list: &v1::ResourceList) -> (u64, u64) {
+    let cpu = list.cpu.parse::<MilliCpu>().map_or(0, |it| it.0);
+    (cpu, list.memory.parse::<Bytes>().map_or(0, |it| it.0 >> 20))
+}
+
+/// Creates the pod and waits until it runs. It is deleted if that fails, or if the client goes away.
+pub(super) async fn launch(
+    api: &Api,
+    client: &Client,
+    pod: v1::Pod,
+) -> Result<(Sandbox, v1::Pod), Error> {
+    Box::pin(check_limits(client, limits(&pod))).await?;
+    // In a task, so that a pod whose creation was under way when the client left is found and deleted too.
+    let (created, received) = tokio::sync::oneshot::channel();
+    let (client, tasks) = (client.clone(), api.tasks().clone());
+    api.tasks().spawn("create sandbox", OnExit::Log, async move {
+        let sandbox = Box::pin(Sandbox::create(&client, pod)).await;
+        let _ = created.send(sandbox.map(|it| Provisional::new(it, &tasks)));
+    });
+    let provisional = received.await.map_err(|_| Error::Cancelled)??;
+    let started = tokio::time::timeout(START_MAX, Box::pin(provisional.sandbox.wait_started()));
+    let late = |_| Error::TimedOut(format!("it has not started within {} s", START_MAX.as_secs()));
+    match started.await.map_err(late).and_then(|started| started) {
+        Ok(pod) => Ok((provisional.keep(), pod)),
+        Err(error) => {
+            // Its name is free when the client hears of the failure.
+            let _ = Box::pin(provisional.sandbox.remove(Some(0))).await;
+            provisional.keep();
+            Err(error)
+        }
+    }
+}
+
+/// Limits are not reserved, so the scheduler would place any. A caller who may not list nodes is not checked.
+async fn check_limits(client: &Client, (cpu, memory): (u64, u64)) -> Result<(), Error> {
+    if cpu <= MODEST.0 && memory <= MODEST.1 {
+        return Ok(());
+    }
+    let Ok(nodes) = client.api::<v1::Node>("").list().await else { return Ok(()) };
+    let sizes = nodes.items.iter().filter_map(|it| it.status.as_ref()?.allocatable.as_ref());
+    if sizes.map(amounts).any(|node| cpu.min(node.0.max(MODEST.0)) == cpu && memory <= node.1) {
+        return Ok(());
+    }
+    let message = format!("no node has {cpu}m of CPU and {memory} MiB of memory: ask for less");
+    let detail = Detail { reason: "EXCEEDS_EVERY_NODE".to_owned(), message, ..Detail::default() };
+    Err(Error::Api(ApiError::Precondition(detail)))
+}
+
+/// A pod that is deleted unless it is kept.
+pub(super) struct Provisional {
+    pub(super) sandbox: Sandbox,
+    tasks: Option<Tasks>,
+}
+
+impl Provisional {
+    pub(super) fn new(sandbox: Sandbox, tasks: &Tasks) -> Self {
+        Self { sandbox, tasks: Some(tasks.clone()) }
+    }
+
+    pub(super) fn keep(mut self) -> Sandbox {
+        self.tasks = None;
+        self.sandbox.clone()
+    }
+}
+
+impl Drop for Provisional {
+    fn drop(&mut self) {
+        let Some(tasks) = &self.tasks else { return };
+        let sandbox = self.sandbox.clone();
+        tasks.spawn("delete sandbox", OnExit::Log, async move {
+            if let Err(error) = Box::pin(sandbox.delete(Some(0))).await {
+                tracing::warn!(pod = %sandbox.key(), %error, "an unused sandbox was not deleted");
+            }
+        });
+    }
+}
+
+/// A DNS label for any text, so that the registry keeps foreign names unique.
+pub(super) fn derived_name(prefix: &str, foreign: &str) -> String {
+    let hash = digest(&SHA256, foreign.as_bytes());
+    hash.as_ref()[..10].iter().fold(prefix.to_owned(), |name, byte| format!("{name}{byte:02x}"))
+}
+
+/// With milliseconds.
+pub(super) fn rfc3339(time: &Timestamp) -> String {
+    let at = std::time::UNIX_EPOCH + Duration::from_millis(boss_proto::lifetime::unix_ms(time));
+    humantime::format_rfc3339_millis(at).to_string()
+}

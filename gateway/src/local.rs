@@ -1,0 +1,148 @@
+//! The listeners of `bossctl serve`: the compatibility APIs without TLS, for the one user who has started them.
+
+mod peer;
+mod ports;
+
+use std::{convert::Infallible, io, net::IpAddr, sync::Arc, time::Duration};
+
+use axum::body::Body;
+use boss_base::{
+    net::Port,
+    tasks::{OnExit, Tasks},
+};
+use boss_client::Client;
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{Request, Response, StatusCode, uri::Authority};
+use hyper::{body::Incoming, service::service_fn};
+use hyper_util::{rt::TokioIo, server::conn::auto};
+use tokio::net::{TcpListener, UnixListener};
+
+use crate::{
+    compat::{self, Api},
+    origin,
+    proxy::{Executor, Limits, Proxy, Scheme, Socket, sandbox::Domain},
+};
+
+/// After a failed accept, which is most likely for want of file descriptors.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+/// An open connection keeps a sandbox from being suspended as idle.
+const BACKEND_IDLE_MAX: Duration = Duration::from_secs(2);
+
+/// Who is at the other end of a connection.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Peer {
+    /// The user, by TCP, where a browser can be made to connect too.
+    OwnerByTcp,
+    OwnerBySocket,
+    Other,
+}
+
+/// Serves the APIs on a loopback port until the tasks stop.
+pub fn serve_tcp(listener: TcpListener, api: Api, tasks: &Tasks) {
+    let listener = Arc::new(listener);
+    accept(api, tasks, move || {
+        let listener = Arc::clone(&listener);
+        Box::pin(async move {
+            let (stream, remote) = listener.accept().await?;
+            let _ = stream.set_nodelay(true);
+            let uid = peer::uid_of(remote, stream.local_addr()?);
+            let peer = if uid == Some(peer::own_uid()) { Peer::OwnerByTcp } else { Peer::Other };
+            Ok((Box::new(stream) as Box<dyn Socket>, peer))
+        })
+    });
+}
+
+/// Serves the APIs on a Unix socket until the tasks stop.
+pub fn serve_unix(listener: UnixListener, api: Api, tasks: &Tasks) {
+    let listener = Arc::new(listener);
+    accept(api, tasks, move || {
+        let listener = Arc::clone(&listener);
+        Box::pin(async move {
+            let (stream, _) = listener.accept().await?;
+            let is_owner = stream.peer_cred()?.uid() == peer::own_uid();
+            let peer = if is_owner { Peer::OwnerBySocket } else { Peer::Other };
+            Ok((Box::new(stream) as Box<dyn Socket>, peer))
+        })
+    });
+}
+
+/// Serves traffic into the sandboxes of a namespace until the tasks stop. A request needs a sandbox token, or a public port.
+pub fn serve_sandboxes(port: Port, api: Api, client: Client, domain: Domain, namespace: String) {
+    let tasks = api.tasks().clone();
+    let ports = ports::Ports { api, client, domain, namespace };
+    let limits = Limits { backend_idle: BACKEND_IDLE_MAX, ..Limits::default() };
+    Proxy::new(Arc::new(ports), limits, tasks).listen(port, Scheme::Http);
+}
+
+type Accepted = BoxFuture<'static, io::Result<(Box<dyn Socket>, Peer)>>;
+
+fn accept(api: Api, tasks: &Tasks, next: impl Fn() -> Accepted + Send + 'static) {
+    let owner = tasks.clone();
+    tasks.spawn("listener", OnExit::StopProcess, async move {
+        let stopping = owner.token();
+        loop {
+            let accepted = next();
+            match stopping.run_until_cancelled(accepted).await {
+                Some(Ok((socket, peer))) => {
+                    owner.spawn(
+                        "connection",
+                        OnExit::Log,
+                        serve(socket, peer, api.clone(), &owner),
+                    );
+                }
+                Some(Err(_)) => tokio::time::sleep(ACCEPT_PAUSE).await,
+                None => return,
+            }
+        }
+    });
+}
+
+fn serve(socket: Box<dyn Socket>, peer: Peer, api: Api, tasks: &Tasks) -> BoxFuture<'static, ()> {
+    let service = service_fn(move |request: Request<Incoming>| {
+        respond(api.clone(), peer, request.map(Body::new)).map(Ok::<_, Infallible>)
+    });
+    let http = auto::Builder::new(Executor(tasks.clone()));
+    let connection =
+        http.serve_connection_with_upgrades(TokioIo::new(socket), service).into_owned();
+    tasks.token().run_until_cancelled_owned(connection.map(drop).boxed()).map(drop).boxed()
+}
+
+fn respond(api: Api, peer: Peer, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+    let (parts, body) = request.into_parts();
+    let refusal = match peer {
+        Peer::Other => "only the user who has started bossctl serve may connect to it",
+        // A page whose name was made to resolve to this machine would count as the same origin.
+        Peer::OwnerByTcp if !origin::authority(&parts).is_some_and(is_loopback) => {
+            "the Host header must be localhost or a loopback address"
+        }
+        Peer::OwnerByTcp | Peer::OwnerBySocket => {
+            return api.serve(Request::from_parts(parts, body));
+        }
+    };
+    compat::refuse(StatusCode::FORBIDDEN, refusal)
+}
+
+fn is_loopback(authority: &str) -> bool {
+    authority.parse::<Authority>().is_ok_and(|authority| {
+        let host = authority.host().trim_matches(['[', ']']);
+        host.eq_ignore_ascii_case("localhost")
+            || host.parse::<IpAddr>().is_ok_and(|it| it.is_loopback())
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_this_machines_own_names_are_accepted_as_host() {
+        for own in ["localhost", "LOCALHOST:9090", "127.0.0.1:9090", "[::1]:9090"] {
+            assert!(is_loopback(own), "{own}");
+        }
+        for other in
+            ["", "example.com", "localhost.example.com", "80-web.localhost:9090", "10.0.0.1"]
+        {
+            assert!(!is_loopback(other), "{other}");
+        }
+    }
+}

@@ -1,0 +1,118 @@
+//! The second listener of `bossctl serve`. Its user's credential reaches only ports that are public anyway.
+
+use std::{net::IpAddr, ops::ControlFlow};
+
+use axum::body::Body;
+use boss_client::{
+    Client, Error as ApiError, Sandbox,
+    proxy::{Address, PublicPorts},
+    sandbox::Error,
+};
+use boss_proto::{annotations, kind::Kind};
+use futures_util::future::BoxFuture;
+use http::{Response, request::Parts};
+use hyper::body::Incoming;
+
+use crate::{
+    compat::Api,
+    proxy::{
+        Certificate, Cluster, Endpoint, Failure, Protocol, Route, Socket, Target,
+        sandbox::{Domain, Request, Source},
+    },
+};
+
+pub(super) struct Ports {
+    pub(super) api: Api,
+    pub(super) client: Client,
+    pub(super) domain: Domain,
+    pub(super) namespace: String,
+}
+
+impl Ports {
+    /// The uid of the pod, if its port is public.
+    async fn public_pod(&self, Address { key, port }: &Address) -> Option<String> {
+        let pod = Box::pin(Sandbox::named(&self.client, &key.namespace, &key.name).pod()).await;
+        let metadata = pod.ok()?.metadata?;
+        let ports = metadata.annotations.get(annotations::PUBLIC_PORTS)?.parse::<PublicPorts>();
+        ports.ok()?.contains(*port).then_some(metadata.uid)
+    }
+}
+
+impl Cluster for Ports {
+    fn intercept(
+        &self,
+        request: http::Request<Incoming>,
+    ) -> ControlFlow<BoxFuture<'static, Response<Body>>, http::Request<Incoming>> {
+        let (head, body) = request.into_parts();
+        let is_for_api = Api::is_for_sandbox_api(&head);
+        let request = http::Request::from_parts(head, body);
+        match is_for_api {
+            true => ControlFlow::Break(self.api.clone().serve_sandbox(request.map(Body::new))),
+            false => ControlFlow::Continue(request),
+        }
+    }
+
+    fn route<'a>(
+        &'a self,
+        target: &'a Target,
+        head: &'a mut Parts,
+        _client: IpAddr,
+    ) -> BoxFuture<'a, Result<Route, Failure>> {
+        Box::pin(async move {
+            let Request { address, token, is_grpc, .. } =
+                Request::take(&self.domain, target, head)?;
+            if address.key.kind != Kind::Pod || address.key.namespace != self.namespace {
+                return Err(Failure::NotFound);
+            }
+            // The token is the endpoint's caller, so only its holders share a connection.
+            let (caller, pod_uid) = match (self.public_pod(&address).await, token) {
+                (Some(uid), _) => (String::new(), uid),
+                (None, Some((token, Source::Header))) if !token.is_empty() => {
+                    (token, String::new())
+                }
+                (None, _) => return Err(Failure::Unauthenticated),
+            };
+            let endpoint = Endpoint {
+                caller,
+                namespace: address.key.namespace,
+                node: String::new(),
+                pod_name: address.key.name,
+                pod_uid,
+                generation: 0,
+                address: None,
+                port: address.port,
+                protocol: if is_grpc { Protocol::Http2 } else { Protocol::Http1 },
+            };
+            Ok(Route::Forward { endpoints: vec![endpoint], revoked: None })
+        })
+    }
+
+    fn certificate(&self, _server_name: &str) -> Option<Certificate> {
+        None
+    }
+
+    fn dial<'a>(
+        &'a self,
+        endpoint: &'a Endpoint,
+    ) -> BoxFuture<'a, Result<Box<dyn Socket>, Failure>> {
+        Box::pin(async move {
+            let named =
+                |client: &Client| Sandbox::named(client, &endpoint.namespace, &endpoint.pod_name);
+            let sandbox = match &*endpoint.caller {
+                "" => named(&self.client).with_uid(endpoint.pod_uid.as_str().into()),
+                token => {
+                    named(&self.client.with_token(token).map_err(|_| Failure::Unauthenticated)?)
+                }
+            };
+            match Box::pin(sandbox.dial(endpoint.port)).await {
+                Ok(stream) => Ok(Box::new(stream) as Box<dyn Socket>),
+                Err(Error::PortClosed(_)) => Err(Failure::PortClosed),
+                Err(Error::NotFound(_)) => Err(Failure::NotFound),
+                Err(Error::NotRunning(_) | Error::Suspended(_)) => Err(Failure::NotRunning),
+                Err(Error::PermissionDenied(ApiError::Forbidden(_))) => Err(Failure::Forbidden),
+                Err(Error::PermissionDenied(_)) => Err(Failure::Unauthenticated),
+                Err(_) => Err(Failure::Unreachable),
+            }
+        })
+    }
+}
