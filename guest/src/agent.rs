@@ -12,7 +12,7 @@ use std::{
     io,
     net::SocketAddr,
     os::fd::AsFd,
-    sync::{Arc, OnceLock},
+    sync::{Arc, PoisonError},
 };
 
 use boss_base::archive::{Place, Totals};
@@ -84,7 +84,7 @@ struct Agent {
     /// Locked by the call that is attached to it.
     main: Mutex<Option<Child>>,
     /// What the main process was started from.
-    started: OnceLock<(Exec, Signaller)>,
+    started: std::sync::Mutex<Option<(Exec, Signaller)>>,
     /// Commands that go on without a caller.
     released: Mutex<JoinSet<()>>,
 }
@@ -96,14 +96,14 @@ struct Call {
 }
 
 impl Agent {
-    fn started(&self) -> Result<&(Exec, Signaller), Failure> {
+    fn started(&self) -> Result<(Exec, Signaller), Failure> {
         let not_started = || Failure::new(FailureKind::NotRunning, "the container has not started");
-        self.started.get().ok_or_else(not_started)
+        self.started.lock().unwrap_or_else(PoisonError::into_inner).clone().ok_or_else(not_started)
     }
 
     /// Fills in what a command leaves to the main process.
     fn complete(&self, command: Exec) -> Result<Exec, Failure> {
-        let main = self.started()?.0.clone();
+        let main = self.started()?.0;
         let or = |own: String, of_main: String| if own.is_empty() { of_main } else { own };
         Ok(Exec {
             argv: command.argv,
@@ -153,14 +153,15 @@ impl Backend for Call {
             none @ None => {
                 // As containers have it. If this fails, so does the start.
                 let _ = fs::create_dir_all(&exec.working_dir);
-                let child = match Child::spawn(&exec, &self.agent.reaper) {
+                match Child::spawn(&exec, &self.agent.reaper) {
                     Ok(child) => none.insert(child),
                     Err(failure) => return Exit::Failed(failure),
-                };
-                let _ = self.agent.started.set((exec, child.signaller()));
-                child
+                }
             }
         };
+        // Commands in a fork get its own variables and user.
+        *self.agent.started.lock().unwrap_or_else(PoisonError::into_inner) =
+            Some((exec, child.signaller()));
         started.report().await;
         match child.attach(io, Target::Process).await {
             Parting::Ended(exit) => exit,

@@ -158,8 +158,10 @@ pub async fn run(start: Start) -> Result<(), Error> {
     let room = settings.cgroups.room();
     monitored::end_strays(&start.sandboxes).await.map_err(Error::Adopt)?;
     let found = owner::list(&start.sandboxes, None).map_err(Error::Sandboxes)?;
-    let providers =
-        Providers::new(open_runtimes(&start.config, &client, &settings)?, Some(networks.clone()));
+    let providers = Providers::new(
+        open_runtimes(&start.config, &client, &images, &settings)?,
+        Some(networks.clone()),
+    );
     providers.start(&tasks).await;
 
     let reporter = Reporter::default();
@@ -337,10 +339,11 @@ fn sandbox_settings(start: &Start) -> Result<monitored::Settings, Error> {
 fn open_runtimes(
     config: &Config,
     client: &Client,
+    images: &Images,
     settings: &monitored::Settings,
 ) -> Result<Vec<Arc<dyn Runtime>>, Error> {
     let mut runtimes: Vec<Arc<dyn Runtime>> = Vec::new();
-    for provider in registry::providers(&registry::Options::of(config, client)) {
+    for provider in registry::providers(&registry::Options::of(config, client, images)) {
         runtimes.push(Arc::new(Monitored::open(provider, settings.clone()).map_err(Error::Adopt)?));
     }
     Ok(runtimes)

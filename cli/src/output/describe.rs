@@ -183,10 +183,10 @@ fn node_lines(page: &mut Page, node: &v1::Node) {
     page.line("Addresses", &status.addresses.join(", "));
     page.block("Conditions", &conditions(&status.conditions));
     let provider = |provider: &v1::Provider| {
-        let health = if provider.healthy {
-            "healthy".to_owned()
-        } else {
-            format!("not healthy: {}", provider.reason)
+        let health = match (provider.healthy, provider.reason.as_str()) {
+            (true, "") => "healthy".to_owned(),
+            (true, limit) => format!("healthy; {limit}"),
+            (false, reason) => format!("not healthy: {reason}"),
         };
         vec![provider.name.clone(), provider.classes.join(","), provider.version.clone(), health]
     };

@@ -83,8 +83,9 @@ pub fn state(pod: &v1::Pod) -> String {
     if let Some(cause) = lifetime::suspension(pod) {
         return cause.to_string();
     }
-    let is_container =
-        pod.spec.as_ref().map(SandboxClass::resolve) == Some(Ok(SandboxClass::Container));
+    let is_container = pod.spec.as_ref().map(SandboxClass::resolve).is_some_and(|class| {
+        matches!(class, Ok(SandboxClass::Container | SandboxClass::Microvm | SandboxClass::Vm))
+    });
     // Of a process that has never run, it says so and no more.
     let may_wait = phase == PodPhase::Running || (phase == PodPhase::Pending && is_container);
     let waiting = may_wait.then(|| waiting(pod)).flatten();

@@ -66,6 +66,10 @@ pub const KEYS: &[(&str, &str)] = &[
         "a directory with `boot/vmlinuz-VERSION` and `lib/modules/VERSION`; default /var/lib/boss-kernel, else an installed cloud kernel",
     ),
     (
+        "providers.microvm.kernel_image",
+        "instead of `kernel`: an image with those files in one layer, as `NAME@sha256:HEX`",
+    ),
+    (
         "providers.microvm.cache_dir",
         "for the unpacked kernel and warm guests; default /var/cache/boss-vm",
     ),

@@ -6,6 +6,7 @@ use std::{
 };
 
 use boss_base::config::{Problems, Section};
+use boss_proto::image::Reference;
 use boss_vm::hardware::Accelerator;
 
 /// What a provider of virtual machines is told.
@@ -15,6 +16,8 @@ pub struct Vm {
     pub qemu: Option<PathBuf>,
     /// A directory with `boot/vmlinuz-VERSION` and `lib/modules/VERSION`.
     pub kernel: Option<PathBuf>,
+    /// An image with the same, by its digest.
+    pub kernel_image: Option<Reference>,
     /// For the unpacked kernel, the trial's result and warm guests.
     pub cache_dir: PathBuf,
     /// None: KVM if it works.
@@ -34,6 +37,7 @@ impl Default for Vm {
         Self {
             qemu: None,
             kernel: None,
+            kernel_image: None,
             cache_dir: "/var/cache/boss-vm".into(),
             accelerator: None,
             memory_mib: 512,
@@ -67,7 +71,18 @@ pub(super) fn read(mut section: Section, folder: &Path, problems: &mut Problems)
             problems.add(section.path(key), format!("must be between {min} and {max}"));
         }
     }
+    let has_kernel = section.has("kernel");
+    let kernel_image = section.text("kernel_image", problems).and_then(|text| {
+        let at = section.path("kernel_image");
+        match text.parse::<Reference>() {
+            Ok(_) if has_kernel => problems.none(at, "is set beside kernel: remove one of them"),
+            Ok(name) if name.digest().is_some() => Some(name),
+            Ok(_) => problems.none(at, "has no digest: write it as NAME@sha256:HEX"),
+            Err(error) => problems.none(at, error.to_string()),
+        }
+    });
     let config = Vm {
+        kernel_image,
         qemu: section.text("qemu", problems).and_then(path),
         kernel: section.text("kernel", problems).and_then(path),
         cache_dir: section.text("cache_dir", problems).and_then(path).unwrap_or(default.cache_dir),

@@ -12,12 +12,13 @@ use super::{
     remote::Remotes,
 };
 use crate::{
+    artifacts::Images,
     config::{self, Config},
     devices::Devices,
 };
 
 /// What providers are created from.
-#[derive(Debug, Clone)]
+#[derive(Clone)]
 pub struct Options {
     /// The `boss-node` program, which is also the helper that copies files.
     pub program: PathBuf,
@@ -29,6 +30,8 @@ pub struct Options {
     pub providers: config::Providers,
     /// Of this cluster, with the node's identity.
     pub client: Option<boss_client::Client>,
+    /// The node's image store.
+    pub images: Option<Images>,
     /// The node's GPUs.
     pub devices: Arc<Devices>,
 }
@@ -43,19 +46,21 @@ impl Options {
             process: config::Process::default(),
             providers: config::Providers::default(),
             client: None,
+            images: None,
             devices: Arc::default(),
         }
     }
 
     /// The agent's own.
     #[must_use]
-    pub fn of(config: &Config, client: &boss_client::Client) -> Self {
+    pub fn of(config: &Config, client: &boss_client::Client, images: &Images) -> Self {
         Self {
             program: "/proc/self/exe".into(),
             state_dir: config.state_dir.clone(),
             process: config.process,
             providers: config.providers.clone(),
             client: Some(client.clone()),
+            images: Some(images.clone()),
             devices: Arc::new(Devices::load(&config.devices)),
         }
     }

@@ -32,6 +32,7 @@ use boss_vm::{
     prepare::Settings,
 };
 use futures_util::future::BoxFuture;
+use tokio::sync::OnceCell;
 
 use self::helper::{EROFS, Job, Machine};
 use super::{
@@ -39,7 +40,10 @@ use super::{
     guest::{Guest, ProtocolGuest},
     registry::Options,
 };
-use crate::{artifacts::Capture, config};
+use crate::{
+    artifacts::{Capture, Held, Images, Progress, PullPolicy},
+    config,
+};
 
 /// In a sandbox's directory: the directory of its writable disk.
 const LAYER: &str = "disks";
@@ -95,6 +99,9 @@ pub(super) struct Machines {
     config: config::Vm,
     program: PathBuf,
     images: PathBuf,
+    store: Option<Images>,
+    /// The image with the kernel, if one is configured and has been pulled.
+    kernel: OnceCell<Held>,
     /// What the latest trial has found.
     host: Mutex<Option<Host>>,
 }
@@ -106,15 +113,26 @@ impl Machines {
             config: config.clone(),
             program: options.program.clone(),
             images: options.state_dir.join(IMAGES),
+            store: options.images.clone(),
+            kernel: OnceCell::new(),
             host: Mutex::default(),
         }
     }
 
     fn settings(&self) -> Settings {
         let program = fs::read_link(&self.program).unwrap_or_else(|_| self.program.clone());
+        // The kernel and its modules are in one layer.
+        let pulled = self.kernel.get().and_then(|image| {
+            image
+                .layers
+                .iter()
+                .rfind(|it| it.join("boot").is_dir())
+                .or(image.layers.last())
+                .cloned()
+        });
         Settings {
             qemu: self.config.qemu.clone(),
-            kernel: self.config.kernel.clone(),
+            kernel: pulled.or_else(|| self.config.kernel.clone()),
             agent: program.with_file_name(boss_guest::PROGRAM),
             cache: self.config.cache_dir.clone(),
             accelerator: self.config.accelerator,
@@ -133,13 +151,23 @@ impl Machines {
     }
 
     /// One that only tries the host. Both providers share that trial.
-    fn job(&self) -> Job {
+    async fn job(&self) -> Result<Job, Error> {
+        if let Some((name, store)) = self.config.kernel_image.as_ref().zip(self.store.as_ref()) {
+            let progress = Progress::default();
+            let pull = || Box::pin(store.ensure(name, PullPolicy::IfNotPresent, &[], &progress));
+            self.kernel.get_or_try_init(pull).await.map_err(|error| {
+                Error::sandbox(
+                    Reason::CreateFailed,
+                    format!("cannot pull the guest kernel {name}: {error}"),
+                )
+            })?;
+        }
         let trial = self.shape(Board::Microvm, &Limits::default(), true);
-        Job { settings: self.settings(), trial, warm: None, root: None, images: None }
+        Ok(Job { settings: self.settings(), trial, warm: None, root: None, images: None })
     }
 
     async fn prepare_trial(&self) -> Result<(), Error> {
-        let (host, _) = self.job().run(&self.program).await.map_err(not_created)?;
+        let (host, _) = self.job().await?.run(&self.program).await.map_err(not_created)?;
         *self.host.lock().unwrap_or_else(PoisonError::into_inner) = Some(host);
         self.sweep_images().await;
         Ok(())
@@ -164,7 +192,7 @@ impl Machines {
         let has_agent = container.boot_disk.is_none();
         let mut shape = self.shape(self.board, &spec.limits, has_agent);
         let disk_bytes = size::disk_bytes(&spec.limits, self.config.disk_gib);
-        let mut job = self.job();
+        let mut job = self.job().await?;
         let (host, guest) = if has_agent {
             let saved = snapshot::adopt(resources, dir, &spec.limits, &mut shape)?;
             job.warm = Some(shape).filter(|_| self.config.warm_starts && saved.is_none());
@@ -251,7 +279,9 @@ impl Provider for Machines {
 
     /// The trial boot is its preparation, whose result is remembered until the host reboots.
     fn trial(&self, id: SandboxId, _dir: &Path) -> Result<(Spec, Resources), Error> {
-        self.settings().check().map_err(not_created)?;
+        if self.config.kernel_image.is_none() {
+            self.settings().check().map_err(not_created)?;
+        }
         let program = self.program.to_string_lossy().into_owned();
         let spec = Spec { program, args: vec![helper::COMMAND.to_owned()], ..Spec::empty(id) };
         Ok((spec, Resources::default()))

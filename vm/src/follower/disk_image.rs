@@ -12,7 +12,7 @@ use std::{
 
 use boss_guest::{
     process::{Input, Io, Output},
-    protocol::{Exit, Failure},
+    protocol::{Exit, Failure, FailureKind},
     server::{self, Backend, Connection},
     stdio,
 };
@@ -20,6 +20,7 @@ use serde::{Deserialize, Serialize};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
+    sync::Notify,
 };
 
 use super::{Sandbox, open_writable, supervisor::Supervisor};
@@ -31,6 +32,11 @@ use crate::{
     qemu::{self, Devices, Disk, Start},
     tail::Tail,
 };
+
+/// What SeaBIOS prints before it waits for ever, within so many bytes.
+const FIRMWARE_GIVES_UP: &str = "No bootable device";
+const FIRMWARE_BYTES_MAX: usize = 1024;
+const UNBOOTABLE: &str = "the firmware found no bootable device: check spec.virtualMachine.diskFormat, and that the image boots by BIOS";
 
 /// A disk image, and what cloud-init in it is told.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -93,16 +99,29 @@ pub(super) async fn follow(sandbox: Sandbox<'_>, image: &DiskImage) -> io::Resul
     let console = qemu::asynchronous(console)?;
     status.started();
     let ports = Arc::new(Ports(plan.link.as_ref().map(|link| link.v4.0)));
+    let unbootable = Notify::new();
+    let serving = async {
+        tokio::select! {
+            never = server::serve(listener, ports) => match never {},
+            () = unbootable.notified() => Exit::Failed(Failure::new(FailureKind::Other, UNBOOTABLE)),
+        }
+    };
     let run = async {
-        let exit = supervisor.run(async { match server::serve(listener, ports).await {} }).await;
+        let exit = supervisor.run(serving).await;
         // Closes the console.
         supervisor.finish(&exit).await;
         exit
     };
-    Ok(tokio::join!(run, copy_console(console, io), stdio).0)
+    let copying = copy_console(console, io, main.terminal.is_some(), &unbootable);
+    Ok(tokio::join!(run, copying, stdio).0)
 }
 
-async fn copy_console(mut console: tokio::net::UnixStream, io: Io) {
+async fn copy_console(
+    mut console: tokio::net::UnixStream,
+    io: Io,
+    is_terminal: bool,
+    unbootable: &Notify,
+) {
     // A full queue of signals would hold up the output.
     let Io { mut input, control, output } = io;
     drop(control);
@@ -114,14 +133,44 @@ async fn copy_console(mut console: tokio::net::UnixStream, io: Io) {
         pending::<()>().await
     };
     let printing = async {
-        let mut buffer = vec![0; 16 * 1024];
+        let (mut buffer, mut first, mut escape) = (vec![0; 16 * 1024], Vec::new(), Escape::Outside);
         while let Ok(length @ 1..) = reader.read(&mut buffer).await {
-            let _ = output.send(Output::Stdout(buffer[..length].to_vec().into())).await;
+            let mut bytes = buffer[..length].to_vec();
+            if first.len() < FIRMWARE_BYTES_MAX {
+                first.extend(&bytes);
+                if String::from_utf8_lossy(&first).contains(FIRMWARE_GIVES_UP) {
+                    unbootable.notify_one();
+                }
+            }
+            bytes.retain(|byte| is_terminal || escape.is_text(*byte));
+            let _ = output.send(Output::Stdout(bytes.into())).await;
         }
     };
     tokio::select! {
         () = typing => {}
         () = printing => {}
+    }
+}
+
+/// Where the console is in an escape sequence. Firmware and boot loaders reset and clear the screen, which a log must not do to
+/// its reader's.
+#[derive(Clone, Copy)]
+enum Escape {
+    Outside,
+    Begun,
+    InParameters,
+}
+
+impl Escape {
+    fn is_text(&mut self, byte: u8) -> bool {
+        let (next, is_text) = match (*self, byte) {
+            (_, 0x1b) => (Self::Begun, false),
+            (Self::Outside, _) => (Self::Outside, byte != b'\r'),
+            (Self::Begun, b'[') | (Self::InParameters, 0x20..=0x3f) => (Self::InParameters, false),
+            (Self::Begun | Self::InParameters, _) => (Self::Outside, false),
+        };
+        *self = next;
+        is_text
     }
 }
 
@@ -159,6 +208,14 @@ fn expand(text: &str, env: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn escape_sequences_are_left_out_of_a_log() {
+        let (mut bytes, mut escape) =
+            (b"\x1bc\x1b[?7l\x1b[2JSea\x1b[0;1mBIOS\r\n".to_vec(), Escape::Outside);
+        bytes.retain(|byte| escape.is_text(*byte));
+        assert_eq!(bytes, b"SeaBIOS\n");
+    }
 
     #[test]
     fn only_references_to_variables_are_replaced_and_only_once() {

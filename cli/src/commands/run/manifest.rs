@@ -112,7 +112,7 @@ pub(super) fn pod(args: &args::Run, around: &Surroundings<'_>) -> Result<Pod, Fa
 }
 
 fn rootfs(class: SandboxClass, dir: &str) -> Result<Artifact, Failure> {
-    if class != SandboxClass::Container {
+    if !matches!(class, SandboxClass::Container | SandboxClass::Vm) {
         return Err(bad("--rootfs", format!("class {class} cannot run from a directory")));
     }
     if !dir.starts_with('/') {
@@ -253,7 +253,13 @@ fn network(class: SandboxClass, args: &args::Run, has_networks: bool) -> Option<
         // Docker's names for an address of its own.
         Some(mode) if matches!(&**mode, "bridge" | "default") => own(),
         Some(mode) => mode.clone(),
-        None if class == SandboxClass::Container && (has_networks || asks) => own(),
+        None if matches!(
+            class,
+            SandboxClass::Container | SandboxClass::Microvm | SandboxClass::Vm
+        ) && (has_networks || asks) =>
+        {
+            own()
+        }
         None if class == SandboxClass::Wasm && asks => own(),
         None => return None,
     };

@@ -246,3 +246,17 @@ fn a_wrong_pod_is_told_at_once_what_its_namespace_has_against_it() {
     let refused = try_create(&admin(), &pod(spec)).unwrap_err().to_string();
     assert!(refused.contains("spec.restartPolicy") && refused.contains("hostPath"), "{refused}");
 }
+
+#[test]
+fn a_disk_image_is_refused_what_needs_a_guest_agent() {
+    let disk = |more: &str| {
+        pod(&format!("sandboxClass: vm, artifact: {{type: DiskImage, image: os}}, {more}"))
+    };
+    try_create(&admin(), &disk("containers: [{}], virtualMachine: {diskFormat: qcow2}")).unwrap();
+    check_invalid(&disk("containers: [{command: [sh]}]"), "spec.containers[0].command");
+    check_invalid(
+        &disk("containers: [{}], virtualMachine: {diskFormat: vmdk}"),
+        "spec.virtualMachine.diskFormat",
+    );
+    check_invalid(&pod("containers: [{image: x}], virtualMachine: {}"), "spec.virtualMachine");
+}

@@ -2,7 +2,7 @@
 
 use boss_proto::{
     intent::{ArtifactType, SandboxClass},
-    v1::PodSpec,
+    v1::{PodSpec, Probe},
 };
 
 use super::{Report, check_text};
@@ -10,10 +10,18 @@ use super::{Report, check_text};
 const DISK_FORMATS: [&str; 2] = ["raw", "qcow2"];
 
 pub(super) fn check(spec: &PodSpec, class: Option<SandboxClass>, report: &mut Report) {
+    let artifact = spec.artifact.clone().unwrap_or_default();
+    let is_vm = class == Some(SandboxClass::Vm);
+    let boots_disk = is_vm && artifact.r#type == ArtifactType::DiskImage.as_str();
+    if is_vm && !artifact.uri.is_empty() && !artifact.uri.starts_with("file://") {
+        let hint = "put the file into an image, or on the node and name it in spec.artifact.path";
+        report.add("spec.artifact.uri", "is not fetched for the class vm", hint);
+    }
+    if boots_disk {
+        check_needs_no_agent(spec, report);
+    }
     let Some(machine) = &spec.virtual_machine else { return };
-    let has_disk =
-        spec.artifact.as_ref().is_some_and(|it| it.r#type == ArtifactType::DiskImage.as_str());
-    if class.is_some_and(|class| class != SandboxClass::Vm) || !has_disk {
+    if !boots_disk {
         let hint = "set sandboxClass: vm and artifact.type: DiskImage, or leave it out";
         report.add("spec.virtualMachine", "is for disk images of the class vm only", hint);
     }
@@ -23,4 +31,41 @@ pub(super) fn check(spec: &PodSpec, class: Option<SandboxClass>, report: &mut Re
         report.add("spec.virtualMachine.diskFormat", format!("is {format:?}"), hint);
     }
     check_text("spec.virtualMachine.userData", &machine.user_data, report);
+}
+
+/// The provider declares what its agent can do, and a disk image has none.
+fn check_needs_no_agent(spec: &PodSpec, report: &mut Report) {
+    let mut refuse = |is_set: bool, field: String| {
+        if is_set {
+            let hint = "leave it out, and use spec.virtualMachine.userData";
+            report.add(field, "is not possible in a disk image, which has no guest agent", hint);
+        }
+    };
+    refuse(!spec.init_containers.is_empty(), "spec.initContainers".to_owned());
+    let has_security = spec.security_context.as_ref().is_some_and(|it| {
+        it.run_as_user.is_some() || it.run_as_group.is_some() || !it.sysctls.is_empty()
+    });
+    refuse(has_security, "spec.securityContext".to_owned());
+    refuse(!spec.host_aliases.is_empty(), "spec.hostAliases".to_owned());
+    for (index, container) in spec.containers.iter().enumerate() {
+        let runs = |probe: &Option<Probe>| probe.as_ref().is_some_and(|it| it.exec.is_some());
+        let hooks = container.lifecycle.iter().flat_map(|it| [&it.post_start, &it.pre_stop]);
+        let security = container.security_context.clone().unwrap_or_default();
+        for (name, is_set) in [
+            ("command", !container.command.is_empty()),
+            ("args", !container.args.is_empty()),
+            ("volumeMounts", !container.volume_mounts.is_empty()),
+            ("startupProbe.exec", runs(&container.startup_probe)),
+            ("readinessProbe.exec", runs(&container.readiness_probe)),
+            ("livenessProbe.exec", runs(&container.liveness_probe)),
+            ("lifecycle", hooks.flatten().any(|hook| hook.exec.is_some())),
+            ("securityContext.runAsUser", security.run_as_user.is_some()),
+            (
+                "securityContext.readOnlyRootFilesystem",
+                security.read_only_root_filesystem == Some(true),
+            ),
+        ] {
+            refuse(is_set, format!("spec.containers[{index}].{name}"));
+        }
+    }
 }
