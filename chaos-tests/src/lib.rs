@@ -42,6 +42,7 @@ pub use boss_verify::history;
 
 pub mod bench;
 pub mod versus;
+pub mod vms;
 
 pub mod binaries;
 pub mod pools;

@@ -12,8 +12,8 @@ use boss_chaos_tests::{
         By, ContainerLoad, NetworkLoad, PlacingLoad, measure_claims, measure_commands,
         measure_containers, measure_failover, measure_forks, measure_idle, measure_judging,
         measure_kubernetes, measure_networks, measure_overload, measure_placing, measure_pod_start,
-        measure_proxy, measure_restarting, measure_revoking, measure_tunnels, measure_waking,
-        measure_wasm,
+        measure_proxy, measure_restarting, measure_revoking, measure_tunnels, measure_vms,
+        measure_waking, measure_wasm,
     },
     cluster::Spec,
     versus::{self, Load},
@@ -99,6 +99,15 @@ enum What {
         /// Copies that each makes.
         #[arg(long, default_value_t = 50)]
         count: usize,
+    },
+    /// MicroVMs to their first command, booted and warm, beside QEMU by hand; and forks. Needs root and `make deps`.
+    Vms {
+        /// Starts of each kind, in turns.
+        #[arg(long, default_value_t = 7)]
+        runs: usize,
+        /// Copies of one fork.
+        #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u8).range(1..))]
+        copies: u8,
     },
     /// Create of a process pod to Running.
     PodStart {
@@ -271,11 +280,10 @@ async fn main() -> ExitCode {
     let todo = match args.what {
         What::All => {
             vec![
-                    What::Wake { runs } => text_only(measure_waking(spec, runs).await?.to_string()),
-            What::PodStart { pods: 100 },
-                    What::Idle { minutes: 3 },
-                    What::Failover { runs: 20, by: By::Kill },
-                ]
+                What::PodStart { pods: 100 },
+                What::Idle { minutes: 3 },
+                What::Failover { runs: 20, by: By::Kill },
+            ]
         }
         one => vec![one],
     };
@@ -324,6 +332,10 @@ async fn measure(what: What, spec: Spec) -> Result<(String, serde_json::Value), 
         }
         What::Wasm { runs, python } => {
             text_only(Box::pin(measure_wasm(spec, runs, &python)).await?.to_string())
+        }
+        What::Wake { runs } => text_only(measure_waking(spec, runs).await?.to_string()),
+        What::Vms { runs, copies } => {
+            text_only(measure_vms(spec, runs, copies.into()).await?.to_string())
         }
         What::PodStart { pods } => text_only(measure_pod_start(spec, pods).await.to_string()),
         What::Placing { nodes, replicas, rounds, standing } => {

@@ -37,8 +37,14 @@ const CHECKED: [&str; 18] = [
     "admission-policy.yaml",
 ];
 /// Those that the tests of their providers run.
-const OF_PROVIDERS: &[&str] =
-    &["docker-pod.yaml", "gvisor-pod.yaml", "remote-pod.yaml", "wasm-pod.yaml"];
+const OF_PROVIDERS: &[&str] = &[
+    "docker-pod.yaml",
+    "gvisor-pod.yaml",
+    "microvm-pod.yaml",
+    "remote-pod.yaml",
+    "vm-pod.yaml",
+    "wasm-pod.yaml",
+];
 /// Not applied but done.
 const TRANSACTION: &str = "txn.yaml";
 

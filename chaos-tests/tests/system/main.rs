@@ -74,6 +74,7 @@ mod speaking;
 mod streams;
 mod teams;
 mod tunnels;
+mod vms;
 mod volume_trash;
 mod volumes;
 

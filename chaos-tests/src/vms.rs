@@ -1,0 +1,40 @@
+//! What the tests and benchmarks of virtual machines share.
+
+use std::path::Path;
+
+use boss_proto::v1;
+
+use crate::{cluster::Cluster, needs, wait};
+
+/// Where `make deps` unpacks the guests' kernel.
+pub const KERNEL: &str = "/var/lib/boss-kernel";
+
+/// Whether this machine can run them. If not, the test is reported as skipped.
+#[must_use]
+pub fn can_run() -> bool {
+    if !needs::are_met(&[]) {
+        return false;
+    }
+    let has_kernel = Path::new(KERNEL).exists();
+    if !has_kernel {
+        boss_base::skip::missing("there is no guest kernel: run `make deps` as root");
+    }
+    has_kernel
+}
+
+/// Waits until the first node reports a provider for which `holds` is true. A trial boot may take a while.
+pub async fn wait_for_provider(
+    cluster: &Cluster,
+    name: &str,
+    holds: impl Fn(&v1::Provider) -> bool,
+) -> v1::Provider {
+    let look = async || {
+        let node = cluster.admin().get::<v1::Node>("", cluster.node_name(0)).await;
+        let status = node.ok().and_then(|node| node.status).unwrap_or_default();
+        let providers = status.runtime_capabilities.unwrap_or_default().providers;
+        let provider = providers.into_iter().find(|it| it.name == name).unwrap_or_default();
+        wait::holds(holds(&provider), &provider.reason).map(|()| provider)
+    };
+    let what = format!("the trial of provider {name} is over");
+    wait::or_fail(wait::until(what, 2 * crate::cluster::PATIENCE, look).await)
+}

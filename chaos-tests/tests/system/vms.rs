@@ -1,0 +1,385 @@
+//! The classes `microvm` and `vm` on a whole cluster, on QEMU.
+
+use std::{collections::BTreeSet, fs, os::unix::fs::symlink, path::Path, process::Command};
+
+use boss_base::clock::{Clock, SystemClock};
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Apart, Cluster, Spec, Where},
+    http, look, manifests,
+    net::{self, Host},
+    proc,
+    vms::{self, wait_for_provider},
+    wait,
+};
+use boss_proto::v1;
+use bossctl::dev::shell_image;
+
+const IMAGE: &str = "localhost/shell";
+/// No trial under KVM, which takes seconds where KVM does not work.
+const EMULATED: &str = "accelerator = 'emulation'";
+
+/// A container's manifest but for its class.
+const WEB: &str = "apiVersion: v1
+kind: ConfigMap
+metadata: {name: page}
+data: {index.html: served}
+---
+apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
+---
+apiVersion: boss.dev/v1
+kind: Pod
+metadata: {name: web, labels: {app: web}}
+spec:
+  sandboxClass: microvm
+  network: {mode: nat, egress: [none]}
+  terminationGracePeriodSeconds: 5
+  securityContext: {runAsUser: 1000, runAsGroup: 2000}
+  volumes: [{name: page, configMap: {name: page}}, {name: scratch, emptyDir: {}}]
+  containers:
+  - name: main
+    image: localhost/shell
+    imagePullPolicy: Never
+    command: [busybox, httpd, -f, -p, '8080', -h, /www]
+    ports: [{containerPort: 8080, hostPort: 8088}]
+    securityContext: {readOnlyRootFilesystem: true}
+    volumeMounts: [{name: page, mountPath: /www}, {name: scratch, mountPath: /scratch}]
+    readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1, timeoutSeconds: 20}
+";
+
+/// Has a secret in memory only, which it writes to /secret on SIGUSR1.
+const REMEMBERS: &str = "secret=$RANDOM$RANDOM; trap 'echo $secret >/secret' USR1; echo $$ >/pid; \
+                         echo $secret; while true; do sleep 1000 & wait $!; done";
+const RECALL: &str = "busybox rm -f /secret; kill -USR1 $(cat /pid); \
+                      until [ -s /secret ]; do sleep 0.1; done; cat /secret";
+
+/// Runs `test` on a cluster in a network of its own, whose node has the configuration that `configure` returns.
+fn on_cluster(configure: fn(&Path) -> String, test: impl AsyncFnOnce(Cluster) + Send) {
+    if !vms::can_run() {
+        return;
+    }
+    let run = async move || {
+        let spec = Spec { servers: 1, place: Where::Apart(Apart::default()), ..Spec::default() };
+        let mut cluster = Cluster::prepare(spec);
+        cluster.configure_nodes(&configure(cluster.folder()));
+        shell_image::lay_down(cluster.layout()).unwrap();
+        cluster.move_apart(spec.place).await;
+        Box::pin(test(Box::pin(cluster.bring_up()).await)).await;
+    };
+    net::on_own_machine(run).expect("root may do this");
+}
+
+async fn apply(bossctl: &Bossctl, manifest: &str) {
+    let told = bossctl.run_with_input(&["apply", "-f", "-"], manifest).await;
+    assert_eq!(told.code, 0, "{}", told.stderr);
+}
+
+async fn sh(bossctl: &Bossctl, pod: &str, script: &str) -> String {
+    bossctl.succeed(&["exec", pod, "--", "sh", "-c", script]).await.trim().to_owned()
+}
+
+/// Waits until the output of a command has `part`, and returns all of it.
+async fn wait_for_text(cluster: &Cluster, args: &[&str], part: &str) -> String {
+    let bossctl = Bossctl::of(cluster);
+    let look = async || {
+        let text = bossctl.run(args).await.stdout;
+        wait::holds(text.contains(part), &text).map(|()| text)
+    };
+    cluster.wait(format!("{args:?} says {part:?}"), look).await
+}
+
+async fn qemu_of(cluster: &Cluster, name: &str) -> Option<i32> {
+    let follower = look::process_of(&cluster.wait_for_phase(name, "Running").await)?;
+    let all = proc::descendants(&[follower.pid]).into_iter().map(|it| it.id.pid);
+    all.into_iter().find(|pid| proc::command_line(*pid).contains("qemu-system"))
+}
+
+#[test]
+fn a_microvm_has_the_network_volumes_and_life_of_a_container() {
+    let configure = |_: &Path| format!("[providers.microvm]\n{EMULATED}");
+    on_cluster(configure, async |mut cluster: Cluster| {
+        let bossctl = Bossctl::of(&cluster);
+        wait_for_provider(&cluster, "microvm", |it| it.healthy).await;
+        let node = bossctl.succeed(&["describe", "node", cluster.node_name(0)]).await;
+        assert!(node.contains("healthy; software emulation"), "{node}");
+
+        apply(&bossctl, WEB).await;
+        bossctl.succeed(&["wait", "--for=condition=Ready", "service/web"]).await;
+        bossctl.succeed(&["create", "namespace", "other"]).await;
+        let serve = [
+            "run", "-n", "other", "-d", "--name", "far", IMAGE, "busybox", "httpd", "-f", "-h",
+            "/etc",
+        ];
+        bossctl.succeed(&serve).await;
+        let far =
+            cluster.admin().get::<v1::Pod>("other", "far").await.unwrap().status.unwrap().pod_ip;
+        let fetch_far = format!("busybox timeout 5 busybox wget -qO- http://{far}/hostname");
+        let both = format!("busybox wget -qO- http://web/; {fetch_far}");
+        let allowed = format!("{far}/32");
+        let run =
+            ["run", "--rm", "--class", "microvm", "--egress", &allowed, IMAGE, "sh", "-c", &both];
+        assert_eq!(bossctl.succeed(&run).await, "servedfar\n");
+        let published = format!("{}:8088", Host::node(0).address());
+        assert_eq!(http::get(&published, "/").await.unwrap().1, "served");
+        let script = format!(
+            "hostname; id -u; id -g; (true >/file) || echo read-only; echo to-host >/scratch/file; {fetch_far} || echo refused"
+        );
+        assert_eq!(sh(&bossctl, "web", &script).await, "web\n1000\n2000\nread-only\nrefused");
+        let patch = r#"{"data": {"index.html": "changed"}}"#;
+        bossctl.succeed(&["patch", "configmap", "page", "-p", patch]).await;
+        wait_for_text(&cluster, &["exec", "web", "--", "cat", "/www/index.html"], "changed").await;
+
+        bossctl.succeed(&["apply", "-f", &manifests::example("microvm-pod.yaml")]).await;
+        wait_for_text(&cluster, &["logs", "microvm"], "hello from microvm\n").await;
+        assert!(sh(&bossctl, "microvm", "uname -r").await.contains("cloud"));
+        let qemu = qemu_of(&cluster, "microvm").await.expect("it runs");
+        let status = fs::read_to_string(format!("/proc/{qemu}/status")).unwrap();
+        for guard in ["CapEff:\t0000000000000000", "Seccomp:\t2", "NoNewPrivs:\t1"] {
+            assert!(status.contains(guard) && !status.contains("Uid:\t0"), "{status}");
+        }
+        for kind in ["mnt", "net", "pid", "ipc", "uts"] {
+            let namespace = |pid: &str| fs::read_link(format!("/proc/{pid}/ns/{kind}")).unwrap();
+            let agent = cluster.node(0).unwrap().id().pid.to_string();
+            assert_ne!(namespace(&qemu.to_string()), namespace(&agent));
+        }
+        let local = cluster.folder().join("file");
+        fs::write(&local, "kept").unwrap();
+        bossctl.succeed(&["cp", local.to_str().unwrap(), "microvm:/file"]).await;
+        wait_for_text(&cluster, &["top", "pod", "microvm"], "microvm").await;
+
+        cluster.kill_node(0);
+        cluster.start_node(0);
+        cluster.wait_for_node(0).await;
+        wait_for_text(&cluster, &["exec", "web", "--", "cat", "/scratch/file"], "to-host").await;
+        assert_eq!(qemu_of(&cluster, "microvm").await, Some(qemu), "it was adopted");
+        bossctl.succeed(&["stop", "microvm"]).await;
+        bossctl.succeed(&["start", "microvm"]).await;
+        assert_eq!(sh(&bossctl, "microvm", "cat /file").await, "kept");
+        let images = fs::read_dir(cluster.state_of(0).join("vm-images")).unwrap().flatten();
+        assert_eq!(images.filter(|it| it.path().is_dir()).count(), 1, "all share one root");
+        bossctl.succeed(&["rm", "-f", "web", "microvm"]).await;
+    });
+}
+
+#[test]
+fn a_microvm_keeps_its_memory_through_suspend_and_fork_but_not_its_identity() {
+    let configure = |_: &Path| format!("[providers.microvm]\n{EMULATED}\nmemory_mib = 256");
+    on_cluster(configure, async |cluster: Cluster| {
+        let bossctl = Bossctl::of(&cluster);
+        wait_for_provider(&cluster, "microvm", |it| it.healthy).await;
+        let run = ["run", "-d", "--name", "source", "--class", "microvm", "-v", "/data", IMAGE];
+        bossctl.succeed(&[&run[..], &["sh", "-c", REMEMBERS]].concat()).await;
+        let secret = wait_for_text(&cluster, &["logs", "source"], "\n").await.trim().to_owned();
+
+        sh(&bossctl, "source", "echo in-volume >/data/file").await;
+        bossctl.succeed(&["suspend", "source"]).await;
+        assert_eq!(qemu_of(&cluster, "source").await, None);
+        bossctl.succeed(&["resume", "source"]).await;
+        assert_eq!(sh(&bossctl, "source", RECALL).await, secret);
+        assert_eq!(sh(&bossctl, "source", "cat /data/file").await, "in-volume");
+
+        let forks = bossctl.succeed(&["fork", "source", "--count", "2"]).await;
+        let names: Vec<&str> = forks.split_whitespace().chain(["source"]).collect();
+        let mut random = BTreeSet::new();
+        for name in &names {
+            let address = cluster.wait_for_phase(name, "Running").await.status.unwrap().pod_ip;
+            let before = SystemClock.unix_seconds();
+            let script = "busybox od -An -N16 -tx8 /dev/urandom; date +%s; hostname; echo $BOSS_POD_NAME; \
+                          busybox ip -4 -o address show eth0; echo new >/data/own";
+            let told = sh(&bossctl, name, script).await;
+            let [bytes, time, hostname, variable, link] = told.lines().collect::<Vec<_>>()[..]
+            else {
+                panic!("{told}");
+            };
+            assert!(random.insert(bytes.to_owned()), "{told}");
+            // The clock is set just after its time was sent, which takes a while on a busy host.
+            assert!(time.parse::<u64>().unwrap() + 3 >= before, "{told}");
+            assert!([hostname, variable] == [*name; 2] && link.contains(&address), "{told}");
+            assert_eq!(sh(&bossctl, name, RECALL).await, secret);
+        }
+        assert_eq!(random.len(), 3);
+        let qemu = qemu_of(&cluster, names[0]).await.expect("it runs");
+        let memory_file = |pid: i32| {
+            let maps = fs::read_to_string(format!("/proc/{pid}/maps")).unwrap();
+            let line = maps.lines().find(|line| line.ends_with("/memory")).expect("it is mapped");
+            line.split_whitespace().nth(4).map(str::to_owned)
+        };
+        assert_eq!(memory_file(qemu), memory_file(qemu_of(&cluster, names[1]).await.unwrap()));
+        bossctl.succeed(&[&["rm", "-f"], &names[..]].concat()).await;
+    });
+}
+
+#[test]
+fn a_bad_kernel_or_guest_gives_a_reason_and_harms_no_other_pod() {
+    let configure = |dir: &Path| {
+        // Without its modules, the agent finds no disk.
+        fs::create_dir(dir.join("kernel")).unwrap();
+        symlink(Path::new(vms::KERNEL).join("boot"), dir.join("kernel/boot")).unwrap();
+        let (kernel, cache) = (dir.join("kernel"), dir.join("cache"));
+        format!(
+            "[providers.microvm]\n{EMULATED}\ntimeout_seconds = 25\n\
+             [providers.vm]\n{EMULATED}\nkernel = {kernel:?}\ncache_dir = {cache:?}"
+        )
+    };
+    on_cluster(configure, async |cluster: Cluster| {
+        let bossctl = Bossctl::of(&cluster);
+        let broken =
+            wait_for_provider(&cluster, "vm", |it| it.reason.contains("Kernel panic")).await;
+        assert!(!broken.healthy && broken.reason.contains("did not boot"), "{}", broken.reason);
+        wait_for_provider(&cluster, "microvm", |it| it.healthy).await;
+        let floods = "busybox head -c 200000 /dev/urandom >/dev/console; \
+                      for port in /dev/vport*; do (busybox head -c 9999 /dev/urandom >$port); done; echo survived; sleep 600";
+        for (name, script) in [
+            ("hangs", "echo 1 >/sys/fs/cgroup/pod/cgroup.freeze; sleep 600"),
+            ("panics", "echo c >/proc/sysrq-trigger"),
+            ("floods", floods),
+        ] {
+            bossctl
+                .succeed(&[
+                    "run", "-d", "--name", name, "--class", "microvm", IMAGE, "sh", "-c", script,
+                ])
+                .await;
+        }
+        wait_for_text(&cluster, &["describe", "pod", "panics"], "sysrq triggered crash").await;
+        wait_for_text(&cluster, &["logs", "floods"], "survived").await;
+        wait_for_text(&cluster, &["describe", "pod", "hangs"], "no answer within 25 s").await;
+        assert_eq!(sh(&bossctl, "floods", "echo answers").await, "answers");
+        bossctl.succeed(&["rm", "-f", "hangs", "panics", "floods"]).await;
+    });
+}
+
+#[test]
+fn a_disk_image_boots_with_user_data_and_never_reads_another_file() {
+    let configure = |_: &Path| format!("[providers.vm]\n{EMULATED}");
+    on_cluster(configure, async |cluster: Cluster| {
+        let bossctl = Bossctl::of(&cluster);
+        let dir = cluster.folder().join("disks");
+        fs::create_dir(&dir).unwrap();
+        let make = "$0 os.raw && qemu-img convert -f raw -O qcow2 os.raw os.qcow2 && cp os.qcow2 disguised.img && \
+                    qemu-img create -q -f qcow2 -b $PWD/os.raw -F raw backed.qcow2";
+        let script = manifests::examples().join("../../.ci/boot-disk");
+        assert!(
+            Command::new("sh")
+                .args(["-c", make])
+                .arg(script)
+                .current_dir(&dir)
+                .status()
+                .unwrap()
+                .success()
+        );
+        let before = fs::read(dir.join("os.qcow2")).unwrap();
+        wait_for_provider(&cluster, "vm", |it| it.healthy).await;
+
+        let example = fs::read_to_string(manifests::example("vm-pod.yaml")).unwrap();
+        let with_disk = |name: &str, file: &str| {
+            let path = dir.join(file);
+            let manifest = example.replace("/srv/images/debian-12.qcow2", path.to_str().unwrap());
+            manifest.replace("name: vm\n", &format!("name: {name}\n"))
+        };
+        let serves = "/dev/console\n      echo boot >>/disk/boots; httpd -h /disk\n";
+        let probed = "      readinessProbe: {tcpSocket: {port: 80}, periodSeconds: 1}\n      env:";
+        let manifest = with_disk("vm", "os.qcow2").replace("/dev/console\n", serves);
+        apply(&bossctl, &manifest.replace("      env:", probed)).await;
+        apply(&bossctl, &with_disk("backed", "backed.qcow2")).await;
+        apply(&bossctl, &with_disk("disguised", "disguised.img")).await;
+        wait_for_text(&cluster, &["describe", "pod", "backed"], "never followed").await;
+        wait_for_text(&cluster, &["describe", "pod", "disguised"], "no bootable device").await;
+
+        let log = wait_for_text(&cluster, &["logs", "vm"], "hello from cloud-init\n").await;
+        assert!(!log.contains('\x1b'), "{log:?}");
+        let refused = bossctl.run(&["exec", "vm", "--", "true"]).await;
+        assert!(
+            refused.code != 0 && refused.stderr.contains("does not support"),
+            "{}",
+            refused.stderr
+        );
+        bossctl.succeed(&["wait", "--for=condition=Ready", "pod/vm"]).await;
+        bossctl.succeed(&["stop", "vm"]).await;
+        wait_for_text(&cluster, &["logs", "vm"], "the power button was pressed").await;
+        bossctl.succeed(&["start", "vm"]).await;
+        bossctl.succeed(&["wait", "--for=condition=Ready", "--timeout", "80s", "pod/vm"]).await;
+        let pod: v1::Pod = cluster.wait_for_phase("vm", "Running").await;
+        let url = format!("http://{}/boots", pod.status.unwrap().pod_ip);
+        let fetch = ["run", "--rm", IMAGE, "busybox", "wget", "-qO-", &url];
+        assert_eq!(bossctl.succeed(&fetch).await, "boot\nboot\n");
+        assert!(fs::read(dir.join("os.qcow2")).unwrap() == before, "the image was written to");
+        bossctl.succeed(&["rm", "-f", "vm", "backed", "disguised"]).await;
+    });
+}
+
+mod long {
+    use super::*;
+
+    /// Makes an image with the files of `dir`, and returns its name with its digest.
+    async fn import(cluster: &Cluster, dir: &Path, name: &str) -> String {
+        let archive = cluster.folder().join(format!("{name}.tar"));
+        let make = "cd $(mktemp -d -p $0) && umoci init --layout oci && umoci new --image oci:latest && \
+                    umoci insert --image oci:latest $1 / && \
+                    skopeo copy -q oci:oci:latest oci-archive:$2:localhost/$3:latest && \
+                    skopeo inspect --format '{{.Digest}}' oci-archive:$2";
+        let mut command = Command::new("sh");
+        let made = command
+            .args(["-c", make])
+            .args([cluster.folder(), dir, &archive])
+            .arg(name)
+            .output()
+            .unwrap();
+        assert!(made.status.success(), "{made:?}");
+        Bossctl::of(cluster).succeed(&["image", "import", archive.to_str().unwrap()]).await;
+        format!("localhost/{name}@{}", String::from_utf8_lossy(&made.stdout).trim())
+    }
+
+    #[test]
+    fn kernels_and_disks_come_from_images_and_kvm_is_offered_only_if_it_works() {
+        on_cluster(
+            |_| "[providers.vm]".to_owned(),
+            async |mut cluster: Cluster| {
+                let bossctl = Bossctl::of(&cluster);
+                let found = wait_for_provider(&cluster, "vm", |it| it.healthy).await;
+                let has_kvm = found.isolation_levels.iter().any(|it| it == "hardwareVirtualized");
+                assert_ne!(has_kvm, found.reason.contains("software emulation"), "{found:?}");
+
+                let dir = cluster.folder().join("container-disk");
+                fs::create_dir_all(dir.join("disk")).unwrap();
+                let script = manifests::examples().join("../../.ci/boot-disk");
+                assert!(
+                    Command::new(script).arg(dir.join("disk/os.img")).status().unwrap().success()
+                );
+                let disk = import(&cluster, &dir, "disk").await;
+                let example = fs::read_to_string(manifests::example("vm-pod.yaml")).unwrap();
+                apply(
+                    &bossctl,
+                    &example
+                        .replace("path: /srv/images/debian-12.qcow2", &format!("image: {disk}")),
+                )
+                .await;
+                wait_for_text(&cluster, &["logs", "vm"], "hello from cloud-init\n").await;
+                bossctl.succeed(&["rm", "-f", "vm"]).await;
+
+                let root = cluster.folder().join("root");
+                fs::create_dir(&root).unwrap();
+                fs::copy("/bin/busybox", root.join("busybox")).unwrap();
+                let run = ["run", "--rm", "--class", "vm", "--rootfs", root.to_str().unwrap()];
+                let board =
+                    [&run[..], &["/busybox", "cat", "/sys/class/dmi/id/product_name"]].concat();
+                assert!(bossctl.succeed(&board).await.contains("Q35"));
+
+                let kernel = import(&cluster, Path::new(vms::KERNEL), "kernel").await;
+                let cache = cluster.folder().join("cache");
+                cluster.configure_nodes(&format!(
+                "[providers.microvm]\n{EMULATED}\nkernel_image = {kernel:?}\ncache_dir = {cache:?}\nwarm_starts = false"
+            ));
+                cluster.kill_node(0);
+                cluster.start_node(0);
+                wait_for_provider(&cluster, "microvm", |it| it.healthy).await;
+                let release = bossctl
+                    .succeed(&["run", "--rm", "--class", "microvm", IMAGE, "uname", "-r"])
+                    .await;
+                assert!(release.contains("cloud"), "{release}");
+            },
+        );
+    }
+}
