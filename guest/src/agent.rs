@@ -17,7 +17,11 @@ use std::{
 
 use boss_base::archive::{Place, Totals};
 use bytes::Bytes;
-use tokio::{net::TcpStream, sync::Mutex, task::JoinSet};
+use tokio::{
+    net::TcpStream,
+    sync::{Mutex, watch},
+    task::JoinSet,
+};
 use tokio_util::sync::CancellationToken;
 
 use self::{
@@ -28,7 +32,7 @@ use self::{
 use crate::{
     mux,
     process::Io,
-    protocol::{self, Exec, Exit, Failure, FailureKind, Usage},
+    protocol::{self, Exec, Exit, Failure, FailureKind, Usage, machine::Action},
     server::{self, Backend, ByteStream, Connection, Started},
 };
 
@@ -87,6 +91,8 @@ struct Agent {
     started: std::sync::Mutex<Option<(Exec, Signaller)>>,
     /// Commands that go on without a caller.
     released: Mutex<JoinSet<()>>,
+    /// While the VM is being saved.
+    is_frozen: watch::Sender<bool>,
 }
 
 struct Call {
@@ -124,8 +130,24 @@ impl Agent {
     }
 }
 
+impl Call {
+    /// A process that started now would not be frozen, and would run in every fork before that has its own random seed.
+    async fn wait_until_thawed(&self) -> Result<(), Failure> {
+        let _ = self.agent.is_frozen.subscribe().wait_for(|is_frozen| !is_frozen).await;
+        match self.host_replaced.is_cancelled() {
+            true => {
+                Err(Failure::new(FailureKind::Lost, "the call was for the source of this fork"))
+            }
+            false => Ok(()),
+        }
+    }
+}
+
 impl Backend for Call {
     async fn exec(&self, exec: Exec, io: Io) -> Exit {
+        if let Err(failure) = self.wait_until_thawed().await {
+            return Exit::Failed(failure);
+        }
         let agent = &self.agent;
         let is_background = exec.background;
         let mut child = match agent.complete(exec).and_then(|it| Child::spawn(&it, &agent.reaper)) {
@@ -147,6 +169,9 @@ impl Backend for Call {
     }
 
     async fn main(&self, exec: Exec, io: Io, started: Started) -> Exit {
+        if let Err(failure) = self.wait_until_thawed().await {
+            return Exit::Failed(failure);
+        }
         let mut main = self.agent.main.lock().await;
         let child = match &mut *main {
             Some(child) => child,
@@ -199,7 +224,14 @@ impl Backend for Call {
         &self,
         request: protocol::machine::Request,
     ) -> Result<protocol::machine::Response, Failure> {
+        let thaws = matches!(request.action, Some(Action::Thaw(_) | Action::Configure(_)));
+        if matches!(request.action, Some(Action::Freeze(()))) {
+            self.agent.is_frozen.send_replace(true);
+        }
         let handled = tokio::task::spawn_blocking(|| machine::handle(request)).await;
+        if thaws {
+            self.agent.is_frozen.send_replace(false);
+        }
         Ok(handled.map_err(io::Error::other)??)
     }
 

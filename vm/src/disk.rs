@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File},
     io::{self, Read, Write},
-    os::unix::fs::{FileExt, OpenOptionsExt},
+    os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt},
     path::Path,
     process::Command,
 };
@@ -21,6 +21,7 @@ pub const BYTES_MAX: u64 = 4 << 40;
 /// The name of the writable disk in a sandbox's writable layer.
 pub const WRITABLE: &str = "disk";
 
+const JOURNAL_MIB: u64 = 16;
 const QCOW2_MAGIC: &[u8] = b"QFI\xfb";
 const QCOW2_EXTERNAL_DATA: u64 = 1 << 2;
 
@@ -32,6 +33,12 @@ pub enum Format {
     Raw,
     /// QEMU's format.
     Qcow2,
+}
+
+/// What a writable disk takes on the host, without the journal that fills by itself.
+#[must_use]
+pub fn used_bytes(disk: &Path) -> u64 {
+    fs::metadata(disk).map_or(0, |it| (it.blocks() * 512).saturating_sub(JOURNAL_MIB << 20))
 }
 
 /// Writes an EROFS image of a directory.
@@ -46,7 +53,17 @@ pub(crate) fn make_ext4(image: &Path, bytes: u64) -> io::Result<()> {
     create(image, |staged| {
         File::create(staged)?.set_len(bytes.min(BYTES_MAX))?;
         let mut mkfs = Command::new("mke2fs");
-        mkfs.args(["-q", "-t", "ext4", "-b", "4096", "-m", "0", "-J", "size=32"]);
+        mkfs.args([
+            "-q",
+            "-t",
+            "ext4",
+            "-b",
+            "4096",
+            "-m",
+            "0",
+            "-J",
+            &format!("size={JOURNAL_MIB}"),
+        ]);
         mkfs.args(["-O", "sparse_super2,^resize_inode"]);
         mkfs.args(["-E", "lazy_itable_init=1,lazy_journal_init=1,nodiscard,num_backup_sb=0"]);
         run_tool(mkfs.arg(staged)).map(drop)
@@ -152,8 +169,6 @@ fn create(path: &Path, make: impl FnOnce(&Path) -> io::Result<()>) -> io::Result
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::MetadataExt;
-
     use super::*;
 
     #[test]

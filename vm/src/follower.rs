@@ -22,12 +22,12 @@ use boss_guest::{
     stdio,
 };
 use serde::{Deserialize, Serialize};
-use tokio::net::UnixListener;
+use tokio::{net::UnixListener, sync::Notify};
 
 pub use self::disk_image::DiskImage;
 use self::supervisor::Supervisor;
 use crate::{
-    control::Snapshot,
+    control::{self, Snapshot},
     disk, file_server,
     hardware::{Host, Saved, Shape},
     machine::{Agent, Machine},
@@ -92,8 +92,11 @@ pub fn run(dir: &Path, read: impl FnOnce() -> io::Result<(Plan, Pod)>) -> io::Er
     let follow = async {
         let Follower { main, listener, mut status } = Follower::inherit()?;
         let followed = async {
+            // At once: a slow start counts as running, and its requests must wait.
+            let requests = control::listen(dir)?;
             let (plan, pod) = read()?;
-            let sandbox = Sandbox { dir, plan: &plan, main, listener, status: &mut status };
+            let sandbox =
+                Sandbox { dir, plan: &plan, main, listener, requests, status: &mut status };
             match &plan.guest {
                 Guest::Root(root) => Box::pin(follow_agent(sandbox, root, pod)).await,
                 Guest::DiskImage(image) => Box::pin(disk_image::follow(sandbox, image)).await,
@@ -114,11 +117,12 @@ struct Sandbox<'a> {
     plan: &'a Plan,
     main: Exec,
     listener: UnixListener,
+    requests: UnixListener,
     status: &'a mut Status,
 }
 
 async fn follow_agent(sandbox: Sandbox<'_>, root: &Root, pod: Pod) -> io::Result<Exit> {
-    let Sandbox { dir, plan, main, listener, status } = sandbox;
+    let Sandbox { dir, plan, main, listener, requests, status } = sandbox;
     let Pod { mut configuration, volumes, termination_message } = pod;
     let (io, stdio) = stdio::bridge(main.terminal.is_some())?;
     let saved = match &root.snapshot {
@@ -154,13 +158,23 @@ async fn follow_agent(sandbox: Sandbox<'_>, root: &Root, pod: Pod) -> io::Result
 
     let mux = agent.mux.clone();
     let stream = mux.open()?;
-    let mut supervisor = Supervisor::new(dir, &plan.disk, machine, Some(agent))?;
+    let mut supervisor = Supervisor::new(dir, &plan.disk, machine, Some(agent), requests)?;
     let run = async {
         let main = async {
+            let has_started = Notify::new();
+            let started = || {
+                status.started();
+                has_started.notify_one();
+            };
+            // Commands inherit from the main process.
+            let forward = async {
+                has_started.notified().await;
+                mux.forward(&listener).await
+            };
             tokio::select! {
                 biased;
-                exit = client::main(stream, main, io, || status.started()) => exit,
-                never = mux.forward(&listener) => match never {},
+                exit = client::main(stream, main, io, started) => exit,
+                never = forward => match never {},
             }
         };
         let exit = supervisor.run(main).await;

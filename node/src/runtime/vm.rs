@@ -7,7 +7,6 @@ mod snapshot;
 
 use std::{
     fs, io,
-    os::unix::fs::MetadataExt,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
     thread,
@@ -360,7 +359,7 @@ impl Provider for Machines {
     }
 
     fn disk_usage(&self, _plan: &Plan, dir: &Path) -> Option<u64> {
-        Some(fs::metadata(writable_disk(dir)).map_or(0, |disk| disk.blocks() * 512))
+        Some(disk::used_bytes(&writable_disk(dir)))
     }
 
     fn ensure_absent<'a>(

@@ -58,7 +58,7 @@ pub struct DiskImage {
 }
 
 pub(super) async fn follow(sandbox: Sandbox<'_>, image: &DiskImage) -> io::Result<Exit> {
-    let Sandbox { dir, plan, main, listener, status } = sandbox;
+    let Sandbox { dir, plan, main, listener, requests, status } = sandbox;
     let (io, stdio) = stdio::bridge(main.terminal.is_some())?;
     let (base, bytes) = disk::open_image(&image.path, image.format)?;
     if !plan.disk.exists() {
@@ -95,7 +95,7 @@ pub(super) async fn follow(sandbox: Sandbox<'_>, image: &DiskImage) -> io::Resul
     let mut machine = Machine::new(&plan.host, plan.shape, plan.timeout, devices, tail)?;
     machine.start(Start::Boot).await?;
 
-    let mut supervisor = Supervisor::new(dir, &plan.disk, machine, None)?;
+    let mut supervisor = Supervisor::new(dir, &plan.disk, machine, None, requests)?;
     let console = qemu::asynchronous(console)?;
     status.started();
     let ports = Arc::new(Ports(plan.link.as_ref().map(|link| link.v4.0)));

@@ -50,13 +50,14 @@ impl Supervisor {
         disk: &Path,
         machine: Machine,
         agent: Option<Agent>,
+        requests: UnixListener,
     ) -> io::Result<Self> {
         Ok(Self {
             machine,
             agent,
             disk: disk.to_owned(),
             suspended: dir.join(SUSPENDED),
-            requests: control::listen(dir)?,
+            requests,
             stop_signal: signal(SignalKind::terminate())?,
         })
     }
@@ -78,7 +79,8 @@ impl Supervisor {
                     false => lost(&guard.tail.explain(&machine::describe(status))),
                 },
                 error = heartbeat => return lost(&error),
-                exit = &mut main => return exit,
+                // Calls to a suspended guest wait in the socket's backlog, where they take no descriptors.
+                exit = &mut main, if !is_suspended => return exit,
                 Ok((request, caller)) = control::accept(&self.requests) => {
                     control::answer(caller, &Box::pin(self.handle(request)).await).await;
                 }
