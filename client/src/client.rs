@@ -43,6 +43,8 @@ pub struct Client {
     deadlines: Deadlines,
 }
 
+boss_proto::declare_send_sync!(Client { shared, deadlines });
+
 /// What a client knows. Clones for other callers share the servers, and have their own credential, retries and last revision.
 #[derive(Clone)]
 pub(crate) struct Shared {

@@ -35,7 +35,8 @@ pub mod streams;
 pub mod sysctls;
 
 pub use boss_messages::{
-    API_VERSION, FILE_DESCRIPTOR_SET, encoded, ids, key, kind, labels, object, peer, raft, v1,
+    API_VERSION, FILE_DESCRIPTOR_SET, declare_send_sync, encoded, ids, key, kind, labels, object,
+    peer, raft, v1,
 };
 
 /// Header of an answer with what policies want the caller to be told: a line of text in each.

@@ -66,6 +66,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Clone)]
 pub struct Handle(Arc<Inner>);
 
+boss_proto::declare_send_sync!(Handle { 0 });
+
 struct Inner {
     server_id: ServerId,
     cluster_id: ClusterId,

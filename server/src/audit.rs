@@ -147,6 +147,8 @@ impl Settings {
 #[derive(Debug, Clone, Default)]
 pub struct Audit(Option<Arc<Shared>>);
 
+boss_proto::declare_send_sync!(Audit { 0 });
+
 #[derive(Debug)]
 struct Shared {
     level: Level,

@@ -72,6 +72,8 @@ pub struct Welcome {
 #[derive(Clone)]
 pub struct Members(pub(crate) Arc<Parts>);
 
+boss_proto::declare_send_sync!(Members { 0 });
+
 impl Members {
     /// On these parts.
     #[must_use]

@@ -73,6 +73,8 @@ impl Consistency {
 #[derive(Clone)]
 pub struct Reads(Arc<Shared>);
 
+boss_proto::declare_send_sync!(Reads { 0 });
+
 struct Shared {
     raft: Handle,
     authenticator: Authenticator,

@@ -85,6 +85,17 @@ pub struct Sessions {
     next_relay: AtomicU64,
 }
 
+boss_proto::declare_send_sync!(Sessions {
+    parts,
+    table,
+    tunnels,
+    liveness,
+    returned,
+    signals,
+    relays,
+    next_relay
+});
+
 impl Sessions {
     /// Starts the heartbeat relay.
     #[must_use]

@@ -59,6 +59,8 @@ const ADMISSIONS_MAX: usize = 8;
 #[derive(Clone)]
 pub struct Writes(Arc<Shared>);
 
+boss_proto::declare_send_sync!(Writes { 0 });
+
 struct Shared {
     id: ServerId,
     raft: Handle,

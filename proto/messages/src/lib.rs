@@ -9,6 +9,7 @@ pub mod labels;
 pub mod limits;
 pub mod object;
 mod redacted;
+mod send_sync;
 
 #[allow(
     clippy::all,

@@ -30,6 +30,8 @@ pub struct Record {
     pub object: Held,
 }
 
+boss_proto::declare_send_sync!(Record { object });
+
 /// What a write left of an object. Records of the same write share it.
 #[derive(Debug)]
 pub struct Written {

@@ -540,6 +540,8 @@ fn epoch_digest(namespace: &str, revision: Revision) -> Digest {
 #[derive(Debug, Clone, Default)]
 pub struct View(Arc<Registry>);
 
+boss_proto::declare_send_sync!(View { 0 });
+
 impl View {
     /// A state that goes on from here.
     #[must_use]

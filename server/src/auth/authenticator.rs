@@ -39,6 +39,15 @@ pub struct Authenticator {
     registry: Registry,
 }
 
+boss_proto::declare_send_sync!(Authenticator {
+    cluster_id,
+    token_keys,
+    tls,
+    clock,
+    cache,
+    registry
+});
+
 /// The registry as this server has it.
 type Registry = Arc<dyn Fn() -> View + Send + Sync>;
 
