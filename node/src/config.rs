@@ -334,6 +334,26 @@ mod tests {
     }
 
     #[test]
+    fn runsc_is_detected_and_other_runtimes_need_a_section_with_a_name_of_their_own() {
+        let providers = |sections: &str, detect_providers| {
+            let args = Args { detect_providers, ..Args::default() };
+            let found = load(&format!("{GOOD}{sections}"), args)?.providers;
+            let docker = found.docker.map(|docker| docker.socket.display().to_string());
+            Ok::<Vec<_>, Vec<String>>(
+                found.oci.into_iter().map(|it| it.name).chain(docker).collect(),
+            )
+        };
+        assert_eq!(providers("", None).unwrap(), ["runsc"]);
+        let both = "[providers.oci.crun]\n[providers.docker]\nsocket = 'unix:///run/own.sock'";
+        assert_eq!(providers(both, Some(false)).unwrap(), ["crun", "/run/own.sock"]);
+        for bad in ["oci.container]", "oci.docker]", "oci.Big]", "docker]\nsocket = 'tcp://host:1'"]
+        {
+            let refused = providers(&format!("[providers.{bad}"), None).unwrap_err();
+            assert!(refused[0].starts_with("providers."), "{refused:?}");
+        }
+    }
+
+    #[test]
     fn flags_win_over_the_file() {
         let args = Args { name: Some("n2".into()), servers: vec!["x:1".into()], ..Args::default() };
         let config = load(GOOD, args).unwrap();

@@ -126,8 +126,14 @@ async fn run_on_all() {
         bossctl.succeed(&["exec", name, "--", "sh", "-c", "echo kept >/file"]).await;
         bossctl.succeed(&["stop", name]).await;
         bossctl.succeed(&["start", name]).await;
+        bossctl.succeed(&["suspend", name]).await;
+        bossctl.succeed(&["resume", name]).await;
         assert_eq!(bossctl.succeed(&["exec", name, "--", "cat", "/file"]).await, "kept\n");
     }
+    let forked = bossctl.succeed(&["fork", "gvisor"]).await;
+    let copy = forked.trim();
+    assert_eq!(bossctl.succeed(&["exec", copy, "--", "cat", "/file"]).await, "kept\n");
+    bossctl.succeed(&["rm", "-f", copy]).await;
     let kernel = bossctl.succeed(&["exec", "gvisor", "--", "busybox", "dmesg"]).await;
     assert!(kernel.contains("gVisor"), "{kernel}");
 

@@ -5,7 +5,10 @@ use boss_node::runtime::{
     guest::{Command, Outcome, Terminal},
     registry,
 };
-use boss_proto::{features::Feature, intent::SandboxClass};
+use boss_proto::{
+    features::Feature,
+    intent::{Isolation, SandboxClass},
+};
 use tokio::sync::mpsc;
 
 use super::{
@@ -21,14 +24,16 @@ async fn groups_of(name: &str) -> Vec<&'static str> {
     let has_shell = provider.class() != SandboxClass::Wasm;
     let has = |feature: Feature| has_shell && feature.is_offered_by(&declared);
     let with_exec = |feature: Feature| has(feature) && has(Feature::Exec);
+    // The limit of tasks is a setting of the node that runs the sandbox, and bounds the threads of a kernel in user space.
+    let counts_tasks = provider.class() != SandboxClass::Remote
+        && declared.isolation_levels != [Isolation::RuntimeSandboxed.as_str()];
     let groups = [
         ("lifecycle", true),
         ("ownership", true),
         ("output", has_shell),
         ("exits", has_shell),
-        // The limit of tasks is a setting of the node that runs the sandbox.
-        ("limits", has_shell && provider.class() != SandboxClass::Remote),
-        ("pod_limits", provider.class() == SandboxClass::Remote),
+        ("limits", has_shell && counts_tasks),
+        ("pod_limits", has_shell && !counts_tasks),
         ("adoption", has_shell),
         ("stop", has(Feature::Stop)),
         ("exec", has(Feature::Exec)),

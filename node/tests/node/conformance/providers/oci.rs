@@ -83,7 +83,7 @@ mod runsc {
         files::a_file_goes_in_and_out_unchanged,
         limits::a_program_beyond_its_memory_limit_is_killed_and_the_exit_says_so,
     ]; groups: [
-        lifecycle, ownership, output, exits, limits, adoption, stop, exec, attach, terminals, sessions,
+        lifecycle, ownership, output, exits, pod_limits, adoption, stop, exec, attach, terminals, sessions,
         files, ports, usage,
     ]);
 }
