@@ -61,6 +61,12 @@ impl Write {
         Self { action, preconditions, admission_epoch, admitted_revision, admitted }
     }
 
+    /// The uid of the object that it creates.
+    pub(crate) fn created_uid(&self) -> Option<&str> {
+        let Some(Action::Create(create)) = &self.action else { return None };
+        Some(&create.object.as_ref()?.metadata()?.uid)
+    }
+
     /// Makes the create of a pod take the place of the one with its name, unless that has changed since `seen`.
     #[must_use]
     pub(crate) fn replacing(self, seen: &Record) -> Self {

@@ -213,11 +213,25 @@ async fn lost_files_and_memory_are_reported(cluster: &Cluster, client: &Client) 
 
     let old = ready(client, pod("old", "", SLEEPER)).await;
     old.write_file("/file", b"").await.unwrap();
+    let owned = |name: &str, owner: &Sandbox| {
+        let (pod, uid) = (&owner.key().name, owner.uid().unwrap());
+        object(&format!(
+            "kind: Secret\nmetadata: {{name: {name}, namespace: default, ownerReferences: [{{kind: Pod, name: {pod}, uid: '{uid}'}}]}}\n\
+             stringData: {{key: value}}"
+        ))
+    };
+    client.create(owned("login", &old)).await.unwrap();
+    client.create(owned("garbage", &restarting)).await.unwrap();
     let new = old.reset().await.unwrap();
     let said = new.wait_ready(READY_MAX).await.unwrap().metadata.unwrap().annotations;
     assert_eq!(said[lifetime::REPLACES], old.uid().unwrap().as_str());
     assert_eq!(output(&new, "[ -e /file ] || echo fresh").await, "fresh\n");
     assert!(matches!(old.run(shell("true"), 64).await, Err(Error::NotFound(_))));
+    restarting.remove(Some(0)).await.unwrap();
+    cluster.wait_until_gone::<v1::Secret>("default", "garbage").await;
+    let login =
+        client.api::<v1::Secret>("default").get("login").await.expect("its successor owns it");
+    assert_eq!(&login.data["key"][..], b"value");
 
     let grow =
         "command: [sh, -c, 'x=x; while :; do x=$x$x; done'], resources: {limits: {memory: 32Mi}}";

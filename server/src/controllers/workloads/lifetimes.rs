@@ -190,12 +190,17 @@ impl Controller for Lifetimes {
                 continue;
             };
             if let Some((act, write)) = self.write_for(&view, record, now_ms) {
-                acts.push((Arc::clone(record), act));
+                for (dependent, write) in hand_over(&view, record, &write) {
+                    acts.push((dependent, None));
+                    writes.push(write);
+                }
+                acts.push((Arc::clone(record), Some(act)));
                 writes.push(write);
             }
         }
         let outcomes: Vec<Outcome> = self.leader.write(writes).await?;
         for (outcome, (record, act)) in outcomes.iter().zip(acts) {
+            let Some(act) = act else { continue };
             match was_written(outcome, &record.key) {
                 Ok(true) => self.tell_done(&record, act),
                 Ok(false) => {}
@@ -226,6 +231,23 @@ impl Controller for Lifetimes {
             Err(WatchError::Closed) => std::future::pending().await,
         }
     }
+}
+
+/// If `write` recreates the pod: the writes that make its successor an owner too, of what it owns, such as its pull secret. They
+/// come first, or the garbage collector could be faster.
+fn hand_over(view: &View, old: &Record, write: &Write) -> Vec<(Arc<Record>, Write)> {
+    let Some(new_uid) = write.created_uid() else { return Vec::new() };
+    let old_uid = old.uid();
+    let dependents = view.owners().dependents(&old_uid).filter_map(|key| view.get(key));
+    let adopt = |dependent: &Arc<Record>| {
+        let mut object = dependent.object.clone();
+        let owners = &mut object.metadata_mut()?.owner_references;
+        let mut owner = owners.iter().find(|owner| owner.uid == old_uid.as_str())?.clone();
+        (owner.uid, owner.controller) = (new_uid.to_owned(), false);
+        owners.push(owner);
+        Some((Arc::clone(dependent), Write::update(dependent, object)))
+    };
+    dependents.filter_map(adopt).collect()
 }
 
 fn set_run_state(record: &Record, pod: &Pod, state: RunState) -> Write {
