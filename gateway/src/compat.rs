@@ -1,8 +1,10 @@
 //! The APIs of other sandbox systems. Their sandboxes are pods, and each request becomes calls of the SDK with its caller's credential.
 
 mod body;
+mod boxrun;
 mod credential;
 mod e2b;
+pub mod fastpath;
 mod pods;
 
 use std::sync::Arc;
@@ -74,6 +76,8 @@ struct Shared {
 /// Which API a request is for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Route {
+    BoxRun,
+    FastPath,
     E2b,
     /// E2B's calls into a sandbox, which bring a sandbox token.
     E2bSandbox,
@@ -83,6 +87,8 @@ impl Route {
     fn of(path: &str) -> Option<Self> {
         let first = path.split('/').nth(1).unwrap_or_default();
         match first {
+            "v1" => Some(Self::BoxRun),
+            fastpath::SERVICE => Some(Self::FastPath),
             "sandboxes" | "snapshots" | "templates" | "v2" | "v3" => Some(Self::E2b),
             "health"
             | "files"
@@ -121,6 +127,8 @@ impl Api {
         }
         let request = Request::from_parts(parts, body);
         match route {
+            Some(Route::BoxRun) => boxrun::serve(self, request).boxed(),
+            Some(Route::FastPath) => fastpath::serve(self, request).boxed(),
             Some(Route::E2b) => e2b::serve(self, request).boxed(),
             Some(Route::E2bSandbox) => self.serve_sandbox(request),
             None => refuse(StatusCode::NOT_FOUND, "no API has this path"),

@@ -1,6 +1,6 @@
 //! The pods that stand for other systems' sandboxes: what they look like, and how one is started.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::{
@@ -56,6 +56,30 @@ pub(super) fn new(settings: &Settings, shape: &Shape<'_>) -> v1::Pod {
         });
     }
     pod
+}
+
+/// Whether this API has created the pod.
+pub(super) fn is_of(pod: &v1::Pod, api: &str) -> bool {
+    pod.metadata.as_ref().and_then(|it| it.labels.get(API_LABEL)).is_some_and(|it| it == api)
+}
+
+/// The text such that a pod does not expand `$(NAME)` in it.
+pub(super) fn literal(text: &str) -> String {
+    if text.contains("$(") || text.contains("$$") {
+        text.replace('$', "$$")
+    } else {
+        text.to_owned()
+    }
+}
+
+/// Variables whose values are taken literally.
+pub(super) fn variables(env: &BTreeMap<String, String>) -> Vec<v1::EnvVar> {
+    let variable = |(name, value): (&String, &String)| v1::EnvVar {
+        name: name.clone(),
+        value: literal(value),
+        value_from: None,
+    };
+    env.iter().map(variable).collect()
 }
 
 /// The limits of the first container, in thousandths of a core and MiB.

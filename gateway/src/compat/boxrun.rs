@@ -1,0 +1,127 @@
+//! BoxRun's REST API. A box is a pod whose main process waits, and an exec is a command with a record on its node.
+
+mod attach;
+mod boxes;
+mod events;
+mod execs;
+mod files;
+mod pod;
+mod problem;
+
+use std::collections::BTreeMap;
+
+use axum::body::Body;
+use http::{Request, Response, StatusCode, request::Parts};
+use percent_encoding::percent_decode_str;
+use serde_json::Value;
+
+use self::{boxes::Boxes, execs::Execs, problem::Problem};
+use super::{Api, body};
+
+/// The value of the label that names the API.
+const API: &str = "boxrun";
+/// After the prefix of an id.
+const DIGITS: usize = 12;
+
+type Answer = Result<Response<Body>, Problem>;
+
+pub(super) async fn serve(api: Api, request: Request<Body>) -> Response<Body> {
+    Box::pin(route(&api, request)).await.unwrap_or_else(Problem::into_response)
+}
+
+async fn route(api: &Api, request: Request<Body>) -> Answer {
+    let (parts, body) = request.into_parts();
+    let boxes = Boxes { api, caller: Box::pin(api.authenticate(&parts)).await? };
+    let decode = |segment: &str| percent_decode_str(segment).decode_utf8_lossy().into_owned();
+    let segments: Vec<String> = parts.uri.path().split('/').skip(2).map(decode).collect();
+    let segments: Vec<&str> = segments.iter().map(String::as_str).collect();
+    let query = query(&parts);
+    let value = match (parts.method.as_str(), &segments[..]) {
+        ("GET", ["info"]) => Box::pin(boxes.info()).await,
+        ("POST", ["run"]) => Box::pin(boxes.run(body::json(body).await?)).await,
+        ("POST", ["gc"]) => Box::pin(boxes.collect(body::json(body).await?)).await,
+        ("POST", ["boxes"]) => {
+            return created(Box::pin(boxes.create(body::json(body).await?)).await?);
+        }
+        ("GET", ["boxes"]) => Box::pin(boxes.list(query.get("status").map(String::as_str))).await,
+        ("GET", ["boxes", name]) => {
+            Box::pin(boxes.find(without_verb(name))).await.map(|it| pod::view(&it))
+        }
+        ("DELETE", ["boxes", name]) => {
+            let is_forced = query.get("force").is_some_and(|force| force == "true");
+            Box::pin(boxes.remove(without_verb(name), is_forced)).await
+        }
+        ("POST", ["boxes", name]) => match name.rsplit_once(':') {
+            Some((name, "stop")) => Box::pin(boxes.stop(name)).await,
+            Some((name, "start")) => Box::pin(boxes.start(name)).await,
+            _ => Err(Problem::malformed("the path must end in :stop or :start")),
+        },
+        ("GET", ["boxes", name, "attach"]) => {
+            let found = Box::pin(boxes.find_running(name)).await;
+            return attach::accept(api, &parts, &query, found.map(|pod| boxes.sandbox(pod)));
+        }
+        (_, ["boxes", name, rest @ ..]) => {
+            return Box::pin(inside(&boxes, name, rest, &parts, body)).await;
+        }
+        _ => Err(no_route()),
+    };
+    Ok(body::reply(StatusCode::OK, &value?))
+}
+
+/// Execs and files. The records of execs can be read while the box is stopped.
+async fn inside(boxes: &Boxes<'_>, name: &str, rest: &[&str], parts: &Parts, body: Body) -> Answer {
+    let method = parts.method.as_str();
+    let pod = match (method, rest) {
+        ("POST", ["exec"] | ["files", _]) => Box::pin(boxes.find_running(name)).await?,
+        _ => Box::pin(boxes.find(name)).await?,
+    };
+    let execs = Execs { box_id: pod::id(&pod), sandbox: boxes.sandbox(pod) };
+    let digits = digits(boxes.api);
+    let value = match (method, rest) {
+        ("POST", ["exec"]) => {
+            return created(Box::pin(execs.start(body::json(body).await?, &digits)).await?);
+        }
+        ("GET", ["execs"]) => Box::pin(execs.list()).await,
+        ("GET", ["exec", id]) => Box::pin(execs.get(without_verb(id))).await,
+        ("GET", ["exec", id, "events"]) => return Box::pin(events::follow(execs, id)).await,
+        ("POST", ["exec", id]) => match id.strip_suffix(":cancel") {
+            Some(id) => Box::pin(execs.cancel(id)).await,
+            None => Err(Problem::malformed("the path must end in :cancel")),
+        },
+        ("POST", ["files", "upload"]) => {
+            Box::pin(files::upload(&execs.sandbox, parts, body, &digits)).await
+        }
+        ("POST", ["files", "download"]) => {
+            return Box::pin(files::download(&execs.sandbox, body::json(body).await?)).await;
+        }
+        _ => Err(no_route()),
+    };
+    Ok(body::reply(StatusCode::OK, &value?))
+}
+
+fn created(value: Value) -> Answer {
+    Ok(body::reply(StatusCode::CREATED, &value))
+}
+
+fn no_route() -> Problem {
+    Problem::new("NOT_FOUND", "BoxRun's API has no such method and path")
+}
+
+fn query(request: &Parts) -> BTreeMap<String, String> {
+    form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes())
+        .into_owned()
+        .collect()
+}
+
+fn without_verb(segment: &str) -> &str {
+    segment.split_once(':').map_or(segment, |(name, _)| name)
+}
+
+/// The random part of an id.
+fn digits(api: &Api) -> String {
+    format!("{:012x}", api.clock().random_u64() >> 16)
+}
+
+fn are_digits(text: &str) -> bool {
+    text.len() == DIGITS && text.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}

@@ -1,0 +1,169 @@
+//! Execs are the commands of a sandbox, whose records are on its node.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use boss_client::{
+    Sandbox,
+    sandbox::{Command, CommandOptions},
+};
+use boss_proto::v1::{self, command::State};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{pod::check_workdir, problem::Problem};
+use crate::compat::pods;
+
+const PREFIX: &str = "exec_";
+const SIGKILL: u32 = 9;
+/// A command that is over by then is answered as finished, which spares the SDK half a second of polling.
+const QUICK: Duration = Duration::from_millis(100);
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Start {
+    pub(super) cmd: Vec<String>,
+    pub(super) env: Option<BTreeMap<String, String>>,
+    pub(super) workdir: Option<String>,
+    pub(super) timeout_ms: Option<u32>,
+}
+
+impl Start {
+    /// An error names the field.
+    pub(super) fn command(self, digits: &str) -> Result<(Command, CommandOptions), String> {
+        if self.cmd.is_empty() {
+            return Err("cmd: is empty".to_owned());
+        }
+        if self.timeout_ms == Some(0) {
+            return Err("timeout_ms: must be more than 0".to_owned());
+        }
+        self.workdir.as_deref().map_or(Ok(()), check_workdir)?;
+        let command = Command {
+            env: self.env.into_iter().flatten().collect(),
+            working_dir: self.workdir.unwrap_or_default(),
+            ..Command::new(self.cmd)
+        };
+        let timeout = self.timeout_ms.map(|ms| Duration::from_millis(ms.into()));
+        Ok((
+            command,
+            CommandOptions { id: format!("{PREFIX}{digits}"), timeout, ..Default::default() },
+        ))
+    }
+}
+
+/// The execs of one box.
+pub(super) struct Execs {
+    pub(super) sandbox: Sandbox,
+    pub(super) box_id: String,
+}
+
+/// The record of a command, and whether a cancellation or the end of its box has ended it.
+pub(super) struct Exec {
+    pub(super) record: v1::Command,
+    pub(super) is_canceled: bool,
+}
+
+impl Execs {
+    pub(super) async fn start(&self, start: Start, digits: &str) -> Result<Value, Problem> {
+        let (command, options) = start.command(digits)?;
+        let stream = Box::pin(self.sandbox.start_command(command, options)).await?;
+        let running = stream.record().clone();
+        let finished = tokio::time::timeout(QUICK, Box::pin(stream.wait())).await;
+        Ok(self.view(&self.complete(finished.ok().and_then(Result::ok).unwrap_or(running)).await))
+    }
+
+    pub(super) async fn get(&self, id: &str) -> Result<Value, Problem> {
+        let record = Box::pin(self.sandbox.command(check_id(id)?).get()).await?;
+        Ok(self.view(&self.complete(record).await))
+    }
+
+    pub(super) async fn list(&self) -> Result<Value, Problem> {
+        let all = Box::pin(self.sandbox.commands()).await?;
+        let execs = all.iter().filter(|record| record.id.starts_with(PREFIX)).map(|record| {
+            let mark = mark_of(&record.id);
+            self.view(&Exec::new(record.clone(), all.iter().any(|other| other.id == mark)))
+        });
+        Ok(execs.collect())
+    }
+
+    pub(super) async fn cancel(&self, id: &str) -> Result<Value, Problem> {
+        let command = self.sandbox.command(check_id(id)?);
+        if Box::pin(command.get()).await?.state() != State::Running {
+            return Err(Problem::new("EXEC_ALREADY_FINISHED", format!("exec {id} has finished")));
+        }
+        // A record does not say who has killed its command. The record of a second one does, for as long, whether that can run or not.
+        let mark = Command { background: true, ..Command::new(["true"]) };
+        let options = CommandOptions { id: mark_of(id), ..CommandOptions::default() };
+        let _ = Box::pin(self.sandbox.start_command(mark, options)).await;
+        Box::pin(command.kill()).await?;
+        Ok(self.view(&Exec::new(Box::pin(command.wait()).await?, true)))
+    }
+
+    pub(super) async fn complete(&self, record: v1::Command) -> Exec {
+        let mark = self.sandbox.command(mark_of(&record.id));
+        let is_marked = record.signal == SIGKILL && Box::pin(mark.get()).await.is_ok();
+        Exec::new(record, is_marked)
+    }
+
+    /// With exactly the keys that an older SDK knows.
+    fn view(&self, exec: &Exec) -> Value {
+        let record = &exec.record;
+        let spec = record.spec.clone().unwrap_or_default();
+        let env: BTreeMap<_, _> = spec.env.iter().filter_map(|it| it.split_once('=')).collect();
+        let status = match record.state() {
+            State::Running => "running",
+            _ if exec.is_canceled => "canceled",
+            State::Exited if record.exit_code == Some(0) => "succeeded",
+            _ => "failed",
+        };
+        json!({
+            "id": record.id,
+            "box_id": self.box_id,
+            "status": status,
+            "cmd": spec.args,
+            "env": (!env.is_empty()).then_some(&env),
+            "workdir": (!spec.working_dir.is_empty()).then_some(&spec.working_dir),
+            "timeout_ms": (spec.timeout_ms > 0).then_some(spec.timeout_ms),
+            "exit_code": exec.exit_code(),
+            "error_message": exec.error(),
+            "created_at": record.started_at.or(record.finished_at).as_ref().map(pods::rfc3339),
+            "finished_at": record.finished_at.as_ref().map(pods::rfc3339),
+        })
+    }
+}
+
+impl Exec {
+    pub(super) fn new(record: v1::Command, is_marked: bool) -> Self {
+        let is_killed = record.state() == State::Exited && record.signal == SIGKILL;
+        Self {
+            is_canceled: (is_marked && is_killed) || record.state() == State::Interrupted,
+            record,
+        }
+    }
+
+    pub(super) fn exit_code(&self) -> Option<i32> {
+        self.record.exit_code.filter(|_| !self.is_canceled)
+    }
+
+    pub(super) fn error(&self) -> Option<String> {
+        match self.record.state() {
+            State::Interrupted => Some("the box has stopped".to_owned()),
+            _ if self.is_canceled => Some("canceled".to_owned()),
+            State::TimedOut => Some("timed out".to_owned()),
+            State::OutOfMemory => Some("killed at the box's memory limit".to_owned()),
+            State::NotStarted => Some(self.record.message.clone()),
+            State::Unspecified | State::Running | State::Exited => None,
+        }
+    }
+}
+
+fn mark_of(id: &str) -> String {
+    format!("canceled_{id}")
+}
+
+/// Other commands of the pod are no execs.
+pub(super) fn check_id(id: &str) -> Result<&str, Problem> {
+    match id.strip_prefix(PREFIX).is_some_and(super::are_digits) {
+        true => Ok(id),
+        false => Err(Problem::new("EXEC_NOT_FOUND", format!("there is no exec {id}"))),
+    }
+}

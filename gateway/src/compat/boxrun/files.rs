@@ -1,0 +1,98 @@
+//! Uploads and downloads of single files, streamed.
+
+use axum::body::Body;
+use boss_client::{Sandbox, sandbox::Files};
+use futures_util::stream;
+use http::{Response, request::Parts};
+use multer::Field;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::problem::Problem;
+use crate::compat::body;
+
+const PATH_BYTES_MAX: usize = 4_096;
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Download {
+    path: String,
+}
+
+pub(super) async fn download(
+    sandbox: &Sandbox,
+    request: Download,
+) -> Result<Response<Body>, Problem> {
+    let reader = Box::pin(sandbox.files().open(&request.path, 0, None)).await?;
+    let contents = stream::try_unfold(Box::new(reader), |mut reader| async move {
+        reader.next().await.map(|bytes| bytes.map(|bytes| (bytes, reader)))
+    });
+    Ok(body::typed("application/octet-stream", Body::from_stream(contents)))
+}
+
+/// A file that comes before its destination waits in the box under a name with `digits`.
+pub(super) async fn upload(
+    sandbox: &Sandbox,
+    request: &Parts,
+    body: Body,
+    digits: &str,
+) -> Result<Value, Problem> {
+    let (files, waiting) = (sandbox.files(), format!("/.boxrun-upload-{digits}"));
+    let mut written = None;
+    let received = async {
+        let mut parts = body::multipart(request, body).map_err(Problem::malformed)?;
+        let mut dest = None;
+        while let Some(part) = parts.next_field().await.map_err(malformed)? {
+            let name = part.name().unwrap_or_default().to_owned();
+            match name.as_str() {
+                "dest" if dest.is_none() => dest = Some(text(part).await?),
+                "file" if written.is_none() => {
+                    let path = dest.clone().unwrap_or_else(|| waiting.clone());
+                    Box::pin(write(&files, &path, part)).await?;
+                    written = Some(path);
+                }
+                _ => {
+                    return Err(Problem::malformed(format!(
+                        "the part {name:?} is unknown, or there twice"
+                    )));
+                }
+            }
+        }
+        let (Some(dest), Some(path)) = (dest, &written) else {
+            return Err(Problem::malformed("the parts file and dest are needed"));
+        };
+        if *path != dest {
+            Box::pin(files.rename(path, &dest)).await?;
+        }
+        Ok(json!({ "ok": true, "dest": dest }))
+    };
+    let uploaded = Box::pin(received).await;
+    if uploaded.is_err() && written.as_ref() == Some(&waiting) {
+        let _ = Box::pin(files.remove(&waiting, false)).await;
+    }
+    uploaded
+}
+
+async fn write(files: &Files, path: &str, mut part: Field<'static>) -> Result<(), Problem> {
+    let mut writer = files.create(path, None).await?;
+    while let Some(bytes) = part.chunk().await.map_err(malformed)? {
+        writer.write(bytes).await?;
+    }
+    writer.finish().await?;
+    Ok(())
+}
+
+async fn text(mut part: Field<'static>) -> Result<String, Problem> {
+    let mut text = Vec::new();
+    while let Some(bytes) = part.chunk().await.map_err(malformed)? {
+        text.extend_from_slice(&bytes);
+        if text.len() > PATH_BYTES_MAX {
+            return Err(format!("dest: has more than {PATH_BYTES_MAX} bytes").into());
+        }
+    }
+    String::from_utf8(text).map_err(|_| Problem::from("dest: is not UTF-8".to_owned()))
+}
+
+fn malformed(error: multer::Error) -> Problem {
+    Problem::malformed(error.to_string())
+}

@@ -1,0 +1,230 @@
+//! A box as a pod, and back. Pure.
+
+use std::collections::BTreeMap;
+
+use boss_client::sandbox::Failure;
+use boss_proto::{
+    intent::{NetworkMode, PodPhase},
+    v1,
+};
+use pbjson_types::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use super::API;
+use crate::compat::{
+    Settings,
+    pods::{self, API_LABEL, Shape},
+};
+
+/// Label: the box's id without its prefix.
+pub(super) const ID_LABEL: &str = "boss.dev/box-id";
+/// Annotation: the request that has created the box.
+const REQUEST: &str = "boss.dev/boxrun";
+/// Of the names of the pods.
+pub(super) const PREFIX: &str = "box-";
+/// As `docker stop` has it.
+const GRACE_SECONDS: u32 = 10;
+const IMAGES: [(&str, &str); 7] = [
+    ("default", "ubuntu:24.04"),
+    ("ubuntu", "ubuntu:24.04"),
+    ("python", "python:3.12-slim"),
+    ("node", "node:22-slim"),
+    ("golang", "golang:1.22"),
+    ("rust", "rust:1.77-slim"),
+    ("alpine", "alpine:3.20"),
+];
+
+/// What a box is created from.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub(super) struct Create {
+    pub(super) image: String,
+    pub(super) name: Option<String>,
+    pub(super) cpu: u32,
+    pub(super) memory_mb: u32,
+    pub(super) disk_size_gb: u32,
+    pub(super) network: bool,
+    pub(super) workdir: String,
+    pub(super) env: Option<BTreeMap<String, String>>,
+    pub(super) volumes: Option<Vec<Volume>>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(super) struct Volume {
+    host_path: String,
+    guest_path: String,
+    #[serde(default)]
+    readonly: bool,
+}
+
+impl Default for Create {
+    fn default() -> Self {
+        Self {
+            image: String::new(),
+            name: None,
+            cpu: 2,
+            memory_mb: 1_024,
+            disk_size_gb: 8,
+            network: false,
+            workdir: "/root".to_owned(),
+            env: None,
+            volumes: None,
+        }
+    }
+}
+
+impl Create {
+    /// The pod of the box whose id ends in `digits`. An error names the field.
+    pub(super) fn pod(
+        mut self,
+        settings: &Settings,
+        namespace: &str,
+        digits: &str,
+    ) -> Result<v1::Pod, String> {
+        self.check()?;
+        if let Some((_, image)) = IMAGES.iter().find(|(short, _)| *short == self.image) {
+            (*image).clone_into(&mut self.image);
+        }
+        let name = match &self.name {
+            Some(name) => pods::derived_name(PREFIX, name),
+            None => format!("{PREFIX}{digits}"),
+        };
+        let (cpu_millis, memory_mib) = (u64::from(self.cpu) * 1_000, self.memory_mb.into());
+        let shape = Shape {
+            namespace,
+            name: &name,
+            image: &self.image,
+            cpu_millis,
+            memory_mib,
+            egress: Vec::new(),
+        };
+        let mut pod = pods::new(settings, &shape);
+        let metadata = pod.metadata.get_or_insert_default();
+        metadata.labels.insert(API_LABEL.to_owned(), API.to_owned());
+        metadata.labels.insert(ID_LABEL.to_owned(), digits.to_owned());
+        metadata.annotations.insert(REQUEST.to_owned(), json!(self).to_string());
+        let spec = pod.spec.get_or_insert_default();
+        spec.termination_grace_period_seconds = Some(GRACE_SECONDS);
+        if !self.network {
+            spec.network.get_or_insert_default().mode = NetworkMode::None.to_string();
+        }
+        let (volumes, mounts): (Vec<_>, Vec<_>) =
+            self.volumes.iter().flatten().enumerate().map(volume).unzip();
+        spec.volumes = volumes;
+        for container in &mut spec.containers {
+            container.working_dir.clone_from(&self.workdir);
+            container.env = self.env.as_ref().map(pods::variables).unwrap_or_default();
+            container.volume_mounts.clone_from(&mounts);
+            let root = v1::SecurityContext {
+                run_as_user: Some(0),
+                run_as_group: Some(0),
+                ..Default::default()
+            };
+            container.security_context = Some(root);
+            let resources = container.resources.get_or_insert_default();
+            resources.limits.get_or_insert_default().disk = format!("{}Gi", self.disk_size_gb);
+            // Without a request the whole limit would be reserved.
+            "64Mi".clone_into(&mut resources.requests.get_or_insert_default().disk);
+        }
+        Ok(pod)
+    }
+
+    fn check(&self) -> Result<(), String> {
+        let sizes =
+            [("cpu", self.cpu), ("memory_mb", self.memory_mb), ("disk_size_gb", self.disk_size_gb)];
+        match sizes.iter().find(|(_, size)| *size == 0) {
+            Some((field, _)) => Err(format!("{field}: must be more than 0")),
+            None if self.image.is_empty() => Err("image: is missing".to_owned()),
+            None if self.name.as_deref() == Some("") => {
+                Err("name: is empty; leave it out".to_owned())
+            }
+            None => check_workdir(&self.workdir),
+        }
+    }
+}
+
+pub(super) fn check_workdir(workdir: &str) -> Result<(), String> {
+    if workdir.starts_with('/') {
+        Ok(())
+    } else {
+        Err("workdir: must be an absolute path".to_owned())
+    }
+}
+
+fn volume((index, volume): (usize, &Volume)) -> (v1::Volume, v1::VolumeMount) {
+    let name = format!("volume-{index}");
+    let host_path =
+        Some(v1::HostPathVolume { path: volume.host_path.clone(), r#type: "Directory".to_owned() });
+    let (mount_path, read_only) = (volume.guest_path.clone(), volume.readonly);
+    let mount = v1::VolumeMount { name: name.clone(), mount_path, read_only, ..Default::default() };
+    (v1::Volume { name, host_path, ..Default::default() }, mount)
+}
+
+/// Whether it is a box, and not one that is being removed.
+pub(super) fn is_box(pod: &v1::Pod) -> bool {
+    pods::is_of(pod, API) && pod.metadata.as_ref().is_some_and(|it| it.deletion_timestamp.is_none())
+}
+
+pub(super) fn id(pod: &v1::Pod) -> String {
+    let digits = pod.metadata.as_ref().and_then(|metadata| metadata.labels.get(ID_LABEL));
+    format!("box_{}", digits.map_or("", String::as_str))
+}
+
+pub(super) fn request(pod: &v1::Pod) -> Create {
+    let text = pod.metadata.as_ref().and_then(|metadata| metadata.annotations.get(REQUEST));
+    text.and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+}
+
+pub(super) fn status(pod: &v1::Pod) -> &'static str {
+    match PodPhase::of(pod) {
+        PodPhase::Running => "running",
+        PodPhase::Pending if pod.status.as_ref().is_some_and(|it| it.reason == "Stopped") => {
+            "stopped"
+        }
+        PodPhase::Pending => "creating",
+        PodPhase::Succeeded | PodPhase::Failed | PodPhase::Unknown => "error",
+    }
+}
+
+pub(super) fn created_at(pod: &v1::Pod) -> Option<Timestamp> {
+    pod.metadata.as_ref()?.creation_timestamp
+}
+
+/// When it last started, and when it stopped if it has.
+pub(super) fn times(pod: &v1::Pod) -> (Option<Timestamp>, Option<Timestamp>) {
+    let container = pod.status.as_ref().and_then(|status| status.container_statuses.first());
+    let mut states = container.into_iter().flat_map(|it| [&it.state, &it.last_state]).flatten();
+    let found = states.find_map(|state| match (&state.running, &state.terminated) {
+        (Some(running), _) => Some((running.started_at, None)),
+        (None, end) => end.as_ref().map(|end| (end.started_at, end.finished_at)),
+    });
+    found.unwrap_or_default()
+}
+
+pub(super) fn view(pod: &v1::Pod) -> Value {
+    let (status, (started_at, stopped_at)) = (status(pod), times(pod));
+    let error = (status == "error").then(|| match Failure::of(pod) {
+        Some(failure) => failure.to_string(),
+        None => format!(
+            "its main process has ended: {}",
+            pod.status.as_ref().map_or("", |it| &it.message)
+        ),
+    });
+    let time = |at: Option<Timestamp>| at.as_ref().map(pods::rfc3339);
+    let mut view = json!(request(pod));
+    for (field, value) in [
+        ("id", Some(id(pod))),
+        ("status", Some(status.to_owned())),
+        ("boxlite_id", None),
+        ("error_code", error.as_ref().map(|_| "RUNTIME_ERROR".to_owned())),
+        ("error_message", error),
+        ("created_at", time(created_at(pod))),
+        ("started_at", time(started_at)),
+        ("stopped_at", time(stopped_at)),
+    ] {
+        view[field] = json!(value);
+    }
+    view
+}

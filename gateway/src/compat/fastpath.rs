@@ -1,0 +1,224 @@
+//! fast-sandbox's gRPC service `fastpath.v1.FastPathService`. A sandbox is a pod of the same name, or one from a pool that has the
+//! name in a label.
+
+mod messages;
+mod pod;
+mod wire;
+
+use axum::body::Body;
+use boss_client::{Client, Error as ApiError, PatchOptions, Sandbox, sandbox::ClaimOptions};
+use boss_proto::v1;
+use http::{Request, Response};
+use tonic::Code;
+
+pub use self::pod::Description;
+use self::{
+    messages::{
+        CreateRequest, CreateResponse, DeleteResponse, ListRequest, ListResponse, NamedRequest,
+        SandboxInfo, UpdateRequest, UpdateResponse,
+    },
+    wire::Fault,
+};
+use super::{
+    Api,
+    credential::Caller,
+    pods::{self, API_LABEL, Provisional},
+};
+
+/// The first segment of its paths.
+pub(super) const SERVICE: &str = "fastpath.v1.FastPathService";
+/// The value of [`API_LABEL`].
+const API: &str = "fastpath";
+
+pub(super) async fn serve(api: Api, request: Request<Body>) -> Response<Body> {
+    Box::pin(call(&api, request)).await.unwrap_or_else(Fault::into_response)
+}
+
+async fn call(api: &Api, request: Request<Body>) -> Result<Response<Body>, Fault> {
+    let (parts, body) = request.into_parts();
+    let caller = Box::pin(api.authenticate(&parts)).await?;
+    Ok(match parts.uri.path().rsplit('/').next().unwrap_or_default() {
+        "CreateSandbox" => {
+            let request: CreateRequest = wire::read(body).await?;
+            let sandboxes = Sandboxes::of(caller, &request.namespace);
+            wire::reply(&Box::pin(sandboxes.create(api, request)).await?)
+        }
+        "GetSandbox" => {
+            let NamedRequest { sandbox_name, namespace } = wire::read(body).await?;
+            let sandboxes = Sandboxes::of(caller, &namespace);
+            wire::reply(&pod::info(&Box::pin(sandboxes.find(&sandbox_name)).await?))
+        }
+        "DeleteSandbox" => {
+            let NamedRequest { sandbox_name, namespace } = wire::read(body).await?;
+            let sandboxes = Sandboxes::of(caller, &namespace);
+            let sandbox =
+                Sandbox::of(&sandboxes.client, Box::pin(sandboxes.find(&sandbox_name)).await?);
+            Box::pin(sandbox.delete(None)).await?;
+            wire::reply(&DeleteResponse { success: true })
+        }
+        "ListSandboxes" => {
+            let ListRequest { namespace } = wire::read(body).await?;
+            let sandboxes = Sandboxes::of(caller, &namespace);
+            let all = Box::pin(sandboxes.list("")).await?;
+            wire::reply(&ListResponse { items: all.iter().map(pod::info).collect() })
+        }
+        "UpdateSandbox" => {
+            let request: UpdateRequest = wire::read(body).await?;
+            let sandboxes = Sandboxes::of(caller, &request.namespace);
+            // Its clients look for a failure in the response.
+            wire::reply(&match Box::pin(sandboxes.update(request)).await {
+                Ok(info) => UpdateResponse {
+                    success: true,
+                    message: "updated".to_owned(),
+                    sandbox: Some(info),
+                },
+                Err(fault) => {
+                    UpdateResponse { success: false, message: fault.message, sandbox: None }
+                }
+            })
+        }
+        _ => return Err(Fault::new(Code::Unimplemented, format!("{SERVICE} has no such method"))),
+    })
+}
+
+/// Those of one namespace.
+struct Sandboxes {
+    client: Client,
+    namespace: String,
+}
+
+impl Sandboxes {
+    fn of(caller: Caller, namespace: &str) -> Self {
+        let namespace = if namespace.is_empty() { caller.namespace } else { namespace.to_owned() };
+        Self { client: caller.client, namespace }
+    }
+
+    /// Both consistency modes answer when the sandbox is committed and runs.
+    async fn create(&self, api: &Api, request: CreateRequest) -> Result<CreateResponse, Fault> {
+        if !matches!(request.consistency_mode, 0 | 1) {
+            return Err(format!(
+                "consistency_mode {} is neither FAST nor STRONG",
+                request.consistency_mode
+            )
+            .into());
+        }
+        let name = match request.name.is_empty() {
+            true => format!(
+                "sb-{}{:06}",
+                api.clock().unix_millis(),
+                api.clock().random_u64() % 1_000_000
+            ),
+            false => request.name,
+        };
+        let description = Description {
+            name,
+            namespace: self.namespace.clone(),
+            image: request.image,
+            command: request.command,
+            args: request.args,
+            env: request.envs,
+            working_dir: request.working_dir,
+            ports: request.exposed_ports,
+            pool: request.pool_ref,
+        };
+        let what =
+            format!("cannot create sandbox {} in pool {}", description.name, description.pool);
+        let started =
+            Box::pin(self.start(api, &description)).await.map_err(|it| it.about(&what))?;
+        let SandboxInfo { sandbox_id, agent_pod, endpoints, sandbox_name, .. } =
+            pod::info(&started);
+        Ok(CreateResponse { sandbox_id, agent_pod, endpoints, sandbox_name })
+    }
+
+    async fn start(&self, api: &Api, description: &Description) -> Result<v1::Pod, Fault> {
+        let (name, pod) = (&description.name, description.pod(api.settings())?);
+        let taken = || Fault::new(Code::AlreadyExists, "a sandbox of this name exists already");
+        let pools = self.client.api::<v1::SandboxPool>(&*self.namespace);
+        let (existing, pool) =
+            tokio::join!(Box::pin(self.named(name)), Box::pin(pools.get(&description.pool)));
+        if !existing?.is_empty() {
+            return Err(taken());
+        }
+        // A pool that is unknown, or that the caller may not see, only makes the start slower.
+        if !pool.is_ok_and(|pool| description.matches(&pod, &pool)) {
+            let (sandbox, pod) = Box::pin(pods::launch(api, &self.client, pod)).await?;
+            return self
+                .keep_if_alone(name, Provisional::new(sandbox, api.tasks()), pod)
+                .await?
+                .ok_or_else(taken);
+        }
+        let v1::ObjectMeta { mut labels, mut annotations, .. } = pod.metadata.unwrap_or_default();
+        labels.insert(pod::NAME_LABEL.to_owned(), pods::derived_name("", name));
+        annotations.insert(pod::NAME.to_owned(), name.clone());
+        let options = ClaimOptions { labels, annotations, ..ClaimOptions::default() };
+        let claimed =
+            Box::pin(Sandbox::claim(&self.client, &self.namespace, &description.pool, &options))
+                .await?;
+        let provisional = Provisional::new(claimed.sandbox, api.tasks());
+        let pod = Box::pin(provisional.sandbox.wait_started()).await?;
+        self.keep_if_alone(name, provisional, pod).await?.ok_or_else(taken)
+    }
+
+    /// The registry keeps only pods' own names unique. Of two callers with one name, at least the later one sees the other here.
+    async fn keep_if_alone(
+        &self,
+        name: &str,
+        new: Provisional,
+        pod: v1::Pod,
+    ) -> Result<Option<v1::Pod>, Fault> {
+        if Box::pin(self.named(name)).await?.len() > 1 {
+            return Ok(None);
+        }
+        new.keep();
+        Ok(Some(pod))
+    }
+
+    async fn update(&self, request: UpdateRequest) -> Result<SandboxInfo, Fault> {
+        let pod = Box::pin(self.find(&request.sandbox_name)).await?;
+        let patch = pod::patch(&pod, request.update, &request.labels)?;
+        let v1::ObjectMeta { name, uid, .. } = pod.metadata.unwrap_or_default();
+        let preconditions = Some(v1::Preconditions { uid: Some(uid), resource_version: None });
+        let options = PatchOptions { preconditions, ..PatchOptions::default() };
+        let key = self.client.api::<v1::Pod>(&*self.namespace).key(&name);
+        match Box::pin(self.client.patch(&key, &patch, &options)).await?.body {
+            Some(v1::object::Body::Pod(pod)) => Ok(pod::info(&pod)),
+            _ => Err(Fault::new(Code::Internal, "the server has answered with no pod")),
+        }
+    }
+
+    /// By its name, or by its id.
+    async fn find(&self, name: &str) -> Result<v1::Pod, Fault> {
+        let has_id = |pod: &v1::Pod| pod.metadata.as_ref().is_some_and(|it| it.uid == name);
+        let found = match Box::pin(self.named(name)).await?.pop() {
+            Some(pod) => Some(pod),
+            None => Box::pin(self.list("")).await?.into_iter().find(has_id),
+        };
+        found.ok_or_else(|| {
+            Fault::new(
+                Code::NotFound,
+                format!("sandbox {name} not found in namespace {}", self.namespace),
+            )
+        })
+    }
+
+    async fn named(&self, name: &str) -> Result<Vec<v1::Pod>, ApiError> {
+        let pods = self.client.api::<v1::Pod>(&*self.namespace);
+        let label = format!(",{}={}", pod::NAME_LABEL, pods::derived_name("", name));
+        let (own, from_pool) = tokio::join!(Box::pin(pods.get(name)), Box::pin(self.list(&label)));
+        let own = match own {
+            Ok(pod) => Some(pod).filter(|pod| pods::is_of(pod, API) && pod::name_of(pod) == name),
+            Err(ApiError::NotFound(_) | ApiError::Invalid { .. }) => None,
+            Err(error) => return Err(error),
+        };
+        Ok(from_pool?.into_iter().chain(own).collect())
+    }
+
+    /// `more` continues the label selector.
+    async fn list(&self, more: &str) -> Result<Vec<v1::Pod>, ApiError> {
+        let pods = self.client.api::<v1::Pod>(&*self.namespace);
+        match pods.list_by(&pods.query().labels(format!("{API_LABEL}={API}{more}"))).await {
+            Err(ApiError::NotFound(_)) => Ok(Vec::new()),
+            listed => Ok(listed?.items),
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! A fast-sandbox sandbox as a pod, and back. Pure.
+
+use std::collections::BTreeMap;
+
+use boss_proto::{
+    intent::{NetworkMode, PodPhase, Reason, RunState},
+    lifetime::{self, InfrastructureFailure},
+    v1,
+};
+use serde_json::{Value, json};
+
+use super::{
+    API,
+    messages::{SandboxInfo, Update},
+};
+use crate::compat::{
+    Settings,
+    pods::{self, API_LABEL, Shape, literal},
+};
+
+/// Label of a pod from a pool, which keeps the name that its pool gave it: a hash of the sandbox's name.
+pub(super) const NAME_LABEL: &str = "boss.dev/fastpath-name";
+/// Annotation of such a pod: the sandbox's name.
+pub(super) const NAME: &str = "boss.dev/fastpath-name";
+const POOL: &str = "boss.dev/fastpath-pool";
+const PORTS: &str = "boss.dev/fastpath-ports";
+/// The latest reset revision.
+const RESET: &str = "boss.dev/fastpath-reset";
+/// As fast-sandbox's agent has it.
+const GRACE_SECONDS: u32 = 10;
+
+/// A sandbox as a request or a manifest of fast-sandbox describes it.
+#[derive(Debug, Clone, Default)]
+pub struct Description {
+    /// Its name.
+    pub name: String,
+    /// Its namespace.
+    pub namespace: String,
+    /// Its image.
+    pub image: String,
+    /// In place of the image's entrypoint. Like arguments and variables it is taken literally.
+    pub command: Vec<String>,
+    /// Its arguments.
+    pub args: Vec<String>,
+    /// Its variables.
+    pub env: BTreeMap<String, String>,
+    /// Empty for the image's.
+    pub working_dir: String,
+    /// The ports that its endpoints name.
+    pub ports: Vec<i32>,
+    /// The pool that it names.
+    pub pool: String,
+}
+
+impl Description {
+    /// The pod that runs it, without limits, as there. An error names what is wrong.
+    pub fn pod(&self, settings: &Settings) -> Result<v1::Pod, String> {
+        if self.image.is_empty() {
+            return Err("image is missing".to_owned());
+        }
+        if let Some(port) = self.ports.iter().find(|port| !(1..=65_535).contains(*port)) {
+            return Err(format!("exposed port {port} is not between 1 and 65535"));
+        }
+        let (namespace, name, image) = (&*self.namespace, &*self.name, &*self.image);
+        let (cpu_millis, memory_mib) = (u64::MAX, u64::MAX);
+        let shape = Shape { namespace, name, image, cpu_millis, memory_mib, egress: Vec::new() };
+        let mut pod = pods::new(settings, &shape);
+        let metadata = pod.metadata.get_or_insert_default();
+        metadata.labels.insert(API_LABEL.to_owned(), API.to_owned());
+        let ports = self.ports.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+        let said = [(POOL, self.pool.clone()), (PORTS, ports)].into_iter();
+        let said = said.filter(|(_, value)| !value.is_empty());
+        metadata.annotations.extend(said.map(|(key, value)| (key.to_owned(), value)));
+        let spec = pod.spec.get_or_insert_default();
+        spec.termination_grace_period_seconds = Some(GRACE_SECONDS);
+        for container in &mut spec.containers {
+            container.command = self.command.iter().map(|word| literal(word)).collect();
+            container.args = self.args.iter().map(|word| literal(word)).collect();
+            container.env = pods::variables(&self.env);
+            container.working_dir.clone_from(&self.working_dir);
+            container.resources.get_or_insert_default().limits = None;
+        }
+        Ok(pod)
+    }
+
+    /// Whether the pods of the pool run the same as `pod`, and have an address if that is needed.
+    pub(super) fn matches(&self, pod: &v1::Pod, pool: &v1::SandboxPool) -> bool {
+        let template = pool.spec.as_ref().and_then(|spec| spec.template.as_ref()?.spec.as_ref());
+        let (Some(ours), Some(theirs)) = (&pod.spec, template) else { return false };
+        let ([wanted], [warm]) = (&ours.containers[..], &theirs.containers[..]) else {
+            return false;
+        };
+        let is_plain = warm.env_from.is_empty() && warm.env.len() == wanted.env.len();
+        // Its arguments follow the image's entrypoint unless it has a command.
+        let words =
+            |it: &v1::Container| (it.command.is_empty(), [&it.command[..], &it.args[..]].concat());
+        let has_address =
+            theirs.network.as_ref().is_some_and(|it| it.mode == NetworkMode::Nat.as_str());
+        warm.image == wanted.image
+            && words(warm) == words(wanted)
+            && warm.working_dir == wanted.working_dir
+            && is_plain
+            && wanted.env.iter().all(|variable| warm.env.contains(variable))
+            && (has_address || self.ports.is_empty())
+    }
+}
+
+fn annotation<'a>(pod: &'a v1::Pod, key: &str) -> Option<&'a str> {
+    pod.metadata.as_ref()?.annotations.get(key).map(String::as_str)
+}
+
+/// The name of the sandbox that the pod stands for.
+pub(super) fn name_of(pod: &v1::Pod) -> &str {
+    annotation(pod, NAME).or(pod.metadata.as_ref().map(|it| &*it.name)).unwrap_or_default()
+}
+
+pub(super) fn info(pod: &v1::Pod) -> SandboxInfo {
+    let (metadata, spec) = (pod.metadata.as_ref(), pod.spec.as_ref());
+    let phase = phase(pod);
+    let live =
+        |text: Option<&String>| text.filter(|_| phase != "Expired").cloned().unwrap_or_default();
+    let address = live(pod.status.as_ref().map(|status| &status.pod_ip));
+    let ports = annotation(pod, PORTS).filter(|_| !address.is_empty()).into_iter();
+    SandboxInfo {
+        sandbox_id: live(metadata.map(|it| &it.uid)),
+        phase: phase.to_owned(),
+        agent_pod: live(spec.map(|it| &it.node_name)),
+        endpoints: ports
+            .flat_map(|it| it.split(','))
+            .map(|port| format!("{address}:{port}"))
+            .collect(),
+        created_at: metadata.and_then(|it| it.creation_timestamp).map_or(0, |at| at.seconds),
+        image: spec
+            .and_then(|it| it.containers.first())
+            .map(|it| it.image.clone())
+            .unwrap_or_default(),
+        pool_ref: annotation(pod, POOL).unwrap_or_default().to_owned(),
+        sandbox_name: name_of(pod).to_owned(),
+    }
+}
+
+fn phase(pod: &v1::Pod) -> &'static str {
+    let Some(spec) = &pod.spec else { return "Pending" };
+    let is_reset = spec.recovery.as_ref().is_some_and(|recovery| recovery.reset);
+    let lacks_image =
+        pod.status.as_ref().is_some_and(|it| it.reason == Reason::ArtifactFetchFailed.as_str());
+    match (InfrastructureFailure::of(pod), PodPhase::of(pod)) {
+        _ if pod.metadata.as_ref().is_some_and(|it| it.deletion_timestamp.is_some()) => {
+            "Terminating"
+        }
+        _ if is_reset => "Pending",
+        (Some(InfrastructureFailure::NodeLost), _) => "Lost",
+        _ if RunState::of(spec) == Ok(RunState::Stopped) => "Expired",
+        (_, PodPhase::Running) => "Running",
+        (_, PodPhase::Pending) if spec.node_name.is_empty() => "Pending",
+        (_, PodPhase::Pending) if !lacks_image => "Bound",
+        _ => "Failed",
+    }
+}
+
+/// The merge patch for an update. An error says what is wrong with it.
+pub(super) fn patch(
+    pod: &v1::Pod,
+    update: Option<Update>,
+    labels: &BTreeMap<String, String>,
+) -> Result<Value, String> {
+    if let Some(key) = labels.keys().find(|key| key.starts_with("boss.dev/")) {
+        return Err(format!("label {key}: labels under boss.dev/ are reserved"));
+    }
+    let mut patch = json!({ "metadata": { "labels": labels } });
+    patch["spec"] = match update {
+        None => json!({}),
+        Some(Update::ExpireTimeSeconds(0)) => json!({ "expiry": null }),
+        Some(Update::ExpireTimeSeconds(seconds)) => {
+            let at = chrono::DateTime::from_timestamp(seconds, 0).filter(|_| seconds > 0);
+            let at = at.ok_or_else(|| format!("expire_time_seconds {seconds} is no time"))?;
+            let at = lifetime::timestamp(at.timestamp_millis().unsigned_abs());
+            json!({ "expiry": { "expiresAt": at, "afterSeconds": null, "action": "Stop" } })
+        }
+        Some(Update::FailurePolicy(0)) => json!({ "recovery": { "policy": "Manual" } }),
+        Some(Update::FailurePolicy(1)) => json!({ "recovery": { "policy": "Recreate" } }),
+        Some(Update::FailurePolicy(other)) => {
+            return Err(format!("failure_policy {other} is neither MANUAL nor AUTO_RECREATE"));
+        }
+        Some(Update::RecoveryTimeoutSeconds(seconds @ ..0)) => {
+            return Err(format!("recovery_timeout_seconds {seconds} is below 0"));
+        }
+        Some(Update::RecoveryTimeoutSeconds(seconds)) => {
+            json!({ "recovery": { "afterSeconds": (seconds > 0).then_some(seconds) } })
+        }
+        Some(Update::ResetRevision(revision)) => {
+            let parse = chrono::DateTime::parse_from_rfc3339;
+            let at = parse(&revision)
+                .map_err(|it| format!("reset_revision is no RFC 3339 time: {it}"))?;
+            if annotation(pod, RESET).and_then(|it| parse(it).ok()).is_some_and(|last| last >= at) {
+                return Ok(patch);
+            }
+            patch["metadata"]["annotations"] = json!({ RESET: revision });
+            json!({ "recovery": { "reset": true } })
+        }
+    };
+    Ok(patch)
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_proto::{manifest, object::Resource};
+
+    use super::*;
+
+    #[test]
+    fn a_pool_serves_only_what_its_template_runs() {
+        let text = "apiVersion: boss.dev/v1\nkind: SandboxPool\nmetadata: {name: p}\nspec: {template: {spec: \
+                    {containers: [{image: i, command: [sleep, '9'], env: [{name: A, value: b}]}]}}}";
+        let pool =
+            v1::SandboxPool::try_from_object(manifest::from_yaml(text).unwrap().remove(0)).unwrap();
+        let same = Description {
+            image: "i".into(),
+            command: vec!["sleep".into()],
+            args: vec!["9".into()],
+            env: [("A".into(), "b".into())].into(),
+            ..Description::default()
+        };
+        for (description, expected) in [
+            (same.clone(), true),
+            (Description { image: "j".into(), ..same.clone() }, false),
+            (Description { args: Vec::new(), ..same.clone() }, false),
+            (Description { env: BTreeMap::new(), ..same.clone() }, false),
+            (Description { working_dir: "/a".into(), ..same.clone() }, false),
+            (Description { ports: vec![80], ..same.clone() }, false),
+        ] {
+            let pod = description.pod(&Settings::default()).unwrap();
+            assert_eq!(description.matches(&pod, &pool), expected, "{description:?}");
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! Unary gRPC calls over plain HTTP requests, and their errors.
+
+use axum::body::Body;
+use boss_client::{
+    Error as ApiError,
+    sandbox::{Error, NotStartedReason},
+};
+use bytes::{BufMut, Bytes};
+use http::{HeaderMap, HeaderValue, Response};
+use http_body_util::{BodyExt, Full};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
+use prost::Message;
+use tonic::Code;
+
+use crate::compat::body;
+
+const CONTENT_TYPE: &str = "application/grpc";
+/// What `grpc-message` escapes, beside all that is not ASCII.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+/// Clients refuse larger headers.
+const MESSAGE_CHARS_MAX: usize = 1_024;
+
+/// Why a call has failed.
+#[derive(Debug)]
+pub(super) struct Fault {
+    pub(super) code: Code,
+    pub(super) message: String,
+}
+
+impl Fault {
+    pub(super) fn new(code: Code, message: impl Into<String>) -> Self {
+        Self { code, message: message.into() }
+    }
+
+    /// Says what it is about, before its message.
+    pub(super) fn about(self, what: &str) -> Self {
+        Self { message: format!("{what}: {}", self.message), ..self }
+    }
+
+    pub(super) fn into_response(self) -> Response<Body> {
+        let message: String = self.message.chars().take(MESSAGE_CHARS_MAX).collect();
+        let message = HeaderValue::try_from(utf8_percent_encode(&message, ESCAPED).to_string());
+        let mut response = body::typed(CONTENT_TYPE, Body::empty());
+        response.headers_mut().insert("grpc-status", HeaderValue::from(self.code as i32));
+        if let Ok(message) = message {
+            response.headers_mut().insert("grpc-message", message);
+        }
+        response
+    }
+}
+
+/// Of a request that is wrong.
+impl From<String> for Fault {
+    fn from(message: String) -> Self {
+        Self::new(Code::InvalidArgument, message)
+    }
+}
+
+impl From<ApiError> for Fault {
+    fn from(error: ApiError) -> Self {
+        Self::new(code_of(&error), error.to_string())
+    }
+}
+
+impl From<Error> for Fault {
+    fn from(error: Error) -> Self {
+        let code = match &error {
+            Error::NotStarted(why) if why.reason == NotStartedReason::Unschedulable => {
+                Code::ResourceExhausted
+            }
+            Error::TimedOut(_) => Code::DeadlineExceeded,
+            _ => error.api().map_or(Code::FailedPrecondition, code_of),
+        };
+        Self::new(code, error.to_string())
+    }
+}
+
+fn code_of(error: &ApiError) -> Code {
+    match error {
+        ApiError::NotFound(_) => Code::NotFound,
+        ApiError::AlreadyExists(_) => Code::AlreadyExists,
+        ApiError::Conflict { .. } => Code::Aborted,
+        ApiError::Invalid { .. } => Code::InvalidArgument,
+        ApiError::Precondition(_) => Code::FailedPrecondition,
+        ApiError::Forbidden(_) => Code::PermissionDenied,
+        ApiError::Unauthenticated(_) => Code::Unauthenticated,
+        ApiError::Overloaded(_) => Code::ResourceExhausted,
+        ApiError::Unavailable(_) | ApiError::Timeout(_) => Code::Unavailable,
+        _ => Code::Internal,
+    }
+}
+
+/// The one message of a request.
+pub(super) async fn read<M: Message + Default>(body: Body) -> Result<M, Fault> {
+    decode(&body::bytes(body).await?)
+}
+
+fn decode<M: Message + Default>(frame: &[u8]) -> Result<M, Fault> {
+    match frame {
+        [0, a, b, c, d, message @ ..]
+            if u32::from_be_bytes([*a, *b, *c, *d]) as usize == message.len() =>
+        {
+            M::decode(message).map_err(|error| error.to_string().into())
+        }
+        [1, ..] => Err(Fault::new(Code::Unimplemented, "compressed requests are not supported")),
+        _ => Err(Fault::new(Code::InvalidArgument, "the body is not one gRPC message")),
+    }
+}
+
+pub(super) fn reply(message: &impl Message) -> Response<Body> {
+    let mut frame = vec![0_u8];
+    frame.put_u32(u32::try_from(message.encoded_len()).unwrap_or(u32::MAX));
+    frame.extend(message.encode_to_vec());
+    let mut trailers = HeaderMap::new();
+    trailers.insert("grpc-status", HeaderValue::from_static("0"));
+    let body = Full::new(Bytes::from(frame)).with_trailers(std::future::ready(Some(Ok(trailers))));
+    body::typed(CONTENT_TYPE, Body::new(body))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::compat::fastpath::messages::ListRequest;
+
+    #[test]
+    fn a_body_that_is_not_one_plain_message_is_refused() {
+        assert_eq!(decode::<ListRequest>(b"\0\0\0\0\x03\x0a\x01a").unwrap().namespace, "a");
+        for bad in
+            [&b""[..], b"\0\0\0", b"\0\0\0\0\x09\x0a\x01a", b"\x01\0\0\0\0", b"\0\0\0\0\x01\xff"]
+        {
+            assert!(decode::<ListRequest>(bad).is_err(), "{bad:?}");
+        }
+    }
+}
