@@ -128,6 +128,9 @@ pub struct Run {
     /// What its container may do, and finds around it.
     #[command(flatten)]
     pub settings: ContainerSettings,
+    /// Open the pod's manifest in your editor before it is created
+    #[arg(long, conflicts_with = "pool")]
+    pub edit: bool,
     /// Validate the request without persisting anything
     #[arg(long, value_enum, default_value_t, num_args = 0..=1, default_missing_value = "server", require_equals = true)]
     pub dry_run: DryRun,

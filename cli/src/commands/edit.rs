@@ -99,7 +99,7 @@ fn asks_again() -> bool {
 }
 
 /// The variable may hold options, too, as a shell would read them.
-fn open_editor(path: &Path) -> Result<(), String> {
+pub(super) fn open_editor(path: &Path) -> Result<(), String> {
     let named = |name: &str| env::var(name).ok().filter(|editor| !editor.trim().is_empty());
     let editor =
         named("VISUAL").or_else(|| named("EDITOR")).unwrap_or_else(|| EDITOR_DEFAULT.to_owned());

@@ -1,5 +1,7 @@
 //! Finds the manifests that a command line names and reads them. Asks no cluster.
 
+mod fast_sandbox;
+
 use std::{
     collections::{BTreeMap, BTreeSet},
     fs,
@@ -152,12 +154,19 @@ fn read_file(path: &Path) -> (Vec<Result<Manifest, Failure>>, usize) {
             return (vec![Err(failure)], 0);
         }
     };
+    let (text, pools) = match fast_sandbox::convert(&text) {
+        Ok(converted) => converted,
+        Err(why) => return (vec![Err(Failure::bad_input(cannot_read(path), why))], 0),
+    };
+    pools
+        .iter()
+        .for_each(|told| terminal::note(&format!("warning: {}", crate::output::clean(told))));
     let is_left_out = |read: &Result<_, manifest::Error>| matches!(read, Err(error) if error.problem.is_left_out());
     let (left_out, read): (Vec<_>, Vec<_>) = manifest::manifests(&text).partition(is_left_out);
     for told in left_out.iter().filter_map(|left_out| left_out.as_ref().err()) {
         terminal::note(&format!("warning: {}", told.problem));
     }
-    (all_or_none(path, read), left_out.len())
+    (all_or_none(path, read), left_out.len() + pools.len())
 }
 
 fn all_or_none(

@@ -1,5 +1,6 @@
 //! `bossctl run`: a program in a new pod, as people know it from `docker run`.
 
+mod edit;
 mod lease;
 mod login;
 mod manifest;
@@ -80,6 +81,9 @@ async fn create_and_follow(
     }
     let mut around = surroundings(args, session).await?;
     let mut pod = manifest::pod(args, &around)?;
+    if args.edit {
+        pod = edit::edit(pod)?;
+    }
     if args.restart.contains(':') {
         terminal::note("warning: --restart counts no tries: it goes on until the program succeeds");
     }
@@ -104,6 +108,7 @@ async fn create_and_follow(
             Ok(()) => return new.follow(&mut signals).await,
             Err(failure)
                 if attempt < ATTEMPTS_MAX
+                    && !args.edit
                     && ports::is_chosen_port_taken(args, &pod, &failure.why) => {}
             Err(failure) => return Err(failure),
         }
