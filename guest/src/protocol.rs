@@ -422,3 +422,6 @@ fn decode(body: Vec<u8>) -> io::Result<Option<Frame>> {
 pub(crate) fn invalid(problem: impl Into<String>) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, problem.into())
 }
+
+#[cfg(test)]
+mod tests;
