@@ -117,7 +117,8 @@ python: deps ## Lint the Python files, and check the types of those that are not
 
 clippy: ## Lints, warnings are errors
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
-	$(CARGO) clippy $(WASM) -- -D warnings
+	@# Unlike `cargo clippy`, this uses the wasmtime that `make test` builds.
+	RUSTC_WORKSPACE_WRAPPER=clippy-driver $(CARGO) rustc $(WASM) -- -D warnings
 
 doc: ## Build the documentation, warnings are errors
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items

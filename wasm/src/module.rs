@@ -64,9 +64,8 @@ impl Module {
     #[expect(unsafe_code, reason = "wasmtime cannot check machine code")]
     pub(crate) fn load(engine: &Engine, mut file: File) -> Result<Self> {
         // SAFETY: `boss-wasm compile` has written it, and no pod can reach or change the cache.
-        if let Ok(module) =
-            unsafe { wasmtime::Module::deserialize_open_file(engine, file.try_clone()?) }
-        {
+        let core = unsafe { wasmtime::Module::deserialize_open_file(engine, file.try_clone()?) };
+        if let Ok(module) = core {
             return Ok(Self::Core(module));
         }
         let mut bytes = Vec::new();
