@@ -5,6 +5,7 @@ mod caller;
 mod declarations;
 mod exec;
 mod exits;
+mod file_operations;
 mod files;
 mod fixture;
 mod lifecycle;
@@ -122,6 +123,7 @@ macro_rules! group {
             an_interrupted_copy_keeps_the_old_file,
             a_copy_names_a_missing_file_and_needs_a_started_sandbox,
         ]);
+        cases!(file_operations: [a_file_is_written_while_its_directory_is_watched]);
     };
     (stopped_files) => {
         cases!(files: [files_go_in_and_out_after_the_end]);
