@@ -82,6 +82,12 @@ pub fn disk_shortage(state_dir: &Path, was_short: bool) -> Option<DiskShortage> 
     inodes.is_short(was_short).then_some(DiskShortage::Inodes)
 }
 
+/// Bytes that must stay free on the disk of `state_dir`, or it is under pressure.
+#[must_use]
+pub fn disk_threshold(state_dir: &Path) -> u64 {
+    disk(state_dir).map_or(0, |(space, _)| space.little())
+}
+
 /// Space and inodes.
 fn disk(state_dir: &Path) -> Option<(Stock, Stock)> {
     let disk = rustix::fs::statvfs(state_dir).ok()?;

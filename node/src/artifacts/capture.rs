@@ -167,7 +167,7 @@ impl Images {
         bytes: u64,
         quota: Option<u64>,
     ) -> Result<Capture, Error> {
-        self.reserve(bytes).await?;
+        self.reserve_for_snapshot(bytes).await?;
         Ok(Capture {
             store: self.clone(),
             quota,

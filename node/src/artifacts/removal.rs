@@ -141,6 +141,12 @@ impl Images {
         self.run_blocking("image-reserve", reserve).await
     }
 
+    /// The same for what a tenant can ask for at any time: it must not bring the disk under pressure, which evicts pods.
+    pub(super) async fn reserve_for_snapshot(&self, bytes: u64) -> Result<(), Error> {
+        let threshold = crate::pressure::disk_threshold(&self.settings().dir);
+        self.reserve(bytes.saturating_add(threshold)).await
+    }
+
     /// Removes the layers that no image needs. Those of a pull that broke off are good for the next one, unless the disk is full.
     pub(super) async fn remove_rest(&self) {
         let store = self.clone();

@@ -222,7 +222,7 @@ impl Images {
             return Ok(located);
         }
         // Files are mostly holes.
-        self.reserve(if wanted.is_file { 0 } else { wanted.bytes }).await?;
+        self.reserve_for_snapshot(if wanted.is_file { 0 } else { wanted.bytes }).await?;
         let mut problems = Vec::new();
         for node in nodes {
             let problem = match peers.open(node, digest.as_str()).await {

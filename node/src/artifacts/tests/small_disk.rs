@@ -175,5 +175,10 @@ async fn a_disk_that_fills_in_the_middle_of_a_snapshot_keeps_nothing_of_it() {
     let full = capture.add_layer(upper.path(), None).await.unwrap_err();
     assert!(full.to_string().contains("is full: free some space"), "{full}");
     assert_eq!(fs::read_dir(disk.path().join("new")).unwrap().count(), 0);
-    assert!(matches!(images.begin_capture(8 << 20, None).await, Err(Error::DiskFull(_))));
+    let free = rustix::fs::statvfs(disk.path()).map(|it| it.f_bavail * it.f_frsize).unwrap();
+    let just_fitting = images.begin_capture(free - 4_096, None).await;
+    assert!(
+        matches!(just_fitting, Err(Error::DiskFull(_))),
+        "it would leave the disk under pressure"
+    );
 }
