@@ -82,6 +82,7 @@ mod bossctl;
 mod bugs;
 mod by_hand;
 mod dev_cluster;
+mod e2b;
 mod examples;
 mod kubernetes;
 mod meant;

@@ -1,0 +1,126 @@
+//! E2B's published SDKs against `bossctl serve` and against the API port. They run where no route leads to E2B's own hosts.
+
+use std::{fs, path::PathBuf};
+
+use boss_chaos_tests::{
+    binaries,
+    bossctl_run::Bossctl,
+    cluster::{Apart, Cluster, Spec, Where},
+    kubernetes_clients::Clients,
+    needs, net,
+    serve::Serve,
+    wait,
+};
+
+const IMAGE: &str = "localhost/python:latest";
+const NAMES: [&str; 3] = ["E2B_API_URL", "E2B_SANDBOX_URL", "E2B_API_KEY"];
+
+type Variables = Vec<(&'static str, PathBuf)>;
+
+fn on_own_machine(scenario: impl AsyncFnOnce() + Send + 'static) {
+    if needs::are_met(&[]) && Clients::are_installed() {
+        net::on_own_machine(scenario).expect("root may do this");
+    }
+}
+
+async fn start(servers: usize) -> (Cluster, Serve) {
+    let cluster =
+        Cluster::start(Spec { servers, place: Where::Apart(Apart::default()), ..Spec::default() })
+            .await;
+    let image = binaries::find_tool("tools/python.tar").display().to_string();
+    Bossctl::of(&cluster).succeed(&["image", "import", &image]).await;
+    let serve = Serve::start(&cluster, &["--e2b-image", IMAGE]).await;
+    (cluster, serve)
+}
+
+fn printed(serve: &Serve) -> Variables {
+    NAMES.map(|name| (name, serve.variables()[name].clone().into())).into()
+}
+
+fn client(cluster: &Cluster, program: &str, mut variables: Variables) -> Bossctl {
+    let proxies = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"];
+    variables.extend(proxies.map(|name| (name, PathBuf::new())));
+    Bossctl::of(cluster).of_program(Clients::path(program), variables)
+}
+
+fn script(name: &str) -> String {
+    format!("{}/tests/system/e2b/{name}", env!("CARGO_MANIFEST_DIR"))
+}
+
+async fn wait_for_no_sandboxes(cluster: &Cluster) {
+    let bossctl = Bossctl::of(cluster);
+    let none = async || {
+        let left = bossctl.succeed(&["get", "pods", "-A", "-o", "name"]).await;
+        wait::holds(left.lines().all(|pod| pod.contains("e2b-files-")), &left)
+    };
+    cluster.wait("no sandbox is left", none).await;
+}
+
+#[test]
+fn the_python_and_javascript_sdks_work_unchanged() {
+    on_own_machine(async || {
+        let (cluster, serve) = Box::pin(start(1)).await;
+        let python = client(&cluster, "python", printed(&serve));
+        for group in ["Inside", "Lifetime", "Templates"] {
+            python.succeed(&["-B", &script("sdk.py"), group]).await;
+        }
+        let modules =
+            binaries::find_tool("tools/clients/javascript/package.json").display().to_string();
+        client(&cluster, "node", printed(&serve)).succeed(&[script("sdk.mjs"), modules]).await;
+        wait_for_no_sandboxes(&cluster).await;
+    });
+}
+
+#[test]
+fn tenants_use_the_api_port_and_a_command_outlives_the_leader_and_the_agent() {
+    on_own_machine(async || {
+        let (mut cluster, serve) = Box::pin(start(3)).await;
+        let bossctl = Bossctl::of(&cluster);
+        for tenant in ["alice", "bob"] {
+            bossctl.succeed(&["create", "namespace", tenant]).await;
+            let binding = [
+                "create",
+                "rolebinding",
+                tenant,
+                "--clusterrole=edit",
+                "--user",
+                tenant,
+                "-n",
+                tenant,
+            ];
+            bossctl.succeed(&binding).await;
+        }
+        let ca = cluster.folder().join("e2b-ca.crt");
+        fs::write(&ca, cluster.ca_pem()).expect("the run's directory is writable");
+        let url = PathBuf::from(format!("https://{}", cluster.addresses(1).api));
+        let key = |tenant: &str| PathBuf::from(format!("{tenant}:{}", cluster.token(tenant, &[])));
+        let variables = vec![
+            ("E2B_API_URL", url.clone()),
+            ("E2B_SANDBOX_URL", url),
+            ("E2B_API_KEY", key("alice")),
+            ("OTHER_KEY", key("bob")),
+            ("SSL_CERT_FILE", ca),
+        ];
+        client(&cluster, "python", variables).succeed(&["-B", &script("sdk.py"), "Tenants"]).await;
+
+        let running = client(&cluster, "python", printed(&serve))
+            .start(&["-B", &script("sdk.py"), "Faults"], None);
+        let has_begun = async || {
+            let id = running.stdout();
+            wait::holds(id.ends_with('\n'), running.stderr()).map(|()| id.trim().to_owned())
+        };
+        let id = cluster.wait("the command has begun", has_begun).await;
+        let leader = cluster.leader().await;
+        cluster.kill_server(leader);
+        cluster.kill_node(0);
+        cluster.start_node(0);
+        let go_on = async || {
+            let output = bossctl.run(&["exec", &id, "--", "touch", "/tmp/go"]).await;
+            wait::holds(output.code == 0, output.stderr)
+        };
+        cluster.wait("the sandbox is reached again", go_on).await;
+        let output = running.end().await;
+        assert_eq!(output.code, 0, "{}", output.stderr);
+        wait_for_no_sandboxes(&cluster).await;
+    });
+}

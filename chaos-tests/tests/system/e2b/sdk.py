@@ -1,0 +1,278 @@
+"""What programs do with E2B's Python SDKs. The argument names the class to run."""
+
+import asyncio
+import io
+import os
+import pathlib
+import tempfile
+import time
+import unittest
+import urllib.error
+import urllib.request
+
+import e2b
+from e2b_code_interpreter import Sandbox
+
+IMAGE = "localhost/python:latest"
+
+
+def eventually(look):
+    deadline = time.monotonic() + 40
+    while not (seen := look()):
+        assert time.monotonic() < deadline, "it has not happened in time"
+        time.sleep(0.05)
+    return seen
+
+
+def fetch(url, headers=None, data=None):
+    """The status and the body."""
+    try:
+        with urllib.request.urlopen(urllib.request.Request(url, data, headers or {})) as response:
+            return response.status, response.read()
+    except urllib.error.HTTPError as error:
+        return error.code, error.read()
+
+
+def listed(**query):
+    pages, found = Sandbox.list(e2b.SandboxQuery(**query), limit=1), []
+    while pages.has_next:
+        found += [item.sandbox_id for item in pages.next_items()]
+    return found
+
+
+class Case(unittest.TestCase):
+    def create(self, *args, **options):
+        box = Sandbox.create(*args, **options)
+        self.addCleanup(box.kill)
+        return box
+
+    def serve(self, box, **headers):
+        """The status of a request to a server that listens on the sandbox's loopback address."""
+        return fetch(os.environ["E2B_SANDBOX_URL"], {"Host": box.get_host(8000), **headers})[0]
+
+
+class Inside(Case):
+    @classmethod
+    def setUpClass(cls):
+        cls.box = Sandbox.create(envs={"GIVEN": "$(kept)"})
+        cls.addClassCleanup(cls.box.kill)
+
+    def test_a_command_has_its_user_directory_variables_and_exit_code(self):
+        run = self.box.commands.run
+        self.assertEqual(run('echo $(whoami) $PWD "$GIVEN" $MORE', envs={"MORE": "ä"}).stdout, "user /home/user $(kept) ä\n")
+        self.assertEqual(run("whoami; pwd", user="root", cwd="/tmp").stdout, "root\n/tmp\n")
+        with self.assertRaises(e2b.CommandExitException) as failed:
+            run("echo bad >&2; exit 3")
+        self.assertEqual((failed.exception.exit_code, failed.exception.stderr), (3, "bad\n"))
+        self.assertRaises(e2b.InvalidArgumentException, run, "true", cwd="/missing")
+        self.assertRaises(e2b.TimeoutException, run, "sleep 600", timeout=1)
+        eventually(lambda: not any("sleep 600" in process.args for process in self.box.commands.list()))
+
+    def test_a_background_command_is_listed_fed_and_killed(self):
+        commands = self.box.commands
+        cat = commands.run("cat", background=True, stdin=True)
+        self.assertIn(cat.pid, [process.pid for process in commands.list()])
+        again = commands.connect(cat.pid)
+        commands.send_stdin(cat.pid, "fed\n")
+        commands.close_stdin(cat.pid)
+        self.assertEqual((cat.wait().stdout, again.wait().stdout), ("fed\n", "fed\n"))
+        sleeper = commands.run("sleep 601", background=True)
+        self.assertEqual((sleeper.kill(), commands.kill(999_999)), (True, False))
+        with self.assertRaises(e2b.CommandExitException) as killed:
+            sleeper.wait()
+        self.assertEqual(killed.exception.exit_code, -1)
+
+    def test_a_terminal_is_resized_and_typed_into(self):
+        pty, shown = self.box.pty, bytearray()
+        shell = pty.create(e2b.PtySize(rows=10, cols=20))
+        pty.resize(shell.pid, e2b.PtySize(rows=33, cols=77))
+        pty.send_stdin(shell.pid, b"stty size; exit\n")
+        shell.wait(on_pty=shown.extend)
+        self.assertIn(b"33 77", shown)
+
+    def test_files_are_written_read_listed_moved_and_removed(self):
+        files, blob = self.box.files, os.urandom(3 << 20)
+        self.assertEqual(files.write("a/b ü.txt", "text").path, "/home/user/a/b ü.txt")
+        files.write("/srv/blob", io.BytesIO(blob), gzip=True)
+        files.write_files([{"path": "a/c/1", "data": "1"}, {"path": "~/a/c/2", "data": b""}])
+        self.assertEqual((files.read("~/a/b ü.txt"), bytes(files.read("/srv/blob", format="bytes"))), ("text", blob))
+        self.assertEqual([entry.name for entry in files.list("a", depth=2)], ["b ü.txt", "c", "1", "2"])
+        info = files.get_info("a/c")
+        self.assertEqual((info.type, info.owner, info.permissions), (e2b.FileType.DIR, "user", "drwxr-xr-x"))
+        self.assertEqual((files.make_dir("a/d"), files.make_dir("a/d")), (True, False))
+        self.assertEqual(files.rename("a/c", "a/e").name, "e")
+        self.assertRaises(e2b.InvalidArgumentException, files.read, "a")
+        files.remove("a")
+        self.assertFalse(files.exists("a"))
+        self.assertRaises(e2b.NotFoundException, files.read, "a/e/1")
+
+    def test_a_signed_link_opens_its_own_file_only(self):
+        self.box.files.write("linked", "secret")
+        link = self.box.download_url("linked", use_signature_expiration=60)
+        self.assertEqual(fetch(link), (200, b"secret"))
+        self.assertEqual(fetch(link.replace("linked", "other"))[0], 401)
+        self.assertEqual(fetch(link, data=b"written")[0], 401)
+
+    def test_changes_are_watched_by_polling_and_as_a_stream(self):
+        self.box.files.make_dir("watched/deep")
+        watcher = self.box.files.watch_dir("watched", recursive=True)
+
+        async def watch():
+            box, events = await e2b.AsyncSandbox.connect(self.box.sandbox_id), asyncio.Queue()
+            handle = await box.files.watch_dir("watched/deep", on_event=events.put_nowait)
+            await box.commands.run("mkdir watched/deep/new")
+            event = await asyncio.wait_for(events.get(), 30)
+            await handle.stop()
+            return event.name, event.type
+
+        self.assertEqual(asyncio.run(watch()), ("new", e2b.FilesystemEventType.CREATE))
+        self.assertEqual(eventually(watcher.get_new_events)[0].name, "deep/new")
+        watcher.stop()
+
+    def test_a_port_is_public_unless_the_sandbox_says_otherwise(self):
+        private = self.create(network={"allow_public_traffic": False})
+        self.assertEqual(self.serve(self.box), 502)
+        for box in (self.box, private):
+            box.commands.run("python3 -m http.server -b 127.0.0.1 8000", background=True)
+        eventually(lambda: self.serve(self.box) == 200)
+        eventually(lambda: self.serve(private, **{"E2B-Traffic-Access-Token": private.traffic_access_token}) == 200)
+        self.assertEqual(self.serve(private), 401)
+        self.assertEqual(self.serve(private, **{"E2B-Traffic-Access-Token": self.box.traffic_access_token}), 403)
+
+    def test_code_runs_as_in_a_notebook(self):
+        run = self.box.run_code
+        first = run("import os\nx = 6\nprint('ü', os.environ['A']); os.system('echo shell')\nx * 7", envs={"A": "b"})
+        self.assertEqual((first.text, "".join(first.logs.stdout)), ("42", "ü b\nshell\n"))
+        self.assertEqual(run("class P:\n  def _repr_html_(s): return '<b>'\nP()").results[0].html, "<b>")
+        self.assertEqual(run(f"len({'y' * 200_000!r})").text, "200000")
+        self.assertEqual(run("import asyncio; await asyncio.sleep(0, 'A' in os.environ)").text, "False")
+        self.assertEqual(run("1 / 0").error.name, "ZeroDivisionError")
+        self.assertRaises(e2b.TimeoutException, run, "while True: pass", timeout=1)
+        self.assertEqual(run("x").text, "6")
+        context = self.box.create_code_context(cwd="/tmp")
+        self.assertEqual(run("x", context=context).error.name, "NameError")
+        self.assertEqual(run("import os; os._exit(1)", context=context).error.name, "DeadKernelError")
+        self.assertEqual(run("import os; os.getcwd()", context=context).text, "'/tmp'")
+        self.box.restart_code_context(context)
+        self.assertEqual(run("os", context=context).error.name, "NameError")
+        self.box.remove_code_context(context)
+        self.assertRaises(e2b.NotFoundException, run, "1", context=context)
+        self.assertEqual(run("echo $((1 + 1))", language="bash").logs.stdout, ["2\n"])
+
+    def test_metrics_show_the_limits_and_the_use(self):
+        sample = self.box.get_metrics()[-1]
+        self.assertEqual((sample.cpu_count, sample.mem_total), (2, 512 << 20))
+        self.assertGreater(sample.mem_used, 0)
+
+    def test_only_this_machine_and_its_key_are_served(self):
+        url = os.environ["E2B_API_URL"] + "/v2/sandboxes"
+        for headers, status in [({}, 200), ({"X-API-KEY": "e2b_00"}, 401), ({"Host": "a.example"}, 403), ({"Origin": "http://a.example"}, 403)]:
+            self.assertEqual(fetch(url, headers)[0], status, headers)
+        self.assertEqual(fetch(os.environ["E2B_SANDBOX_URL"] + "/v2/sandboxes")[0], 401)
+        if not (child := os.fork()):
+            os.setuid(65534)
+            os._exit(fetch(url)[0] - 400)
+        self.assertEqual(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), 3)
+
+
+class Lifetime(Case):
+    def test_sandboxes_are_found_by_metadata_and_end_at_their_timeout(self):
+        metadata = {"who & why": "a=b%20 ü"}
+        one, other = self.create(metadata=metadata, timeout=600), self.create(metadata={**metadata, "more": "1"})
+        self.assertCountEqual(listed(metadata=metadata), [one.sandbox_id, other.sandbox_id])
+        self.assertEqual(listed(metadata={"more": "1"}), [other.sandbox_id])
+        Sandbox.connect(one.sandbox_id, timeout=5)
+        info = one.get_info()
+        self.assertEqual(info.metadata, metadata)
+        self.assertAlmostEqual((info.end_at - info.started_at).total_seconds(), 600, delta=5)
+        one.set_timeout(1)
+        eventually(lambda: not one.is_running())
+        self.assertRaises(e2b.NotFoundException, one.get_info)
+        self.assertEqual((other.kill(), other.kill()), (True, False))
+
+    def test_a_paused_sandbox_keeps_its_processes_and_its_token(self):
+        box = self.create()
+        box.run_code("kept = 1")
+        box.pause()
+        self.assertEqual((listed(state=[e2b.SandboxState.PAUSED]), box.is_running()), ([box.sandbox_id], False))
+        Sandbox.connect(box.sandbox_id)
+        self.assertEqual(box.run_code("kept").text, "1")
+
+    def test_forks_and_snapshots_have_the_files_and_outlive_their_source(self):
+        box = self.create(envs={"GIVEN": "1"}, metadata={"family": "x"})
+        box.files.write("state", "before")
+        forks, snapshot = box.fork(count=2), box.create_snapshot()
+        for fork in forks:
+            self.addCleanup(fork.kill)
+        self.assertEqual(len(listed(metadata={"family": "x"})), 3)
+        box.kill()
+        for copy in [*forks, self.create(snapshot.snapshot_id)]:
+            self.assertEqual(copy.commands.run("cat state; echo $GIVEN; echo after > state").stdout, "before1\n")
+        self.assertTrue(Sandbox.delete_snapshot(snapshot.snapshot_id))
+
+    def test_a_retry_makes_one_sandbox_and_a_refusal_none(self):
+        self.assertEqual(self.create(idempotency_key="k" * 20).sandbox_id, self.create(idempotency_key="k" * 20).sandbox_id)
+        for options, named in [
+            ({"template": "localhost:1/missing"}, "localhost:1/missing"),
+            ({"network": {"deny_out": ["8.8.8.8"]}}, "denyOut"),
+            ({"memory_mb": 1 << 30}, "no node has"),
+        ]:
+            self.assertRaisesRegex(e2b.SandboxException, named, Sandbox.create, **options)
+        self.assertEqual(len(listed()), 1)
+
+
+class Templates(Case):
+    def test_a_template_is_built_from_steps_and_a_failed_build_changes_nothing(self):
+        context = pathlib.Path(self.enterContext(tempfile.TemporaryDirectory()))
+        (context / "site").mkdir()
+        (context / "site/index.html").write_text("page")
+        template = (
+            e2b.Template(file_context_path=context)
+            .from_image(IMAGE)
+            .set_envs({"PATH": "/opt/bin:$PATH", "MODE": "a `b`"})
+            .set_workdir("/srv/app")
+            .copy("site", "www")
+            .copy("site/*.html", "copies/")
+            .run_cmd("echo built as $(whoami) | tee note")
+            .set_start_cmd("python3 -m http.server -d www 8000", "echo > /dev/tcp/127.0.0.1/8000")
+        )
+        log = []
+        e2b.Template.build(template, "site", memory_mb=256, on_build_logs=lambda entry: log.append(entry.message))
+        self.assertIn("built as user", log)
+        broken = e2b.Template().from_template("site").run_cmd("echo why; exit 4")
+        self.assertRaisesRegex(e2b.BuildException, "exit status 4: why", e2b.Template.build, broken, "site")
+        self.assertEqual((e2b.Template.exists("site"), e2b.Template.exists("other")), (True, False))
+        box = self.create("site")
+        self.assertEqual(box.commands.run('cat note copies/index.html; echo "$MODE"').stdout, "built as user\npagea `b`\n")
+        self.assertEqual((self.serve(box), box.get_info().memory_mb), (200, 256))
+
+
+class Tenants(Case):
+    def test_a_tenant_reaches_only_its_own_sandboxes(self):
+        theirs = {"api_key": os.environ["OTHER_KEY"]}
+        own, other = self.create(IMAGE), self.create(IMAGE, **theirs)
+        own.files.write("file", "own")
+        self.assertEqual((own.commands.run("cat file").stdout, own.run_code("1 + 1").text), ("own", "2"))
+        self.assertEqual(listed(), [own.sandbox_id])
+        self.assertRaises(e2b.NotFoundException, Sandbox.connect, own.sandbox_id, **theirs)
+        intruder = "alice:" + theirs["api_key"].split(":")[1]
+        self.assertRaisesRegex(e2b.SandboxException, "403", Sandbox.connect, own.sandbox_id, api_key=intruder)
+        self.assertRaises(e2b.AuthenticationException, Sandbox.create, IMAGE, api_key="e2b_00")
+        url = os.environ["E2B_SANDBOX_URL"] + "/files?path=file"
+        for token, status in [(own.traffic_access_token, 200), (other.traffic_access_token, 401), ("", 401)]:
+            self.assertEqual(fetch(url, {"E2b-Sandbox-Id": own.sandbox_id, "X-Access-Token": token})[0], status)
+
+
+class Faults(Case):
+    def test_output_has_no_gap(self):
+        box = self.create()
+        box.run_code("kept = 1")
+        counting = "i=0; until [ -e /tmp/go ]; do echo $((i++)); sleep 0.02; done"
+        command = box.commands.run(counting, background=True, timeout=0)
+        print(box.sandbox_id, flush=True)
+        numbers = [int(line) for line in command.wait().stdout.split()]
+        self.assertEqual(numbers, list(range(max(len(numbers), 1))))
+        self.assertEqual(box.run_code("kept").text, "1")
+
+
+unittest.main()
