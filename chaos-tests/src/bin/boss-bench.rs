@@ -10,10 +10,10 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 use boss_chaos_tests::{
     bench::{
         By, ContainerLoad, NetworkLoad, PlacingLoad, measure_claims, measure_commands,
-        measure_containers, measure_failover, measure_forks, measure_idle, measure_judging,
-        measure_kubernetes, measure_networks, measure_overload, measure_placing, measure_pod_start,
-        measure_proxy, measure_restarting, measure_revoking, measure_tunnels, measure_vms,
-        measure_waking, measure_wasm,
+        measure_containers, measure_failover, measure_foreign_apis, measure_forks, measure_idle,
+        measure_judging, measure_kubernetes, measure_networks, measure_overload, measure_placing,
+        measure_pod_start, measure_proxy, measure_restarting, measure_revoking, measure_tunnels,
+        measure_vms, measure_waking, measure_wasm,
     },
     cluster::Spec,
     versus::{self, Load},
@@ -69,6 +69,12 @@ enum What {
         /// Claims of concurrent callers; at most 10000.
         #[arg(long, default_value_t = 3_000)]
         many: u32,
+    },
+    /// A create through fast-sandbox's API; create, exec and remove through BoxRun's.
+    ForeignApis {
+        /// Of each.
+        #[arg(long, default_value_t = 100)]
+        runs: usize,
     },
     /// From a frozen container to its first answer, beside `docker unpause`.
     Wake {
@@ -332,6 +338,9 @@ async fn measure(what: What, spec: Spec) -> Result<(String, serde_json::Value), 
         }
         What::Wasm { runs, python } => {
             text_only(Box::pin(measure_wasm(spec, runs, &python)).await?.to_string())
+        }
+        What::ForeignApis { runs } => {
+            text_only(tokio::task::block_in_place(|| measure_foreign_apis(spec, runs))?)
         }
         What::Wake { runs } => text_only(measure_waking(spec, runs).await?.to_string()),
         What::Vms { runs, copies } => {

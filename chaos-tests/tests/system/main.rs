@@ -9,6 +9,7 @@ mod alarms;
 mod apart;
 mod audits;
 mod autoscalers;
+mod boxrun_and_fastpath;
 mod broken_disks;
 mod clocks;
 mod cluster_operations;

@@ -1,0 +1,109 @@
+//! Programs written for BoxRun and fast-sandbox, with BoxRun's published SDK and a gRPC client. One cluster.
+
+use std::{fs, path::PathBuf};
+
+use boss_chaos_tests::{
+    binaries,
+    bossctl_run::Bossctl,
+    cluster::{Apart, Cluster, Spec, Where},
+    kubernetes_clients::Clients,
+    manifests, needs, net,
+    serve::Serve,
+    wait,
+};
+
+const FAST_SANDBOX: &str = "apiVersion: sandbox.fast.io/v1alpha1
+kind: SandboxPool
+metadata: {name: default-pool}
+spec: {capacity: {poolMin: 1, poolMax: 1}, runtimeType: container}
+---
+apiVersion: sandbox.fast.io/v1alpha1
+kind: Sandbox
+metadata: {name: applied}
+spec: {image: 'localhost/shell:latest', command: [sleep, '600'], poolRef: default-pool}
+";
+
+fn script(name: &str) -> String {
+    let directory = manifests::examples().join("../../chaos-tests/tests/system/python");
+    directory.join(format!("{name}_client.py")).display().to_string()
+}
+
+async fn bossctl(cluster: &Cluster, line: &str) -> String {
+    Bossctl::of(cluster).succeed(&line.split(' ').collect::<Vec<_>>()).await
+}
+
+#[test]
+fn their_programs_run_unchanged_also_while_the_leader_and_the_agent_are_killed() {
+    if !needs::are_met(&[]) || !Clients::are_installed() {
+        return;
+    }
+    let spec = Spec { servers: 3, place: Where::Apart(Apart::default()), ..Spec::default() };
+    net::on_own_machine(async || Box::pin(run(spec)).await).expect("root may do this");
+}
+
+async fn run(spec: Spec) {
+    let mut cluster = crate::containers::cluster(spec).await;
+    let (socket, ca) =
+        (cluster.folder().join("boxrun.sock"), cluster.folder().join("clients-ca.pem"));
+    let mut serve = Serve::start(&cluster, &["--socket", socket.to_str().unwrap()]).await;
+    fs::write(&ca, cluster.ca_pem()).unwrap();
+    let variables: Vec<(&str, PathBuf)> = vec![
+        ("SERVE_URL", serve.url().into()),
+        ("SERVE_SOCKET", socket),
+        ("SERVER", cluster.addresses(1).api.clone().into()),
+        ("SSL_CERT_FILE", ca),
+        ("TOKEN", cluster.token("admin", &["system:admins"]).into()),
+        ("no_proxy", "*".into()),
+        ("no_grpc_proxy", "*".into()),
+    ];
+    let python = Bossctl::of(&cluster).of_program(Clients::path("python"), variables);
+    let (boxrun, fastpath) = (script("boxrun"), script("fastpath"));
+    let everything = [boxrun.as_str(), "everything"];
+    tokio::join!(python.succeed(&everything), Box::pin(use_fastpath(&cluster, &python)));
+
+    let following = python.start(&[boxrun.as_str(), "follow"], None);
+    let has_begun = async || wait::holds(following.stdout() == "before\n", following.stderr());
+    cluster.wait("the exec has begun", has_begun).await;
+    cluster.kill_server(cluster.leader().await);
+    cluster.kill_node(0);
+    cluster.start_node(0);
+    python.succeed(&[boxrun.as_str(), "end"]).await;
+    let followed = following.end().await;
+    assert_eq!(followed.stdout, "before\nafter\n{\"exit_code\":0}\n", "{}", followed.stderr);
+
+    serve.restart().await;
+    python.succeed(&[boxrun.as_str(), "replay"]).await;
+    python.succeed(&[fastpath.as_str(), "afterwards"]).await;
+    let none = async || {
+        let left = bossctl(&cluster, "get pods -l boss.dev/api -o name").await;
+        wait::holds(left.is_empty(), left)
+    };
+    cluster.wait("none of their pods is left", none).await;
+}
+
+async fn use_fastpath(cluster: &Cluster, python: &Bossctl) {
+    let applied = Bossctl::of(cluster).run_with_input(&["apply", "-f", "-"], FAST_SANDBOX).await;
+    assert!(
+        applied.code == 0 && applied.stderr.contains("default-pool is left out"),
+        "{applied:?}"
+    );
+    bossctl(cluster, "create pool warm --image localhost/shell:latest --size 1 -- sleep 600").await;
+    bossctl(cluster, "wait pool/warm --for condition=Ready").await;
+
+    let endpoint = python.succeed(&[script("fastpath").as_str(), "everything"]).await;
+    let fetch = format!("exec applied -- busybox wget -qO- http://{}/said", endpoint.trim());
+    assert_eq!(bossctl(cluster, &fetch).await, "$(PATH)\n");
+    let claimed =
+        bossctl(cluster, "get pods -l boss.dev/api=fastpath,boss.dev/pool=warm -o name").await;
+    assert_eq!(claimed, bossctl(cluster, "get pods -l team=a -o name").await);
+    assert_eq!(
+        claimed.lines().count(),
+        1,
+        "only the sandbox that matches the template is from the pool"
+    );
+
+    let editor = vec![("VISUAL", "sed -i s/before/edited/".into())];
+    let editing = Bossctl::of(cluster).of_program(binaries::find("bossctl").unwrap(), editor);
+    let run = ["run", "--rm", "--edit", "localhost/shell", "echo", "before"];
+    assert_eq!(editing.succeed(&run).await, "edited\n");
+}

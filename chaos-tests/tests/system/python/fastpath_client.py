@@ -1,0 +1,164 @@
+"""A gRPC client of fast-sandbox against Boss. The first argument names the part to run; an assertion ends it."""
+
+import os
+import sys
+import time
+from pathlib import Path
+
+import grpc
+from google.protobuf import descriptor_pb2, message_factory
+
+IMAGE = "localhost/shell:latest"
+SLEEP = ["sleep", "600"]
+# The fields of fastpath.v1 in the order of their numbers. `*` is repeated, and `?` part of a oneof.
+MESSAGES = {
+    "CreateRequest": "image pool_ref exposed_ports:*int32 command:*string args:*string namespace "
+    "consistency_mode:int32 name envs:*Pair working_dir",
+    "CreateResponse": "sandbox_id agent_pod endpoints:*string sandbox_name",
+    "Named": "sandbox_name namespace",
+    "DeleteResponse": "success:bool",
+    "ListRequest": "namespace",
+    "ListResponse": "items:*SandboxInfo",
+    "SandboxInfo": "sandbox_id phase agent_pod endpoints:*string created_at:int64 image pool_ref sandbox_name",
+    "UpdateRequest": "sandbox_name namespace expire_time_seconds:?int64 reset_revision:?string "
+    "failure_policy:?int32 recovery_timeout_seconds:?int32 labels:*Pair",
+    "UpdateResponse": "success:bool message sandbox:SandboxInfo",
+    # A map on the wire.
+    "Pair": "key value",
+}
+
+
+def classes():
+    Field = descriptor_pb2.FieldDescriptorProto
+    file = descriptor_pb2.FileDescriptorProto(name="fastpath.proto", syntax="proto3")
+    for name, fields in MESSAGES.items():
+        message = file.message_type.add(name=name)
+        if "?" in fields:
+            message.oneof_decl.add(name="update")
+        for number, text in enumerate(fields.split(), 1):
+            field_name, _, said = text.partition(":")
+            label = Field.LABEL_REPEATED if "*" in said else Field.LABEL_OPTIONAL
+            field = message.field.add(name=field_name, number=number, label=label)
+            kind = said.lstrip("*?") or "string"
+            if kind in MESSAGES:
+                field.type, field.type_name = Field.TYPE_MESSAGE, f".{kind}"
+            else:
+                field.type = getattr(Field, f"TYPE_{kind.upper()}")
+            if "?" in said:
+                field.oneof_index = 0
+    return message_factory.GetMessages([file])
+
+
+CLASSES = classes()
+SERVE = grpc.insecure_channel(os.environ["SERVE_URL"].removeprefix("http://"))
+
+
+def method(name, request, response):
+    def call(channel=SERVE, metadata=(), **fields):
+        send = channel.unary_unary(
+            f"/fastpath.v1.FastPathService/{name}", lambda it: it.SerializeToString(), CLASSES[response].FromString
+        )
+        return send(CLASSES[request](**fields), timeout=60, metadata=metadata)
+
+    return call
+
+
+create = method("CreateSandbox", "CreateRequest", "CreateResponse")
+get = method("GetSandbox", "Named", "SandboxInfo")
+delete = method("DeleteSandbox", "Named", "DeleteResponse")
+listing = method("ListSandboxes", "ListRequest", "ListResponse")
+update = method("UpdateSandbox", "UpdateRequest", "UpdateResponse")
+
+
+def refused(naming, call, **fields):
+    try:
+        call(**fields)
+    except grpc.RpcError as error:
+        assert naming in f"{error.code()} {error.details()}", error
+    else:
+        raise AssertionError(f"{fields} is not refused")
+
+
+def until(name, holds):
+    deadline = time.monotonic() + 60
+    while not holds(info := get(sandbox_name=name)):
+        assert time.monotonic() < deadline, info
+        time.sleep(0.02)
+    return info
+
+
+def creation():
+    """Leaves the sandbox `web`, and prints its endpoint."""
+    script = 'echo "$A" > /etc/said; exec busybox httpd -f -p 8080 -h .'
+    envs = [{"key": "A", "value": "$(PATH)"}]
+    web = {"image": IMAGE, "command": ["sh", "-c"], "args": [script], "envs": envs, "working_dir": "/etc"}
+    made = create(name="web", pool_ref="default-pool", exposed_ports=[8080], consistency_mode=1, **web)
+    assert made.sandbox_id and made.agent_pod and made.endpoints[0].endswith(":8080"), made
+    info = get(sandbox_name="web", namespace="default")
+    assert (info.phase, info.image, info.pool_ref, info.endpoints) == ("Running", IMAGE, "default-pool", made.endpoints), info
+    assert abs(info.created_at - time.time()) < 600 and get(sandbox_name=made.sandbox_id) == info
+    second = create(exposed_ports=[8080], **web)
+    assert second.sandbox_name.startswith("sb-") and second.endpoints != made.endpoints, second
+    assert delete(sandbox_name=second.sandbox_name).success
+    refused("ALREADY_EXISTS", create, name="web", **web)
+    refused("70000", create, exposed_ports=[70000], **web)
+    refused("localhost:1/missing", create, name="missing", image="localhost:1/missing")
+    refused("missing", get, sandbox_name="missing")
+    refused("missing", delete, sandbox_name="missing")
+    assert not listing(namespace="unknown").items
+    print(made.endpoints[0])
+
+
+def pools():
+    """The pool `warm` runs SLEEP. Leaves `claimed`, and `cold`, which does not match."""
+    create(name="claimed", pool_ref="warm", image=IMAGE, command=SLEEP)
+    create(name="cold", pool_ref="warm", image=IMAGE, command=["sleep", "601"])
+    for pool in ("warm", "other"):
+        refused("ALREADY_EXISTS", create, name="claimed", pool_ref=pool, image=IMAGE, command=SLEEP)
+    assert {"claimed", "cold", "applied"} <= {it.sandbox_name for it in listing().items}
+
+
+def updates():
+    before = get(sandbox_name="claimed")
+    for change in ({"failure_policy": 1}, {"recovery_timeout_seconds": 5}, {"labels": [{"key": "team", "value": "a"}]}):
+        answer = update(sandbox_name="claimed", **change)
+        assert answer.success and answer.sandbox == before, answer
+    for name, change in (("missing", {"failure_policy": 0}), ("claimed", {"reset_revision": "now"})):
+        answer = update(sandbox_name=name, **change)
+        assert not answer.success and answer.message, answer
+
+    revision = "2030-01-01T00:00:00.000000002Z"
+    assert update(sandbox_name="claimed", reset_revision=revision).success
+    reset = until("claimed", lambda it: it.phase == "Running" and it.sandbox_id != before.sandbox_id)
+    for old in (revision, "2030-01-01T00:00:00.000000001Z"):
+        assert update(sandbox_name="claimed", reset_revision=old).sandbox == reset
+
+    for seconds in (int(time.time()) + 600, 0, int(time.time()) + 1):
+        assert update(sandbox_name="cold", expire_time_seconds=seconds).success
+    expired = until("cold", lambda it: it.phase == "Expired")
+    assert not expired.sandbox_id and not expired.agent_pod and expired.image == IMAGE, expired
+
+
+def api_port():
+    trust = grpc.ssl_channel_credentials(Path(os.environ["SSL_CERT_FILE"]).read_bytes())
+    channel = grpc.secure_channel(os.environ["SERVER"], trust)
+    token = [("authorization", f"Bearer {os.environ['TOKEN']}")]
+    assert get(channel, token, sandbox_name="web").phase == "Running"
+    refused("UNAUTHENTICATED", listing, channel=channel)
+
+
+def everything():
+    creation()
+    pools()
+    updates()
+    api_port()
+
+
+def afterwards():
+    assert get(sandbox_name="web").phase == "Running"
+    create(name="later", image=IMAGE, command=SLEEP)
+    for sandbox in listing().items:
+        assert delete(sandbox_name=sandbox.sandbox_name).success
+
+
+{"everything": everything, "afterwards": afterwards}[sys.argv[1]]()
