@@ -25,7 +25,7 @@ BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(DEBUG)/bossctl
 CARGO := cargo
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build programs wasm tools production run test test-long upgrade check reference fix fmt security python clippy doc run-server run-node \
+.PHONY: help deps build programs wasm tools production run test test-long upgrade check reference fix fmt security python javascript clippy doc run-server run-node \
         apply-example get-example get-pods watch-pods delete-example bench bench-etcd bench-log bench-judging chaos test-systemd simulate soak bugs bugged simulated-bugs points fuzz clean-dev
 
 help: ## Show this list
@@ -99,7 +99,7 @@ test-long: deps ## Run the long matrices, and compare the REST API with a real k
 	./.ci/kubernetes
 	$(CARGO) nextest run --locked --workspace --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^differential::/)'
 
-check: fmt security python clippy doc ## Formatting, lints and documentation, without writing anything
+check: fmt security python javascript clippy doc ## Formatting, lints and documentation, without writing anything
 
 fmt: ## Check the formatting
 	$(CARGO) fmt --all -- --check
@@ -114,6 +114,11 @@ python: deps ## Lint the Python files, and check the types of those that are not
 	test -x $(PYTHON_TOOLS)/mypy || { python3 -m venv $(dir $(PYTHON_TOOLS)) && $(PYTHON_TOOLS)/pip install --quiet mypy==2.5.0 ruff==0.17.8; }
 	$(PYTHON_TOOLS)/ruff check --no-cache .
 	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools gateway/src/compat/e2b/interpreter.py
+
+CLIENTS := $(CARGO_TARGET_DIR)/tools/clients
+
+javascript: deps ## Lint the JavaScript files; needs the clients that `make deps` installs with micromamba
+	test ! -e $(CLIENTS)/complete || $(CLIENTS)/bin/node $(CLIENTS)/javascript/node_modules/eslint/bin/eslint.js .
 
 clippy: ## Lints, warnings are errors
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings

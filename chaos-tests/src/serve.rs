@@ -1,6 +1,6 @@
 //! `bossctl serve` as a real process, on ports of its own.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
 use crate::{
     bossctl_run::{Bossctl, Running},
@@ -37,9 +37,16 @@ impl Serve {
         &self.variables
     }
 
+    /// Those of them that E2B's SDKs read.
+    #[must_use]
+    pub fn e2b_variables(&self) -> Vec<(&'static str, PathBuf)> {
+        let names = ["E2B_API_URL", "E2B_SANDBOX_URL", "E2B_API_KEY"];
+        names.map(|name| (name, self.variables[name].clone().into())).into()
+    }
+
     /// Kills it, and starts it again on the same ports. It has another key then.
     pub async fn restart(&mut self) {
-        self.running.process().end();
+        self.running.process().kill_now();
         let address = self.url().trim_start_matches("http://").to_owned();
         (self.running, self.variables) = launch(&self.bossctl, &address, &self.args).await;
     }

@@ -1,4 +1,4 @@
-//! Sandboxes through the APIs of BoxRun and fast-sandbox, as `bossctl serve` offers them, on open connections.
+//! Sandboxes through the APIs of BoxRun, fast-sandbox and E2B, as `bossctl serve` offers them, on open connections.
 
 use std::time::Duration;
 
@@ -14,7 +14,10 @@ use tonic_prost::ProstCodec;
 
 use super::{Setting, Spread};
 use crate::{
+    binaries,
+    bossctl_run::Bossctl,
     cluster::{Apart, Cluster, Spec, Where},
+    kubernetes_clients::Clients,
     net,
     serve::Serve,
 };
@@ -60,7 +63,7 @@ async fn measure(spec: Spec, runs: usize) -> Result<String, Failed> {
     shell_image::lay_down(cluster.layout())?;
     cluster.move_apart(spec.place).await;
     let cluster = cluster.bring_up().await;
-    let serve = Serve::start(&cluster, &[]).await;
+    let serve = Serve::start(&cluster, &["--e2b-image", "localhost/python"]).await;
     let mut grpc = Grpc::new(Channel::from_shared(serve.url().to_owned())?.connect().await?);
     let stream = TcpStream::connect(serve.url().trim_start_matches("http://")).await?;
     stream.set_nodelay(true)?;
@@ -99,9 +102,23 @@ async fn measure(spec: Spec, runs: usize) -> Result<String, Failed> {
         sleep(PAUSE).await;
     }
     let (creates, rounds) = (Spread::of(creates), Spread::of(rounds));
+    let mut cycles = Box::pin(e2b(&cluster, &serve, runs)).await?;
+    let at_once = cycles.pop().unwrap_or_default();
+    let cycles = Spread::of(cycles);
     Ok(format!(
-        "the APIs of other systems\n{setting}\nfast-sandbox create, strong mode  {creates}\nBoxRun create, exec, remove       {rounds}"
+        "the APIs of other systems\n{setting}\nfast-sandbox create, strong mode  {creates}\n\
+         BoxRun create, exec, remove       {rounds}\nE2B create, echo, kill            {cycles}\n\
+         the same, 100 at once             {at_once:.2?}"
     ))
+}
+
+/// With the published Python SDK. The last time is that of 100 at once.
+async fn e2b(cluster: &Cluster, serve: &Serve, runs: usize) -> Result<Vec<Duration>, Failed> {
+    let image = binaries::find_tool("tools/python.tar").display().to_string();
+    Bossctl::of(cluster).succeed(&["image", "import", &image]).await;
+    let python = Bossctl::of(cluster).of_program(Clients::path("python"), serve.e2b_variables());
+    let printed = python.succeed(&["-c", include_str!("e2b.py"), &runs.to_string()]).await;
+    printed.lines().map(|seconds| Ok(Duration::from_secs_f64(seconds.parse()?))).collect()
 }
 
 async fn call<M: prost::Message + 'static>(

@@ -13,7 +13,6 @@ use boss_chaos_tests::{
 };
 
 const IMAGE: &str = "localhost/python:latest";
-const NAMES: [&str; 3] = ["E2B_API_URL", "E2B_SANDBOX_URL", "E2B_API_KEY"];
 
 type Variables = Vec<(&'static str, PathBuf)>;
 
@@ -31,10 +30,6 @@ async fn start(servers: usize) -> (Cluster, Serve) {
     Bossctl::of(&cluster).succeed(&["image", "import", &image]).await;
     let serve = Serve::start(&cluster, &["--e2b-image", IMAGE]).await;
     (cluster, serve)
-}
-
-fn printed(serve: &Serve) -> Variables {
-    NAMES.map(|name| (name, serve.variables()[name].clone().into())).into()
 }
 
 fn client(cluster: &Cluster, program: &str, mut variables: Variables) -> Bossctl {
@@ -60,13 +55,15 @@ async fn wait_for_no_sandboxes(cluster: &Cluster) {
 fn the_python_and_javascript_sdks_work_unchanged() {
     on_own_machine(async || {
         let (cluster, serve) = Box::pin(start(1)).await;
-        let python = client(&cluster, "python", printed(&serve));
+        let python = client(&cluster, "python", serve.e2b_variables());
         for group in ["Inside", "Lifetime", "Templates"] {
             python.succeed(&["-B", &script("sdk.py"), group]).await;
         }
         let modules =
             binaries::find_tool("tools/clients/javascript/package.json").display().to_string();
-        client(&cluster, "node", printed(&serve)).succeed(&[script("sdk.mjs"), modules]).await;
+        client(&cluster, "node", serve.e2b_variables())
+            .succeed(&[script("sdk.mjs"), modules])
+            .await;
         wait_for_no_sandboxes(&cluster).await;
     });
 }
@@ -103,7 +100,7 @@ fn tenants_use_the_api_port_and_a_command_outlives_the_leader_and_the_agent() {
         ];
         client(&cluster, "python", variables).succeed(&["-B", &script("sdk.py"), "Tenants"]).await;
 
-        let running = client(&cluster, "python", printed(&serve))
+        let running = client(&cluster, "python", serve.e2b_variables())
             .start(&["-B", &script("sdk.py"), "Faults"], None);
         let has_begun = async || {
             let id = running.stdout();

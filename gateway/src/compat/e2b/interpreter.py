@@ -22,7 +22,7 @@ import threading
 import time
 import traceback
 import uuid
-from typing import Any, Callable
+from typing import Any
 
 RESULT_BYTES_MAX = 16 << 20
 CONTEXTS_MAX = 64
@@ -53,7 +53,7 @@ class Worker:
     def __init__(self, requests: int, replies: int) -> None:
         for descriptor in (requests, replies):
             os.set_inheritable(descriptor, False)
-        self.requests, self.replies = open(requests, "rb"), open(replies, "wb")
+        self.requests, self.replies = os.fdopen(requests, "rb"), os.fdopen(replies, "wb")
         self.variables: dict[str, Any] = {"__name__": "__main__", "display": self.display}
         self.count = 0
         self.may_interrupt = False
@@ -74,7 +74,7 @@ class Worker:
                     self.execute(request["code"], request["language"])
                 finally:
                     self.may_interrupt = False
-            except BaseException as failure:
+            except BaseException as failure:  # noqa: BLE001 - whatever the code raises is its result
                 self.send(error(type(failure).__name__, str(failure), self.trace(failure)))
             for name, value in before.items():
                 if value is None:
@@ -184,7 +184,7 @@ class Context:
         if self.process and self.process.poll() is None:
             return self.process
         (theirs_in, ours_out), (ours_in, theirs_out) = os.pipe(), os.pipe()
-        self.requests, self.replies = open(ours_out, "wb"), open(ours_in, "rb", buffering=0)
+        self.requests, self.replies = os.fdopen(ours_out, "wb"), os.fdopen(ours_in, "rb", buffering=0)
         try:
             self.process = subprocess.Popen(
                 [sys.executable, "-u", "-c", sys.argv[1], str(theirs_in), str(theirs_out)],
@@ -207,7 +207,7 @@ class Context:
         self.requests.write(json.dumps(call).encode() + b"\n")
         self.requests.flush()
         outputs = {
-            pipe.fileno(): (name, codecs.getincrementaldecoder("utf-8")("replace").decode)
+            pipe.fileno(): (name, codecs.getincrementaldecoder("utf-8")("replace"))
             for name, pipe in (("stdout", process.stdout), ("stderr", process.stderr))
         }
         pending = bytearray()
@@ -243,12 +243,12 @@ class Context:
                 self.process.wait()
 
 
-def relay(request: str, outputs: dict[int, tuple[str, Callable[[bytes], str]]]) -> None:
+def relay(request: str, outputs: dict[int, tuple[str, codecs.IncrementalDecoder]]) -> None:
     """Sends what is in the pipes now, each in one read."""
     for descriptor in select.select(list(outputs), [], [], 0)[0]:
-        name, decode = outputs[descriptor]
+        name, decoder = outputs[descriptor]
         data = os.read(descriptor, 1 << 20)
-        text = decode(data)
+        text = decoder.decode(data)
         if text:
             write(request, json.dumps({"type": name, "text": text, "timestamp": time.time_ns()}))
         if not data:
