@@ -111,9 +111,11 @@ security: ## Check that the tests exist which docs/promises.md names
 PYTHON_TOOLS := $(CARGO_TARGET_DIR)/tools/linters/bin
 
 python: deps ## Lint the Python files, and check the types of those that are not tests
-	test -x $(PYTHON_TOOLS)/mypy || { python3 -m venv $(dir $(PYTHON_TOOLS)) && $(PYTHON_TOOLS)/pip install --quiet mypy==2.5.0 ruff==0.17.8; }
+	test -x $(PYTHON_TOOLS)/pip || python3 -m venv $(dir $(PYTHON_TOOLS))
+	$(PYTHON_TOOLS)/pip install --quiet --disable-pip-version-check mypy==2.5.0 ruff==0.17.8 'types-grpcio==1.85.*' 'types-protobuf==7.37.*'
 	$(PYTHON_TOOLS)/ruff check --no-cache .
 	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null gateway/tools gateway/src/compat/e2b/interpreter.py
+	$(PYTHON_TOOLS)/mypy --strict --cache-dir /dev/null python/boss_sdk python/examples python/tests
 
 CLIENTS := $(CARGO_TARGET_DIR)/tools/clients
 
