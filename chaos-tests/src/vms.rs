@@ -1,10 +1,15 @@
 //! What the tests and benchmarks of virtual machines share.
 
-use std::path::Path;
+use std::{path::Path, process::Command};
 
 use boss_proto::v1;
 
-use crate::{cluster::Cluster, needs, wait};
+use crate::{
+    cluster::Cluster,
+    needs,
+    process::{Exit, Process},
+    wait,
+};
 
 /// Where `make deps` unpacks the guests' kernel.
 pub const KERNEL: &str = "/var/lib/boss-kernel";
@@ -20,6 +25,18 @@ pub fn can_run() -> bool {
         boss_base::skip::missing("there is no guest kernel: run `make deps` as root");
     }
     has_kernel
+}
+
+/// Runs a shell script in `dir`, which stops at its first error. `$0` is the first of `args`.
+pub async fn run_script(dir: &Path, script: &str, args: &[&Path]) {
+    let mut command = Command::new("sh");
+    command.args(["-ec", script]).args(args).current_dir(dir);
+    let process = Process::spawn(&mut command).expect("this machine has a shell");
+    assert_eq!(
+        wait::or_fail(process.wait(crate::cluster::PATIENCE).await),
+        Exit::Code(0),
+        "{script}"
+    );
 }
 
 /// Waits until the first node reports a provider for which `holds` is true. A trial boot may take a while.

@@ -14,6 +14,7 @@ use boss_client::{
 use bossctl::dev::shell_image;
 use tokio::{
     io::{AsyncBufReadExt, BufReader},
+    net::unix::pipe,
     time::Instant,
 };
 
@@ -22,14 +23,15 @@ use crate::{
     cluster::{Cluster, Spec},
     look,
     manifests::NAMESPACE,
-    proc, vms,
+    proc,
+    process::Process,
+    vms,
 };
 
 const READY_MAX: Duration = Duration::from_secs(120);
 const MARKER: &str = "the command has run";
 /// Makes `root.erofs` with busybox, and an initramfs that mounts it and runs `true` there. `$0` is the kernel's directory.
-const BY_HAND: &str = r#"set -e
-mkdir -p image/bin initramfs/modules initramfs/dev initramfs/root
+const BY_HAND: &str = r#"mkdir -p image/bin initramfs/modules initramfs/dev initramfs/root
 cp /bin/busybox image/bin; cp /bin/busybox initramfs
 mkfs.erofs --quiet root.erofs image
 for name in virtio virtio_ring virtio_mmio virtio_blk libcrc32c erofs; do find "$0" -name "$name.ko*" -exec cp {} initramfs/modules \;; done
@@ -88,10 +90,7 @@ async fn measure(spec: Spec, runs: usize, copies: usize) -> Result<Vms, Failed> 
         Box::pin(start(&client, "first").await?.remove(Some(0))).await?;
         clusters.push((cluster, client));
     }
-    let mut make = std::process::Command::new("sh");
-    if !make.args(["-c", BY_HAND, vms::KERNEL]).current_dir(work.path()).status()?.success() {
-        return Err("cannot make the files for QEMU by hand".into());
-    }
+    vms::run_script(work.path(), BY_HAND, &[Path::new(vms::KERNEL)]).await;
     let mut entries = fs::read_dir(&cache)?.flatten().map(|it| it.path().join("kernel"));
     let kernel: PathBuf = entries.find(|it| it.exists()).ok_or("the cache has no kernel")?;
 
@@ -180,15 +179,16 @@ async fn by_hand(dir: &Path, kernel: &Path, has_kvm: bool) -> Result<Duration, F
     let options = "-nodefaults -no-user-config -display none -no-reboot -m 512 -serial stdio -initrd initrd \
                    -machine microvm,pit=on,pic=on,rtc=on,acpi=on -cpu max,la57=off \
                    -drive file=root.erofs,format=raw,id=root,if=none,readonly=on -device virtio-blk-device,drive=root";
-    let mut command = tokio::process::Command::new("qemu-system-x86_64");
+    let mut command = std::process::Command::new("qemu-system-x86_64");
     command
         .args(options.split_ascii_whitespace())
         .args(["-accel", if has_kvm { "kvm" } else { "tcg" }]);
     command.args(["-append", &arguments, "-kernel"]).arg(kernel).current_dir(dir);
+    let (console, output) = std::io::pipe()?;
     let began = Instant::now();
-    let mut qemu =
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn()?;
-    let mut lines = BufReader::new(qemu.stdout.take().ok_or("it has no output")?).lines();
+    let _qemu = Process::spawn(command.stdin(Stdio::null()).stdout(output))?;
+    drop(command);
+    let mut lines = BufReader::new(pipe::Receiver::from_owned_fd(console.into())?).lines();
     while let Some(line) = tokio::time::timeout(READY_MAX, lines.next_line()).await?? {
         if line.contains(MARKER) {
             return Ok(began.elapsed());

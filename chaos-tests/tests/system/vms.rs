@@ -1,6 +1,6 @@
 //! The classes `microvm` and `vm` on a whole cluster, on QEMU.
 
-use std::{collections::BTreeSet, fs, os::unix::fs::symlink, path::Path, process::Command};
+use std::{collections::BTreeSet, fs, os::unix::fs::symlink, path::Path};
 
 use boss_base::clock::{Clock, SystemClock};
 use boss_chaos_tests::{
@@ -148,7 +148,7 @@ fn a_microvm_has_the_network_volumes_and_life_of_a_container() {
         let local = cluster.folder().join("file");
         fs::write(&local, "kept").unwrap();
         bossctl.succeed(&["cp", local.to_str().unwrap(), "microvm:/file"]).await;
-        wait_for_text(&cluster, &["top", "pod", "microvm"], "microvm").await;
+        wait_for_text(&cluster, &["top", "pods"], "microvm").await;
 
         cluster.kill_node(0);
         cluster.start_node(0);
@@ -261,15 +261,7 @@ fn a_disk_image_boots_with_user_data_and_never_reads_another_file() {
         let make = "$0 os.raw && qemu-img convert -f raw -O qcow2 os.raw os.qcow2 && cp os.qcow2 disguised.img && \
                     qemu-img create -q -f qcow2 -b $PWD/os.raw -F raw backed.qcow2";
         let script = manifests::examples().join("../../.ci/boot-disk");
-        assert!(
-            Command::new("sh")
-                .args(["-c", make])
-                .arg(script)
-                .current_dir(&dir)
-                .status()
-                .unwrap()
-                .success()
-        );
+        vms::run_script(&dir, make, &[&script]).await;
         let before = fs::read(dir.join("os.qcow2")).unwrap();
         wait_for_provider(&cluster, "vm", |it| it.healthy).await;
 
@@ -316,20 +308,13 @@ mod long {
     /// Makes an image with the files of `dir`, and returns its name with its digest.
     async fn import(cluster: &Cluster, dir: &Path, name: &str) -> String {
         let archive = cluster.folder().join(format!("{name}.tar"));
-        let make = "cd $(mktemp -d -p $0) && umoci init --layout oci && umoci new --image oci:latest && \
-                    umoci insert --image oci:latest $1 / && \
-                    skopeo copy -q oci:oci:latest oci-archive:$2:localhost/$3:latest && \
-                    skopeo inspect --format '{{.Digest}}' oci-archive:$2";
-        let mut command = Command::new("sh");
-        let made = command
-            .args(["-c", make])
-            .args([cluster.folder(), dir, &archive])
-            .arg(name)
-            .output()
-            .unwrap();
-        assert!(made.status.success(), "{made:?}");
+        let make = "rm -rf oci; umoci init --layout oci; umoci new --image oci:latest; umoci insert --image oci:latest $0 /
+                    skopeo copy -q oci:oci:latest oci-archive:$1:localhost/$2:latest
+                    skopeo inspect --format '{{.Digest}}' oci-archive:$1 >digest";
+        vms::run_script(cluster.folder(), make, &[dir, &archive, Path::new(name)]).await;
+        let digest = fs::read_to_string(cluster.folder().join("digest")).unwrap();
         Bossctl::of(cluster).succeed(&["image", "import", archive.to_str().unwrap()]).await;
-        format!("localhost/{name}@{}", String::from_utf8_lossy(&made.stdout).trim())
+        format!("localhost/{name}@{}", digest.trim())
     }
 
     #[test]
@@ -345,9 +330,7 @@ mod long {
                 let dir = cluster.folder().join("container-disk");
                 fs::create_dir_all(dir.join("disk")).unwrap();
                 let script = manifests::examples().join("../../.ci/boot-disk");
-                assert!(
-                    Command::new(script).arg(dir.join("disk/os.img")).status().unwrap().success()
-                );
+                vms::run_script(&dir, "$0 disk/os.img", &[&script]).await;
                 let disk = import(&cluster, &dir, "disk").await;
                 let example = fs::read_to_string(manifests::example("vm-pod.yaml")).unwrap();
                 apply(
