@@ -179,6 +179,32 @@ async fn signals_and_timeouts_end_the_group_and_daemons_stay(cluster: &Cluster, 
     cluster.wait("the daemon has written", async || sandbox.files().stat("/daemon").await).await;
 }
 
+/// For the tests of providers that have a follower. The pod needs a shell.
+pub(crate) async fn they_work_through_a_relay(cluster: &Cluster, pod: &str) {
+    let sandbox = Sandbox::named(&cluster.client(1), "default", pod);
+    let script =
+        "trap 'echo told >&2; exit 4' TERM; read line; echo $line; while :; do sleep 0.05; done";
+    let options = CommandOptions { stdin: true, ..id("relayed") };
+    let mut stream = sandbox.start_command(shell(script), options).await.unwrap();
+    stream.handle().write("typed\n").await.unwrap();
+    read_until(&mut stream, "typed\n").await;
+    stream.handle().signal(15).await.unwrap();
+    let told = stream.output(LIMIT).await.unwrap();
+    assert!(
+        told.record.exit_code == Some(4) && told.stderr.ends_with(b"told\n"),
+        "{pod}: {told:?}"
+    );
+
+    let mut stream =
+        sandbox.start_command(shell("sleep 600 & echo $!; wait"), id("killed")).await.unwrap();
+    let child = read_until(&mut stream, "\n").await;
+    assert!(![0, told.record.pid].contains(&stream.record().pid), "{pod}");
+    stream.handle().kill().await.unwrap();
+    assert_eq!(stream.wait().await.unwrap().signal, 9, "{pod}");
+    stdout(&sandbox, &format!("while kill -0 {} 2>&-; do sleep 0.1; done", child.trim())).await;
+    assert!(matches!(sandbox.files().stat("/missing").await, Err(Error::FileNotFound(_))), "{pod}");
+}
+
 async fn it_takes_the_permission_of_exec(cluster: &Cluster, sandbox: &Sandbox) {
     for (user, resource) in [("reader", "pods/log"), ("runner", "pods/exec")] {
         let (role, binding) = role_for(user, &["get", "create"], &[resource]);

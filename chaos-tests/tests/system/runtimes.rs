@@ -114,6 +114,7 @@ async fn run_on_all() {
         let script = "hostname; id -u; id -g; (true >/file) || echo read-only";
         let inside = bossctl.succeed(&["exec", &name, "--", "sh", "-c", script]).await;
         assert_eq!(inside, format!("{name}\n1000\n2000\nread-only\n"));
+        Box::pin(crate::commands::they_work_through_a_relay(&cluster, &name)).await;
     }
     for runtime in [&[][..], &["--runtime", "docker"], &["--runtime", "runc"]] {
         let args = [&["run", "--rm"], runtime, &[IMAGE, "sh", "-c", ATTEMPTS]].concat();

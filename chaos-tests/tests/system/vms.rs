@@ -145,6 +145,7 @@ fn a_microvm_has_the_network_volumes_and_life_of_a_container() {
             let agent = cluster.node(0).unwrap().id().pid.to_string();
             assert_ne!(namespace(&qemu.to_string()), namespace(&agent));
         }
+        Box::pin(crate::commands::they_work_through_a_relay(&cluster, "microvm")).await;
         let local = cluster.folder().join("file");
         fs::write(&local, "kept").unwrap();
         bossctl.succeed(&["cp", local.to_str().unwrap(), "microvm:/file"]).await;

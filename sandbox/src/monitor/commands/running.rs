@@ -41,6 +41,8 @@ use crate::{
 
 /// After a command has exited, for the processes that it has left behind to close its output.
 const LAST_OUTPUT_MAX: Duration = Duration::from_millis(200);
+/// Linux's `PID_MAX_LIMIT`: no process has a higher number.
+const PID_LIMIT: u32 = 4 * 1024 * 1024;
 /// What a terminal takes for the end of its input.
 const END_OF_INPUT: u8 = 4;
 
@@ -79,10 +81,12 @@ impl Running {
                 return None;
             }
         };
-        // Behind a follower, the child is only a relay.
-        if context.plan.follower.is_none() {
-            record.started(pid_inside(pid));
-        }
+        let number = pid.as_raw_nonzero().get().unsigned_abs();
+        record.started(match context.plan.follower {
+            // The child is only a relay. Callers still tell commands apart by this number, which must name no other process.
+            Some(_) => PID_LIMIT + number,
+            None => pid_inside(number),
+        });
         Some(Self {
             id,
             paused_until: None,
@@ -286,8 +290,7 @@ fn end(how: ExitKind) -> End {
 }
 
 /// A child's number in its own PID namespace.
-fn pid_inside(pid: Pid) -> u32 {
-    let pid = pid.as_raw_nonzero().get().unsigned_abs();
+fn pid_inside(pid: u32) -> u32 {
     let status = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
     let status = String::from_utf8_lossy(&status);
     let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
