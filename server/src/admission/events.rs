@@ -10,7 +10,7 @@ use boss_proto::{
 use super::{Case, checks::Report};
 
 /// Who tells of something on a server, beside the agents of nodes.
-const SERVER_SOURCES: [&str; 24] = [
+const SERVER_SOURCES: [&str; 26] = [
     "autoscaler",
     "bootstrap",
     "cron-jobs",
@@ -30,7 +30,9 @@ const SERVER_SOURCES: [&str; 24] = [
     "network-policies",
     "node-health",
     "pod-snapshots",
+    "pool-images",
     "replica-sets",
+    "sandbox-pools",
     "scheduler",
     "services",
     "stateful-sets",
