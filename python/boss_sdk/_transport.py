@@ -56,8 +56,7 @@ def translate(error: Any) -> BossError:
             info.ParseFromString(value)
     text = "; ".join(filter(None, [error.details(), info.hint]))
     reason = info.reason or error.code().name
-    is_overload = reason == "RESOURCE_EXHAUSTED" and info.retryable
-    if reason in _TRANSIENT or is_overload or (not info.reason and reason in _BROKEN):
+    if info.retryable or reason in _TRANSIENT or (not info.reason and reason in _BROKEN):
         return Unavailable(text, reason)
     refusal = _CLASSES.get(reason, ApiError)(text, reason)
     refusal.field = info.field

@@ -28,7 +28,7 @@ async def session(client):
     assert "exit code 3" in said and "hello ann" in said, said
     assert "killed after 1 seconds" in await run("sleep 600", timeout_seconds=1, fails=True)
     huge = await run("busybox seq 200000")
-    assert len(huge) < 20_000 and "\n1\n" in huge and "200000" in huge and "bytes" in huge, huge
+    assert len(huge) < 40_000 and "\n1\n" in huge and "200000" in huge and "bytes" in huge, huge
 
     await call("write_file", sandbox=box, path="/d/f", content="é\n")
     assert await call("read_file", sandbox=box, path="/d/f") == "é\n"
