@@ -64,9 +64,13 @@ async fn spawn_as(like: &Exec, work: impl FnOnce() + Send + 'static) -> Result<(
     let (sender, entered) = oneshot::channel();
     thread::Builder::new().spawn(move || {
         let enter = || {
-            unshare(CloneFlags::CLONE_FS)?;
-            // It may be gone, and absolute paths do not need it.
-            let _ = rustix::process::chdir(working_dir);
+            match unshare(CloneFlags::CLONE_FS) {
+                // It may be gone, and absolute paths do not need it.
+                Ok(()) => _ = rustix::process::chdir(working_dir),
+                // A container's seccomp filter. Its runtime has started the agent in that directory.
+                Err(nix::errno::Errno::EPERM) => {}
+                Err(error) => return Err(error.into()),
+            }
             user.assume()
         };
         let entered = enter();

@@ -5,6 +5,7 @@ use std::time::Duration;
 use boss_node::runtime::{
     Runtime,
     guest::{AttachOptions, Command, Error, Input, Outcome, StartError},
+    registry,
 };
 use boss_proto::intent::SandboxClass;
 
@@ -70,14 +71,17 @@ pub(super) async fn a_command_ends_when_its_caller_goes_away(node: &Fixture) {
     let before = processes_of(&id);
     let (mut caller, io) = Caller::new();
     tokio::select! {
-        outcome = guest.exec(shell("trap '' HUP; echo $$ ready; sleep 600"), io) => panic!("{outcome:?}"),
+        outcome = guest.exec(shell("trap '' HUP; sleep 600 & echo $! ready; wait"), io) => panic!("{outcome:?}"),
         () = caller.read_until("ready") => {}
     }
     let pid = caller.text().split(' ').next().unwrap().to_owned();
     let wait = format!("for _ in $(seq 300); do kill -0 {pid} || exit 0; sleep 0.1; done; exit 1");
     output_of(&*guest, &wait).await;
-    until("only the sandbox's own processes are left", || processes_of(&id).len() <= before.len())
-        .await;
+    // gVisor keeps the host processes of ended ones for later use.
+    if registry::is_built_in(node.name()) {
+        let are_gone = || processes_of(&id).len() <= before.len();
+        until("only the sandbox's own processes are left", are_gone).await;
+    }
     node.stop(&id, GRACE).await.unwrap();
 }
 
