@@ -1,5 +1,6 @@
 # A virtual machine that boots a cloud image from the node's disk. cloud-init in it runs the user data.
 #
+#   bossctl label namespace default boss.dev/enforce=privileged
 #   bossctl apply -f docs/examples/vm-pod.yaml
 #   bossctl logs -f vm
 #   bossctl delete pod vm

@@ -234,7 +234,10 @@ fn a_bad_kernel_or_guest_gives_a_reason_and_harms_no_other_pod() {
         let floods = "busybox head -c 200000 /dev/urandom >/dev/console; \
                       for port in /dev/vport*; do (busybox head -c 9999 /dev/urandom >$port); done; echo survived; sleep 600";
         for (name, script) in [
-            ("hangs", "echo 1 >/sys/fs/cgroup/pod/cgroup.freeze; sleep 600"),
+            (
+                "hangs",
+                "cd /sys/fs/cgroup/pod; echo 1 >cgroup.procs; echo 1 >cgroup.freeze; sleep 600",
+            ),
             ("panics", "echo c >/proc/sysrq-trigger"),
             ("floods", floods),
         ] {
@@ -266,6 +269,7 @@ fn a_disk_image_boots_with_user_data_and_never_reads_another_file() {
         let before = fs::read(dir.join("os.qcow2")).unwrap();
         wait_for_provider(&cluster, "vm", |it| it.healthy).await;
 
+        bossctl.succeed(&["label", "namespace", "default", "boss.dev/enforce=privileged"]).await;
         let example = fs::read_to_string(manifests::example("vm-pod.yaml")).unwrap();
         let with_disk = |name: &str, file: &str| {
             let path = dir.join(file);
@@ -343,6 +347,9 @@ mod long {
                 wait_for_text(&cluster, &["logs", "vm"], "hello from cloud-init\n").await;
                 bossctl.succeed(&["rm", "-f", "vm"]).await;
 
+                bossctl
+                    .succeed(&["label", "namespace", "default", "boss.dev/enforce=privileged"])
+                    .await;
                 let root = cluster.folder().join("root");
                 fs::create_dir(&root).unwrap();
                 fs::copy("/bin/busybox", root.join("busybox")).unwrap();

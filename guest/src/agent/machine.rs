@@ -12,14 +12,14 @@ use std::{
     os::fd::AsRawFd,
     path::{Path, PathBuf},
     sync::{
-        Mutex, PoisonError,
+        Mutex, OnceLock, PoisonError,
         atomic::{AtomicU64, Ordering},
     },
 };
 
 use nix::libc;
 use rustix::{
-    mount::{MountFlags, mount},
+    mount::{MountFlags, mount, mount_remount},
     thread::{CapabilitySet, remove_capability_from_bounding_set},
     time::{ClockId, Timespec, clock_settime},
 };
@@ -29,7 +29,7 @@ use crate::protocol::machine::{
     AGENT_PORT, Action, Configuration, MODULES, Moment, Request, Response,
 };
 
-/// The cgroup of all processes. The agent is in it so that they inherit it; the kernel never kills PID 1 for memory.
+/// The cgroup of all processes but the agent, which must answer whatever they use up.
 pub(super) const CGROUP: &str = "/sys/fs/cgroup/pod";
 /// What the node keeps of a termination message.
 const TERMINATION_MESSAGE_BYTES_MAX: u64 = 4096;
@@ -44,6 +44,8 @@ const SYSCTLS: [(&str, &str); 5] = [
 
 /// All of them where the agent is not the init of a VM.
 static CAPABILITIES: AtomicU64 = AtomicU64::new(u64::MAX);
+/// The `cgroup.procs` of [`CGROUP`], in a VM.
+static JOIN: OnceLock<File> = OnceLock::new();
 static STATE: Mutex<State> =
     Mutex::new(State { disks: None, volumes: Volumes::NONE, termination_message: None });
 
@@ -79,7 +81,9 @@ pub(super) fn init() -> io::Result<PathBuf> {
     network::init().context("set up the loopback interface")?;
     fs::write("/sys/fs/cgroup/cgroup.subtree_control", "+memory +pids")?;
     fs::create_dir(CGROUP)?;
-    set_cgroup("cgroup.procs", "1")?;
+    // Without it, each process that joins waits for an RCU grace period. Linux has it since 6.0.
+    let _ = mount_remount("/sys/fs/cgroup", plain, "favordynmods");
+    let _ = JOIN.set(File::options().write(true).open(Path::new(CGROUP).join("cgroup.procs"))?);
     STATE.lock().unwrap_or_else(PoisonError::into_inner).disks = Some(root::Disks::find()?);
     find_port(AGENT_PORT)
 }
@@ -91,7 +95,6 @@ pub(super) fn handle(request: Request) -> io::Result<Response> {
     match action {
         Action::Configure(configuration) => state.configure(&configuration)?,
         Action::Freeze(()) => {
-            fs::write("/sys/fs/cgroup/cgroup.procs", "1")?;
             set_cgroup("cgroup.freeze", "1")?;
             rustix::fs::sync();
             volumes::pause(true);
@@ -106,8 +109,11 @@ pub(super) fn handle(request: Request) -> io::Result<Response> {
     Ok(Response::default())
 }
 
-/// Takes from this process what the pod may not have. For the time between fork and exec.
+/// Puts this process under the pod's limits and capabilities. For the time between fork and exec.
 pub(super) fn confine() -> io::Result<()> {
+    if let Some(join) = JOIN.get() {
+        rustix::io::write(join, b"0")?;
+    }
     let kept = CAPABILITIES.load(Ordering::Relaxed);
     for bit in (0..u64::BITS).map(|number| 1 << number).filter(|bit| kept & bit == 0) {
         match remove_capability_from_bounding_set(CapabilitySet::from_bits_retain(bit)) {
@@ -173,8 +179,7 @@ impl State {
 
 fn thaw() -> io::Result<()> {
     volumes::pause(false);
-    set_cgroup("cgroup.freeze", "0")?;
-    set_cgroup("cgroup.procs", "1")
+    set_cgroup("cgroup.freeze", "0")
 }
 
 fn renew(moment: &Moment) -> io::Result<()> {
