@@ -114,7 +114,7 @@ impl Machines {
         fs::create_dir_all(&home)?;
         let manual = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs").canonicalize()?;
         std::os::unix::fs::symlink(manual, home.join("docs"))?;
-        for program in ["boss-server", "boss-node", "bossctl"] {
+        for program in ["boss-server", "boss-node", "boss-guest", "bossctl"] {
             let path = binaries::find(program).map_err(io::Error::other)?;
             std::os::unix::fs::symlink(path, home.join(program))?;
         }
