@@ -3,7 +3,7 @@
 #![expect(unsafe_code, reason = "these calls have no safe wrappers")]
 
 use std::{
-    ffi::{c_char, c_int},
+    ffi::{CStr, c_char, c_int, c_void},
     fs::File,
     io,
     os::fd::{FromRawFd, RawFd},
@@ -47,6 +47,9 @@ pub(crate) fn exit_on_signals() {
         // SAFETY: the handler only exits.
         unsafe { libc::signal(number, exit as *const () as libc::sighandler_t) };
     }
+    // The monitor has blocked them, so that none is lost before this point.
+    // SAFETY: zeros are the empty set, which outlives the call.
+    unsafe { libc::sigprocmask(libc::SIG_SETMASK, &std::mem::zeroed(), std::ptr::null_mut()) };
 }
 
 /// For a server, whose clients may go away.
@@ -69,6 +72,17 @@ pub(crate) fn pin_name_services() {
             let result = unsafe { __nss_configure_lookup(database.as_ptr(), services.as_ptr()) };
             assert_eq!(result, 0, "glibc has these services built in");
         }
+    }
+}
+
+/// Replaces glibc's, which finds nothing in a static program. The crate `getrandom` would then read `/dev/urandom`, which a
+/// sandbox does not have.
+#[unsafe(no_mangle)]
+unsafe extern "C" fn dlsym(_library: *mut c_void, name: *const c_char) -> *mut c_void {
+    // SAFETY: callers pass a string.
+    match unsafe { CStr::from_ptr(name) } == c"getrandom" {
+        true => libc::getrandom as *mut c_void,
+        false => std::ptr::null_mut(),
     }
 }
 

@@ -13,7 +13,7 @@ use std::{
 };
 
 use boss_proto::intent::Reason;
-use nix::{libc::SIGABRT, unistd::fexecve};
+use nix::{libc::SIGABRT, sys::signal::SigSet, unistd::fexecve};
 use rustix::io::{FdFlags, fcntl_setfd};
 
 use crate::{
@@ -63,6 +63,8 @@ pub(super) fn wrap(plan: &Plan, command: &mut Command, is_main: bool) -> Result<
     let program = File::open(program).map_err(failed)?;
     let execute = move || -> io::Result<()> {
         compiled.iter().try_for_each(|file| fcntl_setfd(file, FdFlags::empty()))?;
+        // PID 1 loses a signal that it neither blocks nor handles. The interpreter unblocks them.
+        SigSet::all().thread_block()?;
         let Err(error) = fexecve(&program, &argv, &env);
         Err(error.into())
     };
