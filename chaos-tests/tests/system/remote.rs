@@ -93,6 +93,11 @@ async fn a_remote_pod_works_like_a_local_one_and_a_lost_connection_starts_no_sec
     assert_eq!(bossctl.succeed(&["logs", "once"]).await, "hush\n");
     assert!(!format!("{:?}", all(&far, Kind::Pod).await).contains("hush"));
 
+    let run = ["run", "--rm", "-i", "--class", "remote", "--pull", "never", "localhost/shell"];
+    let echoed = bossctl.run_with_input(&[&run[..], &["cat"]].concat(), "there and back").await;
+    assert_eq!(echoed.stdout, "there and back", "{}", echoed.stderr);
+    assert_eq!(bossctl.run(&[&run[..], &["no-such-program"]].concat()).await.code, 127);
+
     once.remove(Some(0)).await.expect("it goes");
     sandbox.remove(Some(0)).await.expect("it goes");
     let nothing_is_left = async || {
