@@ -38,13 +38,12 @@ use std::{
 
 use boss_base::{clock::Clock, tasks::Tasks};
 use boss_client::{
-    Client,
+    Client, Query,
     watch::{EventKind, Item},
 };
 use boss_proto::{
     ids::{NodeName, Uid},
     intent::{PodPhase, Reason, RestartPolicy, RunState},
-    key::Key,
     kind::Kind,
     object::Resource,
     quantity::Amounts,
@@ -440,8 +439,10 @@ impl Engine {
         let Some(pod) = self.pods.get(uid) else { return };
         let spec = pod.containers.iter().find_map(|container| container.spec.as_ref());
         let Some(spec) = spec else { return };
-        let key = Key::new(Kind::Pod, &*spec.namespace, &*spec.name);
-        self.sandbox_tasks.confirm_vanished(pod, key);
+        // A list of this node's pods: the agent may not get a pod that has the name on another node by now.
+        let named = Query::all(Kind::Pod).in_namespace(&*spec.namespace).named(&*spec.name);
+        let query = named.fields(format!("spec.nodeName={}", self.parts.node));
+        self.sandbox_tasks.confirm_vanished(pod, query);
     }
 
     fn handle_message(&mut self, message: Message) -> Result<(), runtime::Error> {

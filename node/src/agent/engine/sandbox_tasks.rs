@@ -6,7 +6,7 @@ use boss_base::{
     clock::Clock,
     tasks::{OnExit, Tasks},
 };
-use boss_client::{Client, DeleteOptions, Error as ClientError};
+use boss_client::{Client, DeleteOptions, Error as ClientError, Query};
 use boss_proto::{
     ids::Uid,
     intent::{Reason, SandboxClass},
@@ -418,12 +418,12 @@ impl SandboxTasks {
     }
 
     /// Asks the registry, linearizably, until it has said yes or no.
-    pub(crate) fn confirm_vanished(&self, pod: &Pod, key: Key) {
+    pub(crate) fn confirm_vanished(&self, pod: &Pod, query: Query) {
         let client = self.settings.client.clone();
         let reply = self.reply(pod, pod.attempt);
         self.spawn("confirm vanished", async move {
             loop {
-                match says_gone(&client.get(&key).await, &reply.uid) {
+                match says_gone(client.list(&query).await.map(|list| list.objects), &reply.uid) {
                     Some(true) => return reply.send(Progress::VanishConfirmed).await,
                     // The watch will tell of it.
                     Some(false) => return,
@@ -506,9 +506,11 @@ async fn wait_for_end(runtime: &dyn Runtime, id: &SandboxId) -> Exit {
 }
 
 /// Whether the registry says that there is no such pod any more.
-fn says_gone(answer: &Result<v1::Object, ClientError>, uid: &Uid) -> Option<bool> {
+fn says_gone(answer: Result<Vec<v1::Object>, ClientError>, uid: &Uid) -> Option<bool> {
     match answer {
-        Ok(object) => Some(object.metadata().is_none_or(|metadata| metadata.uid != uid.as_str())),
+        Ok(objects) => {
+            Some(objects.iter().filter_map(v1::Object::metadata).all(|it| it.uid != uid.as_str()))
+        }
         Err(ClientError::NotFound(_)) => Some(true),
         Err(_) => None,
     }
