@@ -121,8 +121,8 @@ impl Sandboxes {
             ports: request.exposed_ports,
             pool: request.pool_ref,
         };
-        let what =
-            format!("cannot create sandbox {} in pool {}", description.name, description.pool);
+        let Description { name, image, pool, .. } = &description;
+        let what = format!("cannot create sandbox {name} (image {image}, pool {pool:?})");
         let started =
             Box::pin(self.start(api, &description)).await.map_err(|it| it.about(&what))?;
         let SandboxInfo { sandbox_id, agent_pod, endpoints, sandbox_name, .. } =
