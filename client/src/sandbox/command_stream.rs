@@ -66,7 +66,7 @@ impl CommandStream {
         request: v1::StartCommandRequest,
     ) -> Result<Self, Error> {
         let follows = request.follow;
-        let (record, responses) = connect(&handle, Opening::Start(request)).await?;
+        let (record, responses) = connect(&handle, Opening::Start(Box::new(request))).await?;
         let responses = follows.then_some(responses);
         Ok(Self { handle, record, offset: 0, responses, pending: None, is_finished: false })
     }
@@ -187,7 +187,7 @@ impl CommandStream {
 
 /// The call that opens a stream. Both may be repeated.
 enum Opening {
-    Start(v1::StartCommandRequest),
+    Start(Box<v1::StartCommandRequest>),
     Follow(u64),
 }
 
@@ -237,7 +237,7 @@ async fn open(
     let mut responses = Box::new(match opening {
         Opening::Start(request) => {
             let send = |connection, request| async move { client(connection).start(request).await };
-            api.open(request.clone(), send).await?
+            api.open(v1::StartCommandRequest::clone(request), send).await?
         }
         Opening::Follow(offset) => {
             let (target, id) = (Some(handle.sandbox.target()), handle.id.clone());
