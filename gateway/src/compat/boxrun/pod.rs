@@ -200,7 +200,12 @@ pub(super) fn times(pod: &v1::Pod) -> (Option<Timestamp>, Option<Timestamp>) {
         (Some(running), _) => Some((running.started_at, None)),
         (None, end) => end.as_ref().map(|end| (end.started_at, end.finished_at)),
     });
-    found.unwrap_or_default()
+    let (started_at, finished_at) = found.unwrap_or_default();
+    // A node may report a stop before the container's end.
+    let ready = pod.status.iter().flat_map(|it| &it.conditions).find(|it| it.r#type == "Ready");
+    let stopped_at =
+        ready.filter(|_| status(pod) == "stopped").and_then(|it| it.last_transition_time);
+    (started_at, stopped_at.or(finished_at))
 }
 
 pub(super) fn view(pod: &v1::Pod) -> Value {
