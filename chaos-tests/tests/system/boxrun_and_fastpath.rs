@@ -59,7 +59,11 @@ async fn run(spec: Spec) {
     let python = Bossctl::of(&cluster).of_program(Clients::path("python"), variables);
     let (boxrun, fastpath) = (script("boxrun"), script("fastpath"));
     let everything = [boxrun.as_str(), "everything"];
-    tokio::join!(python.succeed(&everything), Box::pin(use_fastpath(&cluster, &python)));
+    prepare_pools(&cluster).await;
+    let same = [fastpath.as_str(), "everything"];
+    let (boxes, sandboxes) = tokio::join!(python.run(&everything), python.run(&same));
+    assert_eq!((boxes.code, sandboxes.code), (0, 0), "{}\n{}", boxes.stderr, sandboxes.stderr);
+    Box::pin(check_sandboxes(&cluster, sandboxes.stdout.trim())).await;
 
     let following = python.start(&[boxrun.as_str(), "follow"], None);
     let has_begun = async || wait::holds(following.stdout() == "before\n", following.stderr());
@@ -81,7 +85,7 @@ async fn run(spec: Spec) {
     cluster.wait("none of their pods is left", none).await;
 }
 
-async fn use_fastpath(cluster: &Cluster, python: &Bossctl) {
+async fn prepare_pools(cluster: &Cluster) {
     let applied = Bossctl::of(cluster).run_with_input(&["apply", "-f", "-"], FAST_SANDBOX).await;
     assert!(
         applied.code == 0 && applied.stderr.contains("default-pool is left out"),
@@ -89,9 +93,10 @@ async fn use_fastpath(cluster: &Cluster, python: &Bossctl) {
     );
     bossctl(cluster, "create pool warm --image localhost/shell:latest --size 1 -- sleep 600").await;
     bossctl(cluster, "wait pool/warm --for condition=Ready").await;
+}
 
-    let endpoint = python.succeed(&[script("fastpath").as_str(), "everything"]).await;
-    let fetch = format!("exec applied -- busybox wget -qO- http://{}/said", endpoint.trim());
+async fn check_sandboxes(cluster: &Cluster, endpoint: &str) {
+    let fetch = format!("exec applied -- busybox wget -qO- http://{endpoint}/said");
     assert_eq!(bossctl(cluster, &fetch).await, "$(PATH)\n");
     let claimed =
         bossctl(cluster, "get pods -l boss.dev/api=fastpath,boss.dev/pool=warm -o name").await;

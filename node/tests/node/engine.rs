@@ -335,6 +335,28 @@ async fn a_pod_that_is_deleted_while_it_backs_off_does_not_come_back() {
 }
 
 #[tokio::test]
+async fn a_pod_that_cannot_be_suspended_says_why_and_runs_on() {
+    let in_state = |state: &str| {
+        let mut pod = pod("a", &["sleep"]);
+        state.clone_into(&mut pod.spec.as_mut().unwrap().run_state);
+        pod
+    };
+    let world = World::with_pods(&[in_state("Running")]).await;
+    world.status_when("a", |status| status.phase == "Running").await;
+    world.runtime.set_broken(true);
+    world.tell(EventKind::Modified, &in_state("Suspended")).await;
+    let status = world.status_when("a", |status| status.reason == "SuspendFailed").await;
+    assert_eq!((&*status.sandbox_state, &*status.message), ("Running", "no space left on device"));
+
+    world.tell(EventKind::Modified, &in_state("Running")).await;
+    world.status_when("a", |status| status.reason.is_empty()).await;
+    world.runtime.set_broken(false);
+    world.tell(EventKind::Modified, &in_state("Suspended")).await;
+    world.status_when("a", |status| status.sandbox_state == "Suspended").await;
+    assert!(world.runtime.is_suspended(&id("a", 1)));
+}
+
+#[tokio::test]
 async fn a_pod_that_left_the_registry_is_stopped() {
     let world = World::with_pods(&[pod("a", &["sleep"])]).await;
     world.status_when("a", |status| status.phase == "Running").await;

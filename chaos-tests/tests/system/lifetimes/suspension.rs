@@ -89,6 +89,7 @@ fn containers_are_suspended_woken_adopted_and_ended() {
             Box::pin(a_suspended_pod_keeps_its_memory_and_frees_its_cpu(&cluster, &client)),
             Box::pin(a_busy_pod_is_not_idle(&cluster, &client)),
             Box::pin(lost_files_and_memory_are_reported(&cluster, &client)),
+            Box::pin(a_process_is_frozen_like_a_container(&cluster, &client)),
         );
         Box::pin(a_new_agent_takes_over_frozen_pods(&mut cluster, &web, &paused)).await;
     };
@@ -128,6 +129,16 @@ async fn any_use_wakes_an_idle_pod(cluster: &Cluster, client: &Client) -> Sandbo
     assert!(web.resume().await.unwrap());
     assert!(!events(client, "web").await.contains(&"Unhealthy".to_owned()));
     web
+}
+
+async fn a_process_is_frozen_like_a_container(cluster: &Cluster, client: &Client) {
+    let idle = v1::IdlePolicy { after_seconds: 1, cpu: String::new() };
+    let process = ready(client, super::sleeper("process", |spec| spec.idle = Some(idle))).await;
+    wait_until_idle(cluster, "process").await;
+    assert_eq!(output(&process, "echo awake").await, "awake\n");
+    process.suspend().await.unwrap();
+    assert!(is_frozen(&process.pod().await.unwrap()));
+    process.remove(None).await.expect("a frozen process gets its signal");
 }
 
 async fn a_busy_pod_is_not_idle(cluster: &Cluster, client: &Client) {

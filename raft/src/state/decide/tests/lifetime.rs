@@ -37,6 +37,28 @@ fn a_suspended_pod_frees_its_cpu_and_is_resumed_only_where_there_is_room() {
 }
 
 #[test]
+fn only_a_pod_that_is_suspended_on_request_frees_cpu_in_quotas() {
+    let mut cluster = Cluster::new();
+    let hard = [("requests.cpu".to_owned(), "4".to_owned())].into();
+    let spec = Some(v1::ResourceQuotaSpec { hard });
+    let quota = v1::ResourceQuota { metadata: meta("default", "q"), spec, ..Default::default() };
+    cluster.must(admin(), create(quota.into_object()));
+    let first = bind_large_pod(&mut cluster, "a");
+    let second = edited(&first, |pod| {
+        pod.metadata = meta("default", "b");
+        pod.spec.as_mut().unwrap().node_name.clear();
+    });
+    let is_over_quota = |outcome| matches!(rejection(outcome), Rejection::QuotaExceeded { .. });
+
+    cluster.must(agent(), report(&first, "Running", "Suspended", "Idle"));
+    assert!(is_over_quota(cluster.act(admin(), create(second.clone()))));
+    cluster.must(admin(), set_run_state(&first, "Suspended"));
+    cluster.must(agent(), report(&first, "Running", "Suspended", "Suspended"));
+    cluster.must(admin(), create(second));
+    assert!(is_over_quota(cluster.act(admin(), set_run_state(&first, "Running"))));
+}
+
+#[test]
 fn a_pod_names_its_infrastructure_failure_from_apply_version_9_on() {
     for (version, expected) in [(8, ""), (9, "NodeLost")] {
         let version = crate::state::ApplyVersion::from_number(version);
