@@ -1,4 +1,5 @@
 //! WebAssembly modules on a whole cluster: from each source, with their limits, their traps and their bad input.
+#![allow(clippy::unwrap_used, reason = "its functions are parts of tests")]
 
 use std::fs;
 
@@ -70,6 +71,14 @@ fn modules_have_arguments_volumes_and_limits_and_say_why_they_fail() {
         bossctl.succeed(&["apply", "-f", &manifests::example("wasm-pod.yaml")]).await;
         cluster.wait_for_phase("wasm", "Succeeded").await;
         assert_eq!(bossctl.succeed(&["logs", "wasm"]).await, "hello from wasm\n");
+
+        bossctl.succeed(&["create", "namespace", "trusted"]).await;
+        bossctl.succeed(&["label", "namespace", "trusted", "boss.dev/enforce=privileged"]).await;
+        let artifact = json!({"type": "WasmModule", "path": module("sleep.wat")});
+        let spec =
+            json!({"sandboxClass": "wasm", "artifact": artifact, "containers": [{"name": "main"}]});
+        apply(bossctl, "Pod", "trusted/of-node", spec).await;
+        bossctl.succeed(&["-n", "trusted", "wait", "--for=condition=Ready", "pod/of-node"]).await;
 
         let tool = module("tool.wat");
         let args = [

@@ -2,8 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
-use boss_node::config::Wasm;
-use boss_sandbox::{Spec, Workload, container::Mount};
+use boss_node::{config::Wasm, runtime::Runtime};
+use boss_sandbox::{Spec, Workload, container::Mount, files::ExitKind};
 
 use super::super::*;
 use crate::support::sandboxes::BOSS_NODE;
@@ -36,6 +36,16 @@ fn spec(uid: &str, program: &str, args: &[&str]) -> Spec {
         ..Mount::default()
     });
     spec
+}
+
+#[tokio::test]
+async fn a_stop_signal_right_after_the_start_is_not_lost() {
+    let Some(node) = fixture(module_path!()).await else { return };
+    let spec = node.spec("early", "sleep", &[]);
+    node.run(&spec).await;
+    node.stop(&spec.id, GRACE).await.unwrap();
+    let how = node.wait(&spec.id).await.unwrap().how;
+    assert_eq!(how, ExitKind::Signal { number: 15, out_of_memory: false });
 }
 
 suite!("wasm"; groups: [lifecycle, ownership]);
