@@ -2,7 +2,11 @@
 
 use std::{net::SocketAddr, time::Duration};
 
-use boss_base::tasks::{OnExit, Tasks};
+use boss_base::{
+    pki::{CertificateAuthority, Subject},
+    tasks::{OnExit, Tasks},
+    tls::{self, Expected, Identity, Pem},
+};
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
     cluster::{Apart, Cluster, Spec, Where},
@@ -31,6 +35,13 @@ const SERVICE: &str = "apiVersion: v1
 kind: Service
 metadata: {name: site}
 spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
+";
+/// Beside the listener for HTTP.
+const SETTINGS: &str = "wait_seconds = 20
+https = '0.0.0.0:443'
+tls_secret = 'default/tls'
+[ingress]
+http = '0.0.0.0:80'
 ";
 const INGRESS: &str = "apiVersion: networking.k8s.io/v1
 kind: Ingress
@@ -97,7 +108,7 @@ impl World {
         let spec = Spec { place: Where::Apart(Apart::default()), ..Spec::default() };
         let mut cluster = Cluster::prepare(spec);
         shell_image::lay_down(cluster.layout()).expect("this machine has a shell");
-        let proxy = cluster.enable_proxy("wait_seconds = 20\n[ingress]\nhttp = '0.0.0.0:80'\n")[0];
+        let proxy = cluster.enable_proxy(SETTINGS)[0];
         cluster.move_apart(spec.place).await;
         let cluster = cluster.bring_up().await;
         let web = pod("web", include_str!("ingress/pod.sh"));
@@ -195,16 +206,36 @@ impl World {
             get("8083-web", "/cgi-bin/count").method("POST").header(TOKEN_HEADER, &self.admin);
         assert_eq!(read(self.send(post, vec![1; 8_000_000]).await).await, "8000000\n");
 
-        let stream = TokioIo::new(TcpStream::connect(self.proxy).await.expect("it listens"));
+        let stream = Box::pin(self.connect_with_tls()).await;
         let handshake = Box::pin(conn::http2::handshake(TokioExecutor::new(), stream));
         let (mut sender, connection) = handshake.await.expect("it is open");
         Tasks::new().spawn("client", OnExit::Log, async { drop(connection.await) });
-        let request = Request::get(format!("http://{}/cgi-bin/zeros", self.proxy))
+        let request = Request::get("https://boss.localhost/cgi-bin/zeros")
             .header(TARGET_HEADER, "8083-web.default")
             .header(TOKEN_HEADER, &self.admin);
         let request = request.body(Full::new(Bytes::new())).expect("it is valid");
         let response = sender.send_request(request).await.expect("there is a response");
         assert_eq!(read(response).await.len(), 8_000_000);
+    }
+
+    async fn connect_with_tls(
+        &self,
+    ) -> impl hyper::rt::Read + hyper::rt::Write + Send + Unpin + use<> {
+        let authority = CertificateAuthority::generate("proxy").expect("it works");
+        let dns_names = vec!["boss.localhost".into()];
+        let subject =
+            Subject { dns_names, server_auth: true, lifetime: HOUR, ..Subject::default() };
+        let issued = authority.issue(&subject).expect("it works");
+        let secret = serde_json::json!({
+            "apiVersion": "v1", "kind": "Secret", "metadata": {"name": "tls"}, "type": "kubernetes.io/tls",
+            "stringData": {"tls.crt": issued.cert_pem, "tls.key": issued.key_pem},
+        });
+        Bossctl::of(&self.cluster).run_with_input(&["apply", "-f", "-"], &secret.to_string()).await;
+        let identity = Identity::from_pem(Pem { own: None, ca: authority.cert_pem().into() });
+        let name = Expected::name("boss.localhost").expect("it is a name");
+        let address = format!("https://{}:443", self.proxy.ip()).parse().expect("it is a URL");
+        let connector = tls::connector(identity.expect("it is PEM"), name);
+        Box::pin(connector.connect(&address)).await.expect("its certificate is trusted")
     }
 
     async fn a_public_port_needs_no_token(&self) {

@@ -7,6 +7,7 @@ use boss_chaos_tests::{
     cluster::{Cluster, Spec},
     echo_server::EchoServer,
     manifests::{role_for, shell_pod},
+    wait,
 };
 use boss_client::{Client, Error, PortInput, PortOutput};
 use boss_proto::{limits::POD_CONNECTIONS_PER_CALLER_MAX, v1};
@@ -80,6 +81,12 @@ async fn every_server_carries_connections_that_stalled_ones_do_not_hold_up() {
         for connection in open(&client, &echo, 2).await {
             assert_echo(connection, data.clone()).await;
         }
+        let is_direct = async || {
+            let log = cluster.log_of(&format!("server-{id}"));
+            let words = ["node connected", "direct tunnel open"];
+            wait::holds(words.iter().any(|it| log.contains(it)), "it is relayed")
+        };
+        cluster.wait("the node has dialled this server", is_direct).await;
     }
 }
 

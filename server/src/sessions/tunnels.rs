@@ -198,6 +198,7 @@ impl Sessions {
                     }
                 };
                 if let Some((direct, traffic)) = direct {
+                    tracing::info!(%node, "direct tunnel open");
                     offer(&direct);
                     return traffic.await;
                 }
