@@ -1,22 +1,44 @@
 //! The provider `docker`, on a daemon of the test's own: Docker's, and podman's.
 
 use std::{
+    fs,
     os::unix::net::UnixStream,
     path::Path,
     process::{Child, Command},
+    thread,
+    time::Duration,
 };
 
 use boss_node::config::Docker;
+use boss_sandbox::proc_stat;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{super::*, oci::can_run};
 
-struct Daemon(Child);
+struct Daemon {
+    process: Child,
+    dir: String,
+}
 
 impl Drop for Daemon {
+    /// Also waits a while for its helpers, which would create its directory again.
+    #[expect(
+        clippy::disallowed_methods,
+        reason = "a drop cannot await, and they are not our children"
+    )]
     fn drop(&mut self) {
-        let _ = kill_process(Pid::from_child(&self.0), Signal::TERM);
-        let _ = self.0.wait();
+        let _ = kill_process(Pid::from_child(&self.process), Signal::TERM);
+        let _ = self.process.wait();
+        let is_helper = |pid: u32| {
+            fs::read_to_string(format!("/proc/{pid}/cmdline"))
+                .is_ok_and(|it| it.contains(&self.dir))
+        };
+        for _ in 0..50 {
+            if !proc_stat::all_pids().unwrap_or_default().into_iter().any(is_helper) {
+                return;
+            }
+            thread::sleep(Duration::from_millis(100));
+        }
     }
 }
 
@@ -25,7 +47,10 @@ async fn open(kind: &str, program: &str, test: &'static str) -> Option<Fixture> 
     let mut setup = Setup::new();
     let dir = setup.root.join("d");
     let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../.ci/container-daemon");
-    setup.hold(|_| Daemon(Command::new(script).arg(kind).arg(&dir).spawn().unwrap()));
+    setup.hold(|_| Daemon {
+        process: Command::new(script).arg(kind).arg(&dir).spawn().unwrap(),
+        dir: dir.display().to_string(),
+    });
     let socket = dir.join("socket");
     until("the daemon listens", || UnixStream::connect(&socket).is_ok()).await;
     setup.options.providers.docker = Some(Docker { socket });
@@ -39,6 +64,7 @@ async fn fixture(test: &'static str) -> Option<Fixture> {
 slow_suite!("docker"; short: [
     lifecycle::a_sandbox_goes_from_nothing_to_nothing,
     exec::a_command_gets_all_its_input_and_its_outputs_stay_apart,
+    files::a_file_goes_in_and_out_unchanged,
     limits::a_program_beyond_its_memory_limit_is_killed_and_the_exit_says_so,
     survival::no_process_is_left_after_the_monitor_is_killed,
 ]; groups: [

@@ -62,6 +62,7 @@ mod runc {
     slow_suite!("runc"; short: [
         lifecycle::a_healthy_provider_says_what_it_can,
         exits::death_by_a_signal_is_reported_with_its_number,
+        files::a_file_goes_in_and_out_unchanged,
         limits::a_program_beyond_its_memory_limit_is_killed_and_the_exit_says_so,
         survival::no_process_is_left_after_the_monitor_is_killed,
     ]; groups: [
