@@ -156,6 +156,7 @@ fn a_microvm_has_the_network_volumes_and_life_of_a_container() {
         cluster.wait_for_node(0).await;
         wait_for_text(&cluster, &["exec", "web", "--", "cat", "/scratch/file"], "to-host").await;
         assert_eq!(qemu_of(&cluster, "microvm").await, Some(qemu), "it was adopted");
+        wait_for_provider(&cluster, "microvm", |it| it.healthy).await;
         bossctl.succeed(&["stop", "microvm"]).await;
         bossctl.succeed(&["start", "microvm"]).await;
         assert_eq!(sh(&bossctl, "microvm", "cat /file").await, "kept");

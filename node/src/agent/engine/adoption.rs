@@ -32,7 +32,9 @@ impl Engine {
         for runtime in &runtimes {
             // In order of attempts: a later one takes over, and the end of the one before becomes the last end.
             for id in runtime.list(None)? {
-                if !self.unsupported.contains_key(&id.pod_uid()) {
+                // First trials run in the background meanwhile.
+                let is_trial = id == runtime::monitored::owner::trial_id(runtime.name());
+                if !is_trial && !self.unsupported.contains_key(&id.pod_uid()) {
                     seen.insert(id.pod_uid());
                     self.adopt_one(runtime, id).await?;
                 }

@@ -40,6 +40,12 @@ pub fn is_known_to_old_agents(provider: &str) -> bool {
     [process::NAME, container::NAME].contains(&provider)
 }
 
+/// The sandbox in which a provider is tried. It belongs to no pod, and each trial removes that of the one before.
+#[must_use]
+pub fn trial_id(provider: &str) -> SandboxId {
+    SandboxId { uid: format!("probe-{provider}"), attempt: 1 }
+}
+
 /// The sandboxes below `root`, or those of one pod, ordered by id.
 pub fn list(root: &Path, pod: Option<&Uid>) -> io::Result<Vec<Owned>> {
     let pods = match pod {

@@ -36,7 +36,7 @@ impl Monitored {
 
     /// Runs the provider's trial sandbox, which also measures the start latency, and removes it.
     async fn trial(&self, mode: Option<NetworkMode>) -> Result<(), Error> {
-        let id = SandboxId { uid: format!("probe-{}", self.name()), attempt: 1 };
+        let id = owner::trial_id(self.name());
         self.remove_now(&id).await?;
         let result = self.run_trial(&id, mode).await;
         self.remove_now(&id).await?;
