@@ -532,7 +532,7 @@ mod tests {
             let Door::Right { part, .. } = door else { continue };
             assert!(
                 part.is_empty()
-                    || ["nodes", "pods"]
+                    || ["nodes", "pods", "sandboxpools"]
                         .iter()
                         .any(|kind| admission::parts::is_asked_for(kind, part)),
                 "{method}: {part}"
