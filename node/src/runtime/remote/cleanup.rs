@@ -2,7 +2,7 @@
 
 use std::{io, time::Duration};
 
-use boss_client::{Client, DeleteOptions, Error as Api, sandbox};
+use boss_client::{Client, Deadlines, DeleteOptions, Error as Api, sandbox};
 use boss_proto::{intent::RunState, key::Key, kind::Kind, object::Resource};
 
 use super::{
@@ -10,8 +10,10 @@ use super::{
     state::{Notice, Record, State},
 };
 
-/// For one attempt; the engine tries again.
-const ATTEMPT_MAX: Duration = Duration::from_secs(3);
+/// For one call, so that a cluster that cannot be reached is given up soon; the engine tries again.
+const CALL_MAX: Duration = Duration::from_secs(4);
+/// For a whole attempt, in which the remote node writes the pod's files to its disk.
+const ATTEMPT_MAX: Duration = Duration::from_secs(30);
 /// For reading the Secret after a failed one.
 const REFRESH_MAX: Duration = Duration::from_secs(1);
 
@@ -60,9 +62,13 @@ async fn attempt(
     Err(problem)
 }
 
+fn connect(state: &State) -> io::Result<Client> {
+    Ok(state.connect()?.with_deadlines(Deadlines { overall: CALL_MAX, ..Deadlines::default() }))
+}
+
 async fn stop_pod(state: &State) -> Result<(), Error> {
     let Some(record) = state.record()? else { return Ok(()) };
-    let client = state.connect()?;
+    let client = connect(state)?;
     if !record.was_seen && Box::pin(take_name(state, &client, &record)).await? {
         return Ok(());
     }
@@ -100,7 +106,7 @@ async fn take_name(state: &State, client: &Client, record: &Record) -> Result<bo
 
 async fn delete_pod(state: &State) -> Result<(), Error> {
     let Some(record) = state.record()? else { return Ok(()) };
-    let client = state.connect()?;
+    let client = connect(state)?;
     record.sandbox(&client).delete(Some(0)).await?;
     if !record.has_secret {
         return Ok(());
