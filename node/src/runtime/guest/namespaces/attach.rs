@@ -80,11 +80,10 @@ async fn replay(
     output: &mpsc::Sender<Output>,
 ) -> Result<Outcome, Error> {
     let exit = monitor.exit().ok_or(Error::NotRunning)?;
-    let pieces = match fs::read(monitor.dir.join(files::FINAL_OUTPUT)) {
-        Ok(pieces) => pieces,
-        // It never ran, so there is only the reason to show.
-        Err(_) if matches!(exit.how, ExitKind::NotStarted { .. }) => Vec::new(),
-        Err(_) => return Err(Error::NotRunning),
+    let pieces = match exit.how {
+        // It never ran, although its follower may have, so there is only the reason to show.
+        ExitKind::NotStarted { .. } => Vec::new(),
+        _ => fs::read(monitor.dir.join(files::FINAL_OUTPUT)).map_err(|_| Error::NotRunning)?,
     };
     let mut decoder = Decoder::default();
     decoder.push(&pieces);
