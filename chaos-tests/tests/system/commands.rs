@@ -1,4 +1,5 @@
 //! Commands that outlive their client, and file operations, in containers of one cluster; and commands under faults.
+#![allow(clippy::unwrap_used, reason = "its functions are parts of tests")]
 
 mod files;
 
