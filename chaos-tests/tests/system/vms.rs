@@ -1,4 +1,5 @@
 //! The classes `microvm` and `vm` on a whole cluster, on QEMU.
+#![allow(clippy::unwrap_used, reason = "its functions are parts of tests")]
 
 use std::{collections::BTreeSet, fs, os::unix::fs::symlink, path::Path};
 
