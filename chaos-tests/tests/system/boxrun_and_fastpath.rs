@@ -58,12 +58,13 @@ async fn run(spec: Spec) {
     ];
     let python = Bossctl::of(&cluster).of_program(Clients::path("python"), variables);
     let (boxrun, fastpath) = (script("boxrun"), script("fastpath"));
-    let everything = [boxrun.as_str(), "everything"];
     prepare_pools(&cluster).await;
-    let same = [fastpath.as_str(), "everything"];
-    let (boxes, sandboxes) = tokio::join!(python.run(&everything), python.run(&same));
-    assert_eq!((boxes.code, sandboxes.code), (0, 0), "{}\n{}", boxes.stderr, sandboxes.stderr);
-    Box::pin(check_sandboxes(&cluster, sandboxes.stdout.trim())).await;
+    let ((boxes, _), (sandboxes, endpoint)) = tokio::join!(
+        run_parts(&python, &boxrun, &["boxes", "execs", "files", "terminal", "stops", "elsewhere"]),
+        run_parts(&python, &fastpath, &["creation", "pools", "updates", "api_port"]),
+    );
+    assert!(boxes.is_empty() && sandboxes.is_empty(), "{boxes}{sandboxes}");
+    Box::pin(check_sandboxes(&cluster, endpoint.trim())).await;
 
     let following = python.start(&[boxrun.as_str(), "follow"], None);
     let has_begun = async || wait::holds(following.stdout() == "before\n", following.stderr());
@@ -83,6 +84,19 @@ async fn run(spec: Spec) {
         wait::holds(left.is_empty(), left)
     };
     cluster.wait("none of their pods is left", none).await;
+}
+
+/// The errors of the parts that fail, and what all have printed.
+async fn run_parts(python: &Bossctl, script: &str, parts: &[&str]) -> (String, String) {
+    let (mut errors, mut printed) = (String::new(), String::new());
+    for part in parts {
+        let output = python.run(&[script, *part]).await;
+        if output.code != 0 {
+            errors += &format!("{part} has failed: {}\n", output.stderr);
+        }
+        printed += &output.stdout;
+    }
+    (errors, printed)
 }
 
 async fn prepare_pools(cluster: &Cluster) {

@@ -146,7 +146,7 @@ async fn a_pod_of_a_lost_node_stays_failed_or_is_recreated_and_a_leased_one_ends
     bossctl.succeed(&["cordon", cluster.node_name(0)]).await;
     cluster.kill_node(0);
 
-    let line = "run --class process --name leased --lease=3s sleep 600";
+    let line = "run --class process --name leased --lease=10s sleep 600";
     let run = bossctl.start(&line.split(' ').collect::<Vec<_>>(), None);
     let leased = look::process_of(&cluster.wait_for_phase("leased", "Running").await).unwrap();
     assert_failure(staying.wait_result().await, InfrastructureFailure::NodeLost);

@@ -8,10 +8,11 @@ from pathlib import Path
 
 import httpx
 import websocket
-from boxrun_sdk import BoxRunClient, BoxRunError
+from boxrun_sdk import BoxHandle, BoxRunClient, BoxRunError
 
 IMAGE = "localhost/shell:latest"
 URL = os.environ["SERVE_URL"]
+http = httpx.Client(base_url=URL, timeout=60)
 EXEC_KEYS = "box_id cmd created_at env error_message exit_code finished_at id status timeout_ms workdir"
 
 
@@ -37,6 +38,10 @@ async def read(events):
     return *text, json.loads(events[-1].data)
 
 
+async def the_box(client):
+    return BoxHandle(client, await client.get_box("My_Box.1"))
+
+
 async def boxes(client):
     box = await client.create(IMAGE, name="My_Box.1", env={"A": "$(HOME) $$"}, workdir="/work")
     info = box.info
@@ -58,10 +63,10 @@ async def boxes(client):
     await refused("BOX_ALREADY_RUNNING", box.remove())
     await other.remove(force=True)
     await refused("BOX_NOT_FOUND", other.refresh())
-    return box
 
 
-async def execs(client, box, http):
+async def execs(client):
+    box = await the_box(client)
     script = 'echo "$A $B $PWD $(id -u)"; printf "\\342\\202" >&2; sleep 0.2; printf "\\254\\377" >&2; exit 3'
     said = await read(box.exec_stream(sh(script), env={"B": "b"}))
     assert said == ("$(HOME) $$ b /work 0\n", "€\ufffd", {"exit_code": 3}), said
@@ -83,10 +88,10 @@ async def execs(client, box, http):
     listed = http.get(f"/v1/boxes/{box.id}/execs").json()
     assert (listed[-1]["id"], listed[-1]["status"]) == (running.id, "canceled"), listed
     assert all(sorted(it) == EXEC_KEYS.split() for it in listed), listed
-    return late
 
 
-async def files(box, http):
+async def files(client):
+    box = await the_box(client)
     contents = os.urandom(5 << 20)
     Path("sent").write_bytes(contents)
     await box.upload("sent", "/tmp/new/file")
@@ -100,7 +105,9 @@ async def files(box, http):
     assert "boxrun" not in (await read(box.exec_stream(["ls", "-a", "/"])))[0]
 
 
-async def terminal(box):
+async def terminal(client):
+    box = await the_box(client)
+
     def attach(name):
         return websocket.create_connection(
             f"ws{URL[4:]}/v1/boxes/{name}/attach?shell=/bin/sh&rows=30", suppress_origin=True, timeout=60
@@ -130,7 +137,9 @@ async def terminal(box):
     assert gone.status == "succeeded", gone
 
 
-async def stops(client, box, earlier):
+async def stops(client):
+    box = await the_box(client)
+    earlier = next(it["id"] for it in http.get(f"/v1/boxes/{box.id}/execs").json() if it["timeout_ms"] == 1000)
     running = await client.start_exec(box.id, ["sleep", "600"])
     stopped = await box.stop()
     assert stopped.status == "stopped" and stopped.stopped_at, stopped
@@ -141,21 +150,14 @@ async def stops(client, box, earlier):
     assert await client.gc() == 0
     assert (await box.start()).stopped_at is None
     assert (await read(box.exec_stream(["cat", "late"])))[0] == "late"
-    assert (await read(client.exec_stream(box.id, earlier.id)))[0] == "before\n"
+    assert (await read(client.exec_stream(box.id, earlier)))[0] == "before\n"
     await box.stop()
     assert await client.gc(older_than=0) == 1
     await (await client.create(IMAGE, name="My_Box.1")).remove(force=True)
 
 
-async def everything():
-    """Over TCP, then a run over the Unix socket and one over a server's API port."""
-    http = httpx.Client(base_url=URL, timeout=60)
-    async with BoxRunClient(URL) as client:
-        box = await boxes(client)
-        earlier = await execs(client, box, http)
-        await files(box, http)
-        await terminal(box)
-        await stops(client, box, earlier)
+async def elsewhere(_):
+    """Calls that the SDK lacks, then a run over the Unix socket and one over a server's API port."""
     assert http.get("/v1/info").json()["max_cpu"] > 0
     assert http.post("/v1/boxes/a:pause").status_code == 400
     unknown = http.post("/v1/boxes", json={"image": IMAGE, "gpu": 1})
@@ -171,25 +173,27 @@ async def everything():
         await refused("UNAUTHENTICATED", client.list_boxes())
 
 
-async def follow():
+async def follow(client):
     """Follows an exec that ends once /end exists in its box."""
+    box = await client.create(IMAGE, name="survivor")
+    script = "echo before; until [ -e /end ]; do sleep 0.1; done; echo after"
+    async for event in box.exec_stream(sh(script)):
+        print(event.data.strip(), flush=True)
+
+
+async def end(client):
+    assert (await client.start_exec("survivor", sh(": > /end"))).status != "failed"
+
+
+async def replay(client):
+    first = http.get("/v1/boxes/survivor/execs").json()[0]
+    assert await read(client.exec_stream("survivor", first["id"])) == ("before\nafter\n", "", {"exit_code": 0})
+    await client.remove_box("survivor", force=True)
+
+
+async def main(part):
     async with BoxRunClient(URL) as client:
-        box = await client.create(IMAGE, name="survivor")
-        script = "echo before; until [ -e /end ]; do sleep 0.1; done; echo after"
-        async for event in box.exec_stream(sh(script)):
-            print(event.data.strip(), flush=True)
+        await part(client)
 
 
-async def end():
-    async with BoxRunClient(URL) as client:
-        assert (await client.start_exec("survivor", sh(": > /end"))).status != "failed"
-
-
-async def replay():
-    async with BoxRunClient(URL) as client:
-        first = httpx.get(f"{URL}/v1/boxes/survivor/execs", timeout=60).json()[0]
-        assert await read(client.exec_stream("survivor", first["id"])) == ("before\nafter\n", "", {"exit_code": 0})
-        await client.remove_box("survivor", force=True)
-
-
-asyncio.run({"everything": everything, "follow": follow, "end": end, "replay": replay}[sys.argv[1]]())
+asyncio.run(main(globals()[sys.argv[1]]))

@@ -147,13 +147,6 @@ def api_port():
     refused("UNAUTHENTICATED", listing, channel=channel)
 
 
-def everything():
-    creation()
-    pools()
-    updates()
-    api_port()
-
-
 def afterwards():
     assert get(sandbox_name="web").phase == "Running"
     create(name="later", image=IMAGE, command=SLEEP)
@@ -161,4 +154,4 @@ def afterwards():
         assert delete(sandbox_name=sandbox.sandbox_name).success
 
 
-{"everything": everything, "afterwards": afterwards}[sys.argv[1]]()
+globals()[sys.argv[1]]()
