@@ -245,6 +245,7 @@ async fn bossctl_does_the_same(cluster: &Cluster) {
     let output = bossctl.run_with_input(&script, "piped").await;
     assert_eq!((output.code, &*output.stdout, &*output.stderr), (5, "piped", "e\n"));
     assert_eq!(bossctl.run(&words("command run --time-limit 50ms box sleep 9")).await.code, 124);
+    assert_eq!(bossctl.run(&words("command run --time-limit 0 box true")).await.code, 2);
     assert_eq!(bossctl.run(&words("command run -d box nowhere")).await.code, 127);
     assert_eq!(bossctl.succeed(&words("command run -di --id later box cat")).await, "later\n");
     assert!(bossctl.succeed(&words("command ls box later")).await.contains("Running"));
@@ -255,7 +256,10 @@ async fn bossctl_does_the_same(cluster: &Cluster) {
     assert_eq!(bossctl.succeed(&words("command follow --offset 1 box later")).await, "bc");
 
     assert_eq!(bossctl.run_with_input(&words("file write -m 600 box:/a/b"), "text").await.code, 0);
-    bossctl.succeed(&words("file mv box:/a/b /a/c/d")).await;
+    bossctl.succeed(&words("file mv box:/a/b /a/c/b")).await;
+    assert_eq!(bossctl.run(&words("file mv box:/a/c/b other:/a/c/d")).await.code, 2);
+    assert_eq!(bossctl.run(&words("file mv box:/a/c/b box:")).await.code, 2);
+    bossctl.succeed(&words("file mv box:/a/c/b box:/a/c/d")).await;
     assert!(bossctl.succeed(&words("file ls --depth 2 box:/a")).await.contains("0600"));
     assert_eq!(bossctl.succeed(&words("file read box:/a/c/d")).await, "text");
     bossctl.succeed(&words("file rm -r box:/a")).await;

@@ -79,7 +79,7 @@ pub struct RunCommand {
     #[arg(short, long)]
     pub tty: bool,
     /// Kill the command's process group after this time
-    #[arg(long = "time-limit", value_name = "TIME", value_parser = humantime::parse_duration)]
+    #[arg(long = "time-limit", value_name = "TIME", value_parser = time_limit)]
     pub time_limit: Option<Duration>,
     /// Set an environment variable; without a value, take it from your environment
     #[arg(short, long, value_name = "NAME[=VALUE]")]
@@ -145,4 +145,13 @@ impl Commands {
 fn label(text: &str) -> Result<(String, String), String> {
     let (key, value) = text.split_once('=').ok_or("write KEY=VALUE")?;
     Ok((key.to_owned(), value.to_owned()))
+}
+
+/// Refuses 0, which other tools read as no limit.
+fn time_limit(text: &str) -> Result<Duration, String> {
+    let limit = humantime::parse_duration(text).map_err(|error| error.to_string())?;
+    if limit.is_zero() {
+        return Err("it must be longer than 0s; omit the option for no limit".to_owned());
+    }
+    Ok(limit)
 }

@@ -38,7 +38,8 @@ pub enum File {
     Mv {
         #[command(flatten)]
         at: PodPath,
-        /// Its new path
+        /// Its new path, as PATH or POD:PATH
+        #[arg(value_parser = destination)]
         destination: String,
     },
     /// Remove a file or directory
@@ -109,6 +110,10 @@ fn in_pod(text: &str) -> Result<(String, String), String> {
         Location::Pod { pod, path } => Ok((pod, path)),
         Location::Here(_) | Location::Stream => Err("write POD:PATH".to_owned()),
     }
+}
+
+fn destination(text: &str) -> Result<String, String> {
+    text.parse::<Location>().map(|_| text.to_owned())
 }
 
 fn octal(text: &str) -> Result<u32, String> {

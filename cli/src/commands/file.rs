@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::target;
 use crate::{
-    args::{Answer, file::File},
+    args::{Answer, cp::Location, file::File},
     failure::{Exit, Failure},
     output::{self, clean},
     session::Session,
@@ -25,6 +25,14 @@ pub(super) async fn run(args: &File, session: &Session) -> Result<Exit, Failure>
     let (pod, path) = &at.location;
     let sandbox = session.sandbox(&target::pod(pod)?).container(&at.container);
     let files = sandbox.files().user(at.user.clone().unwrap_or_default());
+    if let File::Mv { destination, .. } = args
+        && let Ok(Location::Pod { pod: other, .. }) = destination.parse::<Location>()
+        && other != *pod
+    {
+        let what = format!("cannot move {} to {}", clean(path), clean(destination));
+        return Err(Failure::bad_input(what, "the destination names another pod")
+            .or_next("use bossctl cp, or write ./NAME for a file name with a colon"));
+    }
     let done = Box::pin(perform(args, files, path)).await;
     done.map(|()| Exit::Ok)
         .map_err(|error| Failure::from_sandbox(sandbox.key().to_string(), &error))
@@ -47,7 +55,13 @@ async fn perform(args: &File, files: Files, path: &str) -> Result<(), Error> {
         File::Mkdir(new) => {
             files.owner(new.owner.clone().unwrap_or_default()).make_dir(path, new.mode).await?;
         }
-        File::Mv { destination, .. } => drop(files.rename(path, destination).await?),
+        File::Mv { destination, .. } => {
+            let to = match destination.parse::<Location>() {
+                Ok(Location::Pod { path, .. }) => path,
+                _ => destination.clone(),
+            };
+            files.rename(path, &to).await?;
+        }
         File::Rm { recursive, .. } => files.remove(path, *recursive).await?,
         File::Watch { recursive, .. } => {
             let mut watch = files.watch(path, *recursive).await?;
