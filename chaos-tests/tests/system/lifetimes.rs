@@ -119,6 +119,22 @@ async fn pods_expire_as_they_say_across_a_new_leader_and_a_new_agent() {
     let line = "run --class process --expires 2s --on-expiry stop sleep 600";
     let output = bossctl.run(&line.split(' ').collect::<Vec<_>>()).await;
     assert!(output.code == 125 && output.stderr.contains("Expired: "), "{output:?}");
+    Box::pin(interrupted_commands_name_the_expiry(&cluster, &client)).await;
+}
+
+async fn interrupted_commands_name_the_expiry(cluster: &Cluster, client: &Client) {
+    let bossctl = Bossctl::of(cluster);
+    let sandbox = ready(client, sleeper("cut", |_| ())).await;
+    bossctl.succeed(&["command", "run", "-d", "--id", "long", "cut", "sleep", "600"]).await;
+    let script = "echo begun; exec sleep 600";
+    let exec = bossctl.start(&["exec", "cut", "--", "/bin/sh", "-c", script], None);
+    let has_begun = async || wait::holds(exec.stdout().contains("begun"), exec.stderr());
+    cluster.wait("the command runs", has_begun).await;
+    sandbox.set_expiry(expiry(1, "Stop")).await.expect("the administrator may");
+    let output = exec.end().await;
+    assert!(output.stderr.contains("Expired: "), "{output:?}");
+    let output = bossctl.run(&["command", "wait", "cut", "long"]).await;
+    assert!(output.code == 125 && output.stderr.contains("Expired: "), "{output:?}");
 }
 
 async fn only_who_may_delete_a_pod_shortens_its_life(cluster: &Cluster, sandbox: &Sandbox) {

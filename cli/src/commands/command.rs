@@ -11,7 +11,7 @@ use tokio::sync::mpsc;
 
 use super::{
     keyboard::{self, DetachKeys, Keyboard, Options},
-    kill,
+    kill, lifetime,
     signals::{self, Signals},
     target, variables,
 };
@@ -48,12 +48,13 @@ pub(super) async fn run(args: Commands, session: &Session) -> Result<Exit, Failu
                 number = signals.termination() => return Ok(signals::exit(number)),
             };
             let keys = args.stdin.then_some(args.detach_keys);
-            let pod = &args.command.place.pod;
-            Box::pin(follow(stream.map_err(&failed)?, pod, keys, signals)).await.map_err(failed)
+            let pod = sandbox(&args.command.place, session)?;
+            Box::pin(follow(stream.map_err(&failed)?, &pod, keys, signals)).await.map_err(failed)
         }
         Commands::Wait(command) => {
             let (handle, failed) = find("wait for", &command, session)?;
-            Ok(exit(&handle.wait().await.map_err(failed)?))
+            let record = handle.wait().await.map_err(failed)?;
+            Ok(explained_exit(&record, &sandbox(&command.place, session)?).await)
         }
         Commands::Input { command, close } => {
             let (handle, failed) = find("send input to", &command, session)?;
@@ -115,13 +116,13 @@ async fn start(args: RunCommand, session: &Session) -> Result<Exit, Failure> {
         number = signals.termination() => return Ok(signals::exit(number)),
     };
     let keys = args.stdin.then_some(args.detach_keys);
-    Box::pin(follow(stream, &args.place.pod, keys, signals)).await.map_err(failed)
+    Box::pin(follow(stream, &sandbox, keys, signals)).await.map_err(failed)
 }
 
 /// With `detach_keys`, standard input is forwarded.
 async fn follow(
     mut stream: CommandStream,
-    pod: &str,
+    sandbox: &Sandbox,
     detach_keys: Option<DetachKeys>,
     mut signals: Signals,
 ) -> Result<Exit, Error> {
@@ -145,8 +146,9 @@ async fn follow(
     };
     drop(keyboard);
     Ok(match ended {
-        Ok(record) => exit(&record),
+        Ok(record) => explained_exit(&record, sandbox).await,
         Err(left) => {
+            let pod = &sandbox.key().name;
             terminal::note(&format!("\nit runs on: bossctl command follow {pod} {}", handle.id()));
             left
         }
@@ -171,6 +173,15 @@ async fn print_output(stream: &mut CommandStream) -> Result<Option<Box<v1::Comma
             CommandEvent::Finished(record) => return Ok(Some(record)),
         }
     }
+}
+
+/// As [`exit`], and says what has stopped the container of an interrupted command.
+async fn explained_exit(record: &v1::Command, sandbox: &Sandbox) -> Exit {
+    let code = exit(record);
+    if record.state() == State::Interrupted {
+        Box::pin(lifetime::explain_interruption(sandbox)).await;
+    }
+    code
 }
 
 /// Says why, unless the command has ended by itself.

@@ -12,6 +12,7 @@ use boss_client::{
 use super::{
     interruption::{Interruption, OnDisconnect},
     keyboard::{self, DetachKeys, Keyboard, Options},
+    lifetime,
     signals::{self, Signals},
     target, variables,
 };
@@ -24,6 +25,10 @@ use crate::{
 
 /// The signal for a program whose output nobody reads.
 const PIPE: u32 = 13;
+/// The exit code of a program whose container stops: SIGHUP.
+const HUNG_UP: u8 = 129;
+/// The same if it ignores that signal: SIGKILL.
+const KILLED: u8 = 137;
 /// For the node to let a program go on alone, or to hang up on it.
 const RELEASE_MAX: Duration = Duration::from_secs(5);
 
@@ -162,6 +167,9 @@ impl Running {
             }
         };
         drop(keyboard);
+        if matches!(&outcome, Outcome::Ended(end) if matches!(end.code(), Some(HUNG_UP | KILLED))) {
+            Box::pin(lifetime::explain_interruption(&self.sandbox)).await;
+        }
         Ok(self.exit(&outcome, seen.is_some()))
     }
 

@@ -126,3 +126,13 @@ pub(super) async fn explain_exit(sandbox: &Sandbox, exit: Exit) -> Exit {
     terminal::note(&output::clean(&format!("{} did not exit by itself: {failure}", sandbox.key())));
     if failure.reason == InfrastructureFailure::Expired { Exit::Program(NOT_RUN) } else { exit }
 }
+
+/// Names the infrastructure failure or the deletion that has interrupted a command in the pod, if there is one.
+pub(super) async fn explain_interruption(sandbox: &Sandbox) {
+    let why = match tokio::time::timeout(STATUS_MAX, Box::pin(sandbox.failure())).await {
+        Ok(Ok(Some(failure))) => failure.to_string(),
+        Ok(Err(Error::NotFound(_))) => "it has been deleted".to_owned(),
+        _ => return,
+    };
+    terminal::note(&output::clean(&format!("{} has ended: {why}", sandbox.key())));
+}
