@@ -85,6 +85,14 @@ async fn a_pool_is_created_claimed_from_changed_and_deleted() {
         })
         .await;
     assert_eq!(ok(&format!("exec {name} -- cat /f")).await, "claim exec\n");
+
+    ok("create pool brief --image localhost/shell:latest -- true").await;
+    cluster
+        .wait("the pool says why it stays empty", async || {
+            let described = ok("describe pool brief").await;
+            wait::holds(described.contains("ended before they were claimed"), described)
+        })
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

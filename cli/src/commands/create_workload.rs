@@ -97,6 +97,10 @@ fn object(args: &CreateWorkload, network: Option<NetworkMode>) -> Result<Object,
             CronJob { spec: Some(spec), ..CronJob::default() }.into_object()
         }
         CreateWorkload::Pool { program, settings, .. } => {
+            // The servers would run a template without an image as processes on the nodes.
+            if program.image.as_ref().is_some_and(|image| image.trim().is_empty()) {
+                return Err("--image is blank: is a shell variable unset?".to_owned());
+            }
             let mut pod = pod(program, None, network)?;
             pod.runtime_class_name = settings.provider.runtime.clone().unwrap_or_default();
             pod.isolation = settings.provider.isolation.clone().unwrap_or_default();
@@ -186,5 +190,11 @@ mod tests {
         assert!(parse("bossctl create deployment web").is_none(), "it would run nothing");
         assert!(Cli::try_parse_from(["bossctl", "create", "-f", "x.yaml"]).is_ok());
         assert!(Cli::try_parse_from(["bossctl", "create"]).is_err());
+    }
+
+    #[test]
+    fn a_pool_with_a_blank_image_is_refused() {
+        assert!(parse("bossctl create pool warm --image=debian -- sleep 1").is_some());
+        assert!(parse("bossctl create pool warm --image= -- sleep 1").is_none());
     }
 }

@@ -70,7 +70,7 @@ impl Workload for SandboxPools {
             desired,
             conditions: pool.status.clone().unwrap_or_default().conditions,
         };
-        set_conditions(seen, &mut status);
+        set_conditions(seen, &own, &mut status);
         if pool.status.as_ref() != Some(&status) {
             let changed = SandboxPool { status: Some(status), ..pool.clone() };
             plan.add(Action::Status(changed.into_object()));
@@ -144,11 +144,16 @@ fn warm_pod(pool: &Record, hash: &str) -> Pod {
     pod
 }
 
-fn set_conditions(seen: Seen<'_>, status: &mut SandboxPoolStatus) {
+fn set_conditions(seen: Seen<'_>, own: &[&Arc<Record>], status: &mut SandboxPoolStatus) {
     let generation = status.observed_generation;
     let (is, reason) =
         if status.ready >= status.desired { ("True", "Full") } else { ("False", "Filling") };
-    let ready = Said { r#type: "Ready", status: is, reason, message: "" };
+    let message = if status.ready < status.desired && own.iter().any(|pod| !is_active(pod)) {
+        "pods have ended before they were claimed: the template needs a command that keeps running; see bossctl ps -a"
+    } else {
+        ""
+    };
+    let ready = Said { r#type: "Ready", status: is, reason, message };
     conditions::set(&mut status.conditions, ready, generation, seen.now_ms);
     match seen.refused {
         Some(refused) => {
