@@ -406,7 +406,7 @@ impl Engine {
         pod.take_restart(&wanted);
         pod.learn_attempts(wanted.status.as_ref());
         if pod.is_running() {
-            let message = "stopping the sandbox: the pod is to stand still and keeps its files";
+            let message = "stopping the sandbox: the pod is being stopped, and keeps its files";
             self.emit(uid, Severity::Normal, "Stopping", message);
         }
         self.apply(uid, Event::HaltWanted);
