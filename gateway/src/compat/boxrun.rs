@@ -60,6 +60,10 @@ async fn route(api: &Api, request: Request<Body>) -> Answer {
             let found = Box::pin(boxes.find_running(name)).await;
             return attach::accept(api, &parts, &query, found.map(|pod| boxes.sandbox(pod)));
         }
+        ("POST", ["boxes", name, "files", "upload"]) => {
+            let found = Box::pin(boxes.find_running(name)).await.map(|pod| boxes.sandbox(pod));
+            Box::pin(files::upload(found, &parts, body, &digits(api))).await
+        }
         (_, ["boxes", name, rest @ ..]) => {
             return Box::pin(inside(&boxes, name, rest, &parts, body)).await;
         }
@@ -68,7 +72,7 @@ async fn route(api: &Api, request: Request<Body>) -> Answer {
     Ok(body::reply(StatusCode::OK, &value?))
 }
 
-/// Execs and files. The records of execs can be read while the box is stopped.
+/// Execs and downloads. The records of execs can be read while the box is stopped.
 async fn inside(boxes: &Boxes<'_>, name: &str, rest: &[&str], parts: &Parts, body: Body) -> Answer {
     let method = parts.method.as_str();
     let pod = match (method, rest) {
@@ -88,9 +92,6 @@ async fn inside(boxes: &Boxes<'_>, name: &str, rest: &[&str], parts: &Parts, bod
             Some(id) => Box::pin(execs.cancel(id)).await,
             None => Err(Problem::malformed("the path must end in :cancel")),
         },
-        ("POST", ["files", "upload"]) => {
-            Box::pin(files::upload(&execs.sandbox, parts, body, &digits)).await
-        }
         ("POST", ["files", "download"]) => {
             return Box::pin(files::download(&execs.sandbox, body::json(body).await?)).await;
         }

@@ -1,16 +1,20 @@
 //! Uploads and downloads of single files, streamed.
 
+use std::time::Duration;
+
 use axum::body::Body;
 use boss_client::{Sandbox, sandbox::Files};
 use futures_util::stream;
 use http::{Response, request::Parts};
-use multer::Field;
+use multer::{Field, Multipart};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::problem::Problem;
 use crate::compat::body;
 
+/// For the rest of an upload that is refused.
+const DISCARD_MAX: Duration = Duration::from_secs(30);
 const PATH_BYTES_MAX: usize = 4_096;
 
 #[derive(Deserialize)]
@@ -30,17 +34,35 @@ pub(super) async fn download(
     Ok(body::typed("application/octet-stream", Body::from_stream(contents)))
 }
 
-/// A file that comes before its destination waits in the box under a name with `digits`.
+/// `sandbox` is the box, or why it takes no file.
 pub(super) async fn upload(
-    sandbox: &Sandbox,
+    sandbox: Result<Sandbox, Problem>,
     request: &Parts,
     body: Body,
+    digits: &str,
+) -> Result<Value, Problem> {
+    let mut parts = body::multipart(request, body).map_err(Problem::malformed)?;
+    let uploaded = match sandbox {
+        Ok(sandbox) => Box::pin(receive(&sandbox, &mut parts, digits)).await,
+        Err(problem) => Err(problem),
+    };
+    if uploaded.is_err() {
+        // The SDK reads no answer before it has sent all, and would see only a connection that is reset.
+        let rest = async { while matches!(parts.next_field().await, Ok(Some(_))) {} };
+        let _ = tokio::time::timeout(DISCARD_MAX, rest).await;
+    }
+    uploaded
+}
+
+/// A file that comes before its destination waits in the box under a name with `digits`.
+async fn receive(
+    sandbox: &Sandbox,
+    parts: &mut Multipart<'static>,
     digits: &str,
 ) -> Result<Value, Problem> {
     let (files, waiting) = (sandbox.files(), format!("/.boxrun-upload-{digits}"));
     let mut written = None;
     let received = async {
-        let mut parts = body::multipart(request, body).map_err(Problem::malformed)?;
         let mut dest = None;
         while let Some(part) = parts.next_field().await.map_err(malformed)? {
             let name = part.name().unwrap_or_default().to_owned();
