@@ -75,17 +75,12 @@ fn tenants_use_the_api_port_and_a_command_outlives_the_leader_and_the_agent() {
         let bossctl = Bossctl::of(&cluster);
         for tenant in ["alice", "bob"] {
             bossctl.succeed(&["create", "namespace", tenant]).await;
-            let binding = [
-                "create",
-                "rolebinding",
-                tenant,
-                "--clusterrole=edit",
-                "--user",
-                tenant,
-                "-n",
-                tenant,
-            ];
-            bossctl.succeed(&binding).await;
+            let binding = format!(
+                "apiVersion: boss.dev/v1\nkind: RoleBinding\nmetadata: {{name: edit, namespace: {tenant}}}\n\
+                 roleRef: {{kind: ClusterRole, name: edit}}\nsubjects: [{{kind: User, name: {tenant}}}]\n"
+            );
+            let applied = bossctl.run_with_input(&["apply", "-f", "-"], &binding).await;
+            assert_eq!(applied.code, 0, "{}", applied.stderr);
         }
         let ca = cluster.folder().join("e2b-ca.crt");
         fs::write(&ca, cluster.ca_pem()).expect("the run's directory is writable");
