@@ -114,8 +114,12 @@ fn query(request: &Parts) -> BTreeMap<String, String> {
         .collect()
 }
 
+/// Any other colon is part of a name: a request for `job:1` must not reach the box `job`.
 fn without_verb(segment: &str) -> &str {
-    segment.split_once(':').map_or(segment, |(name, _)| name)
+    [":stop", ":start", ":cancel"]
+        .into_iter()
+        .find_map(|it| segment.strip_suffix(it))
+        .unwrap_or(segment)
 }
 
 /// The random part of an id.

@@ -59,6 +59,7 @@ async def boxes(client):
     await refused("RESOURCE_EXCEEDED", client.create(IMAGE, cpu=100_000))
     await refused("IMAGE_PULL_FAILED", client.create("localhost:1/missing", name="free"))
     await refused("BOX_NOT_FOUND", client.get_box("free"))
+    await refused("BOX_NOT_FOUND", client.remove_box("My_Box.1:2", force=True))
     await refused("BOX_ALREADY_RUNNING", box.start())
     await refused("BOX_ALREADY_RUNNING", box.remove())
     await other.remove(force=True)
