@@ -133,6 +133,8 @@ class AsyncCommand:
             raise CommandTimeout(f"the command was killed after {record.spec.timeout_ms / 1000:g} s", result)
         if state == "OUT_OF_MEMORY":
             raise InfrastructureError("the command was killed at the sandbox's memory limit", "OutOfMemory")
+        if state == "NOT_STARTED" and not record.HasField("exit_code"):
+            raise ApiError(record.message, "COMMAND_NOT_STARTED")
         if state not in ("EXITED", "NOT_STARTED") or not record.HasField("exit_code"):
             error = InfrastructureError(record.message or "the sandbox stopped while the command ran", "Interrupted")
             await self._pod.explain(error)

@@ -52,7 +52,8 @@ class AsyncFiles:
     async def download(self, path: str, local: str | os.PathLike[str]) -> None:
         """Streams one file out of the sandbox."""
         # A wrong path must not empty the local file.
-        await self.stat(path)
+        if (await self.stat(path)).type == "directory":
+            raise FileError(f"cannot read {path!r}: it is a directory", "IS_A_DIRECTORY")
         with open(local, "wb") as destination:  # noqa: ASYNC230
             await self._read(path, destination)
 

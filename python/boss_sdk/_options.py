@@ -69,6 +69,8 @@ def check(image: str | None, options: Options) -> None:
         raise TypeError(f"unknown option {min(unknown)!r}")
     if (image is not None) + ("pool" in options) + ("snapshot" in options) != 1:
         raise ValueError("name exactly one of an image, pool= and snapshot=")
+    if image == "":
+        raise ValueError("the image is empty")
     if "pool" in options and (fixed := options.keys() - _OF_CLAIM):
         raise ValueError(f"{min(fixed)}= cannot be used with pool=: the pool's template decides it")
     if isinstance(options.get("egress"), str) or isinstance(options.get("command"), str):

@@ -28,6 +28,7 @@ class OneSandbox(unittest.TestCase):
         self.assertEqual((result.exit_code, result.stderr), (3, "é\n"))
         self.assertRegex(result.stdout, "^box run\n.*/bin\n$")
         self.assertEqual(self.box.run(["no-such-program"]).exit_code, 127)
+        self.assertRaisesRegex(boss.ApiError, "/missing", self.box.run, "true", cwd="/missing")
         with self.assertRaises(boss.CommandFailed) as failed:
             self.box.run("exit 4", check=True)
         self.assertEqual(failed.exception.result.exit_code, 4)
@@ -58,6 +59,7 @@ class OneSandbox(unittest.TestCase):
         self.assertEqual([(it.path, it.type) for it in files.list("/d")], [("/d/e", "directory"), ("/d/g", "file")])
         with tempfile.NamedTemporaryFile() as local:
             files.download("/d/g", local.name)
+            self.assertRaises(boss.FileError, files.download, "/d", local.name)
             files.upload(local.name, "/d/h")
         self.assertEqual(files.read("/d/h"), data)
         with self.assertRaises(boss.FileError) as refused:
@@ -122,6 +124,7 @@ class Lives(unittest.TestCase):
 
     def test_bad_input_is_refused_by_name(self) -> None:
         began = time.monotonic()
+        self.assertRaisesRegex(ValueError, "image", Sandbox, "")
         self.assertRaisesRegex(TypeError, "egres", Sandbox, IMAGE, egres=["a"])
         self.assertRaisesRegex(ValueError, "egress", Sandbox, pool="warm", egress=["example.com"])
         self.assertRaisesRegex(ValueError, "soon", Sandbox, IMAGE, expires="soon")
