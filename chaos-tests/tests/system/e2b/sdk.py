@@ -60,6 +60,7 @@ class Inside(Case):
     def test_a_command_has_its_user_directory_variables_and_exit_code(self):
         run = self.box.commands.run
         self.assertEqual(run('echo $(whoami) $PWD "$GIVEN" $MORE', envs={"MORE": "ä"}).stdout, "user /home/user $(kept) ä\n")
+        self.assertEqual(run("echo $E2B_SANDBOX $E2B_SANDBOX_ID").stdout, f"true {self.box.sandbox_id}\n")
         self.assertEqual(run("whoami; pwd", user="root", cwd="/tmp").stdout, "root\n/tmp\n")
         with self.assertRaises(e2b.CommandExitException) as failed:
             run("echo bad >&2; exit 3")
@@ -102,6 +103,9 @@ class Inside(Case):
         self.assertEqual((files.make_dir("a/d"), files.make_dir("a/d")), (True, False))
         self.assertEqual(files.rename("a/c", "a/e").name, "e")
         self.assertRaises(e2b.InvalidArgumentException, files.read, "a")
+        self.assertRaisesRegex(e2b.InvalidArgumentException, "source", files.rename, "", "/tmp/home")
+        self.assertRaisesRegex(e2b.InvalidArgumentException, "metadata", files.write, "a/f", "", metadata={"k": "v"})
+        self.assertRaisesRegex(e2b.InvalidArgumentException, "includeEntry", files.watch_dir, "a", include_entry=True)
         files.remove("a")
         self.assertFalse(files.exists("a"))
         self.assertRaises(e2b.NotFoundException, files.read, "a/e/1")
@@ -159,6 +163,18 @@ class Inside(Case):
         self.assertRaises(e2b.NotFoundException, run, "1", context=context)
         self.assertEqual(run("echo $((1 + 1))", language="bash").logs.stdout, ["2\n"])
 
+    def test_code_is_the_main_module_and_a_file_hides_no_module_of_the_interpreter(self):
+        self.box.files.write_files([{"path": "/srv/own/queue.py", "data": "1 / 0"}, {"path": "/srv/own/mine.py", "data": "v = 5"}])
+        context = self.box.create_code_context(cwd="/srv/own")
+        for code, text in [
+            ("import mine; mine.v", "5"),
+            ("import pickle\ndef f(): return 1\npickle.loads(pickle.dumps(f))()", "1"),
+            ("  x = 2\n  x", "2"),
+            ("class P(int):\n  def _repr_html_(s): 1 / 0\nP(3)", "3"),
+        ]:
+            execution = self.box.run_code(code, context=context)
+            self.assertEqual((execution.error, execution.text), (None, text))
+
     def test_metrics_show_the_limits_and_the_use(self):
         sample = self.box.get_metrics()[-1]
         self.assertEqual((sample.cpu_count, sample.mem_total), (2, 512 << 20))
@@ -194,9 +210,16 @@ class Lifetime(Case):
         box = self.create()
         box.run_code("kept = 1")
         box.pause()
+        for timeout in (0, 10**9):
+            self.assertRaisesRegex(e2b.SandboxException, "timeout", box.connect, timeout=timeout)
         self.assertEqual((listed(state=[e2b.SandboxState.PAUSED]), box.is_running()), ([box.sandbox_id], False))
         Sandbox.connect(box.sandbox_id)
         self.assertEqual(box.run_code("kept").text, "1")
+
+    def test_connect_resumes_a_sandbox_that_has_paused_by_itself(self):
+        box = self.create(timeout=2, lifecycle={"on_timeout": "pause", "auto_resume": True})
+        eventually(lambda: box.get_info().state == e2b.SandboxState.PAUSED)
+        eventually(lambda: box.connect().get_info().state == e2b.SandboxState.RUNNING)
 
     def test_forks_and_snapshots_have_the_files_and_outlive_their_source(self):
         box = self.create(envs={"GIVEN": "1"}, metadata={"family": "x"})
@@ -242,6 +265,7 @@ class Templates(Case):
         broken = e2b.Template().from_template("site").run_cmd("echo why; exit 4")
         self.assertRaisesRegex(e2b.BuildException, "exit status 4: why", e2b.Template.build, broken, "site")
         self.assertEqual((e2b.Template.exists("site"), e2b.Template.exists("other")), (True, False))
+        self.assertRaisesRegex(e2b.BuildException, "default template", e2b.Template.build, broken, "base")
         box = self.create("site")
         self.assertEqual(box.commands.run('cat note copies/index.html; echo "$MODE"').stdout, "built as user\npagea `b`\n")
         self.assertEqual((self.serve(box), box.get_info().memory_mb), (200, 256))

@@ -108,6 +108,7 @@ pub(super) async fn request(call: &Call, body: Body) -> Reply {
     if base.is_empty() {
         return Err(Problem::invalid("name: is missing"));
     }
+    templates::check_name(&name)?;
     let tagged = tags.iter().map(|tag| format!("{base}:{tag}"));
     let names: Vec<String> = [name.clone()].into_iter().chain(tagged).collect();
     let (id, build) = (templates::id_of(&name), format!("b{:016x}", call.api.clock().random_u64()));

@@ -43,6 +43,16 @@ impl Inside {
         Ok(Self { api, parts, sandbox, defaults })
     }
 
+    /// A command with the variables by which a program knows that it runs in a sandbox.
+    pub(super) fn command(&self, args: Vec<String>, workdir: &str) -> Command {
+        let mut command = self.defaults.command(args, workdir);
+        command.env.extend([
+            ("E2B_SANDBOX".to_owned(), "true".to_owned()),
+            ("E2B_SANDBOX_ID".to_owned(), self.sandbox.key().name.clone()),
+        ]);
+        command
+    }
+
     /// They act as root, and the user owns what is created.
     pub(super) fn files(&self) -> Files {
         self.sandbox.files().user("0").owner(self.defaults.user())

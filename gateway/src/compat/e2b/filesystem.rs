@@ -25,6 +25,7 @@ struct Request {
     destination: String,
     depth: u32,
     recursive: bool,
+    include_entry: bool,
     watcher_id: String,
 }
 
@@ -33,12 +34,18 @@ pub(super) async fn call(inside: &Inside, method: &str, body: Body) -> Reply {
         "WatchDir" => Messages::only(body).await?,
         _ => body::json(body).await?,
     };
+    if request.include_entry {
+        return Err(Problem::unsupported("includeEntry"));
+    }
     let (files, watchers) = (inside.files(), &inside.api.0.e2b.watchers);
     let path = inside.defaults.resolve(&request.path);
     let one = |info: v1::FileInfo| json!({ "entry": entry(&info) });
     let answer = match method {
         "Stat" => Box::pin(files.stat(&path)).await.map(one),
         "MakeDir" => Box::pin(files.make_dir(&path, None)).await.map(one),
+        "Move" if request.source.is_empty() || request.destination.is_empty() => {
+            return Err(Problem::invalid("source and destination: must not be empty"));
+        }
         "Move" => {
             let [from, to] =
                 [&request.source, &request.destination].map(|it| inside.defaults.resolve(it));

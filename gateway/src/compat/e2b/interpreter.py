@@ -6,6 +6,12 @@ process, so code that crashes takes only its own variables along. The supervisor
 
 from __future__ import annotations
 
+import sys
+
+# A user's file, such as random.py, must not take the place of a module below.
+if "" in sys.path:
+    sys.path.remove("")
+
 import ast
 import base64
 import codecs
@@ -17,10 +23,11 @@ import queue
 import select
 import signal
 import subprocess
-import sys
+import textwrap
 import threading
 import time
 import traceback
+import types
 import uuid
 from typing import Any
 
@@ -40,7 +47,10 @@ def result(value: object, is_main: bool) -> dict[str, Any]:
     shown: dict[str, Any] = {"type": "result", "is_main_result": is_main, "text": repr(value)}
     for name in FORMATS:
         method = getattr(type(value), "_repr_" + name + "_", None)
-        data = method(value) if callable(method) else None
+        try:
+            data = method(value) if callable(method) else None
+        except Exception:  # noqa: BLE001 - the other formats are still of use
+            data = None
         data = data[0] if isinstance(data, tuple) else data
         if data is not None:
             shown[name] = base64.b64encode(data).decode() if isinstance(data, bytes) else data
@@ -54,7 +64,10 @@ class Worker:
         for descriptor in (requests, replies):
             os.set_inheritable(descriptor, False)
         self.requests, self.replies = os.fdopen(requests, "rb"), os.fdopen(replies, "wb")
-        self.variables: dict[str, Any] = {"__name__": "__main__", "display": self.display}
+        # pickle, multiprocessing and unittest look for the code's definitions in this module.
+        self.module = types.ModuleType("__main__")
+        self.variables = vars(self.module)
+        self.variables["display"] = self.display
         self.count = 0
         self.may_interrupt = False
 
@@ -62,6 +75,8 @@ class Worker:
         signal.signal(signal.SIGINT, self.interrupt)
         os.environ.setdefault("MPLBACKEND", "agg")
         sys.argv = [""]
+        sys.path.insert(0, "")
+        sys.modules["__main__"] = self.module
         for line in self.requests:
             request = json.loads(line)
             self.count += 1
@@ -106,12 +121,12 @@ class Worker:
             self.send(result(value, True))
 
     def parse(self, code: str, name: str) -> ast.Module:
-        """Takes a notebook's !command and %pip lines, if the code is not Python without that."""
+        """Takes a notebook's indented cell, !command and %pip lines, if the code is not Python without that."""
         try:
             return ast.parse(code, name)
         except SyntaxError:
             lines = []
-            for line in code.splitlines():
+            for line in textwrap.dedent(code).splitlines():
                 text = line.lstrip()
                 if text.startswith(("!", "%pip ")):
                     line = line[: len(line) - len(text)] + "__import__('os').system(" + repr(text[1:]) + ") and None or None"
@@ -206,7 +221,7 @@ class Context:
         call = {"code": body["code"], "env": body.get("env_vars") or {}, "language": self.described["language"]}
         self.requests.write(json.dumps(call).encode() + b"\n")
         self.requests.flush()
-        outputs = {
+        outputs: dict[int, tuple[str, codecs.IncrementalDecoder]] = {
             pipe.fileno(): (name, codecs.getincrementaldecoder("utf-8")("replace"))
             for name, pipe in (("stdout", process.stdout), ("stderr", process.stderr))
         }

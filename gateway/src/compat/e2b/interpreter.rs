@@ -65,7 +65,7 @@ async fn running(inside: &Inside) -> Result<CommandHandle, Problem> {
     let name = pods::derived_name("e2b-code-", &format!("{defaults:?}{PROGRAM}"));
     for generation in 0..GENERATIONS_MAX {
         let mut command =
-            defaults.command(["python3", "-c", PROGRAM, PROGRAM].map(str::to_owned).into(), "");
+            inside.command(["python3", "-c", PROGRAM, PROGRAM].map(str::to_owned).into(), "");
         command.background = true;
         let id = format!("{name}-{generation}");
         let options = CommandOptions { id, stdin: true, ..CommandOptions::default() };

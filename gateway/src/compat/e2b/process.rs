@@ -120,7 +120,7 @@ pub(super) async fn call(inside: &Inside, method: &str, body: Body) -> Reply {
 
 async fn start(inside: &Inside, start: Start) -> Reply {
     let Config { cmd, args, envs, cwd } = start.process;
-    let mut command = inside.defaults.command([cmd].into_iter().chain(args).collect(), &cwd);
+    let mut command = inside.command([cmd].into_iter().chain(args).collect(), &cwd);
     command.env.extend(envs);
     command.terminal =
         start.pty.map(|pty| Terminal { size: Some(pty.into()), ..Terminal::default() });
@@ -195,8 +195,8 @@ async fn find(inside: &Inside, wanted: &Selector) -> Result<CommandHandle, Probl
 fn listed(record: &v1::Command) -> Value {
     let spec = record.spec.clone().unwrap_or_default();
     let envs = spec.env.iter().filter_map(|variable| variable.split_once('='));
-    let envs: BTreeMap<_, _> =
-        envs.filter(|(name, _)| !["HOME", "USER", "LOGNAME"].contains(name)).collect();
+    let implied = ["HOME", "USER", "LOGNAME", "E2B_SANDBOX", "E2B_SANDBOX_ID"];
+    let envs: BTreeMap<_, _> = envs.filter(|(name, _)| !implied.contains(name)).collect();
     let (cmd, args) = (spec.args.first(), spec.args.get(1..));
     json!({
         "pid": record.pid,

@@ -275,10 +275,19 @@ pub(super) async fn connect(call: &Call, id: &str, body: Body) -> Reply {
     let seconds = timeout.unwrap_or(TIMEOUT_SECONDS);
     let found = find(call, id).await?;
     let (sandbox, was) = (&found.sandbox, found.run_state());
+    // Before the resume: with 0 it would be deleted at once, and after a refusal it would run without a timeout.
+    if was != RunState::Running && !(1..=lifetime::EXPIRY_SECONDS_MAX).contains(&seconds) {
+        let longest = lifetime::EXPIRY_SECONDS_MAX;
+        return Err(format!("timeout: must be 1 to {longest} seconds").into());
+    }
     if was == RunState::Suspended && memory == Some(false) {
         Box::pin(sandbox.stop(Some(0))).await?;
     }
     if was == RunState::Running {
+        // It has paused by itself.
+        if lifetime::suspension(&found.pod).is_some() {
+            Box::pin(sandbox.resume()).await?;
+        }
         Box::pin(sandbox.extend(Duration::from_secs(seconds.into()))).await?;
     } else if was == RunState::Suspended && memory != Some(false) {
         Box::pin(sandbox.resume()).await?;

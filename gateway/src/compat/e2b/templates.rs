@@ -61,6 +61,14 @@ pub(super) fn id_of(name: &str) -> String {
     }
 }
 
+/// Refuses a name that would never lead to what gets it.
+pub(super) fn check_name(name: &str) -> Result<(), Problem> {
+    if DEFAULT_TEMPLATES.contains(&name) {
+        return Err(format!("name: {name:?} means the default template; choose another").into());
+    }
+    Ok(())
+}
+
 fn label_of(name: &str) -> String {
     format!("{NAME_LABEL}{}", id_of(name))
 }
@@ -150,6 +158,7 @@ pub(super) async fn snapshot(call: &Call, id: &str, body: Body) -> Reply {
         _memory: Option<bool>,
     }
     let request: Request = body::json(body).await?;
+    request.name.as_deref().map_or(Ok(()), check_name)?;
     let found = sandboxes::find(call, id).await?;
     let env = found.pod.spec.map(|spec| spec.exec_env).unwrap_or_default();
     let names: Vec<String> = request.name.into_iter().collect();

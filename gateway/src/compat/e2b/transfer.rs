@@ -48,6 +48,9 @@ pub(super) fn contents(reader: FileReader) -> impl Stream<Item = Result<Bytes, E
 }
 
 pub(super) async fn upload(inside: &Inside, body: Body) -> Reply {
+    if inside.parts.headers.keys().any(|name| name.as_str().starts_with("x-metadata-")) {
+        return Err(Problem::unsupported("metadata"));
+    }
     let mut chunks = of_body(body);
     if header(&inside.parts, CONTENT_ENCODING.as_str()) == Some("gzip") {
         chunks = gunzip(chunks);
