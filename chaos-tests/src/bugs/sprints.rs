@@ -66,6 +66,7 @@ fn options(known: &Known, seed: u64) -> Options {
     }
     Options {
         servers: drawn.servers.max(known.size.0),
+        nodes: drawn.nodes.max(known.size.1),
         families,
         bug: Some(known.bugged()),
         ..drawn
