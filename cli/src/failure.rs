@@ -196,6 +196,11 @@ impl Failure {
             | Error::Api(cause) => return Self::from_client(what, cause),
             Error::NotRestartable(_) => Exit::Conflict,
             Error::TimedOut(_) => Exit::Unavailable,
+            Error::Infrastructure(failure)
+                if failure.reason == boss_proto::lifetime::InfrastructureFailure::NodeLost =>
+            {
+                Exit::Unavailable
+            }
             Error::Cancelled => Exit::Interrupted,
             Error::NotStarted(_)
             | Error::NoExitCode(_)

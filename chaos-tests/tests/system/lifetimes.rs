@@ -168,6 +168,9 @@ async fn a_pod_of_a_lost_node_stays_failed_or_is_recreated_and_a_leased_one_ends
     assert_failure(staying.wait_result().await, InfrastructureFailure::NodeLost);
     assert!(leased.is_alive(), "its client has renewed the lease");
     run.process().kill_now();
+    assert_failure(staying.read_file("/etc/hostname", 64).await, InfrastructureFailure::NodeLost);
+    let refused = bossctl.run(&["exec", "staying", "--", "true"]).await;
+    assert!(refused.code == 5 && refused.stderr.contains("NodeLost: "), "{refused:?}");
 
     let is_new = |pod: &v1::Pod| {
         let said = &pod.metadata.as_ref().unwrap().annotations;

@@ -156,7 +156,9 @@ impl Running {
                 interruption.is_over();
             }
             // Without a session nobody could find it again.
-            let (Some(_), Some(hangups)) = (seen, &mut hangups) else { return Err(failed(&error)) };
+            let (Some(_), Some(hangups)) = (seen, &mut hangups) else {
+                return Err(failed(&Box::pin(self.sandbox.explain(error)).await));
+            };
             tokio::select! {
                 has_left = interruption.bear(error, true, keyboard.as_mut()) => {
                     if has_left.map_err(|error| failed(&error))? {

@@ -189,8 +189,10 @@ impl Files {
         let send = |connection, request| async move {
             FilesClient::new(connection).operate(request).await
         };
-        let conversation = Box::pin(self.sandbox.client.converse_on(usage, first, send)).await?;
-        Ok(Call { conversation: Box::new(conversation), has_ended: false })
+        match Box::pin(self.sandbox.client.converse_on(usage, first, send)).await.map(Box::new) {
+            Ok(conversation) => Ok(Call { conversation, has_ended: false }),
+            Err(error) => Err(Box::pin(self.sandbox.explain(error.into())).await),
+        }
     }
 }
 
