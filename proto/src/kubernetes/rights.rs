@@ -139,8 +139,10 @@ pub(super) fn adapt_quota(spec: &mut Map<String, Value>, path: &str, found: &mut
             (None, Some((plural, _))) => format!("count/{plural}"),
             (None, None) => name,
         };
-        let counts = matches!(&*ours, "pods" | "services.nodeports" | "services.loadbalancers")
-            || ["requests.", "limits."].iter().any(|prefix| ours.starts_with(prefix))
+        let counts = matches!(
+            &*ours,
+            "pods" | "services.nodeports" | "services.loadbalancers" | "snapshots.storage"
+        ) || ["requests.", "limits."].iter().any(|prefix| ours.starts_with(prefix))
             || ours
                 .strip_prefix("count/")
                 .is_some_and(|plural| kind::resources().any(|it| it == plural));
