@@ -160,7 +160,7 @@ fn the_hosts_files_are_for_namespaces_that_say_so() {
 
 /// Messages for which one classification is enough: they say nothing but amounts, rules for placing, or values; or the
 /// compiler asks whoever adds a field to them, because the profiles take them apart.
-const WHOLE: [&str; 17] = [
+const WHOLE: [&str; 21] = [
     "ResourceList",
     "NodeAffinity",
     "TopologySpreadConstraint",
@@ -178,6 +178,10 @@ const WHOLE: [&str; 17] = [
     "SecurityContext",
     "PodSecurityContext",
     "Volume",
+    "Expiry",
+    "IdlePolicy",
+    "Recovery",
+    "VirtualMachine",
 ];
 /// Judged by the same function as the containers, whose fields are classified.
 const LIKE_CONTAINERS: &str = "spec.initContainers";
