@@ -102,7 +102,9 @@ pub(super) fn pause_until(now_ms: u64, own: &[&Arc<Record>]) -> Option<u64> {
     let recent: Vec<u64> = failed.filter(|at| at + FAILURE_COUNTS_MS > now_ms).collect();
     let last = recent.iter().max()?;
     let doublings = u32::try_from(recent.len().min(FAILED_KEPT)).unwrap_or_default() - 1;
-    Some(last + (PAUSE_MS << doublings)).filter(|until| *until > now_ms)
+    let until = Some(last + (PAUSE_MS << doublings)).filter(|until| *until > now_ms)?;
+    // The pause gets shorter when the oldest failure no longer counts.
+    Some(until.min(recent.iter().min()? + FAILURE_COUNTS_MS))
 }
 
 /// Of what has ended only the youngest are kept.

@@ -4,7 +4,7 @@
 use boss_proto::{
     claims::PROTECTION_FINALIZER, key::Key, kind::Kind, object::Resource, v1::PersistentVolumeClaim,
 };
-use boss_raft::state::{Event, View};
+use boss_raft::state::{Event, EventKind, View};
 
 use super::{
     plan::{Action, Plan, Seen},
@@ -53,8 +53,14 @@ impl Workload for VolumeClaims {
     }
 
     fn concerned(view: &View, event: &Event) -> Option<Vec<Key>> {
-        let all = || view.list(Self::KIND, None).map(|claim| claim.key.clone()).collect();
-        (event.record.kind() == Kind::StorageClass).then(all)
+        let is_node = event.record.kind() == Kind::Node;
+        if is_node && event.kind == EventKind::Modified {
+            return Some(Vec::new());
+        }
+        let claims = view.list(Self::KIND, None).filter(|claim| {
+            !is_node || claim.place().is_some_and(|node| node.as_str() == event.key().name)
+        });
+        Some(claims.map(|claim| claim.key.clone()).collect())
     }
 }
 
