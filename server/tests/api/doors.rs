@@ -94,6 +94,10 @@ fn message(method: &str) -> Bytes {
             let start = import_images_request::Body::Start(ImportImagesStart::default());
             ImportImagesRequest { body: Some(start) }.encode_to_vec()
         }
+        "Operate" => {
+            let start = boss_proto::v1::file_request::Body::Start(Default::default());
+            boss_proto::v1::FileRequest { body: Some(start) }.encode_to_vec()
+        }
         _ if !["/boss.v1.Registry/", "/boss.v1.Pods/"]
             .iter()
             .any(|service| method.starts_with(service)) =>
@@ -283,7 +287,13 @@ async fn the_table_decides_who_gets_in_by_every_door() {
             }
             let told = told(channel, &method, token).await;
             matrix.entry(method.clone()).or_default().push(told.word());
-            if !allowed(found, caller).contains(&told) {
+            // No image is assigned to this node.
+            let is_of_image = ["/boss.v1.Blobs/Resolve", "/boss.v1.Blobs/Read"].contains(&&*method);
+            let expected = match caller {
+                "node" if is_of_image => &[Told::No][..],
+                _ => allowed(found, caller),
+            };
+            if !expected.contains(&told) {
                 wrong.push(format!("{method} tells {caller} {told:?}, its door is {found:?}"));
             }
         }

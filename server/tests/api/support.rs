@@ -138,7 +138,14 @@ impl Cluster {
         })
         .await;
         // The namespace is the first built-in object, not the last.
-        let binding = key("ClusterRoleBinding", "", "system:nodes");
+        let binding = match self
+            .configs
+            .iter()
+            .all(|it| it.apply_version_max == boss_raft::ApplyVersion::NEWEST)
+        {
+            true => key("RuntimeClass", "", "gvisor"),
+            false => key("ClusterRoleBinding", "", "system:nodes"),
+        };
         eventually("the built-in bindings", || {
             let mut registry = registry.clone();
             let request = GetRequest { key: Some(binding.clone()), ..Default::default() };

@@ -26,13 +26,14 @@ use crate::controllers::{
 pub(crate) use crate::admission::{DEFAULT_NAMESPACE, SYSTEM_NAMESPACE};
 use crate::admission::{priority::BUILT_IN, runtime};
 
-/// Between two looks at the apply version while servers are upgraded.
-const VERSION_INTERVAL: Duration = Duration::from_millis(250);
+/// Between two looks at the apply version: short at first, since a new cluster raises it at once, and longer during an upgrade.
+const VERSION_INTERVAL: (Duration, Duration) = (Duration::from_millis(5), Duration::from_secs(1));
 
 /// Keeps the built-in objects.
 pub(crate) struct Bootstrap {
     leader: Leader,
     changes: Changes,
+    pause: Duration,
 }
 
 impl Bootstrap {
@@ -46,7 +47,7 @@ impl Bootstrap {
             Kind::PriorityClass,
             Kind::RuntimeClass,
         ]);
-        Self { leader, changes }
+        Self { leader, changes, pause: VERSION_INTERVAL.0 }
     }
 }
 
@@ -75,7 +76,8 @@ impl Controller for Bootstrap {
         }
         // A raised version changes no object, and brings kinds with built-in objects.
         let is_newest = view.apply_version() >= ApplyVersion::NEWEST;
-        Ok(if is_newest { NextRun::OnChange } else { NextRun::Within(VERSION_INTERVAL) })
+        self.pause = self.pause.mul_f32(1.2).min(VERSION_INTERVAL.1);
+        Ok(if is_newest { NextRun::OnChange } else { NextRun::Within(self.pause) })
     }
 
     async fn changed(&mut self) {
