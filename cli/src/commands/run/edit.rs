@@ -30,6 +30,6 @@ pub(super) fn edit(pod: v1::Pod) -> Result<v1::Pod, Failure> {
         Err(error) => error.to_string(),
     };
     let kept = path.keep().map_err(|error| failed(error.to_string()))?;
-    let next = format!("correct {0}, then: bossctl create -f {0}", kept.display());
+    let next = format!("correct {0}, then: bossctl apply -f {0}", kept.display());
     Err(Failure::bad_input(WHAT, why).or_next(next))
 }
