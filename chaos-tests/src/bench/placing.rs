@@ -90,7 +90,7 @@ pub async fn measure_placing(spec: Spec, load: PlacingLoad) -> Result<Placing, S
             pods.until(replicas as usize, |_, pod| phase(pod) == "Running").await?;
             standing += replicas;
         }
-        measured.growth.push(one_more(&cluster, &client, standing).await?);
+        measured.growth.push(Box::pin(one_more(&cluster, &client, standing)).await?);
     }
     Ok(measured)
 }

@@ -54,7 +54,12 @@ pub async fn measure_pod_start(spec: Spec, pods: usize) -> PodStart {
     let mut samples = Vec::with_capacity(pods);
     for number in 0..pods {
         samples.push(
-            measure_one(&client, &mut watch, pod(&format!("p{number}"), &["sleep", "300"])).await,
+            Box::pin(measure_one(
+                &client,
+                &mut watch,
+                pod(&format!("p{number}"), &["sleep", "300"]),
+            ))
+            .await,
         );
     }
     PodStart { setting, samples }

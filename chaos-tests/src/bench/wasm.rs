@@ -73,9 +73,9 @@ pub async fn measure_wasm(spec: Spec, runs: usize, python: &Path) -> Result<Wasm
     for run in 0..runs {
         let metadata = Some(metadata(&format!("w{run}")));
         let of_module = v1::Pod { metadata, spec: Some(template.clone()), ..v1::Pod::default() };
-        wasm.push(measure_one(&client, &mut watch, of_module).await.seen_running);
+        wasm.push(Box::pin(measure_one(&client, &mut watch, of_module)).await.seen_running);
         let of_process = pod(&format!("p{run}"), &["sleep", "300"]);
-        process.push(measure_one(&client, &mut watch, of_process).await.seen_running);
+        process.push(Box::pin(measure_one(&client, &mut watch, of_process)).await.seen_running);
         peer.push(run_peer()?);
     }
     let [wasm, process, peer] = [wasm, process, peer].map(Spread::of);

@@ -346,7 +346,9 @@ async fn measure(what: What, spec: Spec) -> Result<(String, serde_json::Value), 
         What::Vms { runs, copies } => {
             text_only(measure_vms(spec, runs, copies.into()).await?.to_string())
         }
-        What::PodStart { pods } => text_only(measure_pod_start(spec, pods).await.to_string()),
+        What::PodStart { pods } => {
+            text_only(Box::pin(measure_pod_start(spec, pods)).await.to_string())
+        }
         What::Placing { nodes, replicas, rounds, standing } => {
             let load = PlacingLoad { replicas, rounds, standing };
             let measured = Box::pin(measure_placing(Spec { nodes, ..spec }, load)).await?;

@@ -1,4 +1,5 @@
 //! Programs written for BoxRun and fast-sandbox, with BoxRun's published SDK and a gRPC client. One cluster.
+#![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
 
 use std::{fs, path::PathBuf};
 

@@ -1,4 +1,5 @@
 //! Containers of Docker, gVisor and runc on a whole cluster, and native ones with GPUs or a directory as their root.
+#![expect(clippy::unwrap_used, reason = "its helpers are part of the tests")]
 
 use std::{fs, os::unix::net::UnixStream, path::Path, process::Command};
 

@@ -169,7 +169,7 @@ async fn tenants_are_kept_out(cluster: &Cluster) {
         Box::pin(Sandbox::create(&eve, sleeper("hers", &image("saved"), "node-1"))).await.err();
     assert!(matches!(used, Some(Error::PermissionDenied(_))), "{used:?}");
     let saved = cluster.admin().get::<v1::PodSnapshot>("default", "saved").await.unwrap();
-    let rewritten = cluster.user("eve").update_status(saved).await.err().expect("it is refused");
+    let rewritten = cluster.user("eve").update_status(saved).await.expect_err("it is refused");
     assert!(rewritten.message().contains("by the servers only"), "{rewritten}");
     let (namespace, name, to) =
         ("default".to_owned(), "saved".to_owned(), "localhost/x:1".to_owned());

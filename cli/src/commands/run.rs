@@ -95,7 +95,7 @@ async fn create_and_follow(
     let mut attempt = 1;
     loop {
         pod.metadata.get_or_insert_default().owner_references.extend(lease.map(Lease::owner));
-        let new = create_with_login(pod.clone(), args, session).await?;
+        let new = Box::pin(create_with_login(pod.clone(), args, session)).await?;
         let started = tokio::select! {
             started = new.until_started() => started,
             // Its program would start later, with nobody waiting for it.

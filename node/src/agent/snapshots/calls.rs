@@ -85,7 +85,7 @@ async fn capture_to_end(
     tasks.spawn("snapshot", OnExit::Log, async move {
         let _ = done.send(Box::pin(capture(call, &images, &index)).await);
     });
-    result.await.unwrap_or_else(|_| Err(Failure::Other("the agent has stopped: try again")))
+    result.await.unwrap_or(Err(Failure::Other("the agent has stopped: try again")))
 }
 
 async fn capture(
