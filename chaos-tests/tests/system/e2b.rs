@@ -95,8 +95,8 @@ fn tenants_use_the_api_port_and_a_command_outlives_the_leader_and_the_agent() {
         ];
         client(&cluster, "python", variables).succeed(&["-B", &script("sdk.py"), "Tenants"]).await;
 
-        let running = client(&cluster, "python", serve.e2b_variables())
-            .start(&["-B", &script("sdk.py"), "Faults"], None);
+        let python = client(&cluster, "python", serve.e2b_variables());
+        let running = python.start(&["-B", &script("sdk.py"), "Faults"], None);
         let has_begun = async || {
             let id = running.stdout();
             wait::holds(id.ends_with('\n'), running.stderr()).map(|()| id.trim().to_owned())
