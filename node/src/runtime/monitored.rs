@@ -29,7 +29,7 @@ use boss_proto::{
 };
 use boss_sandbox::{
     SandboxId, Spec, Values, Workload,
-    cgroup::{self, Layout},
+    cgroup::Layout,
     control::{Connection, Request},
     files::{self, Exit, FORMAT, ImageRef, LogBounds, Plan, Running},
     launcher::{LaunchError, Launcher},
@@ -233,7 +233,7 @@ impl Monitored {
         self.remove_freezer(id);
         if let Some(plan) = read_if_whole::<Plan>(&dir, files::PLAN)? {
             for group in &plan.cgroups {
-                cgroup::remove(group).map_err(failed)?;
+                sweep::remove_group(group).await.map_err(failed)?;
             }
         }
         self.provider.remove(id, &dir).await?;

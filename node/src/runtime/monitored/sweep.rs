@@ -1,7 +1,7 @@
 //! Finds and kills what is left of a sandbox whose monitor died. Without the monitor nobody holds the tree together,
 //! so its members are known by several signs: cgroup, session, and a mark that every process hands on.
 
-use std::{collections::BTreeSet, fs, time::Duration};
+use std::{collections::BTreeSet, fs, io, time::Duration};
 
 use boss_proto::intent::Reason;
 use boss_sandbox::{
@@ -45,7 +45,25 @@ fn members(id: &SandboxId, state: Option<&State>, groups: &[cgroup::Group]) -> B
         .unwrap_or_default()
         .into_iter()
         .filter(|pid| is_marked(*pid, id, state));
-    grouped.chain(marked).filter(|pid| !proc_stat::is_over(*pid)).collect()
+    grouped.chain(marked).filter(|pid| !proc_stat::is_over(*pid) || has_threads(*pid)).collect()
+}
+
+/// A process is a zombie as soon as its first thread has ended.
+fn has_threads(pid: u32) -> bool {
+    fs::read_dir(format!("/proc/{pid}/task")).is_ok_and(|threads| threads.count() > 1)
+}
+
+/// Removes the cgroup of a sandbox that has ended. A large process leaves it some time after it is no longer listed.
+pub(super) async fn remove_group(group: &cgroup::Group) -> io::Result<()> {
+    for _ in 0..ROUNDS_MAX / 5 {
+        match cgroup::remove(group) {
+            Err(error) if error.kind() == io::ErrorKind::ResourceBusy => {
+                tokio::time::sleep(ROUND).await
+            }
+            removed => return removed,
+        }
+    }
+    cgroup::remove(group)
 }
 
 /// The pidfd is taken first and the mark read again: a pid that was listed may by now be somebody else's.
