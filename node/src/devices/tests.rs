@@ -1,3 +1,5 @@
+//! Tests of the CDI devices of a node.
+
 use std::{fs, os::unix::fs::symlink};
 
 use boss_sandbox::container::Link;
