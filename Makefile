@@ -105,7 +105,7 @@ fmt: ## Check the formatting
 	$(CARGO) fmt --all -- --check
 	$(CARGO) fmt --manifest-path wasm/Cargo.toml -- --check
 
-security: ## Check that the tests exist which docs/promises.md names
+security: ## Check that the tests exist which docs/operate/security-guarantees.md names
 	./.ci/check-security
 
 PYTHON_TOOLS := $(CARGO_TARGET_DIR)/tools/linters/bin
@@ -130,7 +130,7 @@ clippy: ## Lints, warnings are errors
 doc: ## Build the documentation, warnings are errors
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 
-reference: deps ## Write docs/reference and the tables of docs/metrics.md from the code, which a test compares
+reference: deps ## Write docs/reference and the tables of docs/operate/metrics.md from the code, which a test compares
 	BOSS_WRITE_REFERENCE=1 $(CARGO) nextest run --locked --workspace the_reference_is_what_the_code_says
 
 fix: ## Format, and apply what clippy can repair

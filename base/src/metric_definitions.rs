@@ -222,7 +222,7 @@ mod tests {
     use super::{raft, server, verify};
     use crate::telemetry::Definition;
 
-    const PAGE: &str = include_str!("../../docs/metrics.md");
+    const PAGE: &str = include_str!("../../docs/operate/metrics.md");
 
     fn all() -> impl Iterator<Item = &'static Definition> {
         [raft::ALL, server::ALL, verify::ALL].into_iter().flatten()
@@ -257,13 +257,16 @@ mod tests {
             let kind = metric.kind.as_str();
             let labels = labels.join(", ");
             let row = format!("| `{name}` | {kind} | {labels} | {} |", metric.help);
-            assert!(PAGE.lines().any(|line| line == row), "docs/metrics.md needs this row:\n{row}");
+            assert!(
+                PAGE.lines().any(|line| line == row),
+                "docs/operate/metrics.md needs this row:\n{row}"
+            );
         }
         let rows = PAGE.lines().filter(|line| line.starts_with("| `boss_")).count();
         assert_eq!(
             rows,
             all().count(),
-            "docs/metrics.md has a row twice, or one for what is not there"
+            "docs/operate/metrics.md has a row twice, or one for what is not there"
         );
     }
 

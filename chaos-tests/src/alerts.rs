@@ -41,7 +41,7 @@ impl Scrapes {
     /// Of the servers with these addresses for metrics. Nothing is asked yet.
     #[must_use]
     pub fn of(targets: impl IntoIterator<Item = String>) -> Self {
-        let rules = manifests::examples().join("../alerts.yml");
+        let rules = manifests::examples().join("../operate/alerts.yml");
         let rules = fs::read_to_string(rules).expect("the rules are part of the documentation");
         let targets = targets.into_iter().collect();
         Self { targets, rules, series: BTreeMap::new(), count: 0, pretended: None }

@@ -30,7 +30,7 @@ groups:
     annotations:
       summary: leaders change
       description: slow disk or network, which a slower profile allows
-      manual: install.md#sizes
+      manual: ../get-started/install.md#sizes
   - alert: BossServerOutOfTouch
     expr: boss_raft_has_leader == 0
     for: 30s
@@ -107,7 +107,7 @@ groups:
     annotations:
       summary: states differ
       description: a server had not what the majority has, and takes theirs
-      manual: trouble.md#the-servers-states-differ
+      manual: troubleshooting.md#the-servers-states-differ
   - alert: BossStrangersCall
     expr: rate(boss_server_calls_unauthenticated_total[5m]) > 1
     labels: {severity: warning}
@@ -126,7 +126,7 @@ groups:
     annotations:
       summary: an old cluster still runs
       description: it was restored elsewhere, so stop this server for good
-      manual: backup.md#restore
+      manual: backup-and-restore.md#restore
   - alert: BossWatchesExpire
     expr: rate(boss_server_watches_expired_total[10m]) > 1
     labels: {severity: warning}
@@ -139,14 +139,14 @@ groups:
     annotations:
       summary: the disk is full
       description: no writes until there is room
-      manual: trouble.md#a-full-disk
+      manual: troubleshooting.md#a-full-disk
   - alert: BossDiskFillsUp
     expr: boss_raft_disk_free_bytes < 2e9
     labels: {severity: warning}
     annotations:
       summary: the disk fills up
       description: make room before writes are refused
-      manual: trouble.md#a-full-disk
+      manual: troubleshooting.md#a-full-disk
   - alert: BossClockOff
     expr: abs(boss_raft_clock_offset_seconds) > 0.5
     for: 1m

@@ -1,4 +1,4 @@
-"""Sandboxes on a Boss cluster. See docs/python.md."""
+"""Sandboxes on a Boss cluster. See docs/sandboxes/python-sdk.md."""
 
 from ._blocking import Client, Command, Files, Sandbox
 from ._client import AsyncClient, SandboxClass

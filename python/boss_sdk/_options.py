@@ -20,7 +20,7 @@ _OF_CLAIM = {"pool", "env", "labels", "expires", "idle", "start_timeout"}
 
 
 class Options(TypedDict, total=False):
-    """The keyword arguments of a new sandbox. docs/python.md describes them."""
+    """The keyword arguments of a new sandbox. docs/sandboxes/python-sdk.md describes them."""
 
     pool: str
     snapshot: str

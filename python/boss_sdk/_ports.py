@@ -24,7 +24,7 @@ async def url(pod: Pod, port: int, lifetime_seconds: int) -> str:
     # A token is not stored, so another attempt does no harm.
     response = await pod.client._transport.read("Tokens/CreateForSandbox", **request)
     if not response.proxy_url:
-        raise ApiError("this cluster has no proxy: see docs/proxy.md, or use connect()", "NO_PROXY")
+        raise ApiError("this cluster has no proxy: see docs/sandboxes/proxy.md, or use connect()", "NO_PROXY")
     proxy = urlsplit(response.proxy_url)
     host = f"{port}-{metadata.name}.{metadata.namespace}.{proxy.netloc}"
     return f"{proxy.scheme}://{host}/?boss_token={response.token.token}"

@@ -376,7 +376,7 @@ fn every_alarm_is_caused_by_a_test() {
     let read = |path| fs::read_to_string(path).expect("it is a text");
     let tests = fs::read_dir(tests).expect("they are there").flatten();
     let tests: String = tests.filter(|it| it.path().is_file()).map(|it| read(it.path())).collect();
-    let rules = read(boss_chaos_tests::manifests::examples().join("../alerts.yml"));
+    let rules = read(boss_chaos_tests::manifests::examples().join("../operate/alerts.yml"));
     let mut alarms = rules.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
     let without = alarms.find(|alarm| !tests.contains(&format!("\"{alarm}\"")));
     assert_eq!(without, None, "no test causes it");

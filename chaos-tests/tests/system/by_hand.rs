@@ -1,4 +1,4 @@
-//! A cluster set up by hand with `bossctl cluster init`, step by step as docs/first-cluster.md says: each machine has its
+//! A cluster set up by hand with `bossctl cluster init`, step by step as docs/get-started/first-cluster.md says: each machine has its
 //! own folder, copied from the cluster's, and its program is started with the configuration in it.
 
 use std::{

@@ -23,9 +23,10 @@ use boss_chaos_tests::{
 use self::machines::Machines;
 
 /// It makes the cluster on which all others go on.
-const FIRST: &str = "first-cluster";
+const FIRST: &str = "get-started/first-cluster";
 /// For people who change Boss: what they run builds, or takes long.
-const OF_DEVELOPERS: [&str; 4] = ["architecture", "benchmarks", "contributing", "testing"];
+const OF_DEVELOPERS: [&str; 4] =
+    ["contribute/architecture", "benchmarks", "contributing", "contribute/testing"];
 
 fn folder() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../docs")
@@ -105,9 +106,8 @@ macro_rules! pages {
 
         #[test]
         fn every_page_with_commands_is_followed() {
-            let files = fs::read_dir(folder()).expect("the manual is there").flatten();
-            let names = files.filter_map(|file| {
-                Some(file.file_name().to_str()?.strip_suffix(".md")?.to_owned())
+            let names = links::pages(&folder()).into_iter().filter_map(|path| {
+                Some(path.strip_prefix(folder()).ok()?.to_str()?.strip_suffix(".md")?.to_owned())
             });
             let with_commands: BTreeSet<String> = names
                 .filter(|name| !OF_DEVELOPERS.contains(&name.as_str()))
@@ -120,22 +120,22 @@ macro_rules! pages {
 }
 
 pages! {
-    a_first_cluster_is_made_on_three_machines: "first-cluster",
-    people_get_access_and_rights: "access",
-    the_audit_is_read_and_checked: "audit",
-    the_registry_is_saved_every_hour_and_restored: "backup",
-    certificates_are_renewed_revoked_and_replaced: "certificates",
-    commands_are_run_and_files_are_used: "commands",
-    programs_are_installed_and_removed: "install",
-    machines_are_added_replaced_and_removed: "members",
+    a_first_cluster_is_made_on_three_machines: "get-started/first-cluster",
+    people_get_access_and_rights: "operate/access-control",
+    the_audit_is_read_and_checked: "operate/audit-log",
+    the_registry_is_saved_every_hour_and_restored: "operate/backup-and-restore",
+    certificates_are_renewed_revoked_and_replaced: "operate/certificates",
+    commands_are_run_and_files_are_used: "sandboxes/commands-and-files",
+    programs_are_installed_and_removed: "get-started/install",
+    machines_are_added_replaced_and_removed: "operate/servers-and-nodes",
     a_cluster_is_upgraded_machine_by_machine: "operations",
-    pods_are_reached_by_name: "network",
-    pods_are_run_and_looked_into: "pods",
-    sandboxes_are_claimed_from_a_pool: "pools",
-    policies_and_quotas_hold: "policies",
-    sandboxes_expire_sleep_and_are_reset: "sandboxes",
-    secrets_are_kept_and_sealed_anew: "secrets",
-    pods_are_saved_rolled_back_and_forked: "snapshots",
-    files_are_kept_copied_and_moved: "storage",
-    trouble_is_found: "trouble",
+    pods_are_reached_by_name: "workloads/networking",
+    pods_are_run_and_looked_into: "workloads/pods",
+    sandboxes_are_claimed_from_a_pool: "sandboxes/warm-pools",
+    policies_and_quotas_hold: "operate/policies",
+    sandboxes_expire_sleep_and_are_reset: "sandboxes/lifecycle",
+    secrets_are_kept_and_sealed_anew: "operate/secrets",
+    pods_are_saved_rolled_back_and_forked: "sandboxes/snapshots",
+    files_are_kept_copied_and_moved: "workloads/storage",
+    trouble_is_found: "operate/troubleshooting",
 }

@@ -1,23 +1,22 @@
 //! The documents name only commands and options that `bossctl` has. Runs none of them.
 
-use std::{
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{fs, path::Path};
 
 use bossctl::args::Cli;
 use clap::{Command, CommandFactory, Parser};
 
-/// The README and all pages beside the manual's folders.
+/// The README and the pages of the manual, without the decision notes and the reference.
 fn pages() -> Vec<(String, String)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    let folder = fs::read_dir(root.join("docs")).expect("the manual stands beside the crates");
-    let paths = folder.map(|entry| entry.expect("the folder can be read").path());
-    let pages = paths.filter(|path| path.extension().is_some_and(|extension| extension == "md"));
-    let read = |path: PathBuf| {
-        (path.display().to_string(), fs::read_to_string(&path).expect("a page is a text"))
-    };
-    pages.chain([root.join("README.md")]).map(read).collect()
+    let mut pages = Vec::new();
+    sources(&root.join("docs"), &mut pages);
+    pages.retain(|(path, _)| {
+        let is_left_out = path.contains("/docs/decisions/") || path.contains("/docs/reference/");
+        path.ends_with(".md") && !is_left_out
+    });
+    let readme = fs::read_to_string(root.join("README.md")).expect("the README exists");
+    pages.push(("README.md".to_owned(), readme));
+    pages
 }
 
 /// The commands that a page tells people to type, each on one line.

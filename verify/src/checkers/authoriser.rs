@@ -1,4 +1,4 @@
-//! Who may do what, written from what `docs/security.md` and the definitions of roles promise: a reference for the judge of
+//! Who may do what, written from what `docs/operate/security.md` and the definitions of roles promise: a reference for the judge of
 //! rights. Shares nothing with what servers evaluate.
 
 use std::collections::BTreeMap;

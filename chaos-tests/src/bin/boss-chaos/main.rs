@@ -298,7 +298,7 @@ fn find_bugs(wanted: &Bugs) -> Result<bool, String> {
     Ok(all_found)
 }
 
-/// Prints rows for the table of bugs in docs/testing.md.
+/// Prints rows for the table of bugs in docs/contribute/testing.md.
 fn hunt_bugs(wanted: &Bugs, sprints: u64) -> Result<bool, String> {
     if let Some(why) = Family::DiskLoss.why_not() {
         return Err(why);

@@ -1,4 +1,4 @@
-//! The table of classes and features in docs/classes.md, from what the providers declare.
+//! The table of classes and features in docs/sandboxes/classes.md, from what the providers declare.
 
 use boss_node::runtime::registry;
 use boss_proto::{

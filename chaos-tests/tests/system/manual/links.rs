@@ -5,15 +5,25 @@ use std::{
     path::{Path, PathBuf},
 };
 
+/// The Markdown files in a directory and its subdirectories.
+pub(super) fn pages(directory: &Path) -> Vec<PathBuf> {
+    let mut found = Vec::new();
+    for entry in fs::read_dir(directory).expect("the directory exists").flatten() {
+        let path = entry.path();
+        if path.is_dir() {
+            found.extend(pages(&path));
+        } else if path.extension().is_some_and(|it| it == "md") {
+            found.push(path);
+        }
+    }
+    found
+}
+
 /// All documents of the repository.
 fn documents(root: &Path) -> Vec<PathBuf> {
-    let inside = |folder: &str| {
-        let entries = fs::read_dir(root.join(folder)).expect("it is there").flatten();
-        entries
-            .map(|entry| entry.path())
-            .filter(|path| path.extension().is_some_and(|it| it == "md"))
-    };
-    ["", "docs", "docs/decisions", "docs/reference"].into_iter().flat_map(inside).collect()
+    let mut found = pages(&root.join("docs"));
+    found.extend(["README.md", "CHANGELOG.md"].map(|name| root.join(name)));
+    found
 }
 
 /// Where the links of a page lead, but for those to other sites. What stands in blocks of code is no link.

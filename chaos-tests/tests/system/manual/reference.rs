@@ -31,17 +31,17 @@ fn the_reference_is_what_the_code_says() {
     check("reference/configuration.md", &configuration());
     check("reference/objects.md", &objects());
     check("reference/kubernetes.md", &kubernetes_fields());
-    let page = fs::read_to_string(path("classes.md")).expect("it is a text");
+    let page = fs::read_to_string(path("sandboxes/classes.md")).expect("it is a text");
     let (before, after) = page.split_once(super::classes::BEGIN).expect("it has the table");
     let (_, after) = after.split_once("\n\n").expect("there is more behind it");
-    check("classes.md", &format!("{before}{}\n{after}", super::classes::table()));
-    let metrics = fs::read_to_string(path("metrics.md")).expect("it is a text");
+    check("sandboxes/classes.md", &format!("{before}{}\n{after}", super::classes::table()));
+    let metrics = fs::read_to_string(path("operate/metrics.md")).expect("it is a text");
     let (by_people, _) = metrics.split_once(METRICS_BEGIN).expect("it has the first table");
     let (before, after) = by_people.split_once(ALARMS_BEGIN).expect("it has the table of alarms");
     let (_, after) = after.split_once("\n\n").expect("there is more behind it");
     let alarms = alarm_rows();
     let metrics = metric_tables();
-    check("metrics.md", &format!("{before}{ALARMS_BEGIN}{alarms}\n{after}{metrics}"));
+    check("operate/metrics.md", &format!("{before}{ALARMS_BEGIN}{alarms}\n{after}{metrics}"));
 }
 
 #[test]
@@ -282,7 +282,7 @@ struct Annotations {
 }
 
 fn alarm_rows() -> String {
-    let rules = fs::read_to_string(path("alerts.yml")).expect("it is a text");
+    let rules = fs::read_to_string(path("operate/alerts.yml")).expect("it is a text");
     let rules = manifest::value_from_yaml(&rules).expect("it is YAML");
     let rules: Rules = serde_json::from_value(rules).expect("it has groups of rules");
     let mut text = String::new();

@@ -254,7 +254,7 @@ mod tests {
     #[test]
     fn the_documents_show_the_status_as_it_is_printed() {
         let readme = include_str!("../../../../README.md");
-        let trouble = include_str!("../../../../docs/trouble.md");
+        let trouble = include_str!("../../../../docs/operate/troubleshooting.md");
         let rules = format!("Applies:   version {}", boss_raft::ApplyVersion::NEWEST);
         for (page, columns) in [(readme, NARROW), (trouble, WIDE)] {
             let headers: Vec<&str> =
