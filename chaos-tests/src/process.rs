@@ -1,8 +1,8 @@
 //! Child processes that are always reaped and never outlive their owner. Knows nothing of what they do.
 //!
 //! The test process makes itself the reaper of all its descendants, so that a sandbox whose monitor was killed becomes
-//! our child and can be found. One thread waits for every child: nobody else may wait, so every command of this
-//! crate is started here.
+//! our child and can be found. One thread reaps the children that are started here, and orphans. It leaves children in the
+//! test's own process group to whoever started them, so that `Command::output` and the like keep working.
 
 use std::{
     collections::HashMap,
@@ -17,12 +17,15 @@ use nix::{
     sys::{
         prctl,
         signal::{Signal, kill},
-        wait::{WaitStatus, waitpid},
+        wait::{Id, WaitPidFlag, WaitStatus, waitid, waitpid},
     },
-    unistd::Pid,
+    unistd::{Pid, getpgid, getpgrp},
 };
 
 use crate::{proc::ProcessId, wait};
+
+/// How often children are polled while an ended child of another owner hides them from `waitid`.
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// How a process ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -66,11 +69,11 @@ static REAPER: LazyLock<&'static Reaper> = LazyLock::new(|| {
 impl Reaper {
     fn run(&self) {
         loop {
-            match waitpid(None, None) {
-                Ok(WaitStatus::Exited(pid, code)) => self.record(pid, Exit::Code(code)),
-                Ok(WaitStatus::Signaled(pid, signal, _)) => self.record(pid, Exit::Signal(signal)),
+            let ended = waitid(Id::All, WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
+            match ended.map(|status| status.pid()) {
+                Ok(Some(pid)) if self.reap(pid) => {}
                 Err(Errno::ECHILD) => self.wait_for_a_child(),
-                _ => {}
+                _ => self.poll(),
             }
         }
     }
@@ -79,12 +82,30 @@ impl Reaper {
         self.table.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn record(&self, pid: Pid, exit: Exit) {
+    /// Reaps a child that has ended, unless it has another owner. Returns whether it did.
+    fn reap(&self, pid: Pid) -> bool {
+        let mut table = self.lock();
+        if !getpgid(Some(pid)).is_ok_and(|group| group != getpgrp()) {
+            return false;
+        }
+        let exit = match waitpid(pid, Some(WaitPidFlag::WNOHANG)) {
+            Ok(WaitStatus::Exited(_, code)) => Exit::Code(code),
+            Ok(WaitStatus::Signaled(_, signal, _)) => Exit::Signal(signal),
+            _ => return false,
+        };
         // Orphans that became ours are not in the table and need no entry.
-        if let Some(entry) = self.lock().exits.get_mut(&pid.as_raw()) {
+        if let Some(entry) = table.exits.get_mut(&pid.as_raw()) {
             *entry = Some(exit);
         }
         self.changed.notify_all();
+        true
+    }
+
+    fn poll(&self) {
+        for child in boss_base::process_tree::children(std::process::id()) {
+            self.reap(Pid::from_raw(child.cast_signed()));
+        }
+        drop(self.changed.wait_timeout(self.lock(), POLL_INTERVAL));
     }
 
     fn wait_for_a_child(&self) {
@@ -193,6 +214,20 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_child_of_another_owner_is_left_to_it_and_hides_no_other_exit() {
+        // While this one runs, the reaper waits for children.
+        let _running = Process::spawn(Command::new("sleep").arg("60")).expect("sleep starts");
+        let mut other = Command::new("sh").args(["-c", "exit 3"]).spawn().expect("sh starts");
+        let pid = Pid::from_raw(other.id().cast_signed());
+        let ended = waitid(Id::Pid(pid), WaitPidFlag::WEXITED | WaitPidFlag::WNOWAIT);
+        let own = Process::spawn(Command::new("sh").args(["-c", "exit 7"])).expect("sh starts");
+        let own = own.wait(Duration::from_secs(60)).await;
+        assert_eq!(other.wait().expect("the reaper has left it").code(), Some(3));
+        assert_eq!(ended, Ok(WaitStatus::Exited(pid, 3)));
+        assert_eq!(own, Ok(Exit::Code(7)));
+    }
+
+    #[tokio::test]
     async fn a_dropped_process_is_gone() {
         let process = Process::spawn(Command::new("sleep").arg("60")).expect("sleep starts");
         let id = process.id();
@@ -206,9 +241,12 @@ mod tests {
         let process = Process::spawn(Command::new("sh").args(["-c", "sleep 61 & exit 0"]))
             .expect("sh starts");
         assert_eq!(process.wait(Duration::from_secs(10)).await, Ok(Exit::Code(0)));
-        let orphans = crate::proc::descendants(&[std::process::id().cast_signed()]);
-        let orphan =
-            orphans.iter().find(|stat| crate::proc::command_line(stat.id.pid) == "sleep 61");
-        assert!(kill_process(orphan.expect("it has us as its parent now").id, Signal::SIGKILL));
+        // The shell may end before its child has executed `sleep`.
+        let orphan = wait::until("the orphan is our child", Duration::from_secs(60), async || {
+            let orphans = crate::proc::descendants(&[std::process::id().cast_signed()]);
+            let mut ids = orphans.iter().map(|stat| stat.id);
+            ids.find(|id| crate::proc::command_line(id.pid) == "sleep 61").ok_or("it is not")
+        });
+        assert!(kill_process(orphan.await.expect("it is adopted"), Signal::SIGKILL));
     }
 }
