@@ -15,8 +15,9 @@ pub mod dev;
 pub mod failure;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
-pub mod login;
 pub mod output;
 pub mod provision;
 pub mod session;
 pub mod terminal;
+
+pub use boss_gateway::login;

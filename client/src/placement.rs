@@ -1,12 +1,17 @@
 //! Asks why pods are where they are.
 
-use boss_proto::v1::{
-    ExplainPlacementRequest, ExplainPlacementResponse, ListSandboxClassesRequest,
-    ListSandboxClassesResponse, placement_client::PlacementClient,
-    sandbox_classes_client::SandboxClassesClient,
+use boss_proto::{
+    intent::NetworkMode,
+    kind::Kind,
+    object::Resource,
+    v1::{
+        self, ExplainPlacementRequest, ExplainPlacementResponse, ListSandboxClassesRequest,
+        ListSandboxClassesResponse, placement_client::PlacementClient,
+        sandbox_classes_client::SandboxClassesClient,
+    },
 };
 
-use crate::{Client, Error};
+use crate::{Client, Error, Query};
 
 impl Client {
     /// Where each sandbox class can run now. Nodes are named only to callers who may list them.
@@ -15,6 +20,19 @@ impl Client {
             SandboxClassesClient::new(channel).list(request).await
         })
         .await
+    }
+
+    /// Whether some node gives pods a network of their own. True for a caller who may not list nodes: the pod's status tells then.
+    pub async fn has_pod_networks(&self) -> bool {
+        let offers = |node: &v1::Object| {
+            let status = v1::Node::from_object(node).and_then(|node| node.status.as_ref());
+            let capabilities = status.and_then(|status| status.runtime_capabilities.as_ref());
+            let providers = capabilities.map_or(&[][..], |known| &known.providers);
+            let nat = NetworkMode::Nat.as_str();
+            providers.iter().flat_map(|it| &it.network_modes).any(|mode| mode == nat)
+        };
+        let listed = self.list(&Query::all(Kind::Node)).await;
+        listed.map_or(true, |nodes| nodes.objects.iter().any(offers))
     }
 
     /// How each node suits a pod now, and what would make it fit. Without the right to list nodes, in one line only.

@@ -59,6 +59,9 @@ pub use self::{
 };
 use crate::{Client, WriteOptions, client::incomplete};
 
+/// Of the part of a pod's name that comes from its image.
+const IMAGE_NAME_BYTES_MAX: usize = 40;
+
 /// One pod. Clones are cheap, and dropping one leaves the pod as it is.
 ///
 /// A sandbox is bound to its pod's uid: once that pod is gone, every call fails with [`Error::NotFound`], also if another pod has
@@ -106,6 +109,18 @@ pub fn pod(
         spec: Some(v1::PodSpec { containers: vec![container], ..Default::default() }),
         ..Default::default()
     }
+}
+
+/// A name for a pod: that of its image, with a random suffix.
+#[must_use]
+pub fn name_of(image: &str, random: u64) -> String {
+    let last = image.split('@').next().unwrap_or_default().rsplit('/').next().unwrap_or_default();
+    let name = last.split(':').next().unwrap_or_default().to_ascii_lowercase();
+    let fit: String =
+        name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+    let short: String = fit.trim_matches('-').chars().take(IMAGE_NAME_BYTES_MAX).collect();
+    let base = if short.is_empty() { "pod" } else { short.trim_end_matches('-') };
+    format!("{base}-{:05x}", random & 0xf_ffff)
 }
 
 impl Sandbox {

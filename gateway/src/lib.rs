@@ -3,5 +3,7 @@
 pub mod compat;
 pub mod kubernetes;
 pub mod local;
+pub mod login;
+pub mod manifests;
 mod origin;
 pub mod proxy;

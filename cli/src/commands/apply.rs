@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use boss_client::{Error, WriteOptions};
+use boss_gateway::manifests::{Effect, is_in_new_namespace, revision_before, to_apply};
 use boss_proto::{
     key::Key,
     kind::Kind,
@@ -19,45 +20,6 @@ use crate::{
     session::Session,
     terminal,
 };
-
-/// The servers' word for an object whose namespace is not there.
-const NAMESPACE_MISSING: &str = "NAMESPACE_MISSING";
-
-/// Stands for the revision of a secret that the caller may write and not read. Each such write raises its generation.
-const UNREADABLE: u64 = 0;
-
-/// What applying a manifest led to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Effect {
-    Created,
-    Configured,
-    Unchanged,
-}
-
-impl Effect {
-    fn of(before: Option<u64>, after: Option<&v1::Object>) -> Self {
-        match before {
-            None => Effect::Created,
-            Some(UNREADABLE)
-                if after.and_then(v1::Object::metadata).is_some_and(|it| it.generation == 1) =>
-            {
-                Effect::Created
-            }
-            Some(before) if after.is_some_and(|after| revision(after) == before) => {
-                Effect::Unchanged
-            }
-            Some(_) => Effect::Configured,
-        }
-    }
-
-    fn word(self) -> &'static str {
-        match self {
-            Effect::Created => "created",
-            Effect::Configured => "configured",
-            Effect::Unchanged => "unchanged",
-        }
-    }
-}
 
 pub(super) async fn run(args: &args::Apply, session: &Session) -> Result<Exit, Failure> {
     // What failed was told already, beside the object that it belongs to.
@@ -101,15 +63,6 @@ impl Wanted {
     }
 }
 
-/// What a manifest wants.
-pub(super) fn to_apply(manifest: &Manifest) -> Value {
-    let mut wanted = manifest.to_apply();
-    if let Some(fields) = wanted.as_object_mut() {
-        fields.remove("status");
-    }
-    wanted
-}
-
 struct Applying<'a> {
     args: &'a args::Apply,
     session: &'a Session,
@@ -126,7 +79,8 @@ impl<'a> Applying<'a> {
 
     /// Applies objects that do not depend on each other. Fails only when no server says anything.
     async fn apply(&mut self, run: Vec<Wanted>) -> Result<(), Failure> {
-        let before = bulk::ask(run.iter().collect(), |wanted| self.revision_before(&wanted.key));
+        let client = &self.session.client;
+        let before = bulk::ask(run.iter().collect(), |wanted| revision_before(client, &wanted.key));
         let before: Vec<Result<Option<u64>, Error>> = before.collect().await;
         let hopeless = run.iter().zip(&before).find_map(|(wanted, before)| match before {
             Err(error) if bulk::is_hopeless(error) => Some(cannot_apply(&wanted.key, error)),
@@ -145,15 +99,6 @@ impl<'a> Applying<'a> {
             self.settle(wanted.key, before, after);
         }
         Ok(())
-    }
-
-    async fn revision_before(&self, key: &Key) -> Result<Option<u64>, Error> {
-        match self.session.client.get(key).await {
-            Ok(live) => Ok(Some(revision(&live))),
-            Err(Error::NotFound(_)) => Ok(None),
-            Err(Error::Forbidden(_)) if key.kind == Kind::Secret => Ok(Some(UNREADABLE)),
-            Err(error) => Err(error),
-        }
     }
 
     async fn apply_alone(&self, wanted: &Wanted) -> Result<Option<v1::Object>, Error> {
@@ -229,13 +174,6 @@ impl<'a> Applying<'a> {
     }
 }
 
-/// Whether a dry run found nothing wrong but that the namespace is not there, which the same input makes. Servers look for
-/// the namespace last.
-pub(super) fn is_in_new_namespace(error: &Error, key: &Key, made: &BTreeSet<String>) -> bool {
-    matches!(error, Error::NotFound(detail) if detail.reason == NAMESPACE_MISSING)
-        && made.contains(&key.namespace)
-}
-
 fn cannot_apply(key: &Key, error: &Error) -> Failure {
     Failure::from_client(format!("cannot apply {key}"), error)
 }
@@ -293,8 +231,4 @@ pub(super) fn place_namespace(
         _ => {}
     }
     Ok(())
-}
-
-fn revision(object: &v1::Object) -> u64 {
-    object.metadata().map_or(0, |metadata| metadata.resource_version)
 }

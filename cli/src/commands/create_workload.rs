@@ -44,7 +44,7 @@ pub(super) async fn run(args: &CreateWorkload, session: &Session) -> Result<Exit
         .map_err(|problem| Failure::bad_input(what(), format!("the name {problem}")))?;
     let is_local = new.dry_run == DryRun::Client;
     let has_image = program.is_some_and(|program| program.image.is_some());
-    let has_networks = has_image && (is_local || super::run::has_networks(session).await);
+    let has_networks = has_image && (is_local || session.client.has_pod_networks().await);
     let mut object = match args {
         CreateWorkload::Job { from: Some(from), .. } => job_of_cron_job(from, session).await?,
         args => object(args, has_networks.then_some(NetworkMode::Nat))

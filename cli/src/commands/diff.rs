@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use boss_client::{Error, Query, Read, WriteOptions};
+use boss_gateway::manifests::{is_in_new_namespace, to_apply};
 use boss_proto::{ids::Revision, key::Key, kind::Kind, manifest::Manifest, v1};
 
 use super::{
@@ -156,9 +157,9 @@ async fn of_manifest(
     let key = apply::place(&mut manifest.object, session)?;
     let mut before = find(&key, Read::Linearizable, session).await?;
     let options = WriteOptions { dry_run: true, field_manager: args.field_manager.clone() };
-    let wanted = apply::to_apply(&manifest);
+    let wanted = to_apply(&manifest);
     let mut after = match session.client.apply(&wanted, args.force_conflicts, &options).await {
-        Err(error) if apply::is_in_new_namespace(&error, &key, namespaces) => manifest.object,
+        Err(error) if is_in_new_namespace(&error, &key, namespaces) => manifest.object,
         after => after.map_err(|error| cannot_compare(&key, &error))?,
     };
     if key.kind == Kind::Namespace && before.is_none() {

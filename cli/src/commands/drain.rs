@@ -1,18 +1,14 @@
 //! `bossctl drain`: takes a node out of service. Nothing that would be lost for good goes without being asked for.
 
-mod claims;
 mod evict;
 mod replacements;
 
 use boss_base::clock::{Clock, SystemClock};
-use boss_client::Query;
-use boss_proto::{
-    intent::PodPhase,
-    key::Key,
-    kind::Kind,
-    object::Resource,
-    v1::{self, ObjectMeta},
+use boss_client::{
+    Query,
+    drain::{Judgement, Options},
 };
+use boss_proto::{key::Key, kind::Kind, object::Resource, v1};
 
 use self::replacements::Replacements;
 use super::{
@@ -35,7 +31,10 @@ pub(super) async fn run(args: &args::Drain, session: &Session) -> Result<Exit, F
         leaving.extend(pods_to_delete(&node, args, session).await?);
         nodes.push(node);
     }
-    claims::warn(&nodes, &leaving, session).await;
+    let claims = Box::pin(session.client.claim_warnings(&nodes, &leaving));
+    for warning in terminal::waiting("asking", claims).await {
+        terminal::note(&format!("warning: {warning}"));
+    }
     let replacements = Replacements::expect(&leaving, session).await;
     // An explicit --timeout limits the wait too, as it does for delete.
     let patience = session.timeout_given.unwrap_or(args.wait_timeout).min(args.wait_timeout);
@@ -83,33 +82,9 @@ async fn pods_to_delete(
     }
 }
 
-/// What becomes of a pod.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Judgement {
-    Delete,
-    Leave,
-    /// Something would be lost that this option gives up.
-    Needs(&'static str),
-}
-
 fn judge(pod: &v1::Pod, args: &args::Drain) -> Judgement {
-    let owner = pod.metadata.as_ref().and_then(controller);
-    let mut volumes = pod.spec.iter().flat_map(|spec| &spec.volumes);
-    let has_files = volumes.any(|volume| volume.empty_dir.is_some());
-    match owner {
-        Some(Kind::DaemonSet) if args.ignore_daemonsets => Judgement::Leave,
-        Some(Kind::DaemonSet) => Judgement::Needs("--ignore-daemonsets"),
-        _ if PodPhase::of(pod).is_terminal() => Judgement::Delete,
-        None if !args.force => Judgement::Needs("--force"),
-        _ if has_files && !args.delete_emptydir_data => Judgement::Needs("--delete-emptydir-data"),
-        _ => Judgement::Delete,
-    }
-}
-
-/// The kind of what makes the pod anew.
-fn controller(metadata: &ObjectMeta) -> Option<Kind> {
-    let owner = metadata.owner_references.iter().find(|owner| owner.controller)?;
-    owner.kind.parse().ok()
+    let args::Drain { force, ignore_daemonsets, delete_emptydir_data, .. } = *args;
+    Options { force, ignore_daemonsets, delete_emptydir_data }.judge(pod)
 }
 
 fn refusal(found: &[(&v1::Pod, Judgement)]) -> Option<String> {

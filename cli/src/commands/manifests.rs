@@ -1,23 +1,15 @@
 //! Finds the manifests that a command line names and reads them. Asks no cluster.
 
-mod fast_sandbox;
-
 use std::{
-    collections::{BTreeMap, BTreeSet},
+    collections::BTreeSet,
     fs,
     io::{self, Read},
     path::{Path, PathBuf},
 };
 
 use boss_base::{files, text};
-use boss_proto::{
-    key::Key,
-    kind::Kind,
-    labels,
-    limits::MANIFEST_BYTES_MAX,
-    manifest::{self, Manifest},
-    v1,
-};
+use boss_gateway::manifests::{self, Parsed};
+use boss_proto::{limits::MANIFEST_BYTES_MAX, manifest::Manifest, v1};
 
 use crate::{
     failure::{Exit, Failure, chain},
@@ -58,14 +50,7 @@ fn folders_with_manifests(folder: &Path) -> Vec<PathBuf> {
 /// The same object twice, and not the same: the last one would win, and nobody means that. Who repeats a namespace in each
 /// file is not in the way.
 fn refuse_contradictions(found: Vec<Result<Manifest, Failure>>) -> Vec<Result<Manifest, Failure>> {
-    let mut seen: BTreeMap<Key, v1::Object> = BTreeMap::new();
-    let mut twice: BTreeSet<Key> = BTreeSet::new();
-    for object in found.iter().flatten().map(|manifest| &manifest.object) {
-        let Some(key) = object.key().filter(|key| !key.name.is_empty()) else { continue };
-        if seen.insert(key.clone(), object.clone()).is_some_and(|before| before != *object) {
-            twice.insert(key);
-        }
-    }
+    let twice = manifests::contradictions(found.iter().flatten());
     let is_clear = |read: &Result<Manifest, Failure>| match read {
         Ok(manifest) => manifest.object.key().is_none_or(|key| !twice.contains(&key)),
         Err(_) => true,
@@ -154,74 +139,23 @@ fn read_file(path: &Path) -> (Vec<Result<Manifest, Failure>>, usize) {
             return (vec![Err(failure)], 0);
         }
     };
-    let (text, pools) = match fast_sandbox::convert(&text) {
-        Ok(converted) => converted,
-        Err(why) => return (vec![Err(Failure::bad_input(cannot_read(path), why))], 0),
-    };
-    pools
-        .iter()
-        .for_each(|told| terminal::note(&format!("warning: {}", crate::output::clean(told))));
-    let is_left_out = |read: &Result<_, manifest::Error>| matches!(read, Err(error) if error.problem.is_left_out());
-    let (left_out, read): (Vec<_>, Vec<_>) = manifest::manifests(&text).partition(is_left_out);
-    for told in left_out.iter().filter_map(|left_out| left_out.as_ref().err()) {
-        terminal::note(&format!("warning: {}", told.problem));
+    let Parsed { manifests, errors, warnings, left_out } = manifests::parse(&text);
+    for warning in warnings {
+        terminal::note(&format!("warning: {}", crate::output::clean(&warning)));
     }
-    (all_or_none(path, read), left_out.len() + pools.len())
-}
-
-fn all_or_none(
-    path: &Path,
-    read: Vec<Result<Manifest, manifest::Error>>,
-) -> Vec<Result<Manifest, Failure>> {
-    let what = || cannot_read(path);
-    let found = read.into_iter().map(|read| match read {
-        Ok(manifest) => check_names(&manifest.object).map(|()| manifest),
-        Err(error) => Err(error.to_string()),
-    });
-    let (good, bad): (Vec<_>, Vec<_>) = found.partition(Result::is_ok);
-    if bad.is_empty() {
-        let mut good: Vec<_> = good.into_iter().filter_map(Result::ok).collect();
-        good.iter_mut().for_each(boss_kubernetes::preserved::add_to);
-        good.iter().for_each(tell_ignored);
-        return good.into_iter().map(Ok).collect();
+    if errors.is_empty() {
+        return (manifests.into_iter().map(Ok).collect(), left_out);
     }
-    let advice = match good.len() {
+    let advice = match manifests.len() {
         0 => None,
         1 => Some("correct it: the other object of the file was left out, too".to_owned()),
         others => Some(format!("correct it: the other {others} objects were left out, too")),
     };
-    let failure = |error| Failure { next: advice.clone(), ..Failure::bad_input(what(), error) };
-    bad.into_iter().filter_map(Result::err).map(|error| Err(failure(error))).collect()
-}
-
-/// Servers would refuse such an object, when those before it in the file were written already.
-fn check_names(object: &v1::Object) -> Result<(), String> {
-    let Some((kind, metadata)) = object.kind().zip(object.metadata()) else { return Ok(()) };
-    let refused = |field: &str, name: &str, why: &dyn std::fmt::Display| {
-        format!("{}/{}: metadata.{field} {name:?} {why}", kind.plural(), metadata.name)
+    let failure = |error: String| Failure {
+        next: advice.clone(),
+        ..Failure::bad_input(cannot_read(path), error)
     };
-    if !metadata.name.is_empty() {
-        let checked = kind.check_name(&metadata.name);
-        checked.map_err(|why| refused("name", &metadata.name, &why))?;
-    }
-    if !metadata.namespace.is_empty() {
-        let checked = Kind::Namespace.check_name(&metadata.namespace);
-        checked.map_err(|why| refused("namespace", &metadata.namespace, &why))?;
-    }
-    for (key, value) in &metadata.labels {
-        let checked = labels::check_key(key).and(labels::check_value(value));
-        checked.map_err(|why| refused("labels", key, &why))?;
-    }
-    Ok(())
-}
-
-/// One warning for each object, which names all that has no effect.
-fn tell_ignored(manifest: &Manifest) {
-    if let Some(key) = manifest.object.key().filter(|_| !manifest.ignored.is_empty()) {
-        let object = format!("{}/{}", key.kind.plural(), key.name);
-        let fields = manifest.ignored.join(", ");
-        terminal::note(&format!("warning: {object}: without effect here: {fields}"));
-    }
+    (errors.into_iter().map(failure).map(Err).collect(), left_out)
 }
 
 fn cannot_read(path: &Path) -> String {

@@ -1,21 +1,17 @@
 //! `bossctl rollout`: how far a new template is, what came before it, and the way back.
 
-mod blocking;
-mod history;
 mod progress;
 
 use std::time::{Duration, UNIX_EPOCH};
 
-use boss_client::{Error, Query, WriteOptions, watch::Item};
-use boss_proto::{
-    key::Key,
-    kind::Kind,
-    manifest,
-    object::Resource,
-    v1::{self, Deployment, PodTemplateSpec, object::Body},
+use boss_client::{
+    Error, Query, WriteOptions,
+    rollout::{blocking, history, is_paused, template_mut},
+    watch::Item,
 };
+use boss_proto::{key::Key, kind::Kind, manifest, object::Resource, v1};
 
-use self::{history::Former, progress::Progress};
+use self::progress::Progress;
 use super::{
     get, pods_of,
     target::{self, Choice},
@@ -166,35 +162,16 @@ fn tell(progress: &Progress, key: &Key) -> Exit {
     exit
 }
 
-/// The workload, and the templates that it has had, the newest last.
-async fn formers_of(key: &Key, session: &Session) -> Result<(v1::Object, Vec<Former>), Failure> {
-    let kept_by = match key.kind {
-        Kind::Deployment => Kind::ReplicaSet,
-        Kind::DaemonSet | Kind::StatefulSet => Kind::ControllerRevision,
-        other => {
-            let why = format!("a {other} keeps no former templates");
-            return Err(Failure::bad_input(format!("cannot do this with {key}"), why));
-        }
-    };
-    let object = get::fetch(key, session).await?;
-    let query = Query::all(kept_by).in_namespace(&*key.namespace);
-    let listed = terminal::waiting("asking", session.client.list(&query)).await;
-    let listed = listed
-        .map_err(|error| {
-            Failure::from_client(format!("cannot list the {}", kept_by.plural()), &error)
-        })?
-        .objects;
-    let formers = history::of(object.metadata().map_or("", |metadata| &metadata.uid), listed);
-    Ok((object, formers))
-}
-
 async fn history(
     args: &args::Workload,
     revision: Option<u64>,
     session: &Session,
 ) -> Result<Exit, Failure> {
     let key = key_of(&args.what, session)?;
-    let (_, formers) = formers_of(&key, session).await?;
+    let listed = terminal::waiting("asking", Box::pin(session.client.rollout_history(&key))).await;
+    let formers = listed.map_err(|error| {
+        Failure::from_client(format!("cannot show the history of {key}"), &error)
+    })?;
     terminal::print(&match revision.filter(|revision| *revision > 0) {
         None => output::plain(&history::COLUMNS, &history::rows(&formers)),
         Some(revision) => {
@@ -215,21 +192,11 @@ fn no_such_template(verb: &str, key: &Key) -> Failure {
 
 async fn undo(args: &args::UndoRollout, session: &Session) -> Result<Exit, Failure> {
     let key = key_of(&args.workload.what, session)?;
-    let (_, formers) = formers_of(&key, session).await?;
-    let former = history::template_of(&formers, args.to_revision);
-    let (revision, former) = former.ok_or_else(|| no_such_template("undo", &key))?;
-    let back = |object: &mut v1::Object| {
-        if is_paused(object) {
-            return Err(Failure::new(Exit::Conflict, format!("cannot undo {key}"), "it is paused")
-                .or_next("bossctl rollout resume first"));
-        }
-        if let Some(template) = template_mut(object) {
-            template.clone_from(&former);
-        }
-        history::restore_cause(&formers, revision, object);
-        Ok(())
-    };
-    change(&key, args.dry_run, session, back).await?;
+    let options = write_options(args.dry_run);
+    let undoing = Box::pin(session.client.roll_back(&key, args.to_revision, &options));
+    let revision = terminal::waiting("writing", undoing)
+        .await
+        .map_err(|error| Failure::from_client(format!("cannot undo {key}"), &error))?;
     terminal::print(&format!(
         "{}/{} goes back to revision {revision}{}\n",
         key.kind.plural(),
@@ -237,11 +204,6 @@ async fn undo(args: &args::UndoRollout, session: &Session) -> Result<Exit, Failu
         args.dry_run.suffix()
     ));
     Ok(Exit::Ok)
-}
-
-fn is_paused(object: &v1::Object) -> bool {
-    let deployment = Deployment::from_object(object);
-    deployment.and_then(|it| it.spec.as_ref()).is_some_and(|spec| spec.paused)
 }
 
 async fn set_paused(
@@ -284,14 +246,8 @@ async fn restart(key: &Key, session: &Session) -> Result<(), Failure> {
     Ok(())
 }
 
-/// The template by which the workload replaces its pods when it changes.
-pub(super) fn template_mut(object: &mut v1::Object) -> Option<&mut PodTemplateSpec> {
-    match object.body.as_mut()? {
-        Body::Deployment(deployment) => deployment.spec.as_mut()?.template.as_mut(),
-        Body::DaemonSet(set) => set.spec.as_mut()?.template.as_mut(),
-        Body::StatefulSet(set) => set.spec.as_mut()?.template.as_mut(),
-        _ => None,
-    }
+fn write_options(dry_run: DryRun) -> WriteOptions {
+    WriteOptions { dry_run: dry_run.is_dry(), field_manager: "bossctl-rollout".to_owned() }
 }
 
 /// Its controllers write a workload, too, all the time while it is rolled out.
@@ -304,8 +260,7 @@ pub(super) async fn change(
     session: &Session,
     change: impl Fn(&mut v1::Object) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
-    let options =
-        WriteOptions { dry_run: dry_run.is_dry(), field_manager: "bossctl-rollout".to_owned() };
+    let options = write_options(dry_run);
     let mut attempts = 1;
     loop {
         let mut object = get::fetch(key, session).await?;

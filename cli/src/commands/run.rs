@@ -12,8 +12,8 @@ mod settings;
 mod volumes;
 
 use boss_base::clock::{Clock, SystemClock};
-use boss_client::{Error, Query, Sandbox, WriteOptions, sandbox};
-use boss_proto::{intent::NetworkMode, kind::Kind, object::Resource, v1};
+use boss_client::{Error, Sandbox, WriteOptions, sandbox};
+use boss_proto::{object::Resource, v1};
 
 use super::{
     keyboard, observe,
@@ -198,19 +198,6 @@ async fn surroundings(
 ) -> Result<Surroundings<'static>, Failure> {
     let env_lines = variables::read_files(&args.env_file)?;
     let random = SystemClock.random_u64();
-    let has_networks = args.network.is_none() && has_networks(session).await;
+    let has_networks = args.network.is_none() && session.client.has_pod_networks().await;
     Ok(Surroundings { variable: &variables::own, env_lines, random, has_networks })
-}
-
-/// Whether a container can have an address of its own. Who may not look at nodes is told by the pod if there is none.
-pub(super) async fn has_networks(session: &Session) -> bool {
-    let offers = |node: &v1::Object| {
-        let status = v1::Node::from_object(node).and_then(|node| node.status.as_ref());
-        let capabilities = status.and_then(|status| status.runtime_capabilities.as_ref());
-        let providers = capabilities.map_or(&[][..], |known| &known.providers);
-        let nat = NetworkMode::Nat.as_str();
-        providers.iter().flat_map(|it| &it.network_modes).any(|mode| mode == nat)
-    };
-    let listed = session.client.list(&Query::all(Kind::Node)).await;
-    listed.map_or(true, |nodes| nodes.objects.iter().any(offers))
 }

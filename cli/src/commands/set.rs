@@ -55,7 +55,7 @@ async fn change(
                 .spec
                 .as_mut()
                 .and_then(|spec| spec.job_template.as_mut()?.spec.as_mut()?.template.as_mut()),
-            _ => rollout::template_mut(object),
+            _ => boss_client::rollout::template_mut(object),
         };
         let template = template.ok_or_else(|| bad("it has no template that may change".into()))?;
         set(template).map_err(|missing| {

@@ -1,5 +1,6 @@
 //! From the command line of `bossctl run` to a pod. Pure: what stands in files and in the environment comes in.
 
+use boss_client::sandbox::name_of;
 use boss_proto::{
     annotations,
     intent::{ArtifactType, NetworkMode, RestartPolicy, SandboxClass},
@@ -15,8 +16,6 @@ use crate::{args, commands::variables, failure::Failure};
 
 /// Seconds between the stop signal and the end, as people know it from `docker stop`.
 const GRACE_SECONDS: u32 = 10;
-/// Of a name that is made from an image's, without what makes it unique.
-const NAME_BYTES_MAX: usize = 40;
 
 /// What the command line refers to.
 pub(super) struct Surroundings<'a> {
@@ -124,17 +123,6 @@ fn rootfs(class: SandboxClass, dir: &str) -> Result<Artifact, Failure> {
 
 pub(super) fn bad(option: &str, why: impl std::fmt::Display) -> Failure {
     Failure::bad_input(format!("cannot use {option}"), why)
-}
-
-/// The image's own name, made fit for a pod, and something that makes it unique.
-fn name_of(image: &str, random: u64) -> String {
-    let last = image.split('@').next().unwrap_or_default().rsplit('/').next().unwrap_or_default();
-    let name = last.split(':').next().unwrap_or_default().to_ascii_lowercase();
-    let fit: String =
-        name.chars().map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
-    let short: String = fit.trim_matches('-').chars().take(NAME_BYTES_MAX).collect();
-    let base = if short.is_empty() { "pod" } else { short.trim_end_matches('-') };
-    format!("{base}-{:05x}", random & 0xf_ffff)
 }
 
 /// Its command and arguments: who names no program runs the image's.

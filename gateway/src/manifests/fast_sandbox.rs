@@ -2,10 +2,11 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
-use boss_gateway::compat::fastpath::Description;
 use boss_proto::{manifest, v1};
 use serde::Deserialize;
 use serde_json::Value;
+
+use crate::compat::{Settings, fastpath::Description};
 
 const VERSION: &str = "sandbox.fast.io/v1alpha1";
 
@@ -116,7 +117,7 @@ fn pod(value: &Value) -> Result<Value, String> {
         ports: spec.exposed_ports,
         pool: spec.pool_ref,
     };
-    let mut pod = description.pod(&boss_gateway::compat::Settings::default())?;
+    let mut pod = description.pod(&Settings::default())?;
     let own = pod.metadata.get_or_insert_default();
     own.labels.extend(metadata.labels);
     own.annotations.extend(metadata.annotations);

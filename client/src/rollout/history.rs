@@ -6,10 +6,11 @@ const REVISION: &str = "deployment.kubernetes.io/revision";
 const CHANGE_CAUSE: &str = "kubernetes.io/change-cause";
 const TEMPLATE_HASH: &str = "pod-template-hash";
 
-pub(super) const COLUMNS: [&str; 4] = ["REVISION", "PODS", "CONTAINERS", "CHANGE-CAUSE"];
+/// The headers of [`rows`].
+pub const COLUMNS: [&str; 4] = ["REVISION", "PODS", "CONTAINERS", "CHANGE-CAUSE"];
 
 /// A template with what is known of its use.
-pub(super) struct Former {
+pub struct Former {
     revision: u64,
     template: PodTemplateSpec,
     /// Only replica sets know it.
@@ -46,7 +47,8 @@ fn former(object: Object) -> Option<Former> {
 }
 
 /// The template to go back to: that of a revision, or the last but one.
-pub(super) fn template_of(formers: &[Former], wanted: u64) -> Option<(u64, PodTemplateSpec)> {
+#[must_use]
+pub fn template_of(formers: &[Former], wanted: u64) -> Option<(u64, PodTemplateSpec)> {
     let former = match wanted {
         0 => formers.iter().rev().nth(1),
         wanted => formers.iter().find(|former| former.revision == wanted),
@@ -64,7 +66,9 @@ pub(super) fn restore_cause(formers: &[Former], revision: u64, workload: &mut Ob
     };
 }
 
-pub(super) fn rows(formers: &[Former]) -> Vec<Vec<String>> {
+/// The cells of each revision.
+#[must_use]
+pub fn rows(formers: &[Former]) -> Vec<Vec<String>> {
     let row = |former: &Former| {
         let spec = former.template.spec.as_ref();
         let containers = spec.map(|spec| spec.containers.as_slice()).unwrap_or_default();

@@ -6,7 +6,8 @@ use boss_proto::v1::{ContainerStatus, Pod};
 const USUAL: [&str; 3] = ["", "ContainerCreating", "PodInitializing"];
 
 /// The newest pod that cannot go on by itself, with the reason; else one that is not ready yet, or whose node is lost.
-pub(super) fn pod(pods: &[Pod]) -> Option<String> {
+#[must_use]
+pub fn pod(pods: &[Pod]) -> Option<String> {
     // Also when it is to go: its successor may have to wait until it has.
     let lost = pods.iter().find_map(|pod| {
         let status = pod.status.as_ref().filter(|status| status.phase == "Unknown")?;
@@ -28,7 +29,9 @@ fn is_leaving(pod: &Pod) -> bool {
     pod.metadata.as_ref().is_some_and(|metadata| metadata.deletion_timestamp.is_some())
 }
 
-fn trouble(pod: &Pod) -> Option<String> {
+/// Why the pod is unschedulable, or why one of its containers cannot start.
+#[must_use]
+pub fn trouble(pod: &Pod) -> Option<String> {
     let status = pod.status.as_ref()?;
     let containers = status.init_container_statuses.iter().chain(&status.container_statuses);
     message_of(pod, "PodScheduled").or_else(|| containers.filter_map(waits).next())

@@ -1,0 +1,88 @@
+//! Which pods a drain evicts, and which data stays behind.
+
+use boss_proto::{
+    intent::PodPhase,
+    kind::Kind,
+    object::Resource,
+    v1::{ObjectMeta, PersistentVolumeClaim, Pod},
+};
+
+use crate::{Client, Query};
+
+/// What a drain may give up; the options of `kubectl drain`.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Options {
+    /// Evict pods that no controller recreates.
+    pub force: bool,
+    /// Leave the pods of DaemonSets.
+    pub ignore_daemonsets: bool,
+    /// Evict pods with an emptyDir volume.
+    pub delete_emptydir_data: bool,
+}
+
+/// What a drain does with a pod.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Judgement {
+    /// It is evicted.
+    Delete,
+    /// It stays.
+    Leave,
+    /// The drain is refused without this command-line option.
+    Needs(&'static str),
+}
+
+impl Options {
+    /// What a drain with these options does with the pod.
+    #[must_use]
+    pub fn judge(self, pod: &Pod) -> Judgement {
+        let owner = pod.metadata.as_ref().and_then(controller);
+        let mut volumes = pod.spec.iter().flat_map(|spec| &spec.volumes);
+        let has_files = volumes.any(|volume| volume.empty_dir.is_some());
+        match owner {
+            Some(Kind::DaemonSet) if self.ignore_daemonsets => Judgement::Leave,
+            Some(Kind::DaemonSet) => Judgement::Needs("--ignore-daemonsets"),
+            _ if PodPhase::of(pod).is_terminal() => Judgement::Delete,
+            None if !self.force => Judgement::Needs("--force"),
+            _ if has_files && !self.delete_emptydir_data => {
+                Judgement::Needs("--delete-emptydir-data")
+            }
+            _ => Judgement::Delete,
+        }
+    }
+}
+
+fn controller(metadata: &ObjectMeta) -> Option<Kind> {
+    let owner = metadata.owner_references.iter().find(|owner| owner.controller)?;
+    owner.kind.parse().ok()
+}
+
+impl Client {
+    /// A warning for each claim on the nodes, with the pods of `leaving` that use it: a claim's files never move with its pods.
+    pub async fn claim_warnings(&self, nodes: &[String], leaving: &[Pod]) -> Vec<String> {
+        let listed = match self.list(&Query::all(Kind::PersistentVolumeClaim)).await {
+            Ok(listed) => listed,
+            Err(error) => return vec![format!("cannot tell which claims stay behind: {error}")],
+        };
+        let claims = listed.objects.iter().filter_map(PersistentVolumeClaim::from_object);
+        claims.filter_map(|claim| warning(claim, nodes, leaving)).collect()
+    }
+}
+
+fn warning(claim: &PersistentVolumeClaim, nodes: &[String], leaving: &[Pod]) -> Option<String> {
+    let ObjectMeta { namespace, name, .. } = claim.metadata.as_ref()?;
+    let node = Some(&claim.status.as_ref()?.node_name).filter(|node| nodes.contains(node))?;
+    let users = leaving.iter().filter(|pod| uses(pod, name)).filter_map(|it| it.metadata.as_ref());
+    let users: Vec<&str> =
+        users.filter(|it| it.namespace == *namespace).map(|it| it.name.as_str()).collect();
+    let effect = match users.is_empty() {
+        true => String::new(),
+        false => format!("; {} cannot run on another node", users.join(", ")),
+    };
+    Some(format!("the only copy of claim {namespace}/{name} stays on {node}{effect}"))
+}
+
+fn uses(pod: &Pod, claim: &str) -> bool {
+    let volumes = pod.spec.iter().flat_map(|spec| &spec.volumes);
+    let mut claims = volumes.filter_map(|volume| volume.persistent_volume_claim.as_ref());
+    claims.any(|source| source.claim_name == claim)
+}

@@ -1,0 +1,86 @@
+//! The revisions of a workload, and rolling back to one.
+
+pub mod blocking;
+pub mod history;
+
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    v1::{self, Deployment, PodTemplateSpec, object::Body},
+};
+
+use self::history::Former;
+use crate::{Client, Detail, Error, Query, WriteOptions};
+
+/// Controllers write a workload all the time during a rollout.
+const ATTEMPTS_MAX: usize = 10;
+
+impl Client {
+    /// The templates that a Deployment, DaemonSet or StatefulSet has had, the newest last.
+    pub async fn rollout_history(&self, key: &Key) -> Result<Vec<Former>, Error> {
+        let kept_by = match key.kind {
+            Kind::Deployment => Kind::ReplicaSet,
+            Kind::DaemonSet | Kind::StatefulSet => Kind::ControllerRevision,
+            other => {
+                let detail = Detail::new(format!("a {other} keeps no former templates"));
+                return Err(Error::Invalid { detail, field: String::new() });
+            }
+        };
+        let object = Box::pin(self.get(key)).await?;
+        let query = Query::all(kept_by).in_namespace(&*key.namespace);
+        let listed = Box::pin(self.list(&query)).await?;
+        Ok(history::of(object.metadata().map_or("", |metadata| &metadata.uid), listed.objects))
+    }
+
+    /// Gives a workload the template of a revision, or with 0 of the previous one. Returns that revision.
+    pub async fn roll_back(
+        &self,
+        key: &Key,
+        revision: u64,
+        options: &WriteOptions,
+    ) -> Result<u64, Error> {
+        let formers = self.rollout_history(key).await?;
+        let Some((revision, former)) = history::template_of(&formers, revision) else {
+            let (kind, name) = (key.kind.plural(), &key.name);
+            let hint = format!("bossctl rollout history {kind}/{name} shows what there is");
+            return Err(Error::NotFound(Detail {
+                hint,
+                ..Detail::new("there is no such template")
+            }));
+        };
+        let mut attempts = 1;
+        loop {
+            let mut object = Box::pin(self.get(key)).await?;
+            if is_paused(&object) {
+                let hint = "bossctl rollout resume first".to_owned();
+                return Err(Error::Precondition(Detail { hint, ..Detail::new("it is paused") }));
+            }
+            if let Some(template) = template_mut(&mut object) {
+                template.clone_from(&former);
+            }
+            history::restore_cause(&formers, revision, &mut object);
+            match Box::pin(self.update_with(object, options)).await {
+                Err(Error::Conflict { .. }) if attempts < ATTEMPTS_MAX => attempts += 1,
+                written => return written.map(|_| revision),
+            }
+        }
+    }
+}
+
+/// Whether it is a paused Deployment.
+#[must_use]
+pub fn is_paused(object: &v1::Object) -> bool {
+    let deployment = Deployment::from_object(object);
+    deployment.and_then(|it| it.spec.as_ref()).is_some_and(|spec| spec.paused)
+}
+
+/// The template by which the workload replaces its pods when it changes.
+pub fn template_mut(object: &mut v1::Object) -> Option<&mut PodTemplateSpec> {
+    match object.body.as_mut()? {
+        Body::Deployment(deployment) => deployment.spec.as_mut()?.template.as_mut(),
+        Body::DaemonSet(set) => set.spec.as_mut()?.template.as_mut(),
+        Body::StatefulSet(set) => set.spec.as_mut()?.template.as_mut(),
+        _ => None,
+    }
+}

@@ -1,0 +1,171 @@
+//! Reads manifests and tells what applying them did, for `bossctl apply` and the console alike.
+
+mod fast_sandbox;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use boss_client::{Client, Error};
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    labels,
+    manifest::{self, Manifest},
+    v1,
+};
+use serde_json::Value;
+
+/// The reason of an error about an object whose namespace does not exist.
+const NAMESPACE_MISSING: &str = "NAMESPACE_MISSING";
+/// Stands for the revision of a Secret that the caller may write and not read. Each such write raises its generation.
+const UNREADABLE: u64 = 0;
+
+/// The contents of one file.
+#[derive(Default)]
+pub struct Parsed {
+    /// The valid ones. None of them may be applied if there are errors.
+    pub manifests: Vec<Manifest>,
+    /// One for each invalid document.
+    pub errors: Vec<String>,
+    /// About objects and fields that have no effect here.
+    pub warnings: Vec<String>,
+    /// How many objects were skipped because they have no effect.
+    pub left_out: usize,
+}
+
+/// Reads YAML or JSON in the forms of Boss, Kubernetes and fast-sandbox.
+#[must_use]
+pub fn parse(text: &str) -> Parsed {
+    let (text, warnings) = match fast_sandbox::convert(text) {
+        Ok(converted) => converted,
+        Err(why) => return Parsed { errors: vec![why], ..Parsed::default() },
+    };
+    let mut parsed = Parsed { warnings, ..Parsed::default() };
+    for read in manifest::manifests(&text) {
+        match read {
+            Ok(manifest) => match check_names(&manifest.object) {
+                Ok(()) => parsed.manifests.push(manifest),
+                Err(why) => parsed.errors.push(why),
+            },
+            Err(error) if error.problem.is_left_out() => {
+                parsed.warnings.push(error.problem.to_string());
+            }
+            Err(error) => parsed.errors.push(error.to_string()),
+        }
+    }
+    parsed.left_out = parsed.warnings.len();
+    if parsed.errors.is_empty() {
+        parsed.manifests.iter_mut().for_each(boss_kubernetes::preserved::add_to);
+        parsed.warnings.extend(parsed.manifests.iter().filter_map(ignored_fields));
+    }
+    parsed
+}
+
+/// Servers would refuse such an object only after those before it in the file were written.
+fn check_names(object: &v1::Object) -> Result<(), String> {
+    let Some((kind, metadata)) = object.kind().zip(object.metadata()) else { return Ok(()) };
+    let refused = |field: &str, name: &str, why: &dyn std::fmt::Display| {
+        format!("{}/{}: metadata.{field} {name:?} {why}", kind.plural(), metadata.name)
+    };
+    if !metadata.name.is_empty() {
+        let checked = kind.check_name(&metadata.name);
+        checked.map_err(|why| refused("name", &metadata.name, &why))?;
+    }
+    if !metadata.namespace.is_empty() {
+        let checked = Kind::Namespace.check_name(&metadata.namespace);
+        checked.map_err(|why| refused("namespace", &metadata.namespace, &why))?;
+    }
+    for (key, value) in &metadata.labels {
+        let checked = labels::check_key(key).and(labels::check_value(value));
+        checked.map_err(|why| refused("labels", key, &why))?;
+    }
+    Ok(())
+}
+
+fn ignored_fields(manifest: &Manifest) -> Option<String> {
+    let key = manifest.object.key().filter(|_| !manifest.ignored.is_empty())?;
+    let fields = manifest.ignored.join(", ");
+    Some(format!("{}/{}: without effect here: {fields}", key.kind.plural(), key.name))
+}
+
+/// The objects that occur more than once, with different contents.
+pub fn contradictions<'a>(manifests: impl Iterator<Item = &'a Manifest>) -> BTreeSet<Key> {
+    let (mut seen, mut twice) = (BTreeMap::new(), BTreeSet::new());
+    for object in manifests.map(|manifest| &manifest.object) {
+        let Some(key) = object.key().filter(|key| !key.name.is_empty()) else { continue };
+        if seen.insert(key.clone(), object).is_some_and(|before| before != object) {
+            twice.insert(key);
+        }
+    }
+    twice
+}
+
+/// What to send to apply a manifest.
+#[must_use]
+pub fn to_apply(manifest: &Manifest) -> Value {
+    let mut wanted = manifest.to_apply();
+    if let Some(fields) = wanted.as_object_mut() {
+        fields.remove("status");
+    }
+    wanted
+}
+
+/// The first argument of [`Effect::of`]; `None` if the object does not exist.
+pub async fn revision_before(client: &Client, key: &Key) -> Result<Option<u64>, Error> {
+    match Box::pin(client.get(key)).await {
+        Ok(live) => Ok(Some(revision(&live))),
+        Err(Error::NotFound(_)) => Ok(None),
+        Err(Error::Forbidden(_)) if key.kind == Kind::Secret => Ok(Some(UNREADABLE)),
+        Err(error) => Err(error),
+    }
+}
+
+/// Whether a dry run failed only for want of a namespace that the same input creates. Servers check the namespace last.
+#[must_use]
+pub fn is_in_new_namespace(error: &Error, key: &Key, made: &BTreeSet<String>) -> bool {
+    matches!(error, Error::NotFound(detail) if detail.reason == NAMESPACE_MISSING)
+        && made.contains(&key.namespace)
+}
+
+/// What applying a manifest did.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Effect {
+    /// The object is new.
+    Created,
+    /// It has changed.
+    Configured,
+    /// It was as the manifest says.
+    Unchanged,
+}
+
+impl Effect {
+    /// From the revision before the write, and the object after it.
+    #[must_use]
+    pub fn of(before: Option<u64>, after: Option<&v1::Object>) -> Self {
+        match before {
+            None => Effect::Created,
+            Some(UNREADABLE)
+                if after.and_then(v1::Object::metadata).is_some_and(|it| it.generation == 1) =>
+            {
+                Effect::Created
+            }
+            Some(before) if after.is_some_and(|after| revision(after) == before) => {
+                Effect::Unchanged
+            }
+            Some(_) => Effect::Configured,
+        }
+    }
+
+    /// As kubectl prints it.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Effect::Created => "created",
+            Effect::Configured => "configured",
+            Effect::Unchanged => "unchanged",
+        }
+    }
+}
+
+fn revision(object: &v1::Object) -> u64 {
+    object.metadata().map_or(0, |metadata| metadata.resource_version)
+}
