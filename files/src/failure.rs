@@ -30,7 +30,8 @@ impl Failure {
         Self { reason: reason.to_owned(), message: format!("{subject}: {error}") }
     }
 
-    pub(crate) fn other(message: String) -> Self {
-        Self { reason: OTHER.to_owned(), message }
+    pub(crate) fn of_entering(error: &io::Error) -> Self {
+        let reason = if error.kind() == ErrorKind::NotConnected { "NOT_RUNNING" } else { OTHER };
+        Self { reason: reason.to_owned(), message: format!("cannot enter the sandbox: {error}") }
     }
 }

@@ -40,10 +40,10 @@ pub fn serve(request: &[u8], input: impl Read + AsFd, output: impl Write) -> io:
     responder.flush()
 }
 
-/// Responds with an error that came before [`serve`].
+/// Responds with an error that came before [`serve`]. [`io::ErrorKind::NotConnected`] means that the sandbox has ended.
 pub fn fail(mut output: impl Write, error: &io::Error) -> io::Result<()> {
     let mut responder = Responder(&mut output);
-    responder.send(Body::Failure(Failure::other(format!("cannot enter the sandbox: {error}"))))?;
+    responder.send(Body::Failure(Failure::of_entering(error)))?;
     responder.flush()
 }
 

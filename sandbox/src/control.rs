@@ -82,6 +82,8 @@ pub const SESSION_NOT_FOUND: &str = "SessionNotFound";
 pub const PROGRAM_NOT_FOUND: &str = "ProgramNotFound";
 /// That of one that is there and cannot be run.
 pub const PROGRAM_NOT_RUNNABLE: &str = "ProgramNotRunnable";
+/// The message for a program that is not started because its sandbox is ending. Released monitors send it, too.
+pub const ENDING: &str = "the sandbox is ending";
 
 /// From agent to monitor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

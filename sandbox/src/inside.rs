@@ -17,9 +17,7 @@ pub struct Network(File);
 impl Network {
     /// That of a process that runs.
     pub fn of(running: &Running) -> io::Result<Self> {
-        let network = Self(File::open(format!("/proc/{}/ns/net", running.pid))?);
-        check(running)?;
-        Ok(network)
+        open_namespace(running, "net").map(Self)
     }
 
     /// That of the calling thread.
@@ -43,8 +41,16 @@ impl Network {
     }
 }
 
-/// A process' number may have gone to another one since somebody read it.
-pub(crate) fn check(running: &Running) -> io::Result<()> {
+/// Opens a namespace of a process. Fails with [`io::ErrorKind::NotFound`] as soon as the process has begun to exit.
+pub(crate) fn open_namespace(running: &Running, name: &str) -> io::Result<File> {
+    let opened = File::open(format!("/proc/{}/ns/{name}", running.pid));
+    // First, because the error for a process that is reaped during the open is EACCES.
+    check(running)?;
+    opened
+}
+
+/// A PID may have been reused since it was recorded.
+fn check(running: &Running) -> io::Result<()> {
     match ProcStat::read(running.pid)? {
         Some(stat) if stat.start_ticks == running.start_ticks => Ok(()),
         _ => Err(io::Error::new(io::ErrorKind::NotFound, "the process has ended")),

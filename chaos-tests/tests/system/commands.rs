@@ -1,6 +1,7 @@
 //! Commands that outlive their client, and file operations, in containers of one cluster; and commands under faults.
 #![allow(clippy::unwrap_used, reason = "its functions are parts of tests")]
 
+mod endings;
 mod files;
 
 use std::time::Duration;
@@ -90,6 +91,7 @@ async fn commands_and_files_of_containers_are_used_through_the_sdk_and_bossctl()
     Box::pin(bossctl_does_the_same(&cluster)).await;
     Box::pin(records_survive_stop_and_start(&sandbox)).await;
     Box::pin(a_running_command_keeps_its_pod_awake(&cluster, &client)).await;
+    Box::pin(endings::they_fail_as_not_running_or_not_found(&client)).await;
 }
 
 async fn a_command_has_a_record_and_runs_once(sandbox: &Sandbox) {

@@ -136,6 +136,10 @@ async fn interrupted_commands_name_the_expiry(cluster: &Cluster, client: &Client
     assert!(output.stderr.contains("Expired: "), "{output:?}");
     let output = bossctl.run(&["command", "wait", "cut", "long"]).await;
     assert!(output.code == 125 && output.stderr.contains("Expired: "), "{output:?}");
+    sandbox.stop(None).await.expect("it has stopped, or does so now");
+    assert_failure(sandbox.dial(80).await.map(drop), InfrastructureFailure::Expired);
+    let spawned = async { sandbox.spawn(shell("true")).await?.next().await };
+    assert_failure(Box::pin(spawned).await, InfrastructureFailure::Expired);
 }
 
 async fn only_who_may_delete_a_pod_shortens_its_life(cluster: &Cluster, sandbox: &Sandbox) {

@@ -100,10 +100,17 @@ impl Command {
 
 impl Sandbox {
     /// Starts a command, never twice. That the container does not run may be told only by the first [`Process::next`].
+    ///
+    /// # Errors
+    /// [`Error::Infrastructure`], here or from the process, if the pod has such a failure. A [named](Sandbox::named) sandbox does
+    /// not read its pod for that; call [`Sandbox::explain`].
     pub async fn spawn(&self, command: Command) -> Result<Process, Error> {
         let start = command.into_start(self)?;
         let has_session = !start.session.is_empty();
-        Ok(Process::of_exec(self.client.exec(start).await?, has_session))
+        match self.client.exec(start).await {
+            Ok(exec) => Ok(Process::of_exec(self, exec, has_session)),
+            Err(error) => Err(self.explain_if_bound(error).await),
+        }
     }
 
     /// Runs a command without input to its end. Dropping the future ends the command.
@@ -122,7 +129,7 @@ impl Sandbox {
         limit: usize,
     ) -> Result<Output, Error> {
         match Box::pin(self.run_to_end(command, stdin.into(), limit)).await {
-            Err(error) => Err(self.explain(error).await),
+            Err(error) if self.uid.is_none() => Err(self.explain(error).await),
             output => output,
         }
     }

@@ -176,7 +176,7 @@ impl CommandStream {
                 if !Error::from(cause.clone()).is_transient()
                     && !matches!(cause, Api::Unauthenticated(_))
                 {
-                    return Err(cause.into());
+                    return Err(self.handle.sandbox.explain_if_bound(cause).await);
                 }
                 tokio::time::sleep(RETRY_PAUSE).await;
             }

@@ -12,12 +12,13 @@ const POD_ENDED: &str = "POD_ENDED";
 
 // Agents say why they refuse as text only, and released ones cannot be changed.
 /// How they begin or end when no container runs.
-const NOT_RUNNING: [&str; 5] = [
+const NOT_RUNNING: [&str; 6] = [
     "nothing of ",
     " has not started",
     "the sandbox has ended",
     "the program has ended",
     "no container of the pod is running",
+    ": start the pod",
 ];
 /// How released ones begin when nothing listens.
 const NOTHING_LISTENS: &str = "nothing in the pod takes a connection";

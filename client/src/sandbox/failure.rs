@@ -105,6 +105,14 @@ impl Sandbox {
         }
     }
 
+    /// As [`Sandbox::explain`], unless this sandbox is only [named](Sandbox::named): its caller may be unable to read the pod.
+    pub(super) async fn explain_if_bound(&self, error: crate::Error) -> Error {
+        match self.uid {
+            Some(_) => Box::pin(self.explain(error.into())).await,
+            None => error.into(),
+        }
+    }
+
     /// When a container last started again without the files that it had written, if that was after this sandbox was created or
     /// found. Only a pod with a restart policy, or one that is started after a failure, does that.
     pub async fn files_reset_at(&self) -> Result<Option<std::time::SystemTime>, Error> {

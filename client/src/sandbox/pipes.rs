@@ -82,7 +82,7 @@ impl Process {
         let (stdin, mut written) = Writer::new();
         let ((stdout, out), (stderr, err)) = (Reader::new(), Reader::new());
         let (mut report, reported) = oneshot::channel();
-        let input = self.input();
+        let (input, sandbox) = (self.input(), self.sandbox.clone());
         let feed = async move {
             while let Some(Ok(bytes)) = written.next().await {
                 if !input.write(bytes).await {
@@ -96,7 +96,10 @@ impl Process {
                 ended = beside(pass_on(self, &out, &err), feed) => ended,
                 _ = async { tokio::join!(report.closed(), out.closed(), err.closed()) } => return,
             };
-            let _ = report.send(ended.clone().map_err(Error::from));
+            let _ = report.send(match ended.clone() {
+                Ok(status) => Ok(status),
+                Err(error) => Err(sandbox.explain_if_bound(error).await),
+            });
             if let Err(error) = ended {
                 let broken = || Err(Error::from(error.clone()).into());
                 let _ = tokio::join!(out.send(broken()), err.send(broken()));

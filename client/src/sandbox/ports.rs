@@ -29,14 +29,17 @@ impl Sandbox {
     /// Connects to a port from inside the pod's network, as to `localhost` there.
     ///
     /// # Errors
-    /// [`Error::PortClosed`] when nothing listens.
+    /// [`Error::PortClosed`] when nothing listens; [`Error::Infrastructure`] as for [`Sandbox::spawn`].
     pub async fn dial(&self, port: u16) -> Result<PortStream, Error> {
         let start = v1::PortForwardStart {
             namespace: self.key.namespace.clone(),
             name: self.key.name.clone(),
             port: port.into(),
         };
-        let (input, output) = self.client.port_forward(start).await?;
+        let (input, output) = match self.client.port_forward(start).await {
+            Ok(connection) => connection,
+            Err(error) => return Err(self.explain_if_bound(error).await),
+        };
         let ((reader, source), (writer, written)) = (Reader::new(), Writer::new());
         Tasks::new().spawn("port", OnExit::Log, carry((input, output), written, source));
         Ok(PortStream { reader, writer })

@@ -15,11 +15,14 @@ const SIGNAL_BASE: u32 = 128;
 /// A connection to a process. When it and its [`Input`]s are dropped, a command is hung up on, unless it has a
 /// [session](super::TerminalSession); the main process goes on.
 pub struct Process {
+    pub(super) sandbox: Box<Sandbox>,
     stream: Box<Stream>,
     /// The node may still say how the process stands.
     expects_begun: bool,
     /// Came in place of that.
     early: Option<Event>,
+    /// Kept while it is explained, so that [`Process::next`] is cancel-safe.
+    error: Option<Box<crate::Error>>,
 }
 
 enum Stream {
@@ -117,8 +120,7 @@ impl Sandbox {
     pub async fn attach(&self, options: AttachOptions) -> Result<Process, Error> {
         let AttachOptions { size, after, screen, end_when_lost } = options;
         let start = v1::AttachStart { size, after, screen, end_when_lost, ..self.attach_start() };
-        let stream = Box::new(Stream::Attach(self.client.attach(start).await?));
-        Ok(Process { stream, expects_begun: true, early: None })
+        Ok(Process::new(self, Stream::Attach(self.client.attach(start).await?), true))
     }
 
     /// Sends the main process a signal, and returns when its node has done that.
@@ -142,8 +144,13 @@ impl Sandbox {
 }
 
 impl Process {
-    pub(super) fn of_exec(exec: crate::Exec, has_session: bool) -> Self {
-        Self { stream: Box::new(Stream::Exec(exec)), expects_begun: has_session, early: None }
+    fn new(sandbox: &Sandbox, stream: Stream, expects_begun: bool) -> Self {
+        let (sandbox, stream) = (Box::new(sandbox.clone()), Box::new(stream));
+        Self { sandbox, stream, expects_begun, early: None, error: None }
+    }
+
+    pub(super) fn of_exec(sandbox: &Sandbox, exec: crate::Exec, has_session: bool) -> Self {
+        Self::new(sandbox, Stream::Exec(exec), has_session)
     }
 
     /// Where its input goes.
@@ -184,7 +191,14 @@ impl Process {
     /// # Errors
     /// [`Error::ConnectionLost`] when the stream ends before the process has.
     pub async fn next(&mut self) -> Result<Event, Error> {
-        Ok(self.receive().await?)
+        let error = match self.error.clone() {
+            Some(error) => error,
+            None => match self.receive().await {
+                Ok(event) => return Ok(event),
+                Err(error) => self.error.insert(Box::new(error)).clone(),
+            },
+        };
+        Err(self.sandbox.explain_if_bound(*error).await)
     }
 
     pub(super) async fn receive(&mut self) -> Result<Event, crate::Error> {

@@ -66,13 +66,33 @@ impl Sandbox {
         let new =
             v1::PodSnapshot { metadata: Some(metadata), spec: Some(spec), ..Default::default() };
         let write = WriteOptions { dry_run: false, field_manager: self.field_manager.clone() };
-        let created = into_snapshot(self.client.create_with(new.into_object(), &write).await?)?;
+        let taken = async {
+            let created = self.client.create_with(new.into_object(), &write).await?;
+            self.await_snapshot(into_snapshot(created)?, no_wait).await
+        };
         let late = |waited| {
             format!(
                 "it is not ready after {waited}; the cluster goes on: see `bossctl get snapshots -o wide`"
             )
         };
-        within(timeout.unwrap_or(SNAPSHOT_MAX), self.await_snapshot(created, no_wait), late).await
+        match within(timeout.unwrap_or(SNAPSHOT_MAX), Box::pin(taken), late).await {
+            Err(error) => Err(Box::pin(self.blame_source(error)).await),
+            snapshot => snapshot,
+        }
+    }
+
+    /// A snapshot of a pod that is deleted fails in many ways, which all become [`Error::NotFound`].
+    async fn blame_source(&self, error: Error) -> Error {
+        use crate::Error::{Invalid, Precondition};
+        if !matches!(error.api(), Some(Invalid { .. } | Precondition(_))) {
+            return error;
+        }
+        let error = match self.pod().await.map(|pod| pod.metadata.unwrap_or_default()) {
+            Ok(metadata) if metadata.deletion_timestamp.is_some() => Error::deleted(),
+            Err(gone @ Error::NotFound(_)) => gone,
+            _ => error,
+        };
+        self.explain(error).await
     }
 
     /// Rolls the pod back: replaces it, as [`Sandbox::reset`] does, by one whose container starts from the snapshot. If the
@@ -250,5 +270,5 @@ fn into_snapshot(object: v1::Object) -> Result<v1::PodSnapshot, Error> {
 }
 
 fn refused(message: String) -> Error {
-    Error::Api(crate::Error::Precondition(Detail::new(message)))
+    crate::Error::Precondition(Detail::new(message)).into()
 }

@@ -108,7 +108,9 @@ impl Cluster for Ports {
                 Ok(stream) => Ok(Box::new(stream) as Box<dyn Socket>),
                 Err(Error::PortClosed(_)) => Err(Failure::PortClosed),
                 Err(Error::NotFound(_)) => Err(Failure::NotFound),
-                Err(Error::NotRunning(_) | Error::Suspended(_)) => Err(Failure::NotRunning),
+                Err(Error::NotRunning(_) | Error::Suspended(_) | Error::Infrastructure(_)) => {
+                    Err(Failure::NotRunning)
+                }
                 Err(Error::PermissionDenied(ApiError::Forbidden(_))) => Err(Failure::Forbidden),
                 Err(Error::PermissionDenied(_)) => Err(Failure::Unauthenticated),
                 Err(_) => Err(Failure::Unreachable),

@@ -27,6 +27,8 @@ pub struct Progress {
     pub ended: BTreeSet<String>,
     /// Whether nothing more will come at all.
     pub over: bool,
+    /// Whether its files are being removed.
+    pub is_deleted: bool,
     /// Its uses.
     pub activity: Activity,
 }
@@ -67,7 +69,7 @@ impl SandboxIndex {
             progress.ended.remove(&sandbox.container);
             main.clone_into(&mut progress.main);
             progress.attempts.push(sandbox);
-            progress.over = false;
+            (progress.over, progress.is_deleted) = (false, false);
         });
     }
 
@@ -81,6 +83,24 @@ impl SandboxIndex {
     /// No further execution will come.
     pub fn end(&self, uid: &Uid) {
         self.change(uid, |progress| progress.over = true);
+    }
+
+    /// To be called before the first of the pod's files is removed.
+    pub(crate) fn begin_deletion(&self, uid: &Uid) {
+        self.change(uid, |progress| progress.is_deleted = true);
+    }
+
+    /// Whether the pod's files may be gone. A call that finds this false afterwards has not raced with their removal.
+    pub(crate) fn is_deleted(&self, uid: &Uid) -> bool {
+        self.follow(uid).is_none_or(|progress| progress.borrow().is_deleted)
+    }
+
+    /// Whether the sandbox is still its container's latest, and has its files: a later one takes them over.
+    pub(crate) fn is_current(&self, sandbox: &Sandbox) -> bool {
+        let Some(progress) = self.follow(&Uid::from(sandbox.id.uid.as_str())) else { return false };
+        let progress = progress.borrow();
+        let latest = progress.of(&sandbox.container).next_back().map(|latest| &latest.id);
+        !progress.is_deleted && latest == Some(&sandbox.id)
     }
 
     /// The pod is gone; whoever follows its log comes to the end.

@@ -98,11 +98,14 @@ fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Stri
     if start.pod_uid.is_empty() || PASSIVE.contains(&start.purpose.as_str()) {
         return work_of(parts, start, ends);
     }
-    let activity = parts.index.activity(&Uid::from(start.pod_uid.as_str()));
+    let (index, uid) = (parts.index.clone(), Uid::from(start.pod_uid.as_str()));
     let work = work_of(parts, start, ends)?;
     Ok(Box::pin(async move {
-        let _busy = activity.wake().await.map_err(|error| error.to_string())?;
-        work.await
+        let _busy = index.wake(&uid).await.map_err(|error| error.to_string())?;
+        work.await.map_err(|error| match index.is_deleted(&uid) {
+            true => crate::runtime::guest::Error::Ended.to_string(),
+            false => error,
+        })
     }))
 }
 

@@ -124,6 +124,9 @@ pub enum Error {
     /// The sandbox ended during the call.
     #[error("the sandbox has ended")]
     Ended,
+    /// The sandbox has ended, and its provider cannot reach its files.
+    #[error("the files of this sandbox can be reached only while it runs: start the pod")]
+    Stopped,
     /// The sandbox is older than the feature.
     #[error("the sandbox was started by an older agent and does not support {0}: restart the pod")]
     Unsupported(Feature),
@@ -133,6 +136,19 @@ pub enum Error {
     /// The way to the guest failed.
     #[error("the sandbox cannot be reached: {0}")]
     Io(#[from] io::Error),
+}
+
+impl Error {
+    /// Whether the cause is that the sandbox does not run. Its monitor and follower close their connections only when it ends.
+    #[must_use]
+    pub fn is_not_running(&self) -> bool {
+        use io::ErrorKind::{BrokenPipe, ConnectionReset};
+        match self {
+            Self::NotRunning | Self::NotStarted | Self::Ended | Self::Stopped => true,
+            Self::Io(error) => matches!(error.kind(), BrokenPipe | ConnectionReset),
+            Self::Unsupported(_) | Self::Copy(_) => false,
+        }
+    }
 }
 
 /// Why there is no connection.

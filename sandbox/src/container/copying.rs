@@ -27,7 +27,7 @@ pub(crate) fn enter_for_copy(
 ) -> io::Result<Vec<PathBuf>> {
     let mut gone = Vec::new();
     match running {
-        Some(running) => join(root, running).context("enter the container")?,
+        Some(running) => join(root, running)?,
         None => {
             let users = root.users.map(Users::make).transpose()?;
             gone.extend(
@@ -53,11 +53,15 @@ pub(crate) fn enter_for_copy(
 
 /// Only inside a mount namespace does the kernel protect its mount points from being replaced.
 fn join(root: &RootFs, running: &Running) -> io::Result<()> {
-    let open = |name: &str| File::open(format!("/proc/{}/ns/{name}", running.pid));
+    let open = |name: &str| match inside::open_namespace(running, name) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Err(io::Error::new(io::ErrorKind::NotConnected, "the sandbox has ended"))
+        }
+        opened => opened.context("enter the container"),
+    };
     let (users, mounts) = (open("user")?, open("mnt")?);
-    inside::check(running)?;
     if root.users.is_some() || !capabilities(None)?.effective.contains(CapabilitySet::SYS_ADMIN) {
-        move_into_link_name_space(users.as_fd(), None)?;
+        move_into_link_name_space(users.as_fd(), None).context("enter the container")?;
     }
-    Ok(move_into_link_name_space(mounts.as_fd(), None)?)
+    move_into_link_name_space(mounts.as_fd(), None).context("enter the container")
 }

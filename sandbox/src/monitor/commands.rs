@@ -121,8 +121,9 @@ impl Commands {
             let message = format!("command {id:?} has run, and its record is gone; use a new id");
             return Err(Refusal::new(COMMAND_EXISTS, message));
         }
+        let stopping = || Refusal::new(NOT_RUNNING, "the container is stopping");
         if context.is_ending {
-            return Err(Refusal::new(NOT_RUNNING, "the container is stopping"));
+            return Err(stopping());
         }
         if self.running.len() >= COMMANDS_RUNNING_MAX {
             let message = format!(
@@ -137,6 +138,11 @@ impl Commands {
             .map_err(not_recorded)?;
         match Running::start(start, dir, record, context) {
             Some(running) => self.running.push(running),
+            // It has not run, so its id stays free.
+            None if context.programs.is_main_exiting() => {
+                let _ = fs::remove_dir_all(self.dir.join(&id));
+                return Err(stopping());
+            }
             None => history.add(id, |id| self.readers.has(id)),
         }
         if self.lock.is_none() {

@@ -20,7 +20,7 @@ use rustix::{
 };
 
 use crate::{
-    control::Request,
+    control::{ENDING, Request},
     files::{Exit, ExitKind, Plan},
     logs::{record::Stream, writer::LogWriter},
     monitor::{
@@ -94,7 +94,7 @@ impl<'a> EventLoop<'a> {
             attached,
             server,
             signals,
-            programs: Programs::new(plan, child.environment, child.namespaces),
+            programs: Programs::new(plan, child.pid, child.environment, child.namespaces),
             sessions: Sessions::default(),
             commands: Commands::new(dir),
             memory: MemoryKills::new(&plan.cgroups),
@@ -303,7 +303,7 @@ impl<'a> EventLoop<'a> {
                 | Request::OpenWithOptions(_)
                     if self.ending.has_begun() =>
                 {
-                    let message = "the sandbox is ending".to_owned();
+                    let message = ENDING.to_owned();
                     let reason = Reason::CreateFailed.as_str();
                     programs::refuse(received.peer_id, reason, message, self.server);
                 }

@@ -3,7 +3,7 @@
 //! of it if it stays; unless it has been released before.
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io::{self, Read},
     os::fd::OwnedFd,
     time::Duration,
@@ -18,7 +18,7 @@ use rustix::{
 
 use crate::{
     container::Namespaces,
-    control::{Options, Program, Report},
+    control::{ENDING, Options, Program, Report},
     files::{ExitKind, Plan},
     mark::Mark,
     monitor::{
@@ -37,6 +37,7 @@ const HANG_UP_GRACE: Duration = Duration::from_secs(3);
 
 /// Those that run.
 pub(super) struct Programs {
+    main: Pid,
     environment: Environment,
     /// Where they run, if not among the host's processes.
     namespaces: Option<Namespaces>,
@@ -63,14 +64,16 @@ struct Left {
 }
 
 impl Programs {
-    /// None yet. They will find the `environment` of the main process.
+    /// None yet. They will find the `environment` of the `main` process.
     pub(super) fn new(
         plan: &Plan,
+        main: Pid,
         environment: Environment,
         namespaces: Option<Namespaces>,
     ) -> Self {
         let mark = Mark::of(&plan.spec.id);
         Self {
+            main,
             environment,
             namespaces,
             mark,
@@ -151,8 +154,19 @@ impl Programs {
         let of_user = (!user.is_empty()).then(|| self.namespaces_for(&plan, &user)).transpose()?;
         let namespaces = of_user.as_ref().or(self.namespaces.as_ref());
         let exec = Exec { plan: &plan, mark, environment: &environment, namespaces };
-        let pid = spawn::spawn_beside(exec, ends)?;
-        Ok((pid, mark))
+        match spawn::spawn_beside(exec, ends) {
+            Ok(pid) => Ok((pid, mark)),
+            Err(_) if self.is_main_exiting() => {
+                Err(NotStarted::new(Reason::CreateFailed, ENDING.to_owned()))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// An exiting PID 1 gives up its namespaces, and admits no new process, well before it can be reaped.
+    pub(super) fn is_main_exiting(&self) -> bool {
+        let namespace = fs::metadata(format!("/proc/{}/ns/mnt", self.main.as_raw_nonzero()));
+        namespace.is_err_and(|error| error.kind() == io::ErrorKind::NotFound)
     }
 
     /// The container, for another user than that of its own program.

@@ -84,7 +84,10 @@ impl Engine {
         match effect {
             Effect::Halt => self.sandbox_tasks.halt(pod),
             Effect::Stop => self.sandbox_tasks.stop(pod),
-            Effect::Remove => self.sandbox_tasks.remove(pod),
+            Effect::Remove => {
+                self.parts.index.begin_deletion(uid);
+                self.sandbox_tasks.remove(pod);
+            }
             Effect::Report => self.report(uid),
             Effect::Release => self.leave(uid),
             // Those are of single containers.

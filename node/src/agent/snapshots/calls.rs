@@ -99,8 +99,7 @@ async fn capture(
         return Ok(content);
     }
     let (pod, container) = (Uid::from(pod_uid), container.unwrap_or_default());
-    let gone =
-        || Failure::Other("the node does not have the container's files: start the pod first");
+    let gone = || Failure::Other("the node does not have the container's files: start the pod");
     let progress = index.follow(&pod).ok_or_else(gone)?;
     let sandbox = progress.borrow().of(&container.name).next_back().cloned().ok_or_else(gone)?;
     // An idle pod is woken. One that was suspended on request stays so, and is captured as it is.
@@ -112,9 +111,12 @@ async fn capture(
     let counted = sandbox.clone();
     let bytes = tokio::task::spawn_blocking(move || counted.runtime.disk_usage(&counted.id)).await;
     let mut capture = images.begin_capture(bytes.ok().flatten().unwrap_or(0), bytes_max).await?;
-    runtime.capture(id, &mut capture).await?;
-    // The files of a sandbox that has ended may have been removed meanwhile.
-    runtime.inspect(id)?.spec.ok_or_else(gone)?;
+    let captured = runtime.capture(id, &mut capture).await;
+    // The files of a sandbox that has ended may have been removed or moved meanwhile, so that only some were read.
+    if !index.is_current(&sandbox) {
+        return Err(Failure::Other("the snapshot is incomplete: the sandbox has ended"));
+    }
+    captured?;
     let origin = Origin {
         snapshot_uid,
         provider: runtime.name().to_owned(),

@@ -62,6 +62,15 @@ impl Call<'_> {
         if all.is_empty() { Err(of_guest(guest::Error::NotStarted)) } else { Ok(all) }
     }
 
+    /// Fails if the pod's files may have been removed during the call, whatever its result has been.
+    pub(super) fn check_not_deleted(&self) -> Result<(), SandboxFailure> {
+        match self.parts.index.follow(&self.uid).map(|progress| progress.borrow().is_deleted) {
+            Some(false) => Ok(()),
+            Some(true) => Err(failure(NOT_RUNNING, "the pod is being deleted")),
+            None => Err(of_guest(guest::Error::NotRunning)),
+        }
+    }
+
     /// Wakes the pod if it is idle.
     pub(super) async fn wake(&self) -> Result<Busy, SandboxFailure> {
         self.parts.index.wake(&self.uid).await.map_err(|error| match error {
@@ -76,9 +85,7 @@ pub(super) fn failure(reason: &str, message: impl ToString) -> SandboxFailure {
 }
 
 pub(super) fn of_guest(error: guest::Error) -> SandboxFailure {
-    use guest::Error::{Ended, NotRunning, NotStarted};
-    let is_down = matches!(error, NotRunning | NotStarted | Ended);
-    failure(if is_down { NOT_RUNNING } else { SANDBOX_ERROR }, error)
+    failure(if error.is_not_running() { NOT_RUNNING } else { SANDBOX_ERROR }, error)
 }
 
 /// A limit that applies to each pod, over all tunnels.

@@ -39,13 +39,14 @@ pub(super) async fn serve(incoming: Incoming, parts: &Parts) {
     let (mut from_server, to_server) = tokio::io::split(socket);
     let mut serving = Serving { call, out: BufWriter::new(to_server) };
     let request = NodeCommandRequest::decode(request).unwrap_or_default();
-    let last = tokio::select! {
-        served = Box::pin(serving.run(request)) => match served {
-            Ok(()) => Answer::End(v1::CallEnd {}),
-            Err(failure) => Answer::Failure(failure),
-        },
+    let served = tokio::select! {
+        served = Box::pin(serving.run(request)) => served,
         // The server sends nothing more, until it closes the stream.
         _ = from_server.read_u8() => return,
+    };
+    let last = match serving.call.check_not_deleted().and(served) {
+        Ok(()) => Answer::End(v1::CallEnd {}),
+        Err(failure) => Answer::Failure(failure),
     };
     let _ = serving.write(last).await;
     let _ = serving.out.flush().await;

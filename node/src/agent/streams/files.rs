@@ -1,6 +1,6 @@
-//! A file operation in a tunnel. After the first frame the agent only carries bytes between server and guest.
+//! A file operation in a tunnel. The guest performs it; the agent relays its frames, and answers for a sandbox that ends meanwhile.
 
-use std::future::pending;
+use std::{future::pending, time::Duration};
 
 use boss_client::tunnel::{Incoming, Socket};
 use boss_proto::{
@@ -10,13 +10,20 @@ use boss_proto::{
 };
 use bytes::Bytes;
 use prost::Message;
-use tokio::io::{AsyncWriteExt, BufReader, copy_buf, split};
+use tokio::io::{
+    AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, BufWriter, copy_buf, split,
+};
 
 use super::{
     Parts,
     calls::{self, Call, Slots, failure, of_guest},
 };
-use crate::agent::sandbox::Sandbox;
+use crate::{agent::sandbox::Sandbox, runtime::guest};
+
+/// The servers accept no longer response.
+const RESPONSE_BYTES_MAX: usize = 2 * EXEC_MESSAGE_BYTES_MAX;
+/// Between the end of a guest and that of its monitor.
+const ENDING_MAX: Duration = Duration::from_secs(2);
 
 static OPERATIONS: Slots = Slots::new("file operations", FILE_OPERATIONS_PER_POD_MAX);
 static WATCHES: Slots = Slots::new("watches", FILE_OPERATIONS_PER_POD_MAX);
@@ -25,6 +32,7 @@ static WATCHES: Slots = Slots::new("watches", FILE_OPERATIONS_PER_POD_MAX);
 pub(super) async fn serve(incoming: Incoming, parts: &Parts) {
     let Some((call, mut socket, request)) = calls::accept(incoming, parts).await else { return };
     if let Err(failure) = run(&call, request, &mut socket).await {
+        let failure = call.check_not_deleted().err().unwrap_or(failure);
         let _ =
             socket.write_all(&frame(&FileResponse { body: Some(Body::Failure(failure)) })).await;
     }
@@ -37,10 +45,10 @@ async fn run(call: &Call<'_>, request: Bytes, socket: &mut Socket) -> Result<(),
     let _busy = call.wake().await?;
     let sandbox = call.sandboxes(start.target.as_ref())?.swap_remove(0);
     let connection = sandbox.guest().files(request).await.map_err(of_guest)?;
-    let ((from_server, mut to_server), (from_guest, mut to_guest)) =
-        (split(socket), split(connection));
+    let ((from_server, to_server), (from_guest, mut to_guest)) = (split(socket), split(connection));
     let mut from_server = BufReader::with_capacity(EXEC_MESSAGE_BYTES_MAX, from_server);
     let mut from_guest = BufReader::with_capacity(EXEC_MESSAGE_BYTES_MAX, from_guest);
+    let mut to_server = BufWriter::new(to_server);
     let upload = async {
         // A guest that takes no more says why. A watch ends with its sandbox, whose mounts it would keep alive.
         tokio::select! {
@@ -48,13 +56,48 @@ async fn run(call: &Call<'_>, request: Bytes, socket: &mut Socket) -> Result<(),
             () = until_ended(&sandbox), if is_watch => {}
         }
         let _ = to_guest.shutdown().await;
-        pending::<()>().await;
+        pending().await
     };
-    tokio::select! {
-        _ = copy_buf(&mut from_guest, &mut to_server) => {}
-        () = upload => {}
+    let relayed = tokio::select! {
+        relayed = relay(call, &sandbox, &mut from_guest, &mut to_server) => relayed,
+        never = upload => never,
+    };
+    let _ = to_server.flush().await;
+    relayed
+}
+
+/// Passes on the guest's responses, up to the last.
+async fn relay(
+    call: &Call<'_>,
+    sandbox: &Sandbox,
+    from_guest: &mut BufReader<impl AsyncRead + Unpin>,
+    to_server: &mut (impl AsyncWrite + Unpin),
+) -> Result<(), SandboxFailure> {
+    let ended = || of_guest(guest::Error::Ended);
+    while let Some(response) = read_frame(from_guest).await {
+        call.check_not_deleted()?;
+        let body = FileResponse::decode(response.slice(4..)).ok().and_then(|it| it.body);
+        if matches!(body, Some(Body::Failure(_))) && !call.parts.index.is_current(sandbox) {
+            return Err(ended());
+        }
+        if to_server.write_all(&response).await.is_err()
+            || matches!(body, Some(Body::Failure(_) | Body::End(_)))
+            || (from_guest.buffer().is_empty() && to_server.flush().await.is_err())
+        {
+            return Ok(());
+        }
     }
-    Ok(())
+    // Otherwise the server reports an interrupted connection.
+    tokio::time::timeout(ENDING_MAX, until_ended(sandbox)).await.map_or(Ok(()), |()| Err(ended()))
+}
+
+/// A frame with its length prefix.
+async fn read_frame(guest: &mut (impl AsyncRead + Unpin)) -> Option<Bytes> {
+    let length = guest.read_u32().await.ok()?;
+    let mut bytes = vec![0; 4 + Some(length as usize).filter(|it| *it <= RESPONSE_BYTES_MAX)?];
+    bytes[..4].copy_from_slice(&length.to_be_bytes());
+    guest.read_exact(&mut bytes[4..]).await.ok()?;
+    Some(bytes.into())
 }
 
 async fn until_ended(sandbox: &Sandbox) {

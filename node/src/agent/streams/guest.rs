@@ -26,11 +26,12 @@ pub(super) enum Error {
 impl Error {
     /// The error of the guest of this container.
     pub(super) fn of(container: &str, error: guest::Error) -> Self {
-        use guest::Error::{Copy, Ended, Io, NotRunning, NotStarted, Unsupported};
+        use guest::Error::{Copy, Ended, Io, NotRunning, NotStarted, Stopped, Unsupported};
         match error {
             NotRunning => Self::NotRunning(container.to_owned()),
             NotStarted => Self::NotStarted(container.to_owned()),
-            Ended | Unsupported(_) | Copy(_) | Io(_) => Self::Guest(error.to_string()),
+            Io(_) if error.is_not_running() => Self::NotRunning(container.to_owned()),
+            Ended | Stopped | Unsupported(_) | Copy(_) | Io(_) => Self::Guest(error.to_string()),
         }
     }
 }

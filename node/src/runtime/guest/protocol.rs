@@ -61,9 +61,7 @@ impl ProtocolGuest {
 
     async fn connect_for_files(&self) -> Result<UnixStream, Error> {
         self.connect().await.map_err(|error| match error {
-            Error::NotRunning if self.dir.join(files::EXIT).exists() => Error::Copy(
-                "the files of this sandbox can be reached only while it runs: start the pod".into(),
-            ),
+            Error::NotRunning if self.dir.join(files::EXIT).exists() => Error::Stopped,
             Error::NotRunning => Error::NotStarted,
             other => other,
         })
@@ -170,7 +168,7 @@ impl Guest for ProtocolGuest {
                 Err(failure) => Err(match failure.kind() {
                     FailureKind::Refused => DialError::PortClosed,
                     FailureKind::TimedOut => DialError::TimedOut,
-                    FailureKind::NotRunning => DialError::NotRunning,
+                    FailureKind::NotRunning | FailureKind::Lost => DialError::NotRunning,
                     _ => DialError::Failed(io::Error::other(failure)),
                 }),
             }
@@ -291,7 +289,8 @@ fn outcome(exit: Exit) -> Result<Outcome, Error> {
 fn error(failure: Failure) -> Error {
     match failure.kind() {
         FailureKind::NotRunning => Error::NotRunning,
-        FailureKind::Lost | FailureKind::TimedOut => Error::Io(io::Error::other(failure)),
+        FailureKind::Lost => Error::Ended,
+        FailureKind::TimedOut => Error::Io(io::Error::other(failure)),
         _ => Error::Copy(failure.message),
     }
 }

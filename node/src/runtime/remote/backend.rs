@@ -201,7 +201,9 @@ fn exit_of(status: &ExitStatus) -> Exit {
 
 fn failure(error: Error) -> Failure {
     let kind = match &error {
-        Error::NotRunning(_) | Error::NotFound(_) => FailureKind::NotRunning,
+        Error::NotRunning(_) | Error::NotFound(_) | Error::Infrastructure(_) => {
+            FailureKind::NotRunning
+        }
         Error::PortClosed(_) => FailureKind::Refused,
         _ => FailureKind::Other,
     };

@@ -36,7 +36,11 @@ pub(super) async fn capture(dir: &Path, into: &mut Capture) -> Result<(), Error>
         let saved = hardware::Saved { memory: into.file(MEMORY), devices: into.file(DEVICES) };
         let request = Request::Snapshot(Snapshot { saved, disk: into.file(DISK) });
         control::ask(dir, &request).await.map_err(|error| match error.kind() {
-            io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused => {
+            io::ErrorKind::NotFound
+            | io::ErrorKind::ConnectionRefused
+            | io::ErrorKind::ConnectionReset
+            | io::ErrorKind::BrokenPipe
+            | io::ErrorKind::UnexpectedEof => {
                 io::Error::other("a snapshot of a microVM needs it running: start the pod")
             }
             _ => error,

@@ -37,9 +37,9 @@ pub(super) async fn connect(
     address: SocketAddr,
 ) -> Result<Connection, DialError> {
     let main = monitor.main_process().await.map_err(|error| match error {
+        error if error.is_not_running() => DialError::NotRunning,
         Error::Io(error) => DialError::Failed(error),
-        Error::NotRunning | Error::NotStarted | Error::Ended => DialError::NotRunning,
-        Error::Unsupported(_) | Error::Copy(_) => DialError::Failed(io::Error::other(error)),
+        error => DialError::Failed(io::Error::other(error)),
     })?;
     let network = Network::of(&main).map_err(|error| match error.kind() {
         io::ErrorKind::NotFound => DialError::NotRunning,

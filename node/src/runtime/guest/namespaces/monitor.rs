@@ -105,6 +105,11 @@ impl Monitor {
 pub(super) async fn wait(connection: &mut Connection) -> Result<Outcome, Error> {
     loop {
         match connection.next().await? {
+            Some(Report::Ran(ExitKind::NotStarted { message, .. }))
+                if message == control::ENDING =>
+            {
+                return Err(Error::Ended);
+            }
             Some(Report::Ran(how)) => return Ok(outcome(how, None)),
             Some(Report::Ended(_)) | None => return Err(Error::Ended),
             Some(Report::Starting | Report::Running(_) | Report::LogGrew | Report::Command(_)) => {}
