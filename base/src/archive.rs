@@ -54,7 +54,7 @@ pub enum Error {
     #[error("{}", whole(.0))]
     Archive(io::Error),
     /// Whoever made it wants to write elsewhere.
-    #[error("{}: the archive names a place outside of the folder that it is for", .0.display())]
+    #[error("{}: the archive names a path outside of its target directory", .0.display())]
     Outside(PathBuf),
 }
 

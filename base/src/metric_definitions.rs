@@ -36,13 +36,13 @@ pub mod raft {
         Histogram LOG_BATCH_RECORDS: Count = "boss_raft_log_batch_records";
         /// Bytes written to the log.
         Counter LOG_BYTES_WRITTEN: Bytes = "boss_raft_log_written_bytes_total";
-        /// Entries read back from disk because the cache had let them go.
+        /// Entries read from disk because they were evicted from the cache.
         Counter LOG_ENTRIES_READ_FROM_DISK: Count = "boss_raft_log_entries_read_from_disk_total";
         /// Size of the log's files, preallocated space included.
         Gauge LOG_BYTES: Bytes = "boss_raft_log_bytes";
-        /// Index up to which the log is gone: a server that is further behind needs a snapshot.
+        /// Index up to which the log is purged: a server that is further behind needs a snapshot.
         Gauge LOG_PURGED_INDEX: Count = "boss_raft_log_purged_index";
-        /// Proposals that wait for their outcome, on the leader, also those whose callers have gone.
+        /// Pending proposals on the leader, including those whose callers have disconnected.
         Gauge PROPOSALS_IN_FLIGHT: Count = "boss_raft_proposals_in_flight";
         /// Proposals that were committed and applied, on the leader.
         Counter PROPOSALS_COMMITTED: Count = "boss_raft_proposals_committed_total";
@@ -60,7 +60,7 @@ pub mod raft {
         Histogram READ_ROUND_SECONDS: Seconds = "boss_raft_read_round_seconds";
         /// Linearizable reads that were answered.
         Counter READS: Count = "boss_raft_linearizable_reads_total";
-        /// Times that an event woke a watcher that it concerns.
+        /// Times that a matching event woke a watcher.
         Counter WATCHERS_WOKEN: Count = "boss_raft_watchers_woken_total";
         /// The current term.
         Gauge TERM: Count = "boss_raft_term";
@@ -68,11 +68,11 @@ pub mod raft {
         Gauge IS_LEADER: Count = "boss_raft_is_leader";
         /// 1 while this server knows a leader, else 0.
         Gauge HAS_LEADER: Count = "boss_raft_has_leader";
-        /// Times that this server saw a leader begin its term, another one or the same one again.
+        /// Leader elections seen by this server, including re-elections of the same leader.
         Counter LEADER_CHANGES: Count = "boss_raft_leader_changes_total";
         /// Index of the last applied entry.
         Gauge APPLIED_INDEX: Count = "boss_raft_applied_index";
-        /// By which rules entries are applied; rises once every server can follow.
+        /// The apply version in effect; rises once every server supports the next one.
         Gauge APPLY_VERSION: Count = "boss_raft_apply_version";
         /// Operations applied, refused ones included.
         Counter OPERATIONS_APPLIED: Count = "boss_raft_operations_applied_total";
@@ -82,9 +82,9 @@ pub mod raft {
         Counter APPLY_PANICS: Count = "boss_raft_apply_panics_total";
         /// Comparisons of the servers' states by the leader, by verdict: agreed, odd, no-majority or unknown.
         Counter HASH_CHECKS: Count = "boss_raft_hash_checks_total", by "verdict";
-        /// 1 on the leader while the servers' states differ, and on a server whose state is the odd one.
+        /// 1 on the leader while the servers' states differ, and on a server whose state differs from the majority's.
         Gauge STATES_DIFFER: Count = "boss_raft_states_differ";
-        /// 1 when this process began with another server's state because its own differed.
+        /// 1 if this process started with another server's state because its own differed.
         Gauge STATE_REPLACED: Count = "boss_raft_state_replaced";
         /// Batches written to the store behind the registry.
         Counter STORE_WRITES: Count = "boss_raft_store_writes_total";
@@ -92,7 +92,7 @@ pub mod raft {
         Gauge STORE_INDEX: Count = "boss_raft_store_index";
         /// Times that changes came faster than the store behind the registry could take them.
         Counter STORE_OVERFLOWS: Count = "boss_raft_store_overflows_total";
-        /// Times that the store behind the registry was written anew.
+        /// Times that the store behind the registry was rewritten.
         Counter STORE_REWRITES: Count = "boss_raft_store_rewrites_total", by "reason";
         /// Times that the store behind the registry could not be written; it is tried again.
         Counter STORE_FAILURES: Count = "boss_raft_store_failures_total";
@@ -100,15 +100,15 @@ pub mod raft {
         Gauge STORE_LAG_BATCHES: Count = "boss_raft_store_lag_batches";
         /// Size of the store's files.
         Gauge STORE_BYTES: Bytes = "boss_raft_store_bytes";
-        /// Snapshots asked of the state machine.
+        /// Snapshots requested from the state machine.
         Counter SNAPSHOTS_TRIGGERED: Count = "boss_raft_snapshots_triggered_total";
         /// Time to build and sync one snapshot.
         Histogram SNAPSHOT_SECONDS: Seconds = "boss_raft_snapshot_seconds";
         /// Size of the last snapshot that this server built.
         Gauge SNAPSHOT_BYTES: Bytes = "boss_raft_snapshot_bytes";
-        /// Snapshots from another server that took the place of this server's state.
+        /// Snapshots from another server that replaced this server's state.
         Counter SNAPSHOTS_INSTALLED: Count = "boss_raft_snapshots_installed_total";
-        /// Snapshots from another server that went on where they had been cut off.
+        /// Snapshot transfers from another server that were resumed after an interruption.
         Counter SNAPSHOTS_RESUMED: Count = "boss_raft_snapshots_resumed_total";
         /// Objects in the registry.
         Gauge OBJECTS: Count = "boss_raft_objects";
@@ -118,11 +118,11 @@ pub mod raft {
         Counter PEER_CALLS_REFUSED: Count = "boss_raft_peer_calls_refused_total";
         /// Round trip of a heartbeat to another server.
         Histogram PEER_ROUND_TRIP_SECONDS: Seconds = "boss_raft_peer_round_trip_seconds", by "peer";
-        /// Bytes free where the data folder or the log is, whichever has less, without the reserve.
+        /// Free bytes on the file system of the data directory or the log, whichever has less, excluding the reserve.
         Gauge DISK_FREE_BYTES: Bytes = "boss_raft_disk_free_bytes";
         /// 1 while the disk is below its reserve and this server takes no writes, else 0.
         Gauge DISK_FULL: Count = "boss_raft_disk_full";
-        /// Messages with entries of a leader that were refused because the disk is full.
+        /// Append requests from the leader that were refused because the disk is full.
         Counter APPENDS_REFUSED: Count = "boss_raft_appends_refused_total";
         /// Snapshots that did not fit on the disk and are tried again.
         Counter SNAPSHOTS_POSTPONED: Count = "boss_raft_snapshots_postponed_total";
@@ -134,7 +134,7 @@ pub mod raft {
 /// Of the API and the process; every server shows them.
 pub mod server {
     define! {
-        /// Writes that were sent on to the leader.
+        /// Writes forwarded to the leader.
         Counter WRITES_FORWARDED: Count = "boss_server_writes_forwarded_total";
         /// Writes that were admitted again because what admission saw had changed.
         Counter WRITES_READMITTED: Count = "boss_server_writes_readmitted_total";
@@ -144,23 +144,23 @@ pub mod server {
         Histogram CALL_SECONDS: Seconds = "boss_server_call_seconds", by "method", "code";
         /// Calls whose caller could not be authenticated.
         Counter CALLS_UNAUTHENTICATED: Count = "boss_server_calls_unauthenticated_total";
-        /// Calls refused because the caller knows a newer incarnation of the cluster: it was restored, and this server is of before.
+        /// Calls refused because the caller knows a newer incarnation of the cluster: this server predates a restore.
         Counter CALLS_OF_NEWER_INCARNATION: Count = "boss_server_calls_of_newer_incarnation_total";
-        /// Calls that wait for their turn, by queue and level.
+        /// Queued calls, by queue and priority level.
         Gauge QUEUE_DEPTH: Count = "boss_server_queue_depth", by "queue", "level";
-        /// Calls that have their turn, by queue.
+        /// Calls being executed, by queue.
         Gauge QUEUE_IN_FLIGHT: Count = "boss_server_queue_in_flight", by "queue";
-        /// How long the calls that had to wait waited, by queue and level.
+        /// Time that queued calls waited, by queue and priority level.
         Histogram QUEUE_WAIT_SECONDS: Seconds = "boss_server_queue_wait_seconds", by "queue", "level";
-        /// Calls refused because too many waited, by queue and level.
+        /// Calls refused because the queue was full, by queue and priority level.
         Counter QUEUE_REFUSED: Count = "boss_server_queue_refused_total", by "queue", "level";
         /// Open connections, by listener.
         Gauge CONNECTIONS_OPEN: Count = "boss_server_connections_open", by "listener";
-        /// Connections closed at once because there were too many, by listener and bound.
+        /// Connections refused at a connection limit, by listener and limit.
         Counter CONNECTIONS_REFUSED: Count = "boss_server_connections_refused_total", by "listener", "bound";
         /// Open watches.
         Gauge WATCHES_OPEN: Count = "boss_server_watches_open";
-        /// Watches refused because there were too many, in all or of one subject.
+        /// Watches refused because there were too many, in total or for one subject.
         Counter WATCHES_REFUSED: Count = "boss_server_watches_refused_total";
         /// Watches that ended because the history no longer reached back to them.
         Counter WATCHES_EXPIRED: Count = "boss_server_watches_expired_total";
@@ -168,31 +168,31 @@ pub mod server {
         Counter WATCH_EVENTS: Count = "boss_server_watch_events_total";
         /// Revisions that a watcher was behind when it took its next events.
         Histogram WATCH_LAG_REVISIONS: Count = "boss_server_watch_lag_revisions";
-        /// Workloads that a controller of the leader has yet to look at.
+        /// Depth of a controller's work queue, on the leader.
         Gauge CONTROLLER_WAITING: Count = "boss_server_controller_waiting", by "controller";
-        /// How long the first of them has waited: a controller that falls behind shows it here.
+        /// Age of the oldest item in a controller's work queue.
         Gauge CONTROLLER_LAG_SECONDS: Seconds = "boss_server_controller_lag_seconds", by "controller";
-        /// When this server's certificate ends, in seconds since the epoch.
+        /// When this server's certificate expires, in seconds since the epoch.
         Gauge CERTIFICATE_EXPIRY: Seconds = "boss_server_certificate_expiry_timestamp_seconds", by "certificate";
-        /// 1 while this server serves nobody because its certificate was revoked.
+        /// 1 while this server serves no clients because its certificate was revoked.
         Gauge CERTIFICATE_REVOKED: Count = "boss_server_certificate_revoked";
-        /// When the first of the latest certificates of the nodes ends, in seconds since the epoch.
+        /// The earliest expiry among the nodes' current certificates, in seconds since the epoch.
         Gauge NODE_CERTIFICATES_EXPIRY: Seconds = "boss_server_node_certificates_first_expiry_timestamp_seconds";
-        /// When the first of the authorities that this server believes ends, in seconds since the epoch.
+        /// The earliest expiry among the CAs that this server trusts, in seconds since the epoch.
         Gauge AUTHORITIES_EXPIRY: Seconds = "boss_server_authorities_first_expiry_timestamp_seconds";
-        /// Records written to the audit.
+        /// Records written to the audit log.
         Counter AUDIT_RECORDS: Count = "boss_server_audit_records_total";
-        /// Records of the audit that were lost because the disk was full or slow.
+        /// Audit records dropped because the disk was full or slow.
         Counter AUDIT_DROPPED: Count = "boss_server_audit_dropped_total";
-        /// 1 while the audit cannot be written.
+        /// 1 while the audit log cannot be written.
         Gauge AUDIT_FAILING: Count = "boss_server_audit_failing";
         /// Resident memory of the process.
         Gauge RESIDENT_BYTES: Bytes = "boss_server_resident_bytes";
-        /// Open descriptors of the process, connections included.
+        /// Open file descriptors of the process, connections included.
         Gauge OPEN_FILES: Count = "boss_server_open_files";
-        /// Memory that the process may have: the machine's, or less where a control group says so.
+        /// Memory available to the process: the machine's, or its cgroup limit if that is lower.
         Gauge MEMORY_BYTES: Bytes = "boss_server_memory_bytes";
-        /// Descriptors that the process may have open.
+        /// The process's limit on open file descriptors.
         Gauge OPEN_FILES_ALLOWED: Count = "boss_server_open_files_allowed";
         /// Tasks of the process that have not ended.
         Gauge TASKS: Count = "boss_server_tasks";

@@ -30,13 +30,13 @@ pub const CLOCK_SKEW: Duration = Duration::from_secs(5 * 60);
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The authority's certificate or key cannot be used.
-    #[error("the authority is not usable: {0}")]
+    #[error("the CA is not usable: {0}")]
     Authority(String),
     /// The bytes are no certificate request, or not one that its key has signed.
     #[error("the certificate request cannot be read: {0}")]
     Request(String),
     /// A name cannot stand in a certificate.
-    #[error("{name:?} cannot stand in a certificate: {problem}")]
+    #[error("{name:?} is not allowed in a certificate: {problem}")]
     Name {
         /// Which.
         name: String,

@@ -248,28 +248,31 @@ impl From<provision::Error> for Failure {
         let (exit, next) = match &error {
             Error::Plan(_) => (Exit::BadInput, None),
             Error::Occupied(_) => {
-                (Exit::Conflict, Some("name an empty folder with --dir".to_owned()))
+                (Exit::Conflict, Some("name an empty directory with --dir".to_owned()))
             }
             Error::Exists(_) => (
                 Exit::Conflict,
-                Some("name another folder with --dir, or use this cluster".to_owned()),
+                Some("name another directory with --dir, or use this cluster".to_owned()),
             ),
             Error::InUse { .. } => {
-                (Exit::Conflict, Some("name an empty folder with --dir".to_owned()))
+                (Exit::Conflict, Some("name an empty directory with --dir".to_owned()))
             }
             Error::Missing(_) => (
                 Exit::NotFound,
                 Some(
-                    "name the cluster's folder with --dir, or make one: bossctl dev up".to_owned(),
+                    "name the cluster's directory with --dir, or make one: bossctl dev up"
+                        .to_owned(),
                 ),
             ),
             Error::Newer { .. } => (
                 Exit::Conflict,
-                Some("use the bossctl that made it, or name another folder with --dir".to_owned()),
+                Some(
+                    "use the bossctl that made it, or name another directory with --dir".to_owned(),
+                ),
             ),
             Error::Corrupt { .. } => (
                 Exit::Failed,
-                Some("restore the file, or make a new cluster in another folder".to_owned()),
+                Some("restore the file, or make a new cluster in another directory".to_owned()),
             ),
             Error::SealingKeys(_) => {
                 (Exit::BadInput, Some("name the file pki/sealing.keys of the cluster".to_owned()))
@@ -280,7 +283,7 @@ impl From<provision::Error> for Failure {
         };
         Failure {
             exit,
-            what: "cannot use the cluster's folder".to_owned(),
+            what: "cannot use the cluster's directory".to_owned(),
             why: chain(&error),
             next,
         }
@@ -317,7 +320,7 @@ impl From<context::Error> for Failure {
             Error::Corrupt { .. } => (
                 Exit::BadInput,
                 Some(
-                    "correct the file, or move it away and make it anew: bossctl context set"
+                    "correct the file, or move it away and create it again: bossctl context set"
                         .to_owned(),
                 ),
             ),
@@ -347,12 +350,13 @@ impl From<dev::Error> for Failure {
             Error::Busy { .. } => (
                 Exit::Conflict,
                 Some(
-                    "wait for the other bossctl dev, or name another folder with --dir".to_owned(),
+                    "wait for the other bossctl dev, or name another directory with --dir"
+                        .to_owned(),
                 ),
             ),
             Error::OtherShape { .. } => (
                 Exit::Conflict,
-                Some("leave the options out, or name another folder with --dir".to_owned()),
+                Some("leave the options out, or name another directory with --dir".to_owned()),
             ),
             Error::PortInUse { kept: false, .. } => (
                 Exit::Conflict,

@@ -315,7 +315,10 @@ impl Cluster {
         plan.check()?;
         let path = self.server_directory(&server);
         if path.exists() {
-            return Err(Error::InUse { path, found: "the folder of an earlier server".to_owned() });
+            return Err(Error::InUse {
+                path,
+                found: "the directory of an earlier server".to_owned(),
+            });
         }
         let mut members: Vec<_> = members.iter().map(config::Member::from).collect();
         members.retain(|member| member.id != server.id);

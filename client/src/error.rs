@@ -483,7 +483,7 @@ mod tests {
             error.hint().map(str::to_owned)
         };
         assert_eq!(hint(tls::testing::expired()).as_deref(), Some(NOT_GOOD_NOW));
-        assert_eq!(hint(io::Error::other("signed by another authority")), None);
+        assert_eq!(hint(io::Error::other("signed by another CA")), None);
     }
 
     #[test]

@@ -124,7 +124,7 @@ impl Incarnations {
             Some(known) if known.life.is_replaced_by(life) => {
                 told.clear();
                 self.warn(&format!(
-                    "the cluster was restored from a snapshot and is incarnation {} now: servers of the one before ({}) are not believed any more, stop those that still run",
+                    "the cluster was restored from a snapshot and is incarnation {} now: servers of the one before ({}) are not trusted any more, stop those that still run",
                     life.incarnation, known.life.incarnation
                 ));
                 true

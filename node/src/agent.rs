@@ -263,7 +263,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     };
     let goes_down = result.is_ok() && shutdown::is_under_way().await;
     if goes_down {
-        tracing::info!("the machine goes down: pods are ended");
+        tracing::info!("the machine is shutting down: pods are ended");
         engine.end_all(shutdown::GRACE_MAX).await;
     }
     let stops_sandboxes = goes_down

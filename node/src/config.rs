@@ -41,8 +41,8 @@ pub use boss_base::config::Problem;
 #[command(
     name = "boss-node",
     version = boss_base::version::with_commit(),
-    after_help = "SIGTERM ends the agent; its sandboxes go on running and are adopted by the next agent on the same state \
-                  folder, unless stop_sandboxes_on_exit is set or systemd takes the machine down. A second signal ends it at once.\n\
+    after_help = "SIGTERM ends the agent; its sandboxes keep running and are adopted by the next agent on the same state \
+                  directory, unless stop_sandboxes_on_exit is set or systemd takes the machine down. A second signal ends it at once.\n\
                   Exit codes: 0 clean stop, 1 runtime failure, 2 bad configuration or arguments."
 )]
 pub struct Args {
@@ -370,11 +370,11 @@ mod tests {
             "name: is missing",
             "nam: is no key",
             "servers[0]: ",
-            "servers[1]: must be a text",
+            "servers[1]: must be a string",
             "stop_sandboxes_on_exit: must be true or false",
             "labels.bad key: ",
             "tls.certificate: is missing",
-            "tls.key: must be a text",
+            "tls.key: must be a string",
             "tls.ca: is missing",
             "providers.process.concurrency_max: must not be negative",
             "providers.other: is no key",

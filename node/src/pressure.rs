@@ -49,10 +49,10 @@ pub fn look(state_dir: &Path, before: &Pressures) -> Pressures {
     };
     if let Some((space, inodes)) = disk(state_dir) {
         check(Pressure::Disk, Some(space), |free| {
-            format!("the disk of the node's state folder is full: {} MiB are left", free >> 20)
+            format!("the disk of the node's state directory is full: {} MiB are left", free >> 20)
         });
         check(Pressure::Disk, Some(inodes), |free| {
-            format!("the disk of the node's state folder has {free} inodes left")
+            format!("the disk of the node's state directory has {free} inodes left")
         });
     }
     check(Pressure::Memory, memory(), |free| format!("{} MiB of memory are left", free >> 20));

@@ -39,7 +39,7 @@ const REGISTERING_MAX: usize = 8;
 #[command(
     name = "boss-node simulate",
     version,
-    after_help = "SIGTERM ends all of them. Started again with the same folder, they are the same nodes; a join token is needed \
+    after_help = "SIGTERM ends all of them. Started again with the same directory, they are the same nodes; a join token is needed \
                   only for those that are not in it yet.\n\
                   Exit codes: 0 clean stop, 1 runtime failure, 2 bad configuration or arguments."
 )]
@@ -80,7 +80,7 @@ pub enum Error {
     },
     /// There are too few nodes in the folder, and nothing to get more with.
     #[error(
-        "{} has the folders of {found} nodes, not of {wanted}: name a token with --token-file for the others (bossctl token create \
+        "{} has the directories of {found} nodes, not of {wanted}: name a token with --token-file for the others (bossctl token create \
          --node --uses {})", dir.display(), wanted - found
     )]
     TooFew {

@@ -36,7 +36,7 @@ const LOCK_LOOK: Timespec = Timespec { tv_sec: 0, tv_nsec: 20_000_000 };
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// It cannot be read or written.
-    #[error("cannot use the state folder {}: {source}", .dir.display())]
+    #[error("cannot use the state directory {}: {source}", .dir.display())]
     Io {
         /// The folder.
         dir: PathBuf,
@@ -44,10 +44,10 @@ pub enum Error {
         source: io::Error,
     },
     /// Another agent runs on it.
-    #[error("the state folder {} is in use by another agent: stop that one, or give this one another folder", .0.display())]
+    #[error("the state directory {} is in use by another agent: stop that one, or give this one another directory", .0.display())]
     InUse(PathBuf),
     /// It belongs to another node.
-    #[error("the state folder {} belongs to node {owner} of cluster {cluster}: use that node's certificate, or another folder", .dir.display())]
+    #[error("the state directory {} belongs to node {owner} of cluster {cluster}: use that node's certificate, or another directory", .dir.display())]
     Foreign {
         /// The folder.
         dir: PathBuf,
@@ -57,7 +57,7 @@ pub enum Error {
         cluster: String,
     },
     /// A newer agent made it.
-    #[error("the state folder {} has format {found}, this agent knows {FORMAT_OF_PROVIDERS}: use a newer boss-node", .dir.display())]
+    #[error("the state directory {} has format {found}, this agent knows {FORMAT_OF_PROVIDERS}: use a newer boss-node", .dir.display())]
     Newer {
         /// The folder.
         dir: PathBuf,
@@ -65,7 +65,7 @@ pub enum Error {
         found: u32,
     },
     /// The file that says whose it is makes no sense.
-    #[error("{} is damaged: {source}; if no sandbox of the folder runs any more, move the folder away: it has the files of claims", .path.display())]
+    #[error("{} is damaged: {source}; if no sandbox of the directory runs any more, move the directory away: it has the files of claims", .path.display())]
     Damaged {
         /// The file.
         path: PathBuf,

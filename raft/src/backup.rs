@@ -114,7 +114,7 @@ pub enum RestoreError {
         highest: ServerId,
     },
     /// Something is in the folder.
-    #[error("{} is not empty: a restore makes a data folder, it never changes one", .0.display())]
+    #[error("{} is not empty: a restore makes a data directory, it never changes one", .0.display())]
     Occupied(PathBuf),
     /// The disk says no.
     #[error("{}", path.display())]

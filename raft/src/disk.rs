@@ -33,8 +33,8 @@ use reserve::Reserve;
 const LOOK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// What is said while [`Room::is_gone`].
-pub(crate) const GONE: &str = "the data folder is gone, and what this server writes is lost when it stops: put the \
-                               folder back, or replace the server";
+pub(crate) const GONE: &str = "the data directory is gone, and what this server writes is lost when it stops: put the \
+                               directory back, or replace the server";
 
 /// The room of a server. Clones share it.
 #[derive(Debug, Clone)]
@@ -260,9 +260,9 @@ impl Room {
         let folder = folder.path.display();
         match level {
             Level::Full => {
-                tracing::warn!(%folder, free, inodes, "the disk is full: this server takes no writes until it has room")
+                tracing::warn!(%folder, free, inodes, "the disk is full: this server takes no writes until it has free space")
             }
-            Level::Enough => tracing::info!(%folder, free, "the disk has room again"),
+            Level::Enough => tracing::info!(%folder, free, "the disk has free space again"),
         }
     }
 

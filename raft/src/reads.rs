@@ -49,7 +49,7 @@ pub enum ReadError {
         applied: Revision,
     },
     /// This server's state is not the cluster's; it takes the others' and starts anew.
-    #[error("this server's state differs from the majority's; it takes theirs and starts anew")]
+    #[error("this server's state differs from the majority's; it takes theirs and restarts")]
     Aside,
     /// The server is stopping.
     #[error("the server is shutting down")]

@@ -250,7 +250,7 @@ impl Layout {
                 match try_out(&base.join(trial_name(name))) {
                     Ok(()) => self.v1.push((controller, base.join(name))),
                     Err(error) => {
-                        self.obstacle = Some(Obstacle::new(&base, &"make control groups", &error))
+                        self.obstacle = Some(Obstacle::new(&base, &"make cgroups", &error))
                     }
                 }
             }

@@ -500,7 +500,7 @@ fn check_relations(config: &Raw, problems: &mut Problems) {
         if config.data_dir.as_ref().is_some_and(|data| is_inside(keys, data)) {
             problems.add(
                 "sealing.keys",
-                "lies in the data folder: whoever copies that must not get the keys with it",
+                "is in the data directory: a copy of that must not include the keys",
             );
         }
     }

@@ -85,7 +85,7 @@ pub enum Purpose {
 /// There is no room, also not to wait; nothing was done.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "too many {queue} wait on this server; the bounds are {queued_per_subject_max} of one caller and {queued_max} in all"
+    "too many {queue} wait on this server; the limits are {queued_per_subject_max} of one caller and {queued_max} in all"
 )]
 pub struct Full {
     queue: &'static str,
@@ -319,7 +319,7 @@ mod tests {
         }
         let full = line.enter_as(Level::Users, "a").await.err().expect("its queue is full");
         assert!(full.retry_after >= RETRY_AFTER_MIN, "{full:?}");
-        assert!(full.to_string().contains("bounds are 2 of one caller and 4 in all"), "{full}");
+        assert!(full.to_string().contains("limits are 2 of one caller and 4 in all"), "{full}");
         assert!(line.enter_as(Level::Deletes, "a").await.is_ok());
     }
 

@@ -297,7 +297,7 @@ async fn why_not_ready(probes: &Probes) -> Option<String> {
         return Some(format!("{reason}; give it another one"));
     }
     if let Some(reason) = probes.raft.why_aside() {
-        return Some(format!("{reason}; it takes theirs and starts anew"));
+        return Some(format!("{reason}; it takes theirs and restarts"));
     }
     if let Some(problem) = probes.raft.folder_problem() {
         return Some(problem);

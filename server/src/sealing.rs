@@ -88,7 +88,7 @@ impl Vault {
                     match KeyRing::load(&file) {
                         Ok(keys) if keys.ids().eq(vault.0.keys.load().ids()) => {}
                         Ok(keys) => {
-                            tracing::info!(keys = ?keys, "the sealing keys were read anew");
+                            tracing::info!(keys = ?keys, "the sealing keys were reloaded");
                             vault.0.keys.store(Arc::new(keys));
                         }
                         Err(error) => tracing::warn!(%error, "the sealing keys stay as they were"),

@@ -46,7 +46,7 @@ impl Section {
             Value::String(text) if !text.is_empty() => Some(text),
             Value::String(_) => problems.none(self.path(key), "is empty"),
             other => {
-                problems.none(self.path(key), format!("must be a text, not {}", article(&other)))
+                problems.none(self.path(key), format!("must be a string, not {}", article(&other)))
             }
         }
     }
@@ -87,7 +87,7 @@ impl Section {
                 Value::String(text) => texts.push(text),
                 other => problems.add(
                     format!("{at}[{index}]"),
-                    format!("must be a text, not {}", article(&other)),
+                    format!("must be a string, not {}", article(&other)),
                 ),
             }
         }
@@ -174,7 +174,7 @@ impl Section {
             match self.table.remove(&key) {
                 Some(Value::String(text)) => drop(texts.insert(key, text)),
                 Some(other) => problems
-                    .add(self.path(&key), format!("must be a text, not {}", article(&other))),
+                    .add(self.path(&key), format!("must be a string, not {}", article(&other))),
                 None => {}
             }
         }
@@ -191,7 +191,7 @@ impl Section {
 
 fn article(value: &Value) -> &'static str {
     match value {
-        Value::String(_) => "a text",
+        Value::String(_) => "a string",
         Value::Integer(_) => "a whole number",
         Value::Float(_) => "a fraction",
         Value::Boolean(_) => "true or false",

@@ -71,12 +71,12 @@ fn a_wrong_type_is_named_with_what_it_is_and_what_it_should_be() {
     assert_eq!(
         found,
         [
-            "a: must be a text, not a whole number",
-            "b: must be a whole number, not a text",
+            "a: must be a string, not a whole number",
+            "b: must be a whole number, not a string",
             "c: must not be negative",
             "d: must be true or false, not a whole number",
-            "e[0]: must be a text, not a whole number",
-            "f: must be a table, not a text",
+            "e[0]: must be a string, not a whole number",
+            "f: must be a table, not a string",
             "g: must be a list of tables, not a fraction",
             "h[0]: must be a table, not a whole number",
             "i: is empty",
@@ -120,7 +120,7 @@ fn certificates_are_relative_to_the_folder_of_the_file() {
         found,
         [
             "tls.certificate: is missing",
-            "tls.key: must be a text, not a whole number",
+            "tls.key: must be a string, not a whole number",
             "tls.ca: is missing"
         ]
     );

@@ -92,7 +92,7 @@ impl fmt::Display for Problem {
             Self::TakenAway { oldest, first } => {
                 write!(
                     f,
-                    "records {oldest} to {} are missing: they were not let go, somebody took them away",
+                    "records {oldest} to {} are missing: they were not rotated out, they were deleted",
                     first - 1
                 )
             }
@@ -105,7 +105,7 @@ impl fmt::Display for Problem {
             Self::Replaced { sequence } => {
                 write!(
                     f,
-                    "record {sequence} is another one than was committed: the records were written anew"
+                    "record {sequence} is another one than was committed: the records were rewritten"
                 )
             }
         }

@@ -144,7 +144,7 @@ fn read_header(token: &str) -> Result<(Option<String>, Algorithm), Refusal> {
         return Err(malformed("another type than JWT"));
     }
     if header.crit.is_some() {
-        return Err(malformed("it asks for extensions that nobody here knows"));
+        return Err(malformed("it asks for unknown extensions"));
     }
     if !matches!(header.alg, Algorithm::RS256 | Algorithm::ES256 | Algorithm::EdDSA) {
         return Err(malformed("another algorithm than RS256, ES256 and EdDSA"));

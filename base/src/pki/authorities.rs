@@ -30,7 +30,7 @@ impl Authority {
             return Err(bad("there is more behind the certificate".to_owned()));
         }
         if !certificate.is_ca() {
-            return Err(bad("the certificate is not one of an authority".to_owned()));
+            return Err(bad("the certificate is not a CA certificate".to_owned()));
         }
         let id = certificate.iter_extensions().find_map(|extension| {
             match extension.parsed_extension() {

@@ -51,7 +51,7 @@ fn a_foreign_key_a_leaf_certificate_and_junk_make_no_authority() {
     let leaf = one.issue(&subject()).unwrap();
     let cases = [
         (one.cert_pem(), two.key_pem(), "do not belong together"),
-        (&leaf.cert_pem, leaf.key_pem.clone(), "not one of an authority"),
+        (&leaf.cert_pem, leaf.key_pem.clone(), "not a CA certificate"),
         ("junk", one.key_pem(), "not usable"),
         (one.cert_pem(), "junk".to_owned(), "not usable"),
     ];

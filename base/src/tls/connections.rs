@@ -95,7 +95,7 @@ impl Place {
         self.closed.as_mut().poll(cx).map(|()| {
             io::Error::new(
                 io::ErrorKind::ConnectionAborted,
-                "closed: the other end's certificate counts no more",
+                "closed: the other end's certificate is no longer valid",
             )
         })
     }

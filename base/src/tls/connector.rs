@@ -157,7 +157,7 @@ pub enum ConnectError {
         source: io::Error,
     },
     /// Somebody trusted answers, but not the one that we want.
-    #[error("{address} is somebody else: {problem}")]
+    #[error("{address} has another identity: {problem}")]
     WrongPeer {
         /// Where.
         address: String,

@@ -38,7 +38,7 @@ pub enum BadCertificate {
     #[error("the certificate cannot be read: {0}")]
     Unreadable(String),
     /// Nobody whom we trust has signed it, or not for this use.
-    #[error("the certificate is not believed: {0}")]
+    #[error("the certificate is not trusted: {0}")]
     Untrusted(String),
     /// It was good, by the clock that was asked: another one may say otherwise.
     #[error("the certificate has expired")]

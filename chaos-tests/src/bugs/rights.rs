@@ -42,12 +42,15 @@ pub(super) async fn take_a_binding_away(cluster: &mut Cluster) -> Vec<Judged> {
         let told = bob(id).create(record(&format!("after-{id}"), "x")).await;
         if !matches!(&told, Err(status) if status.code() == Code::PermissionDenied) {
             verdict = verdict.and(broken(format!(
-                "server-{id} let bob write without a right: {:?}",
+                "server-{id} let bob write without permission: {:?}",
                 told.err()
             )));
         }
     }
-    vec![Judged { promise: "nothing is done without a right at its own place in the log", verdict }]
+    vec![Judged {
+        promise: "nothing is done without permission at its own place in the log",
+        verdict,
+    }]
 }
 
 /// A token is revoked, and shown to every server.

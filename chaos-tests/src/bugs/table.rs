@@ -153,7 +153,7 @@ pub const ALL: [Known; 26] = [
     Known::new("stale-rights", Layer::Scenario, (3, 0), |cluster| {
         Box::pin(rights::take_a_binding_away(cluster))
     })
-    .breaks(&["nothing is done without a right at its own place in the log"]),
+    .breaks(&["nothing is done without permission at its own place in the log"]),
     Known::new("request-forgotten", Layer::Scenario, (3, 0), |cluster| {
         Box::pin(working::ask_again(cluster))
     })

@@ -234,7 +234,7 @@ async fn another_authority_takes_over_under_load_and_nobody_sees_an_error() {
     bossctl.succeed(&["certs", "rotate-ca", "begin", "--dir", &dir]).await;
     let both = wait::until("servers and the node believe both", PATIENCE, async || {
         let status = status(&cluster).await?;
-        let late = status.alarms.iter().any(|alarm| alarm.contains("does not believe"));
+        let late = status.alarms.iter().any(|alarm| alarm.contains("does not trust"));
         let node = cluster
             .layout()
             .directory()

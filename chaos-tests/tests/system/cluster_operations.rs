@@ -297,7 +297,7 @@ async fn a_copy_of_a_servers_folder_ends_and_the_server_goes_on() {
     let log = cluster.log_of(&other.name);
     assert!(log.contains("server 3 runs already"), "{log}");
     cluster.wait_for_server(3).await;
-    assert!(cluster.log_of(&own.name).contains("a copy of this one's data folder"));
+    assert!(cluster.log_of(&own.name).contains("a copy of this one's data directory"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -337,9 +337,9 @@ async fn a_server_whose_data_folder_is_gone_says_so() {
     let told = async || {
         let answer = http::get(&cluster.addresses(1).http, "/readyz").await;
         let (_, text) = answer.map_err(|error| error.to_string())?;
-        wait::holds(text.starts_with("not ready: the data folder is gone"), text)
+        wait::holds(text.starts_with("not ready: the data directory is gone"), text)
     };
     cluster.wait("it is not ready", told).await;
     let status = Bossctl::of(&cluster).run(&["cluster", "status"]).await;
-    assert!(status.stdout.contains("server 1: the data folder is gone"), "{status:?}");
+    assert!(status.stdout.contains("server 1: the data directory is gone"), "{status:?}");
 }

@@ -15,7 +15,7 @@ use boss_proto::v1;
 use nix::sys::signal::Signal;
 
 /// What an agent says that waits for another one of its node.
-const WAITS: &str = "another agent speaks for this node";
+const WAITS: &str = "another agent has taken over this node";
 
 /// A pod whose sandboxes tell when they meet.
 async fn run_pod(cluster: &Cluster, name: &str) -> ProcessId {

@@ -64,12 +64,13 @@ async fn a_private_image_runs_for_pods_whose_secret_opens_it_and_for_no_others()
     };
     let with_secret = "  imagePullSecrets: [{name: registry}]";
     apply(pod("none", &image, "")).await;
-    wait_for_word(&cluster, "none", "ImagePullBackOff", "it wants a login").await;
+    wait_for_word(&cluster, "none", "ImagePullBackOff", "it requires credentials").await;
     apply(pod("member", &image, with_secret)).await;
     wait_for_word(&cluster, "member", "ImagePullBackOff", "the secret registry does not exist")
         .await;
     apply(secret(&registry.name(), "wrong")).await;
-    wait_for_word(&cluster, "member", "ImagePullBackOff", "login as \"boss\" is wrong").await;
+    wait_for_word(&cluster, "member", "ImagePullBackOff", "credentials of \"boss\" are wrong")
+        .await;
     apply(secret(&registry.name(), LOGIN.1)).await;
     let pod_now = cluster.wait_for_phase("member", "Running").await;
     let status = pod_now.status.expect("it runs");
@@ -84,7 +85,7 @@ async fn a_private_image_runs_for_pods_whose_secret_opens_it_and_for_no_others()
 
     // The image is on the node now, but not for everybody.
     apply(pod("late", &image, "")).await;
-    wait_for_word(&cluster, "late", "ImagePullBackOff", "it wants a login").await;
+    wait_for_word(&cluster, "late", "ImagePullBackOff", "it requires credentials").await;
     let listed = bossctl.succeed(&["get", "pods"]).await;
     assert_eq!(listed.matches("ImagePullBackOff").count(), 2, "{listed}");
 
@@ -106,8 +107,8 @@ async fn run_lends_the_own_login(cluster: &Cluster, registry: &str, image: &str)
     fs::set_permissions(&helper, fs::Permissions::from_mode(0o755)).expect("it is ours");
     let with = |password| json!({"auths": {registry: {"username": LOGIN.0, "password": password}}});
     for (config, code, said) in [
-        (json!({}), 125, "it wants a login"),
-        (with("wrong"), 125, "is wrong"),
+        (json!({}), 125, "it requires credentials"),
+        (with("wrong"), 125, "are wrong"),
         (json!({"auths": 1, "credsStore": "test/helper"}), 0, "are not used"),
         (with(LOGIN.1), 0, ""),
         (json!({"auths": {registry: {}}, "credsStore": "test/helper"}), 0, ""),

@@ -202,12 +202,12 @@ async fn expired_revoked_and_wrong_tokens_let_no_node_in() {
     assert_refused(
         &cluster.join_node("late", &for_server, &dir).await,
         BAD_INPUT,
-        "lets a server in, not a node",
+        "is for a server, not for a node",
     );
     let request = CertificateRequest::generate("late", &[]).expect("it can be made").der;
     let refused =
         join_by_hand(&cluster, &for_server, "late", request).await.expect_err("it is for a server");
-    assert!(refused.contains("lets a server in, not a node"), "{refused}");
+    assert!(refused.contains("is for a server, not for a node"), "{refused}");
     assert!(!dir.exists(), "nothing is left behind");
 }
 

@@ -79,7 +79,7 @@ async fn a_person_renews_without_the_folder_of_the_cluster_and_not_after_a_revoc
     let first = ann.serial();
     let told = ann.renew(&["--lifetime", "30days"]).await;
     assert!(
-        told.code == 0 && told.stdout.contains("the certificate of ann is good until"),
+        told.code == 0 && told.stdout.contains("the certificate of ann is valid until"),
         "{told:?}"
     );
     let after = ann.who_am_i().await;
@@ -126,7 +126,7 @@ async fn a_person_who_renews_while_the_authority_is_replaced_believes_the_next_o
     let dir = cluster.layout().directory().to_str().expect("ours").to_owned();
     Bossctl::of(&cluster).succeed(&["certs", "rotate-ca", "begin", "--dir", &dir]).await;
     let told = ann.renew(&[]).await;
-    assert!(told.code == 0 && told.stderr.contains("now believes the authorities"), "{told:?}");
+    assert!(told.code == 0 && told.stderr.contains("now trusts the same CAs"), "{told:?}");
     let believed = fs::read_to_string(&ann.files.ca).expect("it is there");
     assert_eq!(pki::read_bundle(&believed).expect("it is a bundle").len(), 2);
     ann.who_am_i().await;

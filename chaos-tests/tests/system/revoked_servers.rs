@@ -191,7 +191,7 @@ async fn a_revocation_that_would_leave_too_few_servers_is_refused() {
     let [dir, tls] = [cluster.layout().directory(), &*tls].map(|path| path.display().to_string());
     let told =
         Bossctl::of(&cluster).succeed(&["certs", "issue", "1", "--dir", &dir, "--out", &tls]).await;
-    assert!(told.contains("of server 1 is good until"), "{told}");
+    assert!(told.contains("of server 1 is valid until"), "{told}");
     let renewed = cluster.wait("the server shows the new one", async || {
         let now = shown(&cluster, "server", "1").await?.serial;
         wait::holds(now != serial, now)

@@ -96,7 +96,7 @@ async fn promises_hold_while_a_hook_pauses_one_server_after_the_other() {
 async fn a_hook_that_says_what_it_has_not_done_leaves_no_verdict() {
     let cluster = cluster().await;
     for (faults, why) in
-        [("pause", "it answers all the same"), ("restart", "a stream from before goes on")]
+        [("pause", "it answers all the same"), ("restart", "a stream from before is still open")]
     {
         let args = ["verify", "--duration", "6s", "--faults", faults, "--hook", "/bin/true"];
         let output = Bossctl::of(&cluster).run(&args).await;

@@ -169,7 +169,7 @@ spec:
     let both = format!("{}---{wrong}", ONCE.replace("PLACE", "/data"));
     assert_eq!(bossctl.run_with_input(&["apply", "-f", "-"], &both).await.code, 0);
     let told = cluster.wait_for_phase("wrong", "Failed").await.status.unwrap_or_default().message;
-    assert!(told.contains("a file is there, and the volume gives a folder"), "{told}");
+    assert!(told.contains("a file is there, and the volume gives a directory"), "{told}");
 
     let pod = cluster.wait_for_phase("once", "Running").await;
     let process = look::process_of(&pod).expect("it runs");

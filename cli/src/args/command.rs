@@ -11,7 +11,7 @@ use crate::commands::DetachKeys;
 pub enum Commands {
     /// Start a command, print its output, and exit with its exit code
     #[command(
-        after_help = "The command goes on when bossctl ends. The exit code is 124 after --time-limit, and 125 if the container \
+        after_help = "The command keeps running when bossctl exits. The exit code is 124 after --time-limit, and 125 if the container \
         stopped under the command."
     )]
     Run(Box<RunCommand>),

@@ -187,7 +187,7 @@ pub(super) fn warn_if_going(object: &v1::Object) {
     if let Some(key) = object.key().filter(|_| is_going(object)) {
         let name = format!("{}/{}", key.kind.plural(), key.name);
         terminal::note(&format!(
-            "Warning: {name} is being deleted, and this change goes with it: write it again once it is gone"
+            "Warning: {name} is being deleted, and this change is deleted with it: write it again once it is gone"
         ));
     }
 }

@@ -89,7 +89,7 @@ fn question(
 async fn can_i(question: v1::CanIRequest, session: &Session) -> Result<Exit, Failure> {
     let answer = terminal::waiting("asking", session.client.can_i(question)).await;
     let answer =
-        answer.map_err(|error| Failure::from_client("cannot ask for your rights", &error))?;
+        answer.map_err(|error| Failure::from_client("cannot list your permissions", &error))?;
     terminal::print(&verdict(answer.allowed, &answer.reason));
     Ok(exit(answer.allowed))
 }
@@ -97,7 +97,7 @@ async fn can_i(question: v1::CanIRequest, session: &Session) -> Result<Exit, Fai
 async fn list(namespace: &str, session: &Session) -> Result<Exit, Failure> {
     let answer = terminal::waiting("asking", session.client.list_rights(namespace)).await;
     let answer =
-        answer.map_err(|error| Failure::from_client("cannot ask for your rights", &error))?;
+        answer.map_err(|error| Failure::from_client("cannot list your permissions", &error))?;
     terminal::print(&output::rights(&answer.grants));
     note_truncation(answer.truncated);
     Ok(Exit::Ok)

@@ -130,7 +130,7 @@ fn parse_server(text: &str, id: u64, http: &str) -> Result<Server, Failure> {
 
 fn warn_of_force() {
     terminal::note(
-        "warning: forced: if the servers that are left cannot form a majority, the cluster stands still",
+        "warning: forced: if the servers that are left cannot form a majority, the cluster becomes unavailable",
     );
 }
 
@@ -141,7 +141,7 @@ fn next_steps(cluster: &Cluster) -> String {
         cluster.plan().cluster_id,
         cluster.directory().display()
     );
-    text.push_str("Copy each folder to its machine and start there, the first server with --initialize once:\n");
+    text.push_str("Copy each directory to its machine and start there, the first server with --initialize once:\n");
     for (index, server) in cluster.plan().servers.iter().enumerate() {
         let initialize = if index == 0 { " --initialize" } else { "" };
         text.push_str(&format!(
@@ -167,7 +167,7 @@ fn token(args: &args::Token) -> Result<Exit, Failure> {
         cluster.renew_admin_token()?;
         let days = provision::ADMIN_TOKEN_LIFETIME.as_secs() / (24 * 3_600);
         terminal::note(&format!(
-            "{} is good for {days} days from now on",
+            "{} is valid for {days} days from now on",
             cluster.admin_token_path().display()
         ));
         return Ok(Exit::Ok);

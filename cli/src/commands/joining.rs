@@ -64,13 +64,13 @@ pub(super) fn refused(joining: Joining, error: &Error) -> Failure {
     let failure = Failure::from_client(WHAT, error);
     let next = match error {
         Error::Timeout(_) | Error::Unavailable(_) | Error::Overloaded(_) => {
-            "the same command again, once servers of the cluster can be reached: it goes on where this one stopped"
+            "the same command again, once servers of the cluster can be reached: it resumes where this one stopped"
         }
         Error::Untrusted(_) => {
-            "the token with servers of its own cluster: these are of another one, or somebody stands between"
+            "the token with servers of its own cluster: these are of another one, or the connection is intercepted"
         }
         Error::Forbidden(_) => {
-            "what was refused put right, then a new token: bossctl token create, with the context of an administrator"
+            "fix what was refused, then get a new token: bossctl token create, with the context of an administrator"
         }
         Error::Invalid { .. } => return discarded(joining, failure),
         // The token may have been used already, as when no server holds the authority's key.

@@ -44,7 +44,7 @@ pub(super) async fn run(args: args::Lock, session: &Session) -> Result<Exit, Fai
         status = wait(&mut program) => status,
         () = held.lost() => {
             end(&mut program, &held).await;
-            let why = "it was not renewed in time, and may be somebody else's: the program was ended";
+            let why = "it was not renewed in time, and may have another holder: the program was ended";
             return Err(Failure::new(Exit::Unavailable, format!("lost leases/{}", options.name), why));
         }
     };

@@ -56,8 +56,9 @@ fn given(file: &Path) -> Result<String, Failure> {
 }
 
 fn no_provider(name: &str) -> Failure {
-    Failure::bad_input(WHAT, format!("context {name} names no provider of identities"))
-        .or_next(format!("bossctl context set {name} --issuer URL --client-id ID, or bossctl login --token-file FILE"))
+    Failure::bad_input(WHAT, format!("context {name} names no identity provider")).or_next(format!(
+        "bossctl context set {name} --issuer URL --client-id ID, or bossctl login --token-file FILE"
+    ))
 }
 
 /// The provider's word for who sits here, for a token of the cluster.
@@ -105,7 +106,7 @@ pub(super) async fn logout(global: &Global) -> Result<Exit, Failure> {
         Err(_) => {}
     }
     ended.map_err(|error| Failure::from_client("cannot log out", &error))?;
-    terminal::print("logged out: this context's token or certificate counts no more\n");
+    terminal::print("logged out: this context's token or certificate is no longer valid\n");
     Ok(Exit::Ok)
 }
 
@@ -147,10 +148,9 @@ impl From<login::Error> for Failure {
             Error::Web(web::Error::Unreachable { .. }) => {
                 (Exit::Unavailable, "is the provider's address right?")
             }
-            Error::Web(web::Error::Untrusted { .. }) => (
-                Exit::Forbidden,
-                "name the authority of the provider's certificate with --issuer-ca",
-            ),
+            Error::Web(web::Error::Untrusted { .. }) => {
+                (Exit::Forbidden, "name the CA of the provider's certificate with --issuer-ca")
+            }
             Error::Provider(Problem::Denied) => (Exit::Forbidden, "ask who runs the provider"),
             Error::Provider(Problem::TooLate) => {
                 (Exit::Unavailable, "bossctl login gives you another code")
@@ -160,7 +160,6 @@ impl From<login::Error> for Failure {
             }
             Error::Provider(_) | Error::Keys(_) => (Exit::Failed, "ask who runs the provider"),
         };
-        Failure::new(exit, "cannot ask the provider of identities", clean(&chain(&error)))
-            .or_next(next)
+        Failure::new(exit, "cannot ask the identity provider", clean(&chain(&error))).or_next(next)
     }
 }

@@ -27,7 +27,7 @@ async fn join(args: &args::JoinNode, global: &Global) -> Result<Exit, Failure> {
     let labels = read_labels(&args.label)?;
     let token = read_token(&args.token_file)?;
     if !token.for_nodes {
-        let why = "the token lets a server in, not a node";
+        let why = "the token is for a server, not for a node";
         return Err(Failure::bad_input(WHAT, why)
             .or_next("bossctl cluster join, on the machine of the server"));
     }
@@ -36,7 +36,7 @@ async fn join(args: &args::JoinNode, global: &Global) -> Result<Exit, Failure> {
     let joining = Joining::begin_node(&args.dir, &token.cluster_id, &name)?;
     let is_again = joining.is_again();
     if is_again && !labels.is_empty() {
-        let failure = Failure::bad_input(WHAT, "--label: the folder's node.toml stays as it is");
+        let failure = Failure::bad_input(WHAT, "--label: the directory's node.toml stays as it is");
         joining.discard();
         return Err(failure.or_next("leave it out, and write labels under [labels] there"));
     }

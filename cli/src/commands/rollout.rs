@@ -198,7 +198,7 @@ async fn undo(args: &args::UndoRollout, session: &Session) -> Result<Exit, Failu
         .await
         .map_err(|error| Failure::from_client(format!("cannot undo {key}"), &error))?;
     terminal::print(&format!(
-        "{}/{} goes back to revision {revision}{}\n",
+        "{}/{} is rolled back to revision {revision}{}\n",
         key.kind.plural(),
         key.name,
         args.dry_run.suffix()

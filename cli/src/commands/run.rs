@@ -85,7 +85,7 @@ async fn create_and_follow(
         pod = edit::edit(pod)?;
     }
     if args.restart.contains(':') {
-        terminal::note("warning: --restart counts no tries: it goes on until the program succeeds");
+        terminal::note("warning: --restart counts no tries: it retries until the program succeeds");
     }
     create_volumes(&pod, args, session).await?;
     if args.dry_run.is_dry() || args.output.is_some() {

@@ -149,14 +149,14 @@ async fn rotate(wait: Duration, session: &Session) -> Result<Exit, Failure> {
     match watched {
         Ok(Ok(resealed)) => {
             terminal::print(&format!(
-                "{resealed} objects were sealed anew; nothing needs the key {} any more but older backups\n",
+                "{resealed} objects were re-encrypted; nothing needs the key {} any more but older backups\n",
                 old.name
             ));
             Ok(Exit::Ok)
         }
         Ok(Err(failure)) => Err(failure),
         Err(_elapsed) => {
-            terminal::note("it goes on: see bossctl get sealingkeys");
+            terminal::note("it continues: see bossctl get sealingkeys");
             Ok(Exit::Failed)
         }
     }
@@ -177,7 +177,7 @@ async fn follow(session: &Session, name: &str) -> Result<u64, Failure> {
         }
         let line = match (&*spec.phase, &*spec.message) {
             (_, message) if !message.is_empty() => format!("waits: {}", output::clean(message)),
-            ("Retiring", _) => format!("{} sealed anew, {} to go", spec.resealed, spec.remaining),
+            ("Retiring", _) => format!("{} re-encrypted, {} to go", spec.resealed, spec.remaining),
             _ => String::new(),
         };
         if line != said {

@@ -146,7 +146,7 @@ async fn receive(file: &mut File, session: &Session) -> Result<SavedSnapshot, Fa
     let failed = |why: String| Failure::new(Exit::Failed, WHAT, why);
     let mut parts = session.client.save_snapshot().await.map_err(|error| {
         let failure = Failure::from_client(WHAT, &error);
-        let next = "bossctl cluster status; if a majority is lost for good, stop a server that is left and save from its folder \
+        let next = "bossctl cluster status; if a majority is lost for good, stop a server that is left and save from its directory \
                     with --data-dir";
         match failure.exit {
             Exit::Unavailable => Failure { next: Some(next.to_owned()), ..failure },

@@ -49,7 +49,7 @@ async fn end(args: args::RevokeToken, session: &Session) -> Result<Exit, Failure
         }
     }
     revoke(session, Target::TokenId(id.clone()), reason).await?;
-    terminal::print(&format!("token {} counts no more\n", output::clean(&id)));
+    terminal::print(&format!("token {} is revoked\n", output::clean(&id)));
     Ok(Exit::Ok)
 }
 
@@ -117,7 +117,7 @@ async fn create_bearer(
 
 fn show(answer: v1::CreateTokenResponse, args: args::CreateToken) -> Result<Exit, Failure> {
     let until = answer.expires_at.map_or_else(String::new, |at| output::rfc3339(at.seconds));
-    terminal::note(&format!("token {}, good until {until}", answer.token_id));
+    terminal::note(&format!("token {}, valid until {until}", answer.token_id));
     match args.out {
         None => terminal::print(&format!("{}\n", answer.token)),
         Some(path) => files::write_atomic(&path, answer.token.as_bytes(), files::PRIVATE).map_err(

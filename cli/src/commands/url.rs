@@ -27,7 +27,7 @@ pub(super) async fn run(args: &Url, session: &Session) -> Result<Exit, Failure> 
     let link = session.client.link(address, None, args.expires).await;
     let link = link.map_err(|error| Failure::from_client(what, &error))?;
     let until = link.token.expires_at.map_or_else(String::new, |at| output::rfc3339(at.seconds));
-    terminal::note(&format!("token {}, good until {until}", link.token.token_id));
+    terminal::note(&format!("token {}, valid until {until}", link.token.token_id));
     terminal::print(&format!("{}\n", link.url()));
     Ok(Exit::Ok)
 }

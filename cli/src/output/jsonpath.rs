@@ -59,7 +59,7 @@ impl Template {
         }
         let mut rest = text;
         let (template, is_ended) = parts(&mut rest, 0)?;
-        if is_ended { Err("{end} stands there without a {range}".to_owned()) } else { Ok(template) }
+        if is_ended { Err("there is an {end} without a {range}".to_owned()) } else { Ok(template) }
     }
 
     /// The names of the fields that it asks for.
@@ -153,7 +153,7 @@ fn literal(text: &str) -> Result<String, String> {
     let read = reader.quoted()?;
     match reader.0.next() {
         None => Ok(read),
-        Some(other) => Err(format!("{other:?} stands behind a text in quotes")),
+        Some(other) => Err(format!("{other:?} follows a quoted string")),
     }
 }
 
@@ -382,7 +382,7 @@ impl Reader<'_> {
             word.push(c);
         }
         serde_json::from_str(&word)
-            .map_err(|_| format!("{word:?} is no value: put a text in quotes"))
+            .map_err(|_| format!("{word:?} is no value: put a string in quotes"))
     }
 
     fn quoted(&mut self) -> Result<String, String> {
@@ -390,7 +390,7 @@ impl Reader<'_> {
         let mut text = String::new();
         loop {
             match self.0.next() {
-                None => return Err("a text in quotes does not end".to_owned()),
+                None => return Err("a quoted string is not closed".to_owned()),
                 c if c == quote => return Ok(text),
                 Some('\\') => text.extend(match self.0.next() {
                     Some('n') => Some('\n'),
@@ -421,7 +421,7 @@ impl Reader<'_> {
     fn expect(&mut self, wanted: char) -> Result<(), String> {
         match self.0.next() {
             Some(c) if c == wanted => Ok(()),
-            Some(c) => Err(format!("{c:?} stands where {wanted:?} is expected")),
+            Some(c) => Err(format!("{c:?} was found where {wanted:?} is expected")),
             None => Err(format!("{wanted:?} is missing at the end")),
         }
     }

@@ -77,7 +77,7 @@ impl Sandbox {
             }
             stage => stage,
         });
-        let late = |waited| format!("it does not run after {waited}; its node goes on trying");
+        let late = |waited| format!("it does not run after {waited}; its node keeps trying");
         within(START_MAX, started, late).await?;
         Ok(has_exited || is_stopped(&pod))
     }

@@ -28,7 +28,7 @@ impl Sandbox {
             return Ok(());
         };
         self.patch(&pod, &json!({ "spec": { "runState": "Running" } })).await?;
-        Err(refused(format!("its node cannot suspend it, and it goes on running: {why}")))
+        Err(refused(format!("its node cannot suspend it, and it keeps running: {why}")))
     }
 
     /// Resumes a suspended pod, or wakes an idle one, and waits until it runs. Returns whether it was suspended.
@@ -113,7 +113,7 @@ impl Sandbox {
                 (Ok(()), None) => done(pod).then_some(Ok(None)),
             }
         });
-        let late = |waited| format!("its node has not done it after {waited}, and goes on trying");
+        let late = |waited| format!("its node has not done it after {waited}, and keeps trying");
         within(START_MAX, settled, late).await?
     }
 }

@@ -72,7 +72,7 @@ impl Sandbox {
         };
         let late = |waited| {
             format!(
-                "it is not ready after {waited}; the cluster goes on: see `bossctl get snapshots -o wide`"
+                "it is not ready after {waited}; it is still in progress: see `bossctl get snapshots -o wide`"
             )
         };
         match within(timeout.unwrap_or(SNAPSHOT_MAX), Box::pin(taken), late).await {

@@ -49,7 +49,7 @@ pub enum Problem {
     #[error("the login was refused at the provider")]
     Denied,
     /// Nobody confirmed the code.
-    #[error("nobody confirmed the code in time")]
+    #[error("the code was not confirmed in time")]
     TooLate,
     /// It refuses for a reason of its own.
     #[error("the provider refuses: {0}")]

@@ -239,8 +239,7 @@ impl Target {
     }
 }
 
-const INSECURE: &str =
-    "plain http is for this machine itself only: anybody on the way could log in";
+const INSECURE: &str = "plain http is for this machine itself only: an eavesdropper could log in";
 
 fn is_here(host: &str) -> bool {
     host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())

@@ -255,7 +255,7 @@ impl Engine {
             }
             Item::Bookmark(_) => {}
             Item::Interrupted(error) => {
-                tracing::warn!(%error, "no server can be reached; what runs goes on running");
+                tracing::warn!(%error, "no server can be reached; running pods keep running");
             }
         }
     }

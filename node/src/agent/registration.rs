@@ -110,7 +110,7 @@ impl Registration {
                 Err(NotWritten::Replaced(Replaced { machine })) => {
                     tracing::warn!(
                         machine,
-                        "another agent speaks for this node; nothing is run here until it is gone"
+                        "another agent has taken over this node; nothing is run here until it is gone"
                     );
                 }
                 Err(NotWritten::Client(error)) => {

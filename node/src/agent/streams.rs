@@ -183,7 +183,7 @@ fn all_latest(index: &SandboxIndex, pod_uid: String) -> Result<Vec<Sandbox>, Str
 }
 
 fn read<M: Message + Default>(request: bytes::Bytes) -> Result<M, String> {
-    M::decode(request).map_err(|error| format!("the server asks what nobody understands: {error}"))
+    M::decode(request).map_err(|error| format!("the server sent an unknown request: {error}"))
 }
 
 /// The pod's executions.

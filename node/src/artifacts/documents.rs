@@ -114,7 +114,7 @@ impl Document {
             }
             Either { schema: Some(1), .. } => Err(Error::malformed(
                 what,
-                "it has Docker's old schema 1, which nobody makes any more: push the image again with a newer tool",
+                "it has Docker's old schema 1, which is obsolete: push the image again with a newer tool",
             )),
             Either { .. } => Err(Error::malformed(what, "it is neither an index nor a manifest")),
         }

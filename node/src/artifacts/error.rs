@@ -18,7 +18,7 @@ pub enum Error {
     BadCredentials(#[from] BadCredentials),
     /// It is not here, and must not be fetched.
     #[error(
-        "the image {0} is not on this node, or came with a login that the pod does not have, and the pull policy is Never: \
+        "the image {0} is not on this node, or was pulled with credentials that the pod does not have, and the pull policy is Never: \
          import it with `bossctl image import`, or set imagePullPolicy to IfNotPresent"
     )]
     NeverPulled(Reference),

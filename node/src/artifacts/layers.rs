@@ -277,7 +277,7 @@ impl Layers {
                 let layer = name.split('.').next().unwrap_or_default();
                 tracing::info!(
                     layer,
-                    "the machine stopped before this layer was on its disk: it goes"
+                    "the machine stopped before this layer was on its disk: it is removed"
                 );
                 // The mark goes last: until then the layer is in doubt.
                 if digest::of_file_name(layer).is_some() {

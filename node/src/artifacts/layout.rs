@@ -166,7 +166,7 @@ impl Files {
         let name = blob(&entry.digest);
         match Document::parse(&name, &self.read_blob(&entry.digest)?)? {
             Document::Index(_) if depth == NESTING_MAX => {
-                Err(Error::malformed(name, "its indexes stand in each other too deep"))
+                Err(Error::malformed(name, "its indexes are nested too deeply"))
             }
             Document::Index(index) => {
                 // `docker save` writes the whole index, but only the variants that were pulled.

@@ -285,5 +285,5 @@ async fn resolve(
             }
         }
     }
-    Err(Error::malformed(format!("the image {name}"), "its indexes stand in each other too deep"))
+    Err(Error::malformed(format!("the image {name}"), "its indexes are nested too deeply"))
 }

@@ -264,7 +264,7 @@ impl Repository {
             let next = next.to_str().map_err(|_| "it leads to an address that is no text")?;
             url = resolve(&uri, next)?;
             if url.starts_with("http://") && !self.is_plain {
-                return Err(format!("it leads to {url}, which anybody on the way could change"));
+                return Err(format!("it leads to {url}, which could be tampered with in transit"));
             }
         }
         Err(format!("it leads on more than {REDIRECTS_MAX} times"))
@@ -275,7 +275,9 @@ impl Repository {
         let challenges =
             headers.get_all(WWW_AUTHENTICATE).iter().filter_map(|text| text.to_str().ok());
         let Some(challenge) = challenge::parse(challenges) else {
-            return Err(self.unusable("it wants a login, but none that we know".to_owned()));
+            return Err(
+                self.unusable("it requires an unsupported authentication scheme".to_owned())
+            );
         };
         let is_registry = self.is_registry(origin);
         let login = self.login.as_ref().filter(|_| is_registry);

@@ -78,7 +78,7 @@ impl Images {
         let keep = async move {
             loop {
                 if let Err(error) = store.make_room().await {
-                    tracing::warn!(%error, "cannot make room by removing images");
+                    tracing::warn!(%error, "cannot free disk space by removing images");
                 }
                 tokio::select! {
                     () = token.cancelled() => return,
@@ -152,7 +152,7 @@ impl Images {
         let store = self.clone();
         let removed = self.run_blocking("image-rest", move || store.remove_images(&[])).await;
         if let Err(error) = removed {
-            tracing::warn!(%error, "cannot remove the layers of an image for which there is no room");
+            tracing::warn!(%error, "cannot remove the layers of an image for which there is no space");
         }
     }
 

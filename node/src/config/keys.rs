@@ -2,39 +2,41 @@
 
 /// Each key with its section, in the order of the page.
 pub const KEYS: &[(&str, &str)] = &[
-    ("name", "its name; must be the one in its certificate"),
+    ("name", "name of the node; must match its certificate"),
     ("servers", "API addresses of the servers; one is enough, all are better"),
-    ("state_dir", "where the sandboxes' folders, images and logs are"),
+    ("state_dir", "state directory for sandboxes, images and logs"),
     ("labels", "labels of its Node object, for selectors"),
     (
         "stop_sandboxes_on_exit",
-        "a clean stop of the agent stops its sandboxes, too; default `false`",
+        "whether a clean stop of the agent also stops its sandboxes; default `false`",
     ),
-    ("tls.certificate", "its certificate"),
-    ("tls.key", "the key of it, for its owner only"),
-    ("tls.ca", "the cluster's authorities"),
+    ("tls.certificate", "the node's certificate file"),
+    ("tls.key", "its private key file, readable by its owner only"),
+    ("tls.ca", "the cluster's CA certificates"),
     (
         "providers.detect",
-        "whether providers that need no settings are on without a section of their own; default `true`",
+        "whether providers that need no settings are enabled without a section of their own; default `true`",
     ),
     (
         "providers.remote.servers",
         "API servers of the cluster that runs this node's pods of class `remote`, as `host:port`",
     ),
     ("providers.remote.ca", "the file with that cluster's CA certificate"),
-    ("providers.process.concurrency_max", "sandboxes that it runs at once; default 0, no bound"),
+    (
+        "providers.process.concurrency_max",
+        "maximum number of concurrent sandboxes; default 0, no limit",
+    ),
     (
         "providers.process.tasks_max",
-        "processes and threads of one sandbox; default 8192, 0 means no bound",
+        "maximum number of processes and threads in one sandbox; default 8192, 0 means no limit",
     ),
     (
         "providers.process.ended_logs_mib",
-        "MiB that the logs of all ended pods may take; the oldest go first; default 1024, 0 means no bound",
+        "total size of the logs of terminated pods, in MiB; the oldest are deleted first; default 1024, 0 means no limit",
     ),
     (
         "providers.process.user",
-        "as whom process pods run: a name, or user and group like `65534:65534`. Without it as the agent, whose key they \
-         can read then",
+        "the user that process pods run as: a name, or user and group like `65534:65534`. If unset they run as the agent's user and can read its private key",
     ),
     (
         "providers.docker.socket",
@@ -42,7 +44,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     ("providers.wasm.program", "`boss-wasm`; default: the one beside `boss-node`"),
     ("providers.runsc.program", "gVisor's program; default `runsc` in the `PATH`"),
-    ("providers.runsc.args", "more flags for it, like `--platform=kvm`"),
+    ("providers.runsc.args", "additional flags, like `--platform=kvm`"),
     (
         "providers.oci.NAME.program",
         "an OCI runtime with the command line of runc; default NAME in the `PATH`",
@@ -92,32 +94,32 @@ pub const KEYS: &[(&str, &str)] = &[
     ("providers.vm", "the same keys, for the class `vm`"),
     (
         "images.credentials",
-        "a file with logins for registries, in the form of Docker's `config.json`",
+        "file with registry credentials, in the format of Docker's `config.json`",
     ),
     (
         "images.prune_above_percent",
         "disk usage above which unused images are removed, except imported ones; default 85",
     ),
-    ("images.prune_to_percent", "when that ends; default 80"),
-    ("images.unpacked_bytes_max", "what one layer may unpack to; default 64 GiB"),
+    ("images.prune_to_percent", "disk usage at which pruning stops; default 80"),
+    ("images.unpacked_bytes_max", "maximum unpacked size of one layer; default 64 GiB"),
     (
         "images.registries.NAME.plain_http",
-        "`true` asks this registry without TLS, which lets anybody on the way change images",
+        "`true` uses this registry without TLS, so images can be tampered with in transit",
     ),
     ("images.registries.NAME.ca", "the certificate of its CA, or its own self-signed certificate"),
-    ("images.registries.NAME.mirrors", "registries that are asked first"),
+    ("images.registries.NAME.mirrors", "mirror registries that are tried first"),
     ("network.nat", "whether containers can have networks of their own; default `true`"),
     (
         "network.addresses",
-        "their addresses, like `10.1.0.0/20`; without it the cluster gives the node a part of 10.208.0.0/12",
+        "the pod CIDR, like `10.1.0.0/20`; default: a part of 10.208.0.0/12 that the cluster assigns",
     ),
     (
         "network.mtu",
-        "the MTU of their links, 1280 to 65535; without it that of the link with the host's default route",
+        "MTU of pod interfaces, 1280 to 65535; default: that of the interface with the host's default route",
     ),
     (
         "network.node_ip",
-        "the address at which other nodes reach this one; without it the one from which it reaches the servers",
+        "the address at which other nodes reach this one; default: the address from which it reaches the servers",
     ),
     (
         "volumes.trash_retention",

@@ -57,7 +57,9 @@ impl Joining {
         }
         let token = join_token::decode(&text(token_file)?).map_err(|it| bad(it.to_string()))?;
         if !token.for_nodes {
-            return Err(bad("it lets a server in, not nodes: bossctl token create --node".into()));
+            return Err(bad(
+                "it is for a server, not for nodes: bossctl token create --node".into()
+            ));
         }
         let servers = token.servers.iter().map(|server| server.parse::<Endpoint>());
         let servers = servers.collect::<Result<Vec<_>, _>>().map_err(|it| bad(it.to_string()))?;

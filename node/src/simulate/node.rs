@@ -98,7 +98,7 @@ impl Pretended {
             match self.claim().await {
                 Ok(Some(uid)) => return uid,
                 Ok(None) => {
-                    tracing::warn!(node = %self.config.name, "another agent speaks for this node");
+                    tracing::warn!(node = %self.config.name, "another agent has taken over this node");
                 }
                 Err(error) => {
                     tracing::warn!(node = %self.config.name, %error, "not registered yet");

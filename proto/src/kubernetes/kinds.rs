@@ -31,7 +31,7 @@ pub(super) const REFUSED: [(&str, &str); 7] = [
     ),
     (
         "PersistentVolume",
-        "its files are not in this cluster: a PersistentVolumeClaim gets an empty folder on a node without it",
+        "its files are not in this cluster: a PersistentVolumeClaim gets an empty directory on a node without it",
     ),
     ("ReplicationController", "it has a newer form: write a Deployment"),
     ("ValidatingAdmissionPolicy", "it has another form here: write an AdmissionPolicy"),

@@ -118,7 +118,7 @@ fn settle_value(
     path: &mut String,
 ) -> Result<(), Problem> {
     if value.is_null() {
-        let problem = "nothing stands here, expected a value: write one (\"\" is an empty text), or leave the entry out";
+        let problem = "nothing is here, expected a value: write one (\"\" is an empty string), or leave the entry out";
         return Err(Problem::WrongType { path: path.clone(), problem: problem.to_owned() });
     }
     match &field.of {

@@ -106,7 +106,7 @@ impl<'e> Walk<'e> {
     fn visit(&mut self, expression: &'e IdedExpr) -> Result<(), Refused> {
         self.depth += 1;
         if self.depth > POLICY_EXPRESSION_DEPTH_MAX {
-            let problem = format!("goes deeper than {POLICY_EXPRESSION_DEPTH_MAX} levels");
+            let problem = format!("is nested deeper than {POLICY_EXPRESSION_DEPTH_MAX} levels");
             return Err(Refused { id: expression.id, problem });
         }
         let result = match &expression.expr {

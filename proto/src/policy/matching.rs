@@ -118,7 +118,7 @@ impl Matching {
                     note(
                         field,
                         format!(
-                            "{kind} is seen by no policy, so that no policy can lock everybody out"
+                            "{kind} is seen by no policy, so that no policy can lock all users out"
                         ),
                     );
                 }

@@ -27,7 +27,7 @@ use crate::{
 #[derive(Debug, thiserror::Error)]
 pub enum SalvageError {
     /// It is another folder, or an empty one.
-    #[error("{} is no data folder of a server: it holds no log", .0.display())]
+    #[error("{} is no data directory of a server: it holds no log", .0.display())]
     Nothing(PathBuf),
     /// Its server runs, or the log is damaged.
     #[error(transparent)]
@@ -41,7 +41,7 @@ pub enum SalvageError {
         snapshot: u64,
     },
     /// The disk says no.
-    #[error("the data folder cannot be read, or the file not be written")]
+    #[error("the data directory cannot be read, or the file not be written")]
     Io(#[from] io::Error),
 }
 

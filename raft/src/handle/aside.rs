@@ -96,7 +96,7 @@ impl Handle {
         loop {
             match self.fetch(index, donors, reason).await {
                 Ok(from) => {
-                    let ended = format!("{reason}; it starts anew with that of server {from}");
+                    let ended = format!("{reason}; it restarts with that of server {from}");
                     tracing::warn!("{ended}");
                     self.0.restart.send_replace(Some(ended));
                     return;

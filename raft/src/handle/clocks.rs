@@ -124,7 +124,7 @@ impl Handle {
                 tracing::warn!(%leader, "the clock of this server is off: leadership went to another one")
             }
             Err(error) => {
-                tracing::warn!(%error, "the clock of this server is off, and it leads: nobody took over")
+                tracing::warn!(%error, "the clock of this server is off, and it leads: no other server took over")
             }
         }
     }

@@ -22,8 +22,9 @@ pub(super) fn name_of(log_dir: &Path) -> io::Result<String> {
         Ok(bytes) => {
             let name = String::from_utf8(bytes).unwrap_or_default().trim().to_owned();
             let usable = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_graphic());
-            let problem =
-                || io::Error::new(io::ErrorKind::InvalidData, "it holds no name of a data folder");
+            let problem = || {
+                io::Error::new(io::ErrorKind::InvalidData, "it holds no name of a data directory")
+            };
             usable.then_some(name).ok_or_else(problem)
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => {

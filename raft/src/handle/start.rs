@@ -72,7 +72,7 @@ async fn start_in(
     let mut log = open_log(config, room.clone(), Arc::clone(&clock), &tasks).await?;
     let log_dir = config.data_dir.join("log");
     let unusable =
-        |error| StartError::Configuration(format!("cannot use the data folder: {error}"));
+        |error| StartError::Configuration(format!("cannot use the data directory: {error}"));
     let storage_id = folder::name_of(&log_dir).map_err(unusable)?;
     let withholds_votes = folder::withholds_votes(&log_dir, config.reads).map_err(unusable)?;
     let roster = Roster::new(config.server_id, storage_id);

@@ -65,13 +65,13 @@ fn read_entry(segment: &Segment, id: LogId, place: Place) -> Result<Entry, Strin
     let mut frame = vec![0; place.frame_bytes as usize];
     let read = segment::read_up_to(&segment.file, &mut frame, place.offset)
         .map_err(|error| error.to_string())?;
-    let header = Header::read(&frame[..read]).ok_or("no record stands here")?;
+    let header = Header::read(&frame[..read]).ok_or("there is no record here")?;
     if header.frame_bytes() > read || !record::is_intact(&header, &frame, segment.salt) {
         return Err("the checksum is wrong".to_owned());
     }
     let body = &frame[HEADER_BYTES..HEADER_BYTES + header.body_bytes as usize];
     match record::decode(header.kind, body).map_err(|error| error.to_string())? {
         Record::Entry(entry) if entry.log_id == id => Ok(entry),
-        _ => Err(format!("another record than entry {id} stands here")),
+        _ => Err(format!("another record than entry {id} is here")),
     }
 }

@@ -182,7 +182,7 @@ impl Mailbox {
         if pushed == Pushed::Overflowed {
             metrics::counter!(STORE_OVERFLOWS).increment(1);
             tracing::warn!(
-                "the store behind the registry is too slow; it is written anew from memory when it can"
+                "the store behind the registry is too slow; it is rewritten from memory when it can"
             );
         }
         if matches!(pushed, Pushed::First | Pushed::Overflowed) {

@@ -71,7 +71,7 @@ pub enum OpenError {
     #[error(
         "server {server} has lost part of its log: its state is at entry {state}, its log ends at {log} and does not \
          hold that entry. It must not vote any more: remove it from the cluster and add it under a fresh id with an \
-         empty data folder"
+         empty data directory"
     )]
     StoreAheadOfLog {
         /// This server.
@@ -85,7 +85,7 @@ pub enum OpenError {
     #[error(
         "{path}: the log begins after entry {log}, but no snapshot that is whole reaches there (the state is at entry \
          {state}): one is damaged or missing. Remove this server from the cluster and add it under a fresh id with an \
-         empty data folder"
+         empty data directory"
     )]
     SnapshotLost {
         /// Where snapshots are.
@@ -97,7 +97,7 @@ pub enum OpenError {
     },
     /// The data is another cluster's.
     #[error(
-        "{path} belongs to cluster {found}, this server to {expected}: check the data folder and the cluster id"
+        "{path} belongs to cluster {found}, this server to {expected}: check the data directory and the cluster id"
     )]
     ForeignCluster {
         /// What was read.

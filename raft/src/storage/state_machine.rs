@@ -292,7 +292,7 @@ impl SnapshotBuilder {
 
     fn put_off(&self, error: &io::Error) -> SnapshotOf<TypeConfig, SnapshotFile> {
         metrics::counter!(metric_definitions::SNAPSHOTS_POSTPONED).increment(1);
-        tracing::warn!(%error, "a snapshot has no room on the disk and is put off");
+        tracing::warn!(%error, "a snapshot does not fit on the disk and is postponed");
         self.stand_in()
     }
 
@@ -300,7 +300,7 @@ impl SnapshotBuilder {
     /// has this one take their state; a server that is alone must be started anew.
     fn give_up(&self, error: &io::Error) -> SnapshotOf<TypeConfig, SnapshotFile> {
         metrics::gauge!(metric_definitions::STATES_DIFFER).set(1.0);
-        tracing::error!(%error, "no snapshot is taken of a damaged state, and the log stays: start this server anew");
+        tracing::error!(%error, "no snapshot is taken of a damaged state, and the log stays: restart this server");
         self.published.inner.marks.differ();
         self.stand_in()
     }

@@ -316,7 +316,7 @@ impl<H: Home> Writer<H> {
 
     fn put_off(&mut self, moment: Moment) {
         tracing::warn!(
-            "the store behind the registry has no room on the disk and is put off; a start takes longer"
+            "the store behind the registry does not fit on the disk and is postponed; a start takes longer"
         );
         self.rewritten_at = Some(Instant::now());
         self.mailbox.miss(moment);

@@ -220,7 +220,7 @@ async fn a_wiped_voter_is_refused_by_everyone_also_after_the_leader_has_changed(
     assert_eq!(now, Ok(successor));
     cluster.start(wiped).await;
     let reason = cluster.on(wiped, ended).await;
-    assert!(reason.contains("data folder"), "{reason}");
+    assert!(reason.contains("data directory"), "{reason}");
     cluster.crash(wiped);
     cluster.write("b").await;
 }

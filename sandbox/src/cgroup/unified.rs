@@ -28,7 +28,7 @@ const LOOKS_MAX: usize = 100;
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     /// There are no groups.
-    #[error("no control groups are mounted: mount them (mount -t cgroup2 none /sys/fs/cgroup)")]
+    #[error("no cgroups are mounted: mount them (mount -t cgroup2 none /sys/fs/cgroup)")]
     NotMounted,
     /// As containers see them.
     #[error(
@@ -54,7 +54,7 @@ pub enum Obstacle {
     /// The kernel does not have them, or does not give them to this container.
     #[error(
         "{} lacks the controllers: see whether the kernel was started without them (cgroup_disable= in /proc/cmdline), \
-         or whoever started this container keeps them", .0.display()
+         or the container engine withholds them", .0.display()
     )]
     NotOffered(PathBuf),
     /// Something else, in words.
@@ -111,8 +111,7 @@ pub(super) fn hand_down(group: &Path, controllers: &[String]) -> io::Result<()> 
 
 fn make_room(top: &Path, trial: &Path, wanted: &[&str]) -> Result<(), Obstacle> {
     // First, because it tells whether anything can be changed here.
-    fs::create_dir_all(trial)
-        .map_err(|error| Obstacle::new(top, &"make control groups", &error))?;
+    fs::create_dir_all(trial).map_err(|error| Obstacle::new(top, &"make cgroups", &error))?;
     let mut outcome = Ok(());
     for step in steps(top, trial, &Seen::look(top, wanted))? {
         let Err(error) = step.take() else { continue };

@@ -32,7 +32,7 @@ impl Limits {
         let is_delegated = is_privileged && groups.iter().all(Group::is_unified);
         let shown = groups.iter().filter(|group| is_delegated || !group.settings.is_empty());
         let taken = shown.map(take).collect::<io::Result<_>>();
-        Ok(Self(taken.context("take the control groups into the container")?))
+        Ok(Self(taken.context("take the cgroups into the container")?))
     }
 
     pub(super) fn attach(self, inside: &Inside) -> io::Result<()> {

@@ -166,11 +166,11 @@ pub(crate) fn build(config: ContainerConfig<'_>) -> io::Result<Identity> {
     // A container without its monitor would run unseen.
     prctl::set_pdeathsig(Signal::SIGKILL)?;
     for mut group in config.groups {
-        group.write_all(b"0").context("join the control groups")?;
+        group.write_all(b"0").context("join the cgroups")?;
     }
     let umask = rustix::process::umask(rustix::fs::Mode::empty());
     let inside = root::enter(config, user_namespace::is_of_host()?)?;
-    unshare_cgroups().context("hide the host's control groups")?;
+    unshare_cgroups().context("hide the host's cgroups")?;
     if config.container.network == Network::None {
         super::network::start_loopback().context("start the loopback network")?;
     }

@@ -172,16 +172,18 @@ fn put(inside: &Inside, mount: &OwnedFd, wanted: &Mount) -> io::Result<()> {
     let is_folder = FileType::from_raw_mode(fstat(mount)?.st_mode) == FileType::Directory;
     let kind = if is_folder { Kind::Directory } else { Kind::File };
     let place = inside.find_or_make(&wanted.target, kind)?;
-    let problem =
-        match (kind, FileType::from_raw_mode(fstat(&place)?.st_mode) == FileType::Directory) {
-            (Kind::File, true) => {
-                "a folder is there, and the volume gives a file: add the file's name to mountPath"
-            }
-            (Kind::Directory, false) => {
-                "a file is there, and the volume gives a folder: name one of its files with subPath"
-            }
-            _ => return mounts::attach(mount, place),
-        };
+    let problem = match (
+        kind,
+        FileType::from_raw_mode(fstat(&place)?.st_mode) == FileType::Directory,
+    ) {
+        (Kind::File, true) => {
+            "a directory is there, and the volume gives a file: add the file's name to mountPath"
+        }
+        (Kind::Directory, false) => {
+            "a file is there, and the volume gives a directory: name one of its files with subPath"
+        }
+        _ => return mounts::attach(mount, place),
+    };
     Err(io::Error::new(io::ErrorKind::InvalidInput, problem))
 }
 
@@ -285,7 +287,7 @@ fn map_layer(layer: &Path, users: &Users) -> io::Result<()> {
     let path = layer.to_str().ok_or(io::ErrorKind::InvalidInput)?;
     let mapped = mounts::copy(CWD, path, Below::Left)?;
     mounts::map_users(&mapped, Below::Left, users.namespace())
-        .context("give the image to the container's users, which needs Linux 5.19 and ext4, xfs or btrfs below the node's state folder")?;
+        .context("give the image to the container's users, which needs Linux 5.19 and ext4, xfs or btrfs below the node's state directory")?;
     mounts::attach(&mapped, open(layer, OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?)
 }
 

@@ -349,7 +349,8 @@ impl<'a> EventLoop<'a> {
     }
 
     fn exit(&self) -> Exit {
-        let lost = || ExitKind::Lost { message: "somebody else took the exit status".to_owned() };
+        let lost =
+            || ExitKind::Lost { message: "another process collected the exit status".to_owned() };
         Exit {
             how: self.how.clone().unwrap_or_else(lost),
             started_at_us: self.started_at_us,

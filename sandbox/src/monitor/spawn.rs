@@ -610,7 +610,7 @@ fn join_file(group: &cgroup::Group) -> Result<File, NotStarted> {
     made.map_err(|error| {
         NotStarted::new(
             reason_of(&error, Reason::CreateFailed),
-            format!("cannot make the control group {}: {error}", group.dir.display()),
+            format!("cannot make the cgroup {}: {error}", group.dir.display()),
         )
     })
 }
@@ -652,7 +652,7 @@ fn explain(plan: &Plan, path: &str, step: Step, error: &io::Error) -> NotStarted
                 spec.rlimits.iter().map(|limit| limit.resource.as_str()).collect();
             (Reason::CreateFailed, format!("cannot set the rlimits {}: {error}", names.join(", ")))
         }
-        Step::Cgroup => (Reason::CreateFailed, format!("cannot join the control groups: {error}")),
+        Step::Cgroup => (Reason::CreateFailed, format!("cannot join the cgroups: {error}")),
         Step::Session | Step::Signals | Step::Container | Step::Privileges | Step::Descriptors => {
             (Reason::CreateFailed, format!("cannot prepare the process: {error}"))
         }

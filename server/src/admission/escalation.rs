@@ -101,7 +101,7 @@ impl Giving<'_> {
         }
         if self.view.get(&key).is_none() {
             let reason =
-                format!("{key} does not exist, so nobody without the right to bind it can give it");
+                format!("{key} does not exist, so granting it needs the permission to bind it");
             return Err(Refusal::Forbidden { reason });
         }
         self.holds_all(self.view.rules().rules_of(&key), "the binding")

@@ -318,7 +318,7 @@ fn check_scale(key: &Key, patch: &Value) -> Result<(), Refusal> {
         _ => Err(Refusal::invalid(
             "mergePatch",
             "changes something else than spec.replicas",
-            "patch the object itself, which needs the right to that",
+            "patch the object itself, which needs permission on it",
         )),
     }
 }

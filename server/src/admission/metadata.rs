@@ -103,11 +103,7 @@ fn check_finalizers(metadata: &ObjectMeta, report: &mut Report) {
     if metadata.finalizers.len() > FINALIZERS_MAX {
         let problem =
             format!("has {} entries, the limit is {FINALIZERS_MAX}", metadata.finalizers.len());
-        return report.add(
-            "metadata.finalizers",
-            problem,
-            "let one finalizer stand for several steps",
-        );
+        return report.add("metadata.finalizers", problem, "use one finalizer for several steps");
     }
     for (index, finalizer) in metadata.finalizers.iter().enumerate() {
         report.check(format!("metadata.finalizers[{index}]"), labels::check_key(finalizer));

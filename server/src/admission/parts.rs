@@ -59,7 +59,7 @@ impl Case<'_> {
             policy: TOLD_BY.to_owned(),
             result: Outcome::Warned.as_str().to_owned(),
             message: format!(
-                "nothing asks for a right to {names}{more}, so it gives nobody anything"
+                "no request needs a permission on {names}{more}, so it grants nothing"
             ),
         });
     }

@@ -141,7 +141,7 @@ impl Case<'_> {
             return Ok(());
         }
         let reason = format!(
-            "pods of class {name} take the room of all others, so naming it takes a right to make such classes: {}",
+            "pods of class {name} preempt all others, so using it needs the permission to create such classes: {}",
             decision.reason
         );
         Err(Refusal::Forbidden { reason })

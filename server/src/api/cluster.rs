@@ -201,7 +201,7 @@ fn no_leader_alarm(servers: &[ServerStatus]) -> String {
         voters.clone().filter(|server| !server.error.is_empty()).collect();
     let all: usize = voters.count();
     let consequence =
-        "nobody leads: nothing can be written, and nothing read that must be up to date";
+        "there is no leader: nothing can be written, and nothing read that must be up to date";
     if silent.is_empty() {
         return format!("{consequence}; all servers answer, so an election should end it");
     }
@@ -233,7 +233,7 @@ fn full_disk_alarm(server: &ServerStatus) -> String {
         _ => format!("{} MiB", server.disk_free_bytes >> 20),
     };
     format!(
-        "server {}: its disk is full ({left} left); it takes no writes until there is room",
+        "server {}: its disk is full ({left} left); it takes no writes until there is free space",
         server.id
     )
 }

@@ -256,7 +256,7 @@ impl AuthorizeLayer {
                 if identity.role != Role::User || identity.method != Method::Certificate =>
             {
                 return Err(Error::Forbidden(
-                    "only a person who shows a certificate may do that".to_owned(),
+                    "only a user with a client certificate may do that".to_owned(),
                 ));
             }
             Some((method, _)) => {

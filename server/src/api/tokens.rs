@@ -126,7 +126,7 @@ impl TokensService {
             return Err(invalid("is this cluster", "leave it out"));
         }
         if request.audience.len() > USER_NAME_LEN_MAX {
-            return Err(invalid("is too long", "name whoever is to believe the token"));
+            return Err(invalid("is too long", "name the service that is to accept the token"));
         }
         match &self.issuer_for_others {
             Some(issuer) => Ok(For::Others { audience: request.audience.clone(), issuer: issuer.clone() }),

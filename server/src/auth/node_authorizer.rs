@@ -104,7 +104,7 @@ pub fn check_token(
             })
     });
     let what = format!(
-        "get a token for {namespace}/{name}, unless it is bound to a pod of its own that speaks for it"
+        "get a token for {namespace}/{name}, unless it is bound to a pod of its own that runs as it"
     );
     if allowed { Ok(()) } else { Err(refusal(node, &what)) }
 }

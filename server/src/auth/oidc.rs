@@ -139,7 +139,7 @@ impl Provider {
         match read(&self.0.settings) {
             Ok(keys) => {
                 if !keys.kids().eq(self.0.keys.load().kids()) {
-                    tracing::info!(keys = ?keys.kids().collect::<Vec<_>>(), "the provider's keys were read anew");
+                    tracing::info!(keys = ?keys.kids().collect::<Vec<_>>(), "the provider's keys were reloaded");
                     tell_of_odd(&keys);
                 }
                 self.0.keys.store(Arc::new(keys));
@@ -197,7 +197,7 @@ fn groups<'a>(claim: &str, claims: &'a Map<String, Value>) -> Result<Vec<&'a str
     let names: Vec<&str> = match claims.get(claim) {
         None if is_left_out(claim, claims) => {
             return Err(format!(
-                "{claim} is left out, since the person is in more groups than fit into a token: have the provider list only \
+                "{claim} is left out, since the user is in more groups than fit into a token: have the provider list only \
                  those that count here"
             ));
         }

@@ -2,10 +2,10 @@
 
 /// Each key with its section, in the order of the page.
 pub const KEYS: &[(&str, &str)] = &[
-    ("id", "number of this server; never that of another one, also not of one that is gone"),
-    ("name", "what people call it"),
-    ("cluster_id", "which cluster it belongs to"),
-    ("data_dir", "where the log, the snapshots and the registry are"),
+    ("id", "unique id of this server; never reuse the id of another server, even a removed one"),
+    ("name", "human-readable name of this server"),
+    ("cluster_id", "id of the cluster that this server belongs to"),
+    ("data_dir", "data directory for the Raft log, snapshots and the registry"),
     ("listen.api", "address for clients and nodes"),
     ("listen.peer", "address for the other servers"),
     ("listen.http", "address for health and metrics, without TLS"),
@@ -17,7 +17,7 @@ pub const KEYS: &[(&str, &str)] = &[
     ),
     (
         "ingress.addresses",
-        "IP addresses or DNS names for the status of Ingresses; default: the hosts of the servers. The leader's count",
+        "IP addresses or DNS names for the status of Ingresses; default: the hosts of the servers. The leader's setting applies",
     ),
     (
         "ingress.connections_per_address",
@@ -48,100 +48,86 @@ pub const KEYS: &[(&str, &str)] = &[
         "sandbox class for the APIs of E2B, BoxRun and fast-sandbox: `container` (default), `microvm` or `vm`",
     ),
     ("compat.e2b_image", "image of E2B's default templates; default `python:3.12`"),
-    ("advertise.api", "what clients are told, if it differs from `members`"),
-    ("advertise.peer", "what other servers are told, if it differs from `members`"),
-    ("tls.certificate", "its certificate"),
-    ("tls.key", "the key of it, for its owner only"),
-    ("tls.ca", "the cluster's authorities"),
-    ("tokens.keys", "files with public keys of those who sign tokens"),
-    ("tokens.issuer", "the https address under which others find this cluster's public keys"),
-    ("auth.oidc.issuer", "the provider of identities, as its tokens name it"),
-    ("auth.oidc.client_id", "what the provider calls this cluster"),
-    ("auth.oidc.keys", "the file with the provider's public keys"),
+    ("advertise.api", "API address advertised to clients, if it differs from `members`"),
+    ("advertise.peer", "peer address advertised to other servers, if it differs from `members`"),
+    ("tls.certificate", "the server's certificate file"),
+    ("tls.key", "its private key file, readable by its owner only"),
+    ("tls.ca", "the cluster's CA certificates"),
+    ("tokens.keys", "files with the public keys that verify tokens"),
+    ("tokens.issuer", "the https URL at which other services find this cluster's public keys"),
+    ("auth.oidc.issuer", "issuer URL of the OIDC identity provider, as in its tokens"),
+    ("auth.oidc.client_id", "this cluster's client ID at the identity provider"),
+    ("auth.oidc.keys", "file with the identity provider's public keys"),
     ("auth.oidc.user_claim", "the claim with the user's name; default `sub`"),
-    ("auth.oidc.groups_claim", "the claim with the user's groups; default: none count"),
-    ("auth.oidc.prefix", "before every name and group, ends with a colon; default `oidc:`"),
-    ("auth.oidc.lifetime_seconds", "the longest life of a login; default 43200, at most 2678400"),
+    ("auth.oidc.groups_claim", "the claim with the user's groups; default: groups are ignored"),
+    (
+        "auth.oidc.prefix",
+        "prefix for every user and group name, ending with a colon; default `oidc:`",
+    ),
+    ("auth.oidc.lifetime_seconds", "maximum lifetime of a login; default 43200, at most 2678400"),
     (
         "pki.ca_key",
-        "the authority's key, for its owner only, if this server is to sign certificates",
+        "the CA's private key, readable by its owner only, if this server signs certificates",
     ),
-    (
-        "pki.node_lifetime_seconds",
-        "how long certificates of nodes are good; default 604800 (7 days)",
-    ),
-    (
-        "pki.server_lifetime_seconds",
-        "how long certificates of servers are good; default 2592000 (30 days)",
-    ),
+    ("pki.node_lifetime_seconds", "validity of node certificates; default 604800 (7 days)"),
+    ("pki.server_lifetime_seconds", "validity of server certificates; default 2592000 (30 days)"),
     (
         "pki.user_lifetime_seconds",
-        "how long renewed certificates of people are good, at most; default 7776000 (90 days), 0: none is renewed",
+        "maximum validity of renewed user certificates; default 7776000 (90 days), 0 disables renewal",
     ),
-    ("sealing.keys", "the file with the keys that seal secrets, the newest first"),
+    ("sealing.keys", "file with the sealing keys that encrypt secrets at rest, newest first"),
     (
         "raft.profile",
-        "how fast a lost leader is replaced: `fast`, `standard` (default) or `slow-disk`",
+        "election timing, which decides how fast a lost leader is replaced: `fast`, `standard` (default) or `slow-disk`",
     ),
     (
         "raft.reads",
-        "`confirm` (default): a majority confirms the leader before it answers reads. `lease`: the leader answers while its \
-         lease runs, which trusts that all clocks run at one rate. Change it on one server after the other: reads are \
-         confirmed until every server has had `lease`. A server that ever had it votes for nobody for the longest election \
-         timeout after each start",
+        "`confirm` (default): a majority confirms the leader before it answers reads. `lease`: the leader answers while its lease is valid, which assumes that all clocks run at the same rate. Change it on one server at a time: reads are confirmed until every server has had `lease`. A server that ever had it does not vote for the longest election timeout after each start",
     ),
     (
         "raft.apply_version_max",
-        "the newest rules that this server agrees to apply writes by, to keep the way back to an older build open",
+        "the highest apply version that this server accepts; pin it to keep a rollback to an older release possible",
     ),
     (
         "raft.snapshot_every_entries",
-        "entries of the log after which a snapshot is taken, 1000 to 10000000; default 200000. Half an hour is enough, too, \
-         and 64 MiB, or as much as the last snapshot takes, up to 256 MiB",
+        "log entries after which a snapshot is taken, 1000 to 10000000; default 200000. One is also taken after half an hour, and after 64 MiB of log or the size of the last snapshot, up to 256 MiB",
     ),
     (
         "raft.keep_entries",
-        "entries that stay behind a snapshot, at most 10000000; default 100000, and 32 MiB at most, or half of what the \
-         snapshot takes. A server that was away for longer gets a snapshot",
+        "log entries kept after a snapshot, at most 10000000; default 100000, limited to 32 MiB or half the snapshot's size. A server that is further behind gets a snapshot",
     ),
     (
         "storage.store",
-        "`sled` (default): the registry is also written to `state` in the data folder, so that a start needs no replay. \
-         `none`: less is written, and a start applies the log again. Can be changed at every start",
+        "`sled` (default): the registry is also written to `state` in the data directory, so that a start needs no replay. `none`: fewer writes, and a start replays the log. Can be changed at every start",
     ),
-    ("disk.reserve_mib", "room that is kept on the data folder's file system; default 128"),
+    ("disk.reserve_mib", "disk space reserved on the data directory's file system; default 128"),
     (
         "pods.ended_max",
-        "pods that have ended and may stay, in the whole cluster: above that the oldest are deleted, but for those that a job \
-         has not counted yet; default 12500, 0 means no bound. The leader's counts: give all servers the same",
+        "how many terminated pods the cluster keeps. Above that the oldest are deleted, except those that a job has not counted yet; default 12500, 0 means no limit. The leader's setting applies: give all servers the same",
     ),
     (
         "audit.level",
-        "`metadata` (default): who did what, and what came of it; `request`: with the objects that writes bring; `none`",
+        "`metadata` (default): user, action and result; `request`: also the objects of writes; `none`",
     ),
-    ("audit.reads", "`true` keeps reads that were allowed, too"),
-    ("audit.dir", "where its files are; default `audit` in the data folder"),
-    (
-        "audit.file_mib",
-        "how large a file becomes before the next is begun and it is packed; default 16",
-    ),
+    ("audit.reads", "`true` also records allowed reads"),
+    ("audit.dir", "directory of the audit log; default `audit` in the data directory"),
+    ("audit.file_mib", "size at which a file is rotated and compressed; default 16"),
     (
         "audit.total_mib",
-        "what all files may take, packed as they are; the oldest go. Default 1024, or 16 x `file_mib` if that is more",
+        "total size of all files, as compressed; the oldest are deleted. Default 1024, or 16 x `file_mib` if that is more",
     ),
-    ("audit.files", "how many there may be; default 10000"),
+    ("audit.files", "maximum number of files; default 10000"),
     (
         "audit.when_full",
-        "when the disk is full, or so slow that 256 MiB wait for it. `drop` (default): go on and count what is lost; \
-         `block`: refuse calls until records can be written",
+        "what happens when the disk is full, or so slow that 256 MiB are queued. `drop` (default): drop records and count them; `block`: refuse calls until records can be written",
     ),
-    ("audit.redact", "kinds whose content is never kept: `[\"ConfigMap\"]`"),
+    ("audit.redact", "kinds whose content is never recorded: `[\"ConfigMap\"]`"),
     ("log.format", "`text` (default) or `json`"),
-    ("members", "every server of the cluster, this one too, each as a table `[[members]]`"),
-    ("members.id", "its id"),
-    ("members.name", "its name"),
-    ("members.peer", "where the other servers reach it"),
-    ("members.api", "where clients reach it"),
+    ("members", "all servers of the cluster, including this one, each as a table `[[members]]`"),
+    ("members.id", "the member's id"),
+    ("members.name", "the member's name"),
+    ("members.peer", "its address for other servers"),
+    ("members.api", "its address for clients"),
 ];
 
 #[cfg(test)]

@@ -108,7 +108,7 @@ fn a_reserve_out_of_bounds_or_of_another_type_is_refused_with_the_bounds() {
     check("reserve_mib = 0", &format!("{bounds} 0"));
     check(&format!("reserve_mib = {}", DISK_RESERVE_MIB_MAX + 1), &bounds);
     check("reserve_mib = -1", "disk.reserve_mib");
-    check("reserve_mib = \"8\"", "disk.reserve_mib: must be a whole number, not a text");
+    check("reserve_mib = \"8\"", "disk.reserve_mib: must be a whole number, not a string");
     check("reserve_bytes = 8", "disk.reserve_bytes: is no key");
 }
 
@@ -187,7 +187,7 @@ fn flags_win_over_the_file() {
 
 #[test]
 fn each_mistake_is_named_with_its_key() {
-    check_problem("id = 1", "id = \"one\"", "id: must be a whole number, not a text");
+    check_problem("id = 1", "id = \"one\"", "id: must be a whole number, not a string");
     check_problem("id = 1", "id = 0", "id: must be 1 or more");
     check_problem("id = 1", "id = 7", "id: 7 is not among the members");
     check_problem("name = \"server-1\"", "", "name: is missing");
@@ -201,7 +201,7 @@ fn each_mistake_is_named_with_its_key() {
     check_problem("127.0.0.1:7400", "nowhere", "listen.api: \"nowhere\" is no address");
     check_problem("cert.pem", "absent.pem", "tls.certificate:");
     check_problem("token.pem", "absent.pem", "tokens.keys[0]:");
-    check_problem("keys = [\"token.pem\"]", "keys = [3]", "tokens.keys[0]: must be a text");
+    check_problem("keys = [\"token.pem\"]", "keys = [3]", "tokens.keys[0]: must be a string");
     check_problem(
         "profile = \"fast\"",
         "reads = \"guess\"",

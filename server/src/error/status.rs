@@ -165,7 +165,7 @@ fn describe_auth(error: &auth::Error) -> (Code, ErrorInfo) {
         auth::Error::Token(boss_base::jwt::Refusal::Expired) | auth::Error::Expired(_) => {
             return by_the_clock(
                 "CREDENTIALS_EXPIRED",
-                "get a new one: bossctl login; where the cluster's folder is, for an administrator: \
+                "get a new one: bossctl login; where the cluster's directory is, for an administrator: \
                  bossctl cluster token --dir DIR --admin",
             );
         }
@@ -178,7 +178,7 @@ fn describe_auth(error: &auth::Error) -> (Code, ErrorInfo) {
         auth::Error::Token(_) | auth::Error::TokenClaims(_) => {
             ("UNAUTHENTICATED", "is the token of this cluster?")
         }
-        auth::Error::IdToken(_) => ("UNAUTHENTICATED", "log in anew: bossctl login"),
+        auth::Error::IdToken(_) => ("UNAUTHENTICATED", "log in again: bossctl login"),
         auth::Error::Withdrawn(_) => return (Code::Unauthenticated, revoked()),
         auth::Error::Certificate(_) => ("UNAUTHENTICATED", "is the certificate of this cluster?"),
     };
@@ -251,8 +251,7 @@ fn describe_write(error: &write::Error) -> (Code, ErrorInfo) {
         ),
         write::Error::Full(full) => (Code::ResourceExhausted, busy(full)),
         write::Error::DiskFull(_) => {
-            let hint =
-                "free space on the file systems of these servers' data folders; reads still work";
+            let hint = "free space on the file systems of these servers' data directories; reads still work";
             let info = ErrorInfo {
                 retry_after_ms: DISK_FULL_RETRY_AFTER_MS,
                 ..retryable("DISK_FULL", hint)
@@ -391,7 +390,7 @@ fn invalid(reason: &str, field: &str, hint: &str) -> ErrorInfo {
 }
 
 fn revoked() -> ErrorInfo {
-    info("CREDENTIALS_REVOKED", "log in anew, or get a new token or certificate: bossctl login")
+    info("CREDENTIALS_REVOKED", "log in again, or get a new token or certificate: bossctl login")
 }
 
 fn forbidden() -> ErrorInfo {

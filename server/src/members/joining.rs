@@ -42,7 +42,7 @@ impl Members {
             if replaces_server_id != 0 {
                 return Err(Error::invalid(
                     "node",
-                    "stands beside a server to be replaced",
+                    "cannot be combined with a server to be replaced",
                     "a token is for one of them",
                 ));
             }

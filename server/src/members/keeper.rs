@@ -67,7 +67,7 @@ impl Keeper {
                 tracing::warn!(%error, "this server's former certificate cannot be looked at");
             }
             if let Err(error) = self.follow_trust(&files).await {
-                tracing::warn!(%error, "the list of authorities is not up to date");
+                tracing::warn!(%error, "the list of CAs is not up to date");
             }
             if let Err(error) = self.renew_if_due(&files).await {
                 tracing::warn!(%error, "this server's certificate is not renewed yet");
@@ -121,7 +121,7 @@ impl Keeper {
         let path = files.ca.clone();
         self.on_disk(move || files::write_atomic(&path, wanted.as_bytes(), files::PUBLIC)).await?;
         self.identity.reload()?;
-        tracing::info!("believes another list of authorities from now on");
+        tracing::info!("the list of trusted CAs was updated");
         Ok(())
     }
 

@@ -379,7 +379,7 @@ fn check_revocation(request: &RevokeCertificatesRequest) -> Result<(), Error> {
             }
             ("is no serial in lower-case hexadecimal", "")
         }
-        (_, _) => ("stands beside a node", "name one of them"),
+        (_, _) => ("cannot be combined with a node", "name one of them"),
     };
     Err(Error::invalid("serial", problem, hint))
 }

@@ -67,7 +67,7 @@ impl Members {
         tracing::info!(
             issuing = request.issuing_authority,
             count = request.authorities.len(),
-            "authorities have changed"
+            "CAs have changed"
         );
         Ok(trust::told(&self.spec(), true))
     }
@@ -298,7 +298,7 @@ fn of_node(
         ..CertificateStatus::default()
     };
     match latest {
-        None => CertificateStatus { problem: "it has none that is good".to_owned(), ..status },
+        None => CertificateStatus { problem: "it has no valid one".to_owned(), ..status },
         Some(latest) => CertificateStatus {
             serial: latest.serial.clone(),
             not_before: latest.not_before,
@@ -357,19 +357,16 @@ fn alarms(
     for authority in authorities {
         if authority.issuing && authority.signers.is_empty() {
             alarms.push(format!(
-                "no server that answers holds the key of authority {}: nothing is renewed",
+                "no server that answers holds the key of CA {}: nothing is renewed",
                 authority.id
             ));
         }
         if left(authority.not_after.as_ref()) < 30 * SOON_SECONDS {
-            alarms.push(format!("authority {} ends within a month: replace it", authority.id));
+            alarms.push(format!("CA {} ends within a month: replace it", authority.id));
         }
         for (member, answer) in servers {
             if answer.as_ref().is_ok_and(|status| !status.authorities.contains(&authority.id)) {
-                alarms.push(format!(
-                    "server {} does not believe authority {} yet",
-                    member.id, authority.id
-                ));
+                alarms.push(format!("server {} does not trust CA {} yet", member.id, authority.id));
             }
         }
     }
@@ -480,6 +477,6 @@ mod tests {
         };
         assert_eq!(alarms(&[], &[authority(month_s)], &[], 1_000_000), Vec::<String>::new());
         let told = alarms(&[], &[authority(month_s - 1)], &[], 1_000_000);
-        assert_eq!(told, ["authority a1 ends within a month: replace it"]);
+        assert_eq!(told, ["CA a1 ends within a month: replace it"]);
     }
 }

@@ -50,18 +50,16 @@ impl Members {
     /// The signer of this server, if it may sign now.
     pub(crate) fn signer(&self) -> Result<&Signer, Error> {
         let Some(signer) = &self.0.signer else {
-            return Err(Error::Precondition(
-                "this server does not hold the authority's key".to_owned(),
-            ));
+            return Err(Error::Precondition("this server does not hold the CA's key".to_owned()));
         };
         let issuing = self.spec().issuing_authority;
         match signer.authority_id() {
             Ok(own) if issuing.is_empty() || own == issuing => Ok(signer),
             Ok(own) => Err(Error::Precondition(format!(
-                "this server holds the key of authority {own}, certificates are to be signed by {issuing}"
+                "this server holds the key of CA {own}, certificates are to be signed by {issuing}"
             ))),
             Err(problem) => {
-                Err(Error::Precondition(format!("the authority's key cannot be used: {problem}")))
+                Err(Error::Precondition(format!("the CA's key cannot be used: {problem}")))
             }
         }
     }
@@ -122,7 +120,8 @@ impl Members {
             )));
         }
         Err(Error::Precondition(
-            "no server that answers holds the authority's key: set pki.ca_key in the configuration of one".to_owned(),
+            "no server that answers holds the CA's key: set pki.ca_key in the configuration of one"
+                .to_owned(),
         ))
     }
 

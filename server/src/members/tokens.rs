@@ -65,7 +65,11 @@ pub(crate) fn check_scope(scope: &NodeScope) -> Result<(), Error> {
         );
     }
     if !scope.name.is_empty() && !scope.name_prefix.is_empty() {
-        return invalid("node.namePrefix", "stands beside a name".to_owned(), "choose one of them");
+        return invalid(
+            "node.namePrefix",
+            "cannot be combined with a name".to_owned(),
+            "choose one of them",
+        );
     }
     let beginning =
         format!("{}{}", scope.name_prefix, if scope.name_prefix.ends_with('-') { "x" } else { "" });
@@ -102,7 +106,7 @@ pub(crate) fn find_for_node(
 ) -> Result<(usize, NodeName), Error> {
     let index = find(spec, &request.token_id, secret_sha256)?;
     let Some(scope) = &spec.join_tokens[index].node else {
-        return Err(refused("it lets a server in, not a node: bossctl cluster join"));
+        return Err(refused("it is for a server, not for a node: bossctl cluster join"));
     };
     let node = approver::named(scope, &request.name).map_err(refused)?;
     Ok((index, node))
@@ -164,7 +168,7 @@ pub(crate) fn redeem(
     let index = find(spec, &request.token_id, presented.secret_sha256)?;
     let token = spec.join_tokens[index].clone();
     if token.node.is_some() {
-        return Err(refused("it lets nodes in, not a server: bossctl node join"));
+        return Err(refused("it is for nodes, not for a server: bossctl node join"));
     }
     if token.server_id != 0 && is_same_server(&token, presented) {
         let changes = spec.change.iter().chain(&spec.finished);
@@ -364,9 +368,9 @@ mod tests {
         assert!(
             join(&mut nodes, &request("t1", "new"), SECRET, KEY, 2_000)
                 .unwrap_err()
-                .contains("lets nodes in")
+                .contains("is for nodes")
         );
-        assert!(let_in(&mut spec(), "n1", SECRET, 2_000).unwrap_err().contains("lets a server in"));
+        assert!(let_in(&mut spec(), "n1", SECRET, 2_000).unwrap_err().contains("is for a server"));
     }
 
     #[test]

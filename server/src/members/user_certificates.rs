@@ -80,8 +80,7 @@ fn leaf(chain: &CertificateChain) -> Result<PeerCertificate, Error> {
 fn lifetime(seconds: u32, max: Duration) -> Result<Duration, Error> {
     let wanted = Duration::from_secs(seconds.into());
     if max.is_zero() {
-        let problem =
-            "this cluster renews no certificates of people: pki.user_lifetime_seconds is 0";
+        let problem = "this cluster renews no user certificates: pki.user_lifetime_seconds is 0";
         return Err(Error::Forbidden(problem.to_owned()));
     }
     match wanted {

@@ -44,7 +44,7 @@ pub(crate) enum Denied {
     #[error("it asks for the purpose {0}, which is not for it")]
     Purpose(String),
     /// Something that nobody gets.
-    #[error("it asks for the extension {0}, which nobody gets")]
+    #[error("it asks for the extension {0}, which is never granted")]
     Extension(String),
     /// A key that may be weak, or that others cannot check.
     #[error("its key ({0}) is none of ECDSA P-256, ECDSA P-384 and Ed25519")]
@@ -58,7 +58,7 @@ pub(crate) enum Denied {
         asked: String,
     },
     /// The certificate that is to be followed by another one is nobody's who renews so.
-    #[error("only the certificate of a person is renewed so, not the one of {0}")]
+    #[error("only the certificate of a user is renewed this way, not the one of {0}")]
     NoPerson(String),
     /// Of a certificate that was made elsewhere.
     #[error(

@@ -22,7 +22,7 @@ const BY_CERTIFICATE: &str = "certificate ";
 pub(crate) enum Taken {
     /// Another machine has the name.
     #[error(
-        "node {node} has a certificate already, good until {until} (seconds since 1970): two agents cannot have one \
+        "node {node} has a certificate already, valid until {until} (seconds since 1970): two agents cannot have one \
          name. If that machine is gone, revoke what it has: bossctl certs revoke --node {node}"
     )]
     Certified {
@@ -42,7 +42,7 @@ pub(crate) enum Taken {
     },
     /// Its certificates have ended, and all that is said of it stands.
     #[error(
-        "node {node} is registered, and its last certificate has ended: whoever has its name gets its labels, its pods and \
+        "node {node} is registered, and its last certificate has ended: a machine with its name gets its labels, its pods and \
          their secrets, so it takes a token for that very name: bossctl token create --node --name {node}. If that \
          machine is gone, revoke what it had: bossctl certs revoke --node {node}"
     )]
@@ -52,7 +52,7 @@ pub(crate) enum Taken {
     },
     /// More than renewals ever need.
     #[error(
-        "node {node} has {ISSUED_CERTIFICATES_MAX} certificates that are good: it renews far too often"
+        "node {node} has {ISSUED_CERTIFICATES_MAX} valid certificates: it renews far too often"
     )]
     TooMany {
         /// The name.
@@ -325,7 +325,7 @@ mod tests {
         assert_eq!(check(None, false, 10), Ok(()));
         assert!(check(None, true, 10).unwrap_err().contains("is registered already"));
         let stored = with(&[("01", 100), ("02", 200)]);
-        assert!(check(Some(&stored), true, 150).unwrap_err().contains("good until 200"));
+        assert!(check(Some(&stored), true, 150).unwrap_err().contains("valid until 200"));
         assert_eq!(check(Some(&stored), true, 200), Ok(()));
         let (stored, serials) = revoked(Some(&stored), &node(), 150);
         assert_eq!(serials, ["02"]);

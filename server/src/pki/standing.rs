@@ -125,7 +125,7 @@ impl Follower {
         metrics::gauge!(CERTIFICATE_REVOKED).set(if reason.is_some() { 1.0 } else { 0.0 });
         match reason {
             Some(reason) => {
-                tracing::error!("{reason}; it serves nobody until it has another one");
+                tracing::error!("{reason}; it serves no clients until it has another one");
                 self.raft.step_down().await;
             }
             None => {

@@ -43,25 +43,23 @@ pub(crate) fn set(
     let ids: Vec<&str> = wanted.iter().map(|authority| &*authority.id).collect();
     let seen: BTreeSet<&str> = request.seen.iter().map(String::as_str).collect();
     if before.iter().map(|authority| &*authority.id).collect::<BTreeSet<_>>() != seen {
-        return Err(Error::Aborted(
-            "the authorities have changed since they were looked at".to_owned(),
-        ));
+        return Err(Error::Aborted("the CAs have changed since they were looked at".to_owned()));
     }
     if !ids.contains(&&*request.issuing_authority) {
         let problem = format!("is {:?}, which is none of the list", request.issuing_authority);
-        return Err(Error::invalid("issuingAuthority", problem, "name one that is believed"));
+        return Err(Error::invalid("issuingAuthority", problem, "name one that is trusted"));
     }
     let is_new = |id: &str| before.iter().all(|known| known.id != id);
     if is_new(&request.issuing_authority) && !request.force {
         return Err(Error::Precondition(
-            "an authority must be believed by all before it signs: add it first, and let it sign in a second step"
+            "a CA must be trusted by all before it signs: add it first, and let it sign in a second step"
                 .to_owned(),
         ));
     }
     let left_out = in_use.iter().find(|(used, _)| !ids.contains(&&***used) && !request.force);
     if let Some((used, holders)) = left_out {
         return Err(Error::Precondition(format!(
-            "certificates of authority {used} are in use, by {}: wait until they are renewed (bossctl certs status). A node that \
+            "certificates of CA {used} are in use, by {}: wait until they are renewed (bossctl certs status). A node that \
              does not come back is left behind once all that it has is revoked: bossctl certs revoke --node NAME",
             named(holders)
         )));
@@ -88,7 +86,7 @@ fn named(holders: &[String]) -> String {
 fn read(request: &SetTrustRequest) -> Result<Vec<Authority>, Error> {
     if request.authorities.is_empty() || request.authorities.len() > AUTHORITIES_MAX {
         let problem = format!(
-            "has {} authorities, from 1 to {AUTHORITIES_MAX} are possible",
+            "has {} CAs, from 1 to {AUTHORITIES_MAX} are possible",
             request.authorities.len()
         );
         return Err(Error::invalid("authorities", problem, ""));
@@ -153,13 +151,10 @@ mod tests {
         let old = bench.old.clone();
         let new = bench.new.clone();
         let at_once = bench.set(&[&new], &new, &[&old]).unwrap_err();
-        assert!(at_once.contains("must be believed by all before it signs"), "{at_once}");
+        assert!(at_once.contains("must be trusted by all before it signs"), "{at_once}");
         bench.set(&[&old, &new], &old, &[&old]).unwrap();
         let early = bench.set(&[&new], &new, &[&old]).unwrap_err();
-        assert!(
-            early.contains(&format!("certificates of authority {} are in use", old.id)),
-            "{early}"
-        );
+        assert!(early.contains(&format!("certificates of CA {} are in use", old.id)), "{early}");
         assert!(
             early.contains("by node n1, node n2, node n3, node n4, node n5 and 2 more"),
             "{early}"
@@ -183,7 +178,7 @@ mod tests {
             })
             .collect();
         let refused = bench.set(&many.iter().collect::<Vec<_>>(), &many[0], &[]).unwrap_err();
-        assert!(refused.contains("has 5 authorities, from 1 to 4"), "{refused}");
+        assert!(refused.contains("has 5 CAs, from 1 to 4"), "{refused}");
         let stale = SetTrustRequest {
             authorities: vec![old.der.clone().into()],
             issuing_authority: old.id.clone(),

@@ -227,5 +227,5 @@ fn granted(answer: v1::ImagesAnswer) -> Result<Answer, Status> {
 }
 
 fn nonsense() -> Status {
-    Error::NodeRefused("the node says what nobody understands".to_owned()).into()
+    Error::NodeRefused("the node sent an unknown response".to_owned()).into()
 }

@@ -197,7 +197,7 @@ impl Pods for PodsService {
         let allowed = self.allow(caller, &pod, &mut start.container, wanted).await?;
         if start.path.is_empty() || start.path.contains('\0') {
             let problem = "is empty or has a zero byte in it";
-            return Err(Error::invalid("start.path", problem, "name a file or a folder").into());
+            return Err(Error::invalid("start.path", problem, "name a file or a directory").into());
         }
         let input = rest(request.into_inner(), |said| match &said.body {
             Some(copy_request::Body::Archive(bytes)) => bytes.len() <= EXEC_MESSAGE_BYTES_MAX,

@@ -120,7 +120,7 @@ impl Sessions {
 
 fn read<P: Purpose>(message: Bytes) -> Result<P::FromNode, Status> {
     P::FromNode::decode(message).map_err(|error| {
-        Error::NodeRefused(format!("the node says what nobody understands: {error}")).into()
+        Error::NodeRefused(format!("the node sent an unknown response: {error}")).into()
     })
 }
 

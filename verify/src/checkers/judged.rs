@@ -98,7 +98,7 @@ const OF_IDENTITY: [OfIdentity; 3] = [
         revocations::check,
     ),
     (
-        "nothing is done without a right at its own place in the log",
+        "nothing is done without permission at its own place in the log",
         |call| matches!(call, Call::Act { .. }),
         rights::check,
     ),

@@ -79,7 +79,7 @@ impl Token<'_> {
                 }
                 Some((ended_ns, Reply::Denied)) if *ended_ns < begun_ns => {
                     return Err(format!(
-                        "{what} with token {number} was refused before anybody revoked it, {when}"
+                        "{what} with token {number} was refused before it was revoked, {when}"
                     ));
                 }
                 _ => {}
@@ -191,7 +191,7 @@ mod tests {
     #[test]
     fn a_good_token_that_is_refused_is_found() {
         let refused = [write(0, done(3)), write(10, Some(Reply::Denied)), revoke(20, Some(8))];
-        says(&refused, "before anybody revoked it");
+        says(&refused, "before it was revoked");
         assert!(!check(&[write(0, done(3)), write(10, Some(Reply::Denied))]).is_valid());
     }
 

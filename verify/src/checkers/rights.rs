@@ -38,7 +38,7 @@ pub fn check(calls: &[Called]) -> Verdict {
     match tenants.values().filter(|tenant| tenant.was_seen_both_ways()).count() {
         seen if seen >= SEEN_MIN => Verdict::Valid,
         seen => Verdict::Unknown(format!(
-            "of {} tenants {seen} were seen with and without a right",
+            "of {} tenants {seen} were seen with and without permission",
             tenants.len()
         )),
     }
@@ -64,21 +64,21 @@ impl Tenant<'_> {
                     if !self.can_be_allowed(revision.saturating_sub(1), act, ask) =>
                 {
                     return Err(format!(
-                        "it was done at revision {revision} without a right; {what}"
+                        "it was done at revision {revision} without permission; {what}"
                     ));
                 }
                 Some((_, Reply::Seen { revision }))
                     if !self.can_be_allowed(*revision, act, ask) =>
                 {
                     return Err(format!(
-                        "it was answered at revision {revision} without a right; {what}"
+                        "it was answered at revision {revision} without permission; {what}"
                     ));
                 }
                 Some((ended_ns, Reply::Denied))
                     if self.is_allowed_all_the_time(*ended_ns, act, ask) =>
                 {
                     return Err(format!(
-                        "it was refused although the tenant had the right; {what}"
+                        "it was refused although the tenant had the permission; {what}"
                     ));
                 }
                 _ => {}
@@ -239,14 +239,14 @@ mod tests {
 
     #[test]
     fn what_is_done_without_a_right_is_found() {
-        says(&[write(10, 4), denied(11)], "at revision 4 without a right");
+        says(&[write(10, 4), denied(11)], "at revision 4 without permission");
         says(
             &[grant(10, Some(5)), withdraw(20, Some(8)), write(21, 9)],
-            "at revision 9 without a right",
+            "at revision 9 without permission",
         );
         says(
             &[grant(10, Some(5)), withdraw(20, Some(8)), read(30, 8)],
-            "answered at revision 8 without a right",
+            "answered at revision 8 without permission",
         );
         assert!(!matches!(
             judge(&[grant(10, Some(5)), withdraw(20, Some(8)), read(21, 7)]),
@@ -258,27 +258,27 @@ mod tests {
     fn a_role_counts_as_it_says_at_each_revision() {
         let narrowed = [grant(10, Some(5)), write(20, 6), role(30, &[Verb::Get], 9)];
         assert_eq!(judge(&[&narrowed[..], &[read(40, 10), denied(41)]].concat()), Verdict::Valid);
-        says(&[&narrowed[..], &[write(31, 11)]].concat(), "at revision 11 without a right");
+        says(&[&narrowed[..], &[write(31, 11)]].concat(), "at revision 11 without permission");
         let widened = [&narrowed[..], &[role(50, &Verb::ALL, 12), denied(60)]].concat();
-        says(&widened, "although the tenant had the right");
+        says(&widened, "although the tenant had the permission");
     }
 
     #[test]
     fn revoked_credentials_count_no_more_whatever_roles_say() {
         let revoked = [grant(10, Some(5)), write(20, 6), decree(30, Law::Revoked, Some(8))];
         assert_eq!(judge(&[&revoked[..], &[denied(40)]].concat()), Verdict::Valid);
-        says(&[&revoked[..], &[read(40, 8)]].concat(), "without a right");
+        says(&[&revoked[..], &[read(40, 8)]].concat(), "without permission");
     }
 
     #[test]
     fn a_refusal_in_spite_of_the_right_is_found() {
         says(
             &[grant(10, Some(5)), write(20, 6), denied(30), withdraw(50, Some(10))],
-            "although the tenant had the right",
+            "although the tenant had the permission",
         );
         // One that was taken away once and given again.
         let again = [grant(10, Some(5)), withdraw(20, Some(6)), grant(30, Some(7)), denied(40)];
-        says(&again, "although the tenant had the right");
+        says(&again, "although the tenant had the permission");
     }
 
     #[test]
@@ -287,7 +287,7 @@ mod tests {
         assert_eq!(judge(&maybe_given), Verdict::Valid);
         let maybe_taken = [grant(10, Some(5)), withdraw(20, None), write(30, 7), denied(40)];
         assert_eq!(judge(&maybe_taken), Verdict::Valid);
-        says(&[write(10, 4), grant(20, None), denied(30)], "without a right");
+        says(&[write(10, 4), grant(20, None), denied(30)], "without permission");
     }
 
     #[test]

@@ -258,7 +258,7 @@ fn known_changes(operations: &[Operation]) -> Result<BTreeMap<u64, &Operation>, 
     let mut changes: BTreeMap<u64, &Operation> = BTreeMap::new();
     let mut add = |revision: u64, operation| match changes.insert(revision, operation) {
         Some(other) if !std::ptr::eq(other, operation) => {
-            Err(invalid(format!("revision {revision} stands for two changes"), [other, operation]))
+            Err(invalid(format!("revision {revision} is used by two changes"), [other, operation]))
         }
         _ => Ok(()),
     };

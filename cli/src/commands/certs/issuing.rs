@@ -37,10 +37,10 @@ pub(super) async fn run(args: &args::IssueCertificate, global: &Global) -> Resul
         .and_then(|()| {
             renewal::install(&Files { certificate, key, ca }, &issued.cert_pem, &issued.key_pem)
         })
-        .map_err(|error| failed(&error).or_next("another folder with --out"))?;
+        .map_err(|error| failed(&error).or_next("another directory with --out"))?;
     terminal::print(&format!(
-        "certificate {} of server {} is good until {}\n\n\
-         Put server.crt and server.key of {} in the place of those in tls/ of the server's folder.\n\
+        "certificate {} of server {} is valid until {}\n\n\
+         Put server.crt and server.key of {} in the place of those in tls/ of the server's directory.\n\
          It shows the new one within ten seconds:   bossctl certs status\n",
         fresh.serial,
         server.id,
@@ -87,7 +87,7 @@ fn check_place(certificate: &Path, fresh: &PeerCertificate) -> Result<(), Failur
         return Ok(());
     }
     let why = format!("{} is of another holder", certificate.display());
-    Err(Failure::new(Exit::Conflict, WHAT, why).or_next("another folder with --out"))
+    Err(Failure::new(Exit::Conflict, WHAT, why).or_next("another directory with --out"))
 }
 
 fn read(pem: &str) -> Result<PeerCertificate, Failure> {

@@ -47,7 +47,7 @@ pub(super) async fn run(args: &args::RenewCertificate, global: &Global) -> Resul
     if let Some(fresh) = identity.certificate() {
         let name = output::clean(&fresh.common_name);
         let until = output::rfc3339(fresh.not_after);
-        terminal::print(&format!("the certificate of {name} is good until {until}\n"));
+        terminal::print(&format!("the certificate of {name} is valid until {until}\n"));
     }
     Ok(Exit::Ok)
 }
@@ -58,10 +58,7 @@ async fn follow_authorities(chosen: &Chosen, session: &Session) -> Result<(), Fa
     if !trust.authorities_pem.is_empty()
         && Contexts::keep_authorities(&chosen.path, &chosen.name, &trust.authorities_pem)?
     {
-        terminal::note(&format!(
-            "context {} now believes the authorities that the cluster does",
-            chosen.name
-        ));
+        terminal::note(&format!("context {} now trusts the same CAs as the cluster", chosen.name));
     }
     Ok(())
 }

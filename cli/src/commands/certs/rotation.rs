@@ -12,7 +12,7 @@ use crate::{
     terminal,
 };
 
-const WHAT: &str = "cannot replace the authority";
+const WHAT: &str = "cannot replace the CA";
 
 /// What the cluster believes now.
 struct Standing {
@@ -64,12 +64,12 @@ pub(super) async fn begin(dir: &Path, session: &Session) -> Result<Exit, Failure
     set(session, standing.request(&authorities, &standing.issuing())).await?;
     cluster.believe(&authorities)?;
     terminal::print(&format!(
-        "authority {} is believed beside the present one, and does not sign yet\n\n\
+        "CA {} is trusted in addition to the current one, and does not sign yet\n\n\
          Give pki/ca.crt of {} to users whose context has a copy of it.\n\
-         Wait until no alarm says that somebody does not believe it, and every agent has asked:\n\
+         Wait until no alarm says that a server does not trust it, and every agent has asked:\n\
          \x20 bossctl certs status      (agents ask every 15 seconds)\n\
          Then put pki/ca-next.key in the place of ca.key on each server that signs (the next step does it for servers\n\
-         whose folders are here), and go on:\n\
+         whose directories are here), and continue:\n\
          \x20 bossctl certs rotate-ca switch --dir {}\n",
         next.id,
         dir.display(),
@@ -81,7 +81,7 @@ pub(super) async fn begin(dir: &Path, session: &Session) -> Result<Exit, Failure
 pub(super) async fn switch(dir: &Path, session: &Session) -> Result<Exit, Failure> {
     let cluster = Cluster::open(dir)?;
     if !cluster.has_next_authority() {
-        let why = "there is no next authority in the folder";
+        let why = "there is no next CA in the directory";
         return Err(
             Failure::bad_input(WHAT, why).or_next("bossctl certs rotate-ca begin --dir DIR")
         );
@@ -89,28 +89,30 @@ pub(super) async fn switch(dir: &Path, session: &Session) -> Result<Exit, Failur
     let next = cluster.next_authority()?;
     let standing = Standing::ask(&cluster, session).await?;
     if !standing.authorities.iter().any(|authority| authority.id == next.id) {
-        let why = format!("the cluster does not believe the next authority {} yet", next.id);
+        let why = format!("the cluster does not trust the next CA {} yet", next.id);
         let next = format!("bossctl certs rotate-ca begin --dir {}", dir.display());
         return Err(Failure::bad_input(WHAT, why).or_next(next));
     }
     let late: Vec<&String> =
         standing.status.alarms.iter().filter(|alarm| alarm.contains(&next.id)).collect();
-    if let Some(alarm) = late.iter().find(|alarm| alarm.contains("does not believe")) {
+    // Servers of earlier releases word the alarm differently.
+    let lags = |alarm: &str| alarm.contains("does not trust") || alarm.contains("does not believe");
+    if let Some(alarm) = late.iter().find(|alarm| lags(alarm)) {
         return Err(Failure::bad_input(WHAT, alarm).or_next("the same again in a moment"));
     }
     cluster.hand_out_next_key()?;
     let holders = Standing::ask(&cluster, session).await?;
     let signers = holders.status.authorities.iter().find(|authority| authority.id == next.id);
     if signers.is_none_or(|authority| authority.signers.is_empty()) {
-        let why = "no server holds the key of the next authority";
+        let why = "no server holds the key of the next CA";
         return Err(Failure::bad_input(WHAT, why)
             .or_next("pki/ca-next.key in the place of ca.key on a server that signs"));
     }
     set(session, holders.request(&holders.authorities, &next.id)).await?;
     cluster.adopt_next_authority()?;
     terminal::print(&format!(
-        "authority {} signs from now on; servers and nodes renew at once\n\n\
-         Once bossctl certs status shows nobody with a certificate of the former one:\n\
+        "CA {} signs from now on; servers and nodes renew at once\n\n\
+         Once bossctl certs status shows no certificate of the previous CA:\n\
          \x20 bossctl certs rotate-ca finish --dir {}\n",
         next.id,
         dir.display()
@@ -121,9 +123,9 @@ pub(super) async fn switch(dir: &Path, session: &Session) -> Result<Exit, Failur
 pub(super) async fn finish(dir: &Path, session: &Session) -> Result<Exit, Failure> {
     let cluster = Cluster::open(dir)?;
     if cluster.has_next_authority() {
-        let why = "the next authority does not sign yet, and would be dropped";
+        let why = "the next CA does not sign yet, and would be dropped";
         let next = format!(
-            "bossctl certs rotate-ca switch --dir {} first; to give the next authority up, remove pki/ca-next.* there",
+            "bossctl certs rotate-ca switch --dir {} first; to abandon the next CA, remove pki/ca-next.* there",
             dir.display()
         );
         return Err(Failure::bad_input(WHAT, why).or_next(next));
@@ -133,11 +135,13 @@ pub(super) async fn finish(dir: &Path, session: &Session) -> Result<Exit, Failur
     let kept: Vec<Authority> =
         standing.authorities.iter().filter(|authority| authority.id == issuing).cloned().collect();
     if kept.is_empty() {
-        return Err(Failure::bad_input(WHAT, "nobody signs").or_next("bossctl certs status"));
+        return Err(
+            Failure::bad_input(WHAT, "there is no issuing CA").or_next("bossctl certs status")
+        );
     }
     set(session, standing.request(&kept, &issuing)).await?;
     cluster.believe(&kept)?;
     cluster.forget_former_authority()?;
-    terminal::print(&format!("authority {issuing} is the only one that is believed\n"));
+    terminal::print(&format!("CA {issuing} is the only one that is trusted\n"));
     Ok(Exit::Ok)
 }

@@ -61,7 +61,7 @@ fn prepare(args: &args::Add) -> Result<Prepared, Failure> {
     server.listen_as_advertised = cluster.is_local();
     server
         .check()
-        .map_err(|problem| Failure::bad_input("cannot make the server's folder", problem))?;
+        .map_err(|problem| Failure::bad_input("cannot make the server's directory", problem))?;
     cluster.check_can_sign()?;
     if args.force {
         super::warn_of_force();
@@ -105,7 +105,7 @@ fn next_steps(folder: &Path, server: &Server, change: &v1::MembershipChange) -> 
     };
     format!(
         "server {} ({}) comes{replaced} with change {}\n\n\
-         Copy its folder to its machine:   {}\n\
+         Copy its directory to its machine:   {}\n\
          Start it there:                   boss-server --config server.toml\n\
          It votes once it has caught up:   bossctl cluster change {}\n",
         server.id,

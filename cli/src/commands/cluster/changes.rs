@@ -94,7 +94,7 @@ pub(super) async fn remove(args: &args::Remove, session: &Session) -> Result<Exi
         }
         Err(_) => {
             let number = begun.number;
-            let why = format!("change {number} is not done after {:?}; it goes on", args.wait);
+            let why = format!("change {number} is not done after {:?}; it continues", args.wait);
             Err(Failure::new(Exit::Unavailable, what, why)
                 .or_next(format!("bossctl cluster change {number}")))
         }

@@ -22,7 +22,7 @@ pub(super) async fn run(args: &args::Join, global: &Global) -> Result<Exit, Fail
     server.check().map_err(|problem| Failure::bad_input(WHAT, problem))?;
     let token = read_token(&args.token_file)?;
     if token.for_nodes {
-        let why = "the token lets nodes in, not a server";
+        let why = "the token is for nodes, not for a server";
         return Err(
             Failure::bad_input(WHAT, why).or_next("bossctl node join, on the machine of the node")
         );
@@ -57,7 +57,7 @@ pub(super) async fn run(args: &args::Join, global: &Global) -> Result<Exit, Fail
     if sealing_keys.is_none() {
         terminal::note(
             "without the cluster's sealing keys this server can show no secret: copy pki/sealing.keys of the cluster's \
-             folder to tls/sealing.keys here and put [sealing] keys = \"tls/sealing.keys\" into server.toml",
+             directory to tls/sealing.keys here and put [sealing] keys = \"tls/sealing.keys\" into server.toml",
         );
     }
     terminal::print(&next_steps(&token, &answer, &server, &config));

@@ -53,7 +53,7 @@ pub(super) async fn run(args: &args::Up, global: &Global) -> Result<Exit, Failur
     drop(lock);
     if args.detach {
         let down = dev::command_line("down", local.cluster().directory());
-        terminal::note(&format!("it goes on running; stop it with: {down}"));
+        terminal::note(&format!("it keeps running; stop it with: {down}"));
         return Ok(Exit::Ok);
     }
     stay(local, interrupts, &binaries).await

@@ -95,7 +95,7 @@ async fn ask(program: &str, server: &str) -> io::Result<Option<Kept>> {
     }
     // The error would repeat parts of the answer, which is secret.
     let kept: Kept = serde_json::from_slice(&output.stdout)
-        .map_err(|_| io::Error::other("its answer is no login"))?;
+        .map_err(|_| io::Error::other("its answer has no credentials"))?;
     Ok(Some(kept).filter(|kept| !kept.secret.is_empty()))
 }
 

@@ -120,7 +120,7 @@ pub(super) fn list() -> Vec<Value> {
         ),
         tool(
             "get_port_url",
-            "Return a URL that reaches an HTTP port of a sandbox for an hour. Anybody who has the URL can use it.",
+            "Return a URL that reaches an HTTP port of a sandbox for an hour. Anyone who has the URL can use it.",
             json!({ "sandbox": sandbox, "port": of("integer", "The port in the sandbox.") }),
             &["sandbox", "port"],
         ),

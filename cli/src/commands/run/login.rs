@@ -50,7 +50,7 @@ impl Login {
             Ok(_) => {}
             Err(Error::Forbidden(_)) => {
                 terminal::note(&format!(
-                    "your login at the registry of {image} is not used: you may make no secrets here"
+                    "your credentials for the registry of {image} are not used: you may not create secrets here"
                 ));
                 return Ok(None);
             }
@@ -77,7 +77,7 @@ impl Login {
         let patch = json!({ "metadata": { "ownerReferences": [owner] } });
         let options = PatchOptions::default();
         if let Err(error) = session.client.patch(&self.0, &patch, &options).await {
-            terminal::note(&format!("{} stays when the pod goes: {error}", self.0));
+            terminal::note(&format!("{} stays when the pod is deleted: {error}", self.0));
         }
     }
 }

@@ -112,7 +112,7 @@ impl<'a> NewPod<'a> {
                 Err(Failure::new(exit, what, output::clean(&why.message)))
             }
             Err(Error::NotFound(_)) => {
-                let why = "somebody has deleted it";
+                let why = "it was deleted";
                 Err(Failure::new(Exit::NotFound, format!("cannot run pods/{name}"), why))
             }
             Err(error) => Err(Failure::from_sandbox(format!("cannot follow {key}"), &error)

@@ -192,7 +192,7 @@ impl Hook {
         match select(ends, over).await {
             Either::Left(_) => Ok(()),
             Either::Right(_) => {
-                Err("the hook has restarted it, and a stream from before goes on".to_owned())
+                Err("the hook has restarted it, and a stream from before is still open".to_owned())
             }
         }
     }
@@ -286,7 +286,7 @@ mod tests {
     async fn a_hook_that_failed_or_did_nothing_is_no_fault_that_took_hold() {
         for (faults, program, is_hit, why) in [
             (Faults::Restart, "false", true, "the hook ended with"),
-            (Faults::Restart, "true", false, "a stream from before goes on"),
+            (Faults::Restart, "true", false, "a stream from before is still open"),
             (Faults::Pause, "true", false, "it answers all the same"),
         ] {
             let seen = hit(faults, program, is_hit).await;

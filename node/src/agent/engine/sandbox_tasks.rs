@@ -494,11 +494,11 @@ async fn wait_for_end(runtime: &dyn Runtime, id: &SandboxId) -> Exit {
         match runtime.wait(id).await {
             Ok(exit) => return exit,
             Err(error) => {
-                tracing::warn!(sandbox = %id, %error, "cannot tell how the sandbox stands")
+                tracing::warn!(sandbox = %id, %error, "cannot tell the state of the sandbox")
             }
         }
         if matches!(runtime.status(id).await, Ok(Status::Absent | Status::Prepared)) {
-            let message = "the sandbox's folder was removed".to_owned();
+            let message = "the sandbox's directory was removed".to_owned();
             return Exit::new(ExitKind::Lost { message }, 0, 0);
         }
         tokio::time::sleep(RETRY_DELAY).await;

@@ -58,7 +58,7 @@ impl Renewal {
     async fn run(self) {
         loop {
             if let Err(error) = self.look().await {
-                tracing::warn!(%error, "this node's certificate, or whom it believes, is not up to date");
+                tracing::warn!(%error, "this node's certificate, or its list of trusted CAs, is not up to date");
             }
             tokio::time::sleep(self.until_next_look()).await;
         }
@@ -107,7 +107,7 @@ impl Renewal {
         });
         if written.await? {
             self.client.reload_credentials()?;
-            tracing::info!("believes another list of authorities from now on");
+            tracing::info!("the list of trusted CAs was updated");
         }
         Ok(())
     }

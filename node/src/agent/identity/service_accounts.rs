@@ -297,7 +297,7 @@ impl Accounts {
             there.map(|folder| folder.tell(&access)).collect::<io::Result<Vec<()>>>()
         });
         if let Err(error) = told.await {
-            tracing::warn!(%error, "pods cannot be told of the cluster's servers and authorities");
+            tracing::warn!(%error, "pods cannot be told of the cluster's servers and CAs");
         }
     }
 
@@ -317,9 +317,9 @@ impl Accounts {
         let folders = self.folders(uid);
         let tasks = self.0.settings.tasks.clone();
         let uid = uid.clone();
-        self.0.settings.tasks.spawn("service account folder", OnExit::Log, async move {
+        self.0.settings.tasks.spawn("service account directory", OnExit::Log, async move {
             let remove = move || folders.iter().try_for_each(|folder| remove_if_there(folder.path()));
-            if let Ok(Err(error)) = tasks.run_blocking("service account folder", remove).await {
+            if let Ok(Err(error)) = tasks.run_blocking("service account directory", remove).await {
                 tracing::warn!(pod = %uid, %error, "what the pod spoke with cannot be removed; its token has ended");
             }
         });

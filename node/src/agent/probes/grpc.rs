@@ -26,7 +26,7 @@ pub(super) async fn ask(stream: Connection, peer: SocketAddr, service: &str) -> 
         std::future::ready(stream.map(TokioIo::new).ok_or_else(gone))
     });
     let connected = endpoint.connect_with_connector(connector).await;
-    let channel = connected.map_err(|error| format!("it speaks no gRPC: {error}"))?;
+    let channel = connected.map_err(|error| format!("it does not speak gRPC: {error}"))?;
     let request = HealthCheckRequest { service: service.to_owned() };
     match HealthClient::new(channel).check(request).await {
         Ok(answer) => match answer.into_inner().status() {

@@ -50,7 +50,7 @@ pub struct NodeClaims {
 /// Why something cannot be done with a claim or its volume.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
-    #[error("PersistentVolumeClaim {0} does not exist: create it anew")]
+    #[error("PersistentVolumeClaim {0} does not exist: create it again")]
     NoClaim(String),
     #[error(
         "the files of PersistentVolumeClaim {0} are in another state directory that this node had: give the agent that directory \

@@ -75,7 +75,7 @@ impl Repository {
             if offset > before {
                 retries.reset();
             }
-            tracing::debug!(blob = %wanted.digest, offset, problem, "a download broke off and goes on");
+            tracing::debug!(blob = %wanted.digest, offset, problem, "a download was interrupted and is resumed");
             retries.wait(None).await.map_err(|()| {
                 let size = wanted.size;
                 self.unusable(format!(

@@ -34,7 +34,7 @@ impl Repository {
         match (challenge, login) {
             (Challenge::Basic, Some(login)) => basic(login).ok_or_else(|| self.bad_login()),
             (Challenge::Basic, None) => Err(self.denied(
-                "it wants a login: pods give one with imagePullSecrets, `bossctl image pull` has yours of `docker login`"
+                "it requires credentials: pods give them with imagePullSecrets, `bossctl image pull` has yours of `docker login`"
                     .to_owned(),
             )),
             (Challenge::Bearer { realm, service, scope }, _) => {
@@ -59,7 +59,8 @@ impl Repository {
         let is_safe =
             realm.starts_with("https://") || (self.is_plain && realm.starts_with("http://"));
         if !is_safe {
-            let problem = format!("it sends callers to {realm:?} for a login, which is not safe");
+            let problem =
+                format!("it sends callers to {realm:?} for authentication, which is not safe");
             return Err(self.unusable(problem));
         }
         let mut fields = vec![("scope", scope)];
@@ -134,7 +135,8 @@ impl Repository {
 
     pub(super) fn bad_login(&self) -> Error {
         let username = self.login.as_ref().map(|login| login.username.as_str()).unwrap_or_default();
-        let problem = format!("the login as {username:?} is wrong: check user name and password");
+        let problem =
+            format!("the credentials of {username:?} are wrong: check user name and password");
         self.denied(problem)
     }
 }

@@ -44,7 +44,7 @@ impl Repository {
             // Docker Hub does not say which of the two it is.
             (_, None) => Error::NoSuchImage {
                 image: self.image.clone(),
-                hint: ", or give a login that may see it, with imagePullSecrets",
+                hint: ", or give credentials that may pull it, with imagePullSecrets",
             },
             // A password is checked with each request, and was found wrong.
             (StatusCode::UNAUTHORIZED, Some(_)) if sent_password => self.bad_login(),

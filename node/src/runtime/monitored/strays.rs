@@ -20,7 +20,7 @@ pub async fn end_strays(root: &Path) -> Result<(), Error> {
     for pid in proc_stat::all_pids().map_err(unknown)? {
         let Some(dir) = monitored_by(pid).filter(is_lost) else { continue };
         let Some(id) = id_of(&dir) else { continue };
-        tracing::warn!(sandbox = %id, "its folder is gone, so it is ended: its pod starts anew");
+        tracing::warn!(sandbox = %id, "its directory is gone, so it is ended: its pod is restarted");
         // Its processes end with their monitor, or are found by their mark.
         kill_monitor(pid, &dir);
         sweep::kill_until_absent(&id, None, &[]).await?;
@@ -36,7 +36,7 @@ pub(super) async fn end_elsewhere(root: &Path, uid: &str) -> Result<(), Error> {
             continue;
         };
         let Some(id) = id_of(&dir).filter(|id| id.uid == uid) else { continue };
-        tracing::warn!(sandbox = %id, folder = %dir.display(), "it runs in a former folder of this node, so it is ended: its pod starts anew");
+        tracing::warn!(sandbox = %id, folder = %dir.display(), "it runs in a former directory of this node, so it is ended: its pod is restarted");
         kill_monitor(pid, &dir);
         sweep::kill_until_absent(&id, None, &[]).await?;
     }

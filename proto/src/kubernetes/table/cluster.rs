@@ -105,7 +105,7 @@ fn network() -> Vec<Row> {
             .derived(json!({"clusterIPs": ["string"]}))
             .informative(json!({"ipFamilies": ["string"], "ipFamilyPolicy": "string"}))
             .refused(
-                "is not possible: everybody would be let in",
+                "is not possible: every user would be allowed",
                 json!({"loadBalancerSourceRanges": ["string"]}),
             ),
         row("ServicePort").types(json!({"targetPort": "intOrString"})),

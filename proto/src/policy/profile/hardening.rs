@@ -33,7 +33,7 @@ const CAPABILITIES: [&str; 13] = [
 pub(super) fn unasked_host_files(namespace: &Namespace, pod: &Pod) -> Option<Finding> {
     let spec = pod.spec.as_ref()?;
     let what = match spec.volumes.iter().position(|volume| volume.host_path.is_some()) {
-        Some(index) => format!("spec.volumes[{index}].hostPath: is a folder of the host"),
+        Some(index) => format!("spec.volumes[{index}].hostPath: is a directory of the host"),
         None => format!("spec.artifact.{}: names a file of the host", host_artifact(spec)?),
     };
     let message = format!(
@@ -88,7 +88,7 @@ fn check_volume(index: usize, volume: &Volume, note: &mut Note<'_>) {
         persistent_volume_claim: _,
     } = volume;
     if host_path.is_some() {
-        note(&format!("spec.volumes[{index}].hostPath"), "is a folder of the host");
+        note(&format!("spec.volumes[{index}].hostPath"), "is a directory of the host");
     }
 }
 

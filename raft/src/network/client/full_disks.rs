@@ -25,7 +25,7 @@ impl FullDisks {
         let mut full = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let changed = if answer.disk_full { full.insert(peer) } else { full.remove(&peer) };
         if changed {
-            tracing::info!(%peer, full = answer.disk_full, "the disk of a server filled up or has room again");
+            tracing::info!(%peer, full = answer.disk_full, "the disk of a server filled up or has free space again");
         }
         if answer.result.is_none() && answer.disk_full {
             return Err(unreachable("the disk of the peer is full"));

@@ -87,7 +87,7 @@ async fn held(peer: &mut Peer, source: &Source) -> Result<u64, StreamingError<Ty
     let answer = within(PROGRESS_TIMEOUT, client.snapshot_progress(request)).await?;
     let offset = answer.into_inner().offset;
     if offset > 0 {
-        tracing::info!(server = %peer.member.id, offset, bytes = source.file.len(), "goes on with a snapshot");
+        tracing::info!(server = %peer.member.id, offset, bytes = source.file.len(), "resumes a snapshot transfer");
     }
     // More than there is cannot be: it begins anew.
     Ok(if offset <= source.file.len() { offset } else { 0 })

@@ -96,17 +96,19 @@ pub enum Refused {
     Removed(ServerId),
     /// It came back with another data folder: it has forgotten what it acknowledged.
     #[error(
-        "server {0} has not the data folder by which the cluster knows it, so it may have forgotten what it \
+        "server {0} does not have the data directory by which the cluster knows it, so it may have forgotten what it \
          acknowledged: replace it by a server with a fresh id"
     )]
     OtherFolder(ServerId),
     /// It calls itself where another process is: that one has the folder that it has a copy of.
     #[error(
-        "server {0} runs already, with the data folder that this one has a copy of: two with one past would undo each other"
+        "server {0} runs already, with the data directory that this one has a copy of: two with one past would undo each other"
     )]
     Copied(ServerId),
     /// This server came back with another data folder, and must not answer.
-    #[error("this server, {0}, has not the data folder by which the cluster knows it: replace it")]
+    #[error(
+        "this server, {0}, does not have the data directory by which the cluster knows it: replace it"
+    )]
     FreshFolder(ServerId),
     /// A snapshot has no room here.
     #[error("the disk of this server is full")]
@@ -183,7 +185,7 @@ impl PeerService {
         let is_other = |process| process != self.roster.process_id();
         if claimed == self.server_id && text(metadata::FROM_PROCESS).is_some_and(is_other) {
             tracing::warn!(
-                "a second server runs on a copy of this one's data folder; it is told to end"
+                "a second server runs on a copy of this one's data directory; it is told to end"
             );
             return Err(Refused::Copied(claimed));
         }

@@ -79,7 +79,7 @@ impl PeerService {
         }
         Some(format!(
             "server {} has lost its log: it acknowledged entries up to {}, its log ends at {}. It must not vote any \
-             more: remove it from the cluster and add it under a fresh id with an empty data folder",
+             more: remove it from the cluster and add it under a fresh id with an empty data directory",
             self.server_id,
             acknowledged.index,
             held.map_or(0, |held| held.index),

@@ -91,7 +91,7 @@ fn a_folder_of_the_host_needs_a_namespace_that_allows_it() {
     };
     create("boss.dev/enforce: privileged").unwrap();
     let refusal = create("a: b").unwrap_err().to_string();
-    assert!(refusal.contains("spec.volumes[0].hostPath: is a folder of the host"), "{refusal}");
+    assert!(refusal.contains("spec.volumes[0].hostPath: is a directory of the host"), "{refusal}");
 }
 
 #[test]

@@ -279,7 +279,7 @@ fn who_writes_a_role_is_told_which_parts_of_objects_nothing_asks_for() {
     };
     let known = "pods, pods/exec, pods/attach, pods/log, '*/status', '*/*', nodes/finalizers, serviceaccounts/token";
     assert_eq!(told(known), Vec::<String>::new());
-    let text = "nothing asks for a right to pods/proxy, pods/scale, so it gives nobody anything";
+    let text = "no request needs a permission on pods/proxy, pods/scale, so it grants nothing";
     assert_eq!(told("pods/scale, pods/log, pods/proxy"), [format!("policy system:roles: {text}")]);
     assert!(told("pods/a, pods/b, pods/c, pods/d, pods/e")[0].contains("pods/d and others"));
 }

@@ -56,7 +56,7 @@ pub(super) fn check_change(stored: &Service, new: &Service, report: &mut Report)
     let now = address(new).unwrap_or_default();
     if !before.is_empty() && !now.is_empty() && before != now {
         let problem = format!("cannot change from {before} to {now}");
-        report.add("spec.clusterIP", problem, "delete the service and create it anew");
+        report.add("spec.clusterIP", problem, "delete the service and create it again");
     }
 }
 
@@ -68,7 +68,11 @@ fn one_of(field: &str, value: &str, words: &[&str], report: &mut Report) {
 
 fn check_external(spec: &ServiceSpec, report: &mut Report) {
     if spec.external_name.is_empty() {
-        report.add("spec.externalName", "is empty", "say which name the service stands for");
+        report.add(
+            "spec.externalName",
+            "is empty",
+            "set the DNS name that the service is an alias for",
+        );
     } else {
         let name = spec.external_name.trim_end_matches('.');
         report.check("spec.externalName", labels::check_dns_name(name));

@@ -56,7 +56,7 @@ pub(super) fn check_change(stored: &StatefulSet, new: &StatefulSet, report: &mut
     let before = stored.spec.clone().unwrap_or_default();
     let now = new.spec.clone().unwrap_or_default();
     keep_selector(Some(&before.selector), Some(&now.selector), report);
-    let hint = "delete the set with --cascade orphan and create it anew: pods and files stay";
+    let hint = "delete the set with --cascade orphan and create it again: pods and files stay";
     for (field, changed) in [
         ("spec.serviceName", before.service_name != now.service_name),
         ("spec.podManagementPolicy", before.pod_management_policy != now.pod_management_policy),

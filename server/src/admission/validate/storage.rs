@@ -95,7 +95,7 @@ fn check_spec(field: &str, spec: &PersistentVolumeClaimSpec, report: &mut Report
     }
     if !matches!(spec.volume_mode.as_str(), "" | "Filesystem") {
         let problem = format!("is {:?}", spec.volume_mode);
-        report.add(format!("{field}.volumeMode"), problem, "use Filesystem: it is a folder");
+        report.add(format!("{field}.volumeMode"), problem, "use Filesystem: it is a directory");
     }
     check_size(field, spec, report);
 }

@@ -56,7 +56,7 @@ impl LoginService {
 
 fn no_provider() -> Error {
     Error::Precondition(
-        "this cluster takes nobody's ID tokens: set auth.oidc in the configuration of its servers"
+        "this cluster accepts no ID tokens: set auth.oidc in the configuration of its servers"
             .to_owned(),
     )
 }

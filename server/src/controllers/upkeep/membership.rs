@@ -88,7 +88,8 @@ impl Membership {
             self.vault.missing_at(&key_id, own, &[own, joining].into(), &self.peers).await;
         let words: Vec<_> =
             missing.iter().map(|(server, problem)| format!("server {server} {problem}")).collect();
-        let advice = "give it the file of the cluster's sealing keys, name it in server.toml and start it anew";
+        let advice =
+            "give it the file of the cluster's sealing keys, name it in server.toml and restart it";
         (!words.is_empty())
             .then(|| format!("the sealing key {key_id}: {}; {advice}", words.join(", ")))
     }
@@ -101,7 +102,7 @@ impl Membership {
                 self.next_look = self.clock.monotonic() + AWAY_INTERVAL;
             }
             Err(error) => {
-                tracing::debug!(%error, "where the members are is not written down yet")
+                tracing::debug!(%error, "where the members are is not recorded yet")
             }
         }
     }
@@ -200,9 +201,11 @@ impl Membership {
                 let message = format!("server {id} is not added; its id is never used again");
                 Ok(Step::Ended(CANCELLED, message, Some(id.0)))
             }
-            WayBack::Nothing => {
-                Ok(Step::Ended(CANCELLED, "taken back before anybody went".to_owned(), None))
-            }
+            WayBack::Nothing => Ok(Step::Ended(
+                CANCELLED,
+                "cancelled before any server was removed".to_owned(),
+                None,
+            )),
         }
     }
 
@@ -341,7 +344,7 @@ fn why_not_ready(
             Some(format!("it is at entry {index} of {last_log_index}"))
         }
         Ok(0) => Some("it has received nothing yet".to_owned()),
-        Ok(_) if !found.folder_known => Some("its data folder is not written down yet".to_owned()),
+        Ok(_) if !found.folder_known => Some("its data directory is not recorded yet".to_owned()),
         Ok(_) => None,
     }
 }
@@ -378,7 +381,7 @@ mod tests {
         check(&health(Err("refused".to_owned()), true), 10, Some("it does not answer: refused"));
         check(&health(Ok(10), true), 90_000, Some("it is at entry 10 of 90000"));
         check(&health(Ok(0), true), 9, Some("it has received nothing yet"));
-        check(&health(Ok(9), false), 9, Some("its data folder is not written down yet"));
+        check(&health(Ok(9), false), 9, Some("its data directory is not recorded yet"));
         check(&health(Ok(9), true), 9, None);
     }
 

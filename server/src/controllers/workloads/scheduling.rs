@@ -342,7 +342,7 @@ fn preempted(pod: &Record, node: &NodeName, gone: &[&Record]) -> Vec<Note> {
         let key = &pod.key;
         let own = priority_of(victim);
         let message = format!(
-            "its room on node {node} goes to {key}, which counts more: priority {priority}, its own is {own}"
+            "preempted on node {node} by {key}, which has the higher priority {priority}, its own is {own}"
         );
         note(victim, "Preempted", message, Tone::Warning)
     };
@@ -352,7 +352,7 @@ fn preempted(pod: &Record, node: &NodeName, gone: &[&Record]) -> Vec<Note> {
         let names = names.collect::<Vec<_>>().join(", ");
         let more = gone.len().saturating_sub(NAMED_MAX);
         let more = if more > 0 { format!(" and {more} more") } else { String::new() };
-        let message = format!("takes the room of {names}{more} on node {node}");
+        let message = format!("preempts {names}{more} on node {node}");
         notes.push(note(pod, "Preempting", message, Tone::Normal));
     }
     notes

@@ -24,7 +24,7 @@ pub(super) fn check(start: &ExecStart) -> Result<(), Error> {
     let bytes = working_dir.len() + env.iter().map(|variable| variable.len() + 1).sum::<usize>();
     if bytes > EXEC_COMMAND_BYTES_MAX {
         let problem =
-            format!("has {bytes} bytes with the folder, the limit is {EXEC_COMMAND_BYTES_MAX}");
+            format!("has {bytes} bytes with the directory, the limit is {EXEC_COMMAND_BYTES_MAX}");
         return refuse("env", &problem, "give large values to the program's input");
     }
     if env.iter().any(|variable| variable.len() >= EXEC_ARGUMENT_BYTES_MAX) {
@@ -34,7 +34,7 @@ pub(super) fn check(start: &ExecStart) -> Result<(), Error> {
         return refuse("env", &problem, "give large values to the program's input");
     }
     if !working_dir.is_empty() && (!working_dir.starts_with('/') || working_dir.contains('\0')) {
-        return refuse("workingDir", "is no absolute path", "name the folder from the root on");
+        return refuse("workingDir", "is no absolute path", "use an absolute path");
     }
     if !user.is_empty() && !is_user(user) {
         return refuse("user", "is no user", "write USER or USER:GROUP, as names or numbers");

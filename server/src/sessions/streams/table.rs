@@ -218,7 +218,7 @@ impl Open {
 
 fn made_room() -> Error {
     Error::Exhausted(
-        "closed to make room: too many streams with this node or pod were open, and you had the most of them".to_owned(),
+        "closed to free a slot: too many streams with this node or pod were open, and you had the most of them".to_owned(),
     )
 }
 

@@ -244,7 +244,7 @@ pub(super) fn check_file(field: &str, path: &str, report: &mut Report) {
 /// A path inside a volume.
 pub(super) fn check_relative(field: &str, path: &str, report: &mut Report) {
     if path.is_empty() {
-        report.add(field, "is empty", "name a file or folder inside the volume");
+        report.add(field, "is empty", "name a file or directory inside the volume");
     }
     if path.starts_with('/') {
         report.add(field, format!("{path:?} is absolute"), "it is a path inside the volume");
