@@ -6,6 +6,7 @@ use std::{
         Arc, RwLock,
         atomic::{AtomicU64, Ordering},
     },
+    time::Duration,
 };
 
 use boss_base::tasks::{OnExit, Tasks};
@@ -46,6 +47,8 @@ struct Trials {
     begun: AtomicU64,
     /// The number and the result of the latest.
     latest: Mutex<Option<(u64, v1::Provider)>>,
+    /// Ends the pause before the next check.
+    is_due: Notify,
 }
 
 impl Providers {
@@ -89,7 +92,7 @@ impl Providers {
         }
     }
 
-    /// Resolves when a first trial has ended. For one caller.
+    /// Resolves when a report may have changed. For one caller.
     pub(crate) async fn changed(&self) {
         self.changed.notified().await;
     }
@@ -130,18 +133,37 @@ impl Providers {
         *self.reports.write().expect("no holder panics") = reports;
     }
 
-    /// Asks those again that were not healthy: what a machine lacks for a moment keeps it out of use for a moment.
-    pub async fn probe_sick(&self) {
-        for runtime in &self.runtimes {
-            let known = self.reports().into_iter().find(|report| report.name == runtime.name());
-            let Some(known) = known.filter(|it| it.reason != STARTING) else { continue };
-            let latest = self.trials[runtime.name()].latest.lock().await.clone();
-            if !known.healthy {
-                self.store(self.trial(&**runtime).await);
-            } else if latest.is_some_and(|(_, it)| it.network_modes != known.network_modes) {
-                // The provider goes by its latest trial of the network, which may have failed by chance.
-                self.trial(&**runtime).await;
-            }
+    /// Checks the providers at this interval, each on its own: the trial of a back end that does not answer takes minutes.
+    pub(crate) async fn keep_checking(&self, interval: Duration) {
+        let checks = self.runtimes.iter().map(|runtime| self.keep_one(&**runtime, interval));
+        futures_util::future::join_all(checks).await;
+    }
+
+    async fn keep_one(&self, runtime: &dyn Runtime, interval: Duration) {
+        loop {
+            let is_due = self.trials[runtime.name()].is_due.notified();
+            let _ = tokio::time::timeout(interval, is_due).await;
+            self.check(runtime).await;
+        }
+    }
+
+    /// Has all of them checked now.
+    pub(crate) fn check_soon(&self) {
+        self.trials.values().for_each(|trials| trials.is_due.notify_one());
+    }
+
+    /// Repeats the trial of a provider that is not healthy, or whose back end has failed since, so that the scheduler avoids it.
+    async fn check(&self, runtime: &dyn Runtime) {
+        let known = self.reports().into_iter().find(|report| report.name == runtime.name());
+        let Some(known) = known.filter(|it| it.reason != STARTING) else { return };
+        let latest = self.trials[runtime.name()].latest.lock().await.clone();
+        let Some((_, latest)) = latest else { return };
+        if !known.healthy || (!latest.healthy && !registry::is_built_in(runtime.name())) {
+            self.store(self.trial(runtime).await);
+            self.changed.notify_one();
+        } else if latest.network_modes != known.network_modes {
+            // The provider goes by its latest trial of the network, which may have failed by chance.
+            self.trial(runtime).await;
         }
     }
 
@@ -172,6 +194,9 @@ impl Providers {
                         .inspect(id)
                         .is_ok_and(|it| it.exit.is_some_and(|exit| exit.program.is_some()))
                     || self.trial(runtime).await.healthy;
+                if !is_of_pod {
+                    self.trials[runtime.name()].is_due.notify_one();
+                }
                 let reason = if is_of_pod { reason } else { Reason::ProviderUnavailable };
                 Error::Sandbox { reason, message }
             }
@@ -297,7 +322,7 @@ mod tests {
     async fn a_provider_that_was_sick_for_a_moment_is_used_once_it_is_well() {
         let fake = Arc::new(FakeRuntime::default());
         fake.fail_next_probe();
-        let providers = Providers::new(vec![fake], None);
+        let providers = Providers::new(vec![fake.clone()], None);
         providers.probe().await;
         let healthy = || {
             providers
@@ -307,7 +332,25 @@ mod tests {
                 .map(|report| report.healthy)
         };
         assert_eq!(healthy(), Some(false));
-        providers.probe_sick().await;
+        providers.check(&*fake).await;
         assert_eq!(healthy(), Some(true));
+    }
+
+    #[tokio::test]
+    async fn a_back_end_that_fails_is_reported_while_the_trial_of_another_hangs() {
+        let [hangs, fails] = ["hangs", "fails"].map(|name| Arc::new(FakeRuntime::named(name)));
+        hangs.set_broken(true);
+        let providers = Providers::new(vec![hangs.clone(), fails.clone()], None);
+        providers.probe().await;
+        let _running = providers.trials["hangs"].latest.lock().await;
+        providers.check_soon();
+        fails.set_broken(true);
+        let id = SandboxId { uid: "u".to_owned(), attempt: 1 };
+        providers.blame(&*fails, &id, Error::sandbox(Reason::StartFailed, "no socket")).await;
+        tokio::select! {
+            () = providers.keep_checking(Duration::from_secs(3_600)) => panic!("it has ended"),
+            () = providers.changed() => {}
+        }
+        assert!(providers.reports().iter().any(|it| it.name == "fails" && !it.healthy));
     }
 }

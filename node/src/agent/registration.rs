@@ -123,7 +123,19 @@ impl Registration {
 
     /// Looks again and again: the object may be deleted by somebody, the machine may change. Ends when another agent has
     /// claimed the node.
-    pub async fn keep(mut self) -> Replaced {
+    pub async fn keep(self) -> Replaced {
+        let providers = self.providers.clone();
+        let checking = async {
+            providers.keep_checking(LOOK_INTERVAL).await;
+            std::future::pending().await
+        };
+        tokio::select! {
+            replaced = Box::pin(self.keep_written()) => replaced,
+            never = checking => never,
+        }
+    }
+
+    async fn keep_written(mut self) -> Replaced {
         let mut watch = self.client.watch(Query::all(Kind::Node).named(self.name.as_str()));
         let mut images = self.images.changes();
         let mut addresses = self.networks.changes();
@@ -131,11 +143,11 @@ impl Registration {
         addresses.mark_changed();
         loop {
             tokio::select! {
-                () = tokio::time::sleep(LOOK_INTERVAL) => self.providers.probe_sick().await,
+                () = tokio::time::sleep(LOOK_INTERVAL) => {}
                 pressures = other_pressures(&self.state_dir, &self.pressures) => {
                     self.pressures = pressures;
                     // A provider that failed for lack of room may work again.
-                    self.providers.probe_sick().await;
+                    self.providers.check_soon();
                 }
                 () = self.providers.changed() => {}
                 () = changed(&mut watch) => {}
