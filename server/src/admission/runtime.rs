@@ -8,11 +8,15 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     policy::{self, Outcome},
+    quantity::Bytes,
     raft::v1::PolicyResult,
     references,
-    v1::{Object, Pod, PodSpec, RuntimeClass, object::Body},
+    v1::{Object, Pod, PodSpec, ResourceList, RuntimeClass, object::Body},
 };
-use boss_raft::state::View;
+use boss_raft::{
+    ApplyVersion,
+    state::{View, feasible::Amounts},
+};
 
 use super::{Case, checks::Report, policies::Asked, validate};
 
@@ -25,6 +29,9 @@ pub(crate) const BUILT_IN: [(&str, &str, Isolation); 2] =
 
 /// Aliases that name a hypervisor which Boss does not use.
 const OTHER_HYPERVISORS: [&str; 2] = ["firecracker", "cloud-hypervisor"];
+
+/// What a guest's kernel and QEMU usually take beside the pod's memory. The kernel's page tables and descriptors add a 32nd of it.
+const MACHINE_OVERHEAD_MIB: u64 = 160;
 
 /// The value of a namespace's [`MIN_ISOLATION_LABEL`]; empty without one.
 pub(crate) fn min_isolation<'v>(view: &'v View, namespace: &str) -> &'v str {
@@ -51,6 +58,9 @@ impl Case<'_> {
                 self.fill_from_runtime_class(spec, report);
                 self.fill_from_namespace(&key.namespace, spec, report);
                 check_candidates(spec, report);
+                if self.view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS {
+                    fill_machine_overhead(spec);
+                }
             }
         }
     }
@@ -210,6 +220,7 @@ impl Case<'_> {
         self.notes.replace(notes);
         if let Some(spec) = defaults::spec_mut(object).filter(|_| !stays_open) {
             spec.candidate_classes.clear();
+            spec.overhead = None;
         }
     }
 
@@ -230,6 +241,17 @@ impl Case<'_> {
 
 fn names_class(spec: &PodSpec) -> bool {
     !spec.sandbox_class.is_empty() || !spec.runtime_class.is_empty()
+}
+
+/// For a pod that runs in a virtual machine or may, unless its RuntimeClass has an overhead. A binding to another class drops it.
+fn fill_machine_overhead(spec: &mut PodSpec) {
+    let is_machine =
+        matches!(SandboxClass::resolve(spec), Ok(SandboxClass::Microvm | SandboxClass::Vm));
+    if spec.overhead.is_none() && (is_machine || !spec.candidate_classes.is_empty()) {
+        let mib = MACHINE_OVERHEAD_MIB + (Amounts::limited(spec).memory >> 20) / 32;
+        let memory = Bytes(mib << 20).to_string();
+        spec.overhead = Some(ResourceList { memory, ..ResourceList::default() });
+    }
 }
 
 /// Gives the pod at least this isolation. True if it had less.

@@ -2,6 +2,7 @@
 //! needs the permissions of exec on the source, and using one needs `get` on it.
 
 use boss_proto::{
+    features::Feature,
     key::Key,
     kind::Kind,
     object::Resource,
@@ -61,6 +62,10 @@ impl Case<'_> {
         };
         check_exec(self.view, self.identity, &source.object)?;
         spec.pod_uid.clone_from(&source.metadata().uid);
+        if let Some(provider) = source.pod().and_then(|pod| self.provider_without_snapshots(pod)) {
+            let problem = format!("{key} runs on provider {provider}, which takes no snapshots");
+            report.add("spec.podName", problem, "use `bossctl cp`, or another sandbox class");
+        }
         let pod = references::spec_of(&source.object);
         let mut names = pod.iter().flat_map(|pod| &pod.containers).map(|it| it.name.as_str());
         match names.find(|name| spec.container.is_empty() || spec.container == *name) {
@@ -71,6 +76,16 @@ impl Case<'_> {
             }
         }
         Ok(())
+    }
+
+    /// The pod's provider, if its node says so. One that is not healthy may have declared nothing yet.
+    fn provider_without_snapshots(&self, pod: &Pod) -> Option<String> {
+        let node = self.view.get(&Key::cluster(Kind::Node, &*pod.spec.as_ref()?.node_name))?;
+        let providers = &node.node()?.status.as_ref()?.runtime_capabilities.as_ref()?.providers;
+        let name = &pod.status.as_ref()?.provider;
+        let provider = providers.iter().find(|it| it.name == *name && it.healthy)?;
+        let has_them = provider.features.iter().any(|it| it == Feature::Snapshots.as_str());
+        (!has_them).then(|| name.clone())
     }
 
     /// A restore ends the pod, so it is refused unless its successor can start from the snapshot.

@@ -109,6 +109,10 @@ fn write_binding(
     if is_chosen {
         class.clone_into(&mut bound.sandbox_class);
         bound.candidate_classes.clear();
+        // It was admitted with that of a virtual machine.
+        if class == SandboxClass::Container.as_str() {
+            bound.overhead = None;
+        }
     }
     let status = pod.status.get_or_insert_default();
     class.clone_into(&mut status.class);

@@ -150,6 +150,42 @@ fn a_runtime_class_gives_its_pods_overhead_scheduling_and_defaults() {
 }
 
 #[test]
+fn a_pod_in_a_virtual_machine_also_requests_the_memory_of_that_machine() {
+    let view = cluster();
+    let overhead = |spec: &str| {
+        let (_, pod) = bound(&view, &web("default", spec)).unwrap();
+        pod.spec.unwrap().overhead.unwrap_or_default().memory
+    };
+    assert_eq!(overhead("sandboxClass: microvm, resources: {limits: {memory: 1Gi}}"), "192Mi");
+    assert_eq!(overhead("isolation: kernelIsolated"), "160Mi");
+    assert_eq!(overhead("isolation: runtimeSandboxed"), "", "it has got gVisor");
+    let whole = web("default", "sandboxClass: microvm, resources: {limits: {memory: 4Gi}}");
+    assert!(choice(&view, &whole).contains("memory"), "{}", choice(&view, &whole));
+}
+
+#[test]
+fn a_snapshot_is_refused_if_the_provider_of_its_pod_takes_none() {
+    let (view, _) = bound(&cluster(), &web("default", "runtimeClassName: docker")).unwrap();
+    let snapshot =
+        "kind: PodSnapshot\nmetadata: {name: s, namespace: default}\nspec: {podName: web}";
+    let refused = write(&view, create_of(snapshot)).unwrap_err().to_string();
+    assert!(refused.contains("provider docker, which takes no snapshots"), "{refused}");
+}
+
+#[test]
+fn a_disk_image_at_a_url_needs_a_digest_and_a_network() {
+    let disk = |uri: &str, mode: &str| {
+        let artifact = format!("artifact: {{type: DiskImage, uri: '{uri}'}}");
+        pod(&format!("sandboxClass: vm, containers: [{{}}], network: {{mode: {mode}}}, {artifact}"))
+    };
+    let uri = format!("https://example.com/os.img#sha256={}", "a".repeat(64));
+    try_create(&admin(), &disk(&uri, "nat")).unwrap();
+    check_invalid(&disk(&uri, "none"), "spec.network.mode");
+    check_invalid(&disk(&uri[..uri.len() - 1], "nat"), "spec.artifact.uri");
+    check_invalid(&disk(&uri.replace("https", "ftp"), "nat"), "spec.artifact.uri");
+}
+
+#[test]
 fn the_manifest_of_a_bound_pod_can_be_written_again_and_changes_nothing() {
     for (namespace, spec) in [
         ("default", "runtimeClassName: gvisor"),

@@ -1,7 +1,7 @@
 //! What a pod says of its virtual machine.
 
 use boss_proto::{
-    intent::{ArtifactType, SandboxClass},
+    intent::{ArtifactType, NetworkMode, SandboxClass},
     v1::{PodSpec, Probe},
 };
 
@@ -14,8 +14,7 @@ pub(super) fn check(spec: &PodSpec, class: Option<SandboxClass>, report: &mut Re
     let is_vm = class == Some(SandboxClass::Vm);
     let boots_disk = is_vm && artifact.r#type == ArtifactType::DiskImage.as_str();
     if is_vm && !artifact.uri.is_empty() && !artifact.uri.starts_with("file://") {
-        let hint = "put the file into an image, or on the node and name it in spec.artifact.path";
-        report.add("spec.artifact.uri", "is not fetched for the class vm", hint);
+        check_download(spec, &artifact.uri, boots_disk, report);
     }
     if boots_disk {
         check_needs_no_agent(spec, report);
@@ -31,6 +30,25 @@ pub(super) fn check(spec: &PodSpec, class: Option<SandboxClass>, report: &mut Re
         report.add("spec.virtualMachine.diskFormat", format!("is {format:?}"), hint);
     }
     check_text("spec.virtualMachine.userData", &machine.user_data, report);
+}
+
+fn check_download(spec: &PodSpec, uri: &str, boots_disk: bool, report: &mut Report) {
+    const FIELD: &str = "spec.artifact.uri";
+    if !boots_disk {
+        let hint = "put the files into an image, or on the node and name it in spec.artifact.path";
+        return report.add(FIELD, "is downloaded for the type DiskImage only", hint);
+    }
+    let is_digest = |hex: &str| hex.len() == 64 && hex.bytes().all(|it| it.is_ascii_hexdigit());
+    if !uri.starts_with("https://") && !uri.starts_with("http://") {
+        report.add(FIELD, "is no HTTP URL", "begin it with https://");
+    } else if !uri.rsplit_once("#sha256=").is_some_and(|(_, hex)| is_digest(hex)) {
+        report.add(FIELD, "has no digest", "end it with #sha256= and the file's 64 hex digits");
+    }
+    let mode = spec.network.as_ref().map_or("", |network| &network.mode);
+    if mode != NetworkMode::Nat.as_str() {
+        let problem = "is not nat, and the disk image is downloaded in the pod's network";
+        report.add("spec.network.mode", problem, "set it to nat");
+    }
 }
 
 /// The provider declares what its agent can do, and a disk image has none.
