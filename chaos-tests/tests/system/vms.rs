@@ -265,7 +265,8 @@ fn a_disk_image_boots_with_user_data_and_never_reads_another_file() {
         let dir = cluster.folder().join("disks");
         fs::create_dir(&dir).unwrap();
         let make = "$0 os.raw && qemu-img convert -f raw -O qcow2 os.raw os.qcow2 && cp os.qcow2 disguised.img && \
-                    qemu-img create -q -f qcow2 -b $PWD/os.raw -F raw backed.qcow2";
+                    qemu-img create -q -f qcow2 -b $PWD/os.raw -F raw backed.qcow2 && \
+                    sha256sum backed.qcow2 >digest";
         let script = manifests::examples().join("../../.ci/boot-disk");
         vms::run_script(&dir, make, &[&script]).await;
         let before = fs::read(dir.join("os.qcow2")).unwrap();
@@ -286,6 +287,7 @@ fn a_disk_image_boots_with_user_data_and_never_reads_another_file() {
         apply(&bossctl, &with_disk("disguised", "disguised.img")).await;
         wait_for_text(&cluster, &["describe", "pod", "backed"], "never followed").await;
         wait_for_text(&cluster, &["describe", "pod", "disguised"], "no bootable device").await;
+        Box::pin(a_download_is_checked(&cluster, &dir, &example)).await;
 
         let log = wait_for_text(&cluster, &["logs", "vm"], "hello from cloud-init\n").await;
         assert!(!log.contains('\x1b'), "{log:?}");
@@ -307,6 +309,27 @@ fn a_disk_image_boots_with_user_data_and_never_reads_another_file() {
         assert!(fs::read(dir.join("os.qcow2")).unwrap() == before, "the image was written to");
         bossctl.succeed(&["rm", "-f", "vm", "backed", "disguised"]).await;
     });
+}
+
+/// Serves the image that is refused, so that no guest has to boot.
+async fn a_download_is_checked(cluster: &Cluster, dir: &Path, example: &str) {
+    let bossctl = Bossctl::of(cluster);
+    let volume = format!("{}:/www", dir.display());
+    let serve =
+        ["run", "-d", "--name", "files", "-v", &volume, IMAGE, "busybox", "httpd", "-fh", "/www"];
+    bossctl.succeed(&serve).await;
+    let address = cluster.wait_for_phase("files", "Running").await.status.unwrap().pod_ip;
+    let digest = fs::read_to_string(dir.join("digest")).unwrap();
+    for (name, digest, said) in [
+        ("forged", &*"0".repeat(64), "its digest is"),
+        ("fetched", &digest[..64], "never followed"),
+    ] {
+        let uri = format!("uri: http://{address}/backed.qcow2#sha256={digest}");
+        let manifest = example.replace("path: /srv/images/debian-12.qcow2", &uri);
+        apply(&bossctl, &manifest.replace("name: vm\n", &format!("name: {name}\n"))).await;
+        wait_for_text(cluster, &["describe", "pod", name], said).await;
+    }
+    bossctl.succeed(&["rm", "-f", "files", "forged", "fetched"]).await;
 }
 
 mod long {

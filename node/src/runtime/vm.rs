@@ -1,6 +1,7 @@
 //! The providers `microvm` and `vm`: each sandbox is a virtual machine in QEMU. Plans the machine; the follower in `boss_vm` runs it.
 
 mod disk_image;
+mod download;
 pub mod helper;
 mod size;
 mod snapshot;
@@ -33,7 +34,10 @@ use boss_vm::{
 use futures_util::future::BoxFuture;
 use tokio::sync::OnceCell;
 
-use self::helper::{EROFS, Job, Machine};
+use self::{
+    download::{Downloads, Wanted},
+    helper::{EROFS, Job, Machine},
+};
 use super::{
     Error, Provider, Resources, Suspend, Suspension,
     guest::{Guest, ProtocolGuest},
@@ -48,6 +52,8 @@ use crate::{
 const LAYER: &str = "disks";
 /// In the node's state directory: the cache of root file systems.
 const IMAGES: &str = "vm-images";
+/// Beside it: the disk images from URLs.
+const DOWNLOADS: &str = "vm-disks";
 
 /// What machines with our agent honour of a pod. The containers of a pod share no kernel, so only init containers are possible.
 const FEATURES: &[Feature] = &[
@@ -98,6 +104,7 @@ pub(super) struct Machines {
     config: config::Vm,
     program: PathBuf,
     images: PathBuf,
+    downloads: Downloads,
     store: Option<Images>,
     /// The image with the kernel, if one is configured and has been pulled.
     kernel: OnceCell<Held>,
@@ -112,6 +119,10 @@ impl Machines {
             config: config.clone(),
             program: options.program.clone(),
             images: options.state_dir.join(IMAGES),
+            downloads: Downloads {
+                dir: options.state_dir.join(DOWNLOADS),
+                program: options.program.clone(),
+            },
             store: options.images.clone(),
             kernel: OnceCell::new(),
             host: Mutex::default(),
@@ -181,16 +192,21 @@ impl Machines {
     ) -> Result<follower::Plan, Error> {
         let refuse = |message| Err(Error::sandbox(Reason::InvalidSpec, message));
         let artifact = container.artifact.clone().unwrap_or_default();
-        let node_path = Some(artifact.path).filter(|it| !it.is_empty()).map(PathBuf::from);
+        let mut node_path = Some(&artifact.path).filter(|it| !it.is_empty()).map(PathBuf::from);
         if container.network == Network::Host {
             return refuse("a virtual machine cannot use the node's network: use the mode nat");
+        }
+        let has_agent = container.boot_disk.is_none();
+        let disk_bytes = size::disk_bytes(&spec.limits, self.config.disk_gib);
+        if node_path.is_none() && !has_agent && !artifact.uri.is_empty() {
+            let wanted =
+                Wanted { artifact: &artifact, namespace: &spec.namespace, bytes_max: disk_bytes };
+            node_path = Some(self.downloads.link(wanted, resources, dir).await?);
         }
         if node_path.is_none() && resources.image.is_none() {
             return refuse("a virtual machine needs an image, or spec.artifact.path");
         }
-        let has_agent = container.boot_disk.is_none();
         let mut shape = self.shape(self.board, &spec.limits, has_agent);
-        let disk_bytes = size::disk_bytes(&spec.limits, self.config.disk_gib);
         let mut job = self.job().await?;
         let (host, guest) = if has_agent {
             let saved = snapshot::adopt(resources, dir, &spec.limits, &mut shape)?;
@@ -229,8 +245,12 @@ impl Machines {
     }
 
     async fn sweep_images(&self) {
-        let images = self.images.clone();
-        let _ = tokio::task::spawn_blocking(move || helper::sweep_images(&images)).await;
+        let (images, downloads) = (self.images.clone(), self.downloads.dir.clone());
+        let sweep = move || {
+            helper::sweep_images(&images);
+            download::sweep(&downloads);
+        };
+        let _ = tokio::task::spawn_blocking(sweep).await;
     }
 }
 

@@ -1,5 +1,5 @@
 //! `boss-node vm`: the processes that do for a machine what the agent's threads must not, as they create namespaces and fork.
-//! `prepare` boots what has to be booted and makes root file systems; `follow` is the follower.
+//! `prepare` boots what has to be booted and makes root file systems, `download` fetches a disk image, and `follow` is the follower.
 
 use std::{
     ffi::OsString,
@@ -24,13 +24,16 @@ use boss_vm::{
     hardware::{Host, Saved, Shape},
     prepare::Settings,
 };
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::io::AsyncWriteExt;
+
+use super::download;
 
 /// The first argument of `boss-node`.
 pub const COMMAND: &str = "vm";
 pub(super) const FOLLOW: &str = "follow";
 const PREPARE: &str = "prepare";
+pub(super) const DOWNLOAD: &str = "download";
 /// In a sandbox's directory: a [`Machine`].
 pub(super) const MACHINE: &str = "vm.json";
 /// In a sandbox's directory, and in an entry of the cache of images: the root file system.
@@ -59,19 +62,27 @@ pub(super) struct Job {
     pub(super) images: Option<PathBuf>,
 }
 
+/// Has a process perform `job`. It is killed if this future is dropped.
+pub(super) async fn call<T: DeserializeOwned>(
+    program: &Path,
+    verb: &str,
+    job: &(impl Serialize + Sync),
+) -> io::Result<T> {
+    let mut command = tokio::process::Command::new(program);
+    command.args([COMMAND, verb]).env_clear().kill_on_drop(true);
+    let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+    if let Some(mut input) = child.stdin.take() {
+        input.write_all(&serde_json::to_vec(job)?).await?;
+    }
+    let output = child.wait_with_output().await?;
+    let answer: Result<T, String> = serde_json::from_slice(&output.stdout)
+        .unwrap_or_else(|_| Err(format!("boss-node vm {verb} has ended ({})", output.status)));
+    answer.map_err(io::Error::other)
+}
+
 impl Job {
-    /// Runs it in a process, which is killed if this future is dropped.
     pub(super) async fn run(&self, program: &Path) -> io::Result<(Host, Option<Saved>)> {
-        let mut command = tokio::process::Command::new(program);
-        command.args([COMMAND, PREPARE]).env_clear().kill_on_drop(true);
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
-        if let Some(mut input) = child.stdin.take() {
-            input.write_all(&serde_json::to_vec(self)?).await?;
-        }
-        let output = child.wait_with_output().await?;
-        let answer: Result<_, String> = serde_json::from_slice(&output.stdout)
-            .unwrap_or_else(|_| Err(format!("boss-node vm prepare has ended ({})", output.status)));
-        answer.map_err(io::Error::other)
+        call(program, PREPARE, self).await
     }
 
     async fn perform(self) -> io::Result<(Host, Option<Saved>)> {
@@ -133,7 +144,8 @@ pub(super) fn sweep_images(images: &Path) {
 /// The arguments are those after [`COMMAND`].
 pub fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     let result = match (args.next().as_deref().and_then(|it| it.to_str()), args.next()) {
-        (Some(PREPARE), None) => prepare(),
+        (Some(PREPARE), None) => answer(Job::perform),
+        (Some(DOWNLOAD), None) => answer(download::Job::perform),
         (Some(FOLLOW), Some(dir)) => Err(follower::run(dir.as_ref(), || read(dir.as_ref()))),
         // The trial sandbox: its preparation was the trial.
         (None, _) => Ok(()),
@@ -148,10 +160,18 @@ pub fn run(mut args: impl Iterator<Item = OsString>) -> ExitCode {
     )
 }
 
-fn prepare() -> io::Result<()> {
-    let job: Job = serde_json::from_reader(io::stdin().lock())?;
+/// The other end of [`call`].
+fn answer<J, T, F>(perform: fn(J) -> F) -> io::Result<()>
+where
+    J: DeserializeOwned,
+    T: Serialize,
+    F: Future<Output = io::Result<T>>,
+{
+    let job: J = serde_json::from_reader(io::stdin().lock())?;
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let answer = runtime.block_on(Box::pin(job.perform())).map_err(|error| error.to_string());
+    let answer = runtime.block_on(Box::pin(perform(job))).map_err(|error| error.to_string());
+    // A name lookup may still block one of its threads.
+    runtime.shutdown_background();
     io::stdout().write_all(&serde_json::to_vec(&answer)?)
 }
 

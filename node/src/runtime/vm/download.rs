@@ -1,0 +1,224 @@
+//! Disk images at a URL. `boss-node vm download` fetches one in its pod's network and with its pod's DNS, so that the pod's egress
+//! rules apply. The cache holds hard links to the files of sandboxes.
+
+use std::{
+    error::Error as StdError,
+    fs::{self, File},
+    io::{self, Write},
+    os::unix::fs::MetadataExt,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use boss_base::{
+    clock::{Clock, SystemClock},
+    files::create_private_directory,
+    tls::system_authorities,
+};
+use boss_proto::intent::Reason;
+use boss_sandbox::container::Artifact;
+use bytes::Bytes;
+use http::{Request, Response, Uri, header};
+use http_body_util::{BodyExt, Empty};
+use hyper::body::Incoming;
+use hyper_rustls::HttpsConnector;
+use hyper_util::{
+    client::legacy::{Client, connect::HttpConnector},
+    rt::TokioExecutor,
+};
+use nix::sched::{CloneFlags, setns, unshare};
+use rustix::mount::{MountFlags, MountPropagationFlags, mount, mount_change};
+use rustls::{ClientConfig, RootCertStore};
+use rustls_pki_types::{CertificateDer, pem::PemObject};
+use serde::{Deserialize, Serialize};
+
+use super::{helper, not_created};
+use crate::{
+    artifacts::digest_of,
+    runtime::{Error, Resources, WaitReason},
+};
+
+const REDIRECTS_MAX: usize = 5;
+const SILENCE_MAX: Duration = Duration::from_secs(30);
+/// How long an image that no pod has stays in the cache.
+const UNUSED_SECONDS_MAX: i64 = 3_600;
+
+type Http = Client<HttpsConnector<HttpConnector>, Empty<Bytes>>;
+
+/// The downloaded disk images of a node.
+pub(super) struct Downloads {
+    pub(super) dir: PathBuf,
+    /// `boss-node`.
+    pub(super) program: PathBuf,
+}
+
+/// What a sandbox asks for.
+pub(super) struct Wanted<'a> {
+    pub(super) artifact: &'a Artifact,
+    /// Of the pod. To know a digest does not entitle other tenants to the image.
+    pub(super) namespace: &'a str,
+    pub(super) bytes_max: u64,
+}
+
+impl Downloads {
+    /// Returns the image's file in the sandbox's directory `dir`.
+    pub(super) async fn link(
+        &self,
+        wanted: Wanted<'_>,
+        resources: &Resources,
+        dir: &Path,
+    ) -> Result<PathBuf, Error> {
+        let Artifact { uri, digest, .. } = wanted.artifact;
+        let digest = digest.to_ascii_lowercase();
+        let key = digest_of(format!("{digest} in {}", wanted.namespace).as_bytes());
+        let entry = self.dir.join(key.as_str().replace(':', "-"));
+        // The name decides the format, unless the pod does.
+        let is_qcow2 = uri.split('?').next().is_some_and(|it| it.ends_with(".qcow2"));
+        let file = dir.join(if is_qcow2 { "image.qcow2" } else { "image" });
+        let _ = fs::remove_file(&file);
+        if fs::hard_link(&entry, &file).is_ok() {
+            return Ok(file);
+        }
+        let Some(network) = &resources.network else {
+            let message = "a pod without a network cannot download its disk image";
+            return Err(Error::sandbox(Reason::InvalidSpec, message));
+        };
+        let etc_files = resources.etc_files.iter().map(|it| (it.name.into(), it.content.clone()));
+        let job = Job {
+            url: uri.clone(),
+            digest,
+            bytes_max: wanted.bytes_max,
+            file: file.clone(),
+            network: network.namespace.clone(),
+            etc_files: etc_files.collect(),
+            authorities: system_authorities(),
+        };
+        if let Err(error) = helper::call::<()>(&self.program, helper::DOWNLOAD, &job).await {
+            let _ = fs::remove_file(&file);
+            let reason = Reason::ArtifactFetchFailed;
+            let message = format!("cannot download the disk image: {error}");
+            return Err(Error::NotYet(WaitReason { reason, waiting: reason.as_str(), message }));
+        }
+        create_private_directory(&self.dir).map_err(not_created)?;
+        // Another pod may have been faster.
+        let _ = fs::hard_link(&file, entry);
+        Ok(file)
+    }
+}
+
+/// Removes the images that no sandbox has had for a while. The overlay of a stopped pod needs its image, which the URL may no
+/// longer serve. Blocks.
+pub(super) fn sweep(dir: &Path) {
+    let now = SystemClock.unix_seconds().cast_signed();
+    for entry in fs::read_dir(dir).into_iter().flatten().flatten() {
+        // Removing a link sets the time of change.
+        let is_unused = |it: fs::Metadata| it.nlink() == 1 && now - it.ctime() > UNUSED_SECONDS_MAX;
+        if entry.metadata().is_ok_and(is_unused) {
+            let _ = fs::remove_file(entry.path());
+        }
+    }
+}
+
+/// What `boss-node vm download` does.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Job {
+    url: String,
+    digest: String,
+    bytes_max: u64,
+    file: PathBuf,
+    /// The file of the pod's network namespace.
+    network: PathBuf,
+    etc_files: Vec<(String, String)>,
+    /// The file with the node's CA certificates.
+    authorities: Option<PathBuf>,
+}
+
+impl Job {
+    /// This process must have one thread, and stays in the pod's network.
+    pub(super) async fn perform(self) -> io::Result<()> {
+        let (http, mut file) = (self.client()?, File::create(&self.file)?);
+        self.enter_network()?;
+        let mut body = get(&http, self.url.parse::<Uri>().map_err(explain)?).await?.into_body();
+        let (mut hash, mut bytes) = (ring::digest::Context::new(&ring::digest::SHA256), 0);
+        while let Some(frame) = in_time(body.frame()).await? {
+            let data = frame.map_err(explain)?.into_data().unwrap_or_default();
+            bytes += data.len() as u64;
+            if bytes > self.bytes_max {
+                let (gib, next) = (self.bytes_max >> 30, "raise resources.limits.disk");
+                return Err(io::Error::other(format!("it is larger than {gib} GiB: {next}")));
+            }
+            hash.update(&data);
+            file.write_all(&data)?;
+        }
+        let hex: String = hash.finish().as_ref().iter().map(|byte| format!("{byte:02x}")).collect();
+        if format!("sha256:{hex}") != self.digest {
+            let problem = format!("its digest is sha256:{hex}, not {}", self.digest);
+            return Err(io::Error::other(problem));
+        }
+        file.sync_all()
+    }
+
+    fn client(&self) -> io::Result<Http> {
+        let pem = self.authorities.as_ref().map(fs::read).transpose()?.unwrap_or_default();
+        let mut roots = RootCertStore::empty();
+        roots.add_parsable_certificates(CertificateDer::pem_slice_iter(&pem).flatten());
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let tls = ClientConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .map_err(io::Error::other)?
+            .with_root_certificates(roots)
+            .with_no_client_auth();
+        let mut tcp = HttpConnector::new();
+        tcp.enforce_http(false);
+        Ok(Client::builder(TokioExecutor::new()).build(HttpsConnector::from((tcp, Arc::new(tls)))))
+    }
+
+    fn enter_network(&self) -> io::Result<()> {
+        setns(File::open(&self.network)?, CloneFlags::CLONE_NEWNET)?;
+        unshare(CloneFlags::CLONE_NEWNS)?;
+        mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)?;
+        mount("tmpfs", "/etc", "tmpfs", MountFlags::NOSUID, c"mode=755")?;
+        for (name, content) in &self.etc_files {
+            fs::write(Path::new("/etc").join(name), content)?;
+        }
+        fs::write("/etc/nsswitch.conf", "hosts: files dns\n")
+    }
+}
+
+/// Follows redirects, up to an answer of success.
+async fn get(http: &Http, mut url: Uri) -> io::Result<Response<Incoming>> {
+    for _ in 0..=REDIRECTS_MAX {
+        let request = Request::get(url.clone()).header(header::USER_AGENT, "boss-node");
+        let request = request.body(Empty::new()).map_err(explain)?;
+        let response = in_time(http.request(request)).await?.map_err(explain)?;
+        let status = response.status();
+        let location = response.headers().get(header::LOCATION).filter(|_| status.is_redirection());
+        let next = match location.and_then(|it| it.to_str().ok()) {
+            Some(path) if path.starts_with('/') => {
+                let host = url.authority().map_or("", |it| it.as_str());
+                format!("{}://{host}{path}", url.scheme_str().unwrap_or_default())
+            }
+            Some(whole) => whole.to_owned(),
+            None if status.is_success() => return Ok(response),
+            None => return Err(io::Error::other(format!("the server answers {status}"))),
+        };
+        url = next.parse::<Uri>().map_err(explain)?;
+    }
+    Err(io::Error::other(format!("it redirects more than {REDIRECTS_MAX} times")))
+}
+
+async fn in_time<T>(step: impl Future<Output = T>) -> io::Result<T> {
+    let seconds = SILENCE_MAX.as_secs();
+    let silent = |_| io::Error::other(format!("the server has not answered for {seconds} s"));
+    tokio::time::timeout(SILENCE_MAX, step).await.map_err(silent)
+}
+
+/// The last cause says what happened.
+fn explain<E: StdError + 'static>(error: E) -> io::Error {
+    let mut cause: &(dyn StdError + 'static) = &error;
+    while let Some(next) = cause.source() {
+        cause = next;
+    }
+    io::Error::other(cause.to_string())
+}
