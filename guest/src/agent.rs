@@ -144,7 +144,7 @@ impl Call {
 }
 
 impl Backend for Call {
-    async fn exec(&self, exec: Exec, io: Io) -> Exit {
+    async fn exec(&self, exec: Exec, io: Io, started: Started) -> Exit {
         if let Err(failure) = self.wait_until_thawed().await {
             return Exit::Failed(failure);
         }
@@ -154,6 +154,7 @@ impl Backend for Call {
             Ok(child) => child,
             Err(failure) => return Exit::Failed(failure),
         };
+        started.report(child.pid()).await;
         let parting = match is_background {
             true => Parting::Detached,
             false => child.attach(io, Target::Group).await,
@@ -187,7 +188,7 @@ impl Backend for Call {
         // Commands in a fork get its own variables and user.
         *self.agent.started.lock().unwrap_or_else(PoisonError::into_inner) =
             Some((exec, child.signaller()));
-        started.report().await;
+        started.report(child.pid()).await;
         match child.attach(io, Target::Process).await {
             Parting::Ended(exit) => exit,
             Parting::HungUp | Parting::Detached => {

@@ -23,14 +23,23 @@ const HELLO_MAX: Duration = Duration::from_secs(120);
 
 /// Runs a command beside the main process. Dropping the future hangs up on it.
 pub async fn exec(stream: impl ByteStream, exec: Exec, io: Io) -> Exit {
-    exchange(stream, "exec", Frame::Exec(exec), io, || ())
-        .await
-        .map_or_else(Exit::Failed, Exit::from)
+    exec_and_report(stream, exec, io, |_| ()).await
+}
+
+/// The same, and calls `started` with the command's PID in the sandbox, or with 0.
+pub async fn exec_and_report(
+    stream: impl ByteStream,
+    exec: Exec,
+    io: Io,
+    started: impl FnOnce(u32),
+) -> Exit {
+    let result = exchange(stream, "exec", Frame::Exec(exec), io, started).await;
+    result.map_or_else(Exit::Failed, Exit::from)
 }
 
 /// Starts the main process or attaches to it, and calls `started` once it runs. Dropping the future leaves it running.
 pub async fn main(stream: impl ByteStream, exec: Exec, io: Io, started: impl FnOnce()) -> Exit {
-    let result = exchange(stream, "main", Frame::Main(exec), io, started).await;
+    let result = exchange(stream, "main", Frame::Main(exec), io, |_| started()).await;
     result.map_or_else(Exit::Failed, Exit::from)
 }
 
@@ -51,7 +60,7 @@ pub async fn files<S: ByteStream>(stream: S, request: Bytes) -> Result<S, Failur
 
 /// Receives a tar archive of `path` as standard output.
 pub async fn pack(stream: impl ByteStream, path: &str, io: Io) -> Result<Totals, Failure> {
-    totals(exchange(stream, "pack", Frame::Pack(path.to_owned()), io, || ()).await?)
+    totals(exchange(stream, "pack", Frame::Pack(path.to_owned()), io, |_| ()).await?)
 }
 
 /// Extracts the input, a tar archive, at `path`.
@@ -62,7 +71,7 @@ pub async fn unpack(
     io: Io,
 ) -> Result<Totals, Failure> {
     let call = Frame::Unpack(Unpack { path: path.to_owned(), inside: place == Place::Inside });
-    totals(exchange(stream, "unpack", call, io, || ()).await?)
+    totals(exchange(stream, "unpack", call, io, |_| ()).await?)
 }
 
 /// The CPU time and memory of the sandbox's processes.
@@ -138,7 +147,7 @@ async fn exchange(
     feature: &str,
     call: Frame,
     io: Io,
-    started: impl FnOnce(),
+    started: impl FnOnce(u32),
 ) -> Result<Frame, Failure> {
     begin(&mut stream, feature, call).await?;
     let (mut reader, writer) = tokio::io::split(stream);
@@ -152,7 +161,7 @@ async fn exchange(
                 Frame::Stdout(bytes) => drop(output.send(Output::Stdout(bytes)).await),
                 Frame::Stderr(bytes) => drop(output.send(Output::Stderr(bytes)).await),
                 Frame::Ack(()) => window.add_permits((window.available_permits() < WINDOW).into()),
-                Frame::Started(()) => started.take().map_or((), |started| started()),
+                Frame::Started(pid) => started.take().map_or((), |started| started(pid)),
                 result => return Ok(result),
             }
         }

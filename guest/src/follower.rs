@@ -16,8 +16,8 @@ use tokio::net::UnixListener;
 
 use crate::protocol::{CALL_BYTES_MAX, Exec, Exit, Frame};
 
-/// The variable with the numbers of the inherited descriptors, separated by commas: a file with a [`Frame::Exec`] and, for a
-/// follower, its socket and the pipe for its reports. The command holds secrets, and its variables must not act on the host.
+/// The variable with the numbers of the inherited descriptors, separated by commas: a file with a [`Frame::Exec`], a
+/// follower's socket, and the pipe for reports. The command holds secrets, and its variables must not act on the host.
 pub const DESCRIPTORS_VARIABLE: &str = "BOSS_DESCRIPTORS";
 
 /// What a follower starts with.
@@ -52,7 +52,7 @@ pub struct Status(File);
 impl Status {
     /// The main process runs.
     pub fn started(&mut self) {
-        self.send(Frame::Started(()));
+        self.send(Frame::Started(0));
     }
 
     /// Ends this process. The monitor records `exit` as that of the sandbox.

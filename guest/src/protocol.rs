@@ -87,9 +87,9 @@ pub enum Frame {
     /// The server's first frame.
     #[prost(message, tag = "40")]
     Hello(Hello),
-    /// The main process runs.
+    /// The process runs, with this PID in the sandbox; 0 if that is unknown.
     #[prost(message, tag = "41")]
-    Started(()),
+    Started(u32),
     /// One frame of input has been consumed.
     #[prost(message, tag = "42")]
     Ack(()),

@@ -2,6 +2,7 @@
 //! follower's socket and ends as the command did, so sessions and durable commands need no code for each class.
 
 use std::{
+    fs::File,
     io::{self, Write},
     process::ExitCode,
 };
@@ -42,11 +43,13 @@ pub fn run() -> ExitCode {
 }
 
 async fn relay() -> io::Result<Exit> {
-    let [command] = follower::inherited()?;
+    let [command, report] = follower::inherited()?;
     let exec = follower::read_command(command)?;
     let stream = UnixStream::connect(SOCKET).await?;
     let (io, stdio) = stdio::bridge(exec.terminal.is_some())?;
-    Ok(tokio::join!(client::exec(stream, exec, io), stdio).0)
+    // The monitor listens only for durable commands.
+    let started = move |pid: u32| drop(File::from(report).write_all(&pid.to_le_bytes()));
+    Ok(tokio::join!(client::exec_and_report(stream, exec, io, started), stdio).0)
 }
 
 #[expect(unsafe_code, reason = "nix has no real-time signals")]

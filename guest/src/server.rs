@@ -34,7 +34,7 @@ pub type Connection = Box<dyn ByteStream>;
 /// that the caller is gone.
 pub trait Backend: Send + Sync + 'static {
     /// Runs a command beside the main process.
-    fn exec(&self, _exec: Exec, _io: Io) -> impl Future<Output = Exit> + Send {
+    fn exec(&self, _exec: Exec, _io: Io, _started: Started) -> impl Future<Output = Exit> + Send {
         async { Exit::Failed(Failure::unsupported("exec")) }
     }
 
@@ -90,14 +90,14 @@ pub trait Backend: Send + Sync + 'static {
     }
 }
 
-/// Tells the caller of [`Backend::main`] that the process runs.
+/// Tells the caller of [`Backend::exec`] or [`Backend::main`] that the process runs.
 #[derive(Debug)]
 pub struct Started(mpsc::Sender<Frame>);
 
 impl Started {
-    /// Sends the report.
-    pub async fn report(self) {
-        let _ = self.0.send(Frame::Started(())).await;
+    /// Sends the report, with the PID in the sandbox or 0.
+    pub async fn report(self, pid: u32) {
+        let _ = self.0.send(Frame::Started(pid)).await;
     }
 }
 
@@ -138,7 +138,7 @@ async fn answer(mut stream: impl ByteStream, backend: &impl Backend) -> io::Resu
     Frame::Hello(hello).write(&mut stream).await?;
     let result = match Frame::read(&mut stream, CALL_BYTES_MAX).await? {
         Some(Frame::Exec(exec)) => {
-            exchange(&mut stream, |io, _| backend.exec(exec, io)).await.into()
+            exchange(&mut stream, |io, started| backend.exec(exec, io, started)).await.into()
         }
         Some(Frame::Main(exec)) => {
             exchange(&mut stream, |io, started| backend.main(exec, io, started)).await.into()

@@ -199,9 +199,10 @@ pub(crate) async fn they_work_through_a_relay(cluster: &Cluster, pod: &str) {
     );
 
     let mut stream =
-        sandbox.start_command(shell("sleep 600 & echo $!; wait"), id("killed")).await.unwrap();
-    let child = read_until(&mut stream, "\n").await;
-    assert!(![0, told.record.pid].contains(&stream.record().pid), "{pod}");
+        sandbox.start_command(shell("sleep 600 & echo $$ $!; wait"), id("killed")).await.unwrap();
+    let line = read_until(&mut stream, "\n").await;
+    let (own, child) = line.split_once(' ').unwrap();
+    assert_eq!(own, stream.record().pid.to_string(), "{pod}");
     stream.handle().kill().await.unwrap();
     assert_eq!(stream.wait().await.unwrap().signal, 9, "{pod}");
     stdout(&sandbox, &format!("while kill -0 {} 2>&-; do sleep 0.1; done", child.trim())).await;

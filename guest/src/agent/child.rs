@@ -115,6 +115,10 @@ impl Child {
         })
     }
 
+    pub(super) fn pid(&self) -> u32 {
+        self.signaller.pid.as_raw_pid().unsigned_abs()
+    }
+
     pub(super) fn signaller(&self) -> Signaller {
         self.signaller.clone()
     }

@@ -37,7 +37,7 @@ fn every_frame_keeps_its_encoding() {
         (Frame::Resize(size), b"\xb2\x01\x04\x08\x01\x10\x02"),
         (Frame::Detach(()), b"\xba\x01\x00"),
         (Frame::Hello(Hello { version: 1, features: vec!["a".into()] }), b"\xc2\x02\x05\x08\x01\x12\x01a"),
-        (Frame::Started(()), b"\xca\x02\x00"),
+        (Frame::Started(0), b"\xca\x02\x00"),
         (Frame::Ack(()), b"\xd2\x02\x00"),
         (Frame::Stdout("a".into()), b"\xda\x02\x01a"),
         (Frame::Stderr("a".into()), b"\xe2\x02\x01a"),

@@ -21,7 +21,7 @@ pub struct Record {
     pub spec: Spec,
     /// Unix time in microseconds.
     pub started_at_us: u64,
-    /// As the sandbox sees it, or behind a follower a number that no process has; 0 if it never ran.
+    /// As the sandbox sees it, or, if its follower does not tell, a number that no process has; 0 if it never ran.
     pub pid: u32,
     /// Its output so far, including what was discarded.
     pub output_bytes: u64,

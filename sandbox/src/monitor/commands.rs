@@ -42,6 +42,8 @@ pub(super) struct Commands {
     /// On `dir`, while any command runs.
     lock: Option<File>,
     readers: Readers,
+    /// Peers whose start is answered once the command's record has its PID, with the command's id.
+    starters: Vec<(u64, String)>,
     /// Read when the first command starts.
     history: Option<History>,
     request_ids: VecDeque<u64>,
@@ -79,6 +81,7 @@ impl Commands {
             running: Vec::new(),
             lock: None,
             readers: Readers::default(),
+            starters: Vec::new(),
             history: None,
             request_ids: VecDeque::new(),
         }
@@ -86,7 +89,14 @@ impl Commands {
 
     pub(super) fn handle(&mut self, peer_id: u64, request: Request, mut context: Context<'_>) {
         let answer = match request {
-            Request::Start(start) => self.start(peer_id, start, &mut context),
+            Request::Start(start) => {
+                let id = start.id.clone();
+                let started = self.start(peer_id, start, &mut context);
+                if started.is_ok() && is_starting(&self.running, &id) {
+                    return self.starters.push((peer_id, id));
+                }
+                started
+            }
             Request::Control(control) => self.control(&control),
             Request::Wait { id, offset } => {
                 // It is answered by `pass_on`.
@@ -216,6 +226,10 @@ impl Commands {
         if self.running.is_empty() {
             self.lock = None;
         }
+        let started = self.starters.extract_if(.., |(_, id)| !is_starting(&self.running, id));
+        for (peer_id, _) in started {
+            server.send(peer_id, &Report::Command(Ok(0)));
+        }
         let length = |id: &str| self.running.iter().find(|it| it.id == id).map(Running::length);
         for (peer_id, length) in self.readers.wake(length, |peer_id| server.has(peer_id), now) {
             server.send(peer_id, &Report::Command(Ok(length)));
@@ -229,6 +243,10 @@ impl Commands {
             }
         }
     }
+}
+
+fn is_starting(running: &[Running], id: &str) -> bool {
+    running.iter().any(|it| it.id == id && it.is_starting())
 }
 
 fn not_recorded(error: io::Error) -> Refusal {

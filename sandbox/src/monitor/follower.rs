@@ -89,7 +89,7 @@ impl Reports {
     /// False if there is none now.
     fn read_one(&mut self) -> bool {
         match Frame::read_blocking(&mut self.pipe, ANSWER_BYTES_MAX) {
-            Ok(Some(Frame::Started(())) | None) => {}
+            Ok(Some(Frame::Started(_)) | None) => {}
             Ok(Some(result)) => self.exit = Some(result.into()),
             Err(_) => return false,
         }
@@ -121,13 +121,13 @@ pub(super) fn start(
     Ok((Child { pid, running, ends, namespaces: None, pid_one, environment }, reports))
 }
 
-/// Starts the relay for a command.
+/// Starts the relay for a command. It writes the command's PID in the sandbox to the pipe, as four bytes in little-endian order.
 pub(super) fn relay(
     plan: &Plan,
     mark: Mark,
     program: Program,
     ends: Ends,
-) -> Result<Pid, NotStarted> {
+) -> Result<(Pid, PipeReader), NotStarted> {
     let ends = ends.into_stdio()?;
     let Program { program, args, terminal_type, options, .. } = program;
     let term = if terminal_type.is_empty() { TERMINAL_TYPE } else { &terminal_type };
@@ -144,7 +144,9 @@ pub(super) fn relay(
     };
     let mut command = Command::new("/proc/self/exe");
     command.arg(relay::COMMAND);
-    launch(plan, mark, command, vec![in_memory(exec)?], &ends)
+    let (pipe, report) = io::pipe().map_err(not_created)?;
+    ioctl_fionbio(&pipe, true).map_err(|error| not_created(error.into()))?;
+    Ok((launch(plan, mark, command, vec![in_memory(exec)?, report.into()], &ends)?, pipe))
 }
 
 fn main(plan: &Plan, follower: &Follower, environment: &Environment) -> Result<Exec, NotStarted> {

@@ -4,7 +4,7 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read},
+    io::{self, PipeReader, Read},
     os::fd::OwnedFd,
     time::Duration,
 };
@@ -48,6 +48,14 @@ pub(super) struct Programs {
     left: Vec<Left>,
     /// Terminals and pipes of programs that go on alone. Somebody has to read what they write, or they would wait.
     released: Vec<File>,
+}
+
+/// A program that has been started.
+pub(super) struct Launched {
+    pub(super) pid: Pid,
+    pub(super) mark: Mark,
+    /// If the child is a relay: where it reports the PID in the sandbox.
+    pub(super) relayed_pid: Option<PipeReader>,
 }
 
 struct Running {
@@ -102,11 +110,13 @@ impl Programs {
             }),
         };
         match ends.and_then(|ends| self.launch(plan, program, ends)) {
-            Ok((pid, mark)) if is_background => {
+            Ok(Launched { pid, mark, .. }) if is_background => {
                 self.running.push(Running { pid, mark, peer_id: None });
                 server.send(peer_id, &Report::Ran(ExitKind::Code(0)));
             }
-            Ok((pid, mark)) => self.running.push(Running { pid, mark, peer_id: Some(peer_id) }),
+            Ok(Launched { pid, mark, .. }) => {
+                self.running.push(Running { pid, mark, peer_id: Some(peer_id) })
+            }
             Err(NotStarted { reason, message, program }) => {
                 let reason = program.unwrap_or_else(|| reason.to_string());
                 refuse(peer_id, &reason, message, server);
@@ -129,11 +139,12 @@ impl Programs {
         plan: &Plan,
         program: Program,
         ends: Ends,
-    ) -> Result<(Pid, Mark), NotStarted> {
+    ) -> Result<Launched, NotStarted> {
         self.started += 1;
         let mark = self.mark.program(self.started);
         if plan.follower.is_some() {
-            return Ok((follower::relay(plan, mark, program, ends)?, mark));
+            let (pid, pipe) = follower::relay(plan, mark, program, ends)?;
+            return Ok(Launched { pid, mark, relayed_pid: Some(pipe) });
         }
         let mut plan = plan.clone();
         (plan.spec.program, plan.spec.args) = (program.program, program.args);
@@ -155,7 +166,7 @@ impl Programs {
         let namespaces = of_user.as_ref().or(self.namespaces.as_ref());
         let exec = Exec { plan: &plan, mark, environment: &environment, namespaces };
         match spawn::spawn_beside(exec, ends) {
-            Ok(pid) => Ok((pid, mark)),
+            Ok(pid) => Ok(Launched { pid, mark, relayed_pid: None }),
             Err(_) if self.is_main_exiting() => {
                 Err(NotStarted::new(Reason::CreateFailed, ENDING.to_owned()))
             }

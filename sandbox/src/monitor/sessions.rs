@@ -23,7 +23,7 @@ use crate::{
         control::Server,
         main_ends,
         memory::MemoryKills,
-        programs::{Programs, refuse},
+        programs::{Launched, Programs, refuse},
         spawn::{self, Ends, NotStarted},
         time, tree,
     },
@@ -213,7 +213,8 @@ impl Session {
         let (mut attached, outputs) = Attached::new(&attachment, ours, time::boottime());
         // Before it runs: some programs look only once.
         attached.resize(rows, columns);
-        let (pid, mark) = programs.launch(plan, program, Ends::Terminal(terminal))?;
+        let Launched { pid, mark, .. } =
+            programs.launch(plan, program, Ends::Terminal(terminal))?;
         let output = outputs.into_iter().next().map(|(_, output)| output);
         let (keep, alone_since) = (None, None);
         Ok(Self { name, pid, mark, attached, output, keep, alone_since, ended: None })

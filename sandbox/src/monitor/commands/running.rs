@@ -3,7 +3,7 @@
 use std::{
     collections::VecDeque,
     fs::{self, File},
-    io::{self, Read, Write},
+    io::{self, PipeReader, Read, Write},
     os::fd::OwnedFd,
     path::PathBuf,
     time::Duration,
@@ -31,7 +31,7 @@ use crate::{
     logs::record::Stream,
     monitor::{
         main_ends::{self, ParentStdio, winsize},
-        programs::Programs,
+        programs::{Launched, Programs},
         spawn::{self, Ends, NotStarted},
         time,
     },
@@ -43,6 +43,8 @@ use crate::{
 const LAST_OUTPUT_MAX: Duration = Duration::from_millis(200);
 /// Linux's `PID_MAX_LIMIT`: no process has a higher number.
 const PID_LIMIT: u32 = 4 * 1024 * 1024;
+/// How long the answer to a start waits for a guest to tell the PID.
+const RELAYED_PID_MAX: Duration = Duration::from_secs(20);
 /// What a terminal takes for the end of its input.
 const END_OF_INPUT: u8 = 4;
 
@@ -52,6 +54,8 @@ pub(super) struct Running {
     /// Its output is not read meanwhile, because a reader is behind.
     pub(super) paused_until: Option<Duration>,
     pid: Pid,
+    /// Until the relay has told the PID in the sandbox; with the time until which that is waited for.
+    relayed_pid: Option<(PipeReader, Duration)>,
     record: record::Writer,
     output: output::Writer,
     stdio: ParentStdio,
@@ -73,7 +77,7 @@ impl Running {
         context: &mut Context<'_>,
     ) -> Option<Self> {
         let timeout = Duration::from_millis(spec.timeout_ms.into());
-        let (pid, stdio) = match launch(spec, base_env, context) {
+        let (Launched { pid, relayed_pid, .. }, stdio) = match launch(spec, base_env, context) {
             Ok(launched) => launched,
             Err(NotStarted { reason, message, program }) => {
                 let reason = program.unwrap_or_else(|| reason.to_string());
@@ -81,16 +85,14 @@ impl Running {
                 return None;
             }
         };
-        let number = pid.as_raw_nonzero().get().unsigned_abs();
-        record.started(match context.plan.follower {
-            // The child is only a relay. Callers still tell commands apart by this number, which must name no other process.
-            Some(_) => PID_LIMIT + number,
-            None => pid_inside(number),
-        });
+        if relayed_pid.is_none() {
+            record.started(pid_inside(pid.as_raw_pid().unsigned_abs()));
+        }
         Some(Self {
             id,
             paused_until: None,
             pid,
+            relayed_pid: relayed_pid.map(|pipe| (pipe, time::boottime() + RELAYED_PID_MAX)),
             record,
             output: output::Writer::new(dir, COMMAND_OUTPUT_BYTES_KEPT),
             stdio,
@@ -105,6 +107,25 @@ impl Running {
     /// Its process, until that has been reaped and the number may be another's.
     pub(super) fn process(&self) -> Option<Pid> {
         self.exit.is_none().then_some(self.pid)
+    }
+
+    /// Whether its record has no PID yet.
+    pub(super) fn is_starting(&self) -> bool {
+        self.relayed_pid.is_some()
+    }
+
+    fn record_relayed_pid(&mut self, now: Duration) {
+        let Some((pipe, until)) = &mut self.relayed_pid else { return };
+        let mut bytes = [0; 4];
+        if pipe.read(&mut bytes).is_err_and(|error| is_temporary(&error)) && now < *until {
+            return;
+        }
+        self.relayed_pid = None;
+        self.record.started(match u32::from_le_bytes(bytes) {
+            // Callers still tell commands apart by this number, which must name no other process.
+            0 => PID_LIMIT + self.pid.as_raw_pid().unsigned_abs(),
+            told => told,
+        });
     }
 
     /// Of its output.
@@ -162,14 +183,17 @@ impl Running {
         outputs
             .map(|(_, pipe)| PollFd::new(pipe, PollFlags::IN))
             .chain(input.map(|pipe| PollFd::new(pipe, PollFlags::OUT)))
+            .chain(self.relayed_pid.iter().map(|(pipe, _)| PollFd::new(pipe, PollFlags::IN)))
     }
 
     pub(super) fn next(&self) -> Option<Duration> {
         let last_output = self.exit.as_ref().map(|(_, until)| *until);
-        [self.deadline, self.paused_until, last_output].into_iter().flatten().min()
+        let relayed_pid = self.relayed_pid.as_ref().map(|(_, until)| *until);
+        [self.deadline, self.paused_until, last_output, relayed_pid].into_iter().flatten().min()
     }
 
     pub(super) fn pass_on(&mut self, buffer: &mut [u8], now: Duration) {
+        self.record_relayed_pid(now);
         if self.deadline.take_if(|deadline| *deadline <= now).is_some() {
             self.timed_out = true;
             self.signal(Signal::KILL);
@@ -207,6 +231,7 @@ impl Running {
 
     /// Records what its pipes still hold and how it ended, and returns its id.
     pub(super) fn finish(mut self, buffer: &mut [u8], programs: &mut Programs) -> String {
+        self.record_relayed_pid(Duration::MAX);
         self.stdio.outputs.retain_mut(|pipe| {
             let mut left = fcntl_getpipe_size(&pipe.1).unwrap_or(buffer.len());
             loop {
@@ -231,7 +256,7 @@ fn launch(
     spec: Spec,
     mut env: Vec<(String, String)>,
     context: &mut Context<'_>,
-) -> Result<(Pid, ParentStdio), NotStarted> {
+) -> Result<(Launched, ParentStdio), NotStarted> {
     let (ours, theirs) = make_stdio(&spec, context.programs.terminals()).map_err(spawn::no_ends)?;
     let Spec { args, working_dir, user, terminal, .. } = spec;
     let pairs = spec.env.iter().filter_map(|variable| variable.split_once('='));
@@ -244,7 +269,7 @@ fn launch(
         terminal_type: String::new(),
         options: Options { env, working_dir, user, background: false },
     };
-    Ok((context.programs.launch(context.plan, program, theirs)?.0, ours))
+    Ok((context.programs.launch(context.plan, program, theirs)?, ours))
 }
 
 fn make_stdio(spec: &Spec, terminals: Option<&OwnedFd>) -> io::Result<(ParentStdio, Ends)> {
