@@ -2,15 +2,16 @@
 
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
-    cluster::{Cluster, Spec},
+    cluster::{Apart, Cluster, Spec, Where},
     manifests::{self, NAMESPACE},
-    needs, wait,
+    needs, net, wait,
 };
 use boss_client::{
     Query, Sandbox,
     sandbox::{Command, Error},
 };
 use boss_proto::{kind::Kind, v1};
+use bossctl::dev::shell_image;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::containers;
@@ -44,6 +45,23 @@ spec:
   restartPolicy: Never
   containers:
   - {image: localhost/shell, imagePullPolicy: Never, command: [sh, -c, 'echo $KEY; exit 3'], envFrom: [{secretRef: {name: app}}]}
+";
+const BEHIND_SERVICE: &str = "apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {selector: {app: web}, ports: [{port: 80, targetPort: 8080}]}
+---
+apiVersion: boss.dev/v1
+kind: Pod
+metadata: {name: web, labels: {app: web}}
+spec:
+  sandboxClass: remote
+  network: {mode: nat}
+  containers:
+  - image: localhost/shell
+    imagePullPolicy: Never
+    command: [sh, -c, 'echo served >/index.html; exec busybox httpd -f -p 8080 -h /']
+    readinessProbe: {httpGet: {port: 8080}, periodSeconds: 1, timeoutSeconds: 20}
 ";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -105,6 +123,34 @@ async fn a_remote_pod_works_like_a_local_one_and_a_lost_connection_starts_no_sec
         wait::holds(left == 0, format!("{left} objects are left"))
     };
     far.wait("the other cluster is clean", nothing_is_left).await;
+}
+
+/// The cluster is its own remote one.
+#[test]
+fn a_service_leads_to_a_remote_pod() {
+    if !needs::are_met(&[]) {
+        return;
+    }
+    let run = async || {
+        let spec = Spec { place: Where::Apart(Apart::default()), ..Spec::default() };
+        let mut cluster = Cluster::prepare(spec);
+        let (server, ca) = (cluster.addresses(1).api.clone(), cluster.layout().ca_path());
+        cluster
+            .configure_nodes(&format!("[providers.remote]\nservers = ['{server}']\nca = {ca:?}"));
+        shell_image::lay_down(cluster.layout()).expect("this machine has a shell");
+        cluster.move_apart(spec.place).await;
+        let cluster = Box::pin(cluster.bring_up()).await;
+        let bossctl = Bossctl::of(&cluster);
+        apply(&cluster, ROLE).await;
+        set_token(&cluster, &cluster.token("near", &[])).await;
+        apply(&cluster, BEHIND_SERVICE).await;
+        bossctl.succeed(&["wait", "--for=condition=Ready", "service/web"]).await;
+        let fetch = "until busybox wget -qO- http://web/; do sleep 0.1; done";
+        let served = bossctl.succeed(&["run", "--rm", "localhost/shell", "sh", "-c", fetch]).await;
+        assert_eq!(served, "served\n");
+        bossctl.succeed(&["rm", "-f", "web"]).await;
+    };
+    net::on_own_machine(run).expect("root may do this");
 }
 
 async fn commands_files_and_ports_work(near: &Cluster, sandbox: &Sandbox) {

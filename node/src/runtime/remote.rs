@@ -4,6 +4,7 @@ mod backend;
 mod cleanup;
 pub mod follower;
 mod manifest;
+mod ports;
 mod state;
 
 use std::{
@@ -23,6 +24,7 @@ use boss_sandbox::{
 };
 use futures_util::future::BoxFuture;
 
+use self::state::LocalNetwork;
 pub(crate) use self::state::{Notice, State};
 use super::{
     Error, Provider, Resources, WaitReason,
@@ -71,20 +73,29 @@ impl Remotes {
         Self { config: config.clone(), program, client }
     }
 
-    async fn complete(&self, mut plan: Plan, dir: &Path) -> Result<Plan, Error> {
+    async fn complete(
+        &self,
+        mut plan: Plan,
+        dir: &Path,
+        resources: &Resources,
+    ) -> Result<Plan, Error> {
         if !matches!(plan.spec.workload, Workload::Container(_)) {
             return Err(Error::sandbox(Reason::InvalidSpec, "provider remote runs only images"));
         }
         let state = State::new(dir);
+        let network = resources.network.as_ref().map(|network| LocalNetwork {
+            namespace: network.namespace.clone(),
+            address: network.addresses.v4,
+        });
         let created = match (&*plan.spec.namespace, &self.client) {
             // The trial is of no pod.
-            ("", _) | (_, None) => state.create(&self.config, "", None),
+            ("", _) | (_, None) => state.create(&self.config, "", None, None),
             (namespace, Some(client)) => {
                 let login = state::read_login(client, namespace).await.map_err(|message| {
                     let (reason, waiting) = (Reason::ConfigMissing, "CreateContainerConfigError");
                     Error::NotYet(WaitReason { reason, waiting, message })
                 })?;
-                state.create(&self.config, namespace, Some(&login))
+                state.create(&self.config, namespace, Some(&login), network)
             }
         };
         created.map_err(|error| Error::sandbox(Reason::CreateFailed, error.to_string()))?;
@@ -127,9 +138,9 @@ impl Provider for Remotes {
         &'a self,
         plan: Plan,
         dir: &'a Path,
-        _resources: &'a Resources,
+        resources: &'a Resources,
     ) -> BoxFuture<'a, Result<Plan, Error>> {
-        Box::pin(self.complete(plan, dir))
+        Box::pin(self.complete(plan, dir, resources))
     }
 
     fn adopt(&self, _plan: &Plan) {}

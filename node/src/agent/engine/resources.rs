@@ -80,11 +80,10 @@ impl PodResources {
     pub async fn prepare(&self, runtime: &dyn Runtime, spec: &Spec) -> Result<(), Error> {
         let container = match &spec.workload {
             Workload::Process => return runtime.prepare(spec, &Resources::default()).await,
-            // The other cluster has its image and its network.
-            Workload::Container(_)
-                if runtime.class() == boss_proto::intent::SandboxClass::Remote =>
-            {
-                return runtime.prepare(spec, &Resources::default()).await;
+            // The other cluster has its image and its DNS. The address here leads to it.
+            Workload::Container(container) if runtime.class() == SandboxClass::Remote => {
+                let network = self.network(spec, container).await?;
+                return runtime.prepare(spec, &Resources { network, ..Resources::default() }).await;
             }
             Workload::Container(container) => container,
         };

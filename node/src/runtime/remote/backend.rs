@@ -1,6 +1,10 @@
 //! Answers the node's calls to a remote sandbox with calls to the other cluster.
 
-use std::{future::pending, net::SocketAddr, time::Duration};
+use std::{
+    future::pending,
+    net::{Ipv4Addr, SocketAddr},
+    time::Duration,
+};
 
 use boss_base::{
     archive::{Place, Totals},
@@ -13,7 +17,7 @@ use boss_client::{
 use boss_guest::{
     process::{Control, Input, Io, Output},
     protocol::{CHUNK_BYTES, Exec, Exit, Failure, FailureKind, Usage},
-    server::{Backend, Connection},
+    server::{Backend, Connection, Started},
 };
 use boss_proto::v1;
 use bytes::Bytes;
@@ -28,11 +32,13 @@ const USAGE_WINDOW: Duration = Duration::from_secs(600);
 pub(super) struct RemoteBackend {
     client: Client,
     sandbox: Sandbox,
+    /// The pod's address in this cluster.
+    address: Option<Ipv4Addr>,
 }
 
 impl RemoteBackend {
-    pub(super) fn new(client: &Client, sandbox: &Sandbox) -> Self {
-        Self { client: client.clone(), sandbox: sandbox.clone() }
+    pub(super) fn new(client: &Client, sandbox: &Sandbox, address: Option<Ipv4Addr>) -> Self {
+        Self { client: client.clone(), sandbox: sandbox.clone(), address }
     }
 
     async fn run(&self, exec: Exec, io: Io) -> Result<Exit, Error> {
@@ -69,7 +75,9 @@ impl RemoteBackend {
 }
 
 impl Backend for RemoteBackend {
-    async fn exec(&self, exec: Exec, io: Io) -> Exit {
+    async fn exec(&self, exec: Exec, io: Io, started: Started) -> Exit {
+        // The other cluster's exec tells no PID.
+        started.report(0).await;
         Box::pin(self.run(exec, io)).await.unwrap_or_else(|error| Exit::Failed(failure(error)))
     }
 
@@ -78,7 +86,7 @@ impl Backend for RemoteBackend {
     }
 
     async fn dial(&self, address: SocketAddr) -> Result<Connection, Failure> {
-        if !address.ip().is_loopback() {
+        if !address.ip().is_loopback() && self.address.is_none_or(|own| address.ip() != own) {
             return Err(Failure::new(FailureKind::Refused, "only its own ports can be reached"));
         }
         Ok(Box::new(Box::pin(self.sandbox.dial(address.port())).await.map_err(failure)?))

@@ -35,7 +35,7 @@ use tokio::{
 
 use super::{
     backend::{self, RemoteBackend},
-    manifest,
+    manifest, ports,
     state::{Notice, Record, State},
 };
 
@@ -119,6 +119,8 @@ impl RemotePod<'_> {
         status: &mut Status,
     ) -> Result<Exit, Failure> {
         let Io { mut input, mut control, output } = io;
+        let network = self.state.settings()?.network;
+        let local_ports = network.as_ref().map(|it| ports::listen(&it.namespace)).transpose()?;
         let sandbox = tokio::select! {
             started = Box::pin(self.start(main)) => started?,
             number = next_signal(&mut control) => return Ok(Exit::Signal(number)),
@@ -127,6 +129,7 @@ impl RemotePod<'_> {
         self.state.set_notice(None);
         status.started();
 
+        let backend = RemoteBackend::new(&self.client, &sandbox, network.map(|it| it.address));
         let terminal = Terminal::default();
         let mut copying = Box::pin(async {
             match manifest::is_interactive(&self.spec) {
@@ -139,7 +142,8 @@ impl RemotePod<'_> {
             ended = Box::pin(until_at_rest(&sandbox)) => ended,
             never = async { copying.as_mut().await; is_copied = true; pending().await } => never,
             never = Box::pin(forward_control(&sandbox, &mut control, &terminal)) => never,
-            never = server::serve(listener, Arc::new(RemoteBackend::new(&self.client, &sandbox))) => match never {},
+            never = server::serve(listener, Arc::new(backend)) => match never {},
+            never = Box::pin(ports::forward(local_ports, &sandbox)) => match never {},
         };
         self.state.mark_absent();
         let pod = ended.ok_or_else(|| lost("it was deleted in the remote cluster"))?;

@@ -2,6 +2,7 @@
 
 use std::{
     fs, io,
+    net::Ipv4Addr,
     path::{Path, PathBuf},
 };
 
@@ -37,6 +38,16 @@ pub(super) struct Settings {
     /// Where the Secret is; empty for the trial.
     pub(super) local_namespace: String,
     pub(super) remote_namespace: String,
+    /// In the mode `nat`.
+    pub(super) network: Option<LocalNetwork>,
+}
+
+/// The pod's network on this node, in which nothing runs but the follower's listener.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(super) struct LocalNetwork {
+    /// The file of its namespace.
+    pub(super) namespace: PathBuf,
+    pub(super) address: Ipv4Addr,
 }
 
 /// The pod in the other cluster. Written before that is created.
@@ -103,6 +114,7 @@ impl State {
         cluster: &config::Remote,
         local_namespace: &str,
         login: Option<&Login>,
+        network: Option<LocalNetwork>,
     ) -> io::Result<()> {
         if let Some(login) = login {
             write_atomic(&self.dir.join(TOKEN), &login.token, PRIVATE)?;
@@ -111,6 +123,7 @@ impl State {
             cluster: cluster.clone(),
             local_namespace: local_namespace.to_owned(),
             remote_namespace: login.map(|login| login.namespace.clone()).unwrap_or_default(),
+            network,
         };
         self.set_notice(Some(&Notice::Starting(String::new())));
         files::write(&self.dir, SETTINGS, &settings)

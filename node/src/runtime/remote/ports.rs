@@ -1,0 +1,82 @@
+//! Makes the local address of a remote pod lead to it. Every TCP connection to that address is redirected to one listener, which
+//! connects to the same port in the other cluster.
+
+use std::{
+    convert::Infallible,
+    fs::File,
+    io,
+    net::{Ipv4Addr, TcpListener as StdListener},
+    path::Path,
+    process::Command,
+    thread,
+    time::Duration,
+};
+
+use boss_client::Sandbox;
+use nix::sched::{CloneFlags, setns};
+use rustix::net::sockopt::{ip_original_dst, set_socket_linger};
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+};
+
+/// Followers have no environment.
+const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
+/// More wait in the backlog: the follower needs descriptors for its other work.
+const CONNECTIONS_MAX: usize = 512;
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// `namespace` is the file of the pod's network namespace. Needs a runtime.
+pub(super) fn listen(namespace: &Path) -> io::Result<TcpListener> {
+    let inside = || -> io::Result<StdListener> {
+        setns(File::open(namespace)?, CloneFlags::CLONE_NEWNET)?;
+        let listener = StdListener::bind((Ipv4Addr::UNSPECIFIED, 0))?;
+        // An earlier sandbox of the pod has left its table.
+        let rules = format!(
+            "table ip remote; delete table ip remote; table ip remote {{ chain to_follower {{ \
+             type nat hook prerouting priority -100; meta l4proto tcp redirect to :{}; }}; }}",
+            listener.local_addr()?.port()
+        );
+        let output = Command::new("nft").env("PATH", PATH).arg(rules).output()?;
+        match output.status.success() {
+            true => Ok(listener),
+            false => Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned())),
+        }
+    };
+    let joined = thread::scope(|scope| scope.spawn(inside).join());
+    let listener = joined.unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+    let listener = listener.map_err(|error| {
+        io::Error::other(format!("cannot listen on the pod's address: {error}"))
+    })?;
+    listener.set_nonblocking(true)?;
+    TcpListener::from_std(listener)
+}
+
+/// Dropping the future closes all connections.
+pub(super) async fn forward(listener: Option<TcpListener>, sandbox: &Sandbox) -> Infallible {
+    let Some(listener) = listener else { return std::future::pending().await };
+    let mut connections = JoinSet::new();
+    loop {
+        tokio::select! {
+            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => match accepted {
+                Ok((local, _)) => drop(connections.spawn(carry(local, sandbox.clone()))),
+                Err(_) => tokio::time::sleep(ACCEPT_PAUSE).await,
+            },
+            Some(_) = connections.join_next() => {}
+        }
+    }
+}
+
+async fn carry(mut local: TcpStream, sandbox: Sandbox) {
+    let carried = async {
+        local.set_nodelay(true)?;
+        let port = ip_original_dst(&local)?.port();
+        let mut remote = Box::pin(sandbox.dial(port)).await.map_err(io::Error::other)?;
+        copy_bidirectional(&mut local, &mut remote).await
+    };
+    // A reset: the client must not take a closed port or a lost connection for a complete answer.
+    if carried.await.is_err() {
+        let _ = set_socket_linger(&local, Some(Duration::ZERO));
+    }
+}
