@@ -261,7 +261,8 @@ pub async fn run(start: Start) -> Result<(), Error> {
         Ok(replaced) = replaced => Err(Error::Replaced(replaced)),
         failure = tasks.failed() => Err(Error::Failed(failure)),
     };
-    let goes_down = result.is_ok() && shutdown::is_under_way().await;
+    let is_requested = shutdown::take_request(&start.config.state_dir);
+    let goes_down = result.is_ok() && (is_requested || shutdown::is_under_way().await);
     if goes_down {
         tracing::info!("the machine is shutting down: pods are ended");
         engine.end_all(shutdown::GRACE_MAX).await;

@@ -1,6 +1,6 @@
 //! Tells a shutdown of the machine from a stop of the agent alone: the signal is the same. Knows no pod.
 
-use std::{env, process::Stdio, time::Duration};
+use std::{env, fs, path::Path, process::Stdio, time::Duration};
 
 use tokio::process::Command;
 
@@ -10,6 +10,13 @@ pub(crate) const GRACE_MAX: Duration = Duration::from_secs(60);
 const ANSWER_MAX: Duration = Duration::from_secs(10);
 /// systemd sets it for what it starts.
 const VARIABLE: &str = "INVOCATION_ID";
+/// In the state directory.
+const REQUEST_FILE: &str = "stop-pods";
+
+/// Whether `bossctl cluster down` has asked that the pods stop with the agent. A request holds for one stop.
+pub(crate) fn take_request(state_dir: &Path) -> bool {
+    fs::remove_file(state_dir.join(REQUEST_FILE)).is_ok()
+}
 
 /// Whether systemd is taking the machine down. It would leave pods until the very end, when networks and disks are gone.
 pub(crate) async fn is_under_way() -> bool {
