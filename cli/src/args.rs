@@ -17,6 +17,7 @@ mod image;
 mod label;
 mod lifetime;
 mod login;
+mod machine;
 mod maintenance;
 pub(crate) mod mcp;
 mod node;
@@ -54,6 +55,7 @@ pub use self::{
     label::Label,
     lifetime::{Extend, Lifetime, NamedPods, OnExpiry},
     login::Login,
+    machine::{ClusterDown, ClusterUp, Doctor, DoctorScope, MachineDirectory, Service},
     maintenance::{Cordon, Drain, Taint},
     node::{JoinNode, Node},
     pod_snapshot::{CreateSnapshot, Fork, PodSnapshot},
@@ -290,6 +292,8 @@ pub enum Command {
     /// Manage contexts: the clusters that you connect to
     #[command(subcommand)]
     Context(Context),
+    /// Check this machine and the cluster, and show how to fix each finding; exits with 1 on errors
+    Doctor(Doctor),
     /// Run a development cluster on this machine
     #[command(subcommand)]
     Dev(Dev),
@@ -341,6 +345,7 @@ impl Command {
                 | Self::Top(_)
                 | Self::Inspect(_)
                 | Self::Events(_)
+                | Self::Doctor(_)
                 | Self::Whoami(_)
                 | Self::Auth(Auth::CanI { .. } | Auth::Explain { .. } | Auth::FetchKeys(_))
                 | Self::Audit(_)

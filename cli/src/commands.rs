@@ -28,6 +28,7 @@ mod delete;
 mod describe;
 mod dev;
 mod diff;
+mod doctor;
 mod drain;
 mod edit;
 mod events;
@@ -232,6 +233,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Audit(args) => audit::run(args, global).await,
         Command::Policy(args) => policy::run(args),
         Command::Context(args) => context::run(args, global),
+        Command::Doctor(args) => Box::pin(doctor::run(&args, global)).await,
         Command::Dev(args) => dev::run(args, global).await,
         Command::Completion { shell } => Ok(completion(shell)),
         Command::Version { client } => version::run(client, global).await,

@@ -7,6 +7,7 @@ use std::{
     process::ExitStatus,
 };
 
+pub mod background;
 mod binaries;
 mod health;
 mod local;

@@ -299,7 +299,8 @@ impl From<context::Error> for Failure {
             Error::NoContext { .. } => (
                 Exit::BadInput,
                 Some(format!(
-                    "bossctl dev up --detach, to start a cluster on this machine\n   \
+                    "sudo bossctl cluster up, to make this machine a cluster, or to get a context for the one that it is\n   \
+                     or: bossctl dev up --detach, to start a development cluster without root\n   \
                      or: {CONNECT}, to use an existing cluster\n   \
                      or: set BOSS_CONFIG to the bossctl.toml of a cluster"
                 )),

@@ -15,6 +15,7 @@ pub mod dev;
 pub mod failure;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;
+pub mod machine;
 pub mod output;
 pub mod provision;
 pub mod session;

@@ -1,10 +1,10 @@
 //! `bossctl`: reads the command line, carries it out, says what failed.
 
-use std::process::ExitCode;
+use std::{path::PathBuf, process::ExitCode};
 
 use bossctl::{
     args::{Cli, Command},
-    commands,
+    commands, context,
     failure::{Exit, Failure, NOT_RUN},
     terminal,
 };
@@ -40,10 +40,22 @@ fn main() -> ExitCode {
 /// Why a command line means nothing, or the help that it asks for. What `run` ends with is its program's, but for one code.
 fn say(error: &clap::Error) -> ExitCode {
     let _ = error.print();
+    if std::env::args_os().len() == 1
+        && let Some(advice) = first_steps()
+    {
+        terminal::note(&format!("\nNo cluster is configured yet.\n  try: {advice}"));
+    }
     let is_run = std::env::args().nth(1).is_some_and(|command| command == "run");
     match error.exit_code() {
         0 => ExitCode::SUCCESS,
         _ if is_run => ExitCode::from(NOT_RUN),
         code => ExitCode::from(u8::try_from(code).unwrap_or(1)),
     }
+}
+
+/// What to do next, for a user without a context.
+fn first_steps() -> Option<String> {
+    let named = std::env::var_os("BOSS_CONFIG").map(PathBuf::from);
+    let path = named.or_else(|| context::default_path().ok()).filter(|path| !path.exists())?;
+    Failure::from(context::Error::NoContext { path }).next
 }

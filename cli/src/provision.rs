@@ -21,7 +21,9 @@ mod rotation;
 
 pub use identity::{ADMIN, ADMIN_GROUP};
 pub use joining::{Joining, Welcome, authorities_pem};
-pub use plan::{BadPlan, Node, POD_USER, Plan, Server, give_http_ports, random_cluster_id};
+pub use plan::{
+    BadPlan, Node, POD_USER, Plan, Server, give_http_ports, is_loopback, random_cluster_id,
+};
 
 /// The layout that this program writes and reads.
 pub const FORMAT: u32 = 1;

@@ -9,6 +9,10 @@ use super::Answer;
 /// The control plane itself.
 #[derive(Debug, Subcommand)]
 pub enum Cluster {
+    /// Make this machine a permanent single-node cluster, or join it to a cluster; safe to run again
+    Up(super::ClusterUp),
+    /// Stop this machine's server and node, with its pods; the data stays
+    Down(super::ClusterDown),
     /// Show the status of every server
     Status {
         /// Output format

@@ -14,7 +14,7 @@ pub(super) const GLOBAL_OPTIONS: &str = "Global options";
 
 /// Commands that stand in no group are listed last.
 const GROUPS: [(&str, &str); 7] = [
-    ("Get started", "dev context login logout whoami"),
+    ("Get started", "cluster doctor dev context login logout whoami"),
     (
         "Containers",
         "run ps stop start restart suspend resume extend reset snapshot fork kill rm inspect image volume serve mcp",
@@ -25,7 +25,7 @@ const GROUPS: [(&str, &str); 7] = [
     ),
     ("Workloads", "rollout scale autoscale expose set"),
     ("Debugging", "logs exec command attach file cp port-forward url events top why"),
-    ("Nodes and control plane", "node cordon uncordon drain taint cluster bench verify"),
+    ("Nodes and control plane", "node cordon uncordon drain taint bench verify"),
     ("Security", "auth token secret certs policy audit"),
 ];
 

@@ -1,7 +1,10 @@
 //! `bossctl node join`: makes a node's folder on the machine that it will run on. The key is made here and never leaves.
 //! Starts nothing.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{
+    collections::BTreeMap,
+    path::{Path, PathBuf},
+};
 
 use boss_proto::{
     labels,
@@ -32,8 +35,38 @@ async fn join(args: &args::JoinNode, global: &Global) -> Result<Exit, Failure> {
             .or_next("bossctl cluster join, on the machine of the server"));
     }
     let name = name(args, &token)?;
-    let client = client(&token, global)?;
-    let joining = Joining::begin_node(&args.dir, &token.cluster_id, &name)?;
+    let Enrolled { answer, config, is_again } =
+        enroll(name, &token, &args.dir, &labels, global).await?;
+    if is_again {
+        let name = output::clean(&answer.name);
+        terminal::print(&format!(
+            "node {name} has a new certificate, and keeps its configuration and its pods\n\n\
+             Restart its agent: systemctl restart boss-node\n"
+        ));
+    } else {
+        terminal::print(&next_steps(&token, &answer, &config));
+    }
+    Ok(Exit::Ok)
+}
+
+/// A node that has joined.
+pub(super) struct Enrolled {
+    answer: JoinNodeResponse,
+    config: PathBuf,
+    /// Whether it had joined before, and only has a new certificate.
+    is_again: bool,
+}
+
+/// Joins, and writes the node's files.
+pub(super) async fn enroll(
+    name: String,
+    token: &JoinTokenContents,
+    directory: &Path,
+    labels: &BTreeMap<String, String>,
+    global: &Global,
+) -> Result<Enrolled, Failure> {
+    let client = client(token, global)?;
+    let joining = Joining::begin_node(directory, &token.cluster_id, &name)?;
     let is_again = joining.is_again();
     if is_again && !labels.is_empty() {
         let failure = Failure::bad_input(WHAT, "--label: the directory's node.toml stays as it is");
@@ -51,17 +84,8 @@ async fn join(args: &args::JoinNode, global: &Global) -> Result<Exit, Failure> {
         Ok(answer) => answer,
         Err(error) => return Err(refused(joining, &error)),
     };
-    let config = joining.finish_node(&answer, &labels)?;
-    if is_again {
-        let name = output::clean(&answer.name);
-        terminal::print(&format!(
-            "node {name} has a new certificate, and keeps its configuration and its pods\n\n\
-             Restart its agent: systemctl restart boss-node\n"
-        ));
-    } else {
-        terminal::print(&next_steps(&token, &answer, &config));
-    }
-    Ok(Exit::Ok)
+    let config = joining.finish_node(&answer, labels)?;
+    Ok(Enrolled { answer, config, is_again })
 }
 
 /// The name that was asked for, else the one that the token is for.

@@ -271,7 +271,8 @@ pub(super) fn split_address(text: &str) -> Result<(Host, u16), BadPlan> {
 }
 
 /// Whether the address is one of this machine alone.
-pub(super) fn is_loopback(address: &str) -> bool {
+#[must_use]
+pub fn is_loopback(address: &str) -> bool {
     matches!(split_address(address), Ok((Host::Ip(ip), _)) if ip.is_loopback())
 }
 

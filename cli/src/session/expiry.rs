@@ -27,7 +27,7 @@ pub(super) fn warning(token: &str, now: u64) -> Option<String> {
             1 => "in a day".to_owned(),
             days => format!("in {days} days"),
         };
-        format!("Warning: your token ends {when}: bossctl login, or where the cluster's directory is, bossctl cluster token --admin")
+        format!("Warning: your token ends {when}: bossctl login; or, where the cluster was created, sudo bossctl cluster up, or bossctl cluster token --admin")
     })
 }
 

@@ -118,7 +118,7 @@ fn without_a_usable_context_nothing_is_asked() {
     place.check(
         &["get", "pods"],
         2,
-        &[".boss/config", "try: bossctl dev up", "bossctl context set"],
+        &[".boss/config", "try: sudo bossctl cluster up", "bossctl dev up", "bossctl context set"],
     );
     let place = Place::with_cluster();
     place.check(&["--context", "other", "get", "pods"], 3, &["other", "boss"]);

@@ -245,8 +245,18 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         ],
     ),
     (
+        "doctor",
+        &[
+            ("Check this machine and the cluster", ""),
+            ("Check whether this machine can become a node", "machine"),
+            ("Check the cluster from a script", "cluster -o json"),
+        ],
+    ),
+    (
         "cluster",
         &[
+            ("Make this machine a single-node cluster, as root", "up"),
+            ("Join this machine to a cluster, as root", "up --token-file join.token"),
             ("Show the status of the servers", "status"),
             ("Back up the registry", "snapshot save backup.snap"),
         ],

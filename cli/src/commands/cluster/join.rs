@@ -1,7 +1,7 @@
 //! `bossctl cluster join`: makes a server's folder on the machine that it will run on. The key is made here and never
 //! leaves; the servers are believed only under the authority that the token names. Starts nothing.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use boss_base::sealing::KeyRing;
 use boss_proto::v1::{JoinRequest, JoinResponse, JoinTokenContents};
@@ -27,12 +27,32 @@ pub(super) async fn run(args: &args::Join, global: &Global) -> Result<Exit, Fail
             Failure::bad_input(WHAT, why).or_next("bossctl node join, on the machine of the node")
         );
     }
-    if let Some(path) = &args.sealing_keys {
+    let sealing_keys = args.sealing_keys.as_deref();
+    let (server, answer, config) = enroll(server, &token, &args.dir, sealing_keys, global).await?;
+    if sealing_keys.is_none() {
+        terminal::note(
+            "without the cluster's sealing keys this server can show no secret: copy pki/sealing.keys of the cluster's \
+             directory to tls/sealing.keys here and put [sealing] keys = \"tls/sealing.keys\" into server.toml",
+        );
+    }
+    terminal::print(&next_steps(&token, &answer, &server, &config));
+    Ok(Exit::Ok)
+}
+
+/// Joins, and writes the server's files. Returns the server with its id, the answer, and the path of its configuration.
+pub(super) async fn enroll(
+    server: Server,
+    token: &JoinTokenContents,
+    directory: &Path,
+    sealing_keys: Option<&Path>,
+    global: &Global,
+) -> Result<(Server, JoinResponse, PathBuf), Failure> {
+    if let Some(path) = sealing_keys {
         // Before the token is used up.
         KeyRing::load(path).map_err(|problem| Failure::bad_input(WHAT, problem))?;
     }
-    let client = client(&token, global)?;
-    let joining = Joining::begin(&args.dir, &token.cluster_id, &server.name)?;
+    let client = client(token, global)?;
+    let joining = Joining::begin(directory, &token.cluster_id, &server.name)?;
     let request = JoinRequest {
         token_id: token.token_id.clone(),
         secret: token.secret.clone(),
@@ -47,21 +67,9 @@ pub(super) async fn run(args: &args::Join, global: &Global) -> Result<Exit, Fail
         Err(error) => return Err(refused(joining, &error)),
     };
     let server = Server { id: answer.server_id, ..server };
-    let sealing_keys = args.sealing_keys.as_deref();
-    let config = joining.finish(&Welcome {
-        token: &token,
-        answer: &answer,
-        server: &server,
-        sealing_keys,
-    })?;
-    if sealing_keys.is_none() {
-        terminal::note(
-            "without the cluster's sealing keys this server can show no secret: copy pki/sealing.keys of the cluster's \
-             directory to tls/sealing.keys here and put [sealing] keys = \"tls/sealing.keys\" into server.toml",
-        );
-    }
-    terminal::print(&next_steps(&token, &answer, &server, &config));
-    Ok(Exit::Ok)
+    let config =
+        joining.finish(&Welcome { token, answer: &answer, server: &server, sealing_keys })?;
+    Ok((server, answer, config))
 }
 
 fn next_steps(

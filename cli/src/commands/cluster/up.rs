@@ -1,0 +1,159 @@
+//! `bossctl cluster up` and `down`: make this machine a permanent cluster or a member of one, and stop it again.
+
+mod context;
+mod identity;
+mod join;
+mod ready;
+
+use std::{fs::DirBuilder, os::unix::fs::DirBuilderExt};
+
+use boss_client::Client;
+use boss_proto::v1;
+
+use crate::{
+    args::{ClusterDown, ClusterUp, Global, Service},
+    commands::{doctor, joining},
+    dev::Lock,
+    failure::{Exit, Failure, chain},
+    machine::{
+        self, Machine, cannot_use,
+        services::{self, Services},
+        setup,
+    },
+    provision::{self, Cluster, Node, POD_USER, Plan},
+    terminal,
+};
+
+const WHAT: &str = "cannot set up this machine";
+/// The join command ends up in logs and shell histories, and a node can read the Secrets of its pods.
+const JOIN_SECONDS: u32 = 3_600;
+const JOIN_USES: u32 = 10;
+
+pub(super) async fn up(args: &ClusterUp, global: &Global) -> Result<Exit, Failure> {
+    let machine = Machine::at(&args.directory)?;
+    require_root(&machine, "cluster up")?;
+    let token = args.token_file.as_deref().map(joining::read_token).transpose()?;
+    let _lock = lock(&machine)?;
+    if setup::is_staged(&machine) {
+        setup::install_staged(&machine)?;
+    }
+    identity::refuse_changes(args, &machine)?;
+    match &token {
+        Some(token) => Box::pin(join::run(args, token, &machine, global)).await?,
+        None if machine.services().is_empty() => create(args, &machine)?,
+        None => {}
+    }
+    let services = Services::of(&machine);
+    for service in machine.services() {
+        if args.restart {
+            services.stop(service).await?;
+        }
+        Box::pin(ready::start(service, &machine, &services, args.ready_timeout)).await?;
+    }
+    Box::pin(ready::await_vote(&machine, &services, args.ready_timeout)).await?;
+    terminal::print(&summary(&machine, &services));
+    doctor::note_problems(&machine);
+    if provision::exists(&machine.cluster_directory()) {
+        let cluster = Cluster::open(&machine.cluster_directory())?;
+        let client = context::install(&cluster, &machine, global)?;
+        terminal::print("\nRun a sandbox:\n  bossctl run --rm alpine echo hello\n\n");
+        terminal::print(&invitation(&machine, &client).await);
+    }
+    Ok(Exit::Ok)
+}
+
+pub(super) async fn down(args: &ClusterDown) -> Result<Exit, Failure> {
+    let machine = Machine::at(&args.directory)?;
+    require_root(&machine, "cluster down")?;
+    let mut chosen = machine.services();
+    chosen.retain(|service| args.service.is_none_or(|only| only == *service));
+    if chosen.is_empty() {
+        terminal::note(&format!("nothing to stop is configured in {}", machine.config.display()));
+        return Ok(Exit::Ok);
+    }
+    let _lock = lock(&machine)?;
+    let services = Services::of(&machine);
+    // The node goes first, so that it can report its pods' end.
+    for service in chosen.into_iter().rev() {
+        terminal::waiting("stopping", services.shut_down(service)).await?;
+        let data = machine.data_directory(service);
+        let program = service.program();
+        terminal::print(&format!("{program} is stopped; its data stays in {}\n", data.display()));
+    }
+    Ok(Exit::Ok)
+}
+
+fn require_root(machine: &Machine, words: &str) -> Result<(), Failure> {
+    if !machine.is_standard || machine::is_root() {
+        return Ok(());
+    }
+    let next = format!(
+        "{}\n   or: bossctl dev up, for a development cluster without root",
+        machine.command_line(words)
+    );
+    Err(Failure::new(Exit::Forbidden, format!("cannot run {words}"), "it needs root").or_next(next))
+}
+
+fn lock(machine: &Machine) -> Result<Lock, Failure> {
+    // The packaged server is another user, and has its directory below this one.
+    let mode = if machine.is_standard { 0o755 } else { 0o700 };
+    let created = DirBuilder::new().recursive(true).mode(mode).create(&machine.data);
+    created.map_err(cannot_use(&machine.data))?;
+    Lock::take(&machine.data).map_err(|error| Failure::new(Exit::Conflict, WHAT, chain(&error)))
+}
+
+fn create(args: &ClusterUp, machine: &Machine) -> Result<(), Failure> {
+    for service in Service::ALL {
+        services::program(service)?;
+    }
+    let name = identity::name(args, machine)?;
+    let server = identity::server(args, &name, None)?;
+    let pod_user = machine::is_root().then(|| POD_USER.to_owned());
+    let plan = Plan {
+        cluster_id: provision::random_cluster_id(),
+        profile: "standard".to_owned(),
+        servers: vec![server],
+        context: "boss".to_owned(),
+        nodes: vec![Node { pod_user, ..Node::new(name) }],
+    };
+    setup::stage(machine, &plan)?;
+    setup::install_staged(machine)
+}
+
+fn summary(machine: &Machine, services: &Services<'_>) -> String {
+    let cluster = machine.cluster_id().unwrap_or_default();
+    let mut text = String::new();
+    for service in machine.services() {
+        let name = machine.text(service, "name").unwrap_or_default();
+        text.push_str(&format!("{} {name} of cluster {cluster} is ready\n", service.word()));
+    }
+    if !services.has_systemd {
+        terminal::note(&format!(
+            "warning: without systemd, nothing restarts Boss after a crash or a reboot; then run: {}",
+            machine.command_line("cluster up")
+        ));
+    }
+    text
+}
+
+/// The command that joins another machine, or why there is none.
+async fn invitation(machine: &Machine, client: &Client) -> String {
+    let advertised = machine.text(Service::Server, "advertise.api").unwrap_or_default();
+    if provision::is_loopback(&advertised) {
+        return format!("Other machines cannot join: the server's address is {advertised}.\n");
+    }
+    let request = v1::CreateJoinTokenRequest {
+        ttl_seconds: JOIN_SECONDS,
+        replaces_server_id: 0,
+        node: Some(v1::NodeScope { uses_max: JOIN_USES, ..v1::NodeScope::default() }),
+    };
+    match client.create_join_token(request).await {
+        Ok(created) => format!(
+            "Add a node, by running this on another machine within an hour:\n  \
+             echo {} | sudo bossctl cluster up --token-file -\n",
+            created.token
+        ),
+        // The cluster is up, which is what was asked for.
+        Err(error) => format!("{}\n", Failure::from_client("cannot create a join token", &error)),
+    }
+}

@@ -1,0 +1,173 @@
+//! Gives the caller, and the user who ran `sudo`, an administrator's context for the cluster that this machine created.
+
+use std::{
+    env, fs,
+    path::{Path, PathBuf},
+    process::Command,
+    thread,
+    time::Duration,
+};
+
+use boss_client::Client;
+use rustix::{
+    process::{Gid, Uid},
+    thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid},
+};
+
+use crate::{
+    args::{Global, Service},
+    context::Contexts,
+    failure::{Exit, Failure},
+    machine::{self, Machine, cannot_use},
+    provision::{self, ADMIN, ADMIN_GROUP, Cluster},
+    session::{self, Session},
+    terminal,
+};
+
+/// Every `cluster up` issues a new token.
+const TOKEN_LIFETIME: Duration = Duration::from_secs(365 * 24 * 3_600);
+/// Of the cluster's id in the context's name, which so replaces no context of another cluster.
+const ID_DIGITS: usize = 8;
+
+/// What a context consists of.
+struct Access {
+    name: String,
+    servers: Vec<String>,
+    ca_pem: String,
+    token: String,
+}
+
+/// The user who ran `sudo`.
+#[derive(Debug, PartialEq, Eq)]
+struct Invoker {
+    name: String,
+    uid: u32,
+    gid: u32,
+    home: PathBuf,
+}
+
+/// Writes the contexts, and returns a client with the cluster directory's own one.
+pub(super) fn install(
+    cluster: &Cluster,
+    machine: &Machine,
+    global: &Global,
+) -> Result<Client, Failure> {
+    let access = Access::issue(cluster, machine)?;
+    let own = session::contexts_path(global);
+    let invoker = Invoker::find().filter(|_| global.config.is_none());
+    // Some configurations of sudo keep HOME, where no file must belong to root.
+    let is_invokers = |path: &Path| invoker.as_ref().is_some_and(|it| it.contexts() == path);
+    if !own.as_deref().is_ok_and(is_invokers) {
+        report(&access, "", own.and_then(|path| access.save(&path)), cluster);
+    }
+    if let Some(invoker) = &invoker {
+        let saved = invoker.run(|| access.save(&invoker.contexts()));
+        report(&access, &format!(" of user {}", invoker.name), saved, cluster);
+    }
+    cluster.renew_admin_token()?;
+    let server = access.servers.clone();
+    let config = Some(cluster.context_path());
+    Ok(Session::open(&Global { config, context: None, server, ..global.clone() })?.client)
+}
+
+/// The cluster works without the context, so a file that cannot be changed is no failure.
+fn report(access: &Access, whose: &str, saved: Result<(), Failure>, cluster: &Cluster) {
+    match saved {
+        Ok(()) => terminal::print(&format!("{} is the current context{whose}\n", access.name)),
+        Err(failure) => terminal::note(&format!(
+            "{failure}\n  the cluster can be used with: bossctl --config {} ...",
+            cluster.context_path().display()
+        )),
+    }
+}
+
+impl Access {
+    fn issue(cluster: &Cluster, machine: &Machine) -> Result<Self, Failure> {
+        let plan = cluster.plan();
+        let id: String = plan.cluster_id.as_str().chars().take(ID_DIGITS).collect();
+        // The server keeps its copy current through a rotation of the CA.
+        let ca = machine.path(Service::Server, "tls.ca").unwrap_or_else(|| cluster.ca_path());
+        let advertised = machine.text(Service::Server, "advertise.api");
+        let mut servers: Vec<String> = match advertised {
+            Some(api) => vec![api],
+            None => plan.servers.iter().map(|server| server.api.clone()).collect(),
+        };
+        // It still works after the machine's address has changed.
+        let remote = servers.first().filter(|api| !provision::is_loopback(api));
+        let loopback =
+            remote.and_then(|api| Some(format!("127.0.0.1:{}", api.rsplit_once(':')?.1)));
+        servers.extend(loopback);
+        Ok(Self {
+            name: format!("local-{id}"),
+            servers,
+            ca_pem: fs::read_to_string(&ca).map_err(cannot_use(&ca))?,
+            token: cluster.issue_token(ADMIN, &[ADMIN_GROUP], TOKEN_LIFETIME)?,
+        })
+    }
+
+    /// A context that exists keeps its namespace and the servers that it has learned of.
+    fn save(&self, path: &Path) -> Result<(), Failure> {
+        let mut contexts = Contexts::load(path)?.unwrap_or_default();
+        let context = contexts.contexts.entry(self.name.clone()).or_default();
+        for server in &self.servers {
+            if !context.servers.contains(server) {
+                context.servers.push(server.clone());
+            }
+        }
+        context.ca.clone_from(&self.ca_pem);
+        contexts.current = Some(self.name.clone());
+        contexts.save(path)?;
+        Ok(Contexts::keep_token(path, &self.name, &self.token)?)
+    }
+}
+
+impl Invoker {
+    fn find() -> Option<Self> {
+        let uid = env::var("SUDO_UID").ok()?.parse::<u32>().ok();
+        let uid = uid.filter(|uid| *uid != 0 && machine::is_root())?;
+        let found = Command::new("getent").args(["passwd", &uid.to_string()]).output().ok()?;
+        Self::parse(&String::from_utf8_lossy(&found.stdout))
+    }
+
+    /// From a line in the format of `/etc/passwd`.
+    fn parse(line: &str) -> Option<Self> {
+        let fields: Vec<&str> = line.trim_end().split(':').collect();
+        let [name, _, uid, gid, _, home, _] = fields[..] else { return None };
+        let (uid, gid) = (uid.parse().ok()?, gid.parse().ok()?);
+        Some(Self { name: name.to_owned(), uid, gid, home: home.into() })
+    }
+
+    fn contexts(&self) -> PathBuf {
+        self.home.join(".boss/config")
+    }
+
+    /// Runs `work` on a thread with the user's ids: its files belong to the user, and the user's symbolic links lead it nowhere
+    /// that the user could not write.
+    fn run(&self, work: impl FnOnce() -> Result<(), Failure> + Send) -> Result<(), Failure> {
+        let (uid, gid) = (Uid::from_raw(self.uid), Gid::from_raw(self.gid));
+        let failed = |why: String| {
+            Failure::new(Exit::Failed, format!("cannot act as user {}", self.name), why)
+        };
+        let as_user = || {
+            set_thread_groups(&[])
+                .and_then(|()| set_thread_res_gid(gid, gid, gid))
+                .and_then(|()| set_thread_res_uid(uid, uid, uid))
+                .map_err(|error| failed(error.to_string()))?;
+            work()
+        };
+        let ended = thread::scope(|scope| scope.spawn(as_user).join());
+        ended.unwrap_or_else(|_| Err(failed("its thread panicked".to_owned())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_user_is_read_from_a_line_of_passwd() {
+        let ann = Invoker { name: "ann".into(), uid: 1000, gid: 100, home: "/home/ann".into() };
+        assert_eq!(Invoker::parse("ann:x:1000:100:Ann,,,:/home/ann:/bin/bash\n"), Some(ann));
+        assert_eq!(Invoker::parse(""), None);
+    }
+}

@@ -1,0 +1,100 @@
+//! Adds the server or the node that a join token allows to this machine, unless it has that already.
+
+use std::{collections::BTreeMap, fs, path::Path};
+
+use boss_base::pki::CertificateAuthority;
+use boss_proto::v1::JoinTokenContents;
+
+use super::identity;
+use crate::{
+    args::{ClusterUp, Global, Service},
+    commands::{cluster, joining::WHAT, node},
+    failure::{Exit, Failure, chain},
+    machine::{Machine, services, setup},
+    output, provision, terminal,
+};
+
+pub(super) async fn run(
+    args: &ClusterUp,
+    token: &JoinTokenContents,
+    machine: &Machine,
+    global: &Global,
+) -> Result<(), Failure> {
+    if let Some(own) = machine.cluster_id().filter(|own| *own != token.cluster_id) {
+        let other = output::clean(&token.cluster_id);
+        let why = format!("this machine belongs to cluster {own}, and the token is for {other}");
+        return Err(Failure::new(Exit::Conflict, WHAT, why).or_next(format!(
+            "{}, then move its configuration and data away",
+            machine.command_line("cluster down")
+        )));
+    }
+    let service = if token.for_nodes { Service::Node } else { Service::Server };
+    if machine.services().contains(&service) {
+        let word = service.word();
+        terminal::note(&format!("this machine is a {word} already; the token was not used"));
+        return Ok(());
+    }
+    // Everything that can be checked is checked before the token is used up.
+    services::program(service)?;
+    setup::refuse_leftovers(&machine.data_directory(service))?;
+    match service {
+        Service::Node => as_node(args, token, machine, global).await,
+        Service::Server => as_server(args, token, machine, global).await,
+    }
+}
+
+async fn as_node(
+    args: &ClusterUp,
+    token: &JoinTokenContents,
+    machine: &Machine,
+    global: &Global,
+) -> Result<(), Failure> {
+    let is_for_server = args.sealing_keys.is_some()
+        || args.ca_key.is_some()
+        || args.advertise_address.is_some()
+        || args.port.is_some();
+    if is_for_server {
+        let why = "the token is for a node, and --sealing-keys, --ca-key, --advertise-address and --port are for servers";
+        return Err(Failure::bad_input(WHAT, why)
+            .or_next("omit them, or use a token from bossctl token create --control-plane"));
+    }
+    let name = match args.name.is_none() && !token.node_name.is_empty() {
+        true => token.node_name.clone(),
+        false => identity::name(args, machine)?,
+    };
+    node::enroll(name, token, &machine.config, &BTreeMap::new(), global).await?;
+    setup::install_joined(machine, Service::Node, None)
+}
+
+async fn as_server(
+    args: &ClusterUp,
+    token: &JoinTokenContents,
+    machine: &Machine,
+    global: &Global,
+) -> Result<(), Failure> {
+    let Some(sealing_keys) = args.sealing_keys.as_deref() else {
+        let why = "a server needs the cluster's encryption keys, which no server sends";
+        return Err(Failure::bad_input(WHAT, why)
+            .or_next("copy /etc/boss/tls/sealing.keys from a server, and pass --sealing-keys"));
+    };
+    let ca_key = args.ca_key.as_deref().map(|path| read_ca_key(path, token)).transpose()?;
+    let peer = token.servers.first().map(String::as_str);
+    let server = identity::server(args, &identity::name(args, machine)?, peer)?;
+    if provision::is_loopback(&server.api) && !peer.is_some_and(provision::is_loopback) {
+        let why = format!("the other servers cannot reach this one at {}", server.api);
+        return Err(Failure::bad_input(WHAT, why).or_next("pass --advertise-address"));
+    }
+    cluster::join::enroll(server, token, &machine.config, Some(sealing_keys), global).await?;
+    setup::install_joined(machine, Service::Server, ca_key.as_deref())
+}
+
+fn read_ca_key(path: &Path, token: &JoinTokenContents) -> Result<String, Failure> {
+    let bad = |why: String| {
+        Failure::bad_input(WHAT, format!("--ca-key {}: {why}", path.display()))
+            .or_next("copy /etc/boss/tls/ca.key from a server of this cluster")
+    };
+    let pem = fs::read_to_string(path).map_err(|error| bad(error.to_string()))?;
+    CertificateAuthority::load(&provision::authorities_pem(token), &pem)
+        .map_err(|error| bad(chain(&error)))?;
+    Ok(pem)
+}

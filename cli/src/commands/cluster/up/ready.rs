@@ -1,0 +1,113 @@
+//! Starts a machine's services, and waits until they work.
+
+use std::time::Duration;
+
+use boss_client::{Client, Config, Credentials, Deadlines, Endpoint, Source};
+use boss_proto::v1;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    args::Service,
+    dev::{self, Health},
+    failure::{Exit, Failure},
+    machine::{Machine, services::Services, setup},
+    output, terminal,
+};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Of one question, so that a service that exits meanwhile is noticed soon.
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// Starts a service unless it runs, and waits until it is ready.
+pub(super) async fn start(
+    service: Service,
+    machine: &Machine,
+    services: &Services<'_>,
+    patience: Duration,
+) -> Result<(), Failure> {
+    // Before the agent starts, which replaces its first certificate at once.
+    let client = if service == Service::Node { node_client(machine) } else { None };
+    services.start(service)?;
+    let name = machine.text(service, "name").unwrap_or_default();
+    match service {
+        Service::Server => {
+            let address = machine.text(service, "listen.http").unwrap_or_default();
+            until(service, services, patience, || server_ready(&address)).await?;
+            setup::set_initialized(machine)
+        }
+        Service::Node => {
+            until(service, services, patience, || node_ready(client.as_ref(), &name)).await
+        }
+    }
+}
+
+/// Waits until a server that has joined is a voter. Only a machine that is also a node has credentials to ask.
+pub(super) async fn await_vote(
+    machine: &Machine,
+    services: &Services<'_>,
+    patience: Duration,
+) -> Result<(), Failure> {
+    let name = machine.text(Service::Server, "name");
+    let (Some(name), Some(client)) = (name, node_client(machine)) else { return Ok(()) };
+    until(Service::Server, services, patience, || is_voter(&client, &name)).await
+}
+
+async fn until<F: Future<Output = Result<(), String>>>(
+    service: Service,
+    services: &Services<'_>,
+    patience: Duration,
+    ask: impl Fn() -> F,
+) -> Result<(), Failure> {
+    let (program, began) = (service.program(), Instant::now());
+    let polling = async {
+        loop {
+            let answer = ask().await;
+            let (exit, why) = match answer {
+                _ if !services.is_running(service) => (Exit::Failed, "it has exited".to_owned()),
+                Ok(()) => return Ok(()),
+                Err(why) if began.elapsed() >= patience => (Exit::Unavailable, output::clean(&why)),
+                Err(_) => {
+                    sleep(POLL_INTERVAL).await;
+                    continue;
+                }
+            };
+            let why = format!("{why}; its log ends with:{}", services.last_lines(service));
+            let next = format!("{}, and bossctl doctor", services.log_command(service));
+            return Err(Failure::new(exit, format!("{program} is not ready"), why).or_next(next));
+        }
+    };
+    terminal::waiting(&format!("waiting for {program}"), polling).await
+}
+
+async fn server_ready(address: &str) -> Result<(), String> {
+    match dev::ready(address).await {
+        Health::Ready => Ok(()),
+        Health::NotReady(why) | Health::Silent(why) => Err(why),
+    }
+}
+
+async fn node_ready(client: Option<&Client>, name: &str) -> Result<(), String> {
+    let client = client.ok_or("its configuration or certificate is invalid")?;
+    let node = client.api::<v1::Node>("").get(name).await.map_err(|error| error.to_string())?;
+    if output::node_is_ready(&node) { Ok(()) } else { Err(format!("node {name} is not Ready")) }
+}
+
+async fn is_voter(client: &Client, name: &str) -> Result<(), String> {
+    let answer = client.members().await.map_err(|error| error.to_string())?;
+    match answer.members.iter().any(|member| member.name == name && member.voter) {
+        true => Ok(()),
+        false => Err(format!("server {name} is no voter yet")),
+    }
+}
+
+/// A client with the node's certificate: a machine that has joined has no other credentials.
+fn node_client(machine: &Machine) -> Option<Client> {
+    let path = |key: &str| machine.path(Service::Node, key);
+    let servers = machine.setting(Service::Node, "servers")?;
+    let servers = servers.as_array()?.iter().filter_map(|it| it.as_str()?.parse::<Endpoint>().ok());
+    let credentials =
+        Credentials::Certificate { certificate: path("tls.certificate")?, key: path("tls.key")? };
+    let mut config = Config::new(servers.collect(), Source::File(path("tls.ca")?), credentials);
+    config.deadlines = Deadlines { overall: CALL_TIMEOUT, ..config.deadlines };
+    Client::connect(config).ok()
+}

@@ -1,0 +1,175 @@
+//! `bossctl doctor`: checks this machine and the cluster, and names the fix for each finding. Changes nothing.
+
+mod classes;
+mod cluster;
+mod firewall;
+mod host;
+mod installation;
+
+use serde::Serialize;
+
+use crate::{
+    args::{self, Answer, DoctorScope, Global, Service},
+    failure::{Exit, Failure},
+    machine::{self, Machine},
+    output,
+    session::Session,
+    terminal,
+};
+
+/// The result of a check.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+enum Status {
+    Ok,
+    /// It could not be checked, or is optional and not set up.
+    Skipped,
+    Warning,
+    Error,
+}
+
+/// One line of the report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+struct Finding {
+    check: String,
+    status: Status,
+    message: String,
+    /// Only `Ok` has none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    fix: Option<String>,
+}
+
+/// The name of a check, which makes its findings.
+#[derive(Debug, Clone, Copy)]
+struct Check<'a>(&'a str);
+
+impl Check<'_> {
+    fn ok(self, message: impl Into<String>) -> Finding {
+        Finding { check: self.0.to_owned(), status: Status::Ok, message: message.into(), fix: None }
+    }
+
+    fn found(self, status: Status, message: impl Into<String>, fix: impl Into<String>) -> Finding {
+        Finding { status, fix: Some(fix.into()), ..self.ok(message) }
+    }
+
+    fn skipped(self, message: impl Into<String>, fix: impl Into<String>) -> Finding {
+        self.found(Status::Skipped, message, fix)
+    }
+
+    fn warning(self, message: impl Into<String>, fix: impl Into<String>) -> Finding {
+        self.found(Status::Warning, message, fix)
+    }
+
+    fn error(self, message: impl Into<String>, fix: impl Into<String>) -> Finding {
+        self.found(Status::Error, message, fix)
+    }
+
+    fn needs_root(self) -> Finding {
+        self.skipped("only root can check it", "sudo bossctl doctor")
+    }
+}
+
+/// `problems`, or `otherwise` if there are none.
+fn or_else(problems: Vec<Finding>, otherwise: Finding) -> Vec<Finding> {
+    if problems.is_empty() { vec![otherwise] } else { problems }
+}
+
+#[derive(Debug, Default, Serialize)]
+struct Report {
+    machine: Vec<Finding>,
+    cluster: Vec<Finding>,
+}
+
+pub(super) async fn run(args: &args::Doctor, global: &Global) -> Result<Exit, Failure> {
+    let machine = Machine::at(&args.directory)?;
+    let mut report = Report::default();
+    let mut has_context = false;
+    if args.scope != Some(DoctorScope::Machine) {
+        report.cluster = match Session::open(global) {
+            Ok(session) => {
+                has_context = true;
+                terminal::waiting("checking the cluster", Box::pin(cluster::check(&session))).await
+            }
+            Err(failure) if args.scope.is_some() => return Err(failure),
+            Err(failure) => vec![without_context(failure, global)],
+        };
+    }
+    let is_workstation = has_context
+        && machine.services().is_empty()
+        && Service::ALL.iter().all(|service| machine::find_program(service.program()).is_none());
+    if args.scope.map_or(!is_workstation, |scope| scope == DoctorScope::Machine) {
+        report.machine = host::check(&machine);
+        report.machine.extend(installation::check(&machine).await);
+        // Otherwise the agents have tried the back ends, which says more than that their programs exist.
+        if !report.cluster.iter().any(|finding| finding.check.starts_with(classes::PREFIX)) {
+            report.machine.extend(classes::of_machine(&machine));
+        }
+    }
+    terminal::print(&match args.output {
+        Answer::Json => format!("{:#}\n", serde_json::json!(report)),
+        Answer::Table => report.text(),
+    });
+    Ok(if report.count(Status::Error) > 0 { Exit::Failed } else { Exit::Ok })
+}
+
+/// Tells what will keep pods from working on this machine.
+pub(super) fn note_problems(machine: &Machine) {
+    for finding in host::check(machine).iter().filter(|it| it.status >= Status::Warning) {
+        let fix = output::clean(finding.fix.as_deref().unwrap_or_default());
+        terminal::note(&format!("warning: {}\n  fix: {fix}", output::clean(&finding.message)));
+    }
+}
+
+/// To have no context is normal on a new machine and on a node; to have a broken one is not.
+fn without_context(failure: Failure, global: &Global) -> Finding {
+    let has_file = crate::session::contexts_path(global).is_ok_and(|path| path.exists());
+    let status = if has_file { Status::Error } else { Status::Skipped };
+    let next = failure.next.unwrap_or_else(|| "bossctl context list".to_owned());
+    Check("context").found(status, failure.why, next.replace("\n   or: ", "; or "))
+}
+
+impl Report {
+    fn count(&self, status: Status) -> usize {
+        self.machine.iter().chain(&self.cluster).filter(|it| it.status == status).count()
+    }
+
+    fn text(&self) -> String {
+        let all = self.machine.iter().chain(&self.cluster);
+        let width = all.map(|finding| finding.check.len()).max().unwrap_or_default();
+        let mut text = String::new();
+        for (heading, findings) in [("Machine", &self.machine), ("Cluster", &self.cluster)] {
+            if findings.is_empty() {
+                continue;
+            }
+            text.push_str(&format!("{heading}\n"));
+            for Finding { check, status, message, fix } in findings {
+                let status = format!("{status:?}").to_lowercase();
+                let (check, message) = (output::clean(check), output::clean(message));
+                text.push_str(&format!("  {status:7}  {check:width$}  {message}\n"));
+                if let Some(fix) = fix {
+                    let fix = output::clean(fix);
+                    text.push_str(&format!("  {:7}  {:width$}  fix: {fix}\n", "", ""));
+                }
+            }
+            text.push('\n');
+        }
+        let (errors, warnings) = (self.count(Status::Error), self.count(Status::Warning));
+        format!("{text}errors: {errors}, warnings: {warnings}\n")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_report_puts_each_fix_below_its_finding_and_escapes_what_nodes_say() {
+        let report = Report {
+            machine: vec![Check("kernel").ok("6.1")],
+            cluster: vec![Check("nodes").error("a\u{1b}[2J", "start it")],
+        };
+        let expected = "Machine\n  ok       kernel  6.1\n\nCluster\n  error    nodes   a\\u{1b}[2J\n                   \
+                        fix: start it\n\nerrors: 1, warnings: 0\n";
+        assert_eq!(report.text(), expected);
+    }
+}

@@ -1,0 +1,140 @@
+//! The back ends of the sandbox classes: as the agents report them, or, without a cluster, as far as their programs exist here.
+
+use std::{fs, path::Path};
+
+use boss_proto::v1::SandboxClassStatus;
+
+use super::{Check, Finding, Status};
+use crate::{
+    args::Service,
+    machine::{self, Machine},
+};
+
+/// Of the names of these checks.
+pub(super) const PREFIX: &str = "class/";
+/// The classes that every node is expected to run.
+const BUILT_IN: [&str; 2] = ["process", "container"];
+/// Of the nodes with one problem, so many are named.
+const NODES_NAMED: usize = 3;
+const VM_PROGRAMS: &[&str] = &["boss-guest", "qemu-system-x86_64", "mkfs.erofs", "mke2fs"];
+/// Where `boss-vm-setup` unpacks the guest kernel.
+const GUEST_KERNEL: &str = "/var/lib/boss-kernel/boot";
+
+/// What sets a provider up on a node.
+fn fix(provider: &str) -> String {
+    let step = match provider {
+        "process" => "read the agent's log",
+        "container" => "run sudo bossctl doctor machine, and the agent as root",
+        "wasm" => "put boss-wasm beside boss-node",
+        "microvm" | "vm" => "run sudo boss-vm-setup (x86-64 only)",
+        "runsc" => "install gVisor's runsc",
+        "docker" => "start Docker or podman, and add [providers.docker] to node.toml",
+        "remote" => "add [providers.remote] to node.toml",
+        _ => "install its program, and check its section in node.toml",
+    };
+    format!("on the node, {step}; then restart boss-node")
+}
+
+pub(super) fn of_cluster(class: &SandboxClassStatus, nodes_total: u32) -> Finding {
+    let SandboxClassStatus { provider, nodes_available, .. } = class;
+    let name = match *provider == class.class || provider.is_empty() {
+        true => format!("{PREFIX}{}", class.class),
+        false => format!("{PREFIX}{}/{provider}", class.class),
+    };
+    let check = Check(&name);
+    let available = format!("on {nodes_available} of {nodes_total} nodes");
+    let is_expected = BUILT_IN.contains(&provider.as_str());
+    if *nodes_available > 0 && (class.unavailable.is_empty() || !is_expected) {
+        return check.ok(format!("{available}, with isolation {}", class.isolation));
+    }
+    let reasons = class.unavailable.iter().map(|group| {
+        let named: Vec<&str> = group.nodes.iter().take(NODES_NAMED).map(String::as_str).collect();
+        let more = if group.count as usize > named.len() { ", ..." } else { "" };
+        match named.is_empty() {
+            true => group.reason.clone(),
+            false => format!("{}{more}: {}", named.join(", "), group.reason),
+        }
+    });
+    let message = std::iter::once(available).chain(reasons).collect::<Vec<_>>().join("; ");
+    // One node without them is no outage, and may be cordoned on purpose.
+    let status = match (is_expected, *nodes_available) {
+        (true, 0) => Status::Error,
+        (true, _) => Status::Warning,
+        (false, _) => Status::Skipped,
+    };
+    let is_unhealthy = class.unavailable.iter().any(|group| group.reason.contains("provider"));
+    let fix = match is_expected && !is_unhealthy {
+        true => "bossctl get nodes shows which are not Ready or are cordoned".to_owned(),
+        false => fix(provider),
+    };
+    check.found(status, message, fix)
+}
+
+/// The optional providers that agents detect. What containers need is checked with the kernel.
+pub(super) fn of_machine(machine: &Machine) -> Vec<Finding> {
+    if machine.services() == [Service::Server] {
+        return Vec::new();
+    }
+    let providers: [(&str, &str, &[&str]); 4] = [
+        ("container/runsc", "runsc", &["boss-guest", "runsc"]),
+        ("wasm", "wasm", &["boss-wasm"]),
+        ("microvm", "microvm", VM_PROGRAMS),
+        ("vm", "vm", VM_PROGRAMS),
+    ];
+    let finding = |(class, provider, programs): (&str, &str, &[&str])| {
+        let name = format!("{PREFIX}{class}");
+        let check = Check(&name);
+        // Then the file may name other programs.
+        if machine.setting(Service::Node, &format!("providers.{provider}")).is_some() {
+            return check
+                .skipped("node.toml configures it", "bossctl doctor cluster shows its health");
+        }
+        let mut missing = programs.to_vec();
+        missing.retain(|program| machine::find_program(program).is_none());
+        if programs == VM_PROGRAMS && !has_guest_kernel() {
+            missing.push("a guest kernel");
+        }
+        match missing.is_empty() {
+            true => check.ok("its programs are installed"),
+            false => check.skipped(format!("lacks {}", missing.join(", ")), fix(provider)),
+        }
+    };
+    providers.into_iter().map(finding).collect()
+}
+
+fn has_guest_kernel() -> bool {
+    let mut installed = fs::read_dir("/boot").into_iter().flatten().flatten();
+    Path::new(GUEST_KERNEL).exists()
+        || installed.any(|entry| entry.file_name().to_string_lossy().contains("-cloud-"))
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_proto::v1::UnavailableNodes;
+
+    use super::*;
+
+    #[test]
+    fn only_a_missing_built_in_class_is_a_problem() {
+        let finding = |provider: &str, nodes_available| {
+            let reason = "provider not healthy: it is so".to_owned();
+            let class = SandboxClassStatus {
+                class: "container".into(),
+                provider: provider.into(),
+                nodes_available,
+                unavailable: vec![UnavailableNodes { reason, count: 1, nodes: vec!["n1".into()] }],
+                ..Default::default()
+            };
+            of_cluster(&class, nodes_available + 1)
+        };
+        let status = |(provider, count)| finding(provider, count).status;
+        let cases = [("container", 0), ("container", 1), ("runsc", 0), ("runsc", 1)];
+        assert_eq!(
+            cases.map(status),
+            [Status::Error, Status::Warning, Status::Skipped, Status::Ok]
+        );
+        let runsc = finding("runsc", 0);
+        assert_eq!(runsc.check, "class/container/runsc");
+        assert_eq!(runsc.message, "on 0 of 1 nodes; n1: provider not healthy: it is so");
+    }
+}

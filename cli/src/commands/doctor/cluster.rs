@@ -1,0 +1,254 @@
+//! The cluster as its API shows it: servers, their clocks and disks, certificates and nodes. Each check is pure, given an answer.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use boss_client::{Deadlines, Error};
+use boss_proto::{
+    intent::Pressure,
+    v1::{self, CertificatesStatusResponse, ClusterStatusResponse, ServerStatus},
+};
+
+use super::{Check, Finding, classes, or_else};
+use crate::{failure::Failure, output, session::Session};
+
+/// Whoever runs `doctor` may well have a cluster that does not answer.
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+/// Half of the offset at which a server stops leading.
+const CLOCK_OFFSET_MS_MAX: u64 = 500;
+const FREE_BYTES_LOW: u64 = 1 << 30;
+/// A large cluster with one cause needs no line for each node.
+const NODE_FINDINGS_MAX: usize = 20;
+
+pub(super) async fn check(session: &Session) -> Vec<Finding> {
+    let overall = session.timeout_given.unwrap_or(CALL_TIMEOUT);
+    let client = session.client.with_deadlines(Deadlines { overall, ..session.config.deadlines });
+    let mut findings = match client.cluster_status().await {
+        Ok(status) if status.leader_id == 0 => return servers(&status),
+        Ok(status) => [servers(&status), clocks(&status.servers), disks(&status.servers)].concat(),
+        Err(error @ Error::Forbidden(_)) => vec![unanswered("servers", &error)],
+        Err(error) => return vec![unanswered("servers", &error)],
+    };
+    findings.extend(match client.certificates().await {
+        Ok(status) => certificates(&status),
+        Err(error) => vec![unanswered("certificates", &error)],
+    });
+    findings.extend(match client.api::<v1::Node>("").list().await {
+        Ok(list) => nodes(&list.items),
+        Err(error) => vec![unanswered("nodes", &error)],
+    });
+    match client.sandbox_classes().await {
+        Ok(list) if list.nodes_total == 0 => {}
+        Ok(list) => {
+            findings.extend(list.items.iter().map(|it| classes::of_cluster(it, list.nodes_total)))
+        }
+        Err(error) => findings.push(unanswered("classes", &error)),
+    }
+    findings
+}
+
+fn unanswered(name: &str, error: &Error) -> Finding {
+    let (check, failure) = (Check(name), Failure::from_client("", error));
+    match error {
+        Error::Forbidden(_) => check.skipped(failure.why, "use an administrator's context"),
+        Error::Unavailable(_) | Error::Timeout(_) => check.error(
+            failure.why,
+            "run sudo bossctl doctor machine on the servers, and check the route to their API port",
+        ),
+        _ => check
+            .error(failure.why, failure.next.unwrap_or_else(|| "read the servers' logs".into())),
+    }
+}
+
+fn servers(status: &ClusterStatusResponse) -> Vec<Finding> {
+    let check = Check("servers");
+    let mut problems = Vec::new();
+    for server in &status.servers {
+        let ServerStatus { name, error, notice, .. } = server;
+        if !error.is_empty() {
+            problems.push(check.error(
+                format!("{name} does not answer: {error}"),
+                format!(
+                    "start boss-server there, and open {} to the other servers",
+                    server.peer_address
+                ),
+            ));
+        } else if !notice.is_empty() {
+            problems.push(check.warning(format!("{name}: {notice}"), "read that server's log"));
+        }
+        if let Some(audit) = server.audit.as_ref().filter(|audit| !audit.problem.is_empty()) {
+            let message = format!("{name} cannot write its audit log: {}", audit.problem);
+            problems
+                .push(check.warning(message, "free space in audit.dir, or fix its permissions"));
+        }
+    }
+    let voters = status.servers.iter().filter(|server| server.voter).count();
+    if status.leader_id == 0 {
+        let fix = format!("start at least {} of the {voters} servers", voters / 2 + 1);
+        problems.push(check.error("there is no leader", fix));
+    } else if voters.is_multiple_of(2) {
+        let message = format!("{voters} servers tolerate no more failures than one less would");
+        problems.push(check.warning(message, "add a server, or remove one"));
+    }
+    let answered = status.servers.iter().filter(|server| server.error.is_empty());
+    let versions: BTreeSet<&str> = answered.map(|server| server.version.as_str()).collect();
+    let versions: Vec<&str> = versions.into_iter().collect();
+    if versions.len() > 1 {
+        let message = format!("the servers run the versions {}", versions.join(", "));
+        problems.push(check.warning(message, "upgrade the rest of them"));
+    }
+    or_else(problems, check.ok(format!("{voters} voting, and server {} leads", status.leader_id)))
+}
+
+fn clocks(servers: &[ServerStatus]) -> Vec<Finding> {
+    let check = Check("clocks");
+    let offsets = servers.iter().filter_map(|server| Some((&server.name, server.clock_ahead_ms?)));
+    let problems =
+        offsets.filter(|(_, ms)| ms.unsigned_abs() > CLOCK_OFFSET_MS_MAX).map(|(name, ms)| {
+            let message = format!("the clock of {name} is {ms:+} ms from the other servers'");
+            check.warning(message, "synchronize all machines with NTP")
+        });
+    let fine = format!("no server is known to be more than {CLOCK_OFFSET_MS_MAX} ms off");
+    or_else(problems.collect(), check.ok(fine))
+}
+
+fn disks(servers: &[ServerStatus]) -> Vec<Finding> {
+    let (check, fix) = (Check("disks"), "free space on the file system of its data directory");
+    let answered = || servers.iter().filter(|server| server.error.is_empty());
+    let problems = answered().filter_map(|server| {
+        let left = format!("{} has {} MiB left", server.name, server.disk_free_bytes >> 20);
+        match server.disk_full {
+            true => Some(check.error(format!("{left}, and accepts no writes"), fix)),
+            false => (server.disk_free_bytes < FREE_BYTES_LOW).then(|| check.warning(left, fix)),
+        }
+    });
+    let least = answered().map(|server| server.disk_free_bytes >> 30).min().unwrap_or_default();
+    or_else(problems.collect(), check.ok(format!("every server has at least {least} GiB free")))
+}
+
+fn certificates(status: &CertificatesStatusResponse) -> Vec<Finding> {
+    let check = Check("certificates");
+    let give_key = "copy tls/ca.key to another server, and set pki.ca_key in its server.toml";
+    let alarm = |alarm: &String| {
+        let fix = "start a server that has the CA key, or replace an expiring CA with bossctl certs rotate-ca";
+        check.warning(alarm, fix)
+    };
+    let mut problems: Vec<Finding> = status.alarms.iter().map(alarm).collect();
+    let servers = status.certificates.iter().filter(|it| it.holder == "server");
+    // Of a server that does not answer, it is not known which key it has.
+    let all_answer = servers.clone().all(|it| it.problem.is_empty());
+    let has_one_signer = status.authorities.iter().any(|it| it.issuing && it.signers.len() == 1);
+    if servers.count() > 1 && all_answer && has_one_signer {
+        let message = "only one server has the CA key, and no certificate is renewed without it";
+        problems.push(check.warning(message, give_key));
+    }
+    or_else(problems, check.ok("none is about to expire"))
+}
+
+fn nodes(nodes: &[v1::Node]) -> Vec<Finding> {
+    let check = Check("nodes");
+    if nodes.is_empty() {
+        let fix = "join one, with a token from bossctl token create --node";
+        return vec![check.warning("the cluster has no node", fix)];
+    }
+    let mut problems: Vec<Finding> = nodes.iter().flat_map(node_problems).collect();
+    problems.sort_by_key(|finding| std::cmp::Reverse(finding.status));
+    if problems.len() > NODE_FINDINGS_MAX {
+        let more = problems.split_off(NODE_FINDINGS_MAX).len();
+        problems
+            .push(check.warning(format!("{more} more findings"), "fix these, and run it again"));
+    }
+    or_else(problems, check.ok(format!("{} Ready", nodes.len())))
+}
+
+fn node_problems(node: &v1::Node) -> Vec<Finding> {
+    let check = Check("nodes");
+    let name = node.metadata.as_ref().map_or("", |metadata| metadata.name.as_str());
+    let on_it = format!("run sudo bossctl doctor machine on {name}");
+    let conditions = node.status.iter().flat_map(|status| &status.conditions);
+    let mut problems = Vec::new();
+    if !output::node_is_ready(node) {
+        let fix = format!("{on_it}; if it is gone for good, bossctl delete node {name}");
+        problems.push(check.error(format!("{name} is not Ready"), fix));
+    }
+    for condition in conditions.filter(|it| it.status == "True" && it.r#type != "Ready") {
+        let message = format!("{name} has {}: {}", condition.r#type, condition.message);
+        let fix = match (Pressure::told_by(condition), condition.reason.as_str()) {
+            (Some(Pressure::Disk), _) => "bossctl image prune, or enlarge its disk",
+            (Some(_), _) => "move pods away, or lower their limits",
+            (None, "HostFirewall") => "run the commands in the message on that node",
+            (None, "LoopbackAddress") => "set network.node_ip in its node.toml",
+            (None, "PodCidrConflict") => {
+                "make network.addresses in its node.toml match spec.podCIDRs"
+            }
+            (None, _) => on_it.as_str(),
+        };
+        problems.push(check.warning(message, fix));
+    }
+    problems
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::Status, *};
+
+    fn status(count: u64) -> ClusterStatusResponse {
+        let server = |id| ServerStatus {
+            id,
+            name: format!("s{id}"),
+            voter: true,
+            disk_free_bytes: FREE_BYTES_LOW,
+            ..Default::default()
+        };
+        let servers = (1..=count).map(server).collect();
+        ClusterStatusResponse { leader_id: 1, servers, ..Default::default() }
+    }
+
+    fn statuses(findings: &[Finding]) -> Vec<Status> {
+        findings.iter().map(|finding| finding.status).collect()
+    }
+
+    #[test]
+    fn servers_are_a_finding_when_silent_leaderless_even_or_of_two_versions() {
+        assert_eq!(statuses(&servers(&status(3))), [Status::Ok]);
+        assert_eq!(statuses(&servers(&status(2))), [Status::Warning]);
+        let mut status = status(3);
+        status.servers[1].version = "9.0.0".into();
+        assert_eq!(statuses(&servers(&status)), [Status::Warning]);
+        status.servers[1].error = "refused".into();
+        status.leader_id = 0;
+        let findings = servers(&status);
+        assert_eq!(statuses(&findings), [Status::Error, Status::Error]);
+        assert_eq!(findings[1].fix.as_deref(), Some("start at least 2 of the 3 servers"));
+    }
+
+    #[test]
+    fn clocks_and_disks_name_their_server() {
+        let mut servers = status(3).servers;
+        assert_eq!(statuses(&[clocks(&servers), disks(&servers)].concat()), [Status::Ok; 2]);
+        servers[1].clock_ahead_ms = Some(-501);
+        servers[1].disk_free_bytes -= 1;
+        servers[2].disk_full = true;
+        assert_eq!(
+            clocks(&servers)[0].message,
+            "the clock of s2 is -501 ms from the other servers'"
+        );
+        assert_eq!(statuses(&disks(&servers)), [Status::Warning, Status::Error]);
+    }
+
+    #[test]
+    fn many_nodes_with_findings_are_cut_short_with_the_errors_first() {
+        let condition = |kind: &str| v1::Condition {
+            r#type: kind.into(),
+            status: "True".into(),
+            ..Default::default()
+        };
+        let conditions = vec![condition("Ready"), condition("DiskPressure")];
+        let status = Some(v1::NodeStatus { conditions, ..Default::default() });
+        let mut all = vec![v1::Node { status, ..Default::default() }; 30];
+        all.push(v1::Node::default());
+        let findings = nodes(&all);
+        assert_eq!((findings.len(), findings[0].status), (21, Status::Error));
+        assert!(findings[1].fix.as_ref().unwrap().contains("image prune"));
+        assert_eq!(findings[20].message, "11 more findings");
+    }
+}

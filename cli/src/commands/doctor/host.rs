@@ -1,0 +1,283 @@
+//! What Boss needs of a machine: kernel, cgroups, nft, MTU, clock and disk. Each check is pure, given what is read here.
+
+use std::{
+    fs,
+    path::Path,
+    process::{Command, Stdio},
+};
+
+use super::{Check, Finding, firewall};
+use crate::{
+    args::Service,
+    machine::{self, Machine},
+};
+
+const KERNEL_MIN: [u32; 2] = [5, 12];
+/// For root file systems, pod networks, traffic between nodes, and their rules.
+const MODULES: [&str; 4] = ["overlay", "veth", "vxlan", "nf_tables"];
+const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
+/// IPv6 needs 1,280 bytes, and VXLAN takes 50.
+const MTU_MIN: i64 = 1_330;
+const GIBIBYTE: u64 = 1 << 30;
+/// Twice the default reserve of a server, which accepts no writes below it.
+const FREE_BYTES_MIN: u64 = 256 << 20;
+/// Room for a few images.
+const FREE_BYTES_LOW: u64 = 2 * GIBIBYTE;
+const FREE_INODES_MIN: u64 = 10_000;
+const OVERLAYFS_MAGIC: u32 = 0x794c_7630;
+
+pub(super) fn check(machine: &Machine) -> Vec<Finding> {
+    // A machine that is not set up is checked for both.
+    let configured = machine.services();
+    let services = if configured.is_empty() { Service::ALL.to_vec() } else { configured };
+    let mut findings = Vec::new();
+    if services.contains(&Service::Node) {
+        let release = rustix::system::uname().release().to_string_lossy().into_owned();
+        findings.push(kernel(&release, &missing_modules(&release)));
+        findings
+            .push(cgroups(&read("/proc/self/mounts"), &read("/sys/fs/cgroup/cgroup.controllers")));
+        findings.push(nft());
+        let wanted = machine.setting(Service::Node, "network.mtu").and_then(|it| it.as_integer());
+        findings.push(mtu(uplink(), wanted));
+    }
+    findings.extend(firewall::check(machine, &services));
+    let synchronized = run("timedatectl", &["show", "--value", "--property=NTPSynchronized"]);
+    findings.push(clock(synchronized.ok().as_deref()));
+    findings.extend(services.iter().map(|it| disk(*it, &machine.data_directory(*it))));
+    findings
+}
+
+/// The standard output of a program, or why it failed.
+pub(super) fn run(program: &str, words: &[&str]) -> Result<String, String> {
+    let path =
+        machine::find_program(program).ok_or_else(|| format!("{program} is not installed"))?;
+    let ended = Command::new(path).args(words).stdin(Stdio::null()).output();
+    let ended = ended.map_err(|error| format!("{program}: {error}"))?;
+    let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
+    match ended.status.success() {
+        true => Ok(text(&ended.stdout)),
+        false => Err(format!("{program}: {}", text(&ended.stderr))),
+    }
+}
+
+pub(super) fn read(path: &str) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+/// Without the kernel's lists, as in a container, none is known to be missing.
+fn missing_modules(release: &str) -> Vec<&'static str> {
+    let lists = ["builtin", "dep"].map(|it| read(&format!("/lib/modules/{release}/modules.{it}")));
+    let is_missing = |name: &&str| {
+        let is_listed = lists.iter().any(|list| list.contains(&format!("/{name}.ko")));
+        !lists[0].is_empty() && !is_listed && !Path::new("/sys/module").join(name).exists()
+    };
+    MODULES.into_iter().filter(is_missing).collect()
+}
+
+fn kernel(release: &str, missing: &[&str]) -> Finding {
+    let check = Check("kernel");
+    let version = release.split(['.', '-', '+']).map_while(|part| part.parse::<u32>().ok());
+    if version.lt(KERNEL_MIN) {
+        let message = format!("Linux {release} is too old for containers");
+        check.error(message, "install Linux 5.12 or later, and reboot")
+    } else if missing.is_empty() {
+        check.ok(format!("Linux {release}"))
+    } else {
+        let message = format!("Linux {release} lacks the modules {}", missing.join(", "));
+        check.error(message, "install your distribution's standard kernel or its extra modules")
+    }
+}
+
+fn cgroups(mounts: &str, unified_controllers: &str) -> Finding {
+    let check = Check("cgroups");
+    let mut controllers: Vec<&str> = unified_controllers.split_whitespace().collect();
+    let version = if controllers.is_empty() { "v1" } else { "v2" };
+    let mut is_writable = false;
+    for line in mounts.lines() {
+        if let [_, _, "cgroup" | "cgroup2", options, ..] = line.split(' ').collect::<Vec<_>>()[..] {
+            is_writable |= options.starts_with("rw");
+            controllers.extend(options.split(','));
+        }
+    }
+    let missing: Vec<&str> =
+        CONTROLLERS.into_iter().filter(|it| !controllers.contains(it)).collect();
+    if !is_writable {
+        check.error(
+            "no cgroup file system is writable, so pods run without resource limits",
+            "mount -t cgroup2 none /sys/fs/cgroup; in a container, use --privileged",
+        )
+    } else if missing.is_empty() {
+        check.ok(format!("{version}, with {}", CONTROLLERS.join(", ")))
+    } else {
+        check.error(
+            format!("limits are not enforced without the controllers {}", missing.join(", ")),
+            format!(
+                "add cgroup_enable={} to the kernel's command line, and reboot",
+                missing.join(",")
+            ),
+        )
+    }
+}
+
+fn nft() -> Finding {
+    let check = Check("nft");
+    match run("nft", &["--version"]) {
+        Err(why) => check.error(format!("pods get no network: {why}"), "apt install nftables"),
+        Ok(version) if !machine::is_root() => check.ok(version),
+        Ok(version) => match run("nft", &["list", "tables"]) {
+            Ok(_) => check.ok(version),
+            Err(why) => check.error(why, "modprobe nf_tables; in a container, use --privileged"),
+        },
+    }
+}
+
+/// The name and the MTU of the default route's link.
+fn uplink() -> Option<(String, i64)> {
+    let name = default_route(&read("/proc/net/route"))?.to_owned();
+    let mtu = read(&format!("/sys/class/net/{name}/mtu")).trim().parse().ok()?;
+    Some((name, mtu))
+}
+
+fn default_route(routes: &str) -> Option<&str> {
+    let defaults =
+        routes.lines().filter_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+            [name, "00000000", _, _, _, _, metric, "00000000", ..] => {
+                Some((metric.parse::<u32>().ok()?, name))
+            }
+            _ => None,
+        });
+    defaults.min().map(|(_, name)| name)
+}
+
+fn mtu(uplink: Option<(String, i64)>, configured: Option<i64>) -> Finding {
+    let check = Check("mtu");
+    let Some((link, mtu)) = uplink else {
+        return check.skipped(
+            "there is no default IPv4 route",
+            "add one if pods are to reach other networks, or set network.mtu in node.toml",
+        );
+    };
+    match configured {
+        Some(wanted) if wanted > mtu => check.warning(
+            format!("network.mtu is {wanted}, but {link} carries only {mtu} bytes"),
+            format!("remove network.mtu from node.toml, or set it to {mtu}"),
+        ),
+        _ if mtu < MTU_MIN => check.warning(
+            format!("{link} has an MTU of {mtu}, too small for IPv6 between pods of two nodes"),
+            format!("ip link set {link} mtu {MTU_MIN}, if the network allows it"),
+        ),
+        _ => check.ok(format!("{mtu} on {link}")),
+    }
+}
+
+fn clock(synchronized: Option<&str>) -> Finding {
+    let check = Check("clock");
+    match synchronized {
+        Some("yes") => check.ok("synchronized"),
+        Some(_) => check.warning(
+            "the clock is not synchronized, and certificates and expiry times depend on it",
+            "apt install systemd-timesyncd, then timedatectl set-ntp true",
+        ),
+        None => check.skipped("timedatectl does not answer", "make sure that an NTP client runs"),
+    }
+}
+
+/// Of the file system on which `directory` is, or will be.
+fn disk(service: Service, directory: &Path) -> Finding {
+    let Some(found) = directory.ancestors().find_map(|path| rustix::fs::statfs(path).ok()) else {
+        return Check("disk").needs_root();
+    };
+    let count = |number: i128| u64::try_from(number).unwrap_or_default();
+    let space = Space {
+        bytes: count(i128::from(found.f_bavail) * i128::from(found.f_bsize)),
+        inodes: (found.f_files > 0).then(|| count(i128::from(found.f_ffree))),
+        is_overlay: i128::from(found.f_type) == i128::from(OVERLAYFS_MAGIC),
+    };
+    judge_disk(service, directory, &space)
+}
+
+/// What is free on a file system.
+struct Space {
+    bytes: u64,
+    /// None where they are not counted.
+    inodes: Option<u64>,
+    is_overlay: bool,
+}
+
+fn judge_disk(service: Service, directory: &Path, space: &Space) -> Finding {
+    let (check, directory) = (Check("disk"), directory.display());
+    let free = format!("{:.1} GiB free for {directory}", space.bytes as f64 / GIBIBYTE as f64);
+    let make_room = match service {
+        Service::Server => "free space on that file system, or enlarge it",
+        Service::Node => "bossctl image prune, or enlarge that file system",
+    };
+    match space.inodes {
+        _ if space.is_overlay && service == Service::Node => check.error(
+            format!("{directory} is on overlayfs, where containers cannot have their files"),
+            format!("mount a volume with ext4 or XFS at {directory}"),
+        ),
+        _ if space.bytes < FREE_BYTES_MIN => check.error(format!("only {free}"), make_room),
+        Some(inodes) if inodes < FREE_INODES_MIN => {
+            check.error(format!("only {inodes} inodes free for {directory}"), make_room)
+        }
+        _ if space.bytes < FREE_BYTES_LOW => check.warning(format!("only {free}"), make_room),
+        _ => check.ok(free),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::Status, *};
+
+    #[test]
+    fn a_kernel_needs_its_version_and_its_modules() {
+        for (release, status) in [
+            ("5.12.0", Status::Ok),
+            ("6.1.0-28-amd64", Status::Ok),
+            ("5.15+", Status::Ok),
+            ("5.4.0-200-generic", Status::Error),
+            ("4.19.0", Status::Error),
+        ] {
+            assert_eq!(kernel(release, &[]).status, status, "{release}");
+        }
+        assert!(kernel("6.1.0", &["vxlan"]).message.ends_with("lacks the modules vxlan"));
+    }
+
+    #[test]
+    fn cgroups_of_both_versions_need_their_controllers_and_a_writable_mount() {
+        let v2 = "cgroup2 /sys/fs/cgroup cgroup2 rw,nosuid 0 0\n";
+        assert_eq!(cgroups(v2, "cpu io memory pids\n").message, "v2, with cpu, memory, pids");
+        assert!(cgroups(v2, "cpu pids\n").fix.unwrap().contains("cgroup_enable=memory "));
+        assert_eq!(cgroups(&v2.replace("rw", "ro"), "cpu memory pids").status, Status::Error);
+        let v1 =
+            "c /a cgroup rw,cpu,cpuacct 0 0\nc /b cgroup rw,memory 0 0\nc /c cgroup rw,pids 0 0\n";
+        assert_eq!(cgroups(v1, "").message, "v1, with cpu, memory, pids");
+        assert_eq!(cgroups("", "").status, Status::Error);
+    }
+
+    #[test]
+    fn the_mtu_is_that_of_the_best_default_route() {
+        let routes = "Iface\tDestination\tGateway\tFlags\tRefCnt\tUse\tMetric\tMask\tMTU\n\
+                      wlan0\t00000000\t0100000A\t0003\t0\t0\t600\t00000000\t0\n\
+                      eth1\t0000000A\t00000000\t0001\t0\t0\t0\t00FFFFFF\t0\n\
+                      eth0\t00000000\t0100000A\t0003\t0\t0\t100\t00000000\t0\n";
+        assert_eq!(default_route(routes), Some("eth0"));
+        let status = |bytes, configured| mtu(Some(("eth0".to_owned(), bytes)), configured).status;
+        assert_eq!(status(1_330, None), Status::Ok);
+        assert_eq!(status(1_329, None), Status::Warning);
+        assert_eq!(status(1_460, Some(1_500)), Status::Warning);
+        assert_eq!(mtu(None, None).status, Status::Skipped);
+    }
+
+    #[test]
+    fn a_disk_needs_space_and_inodes_and_a_node_no_overlay() {
+        let status = |service, bytes, inodes, is_overlay| {
+            judge_disk(service, Path::new("/d"), &Space { bytes, inodes, is_overlay }).status
+        };
+        assert_eq!(status(Service::Server, FREE_BYTES_LOW, None, true), Status::Ok);
+        assert_eq!(status(Service::Node, FREE_BYTES_LOW, None, true), Status::Error);
+        assert_eq!(status(Service::Node, FREE_BYTES_LOW, Some(5), false), Status::Error);
+        assert_eq!(status(Service::Node, FREE_BYTES_MIN, None, false), Status::Warning);
+        assert_eq!(status(Service::Server, FREE_BYTES_MIN - 1, None, false), Status::Error);
+    }
+}

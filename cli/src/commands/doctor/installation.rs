@@ -1,0 +1,96 @@
+//! The server and the node that this machine is set up for: whether they run, and their certificates.
+
+use std::{fs, io};
+
+use boss_base::clock::{Clock, SystemClock};
+
+use super::{Check, Finding};
+use crate::{
+    args::Service,
+    dev::{self, Health},
+    machine::{Machine, services::Services},
+    output,
+};
+
+pub(super) async fn check(machine: &Machine) -> Vec<Finding> {
+    let listed = fs::read_dir(&machine.config);
+    if listed.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied) {
+        return vec![Check("services").needs_root(), Check("certificates").needs_root()];
+    }
+    let configured = machine.services();
+    if configured.is_empty() {
+        let message = format!("{} configures no server and no node", machine.config.display());
+        return vec![Check("services").skipped(message, machine.command_line("cluster up"))];
+    }
+    let now = i64::try_from(SystemClock.unix_seconds()).unwrap_or(i64::MAX);
+    let mut findings = Vec::new();
+    for service in &configured {
+        findings.push(running(machine, *service).await);
+    }
+    for service in configured {
+        let validity = machine.certificate(service).map(|it| (it.not_before, it.not_after));
+        findings.push(certificate(service, validity, now));
+    }
+    findings
+}
+
+async fn running(machine: &Machine, service: Service) -> Finding {
+    let (check, program, services) = (Check("services"), service.program(), Services::of(machine));
+    let health = match machine.text(service, "listen.http") {
+        Some(address) => Some(dev::ready(&address).await),
+        None => None,
+    };
+    let log = services.log_command(service);
+    match health {
+        Some(Health::Ready) => check.ok(format!("{program} is ready")),
+        Some(Health::NotReady(why)) => check.error(
+            format!("{program} is not ready ({why})"),
+            format!("make sure that a majority of the servers runs, and read {log}"),
+        ),
+        _ if !services.is_running(service) => check.error(
+            format!("{program} does not run"),
+            format!("{}; {log} says why it stopped", machine.command_line("cluster up")),
+        ),
+        Some(Health::Silent(why)) => check.error(format!("{program} does not answer ({why})"), log),
+        None => check.ok(format!("{program} runs")),
+    }
+}
+
+/// `validity` is the first and the last second.
+fn certificate(service: Service, validity: Option<(i64, i64)>, now: i64) -> Finding {
+    let (check, word) = (Check("certificates"), service.word());
+    let replace = match service {
+        Service::Server => "issue a new one with bossctl certs issue, and copy it to tls/",
+        Service::Node => "join again with bossctl node join, in the same directory",
+    };
+    let Some((first, last)) = validity else {
+        let fix = format!("check tls.certificate in {word}.toml, or {replace}");
+        return check.error(format!("the {word}'s certificate cannot be read"), fix);
+    };
+    let (from, until) = (output::rfc3339(first), output::rfc3339(last));
+    if now < first {
+        check.error(format!("the {word}'s certificate is valid only from {from}"), "set the clock")
+    } else if now >= last {
+        check.error(format!("the {word}'s certificate expired at {until}"), replace)
+    } else if last - now < (last - first) / 4 {
+        check.warning(
+            format!("the {word}'s certificate was not renewed, and expires at {until}"),
+            "start a server that has the CA key (pki.ca_key in server.toml)",
+        )
+    } else {
+        check.ok(format!("the {word}'s is valid until {until}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::Status, *};
+
+    #[test]
+    fn a_certificate_is_a_finding_outside_its_validity_and_in_its_last_quarter() {
+        let status = |now| certificate(Service::Node, Some((100, 200)), now).status;
+        let expected = [Status::Error, Status::Ok, Status::Ok, Status::Warning, Status::Error];
+        assert_eq!([99, 100, 175, 176, 200].map(status), expected);
+        assert_eq!(certificate(Service::Server, None, 0).status, Status::Error);
+    }
+}

@@ -1,0 +1,168 @@
+//! A machine that runs a server, a node or both permanently: where its files are, and what they say.
+
+pub mod services;
+pub mod setup;
+
+use std::{
+    env, fs, io,
+    os::unix::fs::PermissionsExt,
+    path::{Path, PathBuf},
+};
+
+use boss_base::{pki, tls::PeerCertificate};
+
+use crate::{
+    args::{MachineDirectory, Service},
+    failure::{Exit, Failure},
+};
+
+/// Debian leaves these out of the `PATH` of users other than root.
+const SYSTEM_PATH: [&str; 3] = ["/usr/local/sbin", "/usr/sbin", "/sbin"];
+
+/// The directories of a machine.
+#[derive(Debug, Clone)]
+pub struct Machine {
+    /// Has `server.toml`, `node.toml` and `tls/`.
+    pub config: PathBuf,
+    /// Has the server's data and the node's state.
+    pub data: PathBuf,
+    /// Whether they are the standard ones, which the systemd units name.
+    pub is_standard: bool,
+}
+
+impl Service {
+    /// In the order in which they start.
+    pub const ALL: [Self; 2] = [Self::Server, Self::Node];
+
+    /// The word in the names of its files.
+    #[must_use]
+    pub fn word(self) -> &'static str {
+        match self {
+            Self::Server => "server",
+            Self::Node => "node",
+        }
+    }
+
+    /// The name of its program, its systemd unit and its package.
+    #[must_use]
+    pub fn program(self) -> &'static str {
+        match self {
+            Self::Server => "boss-server",
+            Self::Node => "boss-node",
+        }
+    }
+
+    /// The configuration key that names its directory.
+    fn data_key(self) -> &'static str {
+        match self {
+            Self::Server => "data_dir",
+            Self::Node => "state_dir",
+        }
+    }
+}
+
+impl Machine {
+    /// The directories that the command line chooses.
+    pub fn at(directory: &MachineDirectory) -> Result<Self, Failure> {
+        let Some(dir) = &directory.dir else {
+            let (config, data) = ("/etc/boss".into(), "/var/lib/boss".into());
+            return Ok(Self { config, data, is_standard: true });
+        };
+        let dir = std::path::absolute(dir)
+            .map_err(|error| Failure::bad_input("cannot use --dir", error))?;
+        Ok(Self { config: dir.clone(), data: dir, is_standard: false })
+    }
+
+    /// What to type for another command on the same machine, such as `cluster down`.
+    #[must_use]
+    pub fn command_line(&self, words: &str) -> String {
+        match self.is_standard {
+            true => format!("sudo bossctl {words}"),
+            false => format!("bossctl {words} --dir {}", self.config.display()),
+        }
+    }
+
+    /// The cluster directory, with the CA. Only the machine that created the cluster has it.
+    #[must_use]
+    pub fn cluster_directory(&self) -> PathBuf {
+        self.config.join("cluster")
+    }
+
+    /// A service's configuration file.
+    #[must_use]
+    pub fn config_file(&self, service: Service) -> PathBuf {
+        self.config.join(format!("{}.toml", service.word()))
+    }
+
+    /// The services that have a configuration file.
+    #[must_use]
+    pub fn services(&self) -> Vec<Service> {
+        Service::ALL.into_iter().filter(|it| self.config_file(*it).exists()).collect()
+    }
+
+    /// The value of a key such as `listen.api`. None also if the file is missing or invalid, which its service reports.
+    #[must_use]
+    pub fn setting(&self, service: Service, key: &str) -> Option<toml::Value> {
+        let table: toml::Table =
+            fs::read_to_string(self.config_file(service)).ok()?.parse().ok()?;
+        let root = toml::Value::Table(table);
+        key.split('.').try_fold(&root, |value, part| value.get(part)).cloned()
+    }
+
+    /// The same for a string.
+    #[must_use]
+    pub fn text(&self, service: Service, key: &str) -> Option<String> {
+        self.setting(service, key)?.as_str().map(str::to_owned)
+    }
+
+    /// The same for a path, which is relative to the configuration file.
+    #[must_use]
+    pub fn path(&self, service: Service, key: &str) -> Option<PathBuf> {
+        self.text(service, key).map(|path| self.config.join(path))
+    }
+
+    /// Where a service keeps its data, or will once it is configured.
+    #[must_use]
+    pub fn data_directory(&self, service: Service) -> PathBuf {
+        self.path(service, service.data_key()).unwrap_or_else(|| self.data.join(service.word()))
+    }
+
+    /// A service's certificate.
+    #[must_use]
+    pub fn certificate(&self, service: Service) -> Option<PeerCertificate> {
+        let pem = fs::read_to_string(self.path(service, "tls.certificate")?).ok()?;
+        PeerCertificate::from_der(&pki::certificate_der(&pem).ok()?.into()).ok()
+    }
+
+    /// The cluster that the machine belongs to.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<String> {
+        let certificates = Service::ALL.into_iter().filter_map(|it| self.certificate(it));
+        certificates
+            .flat_map(|certificate| certificate.uris)
+            .find_map(|uri| Some(uri.strip_prefix("boss://")?.split_once('/')?.0.to_owned()))
+    }
+}
+
+/// Looks beside this program, then in the `PATH`.
+#[must_use]
+pub fn find_program(name: &str) -> Option<PathBuf> {
+    let beside = env::current_exe().ok().and_then(|path| path.parent().map(Path::to_owned));
+    let path = env::var_os("PATH").unwrap_or_default();
+    let listed = env::split_paths(&path).filter(|directory| directory.is_absolute());
+    let directories = beside.into_iter().chain(listed).chain(SYSTEM_PATH.map(PathBuf::from));
+    directories.map(|directory| directory.join(name)).find(|path| {
+        path.metadata().is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o111 != 0)
+    })
+}
+
+/// Whether this process is root.
+#[must_use]
+pub fn is_root() -> bool {
+    rustix::process::geteuid().is_root()
+}
+
+/// The failure of an operation on a file.
+pub fn cannot_use(path: &Path) -> impl FnOnce(io::Error) -> Failure + '_ {
+    |error| Failure::new(Exit::Failed, format!("cannot use {}", path.display()), error)
+}

@@ -1,0 +1,222 @@
+//! Starts and stops a machine's server and node: as systemd units, or as background processes where systemd does not run.
+
+use std::{
+    env,
+    fs::{self, OpenOptions},
+    path::{Path, PathBuf},
+    process::{Command, Stdio},
+    time::Duration,
+};
+
+use boss_base::files;
+
+use super::{Machine, cannot_use, find_program, setup};
+use crate::{
+    args::Service,
+    dev::{self, background},
+    failure::{Exit, Failure, chain},
+    output,
+};
+
+const SERVER_UNIT: &str = include_str!("../../../docs/systemd/boss-server.service");
+const NODE_UNIT: &str = include_str!("../../../docs/systemd/boss-node.service");
+/// Tells a unit that this program wrote from an operator's.
+const UNIT_HEADER: &str = "# Written by `bossctl cluster up`. Change it with `systemctl edit`.\n";
+const PACKAGED_UNITS: [&str; 2] = ["/usr/lib/systemd/system", "/lib/systemd/system"];
+/// As `TimeoutStopSec` of the units: the agent gives its pods up to a minute.
+const STOP_PATIENCE: Duration = Duration::from_secs(90);
+/// In the node's state directory. An agent that finds it when it stops terminates its pods too.
+const STOP_PODS_FILE: &str = "stop-pods";
+/// Enough for an error and what led to it.
+const LAST_LINES: usize = 8;
+
+/// The services of one machine.
+pub struct Services<'a> {
+    machine: &'a Machine,
+    /// Whether systemd runs them.
+    pub has_systemd: bool,
+}
+
+/// The path of a service's program.
+pub fn program(service: Service) -> Result<PathBuf, Failure> {
+    let name = service.program();
+    find_program(name).ok_or_else(|| {
+        let why = "it is neither beside bossctl nor in the PATH";
+        Failure::new(Exit::Failed, format!("cannot find {name}"), why)
+            .or_next(format!("install the package {name}"))
+    })
+}
+
+impl<'a> Services<'a> {
+    /// Detects systemd as `sd_booted` does.
+    #[must_use]
+    pub fn of(machine: &'a Machine) -> Self {
+        let has_systemd = machine.is_standard && Path::new("/run/systemd/system").is_dir();
+        Self { machine, has_systemd }
+    }
+
+    /// Whether its process runs.
+    #[must_use]
+    pub fn is_running(&self, service: Service) -> bool {
+        match self.has_systemd {
+            true => systemctl(&["is-active", service.program()]).is_ok(),
+            false => background::is_running(&self.machine.data, service.word()).unwrap_or(false),
+        }
+    }
+
+    /// Starts it unless it runs; with systemd, also at every boot.
+    pub fn start(&self, service: Service) -> Result<(), Failure> {
+        if self.has_systemd {
+            install_unit(service)?;
+            return systemctl(&["enable", "--now", service.program()]);
+        }
+        if self.is_running(service) {
+            return Ok(());
+        }
+        let mut command = Command::new(program(service)?);
+        command.arg("--config").arg(self.machine.config_file(service)).current_dir("/");
+        if service == Service::Server && setup::is_initializing(self.machine) {
+            command.arg("--initialize");
+        }
+        // They would override the configuration file, which they do not under systemd.
+        for (name, _) in env::vars_os() {
+            if name.to_string_lossy().starts_with("BOSS_") && name != "BOSS_DETECT_PROVIDERS" {
+                command.env_remove(name);
+            }
+        }
+        let log = self.log_file(service);
+        let open = || OpenOptions::new().create(true).append(true).open(&log);
+        command.stdin(Stdio::null());
+        command.stdout(open().map_err(cannot_use(&log))?).stderr(open().map_err(cannot_use(&log))?);
+        background::start(&self.machine.data, service.word(), &mut command)
+            .map_err(|error| failed("start", service, &error))
+    }
+
+    /// Stops its process. Pods keep running.
+    pub async fn stop(&self, service: Service) -> Result<(), Failure> {
+        if self.has_systemd {
+            return match self.has_unit(service) {
+                true => systemctl(&["stop", service.program()]),
+                false => Ok(()),
+            };
+        }
+        let stopped = background::stop(&self.machine.data, service.word(), STOP_PATIENCE).await;
+        stopped.map_err(|error| failed("stop", service, &error))
+    }
+
+    /// Stops it with its pods, and keeps it from starting at the next boot.
+    pub async fn shut_down(&self, service: Service) -> Result<(), Failure> {
+        let request = self.machine.data_directory(Service::Node).join(STOP_PODS_FILE);
+        // An agent that has not created its directory yet has no pods.
+        let has_pods = service == Service::Node
+            && self.is_running(service)
+            && request.parent().is_some_and(Path::exists);
+        if has_pods {
+            fs::write(&request, "").map_err(cannot_use(&request))?;
+        }
+        let stopped = self.stop(service).await;
+        if has_pods {
+            // The agent removes it, unless it was killed or is of an earlier release.
+            let _ = fs::remove_file(&request);
+        }
+        stopped?;
+        match self.has_unit(service) {
+            true => systemctl(&["disable", service.program()]),
+            false => Ok(()),
+        }
+    }
+
+    /// The command that shows its log.
+    #[must_use]
+    pub fn log_command(&self, service: Service) -> String {
+        match self.has_systemd {
+            true => format!("journalctl -u {}", service.program()),
+            false => format!("tail {}", self.log_file(service).display()),
+        }
+    }
+
+    /// The end of its log, each line indented after a line break.
+    #[must_use]
+    pub fn last_lines(&self, service: Service) -> String {
+        let bytes = if self.has_systemd {
+            let mut journal = Command::new("journalctl");
+            journal.args(["--quiet", "--output=cat", "--lines=50", "--unit", service.program()]);
+            journal.output().map(|output| output.stdout)
+        } else {
+            fs::read(self.log_file(service))
+        };
+        let bytes = bytes.unwrap_or_default();
+        let text = String::from_utf8_lossy(&bytes);
+        let lines: Vec<&str> = text.lines().rev().take(LAST_LINES).collect();
+        lines.iter().rev().flat_map(|line| ["\n    ".to_owned(), output::clean(line)]).collect()
+    }
+
+    fn has_unit(&self, service: Service) -> bool {
+        self.has_systemd && systemctl(&["cat", service.program()]).is_ok()
+    }
+
+    fn log_file(&self, service: Service) -> PathBuf {
+        self.machine.data.join(format!("{}.log", service.word()))
+    }
+}
+
+/// Writes a unit, unless the operator or a package has provided one.
+fn install_unit(service: Service) -> Result<(), Failure> {
+    let name = format!("{}.service", service.program());
+    let path = Path::new("/etc/systemd/system").join(&name);
+    let found = fs::read_to_string(&path).ok();
+    if found.as_ref().is_some_and(|text| !text.starts_with(UNIT_HEADER)) {
+        return Ok(());
+    }
+    let is_packaged = PACKAGED_UNITS.iter().any(|units| Path::new(units).join(&name).exists());
+    let wanted = if is_packaged { None } else { Some(unit(service, &program(service)?)) };
+    if wanted == found {
+        return Ok(());
+    }
+    let changed = match wanted {
+        Some(text) => files::write_atomic(&path, text.as_bytes(), files::PUBLIC),
+        None => fs::remove_file(&path),
+    };
+    changed.map_err(cannot_use(&path))?;
+    systemctl(&["daemon-reload"])
+}
+
+fn unit(service: Service, program: &Path) -> String {
+    let template = match service {
+        Service::Server => SERVER_UNIT,
+        Service::Node => NODE_UNIT,
+    };
+    let quoted = format!("\"{}\"", program.display().to_string().replace('%', "%%"));
+    let usual = format!("/usr/local/bin/{}", service.program());
+    format!("{UNIT_HEADER}{}", template.replace(&usual, &quoted))
+}
+
+fn systemctl(words: &[&str]) -> Result<(), Failure> {
+    let why = match Command::new("systemctl").args(words).stdin(Stdio::null()).output() {
+        Ok(ended) if ended.status.success() => return Ok(()),
+        Ok(ended) => output::clean(String::from_utf8_lossy(&ended.stderr).trim()),
+        Err(error) => error.to_string(),
+    };
+    Err(Failure::new(Exit::Failed, format!("systemctl {} failed", words.join(" ")), why))
+}
+
+fn failed(verb: &str, service: Service, error: &dev::Error) -> Failure {
+    Failure::new(Exit::Failed, format!("cannot {verb} {}", service.program()), chain(error))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_unit_starts_the_program_where_it_was_found() {
+        for service in Service::ALL {
+            let text = unit(service, Path::new("/opt/my 100%/boss"));
+            let start = format!(
+                "\nExecStart=\"/opt/my 100%%/boss\" --config /etc/boss/{}.toml",
+                service.word()
+            );
+            assert!(text.starts_with(UNIT_HEADER) && text.contains(&start), "{text}");
+        }
+    }
+}
