@@ -31,6 +31,7 @@ mod secret;
 pub(crate) mod serve;
 mod snapshot;
 mod token;
+pub(crate) mod ui;
 pub(crate) mod url;
 mod verify;
 mod volume;
@@ -223,6 +224,8 @@ pub enum Command {
     Url(url::Url),
     /// Serve the APIs of E2B, BoxRun and fast-sandbox on this machine
     Serve(serve::Serve),
+    /// Open the web console in a browser
+    Ui(ui::Ui),
     /// Give an AI agent sandboxes as tools, by the Model Context Protocol on standard input and output
     Mcp(mcp::Mcp),
     /// Run a local command while holding a Lease, and exit with its exit code

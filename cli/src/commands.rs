@@ -74,6 +74,7 @@ mod target;
 mod token;
 mod top;
 mod txn;
+mod ui;
 mod url;
 mod variables;
 mod verify;
@@ -209,6 +210,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Cp(args) => cp::run(args, &Session::open(global)?).await,
         Command::PortForward(args) => port_forward::run(args, &Session::open(global)?).await,
         Command::Serve(args) => Box::pin(serve::run(args, &Session::open(global)?)).await,
+        Command::Ui(args) => Box::pin(ui::run(&args, &Session::open(global)?)).await,
         Command::Url(args) => url::run(&args, &Session::open(global)?).await,
         Command::Mcp(args) => Box::pin(mcp::run(&args, &Session::open(global)?)).await,
         Command::Lock(args) => lock::run(args, &Session::open(global)?).await,

@@ -5,7 +5,7 @@ mod boxrun;
 mod credential;
 mod e2b;
 pub mod fastpath;
-mod pods;
+pub(crate) mod pods;
 
 use std::sync::Arc;
 

@@ -16,8 +16,8 @@ mod reviews;
 mod route;
 mod secret_values;
 mod selectors;
-mod status;
-mod streams;
+pub(crate) mod status;
+pub(crate) mod streams;
 mod token;
 mod watch;
 mod write;
@@ -25,8 +25,13 @@ mod write;
 use std::{num::NonZero, sync::Arc, thread};
 
 use axum::body::Body;
-use boss_base::{clock::Clock, shares::Shares, tasks::Tasks};
+use boss_base::{
+    clock::Clock,
+    shares::{Share, Shares},
+    tasks::Tasks,
+};
 use boss_client::Client;
+use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, request::Parts};
 use tokio::sync::Semaphore;
@@ -102,8 +107,38 @@ impl Api {
             return self.serve_public(public, &parts).await;
         }
         let (client, caller) = authentication::authenticate(&self.0.config, &parts).await?;
+        self.serve_as(client, caller, parts, body).await
+    }
+
+    pub(crate) fn config(&self) -> &Config {
+        &self.0.config
+    }
+
+    /// A client that acts as the request's caller, and the caller's uid.
+    pub(crate) async fn authenticate(&self, request: &Parts) -> Result<(Client, String), Status> {
+        authentication::check_headers(request)?;
+        authentication::authenticate(&self.0.config, request).await
+    }
+
+    /// A whole body, which counts against the caller's share of memory.
+    pub(crate) async fn read_body(
+        &self,
+        body: Body,
+        caller: &str,
+    ) -> Result<(Bytes, Option<Share>), Status> {
+        body::read(body, &self.0.bodies, caller).await
+    }
+
+    /// Answers a request whose caller is authenticated.
+    pub(crate) async fn serve_as(
+        self,
+        client: Client,
+        caller: String,
+        parts: Parts,
+        body: Body,
+    ) -> Result<Response<Body>, Status> {
         let route = Route::parse(parts.uri.path())?;
-        let (body, _share) = body::read(body, &self.0.bodies, &caller).await?;
+        let (body, _share) = self.read_body(body, &caller).await?;
         let (client, collected) = client.collect_warnings();
         let params = Params::parse(parts.uri.query().unwrap_or_default());
         let mut call =

@@ -1,6 +1,7 @@
 //! The HTTP APIs. Each request becomes calls of the client SDK with the caller's own credential.
 
 pub mod compat;
+pub mod console;
 pub mod kubernetes;
 pub mod local;
 pub mod login;

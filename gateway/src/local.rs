@@ -1,4 +1,4 @@
-//! The listeners of `bossctl serve`: the compatibility APIs without TLS, for the one user who has started them.
+//! The listeners of `bossctl serve` and `bossctl ui`: HTTP without TLS, for the one user who has started them.
 
 mod peer;
 mod ports;
@@ -19,6 +19,7 @@ use tokio::net::{TcpListener, UnixListener};
 
 use crate::{
     compat::{self, Api},
+    console::Console,
     origin,
     proxy::{Executor, Limits, Proxy, Scheme, Socket, sandbox::Domain},
 };
@@ -27,6 +28,15 @@ use crate::{
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// An open connection keeps a sandbox from being suspended as idle.
 const BACKEND_IDLE_MAX: Duration = Duration::from_secs(2);
+
+/// What a listener serves.
+#[derive(Clone)]
+pub struct Apis {
+    /// At `/ui`.
+    pub console: Console,
+    /// At all other paths but `/`. Without them those lead to the console.
+    pub compat: Option<Api>,
+}
 
 /// Who is at the other end of a connection.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -38,7 +48,7 @@ enum Peer {
 }
 
 /// Serves the APIs on a loopback port until the tasks stop.
-pub fn serve_tcp(listener: TcpListener, api: Api, tasks: &Tasks) {
+pub fn serve_tcp(listener: TcpListener, api: Apis, tasks: &Tasks) {
     let listener = Arc::new(listener);
     accept(api, tasks, move || {
         let listener = Arc::clone(&listener);
@@ -53,7 +63,7 @@ pub fn serve_tcp(listener: TcpListener, api: Api, tasks: &Tasks) {
 }
 
 /// Serves the APIs on a Unix socket until the tasks stop.
-pub fn serve_unix(listener: UnixListener, api: Api, tasks: &Tasks) {
+pub fn serve_unix(listener: UnixListener, api: Apis, tasks: &Tasks) {
     let listener = Arc::new(listener);
     accept(api, tasks, move || {
         let listener = Arc::clone(&listener);
@@ -76,7 +86,7 @@ pub fn serve_sandboxes(port: Port, api: Api, client: Client, domain: Domain, nam
 
 type Accepted = BoxFuture<'static, io::Result<(Box<dyn Socket>, Peer)>>;
 
-fn accept(api: Api, tasks: &Tasks, next: impl Fn() -> Accepted + Send + 'static) {
+fn accept(api: Apis, tasks: &Tasks, next: impl Fn() -> Accepted + Send + 'static) {
     let owner = tasks.clone();
     tasks.spawn("listener", OnExit::StopProcess, async move {
         let stopping = owner.token();
@@ -97,7 +107,7 @@ fn accept(api: Api, tasks: &Tasks, next: impl Fn() -> Accepted + Send + 'static)
     });
 }
 
-fn serve(socket: Box<dyn Socket>, peer: Peer, api: Api, tasks: &Tasks) -> BoxFuture<'static, ()> {
+fn serve(socket: Box<dyn Socket>, peer: Peer, api: Apis, tasks: &Tasks) -> BoxFuture<'static, ()> {
     let service = service_fn(move |request: Request<Incoming>| {
         respond(api.clone(), peer, request.map(Body::new)).map(Ok::<_, Infallible>)
     });
@@ -107,16 +117,21 @@ fn serve(socket: Box<dyn Socket>, peer: Peer, api: Api, tasks: &Tasks) -> BoxFut
     tasks.token().run_until_cancelled_owned(connection.map(drop).boxed()).map(drop).boxed()
 }
 
-fn respond(api: Api, peer: Peer, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+fn respond(api: Apis, peer: Peer, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
     let (parts, body) = request.into_parts();
     let refusal = match peer {
-        Peer::Other => "only the user who has started bossctl serve may connect to it",
+        Peer::Other => "only the user who has started bossctl may connect to it",
         // A page whose name was made to resolve to this machine would count as the same origin.
         Peer::OwnerByTcp if !origin::authority(&parts).is_some_and(is_loopback) => {
             "the Host header must be localhost or a loopback address"
         }
         Peer::OwnerByTcp | Peer::OwnerBySocket => {
-            return api.serve(Request::from_parts(parts, body));
+            let is_console = parts.uri.path() == "/" || Console::has_path(parts.uri.path());
+            let request = Request::from_parts(parts, body);
+            return match api.compat.filter(|_| !is_console) {
+                Some(compat) => compat.serve(request),
+                None => api.console.serve(request),
+            };
         }
     };
     compat::refuse(StatusCode::FORBIDDEN, refusal)

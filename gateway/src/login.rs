@@ -1,6 +1,7 @@
 //! Logging in at a provider of identities from a terminal (RFC 8628): the person confirms a code in a browser, and the
 //! provider signs who that is. Talks to the provider alone; knows no cluster.
 
+pub(crate) mod code;
 pub mod device;
 pub mod web;
 

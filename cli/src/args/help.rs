@@ -14,7 +14,7 @@ pub(super) const GLOBAL_OPTIONS: &str = "Global options";
 
 /// Commands that stand in no group are listed last.
 const GROUPS: [(&str, &str); 7] = [
-    ("Get started", "cluster doctor dev context login logout whoami"),
+    ("Get started", "cluster doctor dev context login logout whoami ui"),
     (
         "Containers",
         "run ps stop start restart suspend resume extend reset snapshot fork kill rm inspect image volume serve mcp",

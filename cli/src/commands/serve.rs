@@ -16,7 +16,7 @@ use boss_base::{
 };
 use boss_gateway::{
     compat::{Access, Api, Config, Settings},
-    local,
+    local::{self, Apis},
     proxy::sandbox::Domain,
 };
 use boss_proto::intent::SandboxClass;
@@ -62,11 +62,12 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
         clock: Arc::new(SystemClock),
         tasks: tasks.clone(),
     });
+    let apis = Apis { console: super::ui::console(session, &tasks), compat: Some(api.clone()) };
     let _socket = match args.socket {
-        Some(path) => Some(serve_socket(path, api.clone(), &tasks).await?),
+        Some(path) => Some(serve_socket(path, apis.clone(), &tasks).await?),
         None => None,
     };
-    local::serve_tcp(listener, api.clone(), &tasks);
+    local::serve_tcp(listener, apis, &tasks);
     local::serve_sandboxes(traffic, api, session.client.clone(), domain, namespace.clone());
 
     let kernel = match args.class {
@@ -74,12 +75,18 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
         _ => "",
     };
     terminal::note(&format!("sandboxes are {} pods in namespace {namespace}{kernel}", args.class));
+    terminal::note(&format!("the console is at http://{address}/ui/"));
     terminal::print(&format!(
         "export E2B_API_URL=http://{address}\nexport E2B_SANDBOX_URL=http://{traffic_address}\n\
          export E2B_API_KEY={key}\nexport BOXRUN_HOST={}\nexport BOXRUN_PORT={}\n",
         address.ip(),
         address.port(),
     ));
+    until_stopped(&tasks).await
+}
+
+/// Until a listener fails, or SIGTERM or SIGHUP arrives.
+pub(super) async fn until_stopped(tasks: &Tasks) -> Result<Exit, Failure> {
     let mut terminated = signal(SignalKind::terminate()).map_err(failed)?;
     let mut hung_up = signal(SignalKind::hangup()).map_err(failed)?;
     tokio::select! {
@@ -121,7 +128,7 @@ impl Drop for SocketFile {
 
 async fn serve_socket(
     path: Option<PathBuf>,
-    api: Api,
+    apis: Apis,
     tasks: &Tasks,
 ) -> Result<SocketFile, Failure> {
     let default = || Some(std::env::home_dir()?.join(".boxrun/boxrun.sock"));
@@ -133,7 +140,7 @@ async fn serve_socket(
         Failure::new(Exit::Failed, WHAT, format!("{}: {error}", path.display()))
             .or_next("choose another path: --socket PATH")
     })?;
-    local::serve_unix(listener, api, tasks);
+    local::serve_unix(listener, apis, tasks);
     Ok(SocketFile(path))
 }
 

@@ -64,7 +64,7 @@ pub(super) fn is_of(pod: &v1::Pod, api: &str) -> bool {
 }
 
 /// The text such that a pod does not expand `$(NAME)` in it.
-pub(super) fn literal(text: &str) -> String {
+pub(crate) fn literal(text: &str) -> String {
     if text.contains("$(") || text.contains("$$") {
         text.replace('$', "$$")
     } else {
@@ -73,7 +73,7 @@ pub(super) fn literal(text: &str) -> String {
 }
 
 /// Variables whose values are taken literally.
-pub(super) fn variables(env: &BTreeMap<String, String>) -> Vec<v1::EnvVar> {
+pub(crate) fn variables(env: &BTreeMap<String, String>) -> Vec<v1::EnvVar> {
     let variable = |(name, value): (&String, &String)| v1::EnvVar {
         name: name.clone(),
         value: literal(value),

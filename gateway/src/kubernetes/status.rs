@@ -12,10 +12,10 @@ use super::response;
 
 /// Why a request failed. Clients act on the reason and the code.
 #[derive(Debug, Clone, PartialEq)]
-pub(super) struct Status {
-    code: StatusCode,
+pub(crate) struct Status {
+    pub(crate) code: StatusCode,
     reason: &'static str,
-    message: String,
+    pub(crate) message: String,
     details: Map<String, Value>,
 }
 

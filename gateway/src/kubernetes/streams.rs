@@ -8,7 +8,7 @@ mod log;
 mod ports;
 mod spdy;
 mod spdy_session;
-mod websocket;
+pub(crate) mod websocket;
 
 use axum::body::Body;
 use boss_base::tasks::Tasks;

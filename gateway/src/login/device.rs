@@ -64,6 +64,8 @@ pub enum Problem {
 pub struct Discovery {
     issuer: String,
     #[serde(default)]
+    authorization_endpoint: Option<String>,
+    #[serde(default)]
     device_authorization_endpoint: Option<String>,
     #[serde(default)]
     token_endpoint: Option<String>,
@@ -82,6 +84,11 @@ impl Discovery {
         } else {
             Err(Problem::OtherIssuer { found: document.issuer })
         }
+    }
+
+    /// Where a browser logs in.
+    pub fn authorization_endpoint(&self) -> Result<&str, Problem> {
+        self.authorization_endpoint.as_deref().ok_or(Problem::NoEndpoint("authorization_endpoint"))
     }
 
     /// Where a code is asked for.

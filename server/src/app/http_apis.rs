@@ -10,6 +10,7 @@ use boss_base::{tasks::Tasks, tls::PeerInfo};
 use boss_client::{Client, InProcess};
 use boss_gateway::{
     compat::{self, Access},
+    console::{Console, IdentityProvider},
     kubernetes::{self, Host},
 };
 use futures_util::{
@@ -24,16 +25,17 @@ use tonic_health::pb::{
 use tower::{Service, util::BoxCloneSyncService};
 
 use super::services::Services;
-use crate::auth::Authenticator;
+use crate::auth::{Authenticator, oidc::Settings};
 
 /// The gRPC services behind authentication, flow control and audit.
 pub(super) type Grpc = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
 
-/// The Kubernetes API and the compatibility APIs, which have no path in common.
+/// The Kubernetes API, the compatibility APIs and the console, which have no path in common.
 #[derive(Clone)]
 pub(super) struct Apis {
     kubernetes: kubernetes::Api,
     compat: compat::Api,
+    console: Console,
 }
 
 impl Apis {
@@ -41,6 +43,9 @@ impl Apis {
         &self,
         request: Request<axum::body::Body>,
     ) -> BoxFuture<'static, Response<axum::body::Body>> {
+        if Console::has_path(request.uri().path()) {
+            return self.console.clone().serve(request);
+        }
         match compat::Api::has_path(request.uri().path()) {
             true => self.compat.clone().serve(request),
             false => self.kubernetes.clone().serve(request).boxed(),
@@ -69,7 +74,12 @@ pub(super) fn mount(grpc: Grpc, services: &Services, tasks: &Tasks) -> Apis {
     });
     let kubernetes =
         kubernetes::Api::new(kubernetes::Config { client, host: host(), clock, tasks });
-    Apis { kubernetes, compat }
+    let provider = services.provider.as_ref().map(|provider| {
+        let Settings { issuer, client_id, scope, ca, .. } = provider.settings();
+        IdentityProvider::new(issuer, client_id, scope.as_deref(), ca.as_deref())
+    });
+    let console = Console::with_login(kubernetes.clone(), provider);
+    Apis { kubernetes, compat, console }
 }
 
 struct ThisServer {

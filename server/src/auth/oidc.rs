@@ -39,6 +39,10 @@ pub struct Settings {
     pub prefix: String,
     /// The longest life of a token that is given for an ID token.
     pub lifetime_max: Duration,
+    /// The scopes that the console's login asks for.
+    pub scope: Option<String>,
+    /// The authority of the provider's certificate, for the console's login.
+    pub ca: Option<PathBuf>,
 }
 
 /// Somebody whom the provider knows.
@@ -89,6 +93,12 @@ impl Provider {
         tell_of_odd(&keys);
         let keys = ArcSwap::from_pointee(keys);
         Ok(Self(Arc::new(Shared { settings, keys })))
+    }
+
+    /// As configured.
+    #[must_use]
+    pub fn settings(&self) -> &Settings {
+        &self.0.settings
     }
 
     /// Takes changes of the file in. A file that cannot be used changes nothing.

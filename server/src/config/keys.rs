@@ -65,6 +65,8 @@ pub const KEYS: &[(&str, &str)] = &[
         "prefix for every user and group name, ending with a colon; default `oidc:`",
     ),
     ("auth.oidc.lifetime_seconds", "maximum lifetime of a login; default 43200, at most 2678400"),
+    ("auth.oidc.scope", "scopes that the console's login requests; default `openid profile email`"),
+    ("auth.oidc.ca", "CA file for the console's requests to the provider; default: the system's"),
     (
         "pki.ca_key",
         "the CA's private key, readable by its owner only, if this server signs certificates",

@@ -30,6 +30,8 @@ pub(super) fn read(root: &mut Section, folder: &Path, problems: &mut Problems) -
     let groups_claim = section.text("groups_claim", problems);
     let prefix = section.text("prefix", problems).unwrap_or_else(|| PREFIX_DEFAULT.to_owned());
     let lifetime = section.number("lifetime_seconds", problems).map(Duration::from_secs);
+    let scope = section.text("scope", problems);
+    let ca = section.text("ca", problems).map(|path| folder.join(path));
     section.finish(problems);
     if !prefix.ends_with(':') || prefix.starts_with("system:") || prefix.starts_with("boss:") {
         problems.add(
@@ -54,6 +56,8 @@ pub(super) fn read(root: &mut Section, folder: &Path, problems: &mut Problems) -
         groups_claim,
         prefix,
         lifetime_max,
+        scope,
+        ca,
     })
 }
 

@@ -36,6 +36,8 @@ async fn start(servers: u64, key: &ProviderKey) -> Cluster {
             groups_claim: Some("groups".into()),
             prefix: "oidc:".into(),
             lifetime_max: LIFETIME_MAX,
+            scope: None,
+            ca: None,
         });
     }
     cluster.bring_up().await

@@ -103,6 +103,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
             ("List a directory as a tar archive", "web:/etc - | tar t"),
         ],
     ),
+    ("ui", &[("Serve the console without opening a browser", "--no-open")]),
     (
         "serve",
         &[

@@ -47,7 +47,7 @@ const GRACE: Duration = Duration::from_secs(5);
 type Connection = WebSocketStream<TokioIo<Upgraded>>;
 
 /// A valid request for a WebSocket.
-pub(super) struct Handshake {
+pub(crate) struct Handshake {
     /// The subprotocol that both sides speak.
     pub(super) protocol: &'static str,
     accept_key: String,
@@ -55,20 +55,20 @@ pub(super) struct Handshake {
 }
 
 /// The messages of one connection.
-pub(super) struct Socket {
+pub(crate) struct Socket {
     /// Ends when the client has left.
-    pub(super) incoming: mpsc::Receiver<Bytes>,
+    pub(crate) incoming: mpsc::Receiver<Bytes>,
     /// The connection is closed when all clones are dropped.
-    pub(super) outgoing: Outgoing,
+    pub(crate) outgoing: Outgoing,
 }
 
 /// Messages for the client.
 #[derive(Clone)]
-pub(super) struct Outgoing(mpsc::Sender<Bytes>);
+pub(crate) struct Outgoing(mpsc::Sender<Bytes>);
 
 impl Outgoing {
     /// Waits until the client has room for it. For a client that has left it is dropped.
-    pub(super) async fn send(&self, message: Bytes) {
+    pub(crate) async fn send(&self, message: Bytes) {
         let _ = self.0.send(message).await;
     }
 }
@@ -80,7 +80,7 @@ pub(super) fn on_channel(channel: u8, bytes: &[u8]) -> Bytes {
 
 impl Handshake {
     /// Chooses the first of `protocols` that the client offers.
-    pub(super) fn of(request: &Parts, protocols: &[&'static str]) -> Result<Self, Status> {
+    pub(crate) fn of(request: &Parts, protocols: &[&'static str]) -> Result<Self, Status> {
         let upgrade = request.extensions.get::<OnUpgrade>().cloned();
         let headers = &request.headers;
         let says = |name, word: &str| words(headers, name).any(|it| it.eq_ignore_ascii_case(word));
@@ -107,7 +107,7 @@ impl Handshake {
     }
 
     /// The response that upgrades the connection; `session` gets it after that.
-    pub(super) fn accept<F: Future<Output = ()> + Send + 'static>(
+    pub(crate) fn accept<F: Future<Output = ()> + Send + 'static>(
         self,
         tasks: &Tasks,
         session: impl FnOnce(Socket) -> F + Send + 'static,

@@ -29,6 +29,8 @@ fn fixture() -> Fixture {
         groups_claim: Some("groups".into()),
         prefix: "oidc:".into(),
         lifetime_max: Duration::from_secs(3_600),
+        scope: None,
+        ca: None,
     };
     std::fs::write(&settings.keys, key_set([&key]).to_string()).unwrap();
     Fixture { folder, key, settings }

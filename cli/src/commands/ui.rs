@@ -1,0 +1,76 @@
+//! `bossctl ui`: the web console on this machine, for as long as the command runs.
+
+use std::{
+    env, io,
+    net::{Ipv4Addr, SocketAddr},
+    process::Stdio,
+    sync::Arc,
+};
+
+use boss_base::{
+    clock::SystemClock,
+    tasks::{OnExit, Tasks},
+};
+use boss_gateway::{
+    console::Console,
+    local::{self, Apis},
+};
+use tokio::{net::TcpListener, process::Command};
+
+use super::serve;
+use crate::{
+    args::ui::Ui,
+    failure::{Exit, Failure},
+    session::Session,
+    terminal,
+};
+
+const WHAT: &str = "cannot serve the console";
+/// A fixed port keeps bookmarks and the browser's settings.
+const PORT_DEFAULT: u16 = 9080;
+
+pub(super) async fn run(args: &Ui, session: &Session) -> Result<Exit, Failure> {
+    if let Some(address) = args.listen.filter(|address| !address.ip().is_loopback()) {
+        let failure = Failure::bad_input(WHAT, format!("{} is no loopback address", address.ip()));
+        return Err(failure.or_next("from other machines, open /ui on a server's API port"));
+    }
+    session.client.who_am_i().await.map_err(|error| Failure::from_client(WHAT, &error))?;
+    let (listener, address) = bind(args.listen).await.map_err(|error| {
+        Failure::new(Exit::Failed, WHAT, error).or_next("choose a port: --listen 127.0.0.1:PORT")
+    })?;
+    let (tasks, _following) = (Tasks::new(), session.follow_servers());
+    local::serve_tcp(listener, Apis { console: console(session, &tasks), compat: None }, &tasks);
+    let url = format!("http://{address}/ui/");
+    terminal::print(&format!("{url}\n"));
+    terminal::note("the console runs until you press Ctrl-C");
+    if !args.no_open {
+        tasks.spawn("browser", OnExit::Log, open(url));
+    }
+    serve::until_stopped(&tasks).await
+}
+
+/// A console that acts with the session's credential.
+pub(super) fn console(session: &Session, tasks: &Tasks) -> Console {
+    let (client, namespace) = (session.client.clone(), session.namespace.clone());
+    Console::for_owner(client, namespace, Arc::new(SystemClock), tasks.clone())
+}
+
+async fn bind(wanted: Option<SocketAddr>) -> io::Result<(TcpListener, SocketAddr)> {
+    let loopback = |port: u16| SocketAddr::from((Ipv4Addr::LOCALHOST, port));
+    let listener = match TcpListener::bind(wanted.unwrap_or(loopback(PORT_DEFAULT))).await {
+        Err(_) if wanted.is_none() => TcpListener::bind(loopback(0)).await?,
+        bound => bound?,
+    };
+    let address = listener.local_addr()?;
+    Ok((listener, address))
+}
+
+/// In a process group of its own, so that Ctrl-C does not close the browser.
+async fn open(url: String) {
+    let program = env::var_os("BROWSER").filter(|it| !it.is_empty()).unwrap_or("xdg-open".into());
+    let mut command = Command::new(program);
+    command.arg(url).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    if !command.process_group(0).status().await.is_ok_and(|status| status.success()) {
+        terminal::note("cannot start a browser: open the URL yourself, or set BROWSER");
+    }
+}

@@ -1,0 +1,205 @@
+//! The web console: its files, its login, and the HTTP API behind it. It has no identity and stores nothing.
+//!
+//! Below `/ui/api/` are `rest/` (the Kubernetes API), `socket` (all streams), `file` (download and upload), and one POST for
+//! each method in `console/calls.rs` and `console/login.rs`.
+
+mod apply;
+mod assets;
+mod audit;
+mod calls;
+mod drain;
+mod files;
+mod login;
+mod params;
+mod problem;
+mod run;
+mod session;
+mod socket;
+mod watch;
+
+use std::sync::Arc;
+
+use axum::body::Body;
+use boss_base::{clock::Clock, tasks::Tasks};
+use boss_client::Client;
+use futures_util::{FutureExt, future::BoxFuture};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, header, request::Parts};
+use serde_json::Value;
+
+pub use self::login::IdentityProvider;
+use self::{params::Params, problem::Problem};
+use crate::{kubernetes, origin};
+
+const API: &str = "/ui/api/";
+const REST: &str = "/ui/api/rest";
+/// Of the pages: nothing inline, and nothing from another origin.
+const PAGE_POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; font-src 'self'; \
+    connect-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'; require-trusted-types-for 'script'";
+/// Of API responses, which may hold what a sandbox has written.
+const DATA_POLICY: &str = "default-src 'none'; frame-ancestors 'none'; sandbox allow-downloads";
+
+/// The console. Clones are the same one.
+#[derive(Clone)]
+pub struct Console(Arc<Shared>);
+
+struct Shared {
+    rest: kubernetes::Api,
+    access: Access,
+}
+
+/// As whom requests act.
+enum Access {
+    /// As the user who has logged in.
+    Login(Option<IdentityProvider>),
+    /// As the user of `bossctl`. The listener admits nobody else.
+    Owner { namespace: String },
+}
+
+impl Console {
+    /// The console of a server, where users log in.
+    #[must_use]
+    pub fn with_login(rest: kubernetes::Api, provider: Option<IdentityProvider>) -> Self {
+        Self(Arc::new(Shared { rest, access: Access::Login(provider) }))
+    }
+
+    /// A console that acts with the client's credential. Serve it only through [`crate::local`].
+    #[must_use]
+    pub fn for_owner(
+        client: Client,
+        namespace: String,
+        clock: Arc<dyn Clock>,
+        tasks: Tasks,
+    ) -> Self {
+        let config = kubernetes::Config { client, host: Box::new(NoServer), clock, tasks };
+        Self(Arc::new(Shared {
+            rest: kubernetes::Api::new(config),
+            access: Access::Owner { namespace },
+        }))
+    }
+
+    /// Whether the path is the console's.
+    #[must_use]
+    pub fn has_path(path: &str) -> bool {
+        path == "/ui" || path.starts_with("/ui/")
+    }
+
+    /// Answers one request. Its extensions are passed on with every call that it causes.
+    #[must_use]
+    pub fn serve(self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        let (parts, body) = request.into_parts();
+        if !parts.uri.path().starts_with(API) {
+            return std::future::ready(guarded(assets::serve(&parts), PAGE_POLICY)).boxed();
+        }
+        Box::pin(async move {
+            let response = Box::pin(self.serve_api(parts, body)).await;
+            let mut response = response.unwrap_or_else(Problem::into_response);
+            let headers = response.headers_mut();
+            headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
+            guarded(response, DATA_POLICY)
+        })
+    }
+
+    async fn serve_api(&self, mut parts: Parts, body: Body) -> Result<Response<Body>, Problem> {
+        if is_cross_origin(&parts) {
+            let message = "requests from another origin are not allowed";
+            return Err(Problem::new(StatusCode::FORBIDDEN, message));
+        }
+        let name = parts.uri.path()[API.len()..].to_owned();
+        if parts.method == Method::POST && login::METHODS.contains(&name.as_str()) {
+            return Box::pin(login::serve(self, &name, parts, body)).await;
+        }
+        // A browser can add no header to these two.
+        let is_link = parts.method == Method::GET && matches!(name.as_str(), "socket" | "file");
+        let caller = Box::pin(self.authenticate(&mut parts, is_link)).await;
+        if name == "socket" {
+            return socket::accept(self, &parts, caller.map(|(client, _)| client));
+        }
+        let (client, uid) = caller?;
+        match (name.as_str(), parts.method.clone()) {
+            ("file", Method::GET) => Box::pin(files::download(&client, &parts)).await,
+            ("file", Method::PUT) => Box::pin(files::upload(&client, &parts, body)).await,
+            (rest, _) if rest.starts_with("rest/") => {
+                parts.uri = rest_uri(&parts.uri)?;
+                Ok(Box::pin(self.0.rest.clone().serve_as(client, uid, parts, body)).await?)
+            }
+            (method, Method::POST) => {
+                let (text, _share) = Box::pin(self.0.rest.read_body(body, &uid)).await?;
+                let (client, warnings) = client.collect_warnings();
+                let mut result = calls::call(self, &client, method, Params::parse(&text)?).await?;
+                for warning in warnings.take() {
+                    let all = result["warnings"].take();
+                    let mut all = if let Value::Array(all) = all { all } else { Vec::new() };
+                    all.push(warning.into());
+                    result["warnings"] = all.into();
+                }
+                Ok(reply(StatusCode::OK, &result))
+            }
+            _ => Err(Problem::new(StatusCode::METHOD_NOT_ALLOWED, "methods are called with POST")),
+        }
+    }
+
+    /// The caller's client and uid. On a server only the session counts, never a client certificate that the browser holds.
+    async fn authenticate(
+        &self,
+        request: &mut Parts,
+        is_link: bool,
+    ) -> Result<(Client, String), Problem> {
+        if let Access::Owner { .. } = self.0.access {
+            return Ok((self.config().client.clone(), String::new()));
+        }
+        session::Session::of(request, is_link)?.authorize(request)?;
+        Ok(self.0.rest.authenticate(request).await?)
+    }
+
+    fn config(&self) -> &kubernetes::Config {
+        self.0.rest.config()
+    }
+}
+
+/// Browsers send no `Origin` with images, frames and links. The next port of `bossctl serve`, where sandboxes serve pages, is
+/// `same-site`.
+fn is_cross_origin(request: &Parts) -> bool {
+    let mut sites = request.headers.get_all("sec-fetch-site").iter();
+    origin::is_foreign(request)
+        || sites.any(|site| !matches!(site.as_bytes(), b"same-origin" | b"none"))
+}
+
+fn rest_uri(uri: &Uri) -> Result<Uri, Problem> {
+    let rest = uri.path_and_query().and_then(|it| it.as_str().strip_prefix(REST));
+    rest.and_then(|rest| rest.parse().ok()).ok_or_else(|| Problem::invalid("the path is invalid"))
+}
+
+fn guarded(mut response: Response<Body>, policy: &'static str) -> Response<Body> {
+    for (name, value) in [
+        ("content-security-policy", policy),
+        ("x-content-type-options", "nosniff"),
+        ("referrer-policy", "same-origin"),
+        ("cross-origin-opener-policy", "same-origin"),
+        ("cross-origin-resource-policy", "same-origin"),
+    ] {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+fn reply(status: StatusCode, value: &Value) -> Response<Body> {
+    let mut response = Response::new(Body::from(value.to_string()));
+    *response.status_mut() = status;
+    response
+        .headers_mut()
+        .insert(header::CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
+}
+
+/// The host of the REST API in `bossctl`, which authenticates nobody and has no health checks.
+struct NoServer;
+
+impl kubernetes::Host for NoServer {
+    fn identify(&self, _request: &Parts) -> Option<String> {
+        None
+    }
+
+    fn is_ready(&self, _request: &Parts) -> BoxFuture<'static, bool> {
+        std::future::ready(false).boxed()
+    }
+}

@@ -1,0 +1,109 @@
+//! The method `apply`: `bossctl apply` for a text.
+
+use std::collections::BTreeSet;
+
+use boss_client::{Client, Error, WriteOptions};
+use boss_proto::{key::Key, kind::Kind, manifest::Manifest};
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{
+    calls::{Answer, FIELD_MANAGER},
+    params::Params,
+    problem::Problem,
+};
+use crate::manifests::{self, Effect, Parsed};
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Apply {
+    text: String,
+    dry_run: bool,
+    force: bool,
+}
+
+/// Nothing is written if the text has an error. An object that the cluster refuses does not stop the others.
+pub(super) async fn apply(client: &Client, mut params: Params) -> Answer {
+    let Apply { text, dry_run, force } = params.own()?;
+    let (wanted, warnings) = read(&text, &params.namespace)?;
+    let options = WriteOptions { dry_run, field_manager: FIELD_MANAGER.to_owned() };
+    let (mut results, mut namespaces) = (Vec::new(), BTreeSet::new());
+    // After it no call can succeed, and each would wait for its timeout.
+    let mut fatal: Option<Error> = None;
+    for (key, manifest) in wanted {
+        let applied = match fatal.clone() {
+            Some(error) => Err(error),
+            None => Box::pin(one(client, &key, &manifest, force, &options)).await,
+        };
+        let applied = applied.or_else(|error| {
+            let is_new = manifests::is_in_new_namespace(&error, &key, &namespaces);
+            if is_new { Ok(Effect::Created) } else { Err(error) }
+        });
+        let mut result =
+            json!({ "kind": key.kind.as_str(), "namespace": key.namespace, "name": key.name });
+        match applied {
+            Ok(effect) => {
+                result["effect"] = effect.word().into();
+                if dry_run && key.kind == Kind::Namespace {
+                    namespaces.insert(key.name);
+                }
+            }
+            Err(error) => {
+                if matches!(error, Error::Unavailable(_) | Error::Unauthenticated(_)) {
+                    fatal = Some(error.clone());
+                }
+                result["error"] = Problem::from(error).to_json();
+            }
+        }
+        results.push(result);
+    }
+    Ok(json!({ "results": results, "warnings": warnings }))
+}
+
+async fn one(
+    client: &Client,
+    key: &Key,
+    manifest: &Value,
+    force: bool,
+    options: &WriteOptions,
+) -> Result<Effect, Error> {
+    let before = manifests::revision_before(client, key).await?;
+    let after = client.apply(manifest, force, options).await?;
+    Ok(Effect::of(before, Some(&after)))
+}
+
+/// Objects with their keys, and warnings.
+type Read = (Vec<(Key, Value)>, Vec<String>);
+
+fn read(text: &str, namespace: &str) -> Result<Read, Problem> {
+    let Parsed { manifests: mut all, mut errors, warnings, left_out } = manifests::parse(text);
+    let mut wanted = Vec::new();
+    for manifest in &mut all {
+        match place(manifest, namespace) {
+            Ok(key) => wanted.push((key, manifests::to_apply(manifest))),
+            Err(why) => errors.push(why),
+        }
+    }
+    let twice = manifests::contradictions(all.iter());
+    errors.extend(twice.iter().map(|key| format!("{key} occurs twice, with different contents")));
+    if errors.is_empty() && all.is_empty() && left_out == 0 {
+        errors.push("the text holds no object".to_owned());
+    }
+    match errors.is_empty() {
+        true => Ok((wanted, warnings)),
+        false => Err(Problem::new(StatusCode::BAD_REQUEST, errors.join("\n"))),
+    }
+}
+
+/// Fills in the namespace.
+fn place(manifest: &mut Manifest, namespace: &str) -> Result<Key, String> {
+    let kind = manifest.object.kind().ok_or("a manifest is empty")?;
+    let nameless = || format!("{}: metadata.name is missing", kind.plural());
+    let metadata =
+        manifest.object.metadata_mut().filter(|it| !it.name.is_empty()).ok_or_else(nameless)?;
+    if kind.is_namespaced() && metadata.namespace.is_empty() {
+        metadata.namespace = if namespace.is_empty() { "default" } else { namespace }.to_owned();
+    }
+    Ok(Key::new(kind, metadata.namespace.as_str(), metadata.name.as_str()))
+}

@@ -1,0 +1,53 @@
+//! The method `audit`: the latest records about one object. Every server has all writes, but only the calls that it has served.
+
+use std::collections::VecDeque;
+
+use boss_client::{Client, Error};
+use boss_proto::{
+    audit::{operations, text},
+    v1::{AuditFilter, ReadAuditRequest},
+};
+use serde_json::{Value, json};
+
+use super::{calls::Answer, params::Params};
+
+const RECORDS_MAX: usize = 200;
+
+pub(super) async fn records(client: &Client, params: Params) -> Answer {
+    let key = params.key()?;
+    // Records of commands and files name the object as messages do, those of writes by its path.
+    let mut records = Box::pin(about(client, key.to_string())).await?;
+    if !key.namespace.is_empty() {
+        let path = format!("{}/{}/{}", key.kind.plural(), key.namespace, key.name);
+        records.extend(Box::pin(about(client, path)).await?);
+    }
+    records.sort_by_key(|record| record["time"].as_u64());
+    let latest = records.split_off(records.len().saturating_sub(RECORDS_MAX));
+    Ok(json!({ "records": latest }))
+}
+
+/// Without status updates, which are many and are made by no user.
+async fn about(client: &Client, object: String) -> Result<Vec<Value>, Error> {
+    let filter = Some(AuditFilter { object: object.clone(), ..AuditFilter::default() });
+    let mut answers = client.read_audit(ReadAuditRequest { filter, ..Default::default() }).await?;
+    let mut records = VecDeque::new();
+    while let Some(answer) = answers.message().await.map_err(|it| Error::from_status(&it))? {
+        for line in &answer.lines {
+            let record: Value = serde_json::from_str(line).unwrap_or_default();
+            if text(&record, "verb") != "update status" && is_about(&record, &object) {
+                records.push_back(record);
+            }
+            if records.len() > RECORDS_MAX {
+                records.pop_front();
+            }
+        }
+    }
+    Ok(records.into())
+}
+
+/// The server's filter also finds the objects whose names begin with this one's.
+fn is_about(record: &Value, object: &str) -> bool {
+    let words = format!(" {object} ");
+    let names = |it: &Value| format!(" {} ", text(it, "object")).contains(&words);
+    names(record) || operations(record).iter().any(names)
+}

@@ -1,0 +1,234 @@
+//! The methods that the REST API lacks. Each is a call of the SDK; its result is a JSON object.
+
+use std::{collections::BTreeMap, time::Duration};
+
+use base64::{Engine, engine::general_purpose::STANDARD};
+use boss_client::{
+    Client, Sandbox, WriteOptions,
+    rollout::history,
+    sandbox::{Command, CommandOptions, StartOptions, Terminal},
+};
+use boss_proto::{manifest, v1};
+use futures_util::future::{BoxFuture, try_join_all};
+use http::StatusCode;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{Console, apply, audit, drain, params::Params, problem::Problem, run};
+
+/// That of `bossctl`, so that a manifest can be applied with either in turn.
+pub(super) const FIELD_MANAGER: &str = "bossctl";
+const CHECKS_MAX: usize = 64;
+const LINK_LIFETIME: Duration = Duration::from_secs(3_600);
+
+pub(super) type Answer = Result<Value, Problem>;
+
+pub(super) fn call<'a>(
+    console: &'a Console,
+    client: &'a Client,
+    method: &'a str,
+    params: Params,
+) -> BoxFuture<'a, Answer> {
+    match method {
+        "rights" => Box::pin(rights(client, params)),
+        "can" => Box::pin(can(client, params)),
+        "cluster" => Box::pin(async move { Ok(json!(client.cluster_status().await?)) }),
+        "classes" => Box::pin(async move { Ok(json!(client.sandbox_classes().await?)) }),
+        "why" => Box::pin(async move {
+            Ok(json!(client.explain_placement(&params.namespace, &params.name).await?))
+        }),
+        "manifest" => Box::pin(yaml(client, params)),
+        "run" => Box::pin(run::run(client, params, console.config().clock.random_u64())),
+        "apply" => Box::pin(apply::apply(client, params)),
+        "history" => Box::pin(revisions(client, params)),
+        "rollback" => Box::pin(roll_back(client, params)),
+        "drain" => Box::pin(drain::drain(client, params)),
+        "audit" => Box::pin(audit::records(client, params)),
+        _ => Box::pin(in_pod(params.sandbox(client), method, params)),
+    }
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Fork {
+    count: Option<usize>,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Link {
+    port: u16,
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct File {
+    path: String,
+    #[serde(default)]
+    recursive: bool,
+}
+
+async fn in_pod(sandbox: Sandbox, method: &str, mut params: Params) -> Answer {
+    let files = sandbox.files();
+    match method {
+        "stop" => Box::pin(sandbox.stop(None)).await?,
+        "start" => Box::pin(sandbox.start(StartOptions::default())).await.map(drop)?,
+        "suspend" => Box::pin(sandbox.suspend()).await?,
+        "resume" => Box::pin(sandbox.resume()).await.map(drop)?,
+        "fork" => {
+            let count = params.own::<Fork>()?.count.unwrap_or(1);
+            let forks = Box::pin(sandbox.fork(count)).await?;
+            let names: Vec<&str> = forks.iter().map(|fork| fork.key().name.as_str()).collect();
+            return Ok(json!({ "names": names }));
+        }
+        "link" => return Box::pin(link(&sandbox, params.own()?)).await,
+        "commands" => {
+            let commands = Box::pin(sandbox.commands()).await?;
+            return Ok(json!({ "commands": commands }));
+        }
+        "command.start" => return Box::pin(start_command(&sandbox, params.own()?)).await,
+        "command.control" => Box::pin(control(&sandbox, params.own()?)).await?,
+        "files" => {
+            let File { path, .. } = params.own()?;
+            let entries = Box::pin(files.list(&path, 1)).await?;
+            return Ok(json!({ "files": entries }));
+        }
+        "file.mkdir" => {
+            let File { path, .. } = params.own()?;
+            Box::pin(files.make_dir(&path, None)).await?;
+        }
+        "file.remove" => {
+            let File { path, recursive } = params.own()?;
+            Box::pin(files.remove(&path, recursive)).await?;
+        }
+        _ => return Err(unknown(method)),
+    }
+    Ok(json!({}))
+}
+
+pub(super) fn unknown(method: &str) -> Problem {
+    Problem::new(StatusCode::NOT_FOUND, format!("there is no method {method:?}"))
+        .with_hint("reload the page")
+}
+
+async fn rights(client: &Client, params: Params) -> Answer {
+    let grants = client.list_rights(&params.namespace).await?.grants;
+    let rules: Vec<_> = grants.into_iter().filter_map(|grant| grant.rule).collect();
+    Ok(json!({ "rules": rules }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Checks {
+    checks: Vec<v1::CanIRequest>,
+}
+
+async fn can(client: &Client, mut params: Params) -> Answer {
+    let Checks { checks } = params.own()?;
+    if checks.len() > CHECKS_MAX {
+        return Err(Problem::invalid(format!("checks: the limit is {CHECKS_MAX}")));
+    }
+    let asking: Vec<_> = checks.into_iter().map(|check| client.can_i(check)).collect();
+    let answers = try_join_all(asking).await?;
+    let allowed: Vec<bool> = answers.iter().map(|answer| answer.allowed).collect();
+    Ok(json!({ "allowed": allowed }))
+}
+
+async fn yaml(client: &Client, params: Params) -> Answer {
+    let mut object = client.get(&params.key()?).await?;
+    hide_managed_fields(&mut object);
+    Ok(json!({ "yaml": manifest::to_yaml(&object) }))
+}
+
+pub(super) fn hide_managed_fields(object: &mut v1::Object) {
+    if let Some(metadata) = object.metadata_mut() {
+        metadata.managed_fields.clear();
+    }
+}
+
+async fn revisions(client: &Client, params: Params) -> Answer {
+    let formers = client.rollout_history(&params.key()?).await?;
+    let revision = |row: Vec<String>| -> BTreeMap<&str, String> {
+        ["revision", "pods", "containers", "cause"].into_iter().zip(row).collect()
+    };
+    let revisions: Vec<_> = history::rows(&formers).into_iter().map(revision).collect();
+    Ok(json!({ "revisions": revisions }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Rollback {
+    #[serde(default)]
+    revision: u64,
+}
+
+async fn roll_back(client: &Client, mut params: Params) -> Answer {
+    let Rollback { revision } = params.own()?;
+    let options = WriteOptions { dry_run: false, field_manager: "bossctl-rollout".to_owned() };
+    let revision = client.roll_back(&params.key()?, revision, &options).await?;
+    Ok(json!({ "revision": revision }))
+}
+
+async fn link(sandbox: &Sandbox, Link { port }: Link) -> Answer {
+    let link = sandbox.url(port, LINK_LIFETIME).await?;
+    if !link.address.is_host_name() {
+        let message = "with the port, the pod's name is too long for DNS";
+        return Err(Problem::new(StatusCode::CONFLICT, message).with_hint("bossctl port-forward"));
+    }
+    Ok(json!({ "url": link.url() }))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Start {
+    #[serde(default)]
+    id: String,
+    spec: v1::CommandSpec,
+}
+
+async fn start_command(sandbox: &Sandbox, Start { id, spec }: Start) -> Answer {
+    let mut env = Vec::new();
+    for variable in &spec.env {
+        let invalid = || Problem::invalid("spec.env: each must be NAME=VALUE");
+        let (name, value) = variable.split_once('=').ok_or_else(invalid)?;
+        env.push((name.to_owned(), value.to_owned()));
+    }
+    let command = Command {
+        args: spec.args,
+        env,
+        working_dir: spec.working_dir,
+        user: spec.user,
+        terminal: spec.terminal.map(|size| Terminal { size: Some(size), ..Terminal::default() }),
+        background: true,
+    };
+    let timeout = (spec.timeout_ms > 0).then_some(Duration::from_millis(spec.timeout_ms.into()));
+    let labels = spec.labels.into_iter().collect();
+    let options =
+        CommandOptions { id, stdin: spec.stdin, timeout, labels, allow_idle: spec.allow_idle };
+    let started = sandbox.start_command(command, options).await?;
+    Ok(json!(started.record()))
+}
+
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Control {
+    id: String,
+    #[serde(default)]
+    input: String,
+    resize: Option<v1::TerminalSize>,
+    signal: Option<u32>,
+}
+
+async fn control(sandbox: &Sandbox, control: Control) -> Result<(), Problem> {
+    let input = STANDARD.decode(&control.input);
+    let input = input.map_err(|_| Problem::invalid("input: must be base64"))?;
+    let command = sandbox.command(control.id);
+    if let Some(size) = control.resize {
+        Box::pin(command.resize(size)).await?;
+    }
+    Box::pin(command.write(input)).await?;
+    if let Some(signal) = control.signal {
+        Box::pin(command.signal(signal)).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,92 @@
+//! The method `drain`: cordons a node and tries once to evict its pods. The page calls again while a budget blocks some.
+
+use boss_client::{
+    Client, DeleteOptions, Error, PatchOptions, Query, WriteOptions,
+    drain::{Judgement, Options},
+};
+use boss_proto::{key::Key, kind::Kind, object::Resource, v1::Pod};
+use futures_util::future::join_all;
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{calls::Answer, params::Params};
+
+const EVICTIONS_AT_ONCE: usize = 16;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Drain {
+    force: bool,
+    delete_empty_dir_data: bool,
+    dry_run: bool,
+}
+
+pub(super) async fn drain(client: &Client, mut params: Params) -> Answer {
+    let Drain { force, delete_empty_dir_data, dry_run } = params.own()?;
+    let options =
+        Options { force, ignore_daemonsets: true, delete_emptydir_data: delete_empty_dir_data };
+    let node = Key::cluster(Kind::Node, params.name.as_str());
+    // A blank name would select the pods that have no node.
+    Box::pin(client.get(&node)).await?;
+    let (mut leaving, mut refused) = Box::pin(plan(client, &node, options)).await?;
+    if refused.is_empty() && !dry_run {
+        let write = WriteOptions { dry_run: false, field_manager: "bossctl-cordon".to_owned() };
+        let patching = PatchOptions { write, ..PatchOptions::default() };
+        let patch = json!({ "spec": { "unschedulable": true } });
+        Box::pin(client.patch(&node, &patch, &patching)).await?;
+        // Pods may have come before the cordon.
+        (leaving, refused) = Box::pin(plan(client, &node, options)).await?;
+    }
+    let nodes = [node.name];
+    let warnings = Box::pin(client.claim_warnings(&nodes, &leaving)).await;
+    let evicts = dry_run || refused.is_empty();
+    let mut pods = refused;
+    if evicts {
+        for some in leaving.chunks(EVICTIONS_AT_ONCE) {
+            let evicting: Vec<_> = some.iter().map(|pod| evict(client, pod, dry_run)).collect();
+            pods.extend(join_all(evicting).await);
+        }
+    }
+    Ok(json!({ "pods": pods, "warnings": warnings }))
+}
+
+/// The pods to evict, and the outcomes of those that need another option.
+async fn plan(
+    client: &Client,
+    node: &Key,
+    options: Options,
+) -> Result<(Vec<Pod>, Vec<Value>), Error> {
+    let query = Query::all(Kind::Pod).fields(format!("spec.nodeName={}", node.name));
+    let listed = client.list(&query).await?;
+    let (mut leaving, mut refused) = (Vec::new(), Vec::new());
+    for pod in listed.objects.iter().filter_map(Pod::from_object) {
+        match options.judge(pod) {
+            Judgement::Delete => leaving.push(pod.clone()),
+            Judgement::Leave => {}
+            Judgement::Needs("--force") => refused.push(outcome(pod, "needsForce", None)),
+            Judgement::Needs(_) => refused.push(outcome(pod, "needsDeleteEmptyDirData", None)),
+        }
+    }
+    Ok((leaving, refused))
+}
+
+async fn evict(client: &Client, pod: &Pod, dry_run: bool) -> Value {
+    let metadata = pod.metadata.clone().unwrap_or_default();
+    let uid = Some(metadata.uid.as_str().into());
+    let key = Key::new(Kind::Pod, metadata.namespace, metadata.name);
+    let options = DeleteOptions { uid, dry_run, ..DeleteOptions::default() };
+    match Box::pin(client.evict(&key, &options)).await {
+        Err(error) if error.detail().reason == "DISRUPTION_BUDGET" => {
+            outcome(pod, "blocked", Some(&error))
+        }
+        // The only precondition is the uid, so after a conflict another pod has the name.
+        Ok(_) | Err(Error::NotFound(_) | Error::Conflict { .. }) => outcome(pod, "evicted", None),
+        Err(error) => outcome(pod, "failed", Some(&error)),
+    }
+}
+
+fn outcome(pod: &Pod, state: &str, error: Option<&Error>) -> Value {
+    let (namespace, name) = pod.metadata.as_ref().map(|it| (&it.namespace, &it.name)).unzip();
+    let message = error.map(ToString::to_string);
+    json!({ "namespace": namespace, "name": name, "state": state, "message": message })
+}

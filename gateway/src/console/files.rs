@@ -1,0 +1,71 @@
+//! Download and upload of one file of a sandbox. Both are streamed.
+
+use std::time::Duration;
+
+use axum::body::Body;
+use boss_client::{Client, sandbox::Error};
+use futures_util::{StreamExt, stream};
+use http::{Response, StatusCode, header, request::Parts};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::{params::Params, problem::Problem, reply};
+
+/// Between two parts of an upload.
+const SILENCE_MAX: Duration = Duration::from_secs(60);
+
+#[derive(Deserialize)]
+struct File {
+    path: String,
+    limit: Option<String>,
+}
+
+fn params(request: &Parts) -> Result<(Params, File), Problem> {
+    let pairs = form_urlencoded::parse(request.uri.query().unwrap_or_default().as_bytes());
+    let pairs = pairs.into_owned().map(|(name, value)| (name, Value::String(value)));
+    let mut params = Params::of(pairs.collect())?;
+    let file = params.own()?;
+    Ok((params, file))
+}
+
+/// Always an attachment without a type: a browser must not show what a sandbox has written as a page of this origin.
+pub(super) async fn download(client: &Client, request: &Parts) -> Result<Response<Body>, Problem> {
+    let (params, File { path, limit }) = params(request)?;
+    let limit = limit.map(|text| text.parse::<u64>()).transpose();
+    let limit = limit.map_err(|_| Problem::invalid("limit: must be a number of bytes"))?;
+    let files = params.sandbox(client).files();
+    let reader = Box::pin(files.open(&path, 0, limit)).await?;
+    let chunks = stream::try_unfold(reader, |mut reader| async move {
+        let bytes = reader.next().await?;
+        Ok::<_, Error>(bytes.map(|bytes| (bytes, reader)))
+    });
+    let name = utf8_percent_encode(path.rsplit('/').next().unwrap_or_default(), NON_ALPHANUMERIC);
+    let response = Response::builder()
+        .header(header::CONTENT_TYPE, "application/octet-stream")
+        .header(header::CONTENT_DISPOSITION, format!("attachment; filename*=UTF-8''{name}"));
+    Ok(response.body(Body::from_stream(chunks))?)
+}
+
+/// The file is replaced only when all of it has arrived.
+pub(super) async fn upload(
+    client: &Client,
+    request: &Parts,
+    body: Body,
+) -> Result<Response<Body>, Problem> {
+    let (params, File { path, .. }) = params(request)?;
+    let files = params.sandbox(client).files();
+    let mut writer = Box::pin(files.create(&path, None)).await?;
+    let mut chunks = body.into_data_stream();
+    loop {
+        match tokio::time::timeout(SILENCE_MAX, chunks.next()).await {
+            Ok(Some(Ok(bytes))) => Box::pin(writer.write(bytes)).await?,
+            Ok(None) => break,
+            Ok(Some(Err(_))) | Err(_) => {
+                return Err(Problem::invalid("the upload is incomplete, and nothing was written"));
+            }
+        }
+    }
+    let info = Box::pin(writer.finish()).await?;
+    Ok(reply(StatusCode::OK, &json!(info)))
+}

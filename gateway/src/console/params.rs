@@ -1,0 +1,60 @@
+//! The parameters of a method: the object that it is about, and its own.
+
+use boss_client::{Client, Sandbox};
+use boss_proto::{key::Key, kind::Kind};
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value};
+
+use super::problem::Problem;
+
+/// What is absent or null is empty.
+pub(super) struct Params {
+    kind: String,
+    pub(super) namespace: String,
+    pub(super) name: String,
+    container: String,
+    uid: String,
+    rest: Map<String, Value>,
+}
+
+impl Params {
+    /// No text is an empty object.
+    pub(super) fn parse(text: &[u8]) -> Result<Self, Problem> {
+        let text = if text.is_empty() { b"{}".as_slice() } else { text };
+        let invalid = |error| Problem::invalid(format!("the body must be a JSON object: {error}"));
+        Self::of(serde_json::from_slice(text).map_err(invalid)?)
+    }
+
+    pub(super) fn of(mut rest: Map<String, Value>) -> Result<Self, Problem> {
+        rest.retain(|_, value| !value.is_null());
+        let mut text = |name: &str| match rest.remove(name) {
+            None => Ok(String::new()),
+            Some(Value::String(text)) => Ok(text),
+            Some(_) => Err(Problem::invalid(format!("{name}: must be a string"))),
+        };
+        let (kind, namespace, name) = (text("kind")?, text("namespace")?, text("name")?);
+        let (container, uid) = (text("container")?, text("uid")?);
+        Ok(Self { kind, namespace, name, container, uid, rest })
+    }
+
+    /// The method's own parameters. An error names the field.
+    pub(super) fn own<T: DeserializeOwned>(&mut self) -> Result<T, Problem> {
+        let rest = Value::Object(std::mem::take(&mut self.rest));
+        serde_path_to_error::deserialize(rest).map_err(|error| Problem::invalid(error.to_string()))
+    }
+
+    /// The object, or the collection if there is no name.
+    pub(super) fn key(&self) -> Result<Key, Problem> {
+        let unknown = || Problem::invalid(format!("kind: {:?} is unknown", self.kind));
+        let kind = Kind::from_user(&self.kind).ok_or_else(unknown)?;
+        let namespace = if kind.is_namespaced() { self.namespace.as_str() } else { "" };
+        Ok(Key::new(kind, namespace, self.name.as_str()))
+    }
+
+    pub(super) fn sandbox(&self, client: &Client) -> Sandbox {
+        let sandbox = Sandbox::named(client, &self.namespace, &self.name)
+            .container(self.container.as_str())
+            .field_manager(super::calls::FIELD_MANAGER);
+        if self.uid.is_empty() { sandbox } else { sandbox.with_uid(self.uid.as_str().into()) }
+    }
+}

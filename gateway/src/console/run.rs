@@ -1,0 +1,97 @@
+//! The method `run`: a pod from the fields of a form, as `bossctl run -dit` makes it.
+
+use std::collections::BTreeMap;
+
+use boss_client::{Client, Sandbox, sandbox};
+use boss_proto::{
+    ids::Uid,
+    intent::{NetworkMode, RestartPolicy, SandboxClass},
+    v1,
+};
+use serde::Deserialize;
+use serde_json::json;
+
+use super::{
+    calls::{Answer, FIELD_MANAGER},
+    params::Params,
+    problem::Problem,
+};
+use crate::compat::pods::{literal, variables};
+
+/// Between the stop signal and SIGKILL, as with `bossctl run`.
+const GRACE_SECONDS: u32 = 10;
+
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, rename_all = "camelCase")]
+struct Form {
+    image: String,
+    class: String,
+    command: Vec<String>,
+    env: BTreeMap<String, String>,
+    cpu: String,
+    memory: String,
+    expires_seconds: Option<u32>,
+    idle_seconds: Option<u32>,
+    egress: Vec<String>,
+    network: String,
+    ports: Vec<u16>,
+}
+
+pub(super) async fn run(client: &Client, mut params: Params, random: u64) -> Answer {
+    let mut form: Form = params.own()?;
+    let class = match form.class.as_str() {
+        "" => SandboxClass::Container,
+        class => SandboxClass::from_user(class)
+            .map_err(|error| Problem::invalid(format!("class: {error}")))?,
+    };
+    if form.image.is_empty() && class != SandboxClass::Process {
+        return Err(Problem::invalid("image: is missing"));
+    }
+    let boots_image =
+        matches!(class, SandboxClass::Container | SandboxClass::Microvm | SandboxClass::Vm);
+    if form.network.is_empty()
+        && (!form.egress.is_empty() || (boots_image && Box::pin(client.has_pod_networks()).await))
+    {
+        form.network = NetworkMode::Nat.to_string();
+    }
+    let name = match params.name.as_str() {
+        "" => sandbox::name_of(&form.image, random),
+        name => name.to_owned(),
+    };
+    let mut pod = sandbox::pod(&params.namespace, &name, &form.image, Vec::<String>::new());
+    fill(pod.spec.get_or_insert_default(), form, class, boots_image);
+    let created = Box::pin(Sandbox::create_as(client, pod, FIELD_MANAGER)).await?;
+    let uid = created.uid().map(Uid::as_str);
+    Ok(json!({ "namespace": params.namespace, "name": name, "uid": uid }))
+}
+
+fn fill(spec: &mut v1::PodSpec, form: Form, class: SandboxClass, boots_image: bool) {
+    spec.sandbox_class = form.class;
+    spec.restart_policy = RestartPolicy::Never.to_string();
+    spec.termination_grace_period_seconds = Some(GRACE_SECONDS);
+    let network = v1::Network { mode: form.network, egress: form.egress };
+    spec.network = Some(network).filter(|network| !network.mode.is_empty());
+    spec.expiry = form
+        .expires_seconds
+        .map(|after_seconds| v1::Expiry { after_seconds, ..v1::Expiry::default() });
+    spec.idle =
+        form.idle_seconds.map(|after_seconds| v1::IdlePolicy { after_seconds, cpu: String::new() });
+    let Some(container) = spec.containers.first_mut() else { return };
+    let words: Vec<String> = form.command.iter().map(|word| literal(word)).collect();
+    // The default command of most base images is a shell, which exits without input.
+    let keeps_shell = boots_image && words.is_empty();
+    (container.stdin, container.tty) = (keeps_shell, keeps_shell);
+    if class == SandboxClass::Process {
+        container.command = words;
+    } else {
+        container.args = words;
+        "IfNotPresent".clone_into(&mut container.image_pull_policy);
+    }
+    container.env = variables(&form.env);
+    let port = |port: u16| v1::ContainerPort { container_port: port.into(), ..Default::default() };
+    container.ports = form.ports.into_iter().map(port).collect();
+    let limits = v1::ResourceList { cpu: form.cpu, memory: form.memory, ..Default::default() };
+    if limits != v1::ResourceList::default() {
+        container.resources = Some(v1::Resources { limits: Some(limits), requests: None });
+    }
+}

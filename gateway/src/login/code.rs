@@ -1,0 +1,77 @@
+//! Login in a browser: the authorization code flow with PKCE (RFC 7636), as a public client.
+
+use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
+use boss_base::sealing;
+use ring::digest::{SHA256, digest};
+
+use super::{
+    Client, Error, LoggedIn,
+    device::{Polled, Problem},
+    discover,
+    web::{Web, is_asked},
+};
+
+/// The secret of one login. Its challenge, state and nonce are hashes of it, so nothing else has to be kept.
+pub(crate) struct Verifier(pub(crate) String);
+
+impl Verifier {
+    pub(crate) fn random() -> Result<Self, sealing::Error> {
+        Ok(Self(URL_SAFE_NO_PAD.encode(sealing::random::<32>()?)))
+    }
+
+    /// What the provider must return with the code.
+    pub(crate) fn state(&self) -> String {
+        self.hash("state ")
+    }
+
+    fn hash(&self, prefix: &str) -> String {
+        URL_SAFE_NO_PAD.encode(digest(&SHA256, format!("{prefix}{}", self.0).as_bytes()))
+    }
+
+    /// Where to send the browser.
+    pub(crate) async fn authorization_url(
+        &self,
+        web: &Web,
+        client: &Client<'_>,
+        redirect_uri: &str,
+    ) -> Result<String, Error> {
+        let discovery = discover(web, client.issuer).await?;
+        let endpoint = discovery.authorization_endpoint()?;
+        // The page navigates there, so it must not be a `javascript:` URL.
+        is_asked(endpoint)?;
+        let query = form_urlencoded::Serializer::new(String::new())
+            .append_pair("response_type", "code")
+            .append_pair("client_id", client.client_id)
+            .append_pair("redirect_uri", redirect_uri)
+            .append_pair("scope", client.scope)
+            .append_pair("state", &self.state())
+            .append_pair("nonce", &self.hash("nonce "))
+            .append_pair("code_challenge", &self.hash(""))
+            .append_pair("code_challenge_method", "S256")
+            .finish();
+        Ok(format!("{endpoint}{}{query}", if endpoint.contains('?') { '&' } else { '?' }))
+    }
+
+    /// Exchanges the code for an ID token.
+    pub(crate) async fn redeem(
+        &self,
+        web: &Web,
+        client: &Client<'_>,
+        redirect_uri: &str,
+        code: &str,
+    ) -> Result<LoggedIn, Error> {
+        let discovery = discover(web, client.issuer).await?;
+        let form = [
+            ("grant_type", "authorization_code"),
+            ("client_id", client.client_id),
+            ("redirect_uri", redirect_uri),
+            ("code", code),
+            ("code_verifier", self.0.as_str()),
+        ];
+        let answer = web.post_form(discovery.token_endpoint()?, &form).await?;
+        match Polled::read(&answer)? {
+            Polled::Done(id_token) => Ok(LoggedIn { id_token, nonce: self.hash("nonce ") }),
+            _ => Err(Problem::Status { what: "a token", status: answer.status }.into()),
+        }
+    }
+}
