@@ -210,7 +210,7 @@ pub enum Command {
     Logs(Logs),
     /// Run a command in a running pod, and exit with its exit code
     Exec(Exec),
-    /// Run commands in a pod that outlive the connection, and find them again
+    /// Run and manage commands in a pod that outlive the connection
     #[command(name = "command", subcommand)]
     Commands(command::Commands),
     /// Read, write, list and watch files in a pod
@@ -226,7 +226,7 @@ pub enum Command {
     Serve(serve::Serve),
     /// Open the web console in a browser
     Ui(ui::Ui),
-    /// Give an AI agent sandboxes as tools, by the Model Context Protocol on standard input and output
+    /// Run an MCP server on standard input and output that gives an AI agent sandboxes as tools
     Mcp(mcp::Mcp),
     /// Run a local command while holding a Lease, and exit with its exit code
     Lock(Lock),
@@ -255,13 +255,13 @@ pub enum Command {
     /// Manage the images on nodes
     #[command(subcommand)]
     Image(Image),
-    /// As `image ls`
+    /// Alias for `image ls`
     #[command(hide = true)]
     Images(ListImages),
-    /// As `image pull`
+    /// Alias for `image pull`
     #[command(hide = true)]
     Pull(PullImage),
-    /// As `image rm`
+    /// Alias for `image rm`
     #[command(hide = true)]
     Rmi(RemoveImages),
     /// List, restore and purge the volumes of deleted claims

@@ -36,7 +36,7 @@ pub use self::vm::Vm;
 pub use self::wasm::Wasm;
 pub use boss_base::config::Problem;
 
-/// The agent of Boss on one machine: runs the pods that are bound to it.
+/// The Boss node agent: runs the pods that are bound to this machine.
 #[derive(Debug, Clone, Default, Parser)]
 #[command(
     name = "boss-node",
@@ -49,19 +49,19 @@ pub struct Args {
     /// The configuration file (TOML).
     #[arg(long, env = "BOSS_NODE_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Name of this node; must be the one in its certificate.
+    /// Name of this node; must match its certificate.
     #[arg(long, env = "BOSS_NODE_NAME", value_name = "NAME")]
     pub name: Option<String>,
-    /// Servers of the cluster, any of them.
+    /// API addresses of the cluster's servers; one is enough.
     #[arg(long, env = "BOSS_API_SERVER", value_name = "HOST:PORT,...", value_delimiter = ',')]
     pub servers: Vec<String>,
-    /// Where sandboxes and their output are kept.
+    /// State directory for sandboxes, images and logs.
     #[arg(long, env = "BOSS_STATE_DIR", value_name = "DIR")]
     pub state_dir: Option<PathBuf>,
-    /// json or text.
+    /// Log format: json or text.
     #[arg(long, env = "BOSS_LOG_FORMAT", value_name = "FORMAT")]
     pub log_format: Option<String>,
-    /// Whether to look for the back ends of providers that have no section in the file.
+    /// Whether to detect providers that have no section in the configuration file.
     #[arg(long, env = "BOSS_DETECT_PROVIDERS", value_name = "true|false")]
     pub detect_providers: Option<bool>,
 }

@@ -33,8 +33,8 @@ pub const COMMAND: &str = "simulate";
 const IMAGES: &str = "images";
 const REGISTERING_MAX: usize = 8;
 
-/// Pretends to be many nodes, for trying out a control plane: each registers, sends heartbeats and says that its pods run,
-/// but runs nothing. Give them to a cluster that has no other work: it places pods on them as on any node.
+/// Simulates many nodes to test a control plane: each registers, sends heartbeats and reports its pods as running,
+/// but runs nothing. Use a cluster that has no other work: it schedules pods to them as to any node.
 #[derive(Debug, Clone, Parser)]
 #[command(
     name = "boss-node simulate",
@@ -44,19 +44,19 @@ const REGISTERING_MAX: usize = 8;
                   Exit codes: 0 clean stop, 1 runtime failure, 2 bad configuration or arguments."
 )]
 pub struct Args {
-    /// How many nodes
+    /// Number of nodes
     #[arg(long, value_name = "COUNT", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     pub nodes: u32,
-    /// The folder with one folder for each node, which has its node.toml and certificate
+    /// Directory with one subdirectory for each node, which holds its node.toml and certificate
     #[arg(long, value_name = "DIR")]
     pub dir: PathBuf,
-    /// A token of `bossctl token create --node --uses COUNT`, with which those join that are missing in the folder
+    /// Join token from `bossctl token create --node --uses COUNT`, for nodes that are not in the directory yet
     #[arg(long, value_name = "FILE")]
     pub token_file: Option<PathBuf>,
-    /// How the names of those begin that join; a number follows
+    /// Name prefix of the joining nodes; a number follows
     #[arg(long, value_name = "PREFIX", default_value = "simulated-")]
     pub name_prefix: String,
-    /// Processors of each node
+    /// CPUs of each node
     #[arg(long, value_name = "QUANTITY", default_value = "64")]
     pub cpu: String,
     /// Memory of each node

@@ -41,43 +41,43 @@ const ENDED_PODS_MAX: usize = 12_500;
 /// More than any log can need before a person looks.
 const DISK_RESERVE_MIB_MAX: u64 = 64 << 10;
 
-/// The control plane of Boss: one replica of three or five.
+/// The Boss control plane server: one replica of the Raft cluster.
 #[derive(Debug, Clone, Default, Parser)]
 #[command(
     name = "boss-server",
     version = boss_base::version::with_commit(),
     after_help = "Exit codes: 0 clean stop, 1 runtime failure, 2 bad configuration or arguments, \
-                  3 no place in the cluster any more."
+                  3 no longer a member of the cluster."
 )]
 pub struct Args {
     /// The configuration file (TOML).
     #[arg(long, env = "BOSS_SERVER_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Id of this server; never the id of another one, also not of one that is gone.
+    /// Unique id of this server; never reuse the id of another server, even a removed one.
     #[arg(long, env = "BOSS_SERVER_ID", value_name = "N")]
     pub id: Option<u64>,
-    /// Where the log, the registry and the snapshots are kept.
+    /// Data directory for the Raft log, the registry and snapshots.
     #[arg(long, env = "BOSS_DATA_DIR", value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
-    /// Address of the API.
+    /// Listen address of the API, for clients and nodes.
     #[arg(long, env = "BOSS_BIND", value_name = "ADDR:PORT")]
     pub bind: Option<String>,
-    /// Address for the other servers.
+    /// Listen address for the other servers.
     #[arg(long, env = "BOSS_BIND_PEER", value_name = "ADDR:PORT")]
     pub bind_peer: Option<String>,
-    /// Address for health and metrics.
+    /// Listen address for health checks and metrics.
     #[arg(long, env = "BOSS_BIND_HTTP", value_name = "ADDR:PORT")]
     pub bind_http: Option<String>,
-    /// How fast a lost leader is replaced: fast, standard or slow-disk.
+    /// Election timing, which decides how fast a lost leader is replaced: fast, standard or slow-disk.
     #[arg(long, env = "BOSS_PROFILE", value_name = "PROFILE")]
     pub profile: Option<String>,
-    /// Where the service manager puts what it hands to this server alone; systemd says it.
+    /// Directory of the credentials that the service manager passes to this server; set by systemd.
     #[arg(long, env = "CREDENTIALS_DIRECTORY", value_name = "DIR", hide = true)]
     pub credentials_dir: Option<PathBuf>,
-    /// Form the cluster with the configured members, once and on one server only; nothing happens when it is formed.
+    /// Bootstrap the cluster with the configured members, on one server only; has no effect once the cluster exists.
     #[arg(long)]
     pub initialize: bool,
-    /// json or text.
+    /// Log format: json or text.
     #[arg(long, env = "BOSS_LOG_FORMAT", value_name = "FORMAT")]
     pub log_format: Option<String>,
 }
@@ -91,7 +91,7 @@ pub struct Config {
     pub name: String,
     /// The cluster it belongs to.
     pub cluster_id: ClusterId,
-    /// Where the log, the registry and the snapshots are kept.
+    /// Data directory for the Raft log, the registry and snapshots.
     pub data_dir: PathBuf,
     /// Where it listens.
     pub listen: Listen,

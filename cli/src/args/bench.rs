@@ -11,7 +11,7 @@ use super::Answer;
 /// All objects are ConfigMaps in a temporary namespace, which is deleted at the end.
 #[derive(Debug, Clone, Args)]
 pub struct Bench {
-    /// Which load
+    /// The load to generate
     #[command(subcommand)]
     pub load: Load,
     /// Options of every load
@@ -19,7 +19,7 @@ pub struct Bench {
     pub options: BenchOptions,
 }
 
-/// Which load.
+/// The load to generate.
 #[derive(Debug, Clone, Subcommand)]
 pub enum Load {
     /// Replace single objects

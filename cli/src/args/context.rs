@@ -13,7 +13,7 @@ pub enum Context {
     Current,
     /// Switch the current context
     Use {
-        /// Its name
+        /// Name of the context
         name: String,
     },
     /// Add a context, or update the given fields of one
@@ -29,7 +29,7 @@ pub enum Context {
     },
     /// Delete a context; the files that it refers to are kept
     Delete {
-        /// Its name
+        /// Name of the context
         name: String,
     },
 }
@@ -37,7 +37,7 @@ pub enum Context {
 /// A context to add or change.
 #[derive(Debug, Clone, Args)]
 pub struct SetContext {
-    /// Its name
+    /// Name of the context
     pub name: String,
     /// CA certificate file of the cluster
     #[arg(long, value_name = "FILE")]

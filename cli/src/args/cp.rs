@@ -19,7 +19,7 @@ pub struct Cp {
     /// Container name [default: the pod's default container]
     #[arg(short, long, default_value = "", hide_default_value = true)]
     pub container: String,
-    /// A source that is a link always stands for what it leads to; for scripts that were written for docker
+    /// Accepted for Docker compatibility: a source that is a symbolic link is always followed
     #[arg(short = 'L', long, hide = true)]
     pub follow_link: bool,
 }

@@ -46,7 +46,7 @@ pub enum File {
     Rm {
         #[command(flatten)]
         at: PodPath,
-        /// Also what is in the directory
+        /// Remove a directory and its contents
         #[arg(short, long)]
         recursive: bool,
     },
@@ -54,7 +54,7 @@ pub enum File {
     Watch {
         #[command(flatten)]
         at: PodPath,
-        /// Also those in its subdirectories
+        /// Watch subdirectories too
         #[arg(short, long)]
         recursive: bool,
     },
@@ -83,7 +83,7 @@ pub struct NewFile {
     /// Permission bits, in octal [default: those of a replaced file, else 644 or 755]
     #[arg(short, long, value_parser = octal)]
     pub mode: Option<u32>,
-    /// Owner of what is created
+    /// Owner of the new file or directory
     #[arg(long, value_name = "USER[:GROUP]", value_parser = super::not_blank)]
     pub owner: Option<String>,
 }

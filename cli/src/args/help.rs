@@ -4,10 +4,12 @@ mod examples;
 
 use std::{ffi::OsString, fmt::Write};
 
-use clap::{Command, CommandFactory, FromArgMatches, Parser, error::ErrorKind};
+use clap::{
+    Command, CommandFactory, FromArgMatches, Parser, builder::styling::Style, error::ErrorKind,
+};
 
 use super::Cli;
-use examples::EXAMPLES;
+use examples::{EXAMPLES, Example};
 
 /// The heading of the options that every command takes.
 pub(super) const GLOBAL_OPTIONS: &str = "Global options";
@@ -57,15 +59,28 @@ fn laid_out() -> Command {
     );
     EXAMPLES.iter().fold(root.help_template(template), |root, (name, examples)| {
         root.mut_subcommand(name, |command| {
-            let mut text =
-                command.get_after_help().map(|it| format!("{it}\n\n")).unwrap_or_default();
-            let _ = write!(text, "{header}Examples:{header:#}");
-            for (what, line) in *examples {
-                let _ = write!(text, "\n  # {what}\n  bossctl {name} {line}\n");
-            }
-            command.after_help(text)
+            // A subcommand repeats the examples that use it.
+            let command = command.mut_subcommands(|below| {
+                let uses = |line: &str| line.split(' ').next() == Some(below.get_name());
+                let own: Vec<Example> = examples.iter().copied().filter(|it| uses(it.1)).collect();
+                with_examples(below, name, &own, header)
+            });
+            with_examples(command, name, examples, header)
         })
     })
+}
+
+/// Appends examples of `bossctl NAME` to the help of a command.
+fn with_examples(command: Command, name: &str, examples: &[Example], header: Style) -> Command {
+    if examples.is_empty() {
+        return command;
+    }
+    let mut text = command.get_after_help().map(|it| format!("{it}\n\n")).unwrap_or_default();
+    let _ = write!(text, "{header}Examples:{header:#}");
+    for (what, line) in examples {
+        let _ = write!(text, "\n  # {what}\n  bossctl {name} {line}\n");
+    }
+    command.after_help(text)
 }
 
 /// Each group with its commands, after an empty line.
@@ -135,6 +150,13 @@ mod tests {
                 }
             }
         }
+    }
+
+    #[test]
+    fn a_subcommand_shows_only_its_own_examples() {
+        let text = help("bossctl rollout undo --help");
+        assert!(text.contains("bossctl rollout undo deployment/web"), "{text}");
+        assert!(!text.contains("bossctl rollout status"), "{text}");
     }
 
     #[test]

@@ -5,7 +5,7 @@ use clap::Args;
 /// What the sandboxes of a session look like.
 #[derive(Debug, Clone, Args)]
 pub struct Mcp {
-    /// Image of sandboxes for which the model names none
+    /// Default image, used when the model names none
     #[arg(long, value_name = "IMAGE", default_value = "python:3.12-slim")]
     pub image: String,
     /// Claim every sandbox from this SandboxPool; the model cannot name an image then

@@ -27,7 +27,7 @@ pub enum Secrets {
 #[derive(Debug, Clone, Args)]
 #[group(required = true, multiple = true, args = ["from_file", "from_stdin"])]
 pub struct CreateSecret {
-    /// Its name
+    /// Name of the Secret
     pub name: String,
     /// Type of the Secret
     #[arg(long = "type", value_name = "WORD", default_value = "Opaque")]

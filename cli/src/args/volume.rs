@@ -10,14 +10,14 @@ pub enum Volume {
     Ls(ListVolumes),
     /// Restore a volume as a PersistentVolumeClaim
     Restore(RestoreVolume),
-    /// Remove the files of volumes for good
+    /// Permanently remove the files of volumes
     Purge(PurgeVolumes),
 }
 
 /// `bossctl volume ls`.
 #[derive(Debug, Args)]
 pub struct ListVolumes {
-    /// Of all namespaces, and those whose namespace is unknown
+    /// Across all namespaces, including volumes whose namespace is unknown
     #[arg(short = 'A', long)]
     pub all_namespaces: bool,
     /// Output format

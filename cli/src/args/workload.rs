@@ -292,7 +292,7 @@ pub enum CreateWorkload {
 /// What a new object is called, and what is told of it.
 #[derive(Debug, Clone, Args)]
 pub struct New {
-    /// Its name
+    /// Name of the object
     #[arg(value_name = "NAME")]
     pub name: String,
     /// Print the object; with --dry-run=client, yaml gives a manifest to apply

@@ -67,7 +67,7 @@ pub struct Apply {
     /// Read directories recursively
     #[arg(short = 'R', long)]
     pub recursive: bool,
-    /// As for kubectl; the servers always merge
+    /// Accepted for kubectl compatibility: apply is always server-side
     #[arg(long, hide = true)]
     pub server_side: bool,
     /// Field manager that owns the applied fields
@@ -111,11 +111,11 @@ pub struct Whole {
 /// How a patch is read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum PatchType {
-    /// As merge, but containers, variables, ports, volumes and their like are merged item by item.
+    /// A strategic merge patch: lists such as containers, variables, ports and volumes are merged item by item.
     Strategic,
     /// A JSON merge patch (RFC 7386): null removes, and a list replaces the list.
     Merge,
-    /// A list of operations (RFC 6902).
+    /// A JSON patch: a list of operations (RFC 6902).
     Json,
 }
 

@@ -1,7 +1,7 @@
 //! The examples at the end of each command's `--help`.
 
 /// What an example does, and its words after the command's name.
-type Example = (&'static str, &'static str);
+pub(super) type Example = (&'static str, &'static str);
 
 /// By the name of the command.
 pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
@@ -152,6 +152,8 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         &[
             ("Create a Deployment", "deployment web --image nginx --replicas 3"),
             ("Keep five sandboxes ready", "pool agents --image debian --size 5 -- sleep infinity"),
+            ("Create a Job", "job report --image debian -- date"),
+            ("Create a ConfigMap", "configmap settings --from-literal LOG_LEVEL=debug"),
             ("Create a namespace", "namespace shop"),
             ("Create the objects in a manifest", "-f app.yaml"),
         ],
@@ -184,6 +186,8 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         "rollout",
         &[
             ("Wait for a rollout to complete", "status deployment/web"),
+            ("List the revisions", "history deployment/web"),
+            ("Restart all pods", "restart deployment/web"),
             ("Roll back to the previous revision", "undo deployment/web"),
         ],
     ),
@@ -271,4 +275,38 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
             ("List your permissions", "can-i --list"),
         ],
     ),
+    ("txn", &[("Run the transaction in a file", "-f txn.yaml")]),
+    ("lock", &[("Run a script on only one machine at a time", "nightly -- ./report.sh")]),
+    (
+        "node",
+        &[("Join this machine as a node", "join node-2 --token-file node.token --dir /etc/boss")],
+    ),
+    (
+        "certs",
+        &[
+            ("Show when certificates expire", "status"),
+            ("Revoke the certificates of a node", "revoke --node node-1"),
+            ("Start a CA rotation", "rotate-ca begin --dir prod"),
+        ],
+    ),
+    (
+        "audit",
+        &[
+            ("Follow the audit log", "tail --follow"),
+            ("Find a user's denied requests", "search --user alice --refused"),
+            ("Check the log for tampering", "verify"),
+        ],
+    ),
+    ("policy", &[("Test a policy against a pod", "test -f policy.yaml -f pod.yaml")]),
+    (
+        "login",
+        &[
+            ("Log in through the identity provider, for eight hours", "--lifetime 8h"),
+            ("Log in with a token", "--token-file my.token"),
+        ],
+    ),
+    ("whoami", &[("Show your user and groups as JSON", "-o json")]),
+    ("bench", &[("Measure writes from 64 clients", "put --clients 64 --duration 10s")]),
+    ("verify", &[("Check consistency for a minute, at a low rate", "--duration 60s --rate 50")]),
+    ("completion", &[("Print the completion script for Bash", "bash")]),
 ];
