@@ -1,5 +1,5 @@
 # A container that runs in another Boss cluster. It needs a node with [providers.remote], and the Secret remote-cluster in its
-# namespace: see docs/sandboxes/classes.md.
+# namespace: see docs/sandboxes/remote-clusters.md.
 #
 #   bossctl apply -f docs/examples/remote-pod.yaml
 #   bossctl logs faraway

@@ -37,16 +37,16 @@ fn read(name: &str) -> String {
     fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
-/// Types all commands of a page.
-fn follow(name: &str) {
+/// Types all commands of these pages, in order, on one cluster.
+fn follow(names: &[&str]) {
     if !needs::are_met(&[]) {
         return;
     }
     let mut run = RunFolder::create().expect("a folder can be made");
     let problem = net::on_own_machine(async || {
         let machines = Machines::create(&run).await.expect("root may make machines");
-        let pages = if name == FIRST { vec![FIRST] } else { vec![FIRST, name] };
-        for page in pages {
+        type_all(FIRST, &machines).await?;
+        for page in names.iter().filter(|name| **name != FIRST) {
             type_all(page, &machines).await?;
         }
         Ok(())
@@ -94,13 +94,13 @@ async fn type_all(name: &str, machines: &Machines) -> Result<(), String> {
     Ok(())
 }
 
-/// A test for each page with commands, and one that says when a page has none.
+/// A test for each group of pages with commands, and one that fails when such a page is in no group.
 macro_rules! pages {
-    ($($test:ident: $page:literal,)+) => {
+    ($($test:ident: $($page:literal)&+,)+) => {
         $(
             #[test]
             fn $test() {
-                follow($page);
+                follow(&[$($page),+]);
             }
         )+
 
@@ -113,7 +113,7 @@ macro_rules! pages {
                 .filter(|name| !OF_DEVELOPERS.contains(&name.as_str()))
                 .filter(|name| !page::steps(&read(name)).is_empty())
                 .collect();
-            let followed: BTreeSet<String> = [$($page),+].map(str::to_owned).into();
+            let followed: BTreeSet<String> = [$($($page),+),+].map(str::to_owned).into();
             assert_eq!(with_commands, followed);
         }
     };
@@ -129,8 +129,9 @@ pages! {
     programs_are_installed_and_removed: "get-started/install",
     machines_are_added_replaced_and_removed: "operate/servers-and-nodes",
     a_cluster_is_upgraded_machine_by_machine: "operations",
-    pods_are_reached_by_name: "workloads/networking",
-    pods_are_run_and_looked_into: "workloads/pods",
+    pods_are_reached_by_name: "workloads/services",
+    pods_are_run_and_looked_into: "workloads/pods" & "workloads/manifests"
+        & "workloads/logs-and-exec" & "workloads/service-accounts" & "workloads/leases",
     sandboxes_are_claimed_from_a_pool: "sandboxes/warm-pools",
     policies_and_quotas_hold: "operate/policies",
     sandboxes_expire_sleep_and_are_reset: "sandboxes/lifecycle",

@@ -17,7 +17,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::containers;
 
 const POD: &str = "faraway";
-/// As docs/sandboxes/classes.md has it.
+/// As docs/sandboxes/remote-clusters.md has it.
 const ROLE: &str = "apiVersion: boss.dev/v1
 kind: Role
 metadata: {name: near}
