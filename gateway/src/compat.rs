@@ -17,7 +17,7 @@ use futures_util::{FutureExt, future::BoxFuture};
 use http::{Request, Response, StatusCode, request::Parts};
 use serde_json::json;
 
-pub use self::credential::Access;
+pub use self::{credential::Access, e2b::AccessTokens};
 use crate::origin;
 
 /// What an operator chooses.
@@ -106,7 +106,13 @@ impl Api {
     /// The APIs over this client.
     #[must_use]
     pub fn new(config: Config) -> Self {
-        Self(Arc::new(Shared { config, e2b: e2b::State::default() }))
+        Self::with_tokens(config, Arc::default())
+    }
+
+    /// The same on a server, which shares its access tokens with the others.
+    #[must_use]
+    pub fn with_tokens(config: Config, tokens: Arc<AccessTokens>) -> Self {
+        Self(Arc::new(Shared { config, e2b: e2b::State::new(tokens) }))
     }
 
     /// Whether the path is one of theirs.

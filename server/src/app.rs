@@ -1,5 +1,6 @@
 //! Builds the server from its configuration, runs it and stops it. The one place that knows every part.
 
+mod access_tokens;
 mod build_error;
 mod formation;
 mod groups;
@@ -256,6 +257,7 @@ impl App {
             provider,
             token_issuer: config.token_issuer.clone(),
             compat: config.compat.clone(),
+            access_tokens: access_tokens::new(raft.clone(), peers.clone()),
             proxy_url: config.proxy.as_ref().map(|it| it.domain.url().to_owned()),
             authenticator: authenticator.clone(),
             ends: standing.ends.clone(),

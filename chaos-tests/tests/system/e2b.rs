@@ -84,11 +84,12 @@ fn tenants_use_the_api_port_and_a_command_outlives_the_leader_and_the_agent() {
         }
         let ca = cluster.folder().join("e2b-ca.crt");
         fs::write(&ca, cluster.ca_pem()).expect("the run's directory is writable");
-        let url = PathBuf::from(format!("https://{}", cluster.addresses(1).api));
+        let url = |server| PathBuf::from(format!("https://{}", cluster.addresses(server).api));
         let key = |tenant: &str| PathBuf::from(format!("{tenant}:{}", cluster.token(tenant, &[])));
         let variables = vec![
-            ("E2B_API_URL", url.clone()),
-            ("E2B_SANDBOX_URL", url),
+            ("E2B_API_URL", url(1)),
+            ("E2B_SANDBOX_URL", url(1)),
+            ("OTHER_SERVER", url(2)),
             ("E2B_API_KEY", key("alice")),
             ("OTHER_KEY", key("bob")),
             ("SSL_CERT_FILE", ca),

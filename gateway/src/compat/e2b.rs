@@ -15,12 +15,13 @@ mod tokens;
 mod transfer;
 mod watchers;
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
 use axum::body::Body;
 use http::{Request, Response, StatusCode, request::Parts};
 use percent_encoding::percent_decode_str;
 
+pub use self::tokens::AccessTokens;
 use self::{envd::Inside, problem::Problem};
 use super::{Api, credential::Caller};
 
@@ -32,10 +33,15 @@ const PORT_HEADER: &str = "e2b-sandbox-port";
 const OWN_PORTS: [&str; 2] = ["49983", "49999"];
 
 /// What is remembered between requests. Nothing of a sandbox is lost with it.
-#[derive(Default)]
 pub(super) struct State {
-    tokens: tokens::Recent,
+    tokens: Arc<AccessTokens>,
     watchers: watchers::Watchers,
+}
+
+impl State {
+    pub(super) fn new(tokens: Arc<AccessTokens>) -> Self {
+        Self { tokens, watchers: watchers::Watchers::default() }
+    }
 }
 
 type Reply = Result<Response<Body>, Problem>;

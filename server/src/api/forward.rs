@@ -3,17 +3,18 @@
 use std::{future, pin::Pin, sync::Arc};
 
 use boss_base::tls::PeerInfo;
+use boss_gateway::compat::AccessTokens;
 use boss_proto::{
     ids::{NodeName, ServerId},
     peer::v1::{
-        DescribeRequest, ExecOpening, ForwardLogsRequest, ForwardedExec, ForwardedOutcome,
-        ForwardedOutcomes, ForwardedStream, ForwardedStreamOpening, ForwardedStreamWrites,
-        ForwardedWrite, ForwardedWrites, HeartbeatBatch, HeartbeatConfirmation, LocateRequest,
-        LocateResponse, ProveSealingKeyRequest, ProveSealingKeyResponse, RenewServerRequest,
-        RenewServerResponse, SignNodeRequest, SignNodeResponse, SignServerRequest,
-        SignServerResponse, SignUserRequest, SignUserResponse, TakeSnapshotRequest,
-        TakeSnapshotResponse, forward_server::Forward, forwarded_exec, forwarded_stream,
-        forwarded_stream_writes::Body,
+        DescribeRequest, ExecOpening, FindAccessTokenResponse, ForwardLogsRequest, ForwardedExec,
+        ForwardedOutcome, ForwardedOutcomes, ForwardedStream, ForwardedStreamOpening,
+        ForwardedStreamWrites, ForwardedWrite, ForwardedWrites, HeartbeatBatch,
+        HeartbeatConfirmation, LocateRequest, LocateResponse, ProveSealingKeyRequest,
+        ProveSealingKeyResponse, RenewServerRequest, RenewServerResponse, SignNodeRequest,
+        SignNodeResponse, SignServerRequest, SignServerResponse, SignUserRequest, SignUserResponse,
+        SignedLink, TakeSnapshotRequest, TakeSnapshotResponse, forward_server::Forward,
+        forwarded_exec, forwarded_stream, forwarded_stream_writes::Body,
     },
     streams::{Exec, Logs, Purpose},
     v1::{
@@ -53,6 +54,8 @@ pub struct ForwardParts {
     pub members: Members,
     /// Shows which sealing keys this server holds.
     pub vault: Vault,
+    /// Those that E2B's API has issued on this server.
+    pub access_tokens: Arc<AccessTokens>,
 }
 
 impl ForwardService {
@@ -309,6 +312,15 @@ impl Forward for ForwardService {
     ) -> Result<Response<ProveSealingKeyResponse>, Status> {
         calling_server(&request)?;
         Ok(Response::new(self.0.vault.prove(self.0.raft.server_id(), request.get_ref())))
+    }
+
+    async fn find_access_token(
+        &self,
+        request: Request<SignedLink>,
+    ) -> Result<Response<FindAccessTokenResponse>, Status> {
+        calling_server(&request)?;
+        let access_token = self.0.access_tokens.find_own(request.get_ref()).unwrap_or_default();
+        Ok(Response::new(FindAccessTokenResponse { access_token }))
     }
 
     async fn take_snapshot(

@@ -155,6 +155,7 @@ const DOORS: &[(&str, Door)] = &[
     ("/boss.peer.v1.Forward/RenewServer", Door::Server),
     ("/boss.peer.v1.Forward/TakeSnapshot", Door::Server),
     ("/boss.peer.v1.Forward/ProveSealingKey", Door::Server),
+    ("/boss.peer.v1.Forward/FindAccessToken", Door::Server),
 ];
 
 /// The routes of the port for health and metrics, which speaks plain HTTP: a route that is not here does not exist. They

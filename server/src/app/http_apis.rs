@@ -65,13 +65,16 @@ pub(super) fn mount(grpc: Grpc, services: &Services, tasks: &Tasks) -> Apis {
         Box::new(ThisServer { authenticator: services.authenticator.clone(), grpc: grpc.clone() })
     };
     let (clock, tasks) = (services.clock.clone(), tasks.clone());
-    let compat = compat::Api::new(compat::Config {
-        client: client.clone(),
-        access: Access::Callers(host()),
-        settings: services.compat.clone(),
-        clock: clock.clone(),
-        tasks: tasks.clone(),
-    });
+    let compat = compat::Api::with_tokens(
+        compat::Config {
+            client: client.clone(),
+            access: Access::Callers(host()),
+            settings: services.compat.clone(),
+            clock: clock.clone(),
+            tasks: tasks.clone(),
+        },
+        services.access_tokens.clone(),
+    );
     let kubernetes =
         kubernetes::Api::new(kubernetes::Config { client, host: host(), clock, tasks });
     let provider = services.provider.as_ref().map(|provider| {

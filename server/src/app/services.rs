@@ -94,6 +94,8 @@ pub(super) struct Services {
     pub(super) proxy_url: Option<String>,
     /// What the sandboxes of the compatibility APIs are made of.
     pub(super) compat: boss_gateway::compat::Settings,
+    /// Those that E2B's API has issued on this server.
+    pub(super) access_tokens: Arc<boss_gateway::compat::AccessTokens>,
     pub(super) audit: Audit,
     /// Whether this server may serve anybody.
     pub(super) standing: Standing,
@@ -221,6 +223,7 @@ impl Services {
             sessions: self.sessions.clone(),
             members: self.members.clone(),
             vault: self.vault.clone(),
+            access_tokens: self.access_tokens.clone(),
         });
         server.layer(Shortcut(consensus)).add_service(
             ForwardServer::new(forward)

@@ -5,11 +5,12 @@ use boss_client::{
     Sandbox,
     sandbox::{Command, Files},
 };
+use boss_proto::peer::v1::SignedLink;
 use http::{Method, StatusCode, header::AUTHORIZATION, request::Parts};
 
 use super::{
     Problem, header, query,
-    tokens::{self, Defaults, Signed},
+    tokens::{self, Defaults},
 };
 use crate::{compat::Api, proxy::sandbox::E2B_TOKEN_HEADER};
 
@@ -27,7 +28,7 @@ pub(super) struct Inside {
 impl Inside {
     pub(super) async fn of(api: Api, parts: Parts) -> Result<Self, Problem> {
         let refused = |why: &str| Problem::new(StatusCode::UNAUTHORIZED, why);
-        let access_token = access_token(&api, &parts).map_err(refused)?;
+        let access_token = access_token(&api, &parts).await.map_err(refused)?;
         let (token, scope, mut defaults) = tokens::split(&access_token)
             .ok_or_else(|| refused("this is no access token of a sandbox"))?;
         if header(&parts, "e2b-sandbox-id").is_some_and(|id| id != scope.name) {
@@ -97,7 +98,7 @@ impl Defaults {
     }
 }
 
-fn access_token(api: &Api, request: &Parts) -> Result<String, &'static str> {
+async fn access_token(api: &Api, request: &Parts) -> Result<String, &'static str> {
     if let Some(token) = header(request, "x-access-token").or(header(request, E2B_TOKEN_HEADER)) {
         return Ok(token.to_owned());
     }
@@ -107,18 +108,20 @@ fn access_token(api: &Api, request: &Parts) -> Result<String, &'static str> {
     }
     let signature = query.get("signature").filter(|_| request.uri.path() == "/files");
     let signature = signature.ok_or("the header X-Access-Token is missing")?;
-    let text = |name: &str| query.get(name).map(String::as_str);
-    let link = Signed {
-        path: text("path").unwrap_or_default(),
-        operation: if request.method == Method::GET { "read" } else { "write" },
-        user: text("username").unwrap_or_default(),
-        expiration: text("signature_expiration"),
+    let link = SignedLink {
+        // A plus that was not escaped has become a space.
+        signature: signature.replace(' ', "+"),
+        path: query.remove("path").unwrap_or_default(),
+        operation: if request.method == Method::GET { "read" } else { "write" }.to_owned(),
+        user: query.remove("username").unwrap_or_default(),
+        expiration: query.remove("signature_expiration"),
     };
     let now = api.clock().unix_seconds();
-    if link.expiration.is_some_and(|end| !end.parse::<u64>().is_ok_and(|end| end >= now)) {
+    if link.expiration.as_ref().is_some_and(|end| !end.parse::<u64>().is_ok_and(|end| end >= now)) {
         return Err("the link has expired");
     }
-    api.0.e2b.tokens.find(&link, signature).ok_or("the signature is wrong, or its token is too old")
+    let token = api.0.e2b.tokens.find(link).await;
+    token.ok_or("the signature is wrong, or no server has its token: connect to the sandbox again")
 }
 
 /// From the query, or from Basic authentication without a password.

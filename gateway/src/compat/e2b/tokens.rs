@@ -7,6 +7,8 @@ use base64::{
     Engine,
     engine::general_purpose::{STANDARD_NO_PAD, URL_SAFE_NO_PAD},
 };
+use boss_proto::peer::v1::SignedLink;
+use futures_util::future::BoxFuture;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use subtle::ConstantTimeEq;
@@ -56,43 +58,55 @@ pub(super) fn split(access_token: &str) -> Option<(&str, Scope, Defaults)> {
     Some((token, claims.boss.sandbox, decode(defaults)?))
 }
 
-/// What a link to a file is signed with.
-pub(super) struct Signed<'a> {
-    pub(super) path: &'a str,
-    /// `read` or `write`.
-    pub(super) operation: &'a str,
-    pub(super) user: &'a str,
-    pub(super) expiration: Option<&'a str>,
+fn signature(link: &SignedLink, access_token: &str) -> String {
+    let SignedLink { path, operation, user, expiration, .. } = link;
+    let expiration = expiration.as_ref().map(|it| format!(":{it}")).unwrap_or_default();
+    let text = format!("{path}:{operation}:{user}:{access_token}{expiration}");
+    format!("v1_{}", STANDARD_NO_PAD.encode(digest(&SHA256, text.as_bytes())))
 }
 
-impl Signed<'_> {
-    fn signature(&self, access_token: &str) -> String {
-        let Self { path, operation, user, expiration } = self;
-        let expiration = expiration.map(|it| format!(":{it}")).unwrap_or_default();
-        let text = format!("{path}:{operation}:{user}:{access_token}{expiration}");
-        format!("v1_{}", STANDARD_NO_PAD.encode(digest(&SHA256, text.as_bytes())))
-    }
-}
+/// Asks the other servers for the token of a link.
+type AskPeers = Box<dyn Fn(SignedLink) -> BoxFuture<'static, Option<String>> + Send + Sync>;
 
-/// The access tokens that were issued last. The SDK signs links itself, with a hash of the token, and a link names no sandbox.
+/// The access tokens that this process has issued last. E2B's SDK signs a link itself, with a hash of the token, and the link names
+/// no sandbox: only a holder of the token can verify it.
 #[derive(Default)]
-pub(super) struct Recent(Mutex<VecDeque<String>>);
+pub struct AccessTokens {
+    recent: Mutex<VecDeque<String>>,
+    ask_peers: Option<AskPeers>,
+}
 
-impl Recent {
+impl AccessTokens {
+    /// For a server. `ask` calls [`AccessTokens::find_own`] on the other servers.
+    pub fn with_peers(
+        ask: impl Fn(SignedLink) -> BoxFuture<'static, Option<String>> + Send + Sync + 'static,
+    ) -> Self {
+        Self { recent: Mutex::default(), ask_peers: Some(Box::new(ask)) }
+    }
+
     pub(super) fn add(&self, access_token: &str) {
-        let mut tokens = self.0.lock().expect("no holder panics");
+        let mut tokens = self.recent.lock().expect("no holder panics");
         tokens.truncate(RECENT_MAX - 1);
         tokens.push_front(access_token.to_owned());
     }
 
-    /// The token with which a link was signed.
-    pub(super) fn find(&self, link: &Signed<'_>, signature: &str) -> Option<String> {
-        // A plus that was not escaped has become a space.
-        let signature = signature.replace(' ', "+");
-        let tokens = self.0.lock().expect("no holder panics");
-        let fits =
-            |token: &&String| link.signature(token).as_bytes().ct_eq(signature.as_bytes()).into();
+    /// The token with which a link was signed, if this process has it.
+    #[must_use]
+    pub fn find_own(&self, link: &SignedLink) -> Option<String> {
+        let tokens = self.recent.lock().expect("no holder panics");
+        let fits = |token: &&String| {
+            signature(link, token).as_bytes().ct_eq(link.signature.as_bytes()).into()
+        };
         tokens.iter().find(fits).cloned()
+    }
+
+    /// The same, whichever server has issued it.
+    pub(super) async fn find(&self, link: SignedLink) -> Option<String> {
+        if let Some(token) = self.find_own(&link) {
+            return Some(token);
+        }
+        let ask = self.ask_peers.as_ref()?;
+        ask(link).await.inspect(|token| self.add(token))
     }
 }
 
@@ -118,13 +132,18 @@ mod tests {
 
     #[test]
     fn a_link_is_good_for_its_own_path_and_operation_only() {
-        let recent = Recent::default();
-        ["one", "two"].into_iter().for_each(|token| recent.add(token));
-        let link = Signed { path: "/a", operation: "read", user: "", expiration: Some("5") };
-        let signature = link.signature("one");
-        assert_eq!(recent.find(&link, &signature).as_deref(), Some("one"));
-        assert_eq!(recent.find(&Signed { path: "/b", ..link }, &signature), None);
-        assert_eq!(recent.find(&Signed { operation: "write", ..link }, &signature), None);
-        assert_eq!(recent.find(&Signed { expiration: None, ..link }, &signature), None);
+        let tokens = AccessTokens::default();
+        ["one", "two"].into_iter().for_each(|token| tokens.add(token));
+        let (path, operation, expiration) = ("/a".into(), "read".into(), Some("5".into()));
+        let mut link = SignedLink { path, operation, expiration, ..SignedLink::default() };
+        link.signature = signature(&link, "one");
+        assert_eq!(tokens.find_own(&link).as_deref(), Some("one"));
+        for changed in [
+            SignedLink { path: "/b".into(), ..link.clone() },
+            SignedLink { operation: "write".into(), ..link.clone() },
+            SignedLink { expiration: None, ..link },
+        ] {
+            assert_eq!(tokens.find_own(&changed), None);
+        }
     }
 }
