@@ -21,7 +21,7 @@ use super::{Api, Settings};
 pub(super) const API_LABEL: &str = "boss.dev/api";
 /// Most of these sandboxes wait most of the time, so they reserve little.
 const REQUEST: (u64, u64) = (10, 32);
-/// Nodes are compared only with limits above these cores and MiB, which spares the usual sandbox a list of all nodes.
+/// Nodes are compared only with limits above these cores and MiB, which spares the usual sandbox a call.
 const MODEST: (u64, u64) = (2_000, 1_024);
 /// Includes the pull of the image. Most clients give up earlier.
 const START_MAX: Duration = Duration::from_secs(600);
@@ -99,7 +99,7 @@ pub(super) async fn launch(
     client: &Client,
     pod: v1::Pod,
 ) -> Result<(Sandbox, v1::Pod), Error> {
-    Box::pin(check_limits(client, limits(&pod))).await?;
+    Box::pin(check_limits(client, api.settings().class, limits(&pod))).await?;
     // In a task, so that a pod whose creation was under way when the client left is found and deleted too.
     let (created, received) = tokio::sync::oneshot::channel();
     let (client, tasks) = (client.clone(), api.tasks().clone());
@@ -121,13 +121,18 @@ pub(super) async fn launch(
     }
 }
 
-/// Limits are not reserved, so the scheduler would place any. A caller who may not list nodes is not checked.
-async fn check_limits(client: &Client, (cpu, memory): (u64, u64)) -> Result<(), Error> {
+/// Limits are not reserved, so the scheduler would place any.
+async fn check_limits(
+    client: &Client,
+    class: SandboxClass,
+    (cpu, memory): (u64, u64),
+) -> Result<(), Error> {
     if cpu <= MODEST.0 && memory <= MODEST.1 {
         return Ok(());
     }
-    let Ok(nodes) = client.api::<v1::Node>("").list().await else { return Ok(()) };
-    let sizes = nodes.items.iter().filter_map(|it| it.status.as_ref()?.allocatable.as_ref());
+    let classes = client.sandbox_classes().await?.items;
+    let sizes =
+        classes.iter().filter(|it| it.class == class.as_str()).flat_map(|it| &it.largest_nodes);
     if sizes.map(amounts).any(|node| cpu.min(node.0.max(MODEST.0)) == cpu && memory <= node.1) {
         return Ok(());
     }

@@ -6,8 +6,9 @@ use boss_proto::{
     intent::{Isolation, SandboxClass},
     kind::Kind,
     object::Resource,
+    quantity::{Bytes, MilliCpu},
     v1::{
-        ListSandboxClassesResponse, Node, Provider, RuntimeClass, SandboxClassStatus,
+        ListSandboxClassesResponse, Node, Provider, ResourceList, RuntimeClass, SandboxClassStatus,
         UnavailableNodes,
     },
 };
@@ -45,6 +46,7 @@ fn status_of(
     let mut status = SandboxClassStatus {
         class: class.to_string(),
         provider: name.to_owned(),
+        largest_nodes: largest(nodes, class, name),
         ..SandboxClassStatus::default()
     };
     let mut starts_us = Vec::new();
@@ -81,6 +83,24 @@ fn status_of(
     starts_us.sort_unstable();
     status.start_ms = starts_us.get(starts_us.len() / 2).map_or(0.0, |us| f64::from(*us) / 1_000.0);
     status
+}
+
+/// The sizes that no other node with the provider exceeds in both CPU and memory.
+fn largest(nodes: &[&Node], class: SandboxClass, name: &str) -> Vec<ResourceList> {
+    let offering = nodes.iter().filter(|node| providers(node, class).any(|it| it.name == name));
+    let sizes = offering.filter_map(|node| {
+        let size = node.status.as_ref()?.allocatable.as_ref()?;
+        Some((size.cpu.parse::<MilliCpu>().ok()?.0, size.memory.parse::<Bytes>().ok()?.0))
+    });
+    let (mut largest, mut memory_max) = (Vec::new(), 0);
+    for (cpu, memory) in sizes.collect::<BTreeSet<_>>().into_iter().rev() {
+        if memory > memory_max {
+            memory_max = memory;
+            let (cpu, memory) = (format!("{cpu}m"), memory.to_string());
+            largest.push(ResourceList { cpu, memory, ..ResourceList::default() });
+        }
+    }
+    largest
 }
 
 /// The provider if it can start a sandbox on the node now; otherwise why not.
