@@ -20,8 +20,10 @@ use crate::artifacts::{
     Credentials, Error, Held, Images, Incoming, Peers, Reference, check_architecture,
 };
 
-/// How often a node that has snapshots asks which of them are deleted.
-const REVIEW_INTERVAL: Duration = Duration::from_secs(2);
+/// How often the node looks for snapshots that have fallen out of use.
+const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+/// The longest pause between two reviews of the same unused snapshots.
+const REVIEW_INTERVAL_MAX: Duration = Duration::from_secs(600);
 /// Uids in one request.
 const REVIEW_UIDS_MAX: usize = 2_000;
 /// A transfer that brings nothing for so long is given up for the next node.
@@ -45,9 +47,12 @@ impl Fetcher {
     pub(super) fn start_reviews(&self, tasks: &Tasks) {
         let (fetcher, token) = (self.clone(), tasks.token());
         let reviews = async move {
+            let mut schedule = Schedule::default();
             loop {
-                tokio::time::sleep(REVIEW_INTERVAL).await;
-                fetcher.review().await;
+                tokio::time::sleep(LOOK_INTERVAL).await;
+                if schedule.is_due(fetcher.images.unused_snapshot_uids()) {
+                    fetcher.review().await;
+                }
             }
         };
         tasks.spawn("snapshot-review", OnExit::Log, async move {
@@ -91,13 +96,41 @@ impl Fetcher {
     }
 
     async fn review(&self) {
-        for uids in self.images.snapshot_uids().chunks(REVIEW_UIDS_MAX) {
+        for uids in self.images.unused_snapshot_uids().chunks(REVIEW_UIDS_MAX) {
             // Without the servers everything stays.
             let Ok(review) = self.client.review_snapshots(uids.to_vec()).await else { return };
             if let Err(error) = self.images.remove_snapshots(review).await {
                 tracing::warn!(%error, "cannot remove deleted snapshots");
             }
         }
+    }
+}
+
+/// When to ask the servers unprompted. The leader announces a deletion only to the nodes that a snapshot's status names, and only
+/// once.
+#[derive(Default)]
+struct Schedule {
+    /// Sorted.
+    unused: Vec<String>,
+    interval: Duration,
+    left: Duration,
+}
+
+impl Schedule {
+    /// Called after each [`LOOK_INTERVAL`]. Due when a snapshot has fallen out of use, and then at doubling intervals.
+    fn is_due(&mut self, mut unused: Vec<String>) -> bool {
+        unused.sort_unstable();
+        if unused.iter().any(|uid| self.unused.binary_search(uid).is_err()) {
+            (self.interval, self.left) = (Duration::ZERO, Duration::ZERO);
+        }
+        self.unused = unused;
+        self.left = self.left.saturating_sub(LOOK_INTERVAL);
+        if self.unused.is_empty() || !self.left.is_zero() {
+            return false;
+        }
+        self.interval = (2 * self.interval).clamp(LOOK_INTERVAL, REVIEW_INTERVAL_MAX);
+        self.left = self.interval;
+        true
     }
 }
 
@@ -148,5 +181,25 @@ impl Peers for Source {
             let opened = tokio::time::timeout(STALL_MAX, Box::pin(self.read(node, digest))).await;
             opened.unwrap_or_else(|_| Err("it does not answer".to_owned()))
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_idle_node_asks_six_times_an_hour_and_at_once_after_a_change() {
+        let mut schedule = Schedule::default();
+        let mut reviews = |uids: &[&str], looks: usize| {
+            let unused = || uids.iter().map(|uid| (*uid).to_owned()).collect();
+            (0..looks).filter(|_| schedule.is_due(unused())).count()
+        };
+        let hour = 1_800;
+        assert_eq!(reviews(&[], hour), 0);
+        assert_eq!(reviews(&["b"], 1), 1);
+        assert!(reviews(&["b"], hour) < 20);
+        assert_eq!(reviews(&["b"], hour), 6);
+        assert_eq!(reviews(&["b", "a"], 1), 1);
     }
 }

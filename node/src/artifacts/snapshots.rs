@@ -69,15 +69,16 @@ impl Images {
         Some((held, record.snapshot.filter(|_| is_intact)?.content))
     }
 
-    /// The uids of all snapshots.
-    pub(crate) fn snapshot_uids(&self) -> Vec<String> {
+    /// The uids of the snapshots that no sandbox uses.
+    pub(crate) fn unused_snapshot_uids(&self) -> Vec<String> {
         self.index()
             .all()
+            .filter(|record| !self.uses().has(&record.digest))
             .filter_map(|record| Some(record.snapshot.as_ref()?.uid.clone()))
             .collect()
     }
 
-    /// The uids of those that have all their blobs.
+    /// The uids of the snapshots that have all their blobs.
     pub(crate) async fn intact_snapshot_uids(&self) -> Result<Vec<String>, Error> {
         let store = self.clone();
         let list = move || {

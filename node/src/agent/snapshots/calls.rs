@@ -49,6 +49,7 @@ pub(in crate::agent) async fn serve(
             }
             Some(Body::Store(request)) => answer.uids.push(fetcher.store(&request).await?),
             Some(Body::List(_)) => answer.uids = images.intact_snapshot_uids().await?,
+            Some(Body::Review(_)) => fetcher.review().await,
             Some(Body::Describe(name)) => {
                 answer.content = Some(images.describe(&reference(&name)?).await?);
             }

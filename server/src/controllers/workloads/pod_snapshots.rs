@@ -1,12 +1,12 @@
 //! Has snapshots captured, copied to other nodes and copied again after a loss, and deletes them when they have expired. Nodes
-//! remove the blobs of deleted snapshots by themselves.
+//! are told of a deletion, and remove the blobs by themselves.
 
 mod calls;
 mod copies;
 mod source;
 
 use std::{
-    collections::{BTreeMap, HashMap, HashSet},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     sync::Arc,
     time::Duration,
 };
@@ -45,6 +45,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const INTERVAL_BUSY: Duration = Duration::from_millis(200);
 /// How often nodes are asked whether they still have their copies.
 const CHECK_INTERVAL_MS: u64 = 10_000;
+/// Nodes that are asked each time. In a larger cluster they take turns, so that idle nodes keep no tunnel open.
+const CHECKS_MAX: usize = 16;
 /// A capture that has not begun by then fails: much later it would hold other files than its creator meant.
 const PENDING_MAX_MS: u64 = 60_000;
 /// The temporary snapshot of a fork is copied after this time, so that the forks have disk and CPU for their start.
@@ -60,6 +62,10 @@ pub(crate) struct PodSnapshots {
     /// By the snapshots' uids.
     known: HashMap<String, Known>,
     checked_ms: u64,
+    /// The node that was checked last.
+    checked_node: String,
+    /// Nodes that have a deleted snapshot, and have not been told yet.
+    to_review: BTreeSet<String>,
 }
 
 /// What one round has read, or reads when it needs it.
@@ -84,6 +90,8 @@ impl PodSnapshots {
             calls: Calls::new(kit.sessions),
             known: HashMap::new(),
             checked_ms: 0,
+            checked_node: String::new(),
+            to_review: BTreeSet::new(),
         }
     }
 
@@ -95,8 +103,10 @@ impl PodSnapshots {
         snapshot: &PodSnapshot,
     ) -> PodSnapshotStatus {
         let uid = &record.metadata().uid;
-        self.known.entry(uid.clone()).or_default().expire(round.now_ms);
         let mut status = snapshot.status.clone().unwrap_or_default();
+        let known = self.known.entry(uid.clone()).or_default();
+        known.expire(round.now_ms);
+        known.nodes = [&status.nodes[..], &status.pending_nodes[..]].concat();
         let spec = snapshot.spec.clone().unwrap_or_default();
         match Phase::of(snapshot) {
             Phase::Failed => return status,
@@ -208,12 +218,28 @@ impl PodSnapshots {
                 by_node.entry(node).or_default().push(record.metadata().uid.clone());
             }
         }
-        for (node, uids) in by_node {
+        let (earlier, later): (Vec<_>, Vec<_>) =
+            by_node.into_iter().partition(|(node, _)| **node <= self.checked_node);
+        for (node, uids) in later.into_iter().chain(earlier).take(CHECKS_MAX) {
+            self.checked_node.clone_from(node);
             if round.nodes.get(node).is_some_and(|it| it.is_ready) {
                 let call = Call { purpose: Purpose::Check, node: node.clone(), uids };
                 self.calls.begin(call, || Body::List(v1::SnapshotUids::default()));
             }
         }
+    }
+
+    /// Forgets deleted snapshots, and tells their nodes. A node that is not reached asks by itself later.
+    fn forget_deleted(&mut self, existing: &HashSet<&String>) {
+        let deleted = self.known.extract_if(|uid, _| !existing.contains(uid));
+        self.to_review.extend(deleted.flat_map(|(_, known)| known.nodes));
+        self.to_review.retain(|node| {
+            let call = Call { purpose: Purpose::Review, node: node.clone(), uids: Vec::new() };
+            // One that is open may have begun before the deletion.
+            let was_open = self.calls.is_open(&call);
+            self.calls.begin(call.clone(), || Body::Review(v1::SnapshotUids::default()));
+            was_open || !self.calls.is_open(&call)
+        });
     }
 
     fn tell(&self, record: &Record, status: &PodSnapshotStatus) {
@@ -271,15 +297,16 @@ impl Controller for PodSnapshots {
             all.extend(PodSnapshot::from_object(&record.object).map(|it| (record, it)));
         }
         let uids: HashSet<&String> = all.iter().map(|(record, _)| &record.metadata().uid).collect();
-        self.known.retain(|uid, _| uids.contains(uid));
+        self.forget_deleted(&uids);
         if all.is_empty() {
-            self.calls.retain(|_| false);
+            self.calls.retain(|call| call.purpose == Purpose::Review);
             return Ok(NextRun::OnChange);
         }
         let mut round = Round::new(&view, self.clock.unix_millis());
         self.calls.retain(|call| {
             let is_ready = round.nodes.get(&call.node).is_some_and(|node| node.is_ready);
-            is_ready && call.uids.iter().any(|uid| uids.contains(uid))
+            let is_review = call.purpose == Purpose::Review;
+            is_ready && (is_review || call.uids.iter().any(|uid| uids.contains(uid)))
         });
         self.check_copies(&round, &all);
         let (mut writes, mut written, mut interval) = (Vec::new(), Vec::new(), INTERVAL);

@@ -29,6 +29,8 @@ pub(super) enum Purpose {
     Store,
     /// Whether it still has its snapshots.
     Check,
+    /// To ask which of its snapshots it may remove.
+    Review,
 }
 
 /// One call; no two equal ones are open.
@@ -36,7 +38,7 @@ pub(super) enum Purpose {
 pub(super) struct Call {
     pub(super) purpose: Purpose,
     pub(super) node: String,
-    /// Of the snapshot; for a check, of all that the node should have.
+    /// Of the snapshot; for a check, of all that the node should have; none for a review.
     pub(super) uids: Vec<String>,
 }
 
@@ -48,6 +50,8 @@ pub(super) struct Known {
     /// Its node and its content, or why there is none.
     pub(super) captured: Option<Result<(String, v1::ImageContent), String>>,
     pub(super) heard: Heard,
+    /// The nodes that its status has named last, which are told when it is deleted.
+    pub(super) nodes: Vec<String>,
     /// For each node that has failed: the latest delay, and when it is asked again.
     retries: BTreeMap<String, (u64, u64)>,
 }
@@ -156,7 +160,7 @@ pub(super) fn note(all: &mut HashMap<String, Known>, (call, answer): Answered, n
                 known.heard.stored.remove(&node);
                 known.heard.missing.insert(node.clone());
             }
-            (Purpose::Check, _) => {}
+            (Purpose::Check | Purpose::Review, _) => {}
         }
     }
 }
