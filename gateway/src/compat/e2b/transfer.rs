@@ -71,8 +71,8 @@ pub(super) async fn upload(inside: &Inside, body: Body) -> Reply {
                     format!("send one file with a path, or at most {FILES_MAX} without").into()
                 );
             }
-            let path =
-                inside.defaults.resolve(path.as_deref().or(part.file_name()).ok_or_else(missing)?);
+            let named = part.headers().get(CONTENT_DISPOSITION).and_then(file_name);
+            let path = inside.defaults.resolve(&path.clone().or(named).ok_or_else(missing)?);
             let chunks = part.map_err(|error| Problem::invalid(error.to_string())).boxed();
             written.push(Box::pin(write(&files, &path, chunks)).await?);
         }
@@ -83,6 +83,22 @@ pub(super) async fn upload(inside: &Inside, body: Body) -> Reply {
     let entry =
         |it: &v1::FileInfo| json!({ "path": it.path, "name": name_of(&it.path), "type": "file" });
     Ok(body::reply(StatusCode::OK, &written.iter().map(entry).collect::<Vec<_>>()))
+}
+
+/// The `filename` of a part. Python's SDK escapes backslashes and JavaScript's does not, so a single one stands for itself.
+fn file_name(disposition: &HeaderValue) -> Option<String> {
+    let (_, value) = str::from_utf8(disposition.as_bytes()).ok()?.split_once("filename=")?;
+    let Some(quoted) = value.strip_prefix('"') else {
+        return value.split(';').next().map(|name| name.trim().to_owned());
+    };
+    let (mut name, mut rest) = (String::new(), quoted.chars().peekable());
+    loop {
+        match rest.next()? {
+            '"' => return Some(name),
+            '\\' => name.push(rest.next_if(|next| matches!(next, '\\' | '"')).unwrap_or('\\')),
+            other => name.push(other),
+        }
+    }
 }
 
 pub(super) fn of_body(body: Body) -> Chunks<'static> {
@@ -132,6 +148,20 @@ mod tests {
     use flate2::{Compression, write::GzEncoder};
 
     use super::*;
+
+    #[test]
+    fn a_file_name_is_read_with_escaped_and_with_plain_backslashes() {
+        for (value, expected) in [
+            (r#""a\\b\\""#, Some(r"a\b\")),
+            (r#""a\b \"ü\"; c""#, Some(r#"a\b "ü"; c"#)),
+            ("plain; other=1", Some("plain")),
+            (r#""open"#, None),
+        ] {
+            let header = format!(r#"form-data; name="file"; filename={value}"#);
+            let header = HeaderValue::from_bytes(header.as_bytes()).unwrap();
+            assert_eq!(file_name(&header).as_deref(), expected, "{value}");
+        }
+    }
 
     #[tokio::test]
     async fn gzip_is_inflated_in_small_pieces_and_a_cut_stream_is_an_error() {
