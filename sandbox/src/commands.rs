@@ -19,9 +19,9 @@ use boss_proto::limits::COMMAND_ID_LEN_MAX;
 use serde::{Deserialize, Serialize};
 
 use self::record::Record;
-use crate::stdio::TerminalSize;
+use crate::{disk_usage::DiskUsage, stdio::TerminalSize};
 
-/// In a sandbox's directory. The monitor keeps it locked while any command runs.
+/// In a sandbox's directory. The monitor keeps it locked while a command runs that keeps the pod busy.
 pub(crate) const DIRECTORY: &str = "commands";
 
 /// What to run, as `boss.v1.CommandSpec` describes it.
@@ -44,6 +44,8 @@ pub struct Spec {
     pub timeout_ms: u32,
     /// The caller's own.
     pub labels: BTreeMap<String, String>,
+    /// Whether its pod may be idle while it runs.
+    pub allow_idle: bool,
 }
 
 /// From agent to monitor. Each has one [`Report::Command`](crate::control::Report::Command) as its answer.
@@ -74,6 +76,9 @@ pub struct Start {
     pub base_env: Vec<(String, String)>,
     /// The peer will read the output from its beginning.
     pub follow: bool,
+    /// Time since the client's first attempt.
+    #[serde(default)]
+    pub retry_age_ms: u64,
 }
 
 /// As `boss.v1.ControlCommandRequest` describes it.
@@ -117,7 +122,15 @@ pub fn is_id(text: &str) -> bool {
     (1..=COMMAND_ID_LEN_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
 }
 
-/// Whether a command runs in the sandbox in `dir`.
+/// What the records and output of the sandbox in `dir` take on the disk. Blocks.
+#[must_use]
+pub fn disk_usage(dir: &Path) -> u64 {
+    let mut usage = DiskUsage::default();
+    usage.add_folder(&dir.join(DIRECTORY));
+    usage.bytes()
+}
+
+/// Whether a command without [`Spec::allow_idle`] runs in the sandbox in `dir`.
 #[must_use]
 pub fn any_running(dir: &Path) -> bool {
     File::open(dir.join(DIRECTORY)).is_ok_and(|directory| is_locked(&directory))

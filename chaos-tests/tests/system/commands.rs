@@ -91,6 +91,7 @@ async fn commands_and_files_of_containers_are_used_through_the_sdk_and_bossctl()
     Box::pin(bossctl_does_the_same(&cluster)).await;
     Box::pin(records_survive_stop_and_start(&sandbox)).await;
     Box::pin(a_running_command_keeps_its_pod_awake(&cluster, &client)).await;
+    Box::pin(output_counts_against_the_disk_limit(&cluster, &client)).await;
     Box::pin(endings::they_fail_as_not_running_or_not_found(&client)).await;
 }
 
@@ -292,6 +293,29 @@ async fn records_survive_stop_and_start(sandbox: &Sandbox) {
         assert_eq!(sandbox.commands().await.unwrap(), records);
     }
     assert_eq!(stdout(sandbox, "cat /ran /while/stopped").await, "x\nkept");
+}
+
+async fn output_counts_against_the_disk_limit(cluster: &Cluster, client: &Client) {
+    let sandbox = ready(client, "small", "", "resources: {limits: {disk: 4Mi}}").await;
+    for name in ["first", "second"] {
+        let output = run(&sandbox, shell("busybox head -c 700000 /dev/zero"), id(name)).await;
+        assert_eq!(output.stdout.len(), 700_000);
+    }
+    // Finished commands make room, so only a running one can exceed the limit.
+    let is_discarded = async || {
+        stdout(&sandbox, "true").await;
+        let first = sandbox.command("first").follow(0).await.unwrap().output(LIMIT).await.map(drop);
+        wait::holds(matches!(first, Err(Error::OutputLost { .. })), format!("{first:?}"))
+    };
+    cluster.wait("the oldest output is discarded", is_discarded).await;
+    let script = "busybox head -c 5000000 /dev/zero; exec sleep 600";
+    let command = Command { background: true, ..shell(script) };
+    drop(sandbox.start_command(command, id("large")).await.unwrap());
+    let has_failed = |pod: &v1::Pod| {
+        let reason = pod.status.as_ref().map_or("", |status| &status.reason);
+        wait::holds(reason == "DiskLimitExceeded", reason)
+    };
+    cluster.wait_for_pod("small", "has exceeded its limit", has_failed).await;
 }
 
 async fn a_running_command_keeps_its_pod_awake(cluster: &Cluster, client: &Client) {

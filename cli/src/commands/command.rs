@@ -102,6 +102,7 @@ async fn start(args: RunCommand, session: &Session) -> Result<Exit, Failure> {
         stdin: args.stdin,
         timeout: args.time_limit,
         labels: args.label.into_iter().collect(),
+        allow_idle: false,
     };
     let starting = terminal::waiting("asking", sandbox.start_command(command, options));
     if args.detach {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use boss_proto::v1::{self, command_response::Body};
 use bytes::Bytes;
-use tonic::Streaming;
+use tonic::{Request, Streaming};
 
 use super::{CommandHandle, Error, Progress, Sandbox, commands::client};
 use crate::{Detail, Error as Api};
@@ -66,7 +66,8 @@ impl CommandStream {
         request: v1::StartCommandRequest,
     ) -> Result<Self, Error> {
         let follows = request.follow;
-        let (record, responses) = connect(&handle, Opening::Start(Box::new(request))).await?;
+        let opening = Opening::Start(Box::new(request), handle.sandbox.client.clock().monotonic());
+        let (record, responses) = connect(&handle, opening).await?;
         let responses = follows.then_some(responses);
         Ok(Self { handle, record, offset: 0, responses, pending: None, is_finished: false })
     }
@@ -187,7 +188,8 @@ impl CommandStream {
 
 /// The call that opens a stream. Both may be repeated.
 enum Opening {
-    Start(Box<v1::StartCommandRequest>),
+    /// With the time of the first attempt.
+    Start(Box<v1::StartCommandRequest>, Duration),
     Follow(u64),
 }
 
@@ -235,8 +237,12 @@ async fn open(
 ) -> Result<(Box<v1::Command>, Responses), Api> {
     let api = &handle.sandbox.client;
     let mut responses = Box::new(match opening {
-        Opening::Start(request) => {
-            let send = |connection, request| async move { client(connection).start(request).await };
+        Opening::Start(request, began) => {
+            let send = |connection, mut request: Request<v1::StartCommandRequest>| {
+                let age = api.clock().monotonic().saturating_sub(*began);
+                request.get_mut().retry_age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+                async move { client(connection).start(request).await }
+            };
             api.open(v1::StartCommandRequest::clone(request), send).await?
         }
         Opening::Follow(offset) => {

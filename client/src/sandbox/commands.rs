@@ -29,6 +29,8 @@ pub struct CommandOptions {
     pub timeout: Option<Duration>,
     /// Returned with its record; at most 4 KiB together.
     pub labels: BTreeMap<String, String>,
+    /// For servers and interpreters: it keeps its pod from being idle only while a client follows its output.
+    pub allow_idle: bool,
 }
 
 /// Names one command of a sandbox. Clones are cheap, and dropping one leaves the command running. A retry of any call does nothing
@@ -44,7 +46,8 @@ impl Sandbox {
     /// the stream is first read. A program that cannot be started is no error: its record says `NOT_STARTED`.
     ///
     /// # Errors
-    /// [`Error::CommandExists`] if the id has been used with other arguments.
+    /// [`Error::CommandExists`] if the id has been used with other arguments, or if the node has restarted during the call and
+    /// cannot tell whether the command has run.
     pub async fn start_command(
         &self,
         command: Command,
@@ -56,7 +59,8 @@ impl Sandbox {
         };
         let (target, follow) = (Some(self.target()), !command.background);
         let spec = Some(spec(command, options)?);
-        let request = v1::StartCommandRequest { target, id: id.clone(), spec, follow };
+        let request =
+            v1::StartCommandRequest { target, id: id.clone(), spec, follow, retry_age_ms: 0 };
         Box::pin(CommandStream::start(self.command(id), request)).await
     }
 
@@ -214,5 +218,6 @@ fn spec(command: Command, options: CommandOptions) -> Result<v1::CommandSpec, Er
         timeout_ms: u32::try_from(timeout_ms)
             .map_err(|_| Error::invalid("timeout: it is longer than 49 days; leave it out"))?,
         labels: options.labels,
+        allow_idle: options.allow_idle,
     })
 }

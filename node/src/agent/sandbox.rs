@@ -27,7 +27,7 @@ impl Sandbox {
         self.runtime.guest(&self.id)
     }
 
-    /// Whether a command runs in it, whichever agent has started that.
+    /// Whether a command keeps it busy, whichever agent has started that.
     pub(crate) fn runs_command(&self) -> bool {
         self.runtime.log_dir(&self.id).is_some_and(|dir| boss_sandbox::commands::any_running(&dir))
     }

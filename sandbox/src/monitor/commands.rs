@@ -39,7 +39,7 @@ const REQUEST_IDS_MAX: usize = 4_096;
 pub(super) struct Commands {
     dir: PathBuf,
     running: Vec<Running>,
-    /// On `dir`, while any command runs.
+    /// On `dir`, while a command runs that keeps the pod busy.
     lock: Option<File>,
     readers: Readers,
     /// Peers whose start is answered once the command's record has its PID, with the command's id.
@@ -117,9 +117,10 @@ impl Commands {
             return Err(Refusal::new(SANDBOX_ERROR, format!("{id:?} is no command id")));
         }
         let dir = self.dir.join(&id);
+        let disk_limit = context.plan.spec.limits.disk_bytes_max;
         let history = match &mut self.history {
             Some(history) => history,
-            none => none.insert(History::open(self.dir.clone()).map_err(not_recorded)?),
+            none => none.insert(History::open(self.dir.clone(), disk_limit).map_err(not_recorded)?),
         };
         if start.follow {
             self.readers.note(peer_id, id.clone(), 0, false, time::boottime());
@@ -129,6 +130,13 @@ impl Commands {
         }
         if history.has_removed(&id) {
             let message = format!("command {id:?} has run, and its record is gone; use a new id");
+            return Err(Refusal::new(COMMAND_EXISTS, message));
+        }
+        // Records are not synced, so that of an earlier attempt may have gone with the page cache.
+        if Duration::from_millis(start.retry_age_ms) > time::boottime() {
+            let message = format!(
+                "command {id:?} may have run before the node restarted, and has no record; use a new id"
+            );
             return Err(Refusal::new(COMMAND_EXISTS, message));
         }
         let stopping = || Refusal::new(NOT_RUNNING, "the container is stopping");
@@ -155,10 +163,14 @@ impl Commands {
             }
             None => history.add(id, |id| self.readers.has(id)),
         }
-        if self.lock.is_none() {
+        if self.lock.is_none() && self.is_busy() {
             self.lock = File::open(&self.dir).ok().filter(|dir| dir.lock().is_ok());
         }
         Ok(())
+    }
+
+    fn is_busy(&self) -> bool {
+        self.running.iter().any(|running| !running.allows_idle)
     }
 
     fn control(&mut self, control: &Control) -> Result<(), Refusal> {
@@ -223,7 +235,7 @@ impl Commands {
         }
         let over = self.running.extract_if(.., |running| is_over || running.is_over(now));
         let finished: Vec<String> = over.map(|it| it.finish(buffer, programs)).collect();
-        if self.running.is_empty() {
+        if !self.is_busy() {
             self.lock = None;
         }
         let started = self.starters.extract_if(.., |(_, id)| !is_starting(&self.running, id));

@@ -106,6 +106,9 @@ class Inside(Case):
         self.assertRaisesRegex(e2b.InvalidArgumentException, "source", files.rename, "", "/tmp/home")
         self.assertRaisesRegex(e2b.InvalidArgumentException, "metadata", files.write, "a/f", "", metadata={"k": "v"})
         self.assertRaisesRegex(e2b.InvalidArgumentException, "includeEntry", files.watch_dir, "a", include_entry=True)
+        odd = ["a/one\\two", "a/last\\"]
+        files.write_files([{"path": path, "data": path} for path in odd])
+        self.assertEqual([files.read(path) for path in odd], odd)
         files.remove("a")
         self.assertFalse(files.exists("a"))
         self.assertRaises(e2b.NotFoundException, files.read, "a/e/1")
@@ -218,8 +221,12 @@ class Lifetime(Case):
 
     def test_connect_resumes_a_sandbox_that_has_paused_by_itself(self):
         box = self.create(timeout=2, lifecycle={"on_timeout": "pause", "auto_resume": True})
+        # A cell that only waits is frozen, and never ends, unless its call keeps the sandbox awake.
+        self.assertEqual(box.run_code("import time; time.sleep(3); kept = 1; kept").text, "1")
+        box.commands.run("sleep 600", background=True, timeout=0).disconnect()
         eventually(lambda: box.get_info().state == e2b.SandboxState.PAUSED)
         eventually(lambda: box.connect().get_info().state == e2b.SandboxState.RUNNING)
+        self.assertEqual(box.run_code("kept").text, "1")
 
     def test_forks_and_snapshots_have_the_files_and_outlive_their_source(self):
         box = self.create(envs={"GIVEN": "1"}, metadata={"family": "x"})
@@ -239,6 +246,7 @@ class Lifetime(Case):
             ({"template": "localhost:1/missing"}, "localhost:1/missing"),
             ({"network": {"deny_out": ["8.8.8.8"]}}, "denyOut"),
             ({"memory_mb": 1 << 30}, "no node has"),
+            ({"timeout": 0}, "timeout"),
         ]:
             self.assertRaisesRegex(e2b.SandboxException, named, Sandbox.create, **options)
         self.assertEqual(len(listed()), 1)
@@ -285,6 +293,9 @@ class Tenants(Case):
         url = os.environ["E2B_SANDBOX_URL"] + "/files?path=file"
         for token, status in [(own.traffic_access_token, 200), (other.traffic_access_token, 401), ("", 401)]:
             self.assertEqual(fetch(url, {"E2b-Sandbox-Id": own.sandbox_id, "X-Access-Token": token})[0], status)
+        link = own.download_url("file").replace(os.environ["E2B_SANDBOX_URL"], os.environ["OTHER_SERVER"])
+        self.assertEqual((fetch(link), fetch(link.replace("=file", "=other"))[0]), ((200, b"own"), 401))
+        self.assertRaisesRegex(e2b.SandboxException, "no node has", Sandbox.create, IMAGE, memory_mb=1 << 20)
 
 
 class Faults(Case):

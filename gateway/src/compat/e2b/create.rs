@@ -8,7 +8,11 @@ use boss_client::{
     proxy::PublicPorts,
     sandbox::{Command, CommandOptions, Error},
 };
-use boss_proto::{annotations, lifetime::ExpiryAction, v1};
+use boss_proto::{
+    annotations,
+    lifetime::{EXPIRY_SECONDS_MAX, ExpiryAction},
+    v1,
+};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::Value;
@@ -127,7 +131,7 @@ impl Request {
 
     /// An expiry, or for a sandbox that pauses and wakes by itself an idle policy.
     fn lifetime(&self, spec: &mut v1::PodSpec) -> Result<(), Problem> {
-        let after_seconds = self.timeout.unwrap_or(TIMEOUT_SECONDS).max(1);
+        let after_seconds = lifetime_seconds(self.timeout)?;
         let wakes = self.auto_resume.as_ref().is_some_and(|it| it.enabled);
         let action = match (self.auto_pause == Some(true), self.auto_pause_memory != Some(false)) {
             (true, true) if wakes => {
@@ -142,6 +146,16 @@ impl Request {
         spec.expiry =
             Some(v1::Expiry { after_seconds, action: action.to_string(), expires_at: None });
         Ok(())
+    }
+}
+
+/// For a sandbox that starts or resumes. E2B takes 0, and ends the sandbox before its client can use it.
+pub(super) fn lifetime_seconds(timeout: Option<u32>) -> Result<u32, Problem> {
+    match timeout.unwrap_or(TIMEOUT_SECONDS) {
+        seconds @ 1..=EXPIRY_SECONDS_MAX => Ok(seconds),
+        _ => Err(Problem::invalid(format!(
+            "timeout: must be 1 to {EXPIRY_SECONDS_MAX} seconds; leave it out for {TIMEOUT_SECONDS}"
+        ))),
     }
 }
 
@@ -261,7 +275,7 @@ pub(super) async fn start_template(
             .flat_map(|it| &it.spec)
             .any(|it| it.labels == labels)
         {
-            let options = CommandOptions { labels, ..CommandOptions::default() };
+            let options = CommandOptions { labels, allow_idle: true, ..CommandOptions::default() };
             Box::pin(sandbox.start_command(command, options)).await?;
         }
     }

@@ -68,7 +68,8 @@ async fn running(inside: &Inside) -> Result<CommandHandle, Problem> {
             inside.command(["python3", "-c", PROGRAM, PROGRAM].map(str::to_owned).into(), "");
         command.background = true;
         let id = format!("{name}-{generation}");
-        let options = CommandOptions { id, stdin: true, ..CommandOptions::default() };
+        let options =
+            CommandOptions { id, stdin: true, allow_idle: true, ..CommandOptions::default() };
         let started =
             inside.sandbox.start_command(command, options).await.map_err(Problem::inside)?;
         match started.record().state() {

@@ -130,6 +130,7 @@ async fn start(inside: &Inside, start: Start) -> Reply {
         stdin: start.stdin.unwrap_or(true),
         timeout: timeout.filter(|ms| *ms > 0).map(|ms| Duration::from_millis(ms.into())),
         labels: [(TAG_LABEL.to_owned(), start.tag)].into(),
+        allow_idle: true,
         ..CommandOptions::default()
     };
     let output = inside.sandbox.start_command(command, options).await.map_err(Problem::inside)?;

@@ -276,9 +276,8 @@ pub(super) async fn connect(call: &Call, id: &str, body: Body) -> Reply {
     let found = find(call, id).await?;
     let (sandbox, was) = (&found.sandbox, found.run_state());
     // Before the resume: with 0 it would be deleted at once, and after a refusal it would run without a timeout.
-    if was != RunState::Running && !(1..=lifetime::EXPIRY_SECONDS_MAX).contains(&seconds) {
-        let longest = lifetime::EXPIRY_SECONDS_MAX;
-        return Err(format!("timeout: must be 1 to {longest} seconds").into());
+    if was != RunState::Running {
+        create::lifetime_seconds(timeout)?;
     }
     if was == RunState::Suspended && memory == Some(false) {
         Box::pin(sandbox.stop(Some(0))).await?;
@@ -307,11 +306,11 @@ pub(super) async fn fork(call: &Call, id: &str, body: Body) -> Reply {
     if !(1..=FORKS_MAX).contains(&count) {
         return Err(format!("count: must be 1 to {FORKS_MAX}").into());
     }
+    let seconds = create::lifetime_seconds(timeout)?;
     let source = find(call, id).await?;
     let forks = Box::pin(source.sandbox.fork(count)).await?;
     let forks: Vec<_> =
         forks.into_iter().map(|it| Provisional::new(it, call.api.tasks())).collect();
-    let seconds = timeout.unwrap_or(TIMEOUT_SECONDS);
     let adopted = forks.into_iter().map(|fork| Box::pin(adopt(call, &source, fork, seconds)));
     let results =
         join_all(adopted.collect::<Vec<_>>()).await.into_iter().map(|result| match result {

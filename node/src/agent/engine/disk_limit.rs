@@ -4,7 +4,7 @@
 use std::{sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
-use boss_sandbox::SandboxId;
+use boss_sandbox::{SandboxId, commands};
 use tokio::sync::Mutex;
 
 use crate::runtime::Runtime;
@@ -26,8 +26,8 @@ impl DiskWatch {
         Self { turn: Arc::default(), clock }
     }
 
-    /// Resolves with the bytes that the sandbox's files take, once they are more than `bytes_max`; with nothing when it has
-    /// ended, or its files cannot be counted.
+    /// Resolves with the bytes that the sandbox's files and command records take, once they are more than `bytes_max`; with
+    /// nothing when it has ended, or its files cannot be counted.
     pub(crate) async fn until_over(
         &self,
         runtime: Arc<dyn Runtime>,
@@ -41,7 +41,11 @@ impl DiskWatch {
             let counted = {
                 let runtime = Arc::clone(&runtime);
                 let id = id.clone();
-                tokio::task::spawn_blocking(move || runtime.disk_usage(&id)).await
+                let count = move || {
+                    let commands = runtime.log_dir(&id).map_or(0, |dir| commands::disk_usage(&dir));
+                    Some(runtime.disk_usage(&id)? + commands)
+                };
+                tokio::task::spawn_blocking(count).await
             };
             let bytes = counted.ok().flatten()?;
             if bytes > bytes_max {

@@ -98,10 +98,11 @@ impl Serving<'_> {
         request: v1::StartCommandRequest,
         base_env: Vec<(String, String)>,
     ) -> Served {
-        let v1::StartCommandRequest { target, id, spec, follow } = request;
+        let v1::StartCommandRequest { target, id, spec, follow, retry_age_ms } = request;
         let _slot = follow.then(|| READERS.take(&self.call.uid)).transpose()?;
         let spec = convert::spec(spec.unwrap_or_default());
-        let mut start = Start { id: id.clone(), spec: spec.clone(), base_env, follow };
+        let mut start =
+            Start { id: id.clone(), spec: spec.clone(), base_env, follow, retry_age_ms };
         if bugs::on(Bug::CommandRunTwice)
             && self.find(&self.call.sandboxes(target.as_ref())?, id.clone()).await.is_ok()
         {
@@ -164,6 +165,8 @@ impl Serving<'_> {
 
     async fn follow(&mut self, found: Found, offset: u64, mut monitor: Option<Monitor>) -> Served {
         let Found { id, dir, record, _store } = found;
+        let keeps_awake = record.spec.allow_idle && record.end.is_none();
+        let _busy = keeps_awake.then(|| self.call.parts.index.busy(&self.call.uid));
         self.send(Response::Command(convert::command(&id, &record))).await?;
         let mut reader = Reader::new(dir.clone(), offset.min(record.output_bytes));
         let mut finished = record.end.is_some().then_some(record);

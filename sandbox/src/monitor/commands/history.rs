@@ -18,6 +18,8 @@ use crate::commands::{
 
 /// Little-endian `u64`s. The dot keeps it apart from ids.
 const REMOVED: &str = ".removed";
+/// A command's directory, and the last blocks of its record and its output.
+const OVERHEAD_BYTES: u64 = 12 * 1024;
 
 /// The finished commands of one container.
 pub(super) struct History {
@@ -36,8 +38,9 @@ struct Finished {
 }
 
 impl History {
-    /// Creates `dir`, or reads what earlier sandboxes have left there.
-    pub(super) fn open(dir: PathBuf) -> io::Result<Self> {
+    /// Creates `dir`, or reads what earlier sandboxes have left there. Finished commands count against the container's disk limit,
+    /// and take at most half of it: a quarter each for contents and overhead.
+    pub(super) fn open(dir: PathBuf, disk_limit: Option<u64>) -> io::Result<Self> {
         // Arguments and variables may be secrets.
         DirBuilder::new().recursive(true).mode(0o700).create(&dir)?;
         let mut ids: Vec<String> = ids_in(&dir)?.collect();
@@ -45,7 +48,8 @@ impl History {
         let finished = ids.into_iter().map(|id| Finished::measure(&dir, id)).collect();
         let hashes = fs::read(dir.join(REMOVED)).unwrap_or_default();
         let removed = hashes.as_chunks::<8>().0.iter().copied().map(u64::from_le_bytes).collect();
-        let (records_max, bytes_max) = (COMMAND_RECORDS_MAX, COMMAND_RECORDS_BYTES_MAX);
+        let bytes_max = disk_limit.map_or(u64::MAX, |it| it / 4).min(COMMAND_RECORDS_BYTES_MAX);
+        let records_max = ((bytes_max / OVERHEAD_BYTES) as usize).clamp(1, COMMAND_RECORDS_MAX);
         Ok(Self { dir, records_max, bytes_max, finished, removed })
     }
 
@@ -119,7 +123,7 @@ mod tests {
     #[test]
     fn old_output_goes_first_then_old_records_and_their_ids_stay_known() {
         let dir = tempfile::tempdir().unwrap();
-        let open = || History::open(dir.path().to_owned()).unwrap();
+        let open = || History::open(dir.path().to_owned(), None).unwrap();
         let mut history = History { records_max: 3, bytes_max: 250, ..open() };
         let mut finish = |id: &str| {
             fs::create_dir(dir.path().join(id)).unwrap();

@@ -51,6 +51,7 @@ const END_OF_INPUT: u8 = 4;
 /// A command whose record has no end yet.
 pub(super) struct Running {
     pub(super) id: String,
+    pub(super) allows_idle: bool,
     /// Its output is not read meanwhile, because a reader is behind.
     pub(super) paused_until: Option<Duration>,
     pid: Pid,
@@ -77,6 +78,7 @@ impl Running {
         context: &mut Context<'_>,
     ) -> Option<Self> {
         let timeout = Duration::from_millis(spec.timeout_ms.into());
+        let allows_idle = spec.allow_idle;
         let (Launched { pid, relayed_pid, .. }, stdio) = match launch(spec, base_env, context) {
             Ok(launched) => launched,
             Err(NotStarted { reason, message, program }) => {
@@ -90,6 +92,7 @@ impl Running {
         }
         Some(Self {
             id,
+            allows_idle,
             paused_until: None,
             pid,
             relayed_pid: relayed_pid.map(|pipe| (pipe, time::boottime() + RELAYED_PID_MAX)),

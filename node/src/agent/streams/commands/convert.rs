@@ -19,9 +19,28 @@ use crate::agent::{status::timestamp, streams::guest};
 const SIGNAL_BASE: i32 = 128;
 
 pub(super) fn spec(spec: v1::CommandSpec) -> Spec {
-    let v1::CommandSpec { args, env, working_dir, user, stdin, terminal, timeout_ms, labels } =
-        spec;
-    Spec { args, env, working_dir, user, stdin, terminal: terminal.map(size), timeout_ms, labels }
+    let v1::CommandSpec {
+        args,
+        env,
+        working_dir,
+        user,
+        stdin,
+        terminal,
+        timeout_ms,
+        labels,
+        allow_idle,
+    } = spec;
+    Spec {
+        args,
+        env,
+        working_dir,
+        user,
+        stdin,
+        terminal: terminal.map(size),
+        timeout_ms,
+        labels,
+        allow_idle,
+    }
 }
 
 pub(super) fn control(request: v1::ControlCommandRequest) -> Control {
@@ -46,12 +65,21 @@ pub(super) fn output(Chunk { offset, stream, data }: Chunk) -> v1::CommandOutput
 }
 
 pub(super) fn command(id: &str, record: &Record) -> v1::Command {
-    let Spec { args, env, working_dir, user, stdin, terminal, timeout_ms, labels } =
+    let Spec { args, env, working_dir, user, stdin, terminal, timeout_ms, labels, allow_idle } =
         record.spec.clone();
     let terminal =
         terminal.map(|it| v1::TerminalSize { rows: it.rows.into(), columns: it.columns.into() });
-    let spec =
-        v1::CommandSpec { args, env, working_dir, user, stdin, terminal, timeout_ms, labels };
+    let spec = v1::CommandSpec {
+        args,
+        env,
+        working_dir,
+        user,
+        stdin,
+        terminal,
+        timeout_ms,
+        labels,
+        allow_idle,
+    };
     let running = v1::Command { state: State::Running.into(), ..v1::Command::default() };
     v1::Command {
         id: id.to_owned(),
