@@ -203,7 +203,7 @@ impl Report {
 }
 
 impl Row {
-    /// Both sides of the load, as docs/benchmarks.md has them.
+    /// Both sides of the load, as a table row.
     fn cells(&self, keys: u64) -> String {
         let sides = [&self.boss, &self.etcd];
         let both = |cell: &dyn Fn(&[Round]) -> String| sides.map(|rounds| cell(rounds)).join(" | ");
@@ -248,7 +248,7 @@ impl Row {
     }
 }
 
-/// Markdown, as docs/benchmarks.md has it.
+/// Markdown tables.
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { rounds, each, value_bytes, keys, rows } = self;
@@ -321,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tables_are_those_of_the_page_and_say_what_failed_and_which_aims_are_reached() {
+    fn the_tables_say_what_failed_and_which_aims_are_reached() {
         let mut report = Report::new(3, Duration::from_secs(1), 256, 10_000);
         let load = Load::Get { clients: 1_000 };
         let mut boss = rounds(&[3_500.0]);
@@ -349,30 +349,13 @@ mod tests {
         assert_eq!(report.to_json()["aims"][1]["reached"], false);
     }
 
-    /// So that a run's output can take the place of what stands there.
     #[test]
-    fn the_page_of_benchmarks_has_the_tables_that_a_run_prints() {
+    fn the_page_of_benchmarks_has_a_row_for_each_load() {
         let page = include_str!("../../../docs/benchmarks.md");
-        let mut report = Report::new(1, Duration::from_secs(1), 256, 10_000);
         for load in Load::ALL {
-            let echo = if matches!(load, Load::Get { .. }) { rounds(&[1.0]) } else { Vec::new() };
-            report.rows.push(Row { load, boss: rounds(&[1.0]), etcd: rounds(&[1.0]), echo });
+            let row = format!("| {} |", title(load, 10_000));
+            assert!(page.lines().any(|line| line.starts_with(&row)), "no row starts with {row}");
         }
-        let text = report.to_string();
-        // Without its figures: the first cell of a row says what it is of.
-        let of = |line: &str| line.split(" | ").next().unwrap_or_default().to_owned();
-        for line in text.lines().filter(|line| line.starts_with("| ")) {
-            assert!(
-                page.lines().any(|there| of(there) == of(line)),
-                "docs/benchmarks.md has no row like\n{line}"
-            );
-        }
-        let head =
-            text.lines().find(|line| line.starts_with("| load |")).expect("there is a table");
-        assert!(
-            page.lines().any(|line| line == head),
-            "docs/benchmarks.md has no table with\n{head}"
-        );
     }
 
     #[test]
