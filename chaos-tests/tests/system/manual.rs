@@ -5,6 +5,7 @@ mod classes;
 mod links;
 mod machines;
 mod page;
+mod readme;
 mod reference;
 
 use std::{
@@ -51,7 +52,7 @@ fn follow(names: &[&str]) {
         }
         Ok(())
     });
-    remove_groups(&run);
+    remove_groups(&run, "prod");
     let problem: Result<(), String> = problem.expect("root may have a network");
     if let Err(problem) = problem {
         run.keep();
@@ -60,8 +61,9 @@ fn follow(names: &[&str]) {
 }
 
 /// Agents leave the empty control groups that were above their pods; they would pile up here.
-fn remove_groups(run: &RunFolder) {
-    let description = run.path().join("machines/desk/home/prod/cluster.toml");
+fn remove_groups(run: &RunFolder, cluster_directory: &str) {
+    let home = run.path().join("machines/desk/home");
+    let description = home.join(cluster_directory).join("cluster.toml");
     let description = fs::read_to_string(description).unwrap_or_default();
     let id = description.lines().find_map(|line| line.strip_prefix("cluster_id = "));
     let Some(id) = id.map(|id| id.trim_matches('"')).filter(|id| !id.is_empty()) else { return };
@@ -76,7 +78,9 @@ fn remove_groups(run: &RunFolder) {
     }
 }
 
-async fn type_all(name: &str, machines: &Machines) -> Result<(), String> {
+/// Returns what each command printed.
+async fn type_all(name: &str, machines: &Machines) -> Result<Vec<String>, String> {
+    let mut outputs = Vec::new();
     for step in page::steps(&read(name)) {
         let at = format!("docs/{name}.md:{}: {}# {}", step.line, step.machine, step.command);
         let started = tokio::time::Instant::now();
@@ -90,8 +94,9 @@ async fn type_all(name: &str, machines: &Machines) -> Result<(), String> {
         if let Some(line) = page::missing(&step.output, &printed) {
             return Err(format!("{at}\ndid not print\n{line}\nbut\n{printed}"));
         }
+        outputs.push(printed);
     }
-    Ok(())
+    Ok(outputs)
 }
 
 /// A test for each group of pages with commands, and one that fails when such a page is in no group.

@@ -58,7 +58,8 @@ fn prompt(line: &str) -> Option<(&str, &str)> {
     (!machine.is_empty() && machine.chars().all(is_name)).then_some((machine, command))
 }
 
-/// The first line of the page that a command did not print, in its order. Numbers, ids and times differ from run to run.
+/// The first line of the page that a command did not print, in its order. Numbers, ids, times and which server leads
+/// differ from run to run.
 pub(crate) fn missing<'a>(expected: &'a [String], printed: &str) -> Option<&'a str> {
     let mut printed = printed.lines().map(shape);
     let is_missing = |line: &&String| {
@@ -70,7 +71,8 @@ pub(crate) fn missing<'a>(expected: &'a [String], printed: &str) -> Option<&'a s
 
 fn shape(line: &str) -> Vec<&str> {
     let differs = |word: &str| word == "-" || word.contains(|c: char| c.is_ascii_digit());
-    line.split_whitespace().map(|word| if differs(word) { "N" } else { word }).collect()
+    let words = line.split_whitespace().map(|word| if differs(word) { "N" } else { word });
+    words.map(|word| if word == "follower" { "leader" } else { word }).collect()
 }
 
 #[cfg(test)]

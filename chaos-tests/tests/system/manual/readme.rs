@@ -1,0 +1,96 @@
+//! The README's examples, typed on a development cluster that has no route to any other host. Local archives stand in
+//! for the images that the examples would pull.
+
+use std::path::Path;
+
+use boss_chaos_tests::{binaries, kubernetes_clients::Clients, process::Exit};
+
+use super::{
+    machines::Machines,
+    page::{DESK, Step},
+};
+
+/// Relative to the manual's directory.
+const README: &str = "../README";
+
+/// Installs what the README assumes, and starts the cluster and `bossctl serve`.
+const SET_UP: &str = r#"set -e
+ln -s "$tools/clients/bin/kubectl" /usr/local/bin/kubectl
+ln -s "$tools/clients/bin/helm4" /usr/local/bin/helm
+ln -s "$tools/clients/bin/python" /usr/local/bin/python3
+export PYTHONDONTWRITEBYTECODE=1 BOSS_DETECT_PROVIDERS=false
+(cd "$checkout/python" && python3 -c 'import sys, hatchling.build as b; b.build_wheel(sys.argv[1])' "$HOME")
+export PYTHONPATH=$(echo "$HOME"/*.whl)
+bossctl dev init
+cat >> .boss/dev/nodes/node-1/node.toml <<END
+[providers.microvm]
+accelerator = "emulation"
+[providers.wasm]
+program = "$wasm"
+END
+bossctl dev up --detach
+bossctl image import --timeout 80s --name python:3.12 "$tools/python.tar"
+bossctl image import --timeout 80s --name nginx:stable "$tools/servers.tar"
+bossctl serve > e2b.env 2> serve.log &
+until grep -q BOXRUN_PORT e2b.env; do sleep 0.1; done
+"#;
+const WAIT_FOR_PROVIDERS: &str = "until [ $(bossctl get sandboxclasses | grep -cE '^(microvm|wasm) .* 1/1 ') = 2 ]; do sleep 0.2; done";
+
+async fn shell(machines: &Machines, command: &str) -> Result<(), String> {
+    let step =
+        Step { line: 0, machine: DESK.to_owned(), command: command.to_owned(), output: Vec::new() };
+    match machines.run(&step).await {
+        (Exit::Code(0), _) => Ok(()),
+        (exit, printed) => Err(format!("{command}\nended with {exit:?}:\n{printed}")),
+    }
+}
+
+async fn run_examples(machines: &Machines, wasm: &Path) -> Result<(), String> {
+    let tools = binaries::find_tool("tools/python.tar").with_file_name("");
+    let checkout = super::folder().join("..");
+    let (tools, checkout, wasm) = (tools.display(), checkout.display(), wasm.display());
+    let paths = format!("tools='{tools}' checkout='{checkout}' wasm='{wasm}'");
+    shell(machines, &format!("{paths}\n{SET_UP}")).await?;
+    shell(machines, WAIT_FOR_PROVIDERS).await?;
+    // The first line of each Python block is a comment with the name of its file.
+    for block in super::read(README).split("```python\n# ").skip(1) {
+        let (name, rest) = block.split_once('\n').ok_or("a Python block is empty")?;
+        let (program, _) = rest.split_once("```").ok_or("a Python block has no end")?;
+        shell(machines, &format!("cat > {name} <<'END'\n{program}END")).await?;
+    }
+    // Kernel releases are numbers, which the comparison with the page ignores.
+    match super::type_all(README, machines).await?.as_slice() {
+        [container, microvm, ..] if container.lines().last() != microvm.lines().last() => Ok(()),
+        outputs => Err(format!("the microVM has no kernel of its own: {outputs:?}")),
+    }
+}
+
+mod long {
+    use boss_chaos_tests::{net, run_folder::RunFolder, vms};
+
+    use super::*;
+
+    #[test]
+    fn the_examples_print_what_the_readme_shows() {
+        if !vms::can_run() || !Clients::are_installed() {
+            return;
+        }
+        let node = binaries::find("boss-node").expect("it is built");
+        let wasm = node.with_file_name("../wasm/debug/boss-wasm");
+        if !wasm.exists() {
+            return boss_base::skip::missing("boss-wasm, which `make test` builds");
+        }
+        let mut run = RunFolder::create().expect("a directory can be created");
+        let outcome = net::on_own_machine(async || {
+            let machines = Machines::create(&run).await.expect("root may create machines");
+            let outcome = Box::pin(run_examples(&machines, &wasm)).await;
+            let stopped = shell(&machines, "bossctl dev down").await;
+            outcome.and(stopped)
+        });
+        crate::manual::remove_groups(&run, ".boss/dev");
+        if let Err(problem) = outcome.expect("root may have a network") {
+            run.keep();
+            panic!("{problem}");
+        }
+    }
+}
