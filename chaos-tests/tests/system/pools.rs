@@ -137,7 +137,15 @@ async fn a_pool_avoids_dead_sandboxes_and_silent_nodes_and_keeps_its_images_pull
         })
         .await;
     let claimed = Sandbox::claim(&client, "default", "warm", &ClaimOptions::default()).await;
-    assert!(!claimed.expect("a new one is created").is_warm);
+    let claimed = claimed.expect("a new one is created");
+    assert!(!claimed.is_warm);
+    let spec = claimed.sandbox.pod().await.expect("it exists").spec.unwrap_or_default();
+    let avoided = format!("{:?}", spec.affinity.unwrap_or_default().preferred);
+    let node = cluster.admin().get::<v1::Node>("", cluster.node_name(0)).await.expect("it exists");
+    let conditions = node.status.unwrap_or_default().conditions;
+    // On a slow machine the node is lost by now, and the scheduler passes it over anyway.
+    let is_lost = !conditions.iter().any(|it| it.r#type == "Ready" && it.status == "True");
+    assert!(is_lost || avoided.contains(cluster.node_name(0)), "{avoided}");
     cluster.start_node(0);
     wait_for(&cluster, "warm", 1, 1).await;
 }

@@ -11,9 +11,12 @@ use boss_proto::{
     pools::{BATCH_MAX, CLAIM_ANNOTATION, COLD, POOL_LABEL, TEMPLATE_LABEL},
     raft::v1::{Claim, Operation, operation::Action},
     references,
-    v1::{ClaimRequest, Object, ObjectMeta, Pod, PodSpec, RequestId, SandboxPool},
+    v1::{
+        ClaimRequest, LabelRequirement, NodeSelectorTerm, Object, ObjectMeta, Pod, PodSpec,
+        PreferredTerm, RequestId, SandboxPool, object::Body,
+    },
 };
-use boss_raft::state::{Digest, Record, View, pools, rbac::Attributes};
+use boss_raft::state::{Digest, Record, View, feasible::HOSTNAME_LABEL, pools, rbac::Attributes};
 use prost::Message;
 
 use super::{
@@ -26,6 +29,8 @@ use crate::auth::Identity;
 const ID_BYTES_MAX: usize = 256;
 /// A dash and the generated part of a pod's name.
 const SUFFIX_LEN: usize = 6;
+/// Silent nodes that a new pod names.
+const AVOIDED_MAX: usize = 32;
 
 /// The claims of one call that are still to be made.
 pub(crate) struct Claims<'a> {
@@ -170,10 +175,13 @@ impl Case<'_> {
         names::generate(self, &mut object)?;
         let (object, pod_key) = super::take_object(Some(object))?;
         let mut operation = self.create_as(object, &pod_key, &Manager::Writer(""))?;
-        let pod = match operation.action.take() {
+        let mut pod = match operation.action.take() {
             Some(Action::Create(create)) => create.object,
             _ => None,
         };
+        if let Some(Body::Pod(pod)) = pod.as_mut().and_then(|it| it.body.as_mut()) {
+            avoid_silent_nodes(self.view, pod, silent_nodes);
+        }
         let template_hash = template_hash(self.view, pool);
         // Only those that matter: after an election, the leader has not heard of any node yet.
         let unclaimed = pools::of_template(self.view, pool, &template_hash);
@@ -200,6 +208,26 @@ impl Case<'_> {
         }
         names::generate(self, pod)
     }
+}
+
+/// The scheduler takes a silent node for ready until it counts as lost. This is a preference, so that a pod for which there is no
+/// other node waits for that one.
+fn avoid_silent_nodes(view: &View, pod: &mut Pod, silent_nodes: &BTreeSet<String>) {
+    let is_ready = |name: &&String| {
+        let node = view.get(&Key::new(Kind::Node, "", name.as_str())).and_then(|it| it.node());
+        let mut conditions = node.iter().flat_map(|it| &it.status).flat_map(|it| &it.conditions);
+        conditions.any(|it| it.r#type == "Ready" && it.status == "True")
+    };
+    let values: Vec<String> =
+        silent_nodes.iter().filter(is_ready).take(AVOIDED_MAX).cloned().collect();
+    if values.is_empty() {
+        return;
+    }
+    let (key, operator) = (HOSTNAME_LABEL.to_owned(), "NotIn".to_owned());
+    let match_expressions = vec![LabelRequirement { key, operator, values }];
+    let preference = Some(NodeSelectorTerm { match_expressions });
+    let affinity = pod.spec.get_or_insert_default().affinity.get_or_insert_default();
+    affinity.preferred.push(PreferredTerm { weight: 100, preference });
 }
 
 /// The template with what the request adds.
