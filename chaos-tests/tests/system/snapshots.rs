@@ -273,6 +273,20 @@ async fn a_snapshot_is_pushed_as_an_image_and_a_private_base_keeps_its_pull_chec
     assert_eq!(fs::read(bundle.join("rootfs/work/deep/same")).unwrap(), b"one\n");
     assert!(bundle.join("rootfs/bin/sh").exists() && !bundle.join("rootfs/bin/uname").exists());
     assert_eq!(member.succeed(&[&run[..], &["--rm", &to], &look].concat()).await, before);
+
+    // The Secret with the login outlives the pod that `run` has made it for.
+    let fork = Box::pin(source.fork(1)).await.unwrap().remove(0);
+    let secret = fork.origin().unwrap().spec.as_ref().unwrap().image_pull_secrets[0].name.clone();
+    Box::pin(source.remove(Some(0))).await.unwrap();
+    let has_one_owner = async || {
+        let secret = cluster.admin().get::<v1::Secret>("default", &secret).await.expect("it stays");
+        let owners = secret.metadata.unwrap_or_default().owner_references;
+        wait::holds(owners.iter().all(|owner| owner.kind == "PodSnapshot"), format!("{owners:?}"))
+    };
+    cluster.wait("the garbage collector has seen the source go", has_one_owner).await;
+    assert_eq!(shell(&fork, LOOK).await.unwrap(), before);
+    Box::pin(fork.remove(Some(0))).await.unwrap();
+    cluster.wait_until_gone::<v1::Secret>("default", &secret).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -143,7 +143,12 @@ impl Sandbox {
         }
         let captured: Result<Vec<_>, Error> = join_all(captures).await.into_iter().collect();
         let forks = match captured {
-            Ok(_) => {
+            Ok(snapshots) => {
+                let spec = template.spec.as_ref();
+                for secret in spec.map(|it| it.image_pull_secrets.clone()).unwrap_or_default() {
+                    // If this fails, the forks have the Secret for as long as their source exists.
+                    let _ = Box::pin(self.share_secret(&secret.name, &source, &snapshots)).await;
+                }
                 Box::pin(self.create_all(&template, (0..count).map(|_| unique()).collect())).await
             }
             Err(error) => Err(error),
@@ -155,6 +160,40 @@ impl Sandbox {
             let _ = Box::pin(self.client.patch(&key, &patch, &PatchOptions::default())).await;
         }
         forks
+    }
+
+    /// A pull Secret that would be deleted with the source, as that of `bossctl run`, gets the fork's snapshots as further owners.
+    /// Those stay for as long as a fork uses them.
+    async fn share_secret(
+        &self,
+        name: &str,
+        source: &v1::Pod,
+        snapshots: &[v1::PodSnapshot],
+    ) -> Result<(), crate::Error> {
+        let (key, kind) = (Key::new(Kind::Secret, &*self.key.namespace, name), "PodSnapshot");
+        loop {
+            let secret = self.client.get(&key).await?;
+            let v1::ObjectMeta { owner_references: mut owners, resource_version, .. } =
+                secret.metadata().cloned().unwrap_or_default();
+            if !owners.iter().any(|owner| owner.uid == uid_of(source) || owner.kind == kind) {
+                return Ok(());
+            }
+            for v1::ObjectMeta { name, uid, .. } in
+                snapshots.iter().flat_map(|it| it.metadata.clone())
+            {
+                let kind = kind.to_owned();
+                owners.push(v1::OwnerReference { kind, name, uid, ..Default::default() });
+            }
+            let patch = json!({ "metadata": { "ownerReferences": owners } });
+            let unchanged =
+                v1::Preconditions { resource_version: Some(resource_version), uid: None };
+            let options = PatchOptions { preconditions: Some(unchanged), ..Default::default() };
+            match self.client.patch(&key, &patch, &options).await {
+                // Another fork of the same source was first.
+                Err(crate::Error::Conflict { .. }) => {}
+                patched => return patched.map(drop),
+            }
+        }
     }
 
     async fn create_all(&self, template: &v1::Pod, names: Vec<String>) -> Result<Vec<Self>, Error> {
