@@ -16,7 +16,8 @@ use boss_chaos_tests::{
 const FAST_SANDBOX: &str = "apiVersion: sandbox.fast.io/v1alpha1
 kind: SandboxPool
 metadata: {name: default-pool}
-spec: {capacity: {poolMin: 1, poolMax: 1}, runtimeType: container}
+spec: {capacity: {poolMin: 1, poolMax: 1}, runtimeType: container,
+  agentTemplate: {spec: {tolerations: [{key: agents, operator: Exists}]}}}
 ---
 apiVersion: sandbox.fast.io/v1alpha1
 kind: Sandbox
@@ -102,10 +103,7 @@ async fn run_parts(python: &Bossctl, script: &str, parts: &[&str]) -> (String, S
 
 async fn prepare_pools(cluster: &Cluster) {
     let applied = Bossctl::of(cluster).run_with_input(&["apply", "-f", "-"], FAST_SANDBOX).await;
-    assert!(
-        applied.code == 0 && applied.stderr.contains("default-pool is left out"),
-        "{applied:?}"
-    );
+    assert!(applied.code == 0 && applied.stderr.contains("in place of capacity"), "{applied:?}");
     bossctl(cluster, "create pool warm --image localhost/shell:latest --size 1 -- sleep 600").await;
     bossctl(cluster, "wait pool/warm --for condition=Ready").await;
 }
@@ -113,6 +111,10 @@ async fn prepare_pools(cluster: &Cluster) {
 async fn check_sandboxes(cluster: &Cluster, endpoint: &str) {
     let fetch = format!("exec applied -- busybox wget -qO- http://{endpoint}/said");
     assert_eq!(bossctl(cluster, &fetch).await, "$(PATH)\n");
+    for pod in ["applied", "web"] {
+        let manifest = bossctl(cluster, &format!("get pod {pod} -o yaml")).await;
+        assert!(manifest.contains("key: agents"), "it runs where its pool says: {manifest}");
+    }
     let claimed =
         bossctl(cluster, "get pods -l boss.dev/api=fastpath,boss.dev/pool=warm -o name").await;
     assert_eq!(claimed, bossctl(cluster, "get pods -l team=a -o name").await);

@@ -11,6 +11,7 @@ use boss_proto::v1;
 use http::{Request, Response};
 use tonic::Code;
 
+pub(crate) use self::pod::AGENT_POOL;
 pub use self::pod::Description;
 use self::{
     messages::{
@@ -131,13 +132,16 @@ impl Sandboxes {
     }
 
     async fn start(&self, api: &Api, description: &Description) -> Result<v1::Pod, Fault> {
-        let (name, pod) = (&description.name, description.pod(api.settings())?);
+        let (name, mut pod) = (&description.name, description.pod(api.settings())?);
         let taken = || Fault::new(Code::AlreadyExists, "a sandbox of this name exists already");
         let pools = self.client.api::<v1::SandboxPool>(&*self.namespace);
         let (existing, pool) =
             tokio::join!(Box::pin(self.named(name)), Box::pin(pools.get(&description.pool)));
         if !existing?.is_empty() {
             return Err(taken());
+        }
+        if let Ok(pool) = &pool {
+            pod::place(&mut pod, pool);
         }
         // A pool that is unknown, or that the caller may not see, only makes the start slower.
         if !pool.is_ok_and(|pool| description.matches(&pod, &pool)) {

@@ -4,11 +4,15 @@ use std::{borrow::Cow, collections::BTreeMap};
 
 use boss_proto::{manifest, v1};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 
-use crate::compat::{Settings, fastpath::Description};
+use crate::compat::{
+    Settings,
+    fastpath::{AGENT_POOL, Description},
+};
 
 const VERSION: &str = "sandbox.fast.io/v1alpha1";
+const POOL_FIELDS: [&str; 4] = ["capacity", "maxSandboxesPerPod", "runtimeType", "agentTemplate"];
 
 #[derive(Deserialize)]
 struct Sandbox {
@@ -49,40 +53,79 @@ struct Variable {
     value: String,
 }
 
-/// The text with those documents converted, and a warning for each that is left out.
+/// The text with those documents converted, and a warning for each pool.
 pub(super) fn convert(text: &str) -> Result<(Cow<'_, str>, Vec<String>), String> {
     if !text.contains(VERSION) {
         return Ok((text.into(), Vec::new()));
     }
-    let (mut converted, mut left_out) = (String::new(), Vec::new());
+    let foreign =
+        |text: &str| manifest::value_from_yaml(text).ok().filter(|it| it["apiVersion"] == VERSION);
+    let pools: Vec<Value> =
+        documents(text).filter_map(foreign).filter(|it| it["kind"] == "SandboxPool").collect();
+    let (mut converted, mut warnings) = (String::new(), Vec::new());
     for document in documents(text) {
-        let value =
-            manifest::value_from_yaml(document).ok().filter(|it| it["apiVersion"] == VERSION);
-        let Some(value) = value else {
+        let Some(value) = foreign(document) else {
             converted.push_str(document);
             continue;
         };
-        let kind = value["kind"].as_str().unwrap_or_default().to_owned();
+        let kind = value["kind"].as_str().unwrap_or_default();
         let what = format!("{kind} {}", value["metadata"]["name"].as_str().unwrap_or_default());
-        let runtime = value["spec"]["runtimeType"].as_str().filter(|it| *it != "container");
-        match (kind.as_str(), runtime) {
-            ("Sandbox", _) => {
-                let pod = pod(&value).map_err(|why| format!("{what}: {why}"))?;
-                converted.push_str(&format!("\n---\n{pod}\n"));
-            }
-            ("SandboxPool", None) => left_out.push(format!(
-                "{what} is left out: its agents and their capacity are the cluster's nodes here; `bossctl create pool` keeps \
-                 sandboxes running"
-            )),
-            ("SandboxPool", Some(runtime)) => {
-                return Err(format!(
-                    "{what}: spec.runtimeType is {runtime:?}, but a Sandbox runs as a container: write a Pod with a runtimeClassName"
+        let object = match kind {
+            "Sandbox" => pod(&value, &pools),
+            "SandboxPool" => {
+                warnings.push(format!(
+                    "{what}: its agents are the cluster's nodes, so of its spec only the nodeSelector and tolerations of \
+                     agentTemplate apply; use a quota in place of capacity and maxSandboxesPerPod"
                 ));
+                pool(&value)
             }
-            _ => return Err(format!("{what}: {VERSION} has only Sandbox and SandboxPool")),
+            _ => Err(format!("{VERSION} has only Sandbox and SandboxPool")),
+        };
+        let object = object.map_err(|why| format!("{what}: {why}"))?;
+        converted.push_str(&format!("\n---\n{object}\n"));
+    }
+    Ok((converted.into(), warnings))
+}
+
+/// A pool of agents names no image, so it keeps no sandbox running. Its template says where its sandboxes run.
+fn pool(value: &Value) -> Result<Value, String> {
+    let spec = &value["spec"];
+    let mut fields = spec.as_object().into_iter().flat_map(Map::keys);
+    if let Some(unknown) = fields.find(|field| !POOL_FIELDS.contains(&field.as_str())) {
+        return Err(format!("spec.{unknown} is not supported: leave it out"));
+    }
+    if let Some(runtime) = spec["runtimeType"].as_str().filter(|it| *it != "container") {
+        return Err(format!(
+            "spec.runtimeType is {runtime:?}, but a Sandbox runs as a container: write a Pod with a runtimeClassName"
+        ));
+    }
+    let is_set = |field: &&str| !spec["agentTemplate"]["spec"][*field].is_null();
+    if let Some(field) = ["affinity", "nodeName", "runtimeClassName"].into_iter().find(is_set) {
+        return Err(format!(
+            "spec.agentTemplate.spec.{field} is not supported: choose nodes with nodeSelector and tolerations"
+        ));
+    }
+    let Metadata { name, namespace, labels, mut annotations } =
+        Metadata::deserialize(&value["metadata"]).map_err(|it| format!("metadata: {it}"))?;
+    annotations.insert(AGENT_POOL.to_owned(), "true".to_owned());
+    let main = json!({ "name": "main", "image": "busybox", "command": ["sleep", "2147483647"] });
+    let mut template = json!({ "hostUsers": false, "containers": [main] });
+    place(&mut template, value);
+    Ok(json!({
+        "apiVersion": boss_proto::API_VERSION,
+        "kind": "SandboxPool",
+        "metadata": { "name": name, "namespace": namespace, "labels": labels, "annotations": annotations },
+        "spec": { "buffer": 0, "template": { "spec": template } },
+    }))
+}
+
+/// Makes a pod's spec choose the nodes that the agents of the pool would run on.
+fn place(spec: &mut Value, pool: &Value) {
+    for field in ["nodeSelector", "tolerations"] {
+        if let Some(value) = pool["spec"]["agentTemplate"]["spec"].get(field) {
+            spec[field] = value.clone();
         }
     }
-    Ok((converted.into(), left_out))
 }
 
 /// Each with the line of hyphens before it, which cannot stand inside a document.
@@ -94,7 +137,12 @@ fn documents(text: &str) -> impl Iterator<Item = &str> {
         .scan(0, move |start, end| Some(&text[std::mem::replace(start, end)..end]))
 }
 
-fn pod(value: &Value) -> Result<Value, String> {
+/// `pools` are those of the same text.
+fn pod(value: &Value, pools: &[Value]) -> Result<Value, String> {
+    let pool = pools.iter().find(|pool| {
+        pool["metadata"]["name"] == value["spec"]["poolRef"]
+            && pool["metadata"]["namespace"] == value["metadata"]["namespace"]
+    });
     let Sandbox { metadata, spec } = Sandbox::deserialize(value).map_err(|it| it.to_string())?;
     if !spec.reset_revision.is_null() {
         return Err("spec.resetRevision: leave it out, and use bossctl reset".to_owned());
@@ -127,9 +175,11 @@ fn pod(value: &Value) -> Result<Value, String> {
     let mut object = v1::Object::from(pod);
     object.fill_type_meta();
     let mut value = manifest::to_value(&object);
+    if let Some(pool) = pool {
+        place(&mut value["spec"], pool);
+    }
     if !spec.expire_time.is_null() {
-        value["spec"]["expiry"] =
-            serde_json::json!({ "expiresAt": spec.expire_time, "action": "Stop" });
+        value["spec"]["expiry"] = json!({ "expiresAt": spec.expire_time, "action": "Stop" });
     }
     Ok(value)
 }
@@ -145,18 +195,22 @@ mod tests {
     }
 
     #[test]
-    fn a_sandbox_becomes_a_pod_and_a_pool_is_left_out_beside_other_documents() {
-        let spec = "image: i, command: [echo, $(A)], envs: [{name: A, value: b}], poolRef: p, \
+    fn a_sandbox_becomes_a_pod_on_the_nodes_of_its_pool_beside_other_documents() {
+        let spec = "image: i, command: [echo, $(A)], envs: [{name: A, value: b}], poolRef: a, \
                     failurePolicy: AutoRecreate, expireTime: '2030-01-01T00:00:00Z'";
         let other = "apiVersion: boss.dev/v1\nkind: ConfigMap\nmetadata: {name: m}\n".to_owned();
-        let text =
-            [document("SandboxPool", "maxSandboxesPerPod: 5"), document("Sandbox", spec), other];
+        let agents = "maxSandboxesPerPod: 5, agentTemplate: {spec: {nodeSelector: {disk: ssd}}}";
+        let text = [document("Sandbox", spec), document("SandboxPool", agents), other];
         let text = text.join("---\n");
-        let (text, left_out) = convert(&text).unwrap();
+        let (text, warnings) = convert(&text).unwrap();
         let objects = manifest::from_yaml(&text).unwrap();
-        assert_eq!((objects.len(), left_out.len()), (2, 1));
+        assert_eq!((objects.len(), warnings.len()), (3, 1));
+        let pool = v1::SandboxPool::from_object(&objects[1]).unwrap().spec.clone().unwrap();
+        assert_eq!(pool.buffer, Some(0));
+        assert_eq!(pool.template.unwrap().spec.unwrap().node_selector["disk"], "ssd");
         let spec = v1::Pod::from_object(&objects[0]).unwrap().spec.clone().unwrap();
         assert_eq!(spec.containers[0].command, ["echo", "$$(A)"]);
+        assert_eq!(spec.node_selector["disk"], "ssd");
         assert_eq!(spec.recovery.unwrap().policy, "Recreate");
         assert_eq!(spec.expiry.unwrap().action, "Stop");
     }
@@ -169,6 +223,8 @@ mod tests {
             ("Sandbox", "image: i, volumes: []", "volumes"),
             ("Sandbox", "image: i, envs: [{name: A, valueFrom: {}}]", "valueFrom"),
             ("SandboxPool", "runtimeType: gvisor", "runtimeType"),
+            ("SandboxPool", "containerdRuntimeHandler: x", "containerdRuntimeHandler"),
+            ("SandboxPool", "agentTemplate: {spec: {affinity: {}}}", "affinity"),
         ] {
             let refusal = convert(&document(kind, spec)).unwrap_err();
             assert!(refusal.contains(named), "{refusal}");

@@ -22,6 +22,8 @@ use crate::compat::{
 pub(super) const NAME_LABEL: &str = "boss.dev/fastpath-name";
 /// Annotation of such a pod: the sandbox's name.
 pub(super) const NAME: &str = "boss.dev/fastpath-name";
+/// Annotation of a SandboxPool that was converted from one of fast-sandbox's.
+pub(crate) const AGENT_POOL: &str = "boss.dev/fastpath-agents";
 const POOL: &str = "boss.dev/fastpath-pool";
 const PORTS: &str = "boss.dev/fastpath-ports";
 /// The latest reset revision.
@@ -102,6 +104,17 @@ impl Description {
             && is_plain
             && wanted.env.iter().all(|variable| warm.env.contains(variable))
             && (has_address || self.ports.is_empty())
+    }
+}
+
+/// A sandbox runs on the nodes of its pool's agents.
+pub(super) fn place(pod: &mut v1::Pod, pool: &v1::SandboxPool) {
+    let template = pool.spec.as_ref().and_then(|spec| spec.template.as_ref()?.spec.as_ref());
+    if let (Some(metadata), Some(template), Some(spec)) = (&pool.metadata, template, &mut pod.spec)
+        && metadata.annotations.contains_key(AGENT_POOL)
+    {
+        spec.node_selector.clone_from(&template.node_selector);
+        spec.tolerations.clone_from(&template.tolerations);
     }
 }
 
