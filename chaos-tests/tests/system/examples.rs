@@ -16,7 +16,7 @@ use boss_proto::v1;
 use crate::containers;
 
 /// The examples that the test below knows the goal of.
-const CHECKED: [&str; 18] = [
+const CHECKED: [&str; 20] = [
     "backup.yaml",
     "config-map.yaml",
     "container-pod.yaml",
@@ -28,6 +28,8 @@ const CHECKED: [&str; 18] = [
     "process-pod.yaml",
     "rbac.yaml",
     "restarting.yaml",
+    "runtime-class.yaml",
+    "sandbox-pool.yaml",
     "service-account.yaml",
     "stateful-set.yaml",
     "service.yaml",
@@ -129,6 +131,7 @@ async fn check_all(cluster: &Cluster) {
     check_service_account(cluster).await;
     check_workloads(cluster, &bossctl).await;
     check_service(cluster, &bossctl).await;
+    check_pool_and_runtime_class(&bossctl).await;
     check_transaction(&bossctl).await;
     for name in CHECKED {
         bossctl.succeed(&["delete", "-f", &manifests::example(name)]).await;
@@ -137,6 +140,15 @@ async fn check_all(cluster: &Cluster) {
     for name in ["shell", "greeter", "team", "sleeper", "limited", "reporter", "restarting"] {
         cluster.wait_until_gone::<v1::Pod>("default", name).await;
     }
+}
+
+async fn check_pool_and_runtime_class(bossctl: &Bossctl) {
+    bossctl.succeed(&["wait", "pool/shells", "--for", "condition=Ready"]).await;
+    let claimed = bossctl.succeed(&["run", "-d", "--pool", "shells", "--expires", "10m"]).await;
+    bossctl.succeed(&["exec", claimed.trim(), "--", "true"]).await;
+    bossctl.succeed(&["delete", "pod", claimed.trim()]).await;
+    let run = ["run", "--rm", "--runtime", "builtin", "localhost/shell", "echo", "hello"];
+    assert_eq!(bossctl.succeed(&run).await, "hello\n");
 }
 
 async fn check_volumes(cluster: &Cluster, bossctl: &Bossctl) {
