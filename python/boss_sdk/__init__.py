@@ -1,6 +1,6 @@
 """Sandboxes on a Boss cluster. See docs/sandboxes/python-sdk.md."""
 
-from ._blocking import Client, Command, Files, Sandbox
+from ._blocking import Client, Command, Files, Sandbox, Watch
 from ._client import AsyncClient, SandboxClass
 from ._commands import AsyncCommand, Output, Result
 from ._config import Config
@@ -19,7 +19,7 @@ from ._errors import (
     PermissionDenied,
     Unavailable,
 )
-from ._files import AsyncFiles, FileInfo
+from ._files import AsyncFiles, AsyncWatch, FileEvent, FileInfo
 from ._options import Options
 from ._sandbox import AsyncSandbox
 
@@ -29,6 +29,7 @@ __all__ = [
     "AsyncCommand",
     "AsyncFiles",
     "AsyncSandbox",
+    "AsyncWatch",
     "BossError",
     "Client",
     "Command",
@@ -37,6 +38,7 @@ __all__ = [
     "Config",
     "ConfigError",
     "FileError",
+    "FileEvent",
     "FileInfo",
     "Files",
     "InfrastructureError",
@@ -51,4 +53,5 @@ __all__ = [
     "Sandbox",
     "SandboxClass",
     "Unavailable",
+    "Watch",
 ]

@@ -15,7 +15,7 @@ from ._client import AsyncClient
 from ._commands import AsyncCommand, Output
 from ._config import Config
 from ._errors import BossError
-from ._files import AsyncFiles
+from ._files import AsyncFiles, AsyncWatch, FileEvent
 from ._options import Options
 from ._sandbox import AsyncSandbox
 
@@ -117,6 +117,26 @@ def _unwrap(client: Client | None) -> AsyncClient | None:
     return client._inner if client else None
 
 
+class Watch(_Wrapper[AsyncWatch]):
+    """Iterating over it yields the changes in a directory. Leaving its `with` block closes it."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> FileEvent:
+        with contextlib.suppress(StopAsyncIteration):
+            return _block(self._inner.__anext__())
+        raise StopIteration
+
+    close = _blocking(AsyncWatch.close)
+
+
 class Files(_Wrapper[AsyncFiles]):
     """The files of one sandbox."""
 
@@ -130,6 +150,10 @@ class Files(_Wrapper[AsyncFiles]):
     mkdir = _blocking(AsyncFiles.mkdir)
     move = _blocking(AsyncFiles.move)
     remove = _blocking(AsyncFiles.remove)
+
+    def watch(self, path: str, *, recursive: bool = False) -> Watch:
+        """Every change in the directory after this has returned is reported."""
+        return Watch._of(_block(self._inner.watch(path, recursive=recursive)))
 
 
 class Command(_Wrapper[AsyncCommand]):
@@ -226,6 +250,8 @@ class Sandbox(_Wrapper[AsyncSandbox]):
     connect = _blocking(AsyncSandbox.connect)
     snapshot = _blocking(AsyncSandbox.snapshot)
     restore = _blocking(AsyncSandbox.restore)
+    suspend = _blocking(AsyncSandbox.suspend)
+    resume = _blocking(AsyncSandbox.resume)
     set_expiry = _blocking(AsyncSandbox.set_expiry)
     manifest = _blocking(AsyncSandbox.manifest)
     delete = _blocking(AsyncSandbox.delete)

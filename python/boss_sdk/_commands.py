@@ -6,6 +6,7 @@ import math
 import os
 import secrets
 import signal
+import time
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
@@ -69,7 +70,7 @@ class AsyncCommand:
     def __init__(self, pod: Pod, id: str | None = None, spec: Any = None) -> None:
         self.id = id or os.urandom(12).hex()
         self._pod, self._unstarted = pod, spec
-        self._offset = 0
+        self._offset, self._began = 0, time.monotonic()
         self._call: Any = None
         self._finished: Any = None
 
@@ -168,7 +169,8 @@ class AsyncCommand:
                 request = _schema.message("FollowCommandRequest", **named, offset=self._offset)
                 self._call = self._pod.open("unary_stream", "Commands/Follow", request)
             else:
-                request = _schema.message("StartCommandRequest", **named, spec=self._unstarted, follow=True)
+                age = int((time.monotonic() - self._began) * 1000)
+                request = _schema.message("StartCommandRequest", **named, spec=self._unstarted, follow=True, retry_age_ms=age)
                 self._call = self._pod.open("unary_stream", "Commands/Start", request)
         try:
             response = await receive(self._call)

@@ -1,14 +1,15 @@
 """Files in a sandbox. They need no program in its image."""
 
+import asyncio
 import io
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, Self
 
 from . import _schema
-from ._errors import FileError
+from ._errors import FileError, InfrastructureError
 from ._pod import Pod
 from ._transport import receive, send
 
@@ -24,6 +25,51 @@ class FileInfo:
     size: int
     mode: int
     modified: datetime
+
+
+@dataclass(frozen=True)
+class FileEvent:
+    """`path` is relative to the watched directory. `type` is create, write, remove, rename, chmod or overflow."""
+
+    path: str
+    type: str
+
+
+class AsyncWatch:
+    """Iterating over it yields the changes in a directory. It does not reconnect, because it would miss some."""
+
+    def __init__(self, pod: Pod, call: Any) -> None:
+        self._pod, self._call = pod, call
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> FileEvent:
+        while not self._call.cancelled():
+            try:
+                response = await self._pod.retry(lambda: receive(self._call), patience=0)
+            except asyncio.CancelledError:
+                # gRPC raises it too when another task closes the watch.
+                if (task := asyncio.current_task()) and task.cancelling():
+                    raise
+                break
+            if response.HasField("event"):
+                return FileEvent(response.event.path, _schema.enum_name(response.event, "type").lower())
+            if response.HasField("end"):
+                error = InfrastructureError("the sandbox stopped during the watch", "Interrupted")
+                await self._pod.explain(error)
+                raise error
+        raise StopAsyncIteration
+
+    async def close(self) -> None:
+        """Ends the iteration, also in another task or thread."""
+        self._call.cancel()
 
 
 class AsyncFiles:
@@ -76,6 +122,22 @@ class AsyncFiles:
 
     async def remove(self, path: str, *, recursive: bool = False) -> None:
         await self._once("REMOVE", path, recursive=recursive)
+
+    async def watch(self, path: str, *, recursive: bool = False) -> AsyncWatch:
+        """Every change in the directory after this has returned is reported."""
+
+        async def attempt() -> AsyncWatch:
+            start = {"target": self._pod.target, "operation": "WATCH", "path": path, "recursive": recursive}
+            call = self._pod.open("stream_stream", "Files/Operate")
+            try:
+                await send(call, _schema.message("FileRequest", start=start))
+                await receive(call)
+            except BaseException:
+                call.cancel()
+                raise
+            return AsyncWatch(self._pod, call)
+
+        return await self._pod.retry(attempt)
 
     async def _once(self, operation: str, path: str, **fields: Any) -> None:
         """For what is not safe to repeat. The first call finds a server that reaches the node."""

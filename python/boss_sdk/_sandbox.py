@@ -12,7 +12,7 @@ from typing import Any, Self, TypeVar, Unpack
 
 from google.protobuf import json_format
 
-from . import _client, _commands, _options, _ports, _schema, _snapshots
+from . import _client, _commands, _options, _ports, _schema, _snapshots, _suspension
 from ._client import AsyncClient
 from ._commands import AsyncCommand, Output, Result
 from ._errors import ApiError, BossError, NotStarted, Unavailable
@@ -197,6 +197,14 @@ class AsyncSandbox:
             for snapshot in taken:
                 with contextlib.suppress(BossError):
                     await client._patch(snapshot, {"spec": {"ttlSeconds": 0}})
+
+    async def suspend(self) -> None:
+        """Freezes the processes, or saves a VM to disk, until `resume`. The expiry time still applies."""
+        await _suspension.suspend(self._pod)
+
+    async def resume(self) -> None:
+        """Resumes a suspended sandbox, or wakes an idle one. One that runs is no error."""
+        await _suspension.resume(self._pod)
 
     async def set_expiry(self, expires: Duration) -> None:
         """The sandbox expires this long from now, by this machine's clock."""

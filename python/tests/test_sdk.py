@@ -4,6 +4,7 @@ import dataclasses
 import http.client
 import os
 import tempfile
+import threading
 import time
 import unittest
 from pathlib import Path
@@ -12,6 +13,7 @@ from urllib.parse import urlsplit
 
 import boss_sdk as boss
 from boss_sdk import Sandbox
+from boss_sdk._commands import specify
 
 IMAGE = "localhost/shell:latest"
 
@@ -68,6 +70,22 @@ class OneSandbox(unittest.TestCase):
         files.remove("/d", recursive=True)
         self.assertRaises(boss.NoSuchFile, files.read, "/d/g")
 
+    def test_changes_are_watched_until_the_watch_is_closed(self) -> None:
+        files = self.box.files
+        self.assertRaises(boss.NoSuchFile, files.watch, "/watched")
+        files.mkdir("/watched/deep")
+        with files.watch("/watched", recursive=True) as changes:
+            files.mkdir("/watched/deep/new")
+            self.assertEqual(next(changes), boss.FileEvent("deep/new", "create"))
+            threading.Timer(0.05, changes.close).start()
+            self.assertLessEqual({it.path for it in changes}, {"deep/new"})
+
+    def test_a_start_that_began_before_the_node_booted_is_not_run(self) -> None:
+        command = boss.AsyncCommand(self.box._inner._pod, spec=specify("echo > /twice", None, "", "", None, False))
+        command._began -= time.clock_gettime(time.CLOCK_BOOTTIME) + 3600
+        self.assertRaisesRegex(boss.ApiError, "may have run", boss.Command._of(command).wait)
+        self.assertRaises(boss.NoSuchFile, self.box.files.stat, "/twice")
+
     def test_ports(self) -> None:
         self.box.files.write("/www/index.html", "served")
         self.box.run("busybox httpd -p 8080 -h /www >/dev/null 2>&1", check=True)
@@ -107,10 +125,21 @@ class Lives(unittest.TestCase):
             box.restore(snapshot)
             self.assertEqual(box.run("cat /state").stdout, "saved")
 
+    def test_a_suspended_sandbox_keeps_its_processes(self) -> None:
+        with Sandbox(IMAGE) as box:
+            cat = box.start("cat", stdin=True)
+            box.suspend()
+            self.assertRaisesRegex(boss.ApiError, "suspended", box.run, "true")
+            box.resume()
+            box.resume()
+            cat.write("awake\n")
+            self.assertEqual(next(cat).data, b"awake\n")
+
     def test_the_end_of_a_sandbox_is_no_exit_code(self) -> None:
         with Sandbox(IMAGE) as box:
-            sleeping = box.start("sleep 600")
+            sleeping, changes = box.start("sleep 600"), box.files.watch("/bin")
             box.set_expiry("1s")
+            self.assertRaises(boss.InfrastructureError, next, changes)
             with self.assertRaises(boss.InfrastructureError) as ended:
                 sleeping.wait()
             self.assertEqual(ended.exception.reason, "Expired")
