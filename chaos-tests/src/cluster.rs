@@ -77,7 +77,7 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// Starts it and waits until every server answers linearizable reads and every node is Ready.
+    /// Starts it and waits until every server answers linearizable reads and knows all kinds, and every node is Ready.
     pub async fn start(spec: Spec) -> Self {
         let mut cluster = Self::prepare(spec);
         cluster.move_apart(spec.place).await;
@@ -104,6 +104,7 @@ impl Cluster {
         for index in 0..self.nodes.len() {
             self.start_node(index);
         }
+        Box::pin(self.wait_for_apply_version()).await;
         for index in 0..self.nodes.len() {
             self.wait_for_node(index).await;
         }

@@ -1,6 +1,7 @@
 //! Conditions of a cluster that tests wait for: each fails the test when it does not come true. Starts nothing.
 
 use boss_proto::{object::Resource, v1};
+use boss_raft::ApplyVersion;
 
 use super::{Cluster, PATIENCE, or_fail};
 use crate::{http::get_status, process::Process, wait};
@@ -32,6 +33,23 @@ impl Cluster {
                 .await
                 .map(drop)
                 .map_err(|status| status.to_string())
+        })
+        .await;
+    }
+
+    /// Waits until the newest apply version that all servers accept is in effect, and its built-in objects exist.
+    pub(super) async fn wait_for_apply_version(&self) {
+        let api = self.admin();
+        self.wait("the apply version is raised", async || {
+            let servers = api.status().await.map_err(|status| status.to_string())?.servers;
+            let agreed = servers.iter().map(|it| it.apply_version_max).min().unwrap_or_default();
+            let is_raised =
+                |it: &v1::ServerStatus| it.error.is_empty() && it.apply_version >= agreed;
+            wait::holds(servers.iter().all(is_raised), format!("{servers:?}"))?;
+            if agreed == ApplyVersion::NEWEST.number() {
+                api.get::<v1::RuntimeClass>("", "gvisor").await.map_err(|it| it.to_string())?;
+            }
+            Ok::<_, String>(())
         })
         .await;
     }

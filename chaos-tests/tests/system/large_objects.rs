@@ -71,13 +71,6 @@ async fn large_objects_come_back_from_the_log_the_store_and_a_snapshot() {
     cluster.wait("a sealing key is in use", async || api.create(small.clone()).await).await;
     let away = cluster.server_ids().find(|id| *id != leader).expect("there are three");
     let others: Vec<u64> = cluster.server_ids().filter(|id| *id != away).collect();
-    cluster
-        .wait("apply version 9", async || {
-            let status = api.status().await.expect("it answers");
-            let versions: Vec<_> = status.servers.iter().map(|it| it.apply_version).collect();
-            wait::holds(versions.iter().all(|version| *version >= 9), format!("{versions:?}"))
-        })
-        .await;
     cluster.kill_server(away);
     api.create(config_map("updated", 1)).await.expect("it is at the limit");
     for seed in [2, 3] {

@@ -8,8 +8,10 @@ use futures_util::future::join_all;
 use super::{DESCRIBE_TIMEOUT, Handle};
 use crate::{state::ApplyVersion, types::Member};
 
-/// How often members are asked while one of them holds the version back.
-const LOOK_INTERVAL: Duration = Duration::from_secs(2);
+/// The first interval between two questions to the members: those of a new cluster start within moments of each other.
+const INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// It doubles up to this while one of them holds the version back.
+const INTERVAL_MAX: Duration = Duration::from_secs(2);
 
 /// The newest version that all of them agree to; `None` while anybody has not said.
 fn agreed(said: impl IntoIterator<Item = Option<ApplyVersion>>) -> Option<ApplyVersion> {
@@ -26,15 +28,16 @@ impl Handle {
     /// Raises the version as leader, as soon as it can be.
     pub(super) async fn keep_raising(self) {
         let mut leadership = self.leadership();
+        let mut interval = INTERVAL_MIN;
         loop {
             let ready = leadership.borrow_and_update().ready;
             if ready {
                 self.raise_apply_version().await;
             }
-            tokio::select! {
-                changed = leadership.changed() => if changed.is_err() { return },
-                () = tokio::time::sleep(LOOK_INTERVAL) => {}
-            }
+            interval = tokio::select! {
+                changed = leadership.changed() => if changed.is_ok() { INTERVAL_MIN } else { return },
+                () = tokio::time::sleep(interval) => INTERVAL_MAX.min(2 * interval),
+            };
         }
     }
 

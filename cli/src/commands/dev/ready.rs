@@ -1,5 +1,5 @@
-//! Waits until a local cluster does its work: every server says that it is ready, a linearizable read works, every
-//! node is Ready. Starts nothing.
+//! Waits until a local cluster does its work: every server says that it is ready, a linearizable read works, the apply
+//! version is raised, every node is Ready. Starts nothing.
 
 use std::{cell::RefCell, collections::BTreeSet, time::Duration};
 
@@ -12,7 +12,7 @@ use boss_proto::{
     v1::{self, object::Body},
 };
 use futures_util::future::join_all;
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, sleep, timeout};
 
 use crate::{
     dev::{self, Health, Local},
@@ -41,6 +41,8 @@ pub(super) async fn wait(
         missing.replace("no linearizable read works".to_owned());
         let read = session.client.list(&Query::all(Kind::Namespace)).await;
         read.map_err(|error| Failure::from_client("the local cluster does not answer", &error))?;
+        missing.replace("the servers have not raised the apply version".to_owned());
+        Box::pin(version_raised(session)).await;
         let nodes = cluster.plan().nodes.iter().map(|node| node.name.clone()).collect();
         nodes_ready(nodes, session, &missing).await
     };
@@ -69,6 +71,17 @@ async fn server_ready(address: &str, missing: &RefCell<String>) {
                 missing.replace(format!("the server at {address} does not answer ({reason})"));
             }
         }
+    }
+}
+
+/// Until then a new cluster refuses the newer kinds.
+async fn version_raised(session: &Session) {
+    let is_raised = |status: v1::ClusterStatusResponse| {
+        let agreed = status.servers.iter().map(|server| server.apply_version_max).min();
+        status.servers.iter().all(|server| Some(server.apply_version) >= agreed)
+    };
+    while !session.client.cluster_status().await.is_ok_and(is_raised) {
+        sleep(HEALTH_INTERVAL).await;
     }
 }
 
