@@ -2,8 +2,21 @@
 
 use std::{fmt, time::Duration};
 
+use tokio::time::Instant;
+
 /// How often a condition is looked at. Short against everything measured here, long against its cost.
 const INTERVAL: Duration = Duration::from_millis(10);
+const INTERVAL_MAX: Duration = Duration::from_millis(200);
+
+/// The pause after a check that took `checked`. In a debug build, where a call costs milliseconds of CPU, a long wait spends a
+/// tenth of its time on checks. Benchmarks, which are release builds, keep the fixed interval.
+fn pause(waited: Duration, checked: Duration) -> Duration {
+    if cfg!(debug_assertions) {
+        (9 * checked).min(waited / 4).clamp(INTERVAL, INTERVAL_MAX)
+    } else {
+        INTERVAL
+    }
+}
 
 /// The condition did not come to hold.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -27,12 +40,14 @@ pub async fn until<T, E: fmt::Display>(
     let what = what.into();
     let mut last = String::from("the first look did not end");
     let looks = async {
+        let start = Instant::now();
         loop {
+            let check = Instant::now();
             match condition().await {
                 Ok(value) => return value,
                 Err(why) => last = why.to_string(),
             }
-            tokio::time::sleep(INTERVAL).await;
+            tokio::time::sleep(pause(start.elapsed(), check.elapsed())).await;
         }
     };
     match tokio::time::timeout(deadline, looks).await {

@@ -16,7 +16,7 @@ use boss_client::{Client, Config, Credentials, Endpoint, Source};
 use boss_proto::{object::Resource, v1};
 use futures_util::future::{join, join_all};
 
-use crate::load::{assert_nothing_is_lost, start_load};
+use crate::load::{assert_nothing_is_lost, start_light_load, start_load};
 
 async fn status(cluster: &Cluster) -> Result<v1::CertificatesStatusResponse, String> {
     cluster.client(1).certificates().await.map_err(|error| error.to_string())
@@ -146,7 +146,7 @@ async fn servers_renew_at_half_life_and_no_write_fails_and_no_stream_is_dropped(
     cluster.server_ids().for_each(|id| cluster.certify(id, Duration::from_secs(60)));
     let cluster = cluster.bring_up().await;
     let tasks = Tasks::new();
-    let (writers, handles) = start_load(&cluster, "w", &tasks);
+    let (writers, handles) = start_light_load(&cluster, "w", &tasks);
     let streams = join_all(cluster.server_ids().map(|id| follow_to_last(id, cluster.admin_at(id))));
     let renewing = async {
         // When the second one comes, the one under which the streams were opened is over.

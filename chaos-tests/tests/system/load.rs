@@ -20,6 +20,8 @@ use boss_proto::{object::Resource, v1};
 const WRITERS: usize = 4;
 /// Between two writes of one client: load, and not the measure of a machine that has other tests to run.
 const PAUSE: Duration = Duration::from_millis(20);
+/// The same, for load that has to last a minute.
+const LIGHT_PAUSE: Duration = Duration::from_millis(400);
 /// Each phase sees at least so many acknowledged writes.
 const WRITES_PER_PHASE: usize = 20;
 
@@ -27,6 +29,7 @@ const WRITES_PER_PHASE: usize = 20;
 pub(crate) struct Writers {
     /// What the names of their objects begin with.
     group: &'static str,
+    pause: Duration,
     stopped: AtomicBool,
     acknowledged: Mutex<Vec<String>>,
     count: AtomicUsize,
@@ -47,7 +50,7 @@ impl Writers {
             client.get(&key).await.map_err(|error| format!("read {name}: {error:?}"))?;
             self.acknowledged.lock().expect("nobody panicked").push(name);
             self.count.fetch_add(1, Ordering::SeqCst);
-            tokio::time::sleep(PAUSE).await;
+            tokio::time::sleep(self.pause).await;
         }
         Ok(())
     }
@@ -80,8 +83,27 @@ pub(crate) fn start_load(
     group: &'static str,
     tasks: &Tasks,
 ) -> (Arc<Writers>, Handles) {
+    start(cluster, group, PAUSE, tasks)
+}
+
+/// The same with about ten writes a second.
+pub(crate) fn start_light_load(
+    cluster: &Cluster,
+    group: &'static str,
+    tasks: &Tasks,
+) -> (Arc<Writers>, Handles) {
+    start(cluster, group, LIGHT_PAUSE, tasks)
+}
+
+fn start(
+    cluster: &Cluster,
+    group: &'static str,
+    pause: Duration,
+    tasks: &Tasks,
+) -> (Arc<Writers>, Handles) {
     let writers = Arc::new(Writers {
         group,
+        pause,
         stopped: AtomicBool::new(false),
         acknowledged: Mutex::default(),
         count: AtomicUsize::new(0),
