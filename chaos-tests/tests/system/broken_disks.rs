@@ -139,13 +139,13 @@ async fn write_until_it_fails(cluster: &Cluster, round: usize) {
     }
 }
 
-#[test]
-fn what_was_acknowledged_survives_the_loss_of_all_unsynced_writes_on_all_servers_at_once() {
-    on_disks_of_ours(3, async |cluster| {
+/// In each round all three servers lose power under load; `command` gets a seed and says what that does to a disk.
+fn survives_power_cuts(rounds: usize, command: fn(u64) -> Command) {
+    on_disks_of_ours(3, async move |cluster| {
         let mut all = Acknowledged::new();
-        for round in 0..3 {
+        for round in 0..rounds {
             write_until(cluster, round, &mut all, async |cluster, _| {
-                cut_the_power(cluster, &[1, 2, 3], |_| Command::LoseUnsynced);
+                cut_the_power(cluster, &[1, 2, 3], |id| command(round as u64 * 3 + id));
             })
             .await;
             check(cluster, &all).await;
@@ -154,19 +154,13 @@ fn what_was_acknowledged_survives_the_loss_of_all_unsynced_writes_on_all_servers
 }
 
 #[test]
+fn what_was_acknowledged_survives_the_loss_of_all_unsynced_writes_on_all_servers_at_once() {
+    survives_power_cuts(2, |_| Command::LoseUnsynced);
+}
+
+#[test]
 fn what_was_acknowledged_survives_writes_that_are_torn_on_all_servers_at_once() {
-    on_disks_of_ours(3, async |cluster| {
-        let mut all = Acknowledged::new();
-        for round in 0..5 {
-            write_until(cluster, round, &mut all, async |cluster, _| {
-                cut_the_power(cluster, &[1, 2, 3], |id| Command::Tear {
-                    seed: round as u64 * 3 + id,
-                });
-            })
-            .await;
-            check(cluster, &all).await;
-        }
-    });
+    survives_power_cuts(2, |seed| Command::Tear { seed });
 }
 
 #[test]
@@ -308,4 +302,18 @@ fn a_cluster_on_slow_disks_goes_on_and_one_whose_disks_were_full_or_read_only_co
         come_back(cluster, leader).await;
         check(cluster, &all).await;
     });
+}
+
+mod long {
+    use super::{Command, survives_power_cuts};
+
+    #[test]
+    fn what_was_acknowledged_survives_many_losses_of_unsynced_writes() {
+        survives_power_cuts(6, |_| Command::LoseUnsynced);
+    }
+
+    #[test]
+    fn what_was_acknowledged_survives_many_torn_writes() {
+        survives_power_cuts(6, |seed| Command::Tear { seed });
+    }
 }

@@ -32,22 +32,32 @@ spec:
     spec: {restartPolicy: Never, containers: [{name: main, image: 'example.com/none'}]}
 ";
 
-/// The scheduler is to place a thousand pods in a second. This is a debug build, on a machine that runs other tests besides.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_thousand_replicas_are_placed_on_a_hundred_simulated_nodes() {
-    const NODES: usize = 100;
-    const REPLICAS: u32 = 1_000;
-    const PLACED_WITHIN_MS: i64 = 45_000;
-    let spec = Spec { servers: 1, nodes: NODES, ..Spec::default() };
+async fn two_hundred_replicas_are_spread_over_twenty_simulated_nodes() {
+    Box::pin(place(200, 20)).await;
+}
+
+mod long {
+    /// The scheduler is to place a thousand pods in a second. This is a debug build, on a machine that runs other tests besides.
+    #[tokio::test(flavor = "multi_thread")]
+    async fn a_thousand_replicas_are_placed_on_a_hundred_simulated_nodes() {
+        let took = Box::pin(super::place(1_000, 100)).await;
+        assert!(took < 45_000, "it took {took} ms");
+    }
+}
+
+/// Every node must get some of the replicas, and none more than twenty. Returns how many milliseconds that took.
+async fn place(wanted: u32, nodes: usize) -> i64 {
+    let spec = Spec { servers: 1, nodes, ..Spec::default() };
     let (cluster, _nodes) = Cluster::start_with_simulated_nodes(spec).await;
-    cluster.admin().create(deployment("web", REPLICAS)).await.expect("it is a good one");
+    cluster.admin().create(deployment("web", wanted)).await.expect("it is a good one");
     // To list them all again and again would cost more than to place them.
     let web = cluster
         .wait("all are created", async || {
             let web = cluster.admin().get::<Deployment>("default", "web").await;
             let web = web.map_err(|status| status.to_string())?;
             let replicas = web.status.as_ref().map_or(0, |status| status.replicas);
-            wait::holds(replicas == REPLICAS, format!("{replicas} are")).map(|()| web)
+            wait::holds(replicas == wanted, format!("{replicas} are")).map(|()| web)
         })
         .await;
     let created = web.metadata.unwrap_or_default().creation_timestamp;
@@ -61,10 +71,9 @@ async fn a_thousand_replicas_are_placed_on_a_hundred_simulated_nodes() {
         .await;
     let mut by_node = BTreeMap::<String, usize>::new();
     pods.iter().for_each(|pod| *by_node.entry(node_of(pod)).or_default() += 1);
-    assert!(by_node.len() == NODES && by_node.values().all(|count| *count <= 20), "{by_node:?}");
+    assert!(by_node.len() == nodes && by_node.values().all(|count| *count <= 20), "{by_node:?}");
     let placed = pods.iter().map(|pod| millis(pod.status.as_ref().and_then(|it| it.scheduled_at)));
-    let took = placed.max().unwrap_or_default() - millis(created);
-    assert!(took < PLACED_WITHIN_MS, "it took {took} ms");
+    placed.max().unwrap_or_default() - millis(created)
 }
 
 fn millis(time: Option<pbjson_types::Timestamp>) -> i64 {

@@ -1,34 +1,25 @@
 //! The whole control plane in simulated time: a few seeds of it, each in a process of its own. `make simulate` runs many.
 
-use std::sync::Mutex;
+use boss_chaos_tests::simulation::many;
 
-use boss_chaos_tests::simulation::many::{self, Wanted};
-
-/// One, three and five servers, the last of which another one joins: what fits into a minute of a debug build on two cores
-/// that do nothing else.
-const SEEDS: u64 = 3;
-
-#[test]
-fn every_promise_is_kept_in_simulated_time_while_servers_crash_and_the_network_breaks() {
-    let told = Mutex::new(Vec::new());
-    let wanted = Wanted { seeds: 1..1 + SEEDS, jobs: 2, twice: false, until_bad: false, bug: None };
-    let good = many::run(&wanted, &|one| told.lock().unwrap().push(one.clone())).unwrap();
-    let bad: Vec<_> = told.into_inner().unwrap().into_iter().filter(|one| !one.good).collect();
-    assert_eq!(good, SEEDS, "{bad:#?}");
+/// Simulates a seed, which must keep every promise. Returns the hashes of its state and history.
+fn simulate(seed: u64) -> String {
+    let told = many::once(seed, None).expect("boss-simulate is built");
+    assert!(told.good, "{}", told.text);
+    let hashes = told.text.lines().next().and_then(|line| line.split_once(", state "));
+    hashes.unwrap_or_else(|| panic!("{}", told.text)).1.to_owned()
 }
 
 #[test]
-fn the_same_seed_gives_the_same_history_in_two_processes_and_another_seed_another_one() {
-    let history = |seed| {
-        let told = many::once(seed, None).unwrap();
-        let hashes = told
-            .text
-            .lines()
-            .next()
-            .and_then(|line| line.split_once(", state "))
-            .map(|(_, hashes)| hashes.to_owned());
-        hashes.unwrap_or_else(|| panic!("{}", told.text))
-    };
-    assert_eq!(history(2), history(2));
-    assert_ne!(history(2), history(1));
+fn every_promise_is_kept_under_faults_and_only_the_same_seed_gives_the_same_history() {
+    let of_three_servers = simulate(2);
+    assert_eq!(simulate(2), of_three_servers);
+    assert_ne!(simulate(1), of_three_servers);
+}
+
+mod long {
+    #[test]
+    fn every_promise_is_kept_by_five_servers_and_one_that_joins() {
+        super::simulate(3);
+    }
 }
