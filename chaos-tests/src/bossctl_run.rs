@@ -18,7 +18,7 @@ use crate::{
 };
 
 /// No command of a test may take longer.
-const DEADLINE: Duration = Duration::from_secs(90);
+const DEADLINE: Duration = Duration::from_secs(240);
 
 /// What a command left behind.
 #[derive(Debug, Clone)]

@@ -162,7 +162,7 @@ async fn signals_and_timeouts_end_the_group_and_daemons_stay(cluster: &Cluster, 
         let gone = async || wait::holds(sandbox.files().stat(&path).await.is_err(), "it is there");
         cluster.wait("the child is gone", gone).await;
     };
-    let options = CommandOptions { timeout: Some(Duration::from_secs(1)), ..id("slow") };
+    let options = CommandOptions { timeout: Some(Duration::from_secs(3)), ..id("slow") };
     let late = run(sandbox, with_child(), options).await;
     assert_eq!((late.record.state(), late.record.signal), (State::TimedOut, 9));
     is_gone(&String::from_utf8(late.stdout).unwrap()).await;

@@ -90,7 +90,7 @@ async fn a_remote_pod_works_like_a_local_one_and_a_lost_connection_starts_no_sec
     sandbox.stop(None).await.expect("it stops");
     sandbox.start(Default::default()).await.expect("it starts");
     bossctl.succeed(&["wait", "pod/faraway", "--for=condition=Ready"]).await;
-    assert_eq!(starts(&sandbox).await, 2, "its files are kept");
+    wait_for_two_starts(&near, &sandbox).await;
 
     far.kill_server(1);
     says(&near, "Unknown", "may still run").await;
@@ -103,12 +103,13 @@ async fn a_remote_pod_works_like_a_local_one_and_a_lost_connection_starts_no_sec
     let token = Bossctl::of(&far).succeed(&["token", "create", "--user", "near"]).await;
     set_token(&near, token.trim()).await;
     near.wait_for_phase(POD, "Running").await;
-    assert_eq!((starts(&sandbox).await, all(&far, Kind::Pod).await.len()), (2, 1));
+    wait_for_two_starts(&near, &sandbox).await;
+    assert_eq!(all(&far, Kind::Pod).await.len(), 1);
 
     apply(&near, WITH_SECRET).await;
     let once = Sandbox::named(&near.client(1), NAMESPACE, "once");
     assert_eq!(once.wait_exit().await.expect("it ends"), 3);
-    assert_eq!(bossctl.succeed(&["logs", "once"]).await, "hush\n");
+    wait_for_log(&near, "once", "hush\n").await;
     assert!(!format!("{:?}", all(&far, Kind::Pod).await).contains("hush"));
 
     let run = ["run", "--rm", "-i", "--class", "remote", "--pull", "never", "localhost/shell"];
@@ -155,7 +156,7 @@ fn a_service_leads_to_a_remote_pod() {
 
 async fn commands_files_and_ports_work(near: &Cluster, sandbox: &Sandbox) {
     let bossctl = Bossctl::of(near);
-    assert_eq!(bossctl.succeed(&["logs", POD]).await, "started\n");
+    wait_for_log(near, POD, "started\n").await;
     assert_eq!(bossctl.run(&["exec", POD, "--", "sh", "-c", "exit 7"]).await.code, 7);
     sandbox.write_file("/note", b"from near").await.expect("it takes files");
     let files = sandbox.files();
@@ -175,10 +176,24 @@ async fn commands_files_and_ports_work(near: &Cluster, sandbox: &Sandbox) {
     near.wait("top shows it", is_measured).await;
 }
 
-/// The example adds a line to its page each time.
-async fn starts(sandbox: &Sandbox) -> usize {
-    let page = sandbox.run(Command::new(["cat", "/index.html"]), 4_096).await.expect("it runs");
-    String::from_utf8_lossy(&page.stdout).lines().count()
+/// The example adds a line to its page at each start. A node counts as Ready before it has reconnected to a restarted server.
+async fn wait_for_two_starts(near: &Cluster, sandbox: &Sandbox) {
+    let has_two = async || {
+        let page = Box::pin(sandbox.run(Command::new(["cat", "/index.html"]), 4_096)).await;
+        let page = page.map_err(|error| error.to_string())?;
+        let starts = String::from_utf8_lossy(&page.stdout).lines().count();
+        wait::holds(starts == 2, format!("{starts} starts"))
+    };
+    near.wait("the pod has kept its files and has started twice", has_two).await;
+}
+
+async fn wait_for_log(near: &Cluster, pod: &str, wanted: &str) {
+    let bossctl = Bossctl::of(near);
+    let has_it = async || {
+        let log = bossctl.succeed(&["logs", pod]).await;
+        wait::holds(log == wanted, log)
+    };
+    near.wait(format!("pod {pod} has logged {wanted:?}"), has_it).await;
 }
 
 async fn says(near: &Cluster, phase: &str, words: &str) {

@@ -205,7 +205,10 @@ fn a_component_serves_behind_a_service_and_downloads_obey_egress_rules() {
             busybox wget -qO- web/trap 2>&1 | busybox grep -o 500; busybox wget -qO- web";
         let asked = bossctl.run(&["run", "--rm", SHELL, "sh", "-c", script]).await;
         assert_eq!(asked.stdout, "hello\n500\nhello\n", "{asked:?}");
-        let log = bossctl.succeed(&["logs", "web"]).await;
-        assert!(log.contains("a request failed: wasm trap"), "{log}");
+        let is_logged = async || {
+            let log = bossctl.succeed(&["logs", "web"]).await;
+            wait::holds(log.contains("a request failed: wasm trap"), log)
+        };
+        cluster.wait("the trap is in the log", is_logged).await;
     });
 }

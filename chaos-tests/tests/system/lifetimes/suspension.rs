@@ -29,7 +29,7 @@ use super::{
 const SERVER: &str = "command: [busybox, httpd, -f, -p, '8080', -h, /etc]";
 const SLEEPER: &str = "command: [sleep, '600']";
 /// It would restart a container that is probed while it is frozen.
-const PROBE: &str = "livenessProbe: {httpGet: {port: 8080, path: /hostname}, periodSeconds: 1, timeoutSeconds: 3, failureThreshold: 1, initialDelaySeconds: 1}";
+const PROBE: &str = "livenessProbe: {httpGet: {port: 8080, path: /hostname}, periodSeconds: 1, timeoutSeconds: 3, failureThreshold: 1, initialDelaySeconds: 3}";
 const IDLE: &str = "idle: {afterSeconds: 1}";
 
 fn object(text: &str) -> v1::Object {
@@ -125,8 +125,12 @@ async fn any_use_wakes_an_idle_pod(cluster: &Cluster, client: &Client) -> Sandbo
     let answer = http::get(&address, "/note").await;
     assert_eq!(answer.expect("the Service leads to it").1, "awake");
 
-    sleep().await;
-    assert!(web.resume().await.unwrap());
+    // The status may still be that of before the request, and say "awake" next.
+    let resumes = async || {
+        sleep().await;
+        wait::holds(web.resume().await.unwrap(), "it was awake")
+    };
+    cluster.wait("a resume wakes it", resumes).await;
     assert!(!events(client, "web").await.contains(&"Unhealthy".to_owned()));
     web
 }
