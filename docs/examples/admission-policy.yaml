@@ -1,9 +1,9 @@
-# Images come from the registries that a config map names, and pods get a label.
+# Allows images only from the registries that a ConfigMap lists, and adds a label to pods.
 #
 #   bossctl policy test -f docs/examples/admission-policy.yaml -f docs/examples/container-pod.yaml
 #   bossctl apply -f docs/examples/admission-policy.yaml
 #
-# An expression sees an object as its manifest: what is not set is not there. A process has no image.
+# An expression sees an object as its manifest: unset fields are absent. A process pod has no image.
 apiVersion: boss.dev/v1
 kind: ConfigMap
 metadata:

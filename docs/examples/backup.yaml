@@ -1,4 +1,4 @@
-# Whoever saves backups may read the whole registry, and change nothing.
+# The backup user may save snapshots of the whole registry, and change nothing.
 #
 #   bossctl apply -f docs/examples/backup.yaml
 #   bossctl auth can-i get /cluster/snapshot

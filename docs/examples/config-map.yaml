@@ -1,4 +1,4 @@
-# Keys and values for programs.
+# Configuration data for pods.
 #
 #   bossctl apply -f docs/examples/config-map.yaml
 #   bossctl get configmap greeting -o yaml

@@ -1,12 +1,12 @@
-# A container from an image: its own files, processes, host name and, as nothing else is said, no network.
+# A container from an image: its own files, processes, host name and, since none is requested, no network.
 #
 #   bossctl apply -f docs/examples/container-pod.yaml
 #   bossctl logs shell
 #   bossctl exec -it shell -- sh
 #   bossctl delete pod shell
 #
-# `make run` and `bossctl dev up --example` make the image on the spot, from the shell of this machine. With a registry at hand any other
-# image does, debian:12 for example; leave imagePullPolicy out then.
+# `make run` and `bossctl dev up --example` build the image locally, from this machine's shell. With a registry, any other
+# image works, such as debian:12; omit imagePullPolicy then.
 apiVersion: boss.dev/v1
 kind: Pod
 metadata:

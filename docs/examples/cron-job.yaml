@@ -1,11 +1,11 @@
-# A job every minute, by the clock of Berlin.
+# A job every minute, in the time zone of Berlin.
 #
 #   bossctl apply -f docs/examples/cron-job.yaml
 #   bossctl get cronjob clock
 #   bossctl get jobs -w
 #
-# With Forbid a run waits while the one before it is not done; Allow lets them run side by side, Replace ends the older
-# one. Of times that were missed, while there was no leader for example, only the last one runs, and only if it is not
+# With Forbid a run waits until the previous one has finished; Allow runs them concurrently, and Replace stops the older
+# one. Of missed runs, for example while there was no leader, only the last one is started, and only if it is not
 # more than `startingDeadlineSeconds` late.
 apiVersion: boss.dev/v1
 kind: CronJob

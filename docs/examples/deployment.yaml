@@ -1,12 +1,12 @@
-# Pods that are changed while they run.
+# A Deployment with rolling updates.
 #
 #   bossctl apply -f docs/examples/deployment.yaml
 #   bossctl rollout status deployment/hello
 #   bossctl scale deployment/hello --replicas 3
 #
-# Change the text in `args` and apply the file again: pods are replaced one after the other, and as many run all
-# the time. `bossctl rollout history deployment/hello` shows what there was, `bossctl rollout undo deployment/hello` goes back.
-# The file does not say `replicas`, so that applying it again leaves the number that `scale` has set; it begins with one.
+# Change the text in `args` and apply the file again: pods are replaced one at a time, without losing
+# capacity. `bossctl rollout history deployment/hello` lists the revisions, and `bossctl rollout undo deployment/hello` rolls back.
+# The file omits `replicas`, so that applying it again keeps the number that `scale` has set; the default is one.
 apiVersion: boss.dev/v1
 kind: Deployment
 metadata:

@@ -1,10 +1,10 @@
-# What a pod asks of its node and what its process may use.
+# Resource requests, limits and rlimits.
 #
 #   bossctl apply -f docs/examples/limits.yaml
 #   bossctl logs limited
 #
-# `requests` is what the scheduler sets aside on the node, `limits` is what the sandbox can use at most: it is kept
-# by a control group where the node has them. An rlimit holds for the process alone, names are those of getrlimit(2)
+# `requests` is what the scheduler reserves on the node, `limits` is what the sandbox can use at most: it is enforced
+# by a cgroup if the node has them. An rlimit applies to the process alone; names are those of getrlimit(2)
 # in lower case. `env` is the whole environment but for a plain PATH; nothing leaks in from the agent.
 apiVersion: boss.dev/v1
 kind: Pod

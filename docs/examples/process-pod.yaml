@@ -4,7 +4,7 @@
 #   bossctl get pod sleeper -w
 #   bossctl delete pod sleeper
 #
-# It goes from Pending to Running as soon as a node has room for it. Its restart policy is the default, Never:
+# It goes from Pending to Running as soon as a node has capacity for it. Its restart policy is the default, Never:
 # after 300 seconds `sleep` exits with 0 and the pod is Succeeded.
 apiVersion: boss.dev/v1
 kind: Pod

@@ -1,9 +1,9 @@
-# Who may do what: a role that can see pods and read their logs in one namespace, given to a user and to a group.
+# RBAC: a Role that can read pods and their logs in one namespace, bound to a user and to a group.
 #
 #   bossctl apply -f docs/examples/rbac.yaml
 #
-# Without a binding a user may do nothing but ask about oneself; nothing is allowed by default.
-# To give a right in every namespace, use ClusterRole and ClusterRoleBinding. The built-in ClusterRoles `admin`,
+# Without a binding a user may only query their own identity and permissions; nothing is allowed by default.
+# To grant a permission in every namespace, use ClusterRole and ClusterRoleBinding. The built-in ClusterRoles `admin`,
 # `edit` and `view` can be bound in the same way.
 apiVersion: boss.dev/v1
 kind: Role

@@ -1,11 +1,11 @@
-# A program that fails again and again, and what the restart policy makes of it.
+# A program that keeps failing, to show the restart policy.
 #
 #   bossctl apply -f docs/examples/restarting.yaml
 #   bossctl get pod restarting -o wide
 #   bossctl describe pod restarting
 #   bossctl logs restarting -f
 #
-# With OnFailure a sandbox that exits with anything but 0 is started again, each time after a longer pause.
+# With OnFailure a sandbox that exits with anything but 0 is started again, with a growing back-off.
 # The status counts the restarts and keeps the exit code of the execution before (`lastState`).
 # Always would start it again even after exit code 0; Never (the default) would leave it Failed.
 apiVersion: boss.dev/v1

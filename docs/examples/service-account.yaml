@@ -3,8 +3,8 @@
 #   bossctl apply -f docs/examples/service-account.yaml
 #   bossctl logs reporter
 #
-# `serviceAccountName` gives the container a folder, named in BOSS_ACCOUNT_DIR, with a token that is renewed for as long
-# as the pod stands and ends with it. `bossctl` and the client library find it by themselves: where `bossctl` is on the
+# `serviceAccountName` gives the container a directory, named in BOSS_ACCOUNT_DIR, with a token that is renewed for as long
+# as the pod exists. `bossctl` and the client library find it automatically: where `bossctl` is on the
 # node, the program could simply run `bossctl get pods`.
 apiVersion: boss.dev/v1
 kind: ServiceAccount

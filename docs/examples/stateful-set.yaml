@@ -1,4 +1,4 @@
-# Two pods whose names and files stay: counter-0 and counter-1 each count their own starts.
+# Two pods with stable names and persistent storage: counter-0 and counter-1 each count their own starts.
 #
 #   bossctl apply -f docs/examples/stateful-set.yaml
 #   bossctl rollout status statefulset/counter

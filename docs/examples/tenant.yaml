@@ -1,4 +1,4 @@
-# A namespace for a tenant: who works in it, what its pods may do, who may connect to them, and how much they may take.
+# A namespace for a tenant: role bindings, a pod security profile, a network policy and quotas.
 #
 #   bossctl apply -f docs/examples/tenant.yaml
 #   bossctl get resourcequotas -n tenant

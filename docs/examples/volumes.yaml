@@ -1,4 +1,4 @@
-# Files of a container: some from a ConfigMap, which they follow while it runs, and a folder in memory that goes with the pod.
+# Volumes: files from a ConfigMap, which are updated while the pod runs, and an in-memory directory that is deleted with the pod.
 #
 #   bossctl apply -f docs/examples/volumes.yaml
 #   bossctl exec greeter -- cat /etc/greeter/greeting /var/cache/greeter/started
