@@ -1,22 +1,28 @@
 //! A small provider of identities (OpenID Connect) of its own: real HTTP on loopback, real signatures, and people who
-//! confirm or refuse codes when a test says so. Knows nothing of Boss.
+//! confirm or refuse codes when a test says so. A browser is logged in as `anna` at once.
 
 use std::{
     collections::HashMap,
-    io,
+    fs, io,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use boss_base::{
     clock::{Clock, SystemClock},
-    jwt::testing::{ProviderKey, key_set},
+    jwt::{
+        base64url,
+        testing::{ProviderKey, key_set},
+    },
     tasks::{OnExit, Tasks},
 };
 use serde_json::{Value, json};
+use sha2::{Digest, Sha256};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{TcpListener, TcpStream},
 };
+
+use crate::cluster::Cluster;
 
 /// Requests of logins are a tenth of this.
 const REQUEST_BYTES_MAX: usize = 64 * 1024;
@@ -31,6 +37,8 @@ struct Shared {
     issuer: String,
     key: ProviderKey,
     logins: Mutex<HashMap<String, Login>>,
+    /// The parameters of authorization requests, by their code.
+    authorized: Mutex<HashMap<String, HashMap<String, String>>>,
 }
 
 /// A login by its code.
@@ -58,8 +66,9 @@ impl IdentityProvider {
     pub async fn start() -> io::Result<Self> {
         let listener = TcpListener::bind("127.0.0.1:0").await?;
         let issuer = format!("http://{}", listener.local_addr()?);
-        let logins = Mutex::default();
-        let shared = Arc::new(Shared { issuer, key: ProviderKey::generate("idp-1"), logins });
+        let (logins, authorized) = (Mutex::default(), Mutex::default());
+        let shared =
+            Arc::new(Shared { issuer, key: ProviderKey::generate("idp-1"), logins, authorized });
         let tasks = Tasks::new();
         let serving = shared.clone();
         let token = tasks.token();
@@ -79,6 +88,19 @@ impl IdentityProvider {
     #[must_use]
     pub fn issuer(&self) -> &str {
         &self.shared.issuer
+    }
+
+    /// Makes the servers trust it from their next start, with the client id `boss`.
+    pub fn configure(&self, cluster: &Cluster) -> io::Result<()> {
+        for id in cluster.server_ids() {
+            let directory = cluster.layout().server_directory(cluster.addresses(id));
+            fs::write(directory.join("provider.json"), key_set([&self.shared.key]).to_string())?;
+            let (path, issuer) = (directory.join("server.toml"), self.issuer());
+            let section =
+                format!("issuer = '{issuer}'\nclient_id = 'boss'\nkeys = 'provider.json'");
+            fs::write(&path, format!("{}\n[auth.oidc]\n{section}\n", fs::read_to_string(&path)?))?;
+        }
+        Ok(())
     }
 
     /// Ends the login with this code.
@@ -129,15 +151,46 @@ impl Shared {
                 json!({
                     "issuer": issuer,
                     "device_authorization_endpoint": format!("{issuer}/device"),
+                    "authorization_endpoint": format!("{issuer}/authorize"),
                     "token_endpoint": format!("{issuer}/token"),
                     "jwks_uri": format!("{issuer}/keys"),
                 }),
             ),
             ("GET", "/keys") => (200, key_set([&self.key])),
             ("POST", "/device") => self.begin(form),
+            ("GET", "/authorize") => self.authorize(form),
+            ("POST", "/token") if form.contains_key("code") => self.redeem(form),
             ("POST", "/token") => self.poll(form),
             _ => (404, json!({})),
         }
+    }
+
+    fn authorize(&self, query: &HashMap<String, String>) -> (u16, Value) {
+        let get = |name: &str| query.get(name).map_or("", String::as_str);
+        if (get("response_type"), get("code_challenge_method")) != ("code", "S256") {
+            return refusal("invalid_request");
+        }
+        let code = format!("{:x}", SystemClock.random_u64());
+        let location = format!("{}?code={code}&state={}", get("redirect_uri"), get("state"));
+        self.authorized.lock().unwrap_or_else(PoisonError::into_inner).insert(code, query.clone());
+        (302, json!({ "location": location }))
+    }
+
+    fn redeem(&self, form: &HashMap<String, String>) -> (u16, Value) {
+        let get = |name: &str| form.get(name).map_or("", String::as_str);
+        let asked =
+            self.authorized.lock().unwrap_or_else(PoisonError::into_inner).remove(get("code"));
+        let challenge = base64url(&Sha256::digest(get("code_verifier").as_bytes()));
+        let Some(asked) = asked.filter(|asked| {
+            get("grant_type") == "authorization_code"
+                && asked.get("code_challenge") == Some(&challenge)
+                && ["client_id", "redirect_uri"].iter().all(|it| asked.get(*it) == form.get(*it))
+        }) else {
+            return refusal("invalid_grant");
+        };
+        let nonce = asked.get("nonce").map(String::as_str);
+        let id_token = self.id_token(get("client_id"), nonce, &json!({ "sub": "anna" }));
+        (200, json!({ "access_token": "opaque", "token_type": "Bearer", "id_token": id_token }))
     }
 
     fn begin(&self, form: &HashMap<String, String>) -> (u16, Value) {
@@ -222,11 +275,14 @@ async fn answer(shared: &Shared, mut stream: TcpStream) -> io::Result<()> {
     let mut words = head.split(' ');
     let method = words.next().unwrap_or_default();
     let path = words.next().unwrap_or_default();
-    let form = decode_form(&String::from_utf8_lossy(&request[body_from..]));
-    let (status, body) = shared.reply(method, path, &form);
+    let sent = String::from_utf8_lossy(&request[body_from..]);
+    let (path, form) = path.split_once('?').unwrap_or((path, &*sent));
+    let (status, body) = shared.reply(method, path, &decode_form(form));
+    let location = body["location"].as_str().map(|url| format!("Location: {url}\r\n"));
+    let location = location.unwrap_or_default();
     let body = body.to_string();
     let head = format!(
-        "HTTP/1.1 {status} It is so\r\nContent-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
+        "HTTP/1.1 {status} It is so\r\n{location}Content-Type: application/json\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
         body.len()
     );
     stream.write_all(format!("{head}{body}").as_bytes()).await?;

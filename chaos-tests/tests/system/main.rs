@@ -51,6 +51,7 @@ mod bad_credentials;
 mod bad_manifests;
 mod certificates;
 mod commands;
+mod console_api;
 mod containers;
 mod copies;
 mod exec;
