@@ -25,7 +25,7 @@ BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(DEBUG)/bossctl
 CARGO := cargo
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build programs wasm tools production run test test-long upgrade check reference fix fmt security python javascript clippy doc run-server run-node \
+.PHONY: help deps build programs wasm tools production run test test-long upgrade check reference fix fmt security python javascript clippy clippy-wasm doc doc-lints test-tools test-programs run-server run-node \
         apply-example get-example get-pods watch-pods delete-example bench bench-etcd bench-log bench-judging chaos test-systemd simulate soak bugs bugged simulated-bugs points fuzz clean-dev
 
 help: ## Show this list
@@ -80,26 +80,33 @@ export BOSS_SKIPPED := $(CARGO_TARGET_DIR)/skipped-tests
 # Docker, podman and gVisor, as .ci/test-tools unpacks them.
 test test-long: export PATH := $(PATH):$(CARGO_TARGET_DIR)/tools/runtimes
 
-test: deps ## Everything that must pass, the whole-system tests too
+UPGRADE := package(boss-chaos-tests) and test(/^upgrade::/)
+
+test-tools: deps
 	./.ci/test-tools
+
+test-programs: deps
+	./.ci/release >/dev/null
+	$(CARGO) test --locked --workspace --no-run
+
+test: test-tools ## Everything that must pass, the whole-system tests too
 	$(CARGO) build $(WASM)
 	rm -f $(BOSS_SKIPPED)
-	$(CARGO) nextest run --locked --workspace
+	release=$$(./.ci/release) && BOSS_RELEASE=$$release $(CARGO) nextest run --locked --workspace \
+	    --ignore-default-filter -E 'default() or ($(UPGRADE))'
 	$(CARGO) test --locked --workspace --doc
-	$(MAKE) upgrade
 	@test ! -s $(BOSS_SKIPPED) || { echo "Skipped on this machine, though counted as passed above:"; sort -u $(BOSS_SKIPPED); }
 
 upgrade: deps ## Upgrade a cluster of the last release to this build, under load
 	release=$$(./.ci/release) && BOSS_RELEASE=$$release $(CARGO) nextest run --locked --workspace \
-	    --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^upgrade::/)'
+	    --ignore-default-filter -E '$(UPGRADE)'
 
-test-long: deps ## Run the long matrices, and compare the REST API with a real kube-apiserver; needs root
-	./.ci/test-tools
+test-long: test-tools ## Run the long matrices, and compare the REST API with a real kube-apiserver; needs root
 	$(CARGO) nextest run --locked --workspace --ignore-default-filter -E 'test(/(^|::)long::/)'
 	./.ci/kubernetes
 	$(CARGO) nextest run --locked --workspace --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^differential::/)'
 
-check: fmt security python javascript clippy doc ## Formatting, lints and documentation, without writing anything
+check: fmt security python javascript clippy clippy-wasm doc-lints ## Formatting, lints and documentation, without writing anything
 
 fmt: ## Check the formatting
 	$(CARGO) fmt --all -- --check
@@ -124,11 +131,18 @@ javascript: deps ## Lint the JavaScript files; needs the clients that `make deps
 
 clippy: ## Lints, warnings are errors
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
-	@# Unlike `cargo clippy`, this uses the wasmtime that `make test` builds.
+
+# Unlike `cargo clippy`, this uses the wasmtime that `make test` builds.
+clippy-wasm: ## The same for boss-wasm
 	RUSTC_WORKSPACE_WRAPPER=clippy-driver $(CARGO) rustc $(WASM) -- -D warnings
 
 doc: ## Build the documentation, warnings are errors
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
+
+# With the variables that `make clippy` gives Cargo, the crates are not checked a second time.
+doc-lints: ## Check the documentation without rendering it
+	RUSTC_WORKSPACE_WRAPPER=$$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__ \
+	    RUSTDOC=$(CURDIR)/.ci/rustdoc-check $(MAKE) doc
 
 reference: deps ## Write docs/reference and the tables of docs/operate/metrics.md from the code, which a test compares
 	BOSS_WRITE_REFERENCE=1 $(CARGO) nextest run --locked --workspace the_reference_is_what_the_code_says
