@@ -186,8 +186,8 @@ fn unit(service: Service, program: &Path) -> String {
         Service::Server => SERVER_UNIT,
         Service::Node => NODE_UNIT,
     };
-    let quoted = format!("\"{}\"", program.display().to_string().replace('%', "%%"));
-    let usual = format!("/usr/local/bin/{}", service.program());
+    let quoted = format!("ExecStart=\"{}\"", program.display().to_string().replace('%', "%%"));
+    let usual = format!("ExecStart={}", service.program());
     format!("{UNIT_HEADER}{}", template.replace(&usual, &quoted))
 }
 
