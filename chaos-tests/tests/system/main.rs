@@ -13,6 +13,7 @@ mod boxrun_and_fastpath;
 mod broken_disks;
 mod clocks;
 mod cluster_operations;
+mod cluster_up;
 mod copied_agents;
 mod diff;
 mod differential;

@@ -1,0 +1,188 @@
+//! `bossctl cluster up`, `cluster down` and `doctor`, without systemd. `make test-dist` has them with it.
+
+use std::{fs, net::TcpListener, os::unix::fs::PermissionsExt, process::Command, time::Duration};
+
+use boss_chaos_tests::{
+    bossctl_run::{Bossctl, Output},
+    manifests, needs, net, proc,
+    run_folder::RunFolder,
+    wait,
+};
+use serde_json::Value;
+
+const DEADLINE: Duration = Duration::from_secs(90);
+/// Of the first machine. It is not loopback, so that it prints the command to join.
+const ADDRESS: &str = "10.77.0.1";
+
+/// Machines are directories of one run, in a network of their own.
+struct Machines {
+    bossctl: Bossctl,
+    run: RunFolder,
+}
+
+impl Machines {
+    fn test(steps: impl AsyncFnOnce(&Self) + Send) {
+        if !needs::are_met(&[]) {
+            return;
+        }
+        let tested = net::on_own_machine(async || {
+            let mut add = Command::new("ip");
+            add.args(["address", "add", ADDRESS, "dev", "lo"]);
+            let mut up = Command::new("ip");
+            up.args(["link", "set", "lo", "up"]);
+            for mut command in [add, up] {
+                assert!(command.status().expect("ip is installed").success());
+            }
+            let run = RunFolder::create().expect("a directory can be made");
+            let program = boss_chaos_tests::binaries::find("bossctl").expect("it is built");
+            let bossctl = Bossctl::with_config(run.path(), &run.path().join("contexts"))
+                .of_program(program, vec![("BOSS_DETECT_PROVIDERS", "false".into())]);
+            steps(&Self { bossctl, run }).await;
+        });
+        tested.expect("root may have a network");
+    }
+
+    fn path(&self, name: &str) -> String {
+        self.run.path().join(name).display().to_string()
+    }
+
+    async fn on(&self, machine: &str, line: &str, input: &str) -> Output {
+        let dir = self.path(machine);
+        let words: Vec<&str> = line.split_whitespace().chain(["--dir", &dir]).collect();
+        self.bossctl.run_with_input(&words, input).await
+    }
+
+    async fn succeed(&self, machine: &str, line: &str, input: &str) -> String {
+        let output = self.on(machine, line, input).await;
+        assert_eq!(output.code, 0, "{machine}: {line}: {output:?}");
+        output.stdout
+    }
+
+    async fn fail(&self, machine: &str, line: &str, input: &str, code: i32, why: &str) {
+        let output = self.on(machine, line, input).await;
+        assert!(output.code == code && output.stderr.contains(why), "{line}: {output:?}");
+    }
+
+    /// Waits until `doctor` on a machine has a finding, and returns its exit code.
+    async fn finding(&self, machine: &str, scope: &str, status: &str, message: &str) -> i32 {
+        let look = async || {
+            let output = self.on(machine, &format!("doctor {scope} -o json"), "").await;
+            let report: Value = serde_json::from_str(&output.stdout).expect("it prints JSON");
+            let findings = report[scope].as_array().expect("it has the scope");
+            let has_fix = |it: &Value| it["fix"].as_str().is_some_and(|fix| !fix.is_empty());
+            assert!(findings.iter().all(|it| it["status"] == "ok" || has_fix(it)), "{report:#}");
+            let is_it = |it: &Value| {
+                it["status"] == status
+                    && it["message"].as_str().is_some_and(|it| it.contains(message))
+            };
+            wait::holds(findings.iter().any(is_it), &output.stdout).map(|()| output.code)
+        };
+        wait::or_fail(wait::until(format!("doctor finds {message:?}"), DEADLINE, look).await)
+    }
+}
+
+/// The processes of this test whose command line has this text.
+fn processes(text: &str) -> Vec<i32> {
+    let started = proc::descendants(&[std::process::id().cast_signed()]);
+    let alive = started.iter().filter(|stat| stat.is_alive()).map(|stat| stat.id.pid);
+    let mut found: Vec<i32> = alive.filter(|pid| proc::command_line(*pid).contains(text)).collect();
+    found.sort_unstable();
+    found
+}
+
+async fn wait_for_sleepers(count: usize) -> Vec<i32> {
+    let look = async || {
+        let found = processes("sleep 300");
+        wait::holds(found.len() == count, format!("{found:?}")).map(|()| found)
+    };
+    wait::or_fail(wait::until(format!("{count} pods run"), DEADLINE, look).await)
+}
+
+#[test]
+fn a_machine_becomes_a_cluster_that_is_restarted_stopped_and_started_with_its_data() {
+    Machines::test(async |machines: &Machines| {
+        let busy = TcpListener::bind("127.0.0.1:7401").expect("the network is ours");
+        machines.fail("a", "cluster up --name a", "", 6, "port 7401 is in use").await;
+        drop(busy);
+        machines
+            .fail("a", "cluster up --name a --advertise-address a:1", "", 2, "without a port")
+            .await;
+        machines.finding("a", "machine", "skipped", "configures no server and no node").await;
+
+        // Without a default route, it is a cluster for this machine alone.
+        let said = machines.succeed("a", "cluster up --name a", "").await;
+        assert!(said.contains("node a of cluster") && said.contains("cannot join"), "{said}");
+        let key = fs::metadata(machines.path("a/tls/ca.key")).expect("the server has the CA key");
+        assert_eq!(key.permissions().mode() & 0o077, 0);
+        let example = manifests::example("process-pod.yaml");
+        machines.bossctl.succeed(&["apply", "-f", &example]).await;
+        let pod = wait_for_sleepers(1).await;
+        assert_eq!(machines.finding("a", "cluster", "ok", "1 Ready").await, 0);
+
+        let server = processes("a/server.toml");
+        machines.succeed("a", "cluster up --name a --port 7400", "").await;
+        machines.fail("a", "cluster up --name b", "", 6, "its name is already a").await;
+        machines.fail("a", "cluster up --port 7500", "", 6, "already 127.0.0.1:7400").await;
+        assert_eq!(processes("a/server.toml"), server);
+        machines.succeed("a", "cluster up --restart", "").await;
+        assert_ne!(processes("a/server.toml"), server);
+        assert_eq!(processes("--initialize"), [0; 0], "it could form a second cluster");
+        assert_eq!(processes("sleep 300"), pod);
+
+        // The new agent has adopted the pod.
+        let exec = async || {
+            let output = machines.bossctl.run(&["exec", "sleeper", "--", "true"]).await;
+            wait::holds(output.code == 0, output.stderr)
+        };
+        wait::or_fail(wait::until("the pod takes commands", DEADLINE, exec).await);
+        machines.succeed("a", "cluster down", "").await;
+        wait_for_sleepers(0).await;
+        assert_eq!(machines.finding("a", "machine", "error", "boss-server does not run").await, 1);
+
+        let config = machines.path("a/node.toml");
+        let good = fs::read_to_string(&config).expect("it is a text");
+        fs::write(&config, format!("nonsense = 1\n{good}")).expect("it is writable");
+        machines.fail("a", "cluster up", "", 1, "nonsense").await;
+        fs::write(&config, good).expect("it is writable");
+        machines.succeed("a", "cluster up", "").await;
+        machines.bossctl.succeed(&["get", "pod", "sleeper"]).await;
+    });
+}
+
+#[test]
+fn the_printed_line_joins_a_node_and_the_cluster_grows_to_three_servers() {
+    Machines::test(async |machines: &Machines| {
+        let create = format!("cluster up --name a --advertise-address {ADDRESS}");
+        let said = machines.succeed("a", &create, "").await;
+        let line = said.lines().last().and_then(|line| line.trim().strip_prefix("echo "));
+        let (token, join) = line.and_then(|it| it.split_once(" | sudo bossctl ")).expect(&said);
+        for _ in 0..2 {
+            machines.succeed("b", &format!("{join} --name b"), token).await;
+        }
+        machines.finding("a", "cluster", "ok", "2 Ready").await;
+
+        let (keys, ca_key) = (machines.path("a/tls/sealing.keys"), machines.path("a/tls/ca.key"));
+        for (name, port) in [("b", 7410), ("c", 7420)] {
+            let token = machines.bossctl.succeed(&["token", "create", "--control-plane"]).await;
+            let join = format!("{join} --name {name} --port {port}");
+            // Neither refusal uses the token up.
+            machines.fail(name, &join, &token, 2, "--sealing-keys").await;
+            let join = format!("{join} --sealing-keys {keys} --ca-key");
+            let wrong = format!("{join} {}", machines.path("a/tls/server.key"));
+            machines.fail(name, &wrong, &token, 2, "--ca-key").await;
+            machines.succeed(name, &format!("{join} {ca_key}"), &token).await;
+            let change = if name == "b" { "1" } else { "2" };
+            machines.bossctl.succeed(&["cluster", "change", change, "--wait", "1m"]).await;
+        }
+        machines.finding("a", "cluster", "ok", "3 voting").await;
+        machines.finding("a", "cluster", "ok", "none is about to expire").await;
+
+        machines.succeed("a", "cluster down server", "").await;
+        machines.bossctl.succeed(&["apply", "-f", &manifests::example("process-pod.yaml")]).await;
+        assert_eq!(machines.finding("a", "cluster", "error", "a does not answer").await, 1);
+
+        let other = machines.on("d", "cluster up --name d --port 7430", "").await;
+        assert_eq!(other.code, 0, "{other:?}");
+        machines.fail("d", join, token, 6, "this machine belongs to cluster").await;
+    });
+}
