@@ -17,6 +17,8 @@ SEED ?=
 ONLY ?=
 SEEDS ?= 1000
 FIRST ?= 1
+FROM ?=
+DIST ?= dist
 
 RELEASE := $(CARGO_TARGET_DIR)/release
 # What people try Boss with: built without optimisation, which takes less than half the time.
@@ -26,7 +28,8 @@ CARGO := cargo
 
 .DEFAULT_GOAL := help
 .PHONY: help deps build programs wasm tools production run test test-long upgrade check reference fix fmt security python javascript clippy clippy-wasm doc doc-lints test-tools test-programs run-server run-node \
-        apply-example get-example get-pods watch-pods delete-example bench bench-etcd bench-log bench-judging chaos test-systemd simulate soak bugs bugged simulated-bugs points fuzz clean-dev
+        apply-example get-example get-pods watch-pods delete-example bench bench-etcd bench-log bench-judging chaos test-systemd simulate soak bugs bugged simulated-bugs points fuzz clean-dev \
+        dist test-dist test-packages test-cargo check-aarch64
 
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
@@ -55,6 +58,9 @@ wasm: deps ## Build boss-wasm, which nodes need for the class wasm, and put it b
 	$(CARGO) build --release $(WASM)
 	for dir in debug release production; do install -D -t $(CARGO_TARGET_DIR)/$$dir $(CARGO_TARGET_DIR)/wasm/release/boss-wasm; done
 
+dist: $(if $(FROM),,build wasm) ## Make the archive, Debian packages and OCI images in DIST; FROM=DIR packages programs that are built
+	packaging/dist $(or $(FROM),$(RELEASE)) $(DIST)
+
 tools: deps ## Build the programs and the tools for benchmarks and chaos
 	$(CARGO) build --locked --release $(TOOLS)
 
@@ -78,7 +84,7 @@ run: programs ## Start 3 servers and a node here, run the example pod, stay up u
 # Tests that cannot run on this machine append their name and the reason to this file.
 export BOSS_SKIPPED := $(CARGO_TARGET_DIR)/skipped-tests
 # Docker, podman and gVisor, as .ci/test-tools unpacks them.
-test test-long: export PATH := $(PATH):$(CARGO_TARGET_DIR)/tools/runtimes
+test test-long test-packages: export PATH := $(PATH):$(CARGO_TARGET_DIR)/tools/runtimes
 
 UPGRADE := package(boss-chaos-tests) and test(/^upgrade::/)
 
@@ -105,6 +111,27 @@ test-long: test-tools ## Run the long matrices, and compare the REST API with a 
 	$(CARGO) nextest run --locked --workspace --ignore-default-filter -E 'test(/(^|::)long::/)'
 	./.ci/kubernetes
 	$(CARGO) nextest run --locked --workspace --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^differential::/)'
+	$(MAKE) test-dist
+
+test-dist: test-packages test-cargo ## Test every way to install Boss, outside the checkout; needs root
+
+DIST_TEST := $(CARGO_TARGET_DIR)/dist-test
+
+test-packages: test-tools $(if $(FROM),,programs) ## Install, upgrade and remove the packages on fresh Debian machines; needs root
+ifeq ($(FROM),)
+	$(CARGO) build $(WASM)
+	mkdir -p $(DIST_TEST)/programs
+	ln -sf $(addprefix $(DEBUG)/,bossctl boss-server boss-node boss-guest) $(CARGO_TARGET_DIR)/wasm/debug/boss-wasm $(DIST_TEST)/programs/
+endif
+	LEVEL=1 packaging/dist $(or $(FROM),$(DIST_TEST)/programs) $(DIST_TEST)/dist
+	packaging/test/packages $(DIST_TEST)/dist
+
+test-cargo: deps ## Try `cargo install --git`, and a program that depends on boss-client, with a clone of HEAD
+	packaging/test/cargo
+
+check-aarch64: deps ## Type-check the source for aarch64; needs gcc-aarch64-linux-gnu
+	packaging/test/aarch64 --workspace --exclude boss-chaos-tests
+	packaging/test/aarch64 --manifest-path wasm/Cargo.toml
 
 check: fmt security python javascript clippy clippy-wasm doc-lints ## Formatting, lints and documentation, without writing anything
 

@@ -62,7 +62,10 @@ impl Settings {
         }
         let find = |name: &Path| {
             let found = env::split_paths(PATH).map(|dir| dir.join(name)).find(|it| it.is_file());
-            let problem = format!("{} is not installed: run `make deps` as root", name.display());
+            let problem = format!(
+                "{} is not installed: run `boss-vm-setup` or `make deps` as root",
+                name.display()
+            );
             fs::canonicalize(found.ok_or_else(|| io::Error::other(problem))?)
         };
         let qemu = find(self.qemu.as_deref().unwrap_or(Path::new(QEMU)))?;
@@ -193,7 +196,7 @@ fn qemu_version(qemu: &Path) -> io::Result<String> {
     match version.split('.').map_while(|it| it.parse::<u32>().ok()).ge(QEMU_MIN) {
         true => Ok(version.to_owned()),
         false => Err(io::Error::other(format!(
-            "QEMU {version} is older than 8.2: run `make deps` as root, which installs Debian's backport"
+            "QEMU {version} is older than 8.2: run `boss-vm-setup` or `make deps` as root, which installs Debian's backport"
         ))),
     }
 }
