@@ -83,13 +83,13 @@ async fn a_remote_pod_works_like_a_local_one_and_a_lost_connection_starts_no_sec
     bossctl.succeed(&["apply", "-f", &manifests::example("remote-pod.yaml")]).await;
     says(&near, "Pending", "remote-cluster").await;
     set_token(&near, &far.token("near", &[])).await;
-    bossctl.succeed(&["wait", "pod/faraway", "--for=condition=Ready"]).await;
+    bossctl.succeed(&["wait", "pod/faraway", "--for=condition=Ready", "--timeout=2m"]).await;
     let sandbox = Sandbox::named(&near.client(1), NAMESPACE, POD);
     Box::pin(commands_files_and_ports_work(&near, &sandbox)).await;
 
     sandbox.stop(None).await.expect("it stops");
     sandbox.start(Default::default()).await.expect("it starts");
-    bossctl.succeed(&["wait", "pod/faraway", "--for=condition=Ready"]).await;
+    bossctl.succeed(&["wait", "pod/faraway", "--for=condition=Ready", "--timeout=2m"]).await;
     wait_for_two_starts(&near, &sandbox).await;
 
     far.kill_server(1);
@@ -145,7 +145,7 @@ fn a_service_leads_to_a_remote_pod() {
         apply(&cluster, ROLE).await;
         set_token(&cluster, &cluster.token("near", &[])).await;
         apply(&cluster, BEHIND_SERVICE).await;
-        bossctl.succeed(&["wait", "--for=condition=Ready", "service/web"]).await;
+        bossctl.succeed(&["wait", "--for=condition=Ready", "--timeout=2m", "service/web"]).await;
         let fetch = "until busybox wget -qO- http://web/; do sleep 0.1; done";
         let served = bossctl.succeed(&["run", "--rm", "localhost/shell", "sh", "-c", fetch]).await;
         assert_eq!(served, "served\n");

@@ -107,7 +107,9 @@ async fn run_on_all() {
     for class in ["docker", "gvisor", "runc"] {
         apply(&bossctl, &SERVER.replace("CLASS", class)).await;
         let name = format!("web-{class}");
-        bossctl.succeed(&["wait", "--for=condition=Ready", &format!("pod/{name}")]).await;
+        bossctl
+            .succeed(&["wait", "--for=condition=Ready", "--timeout=2m", &format!("pod/{name}")])
+            .await;
         let address = cluster.wait_for_phase(&name, "Running").await.status.unwrap().pod_ip;
         let url = format!("http://{address}:8080/");
         let fetch = ["run", "--rm", "--runtime", class, IMAGE, "busybox", "wget", "-qO-", &url];

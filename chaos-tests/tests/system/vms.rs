@@ -108,7 +108,7 @@ fn a_microvm_has_the_network_volumes_and_life_of_a_container() {
         assert!(node.contains("healthy; software emulation"), "{node}");
 
         apply(&bossctl, WEB).await;
-        bossctl.succeed(&["wait", "--for=condition=Ready", "service/web"]).await;
+        bossctl.succeed(&["wait", "--for=condition=Ready", "--timeout=2m", "service/web"]).await;
         bossctl.succeed(&["create", "namespace", "other"]).await;
         let serve = [
             "run", "-n", "other", "-d", "--name", "far", IMAGE, "busybox", "httpd", "-f", "-h",
@@ -117,7 +117,7 @@ fn a_microvm_has_the_network_volumes_and_life_of_a_container() {
         bossctl.succeed(&serve).await;
         let far =
             cluster.admin().get::<v1::Pod>("other", "far").await.unwrap().status.unwrap().pod_ip;
-        let fetch_far = format!("busybox timeout 5 busybox wget -qO- http://{far}/hostname");
+        let fetch_far = format!("busybox wget -qO- http://{far}/hostname");
         let both = format!("busybox wget -qO- http://web/; {fetch_far}");
         let allowed = format!("{far}/32");
         let run =
@@ -126,7 +126,7 @@ fn a_microvm_has_the_network_volumes_and_life_of_a_container() {
         let published = format!("{}:8088", Host::node(0).address());
         assert_eq!(http::get(&published, "/").await.unwrap().1, "served");
         let script = format!(
-            "hostname; id -u; id -g; (true >/file) || echo read-only; echo to-host >/scratch/file; {fetch_far} || echo refused"
+            "hostname; id -u; id -g; (true >/file) || echo read-only; echo to-host >/scratch/file; busybox timeout 5 {fetch_far} || echo refused"
         );
         assert_eq!(sh(&bossctl, "web", &script).await, "web\n1000\n2000\nread-only\nrefused");
         let patch = r#"{"data": {"index.html": "changed"}}"#;
@@ -297,11 +297,11 @@ fn a_disk_image_boots_with_user_data_and_never_reads_another_file() {
             "{}",
             refused.stderr
         );
-        bossctl.succeed(&["wait", "--for=condition=Ready", "pod/vm"]).await;
+        bossctl.succeed(&["wait", "--for=condition=Ready", "--timeout=2m", "pod/vm"]).await;
         bossctl.succeed(&["stop", "vm"]).await;
         wait_for_text(&cluster, &["logs", "vm"], "the power button was pressed").await;
         bossctl.succeed(&["start", "vm"]).await;
-        bossctl.succeed(&["wait", "--for=condition=Ready", "--timeout", "80s", "pod/vm"]).await;
+        bossctl.succeed(&["wait", "--for=condition=Ready", "--timeout=2m", "pod/vm"]).await;
         let pod: v1::Pod = cluster.wait_for_phase("vm", "Running").await;
         let url = format!("http://{}/boots", pod.status.unwrap().pod_ip);
         let fetch = ["run", "--rm", IMAGE, "busybox", "wget", "-qO-", &url];

@@ -78,7 +78,16 @@ fn modules_have_arguments_volumes_and_limits_and_say_why_they_fail() {
         let spec =
             json!({"sandboxClass": "wasm", "artifact": artifact, "containers": [{"name": "main"}]});
         apply(bossctl, "Pod", "trusted/of-node", spec).await;
-        bossctl.succeed(&["-n", "trusted", "wait", "--for=condition=Ready", "pod/of-node"]).await;
+        bossctl
+            .succeed(&[
+                "-n",
+                "trusted",
+                "wait",
+                "--for=condition=Ready",
+                "--timeout=2m",
+                "pod/of-node",
+            ])
+            .await;
 
         let tool = module("tool.wat");
         let args = [
@@ -173,7 +182,9 @@ fn a_component_serves_behind_a_service_and_downloads_obey_egress_rules() {
                 json!({"selector": {"app": app}, "ports": [{"port": 80, "targetPort": port}]});
             apply(bossctl, "Service", name, spec).await;
         }
-        bossctl.succeed(&["-n", "store", "wait", "--for=condition=Ready", "pod/files"]).await;
+        bossctl
+            .succeed(&["-n", "store", "wait", "--for=condition=Ready", "--timeout=2m", "pod/files"])
+            .await;
         let store = cluster.admin().get::<v1::Pod>("store", "files").await.unwrap();
         let address = store.status.unwrap().pod_ip;
 
@@ -198,7 +209,7 @@ fn a_component_serves_behind_a_service_and_downloads_obey_egress_rules() {
         apply(bossctl, "Pod", "other", from("files.store", &"0".repeat(64))).await;
         apply(bossctl, "Pod", "web", from("files.store", &digest)).await;
         wait_for_description(cluster, bossctl, "other", &["its digest is"]).await;
-        bossctl.succeed(&["wait", "--for=condition=Ready", "pod/web"]).await;
+        bossctl.succeed(&["wait", "--for=condition=Ready", "--timeout=2m", "pod/web"]).await;
 
         let script = "until busybox wget -qO- web; do sleep 0.1; done 2>/dev/null
             for n in 1 2 3 4 5 6 7 8; do busybox wget -qO- web/spin & done
