@@ -200,8 +200,9 @@ impl Boxes<'_> {
 
     /// What the largest nodes have.
     pub(super) async fn info(&self) -> Result<Value, Problem> {
-        let nodes = Box::pin(self.caller.client.api::<v1::Node>("").list()).await?.items;
-        let sizes = || nodes.iter().filter_map(|node| node.status.as_ref()?.allocatable.as_ref());
+        let mut classes = Box::pin(self.caller.client.sandbox_classes()).await?.items;
+        classes.retain(|it| it.class == self.api.settings().class.as_str());
+        let sizes = || classes.iter().flat_map(|class| &class.largest_nodes);
         let cpu = sizes()
             .filter_map(|it| it.cpu.parse().ok())
             .map(|MilliCpu(millis)| millis / 1_000)
