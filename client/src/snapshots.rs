@@ -18,6 +18,18 @@ impl Client {
         Ok(self.with_deadlines(deadlines).ask(request, send).await?.digest)
     }
 
+    /// Fails unless a node has all files of the snapshot now.
+    pub async fn verify_snapshot(&self, namespace: &str, name: &str) -> Result<(), Error> {
+        let request =
+            v1::VerifySnapshotRequest { namespace: namespace.to_owned(), name: name.to_owned() };
+        let send = |channel, request| async move {
+            PodSnapshotsClient::new(channel).verify(request).await
+        };
+        // The server waits for nodes that do not answer.
+        let deadlines = Deadlines { attempt: self.deadlines().overall, ..self.deadlines() };
+        self.with_deadlines(deadlines).ask(request, send).await.map(drop)
+    }
+
     /// For agents: what a snapshot or an imported image consists of, and which nodes have it.
     #[doc(hidden)]
     pub async fn resolve_image(

@@ -173,6 +173,7 @@ class AsyncSandbox:
         """Rolls the sandbox back. It keeps its name; its commands end."""
         pod, client = self._pod, self._pod.client
         container = (await client._get("PodSnapshot", snapshot)).spec.container
+        await client._transport.read("PodSnapshots/Verify", namespace=client.namespace, name=snapshot)
         containers = [json_format.MessageToDict(it) for it in (await pod.refresh()).spec.containers]
         next((it for it in containers if it["name"] == container), containers[0])["image"] = _options.SNAPSHOT_REGISTRY + snapshot
         await pod.patch({"spec": {"containers": containers, "recovery": {"reset": True}}})

@@ -274,6 +274,15 @@ async fn a_snapshot_is_pushed_as_an_image_and_a_private_base_keeps_its_pull_chec
     assert!(bundle.join("rootfs/bin/sh").exists() && !bundle.join("rootfs/bin/uname").exists());
     assert_eq!(member.succeed(&[&run[..], &["--rm", &to], &look].concat()).await, before);
 
+    // At once, before the snapshot's status can tell of the loss.
+    shell(&source, "echo unique > /only-in-damaged").await.unwrap();
+    member.succeed(&["snapshot", "create", "source", "damaged"]).await;
+    let layers = fs::read_dir(cluster.state_of(0).join("images/layers")).unwrap().flatten();
+    let mut layers = layers.map(|entry| entry.path());
+    fs::remove_dir_all(layers.find(|it| it.join("fs/only-in-damaged").exists()).unwrap()).unwrap();
+    refusal(&member, "snapshot restore source damaged", "take a new").await;
+    shell(&source, "busybox rm /only-in-damaged").await.expect("the source is unharmed");
+
     // The Secret with the login outlives the pod that `run` has made it for.
     let fork = Box::pin(source.fork(1)).await.unwrap().remove(0);
     let secret = fork.origin().unwrap().spec.as_ref().unwrap().image_pull_secrets[0].name.clone();

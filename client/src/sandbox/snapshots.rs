@@ -101,6 +101,9 @@ impl Sandbox {
         let pod = self.pod().await?;
         let key = Key::new(Kind::PodSnapshot, &*self.key.namespace, name);
         let snapshot = into_snapshot(Box::pin(self.client.get(&key)).await.map_err(Error::Api)?)?;
+        Box::pin(self.client.verify_snapshot(&self.key.namespace, name))
+            .await
+            .map_err(Error::Api)?;
         let mut containers = pod.spec.as_ref().map(|it| it.containers.clone()).unwrap_or_default();
         let of_snapshot = snapshot.spec.map(|spec| spec.container).unwrap_or_default();
         let position = |name: &str| containers.iter().position(|it| it.name == name);

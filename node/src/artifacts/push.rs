@@ -29,7 +29,8 @@ impl Images {
         to: &Reference,
         credentials: &[Credentials],
     ) -> Result<Digest, Error> {
-        let missing = || Error::Snapshot("the node has no intact copy of it".to_owned());
+        let missing =
+            || Error::Snapshot("the node has no intact copy of it: take a new snapshot".to_owned());
         let (held, content) = self.snapshot(uid).ok_or_else(missing)?;
         if !content.files.is_empty() {
             return Err(Error::Snapshot(format!(

@@ -132,6 +132,7 @@ const DOORS: &[(&str, Door)] = &[
     ("/boss.v1.Volumes/Restore", right("create")),
     ("/boss.v1.Volumes/Purge", right("delete")),
     ("/boss.v1.PodSnapshots/Push", right("get")),
+    ("/boss.v1.PodSnapshots/Verify", right("get")),
     // Only for what is assigned to the node, or named by its pods.
     ("/boss.v1.Blobs/Resolve", Door::Agent),
     ("/boss.v1.Blobs/Read", Door::Agent),

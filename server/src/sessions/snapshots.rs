@@ -2,7 +2,7 @@
 
 mod blobs;
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use boss_client::tunnel::{Refusal, frame_message, read_message};
 use boss_proto::{
@@ -15,6 +15,7 @@ use boss_proto::{
     v1::{self, pod_snapshots_server::PodSnapshots, snapshot_call::Body},
 };
 use boss_raft::state::{View, rbac::Attributes};
+use futures_util::{StreamExt, stream::FuturesUnordered};
 use tonic::{Request, Response, Status};
 
 pub(crate) use self::blobs::BlobsService;
@@ -32,6 +33,8 @@ use crate::{
 
 /// In place of a namespace, which cannot have this name: tenants' connections and snapshots have separate budgets.
 const BUDGET: &str = "/snapshots";
+/// For a node to list its snapshots.
+const VERIFY_MAX: Duration = Duration::from_secs(8);
 
 /// Why a call has no result.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -127,6 +130,33 @@ impl PodSnapshots for PodSnapshotsService {
         // Not Unavailable, which a client would repeat for as long as a push may take.
         let (answer, _) = answered.map_err(|error| Error::Precondition(error.to_string()))?;
         Ok(Response::new(v1::PushSnapshotResponse { digest: answer.digest }))
+    }
+
+    async fn verify(
+        &self,
+        request: Request<v1::VerifySnapshotRequest>,
+    ) -> Result<Response<v1::VerifySnapshotResponse>, Status> {
+        let identity = Identity::of(&request).map_err(Error::from)?;
+        let v1::VerifySnapshotRequest { namespace, name } = request.into_inner();
+        let key = Key::new(Kind::PodSnapshot, namespace, name);
+        let view = self.reads.at(Consistency::Linearizable).await.map_err(Error::from)?;
+        authorize(&view, &identity, &Attributes::on("get", &key)).map_err(Error::from)?;
+        let (uid, status) = usable(&view, &key)?;
+        let mut answers = FuturesUnordered::new();
+        for node in &status.nodes {
+            let list = Body::List(v1::SnapshotUids::default());
+            let answer = self.sessions.call_about_snapshots(&identity.uid, node, list);
+            answers.push(tokio::time::timeout(VERIFY_MAX, answer));
+        }
+        while let Some(answer) = answers.next().await {
+            if matches!(answer, Ok(Ok((listed, _))) if listed.uids.contains(&uid)) {
+                return Ok(Response::new(v1::VerifySnapshotResponse {}));
+            }
+        }
+        let why = format!(
+            "no node that answers has an intact copy of {key}: bring back a node that has one, or take a new snapshot"
+        );
+        Err(Error::Precondition(why).into())
     }
 }
 
