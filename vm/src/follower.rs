@@ -30,7 +30,7 @@ use crate::{
     control::{self, Snapshot},
     disk, file_server,
     hardware::{Host, Saved, Shape},
-    machine::{Agent, Machine},
+    machine::{Agent, Machine, moment},
     network::{self, Link},
     qemu::{Devices, Disk, Start},
     tail::Tail,
@@ -73,7 +73,8 @@ pub struct Root {
     pub disk_bytes: u64,
     /// Restored instead of a boot.
     pub warm: Option<Saved>,
-    /// Restored instead of that, unless the pod has a disk already. An error says why this host cannot restore it.
+    /// Restored instead of that, unless the pod has a disk already: a snapshot, or the warm guest of this image. An error says why
+    /// this host cannot restore it.
     pub snapshot: Option<Result<Snapshot, String>>,
 }
 
@@ -152,7 +153,7 @@ async fn follow_agent(sandbox: Sandbox<'_>, root: &Root, pod: Pod) -> io::Result
     let mut machine = Machine::new(&plan.host, plan.shape, plan.timeout, devices, tail)?;
     machine.start(saved.map_or(Start::Boot, Start::Restore)).await?;
     let mut agent = Agent::connect(&machine, ports.agent).await?;
-    configuration.moment = Some(supervisor::moment()?);
+    configuration.moment = Some(moment()?);
     let configuring = agent.ask(Some(Action::Configure(Box::new(configuration))));
     machine.guard().run("the guest was not set up", configuring).await?;
 

@@ -4,7 +4,7 @@
 use std::{
     fs::{self, File},
     future::pending,
-    io,
+    io::{self, Read},
     os::unix::net::UnixStream,
     pin::Pin,
     process::ExitStatus,
@@ -12,10 +12,11 @@ use std::{
     time::Duration,
 };
 
+use boss_base::clock::{Clock, SystemClock};
 use boss_guest::{
     client,
     mux::{self, Mux},
-    protocol::machine::{Action, Request, Response},
+    protocol::machine::{Action, Moment, Request, Response},
 };
 
 use crate::{
@@ -160,6 +161,13 @@ impl Guard {
         };
         Err(self.tail.explain(&format!("{problem}: {cause}")))
     }
+}
+
+/// A new seed, and the time.
+pub(crate) fn moment() -> io::Result<Moment> {
+    let mut seed = vec![0; 32];
+    File::open("/dev/urandom")?.read_exact(&mut seed)?;
+    Ok(Moment { seed, unix_millis: SystemClock.unix_millis() })
 }
 
 /// Why a machine is gone.

@@ -1,7 +1,10 @@
 //! What is done before a sandbox starts, and once for all that can share it: the trial boot, and warm guests.
 
 use std::{
-    env, fs, io,
+    env,
+    fs::{self, File},
+    io,
+    os::unix::net::UnixStream,
     path::{Path, PathBuf},
     process::Command,
     time::Duration,
@@ -11,15 +14,18 @@ use boss_base::{
     clock::{Clock, SystemClock},
     proc_stat::boot_id,
 };
+use boss_guest::protocol::machine::{Action, Configuration, Setting};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     Context, PATH,
     cache::{self, Cache},
+    control::Snapshot,
+    disk,
     hardware::{Accelerator, Host, Saved, Shape},
     kernel::Kernel,
-    machine::{Agent, Machine},
-    qemu::{Devices, Start},
+    machine::{Agent, Machine, moment},
+    qemu::{Devices, Disk, Start},
     run_tool,
     tail::Tail,
 };
@@ -33,6 +39,8 @@ const KVM_TRIAL: Duration = Duration::from_secs(8);
 /// How long a failed trial is remembered at most.
 const RETRY_SECONDS: u64 = 300;
 const RESULT: &str = "result.json";
+/// Beside the files of an image's warm guest.
+const PACKED_DISK: &str = "packed-disk";
 
 /// What a node's configuration says.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,6 +57,17 @@ pub struct Settings {
     pub accelerator: Option<Accelerator>,
     /// How long a guest may take to boot, or to answer.
     pub timeout: Duration,
+}
+
+/// What the warm guest of an image has mounted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Mounted {
+    /// The EROFS image. The guest's memory holds positions in this very file.
+    pub image: PathBuf,
+    /// The size of the writable disk.
+    pub disk_bytes: u64,
+    /// The names of the files that each pod replaces in `/etc`.
+    pub etc_files: Vec<String>,
 }
 
 impl Settings {
@@ -104,12 +123,47 @@ impl Settings {
         self.warm_within(host, shape, self.timeout).await
     }
 
+    /// A guest that has also mounted an image and an empty disk, which is a fifth of a warm start. It has seen no pod.
+    pub async fn warm_with(
+        &self,
+        host: &Host,
+        shape: Shape,
+        mounted: &Mounted,
+    ) -> io::Result<Snapshot> {
+        let Mounted { image, disk_bytes, etc_files } = mounted;
+        let (qemu, identity) = (host_key(&host.qemu, &host.boot)?, cache::identity(image)?);
+        let key =
+            format!("{qemu} {} {shape:?} {identity} {disk_bytes} {etc_files:?}", host.accelerator);
+        let boot = async |dir: &Path| {
+            let (saved, writable) = (Saved::within(dir), dir.join(disk::WRITABLE));
+            disk::make_ext4(&writable, *disk_bytes)?;
+            let disks =
+                [File::open(image)?, File::options().read(true).write(true).open(&writable)?];
+            let (mut machine, mut agent, _volumes) =
+                start(host, shape, self.timeout, Start::BootInto(&saved), Some(disks)).await?;
+            let empty = |name: &String| Setting { name: name.clone(), value: String::new() };
+            let configuration = Configuration {
+                moment: Some(moment()?),
+                etc_files: etc_files.iter().map(empty).collect(),
+                ..Configuration::default()
+            };
+            for action in [Action::Configure(Box::new(configuration)), Action::Sync(())] {
+                machine.guard().run("the guest was not set up", agent.ask(Some(action))).await?;
+            }
+            machine.save_in_place(&saved).await?;
+            disk::pack(&writable, &dir.join(PACKED_DISK))?;
+            fs::remove_file(&writable)
+        };
+        let entry = Cache::open(&self.cache)?.entry("mounted", &key, boot).await?;
+        Ok(Snapshot { saved: Saved::within(&entry), disk: entry.join(PACKED_DISK) })
+    }
+
     async fn warm_within(&self, host: &Host, shape: Shape, timeout: Duration) -> io::Result<Saved> {
         let key = format!("{} {} {shape:?}", host_key(&host.qemu, &host.boot)?, host.accelerator);
         let boot = async |dir: &Path| {
             let saved = Saved::within(dir);
-            let (mut machine, _agent) =
-                start(host, shape, timeout, Start::BootInto(&saved)).await?;
+            let (mut machine, _agent, _volumes) =
+                start(host, shape, timeout, Start::BootInto(&saved), None).await?;
             machine.save_in_place(&saved).await
         };
         let cache = Cache::open(&self.cache)?;
@@ -136,7 +190,7 @@ impl Settings {
             warm_start_us: 0,
         };
         let under_kvm = async |timeout| {
-            fs::File::options().read(true).write(true).open("/dev/kvm").context("open /dev/kvm")?;
+            File::options().read(true).write(true).open("/dev/kvm").context("open /dev/kvm")?;
             self.warm_within(&host, shape, timeout).await.map(drop)
         };
         let kvm_problem = match self.accelerator {
@@ -152,27 +206,31 @@ impl Settings {
         let saved = self.warm(&host, shape).await;
         let saved = saved.context(format_args!("use the kernel {}", kernel.image.display()))?;
         let began = SystemClock.monotonic();
-        start(&host, shape, self.timeout, Start::Restore(&saved)).await?;
+        start(&host, shape, self.timeout, Start::Restore(&saved), None).await?;
         let took = SystemClock.monotonic().saturating_sub(began);
         Ok(Host { warm_start_us: u32::try_from(took.as_micros()).unwrap_or(u32::MAX), ..host })
     }
 }
 
-/// A machine of no pod, whose agent has answered.
+/// A machine of no pod, whose agent has answered, and the port of its volumes. `disks` are the image and the writable one.
 async fn start(
     host: &Host,
     shape: Shape,
     timeout: Duration,
     start: Start<'_>,
-) -> io::Result<(Machine, impl Sized + use<>)> {
+    disks: Option<[File; 2]>,
+) -> io::Result<(Machine, Agent, UnixStream)> {
     let (tail, output) = Tail::new()?;
-    let (devices, ports) = Devices::unconnected(&output, true)?;
+    let (mut devices, ports) = Devices::unconnected(&output, true)?;
+    if let Some([image, writable]) = disks {
+        (devices.read_only, devices.writable) = (Disk::Raw(image), Disk::Raw(writable));
+    }
     let mut machine = Machine::new(host, shape, timeout, devices, tail)?;
     machine.start(start).await?;
     let mut agent = Agent::connect(&machine, ports.agent).await?;
     machine.guard().run("the guest did not boot", agent.ask(None)).await?;
     // A guest that is saved with closed ports would first have to notice that they are open.
-    Ok((machine, (agent, ports.volumes)))
+    Ok((machine, agent, ports.volumes))
 }
 
 fn host_key(qemu: &Path, boot: &Path) -> io::Result<String> {

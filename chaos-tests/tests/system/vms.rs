@@ -133,10 +133,14 @@ fn a_microvm_has_the_network_volumes_and_life_of_a_container() {
         bossctl.succeed(&["patch", "configmap", "page", "-p", patch]).await;
         wait_for_text(&cluster, &["exec", "web", "--", "cat", "/www/index.html"], "changed").await;
 
+        bossctl.succeed(&["run", "--rm", "--class", "microvm", IMAGE, "true"]).await;
+        // The fourth start of the image, and so from a warm guest that has mounted it.
         bossctl.succeed(&["apply", "-f", &manifests::example("microvm-pod.yaml")]).await;
         wait_for_text(&cluster, &["logs", "microvm"], "hello from microvm\n").await;
         assert!(sh(&bossctl, "microvm", "uname -r").await.contains("cloud"));
         let qemu = qemu_of(&cluster, "microvm").await.expect("it runs");
+        let mounts = fs::read_to_string(format!("/proc/{qemu}/mountinfo")).unwrap();
+        assert!(mounts.contains("/mounted-"), "{mounts}");
         let status = fs::read_to_string(format!("/proc/{qemu}/status")).unwrap();
         for guard in ["CapEff:\t0000000000000000", "Seccomp:\t2", "NoNewPrivs:\t1"] {
             assert!(status.contains(guard) && !status.contains("Uid:\t0"), "{status}");

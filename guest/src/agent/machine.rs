@@ -46,14 +46,20 @@ const SYSCTLS: [(&str, &str); 5] = [
 static CAPABILITIES: AtomicU64 = AtomicU64::new(u64::MAX);
 /// The `cgroup.procs` of [`CGROUP`], in a VM.
 static JOIN: OnceLock<File> = OnceLock::new();
-static STATE: Mutex<State> =
-    Mutex::new(State { disks: None, volumes: Volumes::NONE, termination_message: None });
+static STATE: Mutex<State> = Mutex::new(State {
+    disks: None,
+    volumes: Volumes::NONE,
+    termination_message: None,
+    earlier: None,
+});
 
 struct State {
     /// Until they are mounted.
     disks: Option<root::Disks>,
     volumes: Volumes,
     termination_message: Option<PathBuf>,
+    /// What a restored machine has been configured with. Only the differences are applied: emulation translates all code anew.
+    earlier: Option<Configuration>,
 }
 
 /// Mounts the kernel's file systems and loads the drivers. Returns the device of the agent's port.
@@ -134,26 +140,30 @@ impl State {
     fn configure(&mut self, wanted: &Configuration) -> io::Result<()> {
         renew(&wanted.moment.clone().unwrap_or_default())?;
         let is_restored = self.disks.is_none();
-        match self.disks.take() {
-            Some(disks) => disks.enter()?,
-            None => root::set_read_only(false)?,
+        self.disks.take().map(root::Disks::enter).transpose()?;
+        let earlier = self.earlier.replace(wanted.clone()).unwrap_or_default();
+        if earlier.read_only_root {
+            root::set_read_only(false)?;
         }
         self.volumes.unmount();
         rustix::system::sethostname(wanted.hostname.as_bytes()).context("set the host name")?;
-        for file in &wanted.etc_files {
-            root::put_etc_file(file, is_restored)
+        for file in wanted.etc_files.iter().filter(|it| !earlier.etc_files.contains(it)) {
+            root::put_etc_file(file, earlier.etc_files.iter().any(|it| it.name == file.name))
                 .context(format_args!("write /etc/{}", file.name))?;
         }
-        network::configure(wanted.network.as_ref(), is_restored).context("set up the network")?;
+        network::configure(wanted.network.as_ref(), earlier.network.is_some())
+            .context("set up the network")?;
         wanted.sysctls.iter().try_for_each(|it| set_sysctl(&it.name, &it.value))?;
-        wanted.limits.iter().try_for_each(|it| set_cgroup(&it.name, &it.value))?;
-        if wanted.read_only_root && !is_restored {
+        let mut limits = wanted.limits.iter().filter(|it| !earlier.limits.contains(it));
+        limits.try_for_each(|it| set_cgroup(&it.name, &it.value))?;
+        if wanted.read_only_root && !earlier.read_only_root {
             wanted.writable_paths.iter().try_for_each(|path| root::keep_writable(path))?;
         }
         self.volumes = Volumes::mount(&wanted.volumes)?;
         if !wanted.termination_message.is_empty() {
             let path = Path::new(&wanted.termination_message);
-            self.termination_message = Some(root::put_message_file(path)?);
+            let is_mounted = wanted.termination_message == earlier.termination_message;
+            self.termination_message = Some(root::put_message_file(path, is_mounted)?);
         }
         if wanted.read_only_root {
             root::set_read_only(true)?;

@@ -7,6 +7,7 @@ mod size;
 mod snapshot;
 
 use std::{
+    collections::HashMap,
     fs, io,
     path::{Path, PathBuf},
     sync::{Arc, Mutex, PoisonError},
@@ -29,14 +30,14 @@ use boss_vm::{
     disk,
     follower::{self, Root},
     hardware::{Accelerator, Board, Host, Shape},
-    prepare::Settings,
+    prepare::{Mounted, Settings},
 };
 use futures_util::future::BoxFuture;
 use tokio::sync::OnceCell;
 
 use self::{
     download::{Downloads, Wanted},
-    helper::{EROFS, Job, Machine},
+    helper::{EROFS, Job, Machine, Prepared},
 };
 use super::{
     Error, Provider, Resources, Suspend, Suspension,
@@ -54,6 +55,10 @@ const LAYER: &str = "disks";
 const IMAGES: &str = "vm-images";
 /// Beside it: the disk images from URLs.
 const DOWNLOADS: &str = "vm-disks";
+
+/// From this start of an image on, it has a warm guest of its own. That takes a boot, and 100 MiB of disk.
+const STARTS_FOR_OWN_GUEST: u32 = 4;
+const COUNTED_IMAGES_MAX: usize = 4_096;
 
 /// What machines with our agent honour of a pod. The containers of a pod share no kernel, so only init containers are possible.
 const FEATURES: &[Feature] = &[
@@ -110,6 +115,8 @@ pub(super) struct Machines {
     kernel: OnceCell<Held>,
     /// What the latest trial has found.
     host: Mutex<Option<Host>>,
+    /// By the digest of the image.
+    starts: Mutex<HashMap<String, u32>>,
 }
 
 impl Machines {
@@ -126,6 +133,7 @@ impl Machines {
             store: options.images.clone(),
             kernel: OnceCell::new(),
             host: Mutex::default(),
+            starts: Mutex::default(),
         }
     }
 
@@ -173,14 +181,32 @@ impl Machines {
             })?;
         }
         let trial = self.shape(Board::Microvm, &Limits::default(), true);
-        Ok(Job { settings: self.settings(), trial, warm: None, root: None, images: None })
+        Ok(Job {
+            settings: self.settings(),
+            trial,
+            warm: None,
+            mounted: None,
+            root: None,
+            images: None,
+        })
     }
 
     async fn prepare_trial(&self) -> Result<(), Error> {
-        let (host, _) = self.job().await?.run(&self.program).await.map_err(not_created)?;
+        let host = self.job().await?.run(&self.program).await.map_err(not_created)?.host;
         *self.host.lock().unwrap_or_else(PoisonError::into_inner) = Some(host);
         self.sweep_images().await;
         Ok(())
+    }
+
+    /// Counts one more start of the image.
+    fn is_started_often(&self, digest: String) -> bool {
+        let mut starts = self.starts.lock().unwrap_or_else(PoisonError::into_inner);
+        if starts.len() >= COUNTED_IMAGES_MAX {
+            starts.clear();
+        }
+        let count = starts.entry(digest).or_default();
+        *count = count.saturating_add(1);
+        *count >= STARTS_FOR_OWN_GUEST
     }
 
     async fn prepare_machine(
@@ -213,6 +239,13 @@ impl Machines {
             job.warm = Some(shape).filter(|_| self.config.warm_starts && saved.is_none());
             job.images = Some(self.images.clone()).filter(|_| node_path.is_none());
             let image = resources.image.as_ref();
+            let is_often = job.images.is_some()
+                && image.is_some_and(|it| self.is_started_often(it.digest.to_string()));
+            job.mounted = is_often.then(|| Mounted {
+                image: dir.join(EROFS),
+                disk_bytes,
+                etc_files: resources.etc_files.iter().map(|it| it.name.to_owned()).collect(),
+            });
             job.root = Some(RootFs {
                 image: image.map(|it| it.digest.to_string()).unwrap_or_default(),
                 layers: node_path.map_or_else(
@@ -223,15 +256,16 @@ impl Machines {
                 mounts: container.mounts.clone(),
                 ..RootFs::default()
             });
-            let (host, warm) = job.run(&self.program).await.map_err(not_created)?;
-            let snapshot = saved.map(|saved| snapshot::check(saved, &host));
+            let Prepared { host, warm, mounted } =
+                job.run(&self.program).await.map_err(not_created)?;
+            let snapshot = saved.map(|saved| snapshot::check(saved, &host)).or(mounted.map(Ok));
             (
                 host,
                 follower::Guest::Root(Root { image: dir.join(EROFS), disk_bytes, warm, snapshot }),
             )
         } else {
             let image = disk_image::of(spec, container, node_path, resources, disk_bytes)?;
-            let (host, _) = job.run(&self.program).await.map_err(not_created)?;
+            let host = job.run(&self.program).await.map_err(not_created)?.host;
             (host, follower::Guest::DiskImage(image))
         };
         Ok(follower::Plan {

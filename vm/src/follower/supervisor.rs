@@ -1,21 +1,18 @@
 //! Watches a running machine, and suspends, resumes and saves it on request.
 
 use std::{
-    fs::{self, File},
+    fs,
     future::pending,
-    io::{self, Read},
+    io,
     path::{Path, PathBuf},
     pin::pin,
     time::Duration,
 };
 
-use boss_base::{
-    clock::{Clock, SystemClock},
-    files::create_private_directory,
-};
+use boss_base::files::create_private_directory;
 use boss_guest::protocol::{
     Exit, Failure, FailureKind,
-    machine::{Action, Moment, Response},
+    machine::{Action, Response},
 };
 use tokio::{
     net::UnixListener,
@@ -26,7 +23,7 @@ use crate::{
     control::{self, Request, Snapshot},
     disk,
     hardware::Saved,
-    machine::{self, Agent, Machine},
+    machine::{self, Agent, Machine, moment},
     qemu::Start,
 };
 
@@ -177,13 +174,6 @@ async fn heartbeat(
             return error;
         }
     }
-}
-
-/// A new seed, and the time.
-pub(super) fn moment() -> io::Result<Moment> {
-    let mut seed = vec![0; 32];
-    File::open("/dev/urandom")?.read_exact(&mut seed)?;
-    Ok(Moment { seed, unix_millis: SystemClock.unix_millis() })
 }
 
 fn lost(error: &io::Error) -> Exit {

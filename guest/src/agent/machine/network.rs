@@ -24,13 +24,13 @@ pub(super) fn init() -> io::Result<()> {
     Netlink::open()?.set_link(LOOPBACK, true, &[])
 }
 
-/// A restored guest has the addresses of another pod.
-pub(super) fn configure(network: Option<&Network>, is_restored: bool) -> io::Result<()> {
-    if network.is_none() && !is_restored {
+/// A restored guest may have the addresses of another pod.
+pub(super) fn configure(network: Option<&Network>, has_addresses: bool) -> io::Result<()> {
+    if network.is_none() && !has_addresses {
         return Ok(());
     }
     let netlink = Netlink::open()?;
-    if is_restored {
+    if has_addresses {
         // Only IPv4 addresses outlast this. A request that names none deletes the first.
         netlink.set_link(ETH0, false, &[])?;
         let any = [[libc::AF_INET as u8, 0, 0, 0], ETH0.to_ne_bytes()].concat();

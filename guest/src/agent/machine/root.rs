@@ -77,10 +77,12 @@ pub(super) fn put_etc_file(file: &Setting, is_mounted: bool) -> io::Result<()> {
 }
 
 /// Returns where the message can be read, whatever becomes of `target`.
-pub(super) fn put_message_file(target: &Path) -> io::Result<PathBuf> {
+pub(super) fn put_message_file(target: &Path, is_mounted: bool) -> io::Result<PathBuf> {
     let source = Path::new(OWN).join("termination-message");
     File::create(&source)?.set_permissions(Permissions::from_mode(0o666))?;
-    put(&source, target).context(format_args!("mount {}", target.display()))?;
+    if !is_mounted {
+        put(&source, target).context(format_args!("mount {}", target.display()))?;
+    }
     Ok(source)
 }
 

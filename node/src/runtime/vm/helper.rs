@@ -19,10 +19,11 @@ use boss_sandbox::{
 };
 use boss_vm::{
     cache::Cache,
+    control::Snapshot,
     disk,
     follower::{self, Pod},
     hardware::{Host, Saved, Shape},
-    prepare::Settings,
+    prepare::{Mounted, Settings},
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use tokio::io::AsyncWriteExt;
@@ -56,10 +57,20 @@ pub(super) struct Job {
     pub(super) settings: Settings,
     pub(super) trial: Shape,
     pub(super) warm: Option<Shape>,
+    /// For a warm guest of that shape with the image mounted.
+    pub(super) mounted: Option<Mounted>,
     /// Its layers become [`EROFS`] beside its `files`, unless that exists, and fill its volumes.
     pub(super) root: Option<RootFs>,
     /// The cache of images; none for layers that may change.
     pub(super) images: Option<PathBuf>,
+}
+
+/// What it answers.
+#[derive(Serialize, Deserialize)]
+pub(super) struct Prepared {
+    pub(super) host: Host,
+    pub(super) warm: Option<Saved>,
+    pub(super) mounted: Option<Snapshot>,
 }
 
 /// Has a process perform `job`. It is killed if this future is dropped.
@@ -81,11 +92,11 @@ pub(super) async fn call<T: DeserializeOwned>(
 }
 
 impl Job {
-    pub(super) async fn run(&self, program: &Path) -> io::Result<(Host, Option<Saved>)> {
+    pub(super) async fn run(&self, program: &Path) -> io::Result<Prepared> {
         call(program, PREPARE, self).await
     }
 
-    async fn perform(self) -> io::Result<(Host, Option<Saved>)> {
+    async fn perform(self) -> io::Result<Prepared> {
         let host = self.settings.host(self.trial).await?;
         if let Some(root) = &self.root {
             for name in [UPPER, WORK] {
@@ -97,10 +108,16 @@ impl Job {
                 on_thread(|| outside::populate_volumes(root))?;
             }
         }
-        match self.warm {
-            Some(shape) => Ok((host.clone(), Some(self.settings.warm(&host, shape).await?))),
-            None => Ok((host, None)),
-        }
+        let Some(shape) = self.warm else {
+            return Ok(Prepared { host, warm: None, mounted: None });
+        };
+        let warm = Some(self.settings.warm(&host, shape).await?);
+        let mounted = match &self.mounted {
+            // The pod starts without it, or fails with a reason of its own.
+            Some(mounted) => Box::pin(self.settings.warm_with(&host, shape, mounted)).await.ok(),
+            None => None,
+        };
+        Ok(Prepared { host, warm, mounted })
     }
 
     async fn make_root(&self, root: &RootFs) -> io::Result<()> {
