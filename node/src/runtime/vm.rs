@@ -2,6 +2,7 @@
 
 mod disk_image;
 mod download;
+mod features;
 pub mod helper;
 mod size;
 mod snapshot;
@@ -37,6 +38,7 @@ use tokio::sync::OnceCell;
 
 use self::{
     download::{Downloads, Wanted},
+    features::FEATURES,
     helper::{EROFS, Job, Machine, Prepared},
 };
 use super::{
@@ -59,49 +61,6 @@ const DOWNLOADS: &str = "vm-disks";
 /// From this start of an image on, it has a warm guest of its own. That takes a boot, and 100 MiB of disk.
 const STARTS_FOR_OWN_GUEST: u32 = 4;
 const COUNTED_IMAGES_MAX: usize = 4_096;
-
-/// What machines with our agent honour of a pod. The containers of a pod share no kernel, so only init containers are possible.
-const FEATURES: &[Feature] = &[
-    Feature::InitContainers,
-    Feature::StartupProbes,
-    Feature::ReadinessProbes,
-    Feature::LivenessProbes,
-    Feature::PostStart,
-    Feature::PreStop,
-    Feature::ActiveDeadline,
-    Feature::TerminationMessage,
-    Feature::EmptyDir,
-    Feature::HostPath,
-    Feature::ConfigMaps,
-    Feature::Secrets,
-    Feature::Projected,
-    Feature::DownwardApi,
-    Feature::PersistentVolumes,
-    Feature::SubPath,
-    Feature::FsGroup,
-    Feature::Users,
-    Feature::UserNames,
-    Feature::Capabilities,
-    Feature::Privileged,
-    Feature::ReadOnlyRoot,
-    Feature::NoNewPrivileges,
-    // The runtime's default is QEMU's filter: the guest's system calls never reach the host.
-    Feature::Seccomp,
-    Feature::Sysctls,
-    Feature::Hostname,
-    Feature::HostAliases,
-    Feature::Dns,
-    Feature::FieldVariables,
-    Feature::ResourceVariables,
-    Feature::PullPolicy,
-    Feature::Stdin,
-    Feature::Tty,
-    Feature::Stop,
-    Feature::StopSignal,
-    Feature::PullSecrets,
-    Feature::HostPorts,
-    Feature::Egress,
-];
 
 /// One of the two providers.
 pub(super) struct Machines {

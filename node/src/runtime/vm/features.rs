@@ -1,0 +1,46 @@
+//! What both providers of virtual machines declare.
+
+use boss_proto::features::Feature;
+
+/// What machines with our agent honour of a pod. The containers of a pod share no kernel, so only init containers are possible.
+pub(super) const FEATURES: &[Feature] = &[
+    Feature::InitContainers,
+    Feature::StartupProbes,
+    Feature::ReadinessProbes,
+    Feature::LivenessProbes,
+    Feature::PostStart,
+    Feature::PreStop,
+    Feature::ActiveDeadline,
+    Feature::TerminationMessage,
+    Feature::EmptyDir,
+    Feature::HostPath,
+    Feature::ConfigMaps,
+    Feature::Secrets,
+    Feature::Projected,
+    Feature::DownwardApi,
+    Feature::PersistentVolumes,
+    Feature::SubPath,
+    Feature::FsGroup,
+    Feature::Users,
+    Feature::UserNames,
+    Feature::Capabilities,
+    Feature::Privileged,
+    Feature::ReadOnlyRoot,
+    Feature::NoNewPrivileges,
+    // The runtime's default is QEMU's filter: the guest's system calls never reach the host.
+    Feature::Seccomp,
+    Feature::Sysctls,
+    Feature::Hostname,
+    Feature::HostAliases,
+    Feature::Dns,
+    Feature::FieldVariables,
+    Feature::ResourceVariables,
+    Feature::PullPolicy,
+    Feature::Stdin,
+    Feature::Tty,
+    Feature::Stop,
+    Feature::StopSignal,
+    Feature::PullSecrets,
+    Feature::HostPorts,
+    Feature::Egress,
+];
