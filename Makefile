@@ -27,7 +27,7 @@ BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(DEBUG)/bossctl
 CARGO := cargo
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build programs wasm tools production run test test-long upgrade check reference fix fmt security python javascript clippy clippy-wasm doc doc-lints test-tools test-programs run-server run-node \
+.PHONY: help deps build programs wasm tools production run test test-long upgrade check reference fix fmt security python javascript console check-console clippy clippy-wasm doc doc-lints test-tools test-programs run-server run-node \
         apply-example get-example get-pods watch-pods delete-example bench bench-etcd bench-log bench-judging chaos test-systemd simulate soak bugs bugged simulated-bugs points fuzz clean-dev \
         dist test-dist test-packages test-cargo check-aarch64
 
@@ -133,7 +133,7 @@ check-aarch64: deps ## Type-check the source for aarch64; needs gcc-aarch64-linu
 	packaging/test/aarch64 --workspace --exclude boss-chaos-tests
 	packaging/test/aarch64 --manifest-path wasm/Cargo.toml
 
-check: fmt security python javascript clippy clippy-wasm doc-lints ## Formatting, lints and documentation, without writing anything
+check: fmt security python javascript check-console clippy clippy-wasm doc-lints ## Formatting, lints and documentation, without writing anything
 
 fmt: ## Check the formatting
 	$(CARGO) fmt --all -- --check
@@ -155,6 +155,15 @@ CLIENTS := $(CARGO_TARGET_DIR)/tools/clients
 
 javascript: deps ## Lint the JavaScript files; needs the clients that `make deps` installs with micromamba
 	test ! -e $(CLIENTS)/complete || $(CLIENTS)/bin/node $(CLIENTS)/javascript/node_modules/eslint/bin/eslint.js .
+
+IN_CONSOLE := cd console && export PATH="$(CLIENTS)/current/bin:$(CURDIR)/console/node_modules/.bin:$$PATH"
+
+console: deps ## Format the web console's source, and build console/dist, which the programs embed
+	$(IN_CONSOLE) && prettier --log-level warn --write src scripts tests && node scripts/build.ts
+
+check-console: deps ## Check the web console's format, types and lints, and that console/dist is current
+	test ! -e $(CLIENTS)/complete || { $(IN_CONSOLE) && prettier --log-level warn --check src scripts tests && tsc && \
+	    eslint --max-warnings 0 . && node scripts/build.ts --check; }
 
 clippy: ## Lints, warnings are errors
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings

@@ -3,4 +3,5 @@
 import { createRequire } from "node:module";
 import process from "node:process";
 
-export default [createRequire(process.argv[1])("@eslint/js").configs.recommended];
+// The console has lints of its own.
+export default [{ ignores: ["console/"] }, createRequire(process.argv[1])("@eslint/js").configs.recommended];

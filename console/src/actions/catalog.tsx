@@ -1,0 +1,73 @@
+// What can be done with an object in its current state, by a user with these permissions.
+
+import type { VNode } from "preact";
+import { call, rest } from "../api/http.ts";
+import type { Can } from "../api/session.ts";
+import type { Node, Snapshot, Workload } from "../api/types.ts";
+import type { Item } from "../api/watch.ts";
+import { showDialog, toast, toastFailure } from "../components/overlays.tsx";
+import { KINDS, restPath } from "../model/kinds.ts";
+import { link, navigate } from "../router.ts";
+import {
+  DeleteDialog,
+  ForkDialog,
+  podOf,
+  RollbackDialog,
+  ScaleDialog,
+  SnapshotDialog,
+  StopDialog,
+} from "./dialogs.tsx";
+import { DrainDialog } from "./DrainDialog.tsx";
+
+export interface Action {
+  label: string;
+  run: () => void;
+}
+
+export function actionsOf(item: Item, can: Can): Action[] {
+  const { kind, name, namespace } = item;
+  const { resource } = KINDS[kind];
+  const mayPatch = can("patch", resource, name);
+  const actions: Action[] = [];
+  const ask = (label: string, dialog: VNode) => actions.push({ label, run: () => showDialog(dialog) });
+  const act = (label: string, done: string, work: () => Promise<unknown>) => {
+    const failed = (error: unknown) => toastFailure(`Cannot ${label.toLowerCase()} ${name}`, error);
+    actions.push({ label, run: () => void work().then(() => toast(`${done} ${name}`), failed) });
+  };
+
+  if (kind === "Pod") {
+    const state = item.cells.STATUS ?? "";
+    const hasEnded = ["Succeeded", "Failed", "Init:Error"].includes(state);
+    const isStopped = ["Stopped", "Expired"].includes(state);
+    const isSuspended = ["Suspended", "Idle"].includes(state);
+    if (mayPatch && state !== "Terminating") {
+      if (isStopped || (hasEnded && !item.owner)) act("Start", "Started", () => call("start", podOf(item)));
+      if (isSuspended) act("Resume", "Resumed", () => call("resume", podOf(item)));
+      if (!isStopped && !hasEnded) ask("Stop", <StopDialog item={item} />);
+      if (state === "Running") act("Suspend", "Suspended", () => call("suspend", podOf(item)));
+    }
+    const hasFiles = (state === "Running" || isStopped || isSuspended) && item.cells.CLASS !== "process";
+    if (hasFiles && can("create", "podsnapshots") && can("create", "pods/exec", name)) {
+      if (can("create", "pods")) ask("Fork", <ForkDialog item={item} />);
+      ask("Snapshot", <SnapshotDialog item={item} />);
+    }
+  }
+  const isScalable = ["Deployment", "StatefulSet", "ReplicaSet"].includes(kind) && !item.owner;
+  if (isScalable && can("patch", `${resource}/scale`, name))
+    ask("Scale", <ScaleDialog item={item as Item<Workload>} />);
+  if (["Deployment", "StatefulSet", "DaemonSet"].includes(kind) && mayPatch) {
+    ask("Roll back", <RollbackDialog item={item} />);
+  }
+  if (kind === "PodSnapshot" && can("create", "pods")) {
+    const query = { namespace, image: `snapshot.boss.dev/${name}`, class: (item.object as Snapshot).status?.class };
+    actions.push({ label: "Run", run: () => navigate(link(["run"], query)) });
+  }
+  if (kind === "Node" && mayPatch) {
+    const unschedulable = !(item.object as Node).spec?.unschedulable;
+    const label = unschedulable ? "Cordon" : "Uncordon";
+    act(label, `${label}ed`, () => rest("PATCH", restPath(item), { spec: { unschedulable } }));
+    if (can("delete", "pods") || can("create", "pods/eviction")) ask("Drain", <DrainDialog item={item} />);
+  }
+  if (kind !== "Node" && can("delete", resource, name)) ask("Delete", <DeleteDialog item={item} />);
+  return actions;
+}

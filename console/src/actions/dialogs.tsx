@@ -1,0 +1,154 @@
+// The actions that ask first.
+
+import { call, rest } from "../api/http.ts";
+import { useLoad } from "../api/load.ts";
+import type { Claim, Workload } from "../api/types.ts";
+import type { Item } from "../api/watch.ts";
+import { Failure, Field, Loading } from "../components/basics.tsx";
+import { fieldText, FormDialog } from "../components/overlays.tsx";
+import { plural, visible } from "../model/format.ts";
+import { KINDS, restPath } from "../model/kinds.ts";
+import { link, navigate } from "../router.ts";
+
+interface Props<T = unknown> {
+  item: Item<T>;
+}
+
+/** With the uid, an action cannot hit a later pod of the same name. */
+export const podOf = ({ namespace, name, uid }: Item) => ({ namespace, name, uid });
+
+function consequence(item: Item): string {
+  switch (item.kind) {
+    case "Pod":
+      return `Its processes end, and its files and logs are lost.${item.owner ? ` ${item.owner} may replace it.` : ""}`;
+    case "PersistentVolumeClaim":
+      return (item.object as Claim).status?.reclaimPolicy === "Retain"
+        ? "Its files stay on the node, where bossctl volume finds them."
+        : "Its files are deleted once no sandbox uses it.";
+    case "PodSnapshot":
+      return "No new sandbox can start from it.";
+    case "SandboxPool":
+      return "Its unclaimed sandboxes are deleted. Claimed ones stay.";
+    case "Service":
+      return "Its name and address stop working. Its sandboxes stay.";
+    default:
+      return "Its sandboxes are deleted with it.";
+  }
+}
+
+export function DeleteDialog({ item }: Props) {
+  const { noun, list, path } = KINDS[item.kind];
+  const remove = async () => {
+    await rest("DELETE", restPath(item), { preconditions: { uid: item.uid } });
+    if (`${location.pathname}/`.startsWith(`/ui/${path}/${item.namespace}/${item.name}/`)) navigate(link([list]));
+    return `Deleting ${item.name}`;
+  };
+  return (
+    <FormDialog title={`Delete ${noun} ${item.name}?`} verb="Delete" isDestructive onSubmit={remove}>
+      <p>
+        It is in the namespace <b>{item.namespace}</b>. {consequence(item)} This cannot be undone.
+      </p>
+    </FormDialog>
+  );
+}
+
+export function StopDialog({ item }: Props) {
+  const stop = () => call("stop", podOf(item)).then(() => `Stopped ${item.name}`);
+  return (
+    <FormDialog title={`Stop sandbox ${item.name}?`} verb="Stop" isDestructive onSubmit={stop}>
+      <p>Its processes end. It keeps its files, and can be started again.</p>
+    </FormDialog>
+  );
+}
+
+export function ForkDialog({ item }: Props) {
+  const fork = async (fields: FormData) => {
+    const { names } = await call<{ names: string[] }>("fork", { ...podOf(item), count: Number(fields.get("count")) });
+    return `Created ${names.length > 3 ? plural(names.length, "copy", "copies") : names.join(", ")}`;
+  };
+  return (
+    <FormDialog title={`Fork sandbox ${item.name}`} verb="Fork" onSubmit={fork}>
+      <Field label="Copies" hint="Each copy starts with the files that the sandbox has now.">
+        <input name="count" type="number" min={1} max={1000} defaultValue="1" required />
+      </Field>
+    </FormDialog>
+  );
+}
+
+export function SnapshotDialog({ item }: Props) {
+  const save = async (fields: FormData) => {
+    const [name, kind] = [fieldText(fields, "name"), "PodSnapshot" as const];
+    const snapshot = {
+      apiVersion: "boss.dev/v1",
+      kind,
+      metadata: { name },
+      spec: { podName: item.name, podUid: item.uid },
+    };
+    await rest("POST", restPath({ kind, namespace: item.namespace, name: "" }), snapshot);
+    return `Taking snapshot ${name}`;
+  };
+  return (
+    <FormDialog title={`Take a snapshot of ${item.name}`} verb="Take snapshot" onSubmit={save}>
+      <Field label="Name" hint="The sandbox is frozen while its files are copied. Volumes are not included.">
+        <input name="name" required />
+      </Field>
+    </FormDialog>
+  );
+}
+
+export function ScaleDialog({ item }: Props<Workload>) {
+  const scale = async (fields: FormData) => {
+    const replicas = Number(fields.get("replicas"));
+    await rest("PATCH", `${restPath(item)}/scale`, { spec: { replicas } });
+    return `Scaled ${item.name} to ${replicas}`;
+  };
+  return (
+    <FormDialog title={`Scale ${item.kind} ${item.name}`} verb="Scale" onSubmit={scale}>
+      <Field label="Replicas" hint="Sandboxes above this number are deleted.">
+        <input name="replicas" type="number" min={0} defaultValue={`${item.object?.spec?.replicas ?? 1}`} required />
+      </Field>
+    </FormDialog>
+  );
+}
+
+interface Revision {
+  revision: string;
+  containers: string;
+  cause: string;
+}
+
+export function RollbackDialog({ item: { kind, namespace, name } }: Props) {
+  const key = { kind, namespace, name };
+  const { data, error } = useLoad(key, () => call<{ revisions: Revision[] }>("history", key));
+  const [current, ...earlier] = data?.revisions.toReversed() ?? [];
+  const describe = (it: Revision) => visible([it.revision, it.containers, it.cause].filter(Boolean).join(" · "));
+  const rollBack = async (fields: FormData) => {
+    const revision = parseInt(fieldText(fields, "revision"));
+    await call("rollback", { ...key, revision });
+    return `Rolling ${name} back to revision ${revision}`;
+  };
+  return (
+    <FormDialog
+      title={`Roll back ${kind} ${name}?`}
+      verb="Roll back"
+      isDestructive
+      isDisabled={earlier.length === 0}
+      onSubmit={rollBack}
+    >
+      <Failure problem={error} />
+      {!data && !error && <Loading />}
+      {data && earlier.length === 0 && <p>It has no earlier revision.</p>}
+      {current && earlier.length > 0 && (
+        <Field label="Revision" hint={`Its sandboxes are replaced. The current revision is ${describe(current)}.`}>
+          <select name="revision">
+            {earlier.map((it) => (
+              <option key={it.revision} value={it.revision}>
+                {describe(it)}
+              </option>
+            ))}
+          </select>
+        </Field>
+      )}
+    </FormDialog>
+  );
+}

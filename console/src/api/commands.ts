@@ -1,0 +1,41 @@
+// Commands in a container. They are records on its node, so they outlive the page.
+
+import { call, type Problem } from "./http.ts";
+import { openStream } from "./socket.ts";
+import type { Command, CommandData, Target } from "./types.ts";
+
+/** Of a command's earlier output, the most that is shown. */
+const REPLAY_BYTES = 1 << 20;
+
+export async function listCommands(target: Target): Promise<Command[]> {
+  return (await call<{ commands: Command[] }>("commands", target)).commands;
+}
+
+export function startCommand(target: Target, spec: object): Promise<Command> {
+  return call<Command>("command.start", { ...target, id: `console-${crypto.randomUUID().slice(0, 13)}`, spec });
+}
+
+export const isTerminal = (command: Command) => command.spec?.labels?.console === "terminal";
+
+export const replayOffset = (command: Command) => Math.max(0, Number(command.outputBytes ?? 0) - REPLAY_BYTES);
+
+export interface Follower {
+  onData: (data: CommandData) => void;
+  /** Why the output does not flow at the moment; undefined when it does again. */
+  onProblem: (problem?: Problem) => void;
+}
+
+/** Follows the output from an offset, across lost connections. Returns the function that stops. */
+export function followCommand(target: Target, id: string, offset: number, { onData, onProblem }: Follower) {
+  return openStream<CommandData>({
+    method: "command",
+    params: () => ({ ...target, id, offset }),
+    onData: (data) => {
+      offset = data.offset ?? offset;
+      if (data.command) onProblem();
+      onData(data);
+    },
+    onInterrupt: (message) => onProblem({ code: 0, message, hint: "Reconnecting. The command keeps running." }),
+    onEnd: onProblem,
+  });
+}

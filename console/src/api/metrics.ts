@@ -1,0 +1,41 @@
+// CPU and memory usage, from the Kubernetes metrics API.
+
+import { quantity } from "../model/format.ts";
+import { rest } from "./http.ts";
+import { useLoad } from "./load.ts";
+import type { Amounts } from "./types.ts";
+
+const API = "apis/metrics.k8s.io/v1beta1";
+
+export interface Usage {
+  /** In cores. */
+  cpu: number;
+  /** In bytes. */
+  memory: number;
+}
+
+interface Metrics {
+  metadata: { name: string };
+  usage?: Amounts;
+  containers?: { usage: Amounts }[];
+}
+
+function usageOf({ usage, containers }: Metrics): Usage {
+  const parts = containers?.map((it) => it.usage) ?? [usage ?? {}];
+  const sum = (field: keyof Amounts) => parts.reduce((total, part) => total + quantity(part[field]), 0);
+  return { cpu: sum("cpu"), memory: sum("memory") };
+}
+
+/** Of a pod, or of a node if there is no namespace. */
+export async function loadUsage(namespace: string, name: string): Promise<Usage> {
+  const path = namespace ? `namespaces/${namespace}/pods/${name}` : `nodes/${name}`;
+  return usageOf(await rest<Metrics>("GET", `${API}/${path}`));
+}
+
+export function useNodeUsage(isWanted: boolean): Map<string, Usage> | undefined {
+  const load = async () => {
+    const { items } = await rest<{ items: Metrics[] }>("GET", `${API}/nodes`);
+    return new Map(items.map((it) => [it.metadata.name, usageOf(it)]));
+  };
+  return useLoad(isWanted, load, { everyMs: 5000 }).data;
+}

@@ -1,0 +1,65 @@
+// Who is logged in, what they may do, and which namespace they look at.
+
+import { createContext } from "preact";
+import { useContext } from "preact/hooks";
+import { useParam } from "../router.ts";
+import { call } from "./http.ts";
+import { useLoad } from "./load.ts";
+import type { Rule, Session } from "./types.ts";
+
+const RIGHTS_MS = 60_000;
+const NAMESPACE_KEY = "boss.namespace";
+
+export const SessionContext = createContext<Session | undefined>(undefined);
+
+export function useSession(): Session {
+  const session = useContext(SessionContext);
+  if (!session) throw new Error("pages are rendered only with a session");
+  return session;
+}
+
+/** `resource` is a plural such as `pods/exec`, or a path such as `/audit`. */
+export type Can = (verb: string, resource: string, name?: string) => boolean;
+
+function allows(rule: Rule, verb: string, resource: string, name = ""): boolean {
+  const has = (list: string[] = [], value: string) => list.includes(value) || list.includes("*");
+  if (!has(rule.verbs, verb)) return false;
+  if (resource.startsWith("/")) {
+    const paths = rule.nonResourcePaths ?? [];
+    return paths.some((path) => (path.endsWith("*") ? resource.startsWith(path.slice(0, -1)) : path === resource));
+  }
+  return has(rule.resources, resource) && (!rule.resourceNames?.length || rule.resourceNames.includes(name));
+}
+
+const known = new Map<string, Can>();
+const asked = new Map<string, { at: number; answer: Promise<void> }>();
+
+export function loadRights(namespace: string): Promise<void> {
+  const last = asked.get(namespace);
+  if (last && Date.now() - last.at < RIGHTS_MS / 2) return last.answer;
+  const answer = call<{ rules?: Rule[] }>("rights", { namespace }).then(({ rules = [] }) => {
+    known.set(namespace, (...question) => rules.some((rule) => allows(rule, ...question)));
+  });
+  answer.catch(() => asked.delete(namespace));
+  asked.set(namespace, { at: Date.now(), answer });
+  return answer;
+}
+
+/** The permissions in a namespace, or cluster-wide for an empty one; undefined until they are known. The server enforces them. */
+export function useRights(namespace: string): Can | undefined {
+  const { error } = useLoad(namespace, () => loadRights(namespace), { everyMs: RIGHTS_MS });
+  // The request itself then shows what is wrong.
+  return known.get(namespace) ?? (error && ((verb) => ["get", "list", "watch"].includes(verb)));
+}
+
+/** The namespace filter; empty for all. Users without cluster-wide access always have one. */
+export function useNamespace(): [string, (namespace: string) => void] {
+  const [chosen, choose] = useParam("ns");
+  const seesAll = useRights("")?.("list", "pods");
+  const fallback = useSession().namespace || "default";
+  const remember = (namespace: string) => {
+    if (!seesAll) localStorage.setItem(NAMESPACE_KEY, namespace);
+    choose(namespace);
+  };
+  return [chosen || (seesAll ? "" : localStorage.getItem(NAMESPACE_KEY) || fallback), remember];
+}

@@ -1,0 +1,99 @@
+// A live list with a search, a filter by state, and sorting, all of which are in the URL.
+
+import { useMemo } from "preact/hooks";
+import { useNodeUsage } from "../../api/metrics.ts";
+import { useNamespace } from "../../api/session.ts";
+import type { Item } from "../../api/watch.ts";
+import { Empty, Failure, Loading, Search, Title } from "../../components/basics.tsx";
+import { sorted, Table } from "../../components/Table.tsx";
+import { count } from "../../model/format.ts";
+import { healthOf, memoized } from "../../model/health.ts";
+import { navigate, useParam, withQuery } from "../../router.ts";
+import type { List } from "./lists.tsx";
+import { useListed } from "./useListed.ts";
+
+const STATES = { healthy: "ok", pending: "busy", problems: "bad", inactive: "idle" };
+const EVENT_STATES = { warnings: "bad", normal: "idle" };
+
+const searchText = memoized((item) => {
+  const { label, cause } = healthOf(item);
+  const labels = Object.entries(item.labels).map((pair) => pair.join("="));
+  // Without the age, which does not tick, and the id, in which any digits would be found.
+  const cells = Object.entries(item.cells).flatMap(([column, cell]) => (/AGE|SEEN|-ID/.test(column) ? [] : [cell]));
+  return [item.kind, item.namespace, item.name, item.owner, label, cause, ...labels, ...cells].join(" ").toLowerCase();
+});
+
+/** A Deployment stands for its ReplicaSets. */
+const isListed = (item: Item) => item.kind !== "ReplicaSet" || !item.owner;
+
+export function ListPage({ list }: { list: List }) {
+  const [namespace] = useNamespace();
+  const [query, setQuery] = useParam("q");
+  const [state, setState] = useParam("state");
+  const [chosenSort, setSort] = useParam("sort");
+  const { items, isLoaded, isAllowed, error } = useListed(list.kinds, { namespace });
+  const usage = useNodeUsage(list.path === "nodes");
+  const columns = useMemo(() => list.columns(usage), [list, usage]);
+  const sort = chosenSort || list.sort;
+  const all = useMemo(() => sorted(items.filter(isListed), columns, sort), [items, columns, sort]);
+  const found = useMemo(() => {
+    const words = query.toLowerCase().split(/\s+/).filter(Boolean);
+    return words.length === 0 ? all : all.filter((item) => words.every((word) => searchText(item).includes(word)));
+  }, [all, query]);
+
+  const states: Record<string, string> = list.path === "events" ? EVENT_STATES : STATES;
+  const inState = (name: string) => (states[name] ? found.filter((it) => healthOf(it).tone === states[name]) : found);
+  const rows = inState(state);
+  const what = list.title.toLowerCase();
+  const where = namespace && list.path !== "nodes" ? ` in the namespace ${namespace}` : "";
+  const body = () => {
+    if (!isAllowed) return <Empty>{`You may not list ${what}${where}.`}</Empty>;
+    if (!isLoaded) return <Loading />;
+    if (rows.length > 0) {
+      const shown = namespace ? columns.filter((it) => it.title !== "Namespace") : columns;
+      const key = [namespace, query, state, sort].join();
+      return (
+        <Table
+          view={key}
+          label={list.title}
+          columns={shown}
+          rows={rows}
+          keyOf={(it) => it.uid}
+          sort={sort}
+          onSort={setSort}
+        />
+      );
+    }
+    return all.length > 0 ? (
+      <Empty>
+        <b>No {what} match</b>
+        <button onClick={() => navigate(withQuery({ q: "", state: "" }), true)}>Clear filters</button>
+      </Empty>
+    ) : (
+      <Empty>
+        <b>{`No ${what}${where}`}</b>
+        {list.empty}
+      </Empty>
+    );
+  };
+  return (
+    <>
+      <Title>{list.title}</Title>
+      <div class="toolbar">
+        <Search label={`Search ${what}`} value={query} onInput={setQuery} />
+        <div class="segments" role="group" aria-label="State">
+          {["", ...Object.keys(states)].map((name) => (
+            <button key={name} aria-pressed={name === state} onClick={() => setState(name)}>
+              {name || "all"} <span>{count(inState(name).length)}</span>
+            </button>
+          ))}
+        </div>
+        <span class="hidden" role="status">
+          {query && `${count(rows.length)} found`}
+        </span>
+      </div>
+      <Failure problem={error} />
+      <div class="card fit">{body()}</div>
+    </>
+  );
+}

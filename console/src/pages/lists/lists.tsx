@@ -1,0 +1,255 @@
+// The list pages: their kinds and their columns.
+
+import { ActionMenu } from "../../actions/Actions.tsx";
+import type { Usage } from "../../api/metrics.ts";
+import type { Claim, ClusterEvent, Node, Pool, Service, Snapshot, Workload } from "../../api/types.ts";
+import type { Item } from "../../api/watch.ts";
+import { Age, Meter, ObjectLink, Status, Tags } from "../../components/basics.tsx";
+import type { IconName } from "../../components/Icon.tsx";
+import type { Column } from "../../components/Table.tsx";
+import { bytes, cores, quantity, unixSeconds, visible } from "../../model/format.ts";
+import { healthOf, progress } from "../../model/health.ts";
+import { WORKLOADS, type Kind } from "../../model/kinds.ts";
+
+export interface List {
+  path: IconName;
+  title: string;
+  kinds: Kind[];
+  /** Says how to get the first one. */
+  empty: string;
+  sort: string;
+  columns: (usage?: Map<string, Usage>) => Column<Item>[];
+}
+
+const TONES = ["bad", "busy", "ok", "idle"];
+
+function text<T>(
+  title: string,
+  width: number | undefined,
+  value: (object: T, item: Item<T>) => string | undefined,
+  classes = "wide",
+) {
+  const cell = (item: Item) => visible(value(item.object as T, item as Item<T>) ?? "");
+  return { title, width, class: classes, cell, order: cell } satisfies Column<Item>;
+}
+
+function size<T>(value: (object: T) => string | undefined): Column<Item> {
+  const order = (item: Item) => quantity(value(item.object as T));
+  return { title: "Size", width: 100, class: "wide", order, cell: (item) => (order(item) ? bytes(order(item)) : "") };
+}
+
+const name: Column<Item> = {
+  title: "Name",
+  class: "name",
+  cell: (it) => <ObjectLink to={it} />,
+  order: (it) => it.name,
+};
+const namespace = text("Namespace", 120, (_, it) => it.namespace);
+const status: Column<Item> = {
+  title: "Status",
+  width: 160,
+  class: "state",
+  cell: (it) => <Status {...healthOf(it)} />,
+  order: (it) => TONES.indexOf(healthOf(it).tone) + healthOf(it).label,
+};
+const cause = text("Reason", undefined, (_, it) => healthOf(it).cause, "wider muted");
+const age: Column<Item> = {
+  title: "Age",
+  width: 68,
+  class: "wide",
+  cell: (it) => <Age at={it.created} />,
+  order: (it) => -it.created,
+};
+const menu: Column<Item> = { title: "Actions", width: 44, class: "controls", cell: (it) => <ActionMenu item={it} /> };
+
+export const POD_COLUMNS: Column<Item>[] = [
+  name,
+  namespace,
+  status,
+  cause,
+  text("Class", 96, (_, it) => it.cells.CLASS, "wider"),
+  text("Node", 110, (_, it) => it.cells.NODE),
+  { ...text("Restarts", 84, (_, it) => it.cells.RESTARTS, "wider"), order: (it) => Number(it.cells.RESTARTS) },
+  age,
+  menu,
+];
+
+export function imagesOf({ spec }: Workload | Pool): string {
+  const template = spec?.template ?? (spec as Workload["spec"])?.jobTemplate?.spec?.template;
+  return template?.spec?.containers?.map((it) => it.image ?? it.command?.[0]).join(", ") ?? "";
+}
+
+export const WORKLOAD_COLUMNS: Column<Item>[] = [
+  name,
+  namespace,
+  text("Kind", 116, (_, it) => it.kind),
+  status,
+  text<Workload>("Ready", 110, (it, item) => it.spec?.schedule ?? progress(item).join("/")),
+  text<Workload>("Images", undefined, imagesOf, "wider muted"),
+  age,
+  menu,
+];
+
+export function portsOf({ spec }: Service): string {
+  const ports = spec?.ports ?? [];
+  return ports.map((it) => `${it.port}${it.nodePort ? `:${it.nodePort}` : ""}/${it.protocol ?? "TCP"}`).join(", ");
+}
+
+export function classesOf(node: Node): string[] {
+  const providers = node.status?.runtimeCapabilities?.providers?.filter((it) => it.healthy) ?? [];
+  return [...new Set(providers.flatMap((it) => [...(it.classes ?? []), ...(it.handlerClasses ?? [])]))].sort();
+}
+
+function load(title: string, field: keyof Usage, usage?: Map<string, Usage>): Column<Item> {
+  const format = field === "cpu" ? cores : bytes;
+  const total = (item: Item) => quantity((item.object as Node).status?.allocatable?.[field]);
+  const share = (item: Item) => (usage?.get(item.name)?.[field] ?? 0) / total(item) || 0;
+  const cell = (item: Item) =>
+    usage?.has(item.name) && (
+      <Meter isLoad share={share(item)} text={`${Math.round(share(item) * 100)}% of ${format(total(item))}`} />
+    );
+  return { title, width: field === "cpu" ? 160 : 200, class: "wide", cell, order: share };
+}
+
+export const nodeColumns = (usage?: Map<string, Usage>): Column<Item>[] => [
+  name,
+  { ...status, width: 130 },
+  { title: "Classes", class: "wider", cell: (it) => <Tags values={classesOf(it.object as Node)} /> },
+  load("CPU", "cpu", usage),
+  load("Memory", "memory", usage),
+];
+
+export const poolFill: Column<Item> = {
+  title: "Ready",
+  width: 150,
+  class: "wide",
+  cell: (item) => {
+    const { ready = 0, desired = 0 } = (item.object as Pool).status ?? {};
+    return <Meter share={ready / desired} text={`${ready} of ${desired}`} />;
+  },
+};
+
+const lastSeen = (item: Item) => unixSeconds((item.object as ClusterEvent).lastTimestamp) || item.created;
+
+export const EVENT_COLUMNS: Column<Item>[] = [
+  { title: "Seen", width: 72, cell: (it) => <Age at={lastSeen(it)} />, order: (it) => -lastSeen(it) },
+  { ...status, title: "Reason" },
+  {
+    title: "Object",
+    width: 240,
+    class: "wide",
+    cell: (item) => {
+      const to = (item.object as ClusterEvent).involvedObject;
+      return to && <ObjectLink to={to}>{`${to.kind}/${to.name}`}</ObjectLink>;
+    },
+  },
+  { ...namespace, class: "wider" },
+  text<ClusterEvent>(
+    "Message",
+    undefined,
+    (it) => ((it.count ?? 1) > 1 ? `(${it.count}×) ` : "") + (it.message ?? ""),
+    "",
+  ),
+];
+
+export const LISTS: List[] = [
+  {
+    path: "sandboxes",
+    title: "Sandboxes",
+    kinds: ["Pod"],
+    empty: "A sandbox is a pod: a container, process, WebAssembly module or virtual machine.",
+    sort: "Age",
+    columns: () => POD_COLUMNS,
+  },
+  {
+    path: "workloads",
+    title: "Workloads",
+    kinds: WORKLOADS,
+    empty: "Deployments, StatefulSets, DaemonSets, Jobs and CronJobs keep sandboxes running.",
+    sort: "Name",
+    columns: () => WORKLOAD_COLUMNS,
+  },
+  {
+    path: "pools",
+    title: "Pools",
+    kinds: ["SandboxPool"],
+    empty: "A SandboxPool starts sandboxes before they are needed.",
+    sort: "Name",
+    columns: () => [
+      name,
+      namespace,
+      status,
+      poolFill,
+      text<Pool>("Claimed", 90, (it) => `${it.status?.claimed ?? 0}`),
+      text<Pool>("Images", undefined, imagesOf, "wider muted"),
+      age,
+      menu,
+    ],
+  },
+  {
+    path: "services",
+    title: "Services",
+    kinds: ["Service"],
+    empty: "A Service gives a group of sandboxes one name and address.",
+    sort: "Name",
+    columns: () => [
+      name,
+      namespace,
+      status,
+      text<Service>("Type", 120, (it) => it.spec?.type ?? "ClusterIP", "wider"),
+      text<Service>("Address", 140, (it) => it.spec?.externalName ?? it.spec?.clusterIP),
+      text<Service>("Ports", undefined, portsOf, "wider"),
+      age,
+      menu,
+    ],
+  },
+  {
+    path: "volumes",
+    title: "Volumes",
+    kinds: ["PersistentVolumeClaim"],
+    empty: "A volume is a PersistentVolumeClaim: files that outlive sandboxes.",
+    sort: "Name",
+    columns: () => [
+      name,
+      namespace,
+      status,
+      size<Claim>((it) => it.spec?.resources?.requests?.storage),
+      text<Claim>("Node", undefined, (it) => it.status?.nodeName, "wider"),
+      age,
+      menu,
+    ],
+  },
+  {
+    path: "snapshots",
+    title: "Snapshots",
+    kinds: ["PodSnapshot"],
+    empty: "A snapshot saves a sandbox, and new sandboxes start from it.",
+    sort: "Age",
+    columns: () => [
+      name,
+      namespace,
+      status,
+      text<Snapshot>("Source", undefined, (it) => it.spec?.podName, "wider"),
+      size<Snapshot>((it) => it.status?.size),
+      text<Snapshot>("Copies", 80, (it) => `${it.status?.nodes?.length ?? 0}`, "wider"),
+      age,
+      menu,
+    ],
+  },
+  {
+    path: "nodes",
+    title: "Nodes",
+    kinds: ["Node"],
+    empty: "A node is a machine that runs sandboxes.",
+    sort: "Name",
+    columns: (usage) => [...nodeColumns(usage), age, menu],
+  },
+  {
+    path: "events",
+    title: "Events",
+    kinds: ["Event"],
+    empty: "Events tell what has happened to objects recently.",
+    sort: "Seen",
+    columns: () => EVENT_COLUMNS,
+  },
+];

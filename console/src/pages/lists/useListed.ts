@@ -1,0 +1,16 @@
+// Watches those of some kinds that the user may list.
+
+import { useRights } from "../../api/session.ts";
+import { useWatch, type Selection, type Watched } from "../../api/watch.ts";
+import { KINDS, type Kind } from "../../model/kinds.ts";
+
+export function useListed<T = unknown>(kinds: Kind[], selection: Selection = {}): Watched<T> & { isAllowed: boolean } {
+  const [inCluster, inNamespace] = [useRights(""), useRights(selection.namespace ?? "")];
+  const allowed = kinds.filter((kind) => {
+    const can = kind === "Node" ? inCluster : (inNamespace ?? inCluster);
+    return can?.("list", KINDS[kind].resource) && can("watch", KINDS[kind].resource);
+  });
+  const watched = useWatch<T>(allowed, selection);
+  const isKnown = allowed.length === kinds.length || !!inNamespace;
+  return { ...watched, isLoaded: watched.isLoaded && isKnown, isAllowed: allowed.length > 0 || !isKnown };
+}

@@ -1,0 +1,100 @@
+// The page of one object: its state, its actions, and the tabs that the user may use.
+
+import type { VNode } from "preact";
+import { ActionButtons } from "../../actions/Actions.tsx";
+import { useRights, type Can } from "../../api/session.ts";
+import type { Pod } from "../../api/types.ts";
+import { useWatch, type Item } from "../../api/watch.ts";
+import { Empty, Failure, Loading, Status, Title } from "../../components/basics.tsx";
+import { Icon } from "../../components/Icon.tsx";
+import { visible } from "../../model/format.ts";
+import { healthOf } from "../../model/health.ts";
+import { KINDS, pageOf, type Kind } from "../../model/kinds.ts";
+import { link } from "../../router.ts";
+import { LISTS } from "../lists/lists.tsx";
+import { Commands } from "../sandbox/Commands.tsx";
+import { Files } from "../sandbox/Files.tsx";
+import { InContainer } from "../sandbox/InContainer.tsx";
+import { Logs } from "../sandbox/Logs.tsx";
+import { SandboxSummary } from "../sandbox/SandboxSummary.tsx";
+import { Terminal } from "../sandbox/Terminal.tsx";
+import { Audit } from "./Audit.tsx";
+import { Manifest } from "./Manifest.tsx";
+import { Summary } from "./Summary.tsx";
+
+interface Props {
+  kind: Kind;
+  namespace: string;
+  name: string;
+  tab: string;
+}
+
+/** By the last segment of their URL. */
+function tabsOf(item: Item, can: Can, seesAudit: boolean): Map<string, VNode> {
+  const pod = item.kind === "Pod" && (item as Item<Pod>);
+  const tabs = new Map([["", pod ? <SandboxSummary item={pod} /> : <Summary item={item} />]]);
+  if (pod && can("get", "pods/log", item.name)) tabs.set("logs", <InContainer item={pod} tab={Logs} />);
+  if (pod && can("create", "pods/exec", item.name)) {
+    tabs.set("terminal", <InContainer item={pod} tab={Terminal} />);
+    tabs.set("commands", <InContainer item={pod} tab={Commands} />);
+    tabs.set("files", <InContainer item={pod} tab={Files} />);
+  }
+  tabs.set("manifest", <Manifest item={item} />);
+  if (seesAudit) tabs.set("audit", <Audit of={item} />);
+  return tabs;
+}
+
+export function ObjectPage({ kind, namespace, name, tab }: Props) {
+  const { items, isLoaded, error } = useWatch([kind], { namespace, name });
+  const can = useRights(namespace);
+  const seesAudit = !!useRights("")?.("get", "/audit");
+  const [item] = items;
+  const { list, noun } = KINDS[kind];
+  const health = item && healthOf(item);
+  const tabs = item && can && tabsOf(item, can, seesAudit);
+  const body = () => {
+    if (error) return <Failure problem={error} />;
+    if (!isLoaded || !can) return <Loading />;
+    if (tabs) return tabs.get(tab) ?? <Empty>There is no such tab, or you may not use it.</Empty>;
+    return (
+      <>
+        <Empty>{`There is no such ${noun}. It may have been deleted.`}</Empty>
+        {seesAudit && <Audit of={{ kind, namespace, name }} />}
+      </>
+    );
+  };
+  return (
+    <>
+      <div class="heading">
+        <div>
+          <p class="crumbs">
+            <a href={link([list])}>{LISTS.find((it) => it.path === list)?.title}</a>
+            {namespace && <a href={link([list], { ns: namespace })}>{visible(namespace)}</a>}
+            {list === "workloads" && <span>{kind}</span>}
+          </p>
+          <div class="title">
+            <Title>{visible(name)}</Title>
+            <span role="status">{health && <Status {...health} />}</span>
+          </div>
+        </div>
+        <div class="buttons">{item && <ActionButtons item={item} />}</div>
+      </div>
+      {health?.cause && (
+        <div class={`notice ${health.tone}`}>
+          <Icon name="alert" />
+          <p>{visible(health.cause)}</p>
+        </div>
+      )}
+      {tabs && (
+        <nav class="tabs" aria-label={`This ${noun}`}>
+          {[...tabs.keys()].map((path) => (
+            <a key={path} href={pageOf(item, ...(path ? [path] : []))} aria-current={path === tab ? "page" : undefined}>
+              {path ? path.charAt(0).toUpperCase() + path.slice(1) : "Summary"}
+            </a>
+          ))}
+        </nav>
+      )}
+      {body()}
+    </>
+  );
+}

@@ -1,0 +1,30 @@
+// Chooses the container for the tabs that work in one.
+
+import type { ComponentChildren, ComponentType } from "preact";
+import type { Pod, Target } from "../../api/types.ts";
+import type { Item } from "../../api/watch.ts";
+import { containersOf, defaultContainer } from "../../model/pod.ts";
+import { useParam } from "../../router.ts";
+
+export interface TabProps {
+  pod: Pod;
+  target: Target;
+  /** For the tab's toolbar; nothing if the pod has one container. */
+  picker: ComponentChildren;
+}
+
+export function InContainer({ item, tab: Tab }: { item: Item<Pod>; tab: ComponentType<TabProps> }) {
+  const [chosen, choose] = useParam("container");
+  const pod = item.object as Pod;
+  const names = containersOf(pod).map((it) => it.name);
+  const container = chosen || defaultContainer(pod);
+  const picker = names.length > 1 && (
+    <select aria-label="Container" value={container} onChange={(event) => choose(event.currentTarget.value)}>
+      {names.map((name) => (
+        <option key={name}>{name}</option>
+      ))}
+    </select>
+  );
+  const target = { namespace: item.namespace, name: item.name, container };
+  return <Tab key={item.uid + container} pod={pod} target={target} picker={picker} />;
+}

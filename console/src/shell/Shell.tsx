@@ -1,0 +1,176 @@
+// What surrounds every page: navigation, the namespace filter, and the warning that data is stale.
+
+import { useErrorBoundary, useLayoutEffect, useRef } from "preact/hooks";
+import { problemOf } from "../api/http.ts";
+import { useNamespace, useRights, useSession } from "../api/session.ts";
+import { staleness, useWatch } from "../api/watch.ts";
+import { Empty, Failure, Title } from "../components/basics.tsx";
+import { Icon, type IconName } from "../components/Icon.tsx";
+import { closeDialog } from "../components/overlays.tsx";
+import { visible } from "../model/format.ts";
+import { kindAt, KINDS } from "../model/kinds.ts";
+import { ApplyPage } from "../pages/ApplyPage.tsx";
+import { ListPage } from "../pages/lists/ListPage.tsx";
+import { LISTS } from "../pages/lists/lists.tsx";
+import { ObjectPage } from "../pages/object/ObjectPage.tsx";
+import { Overview } from "../pages/overview/Overview.tsx";
+import { RunPage } from "../pages/RunPage.tsx";
+import { link, usePath } from "../router.ts";
+import { useSignal } from "../signal.ts";
+import { isDark, toggleTheme } from "../theme.ts";
+import { logOut } from "./Login.tsx";
+
+function Page({ path: [first, ...rest] }: { path: string[] }) {
+  const [error] = useErrorBoundary() as [unknown, unknown];
+  if (error) return <Failure problem={{ ...problemOf(error), hint: "The console cannot show this page." }} />;
+  if (!first) return <Overview />;
+  if (first === "run") return <RunPage />;
+  if (first === "apply") return <ApplyPage />;
+  const [list, kind] = [LISTS.find((it) => it.path === first), kindAt(first)];
+  if (list && rest.length === 0) return <ListPage list={list} />;
+  const [namespace = "", name, tab = ""] = kind === "Node" ? ["", ...rest] : rest;
+  if (kind && name) return <ObjectPage {...{ kind, namespace, name, tab }} />;
+  return (
+    <>
+      <Title>Page not found</Title>
+      <Empty>
+        <a href={link([])}>Go to the overview</a>
+      </Empty>
+    </>
+  );
+}
+
+export function Shell() {
+  const path = usePath();
+  const main = useRef<HTMLElement>(null);
+  // Without the tab, whose change keeps the page and the focus.
+  const page = path.slice(0, path[0] === "nodes" ? 2 : 3).join("/");
+  const shown = useRef(page);
+  useLayoutEffect(() => {
+    if (shown.current === page) return;
+    shown.current = page;
+    closeDialog();
+    main.current?.focus();
+    main.current?.scrollTo(0, 0);
+  }, [page]);
+  const stale = useSignal(staleness);
+  return (
+    <div class="shell">
+      <button class="skip" onClick={() => main.current?.focus()}>
+        Skip to content
+      </button>
+      <Navigation first={path[0] ?? ""} />
+      <header class="topbar">
+        <NamespaceFilter />
+        <span class={stale ? "status bad" : "status ok"}>{stale ? "Reconnecting" : "Live"}</span>
+        <Creators />
+      </header>
+      <div class="banner" role="status">
+        {stale && (
+          <p>
+            <b>The data on this page may be out of date.</b> {visible(stale)}
+          </p>
+        )}
+      </div>
+      <main ref={main} tabIndex={-1}>
+        <Page key={page} path={path} />
+      </main>
+    </div>
+  );
+}
+
+function Navigation({ first }: { first: string }) {
+  const { user, local, version } = useSession();
+  const [inNamespace, inCluster] = [useRights(useNamespace()[0]), useRights("")];
+  const kind = first ? kindAt(first) : undefined;
+  const section = kind ? KINDS[kind].list : first;
+  const entry = (path: string, icon: IconName, title: string) => (
+    <a key={path} href={link(path ? [path] : [])} aria-current={path === section ? "page" : undefined}>
+      <Icon name={icon} />
+      {title}
+    </a>
+  );
+  const lists = LISTS.filter(({ kinds }) =>
+    kinds.some((it) => (it === "Node" ? inCluster : (inNamespace ?? inCluster))?.("list", KINDS[it].resource)),
+  );
+  return (
+    <aside class="sidebar" aria-label="Console">
+      <a class="brand" href={link([])} title={`Version ${version}`}>
+        <img src="/ui/icon.svg" alt="" width={26} height={26} />
+        Boss
+      </a>
+      <nav aria-label="Main">
+        {entry("", "overview", "Overview")}
+        {lists.map(({ path, title }) => entry(path, path, title))}
+      </nav>
+      <div class="account">
+        <span title={user?.username}>{visible(user?.username ?? "")}</span>
+        <button
+          class="plain"
+          aria-label="Dark theme"
+          title="Dark theme"
+          aria-pressed={useSignal(isDark)}
+          onClick={toggleTheme}
+        >
+          <Icon name="theme" />
+        </button>
+        {!local && (
+          <button class="plain" aria-label="Log out" title="Log out" onClick={() => void logOut()}>
+            <Icon name="logout" />
+          </button>
+        )}
+      </div>
+    </aside>
+  );
+}
+
+function NamespaceFilter() {
+  const [namespace, choose] = useNamespace();
+  const can = useRights("");
+  const mayList = can?.("list", "namespaces");
+  const names = useWatch(mayList ? ["Namespace"] : []).items.map((it) => it.name);
+  const onChange = (event: { currentTarget: { value: string } }) => choose(event.currentTarget.value.trim());
+  return (
+    <label class="namespace">
+      <span>Namespace</span>
+      {mayList ? (
+        <select value={namespace} onChange={onChange}>
+          {can?.("list", "pods") && <option value="">All</option>}
+          {[...new Set([...names, namespace])]
+            .filter(Boolean)
+            .sort()
+            .map((name) => (
+              <option key={name} value={name}>
+                {name}
+              </option>
+            ))}
+        </select>
+      ) : (
+        <input key={namespace} defaultValue={namespace} onChange={onChange} spellcheck={false} />
+      )}
+    </label>
+  );
+}
+
+function Creators() {
+  const fallback = useSession().namespace || "default";
+  const can = useRights(useNamespace()[0] || fallback);
+  const resources = [...Object.values(KINDS).map((it) => it.resource), "configmaps", "secrets"];
+  return (
+    <div class="buttons">
+      {resources.some((it) => can?.("patch", it)) && (
+        <a class="button" href={link(["apply"])}>
+          Apply<span class="wide"> manifest</span>
+        </a>
+      )}
+      {can?.("create", "pods") && (
+        <a class="button primary" href={link(["run"])}>
+          <Icon name="plus" />
+          <span>
+            Run<span class="wide"> sandbox</span>
+          </span>
+        </a>
+      )}
+    </div>
+  );
+}

@@ -1,0 +1,64 @@
+// xterm.js, as a bundle of its own.
+
+import "@xterm/xterm/css/xterm.css";
+import { FitAddon } from "@xterm/addon-fit";
+import { Terminal } from "@xterm/xterm";
+
+/**
+ * xterm.js styles its rows with <style> elements and style attributes, which the content security policy forbids. This
+ * document gives it elements that do the same through the CSS object model.
+ */
+function documentWithoutInlineStyles(sheets: Set<CSSStyleSheet>): Document {
+  const createElement = (tag: string) => {
+    const element = document.createElement(tag === "style" ? "template" : tag);
+    if (tag === "style") {
+      const sheet = new CSSStyleSheet();
+      sheets.add(sheet);
+      document.adoptedStyleSheets = [...document.adoptedStyleSheets, sheet];
+      Object.defineProperty(element, "textContent", { set: (rules: string) => sheet.replaceSync(rules) });
+    } else if (tag === "span") {
+      element.setAttribute = (name, value) => {
+        if (name === "style") element.style.cssText = value;
+        else Element.prototype.setAttribute.call(element, name, value);
+      };
+    }
+    return element;
+  };
+  return new Proxy(document, {
+    get: (real, key) => {
+      const value: unknown = key === "createElement" ? createElement : Reflect.get(real, key);
+      return typeof value === "function" ? (value.bind(real) as unknown) : value;
+    },
+  });
+}
+
+export function openEmulator(parent: HTMLElement, screenReaderMode: boolean) {
+  const sheets = new Set<CSSStyleSheet>();
+  const { fontFamily, backgroundColor, color } = getComputedStyle(parent);
+  const terminal = new Terminal({
+    documentOverride: documentWithoutInlineStyles(sheets),
+    fontFamily,
+    fontSize: 13,
+    lineHeight: 1.2,
+    theme: { background: backgroundColor, foreground: color },
+    minimumContrastRatio: 4.5,
+    scrollback: 10_000,
+    screenReaderMode,
+    // A sandbox's output must not open pages.
+    linkHandler: { activate: () => undefined },
+  });
+  const fit = new FitAddon();
+  terminal.loadAddon(fit);
+  terminal.attachCustomKeyEventHandler((event) => !(event.key === "Tab" && event.shiftKey));
+  terminal.open(parent);
+  fit.fit();
+  terminal.focus();
+  const observer = new ResizeObserver(() => fit.fit());
+  observer.observe(parent);
+  const dispose = () => {
+    observer.disconnect();
+    terminal.dispose();
+    document.adoptedStyleSheets = document.adoptedStyleSheets.filter((it) => !sheets.has(it));
+  };
+  return { terminal, dispose };
+}
