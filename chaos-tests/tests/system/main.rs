@@ -52,6 +52,7 @@ mod bad_credentials;
 mod bad_manifests;
 mod certificates;
 mod commands;
+mod console;
 mod console_api;
 mod containers;
 mod copies;
