@@ -16,11 +16,7 @@ use futures_util::{FutureExt, future::join_all};
 use serde_json::json;
 use tokio::sync::Mutex;
 
-use crate::{
-    args::mcp::Mcp,
-    commands::{lock, run::has_networks},
-    session::Session,
-};
+use crate::{args::mcp::Mcp, commands::lock, session::Session};
 
 /// Forks keep it, which they would not with the prefix `boss.dev/`.
 const LABEL: &str = "mcp.boss.dev/sandbox";
@@ -148,7 +144,11 @@ impl<'a> Sandboxes<'a> {
         "mcp-".clone_into(&mut pod.metadata.get_or_insert_default().generate_name);
         let mode = match network {
             Some(mode) => mode.as_str(),
-            None if !egress.is_empty() || Box::pin(has_networks(self.session)).await => "nat",
+            None if !egress.is_empty()
+                || Box::pin(self.session.client.has_pod_networks()).await =>
+            {
+                "nat"
+            }
             None => "none",
         };
         let spec = pod.spec.get_or_insert_default();
