@@ -22,6 +22,9 @@ const MARK: &str = "suspended";
 /// A process in uninterruptible sleep cannot be frozen.
 const FREEZE_MAX: Duration = Duration::from_secs(10);
 const FREEZE_PAUSE: Duration = Duration::from_millis(1);
+/// For another runtime to create the container.
+const CREATION_MAX: Duration = Duration::from_secs(60);
+const CREATION_PAUSE: Duration = Duration::from_millis(50);
 
 /// One lock for each sandbox that is being suspended, resumed or frozen.
 #[derive(Default)]
@@ -56,6 +59,7 @@ impl Monitored {
 
     pub(super) async fn suspend_now(&self, id: &SandboxId) -> Result<(), Error> {
         let dir = self.own_dir(id)?;
+        self.await_container(id).await?;
         let _lock = self.suspensions.lock(id).await;
         if self.read_exit(id)?.is_some() {
             return Ok(());
@@ -103,6 +107,7 @@ impl Monitored {
     }
 
     pub(super) async fn freeze_now(&self, id: &SandboxId) -> Result<Frozen, Error> {
+        self.await_container(id).await?;
         let lock = self.suspensions.lock(id).await;
         if self.read_exit(id)?.is_some() {
             return Ok(Frozen::default());
@@ -119,6 +124,29 @@ impl Monitored {
         }));
         self.freeze_all(&freezer, &groups, Some(&frozen)).await?;
         Ok(Frozen::until(move || drop(frozen)))
+    }
+
+    /// A slow start counts as running before another runtime has created the container and its cgroups.
+    async fn await_container(&self, id: &SandboxId) -> Result<(), Error> {
+        let is_missing = || -> Result<bool, Error> {
+            let plan = self.read_plan(id)?;
+            let has_none = plan.is_some_and(|it| it.follower.is_some() && it.cgroups.is_empty());
+            Ok(has_none && self.read_exit(id)?.is_none())
+        };
+        if !matches!(self.provider.suspension(), Suspension::Freezer) || !is_missing()? {
+            return Ok(());
+        }
+        let deadline = self.settings.clock.monotonic() + CREATION_MAX;
+        while is_missing()? {
+            if self.settings.clock.monotonic() > deadline {
+                return Err(failed("its runtime has not created the container yet"));
+            }
+            tokio::time::sleep(CREATION_PAUSE).await;
+        }
+        // The follower would give up on an agent that is frozen before its first answer.
+        let guest = self.provider.guest(&self.dir(id));
+        let _ = guest.usage().await;
+        Ok(())
     }
 
     async fn freeze_all(
