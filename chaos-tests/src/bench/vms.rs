@@ -86,8 +86,8 @@ async fn measure(spec: Spec, runs: usize, copies: usize) -> Result<Vms, Failed> 
         let provider = vms::wait_for_provider(&cluster, "microvm", |it| it.healthy).await;
         has_kvm = provider.isolation_levels.iter().any(|it| it == "hardwareVirtualized");
         let client = cluster.client_at(cluster.leader().await).await;
-        // Makes the image's root file system and, with the fourth start, its warm guest.
-        for number in 0..if is_warm { 4 } else { 1 } {
+        // Makes the image's root file system and, with the 16th start, its warm guest.
+        for number in 0..if is_warm { 16 } else { 1 } {
             Box::pin(start(&client, &format!("first-{number}")).await?.remove(Some(0))).await?;
         }
         clusters.push((cluster, client));

@@ -133,14 +133,10 @@ fn a_microvm_has_the_network_volumes_and_life_of_a_container() {
         bossctl.succeed(&["patch", "configmap", "page", "-p", patch]).await;
         wait_for_text(&cluster, &["exec", "web", "--", "cat", "/www/index.html"], "changed").await;
 
-        bossctl.succeed(&["run", "--rm", "--class", "microvm", IMAGE, "true"]).await;
-        // The fourth start of the image, and so from a warm guest that has mounted it.
         bossctl.succeed(&["apply", "-f", &manifests::example("microvm-pod.yaml")]).await;
         wait_for_text(&cluster, &["logs", "microvm"], "hello from microvm\n").await;
         assert!(sh(&bossctl, "microvm", "uname -r").await.contains("cloud"));
         let qemu = qemu_of(&cluster, "microvm").await.expect("it runs");
-        let mounts = fs::read_to_string(format!("/proc/{qemu}/mountinfo")).unwrap();
-        assert!(mounts.contains("/mounted-"), "{mounts}");
         let status = fs::read_to_string(format!("/proc/{qemu}/status")).unwrap();
         for guard in ["CapEff:\t0000000000000000", "Seccomp:\t2", "NoNewPrivs:\t1"] {
             assert!(status.contains(guard) && !status.contains("Uid:\t0"), "{status}");
@@ -338,6 +334,30 @@ async fn a_download_is_checked(cluster: &Cluster, dir: &Path, example: &str) {
 
 mod long {
     use super::*;
+
+    #[test]
+    fn an_image_that_starts_often_gets_a_warm_guest_that_keeps_nothing_of_a_pod() {
+        let configure = |_: &Path| format!("[providers.microvm]\n{EMULATED}");
+        on_cluster(configure, async |cluster: Cluster| {
+            let bossctl = Bossctl::of(&cluster);
+            wait_for_provider(&cluster, "microvm", |it| it.healthy).await;
+            let script =
+                "[ ! -e /file ] && busybox od -An -N16 -tx8 /dev/urandom >/file && cat /file";
+            let mut random = BTreeSet::new();
+            for _ in 0..17 {
+                let run = ["run", "--rm", "--class", "microvm", IMAGE, "sh", "-c", script];
+                assert!(random.insert(bossctl.succeed(&run).await));
+            }
+            apply(&bossctl, WEB).await;
+            bossctl.succeed(&["wait", "--for=condition=Ready", "service/web"]).await;
+            let qemu = qemu_of(&cluster, "web").await.expect("it runs");
+            let mounts = fs::read_to_string(format!("/proc/{qemu}/mountinfo")).unwrap();
+            assert!(mounts.contains("/mounted-"), "{mounts}");
+            let script = "cat /etc/hostname /www/index.html; (true >/file) || echo -only";
+            assert_eq!(sh(&bossctl, "web", script).await, "web\nserved-only");
+            bossctl.succeed(&["rm", "-f", "web"]).await;
+        });
+    }
 
     /// Makes an image with the files of `dir`, and returns its name with its digest.
     async fn import(cluster: &Cluster, dir: &Path, name: &str) -> String {

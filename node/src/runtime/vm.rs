@@ -58,8 +58,9 @@ const IMAGES: &str = "vm-images";
 /// Beside it: the disk images from URLs.
 const DOWNLOADS: &str = "vm-disks";
 
-/// From this start of an image on, it has a warm guest of its own. That takes a boot, and 100 MiB of disk.
-const STARTS_FOR_OWN_GUEST: u32 = 4;
+/// From this start of an image on, it has a warm guest of its own. That takes a boot and 100 MiB of disk, and pays off
+/// after about as many starts.
+const STARTS_FOR_OWN_GUEST: u32 = 16;
 const COUNTED_IMAGES_MAX: usize = 4_096;
 
 /// One of the two providers.
