@@ -1,6 +1,6 @@
 // Hooks for single requests: those that read, and those that a user starts.
 
-import { useEffect, useRef, useState } from "preact/hooks";
+import { useLayoutEffect, useRef, useState } from "preact/hooks";
 import { isTransient, problemOf, type Problem } from "./http.ts";
 
 const RETRY_MS = 2000;
@@ -25,7 +25,7 @@ export function useLoad<T>(key: unknown, load: () => Promise<T>, { everyMs, vers
   const [round, setRound] = useState(0);
   const latest = useRef(load);
   latest.current = load;
-  useEffect(() => {
+  useLayoutEffect(() => {
     if (id === "false") return;
     let isCurrent = true;
     let timer = 0;
@@ -40,7 +40,8 @@ export function useLoad<T>(key: unknown, load: () => Promise<T>, { everyMs, vers
         if (!isCurrent) return;
         const error = problemOf(thrown);
         setState((old) => ({ id, error, data: old.id === id && isTransient(error) ? old.data : undefined }));
-        if (everyMs || isTransient(error)) repeat(everyMs ?? RETRY_MS);
+        if (isTransient(error)) repeat(RETRY_MS);
+        else if (everyMs) repeat(everyMs);
       }
     };
     void run();

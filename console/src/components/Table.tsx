@@ -39,7 +39,11 @@ export function Table<Row>({ label, columns, rows, keyOf, sort, onSort, view }: 
   const shown = Math.ceil(Math.max(innerHeight, screen.height) / ROW_HEIGHT) + 2 * MARGIN;
   const first = Math.max(0, Math.min(top - MARGIN, rows.length - shown));
   const spacer = (count: number) =>
-    count > 0 && <tr class="spacer" aria-hidden="true" style={{ height: count * ROW_HEIGHT }} />;
+    count > 0 && (
+      <tr class="spacer" aria-hidden="true">
+        <td style={{ height: count * ROW_HEIGHT }} />
+      </tr>
+    );
   const header = ({ title, order, width, class: classes }: Column<Row>) => {
     const direction = sort === title ? "ascending" : sort === `-${title}` ? "descending" : undefined;
     const toggle = () => onSort?.(sort === title ? `-${title}` : title);

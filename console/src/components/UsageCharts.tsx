@@ -88,6 +88,7 @@ function options(field: keyof Usage, parent: HTMLElement): UPlot.Options {
   // A canvas cannot use the style sheet's variables, so .chart has the colors as properties.
   const { color, accentColor, outlineColor, fontFamily } = getComputedStyle(parent);
   const axis = { stroke: color, font: `11px ${fontFamily}`, ticks: { show: false } };
+  const span = (from = Date.now() / 1000, to = from): [number, number] => [Math.min(from, to - 60), to];
   const clock = (at: number) => new Date(at * 1000).toTimeString().slice(0, 8);
   return {
     width: parent.clientWidth,
@@ -96,7 +97,7 @@ function options(field: keyof Usage, parent: HTMLElement): UPlot.Options {
     legend: { show: false },
     cursor: { show: false },
     scales: {
-      x: { range: (_, from, to) => (to ? [Math.min(from, to - 60), to] : [null, null]) },
+      x: { range: ({ data: [times] }) => span(times[0], times[times.length - 1]) },
       y: { range: (_, __, max) => [0, Math.max(max * 1.2, floor)] },
     },
     axes: [
@@ -109,6 +110,14 @@ function options(field: keyof Usage, parent: HTMLElement): UPlot.Options {
         values: (_, all) => all.map(format),
       },
     ],
-    series: [{}, { stroke: accentColor, width: 2, fill: accentColor.replace(")", ", 0.12)"), points: { show: false } }],
+    series: [
+      {},
+      {
+        stroke: accentColor,
+        width: 2,
+        fill: accentColor.replace(")", ", 0.12)"),
+        points: { show: ({ data: [times] }) => times.length === 1 },
+      },
+    ],
   };
 }

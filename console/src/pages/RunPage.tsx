@@ -139,7 +139,7 @@ export function RunPage() {
           <Field label="Memory limit" hint="512Mi, 2Gi.">
             <input name="memory" placeholder="None" />
           </Field>
-          <Field label="Lifetime" hint="Then it is deleted with its files: 30m, 2h, 7d.">
+          <Field label="Lifetime" hint="Until it is deleted: 30m, 2h, 7d.">
             <input name="lifetime" placeholder="Unlimited" />
           </Field>
           <Field label="Suspend when idle" hint="Any use wakes it: 90s, 5m.">
@@ -156,7 +156,7 @@ export function RunPage() {
               <option value="none">Nowhere</option>
             </select>
           </Field>
-          <Field label="Ports" hint="Each gets a link on the sandbox's page: 8000, 3000.">
+          <Field label="Ports" hint="Each gets a link: 8000, 3000.">
             <input name="ports" />
           </Field>
           {egress === "hosts" && (

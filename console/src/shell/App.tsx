@@ -12,23 +12,17 @@ import { Shell } from "./Shell.tsx";
 
 export function App() {
   const { data: session, error } = useLoad("session", () => call<Session>("session"));
+  // Asked for at the same time as the session, which saves a round trip.
+  const rights = useRights("");
   const rejection = useSignal(rejected);
   if (usePath()[0] === "callback") return <Callback />;
   if (!session) return <Splash problem={error} />;
   if (!session.user || rejection) return <Login session={session} rejection={rejection} />;
+  if (!rights) return <Splash />;
   return (
     <SessionContext.Provider value={session}>
-      <Console />
-    </SessionContext.Provider>
-  );
-}
-
-function Console() {
-  if (!useRights("")) return <Splash />;
-  return (
-    <>
       <Shell />
       <Overlays />
-    </>
+    </SessionContext.Provider>
   );
 }

@@ -135,7 +135,7 @@ function NamespaceFilter() {
       <span>Namespace</span>
       {mayList ? (
         <select value={namespace} onChange={onChange}>
-          {can?.("list", "pods") && <option value="">All</option>}
+          {can?.("list", "pods") && <option value="">All namespaces</option>}
           {[...new Set([...names, namespace])]
             .filter(Boolean)
             .sort()
@@ -160,7 +160,9 @@ function Creators() {
     <div class="buttons">
       {resources.some((it) => can?.("patch", it)) && (
         <a class="button" href={link(["apply"])}>
-          Apply<span class="wide"> manifest</span>
+          <span>
+            Apply<span class="wide"> manifest</span>
+          </span>
         </a>
       )}
       {can?.("create", "pods") && (

@@ -5,16 +5,16 @@ import { FitAddon } from "@xterm/addon-fit";
 import { Terminal } from "@xterm/xterm";
 
 /**
- * xterm.js styles its rows with <style> elements and style attributes, which the content security policy forbids. This
- * document gives it elements that do the same through the CSS object model.
+ * xterm.js styles its rows with <style> elements and style attributes, which the content security policy forbids. Until the
+ * returned function is called, it gets elements that do the same through the CSS object model.
  */
-function documentWithoutInlineStyles(sheets: Set<CSSStyleSheet>): Document {
-  const createElement = (tag: string) => {
-    const element = document.createElement(tag === "style" ? "template" : tag);
+function avoidInlineStyles(): () => void {
+  const [create, sheets] = [document.createElement.bind(document), [...document.adoptedStyleSheets]];
+  document.createElement = (tag: string) => {
+    const element = create(tag === "style" ? "template" : tag);
     if (tag === "style") {
       const sheet = new CSSStyleSheet();
-      sheets.add(sheet);
-      document.adoptedStyleSheets = [...document.adoptedStyleSheets, sheet];
+      document.adoptedStyleSheets.push(sheet);
       Object.defineProperty(element, "textContent", { set: (rules: string) => sheet.replaceSync(rules) });
     } else if (tag === "span") {
       element.setAttribute = (name, value) => {
@@ -24,19 +24,16 @@ function documentWithoutInlineStyles(sheets: Set<CSSStyleSheet>): Document {
     }
     return element;
   };
-  return new Proxy(document, {
-    get: (real, key) => {
-      const value: unknown = key === "createElement" ? createElement : Reflect.get(real, key);
-      return typeof value === "function" ? (value.bind(real) as unknown) : value;
-    },
-  });
+  return () => {
+    Reflect.deleteProperty(document, "createElement");
+    document.adoptedStyleSheets = sheets;
+  };
 }
 
 export function openEmulator(parent: HTMLElement, screenReaderMode: boolean) {
-  const sheets = new Set<CSSStyleSheet>();
+  const restore = avoidInlineStyles();
   const { fontFamily, backgroundColor, color } = getComputedStyle(parent);
   const terminal = new Terminal({
-    documentOverride: documentWithoutInlineStyles(sheets),
     fontFamily,
     fontSize: 13,
     lineHeight: 1.2,
@@ -58,7 +55,7 @@ export function openEmulator(parent: HTMLElement, screenReaderMode: boolean) {
   const dispose = () => {
     observer.disconnect();
     terminal.dispose();
-    document.adoptedStyleSheets = document.adoptedStyleSheets.filter((it) => !sheets.has(it));
+    restore();
   };
   return { terminal, dispose };
 }

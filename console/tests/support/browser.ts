@@ -9,7 +9,7 @@ import type Playwright from "playwright-core";
 import type { Browser, BrowserContextOptions, Page } from "playwright-core";
 
 /** For any condition. It only matters when a test fails, or on a very slow machine. */
-const PATIENCE_MS = 60_000;
+const PATIENCE_MS = Number(process.env.CONSOLE_PATIENCE_MS ?? 60_000);
 
 // The packages may be installed outside of the source tree.
 const require = createRequire(process.env.CONSOLE_PACKAGE ?? import.meta.url);

@@ -7,7 +7,7 @@ import type { Item } from "../../api/watch.ts";
 import { Age, Meter, ObjectLink, Status, Tags } from "../../components/basics.tsx";
 import type { IconName } from "../../components/Icon.tsx";
 import type { Column } from "../../components/Table.tsx";
-import { bytes, cores, quantity, unixSeconds, visible } from "../../model/format.ts";
+import { bytes, cores, plural, quantity, unixSeconds, visible } from "../../model/format.ts";
 import { healthOf, progress } from "../../model/health.ts";
 import { WORKLOADS, type Kind } from "../../model/kinds.ts";
 
@@ -44,7 +44,7 @@ const name: Column<Item> = {
   cell: (it) => <ObjectLink to={it} />,
   order: (it) => it.name,
 };
-const namespace = text("Namespace", 120, (_, it) => it.namespace);
+const namespace = text("Namespace", 110, (_, it) => it.namespace);
 const status: Column<Item> = {
   title: "Status",
   width: 160,
@@ -52,7 +52,13 @@ const status: Column<Item> = {
   cell: (it) => <Status {...healthOf(it)} />,
   order: (it) => TONES.indexOf(healthOf(it).tone) + healthOf(it).label,
 };
-const cause = text("Reason", undefined, (_, it) => healthOf(it).cause, "wider muted");
+const restarts = ({ cells }: Item) => (Number(cells.RESTARTS) ? plural(Number(cells.RESTARTS), "restart") : "");
+const cause = text(
+  "Reason",
+  undefined,
+  (_, it) => [restarts(it), healthOf(it).cause].filter(Boolean).join("; "),
+  "wider muted",
+);
 const age: Column<Item> = {
   title: "Age",
   width: 68,
@@ -67,9 +73,8 @@ export const POD_COLUMNS: Column<Item>[] = [
   namespace,
   status,
   cause,
-  text("Class", 96, (_, it) => it.cells.CLASS, "wider"),
-  text("Node", 110, (_, it) => it.cells.NODE),
-  { ...text("Restarts", 84, (_, it) => it.cells.RESTARTS, "wider"), order: (it) => Number(it.cells.RESTARTS) },
+  text("Class", 88, (_, it) => it.cells.CLASS, "wider"),
+  text("Node", 100, (_, it) => it.cells.NODE),
   age,
   menu,
 ];

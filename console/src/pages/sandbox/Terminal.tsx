@@ -18,7 +18,13 @@ const READER_KEY = "boss.screen-reader";
 
 async function findOrStart(target: Target, user: string): Promise<Command> {
   const isOwn = (it: Command) => isTerminal(it) && it.state === "RUNNING" && it.spec?.labels?.user === user;
-  const spec = { args: SHELL, env: ["TERM=xterm-256color"], terminal: {}, labels: { console: "terminal", user } };
+  const spec = {
+    args: SHELL,
+    env: ["TERM=xterm-256color"],
+    terminal: {},
+    allowIdle: true,
+    labels: { console: "terminal", user },
+  };
   return (await listCommands(target)).findLast(isOwn) ?? startCommand(target, spec);
 }
 
