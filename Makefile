@@ -27,7 +27,7 @@ BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(DEBUG)/bossctl
 CARGO := cargo
 
 .DEFAULT_GOAL := help
-.PHONY: help deps build programs wasm tools production run test test-long upgrade check reference fix fmt security python javascript console check-console clippy clippy-wasm doc doc-lints test-tools test-programs run-server run-node \
+.PHONY: help deps build programs wasm tools production run test test-long upgrade check reference fix fmt security python javascript console check-console screenshots bench-console clippy clippy-wasm doc doc-lints test-tools test-programs run-server run-node \
         apply-example get-example get-pods watch-pods delete-example bench bench-etcd bench-log bench-judging chaos test-systemd simulate soak bugs bugged simulated-bugs points fuzz clean-dev \
         dist test-dist test-packages test-cargo check-aarch64
 
@@ -160,6 +160,12 @@ IN_CONSOLE := cd console && export PATH="$(CLIENTS)/current/bin:$(CURDIR)/consol
 
 console: deps ## Format the web console's source, and build console/dist, which the programs embed
 	$(IN_CONSOLE) && prettier --log-level warn --write src scripts tests && node scripts/build.ts
+
+screenshots: programs ## Take the pictures of the web console for the docs; needs root
+	$(IN_CONSOLE) && BOSSCTL=$(DEBUG)/bossctl node scripts/screenshots.ts
+
+bench-console: build ## Measure the web console's size, first paint, updates and long lists; needs root
+	$(IN_CONSOLE) && BOSSCTL=$(RELEASE)/bossctl node scripts/measure.ts
 
 check-console: deps ## Check the web console's format, types and lints, and that console/dist is current
 	test ! -e $(CLIENTS)/complete || { $(IN_CONSOLE) && prettier --log-level warn --check src scripts tests && tsc && \
