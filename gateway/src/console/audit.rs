@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use boss_client::{Client, Error};
 use boss_proto::{
-    audit::{operations, text},
+    audit::{is_refused, operations, text},
     v1::{AuditFilter, ReadAuditRequest},
 };
 use serde_json::{Value, json};
@@ -26,7 +26,6 @@ pub(super) async fn records(client: &Client, params: Params) -> Answer {
     Ok(json!({ "records": latest }))
 }
 
-/// Without status updates, which are many and are made by no user.
 async fn about(client: &Client, object: String) -> Result<Vec<Value>, Error> {
     let filter = Some(AuditFilter { object: object.clone(), ..AuditFilter::default() });
     let mut answers = client.read_audit(ReadAuditRequest { filter, ..Default::default() }).await?;
@@ -34,7 +33,7 @@ async fn about(client: &Client, object: String) -> Result<Vec<Value>, Error> {
     while let Some(answer) = answers.message().await.map_err(|it| Error::from_status(&it))? {
         for line in &answer.lines {
             let record: Value = serde_json::from_str(line).unwrap_or_default();
-            if text(&record, "verb") != "update status" && is_about(&record, &object) {
+            if !is_routine(&record) && is_about(&record, &object) {
                 records.push_back(record);
             }
             if records.len() > RECORDS_MAX {
@@ -45,9 +44,20 @@ async fn about(client: &Client, object: String) -> Result<Vec<Value>, Error> {
     Ok(records.into())
 }
 
-/// The server's filter also finds the objects whose names begin with this one's.
+/// Status updates and the keystrokes of a terminal would crowd out everything else.
+fn is_routine(record: &Value) -> bool {
+    let is_input = text(record, "method") == "/boss.v1.Commands/Control"
+        && text(record, "object").ends_with(" bytes");
+    (is_input || text(record, "verb") == "update status") && !is_refused(record)
+}
+
+/// The server's filter also finds longer names, and paths in other pods that contain this name.
 fn is_about(record: &Value, object: &str) -> bool {
-    let words = format!(" {object} ");
-    let names = |it: &Value| format!(" {} ", text(it, "object")).contains(&words);
+    let names = |it: &Value| {
+        let subject = text(it, "object");
+        let of_token = subject.strip_prefix("token ").and_then(|it| it.split_once(" for "));
+        let rest = of_token.map_or(subject, |(_, subject)| subject).strip_prefix(object);
+        rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(' '))
+    };
     names(record) || operations(record).iter().any(names)
 }

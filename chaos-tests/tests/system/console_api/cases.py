@@ -313,6 +313,16 @@ class Actions(unittest.TestCase):
         self.assertNotIn(b"first42", rest.output(b"second42")[0])
         self.assertEqual(next(data["finished"]["exitCode"] for data in rest.data() if "finished" in data), 3)
 
+        # Its record follows those of the terminal.
+        self.admin.call("files", path="/", **self.pod)
+
+        def audited():
+            methods = [record.get("method") for record in self.admin.call("audit", kind="Pod", **self.pod)["records"]]
+            return methods if "/boss.v1.Files/Operate" in methods else None
+
+        methods = until("the terminal is audited", audited)
+        self.assertTrue("/boss.v1.Commands/Start" in methods and "/boss.v1.Commands/Control" not in methods, methods)
+
     def test_files_are_uploaded_listed_and_downloaded_as_attachments(self):
         path, page = '/up/<a "é">.html', b"<script>alert(1)</script>" * 50_000
         file = "/ui/api/file?" + urlencode(self.pod | {"path": path})
