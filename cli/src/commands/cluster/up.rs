@@ -57,6 +57,7 @@ pub(super) async fn up(args: &ClusterUp, global: &Global) -> Result<Exit, Failur
         let cluster = Cluster::open(&machine.cluster_directory())?;
         let client = context::install(&cluster, &machine, global)?;
         terminal::print("\nRun a sandbox:\n  bossctl run --rm alpine echo hello\n\n");
+        terminal::print("Open the web console:\n  bossctl ui\n\n");
         terminal::print(&invitation(&machine, &client).await);
     }
     Ok(Exit::Ok)
