@@ -8,9 +8,12 @@ use boss_chaos_tests::{
     run_folder::RunFolder,
     wait,
 };
+use boss_proto::join_token;
 use serde_json::Value;
 
 const DEADLINE: Duration = Duration::from_secs(90);
+const UNAVAILABLE: i32 = 5;
+const RETRIES: usize = 2;
 /// Of the first machine. It is not loopback, so that it prints the command to join.
 const ADDRESS: &str = "10.77.0.1";
 
@@ -46,10 +49,28 @@ impl Machines {
         self.run.path().join(name).display().to_string()
     }
 
+    /// Repeats a command for which no server answered, as its message advises: on a busy machine, leaders change.
+    async fn run(&self, words: &[&str], input: &str) -> Output {
+        let mut output = self.bossctl.run_with_input(words, input).await;
+        for _ in 0..RETRIES {
+            if output.code == UNAVAILABLE {
+                output = self.bossctl.run_with_input(words, input).await;
+            }
+        }
+        output
+    }
+
+    /// A command that is not about one machine.
+    async fn ask(&self, words: &[&str]) -> String {
+        let output = self.run(words, "").await;
+        assert_eq!(output.code, 0, "{words:?}: {output:?}");
+        output.stdout
+    }
+
     async fn on(&self, machine: &str, line: &str, input: &str) -> Output {
         let dir = self.path(machine);
         let words: Vec<&str> = line.split_whitespace().chain(["--dir", &dir]).collect();
-        self.bossctl.run_with_input(&words, input).await
+        self.run(&words, input).await
     }
 
     async fn succeed(&self, machine: &str, line: &str, input: &str) -> String {
@@ -115,7 +136,7 @@ fn a_machine_becomes_a_cluster_that_is_restarted_stopped_and_started_with_its_da
         let key = fs::metadata(machines.path("a/tls/ca.key")).expect("the server has the CA key");
         assert_eq!(key.permissions().mode() & 0o077, 0);
         let example = manifests::example("process-pod.yaml");
-        machines.bossctl.succeed(&["apply", "-f", &example]).await;
+        machines.ask(&["apply", "-f", &example]).await;
         let pod = wait_for_sleepers(1).await;
         assert_eq!(machines.finding("a", "cluster", "ok", "1 Ready").await, 0);
 
@@ -145,7 +166,7 @@ fn a_machine_becomes_a_cluster_that_is_restarted_stopped_and_started_with_its_da
         machines.fail("a", "cluster up", "", 1, "nonsense").await;
         fs::write(&config, good).expect("it is writable");
         machines.succeed("a", "cluster up", "").await;
-        machines.bossctl.succeed(&["get", "pod", "sleeper"]).await;
+        machines.ask(&["get", "pod", "sleeper"]).await;
     });
 }
 
@@ -163,7 +184,7 @@ fn the_printed_line_joins_a_node_and_the_cluster_grows_to_three_servers() {
 
         let (keys, ca_key) = (machines.path("a/tls/sealing.keys"), machines.path("a/tls/ca.key"));
         for (name, port) in [("b", 7410), ("c", 7420)] {
-            let token = machines.bossctl.succeed(&["token", "create", "--control-plane"]).await;
+            let token = machines.ask(&["token", "create", "--control-plane"]).await;
             let join = format!("{join} --name {name} --port {port}");
             // Neither refusal uses the token up.
             machines.fail(name, &join, &token, 2, "--sealing-keys").await;
@@ -172,17 +193,17 @@ fn the_printed_line_joins_a_node_and_the_cluster_grows_to_three_servers() {
             machines.fail(name, &wrong, &token, 2, "--ca-key").await;
             machines.succeed(name, &format!("{join} {ca_key}"), &token).await;
             let change = if name == "b" { "1" } else { "2" };
-            machines.bossctl.succeed(&["cluster", "change", change, "--wait", "1m"]).await;
+            machines.ask(&["cluster", "change", change, "--wait", "1m"]).await;
         }
         machines.finding("a", "cluster", "ok", "3 voting").await;
         machines.finding("a", "cluster", "ok", "none is about to expire").await;
 
         machines.succeed("a", "cluster down server", "").await;
-        machines.bossctl.succeed(&["apply", "-f", &manifests::example("process-pod.yaml")]).await;
+        machines.ask(&["apply", "-f", &manifests::example("process-pod.yaml")]).await;
         assert_eq!(machines.finding("a", "cluster", "error", "a does not answer").await, 1);
 
-        let other = machines.on("d", "cluster up --name d --port 7430", "").await;
-        assert_eq!(other.code, 0, "{other:?}");
-        machines.fail("d", join, token, 6, "this machine belongs to cluster").await;
+        let mut foreign = join_token::decode(token).expect("it is a join token");
+        foreign.cluster_id = "another".to_owned();
+        machines.fail("b", join, &join_token::encode(&foreign), 6, "belongs to cluster").await;
     });
 }
