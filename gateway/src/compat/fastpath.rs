@@ -145,11 +145,8 @@ impl Sandboxes {
         }
         // A pool that is unknown, or that the caller may not see, only makes the start slower.
         if !pool.is_ok_and(|pool| description.matches(&pod, &pool)) {
-            let (sandbox, pod) = Box::pin(pods::launch(api, &self.client, pod)).await?;
-            return self
-                .keep_if_alone(name, Provisional::new(sandbox, api.tasks()), pod)
-                .await?
-                .ok_or_else(taken);
+            let new = Box::pin(pods::create(api, &self.client, pod)).await?;
+            return Box::pin(self.keep_if_alone(name, new)).await?.ok_or_else(taken);
         }
         let v1::ObjectMeta { mut labels, mut annotations, .. } = pod.metadata.unwrap_or_default();
         labels.insert(pod::NAME_LABEL.to_owned(), pods::derived_name("", name));
@@ -158,19 +155,16 @@ impl Sandboxes {
         let claimed =
             Box::pin(Sandbox::claim(&self.client, &self.namespace, &description.pool, &options))
                 .await?;
-        let provisional = Provisional::new(claimed.sandbox, api.tasks());
-        let pod = Box::pin(provisional.sandbox.wait_started()).await?;
-        self.keep_if_alone(name, provisional, pod).await?.ok_or_else(taken)
+        let new = Provisional::new(claimed.sandbox, api.tasks());
+        Box::pin(self.keep_if_alone(name, new)).await?.ok_or_else(taken)
     }
 
-    /// The registry keeps only pods' own names unique. Of two callers with one name, at least the later one sees the other here.
-    async fn keep_if_alone(
-        &self,
-        name: &str,
-        new: Provisional,
-        pod: v1::Pod,
-    ) -> Result<Option<v1::Pod>, Fault> {
-        if Box::pin(self.named(name)).await?.len() > 1 {
+    /// Waits until the pod runs. The registry keeps only pods' own names unique. Of two callers with one name, at least the later
+    /// one sees the other here, since each reads after its own write.
+    async fn keep_if_alone(&self, name: &str, new: Provisional) -> Result<Option<v1::Pod>, Fault> {
+        let (named, pod) = tokio::join!(Box::pin(self.named(name)), Box::pin(new.wait_started()));
+        let pod = pod?;
+        if named?.len() > 1 {
             return Ok(None);
         }
         new.keep();

@@ -99,6 +99,13 @@ pub(super) async fn launch(
     client: &Client,
     pod: v1::Pod,
 ) -> Result<(Sandbox, v1::Pod), Error> {
+    let provisional = Box::pin(create(api, client, pod)).await?;
+    let pod = Box::pin(provisional.wait_started()).await?;
+    Ok((provisional.keep(), pod))
+}
+
+/// Creates the pod without waiting for it.
+pub(super) async fn create(api: &Api, client: &Client, pod: v1::Pod) -> Result<Provisional, Error> {
     Box::pin(check_limits(client, api.settings().class, limits(&pod))).await?;
     // In a task, so that a pod whose creation was under way when the client left is found and deleted too.
     let (created, received) = tokio::sync::oneshot::channel();
@@ -107,18 +114,7 @@ pub(super) async fn launch(
         let sandbox = Box::pin(Sandbox::create(&client, pod)).await;
         let _ = created.send(sandbox.map(|it| Provisional::new(it, &tasks)));
     });
-    let provisional = received.await.map_err(|_| Error::Cancelled)??;
-    let started = tokio::time::timeout(START_MAX, Box::pin(provisional.sandbox.wait_started()));
-    let late = |_| Error::TimedOut(format!("it has not started within {} s", START_MAX.as_secs()));
-    match started.await.map_err(late).and_then(|started| started) {
-        Ok(pod) => Ok((provisional.keep(), pod)),
-        Err(error) => {
-            // Its name is free when the client hears of the failure.
-            let _ = Box::pin(provisional.sandbox.remove(Some(0))).await;
-            provisional.keep();
-            Err(error)
-        }
-    }
+    received.await.map_err(|_| Error::Cancelled)?
 }
 
 /// Limits are not reserved, so the scheduler would place any.
@@ -150,6 +146,18 @@ pub(super) struct Provisional {
 impl Provisional {
     pub(super) fn new(sandbox: Sandbox, tasks: &Tasks) -> Self {
         Self { sandbox, tasks: Some(tasks.clone()) }
+    }
+
+    /// Waits until the pod runs, and removes it if it does not: its name is free when the client hears of the failure.
+    pub(super) async fn wait_started(&self) -> Result<v1::Pod, Error> {
+        let started = tokio::time::timeout(START_MAX, Box::pin(self.sandbox.wait_started())).await;
+        let late =
+            |_| Error::TimedOut(format!("it has not started within {} s", START_MAX.as_secs()));
+        let started = started.map_err(late).and_then(|started| started);
+        if started.is_err() {
+            let _ = Box::pin(self.sandbox.remove(Some(0))).await;
+        }
+        started
     }
 
     pub(super) fn keep(mut self) -> Sandbox {

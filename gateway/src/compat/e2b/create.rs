@@ -36,19 +36,27 @@ const READY_MAX: Duration = Duration::from_secs(300);
 /// Of the output of a command that prepares a sandbox.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
-/// Adds E2B's default user to an image that lacks it.
+/// Adds E2B's default user to an image that lacks it. It reads with the shell's own commands: each program that it starts would
+/// delay every create.
 const ADD_USER: &str = r#"set -e
-grep -q '^user:' /etc/passwd 2>/dev/null && [ -d /home/user ] && exit
-if ! grep -q '^user:' /etc/passwd 2>/dev/null; then
+ids=: known=
+for file in /etc/passwd /etc/group; do
+    [ ! -e $file ] || while IFS=: read -r name _ id _ || [ -n "$name" ]; do
+        ids=$ids$id:
+        [ "$file $name" != '/etc/passwd user' ] || known=yes
+    done <$file
+done
+[ -z "$known" ] || [ ! -d /home/user ] || exit 0
+if [ -z "$known" ]; then
     id=1000
-    while grep -q "^[^:]*:[^:]*:$id:" /etc/passwd /etc/group 2>/dev/null; do id=$((id + 1)); done
+    while case $ids in *:$id:*) true ;; *) false ;; esac; do id=$((id + 1)); done
     echo "user:x:$id:$id::/home/user:/bin/bash" >>/etc/passwd
     echo "user:x:$id:" >>/etc/group
     [ ! -e /etc/shadow ] || echo 'user:*:1::::::' >>/etc/shadow
 fi
 mkdir -p /home/user /etc/sudoers.d
 echo 'user ALL=(ALL:ALL) NOPASSWD: ALL' >/etc/sudoers.d/user
-chown user: /home/user"#;
+exec chown user: /home/user"#;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
