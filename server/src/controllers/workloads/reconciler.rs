@@ -51,6 +51,10 @@ pub(crate) trait Workload: Send + 'static {
     /// What it makes. Each change of one has its owner looked at.
     const OWNS: &'static [Kind];
 
+    /// After a round that has written more than statuses, the controller rests for this many times what its plans took. For kinds
+    /// whose pods leave one by one at a high rate: each plan looks at all of them, so a plan for each would take most of the CPU.
+    const REST_FACTOR_WHILE_BUSY: u32 = 0;
+
     /// What is to be written about one workload now. Made again after its writes, until nothing is left to do.
     fn plan(seen: Seen<'_>) -> Plan;
 
@@ -167,7 +171,10 @@ impl<W: Workload> Reconciler<W> {
                 continue;
             };
             let refused = self.refused.get(&key);
+            let began = self.clock.monotonic();
             let mut plan = W::plan(Seen { view, record, now_ms, refused });
+            let took = self.clock.monotonic().saturating_sub(began);
+            self.rest = (self.rest + took * W::REST_FACTOR_WHILE_BUSY).min(REST_MAX);
             plan.look_again(refused.map(|refused| refused.again_at_ms));
             if let Some(refused) = refused.filter(|refused| refused.again_at_ms > now_ms) {
                 // The same write would be refused again at once, and again.
@@ -303,7 +310,7 @@ impl<W: Workload> Controller for Reconciler<W> {
         let (writes, sent) = self.plan(&view).await;
         if sent.iter().all(|sent| sent.is_status) {
             let took = self.clock.monotonic().saturating_sub(began);
-            self.rest = (took * REST_FACTOR).min(REST_MAX);
+            self.rest = self.rest.max(took * REST_FACTOR).min(REST_MAX);
         }
         let outcomes = creating::commit(&self.leader, &self.placing, &view, writes).await;
         self.is_in_doubt = outcomes.is_err();

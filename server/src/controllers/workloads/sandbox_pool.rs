@@ -31,6 +31,7 @@ impl Workload for SandboxPools {
     const NAME: &'static str = "sandbox-pools";
     const KIND: Kind = Kind::SandboxPool;
     const OWNS: &'static [Kind] = &[Kind::Pod, Kind::Node, Kind::Namespace];
+    const REST_FACTOR_WHILE_BUSY: u32 = 32;
 
     fn plan(seen: Seen<'_>) -> Plan {
         let mut plan = Plan::default();
