@@ -1,6 +1,6 @@
 //! The web console in Chromium. The tests themselves are in `console/tests`; this starts their clusters.
 
-use std::{env, fs, path::PathBuf};
+use std::{env, fs, path::PathBuf, time::Duration};
 
 use boss_base::skip;
 use boss_chaos_tests::{
@@ -11,12 +11,15 @@ use boss_chaos_tests::{
     kubernetes_clients::Clients,
     needs,
     net::{self, Network},
+    process::Exit,
 };
 use bossctl::dev::shell_image;
 use serde_json::{Value, json};
 
 /// What `.ci/console` installs last.
 const PACKAGE: &str = "tools/console/installed.json";
+/// For one file of tests. It is below nextest's limit, so that their output is shown.
+const DEADLINE: Duration = Duration::from_secs(320);
 
 fn has_browser() -> bool {
     let path = env::var_os("PATH").unwrap_or_default();
@@ -64,8 +67,9 @@ async fn pass(file: &str, cluster: &Cluster) {
     ];
     let node = Bossctl::of(cluster).of_program(Clients::path("node"), variables);
     let script = format!("{}/../console/tests/{file}", env!("CARGO_MANIFEST_DIR"));
-    let output = node.run(&["--test-reporter=spec", script.as_str()]).await;
-    assert_eq!(output.code, 0, "{}\n{}", output.stdout, output.stderr);
+    let running = node.start(&["--test-reporter=spec", script.as_str()], None);
+    let exit = running.process().wait(DEADLINE).await.ok();
+    assert_eq!(exit, Some(Exit::Code(0)), "{}\n{}", running.stdout(), running.stderr());
 }
 
 #[test]

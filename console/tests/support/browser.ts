@@ -8,8 +8,8 @@ import type Axe from "axe-core";
 import type Playwright from "playwright-core";
 import type { Browser, BrowserContextOptions, Page } from "playwright-core";
 
-/** For any condition. It only matters when a test fails, or on a very slow machine. */
-const PATIENCE_MS = Number(process.env.CONSOLE_PATIENCE_MS ?? 60_000);
+/** For any condition. It only matters on a very slow machine, or when a test fails. */
+const PATIENCE_MS = 60_000;
 
 // The packages may be installed outside of the source tree.
 const require = createRequire(process.env.CONSOLE_PACKAGE ?? import.meta.url);
