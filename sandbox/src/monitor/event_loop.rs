@@ -166,6 +166,8 @@ impl<'a> EventLoop<'a> {
     }
 
     fn make(&mut self, call: Call) {
+        // Below a running follower are the processes of a runtime, such as gVisor's: a signal could end the sandbox early.
+        let is_own = self.plan.follower.is_none() || self.how.is_some();
         match call {
             Call::Main => {
                 let signal = stop_signal::chosen(&self.plan.spec.stop_signal);
@@ -175,9 +177,9 @@ impl<'a> EventLoop<'a> {
                 self.programs.hang_up_on_all();
                 self.sessions.hang_up_on_all();
                 self.commands.hang_up_on_all();
-                self.told.tell_all(|pid| !reads_from_pipe(pid));
+                self.told.tell_all(|pid| is_own && !reads_from_pipe(pid));
             }
-            Call::Readers => self.told.tell_all(reads_from_pipe),
+            Call::Readers => self.told.tell_all(|pid| is_own && reads_from_pipe(pid)),
             Call::Kill => tree::kill_all(&self.plan.cgroups),
         }
     }
