@@ -232,7 +232,7 @@ async fn lie(cluster: &Cluster) -> Result<(), String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_canary_that_finds_a_broken_promise_sets_off_the_alarm() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = cluster().await;
     let port = ports::take(&run_folder::root().join("ports")).expect("a port is free");
     let address = format!("127.0.0.1:{}", port.number());
     let bossctl = Bossctl::of(&cluster);
@@ -257,7 +257,7 @@ async fn a_canary_that_finds_a_broken_promise_sets_off_the_alarm() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_canary_tells_its_runs_as_metrics_and_cleans_up_when_it_is_stopped() {
-    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let cluster = cluster().await;
     let port = ports::take(&run_folder::root().join("ports")).expect("a port is free");
     let address = format!("127.0.0.1:{}", port.number());
     let bossctl = Bossctl::of(&cluster);
