@@ -13,8 +13,8 @@ use super::{
 /// Relative to the manual's directory.
 const README: &str = "../README";
 
-/// Installs what the README assumes, and starts the cluster and `bossctl serve`.
-const SET_UP: &str = r#"set -e
+/// Installs what the README assumes, and creates the cluster. Its long election timeouts suit a busy machine.
+const INSTALL: &str = r#"set -e
 ln -s "$tools/clients/bin/kubectl" /usr/local/bin/kubectl
 ln -s "$tools/clients/bin/helm4" /usr/local/bin/helm
 ln -s "$tools/clients/bin/python" /usr/local/bin/python3
@@ -22,19 +22,22 @@ export PYTHONDONTWRITEBYTECODE=1 BOSS_DETECT_PROVIDERS=false
 (cd "$checkout/python" && python3 -c 'import sys, hatchling.build as b; b.build_wheel(sys.argv[1])' "$HOME")
 export PYTHONPATH=$(echo "$HOME"/*.whl)
 bossctl dev init
+sed -i 's/^profile = .*/profile = "slow-disk"/' .boss/dev/servers/*/server.toml
 cat >> .boss/dev/nodes/node-1/node.toml <<END
 [providers.microvm]
 accelerator = "emulation"
 [providers.wasm]
 program = "$wasm"
 END
-bossctl dev up --detach
-bossctl image import --timeout 80s --name python:3.12 "$tools/python.tar"
-bossctl image import --timeout 80s --name nginx:stable "$tools/servers.tar"
-bossctl serve > e2b.env 2> serve.log &
-until grep -q BOXRUN_PORT e2b.env; do sleep 0.1; done
 "#;
-const WAIT_FOR_PROVIDERS: &str = "until [ $(bossctl get sandboxclasses | grep -cE '^(microvm|wasm) .* 1/1 ') = 2 ]; do sleep 0.2; done";
+/// Separate commands, because each has its own deadline.
+const START: [&str; 5] = [
+    "bossctl dev up --detach",
+    r#"bossctl image import --name python:3.12 "$tools/python.tar""#,
+    r#"bossctl image import --name nginx:stable "$tools/servers.tar""#,
+    "bossctl serve > e2b.env 2> serve.log & until grep -qs BOXRUN_PORT e2b.env; do sleep 0.1; done",
+    "until [ $(bossctl get sandboxclasses | grep -cE '^(microvm|wasm) .* 1/1 ') = 2 ]; do sleep 0.5; done",
+];
 
 async fn shell(machines: &Machines, command: &str) -> Result<(), String> {
     let step =
@@ -49,9 +52,11 @@ async fn run_examples(machines: &Machines, wasm: &Path) -> Result<(), String> {
     let tools = binaries::find_tool("tools/python.tar").with_file_name("");
     let checkout = super::folder().join("..");
     let (tools, checkout, wasm) = (tools.display(), checkout.display(), wasm.display());
-    let paths = format!("tools='{tools}' checkout='{checkout}' wasm='{wasm}'");
-    shell(machines, &format!("{paths}\n{SET_UP}")).await?;
-    shell(machines, WAIT_FOR_PROVIDERS).await?;
+    let paths = format!("export tools='{tools}' checkout='{checkout}' wasm='{wasm}'");
+    shell(machines, &format!("{paths}\n{INSTALL}")).await?;
+    for command in START {
+        shell(machines, command).await?;
+    }
     // The first line of each Python block is a comment with the name of its file.
     for block in super::read(README).split("```python\n# ").skip(1) {
         let (name, rest) = block.split_once('\n').ok_or("a Python block is empty")?;
