@@ -45,7 +45,7 @@ says() {
 make_shell_image() {
     mkdir -p "$work/shell/bin" "$work/shell/tmp"
     cp /bin/busybox "$work/shell/bin/"
-    for applet in sh cat echo sleep httpd wget; do ln -s busybox "$work/shell/bin/$applet"; done
+    for applet in sh cat echo sleep timeout httpd wget; do ln -s busybox "$work/shell/bin/$applet"; done
     python3 "$source/packaging/image.py" --level 1 --architecture "$(dpkg --print-architecture)" \
         "$work/shell" localhost/shell:latest "$1" sh
 }
