@@ -80,6 +80,9 @@ pub(super) const FREE_DEFAULT_ACCOUNT: ApplyVersion = LARGE_OBJECTS;
 /// Since this version a pod's status names an infrastructure failure, and a server can replace a pod under its name.
 pub(super) const POD_LIFETIMES: ApplyVersion = LARGE_OBJECTS;
 
+/// Since this version a stop may name its grace period. Earlier ones drop that annotation.
+pub(super) const STOP_GRACE: ApplyVersion = LARGE_OBJECTS;
+
 /// By which rules commands are applied. Never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);

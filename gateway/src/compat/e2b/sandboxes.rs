@@ -260,7 +260,7 @@ pub(super) async fn pause(call: &Call, id: &str, body: Body) -> Reply {
         found.set_timeout(lifetime::EXPIRY_SECONDS_MAX).await?;
     }
     let paused = match memory {
-        Some(false) => Box::pin(found.sandbox.stop(Some(0))).await,
+        Some(false) => Box::pin(found.sandbox.stop(None)).await,
         _ => Box::pin(found.sandbox.suspend()).await,
     };
     if paused.is_err() && expiry.is_some() {
@@ -280,7 +280,7 @@ pub(super) async fn connect(call: &Call, id: &str, body: Body) -> Reply {
         create::lifetime_seconds(timeout)?;
     }
     if was == RunState::Suspended && memory == Some(false) {
-        Box::pin(sandbox.stop(Some(0))).await?;
+        Box::pin(sandbox.stop(None)).await?;
     }
     if was == RunState::Running {
         // It has paused by itself.

@@ -5,6 +5,7 @@ use boss_proto::{
     intent::{PodPhase, RunState, SandboxClass},
     key::Key,
     kind::Kind,
+    limits::GRACE_PERIOD_SECONDS_MAX,
     raft::v1::{Update, UpdateStatus},
     v1::{self, PodSpec, object::Body},
 };
@@ -17,7 +18,7 @@ use crate::state::{
     feasible::{self, frees_cpu, is_halted},
     outcome::Outcome,
     record::Record,
-    version::{IMMUTABLE_CONFIG_MAPS, INGRESS_AND_AUTOSCALER_STATUS, STOP_FREES_PORTS},
+    version::{IMMUTABLE_CONFIG_MAPS, INGRESS_AND_AUTOSCALER_STATUS, STOP_FREES_PORTS, STOP_GRACE},
 };
 
 /// Agents of nodes.
@@ -32,7 +33,11 @@ pub(super) fn decide(case: &Case<'_>, update: &Update) -> Refused<Verdict> {
     if has_status(case) {
         object.copy_status_from(&stored.object);
     }
+    let grace = stop_grace(&object);
     keep_what_updates_do_not_touch(stored, &mut object);
+    if case.registry.apply_version() >= STOP_GRACE && !stored.is_terminating() {
+        set_grace(&mut object, grace);
+    }
     check_immutable(stored, &object)?;
     if case.registry.apply_version() >= IMMUTABLE_CONFIG_MAPS {
         check_config_map(stored, &object)?;
@@ -108,6 +113,21 @@ fn keep_what_updates_do_not_touch(stored: &Record, object: &mut v1::Object) {
             node.as_str().clone_into(&mut spec.node_name);
         }
     }
+}
+
+/// The grace period that a stop asks for in place of the pod's own.
+fn stop_grace(object: &v1::Object) -> Option<u32> {
+    let Some(Body::Pod(pod)) = &object.body else { return None };
+    let is_stopped = pod.spec.as_ref().map(RunState::of) == Some(Ok(RunState::Stopped));
+    let asked = pod.metadata.as_ref()?.annotations.get(annotations::DELETION_GRACE_PERIOD)?;
+    asked.parse().ok().filter(|seconds| is_stopped && *seconds <= GRACE_PERIOD_SECONDS_MAX)
+}
+
+fn set_grace(object: &mut v1::Object, seconds: Option<u32>) {
+    let Some(metadata) = object.metadata_mut() else { return };
+    let key = annotations::DELETION_GRACE_PERIOD;
+    metadata.annotations.remove(key);
+    metadata.annotations.extend(seconds.map(|seconds| (key.to_owned(), seconds.to_string())));
 }
 
 /// Agents write what they see; readiness of nodes and the scheduling of pods is the leader's.

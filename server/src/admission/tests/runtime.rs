@@ -186,6 +186,24 @@ fn a_disk_image_at_a_url_needs_a_digest_and_a_network() {
 }
 
 #[test]
+fn the_grace_period_of_a_stop_is_stored_until_the_pod_starts_again() {
+    let runtimes = RUNTIMES.replace("{name: docker, ", "{name: docker, features: [stop], ");
+    let view = registry(&format!("{CLUSTER}{runtimes}"));
+    let (mut view, _) = bound(&view, &web("default", "runtimeClassName: docker")).unwrap();
+    let (key, name) = (Key::new(Kind::Pod, "default", "web"), boss_proto::annotations::GRACE);
+    for (state, asked, stored) in
+        [("Stopped", "0", Some("0")), ("Running", "0", None), ("Stopped", "3601", None)]
+    {
+        let patch = format!(
+            r#"{{"metadata": {{"annotations": {{"{name}": "{asked}"}}}}, "spec": {{"runState": "{state}"}}}}"#
+        );
+        view = committed(&view, write(&view, patch_of(&key, &patch)).unwrap());
+        let found = view.get(&key).unwrap().metadata().annotations.get(name).cloned();
+        assert_eq!(found.as_deref(), stored, "{state} {asked}");
+    }
+}
+
+#[test]
 fn the_manifest_of_a_bound_pod_can_be_written_again_and_changes_nothing() {
     for (namespace, spec) in [
         ("default", "runtimeClassName: gvisor"),
