@@ -13,6 +13,8 @@ export default typescript.config(
     languageOptions: { parserOptions: { projectService: true } },
     rules: {
       eqeqeq: "error",
+      // It takes a member that only `||=` reads for unused.
+      "no-unused-private-class-members": "off",
       "@typescript-eslint/no-floating-promises": [
         "error",
         { allowForKnownSafeCalls: [{ from: "package", package: "node:test", name: "test" }] },

@@ -79,8 +79,8 @@ export const POD_COLUMNS: Column<Item>[] = [
   menu,
 ];
 
-export function imagesOf({ spec }: Workload | Pool): string {
-  const template = spec?.template ?? (spec as Workload["spec"])?.jobTemplate?.spec?.template;
+export function imagesOf({ spec }: Workload): string {
+  const template = spec?.template ?? spec?.jobTemplate?.spec?.template;
   return template?.spec?.containers?.map((it) => it.image ?? it.command?.[0]).join(", ") ?? "";
 }
 
@@ -186,7 +186,7 @@ export const LISTS: List[] = [
       status,
       poolFill,
       text<Pool>("Claimed", 90, (it) => `${it.status?.claimed ?? 0}`),
-      text<Pool>("Images", undefined, imagesOf, "wider muted"),
+      text<Workload>("Images", undefined, imagesOf, "wider muted"),
       age,
       menu,
     ],

@@ -68,7 +68,7 @@ function factsOf(item: Item): FactList {
     case "SandboxPool": {
       const { spec, status } = item.object as Pool;
       const [Ready, Claimed] = [`${status?.ready ?? 0} of ${status?.desired ?? 0}`, status?.claimed ?? 0];
-      return { Ready, Claimed, Minimum: spec?.min, Maximum: spec?.max, Images: imagesOf(item.object as Pool) };
+      return { Ready, Claimed, Minimum: spec?.min, Maximum: spec?.max, Images: imagesOf(item.object as Workload) };
     }
     default: {
       const { spec, status } = item.object as Workload;
