@@ -126,6 +126,14 @@ impl<'a> Services<'a> {
         }
     }
 
+    /// Whether it has ended without `cluster down`, which also disables its unit. Only systemd can tell.
+    #[must_use]
+    pub fn was_interrupted(&self, service: Service) -> bool {
+        self.has_systemd
+            && !self.is_running(service)
+            && systemctl(&["is-enabled", service.program()]).is_ok()
+    }
+
     /// The command that shows its log.
     #[must_use]
     pub fn log_command(&self, service: Service) -> String {

@@ -76,6 +76,14 @@ pub(super) async fn down(args: &ClusterDown) -> Result<Exit, Failure> {
     let services = Services::of(&machine);
     // The node goes first, so that it can report its pods' end.
     for service in chosen.into_iter().rev() {
+        // Pods outlive their agent, and only the agent stops them.
+        if service == Service::Node && services.was_interrupted(service) {
+            terminal::note(&format!(
+                "warning: boss-node was not running, so its pods were not stopped\n  fix: {}, then {}",
+                machine.command_line("cluster up"),
+                machine.command_line("cluster down")
+            ));
+        }
         terminal::waiting("stopping", services.shut_down(service)).await?;
         let data = machine.data_directory(service);
         let program = service.program();
