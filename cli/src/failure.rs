@@ -145,7 +145,7 @@ impl Failure {
             Error::Unavailable(_) => (
                 Exit::Unavailable,
                 Some(
-                    "check that the servers run: bossctl cluster status, for a local cluster bossctl dev status",
+                    "check that the servers run: sudo bossctl doctor on their machines, or bossctl dev status for a development cluster",
                 ),
             ),
             Error::Timeout(_) | Error::RequestExpired { .. } => (
