@@ -303,6 +303,19 @@ impl Cluster {
             .issue(&pki::Subject { lifetime: SERVER_CERTIFICATE_LIFETIME, ..subject })?)
     }
 
+    /// A new certificate for the server or node with these URIs. None if the plan has no such machine.
+    pub fn reissue_certificate(&self, uris: &[String]) -> Result<Option<pki::IssuedCert>, Error> {
+        let id = &self.plan.cluster_id;
+        for server in &self.plan.servers {
+            if identity::server_subject(id, server)?.uris == uris {
+                return self.issue_server_certificate(server).map(Some);
+            }
+        }
+        let mut nodes = self.plan.nodes.iter().map(|node| identity::node_subject(id, node));
+        let Some(subject) = nodes.find(|subject| subject.uris == uris) else { return Ok(None) };
+        Ok(Some(self.authority()?.issue(&subject)?))
+    }
+
     /// Replaces the administrator's token by a fresh one.
     pub fn renew_admin_token(&self) -> Result<(), Error> {
         let token = self.issue_token(ADMIN, &[ADMIN_GROUP], ADMIN_TOKEN_LIFETIME)?;

@@ -92,17 +92,21 @@ pub(super) fn make_node(
     authority: &CertificateAuthority,
     node: &Node,
 ) -> Result<(), Error> {
-    let certificate = authority.issue(&Subject {
-        common_name: node.name.clone(),
-        uris: vec![format!("boss://{}/node/{}", cluster.plan.cluster_id, node.name)],
-        client_auth: true,
-        lifetime: CERTIFICATE_LIFETIME,
-        ..Subject::default()
-    })?;
+    let certificate = authority.issue(&node_subject(&cluster.plan.cluster_id, node))?;
     let tls = |name: &str| format!("{}/tls/{name}", node.folder);
     cluster.write(&tls("node.crt"), certificate.cert_pem.as_bytes(), files::PUBLIC)?;
     cluster.write(&tls("node.key"), certificate.key_pem.as_bytes(), files::PRIVATE)?;
     cluster.write(&tls("ca.crt"), authority.cert_pem().as_bytes(), files::PUBLIC)
+}
+
+pub(super) fn node_subject(cluster_id: &ClusterId, node: &Node) -> Subject {
+    Subject {
+        common_name: node.name.clone(),
+        uris: vec![format!("boss://{cluster_id}/node/{}", node.name)],
+        client_auth: true,
+        lifetime: CERTIFICATE_LIFETIME,
+        ..Subject::default()
+    }
 }
 
 pub(super) fn make_admin(cluster: &Cluster, authority: &CertificateAuthority) -> Result<(), Error> {

@@ -1,6 +1,7 @@
 //! `bossctl cluster up` and `down`: make this machine a permanent cluster or a member of one, and stop it again.
 
 mod context;
+mod expiry;
 mod identity;
 mod join;
 mod ready;
@@ -45,6 +46,7 @@ pub(super) async fn up(args: &ClusterUp, global: &Global) -> Result<Exit, Failur
     }
     let services = Services::of(&machine);
     for service in machine.services() {
+        Box::pin(expiry::replace_expired(service, &machine, &services)).await?;
         if args.restart {
             services.stop(service).await?;
         }

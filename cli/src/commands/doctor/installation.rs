@@ -71,7 +71,9 @@ fn certificate(service: Service, validity: Option<(i64, i64)>, now: i64) -> Find
     if now < first {
         check.error(format!("the {word}'s certificate is valid only from {from}"), "set the clock")
     } else if now >= last {
-        check.error(format!("the {word}'s certificate expired at {until}"), replace)
+        let fix =
+            format!("sudo bossctl cluster up, if this machine created the cluster; else {replace}");
+        check.error(format!("the {word}'s certificate expired at {until}"), fix)
     } else if last - now < (last - first) / 4 {
         check.warning(
             format!("the {word}'s certificate was not renewed, and expires at {until}"),

@@ -1,0 +1,43 @@
+//! Replaces certificates that expired while the machine was off: the services renew only those that are still valid.
+
+use boss_base::{
+    clock::{Clock, SystemClock},
+    tls::{Files, renewal},
+};
+
+use crate::{
+    args::Service,
+    failure::Failure,
+    machine::{Machine, cannot_use, services::Services},
+    provision::{self, Cluster},
+    terminal,
+};
+
+/// Stops a service whose certificate has expired, and issues a new one. Only the machine that created the cluster can.
+pub(super) async fn replace_expired(
+    service: Service,
+    machine: &Machine,
+    services: &Services<'_>,
+) -> Result<(), Failure> {
+    let now = i64::try_from(SystemClock.unix_seconds()).unwrap_or(i64::MAX);
+    let Some(expired) = machine.certificate(service).filter(|own| own.not_after <= now) else {
+        return Ok(());
+    };
+    if !provision::exists(&machine.cluster_directory()) {
+        return Ok(());
+    }
+    let path = |key: &str| machine.path(service, key);
+    let (Some(certificate), Some(key), Some(ca)) =
+        (path("tls.certificate"), path("tls.key"), path("tls.ca"))
+    else {
+        return Ok(());
+    };
+    let cluster = Cluster::open(&machine.cluster_directory())?;
+    let Some(issued) = cluster.reissue_certificate(&expired.uris)? else { return Ok(()) };
+    services.stop(service).await?;
+    let files = Files { certificate, key, ca };
+    renewal::install_beside(&files, &issued.cert_pem, &issued.key_pem)
+        .map_err(cannot_use(&files.certificate))?;
+    terminal::note(&format!("the {}'s certificate had expired, and was replaced", service.word()));
+    Ok(())
+}
