@@ -1,6 +1,6 @@
 # Boss: build, check, test and try it. `make` alone lists the targets.
 
-# One target folder for all checkouts of this user: a fresh clone then builds in seconds.
+# One target directory for all checkouts of this user: a fresh clone then builds in seconds.
 export CARGO_TARGET_DIR ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/boss/target
 # What `--version` and `cluster status` show.
 export BOSS_COMMIT ?= $(shell git rev-parse --short=7 HEAD 2>/dev/null)
@@ -21,7 +21,7 @@ FROM ?=
 DIST ?= dist
 
 RELEASE := $(CARGO_TARGET_DIR)/release
-# What people try Boss with: built without optimisation, which takes less than half the time.
+# What people try Boss with: built without optimization, which takes less than half the time.
 DEBUG := $(CARGO_TARGET_DIR)/debug
 BOSSCTL = BOSS_CONFIG=$(BOSS_DEV_DIR)/bossctl.toml $(DEBUG)/bossctl
 CARGO := cargo
@@ -34,7 +34,7 @@ CARGO := cargo
 help: ## Show this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 	@echo
-	@echo "Variables: BOSS_DEV_DIR (state folder, now $(BOSS_DEV_DIR)), EXAMPLE, N (server), NAME (node),"
+	@echo "Variables: BOSS_DEV_DIR (state directory, now $(BOSS_DEV_DIR)), EXAMPLE, N (server), NAME (node),"
 	@echo "           BOSS_BIND, BOSS_API_SERVER, BOSS_NODE_NAME (override what the configuration says)"
 
 deps: ## Install what the build and the tests need
@@ -44,11 +44,11 @@ deps: ## Install what the build and the tests need
 PROGRAMS := --package boss-server --package boss-node --package boss-guest --package bossctl --bins
 TOOLS := $(PROGRAMS) --package boss-chaos-tests
 
-build: deps ## Build the programs with optimisation
+build: deps ## Build the programs with optimization
 	$(CARGO) build --locked --release $(PROGRAMS)
 
 # With --workspace, dependencies get the same features as in `make test`, so they are built once for both.
-programs: deps ## Build the programs without optimisation, which is quick
+programs: deps ## Build the programs without optimization, which is quick
 	$(CARGO) build --locked --workspace --bin boss-server --bin boss-node --bin boss-guest --bin bossctl
 
 # A workspace of its own, which takes longer to build than all the rest.
@@ -68,7 +68,7 @@ tools: deps ## Build the programs and the tools for benchmarks and chaos
 PROFILE := $(CARGO_TARGET_DIR)/boss-server.profdata
 HOST = $(shell rustc -vV | sed -n 's/^host: //p')
 
-production: deps wasm ## Build the binaries for clusters that are to be fast, into the folder `production`
+production: deps wasm ## Build the programs with profile-guided optimization, into the directory `production`
 	$(CARGO) build --locked --profile production --workspace --bin boss-node --bin boss-guest --bin bossctl
 	test -e $(PROFILE) || ./.ci/profile $(HOST) $(PROFILE)
 	RUSTFLAGS="-Cprofile-use=$(PROFILE)" $(CARGO) build --locked --profile production --target $(HOST) -p boss-server --bin boss-server
@@ -95,7 +95,7 @@ test-programs: deps
 	./.ci/release >/dev/null
 	$(CARGO) test --locked --workspace --no-run
 
-test: test-tools ## Everything that must pass, the whole-system tests too
+test: test-tools ## Run all tests that must pass, including the whole-system tests
 	$(CARGO) build $(WASM)
 	rm -f $(BOSS_SKIPPED)
 	release=$$(./.ci/release) && BOSS_RELEASE=$$release $(CARGO) nextest run --locked --workspace \
@@ -133,13 +133,13 @@ check-aarch64: deps ## Type-check the source for aarch64; needs gcc-aarch64-linu
 	packaging/test/aarch64 --workspace --exclude boss-chaos-tests
 	packaging/test/aarch64 --manifest-path wasm/Cargo.toml
 
-check: fmt security python javascript check-console clippy clippy-wasm doc-lints ## Formatting, lints and documentation, without writing anything
+check: fmt security python javascript check-console clippy clippy-wasm doc-lints ## Check formatting, lints and documentation, without changing files
 
 fmt: ## Check the formatting
 	$(CARGO) fmt --all -- --check
 	$(CARGO) fmt --manifest-path wasm/Cargo.toml -- --check
 
-security: ## Check that the tests exist which docs/operate/security-guarantees.md names
+security: ## Check that the tests named in docs/operate/security-guarantees.md exist
 	./.ci/check-security
 
 PYTHON_TOOLS := $(CARGO_TARGET_DIR)/tools/linters/bin
@@ -161,7 +161,7 @@ IN_CONSOLE := cd console && export PATH="$(CLIENTS)/current/bin:$(CURDIR)/consol
 console: deps ## Format the web console's source, and build console/dist, which the programs embed
 	$(IN_CONSOLE) && prettier --log-level warn --write src scripts tests && node scripts/build.ts
 
-screenshots: programs ## Take the pictures of the web console for the docs; needs root
+screenshots: programs ## Take the screenshots of the web console for the docs; needs root
 	$(IN_CONSOLE) && BOSSCTL=$(DEBUG)/bossctl node scripts/screenshots.ts
 
 bench-console: build ## Measure the web console's size, first paint, updates and long lists; needs root
@@ -171,14 +171,14 @@ check-console: deps ## Check the web console's format, types and lints, and that
 	test ! -e $(CLIENTS)/complete || { $(IN_CONSOLE) && prettier --log-level warn --check src scripts tests && tsc && \
 	    eslint --max-warnings 0 . && node scripts/build.ts --check; }
 
-clippy: ## Lints, warnings are errors
+clippy: ## Run clippy; warnings are errors
 	$(CARGO) clippy --locked --workspace --all-targets -- -D warnings
 
 # Unlike `cargo clippy`, this uses the wasmtime that `make test` builds.
-clippy-wasm: ## The same for boss-wasm
+clippy-wasm: ## Run clippy on boss-wasm
 	RUSTC_WORKSPACE_WRAPPER=clippy-driver $(CARGO) rustc $(WASM) -- -D warnings
 
-doc: ## Build the documentation, warnings are errors
+doc: ## Build the documentation; warnings are errors
 	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
 
 # With the variables that `make clippy` gives Cargo, the crates are not checked a second time.
@@ -186,7 +186,7 @@ doc-lints: ## Check the documentation without rendering it
 	RUSTC_WORKSPACE_WRAPPER=$$(rustc --print sysroot)/bin/clippy-driver CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__ \
 	    RUSTDOC=$(CURDIR)/.ci/rustdoc-check $(MAKE) doc
 
-reference: deps ## Write docs/reference and the tables of docs/operate/metrics.md from the code, which a test compares
+reference: deps ## Generate docs/reference and the tables of docs/operate/metrics.md from the code
 	BOSS_WRITE_REFERENCE=1 $(CARGO) nextest run --locked --workspace the_reference_is_what_the_code_says
 
 fix: ## Format, and apply what clippy can repair
@@ -194,11 +194,11 @@ fix: ## Format, and apply what clippy can repair
 	$(CARGO) fmt --all
 	$(CARGO) fmt --manifest-path wasm/Cargo.toml
 
-run-server: programs ## Run server N of the state folder in the foreground
+run-server: programs ## Run server N of the development cluster in the foreground
 	@test -d $(BOSS_DEV_DIR) || $(DEBUG)/bossctl dev init --dir $(BOSS_DEV_DIR) --servers 1 --nodes 1
 	$(DEBUG)/boss-server --config $(BOSS_DEV_DIR)/servers/$(N)/server.toml $(if $(filter 1,$(N)),--initialize)
 
-run-node: programs ## Run node NAME of the state folder in the foreground
+run-node: programs ## Run node NAME of the development cluster in the foreground
 	$(DEBUG)/boss-node --config $(BOSS_DEV_DIR)/nodes/$(NAME)/node.toml
 
 apply-example: ## Apply the example
@@ -225,20 +225,20 @@ bench-log: deps ## Measure the log beside raft-log and a bare fdatasync, then wi
 	$(CARGO) bench --locked -p boss-raft --bench log
 	SLOW_SYNC_US=4000 LD_PRELOAD=$(CARGO_TARGET_DIR)/slow_sync.so $(CARGO) bench --locked -p boss-raft --bench log
 
-bench-judging: deps ## Measure what authenticating a caller, checking rights and asking policies cost
+bench-judging: deps ## Measure the cost of authentication, RBAC and admission policies
 	$(CARGO) bench --locked -p boss-server --bench judging
 
-chaos: tools ## Break clusters for MINUTES and judge what was seen, or repeat one SEED; needs root
+chaos: tools ## Inject faults into clusters for MINUTES and check their histories, or repeat one SEED; needs root
 	$(if $(SEED),$(RELEASE)/boss-chaos sprint --seed $(SEED) --keep,$(RELEASE)/boss-chaos run --minutes $(MINUTES))
 
 test-systemd: build ## Try the units of docs/systemd in a virtual machine; needs root, QEMU and mmdebstrap
 	release=$$(./.ci/release) && chaos-tests/systemd/run $(RELEASE) $$release
 
-simulate: ## Simulate the whole control plane SEEDS times from seed FIRST on, or one SEED with its log
+simulate: ## Simulate the whole control plane with SEEDS seeds starting at FIRST, or one SEED with its log
 	$(CARGO) build --locked --release -p boss-chaos-tests --bin boss-chaos --bin boss-simulate
 	$(if $(SEED),$(RELEASE)/boss-simulate --seed $(SEED) --log,$(RELEASE)/boss-chaos simulate --seeds $(SEEDS) --first $(FIRST) --jobs $$(nproc))
 
-# With the feature everything but our own crates is the same, so both builds share a folder; what is made with bugs is
+# With the feature everything but our own crates is the same, so both builds share a directory; what is made with bugs is
 # moved out of it before the next one is made without.
 bugged: deps
 	$(CARGO) build --locked --workspace --bins --features boss-base/deliberate-bugs
@@ -252,19 +252,19 @@ bugs: bugged ## Show that each deliberate bug is found, ONLY=name for one of the
 simulated-bugs: bugged ## Show which deliberate bugs simulations find, with at most SEEDS for each; needs no root
 	$(CARGO_TARGET_DIR)/debug/boss-chaos simulate --each-bug --seeds $(SEEDS)
 
-points: bugged ## Kill servers and agents at each point of theirs, ONLY=name for one of them; needs no root
+points: bugged ## Kill servers and agents at each failpoint, ONLY=name for one of them; needs no root
 	$(CARGO_TARGET_DIR)/debug/boss-chaos points $(addprefix --only ,$(ONLY))
 
-soak: tools ## The same for HOURS; needs root
+soak: tools ## Run the chaos tests for HOURS; needs root
 	$(RELEASE)/boss-chaos run --minutes $$(( 60 * $(HOURS) ))
 
-fuzz: deps ## Feed every reader with damaged bytes, FUZZ_SECONDS for each; FUZZ=log_recovery for one of them
+fuzz: deps ## Fuzz every parser, FUZZ_SECONDS for each; FUZZ=log_recovery for one of them
 	BOSS_FUZZ_SECONDS=$(FUZZ_SECONDS) BOSS_FUZZ_SEED=$${BOSS_FUZZ_SEED:-$$(date +%s)} \
 	    $(CARGO) test --locked --release -p boss-base -p boss-raft -p boss-gateway -p boss-server -p bossctl --lib -- --nocapture --test-threads 1 fuzz::tests::$(FUZZ)
 
 bench-etcd: tools ## Compare the registry with etcd, which must be installed
 	$(RELEASE)/boss-bench etcd
 
-clean-dev: ## Stop the cluster of the state folder and delete it
+clean-dev: ## Stop the development cluster and delete its state directory
 	-$(DEBUG)/bossctl dev down --dir $(BOSS_DEV_DIR)
 	rm -rf $(BOSS_DEV_DIR)
