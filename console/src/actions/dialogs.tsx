@@ -17,6 +17,9 @@ interface Props<T = unknown> {
 /** With the uid, an action cannot hit a later pod of the same name. */
 export const podOf = ({ namespace, name, uid }: Item) => ({ namespace, name, uid });
 
+const deletesVolumes = ({ object }: Item, when: "whenDeleted" | "whenScaled") =>
+  (object as Workload | undefined)?.spec?.persistentVolumeClaimRetentionPolicy?.[when] === "Delete";
+
 function consequence(item: Item): string {
   switch (item.kind) {
     case "Pod":
@@ -32,7 +35,7 @@ function consequence(item: Item): string {
     case "Service":
       return "Its name and address stop working. Its sandboxes stay.";
     default:
-      return "Its sandboxes are deleted with it.";
+      return `Its sandboxes ${deletesVolumes(item, "whenDeleted") ? "and their volumes " : ""}are deleted with it.`;
   }
 }
 
@@ -104,7 +107,10 @@ export function ScaleDialog({ item }: Props<Workload>) {
   };
   return (
     <FormDialog title={`Scale ${item.kind} ${item.name}`} verb="Scale" onSubmit={scale}>
-      <Field label="Replicas" hint="Sandboxes above this number are deleted.">
+      <Field
+        label="Replicas"
+        hint={`Sandboxes above this number are deleted${deletesVolumes(item, "whenScaled") ? ", with their volumes" : ""}.`}
+      >
         <input name="replicas" type="number" min={0} defaultValue={`${item.object?.spec?.replicas ?? 1}`} required />
       </Field>
     </FormDialog>

@@ -106,6 +106,7 @@ export type Workload = Resource<
     paused?: boolean;
     suspend?: boolean;
     schedule?: string;
+    persistentVolumeClaimRetentionPolicy?: { whenDeleted?: string; whenScaled?: string };
     selector?: { matchLabels?: Labels };
     template?: { spec?: PodSpec };
     jobTemplate?: { spec?: { template?: { spec?: PodSpec } } };
@@ -231,5 +232,7 @@ export interface LogRecord {
 export interface Target {
   namespace: string;
   name: string;
+  /** Keeps a call from reaching a later pod of the same name. */
+  uid: string;
   container?: string;
 }

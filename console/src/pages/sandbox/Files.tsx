@@ -40,13 +40,17 @@ export function Files({ pod, target, picker }: TabProps) {
   const onChosen = ({ currentTarget: input }: { currentTarget: HTMLInputElement }) => {
     const files = [...(input.files ?? [])];
     input.value = "";
-    const existing = files.map((it) => it.name).filter((name) => rows?.some((it) => nameOf(it.path) === name));
-    if (existing.length === 0) return task.run(() => upload(files).then(toast));
-    showDialog(
-      <FormDialog title="Replace files?" verb="Replace" isDestructive onSubmit={() => upload(files)}>
-        <p>These exist already: {visible(existing.join(", "))}</p>
-      </FormDialog>,
-    );
+    task.run(async () => {
+      // The sandbox may have written files since the table was loaded.
+      const present = new Set((await list()).files.map((it) => nameOf(it.path)));
+      const existing = files.map((it) => it.name).filter((name) => present.has(name));
+      if (existing.length === 0) return toast(await upload(files));
+      showDialog(
+        <FormDialog title="Replace files?" verb="Replace" isDestructive onSubmit={() => upload(files)}>
+          <p>These exist already: {visible(existing.join(", "))}</p>
+        </FormDialog>,
+      );
+    });
   };
   const makeDirectory = async (fields: FormData) => {
     await call("file.mkdir", { ...target, path: `${path}/${fieldText(fields, "name")}` }).then(reload);

@@ -25,6 +25,6 @@ export function InContainer({ item, tab: Tab }: { item: Item<Pod>; tab: Componen
       ))}
     </select>
   );
-  const target = { namespace: item.namespace, name: item.name, container };
+  const target = { namespace: item.namespace, name: item.name, uid: item.uid, container };
   return <Tab key={item.uid + container} pod={pod} target={target} picker={picker} />;
 }
