@@ -514,6 +514,7 @@ mod tests {
             "/boss.v1.Blobs/Resolve",
             "/boss.v1.Blobs/Read",
             "/boss.v1.Blobs/Review",
+            "/boss.v1.PodSnapshots/Verify",
             "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
         ];
         for (method, door) in
