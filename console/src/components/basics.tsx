@@ -24,9 +24,10 @@ setInterval(() => document.hidden || tick.value++, 1000);
 export function Age({ at, suffix = "" }: { at: number; suffix?: string }) {
   useSignal(tick);
   if (!at) return null;
+  // A file can have any modification time; toISOString would throw for one out of range.
   const date = new Date(at * 1000);
   return (
-    <time dateTime={date.toISOString()} title={date.toString()}>
+    <time dateTime={date.toJSON()} title={date.toString()}>
       {duration(Math.abs(Date.now() / 1000 - at)) + suffix}
     </time>
   );
