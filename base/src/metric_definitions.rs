@@ -172,6 +172,12 @@ pub mod server {
         Gauge CONTROLLER_WAITING: Count = "boss_server_controller_waiting", by "controller";
         /// Age of the oldest item in a controller's work queue.
         Gauge CONTROLLER_LAG_SECONDS: Seconds = "boss_server_controller_lag_seconds", by "controller";
+        /// Nodes by state, on the leader: ready, not_ready or lost.
+        Gauge NODES: Count = "boss_server_nodes", by "state";
+        /// Lost nodes whose pods are not evicted yet because many nodes are lost, on the leader.
+        Gauge NODES_AWAITING_EVICTION: Count = "boss_server_nodes_awaiting_eviction";
+        /// Pods evicted from lost or tainted nodes.
+        Counter PODS_EVICTED: Count = "boss_server_pods_evicted_total";
         /// When this server's certificate expires, in seconds since the epoch.
         Gauge CERTIFICATE_EXPIRY: Seconds = "boss_server_certificate_expiry_timestamp_seconds", by "certificate";
         /// 1 while this server serves no clients because its certificate was revoked.

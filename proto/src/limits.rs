@@ -121,9 +121,11 @@ pub const WAITING_BYTES_MAX: usize = 256 * 1024 * 1024;
 pub const UNREAD_BYTES_PER_SUBJECT_MAX: usize = 64 * 1024 * 1024;
 /// The same of all subjects. Above it each of them still has room for the largest answer.
 pub const UNREAD_BYTES_MAX: usize = 256 * 1024 * 1024;
-/// Watches of one server.
+/// Watches of agents on one server: ten for each of 10,000 nodes.
+pub const NODE_WATCHES_MAX: usize = 100_000;
+/// Watches of all other callers on one server.
 pub const WATCHES_MAX: usize = 20_000;
-/// Of them for agents, servers and administrators only.
+/// Of them for servers and administrators only.
 pub const WATCHES_RESERVED: usize = 1_000;
 /// Watches of one subject on one server.
 pub const WATCHES_PER_SUBJECT_MAX: usize = 4_096;
@@ -170,8 +172,8 @@ pub const HEADER_LIST_BYTES_MAX: u32 = 16 * 1024;
 pub const HEADER_LIST_BYTES_HARD_MAX: u32 = 4 * HEADER_LIST_BYTES_MAX;
 /// Streams of one connection.
 pub const STREAMS_PER_CONNECTION_MAX: u32 = 1_024;
-/// Connections of one listener.
-pub const CONNECTIONS_MAX: usize = 8_192;
+/// Connections of one listener. An agent may be connected to every server, so one server must take all agents.
+pub const CONNECTIONS_MAX: usize = 16_384;
 /// Connections of one listener from one address: many clients may stand behind one.
 pub const CONNECTIONS_PER_SOURCE_MAX: usize = 4_096;
 /// Connections of the port for health and metrics: probes and collectors are few.

@@ -219,7 +219,11 @@ impl Relay {
                 held.superseded.cancel();
                 continue;
             }
-            let ack = HeartbeatAck { sequence: *sequence, lease_ms: millis(lease) };
+            let ack = HeartbeatAck {
+                sequence: *sequence,
+                lease_ms: millis(lease),
+                heartbeat_interval_ms: 0,
+            };
             // An agent that does not read loses this one; the next one is a second away.
             let _ =
                 held.outbound.try_send(Ok(ToNode { body: Some(to_node::Body::HeartbeatAck(ack)) }));
