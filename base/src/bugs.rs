@@ -31,6 +31,9 @@ pub enum Bug {
     CommandOutputSkipped,
     ClaimedPodStaysInPool,
     SnapshotNotCopied,
+    JobRetried,
+    UnreadyEndpoint,
+    VolumeEmptied,
 }
 
 /// What chooses the bug of a process, in a build that has them.
@@ -84,7 +87,7 @@ mod chosen {
     use super::{Bug, Refused, VARIABLE};
 
     /// Every bug by its name, with what it does.
-    const NAMES: [(&str, Bug); 26] = [
+    const NAMES: [(&str, Bug); 29] = [
         // A leader answers reads without asking whether it still leads.
         ("stale-read", Bug::StaleRead),
         // The log answers before it has written.
@@ -137,6 +140,12 @@ mod chosen {
         ("command-run-twice", Bug::CommandRunTwice),
         // An agent goes on with a command's output at its end, not at the reader's offset.
         ("command-output-skipped", Bug::CommandOutputSkipped),
+        // A Job gets one attempt more than its backoffLimit allows.
+        ("job-retried", Bug::JobRetried),
+        // A Service lists pods that are not ready.
+        ("unready-endpoint", Bug::UnreadyEndpoint),
+        // An agent empties a claim's directory for each new pod.
+        ("volume-emptied", Bug::VolumeEmptied),
     ];
 
     /// Where a bug is at work, if not everywhere.
