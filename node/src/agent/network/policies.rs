@@ -64,7 +64,7 @@ async fn receive(
 ) -> Result<Infallible, Option<Status>> {
     let mut client =
         NetworkRulesClient::new(session.connection()).max_decoding_message_size(UPDATE_BYTES_MAX);
-    let opening = client.watch(session.request(WatchNetworkRulesRequest {}));
+    let opening = client.watch(session.request(WatchNetworkRulesRequest::default()));
     let mut updates = tokio::time::timeout(OPEN_MAX, opening).await.or(Err(None))??.into_inner();
     let mut is_first = true;
     while let Some(update) = updates.message().await? {
