@@ -9,11 +9,11 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 
 use boss_chaos_tests::{
     bench::{
-        By, ContainerLoad, NetworkLoad, PlacingLoad, measure_claims, measure_commands,
+        By, ContainerLoad, NetworkLoad, PlacingLoad, ScaleLoad, measure_claims, measure_commands,
         measure_containers, measure_failover, measure_foreign_apis, measure_forks, measure_idle,
         measure_judging, measure_kubernetes, measure_networks, measure_overload, measure_placing,
-        measure_pod_start, measure_proxy, measure_restarting, measure_revoking, measure_tunnels,
-        measure_vms, measure_waking, measure_wasm,
+        measure_pod_start, measure_proxy, measure_restarting, measure_revoking, measure_scale,
+        measure_tunnels, measure_vms, measure_waking, measure_wasm,
     },
     cluster::Spec,
     versus::{self, Load},
@@ -136,6 +136,9 @@ enum What {
         #[arg(long, value_delimiter = ',')]
         standing: Vec<u32>,
     },
+    /// Thousands of simulated nodes and their pods: joining, starting, churn and faults. BOSS_CHAOS_BINARIES names another
+    /// directory with the programs.
+    Scale(ScaleLoad),
     /// Containers beside runc and docker: one start, many at once, and images from a registry. Needs root, and Debian's
     /// docker.io, runc, docker-registry and skopeo for what they are compared with.
     Containers {
@@ -353,6 +356,10 @@ async fn measure(what: What, spec: Spec) -> Result<(String, serde_json::Value), 
             let load = PlacingLoad { replicas, rounds, standing };
             let measured = Box::pin(measure_placing(Spec { nodes, ..spec }, load)).await?;
             text_only(measured.to_string())
+        }
+        What::Scale(load) => {
+            let report = |line: &str| println!("{line}");
+            text_only(Box::pin(measure_scale(spec, load, &report)).await?.to_string())
         }
         What::Containers { runs, together, no_pulls } => {
             let pulls: &[usize] = if no_pulls { &[] } else { &[150, 1_000] };

@@ -1,0 +1,72 @@
+//! The phase in which Deployments get their pods.
+
+use std::time::Duration;
+
+use boss_base::metric_definitions::raft::{OBJECTS, REVISION};
+use boss_proto::v1::Deployment;
+use tokio::time::Instant;
+
+use super::{Run, STALL_MAX, Usage, share};
+use crate::manifests::{NAMESPACE, deployment};
+
+impl Run<'_> {
+    /// From the creation of the Deployments until their status says that all pods are ready.
+    pub(super) async fn pods(&self) -> Result<(), String> {
+        let (wanted, deployments) = (self.load.pods, self.load.deployments);
+        let api = self.admin.api::<Deployment>(NAMESPACE);
+        let revision = self.revision().await;
+        let before = Usage::of(self);
+        for index in 0..deployments {
+            let object = deployment(&format!("scale-{index}"), share(wanted, deployments, index));
+            api.create(object).await.map_err(|error| error.to_string())?;
+        }
+        // The list costs more with every Deployment.
+        let interval = Duration::from_millis(u64::from(deployments) * 2 + 200);
+        let (mut ready, mut progressed) = (0, Instant::now());
+        // Where the current tenth began.
+        let (mut from, mut since) = (0, Usage::of(self));
+        let tenth = |pods: u32| u64::from(pods) * 10 / u64::from(wanted);
+        while ready < wanted {
+            if progressed.elapsed() > STALL_MAX {
+                return Err(format!("only {ready} of {wanted} pods run"));
+            }
+            tokio::time::sleep(interval).await;
+            let Some(now) = self.ready_pods().await.filter(|now| *now > ready) else { continue };
+            (ready, progressed) = (now, Instant::now());
+            if tenth(ready) > tenth(from) {
+                let usage = Usage::of(self);
+                let rate = f64::from(ready - from) / (usage.at - since.at).as_secs_f64();
+                let cpu = usage.cpu_since(&since);
+                self.say(format!("  {ready:>7} run: {rate:>5.0} a second; {cpu}"));
+                (from, since) = (ready, usage);
+            }
+        }
+        let after = Usage::of(self);
+        let took = (after.at - before.at).as_secs_f64();
+        let rate = f64::from(wanted) / took;
+        self.say(format!(
+            "pods: {wanted} of {deployments} Deployments run after {took:.1} s, {rate:.0} a second"
+        ));
+        self.say(format!("  {}", after.cpu_since(&before)));
+        let each = after.growth_since(&before, wanted);
+        self.say(format!("  {}; {each:.1?} KiB for each pod", after.memory()));
+        let writes = (self.revision().await - revision) / f64::from(wanted);
+        let objects = self.metric(OBJECTS).await.into_iter().fold(0.0, f64::max);
+        let disk = self.disk_use();
+        self.say(format!(
+            "  {writes:.1} revisions for each pod, {objects} objects, disk {disk:.0?} MiB"
+        ));
+        Ok(())
+    }
+
+    /// According to the Deployments; `None` while no server answers.
+    pub(super) async fn ready_pods(&self) -> Option<u32> {
+        let listed = self.admin.api::<Deployment>(NAMESPACE).list().await.ok()?;
+        let statuses = listed.items.into_iter().filter_map(|deployment| deployment.status);
+        Some(statuses.map(|status| status.ready_replicas).sum())
+    }
+
+    pub(super) async fn revision(&self) -> f64 {
+        self.metric(REVISION).await.into_iter().fold(0.0, f64::max)
+    }
+}
