@@ -84,10 +84,13 @@ impl Cluster {
         cluster.bring_up().await
     }
 
-    /// The same for a report: if it ends in a panic, also on its way up, its logs are in this folder afterwards.
+    /// The same for a report: if it ends in a panic, also on its way up, its logs are in this folder afterwards. Its
+    /// nodes have the image of the container workload.
     pub async fn start_for_report(spec: Spec, logs: &Path) -> Self {
         let mut cluster = Self::prepare(spec);
         cluster.report = Some(logs.to_owned());
+        bossctl::dev::shell_image::lay_down(cluster.layout())
+            .unwrap_or_else(|error| panic!("the image cannot be built: {error}"));
         cluster.move_apart(spec.place).await;
         cluster.bring_up().await
     }

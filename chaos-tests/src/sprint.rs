@@ -42,6 +42,7 @@ use crate::{
     sample::Sampler,
     workload::{
         Stop, bound, compacted,
+        containers::Containers,
         following::{self, Watching},
         horizon::{Horizon, Needs},
         journals::Journals,
@@ -67,6 +68,8 @@ const RIGHTS: &str = "chaos-rights";
 const QUOTA: &str = "chaos-quota";
 /// Where is written around the last compaction.
 const COMPACTED: &str = "chaos-compacted";
+/// The namespace of the container workload.
+const CONTAINERS: &str = "chaos-containers";
 /// The object that ends the watches.
 const END: &str = "end-of-the-sprint";
 /// Over so many revisions the history of watches reaches back, if nobody has it forgotten: some have more than one event.
@@ -197,6 +200,13 @@ async fn sprint(options: &Options, folder: &Path) -> Outcome {
 
 /// Everything between the start of the cluster and the judgement.
 async fn observe(options: &Options, cluster: &mut Cluster, folder: &Path) -> Seen {
+    let containers = if options.has_containers() {
+        let records = folder.join("records");
+        let started = Box::pin(Containers::start(cluster, CONTAINERS, &records)).await;
+        Some(started.unwrap_or_else(|problem| panic!("{problem}")))
+    } else {
+        None
+    };
     let start = prepare(cluster).await;
     let recorder =
         Recorder::create(&folder.join("history.jsonl")).expect("the folder of the report is ours");
@@ -232,8 +242,14 @@ async fn observe(options: &Options, cluster: &mut Cluster, folder: &Path) -> See
     };
     let following = following::all(&watchers, watching, &over);
     let sampling = join_all(addresses.iter().map(|(id, address)| sampler.follow(*id, address)));
-    let ending =
-        Ending { recorder: &recorder, stop: &stop, sampler: &sampler, locks: &locks, watching };
+    let ending = Ending {
+        recorder: &recorder,
+        stop: &stop,
+        sampler: &sampler,
+        locks: &locks,
+        containers: containers.as_ref(),
+        watching,
+    };
     let conducting = async {
         let closing = conduct(options, cluster, &steps, threads, &ending).await;
         over.set();
@@ -290,6 +306,7 @@ struct Ending<'a> {
     stop: &'a Stop,
     sampler: &'a Sampler,
     locks: &'a Path,
+    containers: Option<&'a Containers>,
     watching: Watching<'a>,
 }
 
@@ -312,6 +329,8 @@ pub struct Closing {
     pub retold: Vec<Retold>,
     /// Whether watches from around the last compaction told what they had to; none if nobody looked.
     pub compacted: Option<Verdict>,
+    /// The guarantees of the container workload; empty without it.
+    pub containers: Vec<Judged>,
     /// Of all processes.
     pub panics: Vec<String>,
 }
@@ -343,9 +362,20 @@ async fn conduct(
             None
         }
     };
-    let disturbing =
-        async { Disturber::new(cluster, ending.recorder, others).carry_out(began, steps).await };
-    let (saved, unmet) = Box::pin(async { tokio::join!(saving, disturbing) }).await;
+    let (servers, healed) = (cluster.doors().open(), Stop::default());
+    let changing = async {
+        if let Some(containers) = ending.containers {
+            containers.run(options.seed, &servers, &healed).await;
+        }
+    };
+    let disturbing = async {
+        let unmet = Disturber::new(cluster, ending.recorder, others).carry_out(began, steps).await;
+        // Also a sprint with few faults, or none, changes the workloads for most of its time.
+        sleep(options.duration.saturating_sub(began.elapsed() + QUIET)).await;
+        healed.set();
+        unmet
+    };
+    let (saved, unmet, ()) = Box::pin(async { tokio::join!(saving, disturbing, changing) }).await;
     closing.unmet = unmet;
     closing.problems.extend(settling::recover(cluster).await.err());
     let answered = ending.recorder.answered();
@@ -353,6 +383,9 @@ async fn conduct(
     closing.problems.extend(settling::progress(ending.recorder, answered, enough).await.err());
     ending.stop.set();
     closing.problems.extend(settling::join(threads).await);
+    if let Some(containers) = ending.containers {
+        closing.containers = Box::pin(containers.judge(cluster)).await;
+    }
     closing.problems.extend(settling::ended(cluster, options.nodes));
     Box::pin(look_back(cluster, ending, &mut closing)).await;
     match saved {

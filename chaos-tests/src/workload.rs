@@ -2,6 +2,7 @@
 
 pub mod bound;
 pub mod compacted;
+pub mod containers;
 pub mod journals;
 pub mod pods;
 

@@ -1,4 +1,4 @@
-//! One round in the life of a cluster: the clients and judges of `bossctl verify`, pods that come and go, some faults; then
+//! One round in the life of a cluster: the clients and judges of `bossctl verify`, pods and containers that come and go, some faults; then
 //! all that can be forgotten is.
 
 use std::{sync::Arc, time::Duration};
@@ -19,7 +19,11 @@ use crate::{
     sample,
     sprint::settling,
     wait,
-    workload::{Stop, pods::Pods},
+    workload::{
+        Stop,
+        containers::{self, Containers},
+        pods::Pods,
+    },
 };
 use boss_verify::run::{self, Report, Scratch, Target};
 
@@ -55,6 +59,13 @@ pub(super) async fn run(
         faults: steps.len(),
     };
     let target = target(cluster);
+    let containers = if options.nodes > 0 && containers::why_not().is_none() {
+        let namespace = format!("containers-{number}");
+        let records = cluster.folder().join(&namespace);
+        Some(Box::pin(Containers::start(cluster, &namespace, &records)).await?)
+    } else {
+        None
+    };
     let scratch = Scratch::named(&format!("round-{number}"));
     let locks = cluster.folder().join("locks");
     let others: Vec<Host> = (0..options.nodes).map(Host::node).collect();
@@ -67,6 +78,11 @@ pub(super) async fn run(
                 pods.run(seed, &target.servers).await;
             }
         };
+        let changing = async {
+            if let Some(containers) = &containers {
+                containers.run(seed, &target.servers, &creating).await;
+            }
+        };
         let lasting = async {
             sleep(LASTING).await;
             creating.set();
@@ -75,15 +91,20 @@ pub(super) async fn run(
         tokio::join!(
             Box::pin(disturber.carry_out(Instant::now(), &steps)),
             Box::pin(running),
+            Box::pin(changing),
             lasting,
         );
     };
     let report =
         Box::pin(run::run(&target, &scratch, &plan, (recorder, &stop), Box::pin(disturb))).await;
-    let report = report.map_err(|error| format!("round {number}: {error}"))?;
+    let mut report = report.map_err(|error| format!("round {number}: {error}"))?;
     let ended = settling::ended(cluster, options.nodes);
     wait::holds(ended.is_empty(), ended.join("; "))?;
     settling::recover(cluster).await?;
+    if let Some(containers) = containers {
+        report.judged.extend(Box::pin(containers.judge(cluster)).await);
+        Box::pin(containers.remove(cluster)).await?;
+    }
     have_one_state(cluster).await?;
     forget(cluster, &target, &scratch).await?;
     Ok(report)

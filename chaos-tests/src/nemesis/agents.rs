@@ -2,6 +2,7 @@
 
 use std::{fs, io, path::Path, time::Duration};
 
+use bossctl::dev::shell_image;
 use nix::sys::signal::Signal;
 
 use super::{fault::Fault, not::Not, servers};
@@ -57,7 +58,9 @@ pub(super) async fn install(
         Fault::LoseAgentState(index) => {
             running(cluster, *index)?;
             cluster.kill_node(*index);
-            remove(&cluster.state_of(*index))?;
+            lose_state(&cluster.state_of(*index))?;
+            // There is no registry from which it could pull the image again.
+            shell_image::lay_down(cluster.layout())?;
             (Disturbed::Killed(*index), *index)
         }
         Fault::FreezeNode(index) => {
@@ -106,6 +109,19 @@ fn everything_on(agent: i32, state: &Path) -> Vec<i32> {
     roots.dedup();
     roots.retain(|pid| Stat::read(*pid).is_some_and(|stat| stat.is_alive()));
     roots
+}
+
+/// Keeps the volumes, as if they were on a disk of their own: they are not replicated, so no guarantee covers their loss.
+fn lose_state(state: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(state)? {
+        let entry = entry?;
+        if !entry.file_type()?.is_dir() {
+            fs::remove_file(entry.path())?;
+        } else if entry.file_name() != "claims" {
+            remove(&entry.path())?;
+        }
+    }
+    Ok(())
 }
 
 fn remove(folder: &Path) -> io::Result<()> {

@@ -120,7 +120,9 @@ async fn run(host: &Desk) {
             (Work::Rights, _) => Box::pin(tenants.run(seed, &servers)),
             (Work::Quota, _) => Box::pin(bank.run(seed, &servers)),
             // That is no client's.
-            (Work::Pods, None) | (Work::Backup | Work::Compaction, _) => Box::pin(ready(())),
+            (Work::Pods, None) | (Work::Backup | Work::Compaction | Work::Containers, _) => {
+                Box::pin(ready(()))
+            }
         }
     };
     join_all(host.clients.iter().map(run)).await;

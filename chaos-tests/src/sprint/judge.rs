@@ -108,6 +108,7 @@ pub(super) fn all(options: &Options, seen: &Seen) -> Vec<Judged> {
     say("nothing grows", checkers::growth::check(&seen.samples));
     say("everything comes back", back(&seen.closing));
     say(ENOUGH, coverage(options, seen));
+    judged.extend(seen.closing.containers.iter().cloned());
     judged
 }
 

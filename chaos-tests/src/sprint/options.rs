@@ -7,6 +7,7 @@ use crate::{
     checkers::generate::Random,
     cluster::Bugged,
     nemesis::{Family, Plan, Step, schedule},
+    workload::containers,
 };
 
 /// Kinds of faults in one sprint: more would hide each other.
@@ -80,11 +81,13 @@ pub enum Work {
     Quota,
     /// Somebody has the history of watches forgotten while they go on, and once more at the end.
     Compaction,
+    /// StatefulSets, a Deployment, a Service and Jobs, where there are nodes.
+    Containers,
 }
 
 impl Work {
     /// What a sprint has unless somebody says otherwise.
-    pub const ALL: [Self; 9] = [
+    pub const ALL: [Self; 10] = [
         Self::Registers,
         Self::Set,
         Self::Pairs,
@@ -94,6 +97,7 @@ impl Work {
         Self::Rights,
         Self::Quota,
         Self::Compaction,
+        Self::Containers,
     ];
 
     /// As it is written on a command line.
@@ -109,10 +113,11 @@ impl Work {
             Self::Rights => "rights",
             Self::Quota => "quota",
             Self::Compaction => "compaction",
+            Self::Containers => "containers",
         }
     }
 
-    /// How many clients of a host do it; backups and compactions are no client's.
+    /// How many clients of a host do it; the harness itself does backups, compactions and containers.
     fn clients(self, host: usize) -> usize {
         match self {
             // Few objects and many clients, so that they meet.
@@ -121,7 +126,7 @@ impl Work {
             Self::Quota => 3,
             Self::Set | Self::Pairs | Self::Tokens | Self::Rights => 1,
             Self::Pods if host == 0 => 1,
-            Self::Pods | Self::Backup | Self::Compaction => 0,
+            Self::Pods | Self::Backup | Self::Compaction | Self::Containers => 0,
         }
     }
 
@@ -241,6 +246,11 @@ impl Options {
         let times = if self.work.contains(&Work::Compaction) { COMPACTIONS } else { 0 };
         let span = if self.seed.is_multiple_of(2) { self.duration } else { self.duration / 2 };
         (1..=times).map(|number| span * number / (COMPACTIONS + 1)).collect()
+    }
+
+    /// Whether the container workload is wanted, and can run here.
+    pub(super) fn has_containers(&self) -> bool {
+        self.work.contains(&Work::Containers) && self.nodes > 0 && containers::why_not().is_none()
     }
 
     /// Answers before, during and after the faults; fewer say nothing, unless clients ask seldom on purpose.

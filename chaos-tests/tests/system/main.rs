@@ -54,6 +54,7 @@ mod certificates;
 mod commands;
 mod console;
 mod console_api;
+mod container_workload;
 mod containers;
 mod copies;
 mod exec;

@@ -7,7 +7,7 @@ use boss_chaos_tests::{
     needs,
     nemesis::Family,
     run_folder,
-    sprint::{self, Options},
+    sprint::{self, Options, Work},
 };
 use boss_proto::{ids::Revision, v1};
 
@@ -41,7 +41,9 @@ fn every_promise_is_kept_while_servers_are_killed_paused_cut_off_and_lose_power(
 fn options(seed: u64, families: &[Family]) -> Options {
     let families = families.to_vec();
     let duration = Duration::from_secs(25);
-    Options { servers: 3, nodes: 2, families, duration, ..Options::of_seed(seed) }
+    // The tests `container_workload` run containers, without clients that take all CPUs.
+    let work = Work::ALL.into_iter().filter(|work| *work != Work::Containers).collect();
+    Options { servers: 3, nodes: 2, families, duration, work, ..Options::of_seed(seed) }
 }
 
 /// Whether there is a fault of each of these kinds.

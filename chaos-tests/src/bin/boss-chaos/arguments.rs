@@ -66,7 +66,7 @@ pub(crate) struct Sprint {
     /// Turns that each client takes in a second, on the average [default: as many as it can]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000))]
     pub(crate) turns: Option<u32>,
-    /// What is done: registers, set, pairs, pods, backup, tokens, rights, quota, compaction [default: all]
+    /// What is done: registers, set, pairs, pods, backup, tokens, rights, quota, compaction, containers [default: all]
     #[arg(long, value_delimiter = ',')]
     pub(crate) work: Option<Vec<String>>,
     /// A bug on purpose, to see what a bad sprint looks like: `make bugs` builds the programs that have it
@@ -106,6 +106,9 @@ pub(crate) struct Run {
     /// Keep those of good ones, too: some ten megabytes each
     #[arg(long)]
     pub(crate) keep: bool,
+    /// Requests per second of each client in a sprint, to limit the load [default: as many as it can]
+    #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    pub(crate) turns: Option<u32>,
     /// No life at the end
     #[arg(long)]
     pub(crate) only_sprints: bool,

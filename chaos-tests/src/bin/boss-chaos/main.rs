@@ -24,6 +24,7 @@ use boss_chaos_tests::{
     net, proc, report,
     simulation::many::{self, Told, Wanted},
     sprint::{self, Judged, Options, Outcome, shrinking},
+    workload::containers,
 };
 use clap::Parser;
 
@@ -40,6 +41,9 @@ fn main() -> ExitCode {
     if let Some(why) = net::why_not().filter(|_| !rootless) {
         eprintln!("boss-chaos: {why}");
         return ExitCode::FAILURE;
+    }
+    if let Some(why) = containers::why_not().filter(|_| !rootless) {
+        println!("without containers: {why}");
     }
     let done = match arguments.what {
         What::Bugs(bugs) => find_bugs(&bugs),
@@ -184,8 +188,9 @@ fn many(run: &Run) -> Result<bool, String> {
     let mut failovers = Vec::new();
     let mut in_force = Vec::new();
     for seed in first.. {
-        let outcome = sprint::run(&Options::of_seed(seed), &run.out, run.keep)
-            .map_err(|error| error.to_string())?;
+        let options = Options { turns: run.turns, ..Options::of_seed(seed) };
+        let outcome =
+            sprint::run(&options, &run.out, run.keep).map_err(|error| error.to_string())?;
         tell(&outcome, run.keep);
         all += 1;
         good += u32::from(outcome.is_good());

@@ -1,0 +1,82 @@
+//! Checks Jobs with `backoffLimit: 0` and `restartPolicy: Never` against what their containers recorded. Pure.
+
+use super::{Verdict, broken};
+
+/// The guarantee of [`run_once`].
+pub const RUN_ONCE: &str = "a run-once Job runs at most once, and exactly once if it is Complete";
+/// The guarantee of [`finish`].
+pub const FINISH: &str = "every Job becomes Complete or Failed";
+
+/// What the API reports of a Job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Status {
+    /// It has neither of the final conditions.
+    Active,
+    /// It has the condition Complete.
+    Complete,
+    /// It has the condition Failed.
+    Failed,
+}
+
+/// One Job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Job {
+    /// Its name.
+    pub name: String,
+    /// Read before the records, so that these cannot be older.
+    pub status: Status,
+    /// How many of its containers recorded their start.
+    pub starts: usize,
+    /// How many recorded that they were about to exit with code 0.
+    pub successes: usize,
+}
+
+/// A Failed Job may have succeeded: its pod can be deleted, or its node can lose the exit code.
+#[must_use]
+pub fn run_once(jobs: &[Job]) -> Verdict {
+    let is_wrong = |job: &&Job| {
+        job.starts > 1 || (job.status == Status::Complete && (job.starts, job.successes) != (1, 1))
+    };
+    match jobs.iter().find(is_wrong) {
+        Some(Job { name, status, starts, successes }) => broken(format!(
+            "{name} is {status:?}; its containers recorded {starts} starts and {successes} successes"
+        )),
+        None if jobs.iter().any(|job| job.status == Status::Complete) => Verdict::Valid,
+        None => Verdict::Unknown("no Job became Complete".to_owned()),
+    }
+}
+
+/// After the faults, no Job stays active.
+#[must_use]
+pub fn finish(jobs: &[Job]) -> Verdict {
+    let active = jobs.iter().find(|job| job.status == Status::Active);
+    active.map_or(Verdict::Valid, |job| broken(format!("a Job is still active: {job:?}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Status::*, *};
+
+    fn job(status: Status, starts: usize, successes: usize) -> Job {
+        Job { name: "job-1".to_owned(), status, starts, successes }
+    }
+
+    #[test]
+    fn a_job_that_ran_twice_or_is_complete_without_a_success_is_found() {
+        let good = [job(Complete, 1, 1), job(Failed, 0, 0), job(Failed, 1, 0), job(Failed, 1, 1)];
+        assert!(run_once(&good).is_valid());
+        for bad in
+            [job(Failed, 2, 0), job(Complete, 2, 1), job(Complete, 0, 0), job(Complete, 1, 0)]
+        {
+            let verdict = run_once(&[job(Complete, 1, 1), bad.clone()]);
+            assert!(matches!(verdict, Verdict::Invalid(_)), "{bad:?}");
+        }
+        assert!(matches!(run_once(&good[1..]), Verdict::Unknown(_)));
+    }
+
+    #[test]
+    fn a_job_that_stays_active_is_found() {
+        assert!(finish(&[job(Complete, 1, 1), job(Failed, 1, 0)]).is_valid());
+        assert!(matches!(finish(&[job(Active, 1, 1)]), Verdict::Invalid(_)));
+    }
+}

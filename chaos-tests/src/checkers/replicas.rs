@@ -1,0 +1,67 @@
+//! Checks that Deployments and StatefulSets have exactly the pods that their specs ask for, after the faults have ended. Pure.
+
+use super::{Verdict, broken};
+
+/// The guarantee of [`check`].
+pub const PROMISE: &str = "Deployments and StatefulSets reach their replicas";
+
+/// A Deployment or StatefulSet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Workload {
+    /// Its name.
+    pub name: String,
+    /// `spec.replicas`.
+    pub replicas: u32,
+    /// `status.readyReplicas`.
+    pub ready_replicas: u32,
+    /// Its pods that have not finished.
+    pub pods: Vec<(String, State)>,
+}
+
+/// The state of one of its pods.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum State {
+    /// Ready, with the current template.
+    Ready,
+    /// Not ready.
+    Unready,
+    /// Being deleted.
+    Terminating,
+    /// Created from an earlier template.
+    Outdated,
+    /// Reported as ready, but its container has stopped recording.
+    Silent,
+}
+
+/// Each has as many pods as replicas, all of them are ready, and its status says so.
+#[must_use]
+pub fn check(workloads: &[Workload]) -> Verdict {
+    let has_converged = |workload: &Workload| {
+        workload.pods.len() == workload.replicas as usize
+            && workload.ready_replicas == workload.replicas
+            && workload.pods.iter().all(|(_, state)| *state == State::Ready)
+    };
+    let behind = workloads.iter().find(|workload| !has_converged(workload));
+    behind.map_or(Verdict::Valid, |workload| broken(format!("{workload:?}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{State::*, *};
+
+    fn verdict(ready_replicas: u32, states: &[State]) -> Verdict {
+        let pods = states.iter().map(|state| ("web-x".to_owned(), *state)).collect();
+        check(&[Workload { name: "web".to_owned(), replicas: 2, ready_replicas, pods }])
+    }
+
+    #[test]
+    fn a_missing_surplus_or_unready_pod_and_a_wrong_status_are_found() {
+        assert!(verdict(2, &[Ready, Ready]).is_valid());
+        assert!(!verdict(1, &[Ready, Ready]).is_valid());
+        assert!(!verdict(2, &[Ready]).is_valid());
+        assert!(!verdict(2, &[Ready, Ready, Ready]).is_valid());
+        for state in [Unready, Terminating, Outdated, Silent] {
+            assert!(!verdict(2, &[Ready, state]).is_valid(), "{state:?}");
+        }
+    }
+}

@@ -1,0 +1,104 @@
+//! Checks that a StatefulSet's pod never runs twice at the same time, and that its volume keeps acknowledged writes. Uses only
+//! what the containers recorded. Pure.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Verdict, broken};
+
+/// The guarantee of [`never_twice`].
+pub const NEVER_TWICE: &str = "a StatefulSet's pod never runs twice at the same time";
+/// The guarantee of [`durable`].
+pub const DURABLE: &str = "a volume never loses acknowledged data";
+
+/// A line that a running container appended to the file of its pod's name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record {
+    /// A random ID that the container drew when it started.
+    pub run: String,
+    /// The value that it had just appended to its volume, after finding all lower ones there. `None` without a volume.
+    pub value: Option<u64>,
+}
+
+/// The records of each pod name, in the order in which they were appended.
+pub type Records = BTreeMap<String, Vec<Record>>;
+
+/// A container that records again after another one of the same pod name has run at the same time as that one.
+#[must_use]
+pub fn never_twice(pods: &Records) -> Verdict {
+    if pods.values().all(Vec::is_empty) {
+        return Verdict::Unknown("no container of a StatefulSet recorded anything".to_owned());
+    }
+    for (pod, records) in pods {
+        let mut replaced = BTreeSet::new();
+        for (pair, line) in records.windows(2).zip(2..) {
+            let (before, run) = (&pair[0].run, &pair[1].run);
+            if before != run {
+                replaced.insert(before);
+            }
+            if replaced.contains(run) {
+                return broken(format!("{pod}, line {line}: {run} still ran after {before} began"));
+            }
+        }
+    }
+    Verdict::Valid
+}
+
+/// The values of a volume only rise. They may skip one: a container can be killed between the write and its record.
+#[must_use]
+pub fn durable(pods: &Records) -> Verdict {
+    if pods.values().flatten().all(|record| record.value.is_none()) {
+        return Verdict::Unknown("no container wrote to a volume".to_owned());
+    }
+    for (pod, records) in pods {
+        let mut acknowledged = 0;
+        for (Record { run, value }, line) in records.iter().zip(1..) {
+            let Some(value) = *value else { continue };
+            if value <= acknowledged {
+                let found = value.saturating_sub(1);
+                return broken(format!(
+                    "{pod}, line {line}: {run} found {found} of {acknowledged} acknowledged values"
+                ));
+            }
+            acknowledged = value;
+        }
+    }
+    Verdict::Valid
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn history(lines: &[(&str, u64)]) -> Records {
+        let record =
+            |(run, value): &(&str, u64)| Record { run: (*run).into(), value: Some(*value) };
+        let other = vec![record(&("z", 1))];
+        [("store-0".to_owned(), other), ("store-1".to_owned(), lines.iter().map(record).collect())]
+            .into()
+    }
+
+    #[test]
+    fn a_container_that_records_after_its_replacement_began_is_found() {
+        assert!(never_twice(&history(&[("a", 1), ("a", 2), ("b", 3), ("c", 4)])).is_valid());
+        assert_eq!(
+            never_twice(&history(&[("a", 1), ("b", 2), ("c", 3), ("a", 4)])),
+            broken("store-1, line 4: a still ran after c began")
+        );
+    }
+
+    #[test]
+    fn a_volume_that_lacks_an_acknowledged_value_is_found() {
+        assert!(durable(&history(&[("a", 1), ("a", 2), ("b", 4)])).is_valid());
+        assert_eq!(
+            durable(&history(&[("a", 1), ("a", 2), ("b", 2)])),
+            broken("store-1, line 3: b found 1 of 2 acknowledged values")
+        );
+        assert!(matches!(durable(&history(&[("a", 7), ("a", 1)])), Verdict::Invalid(_)));
+    }
+
+    #[test]
+    fn without_records_the_verdict_is_unknown() {
+        assert!(matches!(never_twice(&Records::new()), Verdict::Unknown(_)));
+        assert!(matches!(durable(&Records::new()), Verdict::Unknown(_)));
+    }
+}
