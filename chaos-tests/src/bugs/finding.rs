@@ -6,12 +6,14 @@ use std::{
 };
 
 use boss_base::clock::{Clock, SystemClock};
+use bossctl::dev::shell_image;
 use futures_util::future::LocalBoxFuture;
 
-use super::Known;
+use super::{Known, Layer};
 use crate::{
     checkers::judged::Judged,
     cluster::{Cluster, Spec},
+    net,
     sprint::no_verdict,
 };
 
@@ -41,7 +43,18 @@ impl Found {
 /// Runs it on a fresh cluster, with the bug or without.
 #[must_use]
 pub fn find(known: &Known, with_bug: bool) -> Found {
-    on_a_cluster(Spec { bug: with_bug.then(|| known.bugged()), ..known.spec() }, known.run)
+    let spec = Spec { bug: with_bug.then(|| known.bugged()), ..known.spec() };
+    if known.layer != Layer::Containers {
+        return on_a_cluster(spec, known.run);
+    }
+    let scenario = async || {
+        let mut cluster = Cluster::prepare(spec);
+        shell_image::lay_down(cluster.layout()).expect("this machine has a shell");
+        cluster.move_apart(spec.place).await;
+        let mut cluster = Box::pin(cluster.bring_up()).await;
+        (known.run)(&mut cluster).await
+    };
+    timed(|| net::on_own_machine(scenario).expect("root may create namespaces"))
 }
 
 /// Runs something on a fresh cluster.
@@ -49,9 +62,13 @@ pub(super) fn on_a_cluster(
     spec: Spec,
     work: impl for<'a> FnOnce(&'a mut Cluster) -> LocalBoxFuture<'a, Vec<Judged>>,
 ) -> Found {
+    timed(|| run(spec, work))
+}
+
+fn timed(scenario: impl FnOnce() -> Vec<Judged>) -> Found {
     let began = SystemClock.monotonic();
-    let judged = catch_unwind(AssertUnwindSafe(|| run(spec, work)))
-        .unwrap_or_else(|panic| vec![no_verdict(&*panic)]);
+    let judged =
+        catch_unwind(AssertUnwindSafe(scenario)).unwrap_or_else(|panic| vec![no_verdict(&*panic)]);
     Found { judged, took: SystemClock.monotonic().saturating_sub(began) }
 }
 

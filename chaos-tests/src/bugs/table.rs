@@ -4,9 +4,10 @@ use futures_util::future::LocalBoxFuture;
 
 use super::{agents, durability, reading, rights, states, working};
 use crate::{
-    checkers::{Verdict, judged::Judged},
-    cluster::{Bugged, Cluster, Spec},
+    checkers::{Verdict, jobs, judged::Judged, services, stateful_sets},
+    cluster::{Apart, Bugged, Cluster, Spec, Where},
     nemesis::Family,
+    workload::containers,
 };
 
 /// What kind of test finds a bug.
@@ -16,6 +17,8 @@ pub enum Layer {
     Clients,
     /// A scenario that brings about what the bug needs.
     Scenario,
+    /// The container workload, which needs root.
+    Containers,
 }
 
 impl Layer {
@@ -25,6 +28,7 @@ impl Layer {
         match self {
             Self::Clients => "clients and judges",
             Self::Scenario => "scenario",
+            Self::Containers => "container workload",
         }
     }
 }
@@ -64,6 +68,12 @@ impl Known {
         Self { name, layer, only: None, size, run, promises: &[], faults: &[] }
     }
 
+    const fn of_containers(name: &'static str) -> Self {
+        Self::new(name, Layer::Containers, (1, 2), |cluster| {
+            Box::pin(containers::change_and_kill(cluster))
+        })
+    }
+
     const fn breaks(self, promises: &'static [&'static str]) -> Self {
         Self { promises, ..self }
     }
@@ -88,6 +98,9 @@ impl Known {
                 | "claim-ignored"
                 | "claimed-pod-stays-in-pool"
                 | "snapshot-not-copied"
+                | "job-retried"
+                | "unready-endpoint"
+                | "volume-emptied"
         )
     }
 
@@ -113,12 +126,16 @@ impl Known {
     /// What is started for it, without the bug.
     #[must_use]
     pub fn spec(&self) -> Spec {
-        Spec { servers: self.size.0, nodes: self.size.1, ..Spec::default() }
+        let place = match self.layer {
+            Layer::Clients | Layer::Scenario => Where::Here,
+            Layer::Containers => Where::Apart(Apart::default()),
+        };
+        Spec { servers: self.size.0, nodes: self.size.1, place, ..Spec::default() }
     }
 }
 
 /// All that are found by whole clusters. `raft` finds some of them, and two more, in the state machine alone.
-pub const ALL: [Known; 26] = [
+pub const ALL: [Known; 29] = [
     Known::new("stale-read", Layer::Scenario, (3, 0), |cluster| {
         Box::pin(reading::from_a_deposed_leader(cluster))
     })
@@ -238,12 +255,15 @@ pub const ALL: [Known; 26] = [
     })
     .breaks(&["a pod has one sandbox at a time"])
     .under(&[Family::AgentCopy]),
+    Known::of_containers("job-retried").breaks(&[jobs::RUN_ONCE]),
+    Known::of_containers("unready-endpoint").breaks(&[services::PROMISE]),
+    Known::of_containers("volume-emptied").breaks(&[stateful_sets::DURABLE]),
 ];
 
 /// The bug of this name.
 #[must_use]
 pub fn named(name: &str) -> Option<&'static Known> {
-    static TABLE: [Known; 26] = ALL;
+    static TABLE: [Known; 29] = ALL;
     TABLE.iter().find(|known| known.name == name)
 }
 
@@ -285,7 +305,7 @@ mod tests {
             assert!(!known.promises.is_empty(), "{}", known.name);
             let is_theirs = |promise: &&str| judged.iter().any(|judged| judged.promise == *promise);
             assert!(
-                known.layer == Layer::Scenario || known.promises.iter().all(is_theirs),
+                known.layer != Layer::Clients || known.promises.iter().all(is_theirs),
                 "{}",
                 known.name
             );

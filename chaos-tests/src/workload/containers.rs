@@ -39,7 +39,7 @@ const OBSERVATION_INTERVAL: Duration = Duration::from_millis(300);
 
 /// What the client does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Change {
+enum Change {
     /// Creates a Job that exits with this code.
     RunJob(u8),
     /// Deletes a pod with this value of the label `app`.
@@ -56,7 +56,7 @@ pub enum Change {
 
 impl Change {
     /// The client draws from these.
-    pub const ALL: [Self; 14] = [
+    const ALL: [Self; 14] = [
         Self::RunJob(0),
         Self::DeletePod("job"),
         Self::RunJob(0),
@@ -119,7 +119,7 @@ impl Containers {
     }
 
     /// Makes one change, without retries. `choice` selects among several pods.
-    pub async fn change(&self, api: &Api, change: Change, choice: u64) -> Result<(), Status> {
+    async fn change(&self, api: &Api, change: Change, choice: u64) -> Result<(), Status> {
         match change {
             Change::RunJob(code) => Box::pin(api.create(self.job(code))).await.map(drop),
             Change::DeletePod(app) => Box::pin(self.delete_pod(api, app, choice)).await,
@@ -242,6 +242,25 @@ impl Containers {
     fn next(&self) -> u32 {
         self.counter.fetch_add(1, Ordering::Relaxed)
     }
+}
+
+/// A fixed scenario for a cluster of one server: makes each change once, kills and restarts the server and the first agent while
+/// the controllers are still at work, and checks every guarantee.
+pub async fn change_and_kill(cluster: &mut Cluster) -> Vec<Judged> {
+    let records = cluster.folder().join("records");
+    let started = Box::pin(Containers::start(cluster, "workload", &records)).await;
+    let workload = started.unwrap_or_else(|problem| panic!("{problem}"));
+    let api = cluster.admin();
+    for change in Change::ALL {
+        let apply = async || Box::pin(workload.change(&api, change, 0)).await;
+        cluster.wait(format!("{change:?} is accepted"), apply).await;
+    }
+    cluster.kill_node(0);
+    cluster.kill_server(1);
+    cluster.start_server(1);
+    cluster.start_node(0);
+    cluster.wait_for_server(1).await;
+    Box::pin(workload.judge(cluster)).await
 }
 
 /// Returns its absolute path. It is writable by all, since a container's user may be mapped to any.

@@ -3,7 +3,7 @@
 use boss_chaos_tests::{
     cluster::{Apart, Spec, Where},
     needs, net,
-    workload::containers::{self, Change, Containers},
+    workload::containers,
 };
 
 fn can_run() -> bool {
@@ -12,29 +12,16 @@ fn can_run() -> bool {
 
 #[test]
 fn workloads_keep_their_guarantees_when_the_server_and_an_agent_are_killed_during_changes() {
-    if can_run() {
-        net::on_own_machine(async || Box::pin(change_and_kill()).await).expect("root may do this");
+    if !can_run() {
+        return;
     }
-}
-
-async fn change_and_kill() {
     let spec = Spec { nodes: 2, place: Where::Apart(Apart::default()), ..Spec::default() };
-    let mut cluster = Box::pin(crate::containers::cluster(spec)).await;
-    let records = cluster.folder().join("records");
-    let started = Box::pin(Containers::start(&cluster, "workload", &records)).await;
-    let workload = started.expect("the cluster is healthy");
-    let api = cluster.admin();
-    for change in Change::ALL {
-        let apply = async || Box::pin(workload.change(&api, change, 0)).await;
-        cluster.wait(format!("{change:?} is accepted"), apply).await;
-    }
-    cluster.kill_node(0);
-    cluster.kill_server(1);
-    cluster.start_server(1);
-    cluster.start_node(0);
-    cluster.wait_for_server(1).await;
-    let judged = Box::pin(workload.judge(&cluster)).await;
-    assert!(judged.iter().all(|judged| judged.verdict.is_valid()), "{judged:#?}");
+    let scenario = async || {
+        let mut cluster = Box::pin(crate::containers::cluster(spec)).await;
+        let judged = Box::pin(containers::change_and_kill(&mut cluster)).await;
+        assert!(judged.iter().all(|judged| judged.verdict.is_valid()), "{judged:#?}");
+    };
+    net::on_own_machine(scenario).expect("root may do this");
 }
 
 mod long {

@@ -11,7 +11,10 @@ use std::{
     path::Path,
 };
 
-use boss_base::files::{PRIVATE, create_private_directory, write_atomic};
+use boss_base::{
+    bugs::{self, Bug},
+    files::{PRIVATE, create_private_directory, write_atomic},
+};
 use boss_proto::ids::Uid;
 use rustix::fs::{
     AtFlags, Dir, FileType, Gid, Mode, OFlags, chownat, fchmod, open, openat, statat,
@@ -51,6 +54,9 @@ pub(super) fn hold(folder: &Path, pod: &Uid, name: &str) -> io::Result<bool> {
         if fs::read_to_string(pods.join(other)).is_ok_and(|other| other == name) {
             return Ok(false);
         }
+    }
+    if bugs::on(Bug::VolumeEmptied) {
+        removal::remove_contents(folder)?;
     }
     write_atomic(&pods.join(pod.as_str()), name.as_bytes(), PRIVATE)?;
     Ok(true)

@@ -268,6 +268,11 @@ fn find_bugs(wanted: &Bugs) -> Result<bool, String> {
     println!("| bug | found by | with | after |\n|---|---|---|---|");
     let mut all_found = true;
     for known in bugs::ALL.iter().filter(|known| wanted.wants(known)) {
+        if let Some(why) = containers::why_not().filter(|_| known.layer == bugs::Layer::Containers)
+        {
+            println!("| `{}` | skipped: {why} | | |", known.name);
+            continue;
+        }
         let control = (!wanted.no_control).then(|| bugs::find(known, false));
         if let Some(control) = control.filter(|control| !control.is_good()) {
             println!(

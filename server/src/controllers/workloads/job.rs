@@ -7,6 +7,7 @@ mod template;
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use boss_base::bugs::{self, Bug};
 use boss_proto::{
     intent::RestartPolicy,
     kind::Kind,
@@ -147,7 +148,7 @@ impl Run<'_> {
         plan: &mut Plan,
     ) -> Option<(&'static str, String)> {
         let limit = self.spec.backoff_limit.unwrap_or(6);
-        if status.failed > limit {
+        if status.failed > limit.saturating_add(u32::from(bugs::on(Bug::JobRetried))) {
             let message = format!("more than {limit} attempts have failed");
             return Some(("BackoffLimitExceeded", message));
         }

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use boss_base::bugs::{self, Bug};
 use boss_proto::{
     intent::{NetworkMode, PodPhase, RunState},
     key::Key,
@@ -152,7 +153,8 @@ fn endpoints(seen: Seen<'_>, spec: &ServiceSpec, pods: &[&Arc<Record>]) -> Vec<E
     let all = pods.iter().filter_map(|record| {
         let pod = record.pod()?;
         let ip = &pod.status.as_ref()?.pod_ip;
-        let is_wanted = is_ready(pod) || spec.publish_not_ready_addresses;
+        let is_wanted =
+            is_ready(pod) || spec.publish_not_ready_addresses || bugs::on(Bug::UnreadyEndpoint);
         let is_found = is_wanted && !ip.is_empty() && !is_foreign(seen.view, pod);
         is_found.then(|| endpoint(&seen.record.key.name, spec, pod, ip))
     });
