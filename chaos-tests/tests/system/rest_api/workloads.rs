@@ -99,15 +99,14 @@ fn programs_in_pods_find_the_api_also_after_an_upgrade() {
         let address = format!("--server=https://{}", cluster.addresses(1).api);
         let by_name =
             [&address, "--tls-server-name=kubernetes.default.svc", "get", "--raw", "/readyz"];
-        for is_valid in [false, true] {
-            let shown = async || {
-                wait::holds(
-                    (clients.kubectl.run(&by_name).await.code == 0) == is_valid,
-                    "the other one",
-                )
-            };
-            cluster.wait("the server shows the next certificate", shown).await;
-        }
+        // The server may show the old certificate for only a moment, so its log tells of the renewal.
+        let has_renewed = async || {
+            let log = cluster.log_of("server-1");
+            wait::holds(log.contains("renewed this server's certificate"), "it has not")
+        };
+        cluster.wait("the server renews its certificate", has_renewed).await;
+        let ready = clients.kubectl.run(&by_name).await;
+        assert_eq!(ready.code, 0, "{ready:?}");
         clients
             .kubectl("create rolebinding robot --clusterrole=view --serviceaccount=default:default")
             .await;
