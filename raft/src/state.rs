@@ -29,6 +29,7 @@ pub mod requests;
 pub mod rows;
 mod select;
 mod services;
+mod summary;
 mod tail;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -45,4 +46,5 @@ pub use position::Position;
 pub use record::Record;
 pub use registry::{Change, Registry, State, View};
 pub use select::Candidates;
+pub use summary::PodSummary;
 pub use version::ApplyVersion;

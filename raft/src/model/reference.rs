@@ -23,6 +23,7 @@ pub(super) fn limits() -> Limits {
         history_age_max_ms: 20_000,
         requests_max: 6,
         request_age_max_ms: 8_000,
+        decoded_pods_max: 1,
         ..Limits::default()
     }
 }

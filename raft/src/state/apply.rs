@@ -53,11 +53,13 @@ pub(crate) fn apply_next(
     state.registry.apply_version = state.registry.apply_version.max(version);
     state.registry.time_ms = state.registry.time_ms.max(command.proposed_at_ms);
     state.registry.proposed_at_ms = command.proposed_at_ms;
+    let changes_before = changes.len();
     let outcomes = command
         .operations
         .iter()
         .map(|operation| apply_one(state, at, operation, changes))
         .collect();
+    state.registry.rest_pods(changes.len() - changes_before);
     state.registry.evict(changes);
     state.registry.applied = at;
     outcomes
@@ -160,7 +162,9 @@ enum Standing {
 fn commit(state: &mut State, record: &Arc<Record>, standing: Standing, changes: &mut Vec<Change>) {
     let registry = &mut state.registry;
     registry.revision = record.revision;
-    let kept = record.at_rest();
+    // Controllers are about to look into a pod that has changed.
+    let at_rest = |it: &Arc<Record>| if it.kind() == Kind::Pod { it.clone() } else { it.at_rest() };
+    let kept = at_rest(record);
     let stands = standing == Standing::Stands;
     let previous = registry.replace_object(&record.key, stands.then(|| (record, kept.clone())));
     let now = stands.then_some(&**record);
@@ -181,8 +185,8 @@ fn commit(state: &mut State, record: &Arc<Record>, standing: Standing, changes: 
     let EventId { revision, ordinal } = state.registry.history().next_id(record.revision);
     // Whoever decides about the next write looks into what stands, and leaves it decoded. Of what is written again and again
     // the history has records of its own, or it would keep each of them so.
-    let told = if kind == EventKind::Modified { record.at_rest() } else { kept };
-    let previous = previous.map(|previous| previous.at_rest());
+    let told = if kind == EventKind::Modified { at_rest(record) } else { kept };
+    let previous = previous.as_ref().map(at_rest);
     let event = Event { revision, ordinal, kind, record: told, previous, time_ms };
     changes.push(Change::Event(state.registry.put_new_event(event)));
 }

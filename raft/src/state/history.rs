@@ -4,6 +4,7 @@
 //! Events hold large objects trimmed ([`Record::is_trimmed`]). Who shows objects to a caller asks [`History::whole`].
 
 mod large;
+mod recent;
 
 use std::sync::Arc;
 
@@ -14,7 +15,7 @@ use boss_proto::{
 };
 use rpds::HashTrieMapSync;
 
-use self::large::LargeEvents;
+use self::{large::LargeEvents, recent::RecentEvents};
 use super::{digest::Digest, limits::Limits, record::Record, tail::Tail};
 use crate::bugs::{self, Bug};
 
@@ -77,6 +78,13 @@ impl Event {
 
     fn records(&self) -> impl Iterator<Item = &Arc<Record>> {
         self.previous.iter().chain([&self.record])
+    }
+
+    /// A copy without decoded objects, and which shares none that are decoded later.
+    fn undecoded(&self) -> Arc<Self> {
+        let copy = |record: &Arc<Record>| Arc::new(Record::clone(record));
+        let (record, previous) = (copy(&self.record), self.previous.as_ref().map(copy));
+        Arc::new(Self { record, previous, ..*self })
     }
 
     fn is_trimmed(&self) -> bool {
@@ -173,6 +181,7 @@ pub struct History {
     /// How many of them are trimmed.
     trimmed: usize,
     large: LargeEvents,
+    recent: RecentEvents,
     /// Events at or below it may be missing.
     floor: Revision,
 }
@@ -186,6 +195,7 @@ impl Default for History {
             bytes: 0,
             trimmed: 0,
             large: LargeEvents::default(),
+            recent: RecentEvents::default(),
             floor: Revision::ZERO,
         }
     }
@@ -258,9 +268,18 @@ impl History {
             }
             let event = self.whole(event).ok_or(Expired { current })?;
             bytes += event.bytes();
-            found.events.push(event.clone());
+            found.events.push(self.for_reader(event));
         }
         Ok(found)
+    }
+
+    /// The event so that the history does not keep a pod that the reader decodes.
+    #[must_use]
+    pub fn for_reader(&self, event: &Arc<Event>) -> Arc<Event> {
+        if event.key().kind != Kind::Pod {
+            return event.clone();
+        }
+        self.recent.get(event.id()).map_or_else(|| event.undecoded(), Arc::clone)
     }
 
     /// Every event after `revision`, whatever it is about, oldest first.
@@ -298,10 +317,15 @@ impl History {
         self.floor = floor;
     }
 
-    /// What to push for a new event. Large objects are kept aside.
+    /// What to push for a new event. Large objects and decoded pods are kept aside.
     pub(super) fn trim(&mut self, event: Arc<Event>, limits: &Limits) -> Arc<Event> {
         if !event.records().any(|record| record.is_large()) {
-            return event;
+            if event.key().kind != Kind::Pod {
+                return event;
+            }
+            let kept = event.undecoded();
+            self.recent.push(event, limits.decoded_pods_max);
+            return kept;
         }
         let record = event.record.trimmed();
         let previous = event.previous.as_ref().map(Record::trimmed);
@@ -342,6 +366,7 @@ impl History {
     fn remove_oldest(&mut self) -> Option<Arc<Event>> {
         let oldest = self.all.pop()?;
         self.bytes -= oldest.bytes();
+        self.recent.remove(oldest.id());
         if oldest.is_trimmed() {
             self.trimmed -= 1;
             self.large.remove(oldest.id());

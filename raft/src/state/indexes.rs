@@ -1,7 +1,7 @@
 //! Which objects have a value in one of the fields that lists ask for, and which have a label. Holds keys, not objects,
 //! so that a write that changes none of these touches nothing here. Derived from the objects, so not stored.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{cell::LazyCell, collections::BTreeMap, sync::Arc};
 
 use boss_proto::{key::Key, kind::Kind, selector::Field};
 use rpds::{HashTrieMapSync, RedBlackTreeSetSync};
@@ -77,6 +77,9 @@ impl Indexes {
 
     /// The object under `key` was this and is that now.
     pub(super) fn change(&mut self, key: &Key, before: Option<&Record>, now: Option<&Record>) {
+        // One copy for all indexes, and none if the object enters no index.
+        let shared = LazyCell::new(|| Arc::new(key.clone()));
+        let shared = || Arc::clone(&shared);
         for (field, value) in
             values(before).filter(|value| !values(now).any(|other| other == *value))
         {
@@ -88,12 +91,21 @@ impl Indexes {
         for (field, value) in
             values(now).filter(|value| !values(before).any(|other| other == *value))
         {
-            self.add(Place { kind: key.kind, by: By::Field(field), value: value.to_owned() }, key);
+            self.add(
+                Place { kind: key.kind, by: By::Field(field), value: value.to_owned() },
+                shared(),
+            );
         }
-        self.change_labels(key, labels(before), labels(now));
+        self.change_labels(key, shared, labels(before), labels(now));
     }
 
-    fn change_labels(&mut self, key: &Key, before: &Labels, now: &Labels) {
+    fn change_labels(
+        &mut self,
+        key: &Key,
+        shared: impl Fn() -> Arc<Key>,
+        before: &Labels,
+        now: &Labels,
+    ) {
         if before == now {
             return;
         }
@@ -111,15 +123,14 @@ impl Indexes {
         }
         for (label, value) in now.iter().filter(|(label, value)| before.get(*label) != Some(value))
         {
-            self.add(at(By::Label, label, value), key);
+            self.add(at(By::Label, label, value), shared());
             if !before.contains_key(label) {
-                self.add(at(By::LabelKey, label, ""), key);
+                self.add(at(By::LabelKey, label, ""), shared());
             }
         }
     }
 
-    fn add(&mut self, place: Place, key: &Key) {
-        let key = Arc::new(key.clone());
+    fn add(&mut self, place: Place, key: Arc<Key>) {
         if let Some(keys) = self.0.get_mut(&place) {
             keys.insert_mut(key);
         } else {

@@ -4,6 +4,9 @@ use boss_proto::{limits, size, v1::Object};
 
 use super::version::{ApplyVersion, LARGE_OBJECTS};
 
+/// About 9 KiB each. A controller that is seconds behind still finds its events decoded.
+const DECODED_PODS_MAX: usize = 8_192;
+
 /// Bounds of what the state keeps. The same on every server, or states diverge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
@@ -21,6 +24,8 @@ pub struct Limits {
     pub requests_max: usize,
     /// Age of a remembered effect, in milliseconds of registry time.
     pub request_age_max_ms: u64,
+    /// Pods, and events of pods, that stay decoded. It changes no result.
+    pub decoded_pods_max: usize,
 }
 
 impl Limits {
@@ -42,6 +47,7 @@ impl Default for Limits {
             history_age_max_ms: limits::WATCH_HISTORY_AGE_MAX_MS,
             requests_max: limits::REQUEST_IDS_MAX,
             request_age_max_ms: limits::REQUEST_ID_AGE_MAX_MS,
+            decoded_pods_max: DECODED_PODS_MAX,
         }
     }
 }

@@ -69,6 +69,18 @@ impl ByNode {
         }
     }
 
+    /// Holds another record of the same write in place of the one that was added.
+    pub(super) fn exchange(&mut self, record: &Arc<Record>) {
+        let Some(entry) = record.bound_to().and_then(|node| self.nodes.get_mut(&node)) else {
+            return;
+        };
+        for pods in [&mut entry.pods, &mut entry.loners, &mut self.loners] {
+            if pods.contains_key(&record.key) {
+                pods.insert_mut(record.key.clone(), record.clone());
+            }
+        }
+    }
+
     pub(super) fn add(&mut self, record: &Arc<Record>) {
         let Some(node) = record.place() else { return };
         if !self.nodes.contains_key(&node) {

@@ -16,7 +16,7 @@ use boss_proto::{
 use bytes::Bytes;
 use prost::Message;
 
-use super::digest::Digest;
+use super::{digest::Digest, summary::PodSummary};
 
 /// An object above this size is large. None was before apply version 9, not even with the marks of its deletion.
 pub(crate) const SMALL_BYTES_MAX: usize = OBJECT_BYTES_MAX + 8 * 1024;
@@ -42,6 +42,7 @@ pub struct Written {
     encoded: Bytes,
     digest: Digest,
     is_trimmed: bool,
+    pod: Option<Box<PodSummary>>,
 }
 
 impl Clone for Record {
@@ -83,7 +84,7 @@ impl Deref for Held {
     type Target = v1::Object;
 
     fn deref(&self) -> &v1::Object {
-        self.decoded.get_or_init(|| Box::new(decode(&self.written.encoded)))
+        self.decoded.get_or_init(|| Box::new(shrunk(decode(&self.written.encoded))))
     }
 }
 
@@ -98,10 +99,26 @@ fn decode(encoded: &Bytes) -> v1::Object {
         .expect("these bytes were made of an object, or were read as one")
 }
 
-/// Whether there may be very many of a kind, and nothing of the servers' own goes through them again and again: these are
-/// kept as their bytes alone.
+/// A decoded list has room for four items, and a container takes 2 KiB.
+fn shrunk(mut object: v1::Object) -> v1::Object {
+    if let Some(Body::Pod(pod)) = &mut object.body {
+        if let Some(spec) = &mut pod.spec {
+            spec.containers.shrink_to_fit();
+            spec.init_containers.shrink_to_fit();
+            spec.volumes.shrink_to_fit();
+        }
+        if let Some(status) = &mut pod.status {
+            status.container_statuses.shrink_to_fit();
+            status.init_container_statuses.shrink_to_fit();
+        }
+    }
+    object
+}
+
+/// Whether there may be very many of a kind: these are kept as their bytes alone. Pods stay decoded for a while after a
+/// write, see `Registry::rest_pods`.
 fn rests(kind: Kind) -> bool {
-    matches!(kind, Kind::ConfigMap | Kind::Secret | Kind::Event)
+    matches!(kind, Kind::ConfigMap | Kind::Secret | Kind::Event | Kind::Pod)
 }
 
 impl Record {
@@ -126,8 +143,12 @@ impl Record {
         let revision = Revision(object.metadata()?.resource_version);
         let digest = Digest::of(&[b"object", &encoded]);
         let is_trimmed = object.metadata()?.annotations.contains_key(TRIMMED);
-        let written = Arc::new(Written { key, revision, encoded, digest, is_trimmed });
-        Some(Self { object: Held { written, decoded: OnceLock::from(Box::new(object)) } })
+        let pod = match &object.body {
+            Some(Body::Pod(pod)) => PodSummary::of(pod).map(Box::new),
+            _ => None,
+        };
+        let written = Arc::new(Written { key, revision, encoded, digest, is_trimmed, pod });
+        Some(Self { object: Held { written, decoded: OnceLock::from(Box::new(shrunk(object))) } })
     }
 
     /// The object's encoding.
@@ -193,8 +214,8 @@ impl Record {
     }
 
     /// Whether it is kept as its bytes alone now.
-    #[cfg(test)]
-    pub(super) fn is_at_rest(&self) -> bool {
+    #[must_use]
+    pub fn is_at_rest(&self) -> bool {
         self.object.decoded.get().is_none()
     }
 
@@ -222,7 +243,7 @@ impl Record {
     /// Identity of the object over its whole life.
     #[must_use]
     pub fn uid(&self) -> Uid {
-        Uid::new(&*self.metadata().uid)
+        self.pod_summary().map_or_else(|| Uid::new(&*self.metadata().uid), |pod| pod.uid.clone())
     }
 
     /// What it is.
@@ -234,10 +255,19 @@ impl Record {
     /// Whether its deletion was asked for.
     #[must_use]
     pub fn is_terminating(&self) -> bool {
-        self.metadata().deletion_timestamp.is_some()
+        match self.pod_summary() {
+            Some(pod) => pod.is_terminating,
+            None => self.metadata().deletion_timestamp.is_some(),
+        }
     }
 
-    /// The pod, if it is one.
+    /// The main facts of the pod, if it is one. Nothing is decoded for them.
+    #[must_use]
+    pub fn pod_summary(&self) -> Option<&PodSummary> {
+        self.object.written.pod.as_deref()
+    }
+
+    /// The pod, if it is one. It stays decoded: to go through many, use [`Record::pod_summary`] or [`Record::look`].
     #[must_use]
     pub fn pod(&self) -> Option<&v1::Pod> {
         match self.body_of(Kind::Pod)? {
@@ -263,8 +293,7 @@ impl Record {
     /// The node to which it is bound, if it is a bound pod.
     #[must_use]
     pub fn bound_to(&self) -> Option<NodeName> {
-        let name = &self.pod()?.spec.as_ref()?.node_name;
-        (!name.is_empty()).then(|| NodeName::new(&**name))
+        self.pod_summary()?.node.clone()
     }
 
     /// The claim for a volume, if it is one.
@@ -341,8 +370,17 @@ mod tests {
 
     #[test]
     fn what_the_servers_look_at_all_the_time_does_not_rest() {
-        let pod = record(v1::Pod { metadata: named("p"), ..v1::Pod::default() });
-        assert!(Arc::ptr_eq(&pod, &pod.at_rest()));
+        let node = record(v1::Node { metadata: named("n"), ..v1::Node::default() });
+        assert!(Arc::ptr_eq(&node, &node.at_rest()));
+    }
+
+    #[test]
+    fn the_summary_of_a_pod_is_read_without_decoding_it() {
+        let spec = v1::PodSpec { node_name: "one".to_owned(), ..v1::PodSpec::default() };
+        let made = record(v1::Pod { metadata: named("p"), spec: Some(spec), ..v1::Pod::default() });
+        let kept = made.at_rest();
+        assert_eq!((kept.place(), kept.uid()), (Some(NodeName::new("one")), made.uid()));
+        assert!(!kept.is_terminating() && kept.is_at_rest());
     }
 
     #[test]

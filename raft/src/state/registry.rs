@@ -64,6 +64,9 @@ pub enum Change {
 pub struct Registry {
     objects: Objects,
     pods: ByNode,
+    pod_count: usize,
+    /// The pod that [`Registry::rest_pods`] has looked at last.
+    clock_hand: Option<Arc<Key>>,
     owners: Owners,
     indexes: Indexes,
     ledger: Ledger,
@@ -87,6 +90,9 @@ pub struct Registry {
 /// Events, and as many effects of requests, that one entry takes away because of their age: more than full entries of
 /// single writes add, so that they become fewer, and the work of a millisecond.
 const AGED_PER_ENTRY_MAX: usize = 2 * COMMAND_OPERATIONS_MAX;
+
+/// Pods that [`Registry::rest_pods`] looks at for each change: the share of pods that a load keeps decoded is about its inverse.
+const PODS_VISITED_PER_CHANGE: usize = 8;
 
 type Epochs = Ordered<String, Revision>;
 
@@ -392,8 +398,32 @@ impl Registry {
         self.relate(&record.key, None, Some(&record));
         if let Some(unshared) = Arc::get_mut(&mut record) {
             unshared.rest();
+        } else {
+            record = record.at_rest();
+            self.pods.exchange(&record);
         }
         record
+    }
+
+    /// In a large cluster, drops the decoded form of some pods that were not written lately; they take turns.
+    pub(super) fn rest_pods(&mut self, changes: usize) {
+        let max = self.limits.decoded_pods_max;
+        if self.pod_count <= max || changes == 0 {
+            return;
+        }
+        let first = Key::new(Kind::Pod, "", "");
+        let visits = changes * PODS_VISITED_PER_CHANGE;
+        let after = self.clock_hand.as_deref().unwrap_or(&first);
+        let visited: Vec<_> = self.list_after(after, Kind::Pod, None).take(visits).collect();
+        let hand = visited.get(visits - 1).map(|last| Arc::new(last.key.clone()));
+        let is_old = |pod: &Record| self.revision.0.saturating_sub(pod.revision.0) > max as u64;
+        let due = visited.into_iter().filter(|pod| !pod.is_at_rest() && is_old(pod));
+        let rested: Vec<_> = due.map(Record::at_rest).collect();
+        self.clock_hand = hand;
+        for record in rested {
+            self.pods.exchange(&record);
+            self.objects.insert(record);
+        }
     }
 
     /// Puts all objects at once, where there were none.
@@ -418,6 +448,10 @@ impl Registry {
 
     /// Keeps what follows from the objects in step with one of them.
     fn relate(&mut self, key: &Key, previous: Option<&Arc<Record>>, now: Option<&Arc<Record>>) {
+        if key.kind == Kind::Pod {
+            self.pod_count += usize::from(now.is_some());
+            self.pod_count -= usize::from(previous.is_some());
+        }
         if let Some(previous) = previous {
             self.digest = self.digest.minus(previous.digest());
             self.pods.remove(previous);

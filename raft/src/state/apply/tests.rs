@@ -4,6 +4,7 @@ mod default_account;
 mod large;
 mod params;
 mod processes;
+mod resting;
 mod versions;
 
 use boss_proto::{

@@ -1,0 +1,58 @@
+//! A large cluster keeps most pods as their bytes.
+
+use boss_proto::{ids::NodeName, kind::Kind};
+
+use crate::state::{Interest, Limits, State, testing::*};
+
+const DECODED_MAX: usize = 8;
+
+fn cluster_with_pods(limits: Limits, count: usize) -> Cluster {
+    let mut cluster = Cluster::with_limits(limits);
+    cluster.bound_pod("bound");
+    for number in 0..count {
+        cluster.must(admin(), create(pod(&format!("p{number}"))));
+    }
+    cluster
+}
+
+fn few_decoded() -> Limits {
+    Limits { decoded_pods_max: DECODED_MAX, ..Limits::default() }
+}
+
+fn decoded(state: &State) -> usize {
+    state.list(Kind::Pod, None).filter(|pod| !pod.is_at_rest()).count()
+}
+
+#[test]
+fn pods_of_a_large_cluster_are_not_kept_decoded_and_the_state_is_the_same() {
+    let large = cluster_with_pods(few_decoded(), 400);
+    let small = cluster_with_pods(Limits::default(), 400);
+    assert!(decoded(&large.state) < 40, "{}", decoded(&large.state));
+    assert_eq!(decoded(&small.state), 401);
+    assert_eq!(large.state.hash(), small.state.hash());
+    let on_node: Vec<_> = large.state.pods_on_node(&NodeName::new("n1")).collect();
+    assert!(on_node.len() == 1 && on_node[0].is_at_rest());
+    assert!(large.state.iter().eq(small.state.iter()));
+}
+
+#[test]
+fn pods_that_a_reader_has_decoded_rest_again_after_later_writes() {
+    let mut cluster = cluster_with_pods(few_decoded(), 400);
+    assert!(cluster.state.list(Kind::Pod, None).all(|pod| pod.pod().is_some()));
+    assert_eq!(decoded(&cluster.state), 401);
+    for number in 0..40 {
+        cluster.must(servers(), create(namespace(&format!("n{number}"))));
+    }
+    assert_eq!(decoded(&cluster.state), 0);
+}
+
+#[test]
+fn the_history_keeps_no_pod_that_a_watcher_has_decoded_and_shares_the_newest() {
+    let state = cluster_with_pods(few_decoded(), 100).state;
+    let pods = Interest::in_kind(Kind::Pod);
+    let found = state.events_after(state.history().floor(), &pods, 1_000).unwrap().events;
+    assert_eq!(found.iter().filter(|event| !event.record.is_at_rest()).count(), DECODED_MAX);
+    assert!(found.len() == 102 && found.iter().all(|event| event.record.pod().is_some()));
+    let mut kept = state.history().of_kind_after(Kind::Pod, state.history().floor());
+    assert!(kept.all(|event| event.record.is_at_rest()));
+}
