@@ -43,6 +43,13 @@ impl Initial {
         let mut part = Part { records: Vec::new(), more: false };
         let mut bytes = 0;
         let mut last = None;
+        // Every agent watches its own Node: that must not go through all nodes.
+        if let Some(name) = name.as_ref().filter(|_| namespace.is_some() || !kind.is_namespaced()) {
+            let key = Key::new(*kind, namespace.as_deref().unwrap_or_default(), &**name);
+            let found = view.get_at(&key, self.revision)?.filter(|it| it.matches(selector));
+            part.records.extend(found.cloned());
+            return Ok(part);
+        }
         let after = self.after.as_ref();
         let candidates =
             view.candidates_at(self.revision, *kind, namespace.as_deref(), selector, after)?;
