@@ -232,7 +232,7 @@ pub async fn run(start: Start) -> Result<(), Error> {
     DiskPressure::watch(&start.config.state_dir, &engine, index.clone());
     networks.resume().await.map_err(Error::Networks)?;
     network::server_guard::start(&client, servers, &networks, &tasks);
-    network::policies::start(&client, &networks, &start.clock, &tasks);
+    network::policies::start(&start.config.name, &client, &networks, &start.clock, &tasks);
     network::services::start(&client, &networks, &tasks);
     engine.follow_network(networks.watch_refusals(), address.clone());
 

@@ -1,7 +1,9 @@
-//! Network policies, resolved for each node: a node learns the rules of its own pods and the addresses that they name, and nothing
-//! else. Every server does this from its own copy of the registry, so a change of pods costs no write.
+//! Network policies, resolved for each node: a node learns the rules of its own pods and the addresses that they name, and of the
+//! other nodes what its pod network needs. Every server does this from its own copy of the registry, so a change of pods costs no write.
 
+mod directory;
 mod feed;
+mod peer_feed;
 mod peers;
 mod rules;
 mod shared;
@@ -25,7 +27,13 @@ use futures_util::stream::BoxStream;
 use tonic::{Request, Response, Status};
 
 pub(crate) use self::rules::selecting;
-use self::{peers::Peer, shared::SharedQueries, stale::Stale, stream::NodeStream};
+use self::{
+    peer_feed::{PeerFeed, SharedDirectory},
+    peers::Peer,
+    shared::SharedQueries,
+    stale::Stale,
+    stream::NodeStream,
+};
 use crate::{
     auth::Identity,
     error::Error,
@@ -43,15 +51,17 @@ struct Sources {
     tasks: Tasks,
     peers: SharedQueries<Peer>,
     stale: SharedQueries<Stale>,
+    directory: Arc<SharedDirectory>,
 }
 
 impl NetworkRulesService {
-    /// Starts no task until a policy selects a pod.
+    /// Starts the task that follows the Node objects.
     #[must_use]
     pub fn new(handle: Handle, reads: Reads, tasks: Tasks) -> Self {
         let peers = SharedQueries::new(handle.clone(), tasks.clone());
         let stale = SharedQueries::new(handle.clone(), tasks.clone());
-        Self(Arc::new(Sources { handle, reads, tasks, peers, stale }))
+        let directory = SharedDirectory::start(handle.clone(), &tasks);
+        Self(Arc::new(Sources { handle, reads, tasks, peers, stale, directory }))
     }
 }
 
@@ -68,7 +78,8 @@ impl NetworkRules for NetworkRulesService {
         let node = identity.node().cloned().ok_or_else(forbidden)?;
         // A server that lags would take back what the node has learned from another one.
         let view = self.0.reads.at(Consistency::Linearizable).await.map_err(Error::from)?;
-        Ok(Response::new(NodeStream::open(Arc::clone(&self.0), node, &view)))
+        let peers = request.get_ref().with_peers.then(|| PeerFeed::new(self.0.directory.clone()));
+        Ok(Response::new(NodeStream::open(Arc::clone(&self.0), node, peers, &view)))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Feeds the pod network with what it needs from the cluster: Services, Nodes, network policies, and the addresses of the servers.
 
+mod peers;
 pub(crate) mod policies;
 pub(crate) mod server_guard;
 pub(crate) mod services;

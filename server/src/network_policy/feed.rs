@@ -59,6 +59,15 @@ impl Feed {
         self.groups.values()
     }
 
+    pub(super) fn node(&self) -> &NodeName {
+        &self.node
+    }
+
+    /// That of each pod.
+    pub(super) fn namespaces(&self) -> impl Iterator<Item = &str> {
+        self.pods.keys().map(|key| &*key.namespace)
+    }
+
     pub(super) fn has_policies(&self) -> bool {
         self.has_policies
     }

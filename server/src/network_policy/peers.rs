@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 use boss_proto::{
     key::Key,
     kind::Kind,
+    object::Resource,
     prefix::Prefix,
     v1::{IpBlock, LabelSelector, NetworkPolicyPeer, Pod},
 };
@@ -68,11 +69,15 @@ impl Peer {
 
     /// For a pod of a selected namespace.
     fn member(&self, view: &View, record: &Record) -> Option<Member> {
+        record.look(|object| self.member_of(view, Pod::from_object(object)?))
+    }
+
+    fn member_of(&self, view: &View, pod: &Pod) -> Option<Member> {
         let NetworkPolicyPeer { pod_selector, ip_block, .. } = &self.selectors;
-        if pod_selector.is_some() && !selects(pod_selector.as_ref(), &record.metadata().labels) {
+        let labels = &pod.metadata.as_ref()?.labels;
+        if pod_selector.is_some() && !selects(pod_selector.as_ref(), labels) {
             return None;
         }
-        let pod = record.pod()?;
         let address = address(view, pod)?;
         if ip_block.as_ref().is_some_and(|block| !contains(block, address)) {
             return None;

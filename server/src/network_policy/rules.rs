@@ -40,11 +40,14 @@ pub(super) fn of_pod(
     record: &Record,
     group: &mut dyn FnMut(Peer) -> u32,
 ) -> PodNetworkRules {
-    let mut rules =
-        PodNetworkRules { uid: record.metadata().uid.clone(), ..PodNetworkRules::default() };
-    let Some(pod) = record.pod().filter(|pod| has_own_network(pod) && has_policies(view)) else {
+    let mut rules = PodNetworkRules { uid: record.uid().to_string(), ..PodNetworkRules::default() };
+    if !has_policies(view) {
         return rules;
-    };
+    }
+    // A copy, so that the pods of all nodes that connect at once do not stay decoded.
+    let copy = record.is_at_rest().then(|| record.clone());
+    let record = copy.as_ref().unwrap_or(record);
+    let Some(pod) = record.pod().filter(|pod| has_own_network(pod)) else { return rules };
     rules.address = peers::address(view, pod).map_or(0, |address| address.to_bits());
     let mut resolver = Resolver { namespace: &record.key.namespace, pod, group };
     for (_, spec) in selecting(view, record) {

@@ -18,6 +18,7 @@ use tonic::Status;
 use super::{
     Sources,
     feed::Feed,
+    peer_feed::PeerFeed,
     peers::Member,
     shared::{Subscription, Watchers},
     stale::Stale,
@@ -27,6 +28,7 @@ use crate::error::Error;
 pub(super) struct NodeStream {
     sources: Arc<Sources>,
     feed: Feed,
+    peers: Option<PeerFeed>,
     first: Option<NetworkRulesUpdate>,
     watchers: Watchers,
     groups: BTreeMap<u32, Followed<Vec<Member>>>,
@@ -67,6 +69,7 @@ impl NodeStream {
     pub(super) fn open(
         sources: Arc<Sources>,
         node: NodeName,
+        peers: Option<PeerFeed>,
         view: &View,
     ) -> BoxStream<'static, Result<NetworkRulesUpdate, Status>> {
         let pods = Interest { node: Some(node.clone()), ..Interest::in_kind(Kind::Pod) };
@@ -76,7 +79,7 @@ impl NodeStream {
         let (reads, stopping) = (sources.reads.clone(), sources.tasks.token());
         let end = async move { stopping.run_until_cancelled(reads.lost_contact()).await };
         let groups = BTreeMap::new();
-        let this = Self { sources, feed, first: Some(first), watchers, groups, stale: None };
+        let this = Self { sources, feed, peers, first: Some(first), watchers, groups, stale: None };
         let updates = stream::unfold(this, |mut this| async move {
             let update = this.next().await.ok()?;
             Some((Ok(update), this))
@@ -108,8 +111,11 @@ impl NodeStream {
         let groups = self.groups.values_mut().map(Followed::changed);
         let stale = self.stale.iter_mut().map(Followed::changed);
         let answers = select_all(groups.chain(stale).chain([pending().boxed()]));
+        let peers =
+            self.peers.as_mut().map_or_else(|| pending().boxed(), |it| it.changed().boxed());
         tokio::select! {
             news = self.watchers.news() => news,
+            () = peers => Ok(()),
             _ = answers => Ok(()),
         }
     }
@@ -130,6 +136,10 @@ impl NodeStream {
         } else {
             self.stale.take().map(|_| StaleNodes::default())
         };
+        if let Some(peers) = &mut self.peers {
+            let view = self.sources.handle.view();
+            update.peers = peers.update(&view, self.feed.node().as_str(), self.feed.namespaces());
+        }
         update
     }
 }

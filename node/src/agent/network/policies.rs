@@ -1,4 +1,4 @@
-//! Follows the network policies of this node's pods, from whichever server answers.
+//! Follows the network policies of this node's pods and the other nodes, from whichever server answers.
 
 use std::{convert::Infallible, sync::Arc, time::Duration};
 
@@ -8,9 +8,13 @@ use boss_base::{
     tasks::{OnExit, Tasks},
 };
 use boss_client::{Client, Session};
-use boss_proto::v1::{WatchNetworkRulesRequest, network_rules_client::NetworkRulesClient};
-use tonic::{Code, Status};
+use boss_proto::{
+    ids::NodeName,
+    v1::{NetworkRulesUpdate, WatchNetworkRulesRequest, network_rules_client::NetworkRulesClient},
+};
+use tonic::{Code, Status, Streaming};
 
+use super::peers::Peers;
 use crate::network::Networks;
 
 const RETRY_FIRST: Duration = Duration::from_millis(50);
@@ -22,31 +26,42 @@ const OPEN_MAX: Duration = Duration::from_secs(5);
 const UPDATE_BYTES_MAX: usize = 256 << 20;
 
 /// Must be called before any pod asks for a network.
-pub(crate) fn start(client: &Client, networks: &Networks, clock: &Arc<dyn Clock>, tasks: &Tasks) {
+pub(crate) fn start(
+    node: &NodeName,
+    client: &Client,
+    networks: &Networks,
+    clock: &Arc<dyn Clock>,
+    tasks: &Tasks,
+) {
     networks.await_policies();
     let (client, networks, clock) = (client.clone(), networks.clone(), Arc::clone(clock));
-    let token = tasks.token();
+    let (node, token, parent) = (node.clone(), tasks.token(), tasks.clone());
     tasks.spawn("network policies", OnExit::Log, async move {
+        let peers = Peers::default();
         tokio::select! {
             () = token.cancelled() => {}
             () = networks.keep_policies() => {}
-            () = follow(&client, &networks, &*clock) => {}
+            () = peers.keep(node.as_str(), &client, &networks, &parent) => {}
+            () = follow(&client, &networks, &peers, &*clock) => {}
         }
     });
 }
 
-async fn follow(client: &Client, networks: &Networks, clock: &dyn Clock) {
+async fn follow(client: &Client, networks: &Networks, peers: &Peers, clock: &dyn Clock) {
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
         let session = client.session();
         let began = clock.monotonic();
-        let Err(status) = receive(&session, networks, clock).await;
+        let Err(status) = receive(&session, networks, peers, clock).await;
         if clock.monotonic().saturating_sub(began) > OPEN_MAX {
             backoff.reset();
         }
         match status.filter(|status| status.code() == Code::Unimplemented) {
             // No policy can be stored until that server is upgraded.
-            Some(_) => networks.do_without_policies(),
+            Some(_) => {
+                networks.do_without_policies();
+                peers.do_without_tables();
+            }
             None => {
                 networks.await_policies();
                 session.mark_bad();
@@ -60,15 +75,30 @@ async fn follow(client: &Client, networks: &Networks, clock: &dyn Clock) {
 async fn receive(
     session: &Session,
     networks: &Networks,
+    peers: &Peers,
     clock: &dyn Clock,
 ) -> Result<Infallible, Option<Status>> {
-    let mut client =
-        NetworkRulesClient::new(session.connection()).max_decoding_message_size(UPDATE_BYTES_MAX);
-    let opening = client.watch(session.request(WatchNetworkRulesRequest::default()));
-    let mut updates = tokio::time::timeout(OPEN_MAX, opening).await.or(Err(None))??.into_inner();
+    let mut updates = open(session).await?;
     let mut is_first = true;
-    while let Some(update) = updates.message().await? {
-        networks.learn_policies(update, std::mem::take(&mut is_first), clock.unix_seconds());
+    while let Some(mut update) = updates.message().await? {
+        match update.peers.take() {
+            Some(update) => peers.learn(update, is_first).await,
+            None if is_first => peers.do_without_tables(),
+            None => {}
+        }
+        if is_first || update != NetworkRulesUpdate::default() {
+            networks.learn_policies(update, std::mem::take(&mut is_first), clock.unix_seconds());
+        }
     }
     Err(None)
+}
+
+/// Opens the stream of this node's rules and peers; the error has the server's reason, if there is one.
+pub(crate) async fn open(
+    session: &Session,
+) -> Result<Streaming<NetworkRulesUpdate>, Option<Status>> {
+    let mut client =
+        NetworkRulesClient::new(session.connection()).max_decoding_message_size(UPDATE_BYTES_MAX);
+    let opening = client.watch(session.request(WatchNetworkRulesRequest { with_peers: true }));
+    Ok(tokio::time::timeout(OPEN_MAX, opening).await.or(Err(None))??.into_inner())
 }

@@ -1,13 +1,10 @@
-//! Watches the cluster's objects that pod networks depend on, and passes them to the node's networks.
+//! Watches the cluster's Services, and passes them to the node's networks.
 
 use std::net::SocketAddr;
 
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::{Client, Endpoint, Informer, Query};
-use boss_proto::{
-    object::Resource,
-    v1::{Node, Service},
-};
+use boss_proto::{object::Resource, v1::Service};
 use tokio::{net::lookup_host, sync::watch};
 
 use crate::network::Networks;
@@ -21,15 +18,6 @@ pub(crate) fn start(client: &Client, networks: &Networks, tasks: &Tasks) {
         loop {
             told.serve(services.list()).await;
             services.changed().await;
-        }
-    });
-    let mut nodes = Informer::<Node>::start(client, Query::all(Node::KIND), tasks);
-    let told = networks.clone();
-    follow("nodes", tasks, async move {
-        nodes.synced().await;
-        loop {
-            told.meet(&nodes.list()).await;
-            nodes.changed().await;
         }
     });
 }

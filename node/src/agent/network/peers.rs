@@ -1,0 +1,219 @@
+//! Tells the pod network of the other nodes: from the tables that a server sends, or from all Node objects if the server is too
+//! old for that.
+
+use std::{
+    collections::BTreeMap,
+    net::{IpAddr, Ipv4Addr},
+    sync::Arc,
+};
+
+use boss_base::tasks::Tasks;
+use boss_client::{Client, Informer, Query};
+use boss_proto::{
+    object::Resource,
+    v1::{
+        NamespaceAddresses, Node, NodeSpec, NodeStatus, ObjectMeta, PeerNode, PeerPods, PeerTable,
+        PeersUpdate,
+    },
+};
+use prost::Message;
+use tokio::sync::watch;
+
+use crate::network::Networks;
+
+/// Passes what the servers send to the pod network, several updates at once if they come quickly.
+#[derive(Default)]
+pub(super) struct Peers {
+    source: watch::Sender<Source>,
+    /// The number of updates that are in force.
+    applied: watch::Sender<u64>,
+}
+
+#[derive(Default)]
+struct Source {
+    tables: Tables,
+    updates: u64,
+    needs_objects: bool,
+}
+
+impl Peers {
+    /// Takes an update. It waits until a whole table is in force: the first pod of a namespace needs its peers from its start.
+    pub(super) async fn learn(&self, update: PeersUpdate, is_first: bool) {
+        let must_wait = update.namespaces.iter().any(|it| it.replaces && !it.rows.is_empty());
+        self.source.send_modify(|source| {
+            if is_first {
+                source.tables = Tables::default();
+            }
+            source.tables.apply(update);
+            source.updates += 1;
+            source.needs_objects = false;
+        });
+        if must_wait {
+            let updates = self.source.borrow().updates;
+            // This holds the sender.
+            let _ = self.applied.subscribe().wait_for(|applied| *applied >= updates).await;
+        }
+    }
+
+    /// The server sends no tables.
+    pub(super) fn do_without_tables(&self) {
+        self.source.send_if_modified(|source| !std::mem::replace(&mut source.needs_objects, true));
+    }
+
+    /// Never resolves.
+    pub(super) async fn keep(
+        &self,
+        own: &str,
+        client: &Client,
+        networks: &Networks,
+        tasks: &Tasks,
+    ) {
+        let mut source = self.source.subscribe();
+        loop {
+            let (needs_objects, updates) = {
+                let source = source.borrow_and_update();
+                (source.needs_objects, source.updates)
+            };
+            if needs_objects {
+                let group = tasks.group();
+                let _stop = group.token().drop_guard();
+                let mut nodes = Informer::<Node>::start(client, Query::all(Node::KIND), &group);
+                let mut has_ended = tokio::select! {
+                    () = nodes.synced() => false,
+                    _ = source.changed() => true,
+                };
+                while !has_ended {
+                    networks.meet(&nodes.list()).await;
+                    has_ended = tokio::select! {
+                        () = nodes.changed() => false,
+                        _ = source.changed() => true,
+                    };
+                }
+                continue;
+            }
+            if updates > 0 {
+                let nodes = source.borrow().tables.nodes(own);
+                networks.meet(&nodes).await;
+                self.applied.send_replace(updates);
+            }
+            let _ = source.changed().await;
+        }
+    }
+}
+
+/// The rows that a server has sent, by their ids.
+#[derive(Default)]
+struct Tables {
+    own_id: u32,
+    nodes: BTreeMap<u32, PeerNode>,
+    namespaces: BTreeMap<String, BTreeMap<u32, PeerPods>>,
+}
+
+impl Tables {
+    fn apply(&mut self, update: PeersUpdate) {
+        self.own_id = update.own_id;
+        if let Some(table) = update.nodes {
+            apply(&mut self.nodes, table, |row| row.id);
+        }
+        for table in update.namespaces {
+            let rows = self.namespaces.entry(table.namespace.clone()).or_default();
+            apply(rows, table, |row| row.id);
+            rows.retain(|_, row| !row.runs.is_empty());
+        }
+        self.nodes.retain(|_, row| row.pod_cidr_length > 0 || !row.addresses.is_empty());
+        self.namespaces.retain(|_, rows| !rows.is_empty());
+    }
+
+    /// As much of the Node objects as the tables have. Only this node has a name.
+    fn nodes(&self, own: &str) -> Vec<Arc<Node>> {
+        let node = |row: &PeerNode| {
+            let name = if row.id == self.own_id { own.to_owned() } else { String::new() };
+            let first = Ipv4Addr::from_bits(row.pod_cidr_address);
+            let range =
+                (row.pod_cidr_length > 0).then(|| format!("{first}/{}", row.pod_cidr_length));
+            let pods = self.namespaces.iter().filter_map(|(namespace, rows)| {
+                let ips = addresses(&rows.get(&row.id)?.runs).map(|it| it.to_string()).collect();
+                Some(NamespaceAddresses { namespace: namespace.clone(), ips })
+            });
+            let machine = row.addresses.iter().filter_map(|octets| address(octets));
+            Arc::new(Node {
+                metadata: Some(ObjectMeta { name, ..ObjectMeta::default() }),
+                spec: Some(NodeSpec { pod_cidrs: Vec::from_iter(range), ..NodeSpec::default() }),
+                status: Some(NodeStatus {
+                    addresses: machine.map(|it| it.to_string()).collect(),
+                    pod_addresses: pods.collect(),
+                    ..NodeStatus::default()
+                }),
+                ..Node::default()
+            })
+        };
+        self.nodes.values().map(node).collect()
+    }
+}
+
+fn apply<R: Message + Default>(known: &mut BTreeMap<u32, R>, table: PeerTable, id: fn(&R) -> u32) {
+    if table.replaces {
+        known.clear();
+    }
+    let mut rows = table.rows;
+    while let Ok(row) = R::decode_length_delimited(&mut rows) {
+        known.insert(id(&row), row);
+    }
+}
+
+fn address(octets: &[u8]) -> Option<IpAddr> {
+    let v4 = <[u8; 4]>::try_from(octets).map(IpAddr::from);
+    v4.or_else(|_| <[u8; 16]>::try_from(octets).map(IpAddr::from)).ok()
+}
+
+/// See `PeerPods.runs`.
+fn addresses(runs: &[u32]) -> impl Iterator<Item = Ipv4Addr> {
+    let mut end = 0_u32;
+    let ranges = runs.chunks_exact(2).map(move |run| {
+        let first = end.saturating_add(run[0]);
+        end = first.saturating_add(run[1]);
+        first..end
+    });
+    ranges.flatten().map(Ipv4Addr::from_bits)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn table<R: Message>(namespace: &str, replaces: bool, rows: &[R]) -> PeerTable {
+        let rows: Vec<u8> = rows.iter().flat_map(R::encode_length_delimited_to_vec).collect();
+        PeerTable { namespace: namespace.to_owned(), replaces, rows: rows.into() }
+    }
+
+    fn node(id: u32) -> PeerNode {
+        let pod_cidr_address = Ipv4Addr::new(10, 208, 0, 0).to_bits() + id * 1_024;
+        let addresses = vec![vec![192, 0, 2, u8::try_from(id).unwrap()].into()];
+        PeerNode { id, pod_cidr_address, pod_cidr_length: 22, addresses }
+    }
+
+    #[test]
+    fn tables_give_the_ranges_machines_and_pods_of_nodes_until_rows_are_removed() {
+        let mut tables = Tables::default();
+        let pods = PeerPods { id: 2, runs: vec![node(2).pod_cidr_address + 2, 2, 5, 1] };
+        let nodes = Some(table("", true, &[node(1), node(2), node(3)]));
+        tables.apply(PeersUpdate {
+            own_id: 1,
+            nodes,
+            namespaces: vec![table("web", true, &[pods])],
+        });
+        let nodes = tables.nodes("own");
+        let names: Vec<&str> =
+            nodes.iter().map(|it| &*it.metadata.as_ref().unwrap().name).collect();
+        assert_eq!(names, ["own", "", ""]);
+        assert_eq!(nodes[1].spec.as_ref().unwrap().pod_cidrs, ["10.208.8.0/22"]);
+        let status = nodes[1].status.as_ref().unwrap();
+        assert_eq!(status.addresses, ["192.0.2.2"]);
+        assert_eq!(status.pod_addresses[0].ips, ["10.208.8.2", "10.208.8.3", "10.208.8.9"]);
+
+        let nodes = Some(table("", false, &[PeerNode { id: 3, ..PeerNode::default() }]));
+        let namespaces = vec![table("web", false, &[PeerPods { id: 2, runs: Vec::new() }])];
+        tables.apply(PeersUpdate { own_id: 1, nodes, namespaces });
+        assert_eq!((tables.nodes.len(), tables.namespaces.len()), (2, 0));
+    }
+}

@@ -1,0 +1,126 @@
+//! Sends the directory of nodes to each stream, at a pace that keeps its cost bounded however many nodes and pods there are.
+
+use std::{
+    collections::BTreeSet,
+    num::NonZero,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use boss_base::tasks::{OnExit, Tasks};
+use boss_proto::{kind::Kind, v1::PeersUpdate};
+use boss_raft::{Handle, Interest, WatchError, state::View};
+use prost::Message;
+use tokio::{sync::watch, time::Instant};
+
+use super::directory::{Directory, Sent};
+
+/// What all streams of a server together send in a second, for each of its cores: a few per cent of that core.
+const BYTES_PER_SECOND_AND_CORE: usize = 8 << 20;
+/// A message costs as much as so many bytes in it.
+const MESSAGE_BYTES: usize = 32 << 10;
+/// For a node without a pod CIDR: its first pod waits for that.
+const PAUSE_WITHOUT_CIDR_MAX: Duration = Duration::from_secs(1);
+
+/// The directory of one server, which follows the registry.
+pub(super) struct SharedDirectory {
+    directory: Mutex<Directory>,
+    /// Of the directory; it has a receiver for each stream.
+    version: watch::Sender<u64>,
+    bytes_per_second: usize,
+}
+
+impl SharedDirectory {
+    pub(super) fn start(handle: Handle, tasks: &Tasks) -> Arc<Self> {
+        let cores = std::thread::available_parallelism().map_or(1, NonZero::get);
+        let shared = Arc::new(Self {
+            directory: Mutex::default(),
+            version: watch::Sender::default(),
+            bytes_per_second: cores * BYTES_PER_SECOND_AND_CORE,
+        });
+        let (following, stopping) = (Arc::clone(&shared), tasks.token());
+        tasks.spawn("node-directory", OnExit::Log, async move {
+            stopping.run_until_cancelled(following.follow(&handle)).await;
+        });
+        shared
+    }
+
+    async fn follow(&self, handle: &Handle) {
+        loop {
+            let revision = {
+                let view = handle.view();
+                drop(self.at(&view));
+                view.revision()
+            };
+            let mut watcher = handle.watch(Interest::in_kind(Kind::Node), revision);
+            if watcher.next().await == Err(WatchError::Closed) {
+                return;
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// The directory, at least as new as the view.
+    fn at(&self, view: &View) -> MutexGuard<'_, Directory> {
+        let mut directory = self.directory.lock().unwrap_or_else(PoisonError::into_inner);
+        directory.advance(view);
+        let now = directory.version();
+        self.version.send_if_modified(|version| std::mem::replace(version, now) != now);
+        directory
+    }
+}
+
+/// One stream's part.
+pub(super) struct PeerFeed {
+    shared: Arc<SharedDirectory>,
+    version: watch::Receiver<u64>,
+    sent: Sent,
+    paused_until: Instant,
+}
+
+impl PeerFeed {
+    pub(super) fn new(shared: Arc<SharedDirectory>) -> Self {
+        let version = shared.version.subscribe();
+        Self { shared, version, sent: Sent::default(), paused_until: Instant::now() }
+    }
+
+    /// Resolves when the pause is over and the directory has changed.
+    pub(super) async fn changed(&mut self) {
+        if Instant::now() < self.paused_until {
+            tokio::time::sleep_until(self.paused_until).await;
+        }
+        // This holds the sender.
+        let _ = self.version.changed().await;
+    }
+
+    /// What is due. A namespace that is new on the node ends the pause: its pod gets no network before this update.
+    pub(super) fn update<'n>(
+        &mut self,
+        view: &View,
+        node: &str,
+        namespaces: impl Iterator<Item = &'n str>,
+    ) -> Option<PeersUpdate> {
+        let needed: BTreeSet<&str> = namespaces.collect();
+        let now = Instant::now();
+        if now < self.paused_until && needed.iter().all(|it| self.sent.follows(it)) {
+            return None;
+        }
+        let update = {
+            let directory = self.shared.at(view);
+            self.version.mark_unchanged();
+            directory.update(node, &needed, &mut self.sent)
+        };
+        let bytes = MESSAGE_BYTES + update.as_ref().map_or(0, Message::encoded_len);
+        let pause =
+            pause(bytes, self.shared.version.receiver_count(), self.shared.bytes_per_second);
+        let limit = if self.sent.has_pod_cidr { pause } else { PAUSE_WITHOUT_CIDR_MAX };
+        self.paused_until = now + pause.min(limit);
+        update
+    }
+}
+
+/// How long it takes to send as much to all streams.
+fn pause(bytes: usize, streams: usize, bytes_per_second: usize) -> Duration {
+    let micros = bytes.saturating_mul(streams).saturating_mul(1_000_000) / bytes_per_second;
+    Duration::from_micros(micros as u64)
+}
