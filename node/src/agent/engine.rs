@@ -124,6 +124,8 @@ pub struct Engine {
     /// Pods with sandboxes of a provider that this agent does not have, with its name. Nothing is done about them.
     unsupported: BTreeMap<Uid, String>,
     list: List,
+    /// Whether the first list has been handled. Only its pods can have run under an earlier agent.
+    has_listed: bool,
     messages: mpsc::Receiver<Message>,
     sandbox_tasks: SandboxTasks,
     traffic: suspension::Traffic,
@@ -166,6 +168,7 @@ impl Engine {
             pods: BTreeMap::new(),
             unsupported: BTreeMap::new(),
             list: List::Incomplete,
+            has_listed: false,
             messages,
             sandbox_tasks,
             traffic: suspension::Traffic::default(),
@@ -243,6 +246,7 @@ impl Engine {
                     self.reconcile_one(&uid);
                     self.sync_suspension(&uid);
                 }
+                self.has_listed = true;
                 self.watch_adopted();
                 self.report_stopped();
             }
@@ -363,12 +367,16 @@ impl Engine {
     fn begin(&mut self, uid: &Uid) {
         let Some(wanted) = self.wanted.get(uid).cloned() else { return };
         let is_lost = !self.pods.contains_key(uid) && !self.only_waited(&wanted);
+        let may_have_run = self.may_have_run_unreported(&wanted);
         let pod = self.pods.entry(uid.clone()).or_insert_with(|| Pod::new(uid.clone()));
         pod.learn(&wanted);
         pod.take_restart(&wanted);
         // Attempts go on where the registry knows them to be, also when this node lost its state.
         pod.learn_attempts(wanted.status.as_ref());
-        if is_lost && pod.attempt > 0 && pod.restart_policy == RestartPolicy::Never {
+        if is_lost
+            && (pod.attempt > 0 || may_have_run)
+            && pod.restart_policy == RestartPolicy::Never
+        {
             let message =
                 "the node has lost the sandbox's state, and the restart policy is Never".to_owned();
             pod.refusal = Some(Refusal { reason: Reason::StatusUnknown, message });
@@ -396,6 +404,13 @@ impl Engine {
     fn only_waited(&self, wanted: &v1::Pod) -> bool {
         let is_pending = wanted.status.as_ref().is_some_and(|status| status.phase == "Pending");
         is_pending && self.parts.is_next.get() == Some(&true)
+    }
+
+    /// Whether an earlier agent, whose state may be lost, can have started the pod while it reached no server. A node is taken
+    /// over only after its lease has expired, which gives the pods that were bound by then the phase Unknown.
+    fn may_have_run_unreported(&self, wanted: &v1::Pod) -> bool {
+        let is_state_lost = self.parts.is_next.get() != Some(&true);
+        is_state_lost && !self.has_listed && PodPhase::of(wanted) == PodPhase::Unknown
     }
 
     /// The pod stays here and stands still until it is wanted to run again.

@@ -464,6 +464,30 @@ async fn a_pod_that_ran_here_before_the_state_was_lost_does_not_run_twice() {
 }
 
 #[tokio::test]
+async fn a_pod_whose_start_may_have_been_lost_with_the_state_does_not_run_twice() {
+    // Its node was lost before any start was reported.
+    let unknown = |uid: &str| {
+        let mut pod = pod(uid, &["sleep"]);
+        pod.status = Some(v1::PodStatus { phase: "Unknown".into(), ..v1::PodStatus::default() });
+        pod
+    };
+    let first = [unknown("never"), always(unknown("always")), pod("new", &["sleep"])];
+    let world = World::with_pods(&first).await;
+    let status = world.status_when("never", |status| status.phase == "Failed").await;
+    assert_eq!(status.reason, "StatusUnknown");
+    for uid in ["always", "new"] {
+        world.status_when(uid, |status| status.phase == "Running").await;
+    }
+
+    // An agent knows what it has started itself, and what one with the same state has.
+    world.list(&[unknown("later")]).await;
+    world.status_when("later", |status| status.phase == "Running").await;
+    let world = World::start_after(FakeRuntime::default(), true).await;
+    world.list(&[unknown("never")]).await;
+    world.status_when("never", |status| status.phase == "Running").await;
+}
+
+#[tokio::test]
 async fn a_status_that_somebody_else_wrote_is_written_again() {
     let world = World::with_pods(&[pod("a", &["sleep"])]).await;
     world.status_when("a", |status| status.phase == "Running").await;
