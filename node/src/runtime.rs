@@ -30,7 +30,7 @@ use futures_util::future::BoxFuture;
 
 use self::guest::Guest;
 pub use self::provider::{EtcFile, Provider, Resources};
-pub use self::suspend::{Frozen, Suspend, Suspension};
+pub use self::suspend::{Suspend, Suspension};
 use crate::artifacts::{self, Capture};
 
 /// Why a provider did not do what it was asked.
@@ -107,6 +107,8 @@ pub struct Record {
     pub exit: Option<Exit>,
     /// Whether the next sandbox of its container takes over its files.
     pub is_kept: bool,
+    /// Whether a suspension was begun, by any agent, and it was not resumed since.
+    pub is_suspended: bool,
     /// The directory with all that it has written, if it has one.
     pub writable_layer: Option<PathBuf>,
 }
@@ -119,24 +121,50 @@ impl Record {
     }
 }
 
-/// The `classes` and `handler_classes` of a provider's report. Only the provider that is named after its class gets the pods
-/// that name no RuntimeClass.
-pub(crate) fn reported_classes(runtime: &dyn Runtime) -> (Vec<String>, Vec<String>) {
-    let class = vec![runtime.class().to_string()];
-    if runtime.name() == runtime.class().as_str() {
-        (class, Vec::new())
-    } else {
-        (Vec::new(), class)
+/// What never changes about a provider.
+#[derive(Debug, Clone)]
+pub struct Description {
+    name: String,
+    class: SandboxClass,
+    /// The directory of all sandboxes; none if they exist only in memory.
+    root: Option<PathBuf>,
+}
+
+impl Description {
+    /// The provider's name, unique on a node.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// The class that it runs.
+    #[must_use]
+    pub fn class(&self) -> SandboxClass {
+        self.class
+    }
+
+    /// The directory with a sandbox's log segments, its termination message and its monitor's socket.
+    #[must_use]
+    pub fn dir(&self, id: &SandboxId) -> Option<PathBuf> {
+        Some(self.root.as_ref()?.join(id.relative_dir()))
+    }
+
+    /// A report with the name and the class. Only the provider that is named after its class gets the pods that name no
+    /// RuntimeClass.
+    pub(crate) fn report(&self, rest: v1::Provider) -> v1::Provider {
+        let (name, class) = (self.name.clone(), vec![self.class.to_string()]);
+        if name == self.class.as_str() {
+            v1::Provider { name, classes: class, handler_classes: Vec::new(), ..rest }
+        } else {
+            v1::Provider { name, classes: Vec::new(), handler_classes: class, ..rest }
+        }
     }
 }
 
 /// The life cycle of one provider's sandboxes. Every call is idempotent. A new provider implements [`Provider`], not this.
 pub trait Runtime: Send + Sync + 'static {
-    /// The provider's name, unique on a node.
-    fn name(&self) -> &str;
-
-    /// The class that it runs.
-    fn class(&self) -> SandboxClass;
+    /// Its name, its class, and where its sandboxes are.
+    fn description(&self) -> &Description;
 
     /// Runs a trial sandbox, and reports the provider's health and capabilities.
     fn probe(&self) -> BoxFuture<'_, v1::Provider>;
@@ -161,17 +189,13 @@ pub trait Runtime: Send + Sync + 'static {
     /// Sends the stop signal, and kills it after `grace`. Resolves when its absence is proven.
     fn stop<'a>(&'a self, id: &'a SandboxId, grace: Duration) -> BoxFuture<'a, Result<(), Error>>;
 
-    /// Suspends it; its status stays Running. After an error it is to be resumed.
-    fn suspend<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>>;
-
-    /// Resumes it, if it is suspended. [`Runtime::stop`] does that by itself.
-    fn resume<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>>;
-
-    /// Whether a suspension was begun, by any agent, and it was not resumed since.
-    fn is_suspended(&self, id: &SandboxId) -> bool;
-
-    /// Freezes its processes for a moment, as for a consistent copy of its files.
-    fn freeze<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Frozen, Error>>;
+    /// Suspends or resumes it; its status stays Running. After a failed suspension it is to be resumed. [`Runtime::stop`] resumes
+    /// it by itself.
+    fn set_suspended<'a>(
+        &'a self,
+        id: &'a SandboxId,
+        is_suspended: bool,
+    ) -> BoxFuture<'a, Result<(), Error>>;
 
     /// Saves it for a snapshot, and leaves it running.
     fn capture<'a>(
@@ -179,7 +203,7 @@ pub trait Runtime: Send + Sync + 'static {
         _id: &'a SandboxId,
         _into: &'a mut Capture,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(std::future::ready(Err(Error::no_snapshots(self.name()))))
+        Box::pin(std::future::ready(Err(Error::no_snapshots(self.description().name()))))
     }
 
     /// Marks its files to be taken over by the next sandbox of its container. If it has ended, also syncs them to disk.
@@ -199,9 +223,6 @@ pub trait Runtime: Send + Sync + 'static {
 
     /// The way into it: exec, attach, ports, files and usage.
     fn guest(&self, id: &SandboxId) -> Arc<dyn Guest>;
-
-    /// The directory with its log segments, its termination message and its monitor's socket.
-    fn log_dir(&self, id: &SandboxId) -> Option<PathBuf>;
 
     /// Bytes that the files of a running sandbox take on disk, without its log. `None` when it does not run, or when they cannot
     /// be told from other files. Blocks for as long as it takes to count them.

@@ -22,7 +22,7 @@ use tokio::sync::{Mutex, Notify};
 use crate::{
     agent::intent::{self, Refusal},
     network::Networks,
-    runtime::{Error, Runtime, WaitReason, absent, registry, reported_classes},
+    runtime::{Error, Runtime, WaitReason, absent, registry},
 };
 
 /// The reason of a provider before its first trial has ended.
@@ -55,7 +55,10 @@ impl Providers {
     /// Those that this build can drive; nothing is known of them before the first probe.
     #[must_use]
     pub fn new(runtimes: Vec<Arc<dyn Runtime>>, networks: Option<Networks>) -> Self {
-        let trials = runtimes.iter().map(|it| (it.name().to_owned(), Trials::default())).collect();
+        let trials = runtimes
+            .iter()
+            .map(|it| (it.description().name().to_owned(), Trials::default()))
+            .collect();
         let trials = Arc::new(trials);
         Self {
             runtimes,
@@ -81,7 +84,9 @@ impl Providers {
     /// Asks the built-in providers, and leaves the others to tasks: their trials may take seconds.
     pub async fn start(&self, tasks: &Tasks) {
         self.probe_only(registry::is_built_in).await;
-        for runtime in self.runtimes.iter().filter(|it| !registry::is_built_in(it.name())) {
+        for runtime in
+            self.runtimes.iter().filter(|it| !registry::is_built_in(it.description().name()))
+        {
             let (providers, runtime, token) = (self.clone(), Arc::clone(runtime), tasks.token());
             tasks.spawn("first trial", OnExit::Log, async move {
                 if let Some(report) = token.run_until_cancelled(providers.trial(&*runtime)).await {
@@ -106,20 +111,17 @@ impl Providers {
     async fn probe_only(&self, is_asked: fn(&str) -> bool) {
         let mut reports = Vec::new();
         for runtime in &self.runtimes {
-            let (classes, handler_classes) = reported_classes(&**runtime);
-            reports.push(match is_asked(runtime.name()) {
+            reports.push(match is_asked(runtime.description().name()) {
                 true => self.trial(&**runtime).await,
-                false => v1::Provider {
-                    name: runtime.name().to_owned(),
-                    classes,
-                    handler_classes,
+                false => runtime.description().report(v1::Provider {
                     reason: STARTING.to_owned(),
                     ..v1::Provider::default()
-                },
+                }),
             });
         }
-        let has_provider =
-            |class: &String| self.runtimes.iter().any(|it| it.class().as_str() == class);
+        let has_provider = |class: &String| {
+            self.runtimes.iter().any(|it| it.description().class().as_str() == class)
+        };
         reports.extend(
             absent::probe_all().into_iter().filter(|it| !it.classes.iter().any(has_provider)),
         );
@@ -141,7 +143,7 @@ impl Providers {
 
     async fn keep_one(&self, runtime: &dyn Runtime, interval: Duration) {
         loop {
-            let is_due = self.trials[runtime.name()].is_due.notified();
+            let is_due = self.trials[runtime.description().name()].is_due.notified();
             let _ = tokio::time::timeout(interval, is_due).await;
             self.check(runtime).await;
         }
@@ -154,11 +156,14 @@ impl Providers {
 
     /// Repeats the trial of a provider that is not healthy, or whose back end has failed since, so that the scheduler avoids it.
     async fn check(&self, runtime: &dyn Runtime) {
-        let known = self.reports().into_iter().find(|report| report.name == runtime.name());
+        let known =
+            self.reports().into_iter().find(|report| report.name == runtime.description().name());
         let Some(known) = known.filter(|it| it.reason != STARTING) else { return };
-        let latest = self.trials[runtime.name()].latest.lock().await.clone();
+        let latest = self.trials[runtime.description().name()].latest.lock().await.clone();
         let Some((_, latest)) = latest else { return };
-        if !known.healthy || (!latest.healthy && !registry::is_built_in(runtime.name())) {
+        if !known.healthy
+            || (!latest.healthy && !registry::is_built_in(runtime.description().name()))
+        {
             self.store(self.trial(runtime).await);
             self.changed.notify_one();
         } else if latest.network_modes != known.network_modes {
@@ -171,8 +176,9 @@ impl Providers {
     pub(crate) async fn probe_for(&self, pod: &v1::Pod) {
         let Some(spec) = &pod.spec else { return };
         let class = intent::class(spec).ok();
-        let is_candidate =
-            |it: &&Arc<dyn Runtime>| Some(it.class()) == class && is_allowed(pod, it.name());
+        let is_candidate = |it: &&Arc<dyn Runtime>| {
+            Some(it.description().class()) == class && is_allowed(pod, it.description().name())
+        };
         for runtime in self.runtimes.iter().filter(is_candidate) {
             if self.choose(pod).is_ok() || self.is_starting_for(pod) {
                 return;
@@ -195,7 +201,7 @@ impl Providers {
                         .is_ok_and(|it| it.exit.is_some_and(|exit| exit.program.is_some()))
                     || self.trial(runtime).await.healthy;
                 if !is_of_pod {
-                    self.trials[runtime.name()].is_due.notify_one();
+                    self.trials[runtime.description().name()].is_due.notify_one();
                 }
                 let reason = if is_of_pod { reason } else { Reason::ProviderUnavailable };
                 Error::Sandbox { reason, message }
@@ -212,7 +218,7 @@ impl Providers {
 
     /// The result of a trial that began after this call. Callers that wait together share one.
     async fn trial(&self, runtime: &dyn Runtime) -> v1::Provider {
-        let trials = &self.trials[runtime.name()];
+        let trials = &self.trials[runtime.description().name()];
         let before = trials.begun.load(Ordering::SeqCst);
         let mut latest = trials.latest.lock().await;
         if let Some((_, report)) = latest.as_ref().filter(|(number, _)| *number > before) {
@@ -299,7 +305,7 @@ impl Providers {
     }
 
     fn runtime(&self, name: &str) -> Option<Arc<dyn Runtime>> {
-        self.runtimes.iter().find(|runtime| runtime.name() == name).cloned()
+        self.runtimes.iter().find(|runtime| runtime.description().name() == name).cloned()
     }
 }
 

@@ -1,6 +1,6 @@
 //! One sandbox of a pod, as streams and probes use it. What they need of it goes through its provider.
 
-use std::{io, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc};
 
 use boss_sandbox::{
     SandboxId,
@@ -27,14 +27,19 @@ impl Sandbox {
         self.runtime.guest(&self.id)
     }
 
+    /// The directory with its log, its commands and its monitor's socket.
+    pub(crate) fn dir(&self) -> Option<PathBuf> {
+        self.runtime.description().dir(&self.id)
+    }
+
     /// Whether a command keeps it busy, whichever agent has started that.
     pub(crate) fn runs_command(&self) -> bool {
-        self.runtime.log_dir(&self.id).is_some_and(|dir| boss_sandbox::commands::any_running(&dir))
+        self.dir().is_some_and(|dir| boss_sandbox::commands::any_running(&dir))
     }
 
     /// Connects to its monitor, which tells when the log grows; `None` when nothing of it runs.
     pub(crate) async fn connect(&self) -> io::Result<Option<Connection>> {
-        let Some(dir) = self.runtime.log_dir(&self.id) else { return Ok(None) };
+        let Some(dir) = self.dir() else { return Ok(None) };
         match Connection::open(&dir).await {
             Ok(connection) => Ok(Some(connection)),
             Err(error) if control::means_no_monitor(&error) => Ok(None),

@@ -219,8 +219,6 @@ impl Provider for External {
         Box::pin(async move { self.complete(plan, dir, resources) })
     }
 
-    fn adopt(&self, _plan: &Plan) {}
-
     fn guest(&self, dir: &Path) -> Arc<dyn Guest> {
         Arc::new(ProtocolGuest::new(dir.to_owned(), self.helper.clone()))
     }

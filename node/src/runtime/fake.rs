@@ -24,14 +24,14 @@ use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
 use crate::runtime::{
-    Error, Frozen, Record, Resources, Runtime, Status,
+    Description, Error, Record, Resources, Runtime, Status,
     guest::{Guest, NoGuest},
 };
 
 /// The provider.
 #[derive(Debug)]
 pub struct FakeRuntime {
-    name: &'static str,
+    description: Description,
     sandboxes: Mutex<BTreeMap<SandboxId, Sandbox>>,
     /// Counts changes, so that waiters look again.
     changes: watch::Sender<u64>,
@@ -41,8 +41,6 @@ pub struct FakeRuntime {
     is_broken: AtomicBool,
     /// What the files of each sandbox take on the disk.
     disk_bytes: AtomicU64,
-    /// Where logs are, by the number of the execution, if there are any.
-    logs: Option<PathBuf>,
 }
 
 #[derive(Debug)]
@@ -57,13 +55,16 @@ struct Sandbox {
 impl Default for FakeRuntime {
     fn default() -> Self {
         Self {
-            name: "fake",
+            description: Description {
+                name: "fake".to_owned(),
+                class: SandboxClass::Process,
+                root: None,
+            },
             sandboxes: Mutex::default(),
             changes: watch::Sender::new(0),
             is_sick: AtomicBool::new(false),
             is_broken: AtomicBool::new(false),
             disk_bytes: AtomicU64::new(0),
-            logs: None,
         }
     }
 }
@@ -72,13 +73,17 @@ impl FakeRuntime {
     /// One with another name than `fake`, to have several of the class.
     #[must_use]
     pub fn named(name: &'static str) -> Self {
-        Self { name, ..Self::default() }
+        let mut fake = Self::default();
+        name.clone_into(&mut fake.description.name);
+        fake
     }
 
-    /// One whose sandboxes have logs, which somebody else writes: each in a directory that is called by its execution.
+    /// One whose sandboxes have logs, which somebody else writes: each in [`SandboxId::relative_dir`] below `root`.
     #[must_use]
-    pub fn with_logs(logs: PathBuf) -> Self {
-        Self { logs: Some(logs), ..Self::default() }
+    pub fn with_logs(root: PathBuf) -> Self {
+        let mut fake = Self::default();
+        fake.description.root = Some(root);
+        fake
     }
 
     /// From now on the files of each sandbox take so much of the disk.
@@ -160,18 +165,14 @@ impl FakeRuntime {
 }
 
 impl Runtime for FakeRuntime {
-    fn name(&self) -> &'static str {
-        self.name
-    }
-
-    fn class(&self) -> SandboxClass {
-        SandboxClass::Process
+    fn description(&self) -> &Description {
+        &self.description
     }
 
     fn probe(&self) -> BoxFuture<'_, v1::Provider> {
         Box::pin(async move {
             v1::Provider {
-                name: self.name.to_owned(),
+                name: self.description.name.clone(),
                 classes: vec![SandboxClass::Process.to_string()],
                 healthy: !self.is_sick.swap(false, Ordering::Relaxed)
                     && !self.is_broken.load(Ordering::Relaxed),
@@ -242,29 +243,18 @@ impl Runtime for FakeRuntime {
         })
     }
 
-    fn suspend<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
+    fn set_suspended<'a>(
+        &'a self,
+        id: &'a SandboxId,
+        is_suspended: bool,
+    ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            if self.is_broken.load(Ordering::Relaxed) {
+            if is_suspended && self.is_broken.load(Ordering::Relaxed) {
                 return Err(Error::sandbox(Reason::StopFailed, "no space left on device"));
             }
-            self.change(id, |sandbox| sandbox.is_suspended = true);
+            self.change(id, |sandbox| sandbox.is_suspended = is_suspended);
             Ok(())
         })
-    }
-
-    fn resume<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async {
-            self.change(id, |sandbox| sandbox.is_suspended = false);
-            Ok(())
-        })
-    }
-
-    fn is_suspended(&self, id: &SandboxId) -> bool {
-        self.lock().get(id).is_some_and(|sandbox| sandbox.is_suspended)
-    }
-
-    fn freeze<'a>(&'a self, _id: &'a SandboxId) -> BoxFuture<'a, Result<Frozen, Error>> {
-        Box::pin(async { Ok(Frozen::default()) })
     }
 
     fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
@@ -299,6 +289,7 @@ impl Runtime for FakeRuntime {
                 Status::Absent | Status::Prepared | Status::Running(_) => None,
             },
             is_kept: sandbox.is_kept,
+            is_suspended: sandbox.is_suspended,
             ..Record::default()
         };
         Ok(self.lock().get(id).map(record).unwrap_or_default())
@@ -311,10 +302,6 @@ impl Runtime for FakeRuntime {
 
     fn guest(&self, _id: &SandboxId) -> Arc<dyn Guest> {
         Arc::new(NoGuest)
-    }
-
-    fn log_dir(&self, id: &SandboxId) -> Option<PathBuf> {
-        Some(self.logs.as_ref()?.join(id.attempt.to_string()))
     }
 
     fn disk_usage(&self, id: &SandboxId) -> Option<u64> {

@@ -22,11 +22,7 @@ use std::{
 };
 
 use boss_base::{clock::Clock, failpoints};
-use boss_proto::{
-    ids::Uid,
-    intent::{Reason, SandboxClass},
-    v1,
-};
+use boss_proto::{ids::Uid, intent::Reason, v1};
 use boss_sandbox::{
     SandboxId, Spec, Values, Workload,
     cgroup::Layout,
@@ -39,7 +35,7 @@ use futures_util::future::BoxFuture;
 
 pub(super) use self::sweep::kill_until_absent;
 pub use self::{ended_logs::EndedLogs, strays::end_strays};
-use super::{Error, Frozen, Provider, Record, Resources, Runtime, Status, guest::Guest};
+use super::{Description, Error, Provider, Record, Resources, Runtime, Status, guest::Guest};
 
 /// After the grace period the monitor kills until nothing is left; this long it is waited for before the stop counts
 /// as failed, to be tried again.
@@ -67,6 +63,7 @@ pub struct Settings {
 /// The sandboxes of one provider.
 pub struct Monitored {
     provider: Box<dyn Provider>,
+    description: Description,
     settings: Settings,
     /// Of the latest start, in microseconds; 0 before the first.
     start_latency_us: AtomicU32,
@@ -76,8 +73,14 @@ pub struct Monitored {
 impl Monitored {
     /// Takes over the provider's sandboxes in `settings.root`.
     pub fn open(provider: Box<dyn Provider>, settings: Settings) -> Result<Self, Error> {
+        let description = Description {
+            name: provider.name().to_owned(),
+            class: provider.class(),
+            root: Some(settings.root.clone()),
+        };
         let runtime = Self {
             provider,
+            description,
             settings,
             suspensions: suspended::Locks::default(),
             start_latency_us: AtomicU32::new(0),
@@ -106,9 +109,11 @@ impl Monitored {
     fn own_dir(&self, id: &SandboxId) -> Result<PathBuf, Error> {
         let dir = self.dir(id);
         match owner::of(&dir).map_err(unknown)? {
-            Some(owner) if owner != self.name() => {
-                let message =
-                    format!("sandbox {id} belongs to provider {owner}, not to {}", self.name());
+            Some(owner) if owner != self.provider.name() => {
+                let message = format!(
+                    "sandbox {id} belongs to provider {owner}, not to {}",
+                    self.provider.name()
+                );
                 Err(Error::sandbox(Reason::StatusUnknown, message))
             }
             Some(_) | None => Ok(dir),
@@ -154,9 +159,9 @@ impl Monitored {
             if spec.id.attempt > 1 && !is_known {
                 strays::end_elsewhere(&self.settings.root, &spec.id.uid).await?;
             }
-            owner::create(&dir, self.name()).map_err(not_created)?;
+            owner::create(&dir, self.provider.name()).map_err(not_created)?;
             let mut plan = self.provider.prepare(self.plan(spec), &dir, resources).await?;
-            plan.provider = Some(self.name().to_owned());
+            plan.provider = Some(self.provider.name().to_owned());
             plan.image = resources
                 .image
                 .as_ref()
@@ -251,12 +256,8 @@ impl Monitored {
 }
 
 impl Runtime for Monitored {
-    fn name(&self) -> &str {
-        self.provider.name()
-    }
-
-    fn class(&self) -> SandboxClass {
-        self.provider.class()
+    fn description(&self) -> &Description {
+        &self.description
     }
 
     fn probe(&self) -> BoxFuture<'_, v1::Provider> {
@@ -302,20 +303,12 @@ impl Runtime for Monitored {
         Box::pin(self.stop_now(id, grace))
     }
 
-    fn suspend<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.suspend_now(id))
-    }
-
-    fn resume<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.resume_now(id))
-    }
-
-    fn is_suspended(&self, id: &SandboxId) -> bool {
-        self.has_mark(id)
-    }
-
-    fn freeze<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Frozen, Error>> {
-        Box::pin(self.freeze_now(id))
+    fn set_suspended<'a>(
+        &'a self,
+        id: &'a SandboxId,
+        is_suspended: bool,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        if is_suspended { Box::pin(self.suspend_now(id)) } else { Box::pin(self.resume_now(id)) }
     }
 
     fn capture<'a>(
@@ -329,7 +322,7 @@ impl Runtime for Monitored {
                 self.read_plan(id)?.ok_or_else(|| unknown(io::ErrorKind::NotFound.into()))?;
             let freezes = matches!(self.provider.suspension(), super::Suspension::Freezer);
             let _held = match freezes {
-                true => (Some(self.freeze_now(id).await?), None),
+                true => (self.freeze(id).await?, None),
                 false => (None, Some(self.suspensions.lock(id).await)),
             };
             self.provider.capture(&plan, &dir, into).await
@@ -366,21 +359,22 @@ impl Runtime for Monitored {
             image,
             exit: self.read_exit(id)?,
             is_kept: kept::is_marked(&dir),
+            is_suspended: self.has_mark(id),
             writable_layer: self.provider.writable_layer(&dir).filter(|layer| layer.exists()),
         })
     }
 
     fn list(&self, pod: Option<&Uid>) -> Result<Vec<SandboxId>, Error> {
         let all = owner::list(&self.settings.root, pod).map_err(unknown)?;
-        Ok(all.into_iter().filter(|it| it.provider == self.name()).map(|it| it.id).collect())
+        Ok(all
+            .into_iter()
+            .filter(|it| it.provider == self.provider.name())
+            .map(|it| it.id)
+            .collect())
     }
 
     fn guest(&self, id: &SandboxId) -> Arc<dyn Guest> {
         self.provider.guest(&self.dir(id))
-    }
-
-    fn log_dir(&self, id: &SandboxId) -> Option<PathBuf> {
-        Some(self.dir(id))
     }
 
     fn disk_usage(&self, id: &SandboxId) -> Option<u64> {

@@ -120,8 +120,6 @@ impl Provider for Processes {
         Box::pin(async { self.complete(plan) })
     }
 
-    fn adopt(&self, _plan: &Plan) {}
-
     fn guest(&self, dir: &Path) -> Arc<dyn Guest> {
         Arc::new(NamespaceGuest::new(dir.to_owned(), self.helper.clone()))
     }

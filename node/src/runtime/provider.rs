@@ -44,7 +44,7 @@ pub trait Provider: Send + Sync + 'static {
     ) -> BoxFuture<'a, Result<Plan, Error>>;
 
     /// Restores what it keeps in memory about a sandbox that an earlier agent has prepared.
-    fn adopt(&self, plan: &Plan);
+    fn adopt(&self, _plan: &Plan) {}
 
     /// The way into the sandbox: exec, attach, ports, files and usage.
     fn guest(&self, dir: &Path) -> Arc<dyn Guest>;

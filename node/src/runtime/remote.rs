@@ -143,8 +143,6 @@ impl Provider for Remotes {
         Box::pin(self.complete(plan, dir, resources))
     }
 
-    fn adopt(&self, _plan: &Plan) {}
-
     fn guest(&self, dir: &Path) -> Arc<dyn Guest> {
         Arc::new(ProtocolGuest::new(dir.to_owned(), self.program.clone()))
     }

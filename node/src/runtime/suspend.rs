@@ -26,22 +26,3 @@ pub trait Suspend: Send + Sync {
     /// with a grace period.
     fn resume<'a>(&'a self, dir: &'a Path) -> BoxFuture<'a, Result<(), Error>>;
 }
-
-/// A sandbox that is frozen until this is dropped. Meanwhile it is neither suspended, resumed nor stopped.
-#[derive(Default)]
-#[must_use = "the sandbox is thawed when this is dropped"]
-pub struct Frozen(Option<Box<dyn FnOnce() + Send + Sync>>);
-
-impl Frozen {
-    pub(super) fn until(thaw: impl FnOnce() + Send + Sync + 'static) -> Self {
-        Self(Some(Box::new(thaw)))
-    }
-}
-
-impl Drop for Frozen {
-    fn drop(&mut self) {
-        if let Some(thaw) = self.0.take() {
-            thaw();
-        }
-    }
-}

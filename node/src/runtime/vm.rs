@@ -344,8 +344,6 @@ impl Provider for Machines {
         })
     }
 
-    fn adopt(&self, _plan: &Plan) {}
-
     fn guest(&self, dir: &Path) -> Arc<dyn Guest> {
         Arc::new(ProtocolGuest::new(dir.to_owned(), self.program.clone()))
     }

@@ -162,8 +162,6 @@ impl Provider for Modules {
         Box::pin(self.complete(plan, dir, resources))
     }
 
-    fn adopt(&self, _plan: &Plan) {}
-
     fn guest(&self, dir: &Path) -> Arc<dyn Guest> {
         self.containers.guest(dir)
     }

@@ -353,7 +353,7 @@ async fn a_pod_that_cannot_be_suspended_says_why_and_runs_on() {
     world.runtime.set_broken(false);
     world.tell(EventKind::Modified, &in_state("Suspended")).await;
     world.status_when("a", |status| status.sandbox_state == "Suspended").await;
-    assert!(world.runtime.is_suspended(&id("a", 1)));
+    assert!(world.runtime.inspect(&id("a", 1)).unwrap().is_suspended);
 }
 
 #[tokio::test]

@@ -33,7 +33,8 @@ impl Engine {
             // In order of attempts: a later one takes over, and the end of the one before becomes the last end.
             for id in runtime.list(None)? {
                 // First trials run in the background meanwhile.
-                let is_trial = id == runtime::monitored::owner::trial_id(runtime.name());
+                let is_trial =
+                    id == runtime::monitored::owner::trial_id(runtime.description().name());
                 if !is_trial && !self.unsupported.contains_key(&id.pod_uid()) {
                     seen.insert(id.pod_uid());
                     self.adopt_one(runtime, id).await?;
@@ -56,7 +57,7 @@ impl Engine {
     fn set_aside_unsupported(&mut self, found: &[Owned]) {
         let runtimes = self.parts.providers.runtimes();
         for Owned { id, provider, image } in found {
-            if runtimes.iter().all(|runtime| runtime.name() != provider) {
+            if runtimes.iter().all(|runtime| runtime.description().name() != provider) {
                 tracing::warn!(sandbox = %id, provider, "this agent does not have the sandbox's provider, and leaves its pod alone");
                 self.unsupported.insert(id.pod_uid(), provider.clone());
                 self.parts.resources.adopt(id, "", image.as_ref());
@@ -69,7 +70,7 @@ impl Engine {
         runtime: &Arc<dyn Runtime>,
         id: SandboxId,
     ) -> Result<(), runtime::Error> {
-        let Record { spec, image, is_kept, .. } = runtime.inspect(&id)?;
+        let Record { spec, image, is_kept, is_suspended, .. } = runtime.inspect(&id)?;
         let Some(spec) = spec else {
             // A start that never came to be, or a power cut took its file: nothing can be told of it.
             runtime.stop(&id, Duration::ZERO).await?;
@@ -116,7 +117,7 @@ impl Engine {
                     first => first.min(running.started_at_us),
                 };
                 container.running = Some(running);
-                if runtime.is_suspended(&id) {
+                if is_suspended {
                     self.adopt_suspended(&id.pod_uid());
                 }
             }
@@ -178,7 +179,7 @@ impl Engine {
     fn keep_fresh(&self, uid: &Uid) {
         let (Some(wanted), Some(here)) = (self.wanted.get(uid), self.pods.get(uid)) else { return };
         let Some(runtime) = &here.runtime else { return };
-        if runtime.class() != SandboxClass::Process {
+        if runtime.description().class() != SandboxClass::Process {
             self.parts.volumes.adopt(wanted, &here.serial);
         } else if here.is_running() {
             self.parts.accounts.adopt(wanted);

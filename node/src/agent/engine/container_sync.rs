@@ -178,7 +178,10 @@ impl Engine {
             if has_others { format!("container {}, ", container.name) } else { String::new() };
         let message = format!("started {which}attempt {attempt} with pid {}", running.pid);
         // The files of a process are the node's, and stay.
-        let has_files = pod.runtime.as_ref().is_some_and(|it| it.class() != SandboxClass::Process);
+        let has_files = pod
+            .runtime
+            .as_ref()
+            .is_some_and(|it| it.description().class() != SandboxClass::Process);
         let is_reset = std::mem::take(&mut container.has_lost_files)
             && has_files
             && container.role != Role::Init;
@@ -393,12 +396,14 @@ impl Engine {
         let reports = self.parts.providers.reports();
         let most = reports
             .iter()
-            .find(|report| report.name == runtime.name())
+            .find(|report| report.name == runtime.description().name())
             .map_or(0, |report| report.concurrency_max);
         if most == 0 {
             return Ok(());
         }
-        let is_same = |other: &Arc<dyn runtime::Runtime>| other.name() == runtime.name();
+        let is_same = |other: &Arc<dyn runtime::Runtime>| {
+            other.description().name() == runtime.description().name()
+        };
         let of_provider =
             self.pods.values().filter(|pod| pod.runtime.as_ref().is_some_and(is_same));
         let active = of_provider.flat_map(|pod| {
@@ -411,7 +416,8 @@ impl Engine {
         if active < most as usize {
             return Ok(());
         }
-        let message = format!("provider {} runs {active} sandboxes, its most", runtime.name());
+        let message =
+            format!("provider {} runs {active} sandboxes, its most", runtime.description().name());
         Err(Refusal { reason: Reason::InsufficientResources, message })
     }
 }

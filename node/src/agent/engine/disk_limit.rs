@@ -42,7 +42,8 @@ impl DiskWatch {
                 let runtime = Arc::clone(&runtime);
                 let id = id.clone();
                 let count = move || {
-                    let commands = runtime.log_dir(&id).map_or(0, |dir| commands::disk_usage(&dir));
+                    let commands =
+                        runtime.description().dir(&id).map_or(0, |dir| commands::disk_usage(&dir));
                     Some(runtime.disk_usage(&id)? + commands)
                 };
                 tokio::task::spawn_blocking(count).await

@@ -250,7 +250,7 @@ impl Pod {
 
     pub(crate) fn facts<'a>(&'a self, pod: &'a v1::Pod, parts: &Parts, now_ms: u64) -> Facts<'a> {
         let class = match &self.runtime {
-            Some(runtime) => runtime.class().to_string(),
+            Some(runtime) => runtime.description().class().to_string(),
             None => {
                 let said = pod.spec.as_ref().map(intent::class);
                 said.and_then(Result::ok).map(|class| class.to_string()).unwrap_or_default()
@@ -267,7 +267,7 @@ impl Pod {
                 .unwrap_or_else(|| metadata.map_or(0, |metadata| metadata.generation))
                 .max(self.generation),
             class,
-            provider: self.runtime.as_ref().map_or("", |runtime| runtime.name()),
+            provider: self.runtime.as_ref().map_or("", |runtime| runtime.description().name()),
             host_ip: parts.host_ip.clone(),
             pod_ip: self.address(pod, parts),
             refusal: self.refusal.as_ref(),

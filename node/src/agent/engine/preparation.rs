@@ -50,7 +50,7 @@ impl Preparation {
         let mut spec = self.spec.clone();
         let place = async {
             let inputs = read?;
-            self.sources.raise_format(&self.pod, self.runtime.name())?;
+            self.sources.raise_format(&self.pod, self.runtime.description().name())?;
             self.sources.place(&self.pod, &self.serial, inputs, &mut spec).await
         };
         let (values, secrets) = match place.await {

@@ -26,8 +26,10 @@ impl Engine {
     /// Follows the notices of a container that has started, if it is remote.
     pub(super) fn watch_remote(&mut self, uid: &Uid, index: usize) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
-        let sandbox = pod.sandbox(index).filter(|it| it.runtime.class() == SandboxClass::Remote);
-        let Some(dir) = sandbox.and_then(|it| it.runtime.log_dir(&it.id)) else { return };
+        let sandbox = pod
+            .sandbox(index)
+            .filter(|it| it.runtime.description().class() == SandboxClass::Remote);
+        let Some(dir) = sandbox.and_then(|it| it.dir()) else { return };
         let state = State::new(&dir);
         let notice = state.notice();
         let reply = self.sandbox_tasks.reply(pod, pod.containers[index].attempt);

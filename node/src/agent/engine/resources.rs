@@ -81,14 +81,16 @@ impl PodResources {
         let container = match &spec.workload {
             Workload::Process => return runtime.prepare(spec, &Resources::default()).await,
             // The other cluster has its image and its DNS. The address here leads to it.
-            Workload::Container(container) if runtime.class() == SandboxClass::Remote => {
+            Workload::Container(container)
+                if runtime.description().class() == SandboxClass::Remote =>
+            {
                 let network = self.network(spec, container).await?;
                 return runtime.prepare(spec, &Resources { network, ..Resources::default() }).await;
             }
             Workload::Container(container) => container,
         };
         let image = match container.image.is_empty() {
-            true if runtime.class() == SandboxClass::Container => {
+            true if runtime.description().class() == SandboxClass::Container => {
                 Some(directory::image(container)?)
             }
             true => None,

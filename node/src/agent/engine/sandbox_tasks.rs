@@ -182,7 +182,8 @@ impl SandboxTasks {
             is_adopted,
             clock: Arc::clone(&self.settings.clock),
         };
-        let is_remote = pod.runtime.as_ref().is_some_and(|it| it.class() == SandboxClass::Remote);
+        let is_remote =
+            pod.runtime.as_ref().is_some_and(|it| it.description().class() == SandboxClass::Remote);
         let over = CancellationToken::new();
         pod.containers[index].probing = Some(over.clone().drop_guard());
         self.spawn("probes", async move {

@@ -32,7 +32,7 @@ impl Termination {
         let mut left = grace;
         if self.checks.has_pre_stop() && !grace.is_zero() {
             // If this fails, so does the hook.
-            let _ = self.sandbox.runtime.resume(&self.sandbox.id).await;
+            let _ = self.sandbox.runtime.set_suspended(&self.sandbox.id, false).await;
             let hook = probes::pre_stop(&self.subject, &self.checks, grace).await;
             if let Err(why) = hook {
                 let name = &self.sandbox.container;

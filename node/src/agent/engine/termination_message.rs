@@ -19,7 +19,7 @@ const LOG_LINES_MAX: usize = 80;
 const LOG_BYTES_MAX: usize = 2_048;
 
 pub(crate) fn of(sandbox: &Sandbox, exit: &Exit, falls_back_to_logs: bool) -> String {
-    let Some(dir) = sandbox.runtime.log_dir(&sandbox.id) else { return String::new() };
+    let Some(dir) = sandbox.dir() else { return String::new() };
     let written = read_start(&dir.join(files::TERMINATION_MESSAGE)).unwrap_or_default();
     if !written.is_empty() || !falls_back_to_logs || exit.is_success() {
         return written;
@@ -66,8 +66,8 @@ mod tests {
     #[test]
     fn the_end_of_the_log_counts_only_if_it_is_to_and_the_program_has_failed() {
         let dir = tempfile::tempdir().unwrap();
-        std::fs::create_dir(dir.path().join("1")).unwrap();
-        let mut log = LogWriter::create(dir.path().join("1"), 1, LogBounds::default()).unwrap();
+        std::fs::create_dir_all(dir.path().join("u/1")).unwrap();
+        let mut log = LogWriter::create(dir.path().join("u/1"), 1, LogBounds::default()).unwrap();
         log.append(Stream::Stderr, b"x\n".repeat(2_000).as_slice(), 1);
         log.append(Stream::Stderr, b"no such table\n", 1);
         let sandbox = Sandbox {

@@ -120,7 +120,7 @@ async fn capture(
     captured?;
     let origin = Origin {
         snapshot_uid,
-        provider: runtime.name().to_owned(),
+        provider: runtime.description().name().to_owned(),
         image: image.digest.parse().map_err(|_| no_image())?,
         image_name: image.name,
         container,

@@ -240,7 +240,7 @@ impl Serving<'_> {
 
 /// The second pass finds a store that a starting monitor has taken over during the first.
 fn store(sandboxes: &[Sandbox]) -> Option<Store> {
-    let open = |sandbox: &Sandbox| Store::open(&sandbox.runtime.log_dir(&sandbox.id)?);
+    let open = |sandbox: &Sandbox| Store::open(&sandbox.dir()?);
     sandboxes.iter().chain(sandboxes).find_map(open)
 }
 

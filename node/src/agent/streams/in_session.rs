@@ -148,8 +148,8 @@ mod tests {
         let runtime = Arc::new(FakeRuntime::with_logs(dir.path().to_owned()));
         let index = crate::agent::sandbox_index::SandboxIndex::default();
         let uid = "u".to_owned();
-        let log = dir.path().join("1");
-        std::fs::create_dir(&log).unwrap();
+        let log = dir.path().join("u/1");
+        std::fs::create_dir_all(&log).unwrap();
         let mut writer = LogWriter::create(log, 1, LogBounds::default()).unwrap();
         writer.append(Stream::Stdout, b"line\n", 1);
         let id = SandboxId { uid: uid.clone(), attempt: 1 };

@@ -175,7 +175,7 @@ impl LogStream {
 
 /// Where there is none, nothing is found.
 fn log_of(sandbox: &Sandbox) -> PathBuf {
-    sandbox.runtime.log_dir(&sandbox.id).unwrap_or_default()
+    sandbox.dir().unwrap_or_default()
 }
 
 fn batches(records: Vec<Record>) -> Vec<Vec<Record>> {
@@ -237,8 +237,8 @@ mod tests {
             let runtime = Arc::new(FakeRuntime::with_logs(dir.path().to_owned()));
             let mut progress = Progress { over: true, ..Progress::default() };
             for (attempt, lines) in attempts {
-                let folder = dir.path().join(attempt.to_string());
-                std::fs::create_dir(&folder).unwrap();
+                let folder = dir.path().join(format!("u/{attempt}"));
+                std::fs::create_dir_all(&folder).unwrap();
                 let mut writer =
                     LogWriter::create(folder.clone(), *attempt, LogBounds::default()).unwrap();
                 for line in 0..*lines {
@@ -322,7 +322,7 @@ mod tests {
     async fn an_execution_that_has_not_started_yet_is_waited_for() {
         let pod = Pod::with(&[(1, 1)]);
         let mut progress = pod.progress.borrow().clone();
-        let next = pod.dir.path().join("2");
+        let next = pod.dir.path().join("u/2");
         progress.attempts.push(sandbox(&pod.runtime, 2));
         progress.over = false;
         pod.progress.send_replace(progress);

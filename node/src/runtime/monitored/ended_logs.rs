@@ -68,7 +68,7 @@ impl Monitored {
         if bytes_max == 0 {
             return;
         }
-        if ended_logs.is_new(self.name()) {
+        if ended_logs.is_new(self.provider.name()) {
             self.left_by_earlier_agents().into_iter().for_each(|(log, bytes)| {
                 ended_logs.add(log, bytes);
             });

@@ -16,7 +16,7 @@ use boss_sandbox::{
 use tokio::sync::{Mutex as AsyncMutex, OwnedMutexGuard};
 
 use super::Monitored;
-use crate::runtime::{Error, Frozen, Suspension};
+use crate::runtime::{Error, Suspension};
 
 const MARK: &str = "suspended";
 /// A process in uninterruptible sleep cannot be frozen.
@@ -41,6 +41,22 @@ impl Locks {
         let lock = all.get(id).and_then(Weak::upgrade).unwrap_or_default();
         all.insert(id.clone(), Arc::downgrade(&lock));
         lock
+    }
+}
+
+/// Thaws a sandbox when it is dropped. Meanwhile the sandbox is neither suspended, resumed nor stopped.
+pub(super) struct Frozen {
+    id: SandboxId,
+    /// None if it is suspended, and stays frozen.
+    freezer: Option<Freezer>,
+    _lock: OwnedMutexGuard<()>,
+}
+
+impl Drop for Frozen {
+    fn drop(&mut self) {
+        if let Some(Err(error)) = self.freezer.as_ref().map(Freezer::thaw) {
+            tracing::error!(sandbox = %self.id, %error, "it stays frozen");
+        }
     }
 }
 
@@ -106,24 +122,19 @@ impl Monitored {
         }
     }
 
-    pub(super) async fn freeze_now(&self, id: &SandboxId) -> Result<Frozen, Error> {
+    /// Freezes its processes for a moment, for a consistent copy of its files. None if it has ended.
+    pub(super) async fn freeze(&self, id: &SandboxId) -> Result<Option<Arc<Frozen>>, Error> {
         self.await_container(id).await?;
-        let lock = self.suspensions.lock(id).await;
+        let _lock = self.suspensions.lock(id).await;
         if self.read_exit(id)?.is_some() {
-            return Ok(Frozen::default());
+            return Ok(None);
         }
         let (freezer, groups) = self.freezer(id).ok_or_else(no_freezer)?;
-        let stays = self.has_mark(id) && matches!(self.provider.suspension(), Suspension::Freezer);
-        let (own, sandbox) = (freezer.clone(), id.clone());
+        let thaws = (!self.has_mark(id)).then(|| freezer.clone());
         // Shared with a pass of the freezer that outlives this call, so that the thaw comes last.
-        let frozen = Arc::new(Frozen::until(move || {
-            if !stays && let Err(error) = own.thaw() {
-                tracing::error!(%sandbox, %error, "it stays frozen");
-            }
-            drop(lock);
-        }));
+        let frozen = Arc::new(Frozen { id: id.clone(), freezer: thaws, _lock });
         self.freeze_all(&freezer, &groups, Some(&frozen)).await?;
-        Ok(Frozen::until(move || drop(frozen)))
+        Ok(Some(frozen))
     }
 
     /// A slow start counts as running before another runtime has created the container and its cgroups.

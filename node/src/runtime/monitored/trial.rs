@@ -18,13 +18,13 @@ use boss_sandbox::{
 use super::{Monitored, not_created, owner};
 use crate::{
     network::{Addresses, Network},
-    runtime::{Error, Resources, Runtime, registry},
+    runtime::{Error, Resources, registry},
 };
 
 impl Monitored {
     async fn run_trial(&self, id: &SandboxId, mode: Option<NetworkMode>) -> Result<Exit, Error> {
         let dir = self.dir(id);
-        owner::create(&dir, self.name()).map_err(not_created)?;
+        owner::create(&dir, self.provider.name()).map_err(not_created)?;
         let (mut spec, mut resources) = self.provider.trial(id.clone(), &dir)?;
         if let Some(mode) = mode {
             connect(mode, &mut spec, &mut resources);
@@ -36,7 +36,7 @@ impl Monitored {
 
     /// Runs the provider's trial sandbox, which also measures the start latency, and removes it.
     async fn trial(&self, mode: Option<NetworkMode>) -> Result<(), Error> {
-        let id = owner::trial_id(self.name());
+        let id = owner::trial_id(self.provider.name());
         self.remove_now(&id).await?;
         let result = self.run_trial(&id, mode).await;
         self.remove_now(&id).await?;
@@ -67,16 +67,12 @@ impl Monitored {
         let mut offer = self.provider.capabilities().await;
         offer.features.extend(self.can_suspend().then(|| Feature::Suspend.to_string()));
         if trial.is_ok()
-            && self.class() == SandboxClass::Container
-            && !registry::is_built_in(self.name())
+            && self.provider.class() == SandboxClass::Container
+            && !registry::is_built_in(self.provider.name())
         {
             Box::pin(self.try_network_modes(&mut offer)).await;
         }
-        let (classes, handler_classes) = crate::runtime::reported_classes(self);
-        v1::Provider {
-            name: self.name().to_owned(),
-            classes,
-            handler_classes,
+        self.description.report(v1::Provider {
             healthy: trial.is_ok(),
             // Else what it cannot do although it works.
             reason: trial.err().map_or_else(|| offer.reason.clone(), |error| error.to_string()),
@@ -87,7 +83,7 @@ impl Monitored {
                 .load(Ordering::Relaxed)
                 .max(offer.start_latency_us),
             ..offer
-        }
+        })
     }
 }
 

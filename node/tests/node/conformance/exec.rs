@@ -36,7 +36,7 @@ pub(super) async fn a_command_tells_a_signal_from_a_program_that_cannot_be_run(n
     {
         let command = Command { argv: vec![program.to_owned()], ..Command::default() };
         let (outcome, caller) = run(&*guest, command).await;
-        if node.class() == SandboxClass::Remote {
+        if node.description().class() == SandboxClass::Remote {
             // The API reports it as a shell does.
             assert_eq!(Some(outcome), expected.shell_code().map(Outcome::Exited));
             assert!(String::from_utf8_lossy(&caller.stderr).contains(program));
@@ -56,7 +56,7 @@ pub(super) async fn a_command_has_the_environment_of_its_sandbox_and_its_own_opt
     let (id, guest) = idle(node, "exec-options").await;
     let seen = output_of(&*guest, "echo $BOSS_SANDBOX_ID").await;
     // A remote sandbox has the id that its own cluster has given it.
-    let is_remote = node.class() == SandboxClass::Remote;
+    let is_remote = node.description().class() == SandboxClass::Remote;
     assert!(seen == format!("{id}\n") || (is_remote && seen.ends_with("-1\n")), "{seen}");
     let env = vec![("COLOR".to_owned(), "light blue".to_owned())];
     let command = Command { env, working_dir: "/dev".to_owned(), ..shell("echo $COLOR; pwd") };
@@ -78,7 +78,7 @@ pub(super) async fn a_command_ends_when_its_caller_goes_away(node: &Fixture) {
     let wait = format!("for _ in $(seq 300); do kill -0 {pid} || exit 0; sleep 0.1; done; exit 1");
     output_of(&*guest, &wait).await;
     // gVisor keeps the host processes of ended ones for later use.
-    if registry::is_built_in(node.name()) {
+    if registry::is_built_in(node.description().name()) {
         let are_gone = || processes_of(&id).len() <= before.len();
         until("only the sandbox's own processes are left", are_gone).await;
     }

@@ -114,7 +114,7 @@ impl<R: Runtime> Fixture<R> {
 
     /// Tests run side by side, and cgroups and the marks of processes are named after the uid: it gets the provider's name.
     pub(super) fn spec(&self, uid: &str, program: &str, args: &[&str]) -> Spec {
-        (self.spec)(&format!("{uid}-{}", self.name()), program, args)
+        (self.spec)(&format!("{uid}-{}", self.description().name()), program, args)
     }
 
     pub(super) fn script(&self, uid: &str, text: &str) -> Spec {

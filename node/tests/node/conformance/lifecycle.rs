@@ -11,10 +11,10 @@ use super::{Fixture, GRACE};
 pub(super) async fn a_healthy_provider_says_what_it_can(node: &Fixture<impl Runtime>) {
     let provider = node.probe().await;
     assert!(provider.healthy, "{provider:?}");
-    assert_eq!(provider.name, node.name());
+    assert_eq!(provider.name, node.description().name());
     assert_eq!(
         [&provider.classes[..], &provider.handler_classes].concat(),
-        [node.class().as_str()]
+        [node.description().class().as_str()]
     );
     assert!(!provider.artifact_types.is_empty() && !provider.isolation_levels.is_empty());
     assert!(node.list(None).unwrap().is_empty(), "the probe leaves nothing behind");
@@ -81,7 +81,7 @@ pub(super) async fn a_start_that_fails_says_why_and_leaves_nothing_running(
     node.prepare(&spec).await.unwrap();
     let mut started = node.start(&spec.id, &Values::default()).await;
     // A follower that takes some seconds counts as running until it reports the failure.
-    if started.is_ok() && !registry::is_built_in(node.name()) {
+    if started.is_ok() && !registry::is_built_in(node.description().name()) {
         node.wait(&spec.id).await.unwrap();
         started = node.start(&spec.id, &Values::default()).await;
     }

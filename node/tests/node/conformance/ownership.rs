@@ -22,8 +22,10 @@ pub(super) async fn a_sandbox_records_its_provider_and_no_other_touches_it(node:
     let spec = node.spec("owned", "sleep", &["1000"]);
     let running = node.run(&spec).await;
     let plan: Value = files::read(&node.dir(&spec.id), files::PLAN).unwrap().unwrap();
-    assert_eq!(plan["provider"], node.name());
-    for other in ["process", "container"].into_iter().filter(|other| *other != node.name()) {
+    assert_eq!(plan["provider"], node.description().name());
+    for other in
+        ["process", "container"].into_iter().filter(|other| *other != node.description().name())
+    {
         assert_left_alone(&node.reopen(other), &spec).await;
     }
     assert_eq!(node.status(&spec.id).await.unwrap(), Status::Running(running));
@@ -39,7 +41,7 @@ pub(super) async fn a_sandbox_of_an_unknown_provider_is_neither_listed_nor_run_n
     let mut plan: Value = files::read(&dir, files::PLAN).unwrap().unwrap();
     plan["provider"] = json!("of-a-later-release");
     fs::write(dir.join(files::PLAN), plan.to_string()).unwrap();
-    assert_left_alone(&node.reopen(node.name()), &spec).await;
+    assert_left_alone(&node.reopen(node.description().name()), &spec).await;
     assert!(!dir.join(files::SOCKET).exists(), "no monitor was started");
 }
 

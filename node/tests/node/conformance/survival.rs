@@ -63,7 +63,7 @@ pub(super) async fn a_sandbox_is_adopted_after_its_agent_is_killed_and_loses_no_
     let before = printed();
     until("it prints without an agent", || printed() > before + 3).await;
 
-    let next = node.reopen(node.name());
+    let next = node.reopen(node.description().name());
     assert_eq!(next.list(None).unwrap(), std::slice::from_ref(&spec.id));
     assert_eq!(next.status(&spec.id).await.unwrap(), Status::Running(state().unwrap().running));
     next.stop(&spec.id, GRACE).await.unwrap();

@@ -80,7 +80,7 @@ impl<R: Runtime> Harness<R> {
     }
 
     pub(crate) fn lines(&self, id: &SandboxId) -> Vec<String> {
-        lines(&self.runtime.log_dir(id).unwrap())
+        lines(&self.runtime.description().dir(id).unwrap())
     }
 }
 

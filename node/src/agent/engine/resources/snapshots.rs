@@ -59,13 +59,15 @@ impl PodResources {
 
 /// Only the provider that has saved a sandbox's memory or disk can read them.
 pub(super) fn check_provider(runtime: &dyn Runtime, image: &Image) -> Result<(), Error> {
-    let Some(saved) = image.saved.as_ref().filter(|saved| saved.provider != runtime.name()) else {
+    let Some(saved) =
+        image.saved.as_ref().filter(|saved| saved.provider != runtime.description().name())
+    else {
         return Ok(());
     };
     let message = format!(
         "the snapshot was taken by provider {}, and provider {} cannot restore it: give the pod the sandbox class of the source",
         saved.provider,
-        runtime.name()
+        runtime.description().name()
     );
     Err(Error::sandbox(Reason::InvalidSpec, message))
 }

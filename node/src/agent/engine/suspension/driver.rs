@@ -129,7 +129,7 @@ impl Driver {
         if self.wanted.has_changed().is_err() {
             return;
         }
-        let each = wanted.sandboxes.iter().map(|it| it.runtime.suspend(&it.id));
+        let each = wanted.sandboxes.iter().map(|it| it.runtime.set_suspended(&it.id, true));
         let done: Result<(), runtime::Error> = join_all(each).await.into_iter().collect();
         drop(turn);
         self.suspended = wanted.ids();
@@ -145,7 +145,7 @@ impl Driver {
     }
 
     async fn resume(&mut self, wanted: &Wanted) {
-        let each = wanted.sandboxes.iter().map(|it| it.runtime.resume(&it.id));
+        let each = wanted.sandboxes.iter().map(|it| it.runtime.set_suspended(&it.id, false));
         let done: Result<(), runtime::Error> = join_all(each).await.into_iter().collect();
         if let Err(error) = done {
             self.activity.set(Gate::Failed(error.to_string()));

@@ -34,7 +34,7 @@ impl Monitor {
     }
 
     async fn open(sandbox: &Sandbox) -> Result<Self, Error> {
-        let dir = sandbox.runtime.log_dir(&sandbox.id).ok_or(Error::NotRunning)?;
+        let dir = sandbox.dir().ok_or(Error::NotRunning)?;
         // The socket of an exiting monitor still takes connections, and never answers them.
         if dir.join(boss_sandbox::files::EXIT).exists() {
             return Err(Error::NotRunning);
