@@ -3,6 +3,7 @@
 
 mod action;
 mod checks;
+mod error;
 mod grpc;
 mod http;
 mod prober;
@@ -16,7 +17,7 @@ use tokio::sync::mpsc;
 
 use crate::runtime::guest::Guest;
 use checks::{Kind, Probe};
-use prober::Failure;
+use error::{Error, Failure};
 use thresholds::{Judge, Verdict};
 
 pub(crate) use checks::Checks;
@@ -203,7 +204,7 @@ impl Rounds<'_> {
                 && self.judge.has_passed() != Some(true);
             if is_early {
                 if self.passes_early().await
-                    && let Some(verdict) = self.judge.hear(Ok(()))
+                    && let Some(verdict) = self.judge.hear(Verdict::Passed)
                 {
                     self.pause = self.probe.period;
                     return verdict;
@@ -215,7 +216,7 @@ impl Rounds<'_> {
             let began = clock.monotonic();
             let answer = prober::run(&self.probe.action, subject, self.probe.timeout).await;
             self.pause = self.probe.period.saturating_sub(clock.monotonic().saturating_sub(began));
-            if let Err(Failure::NotRun(why)) = &answer {
+            if let Err(why @ Failure { cause: Error::NotRun(_), .. }) = &answer {
                 if !std::mem::replace(&mut is_told, true) {
                     let why = format!("{} probe could not be run: {why}", self.probe.kind);
                     let _ = news.send(News::Failed(why.clone())).await;
@@ -227,7 +228,9 @@ impl Rounds<'_> {
                 continue;
             }
             is_told = false;
-            let heard = self.judge.hear(answer.map_err(|why| why.to_string()));
+            let answer =
+                answer.map_or_else(|why| Verdict::Failed(why.to_string()), |()| Verdict::Passed);
+            let heard = self.judge.hear(answer);
             if let Some(why) = self.judge.first_failure() {
                 let _ = news.send(News::Failed(self.probe.failed(why))).await;
             }

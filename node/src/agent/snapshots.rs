@@ -149,22 +149,23 @@ impl Source {
         self.resolved.content.as_ref().is_some_and(|it| it.digest == image.digest.as_str())
     }
 
-    async fn read(&self, node: &str, digest: &str) -> Result<Incoming, String> {
+    async fn read(&self, node: &str, digest: &str) -> io::Result<Incoming> {
         let address = self.resolved.server_address.parse().ok();
         let dial = || self.session.dial(ServerId(self.resolved.server_id), address.as_ref());
         let channel = self.channel.get_or_try_init(dial).await;
-        let channel = channel.map_err(|error| error.to_string())?.clone();
+        let channel = channel.map_err(io::Error::other)?.clone();
         let request = self.session.request(v1::ReadBlobRequest {
             namespace: self.request.namespace.clone(),
             image: self.request.image.clone(),
             node_name: node.to_owned(),
             digest: digest.to_owned(),
         });
+        let of_status = |status: tonic::Status| io::Error::other(status.message().to_owned());
         let opened = BlobsClient::new(channel).read(request).await;
-        let chunks = opened.map_err(|status| status.message().to_owned())?.into_inner();
-        let bytes = stream::try_unfold(chunks, |mut chunks| async move {
+        let chunks = opened.map_err(of_status)?.into_inner();
+        let bytes = stream::try_unfold(chunks, move |mut chunks| async move {
             let next = tokio::time::timeout(STALL_MAX, chunks.message()).await?;
-            let chunk = next.map_err(|status| io::Error::other(status.message().to_owned()))?;
+            let chunk = next.map_err(of_status)?;
             io::Result::Ok(chunk.map(|chunk| (chunk.data, chunks)))
         });
         Ok(Box::new(StreamReader::new(bytes.fuse().boxed())))
@@ -172,14 +173,10 @@ impl Source {
 }
 
 impl Peers for Source {
-    fn open<'a>(
-        &'a self,
-        node: &'a str,
-        digest: &'a str,
-    ) -> BoxFuture<'a, Result<Incoming, String>> {
+    fn open<'a>(&'a self, node: &'a str, digest: &'a str) -> BoxFuture<'a, io::Result<Incoming>> {
         Box::pin(async move {
             let opened = tokio::time::timeout(STALL_MAX, Box::pin(self.read(node, digest))).await;
-            opened.unwrap_or_else(|_| Err("it does not answer".to_owned()))
+            opened.unwrap_or_else(|_| Err(io::Error::other("it does not answer")))
         })
     }
 }

@@ -40,6 +40,7 @@ use self::{
     tunnel::TunnelStream, usage::UsageStream,
 };
 use super::{
+    activity::WakeError,
     sandbox::Sandbox,
     sandbox_index::{Progress, SandboxIndex},
     volumes::claims::NodeClaims,
@@ -64,10 +65,27 @@ const PASSIVE: &[&str] = &[Logs::NAME, Usage::NAME];
 /// Streams at once; each holds some messages in memory.
 const STREAMS_MAX: usize = 128;
 const TOO_MANY: &str = "the node serves too many logs and programs already";
-const NOTHING_HAS_RUN: &str = "nothing of it has run on this node yet";
+
+/// Why a stream has ended without its result.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    #[error("this agent does not know {0:?}; it is older than the servers")]
+    UnknownPurpose(String),
+    #[error("the server sent an unknown request: {0}")]
+    UnknownRequest(#[from] prost::DecodeError),
+    #[error("nothing of it has run on this node yet")]
+    NothingHasRun,
+    #[error(transparent)]
+    Wake(#[from] WakeError),
+    #[error("{}", crate::runtime::guest::Error::Ended)]
+    PodDeleted,
+    /// Each purpose has its own errors.
+    #[error(transparent)]
+    Work(Box<dyn std::error::Error + Send + Sync>),
+}
 
 /// What is done in one stream. An error is what the caller is told; dropped half-way, nobody listens any more.
-type Work = BoxFuture<'static, Result<(), String>>;
+type Work = BoxFuture<'static, Result<(), Error>>;
 
 /// What servers are told in Hello.
 pub(super) fn purposes() -> Vec<String> {
@@ -94,29 +112,29 @@ pub(super) struct Parts {
 }
 
 /// Starts what the stream is for. Unless it is passive, its pod is woken first, and is busy until the stream ends.
-fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, String> {
+fn begin(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Error> {
     if start.pod_uid.is_empty() || PASSIVE.contains(&start.purpose.as_str()) {
         return work_of(parts, start, ends);
     }
     let (index, uid) = (parts.index.clone(), Uid::from(start.pod_uid.as_str()));
     let work = work_of(parts, start, ends)?;
     Ok(Box::pin(async move {
-        let _busy = index.wake(&uid).await.map_err(|error| error.to_string())?;
+        let _busy = index.wake(&uid).await?;
         work.await.map_err(|error| match index.is_deleted(&uid) {
-            true => crate::runtime::guest::Error::Ended.to_string(),
+            true => Error::PodDeleted,
             false => error,
         })
     }))
 }
 
-fn work_of(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, String> {
+fn work_of(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, Error> {
     let v1::StreamStart { purpose, pod_uid, request } = start;
     let Parts { index, images, claims, usage: history, .. } = parts.clone();
     match &*purpose {
         Logs::NAME => {
             let request = read(request)?;
             let progress = follow(&index, pod_uid)?;
-            Ok(LogStream { request, progress, output: ends.output() }.run().boxed())
+            Ok(work(LogStream { request, progress, output: ends.output() }.run()))
         }
         Exec::NAME | ExecWithOptions::NAME => {
             let start: v1::ExecStart = read(request)?;
@@ -140,7 +158,7 @@ fn work_of(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, St
             let start = read(request)?;
             let sandboxes = all_latest(&index, pod_uid)?;
             let (input, output) = ends.both();
-            Ok(PortStream { start, sandboxes, input, output }.run().boxed())
+            Ok(work(PortStream { start, sandboxes, input, output }.run()))
         }
         Tunnel::NAME => {
             let (input, output) = ends.both();
@@ -149,46 +167,47 @@ fn work_of(parts: &Parts, start: v1::StreamStart, ends: Ends) -> Result<Work, St
         Images::NAME => {
             let start = read(request)?;
             let (input, output) = ends.both();
-            Ok(ImageStream { start, input, output, images }.run().boxed())
+            Ok(work(ImageStream { start, input, output, images }.run()))
         }
         Usage::NAME => {
             let request = read(request)?;
             Ok(work(UsageStream { request, index, history, output: ends.output() }.run()))
         }
         Volumes::NAME => match claims {
-            Some(claims) => Ok(claims.serve(read(request)?, ends.output()).boxed()),
+            Some(claims) => Ok(work(claims.serve(read(request)?, ends.output()))),
             None => Ok(std::future::ready(Ok(())).boxed()),
         },
-        other => Err(format!("this agent does not know {other:?}; it is older than the servers")),
+        other => Err(Error::UnknownPurpose(other.to_owned())),
     }
 }
 
-/// The caller gets the error as text.
-fn work<E: ToString + 'static>(run: impl Future<Output = Result<(), E>> + Send + 'static) -> Work {
-    run.map_err(|error| error.to_string()).boxed()
+fn work<E: std::error::Error + Send + Sync + 'static>(
+    run: impl Future<Output = Result<(), E>> + Send + 'static,
+) -> Work {
+    run.map_err(|error| Error::Work(Box::new(error))).boxed()
 }
 
 /// The latest execution of a container of the pod.
-fn latest(index: &SandboxIndex, pod_uid: String, container: &str) -> Result<Sandbox, String> {
+fn latest(index: &SandboxIndex, pod_uid: String, container: &str) -> Result<Sandbox, Error> {
     let progress = follow(index, pod_uid)?;
     let latest = progress.borrow().of(container).next_back().cloned();
-    latest.ok_or_else(|| NOTHING_HAS_RUN.to_owned())
+    latest.ok_or(Error::NothingHasRun)
 }
 
 /// The executions of the pod that are kept, the latest first: whichever runs has the network of all.
-fn all_latest(index: &SandboxIndex, pod_uid: String) -> Result<Vec<Sandbox>, String> {
+fn all_latest(index: &SandboxIndex, pod_uid: String) -> Result<Vec<Sandbox>, Error> {
     let progress = follow(index, pod_uid)?;
     let latest: Vec<_> = progress.borrow().attempts.iter().rev().cloned().collect();
-    if latest.is_empty() { Err(NOTHING_HAS_RUN.to_owned()) } else { Ok(latest) }
+    if latest.is_empty() { Err(Error::NothingHasRun) } else { Ok(latest) }
 }
 
-fn read<M: Message + Default>(request: bytes::Bytes) -> Result<M, String> {
-    M::decode(request).map_err(|error| format!("the server sent an unknown request: {error}"))
+fn read<M: Message + Default>(request: bytes::Bytes) -> Result<M, Error> {
+    Ok(M::decode(request)?)
 }
 
 /// The pod's executions.
-fn follow(index: &SandboxIndex, pod_uid: String) -> Result<watch::Receiver<Progress>, String> {
-    index.follow(&Uid::from(pod_uid)).ok_or_else(|| NOTHING_HAS_RUN.to_owned())
+fn follow(index: &SandboxIndex, pod_uid: String) -> Result<watch::Receiver<Progress>, Error> {
+    index.follow(&Uid::from(pod_uid)).ok_or(Error::NothingHasRun)
 }
 
 /// All streams of one session. They end with it.
@@ -220,7 +239,8 @@ impl Streams {
         self.open(id, None, async move {
             if let Err(problem) = dialling.run().await {
                 tracing::warn!(%problem, "cannot dial a server for a stream");
-                let end = v1::StreamEnd { stream_id: id, error: problem, not_reached: true };
+                let end =
+                    v1::StreamEnd { stream_id: id, error: problem.to_string(), not_reached: true };
                 let _ = outbound.send(from_node(Out::StreamEnd(end))).await;
             }
         });

@@ -9,6 +9,7 @@ mod login;
 mod refusal;
 mod retry;
 mod tls;
+mod unanswered;
 mod upload;
 
 use std::{
@@ -33,7 +34,7 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::proxy::matcher::Matcher;
 
-use self::{cache::Cache, http::Http, retry::Retries};
+use self::{cache::Cache, http::Http, retry::Retries, unanswered::Unanswered};
 use super::{
     Digest, Error, Login, Reference, digest,
     documents::{DOCUMENT_BYTES_MAX, MANIFEST_TYPES},
@@ -229,7 +230,7 @@ impl Repository {
             let reply = match self.follow(question).await {
                 Ok(reply) => reply,
                 Err(problem) => {
-                    retries.wait(None).await.map_err(|()| self.unusable(problem))?;
+                    retries.wait(None).await.map_err(|()| self.unusable(problem.to_string()))?;
                     continue;
                 }
             };
@@ -250,24 +251,23 @@ impl Repository {
     }
 
     /// Follows redirects.
-    async fn follow(&self, question: &Question) -> Result<Reply, String> {
+    async fn follow(&self, question: &Question) -> Result<Reply, Unanswered> {
         let mut url = format!("{}/{}", self.url, question.path);
         for _ in 0..=REDIRECTS_MAX {
-            let uri: Uri =
-                url.parse().map_err(|_| format!("it leads to {url:?}, which is no address"))?;
+            let uri: Uri = url.parse().map_err(|_| Unanswered::BadUrl(url.clone()))?;
             let origin = origin(&uri);
             let authorization = self.authorizations().get(&origin).cloned();
             let response = self.http.send(request(question, &uri, authorization.as_ref())?).await?;
             let next =
                 response.headers().get(LOCATION).filter(|_| response.status().is_redirection());
             let Some(next) = next else { return Ok(Reply { origin, response }) };
-            let next = next.to_str().map_err(|_| "it leads to an address that is no text")?;
+            let next = next.to_str().map_err(|_| Unanswered::BinaryLocation)?;
             url = resolve(&uri, next)?;
             if url.starts_with("http://") && !self.is_plain {
-                return Err(format!("it leads to {url}, which could be tampered with in transit"));
+                return Err(Unanswered::PlainHttp(url));
             }
         }
-        Err(format!("it leads on more than {REDIRECTS_MAX} times"))
+        Err(Unanswered::Redirects(REDIRECTS_MAX))
     }
 
     /// Answers a challenge. The credentials are for the registry alone: the target of a redirect is asked anonymously.
@@ -322,7 +322,7 @@ fn request(
     question: &Question,
     uri: &Uri,
     authorization: Option<&HeaderValue>,
-) -> Result<Request<Full<Bytes>>, String> {
+) -> Result<Request<Full<Bytes>>, Unanswered> {
     let mut request =
         Request::builder().method(&question.method).uri(uri).header(USER_AGENT, AGENT);
     if let Some(accept) = &question.accept {
@@ -337,7 +337,7 @@ fn request(
     if question.offset > 0 {
         request = request.header(RANGE, format!("bytes={}-", question.offset));
     }
-    request.body(Full::default()).map_err(|error| error.to_string())
+    Ok(request.body(Full::default())?)
 }
 
 /// Scheme, host and port, written the same way however the URI has them.
@@ -348,15 +348,15 @@ fn origin(uri: &Uri) -> String {
 }
 
 /// Where a redirect leads from `base`.
-fn resolve(base: &Uri, location: &str) -> Result<String, String> {
+fn resolve(base: &Uri, location: &str) -> Result<String, Unanswered> {
     if location.starts_with('/') && !location.starts_with("//") {
         let authority = base.authority().map(ToString::to_string).unwrap_or_default();
         return Ok(format!("{}://{authority}{location}", base.scheme_str().unwrap_or_default()));
     }
-    let uri: Uri = location.parse().map_err(|_| "it leads to what is no address")?;
+    let uri: Uri = location.parse().map_err(|_| Unanswered::BadLocation)?;
     match uri.scheme_str() {
         Some("https" | "http") => Ok(uri.to_string()),
-        _ => Err("it leads to what is no web address".to_owned()),
+        _ => Err(Unanswered::OtherScheme),
     }
 }
 
@@ -369,7 +369,7 @@ mod tests {
         let base: Uri = "https://host/v2/a/blobs/x".parse().unwrap();
         let to = |location: &str| resolve(&base, location);
         let is_same = |location| origin(&to(location).unwrap().parse().unwrap()) == origin(&base);
-        assert_eq!(to("/v2/y?z=1"), Ok("https://host/v2/y?z=1".to_owned()));
+        assert_eq!(to("/v2/y?z=1").unwrap(), "https://host/v2/y?z=1");
         assert!(is_same("https://HOST:443/y"));
         for elsewhere in
             ["http://host:443/y", "https://host:5001/y", "https://host@x/", "https://x/"]

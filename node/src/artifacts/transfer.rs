@@ -27,11 +27,7 @@ pub(crate) type Incoming = Box<dyn AsyncRead + Send + Unpin>;
 /// The way to the other nodes.
 pub(crate) trait Peers: Sync {
     /// Asks a node for a blob.
-    fn open<'a>(
-        &'a self,
-        node: &'a str,
-        digest: &'a str,
-    ) -> BoxFuture<'a, Result<Incoming, String>>;
+    fn open<'a>(&'a self, node: &'a str, digest: &'a str) -> BoxFuture<'a, io::Result<Incoming>>;
 }
 
 /// A blob that another node has asked for.
@@ -234,7 +230,7 @@ impl Images {
                     Err(error @ Error::Io { .. }) => error.to_string(),
                     Err(error) => return Err(error),
                 },
-                Err(problem) => problem,
+                Err(problem) => problem.to_string(),
             };
             problems.push(format!("node {node}: {problem}"));
         }

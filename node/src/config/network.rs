@@ -11,7 +11,7 @@ pub(super) fn read(root: &mut Section, problems: &mut Problems) -> Options {
     let nat = section.flag("nat", problems).unwrap_or(true);
     let range = section.text("addresses", problems).and_then(|text| match Range::parse(&text) {
         Ok(range) => Some(range),
-        Err(problem) => problems.none(section.path("addresses"), problem),
+        Err(problem) => problems.none(section.path("addresses"), problem.to_string()),
     });
     let mtu = section.number("mtu", problems).and_then(|number| {
         let problem = format!("is {number}: use {} to {}", MTUS.start(), MTUS.end());

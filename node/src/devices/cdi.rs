@@ -5,11 +5,12 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    fs, io,
     os::unix::fs::FileTypeExt,
     path::{Path, PathBuf},
 };
 
+use boss_proto::manifest;
 use boss_sandbox::container::{Link, Mount};
 use serde::Deserialize;
 
@@ -108,6 +109,29 @@ struct Hook {
     args: Vec<String>,
 }
 
+/// Why a file or a device is left out.
+#[derive(Debug, thiserror::Error)]
+enum Unusable {
+    #[error(transparent)]
+    Read(#[from] io::Error),
+    #[error(transparent)]
+    Yaml(#[from] manifest::Problem),
+    #[error(transparent)]
+    Schema(#[from] serde_json::Error),
+    #[error("env {0:?} is no NAME=value")]
+    Variable(String),
+    #[error("{path}: {cause}")]
+    MissingNode { path: PathBuf, cause: io::Error },
+    #[error("{0} is no device node")]
+    NoDevice(PathBuf),
+    #[error("{path}: permissions {granted:?} cannot be enforced, only rw and rwm")]
+    Permissions { path: PathBuf, granted: String },
+    #[error("--link {0:?} is no TARGET::PATH")]
+    Link(String),
+    #[error("the hook {0} is not supported")]
+    Hook(String),
+}
+
 /// The usable devices of the GPU kinds, by their qualified names.
 pub(super) fn load(config: &config::Devices) -> BTreeMap<String, Edits> {
     let mut found = BTreeMap::new();
@@ -116,17 +140,17 @@ pub(super) fn load(config: &config::Devices) -> BTreeMap<String, Edits> {
             Ok(file) if config.gpu_kinds.contains(&file.kind) => file,
             Ok(_) => continue,
             Err(problem) => {
-                tracing::warn!(file = %path.display(), problem, "a CDI file is not used");
+                tracing::warn!(file = %path.display(), %problem, "a CDI file is not used");
                 continue;
             }
         };
-        let shared = edits(&file.container_edits);
         for device in file.devices.iter().filter(|device| device.name != ALL) {
             let name = format!("{}={}", file.kind, device.name);
-            match shared.clone().and_then(|shared| Ok((edits(&device.container_edits)?, shared))) {
+            let shared = edits(&file.container_edits);
+            match shared.and_then(|shared| Ok((edits(&device.container_edits)?, shared))) {
                 Ok(both) => drop(found.insert(name, both)),
                 Err(problem) => {
-                    tracing::warn!(file = %path.display(), device = name, problem, "a CDI device is not used");
+                    tracing::warn!(file = %path.display(), device = name, %problem, "a CDI device is not used");
                 }
             }
         }
@@ -149,16 +173,15 @@ fn files_in(dir: &Path) -> BTreeSet<PathBuf> {
     paths.filter(|path| path.extension().is_some_and(|it| it == "json" || it == "yaml")).collect()
 }
 
-fn read(path: &Path) -> Result<File, String> {
-    let text = fs::read_to_string(path).map_err(|error| error.to_string())?;
-    let value = boss_proto::manifest::value_from_yaml(&text).map_err(|error| error.to_string())?;
-    serde_json::from_value(value).map_err(|error| error.to_string())
+fn read(path: &Path) -> Result<File, Unusable> {
+    let value = manifest::value_from_yaml(&fs::read_to_string(path)?)?;
+    Ok(serde_json::from_value(value)?)
 }
 
-fn edits(written: &ContainerEdits) -> Result<Edits, String> {
+fn edits(written: &ContainerEdits) -> Result<Edits, Unusable> {
     let variable = |line: &String| {
-        let (name, value) = line.split_once('=').ok_or(format!("env {line:?} is no NAME=value"))?;
-        Ok::<_, String>((name.to_owned(), value.to_owned()))
+        let (name, value) = line.split_once('=').ok_or_else(|| Unusable::Variable(line.clone()))?;
+        Ok::<_, Unusable>((name.to_owned(), value.to_owned()))
     };
     let mount = |mount: &HostMount| Mount {
         source: mount.host_path.clone(),
@@ -177,25 +200,25 @@ fn edits(written: &ContainerEdits) -> Result<Edits, String> {
     Ok(edits)
 }
 
-fn node(node: &DeviceNode) -> Result<Mount, String> {
+fn node(node: &DeviceNode) -> Result<Mount, Unusable> {
     let source = node.host_path.clone().unwrap_or_else(|| node.path.clone());
-    let shown = source.display();
-    let kind = fs::metadata(&source).map_err(|error| format!("{shown}: {error}"))?.file_type();
+    let kind = match fs::metadata(&source) {
+        Ok(about) => about.file_type(),
+        Err(cause) => return Err(Unusable::MissingNode { path: source, cause }),
+    };
     if !kind.is_char_device() && !kind.is_block_device() {
-        return Err(format!("{shown} is no device node"));
+        return Err(Unusable::NoDevice(source));
     }
     let granted = &node.permissions;
     if !granted.is_empty() && !['r', 'w'].iter().all(|access| granted.contains(*access)) {
-        return Err(format!(
-            "{shown}: permissions {granted:?} cannot be enforced, only rw and rwm"
-        ));
+        return Err(Unusable::Permissions { path: source, granted: granted.clone() });
     }
     // A read-only mount keeps the host's node from chmod and chown; the device can still be written.
     Ok(Mount { source, target: node.path.clone(), read_only: true, ..Mount::default() })
 }
 
 /// The arguments are those of `nvidia-cdi-hook COMMAND` or `nvidia-ctk hook COMMAND`.
-fn reproduce(hook: &Hook, edits: &mut Edits) -> Result<(), String> {
+fn reproduce(hook: &Hook, edits: &mut Edits) -> Result<(), Unusable> {
     let mut words = hook.args.iter().skip(1).map(String::as_str).skip_while(|word| *word == "hook");
     let command = words.next().unwrap_or_default();
     let words: Vec<&str> = words.collect();
@@ -206,7 +229,7 @@ fn reproduce(hook: &Hook, edits: &mut Edits) -> Result<(), String> {
         "create-symlinks" => {
             for link in values("--link") {
                 let (target, path) =
-                    link.split_once("::").ok_or(format!("--link {link:?} is no TARGET::PATH"))?;
+                    link.split_once("::").ok_or_else(|| Unusable::Link(link.to_owned()))?;
                 edits.links.push(Link { path: path.into(), target: target.into() });
             }
         }
@@ -218,7 +241,7 @@ fn reproduce(hook: &Hook, edits: &mut Edits) -> Result<(), String> {
             }
         }
         _ if OPTIONAL_HOOKS.contains(&command) => {}
-        _ => return Err(format!("the hook {} {command} is not supported", hook.path)),
+        _ => return Err(Unusable::Hook(format!("{} {command}", hook.path))),
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
-use boss_proto::prefix::{BITS_OF_NODE, PODS, Prefix};
+use boss_proto::prefix::{BITS_OF_NODE, BadPrefix, PODS, Prefix};
 use serde::{Deserialize, Serialize};
 
 /// The names of links have room for the number of a pod of the largest range.
@@ -46,13 +46,21 @@ impl Addresses {
     }
 }
 
+/// Why a text is no range for the pods of a node.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum BadRange {
+    /// It is no network.
+    #[error(transparent)]
+    Prefix(#[from] BadPrefix),
+    /// It is too large or too small.
+    #[error("{0:?} must have a prefix of {BITS_MIN} to {BITS_MAX} bits")]
+    Size(String),
+}
+
 impl Range {
     /// From its text, like `10.1.0.0/20`.
-    pub fn parse(text: &str) -> Result<Self, String> {
-        let prefix: Prefix =
-            text.parse().map_err(|problem: boss_proto::prefix::BadPrefix| problem.to_string())?;
-        Self::of(prefix)
-            .ok_or_else(|| format!("{text:?} must have a prefix of {BITS_MIN} to {BITS_MAX} bits"))
+    pub fn parse(text: &str) -> Result<Self, BadRange> {
+        Self::of(text.parse()?).ok_or_else(|| BadRange::Size(text.to_owned()))
     }
 
     /// None when it is too large or too small for the pods of one node.
@@ -142,7 +150,7 @@ mod tests {
     #[test]
     fn what_is_no_range_is_refused() {
         for text in ["", "10.0.0.0", "10.0.0.0/33", "10.0.0.0/29", "10.0.0.1/24", "x/24", "::/64"] {
-            assert!(Range::parse(text).unwrap_err().contains(text), "{text}");
+            assert!(Range::parse(text).unwrap_err().to_string().contains(text), "{text}");
         }
     }
 }

@@ -91,9 +91,9 @@ impl Remotes {
             // The trial is of no pod.
             ("", _) | (_, None) => state.create(&self.config, "", None, None),
             (namespace, Some(client)) => {
-                let login = state::read_login(client, namespace).await.map_err(|message| {
+                let login = state::read_login(client, namespace).await.map_err(|problem| {
                     let (reason, waiting) = (Reason::ConfigMissing, "CreateContainerConfigError");
-                    Error::NotYet(WaitReason { reason, waiting, message })
+                    Error::NotYet(WaitReason { reason, waiting, message: problem.to_string() })
                 })?;
                 state.create(&self.config, namespace, Some(&login), network)
             }
@@ -162,14 +162,14 @@ impl Provider for Remotes {
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let stopped = cleanup::stop(&State::new(dir), self.client.as_ref()).await;
-            stopped.map_err(|problem| Error::sandbox(Reason::StatusUnknown, problem))
+            stopped.map_err(|problem| Error::sandbox(Reason::StatusUnknown, problem.to_string()))
         })
     }
 
     fn remove<'a>(&'a self, _id: &'a SandboxId, dir: &'a Path) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             let deleted = cleanup::delete(&State::new(dir), self.client.as_ref()).await;
-            deleted.map_err(|problem| Error::sandbox(Reason::RemoveFailed, problem))
+            deleted.map_err(|problem| Error::sandbox(Reason::RemoveFailed, problem.to_string()))
         })
     }
 }

@@ -218,7 +218,8 @@ impl Machines {
             });
             let Prepared { host, warm, mounted } =
                 job.run(&self.program).await.map_err(not_created)?;
-            let snapshot = saved.map(|saved| snapshot::check(saved, &host)).or(mounted.map(Ok));
+            let checked = saved.map(|saved| snapshot::check(saved, &host));
+            let snapshot = checked.map(|it| it.map_err(|why| why.to_string())).or(mounted.map(Ok));
             (
                 host,
                 follower::Guest::Root(Root { image: dir.join(EROFS), disk_bytes, warm, snapshot }),

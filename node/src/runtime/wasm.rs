@@ -92,7 +92,7 @@ impl Modules {
         let source = Source::of(&plan.spec, container, resources);
         let module = match source {
             Ok(source) => self.cache.link(&tool, source, dir, &dir.join(COMPILED)).await?,
-            Err(why) => Module::Missing(why),
+            Err(why) => Module::Missing(why.to_string()),
         };
         let number = |number: Option<u64>| number.map(|it| it.to_string()).unwrap_or_default();
         let args = vec![

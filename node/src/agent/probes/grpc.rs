@@ -13,11 +13,11 @@ use tonic_health::pb::{
     HealthCheckRequest, health_check_response::ServingStatus, health_client::HealthClient,
 };
 
+use super::error::Error;
 use crate::runtime::guest::Connection;
 
-pub(super) async fn ask(stream: Connection, peer: SocketAddr, service: &str) -> Result<(), String> {
-    let endpoint =
-        Endpoint::try_from(format!("http://{peer}")).map_err(|error| error.to_string())?;
+pub(super) async fn ask(stream: Connection, peer: SocketAddr, service: &str) -> Result<(), Error> {
+    let endpoint = Endpoint::try_from(format!("http://{peer}")).map_err(Error::Endpoint)?;
     // There is one connection, and it has been made.
     let stream = Mutex::new(Some(stream));
     let connector = tower::service_fn(move |_: Uri| {
@@ -26,13 +26,15 @@ pub(super) async fn ask(stream: Connection, peer: SocketAddr, service: &str) -> 
         std::future::ready(stream.map(TokioIo::new).ok_or_else(gone))
     });
     let connected = endpoint.connect_with_connector(connector).await;
-    let channel = connected.map_err(|error| format!("it does not speak gRPC: {error}"))?;
+    let channel = connected.map_err(Error::NoGrpc)?;
     let request = HealthCheckRequest { service: service.to_owned() };
     match HealthClient::new(channel).check(request).await {
         Ok(answer) => match answer.into_inner().status() {
             ServingStatus::Serving => Ok(()),
-            other => Err(format!("it says {}", other.as_str_name())),
+            other => Err(Error::NotServing(other.as_str_name())),
         },
-        Err(status) => Err(format!("it answers {:?}: {}", status.code(), status.message())),
+        Err(status) => {
+            Err(Error::GrpcStatus { code: status.code(), message: status.message().to_owned() })
+        }
     }
 }

@@ -6,14 +6,14 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, header, response::Parts}
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
 use rustls::{
-    ClientConfig, DigitallySignedStruct, Error, SignatureScheme,
+    ClientConfig, DigitallySignedStruct, SignatureScheme,
     client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
     crypto::{CryptoProvider, ring::default_provider},
 };
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{action::Get, url::Url};
+use super::{action::Get, error::Error, url::Url};
 use crate::runtime::guest::{Connection, Guest};
 
 /// All but those that say that something is wrong.
@@ -31,7 +31,7 @@ pub(super) async fn ask(
     peer: SocketAddr,
     get: &Get,
     guest: &dyn Guest,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let mut url = Url::of(get, peer);
     let mut headers = headers(get)?;
     for _ in 0..REQUESTS_MAX {
@@ -39,18 +39,18 @@ pub(super) async fn ask(
             Sent::Answered(answer) => match redirect(&answer).and_then(|to| url.follow(&to)) {
                 Some(next) => url = next,
                 None if get.is_hook || FINE.contains(&answer.status.as_u16()) => return Ok(()),
-                None => return Err(format!("it answers {}", answer.status.as_u16())),
+                None => return Err(Error::HttpStatus(answer.status.as_u16())),
             },
             Sent::NoTls(error) if get.is_hook && speaks_no_tls(&error) => {
                 url.has_tls = false;
                 headers.remove(header::AUTHORIZATION);
             }
-            Sent::NoTls(error) => return Err(format!("no TLS: {error}")),
+            Sent::NoTls(error) => return Err(Error::NoTls(error)),
         }
         let connected = guest.dial(SocketAddr::new(peer.ip(), url.port)).await;
-        stream = connected.map_err(|error| format!("port {}: {error}", url.port))?;
+        stream = connected.map_err(|cause| Error::Redial { port: url.port, cause })?;
     }
-    Err(format!("stopped after {REQUESTS_MAX} redirects"))
+    Err(Error::Redirects(REQUESTS_MAX))
 }
 
 /// What came of one request.
@@ -60,16 +60,16 @@ enum Sent {
     NoTls(io::Error),
 }
 
-async fn send(stream: Connection, url: &Url, mut headers: HeaderMap) -> Result<Sent, String> {
-    let host = HeaderValue::from_str(&url.authority).map_err(|error| error.to_string())?;
+async fn send(stream: Connection, url: &Url, mut headers: HeaderMap) -> Result<Sent, Error> {
+    let host = HeaderValue::from_str(&url.authority)?;
     headers.insert(header::HOST, host);
     let request = Request::get(&*url.target).body(Empty::new());
-    let mut request = request.map_err(|error| format!("this is no path: {error}"))?;
+    let mut request = request.map_err(Error::Path)?;
     *request.headers_mut() = headers;
     if !url.has_tls {
         return exchange(stream, request).await.map(Sent::Answered);
     }
-    let name = ServerName::try_from(url.host.clone()).map_err(|error| error.to_string())?;
+    let name = ServerName::try_from(url.host.clone())?;
     let connector = tokio_rustls::TlsConnector::from(Arc::new(trusting()?));
     match connector.connect(name, stream).await {
         Ok(stream) => exchange(stream, request).await.map(Sent::Answered),
@@ -85,15 +85,18 @@ fn redirect(answer: &Parts) -> Option<String> {
 }
 
 fn speaks_no_tls(error: &io::Error) -> bool {
-    matches!(error.get_ref().and_then(|it| it.downcast_ref()), Some(Error::InvalidMessage(_)))
+    matches!(
+        error.get_ref().and_then(|it| it.downcast_ref()),
+        Some(rustls::Error::InvalidMessage(_))
+    )
 }
 
 /// The pod's headers replace the defaults, and an empty one removes its default.
-fn headers(get: &Get) -> Result<HeaderMap, String> {
+fn headers(get: &Get) -> Result<HeaderMap, Error> {
     let mut headers = HeaderMap::new();
     for (name, value) in &get.headers {
-        let name: HeaderName = name.parse().map_err(|_| format!("{name:?} is no header"))?;
-        headers.append(name, HeaderValue::from_str(value).map_err(|error| error.to_string())?);
+        let name: HeaderName = name.parse().map_err(|_| Error::HeaderName(name.clone()))?;
+        headers.append(name, HeaderValue::from_str(value)?);
     }
     let agent = if get.is_hook { HOOK_AGENT } else { PROBE_AGENT };
     for (name, default) in
@@ -111,19 +114,18 @@ fn headers(get: &Get) -> Result<HeaderMap, String> {
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     request: Request<Empty<&'static [u8]>>,
-) -> Result<Parts, String> {
-    let failed = |error: hyper::Error| format!("no answer that makes sense: {error}");
+) -> Result<Parts, Error> {
     let mut builder = hyper::client::conn::http1::Builder::new();
     // Small servers compare the names of headers as most clients write them.
     let opened = builder.title_case_headers(true).handshake(TokioIo::new(stream)).await;
-    let (mut sender, connection) = opened.map_err(failed)?;
+    let (mut sender, connection) = opened?;
     let mut connection = pin!(connection);
     let mut answer = pin!(sender.send_request(request));
     let mut is_closed = false;
     let answer = loop {
         tokio::select! {
             biased;
-            answer = &mut answer => break answer.map_err(failed)?,
+            answer = &mut answer => break answer?,
             _ = &mut connection, if !is_closed => is_closed = true,
         }
     };
@@ -131,11 +133,10 @@ async fn exchange(
 }
 
 /// Believes everybody.
-fn trusting() -> Result<ClientConfig, String> {
+fn trusting() -> Result<ClientConfig, Error> {
     let provider = Arc::new(default_provider());
     let config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_safe_default_protocol_versions()
-        .map_err(|error| error.to_string())?;
+        .with_safe_default_protocol_versions()?;
     let verifier = Arc::new(Anybody(provider));
     Ok(config.dangerous().with_custom_certificate_verifier(verifier).with_no_client_auth())
 }
@@ -151,7 +152,7 @@ impl ServerCertVerifier for Anybody {
         _server_name: &ServerName<'_>,
         _ocsp_response: &[u8],
         _now: UnixTime,
-    ) -> Result<ServerCertVerified, Error> {
+    ) -> Result<ServerCertVerified, rustls::Error> {
         Ok(ServerCertVerified::assertion())
     }
 
@@ -160,7 +161,7 @@ impl ServerCertVerifier for Anybody {
         _message: &[u8],
         _certificate: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
         Ok(HandshakeSignatureValid::assertion())
     }
 
@@ -169,7 +170,7 @@ impl ServerCertVerifier for Anybody {
         _message: &[u8],
         _certificate: &CertificateDer<'_>,
         _signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
         Ok(HandshakeSignatureValid::assertion())
     }
 

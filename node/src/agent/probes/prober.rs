@@ -11,29 +11,13 @@ use tokio::sync::mpsc;
 use super::{
     Checks, Subject,
     action::{Action, Port},
+    error::{Error, Failure},
     grpc, http,
 };
 use crate::runtime::guest::{Command, Connection, Guest, Io, Outcome, Output};
 
 /// What is kept of a command's output, to say why it has failed.
 const OUTPUT_BYTES_MAX: usize = 256;
-
-/// Why a probe or a hook has not succeeded.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum Failure {
-    /// The container answered badly, or not at all.
-    #[error("{0}")]
-    Failed(String),
-    /// The command could not be run, which says nothing of the container: as with the kubelet, a probe counts it neither way.
-    #[error("{0}")]
-    NotRun(String),
-}
-
-impl From<String> for Failure {
-    fn from(why: String) -> Self {
-        Self::Failed(why)
-    }
-}
 
 /// Runs the container's preStop hook, if it has one.
 pub(crate) async fn pre_stop(
@@ -59,12 +43,12 @@ pub(super) async fn run(
             Action::Run(command) => Box::pin(exec(&*subject.guest, command)).await,
             Action::Get(get) => {
                 let (stream, peer) = connect(subject, &get.port).await?;
-                Ok(Box::pin(http::ask(stream, peer, get, &*subject.guest)).await?)
+                Box::pin(http::ask(stream, peer, get, &*subject.guest)).await
             }
             Action::Connect(port) => connect(subject, port).await.map(drop),
             Action::Check(port, service) => {
                 let (stream, peer) = connect(subject, port).await?;
-                Ok(Box::pin(grpc::ask(stream, peer, service)).await?)
+                Box::pin(grpc::ask(stream, peer, service)).await
             }
             Action::Sleep(time) => {
                 tokio::time::sleep(*time).await;
@@ -72,18 +56,13 @@ pub(super) async fn run(
             }
         }
     };
-    let done = match tokio::time::timeout(timeout, running).await {
-        Ok(done) => done,
-        Err(_) => Err(format!("no answer within {} s", timeout.as_secs()).into()),
-    };
-    done.map_err(|failure| match failure {
-        Failure::Failed(why) => Failure::Failed(format!("{action}: {why}")),
-        Failure::NotRun(why) => Failure::NotRun(format!("{action}: {why}")),
-    })
+    let done = tokio::time::timeout(timeout, running).await;
+    done.unwrap_or(Err(Error::TimedOut(timeout)))
+        .map_err(|cause| Failure { action: action.to_string(), cause })
 }
 
 /// Connects to the first address that accepts.
-async fn connect(subject: &Subject, port: &Port) -> Result<(Connection, SocketAddr), Failure> {
+async fn connect(subject: &Subject, port: &Port) -> Result<(Connection, SocketAddr), Error> {
     let mut refusal = None;
     for address in addresses(subject, port).await? {
         match subject.guest.dial(address).await {
@@ -91,10 +70,10 @@ async fn connect(subject: &Subject, port: &Port) -> Result<(Connection, SocketAd
             Err(error) => drop(refusal.get_or_insert(error)),
         }
     }
-    Err(refusal.map_or_else(|| "it has no address".to_owned(), |error| error.to_string()).into())
+    Err(refusal.map_or(Error::NoAddress, Error::Dial))
 }
 
-async fn addresses(subject: &Subject, port: &Port) -> Result<Vec<SocketAddr>, Failure> {
+async fn addresses(subject: &Subject, port: &Port) -> Result<Vec<SocketAddr>, Error> {
     let at = |address: &IpAddr| SocketAddr::new(*address, port.number);
     if port.host.is_empty() {
         return Ok(subject.addresses.iter().map(at).collect());
@@ -103,21 +82,21 @@ async fn addresses(subject: &Subject, port: &Port) -> Result<Vec<SocketAddr>, Fa
         return Ok(vec![at(&address)]);
     }
     let found = tokio::net::lookup_host((&*port.host, port.number)).await;
-    Ok(found.map_err(|error| format!("the host is not known: {error}"))?.collect())
+    Ok(found.map_err(Error::UnknownHost)?.collect())
 }
 
 /// Runs a command in the container. Dropping this ends it.
-async fn exec(guest: &dyn Guest, argv: &[String]) -> Result<(), Failure> {
+async fn exec(guest: &dyn Guest, argv: &[String]) -> Result<(), Error> {
     let (output, received) = mpsc::channel(1);
     let command = Command { argv: argv.to_vec(), ..Command::default() };
     let running = guest.exec(command, Io { input: stream::empty().boxed(), output });
     let (outcome, text) = tokio::join!(running, summarize(received));
-    match outcome.map_err(|error| Failure::NotRun(error.to_string()))? {
+    match outcome.map_err(|error| Error::NotRun(error.to_string()))? {
         Outcome::Exited(0) => Ok(()),
-        Outcome::Exited(code) => Err(format!("it ends with code {code}{text}").into()),
-        Outcome::Signaled(number) => Err(format!("it is ended by signal {number}{text}").into()),
-        Outcome::NotStarted(_, message) | Outcome::Lost(message) => Err(Failure::NotRun(message)),
-        Outcome::Detached => Err(Failure::NotRun("it has no exit status".to_owned())),
+        Outcome::Exited(code) => Err(Error::Exited { code, output: text }),
+        Outcome::Signaled(number) => Err(Error::Signaled { number, output: text }),
+        Outcome::NotStarted(_, message) | Outcome::Lost(message) => Err(Error::NotRun(message)),
+        Outcome::Detached => Err(Error::NotRun("it has no exit status".to_owned())),
     }
 }
 

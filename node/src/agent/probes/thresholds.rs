@@ -15,8 +15,8 @@ pub(super) enum Verdict {
 pub(super) struct Judge {
     successes: u32,
     failures: u32,
-    /// The latest answer; an error says why it was none.
-    latest: Option<Result<(), String>>,
+    /// What the latest answer alone would mean.
+    latest: Option<Verdict>,
     in_a_row: u32,
     /// What was said last.
     has_passed: Option<bool>,
@@ -30,21 +30,18 @@ impl Judge {
     }
 
     /// Takes an answer, and says what is new after it.
-    pub(super) fn hear(&mut self, answer: Result<(), String>) -> Option<Verdict> {
-        let passes = answer.is_ok();
-        let is_same = self.latest.as_ref().is_some_and(|latest| latest.is_ok() == passes);
+    pub(super) fn hear(&mut self, answer: Verdict) -> Option<Verdict> {
+        let passes = answer == Verdict::Passed;
+        let is_same =
+            self.latest.as_ref().is_some_and(|latest| (*latest == Verdict::Passed) == passes);
         self.in_a_row = if is_same { self.in_a_row.saturating_add(1) } else { 1 };
-        let verdict = match &answer {
-            Ok(()) => Verdict::Passed,
-            Err(why) => Verdict::Failed(why.clone()),
-        };
-        self.latest = Some(answer);
+        self.latest = Some(answer.clone());
         let needed = if passes { self.successes } else { self.failures };
         if self.in_a_row < needed || self.has_passed == Some(passes) {
             return None;
         }
         self.has_passed = Some(passes);
-        Some(verdict)
+        Some(answer)
     }
 
     /// The latest verdict, if there has been one.
@@ -54,7 +51,7 @@ impl Judge {
 
     /// Why the latest answer was none, if the one before was one.
     pub(super) fn first_failure(&self) -> Option<&str> {
-        let why = self.latest.as_ref()?.as_ref().err()?;
+        let Some(Verdict::Failed(why)) = &self.latest else { return None };
         (self.in_a_row == 1).then_some(why)
     }
 }
@@ -68,7 +65,8 @@ mod tests {
     fn check(successes: u32, failures: u32, answers: &str, expected: &str) {
         let mut judge = Judge { successes, failures, latest: None, in_a_row: 0, has_passed: None };
         let said = answers.chars().map(|answer| {
-            let answer = if answer == '+' { Ok(()) } else { Err("no".to_owned()) };
+            let answer =
+                if answer == '+' { Verdict::Passed } else { Verdict::Failed("no".to_owned()) };
             match judge.hear(answer) {
                 Some(Verdict::Passed) => '+',
                 Some(Verdict::Failed(_)) => '-',
@@ -91,7 +89,9 @@ mod tests {
         let mut judge =
             Judge { successes: 1, failures: 2, latest: None, in_a_row: 0, has_passed: None };
         let mut first = |answer: Result<(), &str>| {
-            judge.hear(answer.map_err(str::to_owned));
+            judge.hear(
+                answer.map_or_else(|why| Verdict::Failed(why.to_owned()), |()| Verdict::Passed),
+            );
             judge.first_failure().map(str::to_owned)
         };
         let answers = [Err("a"), Err("b"), Ok(()), Err("c")].map(&mut first);

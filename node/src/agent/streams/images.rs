@@ -24,6 +24,11 @@ const PROGRESS_EVERY: Duration = Duration::from_millis(200);
 /// Of an archive, between the network and the store.
 const PIPE_BYTES: usize = 1024 * 1024;
 
+/// The only error of the stream: those of the store are answers.
+#[derive(Debug, thiserror::Error)]
+#[error("this agent does not know what is asked: it is older than the servers")]
+pub(crate) struct UnknownRequest;
+
 /// One question.
 pub(crate) struct ImageStream {
     /// What is asked.
@@ -38,7 +43,7 @@ pub(crate) struct ImageStream {
 
 impl ImageStream {
     /// Answers. Dropped half-way, nothing half done stays.
-    pub(crate) async fn run(self) -> Result<(), String> {
+    pub(crate) async fn run(self) -> Result<(), UnknownRequest> {
         let Self { start, input, output, images } = self;
         let answered = match start.body {
             Some(Asked::List(_)) => Ok(list(&images.list())),
@@ -46,10 +51,7 @@ impl ImageStream {
             Some(Asked::Pull(asked)) => pull(&images, asked, &output).await,
             Some(Asked::Remove(asked)) => images.remove(&asked.image).await.map(removed),
             Some(Asked::Prune(_)) => images.prune().await.map(removed),
-            None => {
-                return Err("this agent does not know what is asked: it is older than the servers"
-                    .to_owned());
-            }
+            None => return Err(UnknownRequest),
         };
         let answer = answered.unwrap_or_else(|error| Answer::Refusal(refusal(&error)));
         // Who has left needs no answer.

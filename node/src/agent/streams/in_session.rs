@@ -93,7 +93,7 @@ impl Carrier {
             () = self.pass_on(arriving, sender) => return,
         };
         let stream_id = self.stream_id;
-        let error = result.err().unwrap_or_default();
+        let error = result.err().map(|error| error.to_string()).unwrap_or_default();
         let end = v1::StreamEnd { stream_id, error, not_reached: false };
         let _ = self.outbound.send(from_node(Out::StreamEnd(end))).await;
     }

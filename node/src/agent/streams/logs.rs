@@ -45,11 +45,7 @@ pub enum Error {
 
 impl LogStream {
     /// Sends the log.
-    pub async fn run(mut self) -> Result<(), String> {
-        self.send_log().await.map_err(|error| error.to_string())
-    }
-
-    async fn send_log(&mut self) -> Result<(), Error> {
+    pub async fn run(mut self) -> Result<(), Error> {
         let progress = self.progress.borrow_and_update().clone();
         let mut done: Option<SandboxId> = None;
         for (sandbox, mut reader, gaps) in self.open(&progress)? {

@@ -25,6 +25,15 @@ const MESSAGES_MAX: usize = 2;
 /// For the server to take the stream.
 const ANSWER_MAX: Duration = Duration::from_secs(5);
 
+/// Why the server was not reached. Nothing was done.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum NotReached {
+    #[error(transparent)]
+    Dial(#[from] boss_client::Error),
+    #[error("the server did not take the stream in time")]
+    TimedOut,
+}
+
 /// A stream that a server has asked for.
 pub(super) struct Dialling {
     pub(super) session: boss_client::Session,
@@ -33,8 +42,8 @@ pub(super) struct Dialling {
 }
 
 impl Dialling {
-    /// The whole life of the stream. An error says why the server was not reached; then nothing was done.
-    pub(super) async fn run(self) -> Result<(), String> {
+    /// The whole life of the stream.
+    pub(super) async fn run(self) -> Result<(), NotReached> {
         let (output, answers) = mpsc::channel(MESSAGES_MAX);
         let (end, ended) = oneshot::channel();
         let arriving = self.dial(frames(&self.open, answers, ended)).await?;
@@ -49,7 +58,7 @@ impl Dialling {
             // The server has closed it: nobody listens.
             () = &mut passing => return Ok(()),
         };
-        let error = result.err().unwrap_or_default();
+        let error = result.err().map(|error| error.to_string()).unwrap_or_default();
         let _ = end.send(v1::StreamEnd { error, ..v1::StreamEnd::default() });
         // What is still on its way would be lost if the connection ended before the server does.
         passing.await;
@@ -60,10 +69,10 @@ impl Dialling {
     async fn dial(
         &self,
         frames: impl Stream<Item = StreamFrame> + Send + 'static,
-    ) -> Result<Option<Streaming<StreamFrame>>, String> {
+    ) -> Result<Option<Streaming<StreamFrame>>, NotReached> {
         let address = self.open.server_address.parse().ok();
         let dialled = self.session.dial(ServerId(self.open.server_id), address.as_ref()).await;
-        let channel = dialled.map_err(|error| error.to_string())?;
+        let channel = dialled?;
         let mut client = NodeSessionsClient::new(channel);
         match timeout(ANSWER_MAX, client.answer(self.session.request(frames))).await {
             Ok(Ok(response)) => Ok(Some(response.into_inner())),
@@ -71,7 +80,7 @@ impl Dialling {
                 tracing::debug!(reason = refusal.message(), "a server does not take a stream");
                 Ok(None)
             }
-            Err(_elapsed) => Err("the server did not take the stream in time".to_owned()),
+            Err(_elapsed) => Err(NotReached::TimedOut),
         }
     }
 }

@@ -15,6 +15,17 @@ use crate::{
     runtime::guest::{Connection, DialError},
 };
 
+/// Why there is no connection.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{0} is no port")]
+    NoPort(u32),
+    #[error("nothing in the pod takes a connection to port {port}: {cause}")]
+    Dial { port: u16, cause: DialError },
+    #[error("nothing of the pod runs")]
+    NotRunning,
+}
+
 /// One connection.
 pub(crate) struct PortStream {
     /// Which port.
@@ -29,10 +40,10 @@ pub(crate) struct PortStream {
 
 impl PortStream {
     /// Connects, and passes on what is sent until both sides have ended.
-    pub(crate) async fn run(self) -> Result<(), String> {
+    pub(crate) async fn run(self) -> Result<(), Error> {
         let Self { start, sandboxes, input, output } = self;
         let port = u16::try_from(start.port).ok().filter(|port| *port > 0);
-        let port = port.ok_or_else(|| format!("{} is no port", start.port))?;
+        let port = port.ok_or(Error::NoPort(start.port))?;
         let (mut from, to) = tokio::io::split(dial(&sandboxes, port).await?);
         // The first answer says that there is a connection, even if the program waits for the caller.
         say(&output, Answer::Connected(v1::PortConnected {})).await;
@@ -49,19 +60,15 @@ impl PortStream {
 }
 
 /// Through any container of the pod that runs: they have one network.
-async fn dial(sandboxes: &[Sandbox], port: u16) -> Result<Connection, String> {
+async fn dial(sandboxes: &[Sandbox], port: u16) -> Result<Connection, Error> {
     for sandbox in sandboxes {
         match sandbox.guest().dial_port(port).await {
             Ok(connection) => return Ok(connection),
             Err(DialError::NotRunning) => {}
-            Err(error) => {
-                return Err(format!(
-                    "nothing in the pod takes a connection to port {port}: {error}"
-                ));
-            }
+            Err(cause) => return Err(Error::Dial { port, cause }),
         }
     }
-    Err("nothing of the pod runs".to_owned())
+    Err(Error::NotRunning)
 }
 
 async fn say(output: &Output<PortForward>, body: Answer) {

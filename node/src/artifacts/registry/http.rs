@@ -31,7 +31,7 @@ use hyper_util::{
 use tokio::net::TcpStream;
 use tower::Service;
 
-use super::tls;
+use super::{tls, unanswered::Unanswered};
 use crate::artifacts::Error;
 
 const CONNECT_MAX: Duration = Duration::from_secs(10);
@@ -73,11 +73,11 @@ impl Http {
         Ok(Self { client, has_system_cas: system.is_some() })
     }
 
-    /// Sends one request and waits until its answer begins. The error says what failed, without whom.
+    /// Sends one request and waits until its answer begins.
     pub(super) async fn send(
         &self,
         request: Request<Full<Bytes>>,
-    ) -> Result<Response<Incoming>, String> {
+    ) -> Result<Response<Incoming>, Unanswered> {
         self.send_within(request.map(full), ANSWER_MAX).await
     }
 
@@ -86,37 +86,12 @@ impl Http {
         &self,
         request: Request<Body>,
         patience: Duration,
-    ) -> Result<Response<Incoming>, String> {
+    ) -> Result<Response<Incoming>, Unanswered> {
         match tokio::time::timeout(patience, self.client.request(request)).await {
-            Ok(answered) => answered.map_err(|error| explain(&error, self.has_system_cas)),
-            Err(_) => Err(format!("it does not answer within {} s", patience.as_secs())),
+            Ok(answered) => answered.map_err(|error| Unanswered::of(&error, self.has_system_cas)),
+            Err(_) => Err(Unanswered::TimedOut(patience)),
         }
     }
-}
-
-/// The last cause says what happened, those before it only in whose code.
-fn explain(mut cause: &dyn std::error::Error, has_system_cas: bool) -> String {
-    while let Some(next) = cause.source() {
-        cause = next;
-    }
-    let text = cause.to_string();
-    // What a server says that expected no TLS.
-    if text.contains("InvalidContentType") {
-        return format!(
-            "it speaks no TLS ({text}): if it is meant to, set plain_http for it in the node's [images.registries]"
-        );
-    }
-    if text.contains("UnknownIssuer") && !has_system_cas {
-        return "its certificate is not trusted, and this node has no system CA certificates: install the package \
-                ca-certificates, or set SSL_CERT_FILE, or set ca for it in the node's [images.registries]; then restart the agent"
-            .to_owned();
-    }
-    if text.contains("UnknownIssuer") || text.contains("CaUsedAsEndEntity") {
-        return format!(
-            "its certificate is not trusted ({text}): set ca for it in the node's [images.registries]"
-        );
-    }
-    text
 }
 
 /// Runs the client's connections as tasks with an owner.
@@ -184,9 +159,11 @@ mod tests {
     #[test]
     fn a_node_without_ca_certificates_does_not_blame_the_registry() {
         let error = rustls::Error::from(rustls::CertificateError::UnknownIssuer);
-        assert!(explain(&error, false).contains("no system CA certificates"));
+        assert!(Unanswered::of(&error, false).to_string().contains("no system CA certificates"));
         assert!(
-            explain(&error, true).contains("(invalid peer certificate: UnknownIssuer): set ca")
+            Unanswered::of(&error, true)
+                .to_string()
+                .contains("(invalid peer certificate: UnknownIssuer): set ca")
         );
     }
 }

@@ -69,9 +69,9 @@ impl Repository {
         let location = begun.response.headers().get(LOCATION).and_then(|it| it.to_str().ok());
         let location = location.filter(|_| begun.response.status().is_success()).map(str::to_owned);
         let Some(location) = location else { return Err(self.not_accepted(begun).await) };
-        let url = self
-            .uri(&self.url)
-            .and_then(|base| resolve(&base, &location).map_err(|problem| self.unusable(problem)))?;
+        let url = self.uri(&self.url).and_then(|base| {
+            resolve(&base, &location).map_err(|why| self.unusable(why.to_string()))
+        })?;
         let joint = if url.contains('?') { '&' } else { '?' };
         self.put(
             &format!("{url}{joint}digest={}", upload.digest),
@@ -111,7 +111,7 @@ impl Repository {
             let request = request.body(upload.body());
             let request = request.map_err(|error| self.unusable(error.to_string()))?;
             let response = self.http.send_within(request, patience).await;
-            let response = response.map_err(|problem| self.unusable(problem))?;
+            let response = response.map_err(|why| self.unusable(why.to_string()))?;
             match response.status() {
                 status if status.is_success() => return Ok(()),
                 StatusCode::UNAUTHORIZED if std::mem::take(&mut may_log_in) => {

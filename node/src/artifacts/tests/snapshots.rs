@@ -28,11 +28,11 @@ impl Peers for Stores<'_> {
         &'a self,
         node: &'a str,
         digest: &'a str,
-    ) -> BoxFuture<'a, Result<Incoming, String>> {
+    ) -> BoxFuture<'a, std::io::Result<Incoming>> {
         Box::pin(async move {
             let call = v1::SendBlobCall { digest: digest.to_owned(), ..self.1.clone() };
             let store = self.0[node.parse::<usize>().unwrap()];
-            let outgoing = store.outgoing(&call).await.map_err(|error| error.to_string())?;
+            let outgoing = store.outgoing(&call).await.map_err(std::io::Error::other)?;
             let (to, from) = tokio::io::duplex(16 << 20);
             // As on a network, the receiver gets what was sent before an error.
             let _ = outgoing.send(to).await;

@@ -18,43 +18,51 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(30);
 const REFRESH_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub(super) enum Error {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
     Remote(#[from] sandbox::Error),
+    #[error("no answer in time")]
+    TimedOut,
 }
 
-/// `local` is a client of this cluster. An error is for the pod's status.
-pub(super) async fn stop(state: &State, local: Option<&Client>) -> Result<(), String> {
+/// What was not done, for the pod's status.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    #[error("it may still run in the remote cluster: {0}")]
+    NotStopped(Error),
+    #[error("cannot delete it in the remote cluster: {0}")]
+    NotDeleted(Error),
+}
+
+/// `local` is a client of this cluster.
+pub(super) async fn stop(state: &State, local: Option<&Client>) -> Result<(), Failure> {
     if state.is_absent() {
         return Ok(());
     }
-    let stopped = attempt(state, local, stop_pod(state)).await;
-    let stopped =
-        stopped.map_err(|problem| format!("it may still run in the remote cluster: {problem}"));
+    let stopped = attempt(state, local, stop_pod(state)).await.map_err(Failure::NotStopped);
     match &stopped {
         Ok(()) => state.mark_absent(),
-        Err(problem) => state.set_notice(Some(&Notice::Unknown(problem.clone()))),
+        Err(problem) => state.set_notice(Some(&Notice::Unknown(problem.to_string()))),
     }
     stopped
 }
 
 /// With its files.
-pub(super) async fn delete(state: &State, local: Option<&Client>) -> Result<(), String> {
-    let deleted = attempt(state, local, delete_pod(state)).await;
-    deleted.map_err(|problem| format!("cannot delete it in the remote cluster: {problem}"))
+pub(super) async fn delete(state: &State, local: Option<&Client>) -> Result<(), Failure> {
+    attempt(state, local, delete_pod(state)).await.map_err(Failure::NotDeleted)
 }
 
 async fn attempt(
     state: &State,
     local: Option<&Client>,
     work: impl Future<Output = Result<(), Error>>,
-) -> Result<(), String> {
+) -> Result<(), Error> {
     let problem = match tokio::time::timeout(ATTEMPT_MAX, Box::pin(work)).await {
         Ok(Ok(())) => return Ok(()),
-        Ok(Err(error)) => error.to_string(),
-        Err(_elapsed) => "no answer in time".to_owned(),
+        Ok(Err(error)) => error,
+        Err(_elapsed) => Error::TimedOut,
     };
     if let Some(local) = local {
         let _ = tokio::time::timeout(REFRESH_MAX, state.refresh_token(local)).await;

@@ -82,25 +82,30 @@ pub(crate) struct State {
     dir: PathBuf,
 }
 
-/// An error is for the pod's status.
-pub(super) async fn read_login(client: &Client, namespace: &str) -> Result<Login, String> {
+/// What is wrong with the Secret, for the pod's status.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum BadLogin {
+    #[error("the Secret {REMOTE_SECRET} {NEEDS_TOKEN}: {0}")]
+    Unread(boss_client::Error),
+    #[error("the Secret {REMOTE_SECRET} {NEEDS_TOKEN}: there is no such key")]
+    NoToken,
+    #[error("the key namespace of the Secret {REMOTE_SECRET} is not a valid name")]
+    Namespace,
+}
+
+const NEEDS_TOKEN: &str = "must have a token of the remote cluster in its key token";
+
+pub(super) async fn read_login(client: &Client, namespace: &str) -> Result<Login, BadLogin> {
     let key = Key::new(Kind::Secret, namespace, REMOTE_SECRET);
-    let problem = |what: String| {
-        format!(
-            "the Secret {REMOTE_SECRET} must have a token of the remote cluster in its key token: {what}"
-        )
-    };
-    let object = Box::pin(client.get(&key)).await.map_err(|error| problem(error.to_string()))?;
+    let object = Box::pin(client.get(&key)).await.map_err(BadLogin::Unread)?;
     let value = |name: &str| {
         let data = &v1::Secret::from_object(&object)?.data;
         Some(data.get(name)?.trim_ascii().to_vec()).filter(|value| !value.is_empty())
     };
-    let token = value("token").ok_or_else(|| problem("there is no such key".to_owned()))?;
+    let token = value("token").ok_or(BadLogin::NoToken)?;
     let namespace = value("namespace").map(|name| String::from_utf8_lossy(&name).into_owned());
     let namespace = namespace.unwrap_or_else(|| "default".to_owned());
-    labels::check_name(&namespace).map_err(|_| {
-        format!("the key namespace of the Secret {REMOTE_SECRET} is not a valid name")
-    })?;
+    labels::check_name(&namespace).map_err(|_| BadLogin::Namespace)?;
     Ok(Login { token, namespace })
 }
 

@@ -77,10 +77,10 @@ pub(super) fn adopt<'a>(
 }
 
 /// The files to restore, or why this host cannot. That is no error yet: a stopped pod boots from its own disk, on any host.
-pub(super) fn check(saved: &Saved, host: &Host) -> Result<Snapshot, String> {
+pub(super) fn check(saved: &Saved, host: &Host) -> io::Result<Snapshot> {
     let (version, cpu_features) = requirements(host);
-    saved.check(&version, &cpu_features).map_err(|error| error.to_string())?;
-    let file = |name| file(saved, name).map_err(|error| error.to_string());
+    saved.check(&version, &cpu_features).map_err(io::Error::other)?;
+    let file = |name| file(saved, name);
     Ok(Snapshot {
         saved: hardware::Saved { memory: file(MEMORY)?, devices: file(DEVICES)? },
         disk: file(DISK)?,

@@ -17,7 +17,7 @@ use tokio::sync::Semaphore;
 use super::{
     not_created,
     source::{Download, Source},
-    tool::{MODULE_BYTES_MAX, Tool, too_large},
+    tool::{Failure, MODULE_BYTES_MAX, Tool},
 };
 use crate::{
     artifacts::digest_of,
@@ -67,27 +67,21 @@ impl Cache {
     ) -> Result<Module, Error> {
         // Of an attempt that failed later.
         let _ = fs::remove_file(link);
-        let linked = match source {
+        match source {
             Source::File(file) => self.link_file(tool, file, link).await,
             Source::Url(download) => self.link_download(tool, &download, dir, link).await,
-        };
-        Ok(linked?.map_or_else(Module::Invalid, |()| Module::Compiled(link.to_owned())))
+        }
     }
 
-    async fn link_file(
-        &self,
-        tool: &Tool,
-        file: File,
-        link: &Path,
-    ) -> Result<Result<(), String>, Error> {
+    async fn link_file(&self, tool: &Tool, file: File, link: &Path) -> Result<Module, Error> {
         let about = file.metadata().map_err(not_created)?;
         if about.len() > MODULE_BYTES_MAX {
-            return Ok(Err(too_large(MODULE_BYTES_MAX)));
+            return Ok(Module::Invalid(Failure::TooLarge(MODULE_BYTES_MAX).to_string()));
         }
         let version = (about.dev(), about.ino(), about.len(), about.ctime(), about.ctime_nsec());
         let known = lock(&self.digests).get(&version).cloned();
         if known.is_some_and(|digest| share(&self.entry(tool, &digest), link).is_ok()) {
-            return Ok(Ok(()));
+            return Ok(Module::Compiled(link.to_owned()));
         }
         let _compiler = self.compilers.acquire().await;
         // The bytes that are hashed are those that are compiled, whoever changes the file.
@@ -108,7 +102,7 @@ impl Cache {
         }
         let _turn = self.turn(&entry).lock_owned().await;
         match share(&entry, link) {
-            Ok(()) => Ok(Ok(())),
+            Ok(()) => Ok(Module::Compiled(link.to_owned())),
             Err(_) => self.compile(tool, &module, entry, link).await,
         }
     }
@@ -119,11 +113,11 @@ impl Cache {
         from: &Download<'_>,
         dir: &Path,
         link: &Path,
-    ) -> Result<Result<(), String>, Error> {
+    ) -> Result<Module, Error> {
         let entry = self.entry(tool, &format!("{} in {}", from.digest, from.namespace));
         let _turn = self.turn(&entry).lock_owned().await;
         if share(&entry, link).is_ok() {
-            return Ok(Ok(()));
+            return Ok(Module::Compiled(link.to_owned()));
         }
         let not_yet = |why: String| {
             let (reason, message) =
@@ -131,7 +125,7 @@ impl Cache {
             Error::NotYet(WaitReason { reason, waiting: reason.as_str(), message })
         };
         let _download = self.downloads.acquire().await;
-        let module = tool.download(from, dir).await.map_err(not_yet)?;
+        let module = tool.download(from, dir).await.map_err(|why| not_yet(why.to_string()))?;
         let (found, module) =
             blocking(move || Ok((digest_of(&module).to_string(), module))).await?;
         if !found.eq_ignore_ascii_case(from.digest) {
@@ -147,10 +141,10 @@ impl Cache {
         module: &[u8],
         entry: PathBuf,
         link: &Path,
-    ) -> Result<Result<(), String>, Error> {
+    ) -> Result<Module, Error> {
         let compiled = match tool.compile(module).await {
             Ok(compiled) => compiled,
-            Err(why) => return Ok(Err(why)),
+            Err(why) => return Ok(Module::Invalid(why.to_string())),
         };
         let (dir, link) = (self.dir.clone(), link.to_owned());
         let store = move || {
@@ -158,9 +152,9 @@ impl Cache {
             evict(&dir, CACHE_BYTES_MAX.saturating_sub(compiled.len() as u64))?;
             // Synced: machine code that a power cut has damaged would be executed.
             files::write_atomic(&entry, &compiled, files::PRIVATE)?;
-            share(&entry, &link)
+            share(&entry, &link).map(|()| Module::Compiled(link))
         };
-        blocking(store).await.map(Ok)
+        blocking(store).await
     }
 
     fn entry(&self, tool: &Tool, source: &str) -> PathBuf {

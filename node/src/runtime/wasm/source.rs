@@ -30,32 +30,43 @@ pub(super) struct Download<'a> {
     pub(super) resources: &'a Resources,
 }
 
+/// Why a pod has no module.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Missing {
+    #[error("{path} of the node: {cause}")]
+    OnNode { path: String, cause: io::Error },
+    #[error("spec.artifact.uri has no digest: end it with #sha256=HEX")]
+    NoDigest,
+    #[error("a pod without a network cannot download it: set spec.network.mode to nat")]
+    NoNetwork,
+    #[error(
+        "neither the image nor a volume has this file; for a file of the node, set spec.artifact.path"
+    )]
+    InContainer,
+}
+
 impl<'a> Source<'a> {
-    /// The error says why there is none.
     pub(super) fn of(
         spec: &'a Spec,
         container: &'a Container,
         resources: &'a Resources,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, Missing> {
         match &container.artifact {
             Some(artifact) if !artifact.path.is_empty() => {
                 let file = regular(CWD, Path::new(&artifact.path), ResolveFlags::empty());
-                file.map(Self::File).map_err(|error| format!("{} of the node: {error}", artifact.path))
+                file.map(Self::File)
+                    .map_err(|cause| Missing::OnNode { path: artifact.path.clone(), cause })
             }
-            Some(artifact) if artifact.digest.is_empty() => {
-                Err("spec.artifact.uri has no digest: end it with #sha256=HEX".to_owned())
-            }
-            Some(_) if container.network == Network::None => {
-                Err("a pod without a network cannot download it: set spec.network.mode to nat".into())
-            }
+            Some(artifact) if artifact.digest.is_empty() => Err(Missing::NoDigest),
+            Some(_) if container.network == Network::None => Err(Missing::NoNetwork),
             Some(artifact) => {
-                let (url, digest, namespace) = (&*artifact.uri, &*artifact.digest, &*spec.namespace);
+                let (url, digest, namespace) =
+                    (&*artifact.uri, &*artifact.digest, &*spec.namespace);
                 Ok(Self::Url(Download { url, digest, namespace, resources }))
             }
-            None => in_container(spec, container, resources).map(Self::File).ok_or_else(|| {
-                "neither the image nor a volume has this file; for a file of the node, set spec.artifact.path"
-                    .to_owned()
-            }),
+            None => {
+                in_container(spec, container, resources).map(Self::File).ok_or(Missing::InContainer)
+            }
         }
     }
 }

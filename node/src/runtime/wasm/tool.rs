@@ -4,7 +4,7 @@ use std::{
     fs, io,
     os::unix::fs::{MetadataExt, PermissionsExt},
     path::{Path, PathBuf},
-    process::Stdio,
+    process::{ExitStatus, Stdio},
     sync::LazyLock,
     time::Duration,
 };
@@ -30,6 +30,22 @@ static CPU: LazyLock<String> = LazyLock::new(|| {
     features.unwrap_or_default().to_owned()
 });
 
+/// Why a module was not compiled or downloaded.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// In the program's own words.
+    #[error("{0}")]
+    Refused(String),
+    #[error("boss-wasm ended with {0}")]
+    Ended(ExitStatus),
+    #[error("it is larger than {} MiB", .0 >> 20)]
+    TooLarge(u64),
+    #[error("it takes more than {} s", RUN_MAX.as_secs())]
+    TimedOut,
+    #[error(transparent)]
+    Io(#[from] io::Error),
+}
+
 /// The program.
 pub(super) struct Tool {
     pub(super) program: PathBuf,
@@ -44,8 +60,7 @@ impl Tool {
         Ok(Self { program: program.to_owned(), identity })
     }
 
-    /// The error is for the user.
-    pub(super) async fn compile(&self, module: &[u8]) -> Result<Vec<u8>, String> {
+    pub(super) async fn compile(&self, module: &[u8]) -> Result<Vec<u8>, Failure> {
         run(Command::new(&self.program).arg("compile"), module, COMPILED_BYTES_MAX).await
     }
 
@@ -54,13 +69,13 @@ impl Tool {
         &self,
         from: &Download<'_>,
         dir: &Path,
-    ) -> Result<Vec<u8>, String> {
+    ) -> Result<Vec<u8>, Failure> {
         let mut command = Command::new(&self.program);
         command.args(["fetch", from.url]);
         match &from.resources.network {
             Some(network) => {
                 let root = dir.join("download");
-                write_etc_files(from, &root).map_err(|error| error.to_string())?;
+                write_etc_files(from, &root)?;
                 command.arg(root).arg(&network.namespace)
             }
             None => command.args(["", ""]),
@@ -80,7 +95,7 @@ fn write_etc_files(from: &Download<'_>, root: &Path) -> io::Result<()> {
     for_all(root).and_then(|()| for_all(&etc))
 }
 
-async fn run(command: &mut Command, input: &[u8], bytes_max: u64) -> Result<Vec<u8>, String> {
+async fn run(command: &mut Command, input: &[u8], bytes_max: u64) -> Result<Vec<u8>, Failure> {
     command.env_clear().stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let run = async {
         let mut child = command.kill_on_drop(true).spawn()?;
@@ -92,18 +107,14 @@ async fn run(command: &mut Command, input: &[u8], bytes_max: u64) -> Result<Vec<
         let stderr = read(child.stderr.take().expect("it is piped"), MESSAGE_BYTES_MAX);
         let (output, message) = tokio::try_join!(stdout, stderr)?;
         let status = child.wait().await?;
-        let problem = match String::from_utf8_lossy(&message).trim() {
-            _ if output.len() as u64 > bytes_max => too_large(bytes_max),
-            _ if status.success() => return Ok(output),
-            "" => format!("boss-wasm ended with {status}"),
-            message => message.to_owned(),
-        };
-        Err(io::Error::other(problem))
+        match String::from_utf8_lossy(&message).trim() {
+            _ if output.len() as u64 > bytes_max => Err(Failure::TooLarge(bytes_max)),
+            _ if status.success() => Ok(output),
+            "" => Err(Failure::Ended(status)),
+            message => Err(Failure::Refused(message.to_owned())),
+        }
     };
-    match tokio::time::timeout(RUN_MAX, run).await {
-        Ok(ran) => ran.map_err(|error: io::Error| error.to_string()),
-        Err(_) => Err(format!("it takes more than {} s", RUN_MAX.as_secs())),
-    }
+    tokio::time::timeout(RUN_MAX, run).await.unwrap_or(Err(Failure::TimedOut))
 }
 
 /// Closes the pipe at the limit, which ends the writer.
@@ -111,8 +122,4 @@ async fn read(from: impl AsyncRead + Unpin, bytes_max: u64) -> io::Result<Vec<u8
     let mut bytes = Vec::new();
     from.take(bytes_max).read_to_end(&mut bytes).await?;
     Ok(bytes)
-}
-
-pub(super) fn too_large(bytes_max: u64) -> String {
-    format!("it is larger than {} MiB", bytes_max >> 20)
 }

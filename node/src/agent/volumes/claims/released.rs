@@ -15,7 +15,7 @@ use pbjson_types::Timestamp;
 
 use super::{Error, NodeClaims, is_on_disk, typed};
 use crate::{
-    agent::streams::ends::Output,
+    agent::streams::ends::{Closed, Output},
     volumes::{ClaimStore, Entry, Record, claim_uid},
 };
 
@@ -25,28 +25,34 @@ const EXPIRY_INTERVAL_MAX: Duration = Duration::from_secs(60);
 
 type Claims = BTreeMap<Uid, PersistentVolumeClaim>;
 
+/// Why a request got no answer, not even a refusal.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Unanswered {
+    #[error("this agent does not know the request: upgrade it")]
+    UnknownRequest,
+    #[error(transparent)]
+    Closed(#[from] Closed),
+}
+
 impl NodeClaims {
     /// Answers one request of a server.
     pub(crate) async fn serve(
         self,
         start: v1::VolumesStart,
         output: Output<Purpose>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Unanswered> {
         let done = match start.body {
             Some(Asked::List(query)) => self.list(&query).await,
             Some(Asked::Restore(restore)) => self.restore(&restore).await.map(|()| Vec::new()),
             Some(Asked::Purge(id)) => self.purge(&id).await.map(|()| Vec::new()),
-            None => return Err("this agent does not know the request: upgrade it".to_owned()),
+            None => return Err(Unanswered::UnknownRequest),
         };
         let answers = match done {
             Ok(volumes) => volumes.into_iter().map(Answer::Volume).collect(),
             Err(error) => vec![Answer::Refusal(error.to_string())],
         };
         for answer in answers {
-            output
-                .send(&v1::VolumesAnswer { body: Some(answer) })
-                .await
-                .map_err(|it| it.to_string())?;
+            output.send(&v1::VolumesAnswer { body: Some(answer) }).await?;
         }
         Ok(())
     }
