@@ -48,6 +48,8 @@ pub(crate) struct Jail {
     pub(crate) devices: Vec<&'static str>,
     /// Stay open; the caller keeps them until the start has returned.
     pub(crate) descriptors: Vec<RawFd>,
+    /// Turns transparent huge pages off.
+    pub(crate) has_small_pages: bool,
 }
 
 /// A program in a jail. It is killed when this is dropped, or when this process dies.
@@ -102,13 +104,16 @@ impl Jail {
 
     #[expect(unsafe_code, reason = "code between fork and exec")]
     fn spawn(&self, mut command: Command) -> io::Result<Child> {
-        let descriptors = self.descriptors.clone();
+        let (descriptors, has_small_pages) = (self.descriptors.clone(), self.has_small_pages);
         // Signals to the whole sandbox are for the guest's processes, which get them through the follower.
         let blocked = SigSet::from_iter([signal::SIGTERM, signal::SIGINT, signal::SIGHUP]);
         let prepare = move || {
             for descriptor in &descriptors {
                 // SAFETY: the caller keeps them open.
                 fcntl_setfd(unsafe { BorrowedFd::borrow_raw(*descriptor) }, FdFlags::empty())?;
+            }
+            if has_small_pages {
+                let _ = rustix::thread::disable_transparent_huge_pages(true);
             }
             rustix::process::setsid()?;
             rustix::thread::set_no_new_privs(true)?;

@@ -245,6 +245,8 @@ impl CommandLine {
             lend(path, is_written).context(format_args!("use {}", path.display()))?;
             self.jail.files.push((inside.into(), path.clone(), is_written));
         }
+        // A restored guest's memory is a file, so huge pages would only round up QEMU's own: 4 MiB to clear for each copy.
+        self.jail.has_small_pages = !is_written;
         let sharing = if is_written { "share=on" } else { "share=off,readonly=on,rom=off" };
         self.add("-object", format!("memory-backend-file,{size},mem-path=/memory,{sharing}"));
         if !matches!(start, Start::BootInto(_)) {
