@@ -61,7 +61,10 @@ pub async fn measure_wasm(spec: Spec, runs: usize, python: &Path) -> Result<Wasm
         let start = Instant::now();
         match peer.status() {
             Ok(status) if status.success() => Ok(start.elapsed()),
-            _ => Err(format!("{} cannot run the module: pip install wasmtime", python.display())),
+            Ok(status) => {
+                Err(format!("{} failed ({status}): pip install wasmtime", python.display()))
+            }
+            Err(error) => Err(format!("cannot run {}: {error}", python.display())),
         }
     };
     run_peer()?;
@@ -89,10 +92,6 @@ impl fmt::Display for WasmStart {
         writeln!(f, "process pod, create to Running   {}", self.process)?;
         writeln!(f, "Python, start to instantiated    {}", self.peer)?;
         let more = self.wasm.percentile(50).saturating_sub(self.process.percentile(50));
-        write!(
-            f,
-            "{:.1} ms more than a process pod at p50; the target is 5",
-            more.as_secs_f64() * 1e3
-        )
+        write!(f, "{:.1} ms more than a process pod at p50", more.as_secs_f64() * 1e3)
     }
 }

@@ -1,4 +1,4 @@
-//! What the rounds say: medians, ratios of rounds that ran side by side, aims. Pure.
+//! What the rounds say: medians, and ratios of rounds that ran side by side. Pure.
 
 use std::{fmt, time::Duration};
 
@@ -73,29 +73,6 @@ fn title(load: Load, keys: u64) -> String {
     }
 }
 
-/// What was aimed at, and what it is.
-#[derive(Debug, Clone, PartialEq)]
-struct Aim {
-    what: String,
-    limit: Limit,
-    measured: f64,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq)]
-enum Limit {
-    AtLeast(f64),
-    AtMost(f64),
-}
-
-impl Aim {
-    fn is_reached(&self) -> bool {
-        match self.limit {
-            Limit::AtLeast(limit) => self.measured >= limit,
-            Limit::AtMost(limit) => self.measured <= limit,
-        }
-    }
-}
-
 fn median(mut values: Vec<f64>) -> f64 {
     values.sort_by(f64::total_cmp);
     match values.len() {
@@ -115,43 +92,12 @@ fn ratio(ours: &[Round], theirs: &[Round], figure: fn(&Round) -> f64) -> f64 {
 }
 
 impl Row {
-    fn aims(&self, keys: u64) -> Vec<Aim> {
-        let title = title(self.load, keys);
-        let aim =
-            |what: &str, limit, measured| Aim { what: format!("{title}: {what}"), limit, measured };
-        let against_etcd = |figure| ratio(&self.boss, &self.etcd, figure);
-        type Figure = fn(&Round) -> f64;
-        let rate: Figure = |it| it.per_second;
-        let p50: Figure = |it| it.p50_ms;
-        let p99: Figure = |it| it.p99_ms;
-        let cpu: Figure = |it| it.cpu_micros;
-        match self.load {
-            Load::Put { clients: 1 } => {
-                vec![aim("p50 / etcd's", Limit::AtMost(1.0), against_etcd(p50))]
-            }
-            Load::Put { .. } => vec![
-                aim("rate / etcd's", Limit::AtLeast(2.0), against_etcd(rate)),
-                aim("p99 / etcd's", Limit::AtMost(0.5), against_etcd(p99)),
-                aim("server CPU / etcd's", Limit::AtMost(0.5), against_etcd(cpu)),
-            ],
-            // Against the best that etcd does with unary calls: see `Report::stream_aim`.
-            Load::Stream { .. } => Vec::new(),
-            Load::Get { clients } => {
-                let wanted = if clients < 1_000 { 4.0 } else { 3.0 };
-                let mut aims =
-                    vec![aim("rate / etcd's", Limit::AtLeast(wanted), against_etcd(rate))];
-                if clients >= 1_000 {
-                    aims.push(aim(
-                        "rate / bare echo's",
-                        Limit::AtLeast(0.8),
-                        ratio(&self.boss, &self.echo, rate),
-                    ));
-                }
-                aims
-            }
-            Load::List => vec![aim("rate / etcd's", Limit::AtLeast(2.0), against_etcd(rate))],
-            Load::Watch { .. } => vec![aim("p50 / etcd's", Limit::AtMost(0.7), against_etcd(p50))],
-        }
+    /// Boss's figures divided by etcd's, as a table row.
+    fn ratios(&self, keys: u64) -> String {
+        let figures: [fn(&Round) -> f64; 4] =
+            [|it| it.per_second, |it| it.p50_ms, |it| it.p99_ms, |it| it.cpu_micros];
+        let cells = figures.map(|figure| format!("{:.2}", ratio(&self.boss, &self.etcd, figure)));
+        format!("| {} | {} |", title(self.load, keys), cells.join(" | "))
     }
 
     fn to_json(&self) -> Value {
@@ -173,31 +119,12 @@ impl Report {
         Self { rounds, each, value_bytes, keys, rows: Vec::new() }
     }
 
-    fn aims(&self) -> impl Iterator<Item = Aim> + '_ {
-        self.rows.iter().flat_map(|row| row.aims(self.keys)).chain(self.stream_aim())
-    }
-
-    /// Writes of a stream against the best rate of etcd's puts.
-    fn stream_aim(&self) -> Option<Aim> {
-        let rate = |rounds: &[Round]| median_of(rounds, |round| round.per_second);
-        let stream = self.rows.iter().find(|row| matches!(row.load, Load::Stream { .. }))?;
-        let puts = self
-            .rows
-            .iter()
-            .filter(|row| matches!(row.load, Load::Put { .. } | Load::Stream { .. }));
-        let best = puts.map(|row| rate(&row.etcd)).reduce(f64::max)?;
-        let what = format!("{}: rate / etcd's best put rate", title(stream.load, self.keys));
-        Some(Aim { what, limit: Limit::AtLeast(5.0), measured: rate(&stream.boss) / best })
-    }
-
     /// Every round, for programs.
     #[must_use]
     pub fn to_json(&self) -> Value {
-        let aim = |it: Aim| json!({ "what": it.what, "measured": it.measured, "reached": it.is_reached() });
         json!({
             "rounds": self.rounds, "seconds": self.each.as_secs_f64(), "valueBytes": self.value_bytes, "keys": self.keys,
             "rows": self.rows.iter().map(Row::to_json).collect::<Vec<_>>(),
-            "aims": self.aims().map(aim).collect::<Vec<_>>(),
         })
     }
 }
@@ -275,14 +202,9 @@ impl fmt::Display for Report {
         for remark in rows.iter().flat_map(|row| row.remarks(*keys)) {
             write!(f, "\n{remark}\n")?;
         }
-        writeln!(f, "\n| aim | wanted | measured | reached |\n|---|---|---|---|")?;
-        for aim in self.aims() {
-            let wanted = match aim.limit {
-                Limit::AtLeast(limit) => format!("at least {limit}"),
-                Limit::AtMost(limit) => format!("at most {limit}"),
-            };
-            let reached = if aim.is_reached() { "yes" } else { "no" };
-            writeln!(f, "| {} | {wanted} | {:.2} | {reached} |", aim.what, aim.measured)?;
+        writeln!(f, "\n| Boss / etcd | rate | p50 | p99 | server CPU |\n|---|---|---|---|---|")?;
+        for row in rows {
+            writeln!(f, "{}", row.ratios(*keys))?;
         }
         Ok(())
     }
@@ -321,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn the_tables_say_what_failed_and_which_aims_are_reached() {
+    fn the_tables_have_medians_ratios_and_what_failed() {
         let mut report = Report::new(3, Duration::from_secs(1), 256, 10_000);
         let load = Load::Get { clients: 1_000 };
         let mut boss = rounds(&[3_500.0]);
@@ -340,13 +262,12 @@ mod tests {
             "| linearizable get, 1,000 clients | 3,500 | 1,000 | 0.29, 0.86 | 1.00, 3.00 | 10 | 10 |",
             "linearizable get, 1,000 clients: a bare echo gave 5,000 per second, 10 us each.",
             "linearizable get, 1,000 clients: 1,200 operations of Boss failed.",
-            "| linearizable get, 1,000 clients: rate / etcd's | at least 3 | 3.50 | yes |",
-            "| linearizable get, 1,000 clients: rate / bare echo's | at least 0.8 | 0.70 | no |",
-            "| list of 10,000: rate / etcd's | at least 2 | 2.50 | yes |",
+            "| linearizable get, 1,000 clients | 3.50 | 0.29 | 0.29 | 1.00 |",
+            "| list of 10,000 | 2.50 | 0.40 | 0.40 | 1.00 |",
         ] {
             assert!(text.lines().any(|found| found == line), "{line:?} is not in\n{text}");
         }
-        assert_eq!(report.to_json()["aims"][1]["reached"], false);
+        assert_eq!(report.to_json()["rows"][0]["boss"][0]["failed"], 1_200);
     }
 
     #[test]
