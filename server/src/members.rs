@@ -8,6 +8,7 @@ pub(crate) mod control_plane;
 pub(crate) mod joining;
 pub(crate) mod keeper;
 mod node_certificates;
+mod node_joins;
 pub(crate) mod on_behalf_of;
 pub(crate) mod quorum;
 pub(crate) mod revocations;
@@ -70,15 +71,15 @@ pub struct Welcome {
 
 /// The operations. Cheap to clone.
 #[derive(Clone)]
-pub struct Members(pub(crate) Arc<Parts>);
+pub struct Members(pub(crate) Arc<Parts>, Arc<node_joins::Joins>);
 
-boss_proto::declare_send_sync!(Members { 0 });
+boss_proto::declare_send_sync!(Members { 0, 1 });
 
 impl Members {
     /// On these parts.
     #[must_use]
     pub fn new(parts: Parts) -> Self {
-        Self(Arc::new(parts))
+        Self(Arc::new(parts), Arc::default())
     }
 
     /// Whether this server can sign certificates.

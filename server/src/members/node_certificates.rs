@@ -15,11 +15,11 @@ use boss_proto::{
     limits::{CERTIFICATE_REQUEST_BYTES_MAX, REVOCATION_REASON_BYTES_MAX},
     object::Resource,
     peer::v1::SignNodeRequest,
-    raft::v1::{Caller, Create, Operation, Txn, Update, operation::Action},
+    raft::v1::{Caller, Create, Operation, Update, operation::Action},
     v1::{
-        CertificateSigningRequest, ControlPlane, JoinNodeRequest, JoinNodeResponse, Object,
-        Preconditions, RenewCertificateRequest, RenewCertificateResponse,
-        RevokeCertificatesRequest, RevokeCertificatesResponse,
+        CertificateSigningRequest, JoinNodeRequest, JoinNodeResponse, Object, Preconditions,
+        RenewCertificateRequest, RenewCertificateResponse, RevokeCertificatesRequest,
+        RevokeCertificatesResponse,
     },
 };
 use boss_raft::state::{Record, View};
@@ -31,7 +31,6 @@ use super::{
     revocations::Made,
     signers::ToSign,
     store::{EDITS_MAX, own_caller},
-    tokens,
 };
 use crate::{
     auth::Identity,
@@ -52,74 +51,16 @@ impl Members {
     ) -> Result<JoinNodeResponse, Error> {
         self.check_cluster(&request.cluster_id)?;
         let asked = read_request(&request.certificate_request)?;
-        let node = self.use_node_token(&request, &asked).await?;
+        let certificate_request = request.certificate_request.clone();
+        let node = self.use_node_token(request, asked).await?;
         let by = own_caller("certificates");
-        let certificate_pem =
-            self.certificate_of_node(&by, &node, &request.certificate_request).await?;
+        let certificate_pem = self.certificate_of_node(&by, &node, &certificate_request).await?;
         Ok(JoinNodeResponse {
             name: node.to_string(),
             certificate_pem,
             authorities_pem: self.authorities_pem(),
             members: self.wire_members(),
         })
-    }
-
-    async fn use_node_token(
-        &self,
-        request: &JoinNodeRequest,
-        asked: &Asked,
-    ) -> Result<NodeName, Error> {
-        let secret_sha256 = constant_time::sha256(&request.secret);
-        let by = format!("join token {}", request.token_id);
-        for _ in 0..EDITS_MAX {
-            let term = self.leading_term()?;
-            let view = self.0.raft.view();
-            let now_ms = self.0.clock.unix_millis();
-            let Some(plane_record) = view.get(&Key::control_plane()).cloned() else {
-                return Err(tokens::refused("it is unknown here"));
-            };
-            let mut plane =
-                ControlPlane::from_object(&plane_record.object).cloned().unwrap_or_default();
-            let spec = plane.spec.get_or_insert_default();
-            let (index, node) = tokens::find_for_node(spec, request, &secret_sha256)?;
-            let is_named = spec.join_tokens[index]
-                .node
-                .as_ref()
-                .is_some_and(|scope| scope.name == node.as_str());
-            let stored_record = view.get(&key_of(&node)).cloned();
-            let stored = stored_record.as_ref().and_then(|record| of(record));
-            let is_same = |spec: &boss_proto::v1::CertificateSigningRequestSpec| {
-                spec.requested_by == by && spec.request == request.certificate_request
-            };
-            if stored.and_then(|stored| stored.spec.as_ref()).is_some_and(is_same) {
-                return Ok(node);
-            }
-            tokens::use_for_node(spec, index, &node, now_ms)?;
-            let not_let_in = |why: &dyn std::fmt::Display| {
-                Error::Forbidden(format!("node {node} is not let in: {why}"))
-            };
-            approver::approve(
-                asked,
-                &node_subject(&self.0.cluster_id, &node, self.node_lifetime()),
-            )
-            .map_err(|denied| not_let_in(&denied))?;
-            let registered = view.get(&Key::cluster(Kind::Node, node.as_str())).is_some();
-            record::check_free(stored, &node, registered, now_ms / 1_000)
-                .map_err(|taken| not_let_in(&taken))?;
-            if registered && !is_named {
-                record::check_given_up(stored, &node).map_err(|taken| not_let_in(&taken))?;
-            }
-            let request = copied(&request.certificate_request);
-            let fresh = record::requested(stored, &node, &request, &by, now_ms / 1_000);
-            let operations =
-                vec![update(&plane_record, plane), put(stored_record.as_deref(), fresh)];
-            let txn = Txn { compare: Vec::new(), success: operations, failure: Vec::new() };
-            if self.propose(term, &own_caller("node-join"), Action::Txn(txn), None).await? {
-                tracing::info!(%node, by, "a node joins");
-                return Ok(node);
-            }
-        }
-        Err(writes::Error::Unsettled.into())
     }
 
     /// Another certificate for a node that has one: for its own name, and nothing else. It is given to nobody whose own was taken
@@ -433,7 +374,7 @@ pub(crate) fn put(seen: Option<&Record>, object: impl Into<Object>) -> Operation
 }
 
 /// What is in a log or a cache must not pin the buffer of a connection.
-fn copied(request: &Bytes) -> Bytes {
+pub(super) fn copied(request: &Bytes) -> Bytes {
     Bytes::copy_from_slice(request)
 }
 

@@ -1,0 +1,178 @@
+//! Counts the uses of join tokens, on the leader. All tokens are in one object, so concurrent joins would conflict with each
+//! other: those that wait are written together, in one transaction. Signs nothing.
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+use boss_base::{constant_time, pki::Asked};
+use boss_proto::{
+    ids::NodeName,
+    key::Key,
+    kind::Kind,
+    limits::TXN_OPERATIONS_MAX,
+    object::Resource,
+    raft::v1::{Operation, Txn, operation::Action},
+    v1::{CertificateSigningRequestSpec, ControlPlane, ControlPlaneSpec, JoinNodeRequest},
+};
+use boss_raft::state::View;
+use tokio::sync::oneshot;
+
+use super::{
+    Members,
+    node_certificates::{copied, key_of, node_record, put},
+    store::{EDITS_MAX, own_caller},
+    tokens,
+};
+use crate::{
+    error::Error,
+    pki::{
+        approver::{self, node_subject},
+        record,
+    },
+    writes,
+};
+
+/// Joins in one transaction.
+const BATCH_MAX: usize = TXN_OPERATIONS_MAX / 4;
+
+/// The joins that are not written yet.
+#[derive(Default)]
+pub(super) struct Joins {
+    waiting: Mutex<Vec<Join>>,
+    /// Held by the call that writes a batch.
+    turn: tokio::sync::Mutex<()>,
+}
+
+struct Join {
+    request: JoinNodeRequest,
+    asked: Asked,
+    answer: oneshot::Sender<Result<NodeName, Error>>,
+}
+
+impl Joins {
+    fn waiting(&self) -> MutexGuard<'_, Vec<Join>> {
+        self.waiting.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn take_batch(&self) -> Vec<Join> {
+        let mut waiting = self.waiting();
+        waiting.retain(|join| !join.answer.is_closed());
+        let count = waiting.len().min(BATCH_MAX);
+        waiting.drain(..count).collect()
+    }
+}
+
+impl Join {
+    fn finish(self, outcome: Result<NodeName, Error>) {
+        // The caller may have left.
+        let _ = self.answer.send(outcome);
+    }
+}
+
+impl Members {
+    /// Counts one use of the token and stores the certificate request, unless the same request has done so before.
+    pub(super) async fn use_node_token(
+        &self,
+        request: JoinNodeRequest,
+        asked: Asked,
+    ) -> Result<NodeName, Error> {
+        let (answer, mut answered) = oneshot::channel();
+        self.1.waiting().push(Join { request, asked, answer });
+        loop {
+            let _turn = tokio::select! {
+                biased;
+                outcome = &mut answered => {
+                    // The call that wrote the batch was cancelled. The same request again finds what it has done.
+                    let cut = || Error::Unavailable("the join was interrupted; try again".to_owned());
+                    return outcome.unwrap_or_else(|_| Err(cut()));
+                }
+                turn = self.1.turn.lock() => turn,
+            };
+            let mut batch = self.1.take_batch();
+            if let Err(error) = self.write_joins(&mut batch).await {
+                batch.into_iter().for_each(|join| join.finish(Err(error.clone())));
+            }
+        }
+    }
+
+    /// After an error, `batch` has the joins that were not answered.
+    async fn write_joins(&self, batch: &mut Vec<Join>) -> Result<(), Error> {
+        for _ in 0..EDITS_MAX {
+            let term = self.leading_term()?;
+            let view = self.0.raft.view();
+            let stored = view.get(&Key::control_plane()).cloned();
+            let stored = stored.ok_or_else(|| tokens::refused("it is unknown here"))?;
+            let mut plane = ControlPlane::from_object(&stored.object).cloned().unwrap_or_default();
+            let spec = plane.spec.get_or_insert_default();
+            let (mut nodes, mut operations) = (Vec::new(), Vec::new());
+            for join in std::mem::take(batch) {
+                let mut edited = spec.clone();
+                match self.admit_join(&view, &mut edited, &join) {
+                    // It is decided by what the first one of that name has written.
+                    Ok((node, Some(_))) if nodes.contains(&node) => self.1.waiting().push(join),
+                    Ok((node, Some(operation))) => {
+                        *spec = edited;
+                        nodes.push(node);
+                        operations.push(operation);
+                        batch.push(join);
+                    }
+                    outcome => join.finish(outcome.map(|(node, _)| node)),
+                }
+            }
+            if operations.is_empty() {
+                return Ok(());
+            }
+            operations.insert(0, put(Some(&*stored), plane));
+            let txn = Txn { compare: Vec::new(), success: operations, failure: Vec::new() };
+            if self.propose(term, &own_caller("node-join"), Action::Txn(txn), None).await? {
+                for (join, node) in batch.drain(..).zip(nodes) {
+                    tracing::info!(%node, by = requester(&join.request), "a node joins");
+                    join.finish(Ok(node));
+                }
+                return Ok(());
+            }
+        }
+        Err(writes::Error::Unsettled.into())
+    }
+
+    /// The node's name, and the write of its certificate request unless that is stored already. Counts the use in `spec`.
+    fn admit_join(
+        &self,
+        view: &View,
+        spec: &mut ControlPlaneSpec,
+        Join { request, asked, .. }: &Join,
+    ) -> Result<(NodeName, Option<Operation>), Error> {
+        let by = requester(request);
+        let now_ms = self.0.clock.unix_millis();
+        let secret_sha256 = constant_time::sha256(&request.secret);
+        let (index, node) = tokens::find_for_node(spec, request, &secret_sha256)?;
+        let is_named =
+            spec.join_tokens[index].node.as_ref().is_some_and(|scope| scope.name == node.as_str());
+        let stored = node_record(view, &node);
+        let is_same = |spec: &CertificateSigningRequestSpec| {
+            spec.requested_by == by && spec.request == request.certificate_request
+        };
+        if stored.and_then(|stored| stored.spec.as_ref()).is_some_and(is_same) {
+            return Ok((node, None));
+        }
+        tokens::use_for_node(spec, index, &node, now_ms)?;
+        let not_let_in = |why: &dyn std::fmt::Display| {
+            Error::Forbidden(format!("node {node} is not let in: {why}"))
+        };
+        approver::approve(asked, &node_subject(&self.0.cluster_id, &node, self.node_lifetime()))
+            .map_err(|denied| not_let_in(&denied))?;
+        let registered = view.get(&Key::cluster(Kind::Node, node.as_str())).is_some();
+        record::check_free(stored, &node, registered, now_ms / 1_000)
+            .map_err(|taken| not_let_in(&taken))?;
+        if registered && !is_named {
+            record::check_given_up(stored, &node).map_err(|taken| not_let_in(&taken))?;
+        }
+        let request = copied(&request.certificate_request);
+        let fresh = record::requested(stored, &node, &request, &by, now_ms / 1_000);
+        let operation = put(view.get(&key_of(&node)).map(|seen| &**seen), fresh);
+        Ok((node, Some(operation)))
+    }
+}
+
+fn requester(request: &JoinNodeRequest) -> String {
+    format!("join token {}", request.token_id)
+}
