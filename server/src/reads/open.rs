@@ -11,7 +11,7 @@ use std::{
 };
 
 use boss_base::cached;
-use boss_proto::limits::{WATCHES_MAX, WATCHES_RESERVED};
+use boss_proto::limits::{NODE_WATCHES_MAX, WATCHES_MAX, WATCHES_RESERVED};
 use boss_raft::state::rbac::service_account_of;
 use futures_util::task::AtomicWaker;
 
@@ -23,7 +23,15 @@ use crate::{
 
 /// The open watches of all owners. Clones share them.
 #[derive(Clone)]
-pub(super) struct OpenWatches(Arc<Shared>);
+pub(super) struct OpenWatches {
+    /// Apart, because their number grows with the cluster.
+    of_nodes: Pool,
+    of_others: Pool,
+}
+
+/// Watches that share a limit.
+#[derive(Clone)]
+struct Pool(Arc<Shared>);
 
 struct Shared {
     bounds: Bounds,
@@ -63,7 +71,7 @@ struct Seat {
 
 /// One open watch's place.
 pub(super) struct OpenWatch {
-    watches: OpenWatches,
+    watches: Pool,
     owner: Owner,
     number: u64,
     seat: Arc<Seat>,
@@ -71,18 +79,28 @@ pub(super) struct OpenWatch {
 
 impl Default for OpenWatches {
     fn default() -> Self {
-        Self::within(Bounds { in_all: WATCHES_MAX, reserved: WATCHES_RESERVED })
+        Self {
+            of_nodes: Pool::within(Bounds { in_all: NODE_WATCHES_MAX, reserved: 0 }),
+            of_others: Pool::within(Bounds { in_all: WATCHES_MAX, reserved: WATCHES_RESERVED }),
+        }
     }
 }
 
 impl OpenWatches {
-    fn within(bounds: Bounds) -> Self {
-        Self(Arc::new(Shared { bounds, places: Mutex::default() }))
-    }
-
     /// A place for one more. When there is none left, whoever has the most gives one up.
     pub(super) fn open(&self, identity: &Identity) -> Result<OpenWatch, Error> {
-        self.open_for(Owner::of(identity))
+        let pool = if identity.node().is_some() { &self.of_nodes } else { &self.of_others };
+        pool.open_for(Owner::of(identity))
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.of_nodes.is_empty() && self.of_others.is_empty()
+    }
+}
+
+impl Pool {
+    fn within(bounds: Bounds) -> Self {
+        Self(Arc::new(Shared { bounds, places: Mutex::default() }))
     }
 
     fn open_for(&self, owner: Owner) -> Result<OpenWatch, Error> {
@@ -103,7 +121,7 @@ impl OpenWatches {
         Ok(OpenWatch { watches: self.clone(), owner, number, seat })
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    fn is_empty(&self) -> bool {
         self.places().in_all == 0
     }
 
@@ -201,13 +219,13 @@ mod tests {
         watch.check(&Context::from_waker(Waker::noop())).is_ok()
     }
 
-    fn fill(watches: &OpenWatches, owner: &Owner, count: usize) -> Vec<OpenWatch> {
+    fn fill(watches: &Pool, owner: &Owner, count: usize) -> Vec<OpenWatch> {
         (0..count).map(|_| watches.open_for(owner.clone()).unwrap()).collect()
     }
 
     #[test]
     fn one_watch_more_than_the_limit_is_refused_until_another_ends() {
-        let watches = OpenWatches::default();
+        let watches = OpenWatches::default().of_others;
         let mut open = fill(&watches, &user("a"), WATCHES_MAX - WATCHES_RESERVED);
         let error = watches.open_for(user("a")).err().expect("the limit is reached");
         assert!(error.to_string().contains(&WATCHES_MAX.to_string()), "{error}");
@@ -221,7 +239,7 @@ mod tests {
 
     #[test]
     fn a_newcomer_gets_the_latest_place_of_whoever_has_the_most() {
-        let watches = OpenWatches::within(Bounds { in_all: 8, reserved: 0 });
+        let watches = Pool::within(Bounds { in_all: 8, reserved: 0 });
         let many = fill(&watches, &user("many"), 6);
         let few = fill(&watches, &user("few"), 2);
         let newcomers = fill(&watches, &user("new"), 3);
@@ -235,7 +253,7 @@ mod tests {
 
     #[test]
     fn agents_find_room_when_others_have_all_that_they_can_get() {
-        let watches = OpenWatches::within(Bounds { in_all: 6, reserved: 2 });
+        let watches = Pool::within(Bounds { in_all: 6, reserved: 2 });
         let crowd: Vec<_> =
             (0..4).flat_map(|number| fill(&watches, &user(&number.to_string()), 1)).collect();
         assert!(watches.open_for(user("other")).is_err(), "the rest is reserved");
@@ -245,6 +263,14 @@ mod tests {
         assert!(agents.iter().all(goes_on) && !crowd.iter().any(goes_on));
         assert!(watches.open_for(user("other")).is_err(), "no agent gives up a watch for a user");
         assert!(watches.open_for(agent("n3")).is_ok());
+    }
+
+    #[test]
+    fn the_watches_of_many_nodes_take_no_place_of_a_user() {
+        let watches = OpenWatches::default();
+        let node = Identity { role: Role::Node("n1".into()), ..Identity::for_tests("n1") };
+        let open: Vec<_> = (0..=WATCHES_MAX).map(|_| watches.open(&node).unwrap()).collect();
+        assert!(watches.open(&Identity::for_tests("ann")).is_ok() && open.iter().all(goes_on));
     }
 
     #[test]
