@@ -1,7 +1,7 @@
 //! Keeps the list of servers as the cluster has it: who was given one server learns the others, and outlives the
 //! removal of the one it was given. Dials nobody itself.
 
-use std::time::Duration;
+use std::{sync::atomic::Ordering, time::Duration};
 
 use boss_base::{
     backoff::Backoff,
@@ -39,6 +39,17 @@ impl Client {
         Ok(voters)
     }
 
+    /// Makes periodic calls so many times rarer, from 1 to 10: for clients of which a cluster has thousands.
+    pub fn set_poll_factor(&self, factor: u32) {
+        self.shared().servers.poll_factor.store(factor.clamp(1, 10), Ordering::Relaxed);
+    }
+
+    /// What [`Self::set_poll_factor`] has set; 1 at first.
+    #[must_use]
+    pub fn poll_factor(&self) -> u32 {
+        self.shared().servers.poll_factor.load(Ordering::Relaxed)
+    }
+
     /// Refreshes the servers now, soon after each change, every half minute when nothing changes, and whenever none of
     /// them answers, for as long as `tasks` live.
     /// Gives what the cluster said last: empty before it has said anything.
@@ -56,7 +67,7 @@ impl Client {
 async fn keep_fresh(client: Client, told: watch::Sender<Vec<Endpoint>>) {
     let mut backoff = Backoff::new(LOOK_PAUSE, LOOK_INTERVAL);
     let mut calm = LOOK_PAUSE;
-    let mut others_at = Duration::ZERO;
+    let mut asked_others_at: Option<Duration> = None;
     loop {
         match client.refresh_servers().await {
             Ok(voters) => {
@@ -68,11 +79,12 @@ async fn keep_fresh(client: Client, told: watch::Sender<Vec<Endpoint>>) {
                 });
                 // Only now: one that does not answer must not hold up the news.
                 let now = client.clock().monotonic();
-                if others_at <= now {
-                    others_at = now + OTHERS_INTERVAL;
+                let factor = client.poll_factor();
+                if asked_others_at.is_none_or(|at| at + OTHERS_INTERVAL * factor <= now) {
+                    asked_others_at = Some(now);
                     ask_others(&client).await;
                 }
-                calm = if is_news { LOOK_PAUSE } else { (calm * 2).min(LOOK_INTERVAL) };
+                calm = if is_news { LOOK_PAUSE } else { (calm * 2).min(LOOK_INTERVAL * factor) };
                 // What went wrong before the answer is over.
                 let trouble = client.shared().trouble.notified();
                 let _ = tokio::time::timeout(calm, trouble).await;

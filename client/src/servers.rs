@@ -9,7 +9,7 @@ use std::{
     io,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicBool, AtomicUsize, Ordering},
+        atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -57,6 +57,8 @@ pub(crate) struct Servers {
     known: Mutex<Known>,
     /// The latest port forward had no flow control: its server or agent is of an earlier release.
     lacks_flow_control: AtomicBool,
+    /// See [`crate::Client::set_poll_factor`].
+    pub(crate) poll_factor: AtomicU32,
 }
 
 /// The servers of one moment, and which of them is used.
@@ -163,6 +165,7 @@ impl Servers {
             dialling,
             known: Mutex::new(Known::new(config.servers.clone())),
             lacks_flow_control: AtomicBool::new(false),
+            poll_factor: AtomicU32::new(1),
         })
     }
 
@@ -176,7 +179,13 @@ impl Servers {
         let known = Mutex::new(Known::new(vec![address.clone()]));
         let all = vec![Arc::new(Server { address, connections })];
         let list = ArcSwap::from_pointee(List { all, preferred: AtomicUsize::new(0) });
-        Self { list, dialling, known, lacks_flow_control: AtomicBool::new(false) }
+        Self {
+            list,
+            dialling,
+            known,
+            lacks_flow_control: AtomicBool::new(false),
+            poll_factor: AtomicU32::new(1),
+        }
     }
 
     pub(crate) fn len(&self) -> usize {

@@ -6,6 +6,7 @@ mod conditions;
 mod driver;
 mod events;
 mod leader;
+mod node_changes;
 #[cfg(test)]
 pub(crate) mod testing;
 mod upkeep;

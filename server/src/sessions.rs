@@ -19,7 +19,10 @@ mod volumes;
 
 use std::{
     collections::{BTreeSet, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError, atomic::AtomicU64},
+    sync::{
+        Arc, Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
     time::Duration,
 };
 
@@ -38,7 +41,7 @@ pub use self::{
     images::ImagesService, pods::PodsService, session::NodeSessionsService, volumes::VolumesService,
 };
 use self::{
-    liveness::{Liveness, Verdict},
+    liveness::{Liveness, Timing, Verdict},
     relay::Signal,
     table::Table,
     tunnels::Tunnels,
@@ -49,9 +52,8 @@ use crate::{
     writes::Peers,
 };
 
-/// How often an agent reports. Ten of them fit into a lease.
-pub const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-
+/// For each hundred nodes, how long the list of silent nodes is reused: every claim needs it, and it costs a look at all nodes.
+const SILENT_REUSE: Duration = Duration::from_millis(5);
 /// Heartbeats that wait for the relay. One that finds it full is dropped: the agent's next one is a second away.
 const SIGNALS_MAX: usize = 16 * 1024;
 
@@ -77,6 +79,10 @@ pub struct Sessions {
     table: Table,
     tunnels: Tunnels,
     liveness: Mutex<Liveness>,
+    /// Registered nodes, as the relay has last counted them.
+    nodes: AtomicUsize,
+    /// The silent nodes, and until when that answer is reused.
+    silent: Mutex<(Duration, Arc<BTreeSet<String>>)>,
     /// A node appeared or came back.
     returned: Notify,
     signals: mpsc::Sender<Signal>,
@@ -90,6 +96,8 @@ boss_proto::declare_send_sync!(Sessions {
     table,
     tunnels,
     liveness,
+    nodes,
+    silent,
     returned,
     signals,
     relays,
@@ -107,6 +115,8 @@ impl Sessions {
             table: Table::default(),
             tunnels: Tunnels::default(),
             liveness: Mutex::default(),
+            nodes: AtomicUsize::new(0),
+            silent: Mutex::default(),
             returned: Notify::new(),
             signals,
             relays: Mutex::default(),
@@ -150,25 +160,36 @@ impl Sessions {
         VolumesService::new(Arc::clone(self), reads)
     }
 
-    /// What the leader may say about each of these nodes now.
-    pub fn verdicts<'n>(
-        &self,
-        nodes: impl Iterator<Item = &'n NodeName>,
-    ) -> Vec<(&'n NodeName, Verdict)> {
+    /// What the leader may say about each of the registered nodes now, and whether it is reporting.
+    pub fn verdicts(&self, nodes: &[NodeName]) -> Vec<(Verdict, bool)> {
         let now = self.parts.clock.monotonic();
         let mut liveness = self.liveness();
-        liveness.look(now);
-        nodes.map(|node| (node, liveness.verdict(node, now))).collect()
+        liveness.look(now, Timing::of(nodes.len()));
+        let judge = |node| (liveness.verdict(node, now), liveness.is_reporting(node, now));
+        nodes.iter().map(judge).collect()
     }
 
     /// The registered nodes that have no session or have missed several heartbeats, long before they count as lost.
-    pub(crate) fn silent_nodes(&self, view: &View) -> BTreeSet<String> {
-        let (now, liveness) = (self.now(), self.liveness());
-        let names = view.list(Kind::Node, None).map(|node| &node.key.name);
-        names
-            .filter(|name| !liveness.is_reporting(&NodeName::new(&***name), now))
-            .cloned()
-            .collect()
+    pub(crate) fn silent_nodes(&self, view: &View) -> Arc<BTreeSet<String>> {
+        let now = self.now();
+        let mut known = self.silent.lock().unwrap_or_else(PoisonError::into_inner);
+        let hundreds = u32::try_from(self.nodes.load(Ordering::Relaxed) / 100).unwrap_or(0);
+        if hundreds == 0 || known.0 <= now {
+            let liveness = self.liveness();
+            let names = view.list(Kind::Node, None).map(|node| &node.key.name);
+            let silent = names.filter(|name| !liveness.is_reporting(&NodeName::new(&***name), now));
+            *known = (now + SILENT_REUSE * hundreds, Arc::new(silent.cloned().collect()));
+        }
+        Arc::clone(&known.1)
+    }
+
+    fn timing(&self) -> Timing {
+        Timing::of(self.nodes.load(Ordering::Relaxed))
+    }
+
+    fn count_nodes(&self) {
+        let nodes = self.parts.handle.view().list(Kind::Node, None).count();
+        self.nodes.store(nodes, Ordering::Relaxed);
     }
 
     /// Forgets silent nodes that are not registered any more.

@@ -21,7 +21,7 @@ use boss_proto::{
 use prost::Message;
 use tokio::{
     sync::mpsc,
-    time::{Instant, MissedTickBehavior, interval, timeout},
+    time::{Instant, MissedTickBehavior, interval, interval_at, timeout},
 };
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Streaming;
@@ -137,6 +137,14 @@ impl Sessions {
         }
     }
 
+    /// Between ten a second and one a minute, whatever a server says. Servers of a large cluster want fewer heartbeats, and then
+    /// the agent's other periodic calls slow down alike.
+    fn adopt_interval(&self, milliseconds: u32) -> Duration {
+        let milliseconds = milliseconds.clamp(100, 60_000);
+        self.client.set_poll_factor(milliseconds / 1_000);
+        Duration::from_millis(u64::from(milliseconds))
+    }
+
     async fn welcome(
         &self,
         mut inbound: Streaming<v1::ToNode>,
@@ -168,9 +176,7 @@ impl<'a> Open<'a> {
         outbound: mpsc::Sender<v1::FromNode>,
         welcome: &v1::Welcome,
     ) -> Self {
-        // Between ten a second and one a minute, whatever a server says.
-        let heartbeat_interval =
-            Duration::from_millis(u64::from(welcome.heartbeat_interval_ms.clamp(100, 60_000)));
+        let heartbeat_interval = sessions.adopt_interval(welcome.heartbeat_interval_ms);
         let streams = Streams {
             session: session.clone(),
             parts: Parts {
@@ -206,6 +212,13 @@ impl<'a> Open<'a> {
             if let Some(ended) = ended {
                 return ended;
             }
+            if ticks.period() != self.heartbeat_interval {
+                // All agents hear of it at the same time.
+                let part = u32::try_from(self.sessions.clock.random_u64() % 256).unwrap_or(0);
+                let first = Instant::now() + self.heartbeat_interval * part / 256;
+                ticks = interval_at(first, self.heartbeat_interval);
+                ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            }
         }
     }
 
@@ -234,6 +247,10 @@ impl<'a> Open<'a> {
             Some(In::HeartbeatAck(ack)) => {
                 if ack.lease_ms > 0 {
                     self.unconfirmed = 0;
+                }
+                if ack.heartbeat_interval_ms > 0 {
+                    self.heartbeat_interval =
+                        self.sessions.adopt_interval(ack.heartbeat_interval_ms);
                 }
             }
             Some(In::OpenStream(open)) => self.streams.dial(open),

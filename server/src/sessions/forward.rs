@@ -12,7 +12,7 @@ use futures_util::{
 };
 use tonic::Status;
 
-use super::{Sessions, liveness::LEASE, session::millis};
+use super::{Sessions, session::millis};
 use crate::error::Error;
 
 impl Sessions {
@@ -45,7 +45,7 @@ impl Sessions {
         let superseded = self.record(from, batch);
         // The end of sessions alone needs no majority.
         let lease_ms = match batch.heartbeats.is_empty() || self.confirm(term).await {
-            true => millis(LEASE),
+            true => millis(self.timing().lease()),
             false => 0,
         };
         Ok(HeartbeatConfirmation { batch: batch.batch, lease_ms, superseded })

@@ -4,14 +4,52 @@ use std::{collections::HashMap, time::Duration};
 
 use boss_proto::ids::{NodeName, ServerId};
 
-/// How long a confirmed heartbeat keeps a node, counted by the agent from its sending.
-pub const LEASE: Duration = Duration::from_secs(10);
 /// On top of the lease before the leader says that a node is lost: clocks drift, and the leader counts from receipt.
 pub const MARGIN: Duration = Duration::from_secs(2);
-/// Three heartbeats: after so long without one, a node has stopped reporting.
-const SILENCE: Duration = Duration::from_secs(3);
 /// A leader that did not look for so long was stopped itself: what came meanwhile still waits in its sockets.
 const STALL: Duration = Duration::from_secs(5);
+/// So many nodes that open a session within [`WAVE_WINDOW`] are a wave, as after a restart of the servers or of all agents.
+const WAVE_NODES: u32 = 50;
+const WAVE_WINDOW: Duration = Duration::from_secs(10);
+/// How much longer than its lease a node is waited for while a wave lasts: it may be queued behind the others.
+const WAVE_GRACE_MAX: Duration = Duration::from_secs(180);
+
+/// How often agents report and how long they may be silent. Both grow with the cluster, so that heartbeats cost the servers no more.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Timing {
+    /// Between two heartbeats.
+    pub interval: Duration,
+}
+
+impl Default for Timing {
+    fn default() -> Self {
+        Self::of(0)
+    }
+}
+
+impl Timing {
+    /// A second for each 2,500 nodes. At most four: an agent's connection that is idle for five is pinged, which costs as much.
+    #[must_use]
+    pub fn of(nodes: usize) -> Self {
+        Self { interval: Duration::from_secs(nodes.div_ceil(2_500).clamp(1, 4) as u64) }
+    }
+
+    /// How long a confirmed heartbeat keeps a node, counted by the agent from its sending.
+    #[must_use]
+    pub fn lease(self) -> Duration {
+        self.interval * 10
+    }
+
+    /// After so long without a heartbeat, a node has stopped reporting.
+    fn silence(self) -> Duration {
+        self.interval * 3
+    }
+
+    /// After so long without a heartbeat, a node is lost.
+    fn patience(self) -> Duration {
+        self.lease() + MARGIN
+    }
+}
 
 /// One session of one node, on the server that holds it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -56,7 +94,33 @@ struct Seen {
     /// Sessions that were replaced come back once at most, to be told so.
     replaced: Option<Holder>,
     at: Duration,
+    /// When it last opened a session.
+    opened_at: Duration,
     lost: bool,
+}
+
+/// Counts the nodes that open sessions.
+#[derive(Debug, Default)]
+struct Wave {
+    window_from: Duration,
+    nodes: u32,
+    /// Until when more are expected.
+    until: Duration,
+}
+
+impl Wave {
+    /// A node that has opened one `before` in the same window counts once.
+    fn note(&mut self, before: Option<Duration>, now: Duration) {
+        if now > self.window_from + WAVE_WINDOW {
+            (self.window_from, self.nodes) = (now, 0);
+        }
+        if before.is_none_or(|before| before < self.window_from) {
+            self.nodes += 1;
+            if self.nodes >= WAVE_NODES {
+                self.until = now + WAVE_WINDOW * 2;
+            }
+        }
+    }
 }
 
 /// The leader's memory. Empty while another server leads.
@@ -66,12 +130,14 @@ pub struct Liveness {
     since: Option<Duration>,
     looked_at: Duration,
     nodes: HashMap<NodeName, Seen>,
+    timing: Timing,
+    wave: Wave,
 }
 
 impl Liveness {
     /// Leadership begins: every node gets a full lease from now.
     pub fn lead(&mut self, now: Duration) {
-        *self = Self { since: Some(now), looked_at: now, nodes: HashMap::new() };
+        *self = Self { since: Some(now), looked_at: now, ..Self::default() };
     }
 
     /// Leadership is over.
@@ -88,7 +154,9 @@ impl Liveness {
     /// A heartbeat came in.
     pub fn beat(&mut self, node: &NodeName, holder: Holder, now: Duration) -> Beat {
         let Some(seen) = self.nodes.get_mut(node) else {
-            let seen = Seen { holder: Some(holder), replaced: None, at: now, lost: false };
+            let seen =
+                Seen { holder: Some(holder), replaced: None, at: now, opened_at: now, lost: false };
+            self.wave.note(None, now);
             self.nodes.insert(node.clone(), seen);
             return Beat::Returned;
         };
@@ -97,8 +165,9 @@ impl Liveness {
         }
         if seen.holder != Some(holder) {
             seen.replaced = seen.holder.replace(holder);
+            self.wave.note(Some(std::mem::replace(&mut seen.opened_at, now)), now);
         }
-        let returned = seen.lost || now.saturating_sub(seen.at) > LEASE + MARGIN;
+        let returned = seen.lost || now.saturating_sub(seen.at) > self.timing.patience();
         (seen.at, seen.lost) = (now, false);
         if returned { Beat::Returned } else { Beat::Expected }
     }
@@ -130,11 +199,14 @@ impl Liveness {
     /// Whether the node has a session, and has reported in the last seconds.
     #[must_use]
     pub fn is_reporting(&self, node: &NodeName, now: Duration) -> bool {
-        self.nodes.get(node).is_some_and(|seen| seen.holder.is_some() && seen.at + SILENCE > now)
+        self.nodes
+            .get(node)
+            .is_some_and(|seen| seen.holder.is_some() && seen.at + self.timing.silence() > now)
     }
 
     /// Must be called before a round of verdicts, at least every few seconds: notices that the leader itself stood.
-    pub fn look(&mut self, now: Duration) {
+    pub fn look(&mut self, now: Duration, timing: Timing) {
+        self.timing = timing;
         if now.saturating_sub(self.looked_at) > STALL && self.since.is_some() {
             self.since = Some(now);
         }
@@ -143,22 +215,29 @@ impl Liveness {
 
     /// What may be said about a node now.
     pub fn verdict(&mut self, node: &NodeName, now: Duration) -> Verdict {
-        let Some(since) = self.since else { return Verdict::Undecided { until: now + LEASE } };
+        let Some(since) = self.since else {
+            return Verdict::Undecided { until: now + self.timing.lease() };
+        };
         let seen = self.nodes.get_mut(node);
-        let until = seen.as_ref().map_or(since, |seen| seen.at.max(since)) + LEASE + MARGIN;
+        let until = seen.as_ref().map_or(since, |seen| seen.at.max(since)) + self.timing.patience();
+        let is_awaited = now < self.wave.until.min(until + WAVE_GRACE_MAX);
         match seen {
+            _ if until <= now && is_awaited => Verdict::Undecided { until: self.wave.until },
             _ if until <= now => {
                 seen.into_iter().for_each(|seen| seen.lost = true);
                 Verdict::Lost
             }
-            Some(seen) if !seen.lost && seen.at + LEASE + MARGIN > now => Verdict::Alive { until },
+            Some(seen) if !seen.lost && seen.at + self.timing.patience() > now => {
+                Verdict::Alive { until }
+            }
             Some(_) | None => Verdict::Undecided { until },
         }
     }
 
     /// Forgets nodes that are not registered, once they are silent: an agent reports before it has registered.
     pub fn retain(&mut self, registered: impl Fn(&NodeName) -> bool, now: Duration) {
-        self.nodes.retain(|name, seen| registered(name) || seen.at + LEASE + MARGIN > now);
+        let patience = self.timing.patience();
+        self.nodes.retain(|name, seen| seen.at + patience > now || registered(name));
     }
 }
 
@@ -197,7 +276,7 @@ mod tests {
                     liveness.verdict(&N.into(), now);
                 }
                 "end" => liveness.ended(&N.into(), holder(1, 1)),
-                "look" => liveness.look(now),
+                "look" => liveness.look(now, Timing::default()),
                 other => panic!("unknown event {other}"),
             }
         }
@@ -221,6 +300,38 @@ mod tests {
         check("beat@1 look@2 look@40", 40, Verdict::Undecided { until: s(152) });
         check("beat@1 look@2 look@40 look@44 look@48", 53, Verdict::Lost);
         check("beat@1 look@2 look@40 beat@41", 42, Verdict::Alive { until: s(153) });
+    }
+
+    #[test]
+    fn leases_grow_with_the_cluster() {
+        let leases = [0, 2_500, 2_501, 10_000, 99_999].map(|nodes| Timing::of(nodes).lease());
+        assert_eq!(leases, [10, 10, 20, 40, 40].map(s));
+        let mut liveness = leading();
+        liveness.beat(&N.into(), holder(1, 1), s(101));
+        liveness.look(s(102), Timing::of(10_000));
+        assert_eq!(liveness.verdict(&N.into(), s(142)), Verdict::Alive { until: s(143) });
+        assert_eq!(liveness.verdict(&N.into(), s(143)), Verdict::Lost);
+    }
+
+    /// When a node that never reports is lost, if ten sessions are opened in every second until `end`.
+    fn lost_at(end: u64, name: impl Fn(u64) -> String) -> u64 {
+        let mut liveness = leading();
+        let is_lost = |second: &u64| {
+            for session in (0..10).map(|it| second * 10 + it).filter(|_| *second < end) {
+                liveness.beat(&name(session).into(), holder(1, session), s(100 + *second));
+            }
+            liveness.verdict(&N.into(), s(100 + *second)) == Verdict::Lost
+        };
+        (0..1_000).find(is_lost).expect("it is lost at last")
+    }
+
+    #[test]
+    fn no_node_is_lost_while_many_others_are_still_connecting_but_not_for_ever() {
+        let many = |session| format!("other-{session}");
+        assert_eq!(lost_at(0, many), 12);
+        assert_eq!(lost_at(61, many), 80);
+        assert_eq!(lost_at(999, many), 192);
+        assert_eq!(lost_at(999, |_| "flapping".to_owned()), 12);
     }
 
     #[test]

@@ -18,16 +18,14 @@ use tokio_stream::wrappers::ReceiverStream;
 use tokio_util::sync::CancellationToken;
 use tonic::Streaming;
 
-use super::{
-    Sessions,
-    liveness::{Holder, LEASE},
-    session::millis,
-};
+use super::{Sessions, liveness::Holder, session::millis};
 
 /// Rounds begin at least so far apart. A lone heartbeat does not wait; many share a round.
 const ROUND_SPACING: Duration = Duration::from_millis(100);
 /// After this a round is given up: agents learn that nobody confirmed.
 const ROUND_MAX: Duration = Duration::from_secs(3);
+/// Between two counts of the nodes, which decide the interval of heartbeats.
+const COUNT_INTERVAL: Duration = Duration::from_secs(2);
 /// One batch is on its way at a time.
 const BATCHES_MAX: usize = 1;
 
@@ -83,6 +81,7 @@ pub(super) struct Relay {
     leadership: watch::Receiver<Leadership>,
     batch: Batch,
     next_round: Instant,
+    next_count: Instant,
     backoff: Backoff,
 }
 
@@ -96,6 +95,7 @@ impl Relay {
             leadership,
             batch: Batch::default(),
             next_round: Instant::now(),
+            next_count: Instant::now(),
             backoff,
         }
     }
@@ -133,7 +133,8 @@ impl Relay {
             let message = batch.to_message(0);
             let superseded = self.sessions.record(self.sessions.parts.server_id, &message);
             let confirmed = self.sessions.confirm(term).await;
-            self.answer(&batch, if confirmed { LEASE } else { Duration::ZERO }, &superseded);
+            let lease = if confirmed { self.sessions.timing().lease() } else { Duration::ZERO };
+            self.answer(&batch, lease, &superseded);
         }
     }
 
@@ -202,6 +203,10 @@ impl Relay {
             self.batch.add(signal);
         }
         self.next_round = Instant::now() + ROUND_SPACING;
+        if self.next_count <= Instant::now() {
+            self.next_count = Instant::now() + COUNT_INTERVAL;
+            self.sessions.count_nodes();
+        }
     }
 
     fn answer_nobody(&mut self) {
@@ -210,6 +215,7 @@ impl Relay {
     }
 
     fn answer(&self, batch: &Batch, lease: Duration, superseded: &[NodeHeartbeat]) {
+        let heartbeat_interval_ms = millis(self.sessions.timing().interval);
         for ((node, session), (sequence, _)) in &batch.beats {
             let Some(held) = self.sessions.table.get_exactly(node, *session) else { continue };
             if superseded
@@ -222,7 +228,7 @@ impl Relay {
             let ack = HeartbeatAck {
                 sequence: *sequence,
                 lease_ms: millis(lease),
-                heartbeat_interval_ms: 0,
+                heartbeat_interval_ms,
             };
             // An agent that does not read loses this one; the next one is a second away.
             let _ =

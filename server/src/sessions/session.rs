@@ -17,8 +17,8 @@ use tokio_util::sync::CancellationToken;
 use tonic::{Request, Response, Status, Streaming};
 
 use super::{
-    HEARTBEAT_INTERVAL, Sessions,
-    liveness::LEASE,
+    Sessions,
+    liveness::Timing,
     relay::Signal,
     streams::{OUTBOUND_MAX, Part},
     table::Session,
@@ -27,9 +27,8 @@ use crate::{auth::Identity, error::Error, members::Members};
 
 /// How long an agent may take to say who it is.
 const HELLO_MAX: Duration = Duration::from_secs(5);
-/// A session without a heartbeat for so long is dead: the agent's lease is over.
-const SILENCE_MAX: Duration = LEASE;
-/// A certificate that was taken back ends its session this soon, also when nothing is said in it.
+/// A certificate that was taken back ends its session this soon, also when nothing is said in it. In a large cluster it does so
+/// with the next heartbeat: these looks would cost more than the heartbeats.
 const CERTIFICATE_LOOK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// `boss.v1.NodeSessions`.
@@ -140,11 +139,12 @@ impl Task {
         };
         check_name(&self.node, &hello)?;
         let parts = &self.sessions.parts;
+        let timing = self.sessions.timing();
         let welcome = Welcome {
             cluster_id: parts.cluster_id.to_string(),
             server_id: parts.server_id.0,
-            heartbeat_interval_ms: millis(HEARTBEAT_INTERVAL),
-            lease_ms: millis(LEASE),
+            heartbeat_interval_ms: millis(timing.interval),
+            lease_ms: millis(timing.lease()),
         };
         self.say(to_node::Body::Welcome(welcome));
         self.session.purposes = hello.stream_purposes.into();
@@ -158,20 +158,28 @@ impl Task {
         let outbound = self.session.outbound.clone();
         let clock = self.sessions.parts.clock.clone();
         let mut heard_at = clock.monotonic();
+        // Registered once: all sessions share its list of waiters.
+        let mut stopped = std::pin::pin!(stopping.cancelled());
         loop {
+            let timing = self.sessions.timing();
+            let look = if timing == Timing::default() {
+                CERTIFICATE_LOOK_INTERVAL
+            } else {
+                timing.lease()
+            };
             let message = tokio::select! {
                 biased;
-                () = stopping.cancelled() => return End::Refused(stopping_error()),
+                () = &mut stopped => return End::Refused(stopping_error()),
                 () = superseded.cancelled() => return End::Refused(superseded_error(&self.node)),
                 // The answer was cut: the node's credential has ended, and what it still sends counts no more.
                 () = outbound.closed() => return End::Left,
-                message = tokio::time::timeout(CERTIFICATE_LOOK_INTERVAL, self.inbound.message()) => message,
+                message = tokio::time::timeout(look, self.inbound.message()) => message,
             };
             if !self.is_certified() {
                 return End::Refused(uncertified_error(&self.node));
             }
             match message {
-                Err(_) if clock.monotonic().saturating_sub(heard_at) < SILENCE_MAX => {}
+                Err(_) if clock.monotonic().saturating_sub(heard_at) < timing.lease() => {}
                 Err(_) => return refuse("no message came for a whole lease"),
                 Ok(Err(_) | Ok(None)) => return End::Left,
                 Ok(Ok(Some(message))) => {

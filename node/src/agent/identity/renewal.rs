@@ -69,7 +69,7 @@ impl Renewal {
         let lifetime =
             self.client.certificate().map_or(0, |own| own.not_after.saturating_sub(own.not_before));
         let part = Duration::from_secs(u64::try_from(lifetime).unwrap_or(0)) / 20;
-        let interval = part.clamp(LOOK_INTERVAL_MIN, LOOK_INTERVAL);
+        let interval = part.clamp(LOOK_INTERVAL_MIN, LOOK_INTERVAL * self.client.poll_factor());
         let spread = u32::try_from(self.clock.random_u64() % 256).unwrap_or(0);
         interval - interval / 4 * spread / 256
     }

@@ -1,5 +1,7 @@
 //! Gives each node the addresses that its pods get, so that no two nodes have the same and each finds the pods of all others.
 
+use std::{collections::BTreeMap, net::Ipv4Addr, time::Duration};
+
 use boss_proto::{
     kind::Kind,
     object::Resource,
@@ -14,20 +16,32 @@ use boss_raft::{
 use crate::controllers::{
     driver::{Controller, Error, NextRun},
     leader::{Changes, Leader, Write},
+    node_changes::NodeChanges,
 };
+
+/// For nodes beyond the 1,024 that [`PODS`] has room for. Agents take such a range as if an administrator had set it.
+const MORE_PODS: Prefix = Prefix::around(Ipv4Addr::new(10, 128, 0, 0), 10);
+/// Of what one node gets from it: 253 pods on each of 16,384 nodes.
+const MORE_BITS_OF_NODE: u8 = 24;
+/// Around a node's own address, which is left out of [`MORE_PODS`]: other machines are there, too.
+const BITS_OF_MACHINES: u8 = 16;
+/// After a write that came too late, because the agent wrote at the same time.
+const CONFLICT_PAUSE: Duration = Duration::from_millis(20);
 
 /// Keeps `spec.podCIDRs` of all nodes.
 pub(crate) struct PodAddresses {
     leader: Leader,
-    changes: Changes,
+    nodes: NodeChanges,
+    /// Tells of the apply version, until that allows ranges.
+    upgrade: Option<Changes>,
 }
 
 impl PodAddresses {
     /// For one term.
     #[must_use]
     pub(crate) fn new(leader: Leader) -> Self {
-        let changes = leader.changes(&[Kind::Node, Kind::ControlPlane]);
-        Self { leader, changes }
+        let upgrade = Some(leader.changes(&[Kind::ControlPlane]));
+        Self { nodes: NodeChanges::new(&leader), upgrade, leader }
     }
 }
 
@@ -37,12 +51,16 @@ impl Controller for PodAddresses {
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let view = self.leader.view();
         // Older servers would drop what is given.
-        let can_give = view.apply_version() >= ApplyVersion::WITH_SERVICES;
-        let writes = if can_give { gifts(&view) } else { Vec::new() };
-        for outcome in self.leader.write(writes).await? {
+        if view.apply_version() < ApplyVersion::WITH_SERVICES {
+            return Ok(NextRun::OnChange);
+        }
+        self.upgrade = None;
+        let mut next = NextRun::OnChange;
+        for outcome in self.leader.write(gifts(&view)).await? {
             match outcome {
-                // The change wakes us up again.
-                Outcome::Rejected(Rejection::Conflict { .. } | Rejection::NotFound) => {}
+                Outcome::Rejected(Rejection::Conflict { .. } | Rejection::NotFound) => {
+                    next = NextRun::Within(CONFLICT_PAUSE);
+                }
                 Outcome::Rejected(rejection) => {
                     let what = "giving a node the addresses of its pods".to_owned();
                     return Err(Error::Refused { what, why: rejection.to_string() });
@@ -50,11 +68,45 @@ impl Controller for PodAddresses {
                 _ => {}
             }
         }
-        Ok(NextRun::OnChange)
+        Ok(next)
     }
 
     async fn changed(&mut self) {
-        self.changes.next().await;
+        match &mut self.upgrade {
+            Some(upgrade) => tokio::select! {
+                () = upgrade.next() => {}
+                () = self.nodes.next() => {}
+            },
+            None => self.nodes.next().await,
+        }
+    }
+}
+
+/// Ranges that are in use: the last address of each by its first. None lies in another.
+#[derive(Default)]
+struct Taken(BTreeMap<u64, u64>);
+
+impl Taken {
+    fn bounds(prefix: Prefix) -> (u64, u64) {
+        let first = u64::from(prefix.first().to_bits());
+        (first, first + prefix.size() - 1)
+    }
+
+    fn is_free(&self, prefix: Prefix) -> bool {
+        let (first, last) = Self::bounds(prefix);
+        self.0.range(..=last).next_back().is_none_or(|(_, end)| *end < first)
+    }
+
+    fn insert(&mut self, prefix: Prefix) {
+        let (first, last) = Self::bounds(prefix);
+        // Of two ranges that overlap, one contains the other.
+        if self.0.range(..=first).next_back().is_some_and(|(_, end)| *end >= last) {
+            return;
+        }
+        while let Some(inner) = self.0.range(first..=last).next().map(|(inner, _)| *inner) {
+            self.0.remove(&inner);
+        }
+        self.0.insert(first, last);
     }
 }
 
@@ -62,11 +114,22 @@ impl Controller for PodAddresses {
 fn gifts(view: &View) -> Vec<Write> {
     let nodes: Vec<_> =
         view.list(Kind::Node, None).filter_map(|record| Some((record, record.node()?))).collect();
-    let mut given: Vec<Prefix> = nodes.iter().flat_map(|(_, node)| pod_cidrs(node)).collect();
+    let (mut given, mut machines) = (Taken::default(), Taken::default());
+    for (_, node) in &nodes {
+        pod_cidrs(node).into_iter().for_each(|prefix| given.insert(prefix));
+        if let Some(address) =
+            node.status.as_ref().and_then(|it| it.addresses.first()?.parse().ok())
+        {
+            machines.insert(Prefix::around(address, BITS_OF_MACHINES));
+        }
+    }
+    let more = MORE_PODS.parts(MORE_BITS_OF_NODE).filter(|prefix| machines.is_free(*prefix));
+    // Gone through once for all nodes.
+    let mut pool = PODS.parts(BITS_OF_NODE).chain(more);
     let mut writes = Vec::new();
     for (record, node) in nodes.iter().filter(|(record, _)| !record.is_terminating()) {
-        let Some(next) = next(node, &given) else { continue };
-        given.push(next);
+        let Some(next) = next(node, &given, &mut pool) else { continue };
+        given.insert(next);
         let mut changed = (*node).clone();
         changed.spec.get_or_insert_default().pod_cidrs = vec![next.to_string()];
         writes.push(Write::update(record, changed.into_object()));
@@ -75,9 +138,9 @@ fn gifts(view: &View) -> Vec<Write> {
 }
 
 /// Other addresses for this node; `None` when it keeps what it has.
-fn next(node: &Node, given: &[Prefix]) -> Option<Prefix> {
+fn next(node: &Node, given: &Taken, pool: &mut impl Iterator<Item = Prefix>) -> Option<Prefix> {
     let own = pod_cidrs(node);
-    let is_free = |prefix: &Prefix| !given.iter().any(|other| other.meets(*prefix));
+    let is_free = |prefix: &Prefix| given.is_free(*prefix);
     // Its pods had addresses before it was given any, or its machine cannot have those that it was given. What lies outside of
     // the pool is for administrators to say, and so is more than other nodes get: an agent could have others send it what is
     // for somebody else.
@@ -85,7 +148,7 @@ fn next(node: &Node, given: &[Prefix]) -> Option<Prefix> {
     let used = used.filter(|used: &Prefix| used.bits() >= BITS_OF_NODE && PODS.meets(*used));
     match (own.first(), used) {
         (None, Some(used)) if is_free(&used) => Some(used),
-        (None, _) => PODS.parts(BITS_OF_NODE).find(is_free),
+        (None, _) => pool.find(is_free),
         (Some(own), Some(used)) if PODS.meets(*own) && *own != used && is_free(&used) => Some(used),
         (Some(_), _) => None,
     }
@@ -134,6 +197,14 @@ mod tests {
         assert_eq!(given(nodes), ["a 10.208.4.0/22", "c 10.208.8.0/22"]);
         let nodes = [node("a", "10.208.4.0/22", "10.208.4.0/22"), node("b", "10.208.0.0/22", "")];
         assert_eq!(given(nodes), [""; 0]);
+    }
+
+    #[test]
+    fn a_full_pool_is_followed_by_smaller_ranges_away_from_the_machines() {
+        let mut full = node("a", "10.208.4.0/22 10.208.0.0/12 10.208.8.0/22", "");
+        full.status.get_or_insert_default().addresses = vec!["10.128.7.7".to_owned()];
+        let nodes = [full, node("b", "", ""), node("c", "10.129.1.0/24", ""), node("d", "", "")];
+        assert_eq!(given(nodes), ["b 10.129.0.0/24", "d 10.129.2.0/24"]);
     }
 
     #[test]

@@ -20,10 +20,12 @@ use super::{
 use crate::controllers::{
     driver::{Controller, Error, NextRun},
     events::{Note, Recorder, Tone},
-    leader::{Changes, Leader},
-    upkeep::node_health::reference,
+    leader::Leader,
+    node_changes::{NodeChanges, conditions_of},
+    upkeep::node_health::{EVICTION_DELAYED, reference},
     was_written,
 };
+use crate::metric_definitions::PODS_EVICTED;
 
 /// What a pod tolerates that is to stay on a lost node for longer, or for ever.
 const UNREACHABLE: &str = "node.kubernetes.io/unreachable";
@@ -36,7 +38,7 @@ const LOOK_MS: u64 = 1_000;
 /// Evicts pods.
 pub(crate) struct Evictions {
     leader: Leader,
-    changes: Changes,
+    changes: NodeChanges,
     clock: Arc<dyn Clock>,
     events: Recorder,
     /// When this leader first saw each taint, by node: the taint itself does not say.
@@ -55,7 +57,7 @@ impl Evictions {
     /// For one term.
     #[must_use]
     pub(crate) fn new(leader: Leader, clock: Arc<dyn Clock>, events: Recorder) -> Self {
-        let changes = leader.changes(&[Kind::Node]);
+        let changes = NodeChanges::new(&leader);
         Self { leader, changes, clock, events, seen: BTreeMap::new() }
     }
 
@@ -85,6 +87,7 @@ impl Controller for Evictions {
             disruption::delete(&self.leader, &evicted, "DeletionByTaintManager", now_ms).await?;
         for (outcome, (record, why)) in outcomes.iter().zip(evicted) {
             if was_written(outcome, &record.key)? {
+                metrics::counter!(PODS_EVICTED).increment(1);
                 self.events.note(Note {
                     about: reference(&record),
                     source: Self::NAME,
@@ -114,12 +117,13 @@ fn plan(
     let mut next: Option<u64> = None;
     for node in view.list(Kind::Node, None).filter_map(|record| record.node()) {
         let reasons = reasons(node, seen, now_ms);
-        if !reasons.is_empty() {
-            // Pods may come that tolerate it for a while only.
-            next = Some(next.map_or(now_ms + LOOK_MS, |next| next.min(now_ms + LOOK_MS)));
+        if reasons.is_empty() {
+            continue;
         }
+        // Pods may come that tolerate it for a while only.
+        next = Some(next.map_or(now_ms + LOOK_MS, |next| next.min(now_ms + LOOK_MS)));
         let name = node.metadata.as_ref().map_or("", |metadata| &metadata.name);
-        let pods = view.pods_on_node(&name.into()).filter(|_| !reasons.is_empty());
+        let pods = view.pods_on_node(&name.into());
         for record in pods.filter(|record| is_active(record)) {
             let Some(pod) = record.pod() else { continue };
             let ends = reasons.iter().filter_map(|reason| Some((reason.end_for(pod)?, reason)));
@@ -157,15 +161,18 @@ fn reasons(node: &Node, seen: &BTreeMap<(String, String), u64>, now_ms: u64) -> 
         since_ms: seen.get(&key_of(node, taint)).copied().unwrap_or(now_ms),
         patience_s: 0,
     });
-    let conditions = node.status.iter().flat_map(|status| &status.conditions);
-    let lost = conditions.filter(|it| it.r#type == "Ready" && it.status == "Unknown");
+    let conditions = conditions_of(node);
+    let delay = conditions.iter().find(|it| it.r#type == EVICTION_DELAYED);
+    let turn_ms = delay.and_then(|it| it.last_transition_time.as_ref()).map_or(0, millis);
+    let lost = conditions.iter().filter(|it| it.r#type == "Ready" && it.status == "Unknown");
+    let lost = lost.filter(|_| delay.is_none_or(|it| it.status != "True"));
     let lost = lost.map(|condition| Reason {
         taint: Taint {
             key: UNREACHABLE.to_owned(),
             value: String::new(),
             effect: TaintEffect::NoExecute.to_string(),
         },
-        since_ms: condition.last_transition_time.as_ref().map_or(now_ms, millis),
+        since_ms: condition.last_transition_time.as_ref().map_or(now_ms, millis).max(turn_ms),
         patience_s: LOST_SECONDS,
     });
     tainted.chain(lost).collect()

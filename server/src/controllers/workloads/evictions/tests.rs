@@ -50,6 +50,22 @@ fn pods_leave_a_lost_node_after_their_patience() {
 }
 
 #[test]
+fn the_patience_of_pods_on_a_delayed_node_begins_with_its_turn() {
+    let with_delay = |status: &str| {
+        let mut node = Node::try_from_object(node("Unknown", vec![])).unwrap();
+        node.status.as_mut().unwrap().conditions.push(Condition {
+            r#type: EVICTION_DELAYED.into(),
+            status: status.into(),
+            last_transition_time: Some(timestamp(70_000)),
+            ..Condition::default()
+        });
+        node.into_object()
+    };
+    assert_eq!(leaves(&with_delay("True"), vec![], 0), None);
+    assert_eq!(leaves(&with_delay("False"), vec![], 0), Some(100_000));
+}
+
+#[test]
 fn a_taint_that_ends_pods_does_so_at_once_or_when_they_say() {
     let taint = Taint { key: "repair".into(), value: String::new(), effect: "NoExecute".into() };
     let tainted = node("True", vec![taint.clone()]);

@@ -40,6 +40,7 @@ fn pod(phase: &str, deleting: bool) -> Record {
 fn verdict(view: &View, pod: &Record) -> &'static str {
     match judge(view, pod, 7) {
         None => "nothing",
+        Some(Act::NotReady(_)) => "not ready",
         Some(Act::Unknown(_)) => "unknown",
         Some(Act::Failed(_)) => "failed",
         Some(Act::Delete) => "delete",
@@ -66,6 +67,24 @@ fn pods_are_judged_by_their_node() {
     ] {
         assert_eq!(verdict(view, &pod(phase, deleting)), expected, "{phase}, deleting: {deleting}");
     }
+}
+
+#[test]
+fn a_pod_whose_eviction_is_delayed_keeps_its_phase_and_is_not_ready() {
+    let is =
+        |name: &str| Condition { r#type: name.into(), status: "True".into(), ..Default::default() };
+    let mut delayed = node("Unknown");
+    delayed.status.as_mut().unwrap().conditions.push(is(EVICTION_DELAYED));
+    let view = registry_with([delayed]);
+    let mut ready = pod("Running", false).pod().cloned().unwrap();
+    ready.status.as_mut().unwrap().conditions.push(is("Ready"));
+    let Some(Act::NotReady(after)) = judge(&view, &Record::new(ready.into_object()).unwrap(), 7)
+    else {
+        panic!("it was ready");
+    };
+    let status = after.status.clone().unwrap();
+    assert_eq!((&*status.phase, &*status.conditions[0].status), ("Running", "Unknown"));
+    assert_eq!(verdict(&view, &Record::new((*after).into_object()).unwrap()), "nothing");
 }
 
 #[test]

@@ -1,0 +1,103 @@
+//! Wakes the controllers that look at all nodes. A Node's status changes with every pod that starts there, and such a look costs
+//! more with every node: so most changes wake nobody, and in a large cluster the others are taken together.
+
+use std::time::Duration;
+
+use boss_proto::{
+    kind::Kind,
+    v1::{Condition, Node},
+};
+use boss_raft::{
+    WatchError, Watcher,
+    state::{Event, EventKind},
+};
+
+use super::leader::Leader;
+
+/// The wait after a change, for each hundred nodes: it keeps the looks at a few per cent of a CPU.
+const PAUSE_PER_HUNDRED: Duration = Duration::from_millis(5);
+
+/// Changes of the nodes' existence, labels, specs, conditions and pod ranges.
+pub(crate) struct NodeChanges {
+    leader: Leader,
+    watcher: Watcher,
+}
+
+impl NodeChanges {
+    /// From now on.
+    pub(crate) fn new(leader: &Leader) -> Self {
+        Self { leader: leader.clone(), watcher: leader.watch(Kind::Node, leader.view().revision()) }
+    }
+
+    /// Resolves after a change. A caller that drops it must look at the nodes nevertheless.
+    pub(crate) async fn next(&mut self) {
+        loop {
+            match self.watcher.next().await {
+                Ok(events) if events.iter().any(|event| matters(event)) => break,
+                Ok(_) => {}
+                Err(WatchError::Expired { .. }) => break,
+                // The server stops, and the controller with it.
+                Err(WatchError::Closed) => std::future::pending().await,
+            }
+        }
+        pause(&self.leader).await;
+        // The look that follows sees all of it.
+        self.watcher = self.leader.watch(Kind::Node, self.leader.view().revision());
+    }
+}
+
+/// Lets more changes come; no time at all with fewer than a hundred nodes.
+pub(crate) async fn pause(leader: &Leader) {
+    let hundreds = leader.view().list(Kind::Node, None).count() / 100;
+    if hundreds > 0 {
+        tokio::time::sleep(PAUSE_PER_HUNDRED * u32::try_from(hundreds).unwrap_or(1)).await;
+    }
+}
+
+/// Empty before the first status.
+pub(crate) fn conditions_of(node: &Node) -> &[Condition] {
+    node.status.as_ref().map_or(&[][..], |status| &status.conditions)
+}
+
+fn matters(event: &Event) -> bool {
+    let before = event.previous.as_ref().and_then(|record| record.node());
+    match (before, event.record.node()) {
+        (Some(before), Some(after)) if event.kind != EventKind::Deleted => differs(before, after),
+        _ => true,
+    }
+}
+
+fn differs(before: &Node, after: &Node) -> bool {
+    let metadata = before.metadata.as_ref().zip(after.metadata.as_ref());
+    let status = before.status.as_ref().zip(after.status.as_ref());
+    before.spec != after.spec
+        || metadata.is_none_or(|(before, after)| {
+            before.labels != after.labels || before.deletion_timestamp != after.deletion_timestamp
+        })
+        || status.is_none_or(|(before, after)| {
+            before.conditions != after.conditions || before.pod_cidrs != after.pod_cidrs
+        })
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_proto::v1::{NamespaceAddresses, NodeSpec, NodeStatus, ObjectMeta};
+
+    use super::*;
+
+    #[test]
+    fn the_addresses_of_pods_wake_nobody_and_conditions_and_specs_do() {
+        let with = |status| Node {
+            metadata: Some(ObjectMeta::default()),
+            status: Some(status),
+            ..Node::default()
+        };
+        let empty = NodeStatus::default;
+        let before = with(empty());
+        let pod_addresses = vec![NamespaceAddresses::default()];
+        assert!(!differs(&before, &with(NodeStatus { pod_addresses, ..empty() })));
+        let conditions = vec![Condition::default()];
+        assert!(differs(&before, &with(NodeStatus { conditions, ..empty() })));
+        assert!(differs(&before, &Node { spec: Some(NodeSpec::default()), ..with(empty()) }));
+    }
+}

@@ -1,0 +1,142 @@
+//! How fast the pods of lost nodes are given up, with the rules and defaults of Kubernetes' node lifecycle controller: when many
+//! nodes go silent at once, the network has probably failed, and their pods still run. Pure.
+
+use std::{collections::HashMap, time::Duration};
+
+/// With no more silent nodes than this, nothing is delayed. Kubernetes would not evict if they are all of the cluster.
+const FEW: usize = 2;
+/// A zone is unhealthy when at least this share of its nodes is silent (`unhealthy-zone-threshold`).
+const UNHEALTHY_PERCENT: usize = 55;
+/// An unhealthy zone of no more nodes than this evicts nothing (`large-cluster-size-threshold`).
+const SMALL_ZONE: usize = 50;
+/// Between two nodes of one zone (`node-eviction-rate`).
+const NORMAL: Duration = Duration::from_secs(10);
+/// The same in a large unhealthy zone (`secondary-node-eviction-rate`).
+const SLOW: Duration = Duration::from_secs(100);
+
+/// Of a zone, or of the cluster.
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) struct Count {
+    pub(super) nodes: usize,
+    /// Those that are lost, or have missed several heartbeats and may be lost in a moment.
+    pub(super) silent: usize,
+}
+
+impl Count {
+    pub(super) fn add(&mut self, is_silent: bool) {
+        self.nodes += 1;
+        self.silent += usize::from(is_silent);
+    }
+}
+
+/// How fast the lost nodes of one zone have their turn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Rate {
+    Unlimited,
+    Normal,
+    Slow,
+    Stopped,
+}
+
+impl Rate {
+    pub(super) fn of(zone: Count, cluster: Count) -> Self {
+        let is_unhealthy = zone.silent > FEW && zone.silent * 100 >= zone.nodes * UNHEALTHY_PERCENT;
+        if cluster.silent <= FEW {
+            Self::Unlimited
+        } else if cluster.silent == cluster.nodes {
+            Self::Stopped
+        } else if zone.silent == zone.nodes || !is_unhealthy {
+            // A zone that is silent as a whole while others report has really failed.
+            Self::Normal
+        } else if zone.nodes > SMALL_ZONE {
+            Self::Slow
+        } else {
+            Self::Stopped
+        }
+    }
+
+    /// Reason and message for a node that waits.
+    pub(super) fn why(self) -> (&'static str, &'static str) {
+        match self {
+            Self::Unlimited | Self::Normal => (
+                "RateLimited",
+                "several nodes are lost: the pods of one node are evicted every 10 s",
+            ),
+            Self::Slow => (
+                "MostNodesLost",
+                "most nodes are lost, probably to a network failure: the pods of one node are evicted every 100 s",
+            ),
+            Self::Stopped => (
+                "EvictionsStopped",
+                "most nodes are lost, probably to a network failure: no pods are evicted; delete the nodes that will not come back",
+            ),
+        }
+    }
+}
+
+/// When a node of each zone last had its turn.
+#[derive(Debug, Default)]
+pub(super) struct Turns(HashMap<String, Duration>);
+
+impl Turns {
+    /// Whether it is the turn of one more node of the zone; if so, the next one must wait.
+    pub(super) fn take(&mut self, zone: &str, rate: Rate, now: Duration) -> bool {
+        let spacing = match rate {
+            Rate::Unlimited => return true,
+            Rate::Stopped => return false,
+            Rate::Normal => NORMAL,
+            Rate::Slow => SLOW,
+        };
+        let is_due = self.0.get(zone).is_none_or(|last| *last + spacing <= now);
+        if is_due {
+            self.0.retain(|_, last| *last + SLOW > now);
+            self.0.insert(zone.to_owned(), now);
+        }
+        is_due
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_rate_follows_the_share_of_silent_nodes() {
+        let count = |(silent, nodes)| Count { nodes, silent };
+        for (zone, cluster, expected) in [
+            ((1, 1), (1, 1), Rate::Unlimited),
+            ((2, 2), (2, 2), Rate::Unlimited),
+            ((2, 3), (2, 3), Rate::Unlimited),
+            ((3, 3), (3, 3), Rate::Stopped),
+            ((3, 5), (3, 5), Rate::Stopped),
+            ((3, 6), (3, 6), Rate::Normal),
+            ((49, 50), (49, 50), Rate::Stopped),
+            ((50, 51), (50, 51), Rate::Slow),
+            ((54, 100), (54, 100), Rate::Normal),
+            ((55, 100), (55, 100), Rate::Slow),
+            ((100, 100), (100, 100), Rate::Stopped),
+            ((100, 100), (100, 101), Rate::Normal),
+            ((2, 3), (90, 100), Rate::Normal),
+        ] {
+            assert_eq!(Rate::of(count(zone), count(cluster)), expected, "{zone:?} of {cluster:?}");
+        }
+    }
+
+    #[test]
+    fn each_zone_has_one_turn_in_its_interval() {
+        let mut turns = Turns::default();
+        for (zone, rate, second, expected) in [
+            ("a", Rate::Normal, 0, true),
+            ("b", Rate::Normal, 1, true),
+            ("a", Rate::Normal, 9, false),
+            ("a", Rate::Normal, 10, true),
+            ("a", Rate::Slow, 109, false),
+            ("a", Rate::Slow, 110, true),
+            ("a", Rate::Unlimited, 110, true),
+            ("a", Rate::Stopped, 9_999, false),
+        ] {
+            let taken = turns.take(zone, rate, Duration::from_secs(second));
+            assert_eq!(taken, expected, "{zone} at {second} s");
+        }
+    }
+}

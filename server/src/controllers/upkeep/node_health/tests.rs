@@ -1,0 +1,144 @@
+//! Which conditions nodes get.
+
+use boss_proto::{
+    object::Resource,
+    v1::{NodeStatus, ObjectMeta},
+};
+
+use super::*;
+
+fn node(ready: &str) -> Record {
+    let condition = |status: &str| Condition {
+        r#type: "Ready".into(),
+        status: status.into(),
+        reason: if status == "True" { READY.reason.into() } else { LOST.reason.into() },
+        message: if status == "True" { READY.message.into() } else { LOST.message.into() },
+        ..Default::default()
+    };
+    let conditions = if ready.is_empty() { Vec::new() } else { vec![condition(ready)] };
+    let node = Node {
+        metadata: Some(ObjectMeta { name: "n1".into(), ..Default::default() }),
+        status: Some(NodeStatus { conditions, ..Default::default() }),
+        ..Default::default()
+    };
+    Record::new(node.into_object()).expect("has metadata")
+}
+
+fn judged(record: &Record, verdict: Verdict) -> Option<Said<'_>> {
+    judge(conditions_of(record.node().unwrap()), verdict)
+}
+
+#[test]
+fn a_node_whose_network_is_unavailable_is_not_ready_and_says_why() {
+    let alive = Verdict::Alive { until: Duration::from_secs(1) };
+    let with = |ready: &str, unavailable: &str| {
+        let mut node = node(ready).node().cloned().unwrap();
+        node.status.as_mut().unwrap().conditions.push(Condition {
+            r#type: "NetworkUnavailable".into(),
+            status: unavailable.into(),
+            message: "nft is missing".into(),
+            ..Default::default()
+        });
+        Record::new(node.into_object()).unwrap()
+    };
+    let record = with("True", "True");
+    let said = judged(&record, alive).unwrap();
+    assert_eq!((said.status, said.message), ("False", "nft is missing"));
+    assert_eq!(judged(&record, Verdict::Lost).unwrap(), LOST);
+    assert_eq!(judged(&with("False", "False"), alive).unwrap(), READY);
+}
+
+#[test]
+fn ready_is_written_only_when_it_changes() {
+    let soon = Duration::from_secs(1);
+    let alive = Verdict::Alive { until: soon };
+    let undecided = Verdict::Undecided { until: soon };
+    for (before, verdict, written) in [
+        ("", alive, Some("True")),
+        ("True", alive, None),
+        ("Unknown", alive, Some("True")),
+        ("", undecided, None),
+        ("True", undecided, None),
+        ("Unknown", undecided, None),
+        ("", Verdict::Lost, None),
+        ("True", Verdict::Lost, Some("Unknown")),
+        ("Unknown", Verdict::Lost, None),
+    ] {
+        let record = node(before);
+        let got = judged(&record, verdict);
+        assert_eq!(got.map(|said| said.status), written, "{before:?} and {verdict:?}");
+    }
+}
+
+/// Nodes that were ready, and are looked at again and again.
+struct Cluster {
+    nodes: Vec<Record>,
+    turns: Turns,
+}
+
+impl Cluster {
+    fn of(count: usize) -> Self {
+        Self { nodes: (0..count).map(|_| node("True")).collect(), turns: Turns::default() }
+    }
+
+    /// One letter for each node. Given: `a`live, `s`ilent but not lost yet, or `l`ost. Returned: `r`eady, `d`elayed or `e`victable.
+    fn look(&mut self, second: u64, heard: &str) -> String {
+        let until = Duration::MAX;
+        let seen = self.nodes.iter().zip(heard.chars()).map(|(record, heard)| {
+            let verdict = if heard == 'l' { Verdict::Lost } else { Verdict::Alive { until } };
+            Seen { record, verdict, is_silent: heard != 'a' }
+        });
+        let seen: Vec<_> = seen.collect();
+        let (changes, totals) = plan(&seen, &mut self.turns, Duration::from_secs(second));
+        let after = |record: &Record| {
+            let change = changes.iter().find(|change| std::ptr::eq(change.record, record));
+            change.map_or_else(|| record.node().cloned().unwrap(), |it| it.apply(second * 1_000))
+        };
+        let nodes: Vec<Node> = self.nodes.iter().map(after).collect();
+        let letter = |node: &Node| match ["Ready", EVICTION_DELAYED]
+            .map(|it| conditions::status(conditions_of(node), it))
+        {
+            ["True", ""] => 'r',
+            ["Unknown", "True"] => 'd',
+            ["Unknown", _] => 'e',
+            other => panic!("{other:?}"),
+        };
+        let letters: String = nodes.iter().map(letter).collect();
+        assert_eq!(totals.delayed as usize, letters.matches('d').count());
+        self.nodes = nodes.into_iter().map(|it| Record::new(it.into_object()).unwrap()).collect();
+        letters
+    }
+}
+
+#[test]
+fn one_or_two_lost_nodes_are_never_delayed() {
+    assert_eq!(Cluster::of(1).look(0, "l"), "e");
+    assert_eq!(Cluster::of(2).look(0, "ll"), "ee");
+    assert_eq!(Cluster::of(3).look(0, "lla"), "eer");
+}
+
+#[test]
+fn several_lost_nodes_have_their_turns_in_the_order_of_their_loss() {
+    let mut cluster = Cluster::of(8);
+    assert_eq!(cluster.look(0, "sllaaaaa"), "redrrrrr");
+    assert_eq!(cluster.look(2, "lllaaaaa"), "dedrrrrr");
+    assert_eq!(cluster.look(10, "lllaaaaa"), "deerrrrr");
+    assert_eq!(cluster.look(20, "lllaaaaa"), "eeerrrrr");
+}
+
+#[test]
+fn nothing_is_evicted_while_most_nodes_are_silent_not_even_from_the_first() {
+    let mut cluster = Cluster::of(4);
+    assert_eq!(cluster.look(0, "lssa"), "drrr");
+    assert_eq!(cluster.look(9_999, "llla"), "dddr");
+    assert_eq!(cluster.look(10_000, "laaa"), "errr");
+    assert_eq!(cluster.look(10_002, "aaaa"), "rrrr");
+}
+
+#[test]
+fn pending_evictions_stop_when_all_nodes_are_lost_but_not_for_a_new_leader() {
+    let mut cluster = Cluster::of(3);
+    assert_eq!(cluster.look(0, "laa"), "err");
+    assert_eq!(cluster.look(2, "lss"), "err");
+    assert_eq!(cluster.look(12, "lll"), "ddd");
+}
