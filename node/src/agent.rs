@@ -5,7 +5,7 @@ mod config_error;
 pub mod engine;
 pub mod identity;
 pub mod intent;
-mod network;
+pub(crate) mod network;
 mod objects;
 mod probes;
 pub mod providers;
@@ -295,11 +295,17 @@ fn account_places(start: &Start) -> (Place, PathBuf) {
     }
 }
 
-pub(crate) fn connect(
+fn connect(
     config: &Config,
     cluster_id: &ClusterId,
     tasks: &Tasks,
 ) -> Result<Client, boss_client::Error> {
+    let client = Client::connect(client_config(config, cluster_id))?;
+    client.keep_credentials_fresh(tasks);
+    Ok(client)
+}
+
+pub(crate) fn client_config(config: &Config, cluster_id: &ClusterId) -> boss_client::Config {
     let credentials = boss_client::Credentials::Certificate {
         certificate: config.tls.certificate.clone(),
         key: config.tls.key.clone(),
@@ -309,9 +315,7 @@ pub(crate) fn connect(
     let mut client = boss_client::Config::new(servers, ca, credentials);
     client.cluster_id = Some(cluster_id.clone());
     client.incarnation_file = Some(config.state_dir.join(INCARNATION));
-    let client = Client::connect(client)?;
-    client.keep_credentials_fresh(tasks);
-    Ok(client)
+    client
 }
 
 fn sandbox_settings(start: &Start) -> Result<monitored::Settings, Error> {

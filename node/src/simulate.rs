@@ -1,37 +1,48 @@
 //! `boss-node simulate`: many pretended nodes in one program. They speak to the servers as agents do, and run nothing. For
 //! finding out what a control plane does with many nodes and pods. This file starts and ends them.
 
+mod addresses;
 mod folders;
 mod joining;
 mod node;
+mod object;
 mod pods;
+mod source;
+mod streams;
 
 use std::{
     collections::BTreeMap,
     io,
+    net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
 };
 
 use boss_base::{
     clock::{Clock, SystemClock},
-    tasks::Tasks,
+    net::Network,
+    tasks::{OnExit, Tasks},
 };
-use boss_proto::{quantity::Amounts, v1::ResourceList};
+use boss_client::Client;
+use boss_proto::{
+    quantity::Amounts,
+    v1::{NodeInfo, ResourceList},
+};
 use clap::Parser;
 use tokio::sync::Semaphore;
 
-use self::node::Pretended;
+use self::source::Source;
 use crate::{
-    agent::{self, identity::renewal::Renewal},
+    agent,
     artifacts::{self, Images},
+    host,
 };
 
 /// The word that comes first on the command line.
 pub const COMMAND: &str = "simulate";
 /// Where the store of images is that all of them share and that stays empty.
 const IMAGES: &str = "images";
-const REGISTERING_MAX: usize = 8;
+const REGISTERING_MAX: usize = 32;
 
 /// Simulates many nodes to test a control plane: each registers, sends heartbeats and reports its pods as running,
 /// but runs nothing. Use a cluster that has no other work: it schedules pods to them as to any node.
@@ -65,6 +76,9 @@ pub struct Args {
     /// Disk of each node
     #[arg(long, value_name = "QUANTITY", default_value = "1Ti")]
     pub disk: String,
+    /// Address of this machine to connect from; a server accepts 4096 connections from one address
+    #[arg(long, value_name = "IP")]
+    pub source_address: Option<IpAddr>,
 }
 
 /// Why they cannot be pretended.
@@ -134,19 +148,20 @@ impl Error {
 }
 
 /// What all of them share.
-#[derive(Clone)]
 struct Common {
     images: Images,
     clock: Arc<dyn Clock>,
     tasks: Tasks,
     room: ResourceList,
+    info: NodeInfo,
     /// Nodes that register at once: many more would keep each other from it, as every first call makes a connection.
-    registering: Arc<Semaphore>,
+    registering: Semaphore,
 }
 
 /// Pretends until a signal ends it.
 pub async fn run(args: Args) -> Result<(), Error> {
     let room = room(&args)?;
+    let network = network(&args)?;
     let tasks = Tasks::new();
     boss_base::signals::shutdown(&tasks).map_err(Error::Signals)?;
     let token = tasks.token();
@@ -156,27 +171,38 @@ pub async fn run(args: Args) -> Result<(), Error> {
     let folders = folders?;
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let images = open_images(&args, &clock, &tasks).await?;
-    let registering = Arc::new(Semaphore::new(REGISTERING_MAX));
-    let common = Common { images, clock, tasks: tasks.clone(), room, registering };
-    let mut nodes = Vec::with_capacity(folders.len());
+    let registering = Semaphore::new(REGISTERING_MAX);
+    let info = host::info();
+    let common = Arc::new(Common { images, clock, tasks: tasks.clone(), room, info, registering });
+    tracing::info!(nodes = folders.len(), "pretending");
     for folder in folders {
-        let client = agent::connect(&folder.config, &folder.cluster_id, &tasks)?;
-        let renewal = Renewal {
-            client: client.clone(),
-            files: folder.config.tls.clone(),
-            node: folder.config.name.clone(),
-            clock: common.clock.clone(),
-            tasks: tasks.clone(),
-        };
-        renewal.start();
-        nodes.push(Pretended::new(client, folder.config, common.clone()));
+        let mut config = agent::client_config(&folder.config, &folder.cluster_id);
+        config.network = network.clone();
+        let client = Client::connect(config)?;
+        client.keep_credentials_fresh(&tasks);
+        let node = Box::pin(node::run(client, folder.config, common.clone()));
+        let token = tasks.token();
+        tasks.spawn("simulated node", OnExit::Log, async move {
+            token.run_until_cancelled_owned(node).await;
+        });
     }
-    tracing::info!(nodes = nodes.len(), "pretending");
-    let all = futures_util::future::join_all(nodes.into_iter().map(Pretended::run));
-    token.run_until_cancelled(all).await;
+    token.cancelled().await;
     // What is cut off is done again by the next start.
     let _ = tasks.stop(agent::STOP_MAX).await;
     Ok(())
+}
+
+/// Where the nodes' connections come from.
+fn network(args: &Args) -> Result<Network, Error> {
+    let Some(address) = args.source_address else { return Ok(Network::default()) };
+    let source = Source(address);
+    match source.socket() {
+        Ok(_) => Ok(Network::of(source)),
+        Err(error) => {
+            let problem = format!("{address} must be an address of this machine: {error}");
+            Err(Error::Flag { flag: "source-address", problem })
+        }
+    }
 }
 
 /// What each node has.

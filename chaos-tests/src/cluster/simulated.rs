@@ -30,7 +30,8 @@ impl Cluster {
         let output = output.expect("the log can be opened");
         let mut command = Command::new(program);
         command.args(["simulate", "--nodes", &count.to_string(), "--dir"]).arg(dir).args(args);
-        without_boss_variables(&mut command);
+        // One thread costs less CPU, which the servers on this machine need.
+        without_boss_variables(&mut command).env("TOKIO_WORKER_THREADS", "1");
         command.stdin(std::process::Stdio::null());
         command.stdout(output.try_clone().expect("a descriptor is free")).stderr(output);
         let process = Process::spawn(&mut command);

@@ -4,6 +4,7 @@
 pub mod claim;
 pub(crate) mod images;
 pub(crate) mod node_address;
+pub(crate) mod own_node;
 
 use std::{
     collections::BTreeMap,
@@ -14,11 +15,10 @@ use std::{
 };
 
 use boss_base::{backoff::Backoff, clock::Clock};
-use boss_client::{Client, Error, Query, Watch, watch::Item};
+use boss_client::{Client, Error};
 use boss_proto::{
     features::Feature,
     ids::{NodeName, Uid},
-    kind::Kind,
     object::Resource,
     v1,
 };
@@ -29,7 +29,10 @@ use tokio::sync::watch;
 use crate::{
     agent::{
         providers::Providers,
-        registration::claim::{Seat, Standing},
+        registration::{
+            claim::{Seat, Standing},
+            own_node::OwnNode,
+        },
     },
     artifacts::Images,
     host,
@@ -38,11 +41,11 @@ use crate::{
 };
 
 /// Between two looks at the Node object and the machine, when nothing is told of the object.
-const LOOK_INTERVAL: Duration = Duration::from_secs(30);
+pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(30);
 /// Between two looks at what the machine runs short of: a pod can fill a disk in seconds.
 const PRESSURE_INTERVAL: Duration = Duration::from_secs(3);
 /// Pods come in crowds: the addresses of all are told at once.
-const CROWD_DELAY: Duration = Duration::from_millis(500);
+pub(crate) const CROWD_DELAY: Duration = Duration::from_millis(500);
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
@@ -104,7 +107,7 @@ impl Registration {
     pub async fn register(&mut self) -> Result<Uid, Replaced> {
         let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
-            match self.write().await {
+            match self.write(&mut None).await {
                 Ok(uid) => return Ok(uid),
                 Err(NotWritten::Replaced(replaced)) if self.has_sandboxes => return Err(replaced),
                 Err(NotWritten::Replaced(Replaced { machine })) => {
@@ -136,7 +139,7 @@ impl Registration {
     }
 
     async fn keep_written(mut self) -> Replaced {
-        let mut watch = self.client.watch(Query::all(Kind::Node).named(self.name.as_str()));
+        let mut own = OwnNode::new(&self.client, &self.name);
         let mut images = self.images.changes();
         let mut addresses = self.networks.changes();
         // Something may have changed since the first write.
@@ -150,13 +153,13 @@ impl Registration {
                     self.providers.check_soon();
                 }
                 () = self.providers.changed() => {}
-                () = changed(&mut watch) => {}
+                () = own.changed() => {}
                 // The store lives as long as this does.
                 _ = images.changed() => {}
                 () = other_addresses(&mut addresses) => {}
                 Ok(()) = self.address.changed() => {}
             }
-            match self.write().await {
+            match self.write(&mut own.known).await {
                 Ok(_) => {}
                 Err(NotWritten::Replaced(replaced)) => return replaced,
                 Err(NotWritten::Client(error)) => {
@@ -166,18 +169,11 @@ impl Registration {
         }
     }
 
-    async fn write(&mut self) -> Result<Uid, NotWritten> {
-        let api = self.client.api::<v1::Node>("");
-        let standing = match api.get(self.name.as_str()).await {
-            Err(Error::NotFound(_)) => match api.create(self.object()).await {
-                Err(Error::AlreadyExists(_)) => api.get(self.name.as_str()).await?,
-                Err(error) => return Err(error.into()),
-                Ok(created) => {
-                    tracing::info!(node = %self.name, "registered this node");
-                    created
-                }
-            },
-            found => found?,
+    /// Reads the object unless it is `known`, which it is after a success.
+    async fn write(&mut self, known: &mut Option<v1::Node>) -> Result<Uid, NotWritten> {
+        let standing = match known.take() {
+            Some(known) => known,
+            None => get_or_create(&self.client, &self.name, self.object()).await?,
         };
         // Later looks may find a claim of ours, whose answer was lost.
         self.is_next.get_or_init(|| claim::is_next_of(&standing, &self.seat));
@@ -187,7 +183,7 @@ impl Registration {
             Standing::Taken(machine) => return Err(NotWritten::Replaced(Replaced { machine })),
         };
         // Each write is of the version that was looked at: whoever else has claimed it meanwhile makes it fail.
-        let standing = self.write_labels(standing).await?;
+        let mut standing = self.write_labels(standing).await?;
         let uid =
             Uid::from(standing.metadata().map(|metadata| metadata.uid.clone()).unwrap_or_default());
         let mut status = merge(self.status(claim), standing.status.as_ref());
@@ -195,9 +191,10 @@ impl Registration {
         pressure::write(&mut status.conditions, &self.pressures, now_seconds);
         network::write_conditions(&mut status.conditions, &self.networks.problems(), now_seconds);
         if standing.status.as_ref() != Some(&status) {
-            let node = v1::Node { status: Some(status), ..standing };
-            self.client.update_status(node.into_object()).await?;
+            standing.status = Some(status);
+            standing = self.client.api::<v1::Node>("").update_status(standing).await?;
         }
+        *known = Some(standing);
         self.claim = Some(claim);
         Ok(uid)
     }
@@ -221,22 +218,7 @@ impl Registration {
     }
 
     fn labels(&self) -> BTreeMap<String, String> {
-        let info = host::info();
-        // Manifests for Kubernetes select by these.
-        let architecture = match info.architecture.as_str() {
-            "x86_64" => "amd64",
-            "aarch64" => "arm64",
-            other => other,
-        };
-        let own = [
-            ("kubernetes.io/arch", architecture.to_owned()),
-            ("kubernetes.io/hostname", self.name.to_string()),
-            ("kubernetes.io/os", "linux".to_owned()),
-            ("node.boss.dev/arch", info.architecture),
-            ("node.boss.dev/os", "linux".to_owned()),
-        ];
-        let own = own.into_iter().map(|(key, value)| (key.to_owned(), value));
-        own.chain(self.labels.clone()).collect()
+        labels(&self.name, &self.labels)
     }
 
     fn object(&self) -> v1::Node {
@@ -276,6 +258,45 @@ impl Registration {
     }
 }
 
+/// The Node of this name; if there is none, `object` is created.
+pub(crate) async fn get_or_create(
+    client: &Client,
+    name: &NodeName,
+    object: v1::Node,
+) -> Result<v1::Node, Error> {
+    let api = client.api::<v1::Node>("");
+    match api.get(name.as_str()).await {
+        Err(Error::NotFound(_)) => match api.create(object).await {
+            Err(Error::AlreadyExists(_)) => api.get(name.as_str()).await,
+            created => created.inspect(|_| tracing::info!(node = %name, "registered this node")),
+        },
+        found => found,
+    }
+}
+
+/// The well-known labels of a node, and those of its configuration.
+pub(crate) fn labels(
+    name: &NodeName,
+    configured: &BTreeMap<String, String>,
+) -> BTreeMap<String, String> {
+    let info = host::info();
+    // Manifests for Kubernetes select by these.
+    let architecture = match info.architecture.as_str() {
+        "x86_64" => "amd64",
+        "aarch64" => "arm64",
+        other => other,
+    };
+    let own = [
+        ("kubernetes.io/arch", architecture.to_owned()),
+        ("kubernetes.io/hostname", name.to_string()),
+        ("kubernetes.io/os", "linux".to_owned()),
+        ("node.boss.dev/arch", info.architecture),
+        ("node.boss.dev/os", "linux".to_owned()),
+    ];
+    let own = own.into_iter().map(|(key, value)| (key.to_owned(), value));
+    own.chain(configured.clone()).collect()
+}
+
 /// Resolves when the machine runs short of something else than before.
 async fn other_pressures(state_dir: &Path, before: &Pressures) -> Pressures {
     loop {
@@ -298,20 +319,6 @@ async fn other_addresses(changes: &mut watch::Receiver<()>) {
     let _ = changes.changed().await;
     tokio::time::sleep(CROWD_DELAY).await;
     changes.mark_unchanged();
-}
-
-/// Resolves when something is told of the object; that it cannot be told now says nothing.
-async fn changed(watch: &mut Watch) {
-    loop {
-        match watch.next().await {
-            Ok(Item::Event { .. } | Item::Restarted { .. }) => return,
-            Ok(Item::Bookmark(_) | Item::Interrupted(_)) => {}
-            Err(error) => {
-                tracing::warn!(%error, "the servers refuse the watch of this node");
-                tokio::time::sleep(LOOK_INTERVAL).await;
-            }
-        }
-    }
 }
 
 /// Conditions are kept: Ready is the server's, and the others are written apart. Another measurement of the same start latency

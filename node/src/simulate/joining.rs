@@ -3,6 +3,9 @@
 
 use std::{
     collections::BTreeMap,
+    fs,
+    io::Write,
+    os::unix::fs::OpenOptionsExt,
     path::{Path, PathBuf},
 };
 
@@ -27,7 +30,7 @@ const AUTHORITIES: &str = "tls/ca.crt";
 /// Several times the longest token, key or request.
 const FILE_BYTES_MAX: usize = 128 << 10;
 /// Each use of the token is an entry of the log: this hides the way there and back.
-const AT_ONCE: usize = 8;
+const AT_ONCE: usize = 32;
 /// For people who want such nodes, or want none of them.
 const LABEL: &str = "node.boss.dev/simulated";
 
@@ -132,11 +135,16 @@ fn write_folder(folder: &Path, answer: &JoinNodeResponse) -> Result<PathBuf, Err
     Ok(path)
 }
 
+/// Atomic, but not synced: ten syncs for each node would take longer than all else, and slow down servers on the same disk.
 fn write(folder: &Path, name: &str, bytes: &[u8], mode: u32) -> Result<(), Error> {
     let path = folder.join(name);
     let parent = path.parent().unwrap_or(folder);
+    let temporary = folder.join(format!("{name}.new"));
+    let mut options = fs::OpenOptions::new();
+    options.write(true).create(true).truncate(true).mode(mode);
     files::create_private_directory(parent)
-        .and_then(|()| files::write_atomic(&path, bytes, mode))
+        .and_then(|()| options.open(&temporary)?.write_all(bytes))
+        .and_then(|()| fs::rename(&temporary, &path))
         .map_err(|error| Error::file(&path, error))
 }
 
@@ -149,7 +157,7 @@ fn text(path: &Path) -> Result<String, Error> {
 
 #[cfg(test)]
 mod tests {
-    use std::{fs, os::unix::fs::PermissionsExt};
+    use std::os::unix::fs::PermissionsExt;
 
     use boss_proto::v1::Member;
 

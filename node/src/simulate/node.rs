@@ -1,8 +1,8 @@
-//! One pretended node: its object, its session with heartbeats, and the writes about its pods. What is written about a pod is
-//! decided in `pods`.
+//! One simulated node: its session with heartbeats, and the writes about its pods. What is written about a pod is decided in
+//! `pods`.
 
 use std::{
-    collections::BTreeMap,
+    collections::BTreeSet,
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -12,28 +12,36 @@ use std::{
 
 use boss_base::{backoff::Backoff, tasks::OnExit};
 use boss_client::{
-    Client, DeleteOptions, Error, Query,
+    Client, DeleteOptions, Error, Query, Watch,
     watch::{EventKind, Item},
 };
 use boss_proto::{
     ids::Uid,
+    intent::PodPhase,
     key::Key,
     kind::Kind,
     object::Resource,
-    v1::{Node, NodeInfo, NodeStatus, Object, ObjectMeta, Pod, RuntimeCapabilities},
+    v1::{Object, Pod},
 };
-use boss_sandbox::proc_stat;
+use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use tokio::sync::watch;
 
 use super::{
     Common,
+    addresses::Addresses,
+    object::Registration,
     pods::{self, Next},
+    streams,
 };
 use crate::{
     agent::{
-        registration::claim::{self, Seat, Standing},
+        identity::renewal::Renewal,
         sandbox_index::SandboxIndex,
         session::Sessions,
-        status::reporter::Reporter,
+        status::{
+            events::{Events, Severity},
+            reporter::Reporter,
+        },
     },
     config::Config,
     host,
@@ -42,147 +50,168 @@ use crate::{
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
-/// One of many.
-pub(super) struct Pretended {
-    client: Client,
-    config: Config,
-    common: Common,
-    host_ip: String,
-    reporter: Reporter,
-    running: Arc<AtomicU32>,
-    /// Whether each pod runs, by its uid.
-    pods: BTreeMap<Uid, bool>,
+/// Runs until it is cancelled.
+pub(super) async fn run(client: Client, config: Config, common: Arc<Common>) {
+    let Common { clock, tasks, .. } = &*common;
+    let address = host::address_towards(config.servers.iter().map(boss_client::Endpoint::as_str));
+    let host_ip = address.map(|address| address.to_string()).unwrap_or_default();
+    let addresses = watch::Sender::new(Addresses::default());
+    let mut registration = Registration::new(&client, &config, &common, &host_ip, &addresses);
+    let mut node_uid = Box::pin(register(&mut registration, &config, &common)).await;
+    // Only now: all nodes at once would keep each other from connecting.
+    let renewal = Renewal {
+        client: client.clone(),
+        files: config.tls.clone(),
+        node: config.name.clone(),
+        clock: clock.clone(),
+        tasks: tasks.clone(),
+    };
+    renewal.start();
+    let _servers = client.keep_servers_fresh(tasks);
+    let mut pods = Pods {
+        client: &client,
+        common: &common,
+        host_ip: &host_ip,
+        addresses: &addresses,
+        reporter: Reporter::default(),
+        events: Events::start(client.clone(), &config.name, clock.clone(), tasks),
+        running: BTreeSet::new(),
+        count: Arc::default(),
+    };
+    pods.reporter.start(client.clone(), clock.clone(), tasks);
+    loop {
+        let sessions = Sessions {
+            client: client.clone(),
+            node: config.name.clone(),
+            node_uid,
+            boot_id: common.info.boot_id.clone(),
+            running: pods.count.clone(),
+            index: SandboxIndex::default(),
+            images: common.images.clone(),
+            claims: None,
+            connected: Default::default(),
+            clock: clock.clone(),
+            tasks: tasks.clone(),
+        };
+        let query = Query::all(Kind::Pod).fields(format!("spec.nodeName={}", config.name));
+        let mut own_pods = client.watch(query);
+        let is_listed = watch::Sender::new(false);
+        let keep = async {
+            // Before that the pods' addresses are not known.
+            let _ = is_listed.subscribe().wait_for(|is_listed| *is_listed).await.map(drop);
+            registration.keep().await;
+        };
+        // Each part is polled only when it was woken.
+        let parts: [BoxFuture<'_, ()>; 4] = [
+            Box::pin(sessions.run()),
+            Box::pin(pods.follow(&mut own_pods, &is_listed)),
+            Box::pin(streams::hold(&client, &config.name, &**clock)),
+            Box::pin(keep),
+        ];
+        let mut parts: FuturesUnordered<_> = parts.into_iter().collect();
+        parts.next().await;
+        drop(parts);
+        node_uid = Box::pin(register(&mut registration, &config, &common)).await;
+    }
 }
 
-impl Pretended {
-    pub(super) fn new(client: Client, config: Config, common: Common) -> Self {
-        let address =
-            host::address_towards(config.servers.iter().map(boss_client::Endpoint::as_str));
-        let host_ip = address.map(|address| address.to_string()).unwrap_or_default();
-        let reporter = Reporter::default();
-        reporter.start(client.clone(), common.clock.clone(), &common.tasks);
-        let running = Arc::default();
-        Self { client, config, common, host_ip, reporter, running, pods: BTreeMap::new() }
-    }
-
-    /// Until it is cancelled. Deleted, the node comes back, as that of a real agent does.
-    pub(super) async fn run(mut self) {
-        loop {
-            let node_uid = self.register().await;
-            let sessions = Sessions {
-                client: self.client.clone(),
-                node: self.config.name.clone(),
-                node_uid,
-                boot_id: proc_stat::boot_id(),
-                running: self.running.clone(),
-                index: SandboxIndex::default(),
-                images: self.common.images.clone(),
-                claims: None,
-                connected: Default::default(),
-                clock: self.common.clock.clone(),
-                tasks: self.common.tasks.clone(),
-            };
-            let query = Query::all(Kind::Node).named(self.config.name.as_str());
-            let gone = gone(self.client.watch(query));
-            tokio::select! {
-                () = sessions.run() => {}
-                () = self.follow_pods() => {}
-                () = gone => tracing::info!(node = %self.config.name, "deleted; registering again"),
+async fn register(registration: &mut Registration<'_>, config: &Config, common: &Common) -> Uid {
+    let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+    loop {
+        let turn = common.registering.acquire().await;
+        match registration.write().await {
+            Ok(Some(uid)) => return uid,
+            Ok(None) => {
+                tracing::warn!(node = %config.name, "another agent has taken over this node")
             }
+            Err(error) => tracing::warn!(node = %config.name, %error, "not registered yet"),
         }
+        drop(turn);
+        tokio::time::sleep(backoff.next_delay(&*common.clock)).await;
     }
+}
 
-    async fn register(&self) -> Uid {
+/// The pods of one node. Keeps none of their objects.
+struct Pods<'a> {
+    client: &'a Client,
+    common: &'a Common,
+    host_ip: &'a str,
+    addresses: &'a watch::Sender<Addresses>,
+    reporter: Reporter,
+    events: Events,
+    running: BTreeSet<Uid>,
+    /// Of `running`, for heartbeats.
+    count: Arc<AtomicU32>,
+}
+
+impl Pods<'_> {
+    async fn follow(&mut self, pods: &mut Watch, is_listed: &watch::Sender<bool>) {
         let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
-            match self.claim().await {
-                Ok(Some(uid)) => return uid,
-                Ok(None) => {
-                    tracing::warn!(node = %self.config.name, "another agent has taken over this node");
-                }
-                Err(error) => {
-                    tracing::warn!(node = %self.config.name, %error, "not registered yet");
-                }
-            }
-            tokio::time::sleep(backoff.next_delay(&*self.common.clock)).await;
-        }
-    }
-
-    /// Writes the node's object; `None` while another agent speaks for the node.
-    async fn claim(&self) -> Result<Option<Uid>, Error> {
-        let _turn = self.common.registering.acquire().await;
-        let api = self.client.api::<Node>("");
-        let name = self.config.name.as_str();
-        let standing = match api.create(self.object()).await {
-            Err(Error::AlreadyExists(_)) => api.get(name).await?,
-            created => created?,
-        };
-        let seat = Seat {
-            state_id: format!("simulated:{}", self.config.state_dir.display()),
-            boot_id: proc_stat::boot_id(),
-        };
-        let Standing::Free(claim) = claim::look(&standing, &seat, None) else { return Ok(None) };
-        let before = standing.status.clone().unwrap_or_default();
-        let Seat { state_id, boot_id } = seat;
-        let status = NodeStatus {
-            capacity: Some(self.common.room.clone()),
-            allocatable: Some(self.common.room.clone()),
-            runtime_capabilities: Some(RuntimeCapabilities { providers: vec![pods::provider()] }),
-            node_info: Some(NodeInfo { claim, state_id, boot_id, ..host::info() }),
-            addresses: vec![self.host_ip.clone()],
-            ..before
-        };
-        let written = api.update_status(Node { status: Some(status), ..standing }).await?;
-        Ok(Some(Uid::from(written.metadata.unwrap_or_default().uid)))
-    }
-
-    fn object(&self) -> Node {
-        let name = self.config.name.to_string();
-        let hostname = ("kubernetes.io/hostname".to_owned(), name.clone());
-        let labels = self.config.labels.clone().into_iter().chain([hostname]).collect();
-        let metadata = ObjectMeta { name, labels, ..ObjectMeta::default() };
-        Node { metadata: Some(metadata), ..Node::default() }
-    }
-
-    async fn follow_pods(&mut self) {
-        let query = Query::all(Kind::Pod).fields(format!("spec.nodeName={}", self.config.name));
-        let mut watch = self.client.watch(query);
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
-        loop {
-            match watch.next().await {
-                Ok(Item::Restarted { objects, .. }) => {
-                    self.pods.clear();
+            match pods.next().await {
+                Ok(Item::Restarted { mut objects, .. }) => {
+                    self.running.clear();
+                    self.addresses.send_modify(Addresses::clear);
+                    // Pods that have an address keep it.
+                    objects.sort_by_key(|object| {
+                        let status = Pod::from_object(object).and_then(|pod| pod.status.as_ref());
+                        status.is_none_or(|status| status.pod_ip.is_empty())
+                    });
                     objects.into_iter().for_each(|object| self.see(object, EventKind::Added));
+                    is_listed.send_replace(true);
                 }
                 Ok(Item::Event { object, kind, .. }) => self.see(object, kind),
                 Ok(Item::Bookmark(_) | Item::Interrupted(_)) => backoff.reset(),
                 Err(error) => {
-                    tracing::warn!(node = %self.config.name, %error, "the servers refuse the watch");
+                    tracing::warn!(%error, "the servers refuse the watch of a node's pods");
                     tokio::time::sleep(backoff.next_delay(&*self.common.clock)).await;
                 }
             }
+            let count = u32::try_from(self.running.len()).unwrap_or(u32::MAX);
+            self.count.store(count, Ordering::Relaxed);
         }
     }
 
     fn see(&mut self, object: Object, kind: EventKind) {
         let Some(key) = object.key() else { return };
         let Ok(pod) = Pod::try_from_object(object) else { return };
-        let uid = Uid::from(pod.metadata.clone().unwrap_or_default().uid);
-        if kind == EventKind::Deleted {
-            self.pods.remove(&uid);
-        } else {
-            let now_us = self.common.clock.unix_millis() * 1_000;
-            match pods::next(&pod, &self.host_ip, now_us) {
-                Next::Nothing => {}
-                Next::Report(status) => {
-                    self.reporter.submit(uid.clone(), Arc::new(pod.clone()), *status);
-                }
-                Next::Release => self.release(key, uid.clone()),
+        let uid = Uid::from(pod.metadata.as_ref().map_or("", |metadata| &metadata.uid));
+        let next = match kind {
+            EventKind::Deleted => Next::Nothing,
+            _ => pods::next(&pod, self.host_ip, self.common.clock.unix_millis() * 1_000),
+        };
+        let runs =
+            kind != EventKind::Deleted && !matches!(next, Next::Release) && pods::is_running(&pod);
+        let ran = if runs { !self.running.insert(uid.clone()) } else { self.running.remove(&uid) };
+        let mut address = None;
+        self.addresses.send_if_modified(|addresses| {
+            let before = addresses.count();
+            match runs {
+                true => address = addresses.assign(&uid, &pod),
+                false => addresses.release(&uid),
             }
-            self.pods.insert(uid, pods::is_running(&pod));
+            addresses.count() != before
+        });
+        match next {
+            Next::Nothing => {}
+            Next::Report(mut status) => {
+                status.pod_ip = address.map(|address| address.to_string()).unwrap_or_default();
+                let is_stopped = status.phase == PodPhase::Pending.as_str();
+                if !ran && !is_stopped && PodPhase::of(&pod) == PodPhase::Pending {
+                    let message =
+                        format!("started attempt {} with pid {}", status.attempt, pods::PID);
+                    self.events.emit(&pod, Severity::Normal, "Started", message);
+                }
+                self.reporter.submit(uid, Arc::new(pod), *status);
+            }
+            Next::Release => {
+                if ran {
+                    let message = "stopping the sandbox: the pod is being deleted";
+                    self.events.emit(&pod, Severity::Normal, "Killing", message);
+                }
+                self.release(key, uid);
+            }
         }
-        let running = self.pods.values().filter(|is_running| **is_running).count();
-        self.running.store(u32::try_from(running).unwrap_or(u32::MAX), Ordering::Relaxed);
     }
 
     /// Says that nothing of the pod is left. Said twice, the second one finds it gone.
@@ -205,20 +234,5 @@ impl Pretended {
         self.common.tasks.spawn("release", OnExit::Log, async move {
             token.run_until_cancelled_owned(releasing).await;
         });
-    }
-}
-
-/// Resolves when the watched object is no more.
-async fn gone(mut watch: boss_client::Watch) {
-    loop {
-        match watch.next().await {
-            Ok(Item::Event { kind: EventKind::Deleted, .. }) => return,
-            Ok(Item::Restarted { objects, .. }) if objects.is_empty() => return,
-            Ok(_) => {}
-            Err(error) => {
-                tracing::warn!(%error, "the servers refuse the watch of a node");
-                tokio::time::sleep(RETRY_MAX).await;
-            }
-        }
     }
 }

@@ -3,6 +3,7 @@
 
 use boss_proto::{
     features::Feature,
+    ids::Uid,
     intent::{
         ArtifactType, Isolation, NetworkMode, PodPhase, RunState, SandboxClass, SandboxState,
     },
@@ -12,12 +13,17 @@ use boss_proto::{
         PodSpec, PodStatus, Provider,
     },
 };
+use boss_sandbox::SandboxId;
 use pbjson_types::Timestamp;
 
 use crate::agent::status::timestamp;
 
 /// What runs the pods, as far as anybody can tell.
 const PROVIDER: &str = "simulated";
+/// Of every container.
+pub(super) const PID: u32 = 100_000;
+/// Of every image; as long as a real one.
+const IMAGE_ID: &str = "sha256:0000000000000000000000000000000000000000000000000000000000000000";
 
 /// What is to be written about a pod.
 pub(super) enum Next {
@@ -31,20 +37,25 @@ pub(super) enum Next {
 
 /// By what the pod says of itself.
 pub(super) fn next(pod: &Pod, host_ip: &str, now_us: u64) -> Next {
-    let metadata = pod.metadata.clone().unwrap_or_default();
+    let Some(metadata) = &pod.metadata else { return Next::Nothing };
     if metadata.deletion_timestamp.is_some() {
         return Next::Release;
     }
     let phase = wanted(pod);
-    let said = pod.status.clone().unwrap_or_default();
-    let is_new = said.observed_generation < metadata.generation;
+    let (observed, attempt) =
+        pod.status.as_ref().map_or((0, 0), |said| (said.observed_generation, said.attempt));
+    // The servers have doubted it while the node was lost.
+    let mut conditions = pod.status.iter().flat_map(|said| &said.conditions);
+    let is_new = observed < metadata.generation || conditions.any(|it| it.status == "Unknown");
     if PodPhase::of(pod).is_terminal() || (PodPhase::of(pod) == phase && !is_new) {
         return Next::Nothing;
     }
     let mut status = status_of(pod, phase, now_us);
     host_ip.clone_into(&mut status.host_ip);
     status.observed_generation = metadata.generation;
-    status.attempt = said.attempt.max(1);
+    status.attempt = attempt.max(1);
+    status.sandbox_id = SandboxId::new(&Uid::from(&*metadata.uid), status.attempt).to_string();
+    status.conditions.iter_mut().for_each(|it| it.observed_generation = metadata.generation);
     Next::Report(Box::new(status))
 }
 
@@ -87,6 +98,8 @@ fn status_of(pod: &Pod, phase: PodPhase, now_us: u64) -> PodStatus {
         reason: reason.to_owned(),
         start_time: started,
         runtime_ready_at: started,
+        images_ready_at: started,
+        network_ready_at: started,
         class: SandboxClass::resolve(&spec).map(|class| class.to_string()).unwrap_or_default(),
         provider: PROVIDER.to_owned(),
         container_statuses: containers(&spec, phase, started, now),
@@ -123,7 +136,9 @@ fn containers(
         state: Some(state.clone()),
         ready: is_running,
         started: Some(is_running),
+        pid: if is_running { PID } else { 0 },
         image: container.image.clone(),
+        image_id: IMAGE_ID.to_owned(),
         ..ContainerStatus::default()
     };
     spec.containers.iter().map(status).collect()

@@ -1,0 +1,73 @@
+//! The IP addresses of a simulated node's pods. Pure.
+
+use std::{
+    collections::{BTreeMap, HashSet},
+    net::Ipv4Addr,
+};
+
+use boss_proto::{
+    ids::Uid,
+    intent::NetworkMode,
+    prefix::Prefix,
+    v1::{NamespaceAddresses, Pod},
+};
+
+/// Which pod has which.
+#[derive(Default)]
+pub(super) struct Addresses {
+    /// From `spec.podCIDRs`. Pods that start without one get no address.
+    pub(super) range: Option<Prefix>,
+    held: BTreeMap<Uid, (String, Ipv4Addr)>,
+}
+
+impl Addresses {
+    /// The address that the pod has, or a free one. A pod on the host's network has none.
+    pub(super) fn assign(&mut self, uid: &Uid, pod: &Pod) -> Option<Ipv4Addr> {
+        if let Some((_, address)) = self.held.get(uid) {
+            return Some(*address);
+        }
+        let spec = pod.spec.as_ref()?;
+        let mode = spec.network.as_ref().map_or("", |network| &network.mode);
+        if spec.host_network || mode == NetworkMode::Host.as_str() {
+            return None;
+        }
+        let reported = pod.status.as_ref().and_then(|status| status.pod_ip.parse().ok());
+        let address = reported.or_else(|| self.free())?;
+        self.held.insert(uid.clone(), (pod.metadata.as_ref()?.namespace.clone(), address));
+        Some(address)
+    }
+
+    pub(super) fn release(&mut self, uid: &Uid) {
+        self.held.remove(uid);
+    }
+
+    pub(super) fn clear(&mut self) {
+        self.held.clear();
+    }
+
+    pub(super) fn count(&self) -> usize {
+        self.held.len()
+    }
+
+    /// As the Node's status lists them.
+    pub(super) fn in_use(&self) -> Vec<NamespaceAddresses> {
+        let mut found = BTreeMap::<&str, Vec<String>>::new();
+        for (namespace, address) in self.held.values() {
+            found.entry(namespace).or_default().push(address.to_string());
+        }
+        let listed = |(namespace, mut ips): (&str, Vec<String>)| {
+            ips.sort();
+            NamespaceAddresses { namespace: namespace.to_owned(), ips }
+        };
+        found.into_iter().map(listed).collect()
+    }
+
+    /// Not the first two of the range, and not its last.
+    fn free(&self) -> Option<Ipv4Addr> {
+        let range = self.range?;
+        let used: HashSet<Ipv4Addr> = self.held.values().map(|(_, address)| *address).collect();
+        let offsets = 2..u32::try_from(range.size() - 1).ok()?;
+        let mut all = offsets.map(|offset| Ipv4Addr::from_bits(range.first().to_bits() + offset));
+        all.find(|address| !used.contains(address))
+    }
+}

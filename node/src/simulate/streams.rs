@@ -1,0 +1,47 @@
+//! The streams that an agent holds open and a simulated node has no use for. They cost the servers the same, and what they carry
+//! is dropped.
+
+use std::time::Duration;
+
+use boss_base::{backoff::Backoff, clock::Clock};
+use boss_client::{Client, Query};
+use boss_proto::{ids::NodeName, kind::Kind};
+
+use crate::agent::network::policies;
+
+const RETRY_FIRST: Duration = Duration::from_millis(50);
+const RETRY_MAX: Duration = Duration::from_secs(5);
+
+/// Never returns.
+pub(super) async fn hold(client: &Client, node: &NodeName, clock: &dyn Clock) {
+    let claims = Query::all(Kind::PersistentVolumeClaim).fields(format!("status.nodeName={node}"));
+    tokio::join!(
+        watch(client, claims),
+        watch(client, Query::all(Kind::Service)),
+        network_rules(client, clock),
+    );
+}
+
+async fn watch(client: &Client, query: Query) {
+    let mut watch = client.watch(query);
+    loop {
+        if let Err(error) = watch.next().await {
+            tracing::warn!(%error, "the servers refuse a watch");
+            tokio::time::sleep(RETRY_MAX).await;
+        }
+    }
+}
+
+async fn network_rules(client: &Client, clock: &dyn Clock) {
+    let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+    loop {
+        let session = client.session();
+        if let Ok(mut updates) = policies::open(&session).await {
+            while let Ok(Some(_)) = updates.message().await {
+                backoff.reset();
+            }
+        }
+        session.mark_bad();
+        tokio::time::sleep(backoff.next_delay(clock)).await;
+    }
+}
