@@ -29,7 +29,7 @@ pub mod requests;
 pub mod rows;
 mod select;
 mod services;
-mod summary;
+pub mod summary;
 mod tail;
 #[cfg(test)]
 pub(crate) mod testing;

@@ -1,7 +1,7 @@
 //! Pod disruption budgets: how many pods may be evicted. Apply and the controller that reports a budget's status both ask
 //! here, and apply counts the pods itself, so two evictions can never both take the last allowed one.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use boss_proto::{
     intent::PodPhase,
@@ -9,7 +9,7 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     percent::Count,
-    selector::{self, LabelSelector},
+    selector::{self, LabelSelector, Selector},
     v1::{self, PodDisruptionBudget, PodDisruptionBudgetSpec},
 };
 
@@ -32,12 +32,12 @@ impl Health {
     /// Counts the pods of a budget in `namespace`.
     #[must_use]
     pub fn of(registry: &Registry, namespace: &str, spec: &PodDisruptionBudgetSpec) -> Self {
-        let selector = selector_of(spec);
-        let pods: Vec<&Record> = registry
-            .list(Kind::Pod, Some(namespace))
-            .map(|pod| &**pod)
-            .filter(|pod| selector.as_ref().is_some_and(|it| it.matches(&pod.metadata().labels)))
-            .collect();
+        let mut pods: Vec<&Record> = Vec::new();
+        if let Some(labels) = selector_of(spec) {
+            let selector = Selector { labels, ..Selector::default() };
+            let found = registry.candidates(Kind::Pod, Some(namespace), &selector, None);
+            pods.extend(found.map(|pod| &**pod).filter(|pod| pod.has_labels(&selector.labels)));
+        }
         let current = count(pods.iter().filter(|pod| is_healthy(pod)).count());
         let wanted = match (spec.max_unavailable.parse::<Count>(), spec.min_available.parse()) {
             (Ok(max), _) => replicas_wanted(registry, &pods)
@@ -102,10 +102,7 @@ pub(super) fn check_eviction(registry: &Registry, record: &Record) -> Result<(),
 /// Whether the pod counts as available: ready, and not being deleted.
 #[must_use]
 pub fn is_healthy(record: &Record) -> bool {
-    let Some(pod) = record.pod().filter(|_| !record.is_terminating()) else { return false };
-    let mut conditions = pod.status.iter().flat_map(|status| &status.conditions);
-    let ready = conditions.find(|condition| condition.r#type == "Ready");
-    PodPhase::of(pod) == PodPhase::Running && ready.is_none_or(|ready| ready.status == "True")
+    record.is_pod_that(|pod| pod.reports_ready && !pod.is_terminating)
 }
 
 /// Unlike a workload's, an empty selector selects every pod.
@@ -121,7 +118,12 @@ pub fn selector_of(spec: &PodDisruptionBudgetSpec) -> Option<LabelSelector> {
 /// The sum of `spec.replicas` of the pods' workloads. Pods without a controller add nothing, as in Kubernetes.
 fn replicas_wanted(registry: &Registry, pods: &[&Record]) -> Result<u32, String> {
     let mut workloads = BTreeMap::new();
+    let mut seen = BTreeSet::new();
     for pod in pods {
+        // One pod of each controller is decoded.
+        if !seen.insert(pod.pod_summary().and_then(|pod| pod.controller.as_ref())) {
+            continue;
+        }
         let Some(reference) = controller_reference(pod) else { continue };
         let owner = resolve(registry, pod, reference);
         // During a rollout the Deployment knows the total, and its ReplicaSets only their shares.

@@ -6,7 +6,7 @@ use boss_proto::{
     intent::{PodPhase, RunState},
     key::Key,
     kind::Kind,
-    pools::{CLAIM_ANNOTATION, POOL_LABEL, TEMPLATE_LABEL},
+    pools::{POOL_LABEL, TEMPLATE_LABEL},
     v1::{Condition, PodSpec},
 };
 
@@ -18,22 +18,26 @@ pub fn unclaimed<'r>(
     pool: &Record,
 ) -> impl Iterator<Item = &'r Arc<Record>> + use<'r> {
     let uid = pool.uid();
-    labelled(registry, &pool.key).filter(move |pod| {
-        let mut owners = pod.metadata().owner_references.iter();
-        owners.any(|owner| owner.uid == uid.as_str())
-    })
+    labelled(registry, &pool.key).filter(move |pod| is_owned_by(pod, uid.as_str()))
 }
 
 /// How many pods were claimed from the pool and have not ended.
 #[must_use]
 pub fn claimed(registry: &Registry, pool: &Key) -> usize {
     let is_claimed = |pod: &&Arc<Record>| {
-        let metadata = pod.metadata();
-        metadata.annotations.contains_key(CLAIM_ANNOTATION)
-            && metadata.deletion_timestamp.is_none()
-            && pod.pod().is_some_and(|pod| !PodPhase::of(pod).is_terminal())
+        pod.is_pod_that(|pod| pod.is_claimed && !pod.is_terminating && !pod.phase.is_terminal())
     };
     labelled(registry, pool).filter(is_claimed).count()
+}
+
+fn is_owned_by(record: &Record, uid: &str) -> bool {
+    record.is_pod_that(|pod| match &pod.controller {
+        Some(controller) if *controller.uid == *uid => true,
+        _ => {
+            pod.has_other_owners
+                && record.metadata().owner_references.iter().any(|owner| owner.uid == uid)
+        }
+    })
 }
 
 fn labelled<'r>(
@@ -53,9 +57,10 @@ pub fn of_template<'r>(
     hash: &str,
 ) -> impl Iterator<Item = &'r Arc<Record>> + use<'r> {
     let keys = registry.indexes().with_label(Kind::Pod, TEMPLATE_LABEL, hash);
-    keys.into_iter().flatten().filter_map(move |key| registry.get(key)).filter(move |pod| {
-        pod.metadata().owner_references.iter().any(|owner| owner.uid == pool.metadata().uid)
-    })
+    keys.into_iter()
+        .flatten()
+        .filter_map(move |key| registry.get(key))
+        .filter(move |pod| is_owned_by(pod, &pool.metadata().uid))
 }
 
 /// Whether the pod runs and is ready, on a node that is ready and is not being drained, as far as the registry knows.

@@ -231,7 +231,10 @@ impl Record {
     /// Whether it is selected. What is at rest stays so: a list may look at very many.
     #[must_use]
     pub fn matches(&self, selector: &Selector) -> bool {
-        selector.is_empty() || self.look(|object| selector.matches(object))
+        if selector.fields.is_empty() {
+            return selector.is_empty() || self.has_labels(&selector.labels);
+        }
+        self.look(|object| selector.matches(object))
     }
 
     /// Its metadata.

@@ -1,10 +1,32 @@
 //! The few facts of a pod that are read without decoding it. Derived from the object, so not stored.
 
+use std::collections::BTreeMap;
+
 use boss_proto::{
     ids::{NodeName, Uid},
-    intent::PodPhase,
-    v1::Pod,
+    intent::{NetworkMode, PodPhase, Reason},
+    kind::Kind,
+    lifetime::unix_ms,
+    object::Resource,
+    pools::CLAIM_ANNOTATION,
+    references::{self, DEFAULT_SERVICE_ACCOUNT},
+    selector::{LabelSelector, Operator},
+    snapshots,
+    v1::{Condition, ContainerStatus, Pod, PodSpec},
 };
+
+use super::{
+    annotations,
+    feasible::{Amounts, frees_cpu, is_halted, kept_apart},
+    record::Record,
+};
+
+/// The annotation of a pod that its job has counted, or will never count.
+pub const COUNTED_BY_JOB: &str = "boss.dev/counted-by-job";
+/// The finalizer that keeps a pod until its job has counted it.
+pub const JOB_FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+/// The annotation that says which pods are to be deleted first: the lower, the sooner.
+const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// What code that goes through many pods needs of each. Every pod pays for each field in memory.
 #[derive(Debug)]
@@ -13,22 +35,265 @@ pub struct PodSummary {
     pub uid: Uid,
     /// The node to which it is bound.
     pub node: Option<NodeName>,
+    /// The provider that its binding names.
+    pub provider: Box<str>,
     /// `status.phase`.
     pub phase: PodPhase,
     /// Whether its deletion was asked for.
     pub is_terminating: bool,
+    /// `metadata.labels`.
+    pub labels: PackedLabels,
+    /// The first owner that is marked as its controller.
+    pub controller: Option<Controller>,
+    /// Whether it has any other owner.
+    pub has_other_owners: bool,
+    /// `metadata.creationTimestamp`, in milliseconds since the epoch.
+    pub created_ms: u64,
+    /// See [`ready_since_ms`].
+    pub ready_since_ms: u64,
+    /// When it ended; `None` when its status does not say, as for one that never ran.
+    pub ended_ms: Option<u64>,
+    /// See [`is_ready`].
+    pub is_ready: bool,
+    /// Whether it runs and its condition Ready, if it has one, is true.
+    pub reports_ready: bool,
+    /// Whether a container was restarted.
+    pub was_restarted: bool,
+    /// Whether an init container was restarted.
+    pub init_was_restarted: bool,
+    /// Whether it has never run, because its provider is unavailable.
+    pub lacks_provider: bool,
+    /// Whether `status.podIp` is set.
+    pub has_address: bool,
+    /// Whether it uses its node's network.
+    pub has_host_network: bool,
+    /// Whether it has an expiry or a recovery policy.
+    pub has_lifetime: bool,
+    /// Whether it names the service account `default`.
+    pub uses_default_account: bool,
+    /// Whether one of its images is a PodSnapshot.
+    pub uses_snapshot: bool,
+    /// Whether it was claimed from a pool.
+    pub is_claimed: bool,
+    /// Whether it has the annotation [`COUNTED_BY_JOB`].
+    pub is_counted: bool,
+    /// Whether it has the finalizer [`JOB_FINALIZER`].
+    pub has_job_finalizer: bool,
+    /// Its `pod-deletion-cost` annotation.
+    pub deletion_cost: i32,
+    /// `spec.priority`.
+    pub priority: i32,
+    /// Its requests, if they are all that it takes of a node. `None` with host ports, claims or required anti-affinity, and while
+    /// it is stopped or suspended.
+    pub plain_requests: Option<Amounts>,
+}
+
+/// The owner that manages a pod.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Controller {
+    /// `None` for a kind that Boss does not have.
+    pub kind: Option<Kind>,
+    /// Its name.
+    pub name: Box<str>,
+    /// Its uid.
+    pub uid: Box<str>,
 }
 
 impl PodSummary {
     /// `None` without metadata.
     pub(super) fn of(pod: &Pod) -> Option<Self> {
         let metadata = pod.metadata.as_ref()?;
-        let node = pod.spec.as_ref().map(|spec| &*spec.node_name).filter(|name| !name.is_empty());
+        let (spec, status) = (pod.spec.as_ref(), pod.status.as_ref());
+        let annotation = |key: &str| metadata.annotations.get(key);
+        let controller = metadata.owner_references.iter().find(|owner| owner.controller);
+        let restarted = |all: &[ContainerStatus]| all.iter().any(|it| it.restart_count > 0);
+        let network = spec.and_then(|spec| spec.network.as_ref());
         Some(Self {
             uid: Uid::new(&*metadata.uid),
-            node: node.map(NodeName::new),
+            node: spec.map(|spec| &*spec.node_name).filter(|it| !it.is_empty()).map(NodeName::new),
+            provider: annotation(annotations::PROVIDER).map_or("", String::as_str).into(),
             phase: PodPhase::of(pod),
             is_terminating: metadata.deletion_timestamp.is_some(),
+            labels: PackedLabels::of(&metadata.labels),
+            controller: controller.map(|owner| Controller {
+                kind: owner.kind.parse().ok(),
+                name: owner.name.as_str().into(),
+                uid: owner.uid.as_str().into(),
+            }),
+            has_other_owners: metadata.owner_references.len() > usize::from(controller.is_some()),
+            created_ms: metadata.creation_timestamp.as_ref().map_or(0, unix_ms),
+            ready_since_ms: ready_since_ms(pod),
+            ended_ms: ended_ms(pod),
+            is_ready: is_ready(pod),
+            reports_ready: reports_ready(pod),
+            was_restarted: status.is_some_and(|it| restarted(&it.container_statuses)),
+            init_was_restarted: status.is_some_and(|it| restarted(&it.init_container_statuses)),
+            lacks_provider: status.is_some_and(|it| {
+                it.reason == Reason::ProviderUnavailable.as_str() && it.runtime_ready_at.is_none()
+            }),
+            has_address: status.is_some_and(|it| !it.pod_ip.is_empty()),
+            has_host_network: network.is_some_and(|it| it.mode == NetworkMode::Host.as_str()),
+            has_lifetime: spec.is_some_and(|it| it.expiry.is_some() || it.recovery.is_some()),
+            uses_default_account: spec
+                .is_some_and(|it| it.service_account_name == DEFAULT_SERVICE_ACCOUNT),
+            uses_snapshot: spec.is_some_and(|it| snapshots::used_by(it).next().is_some()),
+            is_claimed: annotation(CLAIM_ANNOTATION).is_some(),
+            is_counted: annotation(COUNTED_BY_JOB).is_some(),
+            has_job_finalizer: metadata.finalizers.iter().any(|it| it == JOB_FINALIZER),
+            deletion_cost: annotation(DELETION_COST).and_then(|it| it.parse().ok()).unwrap_or(0),
+            priority: spec.and_then(|spec| spec.priority).unwrap_or(0),
+            plain_requests: spec.filter(|spec| is_plain(pod, spec)).map(Amounts::requested),
         })
+    }
+}
+
+/// Labels in one allocation, a tenth of the size of a map. A NUL, which no label contains, follows each key and each value.
+#[derive(Debug, PartialEq, Eq)]
+pub struct PackedLabels(Box<str>);
+
+impl PackedLabels {
+    fn of(labels: &BTreeMap<String, String>) -> Self {
+        let parts =
+            labels.iter().flat_map(|(key, value)| [key.as_str(), "\0", value.as_str(), "\0"]);
+        let mut text = String::with_capacity(parts.clone().map(str::len).sum());
+        text.extend(parts);
+        Self(text.into())
+    }
+
+    /// Keys with their values, in order.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &str)> {
+        let mut parts = self.0.split_terminator('\0');
+        std::iter::from_fn(move || Some((parts.next()?, parts.next()?)))
+    }
+
+    /// The value of a label.
+    #[must_use]
+    pub fn get(&self, key: &str) -> Option<&str> {
+        self.iter().find(|(own, _)| *own == key).map(|(_, value)| value)
+    }
+
+    /// Whether they include all of these.
+    #[must_use]
+    pub fn include(&self, labels: &BTreeMap<String, String>) -> bool {
+        labels.iter().all(|(key, value)| self.get(key) == Some(value.as_str()))
+    }
+
+    fn are_selected(&self, selector: &LabelSelector) -> bool {
+        selector.requirements.iter().all(|requirement| {
+            let value = self.get(&requirement.key);
+            let is_in = value.is_some_and(|value| requirement.values.iter().any(|it| it == value));
+            match requirement.operator {
+                Operator::In => is_in,
+                Operator::NotIn => !is_in,
+                Operator::Exists => value.is_some(),
+                Operator::DoesNotExist => value.is_none(),
+            }
+        })
+    }
+}
+
+impl Record {
+    /// Whether its labels are selected. A pod is not decoded for that.
+    #[must_use]
+    pub fn has_labels(&self, selector: &LabelSelector) -> bool {
+        match self.pod_summary() {
+            Some(pod) => pod.labels.are_selected(selector),
+            None => self.look(|object| selector.matches_object(object)),
+        }
+    }
+
+    /// Whether it is a pod, and this holds for its summary.
+    pub fn is_pod_that(&self, holds: impl FnOnce(&PodSummary) -> bool) -> bool {
+        self.pod_summary().is_some_and(holds)
+    }
+
+    /// [`Record::look`] at a pod; `None` for another kind.
+    pub fn look_at_pod<T>(&self, look: impl FnOnce(&Pod) -> Option<T>) -> Option<T> {
+        self.look(|object| look(Pod::from_object(object)?))
+    }
+}
+
+/// Whether the pod can do its work. Without a condition Ready, running is enough.
+#[must_use]
+pub fn is_ready(pod: &Pod) -> bool {
+    reports_ready(pod) && containers(pod).all(|it| started_ms(it).is_some() || is_over(it))
+}
+
+/// When its readiness last changed, by the leader's clock, which dates the condition. Without one it is the node's.
+#[must_use]
+pub fn ready_since_ms(pod: &Pod) -> u64 {
+    readiness_changed_ms(pod)
+        .or_else(|| containers(pod).filter_map(started_ms).max())
+        .or_else(|| pod.status.as_ref()?.start_time.as_ref().map(unix_ms))
+        .unwrap_or_default()
+}
+
+fn ended_ms(pod: &Pod) -> Option<u64> {
+    let ends = containers(pod).filter_map(|container| {
+        container.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref().map(unix_ms)
+    });
+    readiness_changed_ms(pod).or_else(|| ends.max())
+}
+
+fn reports_ready(pod: &Pod) -> bool {
+    PodPhase::of(pod) == PodPhase::Running && readiness(pod).is_none_or(|it| it.status == "True")
+}
+
+fn readiness(pod: &Pod) -> Option<&Condition> {
+    pod.status.as_ref()?.conditions.iter().find(|condition| condition.r#type == "Ready")
+}
+
+fn readiness_changed_ms(pod: &Pod) -> Option<u64> {
+    readiness(pod)?.last_transition_time.as_ref().map(unix_ms)
+}
+
+fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
+    pod.status.iter().flat_map(|status| &status.container_statuses)
+}
+
+fn started_ms(container: &ContainerStatus) -> Option<u64> {
+    container.state.as_ref()?.running.as_ref()?.started_at.as_ref().map(unix_ms)
+}
+
+/// It has no state yet, or has ended well beside others that go on.
+fn is_over(container: &ContainerStatus) -> bool {
+    container.state.as_ref().is_none_or(|state| {
+        state.waiting.is_none()
+            && state.terminated.as_ref().is_none_or(|ended| ended.exit_code == 0)
+    })
+}
+
+fn is_plain(pod: &Pod, spec: &PodSpec) -> bool {
+    let mut ports = spec.containers.iter().chain(&spec.init_containers).flat_map(|it| &it.ports);
+    ports.all(|port| port.host_port == 0)
+        && references::claims(spec).is_empty()
+        && kept_apart(Some(spec)).is_empty()
+        && !is_halted(pod)
+        && !frees_cpu(pod)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn packed_labels_are_selected_as_a_map_of_them_is() {
+        let maps: [&[(&str, &str)]; 4] =
+            [&[], &[("a", "")], &[("a", "b"), ("b", "c")], &[("a", ""), ("b", "a"), ("c", "")]];
+        for pairs in maps {
+            let map: BTreeMap<String, String> =
+                pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect();
+            let packed = PackedLabels::of(&map);
+            assert_eq!(packed.iter().collect::<Vec<_>>(), pairs);
+            assert!(packed.include(&map));
+            for text in ["", "a", "!a", "a=b", "a!=b", "b in (a,c)", "b notin (a),c", "c,!d"] {
+                let selector: LabelSelector = text.parse().unwrap();
+                assert_eq!(
+                    packed.are_selected(&selector),
+                    selector.matches(&map),
+                    "{text} {map:?}"
+                );
+            }
+        }
     }
 }

@@ -187,19 +187,29 @@ impl Used {
 
     /// One pod more, run by `provider`.
     pub fn add(&mut self, pod: &PodSpec, provider: &str) {
+        self.add_requests(Amounts::requested(pod), provider);
+        self.ports.add(pod);
+    }
+
+    /// The same for a pod without host ports.
+    pub fn add_requests(&mut self, requests: Amounts, provider: &str) {
         // Wrapping, so that taking away undoes it exactly: servers that counted along and servers that counted anew
         // after a restart must agree. What fits a node cannot overflow.
-        self.amounts = self.amounts.zip(Amounts::requested(pod), u64::wrapping_add);
+        self.amounts = self.amounts.zip(requests, u64::wrapping_add);
         self.pods += 1;
-        self.ports.add(pod);
         *self.sandboxes.entry(provider.to_owned()).or_default() += 1;
     }
 
     /// One pod less. Only what was added may be taken away.
     pub fn remove(&mut self, pod: &PodSpec, provider: &str) {
-        self.amounts = self.amounts.zip(Amounts::requested(pod), u64::wrapping_sub);
-        self.pods = self.pods.saturating_sub(1);
+        self.remove_requests(Amounts::requested(pod), provider);
         self.ports.remove(pod);
+    }
+
+    /// Takes back what [`Used::add_requests`] did.
+    pub fn remove_requests(&mut self, requests: Amounts, provider: &str) {
+        self.amounts = self.amounts.zip(requests, u64::wrapping_sub);
+        self.pods = self.pods.saturating_sub(1);
         if let Some(count) = self.sandboxes.get_mut(provider) {
             *count = count.saturating_sub(1);
             if *count == 0 {
