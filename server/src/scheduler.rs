@@ -24,7 +24,7 @@ use boss_proto::{
 use boss_raft::state::{
     Record,
     feasible::{
-        Rejected,
+        HOSTNAME_LABEL, Rejected,
         claims::{self as files, Claim},
         providers_for,
     },
@@ -43,6 +43,14 @@ pub use self::{
     score::{Score, Terms},
 };
 
+/// A pod gets the best of at least so many nodes that fit it. In a cluster with no more nodes, that is the best of all.
+const CHOICE: usize = 128;
+/// Nodes that a placement judges when its template has that choice already. More than the one that it changes, so that the
+/// ranking comes to include all.
+const JUDGED_MIN: usize = 4;
+/// Where other pods matter, nothing is remembered; such a pod gets the best of one in so many nodes.
+const CHOICE_DIVISOR: usize = 10;
+
 /// Where a pod goes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Placement {
@@ -50,11 +58,11 @@ pub struct Placement {
     pub node: NodeName,
     /// The provider there.
     pub provider: String,
-    /// What decided; the least score of all nodes that fit.
+    /// What decided; the least score of the nodes that were compared.
     pub score: Score,
     /// What its time to ready is made of.
     pub terms: Terms,
-    /// How many nodes fit.
+    /// How many nodes were compared, all of which fit.
     pub fitting: usize,
 }
 
@@ -79,7 +87,7 @@ pub fn place(cluster: &mut Cluster, pod: &Record) -> Result<Placement, NoFit> {
     let Some(spec) = pod.pod().and_then(|pod| pod.spec.as_ref()) else {
         return Err(NoFit::default());
     };
-    if is_like_others(cluster, spec)
+    if is_like_others(cluster, pod, spec)
         && let Some(placement) = place_by_ranking(cluster, pod, spec)
     {
         return Ok(placement);
@@ -90,7 +98,7 @@ pub fn place(cluster: &mut Cluster, pod: &Record) -> Result<Placement, NoFit> {
 /// The same for who does not ask for reasons: of many equal pods that fit nowhere none costs a look at every node.
 fn find_place(cluster: &mut Cluster, pod: &Record) -> Option<Placement> {
     let spec = pod.pod()?.spec.as_ref()?;
-    if is_like_others(cluster, spec) {
+    if is_like_others(cluster, pod, spec) {
         place_by_ranking(cluster, pod, spec)
     } else {
         place_by_all(cluster, pod, spec).ok()
@@ -98,26 +106,17 @@ fn find_place(cluster: &mut Cluster, pod: &Record) -> Option<Placement> {
 }
 
 /// Whether all pods that say the same go to the same places now.
-fn is_like_others(cluster: &Cluster, spec: &PodSpec) -> bool {
-    !asks_for_others(spec) && cluster.judges_alike()
+fn is_like_others(cluster: &Cluster, pod: &Record, spec: &PodSpec) -> bool {
+    !asks_for_others(spec) && cluster.judges_alike(pod)
 }
 
 /// By what is known of the pod's like. `None` when it fits nowhere.
 fn place_by_ranking(cluster: &mut Cluster, pod: &Record, spec: &PodSpec) -> Option<Placement> {
     let template = Template::of(spec);
-    let known = cluster.rankings.take(&template);
-    let mut ranking = known.unwrap_or_else(|| Ranking::new(cluster.names().cloned()));
+    let mut ranking = cluster.rankings.take(&template);
     let surroundings = Surroundings::default();
-    let asking = Asking::new(cluster, pod, spec, &surroundings);
-    for name in ranking.take_stale() {
-        let fit = cluster.candidate(&name).and_then(|it| asking.judge(&name, &it).ok());
-        let ranked = fit.map(|Fit { score, provider, terms }| Ranked {
-            score,
-            provider: provider.to_owned(),
-            terms,
-        });
-        ranking.set(name, ranked);
-    }
+    let last = Asking::new(cluster, pod, spec, &surroundings).rank(&mut ranking);
+    cluster.end_turn_at(last);
     let placement = ranking.best().map(|(best, fitting)| Placement {
         node: best.score.node.clone(),
         provider: best.provider.clone(),
@@ -129,14 +128,20 @@ fn place_by_ranking(cluster: &mut Cluster, pod: &Record, spec: &PodSpec) -> Opti
     placement
 }
 
-/// By a look at every node.
+/// By a look at nodes in turn, until enough fit.
 fn place_by_all(cluster: &mut Cluster, pod: &Record, spec: &PodSpec) -> Result<Placement, NoFit> {
     let surroundings = Surroundings::of(cluster, pod, spec);
     let asking = Asking::new(cluster, pod, spec, &surroundings);
     let mut best: Option<Fit<'_>> = None;
     let mut fitting = 0;
     let mut rejected = Vec::new();
-    for (name, candidate) in cluster.candidates() {
+    let enough = CHOICE.max(cluster.node_count() / CHOICE_DIVISOR);
+    let mut last = None;
+    for (name, candidate) in cluster.candidates_in_turn() {
+        if fitting == enough {
+            break;
+        }
+        last = Some(name);
         match asking.judge(name, &candidate) {
             Err(reasons) => rejected.push((name.clone(), reasons)),
             Ok(fit) => {
@@ -145,7 +150,8 @@ fn place_by_all(cluster: &mut Cluster, pod: &Record, spec: &PodSpec) -> Result<P
             }
         }
     }
-    match best {
+    let last = last.cloned();
+    let found = match best {
         Some(Fit { score, provider, terms }) => Ok(Placement {
             node: score.node.clone(),
             provider: provider.to_owned(),
@@ -153,8 +159,13 @@ fn place_by_all(cluster: &mut Cluster, pod: &Record, spec: &PodSpec) -> Result<P
             terms,
             fitting,
         }),
-        None => Err(NoFit { rejected }),
-    }
+        None => {
+            rejected.sort_by(|(one, _), (other, _)| one.cmp(other));
+            Err(NoFit { rejected })
+        }
+    };
+    cluster.end_turn_at(last);
+    found
 }
 
 /// How well a node fits, by its best provider.
@@ -186,6 +197,46 @@ impl<'a> Asking<'a> {
         Self { cluster, pod, spec, surroundings, images, claims: cluster.claims_of(pod) }
     }
 
+    /// Judges nodes until the ranking has enough of them. Returns the last one that was taken in turn.
+    fn rank(&self, ranking: &mut Ranking) -> Option<NodeName> {
+        // A choice among few would hardly include the node that the pod names, or one that has its image.
+        let named = self.spec.node_selector.get(HOSTNAME_LABEL).map(|it| NodeName::new(&**it));
+        for name in named.iter().chain(self.images.some_holders()) {
+            if !ranking.is_current(name) {
+                self.rank_one(name.clone(), ranking);
+            }
+        }
+        let mut in_turn = self.cluster.candidates_in_turn().map(|(name, _)| name);
+        let mut last = None;
+        for judged in 0.. {
+            // A node that the pod would rather avoid is taken only when all were judged.
+            let best = ranking.best().filter(|(best, _)| best.score.avoided == 0);
+            let needed = |fitting| if fitting < CHOICE { CHOICE } else { JUDGED_MIN };
+            if best.is_some_and(|(_, fitting)| judged >= needed(fitting)) {
+                break;
+            }
+            let next = if ranking.seen() < self.cluster.node_count() {
+                last = in_turn.find(|name| !ranking.has_seen(name));
+                last.cloned()
+            } else {
+                ranking.next_stale()
+            };
+            let Some(name) = next else { break };
+            self.rank_one(name, ranking);
+        }
+        last.cloned()
+    }
+
+    fn rank_one(&self, name: NodeName, ranking: &mut Ranking) {
+        let Some(candidate) = self.cluster.candidate(&name) else { return };
+        let ranked = self.judge(&name, &candidate).ok().map(|fit| Ranked {
+            score: fit.score,
+            provider: fit.provider.to_owned(),
+            terms: fit.terms,
+        });
+        ranking.set(name, ranked);
+    }
+
     /// What of the node could run the pod, at least one; otherwise every reason why not.
     fn providers(
         &self,
@@ -208,6 +259,8 @@ impl<'a> Asking<'a> {
 
     /// How well the node fits; otherwise every reason why not.
     fn judge(&self, name: &NodeName, candidate: &Candidate<'a>) -> Result<Fit<'a>, Vec<Rejected>> {
+        #[cfg(test)]
+        tests::JUDGED.set(tests::JUDGED.get() + 1);
         let providers = self.providers(name, candidate)?;
         let avoided = self.surroundings.avoided(candidate.node);
         let missing_bytes = self.images.missing_bytes(name);

@@ -4,6 +4,7 @@
 use std::{
     borrow::Cow,
     collections::{BTreeMap, HashMap, HashSet},
+    ops::Bound,
     sync::Arc,
 };
 
@@ -12,12 +13,12 @@ use boss_proto::{
     intent::PodPhase,
     key::Key,
     kind::Kind,
-    v1::{Node, NodeImage, Pod, PodAffinityTerm, PodSpec},
+    v1::{Node, NodeImage, PodAffinityTerm, PodSpec},
 };
 use boss_raft::state::{
-    ApplyVersion, Record, View, annotations,
+    ApplyVersion, Record, View,
     feasible::{
-        Used,
+        Amounts, Used,
         claims::{Claim, bytes_of},
         frees_cpu, is_halted, place_of,
     },
@@ -41,6 +42,8 @@ pub struct Cluster {
     pub(super) neighbours: Neighbours,
     /// Touched whenever a node, or what is taken of it, changes.
     pub(super) rankings: Rankings,
+    /// The next search for a node begins after this one, so that searches that end early share the nodes.
+    turn: Option<NodeName>,
     /// How many pods of each priority take part of a node.
     priorities: BTreeMap<i32, usize>,
     /// Pods whose room is being made: what they will take is kept from those that count less.
@@ -67,6 +70,7 @@ struct Usage {
 /// One pod that takes part of a node.
 #[derive(Debug)]
 pub(super) struct Held {
+    /// A copy that is not decoded: decoded, it would be most of the memory that a pod takes.
     record: Arc<Record>,
     node: NodeName,
     provider: String,
@@ -124,14 +128,22 @@ impl Cluster {
         self.view(name, self.nodes.get(name)?)
     }
 
-    /// Every node's name.
-    pub(super) fn names(&self) -> impl Iterator<Item = &NodeName> {
-        self.nodes.keys()
+    /// Every node, beginning where the last search ended.
+    pub(super) fn candidates_in_turn(&self) -> impl Iterator<Item = (&NodeName, Candidate<'_>)> {
+        let start = self.turn.as_ref().map_or(Bound::Unbounded, Bound::Excluded);
+        let later = self.nodes.range::<NodeName, _>((start, Bound::Unbounded));
+        let earlier = self.nodes.iter().take_while(|(name, _)| Some(*name) <= self.turn.as_ref());
+        later.chain(earlier).filter_map(|(name, record)| Some((name, self.view(name, record)?)))
     }
 
-    /// Whether pods of one template are judged alike now: none keeps others away, and no room is kept for anybody.
-    pub(super) fn judges_alike(&self) -> bool {
-        self.reserved.is_empty() && !self.neighbours.has_loners()
+    /// The last node that a search has taken in turn, if any.
+    pub(super) fn end_turn_at(&mut self, last: Option<NodeName>) {
+        self.turn = last.or(self.turn.take());
+    }
+
+    /// Whether the pod is judged like all of its template now: no pod keeps it away, and no room is kept for any.
+    pub(super) fn judges_alike(&self, pod: &Record) -> bool {
+        self.reserved.is_empty() && self.neighbours.keeping_away(pod).next().is_none()
     }
 
     /// How many nodes there are.
@@ -153,8 +165,7 @@ impl Cluster {
     pub fn set_node(&mut self, record: Arc<Record>) {
         let name = NodeName::new(&*record.key.name);
         let before = self.nodes.get(&name).map(|record| images(record)).unwrap_or_default();
-        if before != images(&record) {
-            self.images.set(&name, images(&record));
+        if before != images(&record) && self.images.set(&name, images(&record)) {
             // How much is missing elsewhere is known by those who have it.
             self.rankings.clear();
         }
@@ -176,11 +187,10 @@ impl Cluster {
 
     /// A pod is new or has changed. Says which node has more room than before, if one has.
     pub fn set_pod(&mut self, record: Arc<Record>) -> Option<NodeName> {
-        let frees = |held: &Held| (is_halted(held.pod()), frees_cpu(held.pod()));
-        let before = self.held.get(&record.key).map(frees).unwrap_or_default();
+        let before = self.held.get(&record.key).map(Held::frees).unwrap_or_default();
         let freed = self.release(&record.key);
-        if let Some(held) = Held::of(record) {
-            let frees_more = frees(&held) > before;
+        if let Some(held) = Held::of(&record) {
+            let frees_more = held.frees() > before;
             let still = freed.as_ref() == Some(&held.node) && !frees_more;
             self.hold(held);
             return freed.filter(|_| !still);
@@ -198,7 +208,7 @@ impl Cluster {
         self.release(&pod.key);
         let node = placement.node.clone();
         let provider = placement.provider.clone();
-        self.hold(Held { record: pod, node, provider, starting: true });
+        self.hold(Held { record: Arc::new(Record::clone(&pod)), node, provider, starting: true });
     }
 
     /// The node that the pod is on, as committed or assumed.
@@ -228,10 +238,17 @@ impl Cluster {
 
     /// Puts a pod back that was taken away.
     pub(super) fn hold(&mut self, held: Held) {
-        self.claims.hold(&held.record, &held.node);
         self.rankings.touch(&held.node);
         let usage = self.usage.entry(held.node.clone()).or_default();
-        usage.used.hold(held.pod(), &held.provider);
+        if let Some(requests) = held.plain_requests() {
+            usage.used.add_requests(requests, &held.provider);
+        } else {
+            // The copy is decoded, and dropped.
+            let pod = Record::clone(&held.record);
+            pod.pod().into_iter().for_each(|pod| usage.used.hold(pod, &held.provider));
+            self.claims.hold(&pod, &held.node);
+            self.neighbours.add_loner(&pod, &held.node);
+        }
         usage.starting += u32::from(held.starting);
         *self.priorities.entry(held.priority()).or_default() += 1;
         self.neighbours.add(&held.record, &held.node);
@@ -245,14 +262,19 @@ impl Cluster {
     /// As if the pod were not there.
     pub(super) fn take_away(&mut self, key: &Key) -> Option<Held> {
         let held = self.held.remove(key)?;
-        self.claims.release(&held.record);
         self.rankings.touch(&held.node);
-        if let Some(usage) = self.usage.get_mut(&held.node) {
-            usage.used.release(held.pod(), &held.provider);
-            usage.starting = usage.starting.saturating_sub(u32::from(held.starting));
-            if usage.used == *NOTHING_USED {
-                self.usage.remove(&held.node);
-            }
+        let usage = self.usage.entry(held.node.clone()).or_default();
+        if let Some(requests) = held.plain_requests() {
+            usage.used.remove_requests(requests, &held.provider);
+        } else {
+            let pod = Record::clone(&held.record);
+            pod.pod().into_iter().for_each(|pod| usage.used.release(pod, &held.provider));
+            self.claims.release(&pod);
+            self.neighbours.remove_loner(&pod, &held.node);
+        }
+        usage.starting = usage.starting.saturating_sub(u32::from(held.starting));
+        if usage.used == *NOTHING_USED {
+            self.usage.remove(&held.node);
         }
         if let Some(count) = self.priorities.get_mut(&held.priority()) {
             *count -= 1;
@@ -353,7 +375,7 @@ impl Cluster {
 /// How much the pod counts; those that do not say count nothing.
 #[must_use]
 pub(crate) fn priority_of(pod: &Record) -> i32 {
-    spec_of(pod).and_then(|spec| spec.priority).unwrap_or_default()
+    pod.pod_summary().map_or(0, |pod| pod.priority)
 }
 
 fn spec_of(pod: &Record) -> Option<&PodSpec> {
@@ -367,17 +389,13 @@ fn images(node: &Record) -> &[NodeImage] {
 
 impl Held {
     /// What a committed pod takes: nothing before it is bound and after it has ended.
-    fn of(record: Arc<Record>) -> Option<Self> {
-        let node = record.bound_to()?;
-        let pod = record.pod()?;
-        let phase = PodPhase::of(pod);
-        if phase.is_terminal() {
-            return None;
-        }
-        let provider =
-            record.metadata().annotations.get(annotations::PROVIDER).cloned().unwrap_or_default();
-        let starting = phase == PodPhase::Pending && !is_halted(pod);
-        Some(Self { node, provider, starting, record })
+    fn of(record: &Arc<Record>) -> Option<Self> {
+        let pod = record.pod_summary().filter(|pod| !pod.phase.is_terminal())?;
+        let (node, provider) = (pod.node.clone()?, pod.provider.to_string());
+        let starting = pod.phase == PodPhase::Pending
+            && (pod.plain_requests.is_some()
+                || record.look_at_pod(|it| Some(is_halted(it))) == Some(false));
+        Some(Self { node, provider, starting, record: Arc::new(Record::clone(record)) })
     }
 
     /// The pod.
@@ -389,8 +407,15 @@ impl Held {
         priority_of(&self.record)
     }
 
-    fn pod(&self) -> &Pod {
-        static EMPTY: std::sync::LazyLock<Pod> = std::sync::LazyLock::new(Pod::default);
-        self.record.pod().unwrap_or(&EMPTY)
+    fn plain_requests(&self) -> Option<Amounts> {
+        self.record.pod_summary()?.plain_requests
+    }
+
+    /// Whether it leaves all but its files to others, and whether its CPU.
+    fn frees(&self) -> (bool, bool) {
+        if self.plain_requests().is_some() {
+            return (false, false);
+        }
+        self.record.look_at_pod(|pod| Some((is_halted(pod), frees_cpu(pod)))).unwrap_or_default()
     }
 }

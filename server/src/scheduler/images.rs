@@ -10,6 +10,9 @@ use boss_proto::{
     v1::{NodeImage, PodSpec},
 };
 
+/// Of the nodes that have an image, so many are always among those that a pod may get.
+const HOLDERS_MAX: usize = 8;
+
 /// Images by their full names.
 #[derive(Debug, Default)]
 pub(super) struct Images {
@@ -29,8 +32,12 @@ struct Spread {
 pub(super) struct Wanted<'a>(Vec<&'a Spread>);
 
 impl Images {
-    /// What a node has now.
-    pub(super) fn set(&mut self, node: &NodeName, images: &[NodeImage]) {
+    /// What a node has now. Says whether that changes what other nodes are known to lack.
+    pub(super) fn set(&mut self, node: &NodeName, images: &[NodeImage]) -> bool {
+        let names: Vec<_> = images.iter().flat_map(|image| image.names.iter().cloned()).collect();
+        let mut both = self.by_node.get(node).cloned().unwrap_or_default();
+        both.extend(names.iter().cloned());
+        let before = self.sizes(&both);
         self.remove(node);
         for image in images {
             let size_bytes = image.size.parse::<Bytes>().unwrap_or_default().0;
@@ -40,10 +47,14 @@ impl Images {
                 spread.nodes.insert(node.clone());
             }
         }
-        let names: Vec<_> = images.iter().flat_map(|image| image.names.iter().cloned()).collect();
         if !names.is_empty() {
             self.by_node.insert(node.clone(), names);
         }
+        before != self.sizes(&both)
+    }
+
+    fn sizes(&self, names: &[String]) -> Vec<Option<u64>> {
+        names.iter().map(|name| Some(self.by_name.get(name)?.size_bytes)).collect()
     }
 
     /// The node is gone.
@@ -73,6 +84,11 @@ impl Images {
 }
 
 impl Wanted<'_> {
+    /// A few nodes for each image that have it.
+    pub(super) fn some_holders(&self) -> impl Iterator<Item = &NodeName> {
+        self.0.iter().flat_map(|spread| spread.nodes.iter().take(HOLDERS_MAX))
+    }
+
     /// What this node would have to fetch, unpacked.
     pub(super) fn missing_bytes(&self, node: &NodeName) -> u64 {
         let missing = self.0.iter().filter(|spread| !spread.nodes.contains(node));

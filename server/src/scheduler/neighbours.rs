@@ -89,6 +89,10 @@ impl Neighbours {
     /// A pod takes part of a node.
     pub(super) fn add(&mut self, pod: &Record, node: &NodeName) {
         self.change(pod, node, |count, by| *count += by);
+    }
+
+    /// The same for the terms by which it keeps others away.
+    pub(super) fn add_loner(&mut self, pod: &Record, node: &NodeName) {
         for term in terms(pod) {
             let question = Question::new(term, &pod.key.namespace);
             let loners = self.loners.entry(question).or_insert_with(|| Loners {
@@ -103,13 +107,19 @@ impl Neighbours {
     /// Takes back what [`Self::add`] did for the same record.
     pub(super) fn remove(&mut self, pod: &Record, node: &NodeName) {
         self.change(pod, node, |count, by| *count = count.saturating_sub(by));
+    }
+
+    /// Takes back what [`Self::add_loner`] did for the same record.
+    pub(super) fn remove_loner(&mut self, pod: &Record, node: &NodeName) {
         for term in terms(pod) {
             let question = Question::new(term, &pod.key.namespace);
             let Some(loners) = self.loners.get_mut(&question) else { continue };
             if let Some(count) = loners.nodes.get_mut(node) {
                 *count = count.saturating_sub(1);
+                if *count == 0 {
+                    loners.nodes.remove(node);
+                }
             }
-            loners.nodes.retain(|_, count| *count > 0);
             if loners.nodes.is_empty() {
                 self.loners.remove(&question);
             }
@@ -121,10 +131,8 @@ impl Neighbours {
             return;
         }
         let staying = u32::from(!pod.is_terminating());
-        let namespaces = &self.namespaces;
-        let labels_of = |name: &str| labels_of(namespaces, name);
         for counted in self.counted.values_mut() {
-            if means(&counted.term, &counted.namespace, pod.into(), &labels_of) {
+            if means_pod(&self.namespaces, &counted.term, &counted.namespace, pod) {
                 let count = counted.counts.0.entry(node.clone()).or_default();
                 change(&mut count.all, 1);
                 change(&mut count.staying, staying);
@@ -150,9 +158,8 @@ impl Neighbours {
                 self.counted.clear();
             }
             let mut counts = Counts::default();
-            let labels_of = |name: &str| labels_of(&self.namespaces, name);
             for (pod, node) in pods {
-                if means(&term, namespace, pod.into(), &labels_of) {
+                if means_pod(&self.namespaces, &term, namespace, pod) {
                     let count = counts.0.entry(node.clone()).or_default();
                     count.all += 1;
                     count.staying += u32::from(!pod.is_terminating());
@@ -166,8 +173,7 @@ impl Neighbours {
 
     /// Whether a term of a pod in `namespace` means this pod.
     pub(super) fn means(&self, term: &PodAffinityTerm, namespace: &str, pod: &Record) -> bool {
-        let labels_of = |name: &str| labels_of(&self.namespaces, name);
-        means(term, namespace, Neighbour::from(pod), &labels_of)
+        means_pod(&self.namespaces, term, namespace, pod)
     }
 
     /// Whether it may matter to a pod that waits that the other one has come or gone.
@@ -195,6 +201,25 @@ impl Neighbours {
     pub(super) fn has_loners(&self) -> bool {
         !self.loners.is_empty()
     }
+}
+
+/// Whether a term of a pod in namespace `own` means the other pod, which is not decoded for that.
+fn means_pod(
+    namespaces: &HashMap<String, Arc<Record>>,
+    term: &PodAffinityTerm,
+    own: &str,
+    other: &Record,
+) -> bool {
+    let (Some(pod), Some(selector)) = (other.pod_summary(), &term.label_selector) else {
+        return false;
+    };
+    if !pod.labels.include(&selector.match_labels) {
+        return false;
+    }
+    let labels: Labels =
+        pod.labels.iter().map(|(key, it)| (key.to_owned(), it.to_owned())).collect();
+    let other = Neighbour { namespace: &other.key.namespace, labels: &labels };
+    means(term, own, other, &|name: &str| labels_of(namespaces, name))
 }
 
 fn terms(pod: &Record) -> &[PodAffinityTerm] {

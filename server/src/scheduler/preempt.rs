@@ -85,7 +85,7 @@ fn harm(victims: &[Arc<Record>], budgets: &[Arc<Record>]) -> impl Ord + use<> {
 
 /// When the pod started; one that has not is the youngest.
 fn started(pod: &Record) -> (i64, i32) {
-    let time = pod.pod().and_then(|pod| pod.status.as_ref()?.start_time);
+    let time = pod.look_at_pod(|pod| pod.status.as_ref()?.start_time);
     time.map_or((i64::MAX, 0), |time| (time.seconds, time.nanos))
 }
 
@@ -148,8 +148,9 @@ impl Trial<'_> {
 }
 
 fn rank(pod: &Record) -> (Reverse<i32>, u64, u64, (i64, i32), String) {
-    let spec = pod.pod().and_then(|pod| pod.spec.as_ref());
-    let wants = spec.map(Amounts::requested).unwrap_or_default();
+    let plain = pod.pod_summary().and_then(|pod| pod.plain_requests);
+    let requested = || pod.look_at_pod(|pod| pod.spec.as_ref().map(Amounts::requested));
+    let wants = plain.or_else(requested).unwrap_or_default();
     (Reverse(priority_of(pod)), wants.cpu_millis, wants.memory, started(pod), pod.key.name.clone())
 }
 

@@ -4,7 +4,7 @@
 
 use std::{
     cmp::Reverse,
-    collections::{BTreeMap, HashMap, VecDeque},
+    collections::{BTreeMap, BTreeSet, HashMap, VecDeque},
     sync::Arc,
 };
 
@@ -17,6 +17,10 @@ use boss_raft::state::Record;
 use prost::Message;
 
 use super::cluster::priority_of;
+
+/// So many pods of one shape are looked at again at once, and more only while these find a node. The others keep the reason that
+/// they were given: else each pod that ends in a full cluster would cost a look at all that wait, and a write for each.
+const WOKEN_MAX: usize = 128;
 
 /// What decides where a pod fits; equal for pods of one template.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, PartialOrd, Ord)]
@@ -76,10 +80,13 @@ impl Whose {
     }
 }
 
-fn shape_of(spec: &PodSpec) -> Vec<u8> {
+/// The spec without what cannot decide where the pod fits.
+pub(super) fn shape_of(spec: &PodSpec) -> Vec<u8> {
     let mut shape = spec.clone();
     shape.restart_policy.clear();
     shape.exec_env.clear();
+    shape.hostname.clear();
+    shape.expiry = None;
     shape.termination_grace_period_seconds = None;
     for container in &mut shape.containers {
         let resources = container.resources.take();
@@ -110,6 +117,7 @@ pub(super) fn asks_for_others(spec: &PodSpec) -> bool {
 #[derive(Debug)]
 struct Parked {
     message: Arc<str>,
+    /// Copies, which are not decoded.
     pods: BTreeMap<Key, Arc<Record>>,
 }
 
@@ -121,6 +129,8 @@ pub struct Queue {
     waiting: HashMap<Key, Arc<Record>>,
     parked: BTreeMap<Signature, Parked>,
     parked_as: HashMap<Key, Signature>,
+    /// Parked shapes whose verdict may not hold any more.
+    woken: BTreeSet<Signature>,
 }
 
 /// A pod that is to be placed now.
@@ -157,7 +167,7 @@ impl Queue {
         let parked =
             self.parked_as.get(&record.key).and_then(|signature| self.parked.get_mut(signature));
         if let Some(parked) = parked {
-            parked.pods.insert(record.key.clone(), record);
+            parked.pods.insert(record.key.clone(), Arc::new(Record::clone(&record)));
         }
     }
 
@@ -171,12 +181,16 @@ impl Queue {
             parked.pods.remove(key);
             if parked.pods.is_empty() {
                 self.parked.remove(&signature);
+                self.woken.remove(&signature);
             }
         }
     }
 
     /// The next pod to place; it has left the queue.
     pub fn pop(&mut self) -> Option<Waiting> {
+        for signature in self.woken.clone() {
+            self.unpark(&signature, 1);
+        }
         while let Some(mut first) = self.ready.first_entry() {
             let Some(key) = first.get_mut().pop_front() else {
                 first.remove();
@@ -193,7 +207,10 @@ impl Queue {
     /// Why pods of this shape fit nowhere, when that is known and still holds.
     #[must_use]
     pub fn verdict(&self, signature: &Signature) -> Option<Arc<str>> {
-        self.parked.get(signature).map(|parked| parked.message.clone())
+        self.parked
+            .get(signature)
+            .filter(|_| !self.woken.contains(signature))
+            .map(|parked| parked.message.clone())
     }
 
     /// The pod fits nowhere, for the reason that `message` gives.
@@ -204,8 +221,9 @@ impl Queue {
             .entry(signature.clone())
             .or_insert_with(|| Parked { message: message.clone(), pods: BTreeMap::new() });
         parked.message = message;
+        self.woken.remove(&signature);
         self.parked_as.insert(record.key.clone(), signature);
-        parked.pods.insert(record.key.clone(), record);
+        parked.pods.insert(record.key.clone(), Arc::new(Record::clone(&record)));
     }
 
     /// Makes the parked shapes ready for which `helped` is true, by a pod of each.
@@ -225,12 +243,30 @@ impl Queue {
         let woken: Vec<_> =
             self.parked.iter().filter(is_woken).map(|(signature, _)| signature.clone()).collect();
         for signature in woken {
-            let Some(parked) = self.parked.remove(&signature) else { continue };
-            for (key, record) in parked.pods {
-                self.parked_as.remove(&key);
-                self.make_ready(record);
+            if self.woken.insert(signature.clone()) {
+                self.unpark(&signature, WOKEN_MAX);
             }
         }
+    }
+
+    /// Makes the first pods of a woken shape ready.
+    fn unpark(&mut self, signature: &Signature, count: usize) {
+        let Some(parked) = self.parked.get_mut(signature) else { return };
+        let first: Vec<_> = std::iter::from_fn(|| parked.pods.pop_first()).take(count).collect();
+        if parked.pods.is_empty() {
+            self.parked.remove(signature);
+            self.woken.remove(signature);
+        }
+        for (key, record) in first {
+            self.parked_as.remove(&key);
+            self.make_ready(record);
+        }
+    }
+
+    /// Whether [`Self::pop`] has nothing.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.waiting.is_empty() && self.woken.is_empty()
     }
 
     /// How many pods wait to be looked at and how many are parked.
@@ -278,6 +314,30 @@ mod tests {
         assert_eq!(queue.pop().expect("b woke").record.key, key("b"));
         assert!(queue.pop().is_none());
         assert_eq!(queue.len(), (0, 1));
+    }
+
+    #[test]
+    fn a_long_backlog_is_woken_only_as_far_as_it_finds_room() {
+        let mut queue = Queue::default();
+        for number in 0..1_000 {
+            queue.push(pod(&format!("p{number}"), spec("cpu=4"), "", ""));
+            park_next(&mut queue);
+        }
+        let mut looked_at = |room: usize| {
+            queue.wake(|_| true);
+            let mut count = 0;
+            while let Some(waiting) = queue.pop() {
+                count += 1;
+                assert_eq!(queue.verdict(&waiting.signature).is_some(), count > room + 1);
+                if count > room {
+                    queue.park(waiting, Arc::from("full"));
+                }
+            }
+            (count, queue.len().1)
+        };
+        assert_eq!(looked_at(1), (WOKEN_MAX + 2, 999));
+        assert_eq!(looked_at(500), (WOKEN_MAX + 501, 499));
+        assert_eq!(looked_at(500), (499, 0));
     }
 
     #[test]

@@ -1,23 +1,29 @@
 //! How well nodes fit the pods of one template, remembered from one pod to the next: a placement changes one node, so that a
-//! thousand replicas cost little more than one look at each node. Judges no node.
+//! replica costs a look at a few nodes. Judges no node.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 
 use boss_proto::{ids::NodeName, v1::PodSpec};
-use prost::Message;
 
-use super::score::{Score, Terms};
+use super::{
+    queue::shape_of,
+    score::{Score, Terms},
+};
 
 /// Templates that are remembered at once. Each costs a little for every change of a node.
-const TEMPLATES_MAX: usize = 4;
+const TEMPLATES_MAX: usize = 16;
 
-/// All that a pod says of itself where other pods do not matter to it: equal ones go to the same places.
+/// What decides about a pod's node where other pods do not matter to it: equal ones go to the same places.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct Template(Vec<u8>);
+pub(super) struct Template {
+    shape: Vec<u8>,
+    images: Vec<String>,
+}
 
 impl Template {
     pub(super) fn of(spec: &PodSpec) -> Self {
-        Self(spec.encode_to_vec())
+        let images = spec.containers.iter().map(|container| container.image.clone()).collect();
+        Self { shape: shape_of(spec), images }
     }
 }
 
@@ -29,40 +35,68 @@ pub(super) struct Ranked {
     pub(super) terms: Terms,
 }
 
-/// The nodes that fit one template, the best first.
+#[derive(Debug)]
+enum Verdict {
+    Fits(Ranked),
+    Rejected,
+    /// The node has changed since it was judged.
+    Stale,
+}
+
+/// The nodes that are known to fit one template as they are now, the best first.
 #[derive(Debug, Default)]
 pub(super) struct Ranking {
     fits: BTreeSet<Ranked>,
-    by_node: HashMap<NodeName, Ranked>,
-    /// Nodes that have changed since they were judged.
-    stale: HashSet<NodeName>,
+    verdicts: HashMap<NodeName, Verdict>,
+    /// In the order of their changes. Some may have been judged out of turn.
+    stale: VecDeque<NodeName>,
 }
 
 impl Ranking {
-    /// Of nodes that are all still to be judged.
-    pub(super) fn new(nodes: impl Iterator<Item = NodeName>) -> Self {
-        Self { stale: nodes.collect(), ..Self::default() }
+    /// How many nodes were ever judged.
+    pub(super) fn seen(&self) -> usize {
+        self.verdicts.len()
     }
 
-    /// The nodes that have to be judged now.
-    pub(super) fn take_stale(&mut self) -> HashSet<NodeName> {
-        std::mem::take(&mut self.stale)
+    /// Whether the node was judged as it is now.
+    pub(super) fn is_current(&self, node: &NodeName) -> bool {
+        self.verdicts.get(node).is_some_and(|verdict| !matches!(verdict, Verdict::Stale))
     }
 
-    /// How well the node fits now, if it does.
+    /// Whether the node was ever judged.
+    pub(super) fn has_seen(&self, node: &NodeName) -> bool {
+        self.verdicts.contains_key(node)
+    }
+
+    /// The node that has waited longest for a new verdict. It has to get one.
+    pub(super) fn next_stale(&mut self) -> Option<NodeName> {
+        loop {
+            let node = self.stale.pop_front()?;
+            if !self.is_current(&node) {
+                return Some(node);
+            }
+        }
+    }
+
+    /// How well a node fits now, if it does. Its verdict was not current.
     pub(super) fn set(&mut self, node: NodeName, now: Option<Ranked>) {
-        if let Some(before) = self.by_node.remove(&node) {
-            self.fits.remove(&before);
-        }
-        if let Some(now) = now {
-            self.fits.insert(now.clone());
-            self.by_node.insert(node, now);
-        }
+        self.fits.extend(now.clone());
+        self.verdicts.insert(node, now.map_or(Verdict::Rejected, Verdict::Fits));
     }
 
     /// The best node, and how many fit.
     pub(super) fn best(&self) -> Option<(&Ranked, usize)> {
         Some((self.fits.first()?, self.fits.len()))
+    }
+
+    fn touch(&mut self, node: &NodeName) {
+        let Some(verdict) = self.verdicts.get_mut(node) else { return };
+        match std::mem::replace(verdict, Verdict::Stale) {
+            Verdict::Stale => return,
+            Verdict::Fits(ranked) => drop(self.fits.remove(&ranked)),
+            Verdict::Rejected => {}
+        }
+        self.stale.push_back(node.clone());
     }
 }
 
@@ -72,9 +106,9 @@ pub(super) struct Rankings(VecDeque<(Template, Ranking)>);
 
 impl Rankings {
     /// That of a template, to be put back before anything changes.
-    pub(super) fn take(&mut self, template: &Template) -> Option<Ranking> {
-        let at = self.0.iter().position(|(known, _)| known == template)?;
-        self.0.remove(at).map(|(_, ranking)| ranking)
+    pub(super) fn take(&mut self, template: &Template) -> Ranking {
+        let at = self.0.iter().rposition(|(known, _)| known == template);
+        at.and_then(|at| self.0.remove(at)).map(|(_, ranking)| ranking).unwrap_or_default()
     }
 
     /// Remembers a ranking; that which was used longest ago may be forgotten.
@@ -87,11 +121,7 @@ impl Rankings {
 
     /// Something of the node has changed.
     pub(super) fn touch(&mut self, node: &NodeName) {
-        for (_, ranking) in &mut self.0 {
-            if !ranking.stale.contains(node) {
-                ranking.stale.insert(node.clone());
-            }
-        }
+        self.0.iter_mut().for_each(|(_, ranking)| ranking.touch(node));
     }
 
     /// Something has changed that matters to the judgement of all nodes.

@@ -5,7 +5,6 @@ use std::{collections::HashMap, sync::Arc};
 
 use boss_proto::{
     ids::NodeName,
-    intent::PodPhase,
     key::Key,
     kind::Kind,
     limits::COMMAND_OPERATIONS_MAX,
@@ -14,7 +13,7 @@ use boss_proto::{
 };
 use boss_raft::state::{
     Event, EventKind, Record, View,
-    feasible::{Rejected, feasible},
+    feasible::{HOSTNAME_LABEL, Rejected, feasible},
 };
 
 use super::{
@@ -108,6 +107,12 @@ impl Board {
         }
     }
 
+    /// Whether no pod is to be looked at now.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        self.queue.is_idle()
+    }
+
     /// Plans what waits, at most one entry's worth, and assumes it. `is_news` says whether a pod has yet to be told why it
     /// fits nowhere.
     pub fn plan(&mut self, is_news: impl Fn(&Record, &str) -> bool) -> Plan {
@@ -187,11 +192,11 @@ impl Board {
     /// A place for a pod that does not exist yet, and assumes it. `None` when others wait, for they came before it, when it
     /// fits nowhere, and when something is known under its key.
     pub fn place_new(&mut self, pod: &Arc<Record>) -> Option<Placement> {
-        let comes_first = self.queue.len().0 == 0 && self.refused.is_empty();
+        let comes_first = self.is_idle() && self.refused.is_empty();
         if !comes_first || pod.bound_to().is_some() || self.cluster.node_of(&pod.key).is_some() {
             return None;
         }
-        if self.queue.verdict(&Signature::of(pod)).is_some() {
+        if self.queue.len().1 > 0 && self.queue.verdict(&Signature::of(pod)).is_some() {
             return None;
         }
         let placement = find_place(&mut self.cluster, pod)?;
@@ -263,8 +268,14 @@ impl Board {
             .is_none_or(|previous| matters_to_placement(previous, &event.record));
         self.cluster.set_node(event.record.clone());
         if matters {
-            // All of them, not only those that fit now: the reasons of the others have changed.
-            self.queue.wake(|_| true);
+            // Not only those that fit now: the reasons of the others have changed. But a DaemonSet may have a pod waiting for each
+            // node, and only this node's is concerned.
+            let hostname = event.record.metadata().labels.get(HOSTNAME_LABEL);
+            self.queue.wake(|pod| {
+                let spec = pod.pod().and_then(|pod| pod.spec.as_ref());
+                let named = spec.and_then(|spec| spec.node_selector.get(HOSTNAME_LABEL));
+                named.is_none() || hostname.is_none() || named == hostname
+            });
         }
     }
 
@@ -338,17 +349,16 @@ impl Board {
 
     fn set_pod(&mut self, record: &Arc<Record>) -> Option<NodeName> {
         let key = &record.key;
-        let waits = record.bound_to().is_none()
-            && !record.is_terminating()
-            && record.pod().is_some_and(|pod| !PodPhase::of(pod).is_terminal());
-        let assumed = self.cluster.node_of(key).is_some();
+        let waits = record.is_pod_that(|pod| {
+            pod.node.is_none() && !pod.is_terminating && !pod.phase.is_terminal()
+        });
         self.refused.remove(key);
         if !waits {
             self.queue.remove(key);
             return self.cluster.set_pod(record.clone());
         }
         // An event from before our own binding of it: the binding's event is on its way.
-        if !assumed {
+        if self.cluster.node_of(key).is_none() {
             self.queue.push(record.clone());
         }
         None
@@ -370,8 +380,7 @@ fn is_repelled(no_fit: &NoFit) -> bool {
 /// Whether pods that ask for others may fit now: one has come to a node, left it, or is called otherwise.
 fn matters_to_others(event: &Event) -> bool {
     let stands = |pod: &Record| {
-        let phase = pod.pod().map(PodPhase::of);
-        let is_there = phase.is_some_and(|phase| !phase.is_terminal());
+        let is_there = pod.is_pod_that(|pod| !pod.phase.is_terminal());
         (pod.bound_to().filter(|_| is_there), pod.is_terminating())
     };
     let now = &event.record;

@@ -1,6 +1,8 @@
 //! Placements, as tables and as properties.
 
-use std::sync::Arc;
+mod scale;
+
+use std::{cell::Cell, sync::Arc};
 
 use boss_proto::{
     features::Feature,
@@ -15,6 +17,11 @@ use boss_raft::state::{
 use proptest::prelude::*;
 
 use super::*;
+
+thread_local! {
+    /// How many nodes this test has had judged.
+    pub(super) static JUDGED: Cell<usize> = const { Cell::new(0) };
+}
 
 fn record(object: impl Into<v1::Object>) -> Arc<Record> {
     Arc::new(Record::new(object.into()).expect("test objects have metadata"))

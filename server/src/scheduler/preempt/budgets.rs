@@ -17,7 +17,7 @@ pub(super) fn violating<'p>(
         let budget = nearby.peek().and_then(|_| PodDisruptionBudget::from_object(&record.object));
         let Some(budget) = budget else { continue };
         let Some(labels) = budget.spec.as_ref().and_then(disruption::selector_of) else { continue };
-        let selected = nearby.filter(|pod| labels.matches(&pod.metadata().labels));
+        let selected = nearby.filter(|pod| pod.has_labels(&labels));
         let allowed = budget.status.as_ref().map_or(0, |status| status.disruptions_allowed);
         let allowed = usize::try_from(allowed).unwrap_or(usize::MAX);
         violating.extend(selected.skip(allowed).map(|pod| pod.key.clone()));

@@ -1,0 +1,76 @@
+//! What placements cost in a large cluster, counted in nodes that are judged.
+
+use std::collections::HashMap;
+
+use boss_proto::v1::{EnvVar, PodSpec};
+
+use super::{
+    super::{CHOICE, Cluster, JUDGED_MIN, place},
+    JUDGED, labelled, node, pod, spec,
+};
+
+const NODES: usize = 1_000;
+
+fn large() -> Cluster {
+    let mut cluster = Cluster::default();
+    for number in 0..NODES {
+        cluster.set_node(node(&format!("n{number} label=kubernetes.io/hostname:n{number}")));
+    }
+    JUDGED.set(0);
+    cluster
+}
+
+/// Places a pod, which then runs.
+fn run(cluster: &mut Cluster, number: usize, spec: PodSpec) -> String {
+    let name = format!("p{number}");
+    let placement = place(cluster, &pod(&name, spec.clone(), "", "")).expect("there is room");
+    cluster.set_pod(pod(&name, spec, placement.node.as_str(), "Running"));
+    placement.node.to_string()
+}
+
+#[test]
+fn pods_of_many_templates_cost_a_few_nodes_each_and_are_spread_over_all() {
+    let mut cluster = large();
+    // Keeps none of them away.
+    let loner = pod("loner", spec("apart=app:db"), "n0", "Running");
+    cluster.set_pod(labelled(&loner, &[("app", "db")]));
+    let mut by_node: HashMap<String, usize> = HashMap::new();
+    let pods = 3 * NODES;
+    for number in 0..pods {
+        let mut spec = spec(&format!("cpu=10m image=app:{}", number / 100 % 10));
+        let own = EnvVar { name: "ID".into(), value: number.to_string(), ..EnvVar::default() };
+        spec.containers[0].env.push(own);
+        *by_node.entry(run(&mut cluster, number, spec)).or_default() += 1;
+    }
+    assert!(JUDGED.get() <= pods * 3 * JUDGED_MIN, "{}", JUDGED.get());
+    let most = by_node.values().max().copied();
+    assert!(by_node.len() >= NODES * 9 / 10 && most <= Some(6), "{}, {most:?}", by_node.len());
+    assert!(cluster.pods().all(|(pod, _)| pod.is_at_rest()), "no pod is kept decoded");
+}
+
+#[test]
+fn a_pod_finds_the_one_node_that_it_names_or_that_has_its_image_without_a_look_at_all() {
+    let mut cluster = large();
+    cluster.set_node(node("n777 image=debian:12"));
+    assert_eq!(run(&mut cluster, 0, spec("image=debian:12")), "n777");
+    let mut pinned = spec("");
+    pinned.node_selector.insert("kubernetes.io/hostname".into(), "n888".into());
+    assert_eq!(run(&mut cluster, 1, pinned), "n888");
+    assert!(JUDGED.get() <= 2 * (CHOICE + 1), "{}", JUDGED.get());
+}
+
+#[test]
+fn a_pod_finds_the_only_node_that_fits() {
+    let mut cluster = large();
+    cluster.set_node(node("n999 label=zone:a"));
+    assert_eq!(run(&mut cluster, 0, spec("zone=a")), "n999");
+    assert_eq!(run(&mut cluster, 1, spec("zone=a apart=app:db")), "n999");
+}
+
+#[test]
+fn a_pod_with_anti_affinity_gets_the_best_of_a_part_of_the_nodes() {
+    let mut cluster = large();
+    let first = run(&mut cluster, 0, spec("apart=app:db"));
+    assert_eq!(JUDGED.get(), CHOICE);
+    assert_ne!(run(&mut cluster, 1, spec("apart=app:db")), first);
+}
