@@ -1,6 +1,8 @@
 //! Events of the leader's own loops: one object per (object, source, reason), with a count. Notes are taken in memory
 //! and written in batches behind the decisions that they tell of.
 
+mod rate_limit;
+
 use std::{
     collections::BTreeMap,
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -18,6 +20,7 @@ use boss_proto::{
 use boss_raft::state::View;
 use tokio::sync::Notify;
 
+use self::rate_limit::RateLimit;
 use super::{
     conditions::timestamp,
     driver::{Controller, Error, NextRun},
@@ -115,13 +118,14 @@ impl Recorder {
 pub(crate) struct EventWriter {
     leader: Leader,
     recorder: Recorder,
+    limit: RateLimit,
 }
 
 impl EventWriter {
     /// For one term.
     #[must_use]
     pub(crate) fn new(leader: Leader, recorder: Recorder) -> Self {
-        Self { leader, recorder }
+        Self { leader, recorder, limit: RateLimit::default() }
     }
 }
 
@@ -130,7 +134,11 @@ impl Controller for EventWriter {
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let view = self.leader.view();
-        let writes = self.recorder.take().iter().map(|noted| write(&view, noted)).collect();
+        let now = self.recorder.clock.monotonic();
+        let notes = self.recorder.take();
+        let limit = &mut self.limit;
+        limit.forget_idle(now);
+        let writes = notes.iter().filter_map(|noted| write(&view, noted, limit, now)).collect();
         // Refusals do not matter: the namespace is going, or the event was deleted a moment ago.
         self.leader.write(writes).await?;
         Ok(NextRun::OnChange)
@@ -142,13 +150,17 @@ impl Controller for EventWriter {
     }
 }
 
-fn write(view: &View, noted: &Noted) -> Write {
+/// `None` for a new event above the rate limit.
+fn write(view: &View, noted: &Noted, limit: &mut RateLimit, now: Duration) -> Option<Write> {
     let key = key_of(&noted.note);
     let stored =
         view.get(&key).and_then(|record| Some((record, Event::from_object(&record.object)?)));
     match stored {
-        Some((record, event)) => Write::update(record, again(event, noted)),
-        None => Write::create(fresh(&key, noted)),
+        Some((record, event)) => Some(Write::update(record, again(event, noted))),
+        None => {
+            let is_allowed = limit.allows(&key.namespace, noted.note.reason, now);
+            is_allowed.then(|| Write::create(fresh(&key, noted)))
+        }
     }
 }
 
