@@ -22,6 +22,7 @@ pub mod flow_control;
 pub mod members;
 pub mod pki;
 pub mod reads;
+mod scan;
 pub(crate) mod schedule;
 pub mod sealing;
 pub mod writes;

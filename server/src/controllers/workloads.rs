@@ -28,9 +28,11 @@ mod claims;
 mod creating;
 mod disruption;
 mod indexes;
+mod pacing;
 mod plan;
 mod pods;
 mod revisions;
 #[cfg(test)]
 mod testing;
+mod timers;
 mod worklist;

@@ -9,6 +9,7 @@ use super::{Consistency, Error, GetQuery, Reads};
 pub use crate::scheduler::why::{Explanation, Verdict};
 use crate::{
     auth::Identity,
+    scan::scan,
     scheduler::{classes, why},
 };
 
@@ -40,7 +41,7 @@ impl Reads {
         let view = self.view();
         let may =
             |attributes: &Attributes<'_>| view.authorize(&identity.caller(), attributes).allowed;
-        let mut explanation = why::explain(&view, &record);
+        let mut explanation = scan(&view, || why::explain(&view, &record));
         if let Some(preemption) = &mut explanation.preemption {
             preemption.victims.retain(|victim| may(&Attributes::on("get", &victim.key)));
         }

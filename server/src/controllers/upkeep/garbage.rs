@@ -3,27 +3,34 @@
 
 mod cycles;
 
-use std::{collections::BTreeSet, sync::Arc};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use boss_proto::{
     ids::{Revision, Uid},
     key::Key,
     kind::Kind,
-    v1::{ObjectReference, OwnerReference},
+    v1::{Object, ObjectReference, OwnerReference},
 };
-use boss_raft::state::{EventKind, Record, View, finalizers};
+use boss_raft::state::{Event, EventKind, Record, View, finalizers};
 
-use crate::controllers::{
-    driver::{Controller, Error, NextRun},
-    events::{Note, Recorder, Tone},
-    leader::{Leader, Write},
-    was_written,
+use crate::{
+    controllers::{
+        driver::{Controller, Error, NextRun},
+        events::{Note, Recorder, Tone},
+        leader::{Leader, Write},
+        was_written,
+    },
+    scan::scan,
 };
 
 /// Writes per round: others' writes go in between.
 const WRITES_MAX: usize = 256;
+/// The changes of so many revisions are gone through without a change of threads.
+const REVISIONS_IN_PLACE_MAX: u64 = 5_000;
 /// Dependents that a note names; more help nobody.
 const NAMED_MAX: usize = 5;
+/// Each round goes through the dependents that deletions wait for, and is followed by this pause for every thousand of them.
+const PAUSE_PER_THOUSAND: Duration = Duration::from_millis(10);
 
 /// Collects garbage.
 pub(crate) struct Garbage {
@@ -33,17 +40,27 @@ pub(crate) struct Garbage {
     seen: Revision,
     /// Dependents that something may have to be done about: a look at all of them costs too much for each new pod.
     suspects: BTreeSet<Key>,
+    /// Before the next round.
+    pause: Duration,
 }
 
 impl Garbage {
     /// For one term.
     #[must_use]
     pub(crate) fn new(leader: Leader, events: Recorder) -> Self {
-        Self { leader, events, seen: Revision::ZERO, suspects: BTreeSet::new() }
+        Self {
+            leader,
+            events,
+            seen: Revision::ZERO,
+            suspects: BTreeSet::new(),
+            pause: Duration::ZERO,
+        }
     }
 
-    fn explain(&self, view: &View) {
+    fn explain(&mut self, view: &View) {
+        self.pause = Duration::ZERO;
         for (owner, blocking) in blocked(view) {
+            self.pause += PAUSE_PER_THOUSAND * u32::try_from(blocking.len() / 1_000).unwrap_or(0);
             let named: Vec<_> = blocking.iter().take(NAMED_MAX).map(ToString::to_string).collect();
             let more = blocking.len().saturating_sub(NAMED_MAX);
             let more = if more == 0 { String::new() } else { format!(" and {more} more") };
@@ -76,11 +93,20 @@ impl Controller for Garbage {
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         loop {
             let view = self.leader.view();
-            self.suspects.extend(concerned(&view, self.seen));
-            self.seen = view.revision();
-            let steps = plan(&view, &mut self.suspects);
+            // Most rounds follow one entry of new pods.
+            let is_much = view.revision().0.saturating_sub(self.seen.0) > REVISIONS_IN_PLACE_MAX
+                || view.owners().waiting().next().is_some();
+            let mut work = || {
+                self.suspects.extend(concerned(&view, self.seen));
+                self.seen = view.revision();
+                let steps = plan(&view, &mut self.suspects);
+                if steps.is_empty() {
+                    self.explain(&view);
+                }
+                steps
+            };
+            let steps = if is_much { scan(&view, work) } else { work() };
             if steps.is_empty() {
-                self.explain(&view);
                 return Ok(NextRun::OnChange);
             }
             let (keys, writes): (Vec<_>, Vec<_>) = steps.into_iter().unzip();
@@ -91,6 +117,9 @@ impl Controller for Garbage {
     }
 
     async fn changed(&mut self) {
+        if !self.pause.is_zero() {
+            tokio::time::sleep(self.pause).await;
+        }
         self.leader.owners_moved(self.seen).await;
     }
 }
@@ -99,10 +128,12 @@ impl Controller for Garbage {
 /// them when the history does not reach back so far.
 fn concerned(view: &View, seen: Revision) -> Vec<Key> {
     if seen == Revision::ZERO || seen < view.history().floor() {
-        return view.owners().iter().flat_map(|(_, keys)| keys).cloned().collect();
+        let all = view.owners().iter().flat_map(|(_, keys)| keys);
+        let is_settled = |key: &Key| view.get(key).is_some_and(|it| has_solid_controller(view, it));
+        return all.filter(|key| !is_settled(key)).cloned().collect();
     }
     let mut found = Vec::new();
-    for event in view.history().all_after(seen) {
+    for event in view.history().all_after(seen).filter(|event| !is_routine(view, event)) {
         let is_gone = event.kind == EventKind::Deleted;
         let (is_dependent, ends) = event.record.look(|object| {
             let metadata = object.metadata();
@@ -120,18 +151,41 @@ fn concerned(view: &View, seen: Revision) -> Vec<Key> {
     found
 }
 
+/// Whether the change is of a pod that owns nothing, and is gone, has no owner or keeps its owner. Decodes no pod.
+fn is_routine(view: &View, event: &Event) -> bool {
+    event.record.is_pod_that(|pod| {
+        let is_free = pod.controller.is_none() && !pod.has_other_owners;
+        view.owners().dependents(&pod.uid).next().is_none()
+            && (event.kind == EventKind::Deleted
+                || is_free
+                || has_solid_controller(view, &event.record))
+    })
+}
+
+/// Whether it is a pod whose only owner is there and means to stay.
+fn has_solid_controller(view: &View, record: &Record) -> bool {
+    let pod = record.pod_summary().filter(|pod| !pod.has_other_owners);
+    pod.and_then(|pod| pod.controller.as_ref()).is_some_and(|owner| {
+        owner_named(view, &record.key, owner.kind, &owner.name, &owner.uid) == Owner::Solid
+    })
+}
+
 /// What is to be written next. Suspects about which there is nothing to do are none any more.
 fn plan(view: &View, suspects: &mut BTreeSet<Key>) -> Vec<(Key, Write)> {
     let mut steps = Vec::new();
-    suspects.retain(|key| {
+    let mut cleared = Vec::new();
+    for key in suspects.iter() {
         if steps.len() >= WRITES_MAX {
-            return true;
+            break;
         }
-        let step = view.get(key).and_then(|record| step_for_dependent(view, record));
-        let is_suspect = step.is_some();
-        steps.extend(step);
-        is_suspect
-    });
+        match view.get(key).and_then(|record| step_for_dependent(view, record)) {
+            Some(step) => steps.push(step),
+            None => cleared.push(key.clone()),
+        }
+    }
+    for key in &cleared {
+        suspects.remove(key);
+    }
     let released = view.owners().waiting().filter_map(|key| release(view, view.get(key)?, false));
     let room = WRITES_MAX.saturating_sub(steps.len());
     steps.extend(released.take(room));
@@ -154,14 +208,18 @@ enum Owner {
 }
 
 fn owner_of(view: &View, dependent: &Key, reference: &OwnerReference) -> Owner {
+    owner_named(view, dependent, reference.kind.parse().ok(), &reference.name, &reference.uid)
+}
+
+fn owner_named(view: &View, dependent: &Key, kind: Option<Kind>, name: &str, uid: &str) -> Owner {
     // A kind that this version does not know may be known to the next: nothing is deleted for it.
-    let Ok(kind) = reference.kind.parse::<Kind>() else { return Owner::Solid };
+    let Some(kind) = kind else { return Owner::Solid };
     let key = if kind.is_namespaced() {
-        Key::new(kind, &*dependent.namespace, &*reference.name)
+        Key::new(kind, &*dependent.namespace, name)
     } else {
-        Key::cluster(kind, &*reference.name)
+        Key::cluster(kind, name)
     };
-    let Some(owner) = view.get(&key).filter(|owner| owner.metadata().uid == reference.uid) else {
+    let Some(owner) = view.get(&key).filter(|owner| owner.uid().as_str() == uid) else {
         return Owner::Gone;
     };
     let holds = |finalizer: &str| {
@@ -174,8 +232,14 @@ fn owner_of(view: &View, dependent: &Key, reference: &OwnerReference) -> Owner {
     }
 }
 
+/// What is at rest stays so.
+fn references_of(record: &Record) -> Vec<OwnerReference> {
+    let of = |object: &Object| object.metadata().map(|it| it.owner_references.clone());
+    record.look(of).unwrap_or_default()
+}
+
 fn step_for_dependent(view: &View, record: &Arc<Record>) -> Option<(Key, Write)> {
-    let references = &record.metadata().owner_references;
+    let references = references_of(record);
     if references.is_empty() {
         // It had owners when it became a suspect, and is an orphan now: no garbage.
         return None;
@@ -221,8 +285,7 @@ fn release(view: &View, owner: &Arc<Record>, is_in_cycle: bool) -> Option<(Key, 
 /// Dependents without whose end the owner does not go.
 fn blocking<'v>(view: &'v View, owner: &'v Uid) -> impl Iterator<Item = &'v Key> {
     let blocks = |record: &Arc<Record>| {
-        let references = &record.metadata().owner_references;
-        references
+        references_of(record)
             .iter()
             .any(|reference| reference.uid == owner.as_str() && reference.block_owner_deletion)
     };

@@ -25,15 +25,18 @@ pub(super) fn claim<'v>(
     plan: &mut Plan,
 ) -> Vec<&'v Arc<Record>> {
     let owned = owned(view, owner, kind);
+    plan.visited += owned.len();
     let Some(labels) = selector_of(&owner.object) else { return owned };
     let (mut kept, others): (Vec<_>, Vec<_>) =
-        owned.into_iter().partition(|record| labels.matches_object(&record.object));
+        owned.into_iter().partition(|record| record.has_labels(&labels));
     for record in others.into_iter().filter(|record| !record.is_terminating()) {
         plan.add(Action::Update(record.clone(), without_controller(record, owner)));
     }
     let selector = Selector { labels, ..Selector::default() };
     let found = view.candidates(kind, Some(&owner.key.namespace), &selector, None);
-    for record in found.filter(|record| may_adopt(owner, record) && record.matches(&selector)) {
+    let is_wanted =
+        |record: &&Arc<Record>| may_adopt(owner, record) && record.has_labels(&selector.labels);
+    for record in found.filter(is_wanted) {
         plan.add(Action::Update(record.clone(), with_controller(record, owner)));
         kept.push(record);
     }
@@ -44,15 +47,21 @@ pub(super) fn claim<'v>(
 pub(super) fn owned<'v>(view: &'v View, owner: &Record, kind: Kind) -> Vec<&'v Arc<Record>> {
     let uid = owner.uid();
     let keys = view.owners().dependents(&uid).filter(|key| key.kind == kind);
-    let mine = |record: &&Arc<Record>| {
-        controller_of(record).is_some_and(|reference| reference.uid == uid.as_str())
-    };
+    let mine = |record: &&Arc<Record>| controller_uid(record) == Some(uid.as_str());
     keys.filter_map(|key| view.get(key)).filter(mine).collect()
 }
 
 /// Who decides about the object.
 pub(super) fn controller_of(record: &Record) -> Option<&v1::OwnerReference> {
     record.metadata().owner_references.iter().find(|reference| reference.controller)
+}
+
+/// The uid of that. Decodes no pod.
+fn controller_uid(record: &Record) -> Option<&str> {
+    match record.pod_summary() {
+        Some(pod) => pod.controller.as_ref().map(|controller| &*controller.uid),
+        None => controller_of(record).map(|reference| &*reference.uid),
+    }
 }
 
 /// Whether a workload would take an object with these labels for its own.
@@ -72,15 +81,14 @@ fn selector_of(workload: &Object) -> Option<LabelSelector> {
 /// What ends or has ended is no help to anybody who looks for objects to keep; but pods of a stateful set are known by their
 /// names, and there is no other of the name as long as this one stands.
 fn may_adopt(owner: &Record, record: &Record) -> bool {
-    let has_ended = |pod| boss_proto::intent::PodPhase::of(pod).is_terminal();
-    let is_useful = match record.pod() {
+    let is_useful = || match record.pod_summary() {
         Some(_) if owner.kind() == Kind::StatefulSet => {
             ordinal_of(&owner.key.name, &record.key.name).is_some()
         }
-        Some(pod) => !has_ended(pod),
+        Some(pod) => !pod.phase.is_terminal(),
         None => true,
     };
-    controller_of(record).is_none() && !record.is_terminating() && is_useful
+    controller_uid(record).is_none() && !record.is_terminating() && is_useful()
 }
 
 fn with_controller(record: &Record, owner: &Record) -> Object {

@@ -31,6 +31,8 @@ use super::{
 const HOSTNAME: &str = "kubernetes.io/hostname";
 /// The pause before a pod that has ended is replaced, if it did not run for longer than that.
 const PAUSE_MS: u64 = 10_000;
+/// Finding out whether a pod fits a node takes as long as going through so many pods.
+const VISITS_PER_NODE: usize = 4;
 
 /// Keeps daemon sets.
 pub(crate) struct DaemonSets;
@@ -61,6 +63,7 @@ impl Workload for DaemonSets {
         let Some(template) = &spec.template else { return plan };
         let own = claims::claim(seen.view, seen.record, Kind::Pod, &mut plan);
         let places = places(seen, template, &own, &mut plan);
+        plan.visited += places.len() * VISITS_PER_NODE;
         let hash = hash_of(template);
         if seen.view.apply_version() >= ApplyVersion::WITH_SERVICES {
             let used = own.iter().map(|pod| hash_label(pod)).chain([&*hash]).collect();
@@ -83,8 +86,9 @@ impl Workload for DaemonSets {
         if event.record.kind() != Kind::Node {
             return None;
         }
-        let sets = matters_to_pods(event).then(|| view.list(Self::KIND, None));
-        Some(sets.into_iter().flatten().map(|set| set.key.clone()).collect())
+        let mut sets = view.list(Self::KIND, None).peekable();
+        let matters = sets.peek().is_some() && matters_to_pods(event);
+        Some(if matters { sets.map(|set| set.key.clone()).collect() } else { Vec::new() })
     }
 }
 
@@ -167,12 +171,9 @@ fn with_hostname(node: &Node, name: &str) -> boss_proto::v1::Object {
 
 /// Where the pod runs or is to run.
 fn node_of(record: &Record) -> String {
-    let spec = record.pod().and_then(|pod| pod.spec.as_ref());
-    let asked = || spec?.node_selector.get(HOSTNAME).cloned();
-    match spec.map(|spec| &spec.node_name) {
-        Some(name) if !name.is_empty() => name.clone(),
-        _ => asked().unwrap_or_default(),
-    }
+    let asked =
+        || record.look_at_pod(|pod| pod.spec.as_ref()?.node_selector.get(HOSTNAME).cloned());
+    record.bound_to().map(|node| node.to_string()).or_else(asked).unwrap_or_default()
 }
 
 /// One pod where one belongs, none elsewhere.
@@ -248,8 +249,8 @@ fn is_available(seen: Seen<'_>, spec: &DaemonSetSpec, record: &Record) -> bool {
 
 /// Whether it has been ready for so long; if not yet, the plan looks again then.
 fn is_available_after(seen: Seen<'_>, seconds: u32, record: &Record, plan: &mut Plan) -> bool {
-    let pod = record.pod().filter(|_| is_active(record));
-    let Some(at) = pod.and_then(|pod| pods::available_at_ms(pod, seconds)) else { return false };
+    let at = pods::available_at_ms(record, seconds).filter(|_| is_active(record));
+    let Some(at) = at else { return false };
     let is_available = at <= seen.now_ms;
     plan.look_again((!is_available).then_some(at));
     is_available
@@ -308,7 +309,7 @@ fn status_of(
         let Some(record) = pod else { continue };
         status.current_number_scheduled += 1;
         status.updated_number_scheduled += u32::from(is_current(record, hash));
-        let at = record.pod().and_then(|pod| pods::available_at_ms(pod, spec.min_ready_seconds));
+        let at = pods::available_at_ms(record, spec.min_ready_seconds);
         status.number_ready += u32::from(at.is_some());
         if is_available(seen, spec, record) {
             status.number_available += 1;

@@ -3,7 +3,7 @@
 use boss_proto::{
     key::Key,
     kind::Kind,
-    references::{self, DEFAULT_SERVICE_ACCOUNT},
+    references::DEFAULT_SERVICE_ACCOUNT,
     v1::{ObjectMeta, ServiceAccount},
 };
 use boss_raft::{
@@ -61,8 +61,7 @@ fn is_missing(view: &View, namespace: &str) -> bool {
 }
 
 fn uses_default(pod: &Record) -> bool {
-    references::spec_of(&pod.object)
-        .is_some_and(|spec| spec.service_account_name == DEFAULT_SERVICE_ACCOUNT)
+    pod.is_pod_that(|pod| pod.uses_default_account)
 }
 
 #[cfg(test)]

@@ -6,15 +6,20 @@ use boss_base::clock::Clock;
 use boss_proto::{kind::Kind, object::Resource, v1::PodDisruptionBudget};
 use boss_raft::state::{Record, View, disruption::Health};
 
-use crate::controllers::{
-    conditions::{self, Said},
-    driver::{Controller, Error, NextRun},
-    leader::{Changes, Leader, Write},
-    was_written,
+use crate::{
+    controllers::{
+        conditions::{self, Said},
+        driver::{Controller, Error, NextRun},
+        leader::{Changes, Leader, Write},
+        was_written,
+    },
+    scan::scan,
 };
 
 /// Each pass counts the pods of every budget, so a busy cluster gets at most a few passes a second.
 const PASS_INTERVAL: Duration = Duration::from_millis(250);
+/// Added to it for each pod that was counted: about ten times what that takes.
+const INTERVAL_PER_POD: Duration = Duration::from_micros(10);
 
 /// Keeps the status of every budget current.
 pub(crate) struct DisruptionBudgets {
@@ -22,6 +27,8 @@ pub(crate) struct DisruptionBudgets {
     clock: Arc<dyn Clock>,
     changes: Changes,
     has_budgets: bool,
+    /// Pods that the last pass counted.
+    counted: u32,
 }
 
 impl DisruptionBudgets {
@@ -29,7 +36,7 @@ impl DisruptionBudgets {
     #[must_use]
     pub(crate) fn new(leader: Leader, clock: Arc<dyn Clock>) -> Self {
         let changes = leader.changes(&[Kind::PodDisruptionBudget]);
-        Self { leader, clock, changes, has_budgets: false }
+        Self { leader, clock, changes, has_budgets: false, counted: 0 }
     }
 }
 
@@ -47,12 +54,15 @@ impl Controller for DisruptionBudgets {
         self.changes = self.leader.changes_after(&kinds, view.revision());
 
         let now_ms = self.clock.unix_millis();
-        let (keys, writes): (Vec<_>, Vec<_>) = budgets
-            .into_iter()
-            .filter_map(|record| {
-                Some((&record.key, Write::status(record, updated(&view, record, now_ms)?)))
-            })
-            .unzip();
+        let mut counted = 0;
+        let (keys, writes): (Vec<_>, Vec<_>) = scan(&view, || {
+            let changed = budgets.into_iter().filter_map(|record| {
+                let budget = updated(&view, record, now_ms, &mut counted)?;
+                Some((&record.key, Write::status(record, budget)))
+            });
+            changed.unzip()
+        });
+        self.counted = counted;
         for (outcome, key) in self.leader.write(writes).await?.iter().zip(keys) {
             was_written(outcome, key)?;
         }
@@ -61,17 +71,23 @@ impl Controller for DisruptionBudgets {
 
     async fn changed(&mut self) {
         if self.has_budgets {
-            tokio::time::sleep(PASS_INTERVAL).await;
+            tokio::time::sleep(PASS_INTERVAL + INTERVAL_PER_POD * self.counted).await;
         }
         self.changes.next().await;
     }
 }
 
 /// The budget with its present status; `None` if it has that already.
-fn updated(view: &View, record: &Record, now_ms: u64) -> Option<PodDisruptionBudget> {
+fn updated(
+    view: &View,
+    record: &Record,
+    now_ms: u64,
+    counted: &mut u32,
+) -> Option<PodDisruptionBudget> {
     let stored = PodDisruptionBudget::from_object(&record.object)?;
     let mut budget = stored.clone();
     let health = Health::of(view, &record.key.namespace, &budget.spec.clone().unwrap_or_default());
+    *counted = counted.saturating_add(health.current.max(health.expected));
     let status = budget.status.get_or_insert_default();
     status.observed_generation = record.metadata().generation;
     status.disruptions_allowed = health.disruptions_allowed();

@@ -11,7 +11,8 @@ use std::{
 use boss_base::clock::Clock;
 use boss_proto::{
     ids::NodeName,
-    intent::{PodPhase, Pressure, Reason, TaintEffect},
+    intent::{PodPhase, Pressure, TaintEffect},
+    key::Key,
     kind::Kind,
     selector::Selector,
     v1::{Node, Pod, PodSpec, Taint},
@@ -22,12 +23,15 @@ use super::{
     claims::controller_of,
     pods::{is_ready, millis, ready_since_ms},
 };
-use crate::controllers::{
-    driver::{Controller, Error, NextRun},
-    events::{Note, Recorder, Tone},
-    leader::{Leader, Write},
-    upkeep::node_health::reference,
-    was_written,
+use crate::{
+    controllers::{
+        driver::{Controller, Error, NextRun},
+        events::{Note, Recorder, Tone},
+        leader::{Leader, Write},
+        upkeep::node_health::reference,
+        was_written,
+    },
+    scan::scan,
 };
 
 /// The taint of such a node; its value is the reason of the latest failure.
@@ -110,12 +114,12 @@ impl Controller for FailingNodes {
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let view = self.leader.view();
         let now_ms = self.clock.unix_millis();
-        let nodes: Vec<_> = view.list(Kind::Node, None).cloned().collect();
-        self.pauses.retain(|name, _| nodes.iter().any(|node| node.key.name == *name));
-        for (node, act) in plan(&view, &mut self.pauses, now_ms) {
+        self.pauses.retain(|name, _| view.get(&Key::cluster(Kind::Node, &**name)).is_some());
+        for (node, act) in scan(&view, || plan(&view, &mut self.pauses, now_ms)) {
             self.carry_out(&node, act).await?;
         }
-        Ok(if nodes.is_empty() { NextRun::OnChange } else { NextRun::Within(LOOK_INTERVAL) })
+        let is_empty = view.list(Kind::Node, None).next().is_none();
+        Ok(if is_empty { NextRun::OnChange } else { NextRun::Within(LOOK_INTERVAL) })
     }
 
     /// Pods change all the time: a look now and then costs less than one at each.
@@ -128,8 +132,11 @@ impl Controller for FailingNodes {
 
 fn plan(view: &View, pauses: &mut BTreeMap<String, Pause>, now_ms: u64) -> Vec<(Arc<Record>, Act)> {
     let suspects = suspects(view);
-    let nodes = view.list(Kind::Node, None).filter_map(|record| record.node());
-    let mut open = nodes.filter(|node| takes_pods(node)).count();
+    let nodes = || view.list(Kind::Node, None).filter_map(|record| record.node());
+    if suspects.is_empty() && !nodes().any(is_out) {
+        return Vec::new();
+    }
+    let mut open = nodes().filter(|node| takes_pods(node)).count();
     let mut acts = Vec::new();
     for record in view.list(Kind::Node, None) {
         let Some(node) = record.node() else { continue };
@@ -181,8 +188,7 @@ fn suspects(view: &View) -> BTreeSet<String> {
         let selector = Selector::parse(Kind::Pod, "", &format!("status.phase={phase}"));
         selector.into_iter().flat_map(|selector| {
             let pods = view.candidates(Kind::Pod, None, &selector, None);
-            pods.filter(|record| record.pod().is_some_and(is_failing))
-                .filter_map(|pod| pod.bound_to())
+            pods.filter(|record| is_failing(record)).filter_map(|pod| pod.bound_to())
         })
     };
     let nodes = of_phase(PodPhase::Pending).chain(of_phase(PodPhase::Failed));
@@ -196,7 +202,7 @@ fn judge<'a>(pods: impl Iterator<Item = &'a Arc<Record>>, since_ms: u64) -> Opti
     for record in pods {
         let Some(pod) = record.pod() else { continue };
         started_ms = started_ms.max(worked_ms(pod));
-        if is_failing(pod) && placed_ms(pod) >= since_ms {
+        if is_failing(record) && placed_ms(pod) >= since_ms {
             failed.push((record, pod));
         }
     }
@@ -230,9 +236,8 @@ fn judge<'a>(pods: impl Iterator<Item = &'a Arc<Record>>, since_ms: u64) -> Opti
 
 /// Whether the pod has never run, and the node is at fault. A pod can cause every other reason by itself, and agents of earlier
 /// releases do not tell the two apart.
-fn is_failing(pod: &Pod) -> bool {
-    let Some(status) = &pod.status else { return false };
-    status.reason == Reason::ProviderUnavailable.as_str() && status.runtime_ready_at.is_none()
+fn is_failing(record: &Record) -> bool {
+    record.is_pod_that(|pod| pod.lacks_provider)
 }
 
 /// When the node is known to have worked because the pod has run: times of the leader's clock, as those of the failures.

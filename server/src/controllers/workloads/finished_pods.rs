@@ -3,21 +3,24 @@
 
 mod ended;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
-use boss_proto::{intent::PodPhase, key::Key, kind::Kind};
+use boss_proto::{key::Key, kind::Kind};
 use boss_raft::{
     WatchError, Watcher,
     state::{Event, EventKind, Record},
 };
 
 use self::ended::Ended;
-use super::{claims::controller_of, pods::ended_ms};
-use crate::controllers::{
-    driver::{Controller, Error, NextRun},
-    leader::{Leader, Write},
-    was_written,
+use super::timers::Timers;
+use crate::{
+    controllers::{
+        driver::{Controller, Error, NextRun},
+        leader::{Leader, Write},
+        was_written,
+    },
+    scan::scan,
 };
 
 /// Pods that go in one round; others' writes go in between.
@@ -30,7 +33,7 @@ pub(crate) struct FinishedPods {
     /// `None` before a look at all pods.
     watcher: Option<Watcher>,
     /// Those that are to go, with when.
-    due: BTreeMap<Key, u64>,
+    due: Timers,
     ended: Ended,
     /// So many that have ended may stay; 0 for any number.
     ended_max: usize,
@@ -40,17 +43,20 @@ impl FinishedPods {
     /// For one term.
     #[must_use]
     pub(crate) fn new(leader: Leader, clock: Arc<dyn Clock>, ended_max: usize) -> Self {
-        let due = BTreeMap::new();
+        let due = Timers::default();
         Self { leader, clock, watcher: None, due, ended: Ended::default(), ended_max }
     }
 
     fn look_at_all(&mut self) {
         let view = self.leader.view();
         let now_ms = self.clock.unix_millis();
-        let due = |pod: &Arc<Record>| Some((pod.key.clone(), goes_at_ms(pod, now_ms)?));
-        self.due = view.list(Kind::Pod, None).filter_map(due).collect();
-        self.ended = Ended::default();
-        view.list(Kind::Pod, None).for_each(|pod| self.ended.hear(pod));
+        (self.due, self.ended) = (Timers::default(), Ended::default());
+        scan(&view, || {
+            for pod in view.list(Kind::Pod, None) {
+                self.due.set(&pod.key, goes_at_ms(pod, now_ms));
+                self.ended.hear(pod);
+            }
+        });
         self.watcher = Some(self.leader.watch(Kind::Pod, view.revision()));
     }
 
@@ -61,11 +67,9 @@ impl FinishedPods {
             EventKind::Added | EventKind::Modified => self.ended.hear(&event.record),
         }
         let now_ms = self.clock.unix_millis();
-        match goes_at_ms(&event.record, now_ms).filter(|_| event.kind != EventKind::Deleted) {
-            // Its status may say later what the first look at its end could not know.
-            Some(at) => drop(self.due.insert(key.clone(), at)),
-            None => drop(self.due.remove(key)),
-        }
+        // Its status may say later what the first look at its end could not know.
+        let at = goes_at_ms(&event.record, now_ms).filter(|_| event.kind != EventKind::Deleted);
+        self.due.set(key, at);
     }
 }
 
@@ -78,12 +82,11 @@ impl Controller for FinishedPods {
         }
         let now_ms = self.clock.unix_millis();
         let view = self.leader.view();
-        let is_over = |(_, at): &(&Key, &u64)| **at <= now_ms;
-        let mut over: Vec<Arc<Record>> = self
-            .due
+        let due = self.due.due(now_ms).take(WRITES_MAX);
+        let due: Vec<Key> = due.map(|(_, key)| key.clone()).collect();
+        let mut over: Vec<Arc<Record>> = due
             .iter()
-            .filter(is_over)
-            .filter_map(|(key, _)| view.get(key))
+            .filter_map(|key| view.get(key))
             .filter(|pod| goes_at_ms(pod, now_ms).is_some())
             .cloned()
             .collect();
@@ -102,13 +105,13 @@ impl Controller for FinishedPods {
         for (outcome, pod) in self.leader.write(writes).await?.iter().zip(&over) {
             was_written(outcome, &pod.key)?;
         }
-        self.due.retain(|_, at| *at > now_ms);
+        due.iter().for_each(|key| self.due.set(key, None));
         // Whoever has changed meanwhile comes back with its event.
         surplus.iter().for_each(|key| self.ended.forget(key));
         if self.ended.surplus(self.ended_max).next().is_some() {
             return Ok(NextRun::Within(Duration::ZERO));
         }
-        Ok(self.due.values().min().map_or(NextRun::OnChange, |at| {
+        Ok(self.due.next_ms().map_or(NextRun::OnChange, |at| {
             NextRun::Within(Duration::from_millis(at.saturating_sub(now_ms)))
         }))
     }
@@ -126,13 +129,16 @@ impl Controller for FinishedPods {
 
 /// When the pod is to go; `None` when it has not ended, or says nothing of it.
 fn goes_at_ms(record: &Record, now_ms: u64) -> Option<u64> {
-    let pod = record.pod()?;
-    let seconds = pod.spec.as_ref()?.ttl_seconds_after_finished?;
-    let is_counted = controller_of(record).is_some_and(|owner| owner.kind == Kind::Job.as_str());
-    if record.is_terminating() || is_counted || !PodPhase::of(pod).is_terminal() {
+    let pod = record.pod_summary().filter(|pod| pod.phase.is_terminal() && !pod.is_terminating)?;
+    if is_of_job(record) {
         return None;
     }
-    Some(ended_ms(pod).unwrap_or(now_ms) + u64::from(seconds) * 1_000)
+    let seconds = record.look_at_pod(|pod| pod.spec.as_ref()?.ttl_seconds_after_finished)?;
+    Some(pod.ended_ms.unwrap_or(now_ms) + u64::from(seconds) * 1_000)
+}
+
+fn is_of_job(record: &Record) -> bool {
+    record.is_pod_that(|pod| pod.controller.as_ref().is_some_and(|it| it.kind == Some(Kind::Job)))
 }
 
 #[cfg(test)]

@@ -25,7 +25,7 @@ use self::{
 use super::{
     claims, indexes,
     plan::{Action, Plan, Seen},
-    pods::{self, created_ms, is_active, millis},
+    pods::{self, ended_ms, is_active, millis},
     reconciler::Workload,
 };
 use crate::controllers::conditions::{self, Said, timestamp};
@@ -112,7 +112,7 @@ impl Run<'_> {
             status.terminating = number(self.own.iter().filter(|pod| is_stopping(pod)).count());
         }
         status.active = number(active.len());
-        let is_ready = |record: &&&Arc<Record>| record.pod().is_some_and(pods::is_ready);
+        let is_ready = |record: &&&Arc<Record>| record.is_pod_that(|pod| pod.is_ready);
         status.ready = number(active.iter().filter(is_ready).count());
         if end_of(Some(status)).is_some() {
             self.stop(&active, plan);
@@ -256,6 +256,9 @@ impl Run<'_> {
 
 /// Containers that are started again in their pod fail without the pod failing.
 fn restarts_of(record: &Record) -> u32 {
+    if !record.is_pod_that(|pod| pod.was_restarted || pod.init_was_restarted) {
+        return 0;
+    }
     let Some(pod) = record.pod() else { return 0 };
     let is_restarted = pod
         .spec
@@ -267,10 +270,6 @@ fn restarts_of(record: &Record) -> u32 {
         .flat_map(|status| status.init_container_statuses.iter().chain(&status.container_statuses));
     let restarts = statuses.map(|status| status.restart_count);
     if is_restarted { restarts.fold(0, u32::saturating_add) } else { 0 }
-}
-
-fn ended_ms(record: &Record) -> u64 {
-    record.pod().and_then(pods::ended_ms).unwrap_or_else(|| created_ms(record))
 }
 
 #[cfg(test)]

@@ -19,14 +19,17 @@ use boss_raft::{
 };
 
 use self::plan::{Act, Memory};
-use crate::controllers::{
-    Kit,
-    admission::Admission,
-    driver::{Controller, Error, NextRun},
-    events::{Note, Recorder, Tone},
-    leader::{Leader, Write},
-    upkeep::node_health::reference,
-    was_written,
+use crate::{
+    controllers::{
+        Kit,
+        admission::Admission,
+        driver::{Controller, Error, NextRun},
+        events::{Note, Recorder, Tone},
+        leader::{Leader, Write},
+        upkeep::node_health::reference,
+        was_written,
+    },
+    scan::scan,
 };
 
 /// Pods that are acted on in one round; others' writes go in between.
@@ -76,9 +79,9 @@ impl Lifetimes {
     fn schedule(&mut self, record: &Record, earliest_ms: u64) -> Option<Act> {
         let before = self.forget(&record.key).filter(|known| known.uid == record.uid());
         let mut memory = before.map(|known| known.memory).unwrap_or_default();
-        let pod = record.pod().filter(|_| !record.is_terminating())?;
+        record.pod_summary().filter(|pod| pod.has_lifetime && !pod.is_terminating)?;
         let now_ms = self.clock.unix_millis();
-        let (at_ms, act) = plan::next(pod, &mut memory, now_ms)?;
+        let (at_ms, act) = record.look_at_pod(|pod| plan::next(pod, &mut memory, now_ms))?;
         let at_ms = at_ms.max(earliest_ms);
         self.known.insert(record.key.clone(), Known { uid: record.uid(), memory, at_ms });
         self.due.insert((at_ms, record.key.clone()));
@@ -175,9 +178,11 @@ impl Controller for Lifetimes {
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let view = self.leader.view();
         if self.watcher.is_none() {
-            for record in view.list(Kind::Pod, None) {
-                self.schedule(record, 0);
-            }
+            scan(&view, || {
+                for record in view.list(Kind::Pod, None) {
+                    self.schedule(record, 0);
+                }
+            });
             self.watcher = Some(self.leader.watch(Kind::Pod, view.revision()));
         }
         let now_ms = self.clock.unix_millis();

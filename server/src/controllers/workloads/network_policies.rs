@@ -1,7 +1,6 @@
 //! Says in the status of a network policy whether it has effect on all pods that it selects. Nodes get their rules elsewhere. Pure.
 
 use boss_proto::{
-    intent::PodPhase,
     key::Key,
     kind::Kind,
     object::Resource,
@@ -15,7 +14,7 @@ use super::{
 };
 use crate::{
     controllers::conditions::{self, Said},
-    network_policy::{has_host_network, has_own_network, ignores_policies},
+    network_policy::{has_own_network, ignores_policies},
 };
 
 /// Keeps the condition `Enforced`.
@@ -66,22 +65,24 @@ fn first_gap(
     namespace: &str,
     spec: &NetworkPolicySpec,
 ) -> Option<(&'static str, String)> {
+    let selector = spec.pod_selector.as_ref()?;
     let pods = view.list(Kind::Pod, Some(namespace));
-    pods.filter(|pod| selects(spec.pod_selector.as_ref(), &pod.metadata().labels))
-        .find_map(|pod| gap(view, pod))
+    let mut pods =
+        pods.filter(|pod| pod.is_pod_that(|it| it.labels.include(&selector.match_labels)));
+    pods.find_map(|pod| gap(view, pod).filter(|_| selects(Some(selector), &pod.metadata().labels)))
 }
 
 /// Why no policy has effect on the pod, as a reason and a message.
 fn gap(view: &View, record: &Record) -> Option<(&'static str, String)> {
-    let pod = record.pod().filter(|pod| !PodPhase::of(pod).is_terminal())?;
+    let pod = record.pod_summary().filter(|pod| !pod.phase.is_terminal())?;
     let name = &record.key.name;
-    if has_host_network(pod) {
+    if pod.has_host_network {
         let message = format!("pod {name} uses the host's network, where no policy applies");
         return Some(("HostNetwork", message));
     }
-    let node = record.bound_to().filter(|_| has_own_network(pod))?;
+    let node = pod.node.as_ref()?;
     let is_outdated = ignores_policies(view.get(&Key::cluster(Kind::Node, node.as_str()))?.node()?);
-    is_outdated.then(|| {
+    (is_outdated && record.pod().is_some_and(has_own_network)).then(|| {
         let message = format!(
             "pod {name} is not isolated: the agent of node {node} is too old for network \
              policies; upgrade it"

@@ -45,6 +45,10 @@ pub(crate) struct Plan {
     pub(super) steps: Vec<Step>,
     /// When to look again although nothing happens.
     pub(super) again_at_ms: Option<u64>,
+    /// How many pods and other objects were gone through for it.
+    pub(super) visited: usize,
+    /// How many bytes its writes make the servers send to nodes.
+    pub(super) broadcast_bytes: usize,
 }
 
 /// One write, with what people are to hear of it.

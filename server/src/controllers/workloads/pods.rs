@@ -3,13 +3,14 @@
 
 use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 
+pub(super) use boss_proto::lifetime::unix_ms as millis;
 use boss_proto::{
     intent::PodPhase,
     limits::NAME_LEN_MAX,
-    v1::{ContainerStatus, ObjectMeta, OwnerReference, Pod, PodTemplateSpec},
+    v1::{ObjectMeta, OwnerReference, Pod, PodTemplateSpec},
 };
+pub(super) use boss_raft::state::summary::{is_ready, ready_since_ms};
 use boss_raft::state::{Digest, Record};
-use pbjson_types::Timestamp;
 use prost::Message;
 
 /// Most programs that cannot work find out sooner.
@@ -20,34 +21,22 @@ const RESTARTED_SETTLES_MS: u64 = 10_000;
 const SUFFIX_LEN: usize = 5;
 /// Length of what [`hash_of`] makes.
 pub(super) const HASH_LEN: usize = 10;
-/// People say with it which pods are to go first: the lower, the sooner.
-const DELETION_COST: &str = "controller.kubernetes.io/pod-deletion-cost";
 
 /// Whether the pod runs or is about to: neither ended nor to be deleted.
 pub(super) fn is_active(record: &Record) -> bool {
-    !record.is_terminating() && record.pod().is_some_and(|pod| !PodPhase::of(pod).is_terminal())
-}
-
-/// Whether it can do its work. Without a word about that, running is enough.
-pub(super) fn is_ready(pod: &Pod) -> bool {
-    let conditions = pod.status.as_ref().map_or(&[][..], |status| &status.conditions);
-    let ready = conditions.iter().find(|condition| condition.r#type == "Ready");
-    PodPhase::of(pod) == PodPhase::Running
-        && ready.is_none_or(|ready| ready.status == "True")
-        && containers(pod).all(|container| started_at(container).is_some() || is_over(container))
+    record.is_pod_that(|pod| !pod.is_terminating && !pod.phase.is_terminal())
 }
 
 /// When the pod has been ready for so long, 0 for at once; `None` while it is not ready. A program that was restarted has to
 /// show first that it stays: one that fails again and again runs for a moment each time, and must not take the place of those
 /// that work.
-pub(super) fn available_at_ms(pod: &Pod, min_ready_seconds: u32) -> Option<u64> {
-    let was_restarted = containers(pod).any(|container| container.restart_count > 0);
-    let settles_ms = if was_restarted { RESTARTED_SETTLES_MS } else { 0 };
-    let at = match settles_ms.max(u64::from(min_ready_seconds) * 1_000) {
+pub(super) fn available_at_ms(record: &Record, min_ready_seconds: u32) -> Option<u64> {
+    let pod = record.pod_summary().filter(|pod| pod.is_ready)?;
+    let settles_ms = if pod.was_restarted { RESTARTED_SETTLES_MS } else { 0 };
+    Some(match settles_ms.max(u64::from(min_ready_seconds) * 1_000) {
         0 => 0,
-        long => ready_since_ms(pod) + long,
-    };
-    is_ready(pod).then_some(at)
+        long => pod.ready_since_ms + long,
+    })
 }
 
 /// For how long a pod of the template must be ready before it takes the place of one of another template. Without a readiness
@@ -60,53 +49,17 @@ pub(super) fn replaces_after_seconds(template: &PodTemplateSpec, min_ready_secon
     min_ready_seconds.max(if is_asked { 0 } else { UNPROBED_SECONDS })
 }
 
-fn containers(pod: &Pod) -> impl Iterator<Item = &ContainerStatus> {
-    pod.status.iter().flat_map(|status| &status.container_statuses)
-}
-
-fn started_at(container: &ContainerStatus) -> Option<&Timestamp> {
-    container.state.as_ref()?.running.as_ref()?.started_at.as_ref()
-}
-
-/// It said nothing yet, or has ended well beside others that go on.
-fn is_over(container: &ContainerStatus) -> bool {
-    container.state.as_ref().is_none_or(|state| {
-        state.waiting.is_none()
-            && state.terminated.as_ref().is_none_or(|ended| ended.exit_code == 0)
-    })
-}
-
-/// By the leader's clock, which dates the condition. Without one it is the node's.
-pub(super) fn ready_since_ms(pod: &Pod) -> u64 {
-    let Some(status) = &pod.status else { return 0 };
-    let said = status.conditions.iter().find(|condition| condition.r#type == "Ready");
-    let said = said.and_then(|ready| ready.last_transition_time.as_ref());
-    let started = containers(pod).filter_map(started_at).map(millis);
-    said.map(millis)
-        .or_else(|| started.max())
-        .or_else(|| status.start_time.as_ref().map(millis))
-        .unwrap_or_default()
-}
-
-/// When the pod ended; `None` when nobody has said it, as for one that never ran.
-pub(super) fn ended_ms(pod: &Pod) -> Option<u64> {
-    let status = pod.status.as_ref()?;
-    let said = status.conditions.iter().find(|condition| condition.r#type == "Ready");
-    let ends = status.container_statuses.iter().filter_map(|container| {
-        container.state.as_ref()?.terminated.as_ref()?.finished_at.as_ref().map(millis)
-    });
-    said.and_then(|ready| ready.last_transition_time.as_ref()).map(millis).or_else(|| ends.max())
-}
-
-/// Milliseconds since the epoch; what lies before it is 0.
-pub(super) fn millis(time: &Timestamp) -> u64 {
-    let seconds = u64::try_from(time.seconds).unwrap_or_default();
-    seconds.saturating_mul(1_000) + u64::try_from(time.nanos / 1_000_000).unwrap_or_default()
-}
-
 /// When the object was created.
 pub(super) fn created_ms(record: &Record) -> u64 {
-    record.metadata().creation_timestamp.as_ref().map_or(0, millis)
+    match record.pod_summary() {
+        Some(pod) => pod.created_ms,
+        None => record.metadata().creation_timestamp.as_ref().map_or(0, millis),
+    }
+}
+
+/// When the pod ended; when it was created if its status does not say, as for one that never ran.
+pub(super) fn ended_ms(record: &Record) -> u64 {
+    record.pod_summary().map_or(0, |pod| pod.ended_ms.unwrap_or(pod.created_ms))
 }
 
 /// The pods with those first that are missed least: without a node, not running, not ready, cheap, on a node with many
@@ -116,26 +69,24 @@ pub(super) fn least_missed_first(pods: &[&Arc<Record>]) -> Vec<Arc<Record>> {
     for pod in pods {
         *on_node.entry(node_of(pod)).or_default() += 1;
     }
-    let mut ranked: Vec<_> = pods.iter().map(|pod| (**pod).clone()).collect();
-    ranked.sort_by_cached_key(|record| {
-        let pod = record.pod().cloned().unwrap_or_default();
-        let phase = match PodPhase::of(&pod) {
+    let mut ranked: Vec<&Arc<Record>> = pods.to_vec();
+    ranked.sort_by_cached_key(|&record| {
+        let pod = record.pod_summary()?;
+        let phase = match pod.phase {
             PodPhase::Pending => 0,
             PodPhase::Unknown => 1,
             _ => 2,
         };
-        let node = node_of(record);
-        let alone = on_node.get(node).map_or(0, |count| usize::MAX - count);
-        let cost = record.metadata().annotations.get(DELETION_COST);
-        let cost = cost.and_then(|text| text.parse::<i32>().ok()).unwrap_or_default();
-        let young = (Reverse(ready_since_ms(&pod)), Reverse(created_ms(record)));
-        (!node.is_empty(), phase, is_ready(&pod), cost, alone, young, record.key.name.clone())
+        let crowd = Reverse(on_node.get(node_of(record)).copied());
+        let young = (Reverse(pod.ready_since_ms), Reverse(pod.created_ms));
+        let name = record.key.name.as_str();
+        Some((pod.node.is_some(), phase, pod.is_ready, pod.deletion_cost, crowd, young, name))
     });
-    ranked
+    ranked.into_iter().cloned().collect()
 }
 
 fn node_of(record: &Record) -> &str {
-    record.pod().and_then(|pod| pod.spec.as_ref()).map_or("", |spec| &spec.node_name)
+    record.pod_summary().and_then(|pod| pod.node.as_ref()).map_or("", |node| node.as_str())
 }
 
 /// Names the workload as the one that decides about an object.
@@ -257,7 +208,9 @@ mod tests {
             ("Unknown", vec![ready("True")], None),
         ] {
             let status = PodStatus { phase: phase.to_owned(), conditions, ..PodStatus::default() };
-            let pod = Pod { status: Some(status), ..Pod::default() };
+            let metadata = Some(ObjectMeta::default());
+            let pod = Pod { metadata, status: Some(status), ..Pod::default() };
+            let pod = Record::new(pod.into_object()).unwrap();
             assert_eq!(available_at_ms(&pod, 2), expected, "{phase}");
         }
     }
@@ -268,7 +221,7 @@ mod tests {
             let text = format!(
                 "apiVersion: boss.dev/v1\nkind: Pod\nmetadata: {{name: p}}\nstatus: {{phase: Running, containerStatuses: [{container}]}}"
             );
-            Pod::try_from_object(boss_proto::manifest::from_yaml(&text).unwrap().remove(0)).unwrap()
+            Record::new(boss_proto::manifest::from_yaml(&text).unwrap().remove(0)).unwrap()
         };
         let running = "state: {running: {startedAt: '1970-01-01T00:00:05Z'}}";
         for (container, at) in [

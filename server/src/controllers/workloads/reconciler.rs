@@ -13,6 +13,7 @@ use boss_raft::{
 use super::{
     claims::{controller_of, selects},
     creating,
+    pacing::Pacing,
     plan::{Action, Plan, Refused, Seen, Step, named},
     worklist::Worklist,
 };
@@ -27,11 +28,14 @@ use crate::{
         upkeep::node_health::reference,
     },
     metric_definitions as metric,
+    scan::scan,
     scheduler::place_on_create::PlaceOnCreate,
 };
 
 /// Workloads of one round: their writes share entries of the log.
 const OBJECTS_PER_ROUND: usize = 64;
+/// With so many writes a round takes no further workload: each holds a decoded object until the round ends.
+const WRITES_PER_ROUND: usize = 512;
 /// What is admitted before others have a turn on this thread: a thousand pods at once would keep even heartbeats waiting.
 const ADMITTED_AT_ONCE: usize = 16;
 /// While there is only news to be written down, a look is followed by a rest of so many times its length: pods of a large workload
@@ -78,6 +82,7 @@ pub(crate) struct Reconciler<W: Workload> {
     events: Recorder,
     watchers: Vec<(Kind, Watcher)>,
     worklist: Worklist,
+    pacing: Pacing,
     refused: BTreeMap<Key, Refused>,
     /// Before the next look.
     rest: Duration,
@@ -110,6 +115,7 @@ impl<W: Workload> Reconciler<W> {
             events,
             watchers: Vec::new(),
             worklist: Worklist::default(),
+            pacing: Pacing::default(),
             refused: BTreeMap::new(),
             rest: Duration::ZERO,
             is_in_doubt: false,
@@ -126,9 +132,11 @@ impl<W: Workload> Reconciler<W> {
         self.watchers =
             watched.map(|kind| (kind, self.leader.watch(kind, view.revision()))).collect();
         let now_ms = self.now_ms(&view);
-        for record in view.list(W::KIND, None).filter(|record| W::is_relevant(record)) {
-            self.worklist.add(record.key.clone(), now_ms);
-        }
+        scan(&view, || {
+            for record in view.list(W::KIND, None).filter(|record| W::is_relevant(record)) {
+                self.worklist.add(record.key.clone(), now_ms);
+            }
+        });
     }
 
     /// Whichever is later of the clock and of what stands in objects.
@@ -163,39 +171,19 @@ impl<W: Workload> Reconciler<W> {
     /// Plans for the next few workloads, as writes.
     async fn plan(&mut self, view: &View) -> (Vec<Write>, Vec<Sent>) {
         let now_ms = self.now_ms(view);
+        let plans = match self.next_workload(view, now_ms) {
+            Some(first) => scan(view, || self.plan_round(view, first, now_ms)),
+            None => Vec::new(),
+        };
         let mut writes = Vec::new();
         let mut sent = Vec::new();
-        for key in self.worklist.take(now_ms, OBJECTS_PER_ROUND) {
-            let Some(record) = view.get(&key) else {
-                self.refused.remove(&key);
-                continue;
-            };
-            let refused = self.refused.get(&key);
-            let began = self.clock.monotonic();
-            let mut plan = W::plan(Seen { view, record, now_ms, refused });
-            let took = self.clock.monotonic().saturating_sub(began);
-            self.rest = (self.rest + took * W::REST_FACTOR_WHILE_BUSY).min(REST_MAX);
-            plan.look_again(refused.map(|refused| refused.again_at_ms));
-            if let Some(refused) = refused.filter(|refused| refused.again_at_ms > now_ms) {
-                // The same write would be refused again at once, and again.
-                plan.steps.retain(|step| match step.action {
-                    Action::Delete(_) | Action::DeleteUnchanged(_) => true,
-                    Action::Status(_) | Action::Together(..) => !refused.is_status,
-                    Action::Create(_) | Action::Update(..) => false,
-                });
-            }
-            let is_settled = refused.is_some_and(|refused| refused.again_at_ms <= now_ms)
-                && !plan.steps.iter().any(|step| matches!(step.action, Action::Create(_)));
-            if is_settled {
-                // What was refused is wanted no more.
-                self.refused.remove(&key);
-            }
+        for (record, plan) in plans {
             if let Some(at) = plan.again_at_ms {
-                self.worklist.add_later(key.clone(), at);
+                self.worklist.add_later(record.key.clone(), at);
             }
-            if is_settled || !plan.steps.is_empty() {
+            if !plan.steps.is_empty() {
                 // Until a plan is empty there may be more to do, also when the writes fail.
-                self.worklist.add(key, now_ms);
+                self.worklist.add(record.key.clone(), now_ms);
             }
             for step in plan.steps {
                 self.prepare(view, record, step, &mut writes, &mut sent);
@@ -205,6 +193,65 @@ impl<W: Workload> Reconciler<W> {
             }
         }
         (writes, sent)
+    }
+
+    fn plan_round<'v>(
+        &mut self,
+        view: &'v View,
+        first: &'v Arc<Record>,
+        now_ms: u64,
+    ) -> Vec<(&'v Arc<Record>, Plan)> {
+        let (mut plans, mut steps, mut next) = (Vec::new(), 0, Some(first));
+        while let Some(record) = next {
+            let plan = self.plan_one(view, record, now_ms);
+            steps += plan.steps.len();
+            plans.push((record, plan));
+            let has_room = plans.len() < OBJECTS_PER_ROUND && steps < WRITES_PER_ROUND;
+            next = if has_room { self.next_workload(view, now_ms) } else { None };
+        }
+        plans
+    }
+
+    /// The first workload that waits and has no pause.
+    fn next_workload<'v>(&mut self, view: &'v View, now_ms: u64) -> Option<&'v Arc<Record>> {
+        loop {
+            let key = self.worklist.take(now_ms, 1).pop()?;
+            let Some(record) = view.get(&key) else {
+                self.refused.remove(&key);
+                self.pacing.forget(&key);
+                continue;
+            };
+            match self.pacing.pause(&key, generation(record), now_ms) {
+                Some(until_ms) => self.worklist.add_later(key, until_ms),
+                None => return Some(record),
+            }
+        }
+    }
+
+    fn plan_one(&mut self, view: &View, record: &Arc<Record>, now_ms: u64) -> Plan {
+        let key = &record.key;
+        let refused = self.refused.get(key);
+        let began = self.clock.monotonic();
+        let mut plan = W::plan(Seen { view, record, now_ms, refused });
+        let took = self.clock.monotonic().saturating_sub(began);
+        self.rest = (self.rest + took * W::REST_FACTOR_WHILE_BUSY).min(REST_MAX);
+        plan.look_again(refused.map(|refused| refused.again_at_ms));
+        if let Some(refused) = refused.filter(|refused| refused.again_at_ms > now_ms) {
+            // The same write would be refused again at once, and again.
+            plan.steps.retain(|step| match step.action {
+                Action::Delete(_) | Action::DeleteUnchanged(_) => true,
+                Action::Status(_) | Action::Together(..) => !refused.is_status,
+                Action::Create(_) | Action::Update(..) => false,
+            });
+        }
+        let is_settled = refused.is_some_and(|refused| refused.again_at_ms <= now_ms)
+            && !plan.steps.iter().any(|step| matches!(step.action, Action::Create(_)));
+        if is_settled {
+            // What was refused is wanted no more. Its time has passed, so the next plan follows at once.
+            self.refused.remove(key);
+        }
+        self.pacing.planned(key, generation(record), &plan, now_ms);
+        plan
     }
 
     fn prepare(
@@ -341,6 +388,11 @@ impl<W: Workload> Controller for Reconciler<W> {
             std::future::pending::<()>().await;
         }
     }
+}
+
+/// Pods have no pauses, and are not decoded for one.
+fn generation(record: &Record) -> u64 {
+    if record.kind() == Kind::Pod { 0 } else { record.metadata().generation.into() }
 }
 
 /// Whether the object was not as it had been seen.

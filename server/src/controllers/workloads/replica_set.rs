@@ -13,6 +13,7 @@ use boss_raft::state::{Event, EventKind, Record, View};
 
 use super::{
     claims,
+    pacing::pods_per_plan,
     plan::{Action, Plan, Seen},
     pods::{self, created_ms, is_active},
     reconciler::Workload,
@@ -45,7 +46,9 @@ impl Workload for ReplicaSets {
         let spec = set.spec.clone().unwrap_or_default();
         // What is being deleted takes nobody in and makes nobody: the garbage collector has the pods.
         let own = if seen.record.is_terminating() {
-            claims::owned(seen.view, seen.record, Kind::Pod)
+            let own = claims::owned(seen.view, seen.record, Kind::Pod);
+            plan.visited += own.len();
+            own
         } else {
             claims::claim(seen.view, seen.record, Kind::Pod, &mut plan)
         };
@@ -69,10 +72,8 @@ impl Workload for ReplicaSets {
 
 /// All of a pod that its set looks at. Agents write other things, too, and of a thousand pods each is looked at again for one.
 fn face(record: &Record) -> impl PartialEq + use<'_> {
-    let metadata = record.metadata();
-    let ready_ms = record.pod().and_then(|pod| pods::available_at_ms(pod, 1));
-    let stands = (is_active(record), record.is_terminating(), ready_ms);
-    (&metadata.labels, &metadata.owner_references, stands)
+    let pod = record.pod_summary().map(|pod| (&pod.labels, &pod.controller, pod.is_terminating));
+    (pod, is_active(record), pods::available_at_ms(record, 1))
 }
 
 /// Brings the number of pods to the wanted one.
@@ -80,15 +81,16 @@ fn keep(seen: Seen<'_>, spec: &ReplicaSetSpec, own: &[&Arc<Record>], plan: &mut 
     let Some(template) = &spec.template else { return };
     let active: Vec<_> = own.iter().copied().filter(|record| is_active(record)).collect();
     let wanted = usize::try_from(spec.replicas.unwrap_or(1)).unwrap_or(usize::MAX);
+    let most = pods_per_plan(own.len());
     match active.len().cmp(&wanted) {
         Ordering::Greater => {
-            let surplus = (active.len() - wanted).min(PODS_PER_PLAN);
+            let surplus = (active.len() - wanted).min(most);
             pods::least_missed_first(&active).iter().take(surplus).for_each(|pod| plan.delete(pod));
         }
         Ordering::Less if !seen.may_create() => {}
         Ordering::Less => match pause_until(seen.now_ms, own) {
             Some(until) => plan.look_again(Some(until)),
-            None => (0..(wanted - active.len()).min(PODS_PER_PLAN))
+            None => (0..(wanted - active.len()).min(most))
                 .for_each(|_| plan.create(pods::of_template(seen.record, template))),
         },
         Ordering::Equal => {}
@@ -128,8 +130,7 @@ fn status_of(
 ) -> ReplicaSetStatus {
     let labels = spec.template.as_ref().and_then(|template| template.metadata.as_ref());
     let is_labelled = |record: &Record| {
-        let has = &record.metadata().labels;
-        labels.is_none_or(|said| said.labels.iter().all(|(key, value)| has.get(key) == Some(value)))
+        labels.is_none_or(|said| record.is_pod_that(|pod| pod.labels.include(&said.labels)))
     };
     let before = set.status.clone().unwrap_or_default();
     let mut status = ReplicaSetStatus {
@@ -144,9 +145,7 @@ fn status_of(
         }
         status.replicas += 1;
         status.fully_labeled_replicas += u32::from(is_labelled(record));
-        let available_at =
-            record.pod().and_then(|pod| pods::available_at_ms(pod, spec.min_ready_seconds));
-        if let Some(at) = available_at {
+        if let Some(at) = pods::available_at_ms(record, spec.min_ready_seconds) {
             status.ready_replicas += 1;
             let is_available = at <= seen.now_ms;
             status.available_replicas += u32::from(is_available);

@@ -80,7 +80,7 @@ impl<'v> Kept<'v> {
 
 /// The hash of the template that a pod was made of.
 pub(super) fn hash_label(pod: &Record) -> &str {
-    pod.metadata().labels.get(TEMPLATE_HASH).map_or("", String::as_str)
+    pod.pod_summary().and_then(|pod| pod.labels.get(TEMPLATE_HASH)).unwrap_or_default()
 }
 
 fn new_revision(

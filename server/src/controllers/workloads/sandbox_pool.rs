@@ -42,12 +42,13 @@ impl Workload for SandboxPools {
         let (own, useless): (Vec<_>, Vec<_>) = pools::unclaimed(seen.view, seen.record)
             .filter(|pod| !pod.is_terminating())
             .partition(|pod| {
-                pod.metadata().labels.get(TEMPLATE_LABEL) == Some(&hash)
+                pod.is_pod_that(|pod| pod.labels.get(TEMPLATE_LABEL) == Some(hash.as_str()))
                     && !is_stranded(seen.view, pod)
             });
         useless.iter().take(PODS_PER_PLAN).for_each(|pod| delete(pod, &mut plan));
         let active: Vec<_> = own.iter().copied().filter(|pod| is_active(pod)).collect();
         let claimed = count(pools::claimed(seen.view, &seen.record.key));
+        plan.visited += own.len() + claimed as usize;
         let desired = pool.spec.as_ref().map_or(0, |spec| desired(spec, claimed));
         let surplus = active.len().saturating_sub(desired as usize);
         let missing = (desired as usize).saturating_sub(active.len());
@@ -93,8 +94,8 @@ impl Workload for SandboxPools {
             }
             _ => {
                 let states = event.previous.iter().chain([record]);
-                let names = states.filter_map(|pod| pod.metadata().labels.get(POOL_LABEL));
-                names.map(|name| Key::new(Self::KIND, &*record.key.namespace, &**name)).collect()
+                let names = states.filter_map(|pod| pod.pod_summary()?.labels.get(POOL_LABEL));
+                names.map(|name| Key::new(Self::KIND, &*record.key.namespace, name)).collect()
             }
         })
     }

@@ -29,6 +29,7 @@ use crate::{
         leader::{Leader, Write},
         upkeep::node_health::reference,
     },
+    scan::scan,
     scheduler::{
         Placement,
         cluster::priority_of,
@@ -114,8 +115,12 @@ impl Controller for Scheduling {
         self.catch_up();
         loop {
             let plan = self.at_desk(|board| {
-                board.set_budgets(&self.leader.view());
-                board.plan(says_otherwise)
+                if board.is_idle() {
+                    return Plan::default();
+                }
+                let view = self.leader.view();
+                board.set_budgets(&view);
+                scan(&view, || board.plan(says_otherwise))
             });
             if plan.is_empty() {
                 break;
@@ -154,7 +159,7 @@ impl Watching {
     /// Reads the registry, and opens the placing with what it says.
     fn begin(leader: &Leader, placing: &PlaceOnCreate) -> Self {
         let view = leader.view();
-        let mut board = Board::read(&view);
+        let mut board = scan(&view, || Board::read(&view));
         if bugs::on(Bug::DoubleBind) {
             let bound = view.list(Kind::Pod, None).filter(|pod| pod.bound_to().is_some());
             bound.for_each(|pod| board.forget_binding(pod));

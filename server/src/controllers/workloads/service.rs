@@ -1,11 +1,11 @@
 //! Keeps the list of pods that answer for a service: those with its labels that are ready, until their deletion begins. Nodes
 //! translate the service's address to them. Says why there are none. Pure.
 
-use std::sync::Arc;
+use std::{cell::OnceCell, collections::HashSet, sync::Arc};
 
 use boss_base::bugs::{self, Bug};
 use boss_proto::{
-    intent::{NetworkMode, PodPhase, RunState},
+    intent::{NetworkMode, RunState},
     key::Key,
     kind::Kind,
     object::Resource,
@@ -16,12 +16,12 @@ use boss_proto::{
         ServiceStatus,
     },
 };
-use boss_raft::state::{Event, EventKind, Record, View};
+use boss_raft::state::{Event, EventKind, PodSummary, Record, View};
 use prost::Message;
 
 use super::{
     plan::{Action, Plan, Seen},
-    pods::{is_active, is_ready},
+    pods::is_active,
     reconciler::Workload,
 };
 use crate::controllers::{
@@ -34,6 +34,10 @@ use crate::controllers::{
 const ENDPOINTS_BYTES_MAX: usize = 64 * 1024;
 /// The condition that says whether anybody answers.
 const READY: &str = "Ready";
+/// The condition that is there while pods are left out for lack of room.
+const TRUNCATED: &str = "EndpointsTruncated";
+/// Sending a message to a node costs about as much as this many bytes more in it.
+const MESSAGE_BYTES: usize = 8 * 1024;
 
 /// Keeps services.
 pub(crate) struct Services;
@@ -49,10 +53,15 @@ impl Workload for Services {
         let Some(spec) = &service.spec else { return plan };
         let mut status = service.status.clone().unwrap_or_default();
         let pods = selected(seen.view, &seen.record.key.namespace, spec);
-        status.endpoints = endpoints(seen, spec, &pods);
-        tell(seen, spec, &pods, &mut status);
+        let ranges = Ranges { view: seen.view, all: OnceCell::new() };
+        let is_truncated = set_endpoints(seen, spec, &pods, &ranges, &mut status);
+        tell(seen, spec, &pods, &ranges, &mut status);
+        tell_truncated(seen, is_truncated, &mut status);
+        plan.visited = pods.len() + ranges.all.get().map_or(0, Vec::len);
         if service.status.as_ref() != Some(&status) {
             let changed = Service { status: Some(status), ..service.clone() };
+            let nodes = seen.view.list(Kind::Node, None).count();
+            plan.broadcast_bytes = nodes * (changed.encoded_len() + MESSAGE_BYTES);
             plan.add(Action::Status(changed.into_object()));
         }
         plan
@@ -60,44 +69,45 @@ impl Workload for Services {
 
     /// A pod concerns those services that find it by the labels that it has, or had.
     fn concerned(view: &View, event: &Event) -> Option<Vec<Key>> {
-        if event.record.kind() == Kind::Node {
-            let cidrs = |record: &Record| record.node().map(pod_cidrs);
-            let is_same = event.kind == EventKind::Modified
-                && event.previous.as_deref().and_then(cidrs) == cidrs(&event.record);
-            let services = (!is_same).then(|| view.list(Kind::Service, None));
-            return Some(services.into_iter().flatten().map(|it| it.key.clone()).collect());
-        }
+        let is_node = event.record.kind() == Kind::Node;
+        let namespace = (!is_node).then_some(&*event.record.key.namespace);
+        let mut services = view.list(Kind::Service, namespace).peekable();
         let now = (event.kind != EventKind::Deleted).then_some(&*event.record);
         let before = event.previous.as_deref();
-        if now.map(face) == before.map(face) {
+        let cidrs =
+            |it: Option<&Record>| it.and_then(Record::node).map(pod_cidrs).unwrap_or_default();
+        let is_same = services.peek().is_none()
+            || if is_node {
+                cidrs(now) == cidrs(before)
+            } else {
+                now.map(face) == before.map(face)
+            };
+        if is_same {
             return Some(Vec::new());
         }
         let finds = |record: &&Arc<Record>| {
             let spec = Service::from_object(&record.object).and_then(|it| it.spec.as_ref());
-            let labels = spec.and_then(selector_of);
-            labels.is_some_and(|labels| {
+            spec.filter(|spec| !spec.selector.is_empty()).is_some_and(|spec| {
                 let mut pods = [now, before].into_iter().flatten();
-                pods.any(|pod| labels.matches(&pod.metadata().labels))
+                pods.any(|pod| pod.is_pod_that(|pod| pod.labels.include(&spec.selector)))
             })
         };
-        let services = view.list(Kind::Service, Some(&event.record.key.namespace));
-        Some(services.filter(finds).map(|record| record.key.clone()).collect())
+        let concerned = services.filter(|record| is_node || finds(record));
+        Some(concerned.map(|record| record.key.clone()).collect())
     }
 }
 
-/// Whether it runs or is about to, and is not told to stop.
-fn serves(record: &Record) -> bool {
-    let spec = record.pod().and_then(|pod| pod.spec.as_ref());
-    match spec.map(RunState::of) {
-        Some(Ok(RunState::Running)) | None => is_active(record) && !sleeps_through_traffic(record),
+/// Whether a pod that has not ended is not told to stop either.
+fn serves(pod: &Pod) -> bool {
+    match pod.spec.as_ref().map(RunState::of) {
+        Some(Ok(RunState::Running)) | None => !sleeps_through_traffic(pod),
         Some(Ok(RunState::Stopped | RunState::Suspended) | Err(_)) => false,
     }
 }
 
 /// Packets wake an idle pod only if it has a network of its own.
-fn sleeps_through_traffic(record: &Record) -> bool {
-    let pod = record.pod().filter(|pod| boss_proto::lifetime::suspension(pod).is_some());
-    let spec = pod.and_then(|pod| pod.spec.as_ref());
+fn sleeps_through_traffic(pod: &Pod) -> bool {
+    let spec = pod.spec.as_ref().filter(|_| boss_proto::lifetime::suspension(pod).is_some());
     spec.is_some_and(|spec| {
         spec.network.as_ref().is_none_or(|network| network.mode != NetworkMode::Nat.as_str())
     })
@@ -105,15 +115,9 @@ fn sleeps_through_traffic(record: &Record) -> bool {
 
 /// All of a pod that a service can depend on. Most changes of pods are others.
 fn face(record: &Record) -> impl PartialEq + use<'_> {
-    let pod = record.pod();
-    let status = pod.and_then(|pod| pod.status.as_ref());
-    (
-        &record.metadata().labels,
-        serves(record),
-        pod.is_some_and(is_ready),
-        status.map(|status| &status.pod_ip),
-        pod.map(PodPhase::of) == Some(PodPhase::Pending),
-    )
+    let look = |pod: &Pod| Some((serves(pod), pod.status.as_ref()?.pod_ip.clone()));
+    let summary = record.pod_summary().map(|pod| (&pod.labels, pod.is_ready));
+    (summary, is_active(record), record.look_at_pod(look))
 }
 
 fn selector_of(spec: &ServiceSpec) -> Option<selector::LabelSelector> {
@@ -124,56 +128,96 @@ fn selector_of(spec: &ServiceSpec) -> Option<selector::LabelSelector> {
     selector::of_workload(Some(&labels))
 }
 
-/// The pods with the service's labels that run or are about to.
+/// The pods with the service's labels that have not ended and are not being deleted.
 fn selected<'v>(view: &'v View, namespace: &str, spec: &ServiceSpec) -> Vec<&'v Arc<Record>> {
     let Some(labels) = selector_of(spec) else { return Vec::new() };
     let selector = Selector { labels, ..Selector::default() };
     let found = view.candidates(Kind::Pod, Some(namespace), &selector, None);
-    found.filter(|record| serves(record) && record.matches(&selector)).collect()
+    found.filter(|record| is_active(record) && record.has_labels(&selector.labels)).collect()
 }
 
-/// Whether connections to the address that a pod reports would reach another one, or none: its node has been given another range.
-/// Addresses outside the cluster's pool are those of machines, or from a node's own configuration.
-fn is_foreign(view: &View, pod: &Pod) -> bool {
-    let address = pod.status.as_ref().and_then(|status| status.pod_ip.parse().ok());
-    let (Some(address), Some(spec)) = (address, &pod.spec) else { return false };
-    let has = |cidrs: &[Prefix]| cidrs.iter().any(|cidr| cidr.contains(address));
-    let node = view.get(&Key::cluster(Kind::Node, &*spec.node_name));
-    let own = node.and_then(|record| record.node()).map(pod_cidrs).unwrap_or_default();
-    let is_of_host = spec.network.as_ref().is_some_and(|it| it.mode == NetworkMode::Host.as_str());
-    if has(&own) {
-        return false;
+/// The address ranges of the nodes.
+struct Ranges<'v> {
+    view: &'v View,
+    /// Read when a pod's address is outside the range of its own node.
+    all: OnceCell<Vec<Prefix>>,
+}
+
+impl Ranges<'_> {
+    /// Whether connections to the address that a pod reports would reach another one, or none: its node has been given another
+    /// range. Addresses outside the cluster's pool are those of machines, or from a node's own configuration.
+    fn is_foreign(&self, pod: &Pod) -> bool {
+        let address = pod.status.as_ref().and_then(|status| status.pod_ip.parse().ok());
+        let (Some(address), Some(spec)) = (address, &pod.spec) else { return false };
+        let has = |cidrs: &[Prefix]| cidrs.iter().any(|cidr| cidr.contains(address));
+        let node = self.view.get(&Key::cluster(Kind::Node, &*spec.node_name));
+        let own = node.and_then(|record| record.node()).map(pod_cidrs).unwrap_or_default();
+        let is_of_host =
+            spec.network.as_ref().is_some_and(|it| it.mode == NetworkMode::Host.as_str());
+        if has(&own) {
+            return false;
+        }
+        let nodes = || self.view.list(Kind::Node, None).filter_map(|record| record.node());
+        (!is_of_host && !own.is_empty() && PODS.contains(address))
+            || has(self.all.get_or_init(|| nodes().flat_map(pod_cidrs).collect::<Vec<_>>()))
     }
-    let mut nodes = view.list(Kind::Node, None).filter_map(|record| record.node());
-    (!is_of_host && !own.is_empty() && PODS.contains(address))
-        || nodes.any(|it| has(&pod_cidrs(it)))
 }
 
-fn endpoints(seen: Seen<'_>, spec: &ServiceSpec, pods: &[&Arc<Record>]) -> Vec<Endpoint> {
-    let all = pods.iter().filter_map(|record| {
-        let pod = record.pod()?;
-        let ip = &pod.status.as_ref()?.pod_ip;
-        let is_wanted =
-            is_ready(pod) || spec.publish_not_ready_addresses || bugs::on(Bug::UnreadyEndpoint);
-        let is_found = is_wanted && !ip.is_empty() && !is_foreign(seen.view, pod);
-        is_found.then(|| endpoint(&seen.record.key.name, spec, pod, ip))
+/// Says whether pods were left out. Those that are endpoints already come first: a full list changes only when one of its own
+/// pods does.
+fn set_endpoints(
+    seen: Seen<'_>,
+    spec: &ServiceSpec,
+    pods: &[&Arc<Record>],
+    ranges: &Ranges<'_>,
+    status: &mut ServiceStatus,
+) -> bool {
+    let takes_unready = spec.publish_not_ready_addresses || bugs::on(Bug::UnreadyEndpoint);
+    let wanted = pods.iter().copied().filter(|record| {
+        record.is_pod_that(|pod| pod.has_address && (pod.is_ready || takes_unready))
+    });
+    let listed: HashSet<&str> = status.endpoints.iter().map(|it| &*it.pod_name).collect();
+    let (old, new): (Vec<_>, Vec<_>) = wanted.partition(|it| listed.contains(&*it.key.name));
+    let all = old.into_iter().chain(new).filter_map(|record| {
+        record.look_at_pod(|pod| {
+            let ip = &pod.status.as_ref()?.pod_ip;
+            let is_found = serves(pod) && !ranges.is_foreign(pod);
+            is_found.then(|| endpoint(&seen.record.key.name, spec, pod, ip))
+        })
     });
     let mut bytes = 0;
-    all.take_while(|endpoint| {
+    let fitting = all.take_while(|endpoint| {
         bytes += endpoint.encoded_len() + 4;
         bytes <= ENDPOINTS_BYTES_MAX
-    })
-    .collect()
+    });
+    status.endpoints = fitting.collect();
+    status.endpoints.sort_by(|one, other| one.pod_name.cmp(&other.pod_name));
+    bytes > ENDPOINTS_BYTES_MAX
+}
+
+/// The message has no count of all pods: with one, each of them would change the service.
+fn tell_truncated(seen: Seen<'_>, is_truncated: bool, status: &mut ServiceStatus) {
+    if !is_truncated {
+        return status.conditions.retain(|condition| condition.r#type != TRUNCATED);
+    }
+    let message = format!(
+        "only {} pods get connections, because endpoints are limited to {} KiB: split the pods between several Services",
+        status.endpoints.len(),
+        ENDPOINTS_BYTES_MAX / 1024
+    );
+    let said = Said { r#type: TRUNCATED, status: "True", reason: "TooManyPods", message: &message };
+    conditions::set(&mut status.conditions, said, seen.record.metadata().generation, seen.now_ms);
 }
 
 fn endpoint(name: &str, spec: &ServiceSpec, pod: &Pod, ip: &str) -> Endpoint {
-    let of_pod = pod.spec.clone().unwrap_or_default();
+    let none = PodSpec::default();
+    let of_pod = pod.spec.as_ref().unwrap_or(&none);
     Endpoint {
         ip: ip.to_owned(),
         pod_name: pod.metadata.as_ref().map(|it| it.name.clone()).unwrap_or_default(),
         hostname: if of_pod.subdomain == name { of_pod.hostname.clone() } else { String::new() },
-        ports: spec.ports.iter().map(|port| target(port, &of_pod)).collect(),
-        node_name: of_pod.node_name,
+        ports: spec.ports.iter().map(|port| target(port, of_pod)).collect(),
+        node_name: of_pod.node_name.clone(),
         ready: true,
     }
 }
@@ -195,13 +239,19 @@ fn target(port: &ServicePort, pod: &PodSpec) -> u32 {
 }
 
 /// Says in a condition whether anybody answers, and if not, why.
-fn tell(seen: Seen<'_>, spec: &ServiceSpec, pods: &[&Arc<Record>], status: &mut ServiceStatus) {
+fn tell(
+    seen: Seen<'_>,
+    spec: &ServiceSpec,
+    pods: &[&Arc<Record>],
+    ranges: &Ranges<'_>,
+    status: &mut ServiceStatus,
+) {
     let generation = seen.record.metadata().generation;
     if spec.selector.is_empty() {
         status.conditions.retain(|condition| condition.r#type != READY);
         return;
     }
-    let (reason, message) = match obstacle(seen.view, spec, pods, &status.endpoints) {
+    let (reason, message) = match obstacle(ranges, spec, pods, &status.endpoints) {
         None => ("Answers", String::new()),
         Some(obstacle) => obstacle,
     };
@@ -210,33 +260,38 @@ fn tell(seen: Seen<'_>, spec: &ServiceSpec, pods: &[&Arc<Record>], status: &mut 
     conditions::set(&mut status.conditions, said, generation, seen.now_ms);
 }
 
+/// The first pod that serves and for which both hold. Only those for which the first holds are decoded.
+fn find<'v>(
+    pods: &[&'v Arc<Record>],
+    of_summary: impl Fn(&PodSummary) -> bool,
+    of_pod: impl Fn(&Pod) -> bool,
+) -> Option<&'v Arc<Record>> {
+    pods.iter().copied().find(|record| {
+        record.is_pod_that(&of_summary)
+            && record.look_at_pod(|pod| Some(serves(pod) && of_pod(pod))) == Some(true)
+    })
+}
+
 fn obstacle(
-    view: &View,
+    ranges: &Ranges<'_>,
     spec: &ServiceSpec,
     pods: &[&Arc<Record>],
     endpoints: &[Endpoint],
 ) -> Option<(&'static str, String)> {
     let labels = spec.selector.iter().map(|(key, value)| format!("{key}={value}"));
     let labels = labels.collect::<Vec<_>>().join(",");
-    if pods.is_empty() {
+    if find(pods, |_| true, |_| true).is_none() {
         return Some(("NoPods", format!("no pod of this namespace has the labels {labels}")));
     }
     if endpoints.is_empty() {
-        if let Some(record) = pods.iter().find(|it| it.pod().is_some_and(|it| is_foreign(view, it)))
-        {
+        if let Some(record) = find(pods, |pod| pod.has_address, |pod| ranges.is_foreign(pod)) {
             let name = &record.key.name;
             let message = format!(
                 "the address of pod {name} is outside spec.podCIDRs of its node: see bossctl describe node"
             );
             return Some(("ForeignAddress", message));
         }
-        let has_no_network = |record: &&&Arc<Record>| {
-            let pod = record.pod();
-            pod.is_some_and(|pod| {
-                is_ready(pod) && pod.status.as_ref().is_none_or(|status| status.pod_ip.is_empty())
-            })
-        };
-        if let Some(record) = pods.iter().find(has_no_network) {
+        if let Some(record) = find(pods, |pod| pod.is_ready && !pod.has_address, |_| true) {
             let name = &record.key.name;
             let message =
                 format!("pod {name} has no address: give it spec.network.mode nat, or host");

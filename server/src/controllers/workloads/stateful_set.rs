@@ -215,7 +215,7 @@ impl<'v> Case<'v> {
         let health = self.health(record, plan);
         let mut is_stuck = false;
         if health == Health::Unready && revision == Revision::Old {
-            let changed_ms = record.pod().map_or(0, pods::ready_since_ms);
+            let changed_ms = record.pod_summary().map_or(0, |pod| pod.ready_since_ms);
             let at = changed_ms.max(created_ms(record)) + STUCK_MS;
             is_stuck = at <= self.seen.now_ms || record.pod().is_some_and(is_crash_looping);
             plan.look_again((!is_stuck).then_some(at));
@@ -228,7 +228,7 @@ impl<'v> Case<'v> {
             () if record.is_terminating() => Health::Leaving,
             () if !is_active(record) => Health::Ended,
             () if self.is_available(record, plan) => Health::Available,
-            () if record.pod().is_some_and(pods::is_ready) => Health::Ready,
+            () if record.is_pod_that(|pod| pod.is_ready) => Health::Ready,
             () => Health::Unready,
         }
     }
@@ -238,7 +238,7 @@ impl<'v> Case<'v> {
         if self.newest != self.current && hash_label(record) == self.newest {
             seconds = pods::replaces_after_seconds(self.template, seconds);
         }
-        let Some(at) = record.pod().and_then(|pod| pods::available_at_ms(pod, seconds)) else {
+        let Some(at) = pods::available_at_ms(record, seconds) else {
             return false;
         };
         let is_available = at <= self.seen.now_ms;
@@ -289,7 +289,7 @@ impl<'v> Case<'v> {
             status.replicas += 1;
             status.current_replicas += u32::from(hash_label(record) == self.current);
             status.updated_replicas += u32::from(is_updated);
-            status.ready_replicas += u32::from(record.pod().is_some_and(pods::is_ready));
+            status.ready_replicas += u32::from(record.is_pod_that(|pod| pod.is_ready));
             status.available_replicas += u32::from(is_available);
             updated_and_available += u32::from(is_updated && is_available);
         }

@@ -1,9 +1,11 @@
 //! Which objects a controller has yet to look at: those that something happened to, and those whose time has come.
 //! Knows no clock and no registry.
 
-use std::collections::{BTreeMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 
 use boss_proto::key::Key;
+
+use super::timers::Timers;
 
 /// Objects that wait, the first come first.
 #[derive(Debug, Default)]
@@ -11,13 +13,13 @@ pub(super) struct Worklist {
     waiting: VecDeque<(Key, u64)>,
     known: HashSet<Key>,
     /// When objects are to be looked at without anything happening to them.
-    later: BTreeMap<Key, u64>,
+    later: Timers,
 }
 
 impl Worklist {
     /// The object waits from now on, if it does not yet.
     pub(super) fn add(&mut self, key: Key, now_ms: u64) {
-        self.later.remove(&key);
+        self.later.set(&key, None);
         if self.known.insert(key.clone()) {
             self.waiting.push_back((key, now_ms));
         }
@@ -25,14 +27,13 @@ impl Worklist {
 
     /// The object is to be looked at then, whatever was said before.
     pub(super) fn add_later(&mut self, key: Key, at_ms: u64) {
-        self.later.insert(key, at_ms);
+        self.later.set(&key, Some(at_ms));
     }
 
     /// Up to `max` objects, each once. They wait no more.
     pub(super) fn take(&mut self, now_ms: u64, max: usize) -> Vec<Key> {
-        let due = self.later.iter().filter(|(_, at)| **at <= now_ms);
-        let due: Vec<(Key, u64)> = due.map(|(key, at)| (key.clone(), *at)).collect();
-        due.into_iter().for_each(|(key, at)| self.add(key, at));
+        let due: Vec<(u64, Key)> = self.later.due(now_ms).cloned().collect();
+        due.into_iter().for_each(|(at, key)| self.add(key, at));
         let taken = self.waiting.drain(..max.min(self.waiting.len())).map(|(key, _)| key);
         let taken: Vec<Key> = taken.collect();
         for key in &taken {
@@ -53,7 +54,7 @@ impl Worklist {
 
     /// When the next object's time comes.
     pub(super) fn next_ms(&self) -> Option<u64> {
-        self.later.values().min().copied()
+        self.later.next_ms()
     }
 }
 

@@ -17,8 +17,18 @@ pub(super) fn find(view: &View) -> Option<&Arc<Record>> {
         .filter(|owner| owner.metadata().finalizers.iter().any(|it| it == finalizers::FOREGROUND))
         .map(|owner| (&owner.key, owner.uid()))
         .collect();
-    let mut stuck: BTreeMap<&Key, Vec<&Key>> =
-        waiting.iter().map(|(key, uid)| (*key, blocking(view, uid).collect())).collect();
+    let all: BTreeSet<&Key> = waiting.iter().map(|(key, _)| *key).collect();
+    let mut stuck: BTreeMap<&Key, Vec<&Key>> = BTreeMap::new();
+    for (key, uid) in &waiting {
+        let dependents = stuck.entry(*key).or_default();
+        for dependent in blocking(view, uid) {
+            dependents.push(dependent);
+            // One that waits for nothing shows that the owner is not stuck.
+            if !all.contains(dependent) {
+                break;
+            }
+        }
+    }
     let mut owners: BTreeMap<&Key, Vec<&Key>> = BTreeMap::new();
     for (owner, dependents) in &stuck {
         dependents.iter().for_each(|dependent| owners.entry(dependent).or_default().push(owner));

@@ -73,7 +73,10 @@ fn pods_of<'v>(view: &'v View, target: &Record) -> Vec<&'v Record> {
     let Some(labels) = selector::of_workload(target.object.selector()) else { return Vec::new() };
     let selector = Selector { labels, ..Selector::default() };
     let found = view.candidates(Kind::Pod, Some(&target.key.namespace), &selector, None);
-    found.filter(|pod| is_active(pod) && pod.matches(&selector)).map(|pod| &**pod).collect()
+    found
+        .filter(|pod| is_active(pod) && pod.has_labels(&selector.labels))
+        .map(|pod| &**pod)
+        .collect()
 }
 
 impl Evaluation {

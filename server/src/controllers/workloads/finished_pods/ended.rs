@@ -1,52 +1,37 @@
 //! The pods that have ended, in the order of their ends: which are the oldest above a bound. Pure.
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use boss_proto::{key::Key, kind::Kind};
+use boss_proto::key::Key;
 use boss_raft::state::Record;
 
-use crate::controllers::workloads::{claims::controller_of, job, pods};
+use super::is_of_job;
+use crate::controllers::workloads::{job, pods, timers::Timers};
 
 /// See the file's head.
 #[derive(Default)]
-pub(super) struct Ended {
-    by_end: BTreeSet<(u64, Key)>,
-    ends: BTreeMap<Key, u64>,
-}
+pub(super) struct Ended(Timers);
 
 impl Ended {
     /// Takes in how a pod is now.
     pub(super) fn hear(&mut self, pod: &Record) {
-        self.forget(&pod.key);
-        if let Some(at) = may_go_since_ms(pod) {
-            self.by_end.insert((at, pod.key.clone()));
-            self.ends.insert(pod.key.clone(), at);
-        }
+        self.0.set(&pod.key, may_go(pod).then(|| pods::ended_ms(pod)));
     }
 
     /// It is gone.
     pub(super) fn forget(&mut self, key: &Key) {
-        if let Some((key, at)) = self.ends.remove_entry(key) {
-            self.by_end.remove(&(at, key));
-        }
+        self.0.set(key, None);
     }
 
     /// The oldest, until no more than `max` are left; with 0 there is no bound.
     pub(super) fn surplus(&self, max: usize) -> impl Iterator<Item = &Key> {
-        let count = if max == 0 { 0 } else { self.by_end.len().saturating_sub(max) };
-        self.by_end.iter().take(count).map(|(_, key)| key)
+        let count = if max == 0 { 0 } else { self.0.iter().len().saturating_sub(max) };
+        self.0.iter().take(count).map(|(_, key)| key)
     }
 }
 
-/// When the pod ended; `None` when it has not, is being deleted anyway, or its job has not counted it yet.
-fn may_go_since_ms(record: &Record) -> Option<u64> {
-    let pod = record.pod()?;
-    let is_of_job = controller_of(record).is_some_and(|owner| owner.kind == Kind::Job.as_str());
-    let has_ended = boss_proto::intent::PodPhase::of(pod).is_terminal();
-    if !has_ended || record.is_terminating() || (is_of_job && job::counting::is_uncounted(record)) {
-        return None;
-    }
-    Some(pods::ended_ms(pod).unwrap_or_else(|| pods::created_ms(record)))
+/// Whether the pod has ended, is not being deleted anyway, and does not wait for its job to count it.
+fn may_go(record: &Record) -> bool {
+    record.is_pod_that(|pod| pod.phase.is_terminal() && !pod.is_terminating)
+        && !(is_of_job(record) && job::counting::is_uncounted(record))
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use boss_proto::{
     object::Resource,
     v1::{Job, JobStatus, ObjectMeta},
 };
-use boss_raft::state::{Record, annotations::ABSENCE_PROVEN};
+use boss_raft::state::{Record, annotations::ABSENCE_PROVEN, summary};
 
 use super::{
     Action, COMPLETE, FAILED, Plan, Run, end_of,
@@ -18,7 +18,7 @@ use super::{
 };
 
 /// Marks a pod that its job has counted, or will never count.
-pub(in super::super) const COUNTED: &str = "boss.dev/counted-by-job";
+pub(in super::super) const COUNTED: &str = summary::COUNTED_BY_JOB;
 /// Pods that share a transaction.
 const PODS_PER_WRITE: usize = 100;
 /// How long after the grace period of a deleted pod its last status is awaited.
@@ -62,6 +62,9 @@ impl Run<'_> {
     fn counts_at_ms(&self, record: &Record) -> Option<u64> {
         if has_ended(record) {
             return Some(0);
+        }
+        if !record.is_terminating() {
+            return None;
         }
         let deleted_ms = record.metadata().deletion_timestamp.as_ref().map(millis)?;
         if !self.waits_for_stop() || record.bound_to().is_none() {
@@ -139,13 +142,14 @@ fn mark(metadata: &mut ObjectMeta) {
 
 /// Adopted pods lack it, and so do those that an older server created.
 fn can_get_finalizer(pod: &Record) -> bool {
-    let has_room = pod.metadata().finalizers.len() < FINALIZERS_MAX;
-    !finalizer::is_on(pod) && !pod.is_terminating() && has_room
+    !finalizer::is_on(pod)
+        && !pod.is_terminating()
+        && pod.metadata().finalizers.len() < FINALIZERS_MAX
 }
 
 /// Whether the pod no longer changes the counts of its job.
 pub(super) fn is_counted(pod: &Record) -> bool {
-    pod.metadata().annotations.contains_key(COUNTED)
+    pod.is_pod_that(|pod| pod.is_counted)
 }
 
 /// Whether the pod has ended, and no job has taken that into its count yet.
@@ -155,17 +159,16 @@ pub(in super::super) fn is_uncounted(pod: &Record) -> bool {
 
 /// Whether the pod is being deleted and is not known to have stopped.
 pub(super) fn is_stopping(pod: &Record) -> bool {
-    let is_leaving = if is_counted(pod) { !has_left_node(pod) } else { pod.is_terminating() };
-    is_leaving && !has_ended(pod)
+    !has_ended(pod) && if is_counted(pod) { !has_left_node(pod) } else { pod.is_terminating() }
 }
 
 /// Whether the pod's phase is Succeeded.
 pub(super) fn has_succeeded(record: &Record) -> bool {
-    record.pod().is_some_and(|pod| PodPhase::of(pod) == PodPhase::Succeeded)
+    record.is_pod_that(|pod| pod.phase == PodPhase::Succeeded)
 }
 
 fn has_ended(record: &Record) -> bool {
-    record.pod().is_some_and(|pod| PodPhase::of(pod).is_terminal())
+    record.is_pod_that(|pod| pod.phase.is_terminal())
 }
 
 fn has_left_node(pod: &Record) -> bool {

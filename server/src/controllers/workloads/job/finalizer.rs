@@ -2,21 +2,19 @@
 //! no job will. Pure.
 
 use boss_proto::{key::Key, kind::Kind, v1::ObjectMeta};
-use boss_raft::state::{Event, EventKind, Record, View};
+use boss_raft::state::{Event, EventKind, Record, View, summary::JOB_FINALIZER};
 
-use super::{Action, Plan, Seen, Workload, claims::controller_of, is_counted};
-
-const FINALIZER: &str = "batch.kubernetes.io/job-tracking";
+use super::{Action, Plan, Seen, Workload, is_counted};
 
 /// Whether the pod has the finalizer.
 pub(super) fn is_on(pod: &Record) -> bool {
-    pod.metadata().finalizers.iter().any(|finalizer| finalizer == FINALIZER)
+    pod.is_pod_that(|pod| pod.has_job_finalizer)
 }
 
 /// Adds or removes it.
 pub(super) fn set(metadata: &mut ObjectMeta, is_wanted: bool) {
-    metadata.finalizers.retain(|finalizer| finalizer != FINALIZER);
-    metadata.finalizers.extend(is_wanted.then(|| FINALIZER.to_owned()));
+    metadata.finalizers.retain(|finalizer| finalizer != JOB_FINALIZER);
+    metadata.finalizers.extend(is_wanted.then(|| JOB_FINALIZER.to_owned()));
 }
 
 /// Removes the finalizer from pods whose job was deleted or no longer owns them.
@@ -53,8 +51,8 @@ impl Workload for OrphanedPods {
 }
 
 fn has_job(view: &View, pod: &Record) -> bool {
-    controller_of(pod).is_some_and(|owner| {
+    pod.pod_summary().and_then(|pod| pod.controller.as_ref()).is_some_and(|owner| {
         let job = view.get(&Key::new(Kind::Job, &*pod.key.namespace, &*owner.name));
-        job.is_some_and(|job| job.metadata().uid == owner.uid && !job.is_terminating())
+        job.is_some_and(|job| job.metadata().uid == *owner.uid && !job.is_terminating())
     })
 }

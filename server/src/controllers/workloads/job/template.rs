@@ -42,7 +42,7 @@ impl Run<'_> {
 
 /// The completion index of a pod of an indexed job.
 pub(super) fn index_of(record: &Record) -> Option<u32> {
-    record.metadata().annotations.get(COMPLETION_INDEX)?.parse().ok()
+    record.look(|object| object.metadata()?.annotations.get(COMPLETION_INDEX)?.parse().ok())
 }
 
 /// Tells the pod which part of the work is its own.

@@ -83,9 +83,10 @@ pub(super) fn captured(
 
 /// The names of the snapshots that pods of the namespace use that have not ended.
 pub(super) fn in_use<'a>(view: &'a View, namespace: &str) -> Vec<&'a str> {
-    let pods = view.list(Kind::Pod, Some(namespace)).filter_map(|record| record.pod());
-    let specs =
-        pods.filter(|pod| !PodPhase::of(pod).is_terminal()).filter_map(|pod| pod.spec.as_ref());
+    let pods = view.list(Kind::Pod, Some(namespace));
+    let pods =
+        pods.filter(|it| it.is_pod_that(|pod| pod.uses_snapshot && !pod.phase.is_terminal()));
+    let specs = pods.filter_map(|record| record.pod()?.spec.as_ref());
     let mut names: Vec<_> = specs.flat_map(snapshots::used_by).collect();
     names.sort_unstable();
     names

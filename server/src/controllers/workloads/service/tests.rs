@@ -123,3 +123,43 @@ fn a_service_takes_an_address_back_once_the_other_node_has_left_its_range() {
     world.settle();
     assert_eq!(answers(&world).len(), 2);
 }
+
+#[test]
+fn a_full_service_says_so_and_changes_only_for_its_own_pods() {
+    // Long endpoints, so that few pods fill the list.
+    let ports = (1..=32).map(|port| format!("{{name: p{port}, port: {port}, targetPort: 60000}}"));
+    let ports = ports.collect::<Vec<_>>().join(", ");
+    let mut world = World::with(&format!(
+        "kind: Service\nmetadata: {{name: web}}\nspec: {{selector: {{app: web}}, ports: [{ports}]}}"
+    ));
+    let name = |number: usize| format!("{}-{number}", "w".repeat(55));
+    let start = |world: &mut World, number: usize| {
+        world.create(&format!(
+            "kind: Pod\nmetadata: {{name: {}, labels: {{app: web}}}}
+spec: {{network: {{mode: nat}}, containers: [{{image: web}}]}}",
+            name(number)
+        ));
+        world.report_yaml(&name(number), "{phase: Running, podIp: 10.208.0.1}");
+    };
+    let status = |world: &World| world.get::<Service>("web").status.unwrap();
+    (500..900).for_each(|number| start(&mut world, number));
+    world.settle();
+    let full = status(&world);
+    assert!(full.endpoints.len() < 400, "{}", full.endpoints.len());
+    assert_eq!(full.conditions[1].r#type, "EndpointsTruncated");
+
+    let revision = world.record::<Service>("web").revision;
+    start(&mut world, 100);
+    world.delete::<Pod>(&name(899));
+    world.settle();
+    assert_eq!(world.record::<Service>("web").revision, revision);
+
+    world.delete::<Pod>(&name(500));
+    world.settle();
+    assert_eq!(status(&world).endpoints[0].pod_name, name(100));
+    assert_eq!(status(&world).endpoints[1..], full.endpoints[1..]);
+
+    (501..600).for_each(|number| world.delete::<Pod>(&name(number)));
+    world.settle();
+    assert_eq!((status(&world).endpoints.len(), status(&world).conditions.len()), (300, 1));
+}

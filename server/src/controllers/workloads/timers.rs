@@ -1,0 +1,40 @@
+//! A time for each of many objects, in the order of the times. Knows no clock.
+
+use std::collections::{BTreeSet, HashMap};
+
+use boss_proto::key::Key;
+
+/// See the file's head.
+#[derive(Debug, Default)]
+pub(super) struct Timers {
+    ordered: BTreeSet<(u64, Key)>,
+    times: HashMap<Key, u64>,
+}
+
+impl Timers {
+    /// Replaces the object's time; `None` removes it.
+    pub(super) fn set(&mut self, key: &Key, at_ms: Option<u64>) {
+        if let Some((key, before)) = self.times.remove_entry(key) {
+            self.ordered.remove(&(before, key));
+        }
+        if let Some(at_ms) = at_ms {
+            self.ordered.insert((at_ms, key.clone()));
+            self.times.insert(key.clone(), at_ms);
+        }
+    }
+
+    /// All, the earliest first.
+    pub(super) fn iter(&self) -> impl ExactSizeIterator<Item = &(u64, Key)> {
+        self.ordered.iter()
+    }
+
+    /// Those whose time has come, the earliest first.
+    pub(super) fn due(&self, now_ms: u64) -> impl Iterator<Item = &(u64, Key)> {
+        self.iter().take_while(move |(at_ms, _)| *at_ms <= now_ms)
+    }
+
+    /// The earliest time.
+    pub(super) fn next_ms(&self) -> Option<u64> {
+        self.ordered.first().map(|(at_ms, _)| *at_ms)
+    }
+}
