@@ -13,7 +13,6 @@ use boss_proto::{
 use boss_raft::state::{Record, View, feasible};
 
 use super::{
-    claims::controller_of,
     disruption,
     pods::{is_active, millis},
 };
@@ -125,10 +124,12 @@ fn plan(
         let name = node.metadata.as_ref().map_or("", |metadata| &metadata.name);
         let pods = view.pods_on_node(&name.into());
         for record in pods.filter(|record| is_active(record)) {
-            let Some(pod) = record.pod() else { continue };
-            let ends = reasons.iter().filter_map(|reason| Some((reason.end_for(pod)?, reason)));
-            let ends = ends.filter(|(_, reason)| is_replaced(record) || reason.is_limited_by(pod));
-            let Some((until, reason)) = ends.min_by_key(|(until, _)| *until) else { continue };
+            let first = record.look_at_pod(|pod| {
+                let ends = reasons.iter().filter_map(|reason| Some((reason.end_for(pod)?, reason)));
+                let ends = ends.filter(|(_, reason)| is_replaced(pod) || reason.is_limited_by(pod));
+                ends.min_by_key(|(until, _)| *until)
+            });
+            let Some((until, reason)) = first else { continue };
             if until <= now_ms {
                 let why = format!("node {name} has the taint {}", reason.taint.key);
                 evicted.push((record.clone(), why));
@@ -141,8 +142,9 @@ fn plan(
 }
 
 /// A daemon set would only make the same pod for the same node again.
-fn is_replaced(record: &Record) -> bool {
-    controller_of(record).is_some_and(|owner| owner.kind != Kind::DaemonSet.as_str())
+fn is_replaced(pod: &Pod) -> bool {
+    let mut owners = pod.metadata.iter().flat_map(|metadata| &metadata.owner_references);
+    owners.any(|owner| owner.controller && owner.kind != Kind::DaemonSet.as_str())
 }
 
 fn taints_of(node: &Node) -> impl Iterator<Item = &Taint> {

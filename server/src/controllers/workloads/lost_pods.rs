@@ -146,14 +146,17 @@ fn message(pod: &Pod) -> String {
 }
 
 fn judge(view: &View, record: &Record, now_ms: u64) -> Option<Act> {
+    let is_open = record.is_pod_that(|pod| pod.is_terminating || !pod.phase.is_terminal());
+    is_open.then(|| record.look_at_pod(|pod| judge_pod(view, record, pod, now_ms)))?
+}
+
+fn judge_pod(view: &View, record: &Record, pod: &Pod, now_ms: u64) -> Option<Act> {
     let name = record.bound_to()?;
-    let pod = record.pod()?;
+    let is_held = pod.metadata.as_ref().is_some_and(|metadata| !metadata.finalizers.is_empty());
     let phase = PodPhase::of(pod);
     match view.get(&Key::cluster(Kind::Node, name.as_str())) {
         // The owner of a finalizer waits for the pod's end, and the pod goes with its last finalizer.
-        None if record.is_terminating() && record.metadata().finalizers.is_empty() => {
-            Some(Act::Delete)
-        }
+        None if record.is_terminating() && !is_held => Some(Act::Delete),
         None if !phase.is_terminal() => Some(Act::Failed(Box::new(failed(pod, &name, now_ms)))),
         Some(node) if is_lost(node) && !phase.is_terminal() && phase != PodPhase::Unknown => {
             match condition(node, EVICTION_DELAYED) {

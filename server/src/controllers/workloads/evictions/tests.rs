@@ -98,7 +98,7 @@ fn only_what_somebody_replaces_is_evicted() {
         let owner = OwnerReference { kind: kind.into(), controller: true, ..Default::default() };
         let owner_references = if kind.is_empty() { vec![] } else { vec![owner] };
         let metadata = ObjectMeta { name: "p".into(), owner_references, ..ObjectMeta::default() };
-        Record::new(Pod { metadata: Some(metadata), ..Pod::default() }.into_object()).unwrap()
+        Pod { metadata: Some(metadata), ..Pod::default() }
     };
     assert!(is_replaced(&owned_by("ReplicaSet")) && is_replaced(&owned_by("Job")));
     assert!(!is_replaced(&owned_by("DaemonSet")) && !is_replaced(&owned_by("")));
