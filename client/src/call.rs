@@ -110,6 +110,7 @@ impl<'a> Call<'a> {
         Fut: Future<Output = Result<Response<R>, Status>>,
     {
         loop {
+            self.shared.servers.pause.over().await;
             let mut picked = self.shared.servers.pick(self.answer.usage());
             let failed = match self.attempt(&mut picked, message.clone(), send).await {
                 Ok(answer) => return Ok(answer),

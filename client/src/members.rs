@@ -39,9 +39,15 @@ impl Client {
         Ok(voters)
     }
 
-    /// Makes periodic calls so many times rarer, from 1 to 10: for clients of which a cluster has thousands.
+    /// Makes periodic calls so many times rarer, from 1 to 10: for clients of which a cluster has thousands. Above 1, calls and
+    /// watches also pause for a random time after a server has failed, so that these clients do not all reconnect at once.
     pub fn set_poll_factor(&self, factor: u32) {
         self.shared().servers.poll_factor.store(factor.clamp(1, 10), Ordering::Relaxed);
+    }
+
+    /// Resolves when the pause after a failure is over. For callers that open a [`Self::session`] again and again.
+    pub async fn pause_over(&self) {
+        self.shared().servers.pause.over().await;
     }
 
     /// What [`Self::set_poll_factor`] has set; 1 at first.

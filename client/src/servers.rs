@@ -4,6 +4,7 @@ mod connections;
 mod dedicated;
 mod known;
 mod noticing;
+mod pause;
 
 use std::{
     io,
@@ -22,6 +23,7 @@ use boss_base::tls::{
 use boss_proto::{SERVER_DNS_NAME, ids::ClusterId, limits::STREAMS_PER_CONNECTION_MAX};
 use http::Uri;
 use hyper_util::rt::TokioIo;
+use tokio::time::Instant;
 use tonic::{
     Request, Status,
     transport::{Channel, Endpoint as Transport},
@@ -39,6 +41,7 @@ use connections::Connections;
 pub(crate) use connections::Usage;
 use known::Known;
 use noticing::{Noticing, Refusal};
+use pause::Pause;
 
 /// A connection whose other end vanished is found out this long after the last sign of life, at most, plus
 /// [`KEEP_ALIVE_TIMEOUT`].
@@ -59,6 +62,7 @@ pub(crate) struct Servers {
     lacks_flow_control: AtomicBool,
     /// See [`crate::Client::set_poll_factor`].
     pub(crate) poll_factor: AtomicU32,
+    pub(crate) pause: Pause,
 }
 
 /// The servers of one moment, and which of them is used.
@@ -166,6 +170,7 @@ impl Servers {
             known: Mutex::new(Known::new(config.servers.clone())),
             lacks_flow_control: AtomicBool::new(false),
             poll_factor: AtomicU32::new(1),
+            pause: Pause::default(),
         })
     }
 
@@ -185,6 +190,7 @@ impl Servers {
             known,
             lacks_flow_control: AtomicBool::new(false),
             poll_factor: AtomicU32::new(1),
+            pause: Pause::default(),
         }
     }
 
@@ -218,6 +224,7 @@ impl Servers {
         let list = self.list.load();
         let index = list.preferred.load(Ordering::Relaxed);
         if Arc::ptr_eq(&list.all[index], &picked.server) {
+            self.pause.begin(self.poll_factor.load(Ordering::Relaxed), Instant::now());
             let next = (index + 1) % list.all.len();
             let _ =
                 list.preferred.compare_exchange(index, next, Ordering::Relaxed, Ordering::Relaxed);

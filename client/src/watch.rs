@@ -259,6 +259,7 @@ impl Watch {
             if let Some(delay) = delay {
                 tokio::time::sleep(delay).await;
             }
+            shared.servers.pause.over().await;
             let mut picked = shared.servers.pick(Usage::Receiving);
             let mut request = Request::new(message);
             picked.sign(&shared.shown, &mut request);

@@ -96,6 +96,7 @@ impl Sessions {
     pub async fn run(self) {
         let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
         loop {
+            self.client.pause_over().await;
             let session = self.client.session();
             let began = self.clock.monotonic();
             let ended = self.hold(&session).await;

@@ -35,6 +35,7 @@ async fn watch(client: &Client, query: Query) {
 async fn network_rules(client: &Client, clock: &dyn Clock) {
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
+        client.pause_over().await;
         let session = client.session();
         if let Ok(mut updates) = policies::open(&session).await {
             while let Ok(Some(_)) = updates.message().await {

@@ -50,6 +50,7 @@ pub(crate) fn start(
 async fn follow(client: &Client, networks: &Networks, peers: &Peers, clock: &dyn Clock) {
     let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
     loop {
+        client.pause_over().await;
         let session = client.session();
         let began = clock.monotonic();
         let Err(status) = receive(&session, networks, peers, clock).await;

@@ -1,0 +1,68 @@
+//! The pause of all calls and streams of a client after a server has failed it. Thousands of agents lose their server at the same
+//! moment: if all dialled again at once, their handshakes would time out, and they would dial again.
+
+use std::{
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use boss_base::clock::{Clock, SystemClock};
+use tokio::time::Instant;
+
+/// The longest first pause, for each step of the poll factor above 1.
+const STEP: Duration = Duration::from_secs(2);
+/// A failure so soon after a pause doubles the next one.
+const SOON: Duration = Duration::from_secs(10);
+/// No pause is longer: a call has half a minute.
+const PAUSE_MAX: Duration = Duration::from_secs(20);
+
+/// The end of the latest pause, and how long it could have been.
+#[derive(Default)]
+pub(crate) struct Pause(Mutex<Option<(Instant, Duration)>>);
+
+impl Pause {
+    /// Begins one of random length, unless one lasts. There is none with a `factor` of 1.
+    pub(super) fn begin(&self, factor: u32, now: Instant) {
+        if factor <= 1 {
+            return;
+        }
+        let mut latest = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let longest = match *latest {
+            Some((end, _)) if now < end => return,
+            Some((end, longest)) if now < end + SOON => longest * 2,
+            _ => STEP * (factor - 1),
+        };
+        let longest = longest.min(PAUSE_MAX);
+        let part = u32::try_from(SystemClock.random_u64() % 1_024).unwrap_or(0);
+        *latest = Some((now + longest * part / 1_024, longest));
+    }
+
+    /// Resolves when it is over; at once if there is none.
+    pub(crate) async fn over(&self) {
+        let latest = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some((end, _)) = latest.filter(|(end, _)| Instant::now() < *end) {
+            tokio::time::sleep_until(end).await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn pauses_are_for_large_clusters_and_grow_while_failures_go_on() {
+        let pause = Pause::default();
+        let latest = || *pause.0.lock().unwrap();
+        let mut now = Instant::now();
+        pause.begin(1, now);
+        assert_eq!(latest(), None);
+        for (after, expected) in [(0, 6), (0, 12), (9, 20), (0, 20), (10, 6)] {
+            now += Duration::from_secs(after);
+            pause.begin(4, now);
+            let (end, longest) = latest().unwrap();
+            assert!(longest.as_secs() == expected && end <= now + longest, "{longest:?}");
+            now = end;
+        }
+    }
+}
