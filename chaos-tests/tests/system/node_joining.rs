@@ -57,6 +57,24 @@ async fn uses(cluster: &Cluster) -> u32 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn concurrent_joins_use_a_token_no_more_often_than_it_allows_and_a_name_once() {
+    let cluster = Cluster::start(one()).await;
+    let token = cluster.node_token(&["--name-prefix", "n", "--uses", "5"]).await;
+    let names = ["n1", "n1", "n1", "n2", "n2", "n3", "n4", "n5", "n6", "n7"];
+    let joins = names.map(|name| {
+        let request = CertificateRequest::generate(name, &[]).expect("a key can be made");
+        Box::pin(join_by_hand(&cluster, &token, name, request.der))
+    });
+    let outcomes = futures_util::future::join_all(joins).await;
+    let mut joined: Vec<&str> =
+        names.iter().zip(&outcomes).filter(|(_, it)| it.is_ok()).map(|(name, _)| *name).collect();
+    let count = joined.len();
+    joined.dedup();
+    assert!(count == joined.len() && (1..=5).contains(&count), "{outcomes:?}");
+    assert_eq!(uses(&cluster).await, 5, "{outcomes:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_machine_with_a_token_becomes_a_node_that_runs_pods() {
     // Of three servers, so that the one that is asked may not lead.
     let mut cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;

@@ -1,15 +1,21 @@
 //! `boss-node simulate`: many nodes in one program, which say that their pods run and run none.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs,
+    time::Duration,
+};
 
+use boss_base::metric_definitions::server::{CALLS, NODES_AWAITING_EVICTION, PODS_EVICTED};
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
     cluster::{Cluster, Spec},
+    http,
     manifests::deployment,
-    process::Exit,
-    wait,
+    process::{Exit, Process},
+    sample, wait,
 };
-use boss_proto::v1::{Deployment, Node, Pod};
+use boss_proto::v1::{Condition, Deployment, Event, Node, Pod, Toleration};
 use nix::sys::signal::Signal;
 
 const WORK: &str = "apiVersion: apps/v1
@@ -96,7 +102,7 @@ async fn simulated_nodes_join_and_say_that_their_pods_run() {
     cluster.wait_for_ready_nodes(3).await;
 
     let file = cluster.folder().join("work.yaml");
-    std::fs::write(&file, WORK).expect("the folder is there");
+    fs::write(&file, WORK).expect("the folder is there");
     bossctl.succeed(&["apply", "-f", file.to_str().expect("a path of ours")]).await;
     bossctl.succeed(&["rollout", "status", "deployment/web"]).await;
     bossctl.succeed(&["wait", "job/sums", "--for=condition=Complete"]).await;
@@ -123,4 +129,141 @@ async fn simulated_nodes_join_and_say_that_their_pods_run() {
     // The folder has all that is needed, and who was deleted comes back.
     let _again = cluster.simulate_nodes(3, &dir, &[]);
     cluster.wait_for_ready_nodes(3).await;
+}
+
+/// Starts a simulator with nodes whose names begin with `prefix`.
+async fn simulate(cluster: &Cluster, prefix: &str, count: usize, more: &[&str]) -> Process {
+    let token = cluster.node_token(&["--name-prefix", prefix, "--uses", &count.to_string()]).await;
+    let args = ["--name-prefix", prefix, "--token-file", token.to_str().expect("a path of ours")];
+    cluster.simulate_nodes(count, &cluster.folder().join(prefix), &[&args, more].concat())
+}
+
+async fn metrics(cluster: &Cluster) -> Result<String, String> {
+    let answer = http::get(&cluster.addresses(1).http, "/metrics").await;
+    answer.map(|(_, text)| text).map_err(|error| error.to_string())
+}
+
+/// One server that records reads.
+async fn audited(nodes: usize) -> Cluster {
+    let cluster = Cluster::prepare(Spec { nodes, ..Spec::default() });
+    let path = cluster.layout().server_directory(cluster.addresses(1)).join("server.toml");
+    let text = fs::read_to_string(&path).expect("it was made");
+    fs::write(&path, format!("{text}\n[audit]\nreads = true\n")).expect("the file is ours");
+    Box::pin(cluster.bring_up()).await
+}
+
+/// The methods of the streams that were opened, and what each watch of the registry is about.
+async fn streams(cluster: &Cluster) -> Result<BTreeSet<String>, String> {
+    let metrics = metrics(cluster).await?;
+    let calls = metrics.lines().filter(|line| line.starts_with(CALLS));
+    let methods = calls.filter_map(|line| line.split_once("method=\"")?.1.split('"').next());
+    let is_stream = |method: &&str| method.contains("Watch") || method.contains("Session");
+    let mut found: BTreeSet<String> = methods.filter(is_stream).map(str::to_owned).collect();
+    let files = fs::read_dir(cluster.data_of(1).join("audit")).map_err(|it| it.to_string())?;
+    for text in files.flatten().filter_map(|file| fs::read_to_string(file.path()).ok()) {
+        let records =
+            text.lines().filter_map(|it| serde_json::from_str::<serde_json::Value>(it).ok());
+        let watches =
+            records.filter(|it| it["method"].as_str().is_some_and(|it| it.ends_with("Watch")));
+        found.extend(watches.map(|it| format!("{} {}", it["method"], it["object"])));
+    }
+    Ok(found)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_simulated_node_opens_the_streams_of_an_agent_and_writes_what_one_does_for_a_pod() {
+    let (real, cluster) = tokio::join!(Box::pin(audited(1)), Box::pin(audited(0)));
+    let _node = simulate(&cluster, "node-", 1, &["--source-address", "127.0.0.2"]).await;
+    cluster
+        .wait("both have opened the same", async || {
+            let (real, simulated) = (streams(&real).await?, streams(&cluster).await?);
+            // Three methods, and the watches of the Node, pods, claims and Services.
+            wait::holds(real == simulated && real.len() >= 7, format!("{real:?} and {simulated:?}"))
+        })
+        .await;
+
+    let api = cluster.admin();
+    let node = async || api.get::<Node>("", "node-1").await.map_err(|status| status.to_string());
+    cluster
+        .wait("the node has a range", async || {
+            wait::holds(
+                node().await?.spec.is_some_and(|it| !it.pod_cidrs.is_empty()),
+                "it has none",
+            )
+        })
+        .await;
+    api.create(deployment("web", 1)).await.expect("it is a good one");
+    cluster
+        .wait("the pod has an address and an event", async || {
+            let (pods, _) = api.list::<Pod>("default").await.map_err(|it| it.to_string())?;
+            let own: Vec<_> = pods.into_iter().filter_map(|pod| Some(pod.status?.pod_ip)).collect();
+            let listed = node().await?.status.unwrap_or_default().pod_addresses;
+            let listed: Vec<_> = listed.into_iter().flat_map(|it| it.ips).collect();
+            wait::holds(own == ["10.208.0.2"] && listed == own, format!("{own:?}, {listed:?}"))?;
+            let (events, _) = api.list::<Event>("default").await.map_err(|it| it.to_string())?;
+            wait::holds(events.iter().any(|event| event.reason == "Started"), "there is no event")
+        })
+        .await;
+}
+
+fn status_of<'a>(conditions: &'a [Condition], name: &str) -> &'a str {
+    conditions.iter().find(|it| it.r#type == name).map_or("", |it| &it.status)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn no_pod_is_evicted_while_most_nodes_are_lost() {
+    let cluster = Cluster::start(Spec { nodes: 0, ..Spec::default() }).await;
+    let api = cluster.admin();
+    let far = simulate(&cluster, "far-", 3, &[]).await;
+    cluster.wait_for_ready_nodes(3).await;
+    let mut web = deployment("web", 3);
+    let template = web.spec.get_or_insert_default().template.get_or_insert_default();
+    // Without the delay they would go with their nodes.
+    template.spec.get_or_insert_default().tolerations.push(Toleration {
+        key: "node.kubernetes.io/unreachable".to_owned(),
+        operator: "Exists".to_owned(),
+        effect: "NoExecute".to_owned(),
+        toleration_seconds: Some(0),
+        ..Toleration::default()
+    });
+    api.create(web).await.expect("it is a good one");
+    // The status of Ready of each pod that runs and is not being deleted, with its node.
+    let running = async || {
+        let (pods, _) = api.list::<Pod>("default").await.map_err(|it| it.to_string())?;
+        let pods = pods
+            .iter()
+            .filter(|pod| pod.metadata.as_ref().is_some_and(|it| it.deletion_timestamp.is_none()));
+        let running = pods.filter_map(|pod| {
+            let status = pod.status.as_ref().filter(|status| status.phase == "Running")?;
+            Some(format!("{} {}", status_of(&status.conditions, "Ready"), node_of(pod)))
+        });
+        Ok::<Vec<String>, String>(running.collect())
+    };
+    let all_are = async |wanted: &str| {
+        let pods = running().await?;
+        wait::holds(
+            pods.len() == 3 && pods.iter().all(|it| it.starts_with(wanted)),
+            format!("{pods:?}"),
+        )
+    };
+    cluster.wait("the pods run", async || all_are("True far-").await).await;
+    let _near = simulate(&cluster, "near-", 1, &[]).await;
+    cluster.wait_for_ready_nodes(4).await;
+
+    far.kill_now();
+    cluster
+        .wait("the three nodes wait, and say so", async || {
+            let waiting = sample::value(&metrics(&cluster).await?, NODES_AWAITING_EVICTION);
+            wait::holds(waiting == Some(3.0), format!("{waiting:?} wait"))?;
+            let (events, _) = api.list::<Event>("default").await.map_err(|it| it.to_string())?;
+            wait::holds(events.iter().any(|it| it.reason == "EvictionDelayed"), "there is no event")
+        })
+        .await;
+    cluster.wait("the pods are kept, but not ready", async || all_are("Unknown far-").await).await;
+    let shown = metrics(&cluster).await.expect("it answers");
+    assert_eq!(sample::value(&shown, PODS_EVICTED).unwrap_or(0.0), 0.0);
+
+    // Two lost nodes are few enough.
+    api.delete::<Node>("", "far-1").await.expect("it is there");
+    cluster.wait("the pods run elsewhere", async || all_are("True near-1").await).await;
 }
