@@ -8,13 +8,17 @@ use boss_proto::{
     v1::{self, Object, object::Body},
 };
 
-use boss_raft::state::View;
+use boss_raft::state::{View, quota::Counted};
 
 use super::Refusal;
 use crate::auth::Identity;
 
 /// Labels under it say what Boss or its operators think of a node; an agent must not say it of itself.
 const RESERVED_LABELS: &str = "boss.dev/";
+
+/// With so many events in a namespace, agents add only warnings about pods. Once a minute all but the newest thousand are
+/// deleted, so each further event would cost two writes and be gone before it is read.
+pub(super) const ROUTINE_EVENTS_MAX: usize = 2_000;
 
 /// An agent creates its own node, and events about that and about what it runs.
 pub(super) fn create(
@@ -116,6 +120,10 @@ fn check_event(node: &NodeName, view: &View, event: &v1::Event) -> Result<(), Re
     match about.kind.parse() {
         Ok(Kind::Node) => check_own_node(node, &Key::cluster(Kind::Node, about.name)),
         Ok(Kind::Pod) if about.namespace == metadata.namespace => {
+            let held = view.held_in(&about.namespace, Counted::Objects(Kind::Event));
+            if event.r#type == "Normal" && held >= ROUTINE_EVENTS_MAX as u128 {
+                return Err(Refusal::TooManyEvents { namespace: about.namespace });
+            }
             match view
                 .get(&Key::new(Kind::Pod, about.namespace, about.name))
                 .map(|stored| &stored.object.body)

@@ -53,6 +53,12 @@ pub enum Refusal {
     /// Policies of the cluster refuse it; at least one.
     #[error("{}", policies(.0))]
     Policies(Vec<Finding>),
+    /// An agent's routine event, while its namespace is flooded with events.
+    #[error("namespace {namespace} has too many events")]
+    TooManyEvents {
+        /// Its name.
+        namespace: String,
+    },
     /// The object's encoding is above the limit.
     #[error("the object has {bytes} bytes encoded, the limit is {max}")]
     TooLarge {
@@ -77,6 +83,8 @@ impl Refusal {
             | Self::Policies(_)
             | Self::Invalid(_) => true,
             Self::BuiltIn { .. } | Self::Unsealable(_) | Self::TooLarge { .. } => false,
+            // It does, but it is not worth a round trip to the other servers.
+            Self::TooManyEvents { .. } => false,
         }
     }
 }

@@ -200,6 +200,9 @@ fn describe_refusal(refusal: &Refusal) -> (Code, ErrorInfo) {
         Refusal::TooLarge { .. } => {
             (Code::InvalidArgument, info("TOO_LARGE", "make the object smaller"))
         }
+        Refusal::TooManyEvents { .. } => {
+            (Code::FailedPrecondition, info("TOO_MANY_EVENTS", "send only warnings for a minute"))
+        }
         Refusal::NotFound { .. } => (Code::NotFound, info("NOT_FOUND", "")),
         Refusal::BuiltIn { .. } => (
             Code::FailedPrecondition,

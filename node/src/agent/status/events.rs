@@ -1,6 +1,6 @@
 //! Event objects about pods and this node, best effort: when the servers are away or too many come at once, some are lost.
 
-use std::sync::Arc;
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use boss_base::{
     clock::Clock,
@@ -14,6 +14,8 @@ use crate::agent::status::timestamp;
 
 /// A burst of this many pods starting at once is told in full.
 const QUEUE_MAX: usize = 256;
+/// After the servers have said that a namespace has too many events, only warnings about its pods are sent for so long.
+const QUIET: Duration = Duration::from_secs(60);
 
 /// Whether something went as it should.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,11 +40,23 @@ impl Events {
     pub fn start(client: Client, node: &NodeName, clock: Arc<dyn Clock>, tasks: &Tasks) -> Self {
         let (queue, mut waiting) = mpsc::channel::<v1::Event>(QUEUE_MAX);
         let token = tasks.token();
+        let timer = clock.clone();
         tasks.spawn("events", OnExit::StopProcess, async move {
             let write_all = async {
+                let mut quiet_until: HashMap<String, Duration> = HashMap::new();
                 while let Some(event) = waiting.recv().await {
+                    let now = timer.monotonic();
+                    quiet_until.retain(|_, until| *until > now);
+                    let about = event.involved_object.as_ref();
+                    let namespace = about.map(|it| it.namespace.clone()).unwrap_or_default();
+                    if event.r#type == "Normal" && quiet_until.contains_key(&namespace) {
+                        continue;
+                    }
                     if let Err(error) = client.create(event.into_object()).await {
                         tracing::debug!(%error, "an event is lost");
+                        if error.detail().reason == "TOO_MANY_EVENTS" {
+                            quiet_until.insert(namespace, now + QUIET);
+                        }
                     }
                 }
             };

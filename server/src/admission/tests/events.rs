@@ -63,3 +63,28 @@ fn what_boss_has_said_is_changed_by_nobody_else() {
     update(&event("told", POD, "backup")).expect("it was no part of Boss that said it");
     assert!(update(&event("told", POD, "scheduler")).is_err(), "nor does it become one");
 }
+
+#[test]
+fn in_a_flood_of_events_agents_add_only_warnings() {
+    use crate::admission::node_restriction::{self, ROUTINE_EVENTS_MAX};
+
+    let started = |kind: &str| {
+        let text = event("e, namespace: default", POD, "agent/n1");
+        object(&text.replace("Normal", kind))
+    };
+    let normal = started("Normal");
+    let flood = (0..ROUTINE_EVENTS_MAX).map(|number| {
+        let mut event = normal.clone();
+        event.metadata_mut().unwrap().name = format!("e{number}");
+        event
+    });
+    let namespace = object("kind: Namespace\nmetadata: {name: default}");
+    let flooded = [namespace].into_iter().chain(flood).collect();
+    let flooded = crate::controllers::testing::registry_of(flooded);
+    let create = |view: &View, event: &Object| {
+        node_restriction::create(&agent(), view, &event.key().unwrap(), event)
+    };
+    create(&registry(CLUSTER), &normal).unwrap();
+    assert!(matches!(create(&flooded, &normal), Err(Refusal::TooManyEvents { .. })));
+    create(&flooded, &started("Warning")).unwrap();
+}
