@@ -162,6 +162,27 @@ async fn a_pod_waits_while_the_directory_of_its_claim_is_missing() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_claim_can_be_restored_on_a_node_that_has_a_new_state_directory() {
+    let mut shop = Shop::start().await;
+    let (_, directory) = shop.fill("").await;
+    shop.cluster.kill_node(0);
+    let saved = shop.cluster.folder().join("saved");
+    fs::rename(&directory, &saved).unwrap();
+    fs::remove_dir_all(shop.cluster.state_of(0)).unwrap();
+    bossctl::dev::shell_image::lay_down(shop.cluster.layout()).unwrap();
+    shop.cluster.start_node(0);
+    // With restartPolicy Never it would fail: the new agent cannot know whether the former one started it.
+    shop.apply(&POD.replacen("spec:", "spec:\n  restartPolicy: Always", 1)).await;
+    shop.wait_for_output(&["describe", "pod", "db"], "are in another state directory").await;
+
+    fs::create_dir_all(directory.parent().unwrap()).unwrap();
+    fs::rename(saved, directory.with_file_name("from-backup")).unwrap();
+    shop.cluster.wait_for_node(0).await;
+    shop.succeed(&["volume", "restore", "from-backup", "--claim", "data"]).await;
+    assert_eq!(shop.exec("cat /data/rows").await, "orders\n");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn retained_files_outlive_their_namespace_and_are_hidden_from_the_next_one_of_its_name() {
     let shop = Shop::start().await;
     let (id, directory) = shop.fill("").await;

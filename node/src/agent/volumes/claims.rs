@@ -176,16 +176,17 @@ impl NodeClaims {
         is_just_bound: bool,
     ) -> Result<(), Error> {
         let name = claim.metadata.as_ref().map_or("", |metadata| &metadata.name).to_owned();
-        if !is_on_disk(claim, self.volumes.id()) {
-            return Err(Error::OtherDisk(name));
-        }
-        let (own, is_new, id) = (claim.clone(), is_new(claim, is_just_bound), claim_uid(claim));
+        // A claim of another state directory gets no new directory here, but can use one that was kept or put back.
+        let is_ours = is_on_disk(claim, self.volumes.id());
+        let is_new = is_ours && is_new(claim, is_just_bound);
+        let (own, id) = (claim.clone(), claim_uid(claim));
         let provision = move |store: &ClaimStore| {
             Ok((store.provision(&own, is_new)?, store.is_trashed(&claim_uid(&own))))
         };
         match self.on_disk(provision).await? {
             (false, true) => return Err(Error::Trashed { name, id }),
-            (false, false) => return Err(Error::Missing(name)),
+            (false, false) if is_ours => return Err(Error::Missing(name)),
+            (false, false) => return Err(Error::OtherDisk(name)),
             (true, _) => {}
         }
         if claim.status.as_ref().is_some_and(|status| status.provisioning) {

@@ -13,7 +13,7 @@ use boss_proto::{
 };
 use pbjson_types::Timestamp;
 
-use super::{Error, NodeClaims, is_on_disk, typed};
+use super::{Error, NodeClaims, typed};
 use crate::{
     agent::streams::ends::{Closed, Output},
     volumes::{ClaimStore, Entry, Record, claim_uid},
@@ -116,8 +116,7 @@ impl NodeClaims {
     async fn restore(&self, restore: &v1::NodeVolumeRestore) -> Result<(), Error> {
         let (entry, mut claims) = self.unused(&restore.id).await?;
         let claim = claims.remove(&Uid::from(&*restore.claim_uid)).filter(|claim| {
-            is_on_disk(claim, self.volumes.id())
-                && claim.metadata.as_ref().is_some_and(|it| it.deletion_timestamp.is_none())
+            claim.metadata.as_ref().is_some_and(|it| it.deletion_timestamp.is_none())
         });
         let claim = claim.ok_or(Error::Occupied)?;
         match self.on_disk(move |store| store.restore(&entry, &claim)).await {
