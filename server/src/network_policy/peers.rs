@@ -5,7 +5,6 @@ use std::{collections::BTreeMap, net::Ipv4Addr};
 use boss_proto::{
     key::Key,
     kind::Kind,
-    object::Resource,
     prefix::Prefix,
     v1::{IpBlock, LabelSelector, NetworkPolicyPeer, Pod},
 };
@@ -69,7 +68,13 @@ impl Peer {
 
     /// For a pod of a selected namespace.
     fn member(&self, view: &View, record: &Record) -> Option<Member> {
-        record.look(|object| self.member_of(view, Pod::from_object(object)?))
+        // Most pods are ruled out without being decoded.
+        let labels = &record.pod_summary()?.labels;
+        let selector = self.selectors.pod_selector.as_ref();
+        if selector.is_some_and(|selector| !labels.include(&selector.match_labels)) {
+            return None;
+        }
+        record.look_at_pod(|pod| self.member_of(view, pod))
     }
 
     fn member_of(&self, view: &View, pod: &Pod) -> Option<Member> {
