@@ -104,6 +104,12 @@ impl Event {
         ])
     }
 
+    /// Under which nodes the history lists it: an agent follows its pods, its claims and its own Node.
+    fn listed_under(&self) -> impl Iterator<Item = NodeName> {
+        let own = (self.key().kind == Kind::Node).then(|| NodeName::new(&*self.key().name));
+        self.nodes().chain(own)
+    }
+
     /// Nodes that it concerns: of the pod or claim before and after.
     pub(crate) fn nodes(&self) -> impl Iterator<Item = NodeName> {
         let now = self.record.place();
@@ -251,7 +257,9 @@ impl History {
             return Err(Expired { current });
         }
         let all = Found { events: Vec::new(), position: current.max(revision), more: false };
-        let events = match &interest.node {
+        let named =
+            interest.name.as_deref().filter(|_| interest.kind == Kind::Node).map(NodeName::new);
+        let events = match interest.node.as_ref().or(named.as_ref()) {
             Some(node) => self.by_node.get(node),
             None => self.by_kind.get(&interest.kind),
         };
@@ -338,7 +346,7 @@ impl History {
         self.trimmed += usize::from(event.is_trimmed());
         self.bytes += event.bytes();
         edit(&mut self.by_kind, event.key().kind, |events| events.push(event.clone()));
-        for node in event.nodes() {
+        for node in event.listed_under() {
             edit(&mut self.by_node, node, |events| events.push(event.clone()));
         }
         self.all.push(event);
@@ -374,7 +382,7 @@ impl History {
         let reaches_back = if bugs::on(Bug::LostAtCompaction) { 2 } else { 0 };
         self.floor = Revision(oldest.revision.0.saturating_sub(reaches_back));
         edit(&mut self.by_kind, oldest.key().kind, |events| events.pop());
-        for node in oldest.nodes() {
+        for node in oldest.listed_under() {
             edit(&mut self.by_node, node, |events| events.pop());
         }
         Some(oldest)
