@@ -15,10 +15,12 @@ use tokio::{sync::watch, time::Instant};
 
 use super::directory::{Directory, Sent};
 
-/// What all streams of a server together send in a second, for each of its cores: a few per cent of that core.
+/// What all streams of a server together send in a second, for each of its cores: one or two per cent of that core.
 const BYTES_PER_SECOND_AND_CORE: usize = 8 << 20;
-/// A message costs as much as so many bytes in it.
-const MESSAGE_BYTES: usize = 32 << 10;
+/// A message on a connection that was idle costs as much as so many bytes in it.
+const MESSAGE_BYTES: usize = 192 << 10;
+/// With few streams, messages are cheap enough not to be counted.
+const FREE_STREAMS: usize = 32;
 /// For a node without a pod CIDR: its first pod waits for that.
 const PAUSE_WITHOUT_CIDR_MAX: Duration = Duration::from_secs(1);
 
@@ -110,7 +112,7 @@ impl PeerFeed {
             self.version.mark_unchanged();
             directory.update(node, &needed, &mut self.sent)
         };
-        let bytes = MESSAGE_BYTES + update.as_ref().map_or(0, Message::encoded_len);
+        let bytes = update.as_ref().map_or(0, Message::encoded_len);
         let pause =
             pause(bytes, self.shared.version.receiver_count(), self.shared.bytes_per_second);
         let limit = if self.sent.has_pod_cidr { pause } else { PAUSE_WITHOUT_CIDR_MAX };
@@ -121,6 +123,7 @@ impl PeerFeed {
 
 /// How long it takes to send as much to all streams.
 fn pause(bytes: usize, streams: usize, bytes_per_second: usize) -> Duration {
-    let micros = bytes.saturating_mul(streams).saturating_mul(1_000_000) / bytes_per_second;
+    let all = bytes * streams + MESSAGE_BYTES * streams.saturating_sub(FREE_STREAMS);
+    let micros = all.saturating_mul(1_000_000) / bytes_per_second;
     Duration::from_micros(micros as u64)
 }

@@ -188,6 +188,11 @@ impl Owner {
 }
 
 impl OpenWatch {
+    /// The number of watches in its pool.
+    pub(super) fn open_in_pool(&self) -> usize {
+        self.watches.places().in_all
+    }
+
     /// Refuses to go on once somebody else has the place, and wakes the task then.
     pub(super) fn check(&self, cx: &Context<'_>) -> Result<(), Error> {
         self.seat.waker.register(cx.waker());

@@ -37,6 +37,8 @@ use crate::{admission::check_credential, auth::Identity, metric_definitions as m
 /// An idle watch looks at its credential and hears how far the registry has come so often. Rights are also looked at
 /// before anything is told.
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(5);
+/// Agents' watches share so many bookmarks in that time. One that resumes from too far back lists its few objects again.
+const NODE_BOOKMARKS_MAX: usize = 250;
 
 /// Looks at parts of the list and at events without anything to tell, before others get their turn.
 const TURNS_MAX: usize = 16;
@@ -158,7 +160,7 @@ impl Watch {
             selector: query.selector,
             initial: None,
             pending: VecDeque::new(),
-            alarm: Box::pin(tokio::time::sleep(BOOKMARK_INTERVAL)),
+            alarm: Box::pin(tokio::time::sleep(bookmark_interval(&rights, &open))),
             ended: false,
             open,
             shared,
@@ -186,7 +188,7 @@ impl Watch {
             } else if self.watcher.poll_news(cx)?.is_ready() {
                 self.take_events()?;
             } else if self.alarm.as_mut().poll(cx).is_ready() {
-                self.alarm.set(tokio::time::sleep(BOOKMARK_INTERVAL));
+                self.alarm.set(tokio::time::sleep(bookmark_interval(&self.rights, &self.open)));
                 self.look_around()?;
             } else {
                 return Poll::Pending;
@@ -276,6 +278,11 @@ impl Watch {
         self.initial = Some(initial);
         Ok(())
     }
+}
+
+fn bookmark_interval(rights: &Rights, open: &OpenWatch) -> Duration {
+    let sharing = rights.identity.node().map_or(1, |_| open.open_in_pool().max(1));
+    BOOKMARK_INTERVAL * u32::try_from(sharing.div_ceil(NODE_BOOKMARKS_MAX)).unwrap_or(1)
 }
 
 impl Stream for Watch {
