@@ -73,6 +73,8 @@ pub struct Environment {
     pub network: Network,
     /// What its log stands on.
     pub media: Media,
+    /// Serves the agents of a large cluster. Without it they share the runtime of everything else.
+    pub agents_runtime: Option<tokio::runtime::Handle>,
 }
 
 impl Environment {
@@ -85,6 +87,7 @@ impl Environment {
             tasks: Tasks::new(),
             network: Network::default(),
             media: Media::default(),
+            agents_runtime: None,
         }
     }
 }
@@ -349,7 +352,13 @@ impl App {
             .standing(standing.clone())
             .catching_up(catch_up(&raft))
             .living(config.cluster_id.clone(), life(&raft));
-        serve_clients(&groups.serving, bound.api, clients_authorize, &services);
+        serve_clients(
+            &groups.serving,
+            bound.api,
+            clients_authorize,
+            &services,
+            environment.agents_runtime.clone(),
+        );
         if let Some(listeners) = ingress {
             let parts = ingress::Parts {
                 raft: raft.clone(),

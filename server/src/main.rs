@@ -11,6 +11,7 @@ use boss_server::{
     config::{Args, Config},
 };
 use clap::Parser;
+use tokio::runtime::{Builder, Handle};
 
 /// What openraft warns of is a peer that is away, many times a second; the server says that once, in its own words.
 const LOG_FILTER: &str = "info,h2=warn,openraft=warn,openraft::replication=error,openraft::engine=error,\
@@ -36,15 +37,16 @@ fn main() -> ExitCode {
             return last_words(lines, MISCONFIGURED);
         }
     };
-    let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-    match (telemetry::init(config.log_format, LOG_FILTER), runtime) {
-        (Ok(()), Ok(runtime)) => runtime.block_on(run(config)),
+    let runtime = |name| Builder::new_multi_thread().thread_name(name).enable_all().build();
+    let runtimes = runtime("worker").and_then(|main| Ok((main, runtime("agents")?)));
+    match (telemetry::init(config.log_format, LOG_FILTER), runtimes) {
+        (Ok(()), Ok((main, agents))) => main.block_on(run(config, agents.handle().clone())),
         (Err(error), _) => last_words([format!("boss-server: {}", chain(&error))], FAILED),
         (_, Err(error)) => last_words([format!("boss-server: {}", chain(&error))], FAILED),
     }
 }
 
-async fn run(config: Config) -> ExitCode {
+async fn run(config: Config, agents_runtime: Handle) -> ExitCode {
     if let Some(files) = open_files::allow_all().filter(|files| *files < CONNECTIONS_MAX as u64) {
         tracing::warn!(
             files,
@@ -56,7 +58,10 @@ async fn run(config: Config) -> ExitCode {
     if let Err(error) = signals::shutdown(&signals_tasks) {
         return last_words([format!("boss-server: {}", chain(&error))], FAILED);
     }
-    let environment = Environment::new(Arc::new(SystemClock), telemetry::init_metrics().ok());
+    let environment = Environment {
+        agents_runtime: Some(agents_runtime),
+        ..Environment::new(Arc::new(SystemClock), telemetry::init_metrics().ok())
+    };
     let app = match App::build(config, environment).await {
         Ok(app) => app,
         Err(error) => {

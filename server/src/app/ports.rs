@@ -6,10 +6,11 @@ use boss_base::{
     tasks::{OnExit, Tasks},
     tls,
 };
-use boss_proto::ids::ServerId;
+use boss_proto::ids::{ClusterId, ServerId};
 use boss_raft::Handle;
 use http::HeaderMap;
-use tokio_stream::StreamExt;
+use tokio::{runtime, sync::mpsc};
+use tokio_stream::{StreamExt, wrappers::UnboundedReceiverStream};
 use tower::Layer;
 
 use super::{
@@ -22,9 +23,15 @@ use crate::{
         self,
         middleware::{AuthorizeLayer, CatchUp, Now},
     },
+    auth::{Principal, Role},
     listeners::grpc_server,
     writes,
 };
+
+/// With more connections than this, those of further agents are served by a runtime of their own. Thousands of agents that
+/// call at once would otherwise delay Raft's heartbeats and users' calls by seconds. With fewer, the change of threads for each
+/// call is not worth it.
+const SHARED_RUNTIME_CONNECTIONS_MAX: usize = 256;
 
 /// Whether another server may ask something of this one.
 pub(super) fn may_call(raft: &Handle, id: ServerId, headers: &HeaderMap) -> Result<(), api::Error> {
@@ -64,16 +71,40 @@ pub(super) fn serve_clients(
     listener: tls::Listener,
     authorize: AuthorizeLayer,
     services: &Services,
+    agents_runtime: Option<runtime::Handle>,
 ) {
     let token = tasks.token();
     let grpc = authorize.layer(services.for_clients(token.clone()));
     let http = http_apis::mount(Grpc::new(grpc.clone()), services, tasks);
     let service = ByContentType { grpc, http: http.clone() };
-    let owner = tasks.clone();
+    let agents = agents_runtime.map(|runtime| {
+        // Bounded by the listener's limit of connections.
+        let (agents, incoming) = mpsc::unbounded_channel::<std::io::Result<tls::TlsStream>>();
+        let (service, stopping) = (service.clone(), token.clone().cancelled_owned());
+        let _entered = runtime.enter();
+        tasks.spawn("api-for-agents", OnExit::StopProcess, async move {
+            let incoming = UnboundedReceiverStream::new(incoming);
+            let serving = grpc_server().serve_with_incoming_shutdown(service, incoming, stopping);
+            if let Err(error) = serving.await {
+                tracing::error!(%error, "serving the agents failed");
+            }
+        });
+        agents
+    });
+    let (owner, slots, cluster_id) = (tasks.clone(), listener.slots(), services.cluster_id.clone());
     let http2 = listener.accept(tasks).filter_map(move |accepted| match accepted {
         Ok(stream) if !stream.is_http2() => {
             owner.spawn("http1", OnExit::Log, http1::serve(stream, http.clone(), owner.token()));
             None
+        }
+        Ok(stream)
+            if slots.counts().open > SHARED_RUNTIME_CONNECTIONS_MAX
+                && is_agent(stream.peer(), &cluster_id) =>
+        {
+            match &agents {
+                Some(agents) => agents.send(Ok(stream)).err().map(|unsent| unsent.0),
+                None => Some(Ok(stream)),
+            }
         }
         other => Some(other),
     });
@@ -85,6 +116,12 @@ pub(super) fn serve_clients(
             tracing::error!(%error, "serving the API failed");
         }
     });
+}
+
+/// Only for the choice of a runtime: it grants nothing.
+fn is_agent(peer: &tls::PeerInfo, cluster_id: &ClusterId) -> bool {
+    let principal = peer.certificate.as_ref().and_then(|it| Principal::of(it, cluster_id).ok());
+    principal.is_some_and(|principal| matches!(principal.role, Role::Node(_)))
 }
 
 /// Serves the other servers until the tasks end.

@@ -54,7 +54,12 @@ impl Contact {
     }
 
     pub(super) fn is_fresh(&self) -> bool {
-        self.age().is_some_and(|age| age < LOST_AFTER)
+        self.is_younger_than(LOST_AFTER)
+    }
+
+    /// Whether there was one within this time.
+    pub(super) fn is_younger_than(&self, limit: Duration) -> bool {
+        self.age().is_some_and(|age| age < limit)
     }
 
     /// How long an attempt to keep it, or to regain it, may take.

@@ -39,6 +39,9 @@ use crate::{admission::check_credential, auth::Identity, metric_definitions as m
 const BOOKMARK_INTERVAL: Duration = Duration::from_secs(5);
 /// Agents' watches share so many bookmarks in that time. One that resumes from too far back lists its few objects again.
 const NODE_BOOKMARKS_MAX: usize = 250;
+/// With more watches of agents than this, they end only when the server has been without a leader for so long.
+const MANY_NODE_WATCHES: usize = 1_000;
+const MANY_NODE_WATCHES_LOST_AFTER: Duration = Duration::from_secs(10);
 
 /// Looks at parts of the list and at events without anything to tell, before others get their turn.
 const TURNS_MAX: usize = 16;
@@ -245,7 +248,7 @@ impl Watch {
     fn check(&mut self, view: &View) -> Result<(), Error> {
         self.shared.authenticator.check_not_expired(&self.rights.identity)?;
         // A server that is cut off cannot learn of revocations.
-        if self.shared.contact.losses() != self.losses {
+        if self.shared.contact.losses() != self.losses && !self.outlasts_election() {
             return Err(Error::NoLeader);
         }
         check_credential(view, &self.rights.identity)?;
@@ -255,6 +258,13 @@ impl Watch {
             self.checked_epoch = epoch;
         }
         Ok(())
+    }
+
+    /// The watches of thousands of agents would all be opened again after each election, so they wait a little longer.
+    fn outlasts_election(&self) -> bool {
+        self.rights.identity.node().is_some()
+            && self.open.open_in_pool() > MANY_NODE_WATCHES
+            && self.shared.contact.is_younger_than(MANY_NODE_WATCHES_LOST_AFTER)
     }
 
     fn take_part(&mut self, mut initial: Initial, view: &View) -> Result<(), Error> {
