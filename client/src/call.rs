@@ -74,6 +74,8 @@ struct Progress {
 
 impl<'a> Call<'a> {
     pub(crate) fn new(shared: &'a Arc<Shared>, deadlines: Deadlines, answer: Answer) -> Self {
+        let deadlines =
+            Deadlines { attempt: shared.servers.stretch(deadlines.attempt), ..deadlines };
         let progress = Progress {
             backoff: Backoff::new(ROUND_DELAY_MIN, ROUND_DELAY_MAX),
             failures: 0,

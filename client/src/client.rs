@@ -28,7 +28,7 @@ use crate::{
     error::Detail,
     in_process::LocalRevision,
     last_revision::Seen,
-    servers::{Connection, Picked, Servers},
+    servers::{Connection, KeepAlive, Picked, Servers},
 };
 
 /// Lists whose pages expire under us start again this often before they give up.
@@ -225,9 +225,21 @@ impl Client {
     /// # Errors
     /// When the configuration cannot work: no server, unreadable or unusable certificates or token.
     pub fn connect(config: Config) -> Result<Self, Error> {
+        Self::connect_with(config, KeepAlive::DEFAULT)
+    }
+
+    /// [`Self::connect`] for a node's agent, whose heartbeats keep its connection alive: it pings later.
+    ///
+    /// # Errors
+    /// As [`Self::connect`].
+    pub fn connect_as_agent(config: Config) -> Result<Self, Error> {
+        Self::connect_with(config, KeepAlive::OF_AGENT)
+    }
+
+    fn connect_with(config: Config, keep_alive: KeepAlive) -> Result<Self, Error> {
         let (shown, identity) = Shown::load(&config)?;
         let shared = Shared {
-            servers: Arc::new(Servers::new(&config, identity)?),
+            servers: Arc::new(Servers::new(&config, identity, keep_alive)?),
             clock: config.clock,
             trouble: Arc::default(),
             shown,

@@ -40,7 +40,8 @@ impl Client {
     }
 
     /// Makes periodic calls so many times rarer, from 1 to 10: for clients of which a cluster has thousands. Above 1, calls and
-    /// watches also pause for a random time after a server has failed, so that these clients do not all reconnect at once.
+    /// watches also wait up to four times as long for an answer, and pause for a random time after a server has failed, so that
+    /// these clients do not all reconnect at once.
     pub fn set_poll_factor(&self, factor: u32) {
         self.shared().servers.poll_factor.store(factor.clamp(1, 10), Ordering::Relaxed);
     }
@@ -73,7 +74,8 @@ impl Client {
 async fn keep_fresh(client: Client, told: watch::Sender<Vec<Endpoint>>) {
     let mut backoff = Backoff::new(LOOK_PAUSE, LOOK_INTERVAL);
     let mut calm = LOOK_PAUSE;
-    let mut asked_others_at: Option<Duration> = None;
+    let mut has_answered = false;
+    let mut others_at: Option<Duration> = None;
     loop {
         match client.refresh_servers().await {
             Ok(voters) => {
@@ -83,14 +85,24 @@ async fn keep_fresh(client: Client, told: watch::Sender<Vec<Endpoint>>) {
                     *known = voters;
                     is_news
                 });
-                // Only now: one that does not answer must not hold up the news.
+                // Only now: one that does not answer must not hold up the news. And not in the first round, which comes before an
+                // agent has its poll factor.
+                let is_first = !std::mem::replace(&mut has_answered, true);
                 let now = client.clock().monotonic();
                 let factor = client.poll_factor();
-                if asked_others_at.is_none_or(|at| at + OTHERS_INTERVAL * factor <= now) {
-                    asked_others_at = Some(now);
+                // Thousands of clients may have started together: these begin at a random point of the interval.
+                let interval = OTHERS_INTERVAL * factor;
+                let part = u32::try_from(client.clock().random_u64() % 1_024).unwrap_or(0);
+                let first = if factor > 1 { now + interval * part / 1_024 } else { now };
+                if !is_first && *others_at.get_or_insert(first) <= now {
+                    others_at = Some(now + interval);
                     ask_others(&client).await;
                 }
-                calm = if is_news { LOOK_PAUSE } else { (calm * 2).min(LOOK_INTERVAL * factor) };
+                calm = match (factor, is_news) {
+                    (1, true) => LOOK_PAUSE,
+                    (1, false) => (calm * 2).min(LOOK_INTERVAL),
+                    _ => LOOK_INTERVAL * factor * (512 + part / 2) / 1_024,
+                };
                 // What went wrong before the answer is over.
                 let trouble = client.shared().trouble.notified();
                 let _ = tokio::time::timeout(calm, trouble).await;

@@ -43,11 +43,23 @@ use known::Known;
 use noticing::{Noticing, Refusal};
 use pause::Pause;
 
-/// A connection whose other end vanished is found out this long after the last sign of life, at most, plus
-/// [`KEEP_ALIVE_TIMEOUT`].
-const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(5);
-/// How long the answer to a keep-alive may take.
-const KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A connection on which nothing was read for `interval` is pinged, and closed without an answer within `timeout`.
+#[derive(Clone, Copy)]
+pub(crate) struct KeepAlive {
+    interval: Duration,
+    timeout: Duration,
+}
+
+impl KeepAlive {
+    pub(crate) const DEFAULT: Self =
+        Self { interval: Duration::from_secs(5), timeout: Duration::from_secs(3) };
+    /// Longer than the longest interval of heartbeats: a ping costs a server almost as much as one of those.
+    pub(crate) const OF_AGENT: Self =
+        Self { interval: Duration::from_secs(9), timeout: Duration::from_secs(5) };
+}
+
+/// The most by which the poll factor stretches a deadline.
+const PATIENCE_FACTOR_MAX: u32 = 4;
 /// Of one stream, so that a list page is not sent in 64 KiB steps.
 const STREAM_WINDOW_BYTES: u32 = 1024 * 1024;
 /// Of all streams of one connection: as many as there can be fill theirs before any of them waits for another.
@@ -75,6 +87,7 @@ struct List {
 struct Dialling {
     route: Route,
     timeout: Duration,
+    keep_alive: KeepAlive,
     incarnations: Incarnations,
 }
 
@@ -146,7 +159,11 @@ impl Picked {
 }
 
 impl Servers {
-    pub(crate) fn new(config: &Config, identity: Identity) -> Result<Self, Error> {
+    pub(crate) fn new(
+        config: &Config,
+        identity: Identity,
+        keep_alive: KeepAlive,
+    ) -> Result<Self, Error> {
         if config.servers.is_empty() {
             return Err(Error::config("there is no server address"));
         }
@@ -155,8 +172,12 @@ impl Servers {
         let connector = tls::connector(identity, expected).over(config.network.clone());
         let timeout = config.deadlines.connect;
         let incarnations = Incarnations::new(config);
-        let dialling =
-            Arc::new(Dialling { route: Route::Network(connector), timeout, incarnations });
+        let dialling = Arc::new(Dialling {
+            route: Route::Network(connector),
+            timeout,
+            keep_alive,
+            incarnations,
+        });
         let all =
             config.servers.iter().map(|address| Server::new(address, &dialling).map(Arc::new));
         let all = all.collect::<Result<Vec<_>, _>>()?;
@@ -178,7 +199,12 @@ impl Servers {
     pub(crate) fn in_process(service: in_process::Service) -> Self {
         let route = Route::InProcess(service.clone());
         let incarnations = Incarnations::default();
-        let dialling = Arc::new(Dialling { route, timeout: Duration::ZERO, incarnations });
+        let dialling = Arc::new(Dialling {
+            route,
+            timeout: Duration::ZERO,
+            keep_alive: KeepAlive::DEFAULT,
+            incarnations,
+        });
         let address = crate::Endpoint::in_process();
         let connections = Connections::in_process(&address, &dialling, service);
         let known = Mutex::new(Known::new(vec![address.clone()]));
@@ -192,6 +218,12 @@ impl Servers {
             poll_factor: AtomicU32::new(1),
             pause: Pause::default(),
         }
+    }
+
+    /// A deadline for one server's answer. Clients of a large cluster wait longer: to go elsewhere costs a handshake, which would
+    /// make busy servers slower still.
+    pub(crate) fn stretch(&self, deadline: Duration) -> Duration {
+        deadline.saturating_mul(self.poll_factor.load(Ordering::Relaxed).min(PATIENCE_FACTOR_MAX))
     }
 
     pub(crate) fn len(&self) -> usize {
@@ -311,9 +343,10 @@ impl Server {
 fn dial(
     address: &crate::Endpoint,
     connector: Connector,
-    timeout: Duration,
+    dialling: &Dialling,
     refusal: &Refusal,
 ) -> Result<Channel, Error> {
+    let timeout = dialling.timeout;
     let refusal = refusal.clone();
     let dial = tower::service_fn(move |uri: Uri| {
         let connector = connector.clone();
@@ -325,17 +358,17 @@ fn dial(
             Ok::<_, ConnectError>(TokioIo::new(Noticing::new(stream.into_inner(), refusal)))
         }
     });
-    Ok(transport(address)?.connect_with_connector_lazy(dial))
+    Ok(transport(address, dialling.keep_alive)?.connect_with_connector_lazy(dial))
 }
 
-fn transport(address: &crate::Endpoint) -> Result<Transport, Error> {
+fn transport(address: &crate::Endpoint, keep_alive: KeepAlive) -> Result<Transport, Error> {
     // Our connector speaks TLS whatever the scheme says; `https` would ask tonic for its own.
     let transport = Transport::from_shared(format!("http://{address}")).map_err(|error| {
         Error::config(format!("server address {address} is not usable: {error}"))
     })?;
     Ok(transport
-        .http2_keep_alive_interval(KEEP_ALIVE_INTERVAL)
-        .keep_alive_timeout(KEEP_ALIVE_TIMEOUT)
+        .http2_keep_alive_interval(keep_alive.interval)
+        .keep_alive_timeout(keep_alive.timeout)
         .keep_alive_while_idle(true)
         .initial_stream_window_size(STREAM_WINDOW_BYTES)
         .initial_connection_window_size(CONNECTION_WINDOW_BYTES))

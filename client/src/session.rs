@@ -1,6 +1,6 @@
 //! A channel to one server for streams that callers open themselves. Knows no service.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use boss_proto::ids::ServerId;
 use tonic::{Request, transport::Channel};
@@ -40,6 +40,12 @@ impl Session {
     #[must_use]
     pub fn server(&self) -> &Endpoint {
         self.picked.address()
+    }
+
+    /// A deadline for this server's answer, stretched as [`crate::Client::set_poll_factor`] stretches those of calls.
+    #[must_use]
+    pub fn stretch(&self, deadline: Duration) -> Duration {
+        self.shared.servers.stretch(deadline)
     }
 
     /// A request that shows who we are.

@@ -253,7 +253,7 @@ impl Watch {
         let whole_round_failed = self.failures > 0 && self.failures.is_multiple_of(servers);
         let delay = whole_round_failed.then(|| self.backoff.next_delay(&*self.shared.clock));
         let shared = Arc::clone(&self.shared);
-        let attempt = self.deadlines.attempt;
+        let attempt = self.shared.servers.stretch(self.deadlines.attempt);
         let message = watch_request(&self.query, self.resume.after());
         ReusableBoxFuture::new(async move {
             if let Some(delay) = delay {

@@ -300,7 +300,7 @@ fn connect(
     cluster_id: &ClusterId,
     tasks: &Tasks,
 ) -> Result<Client, boss_client::Error> {
-    let client = Client::connect(client_config(config, cluster_id))?;
+    let client = Client::connect_as_agent(client_config(config, cluster_id))?;
     client.keep_credentials_fresh(tasks);
     Ok(client)
 }

@@ -16,6 +16,7 @@ use std::{
     net::IpAddr,
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
 use boss_base::{
@@ -43,6 +44,9 @@ pub const COMMAND: &str = "simulate";
 /// Where the store of images is that all of them share and that stays empty.
 const IMAGES: &str = "images";
 const REGISTERING_MAX: usize = 32;
+const WORKING_MAX: usize = 64;
+/// Longer than an agent's: the handshakes of all nodes share the CPU of this process.
+const CONNECT_MAX: Duration = Duration::from_secs(10);
 
 /// Simulates many nodes to test a control plane: each registers, sends heartbeats and reports its pods as running,
 /// but runs nothing. Use a cluster that has no other work: it schedules pods to them as to any node.
@@ -156,6 +160,8 @@ struct Common {
     info: NodeInfo,
     /// Nodes that register at once: many more would keep each other from it, as every first call makes a connection.
     registering: Semaphore,
+    /// Nodes that write at once. Unlike agents they share a CPU: with all of them at work, their heartbeats would be late.
+    working: Semaphore,
 }
 
 /// Pretends until a signal ends it.
@@ -172,13 +178,16 @@ pub async fn run(args: Args) -> Result<(), Error> {
     let clock: Arc<dyn Clock> = Arc::new(SystemClock);
     let images = open_images(&args, &clock, &tasks).await?;
     let registering = Semaphore::new(REGISTERING_MAX);
+    let working = Semaphore::new(WORKING_MAX);
     let info = host::info();
-    let common = Arc::new(Common { images, clock, tasks: tasks.clone(), room, info, registering });
+    let common =
+        Arc::new(Common { images, clock, tasks: tasks.clone(), room, info, registering, working });
     tracing::info!(nodes = folders.len(), "pretending");
     for folder in folders {
         let mut config = agent::client_config(&folder.config, &folder.cluster_id);
         config.network = network.clone();
-        let client = Client::connect(config)?;
+        config.deadlines.connect = CONNECT_MAX;
+        let client = Client::connect_as_agent(config)?;
         client.keep_credentials_fresh(&tasks);
         let node = Box::pin(node::run(client, folder.config, common.clone()));
         let token = tasks.token();

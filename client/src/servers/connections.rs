@@ -146,7 +146,7 @@ pub(super) fn connection(address: &Endpoint, dialling: &Dialling) -> Result<Conn
     let refusal = Refusal::default();
     let transport = match &dialling.route {
         Route::Network(connector) => {
-            Transport::Network(dial(address, connector.clone(), dialling.timeout, &refusal)?)
+            Transport::Network(dial(address, connector.clone(), dialling, &refusal)?)
         }
         Route::InProcess(service) => Transport::InProcess(service.clone()),
     };

@@ -20,7 +20,8 @@ impl Servers {
             let connector = connector.clone();
             async move { connect(&connector, &uri, timeout).await }
         });
-        let connected = transport(address)?.connect_with_connector(dial).await;
+        let connected =
+            transport(address, self.dialling.keep_alive)?.connect_with_connector(dial).await;
         connected.map_err(|error| Error::Unavailable(Detail::new(reason(&error))))
     }
 }

@@ -45,7 +45,9 @@ pub(crate) const LOOK_INTERVAL: Duration = Duration::from_secs(30);
 /// Between two looks at what the machine runs short of: a pod can fill a disk in seconds.
 const PRESSURE_INTERVAL: Duration = Duration::from_secs(3);
 /// Pods come in crowds: the addresses of all are told at once.
-pub(crate) const CROWD_DELAY: Duration = Duration::from_millis(500);
+const CROWD_DELAY: Duration = Duration::from_millis(500);
+/// In a large cluster, where a write for each pod would double the cost of pods.
+const CROWD_DELAY_MAX: Duration = Duration::from_secs(10);
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
@@ -156,7 +158,7 @@ impl Registration {
                 () = own.changed() => {}
                 // The store lives as long as this does.
                 _ = images.changed() => {}
-                () = other_addresses(&mut addresses) => {}
+                () = other_addresses(&mut addresses, &self.client) => {}
                 Ok(()) = self.address.changed() => {}
             }
             match self.write(&mut own.known).await {
@@ -313,11 +315,16 @@ async fn other_pressures(state_dir: &Path, before: &Pressures) -> Pressures {
     }
 }
 
+/// How long changes of pods' addresses are gathered for one write.
+pub(crate) fn crowd_delay(client: &Client) -> Duration {
+    (CROWD_DELAY * client.poll_factor().pow(2)).min(CROWD_DELAY_MAX)
+}
+
 /// Resolves when pods have got addresses, or lost theirs.
-async fn other_addresses(changes: &mut watch::Receiver<()>) {
+async fn other_addresses(changes: &mut watch::Receiver<()>, client: &Client) {
     // They live as long as this does.
     let _ = changes.changed().await;
-    tokio::time::sleep(CROWD_DELAY).await;
+    tokio::time::sleep(crowd_delay(client)).await;
     changes.mark_unchanged();
 }
 

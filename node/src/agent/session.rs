@@ -43,6 +43,8 @@ const OPEN_MAX: Duration = Duration::from_secs(5);
 /// Heartbeats without a leader's confirmation before another server is tried: a server that is cut off from the
 /// others still takes them.
 const UNCONFIRMED_MAX: u32 = 5;
+/// And no longer than this, so that a lease outlasts the change of servers also with rare heartbeats.
+const UNCONFIRMED_TIME_MAX: Duration = Duration::from_secs(24);
 const RETRY_FIRST: Duration = Duration::from_millis(50);
 /// Hundreds of nodes that come back at once must leave a busy server the time to take them.
 const RETRY_MAX: Duration = Duration::from_secs(5);
@@ -85,7 +87,7 @@ enum Ended {
     Broken(tonic::Status),
     #[error("the server ended the session")]
     Closed,
-    #[error("no leader has confirmed the latest {UNCONFIRMED_MAX} heartbeats")]
+    #[error("no leader has confirmed the latest heartbeats")]
     Unconfirmed,
     #[error("the server says something else than the protocol")]
     Nonsense,
@@ -121,14 +123,15 @@ impl Sessions {
         if outbound.send(from_node(hello)).await.is_err() {
             return Ended::Closed;
         }
+        let open_max = session.stretch(OPEN_MAX);
         let mut client = NodeSessionsClient::new(session.connection());
         let request = session.request(ReceiverStream::new(messages));
-        let inbound = match timeout(OPEN_MAX, client.session(request)).await {
+        let inbound = match timeout(open_max, client.session(request)).await {
             Ok(Ok(response)) => response.into_inner(),
             Ok(Err(status)) => return Ended::Refused(status),
             Err(_) => return Ended::TimedOut,
         };
-        match self.welcome(inbound).await {
+        match self.welcome(inbound, open_max).await {
             Ok((welcome, inbound)) => {
                 tracing::info!(server = %session.server(), server_id = welcome.server_id, "session open");
                 self.connected.send_replace(Some(session.server().clone()));
@@ -149,8 +152,9 @@ impl Sessions {
     async fn welcome(
         &self,
         mut inbound: Streaming<v1::ToNode>,
+        open_max: Duration,
     ) -> Result<(v1::Welcome, Streaming<v1::ToNode>), Ended> {
-        match timeout(OPEN_MAX, inbound.message()).await {
+        match timeout(open_max, inbound.message()).await {
             Ok(Ok(Some(v1::ToNode { body: Some(In::Welcome(welcome)) }))) => Ok((welcome, inbound)),
             Ok(Ok(Some(_))) => Err(Ended::Nonsense),
             Ok(Ok(None)) => Err(Ended::Closed),
@@ -224,7 +228,10 @@ impl<'a> Open<'a> {
     }
 
     async fn send_heartbeat(&mut self, _at: Instant) -> Option<Ended> {
-        if self.unconfirmed >= UNCONFIRMED_MAX {
+        if self.unconfirmed >= UNCONFIRMED_MAX
+            || (self.unconfirmed > 1
+                && self.heartbeat_interval * self.unconfirmed >= UNCONFIRMED_TIME_MAX)
+        {
             return Some(Ended::Unconfirmed);
         }
         self.sequence += 1;

@@ -2,7 +2,7 @@
 //! `pods`.
 
 use std::{
-    collections::BTreeSet,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicU32, Ordering},
@@ -10,7 +10,7 @@ use std::{
     time::Duration,
 };
 
-use boss_base::{backoff::Backoff, tasks::OnExit};
+use boss_base::{backoff::Backoff, clock::Clock};
 use boss_client::{
     Client, DeleteOptions, Error, Query, Watch,
     watch::{EventKind, Item},
@@ -23,7 +23,7 @@ use boss_proto::{
     object::Resource,
     v1::{Object, Pod},
 };
-use futures_util::{StreamExt, future::BoxFuture, stream::FuturesUnordered};
+use futures_util::{FutureExt, StreamExt, future::BoxFuture, stream::FuturesUnordered};
 use tokio::sync::watch;
 
 use super::{
@@ -39,14 +39,16 @@ use crate::{
         sandbox_index::SandboxIndex,
         session::Sessions,
         status::{
+            self,
             events::{Events, Severity},
-            reporter::Reporter,
         },
     },
     config::Config,
     host,
 };
 
+/// Of one node at once.
+const WRITES_MAX: usize = 8;
 const RETRY_FIRST: Duration = Duration::from_millis(100);
 const RETRY_MAX: Duration = Duration::from_secs(5);
 
@@ -73,12 +75,11 @@ pub(super) async fn run(client: Client, config: Config, common: Arc<Common>) {
         common: &common,
         host_ip: &host_ip,
         addresses: &addresses,
-        reporter: Reporter::default(),
         events: Events::start(client.clone(), &config.name, clock.clone(), tasks),
         running: BTreeSet::new(),
         count: Arc::default(),
+        writes: BTreeMap::new(),
     };
-    pods.reporter.start(client.clone(), clock.clone(), tasks);
     loop {
         let sessions = Sessions {
             client: client.clone(),
@@ -137,44 +138,74 @@ struct Pods<'a> {
     common: &'a Common,
     host_ip: &'a str,
     addresses: &'a watch::Sender<Addresses>,
-    reporter: Reporter,
     events: Events,
     running: BTreeSet<Uid>,
     /// Of `running`, for heartbeats.
     count: Arc<AtomicU32>,
+    /// What is to be written about each pod.
+    writes: BTreeMap<Uid, Write>,
+}
+
+enum Write {
+    /// The pod with its new status.
+    Status(Box<Pod>),
+    /// Nothing of the pod is left.
+    Release(Key),
 }
 
 impl Pods<'_> {
     async fn follow(&mut self, pods: &mut Watch, is_listed: &watch::Sender<bool>) {
-        let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+        let (client, common) = (self.client, self.common);
         loop {
-            match pods.next().await {
-                Ok(Item::Restarted { mut objects, .. }) => {
-                    self.running.clear();
-                    self.addresses.send_modify(Addresses::clear);
-                    // Pods that have an address keep it.
-                    objects.sort_by_key(|object| {
-                        let status = Pod::from_object(object).and_then(|pod| pod.status.as_ref());
-                        status.is_none_or(|status| status.pod_ip.is_empty())
-                    });
-                    objects.into_iter().for_each(|object| self.see(object, EventKind::Added));
-                    is_listed.send_replace(true);
-                }
-                Ok(Item::Event { object, kind, .. }) => self.see(object, kind),
-                Ok(Item::Bookmark(_) | Item::Interrupted(_)) => backoff.reset(),
+            let first = match pods.next().await {
+                Ok(Item::Bookmark(_) | Item::Interrupted(_)) => continue,
+                Ok(item) => item,
                 Err(error) => {
                     tracing::warn!(%error, "the servers refuse the watch of a node's pods");
-                    tokio::time::sleep(backoff.next_delay(&*self.common.clock)).await;
+                    tokio::time::sleep(RETRY_MAX).await;
+                    continue;
                 }
+            };
+            let _turn = common.working.acquire().await;
+            self.take(first, is_listed);
+            // What has come while the node waited for its turn. An error comes again.
+            while let Some(Ok(item)) = pods.next().now_or_never() {
+                self.take(item, is_listed);
             }
             let count = u32::try_from(self.running.len()).unwrap_or(u32::MAX);
             self.count.store(count, Ordering::Relaxed);
+            let mut under_way = FuturesUnordered::new();
+            while let Some((uid, write)) = self.writes.pop_first() {
+                under_way.push(send(client, &*common.clock, uid, write));
+                if under_way.len() >= WRITES_MAX {
+                    under_way.next().await;
+                }
+            }
+            while under_way.next().await.is_some() {}
+        }
+    }
+
+    fn take(&mut self, item: Item, is_listed: &watch::Sender<bool>) {
+        match item {
+            Item::Restarted { mut objects, .. } => {
+                self.running.clear();
+                self.addresses.send_modify(Addresses::clear);
+                // Pods that have an address keep it.
+                objects.sort_by_key(|object| {
+                    let status = Pod::from_object(object).and_then(|pod| pod.status.as_ref());
+                    status.is_none_or(|status| status.pod_ip.is_empty())
+                });
+                objects.into_iter().for_each(|object| self.see(object, EventKind::Added));
+                is_listed.send_replace(true);
+            }
+            Item::Event { object, kind, .. } => self.see(object, kind),
+            Item::Bookmark(_) | Item::Interrupted(_) => {}
         }
     }
 
     fn see(&mut self, object: Object, kind: EventKind) {
         let Some(key) = object.key() else { return };
-        let Ok(pod) = Pod::try_from_object(object) else { return };
+        let Ok(mut pod) = Pod::try_from_object(object) else { return };
         let uid = Uid::from(pod.metadata.as_ref().map_or("", |metadata| &metadata.uid));
         let next = match kind {
             EventKind::Deleted => Next::Nothing,
@@ -193,7 +224,7 @@ impl Pods<'_> {
             addresses.count() != before
         });
         match next {
-            Next::Nothing => {}
+            Next::Nothing => drop(self.writes.remove(&uid)),
             Next::Report(mut status) => {
                 status.pod_ip = address.map(|address| address.to_string()).unwrap_or_default();
                 let is_stopped = status.phase == PodPhase::Pending.as_str();
@@ -202,37 +233,45 @@ impl Pods<'_> {
                         format!("started attempt {} with pid {}", status.attempt, pods::PID);
                     self.events.emit(&pod, Severity::Normal, "Started", message);
                 }
-                self.reporter.submit(uid, Arc::new(pod), *status);
+                let merged = Some(status::merge(*status, pod.status.as_ref()));
+                if pod.status != merged {
+                    pod.status = merged;
+                    self.writes.insert(uid, Write::Status(Box::new(pod)));
+                }
             }
             Next::Release => {
                 if ran {
                     let message = "stopping the sandbox: the pod is being deleted";
                     self.events.emit(&pod, Severity::Normal, "Killing", message);
                 }
-                self.release(key, uid);
+                self.writes.insert(uid, Write::Release(key));
             }
         }
     }
+}
 
-    /// Says that nothing of the pod is left. Said twice, the second one finds it gone.
-    fn release(&self, key: Key, uid: Uid) {
-        let client = self.client.clone();
-        let clock = self.common.clock.clone();
-        let token = self.common.tasks.token();
-        let releasing = async move {
-            let options =
-                DeleteOptions { uid: Some(uid), absence_proven: true, ..DeleteOptions::default() };
-            let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
-            loop {
-                match client.delete(&key, &options).await {
-                    Ok(_) | Err(Error::NotFound(_) | Error::Precondition(_)) => return,
-                    Err(error) => tracing::warn!(pod = %key, %error, "its end is not taken yet"),
-                }
-                tokio::time::sleep(backoff.next_delay(&*clock)).await;
+/// Until it is written, or cannot be any more. After a conflict the watch brings the pod again.
+async fn send(client: &Client, clock: &dyn Clock, uid: Uid, write: Write) {
+    let options =
+        DeleteOptions { uid: Some(uid.clone()), absence_proven: true, ..DeleteOptions::default() };
+    let mut backoff = Backoff::new(RETRY_FIRST, RETRY_MAX);
+    loop {
+        let written = match &write {
+            Write::Status(pod) => {
+                client.update_status(Pod::clone(pod).into_object()).await.map(drop)
             }
+            Write::Release(key) => client.delete(key, &options).await.map(drop),
         };
-        self.common.tasks.spawn("release", OnExit::Log, async move {
-            token.run_until_cancelled_owned(releasing).await;
-        });
+        match written {
+            Ok(()) | Err(Error::Conflict { .. } | Error::NotFound(_) | Error::Precondition(_)) => {
+                return;
+            }
+            Err(error @ (Error::Forbidden(_) | Error::Invalid { .. })) => {
+                tracing::error!(pod = %uid, %error, "the servers refuse a write");
+                return;
+            }
+            Err(error) => tracing::warn!(pod = %uid, %error, "a write is not taken yet"),
+        }
+        tokio::time::sleep(backoff.next_delay(clock)).await;
     }
 }

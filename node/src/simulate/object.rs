@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use super::{Common, addresses::Addresses, pods};
 use crate::{
     agent::registration::{
-        self, CROWD_DELAY, LOOK_INTERVAL,
+        self, LOOK_INTERVAL,
         claim::{self, Seat, Standing},
         own_node::OwnNode,
     },
@@ -43,17 +43,19 @@ impl<'a> Registration<'a> {
 
     /// Returns when another agent has taken over the node. A deleted object is created again.
     pub(super) async fn keep(&mut self) {
+        let (client, common) = (self.client, self.common);
         let mut addresses = self.addresses.subscribe();
         loop {
             let crowd = async {
                 let _ = addresses.changed().await;
-                tokio::time::sleep(CROWD_DELAY).await;
+                tokio::time::sleep(registration::crowd_delay(client)).await;
             };
             tokio::select! {
                 () = tokio::time::sleep(LOOK_INTERVAL) => {}
                 () = self.own.changed() => {}
                 () = crowd => {}
             }
+            let _turn = common.working.acquire().await;
             addresses.mark_unchanged();
             // Boxed, so that an idle node does not keep room for it.
             match Box::pin(self.write()).await {

@@ -15,9 +15,9 @@ use boss_raft::{
 use super::leader::Leader;
 
 /// The wait after a change, for each hundred nodes: it keeps the looks at a few per cent of a CPU.
-const PAUSE_PER_HUNDRED: Duration = Duration::from_millis(5);
+const PAUSE_PER_HUNDRED: Duration = Duration::from_millis(20);
 
-/// Changes of the nodes' existence, labels, specs, conditions and pod ranges.
+/// Changes of the nodes' existence, labels, specs, conditions, own addresses and pod ranges.
 pub(crate) struct NodeChanges {
     leader: Leader,
     watcher: Watcher,
@@ -46,12 +46,17 @@ impl NodeChanges {
     }
 }
 
-/// Lets more changes come; no time at all with fewer than a hundred nodes.
+/// Lets more changes come.
 pub(crate) async fn pause(leader: &Leader) {
-    let hundreds = leader.view().list(Kind::Node, None).count() / 100;
-    if hundreds > 0 {
-        tokio::time::sleep(PAUSE_PER_HUNDRED * u32::try_from(hundreds).unwrap_or(1)).await;
+    let pause = pause_for(leader.view().list(Kind::Node, None).count());
+    if !pause.is_zero() {
+        tokio::time::sleep(pause).await;
     }
+}
+
+/// Between two looks at so many nodes; no time at all with fewer than a hundred.
+pub(crate) fn pause_for(nodes: usize) -> Duration {
+    PAUSE_PER_HUNDRED * u32::try_from(nodes.min(10_000) / 100).unwrap_or(0)
 }
 
 /// Empty before the first status.
@@ -75,7 +80,9 @@ fn differs(before: &Node, after: &Node) -> bool {
             before.labels != after.labels || before.deletion_timestamp != after.deletion_timestamp
         })
         || status.is_none_or(|(before, after)| {
-            before.conditions != after.conditions || before.pod_cidrs != after.pod_cidrs
+            before.conditions != after.conditions
+                || before.addresses != after.addresses
+                || before.pod_cidrs != after.pod_cidrs
         })
 }
 

@@ -28,16 +28,16 @@ impl Default for Timing {
 }
 
 impl Timing {
-    /// A second for each 2,500 nodes. At most four: an agent's connection that is idle for five is pinged, which costs as much.
+    /// A second for each 1,000 nodes. At most eight: an agent pings a connection that is idle for nine, which costs as much.
     #[must_use]
     pub fn of(nodes: usize) -> Self {
-        Self { interval: Duration::from_secs(nodes.div_ceil(2_500).clamp(1, 4) as u64) }
+        Self { interval: Duration::from_secs(nodes.div_ceil(1_000).clamp(1, 8) as u64) }
     }
 
     /// How long a confirmed heartbeat keeps a node, counted by the agent from its sending.
     #[must_use]
     pub fn lease(self) -> Duration {
-        self.interval * 10
+        self.interval * 7 + Duration::from_secs(3)
     }
 
     /// After so long without a heartbeat, a node has stopped reporting.
@@ -304,13 +304,13 @@ mod tests {
 
     #[test]
     fn leases_grow_with_the_cluster() {
-        let leases = [0, 2_500, 2_501, 10_000, 99_999].map(|nodes| Timing::of(nodes).lease());
-        assert_eq!(leases, [10, 10, 20, 40, 40].map(s));
+        let leases = [0, 1_000, 1_001, 10_000, 99_999].map(|nodes| Timing::of(nodes).lease());
+        assert_eq!(leases, [10, 10, 17, 59, 59].map(s));
         let mut liveness = leading();
         liveness.beat(&N.into(), holder(1, 1), s(101));
         liveness.look(s(102), Timing::of(10_000));
-        assert_eq!(liveness.verdict(&N.into(), s(142)), Verdict::Alive { until: s(143) });
-        assert_eq!(liveness.verdict(&N.into(), s(143)), Verdict::Lost);
+        assert_eq!(liveness.verdict(&N.into(), s(161)), Verdict::Alive { until: s(162) });
+        assert_eq!(liveness.verdict(&N.into(), s(162)), Verdict::Lost);
     }
 
     /// When a node that never reports is lost, if ten sessions are opened in every second until `end`.

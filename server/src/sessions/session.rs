@@ -130,7 +130,8 @@ impl Task {
 
     /// The agent says who it is, and that must be who its certificate says.
     async fn greet(&mut self) -> Result<(), End> {
-        let first = tokio::time::timeout(HELLO_MAX, self.inbound.message()).await;
+        let patience = HELLO_MAX.max(self.sessions.timing().lease() / 2);
+        let first = tokio::time::timeout(patience, self.inbound.message()).await;
         let hello = match first {
             Err(_) => return Err(refuse("no Hello came in time")),
             Ok(Err(_) | Ok(None)) => return Err(End::Left),

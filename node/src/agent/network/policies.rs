@@ -101,5 +101,5 @@ pub(crate) async fn open(
     let mut client =
         NetworkRulesClient::new(session.connection()).max_decoding_message_size(UPDATE_BYTES_MAX);
     let opening = client.watch(session.request(WatchNetworkRulesRequest { with_peers: true }));
-    Ok(tokio::time::timeout(OPEN_MAX, opening).await.or(Err(None))??.into_inner())
+    Ok(tokio::time::timeout(session.stretch(OPEN_MAX), opening).await.or(Err(None))??.into_inner())
 }

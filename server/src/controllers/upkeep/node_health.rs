@@ -108,7 +108,7 @@ impl Controller for NodeHealth {
             if was_written(outcome, &change.record.key)? {
                 change.notes(Timing::of(names.len()).lease()).for_each(|it| self.events.note(it));
             } else {
-                next = CONFLICT_PAUSE;
+                next = LOOK_INTERVAL.min(CONFLICT_PAUSE + node_changes::pause_for(names.len()));
             }
         }
         let is_registered =

@@ -16,7 +16,7 @@ use boss_raft::{
 use crate::controllers::{
     driver::{Controller, Error, NextRun},
     leader::{Changes, Leader, Write},
-    node_changes::NodeChanges,
+    node_changes::{self, NodeChanges},
 };
 
 /// For nodes beyond the 1,024 that [`PODS`] has room for. Agents take such a range as if an administrator had set it.
@@ -25,6 +25,8 @@ const MORE_PODS: Prefix = Prefix::around(Ipv4Addr::new(10, 128, 0, 0), 10);
 const MORE_BITS_OF_NODE: u8 = 24;
 /// Around a node's own address, which is left out of [`MORE_PODS`]: other machines are there, too.
 const BITS_OF_MACHINES: u8 = 16;
+/// From so many nodes on, one gets its range after its agent's first status, which would otherwise often conflict with that write.
+const MANY_NODES: usize = 100;
 /// After a write that came too late, because the agent wrote at the same time.
 const CONFLICT_PAUSE: Duration = Duration::from_millis(20);
 
@@ -55,11 +57,11 @@ impl Controller for PodAddresses {
             return Ok(NextRun::OnChange);
         }
         self.upgrade = None;
-        let mut next = NextRun::OnChange;
+        let mut has_conflict = false;
         for outcome in self.leader.write(gifts(&view)).await? {
             match outcome {
                 Outcome::Rejected(Rejection::Conflict { .. } | Rejection::NotFound) => {
-                    next = NextRun::Within(CONFLICT_PAUSE);
+                    has_conflict = true;
                 }
                 Outcome::Rejected(rejection) => {
                     let what = "giving a node the addresses of its pods".to_owned();
@@ -68,7 +70,11 @@ impl Controller for PodAddresses {
                 _ => {}
             }
         }
-        Ok(next)
+        if !has_conflict {
+            return Ok(NextRun::OnChange);
+        }
+        let nodes = view.list(Kind::Node, None).count();
+        Ok(NextRun::Within(CONFLICT_PAUSE + node_changes::pause_for(nodes)))
     }
 
     async fn changed(&mut self) {
@@ -128,6 +134,11 @@ fn gifts(view: &View) -> Vec<Write> {
     let mut pool = PODS.parts(BITS_OF_NODE).chain(more);
     let mut writes = Vec::new();
     for (record, node) in nodes.iter().filter(|(record, _)| !record.is_terminating()) {
+        if nodes.len() >= MANY_NODES
+            && node.status.as_ref().is_none_or(|it| it.addresses.is_empty())
+        {
+            continue;
+        }
         let Some(next) = next(node, &given, &mut pool) else { continue };
         given.insert(next);
         let mut changed = (*node).clone();
