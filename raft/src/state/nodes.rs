@@ -50,7 +50,22 @@ impl ByNode {
         &self.loners
     }
 
-    pub(super) fn remove(&mut self, record: &Record) {
+    /// An object was this and is that now.
+    pub(super) fn change(&mut self, before: Option<&Arc<Record>>, now: Option<&Arc<Record>>) {
+        if let (Some(before), Some(now)) = (before, now)
+            && takes_the_same(before, now)
+        {
+            return self.exchange(now);
+        }
+        if let Some(record) = before {
+            self.remove(record);
+        }
+        if let Some(record) = now {
+            self.add(record);
+        }
+    }
+
+    fn remove(&mut self, record: &Record) {
         let Some(node) = record.place() else { return };
         let Some(entry) = self.nodes.get_mut(&node) else { return };
         match record.claim() {
@@ -69,7 +84,7 @@ impl ByNode {
         }
     }
 
-    /// Holds another record of the same write in place of the one that was added.
+    /// Holds another record of a pod, which takes the same, in place of the one that was added.
     pub(super) fn exchange(&mut self, record: &Arc<Record>) {
         let Some(entry) = record.bound_to().and_then(|node| self.nodes.get_mut(&node)) else {
             return;
@@ -81,7 +96,7 @@ impl ByNode {
         }
     }
 
-    pub(super) fn add(&mut self, record: &Arc<Record>) {
+    fn add(&mut self, record: &Arc<Record>) {
         let Some(node) = record.place() else { return };
         if !self.nodes.contains_key(&node) {
             let empty = NodePods {
@@ -107,6 +122,16 @@ impl ByNode {
             }
         }
     }
+}
+
+/// Whether both are pods that take the same of the same node, as before and after most writes of a status.
+fn takes_the_same(before: &Record, now: &Record) -> bool {
+    let (Some(before), Some(now)) = (before.pod_summary(), now.pod_summary()) else { return false };
+    now.plain_requests.is_some()
+        && before.plain_requests == now.plain_requests
+        && before.node == now.node
+        && before.provider == now.provider
+        && before.phase.is_terminal() == now.phase.is_terminal()
 }
 
 /// The pod that takes something of its node: none once it has ended.

@@ -4,6 +4,7 @@
 use boss_proto::{
     ids::{Revision, Uid},
     key::Key,
+    v1::OwnerReference,
 };
 use rpds::{RedBlackTreeMapSync, RedBlackTreeSetSync};
 
@@ -51,32 +52,35 @@ impl Owners {
         self.moved
     }
 
-    pub(super) fn add(&mut self, record: &Record) {
-        if waits(record) {
-            self.waiting.insert_mut(record.key.clone());
-        }
-        for owner in &record.metadata().owner_references {
-            let uid = Uid::new(&*owner.uid);
-            let mut keys =
-                self.by_owner.get(&uid).cloned().unwrap_or_else(RedBlackTreeSetSync::new_sync);
-            keys.insert_mut(record.key.clone());
-            self.by_owner.insert_mut(uid, keys);
-        }
-    }
-
-    pub(super) fn remove(&mut self, record: &Record) {
-        if waits(record) {
+    /// An object was this and is that now.
+    pub(super) fn change(&mut self, before: Option<&Record>, now: Option<&Record>) {
+        if let Some(record) = before.filter(|record| waits(record)) {
             self.waiting.remove_mut(&record.key);
         }
-        for owner in &record.metadata().owner_references {
+        if let Some(record) = now.filter(|record| waits(record)) {
+            self.waiting.insert_mut(record.key.clone());
+        }
+        let Some(key) = now.or(before).map(|record| &record.key) else { return };
+        let (before, now) = (references(before), references(now));
+        if before == now {
+            return;
+        }
+        for owner in before {
             let uid = Uid::new(&*owner.uid);
-            let Some(keys) = self.by_owner.get(&uid) else { continue };
-            let mut keys = keys.clone();
-            keys.remove_mut(&record.key);
+            let Some(keys) = self.by_owner.get_mut(&uid) else { continue };
+            keys.remove_mut(key);
             if keys.is_empty() {
                 self.by_owner.remove_mut(&uid);
-            } else {
-                self.by_owner.insert_mut(uid, keys);
+            }
+        }
+        for owner in now {
+            let uid = Uid::new(&*owner.uid);
+            match self.by_owner.get_mut(&uid) {
+                Some(keys) => keys.insert_mut(key.clone()),
+                None => {
+                    let keys = RedBlackTreeSetSync::new_sync().insert(key.clone());
+                    self.by_owner.insert_mut(uid, keys);
+                }
             }
         }
     }
@@ -103,6 +107,10 @@ impl Owners {
             self.moved = revision;
         }
     }
+}
+
+fn references(record: Option<&Record>) -> &[OwnerReference] {
+    record.map_or(&[][..], |record| &record.metadata().owner_references[..])
 }
 
 fn waits(record: &Record) -> bool {

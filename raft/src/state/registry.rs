@@ -454,15 +454,13 @@ impl Registry {
         }
         if let Some(previous) = previous {
             self.digest = self.digest.minus(previous.digest());
-            self.pods.remove(previous);
-            self.owners.remove(previous);
         }
+        self.pods.change(previous, now);
+        self.owners.change(previous.map(|record| &**record), now.map(|record| &**record));
         self.indexes.change(key, previous.map(|record| &**record), now.map(|record| &**record));
         self.ledger.change(key, previous.map(|record| &**record), now.map(|record| &**record));
         if let Some(record) = now {
             self.digest = self.digest.plus(record.digest());
-            self.pods.add(record);
-            self.owners.add(record);
         }
     }
 
