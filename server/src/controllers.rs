@@ -2,6 +2,7 @@
 //! none knows the API.
 
 mod admission;
+mod backpressure;
 mod conditions;
 mod driver;
 mod events;
@@ -25,6 +26,7 @@ use boss_raft::{
 };
 
 use self::{
+    backpressure::Backpressure,
     driver::Controller,
     events::{EventWriter, Recorder},
     leader::Leader,
@@ -97,6 +99,7 @@ struct Kit {
     clock: Arc<dyn Clock>,
     sessions: Arc<Sessions>,
     events: Recorder,
+    backpressure: Backpressure,
     handle: Handle,
     vault: Vault,
     peers: Peers,
@@ -107,54 +110,54 @@ struct Kit {
 
 /// Starts every controller. Each waits until this server leads.
 pub fn start(parts: &Parts) {
-    let events = Recorder::new(parts.clock.clone());
-    parts.spawn(&events, |kit| NodeHealth::new(kit.leader, kit.sessions, kit.clock, kit.events));
-    parts.spawn(&events, |kit| Bootstrap::new(kit.leader));
-    parts.spawn(&events, |kit| PodAddresses::new(kit.leader));
-    parts.spawn(&events, |kit| {
+    let shared = (Recorder::new(parts.clock.clone()), Backpressure::new(parts.clock.clone()));
+    parts.spawn(&shared, |kit| NodeHealth::new(kit.leader, kit.sessions, kit.clock, kit.events));
+    parts.spawn(&shared, |kit| Bootstrap::new(kit.leader));
+    parts.spawn(&shared, |kit| PodAddresses::new(kit.leader));
+    parts.spawn(&shared, |kit| {
         Membership::new(kit.leader, kit.handle, kit.clock, kit.vault, kit.peers)
     });
-    parts.spawn(&events, |kit| Scheduling::new(kit.leader, kit.clock, kit.events, kit.placing));
-    parts.spawn(&events, |kit| LostPods::new(kit.leader, kit.clock, kit.events));
-    parts.spawn(&events, Reconciler::<ReplicaSets>::new);
-    parts.spawn(&events, Reconciler::<Deployments>::new);
-    parts.spawn(&events, Reconciler::<Jobs>::new);
-    parts.spawn(&events, Reconciler::<OrphanedPods>::new);
-    parts.spawn(&events, Reconciler::<DaemonSets>::new);
-    parts.spawn(&events, Reconciler::<CronJobs>::new);
-    parts.spawn(&events, Reconciler::<StatefulSets>::new);
-    parts.spawn(&events, Reconciler::<SandboxPools>::new);
-    parts.spawn(&events, PoolImages::new);
-    parts.spawn(&events, Reconciler::<VolumeClaims>::new);
-    parts.spawn(&events, Reconciler::<Services>::new);
-    parts.spawn(&events, Ingresses::new);
-    parts.spawn(&events, Reconciler::<NetworkPolicies>::new);
-    parts.spawn(&events, Autoscalers::new);
-    parts.spawn(&events, Reconciler::<DefaultAccounts>::new);
-    parts.spawn(&events, |kit| DisruptionBudgets::new(kit.leader, kit.clock));
-    parts.spawn(&events, |kit| Evictions::new(kit.leader, kit.clock, kit.events));
-    parts.spawn(&events, |kit| FailingNodes::new(kit.leader, kit.clock, kit.events));
-    parts.spawn(&events, |kit| FinishedPods::new(kit.leader, kit.clock, kit.ended_pods_max));
-    parts.spawn(&events, Lifetimes::new);
-    parts.spawn(&events, PodSnapshots::new);
-    parts.spawn(&events, |kit| Namespaces::new(kit.leader));
-    parts.spawn(&events, |kit| Garbage::new(kit.leader, kit.events));
-    parts.spawn(&events, |kit| EventWriter::new(kit.leader, kit.events));
-    parts.spawn(&events, |kit| {
+    parts.spawn(&shared, Scheduling::new);
+    parts.spawn(&shared, |kit| LostPods::new(kit.leader, kit.clock, kit.events));
+    parts.spawn(&shared, Reconciler::<ReplicaSets>::new);
+    parts.spawn(&shared, Reconciler::<Deployments>::new);
+    parts.spawn(&shared, Reconciler::<Jobs>::new);
+    parts.spawn(&shared, Reconciler::<OrphanedPods>::new);
+    parts.spawn(&shared, Reconciler::<DaemonSets>::new);
+    parts.spawn(&shared, Reconciler::<CronJobs>::new);
+    parts.spawn(&shared, Reconciler::<StatefulSets>::new);
+    parts.spawn(&shared, Reconciler::<SandboxPools>::new);
+    parts.spawn(&shared, PoolImages::new);
+    parts.spawn(&shared, Reconciler::<VolumeClaims>::new);
+    parts.spawn(&shared, Reconciler::<Services>::new);
+    parts.spawn(&shared, Ingresses::new);
+    parts.spawn(&shared, Reconciler::<NetworkPolicies>::new);
+    parts.spawn(&shared, Autoscalers::new);
+    parts.spawn(&shared, Reconciler::<DefaultAccounts>::new);
+    parts.spawn(&shared, |kit| DisruptionBudgets::new(kit.leader, kit.clock));
+    parts.spawn(&shared, |kit| Evictions::new(kit.leader, kit.clock, kit.events));
+    parts.spawn(&shared, |kit| FailingNodes::new(kit.leader, kit.clock, kit.events));
+    parts.spawn(&shared, |kit| FinishedPods::new(kit.leader, kit.clock, kit.ended_pods_max));
+    parts.spawn(&shared, Lifetimes::new);
+    parts.spawn(&shared, PodSnapshots::new);
+    parts.spawn(&shared, |kit| Namespaces::new(kit.leader, kit.backpressure));
+    parts.spawn(&shared, |kit| Garbage::new(kit.leader, kit.events, kit.backpressure));
+    parts.spawn(&shared, |kit| EventWriter::new(kit.leader, kit.events));
+    parts.spawn(&shared, |kit| {
         Sealing::new(kit.leader, kit.handle, kit.clock, kit.vault, kit.peers)
     });
-    parts.spawn(&events, |kit| SigningKeys::new(kit.leader, kit.clock, kit.vault));
-    parts.spawn(&events, |kit| Revocations::new(kit.leader, kit.clock));
-    parts.spawn(&events, |kit| EventRetention::new(kit.leader, kit.clock));
-    parts.spawn(&events, |kit| Leases::new(kit.leader, kit.clock));
+    parts.spawn(&shared, |kit| SigningKeys::new(kit.leader, kit.clock, kit.vault));
+    parts.spawn(&shared, |kit| Revocations::new(kit.leader, kit.clock));
+    parts.spawn(&shared, |kit| EventRetention::new(kit.leader, kit.clock));
+    parts.spawn(&shared, |kit| Leases::new(kit.leader, kit.clock));
 }
 
 impl Parts {
-    fn spawn<C: Controller>(&self, events: &Recorder, make: fn(Kit) -> C) {
+    fn spawn<C: Controller>(&self, shared: &(Recorder, Backpressure), make: fn(Kit) -> C) {
         let handle = self.handle.clone();
         let clock = self.clock.clone();
         let sessions = self.sessions.clone();
-        let events = events.clone();
+        let (events, backpressure) = shared.clone();
         let raft = self.handle.clone();
         let vault = self.vault.clone();
         let peers = self.peers.clone();
@@ -168,6 +171,7 @@ impl Parts {
                 clock: clock.clone(),
                 sessions: sessions.clone(),
                 events: events.clone(),
+                backpressure: backpressure.clone(),
                 handle: raft.clone(),
                 vault: vault.clone(),
                 peers: peers.clone(),

@@ -84,6 +84,15 @@ impl Registry {
         }
     }
 
+    /// At most so many objects of a kind, in all namespaces, are selected; `None` when no index says.
+    #[must_use]
+    pub fn candidates_max(&self, kind: Kind, selector: &Selector) -> Option<usize> {
+        match self.source(kind, selector) {
+            Source::Keys(sets) => Some(size(&sets)),
+            Source::One(_) | Source::Node(_) | Source::Scan => None,
+        }
+    }
+
     fn source(&self, kind: Kind, selector: &Selector) -> Source<'_> {
         let exact = |field| selector.fields.exact(field).filter(|_| field.is_of(kind));
         if let (Some(name), Some(namespace)) = (exact(Field::Name), exact(Field::Namespace)) {

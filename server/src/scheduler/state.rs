@@ -59,6 +59,12 @@ impl Plan {
         self.len() == 0
     }
 
+    /// Whether it has room for no further pod.
+    #[must_use]
+    pub fn is_full(&self) -> bool {
+        self.len() >= COMMAND_OPERATIONS_MAX / 2
+    }
+
     /// Operations.
     #[must_use]
     pub fn len(&self) -> usize {
@@ -107,6 +113,12 @@ impl Board {
         }
     }
 
+    /// How many nodes there are.
+    #[must_use]
+    pub fn node_count(&self) -> usize {
+        self.cluster.node_count()
+    }
+
     /// Whether no pod is to be looked at now.
     #[must_use]
     pub fn is_idle(&self) -> bool {
@@ -117,7 +129,7 @@ impl Board {
     /// fits nowhere.
     pub fn plan(&mut self, is_news: impl Fn(&Record, &str) -> bool) -> Plan {
         let mut plan = Plan::default();
-        while plan.len() < COMMAND_OPERATIONS_MAX / 2
+        while !plan.is_full()
             && let Some(waiting) = self.queue.pop()
         {
             let key = waiting.record.key.clone();

@@ -15,6 +15,7 @@ use boss_raft::state::{Event, EventKind, Record, View, finalizers};
 
 use crate::{
     controllers::{
+        backpressure::Backpressure,
         driver::{Controller, Error, NextRun},
         events::{Note, Recorder, Tone},
         leader::{Leader, Write},
@@ -36,6 +37,7 @@ const PAUSE_PER_THOUSAND: Duration = Duration::from_millis(10);
 pub(crate) struct Garbage {
     leader: Leader,
     events: Recorder,
+    backpressure: Backpressure,
     /// Everything up to here was looked at.
     seen: Revision,
     /// Dependents that something may have to be done about: a look at all of them costs too much for each new pod.
@@ -47,10 +49,11 @@ pub(crate) struct Garbage {
 impl Garbage {
     /// For one term.
     #[must_use]
-    pub(crate) fn new(leader: Leader, events: Recorder) -> Self {
+    pub(crate) fn new(leader: Leader, events: Recorder, backpressure: Backpressure) -> Self {
         Self {
             leader,
             events,
+            backpressure,
             seen: Revision::ZERO,
             suspects: BTreeSet::new(),
             pause: Duration::ZERO,
@@ -113,6 +116,8 @@ impl Controller for Garbage {
             for (outcome, key) in self.leader.write(writes).await?.iter().zip(&keys) {
                 was_written(outcome, key)?;
             }
+            let pods = keys.iter().filter(|key| key.kind == Kind::Pod).count();
+            self.backpressure.wait(pods).await;
         }
     }
 

@@ -13,6 +13,7 @@ use boss_raft::{
 };
 
 use crate::controllers::{
+    backpressure::Backpressure,
     conditions,
     driver::{Controller, Error, NextRun},
     leader::{Changes, Leader, Write},
@@ -32,6 +33,7 @@ const REMAINING: &str = "ContentRemaining";
 /// Empties namespaces.
 pub(crate) struct Namespaces {
     leader: Leader,
+    backpressure: Backpressure,
     changes: Changes,
     /// A namespace waits for what is left in it.
     is_waiting: bool,
@@ -40,9 +42,9 @@ pub(crate) struct Namespaces {
 impl Namespaces {
     /// For one term.
     #[must_use]
-    pub(crate) fn new(leader: Leader) -> Self {
+    pub(crate) fn new(leader: Leader, backpressure: Backpressure) -> Self {
         let changes = leader.changes(&[Kind::Namespace]);
-        Self { leader, changes, is_waiting: false }
+        Self { leader, backpressure, changes, is_waiting: false }
     }
 
     /// Waits for other namespaces to go and, while one is going, for whatever may be left in it.
@@ -76,6 +78,8 @@ impl Controller for Namespaces {
             for (outcome, record) in self.leader.write(writes).await?.iter().zip(&targets) {
                 was_written(outcome, &record.key)?;
             }
+            let pods = targets.iter().filter(|record| record.kind() == Kind::Pod).count();
+            self.backpressure.wait(pods).await;
         }
     }
 

@@ -33,6 +33,10 @@ pub(super) fn claim<'v>(
         plan.add(Action::Update(record.clone(), without_controller(record, owner)));
     }
     let selector = Selector { labels, ..Selector::default() };
+    if view.candidates_max(kind, &selector) == Some(kept.len()) {
+        // All that have the labels are its own.
+        return kept;
+    }
     let found = view.candidates(kind, Some(&owner.key.namespace), &selector, None);
     let is_wanted =
         |record: &&Arc<Record>| may_adopt(owner, record) && record.has_labels(&selector.labels);

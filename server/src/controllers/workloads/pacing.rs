@@ -9,23 +9,29 @@ use super::plan::{Action, Plan};
 
 /// Objects that any plan may go through without a pause.
 const VISITS_FREE: usize = 1_000;
-/// The same for each write that is not a status.
-const VISITS_PER_WRITE: usize = 16;
-/// Further visits are followed by a pause of about ten times what they take.
-const VISITS_PER_MS: usize = 100;
+/// The same for each write that is not a status; a few writes count as many, since they are what the workload is there for.
+const VISITS_PER_WRITE: usize = 64;
+const WRITES_COUNTED_MIN: usize = 128;
+/// One plan creates or deletes up to one in so many of its workload's pods.
+const PODS_DIVISOR: usize = 16;
+/// Further visits are followed by a pause of ten to twenty times what they take.
+const VISITS_PER_MS: usize = 50;
 /// Pods that one plan may create or delete; others' writes go in between.
 const PODS_PER_PLAN_MIN: usize = 512;
-const PODS_PER_PLAN_MAX: usize = 2_048;
+/// The same for a large workload.
+pub(super) const PODS_PER_PLAN_MAX: usize = 1_024;
 /// What a plan may cause to be sent to nodes without a pause.
 const BROADCAST_BYTES_FREE: usize = 1 << 20;
-/// More is sent at 16 MiB a second.
+/// More is sent at 16 MiB a second, for all Services together.
 const BROADCAST_BYTES_PER_MS: usize = 16 << 10;
-/// For so long at most a Service of a large cluster names a pod that is gone.
-const BROADCAST_PAUSE_MS_MAX: usize = 10_000;
+/// No pause is longer.
+const PAUSE_MS_MAX: u64 = 30_000;
+/// The pause of a workload that waits for the nodes. It ends earlier when they have caught up.
+const HELD_BACK_MS: u64 = 5_000;
 
 /// How many pods one plan creates or deletes for a workload that has so many: enough to be worth going through them.
 pub(super) fn pods_per_plan(pods: usize) -> usize {
-    pods.div_ceil(VISITS_PER_WRITE).clamp(PODS_PER_PLAN_MIN, PODS_PER_PLAN_MAX)
+    pods.div_ceil(PODS_DIVISOR).clamp(PODS_PER_PLAN_MIN, PODS_PER_PLAN_MAX)
 }
 
 /// The pauses of one controller's workloads.
@@ -34,6 +40,8 @@ pub(super) struct Pacing {
     pauses: HashMap<Key, Pause>,
     /// The pauses for visits follow each other, so that ten large workloads take no more CPU than one.
     visits_end_ms: u64,
+    /// So do those for broadcasts.
+    broadcasts_end_ms: u64,
 }
 
 #[derive(Debug)]
@@ -54,14 +62,20 @@ impl Pacing {
         let writes = plan.steps.iter().filter(|step| !matches!(step.action, Action::Status(_)));
         let free = match writes.count() {
             0 => VISITS_FREE,
-            writes => writes.max(PODS_PER_PLAN_MIN) * VISITS_PER_WRITE,
+            writes => writes.max(WRITES_COUNTED_MIN) * VISITS_PER_WRITE,
         };
         let visits_ms = (plan.visited.saturating_sub(free) / VISITS_PER_MS) as u64;
         let bytes = plan.broadcast_bytes.saturating_sub(BROADCAST_BYTES_FREE);
-        let broadcast_ms = (bytes / BROADCAST_BYTES_PER_MS).min(BROADCAST_PAUSE_MS_MAX);
-        let mut until_ms = now_ms + broadcast_ms as u64;
+        let broadcast_ms = (bytes / BROADCAST_BYTES_PER_MS) as u64;
+        let mut until_ms = now_ms;
+        if broadcast_ms > 0 {
+            let end_ms = self.broadcasts_end_ms.max(now_ms) + broadcast_ms;
+            self.broadcasts_end_ms = end_ms.min(now_ms + PAUSE_MS_MAX);
+            until_ms = self.broadcasts_end_ms;
+        }
         if visits_ms > 0 {
-            self.visits_end_ms = self.visits_end_ms.max(now_ms) + visits_ms;
+            let end_ms = self.visits_end_ms.max(now_ms) + visits_ms;
+            self.visits_end_ms = end_ms.min(now_ms + PAUSE_MS_MAX);
             until_ms = until_ms.max(self.visits_end_ms);
         }
         if until_ms > now_ms {
@@ -69,6 +83,11 @@ impl Pacing {
         } else {
             self.forget(key);
         }
+    }
+
+    /// The workload has pods to create or delete, and has to wait for the nodes.
+    pub(super) fn hold_back(&mut self, key: &Key, generation: u64, now_ms: u64) {
+        self.pauses.insert(key.clone(), Pause { generation, until_ms: now_ms + HELD_BACK_MS });
     }
 
     /// The workload is gone.
@@ -114,7 +133,7 @@ mod tests {
         for (workloads, visited) in [(1, 15_000), (10, 15_000), (10, 50_000)] {
             let plans = plans(workloads, &Plan { visited, ..Plan::default() });
             let further = plans - workloads;
-            assert!((900_000..=1_100_000).contains(&(further * visited)), "{plans} x {visited}");
+            assert!((450_000..=550_000).contains(&(further * visited)), "{plans} x {visited}");
         }
     }
 
@@ -130,13 +149,13 @@ mod tests {
             visited += pods;
             pods += plan.steps.len();
         }
-        assert!(visited <= pods * VISITS_PER_WRITE, "{visited}");
+        assert!(visited <= pods * PODS_DIVISOR, "{visited}");
     }
 
     #[test]
     fn a_service_of_a_large_cluster_waits_unless_its_spec_changes() {
         let mut pacing = Pacing::default();
-        for (mebibytes, until_ms) in [(17, 1_024), (720, 10_000)] {
+        for (mebibytes, until_ms) in [(17, 1_024), (17, 2_048), (720, 30_000)] {
             let plan = Plan { broadcast_bytes: mebibytes << 20, ..Plan::default() };
             pacing.planned(&key(0), 1, &plan, 0);
             assert_eq!(pacing.pause(&key(0), 1, 5), Some(until_ms));

@@ -100,6 +100,17 @@ impl Plan {
     }
 }
 
+impl Step {
+    /// Whether it creates or deletes a pod, which gives a node work.
+    pub(super) fn starts_or_stops_pod(&self) -> bool {
+        match &self.action {
+            Action::Create(object) => object.kind() == Some(Kind::Pod),
+            Action::Delete(record) | Action::DeleteUnchanged(record) => record.kind() == Kind::Pod,
+            Action::Update(..) | Action::Status(_) | Action::Together(..) => false,
+        }
+    }
+}
+
 /// As messages call an object: `pod web-x`.
 pub(super) fn named(kind: Kind, name: &str) -> String {
     let words = match kind {

@@ -13,7 +13,7 @@ use boss_raft::{
 use super::{
     claims::{controller_of, selects},
     creating,
-    pacing::Pacing,
+    pacing::{PODS_PER_PLAN_MAX, Pacing},
     plan::{Action, Plan, Refused, Seen, Step, named},
     worklist::Worklist,
 };
@@ -22,6 +22,7 @@ use crate::{
     controllers::{
         Kit,
         admission::Admission,
+        backpressure::{Backpressure, POLL_INTERVAL},
         driver::{Controller, Error, NextRun},
         events::{Note, Recorder, Tone},
         leader::{Leader, Write},
@@ -83,6 +84,9 @@ pub(crate) struct Reconciler<W: Workload> {
     watchers: Vec<(Kind, Watcher)>,
     worklist: Worklist,
     pacing: Pacing,
+    backpressure: Backpressure,
+    /// Workloads whose last plan had to leave its pods for later.
+    held_back: Worklist,
     refused: BTreeMap<Key, Refused>,
     /// Before the next look.
     rest: Duration,
@@ -105,7 +109,7 @@ impl<W: Workload> Reconciler<W> {
     /// For one term.
     #[must_use]
     pub(crate) fn new(kit: Kit) -> Self {
-        let Kit { leader, clock, events, vault, placing, .. } = kit;
+        let Kit { leader, clock, events, vault, placing, backpressure, .. } = kit;
         let admission = Admission::new(W::NAME, vault, clock.clone());
         let mut new = Self {
             leader,
@@ -116,6 +120,8 @@ impl<W: Workload> Reconciler<W> {
             watchers: Vec::new(),
             worklist: Worklist::default(),
             pacing: Pacing::default(),
+            backpressure,
+            held_back: Worklist::default(),
             refused: BTreeMap::new(),
             rest: Duration::ZERO,
             is_in_doubt: false,
@@ -201,9 +207,15 @@ impl<W: Workload> Reconciler<W> {
         first: &'v Arc<Record>,
         now_ms: u64,
     ) -> Vec<(&'v Arc<Record>, Plan)> {
-        let (mut plans, mut steps, mut next) = (Vec::new(), 0, Some(first));
+        let mut plans: Vec<(&'v Arc<Record>, Plan)> = Vec::new();
+        let (mut steps, mut next) = (0, Some(first));
         while let Some(record) = next {
-            let plan = self.plan_one(view, record, now_ms);
+            let plan = if plans.iter().any(|(planned, _)| Arc::ptr_eq(planned, record)) {
+                // It has waited in both lists. A second plan of the same view would create its pods twice.
+                Plan { again_at_ms: Some(now_ms), ..Plan::default() }
+            } else {
+                self.plan_one(view, record, now_ms)
+            };
             steps += plan.steps.len();
             plans.push((record, plan));
             let has_room = plans.len() < OBJECTS_PER_ROUND && steps < WRITES_PER_ROUND;
@@ -212,8 +224,14 @@ impl<W: Workload> Reconciler<W> {
         plans
     }
 
-    /// The first workload that waits and has no pause.
+    /// The first workload that was held back, once the nodes have caught up; else the first that waits and has no pause.
     fn next_workload<'v>(&mut self, view: &'v View, now_ms: u64) -> Option<&'v Arc<Record>> {
+        while self.held_back.len() > 0 && self.backpressure.allows_any() {
+            let key = self.held_back.take(now_ms, 1).pop()?;
+            if let Some(record) = view.get(&key) {
+                return Some(record);
+            }
+        }
         loop {
             let key = self.worklist.take(now_ms, 1).pop()?;
             let Some(record) = view.get(&key) else {
@@ -250,7 +268,19 @@ impl<W: Workload> Reconciler<W> {
             // What was refused is wanted no more. Its time has passed, so the next plan follows at once.
             self.refused.remove(key);
         }
-        self.pacing.planned(key, generation(record), &plan, now_ms);
+        let pods = plan.steps.iter().filter(|step| step.starts_or_stops_pod()).count();
+        let is_held_back = pods > 0 && !self.backpressure.allows(pods);
+        let (most, mut kept) = (if is_held_back { 0 } else { PODS_PER_PLAN_MAX }, 0);
+        plan.steps.retain(|step| {
+            kept += usize::from(step.starts_or_stops_pod());
+            kept <= most || !step.starts_or_stops_pod()
+        });
+        if is_held_back {
+            self.held_back.add(key.clone(), now_ms);
+            self.pacing.hold_back(key, generation(record), now_ms);
+        } else {
+            self.pacing.planned(key, generation(record), &plan, now_ms);
+        }
         plan
     }
 
@@ -368,6 +398,9 @@ impl<W: Workload> Controller for Reconciler<W> {
         self.report(&view);
         if self.worklist.len() > 0 {
             return Ok(NextRun::Within(Duration::ZERO));
+        }
+        if self.held_back.len() > 0 {
+            return Ok(NextRun::Within(POLL_INTERVAL));
         }
         Ok(match self.worklist.next_ms() {
             Some(at) => {

@@ -23,6 +23,8 @@ use boss_raft::{
 use super::disruption;
 use crate::{
     controllers::{
+        Kit,
+        backpressure::{Backpressure, POLL_INTERVAL},
         conditions::{self, Said},
         driver::{Controller, Error, NextRun},
         events::{Note, Recorder, Tone},
@@ -50,6 +52,7 @@ pub(crate) struct Scheduling {
     clock: Arc<dyn Clock>,
     events: Recorder,
     placing: PlaceOnCreate,
+    backpressure: Backpressure,
     watching: Option<Watching>,
 }
 
@@ -69,13 +72,9 @@ struct Watching {
 impl Scheduling {
     /// For one term. Writes that create pods find what it knows at the placing.
     #[must_use]
-    pub(crate) fn new(
-        leader: Leader,
-        clock: Arc<dyn Clock>,
-        events: Recorder,
-        placing: PlaceOnCreate,
-    ) -> Self {
-        Self { leader, clock, events, placing, watching: None }
+    pub(in crate::controllers) fn new(kit: Kit) -> Self {
+        let Kit { leader, clock, events, placing, backpressure, .. } = kit;
+        Self { leader, clock, events, placing, backpressure, watching: None }
     }
 
     /// Takes in what has happened; begins with a fresh look when nothing is known.
@@ -86,8 +85,20 @@ impl Scheduling {
         }
         let watching =
             self.watching.get_or_insert_with(|| Watching::begin(&self.leader, &self.placing));
-        let arrived = std::mem::take(&mut watching.arrived);
-        self.at_desk(|board| board.hear(&arrived));
+        let mut arrived = std::mem::take(&mut watching.arrived);
+        let view = self.leader.view();
+        let Watching { nodes, claims, namespaces, pods, .. } = watching;
+        for watcher in [nodes, claims, namespaces, pods] {
+            // One that has expired says so again in `changed`.
+            while let Some(events) = watcher.take(&view).ok().filter(|it| !it.is_empty()) {
+                arrived.extend(events);
+            }
+        }
+        let nodes = self.at_desk(|board| {
+            board.hear(&arrived);
+            board.node_count()
+        });
+        self.backpressure.hear(&arrived, nodes);
         arrived.iter().filter_map(|event| scheduled(event)).for_each(|note| self.events.note(note));
     }
 
@@ -114,6 +125,10 @@ impl Controller for Scheduling {
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         self.catch_up();
         loop {
+            // As for a small batch: the pods that wait may be of any workload.
+            if !self.at_desk(|board| board.is_idle()) && !self.backpressure.allows(1) {
+                return Ok(NextRun::Within(POLL_INTERVAL));
+            }
             let plan = self.at_desk(|board| {
                 if board.is_idle() {
                     return Plan::default();
@@ -125,6 +140,7 @@ impl Controller for Scheduling {
             if plan.is_empty() {
                 break;
             }
+            let is_full = plan.is_full();
             let committed = commit(&self.leader, &*self.clock, &plan).await;
             let Ok(outcomes) = committed else {
                 // What became of the plan is unknown: only a fresh look tells.
@@ -132,6 +148,10 @@ impl Controller for Scheduling {
                 return committed.map(|_| NextRun::OnChange);
             };
             self.at_desk(|board| learn(board, plan, outcomes, &self.events));
+            if is_full {
+                // The bindings count for the backpressure once their events are heard.
+                return Ok(NextRun::Within(Duration::ZERO));
+            }
         }
         Ok(if self.at_desk(|board| board.has_postponed()) {
             NextRun::Within(RETRY)

@@ -1,0 +1,124 @@
+//! Keeps the controllers from getting ahead of the nodes. The leader creates and deletes pods in batches, far faster than it takes
+//! in what each node reports of them; unchecked, the reports of a large rollout would all wait at once, and time out.
+
+use std::{
+    collections::HashMap,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use boss_base::clock::Clock;
+use boss_proto::ids::Uid;
+use boss_raft::state::{Event, EventKind};
+
+/// Fewer nodes cannot send too many reports at once.
+const NODES_MIN: usize = 100;
+/// So many pods, or fewer, are a small batch.
+const SMALL_BATCH: usize = 32;
+/// A large batch waits while so many reports are due.
+const DUE_MAX_FOR_LARGE: usize = 768;
+/// The same for a small one. One large batch does not get there, so a small workload does not wait for a large one.
+const DUE_MAX_FOR_SMALL: usize = 2_000;
+/// A report is not awaited for longer: the node may be down, or the pod slow to stop.
+const AWAITED: Duration = Duration::from_secs(5);
+/// How often a controller that waits asks again.
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The pods that were bound or told to stop, and have not changed since. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Backpressure {
+    /// With the end of the wait for each.
+    due: Arc<Mutex<HashMap<Uid, Duration>>>,
+    clock: Arc<dyn Clock>,
+}
+
+impl Backpressure {
+    /// With nothing due.
+    pub(crate) fn new(clock: Arc<dyn Clock>) -> Self {
+        Self { due: Arc::default(), clock }
+    }
+
+    /// Takes in changes, in a cluster of so many nodes.
+    pub(crate) fn hear(&self, events: &[Arc<Event>], nodes: usize) {
+        if nodes < NODES_MIN {
+            return;
+        }
+        let until = self.clock.monotonic() + AWAITED;
+        let mut due = self.lock();
+        for event in events {
+            let Some(now) = event.record.pod_summary() else { continue };
+            let before = event.previous.as_ref().and_then(|record| record.pod_summary());
+            let is_work = before.is_none_or(|before| {
+                before.node.is_none() || before.is_terminating != now.is_terminating
+            });
+            if is_work && now.node.is_some() && event.kind != EventKind::Deleted {
+                due.insert(now.uid.clone(), until);
+            } else {
+                due.remove(&now.uid);
+            }
+        }
+    }
+
+    /// Whether so many pods may be created, bound or deleted now.
+    pub(crate) fn allows(&self, pods: usize) -> bool {
+        let max = if pods > SMALL_BATCH { DUE_MAX_FOR_LARGE } else { DUE_MAX_FOR_SMALL };
+        let mut due = self.lock();
+        if due.len() >= max {
+            let now = self.clock.monotonic();
+            due.retain(|_, until| *until > now);
+        }
+        pods == 0 || due.len() < max
+    }
+
+    /// Whether a batch of any size may be.
+    pub(crate) fn allows_any(&self) -> bool {
+        self.allows(usize::MAX)
+    }
+
+    /// Returns when [`Self::allows`] does.
+    pub(crate) async fn wait(&self, pods: usize) {
+        while !self.allows(pods) {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<Uid, Duration>> {
+        self.due.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use boss_base::clock::testing::ManualClock;
+
+    use super::*;
+    use crate::scheduler::tests::{pod, spec};
+
+    /// Pods that were on the node `from`, and are on n1 now.
+    fn changes(count: usize, from: &str) -> Vec<Arc<Event>> {
+        let change = |number: usize| {
+            let record = pod(&format!("p{number}"), spec(""), "n1", "Pending");
+            let previous = Some(pod(&record.key.name, spec(""), from, "Pending"));
+            let (revision, kind) = (record.revision, EventKind::Modified);
+            Arc::new(Event { revision, ordinal: 0, kind, record, previous, time_ms: 0 })
+        };
+        (0..count).map(change).collect()
+    }
+
+    #[test]
+    fn large_batches_wait_for_the_reports_of_bound_pods_but_not_for_ever() {
+        let clock = Arc::new(ManualClock::new(1_000, 1));
+        let pressure = Backpressure::new(clock.clone());
+        let bound = changes(DUE_MAX_FOR_LARGE, "");
+        pressure.hear(&bound, NODES_MIN - 1);
+        assert!(pressure.allows_any(), "a small cluster never waits");
+        pressure.hear(&bound, NODES_MIN);
+        assert!(!pressure.allows_any() && pressure.allows(SMALL_BATCH));
+        pressure.hear(&changes(1, "n1"), NODES_MIN);
+        assert!(pressure.allows_any());
+        pressure.hear(&changes(DUE_MAX_FOR_SMALL, ""), NODES_MIN);
+        assert!(!pressure.allows(1) && pressure.allows(0));
+        clock.advance(AWAITED);
+        assert!(pressure.allows_any());
+    }
+}
