@@ -1,6 +1,8 @@
 //! The loop of every workload's controller: finds out which objects something happened to, has a plan made for each, and
 //! writes the plans in batches. Decides nothing about any kind.
 
+mod round;
+
 use std::{collections::BTreeMap, marker::PhantomData, sync::Arc, time::Duration};
 
 use boss_base::clock::Clock;
@@ -13,7 +15,7 @@ use boss_raft::{
 use super::{
     claims::{controller_of, selects},
     creating,
-    pacing::{PODS_PER_PLAN_MAX, Pacing},
+    pacing::Pacing,
     plan::{Action, Plan, Refused, Seen, Step, named},
     worklist::Worklist,
 };
@@ -33,10 +35,6 @@ use crate::{
     scheduler::place_on_create::PlaceOnCreate,
 };
 
-/// Workloads of one round: their writes share entries of the log.
-const OBJECTS_PER_ROUND: usize = 64;
-/// With so many writes a round takes no further workload: each holds a decoded object until the round ends.
-const WRITES_PER_ROUND: usize = 512;
 /// What is admitted before others have a turn on this thread: a thousand pods at once would keep even heartbeats waiting.
 const ADMITTED_AT_ONCE: usize = 16;
 /// While there is only news to be written down, a look is followed by a rest of so many times its length: pods of a large workload
@@ -201,89 +199,6 @@ impl<W: Workload> Reconciler<W> {
         (writes, sent)
     }
 
-    fn plan_round<'v>(
-        &mut self,
-        view: &'v View,
-        first: &'v Arc<Record>,
-        now_ms: u64,
-    ) -> Vec<(&'v Arc<Record>, Plan)> {
-        let mut plans: Vec<(&'v Arc<Record>, Plan)> = Vec::new();
-        let (mut steps, mut next) = (0, Some(first));
-        while let Some(record) = next {
-            let plan = if plans.iter().any(|(planned, _)| Arc::ptr_eq(planned, record)) {
-                // It has waited in both lists. A second plan of the same view would create its pods twice.
-                Plan { again_at_ms: Some(now_ms), ..Plan::default() }
-            } else {
-                self.plan_one(view, record, now_ms)
-            };
-            steps += plan.steps.len();
-            plans.push((record, plan));
-            let has_room = plans.len() < OBJECTS_PER_ROUND && steps < WRITES_PER_ROUND;
-            next = if has_room { self.next_workload(view, now_ms) } else { None };
-        }
-        plans
-    }
-
-    /// The first workload that was held back, once the nodes have caught up; else the first that waits and has no pause.
-    fn next_workload<'v>(&mut self, view: &'v View, now_ms: u64) -> Option<&'v Arc<Record>> {
-        while self.held_back.len() > 0 && self.backpressure.allows_any() {
-            let key = self.held_back.take(now_ms, 1).pop()?;
-            if let Some(record) = view.get(&key) {
-                return Some(record);
-            }
-        }
-        loop {
-            let key = self.worklist.take(now_ms, 1).pop()?;
-            let Some(record) = view.get(&key) else {
-                self.refused.remove(&key);
-                self.pacing.forget(&key);
-                continue;
-            };
-            match self.pacing.pause(&key, generation(record), now_ms) {
-                Some(until_ms) => self.worklist.add_later(key, until_ms),
-                None => return Some(record),
-            }
-        }
-    }
-
-    fn plan_one(&mut self, view: &View, record: &Arc<Record>, now_ms: u64) -> Plan {
-        let key = &record.key;
-        let refused = self.refused.get(key);
-        let began = self.clock.monotonic();
-        let mut plan = W::plan(Seen { view, record, now_ms, refused });
-        let took = self.clock.monotonic().saturating_sub(began);
-        self.rest = (self.rest + took * W::REST_FACTOR_WHILE_BUSY).min(REST_MAX);
-        plan.look_again(refused.map(|refused| refused.again_at_ms));
-        if let Some(refused) = refused.filter(|refused| refused.again_at_ms > now_ms) {
-            // The same write would be refused again at once, and again.
-            plan.steps.retain(|step| match step.action {
-                Action::Delete(_) | Action::DeleteUnchanged(_) => true,
-                Action::Status(_) | Action::Together(..) => !refused.is_status,
-                Action::Create(_) | Action::Update(..) => false,
-            });
-        }
-        let is_settled = refused.is_some_and(|refused| refused.again_at_ms <= now_ms)
-            && !plan.steps.iter().any(|step| matches!(step.action, Action::Create(_)));
-        if is_settled {
-            // What was refused is wanted no more. Its time has passed, so the next plan follows at once.
-            self.refused.remove(key);
-        }
-        let pods = plan.steps.iter().filter(|step| step.starts_or_stops_pod()).count();
-        let is_held_back = pods > 0 && !self.backpressure.allows(pods);
-        let (most, mut kept) = (if is_held_back { 0 } else { PODS_PER_PLAN_MAX }, 0);
-        plan.steps.retain(|step| {
-            kept += usize::from(step.starts_or_stops_pod());
-            kept <= most || !step.starts_or_stops_pod()
-        });
-        if is_held_back {
-            self.held_back.add(key.clone(), now_ms);
-            self.pacing.hold_back(key, generation(record), now_ms);
-        } else {
-            self.pacing.planned(key, generation(record), &plan, now_ms);
-        }
-        plan
-    }
-
     fn prepare(
         &mut self,
         view: &View,
@@ -421,11 +336,6 @@ impl<W: Workload> Controller for Reconciler<W> {
             std::future::pending::<()>().await;
         }
     }
-}
-
-/// Pods have no pauses, and are not decoded for one.
-fn generation(record: &Record) -> u64 {
-    if record.kind() == Kind::Pod { 0 } else { record.metadata().generation.into() }
 }
 
 /// Whether the object was not as it had been seen.
