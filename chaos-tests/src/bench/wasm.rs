@@ -17,6 +17,7 @@ use crate::{
     bossctl_run::Bossctl,
     cluster::{Cluster, Spec},
     manifests::{self, metadata, pod},
+    vms,
 };
 
 /// Compiles the module at the first run, as Boss does, and instantiates it.
@@ -46,6 +47,7 @@ pub async fn measure_wasm(spec: Spec, runs: usize, python: &Path) -> Result<Wasm
     let cluster = Cluster::prepare(spec);
     cluster.configure_nodes(&format!("[providers.wasm]\nprogram = {program:?}\n"));
     let cluster = Box::pin(cluster.bring_up()).await;
+    vms::wait_for_provider(&cluster, "wasm", |it| it.healthy).await;
     let module = manifests::examples().join("../../wasm/modules/sleep.wat").display().to_string();
     let bossctl = Bossctl::of(&cluster);
     bossctl.succeed(&["run", "-d", "--name", "first", "--class", "wasm", &module]).await;
