@@ -70,7 +70,7 @@ pub struct ScaleLoad {
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=2_000))]
     churn_clients: u32,
     /// How long the cluster is observed after each fault, at least. Shorter than a node's lease, it cannot see lost nodes.
-    #[arg(long, default_value_t = 60)]
+    #[arg(long, default_value_t = 90)]
     fault_seconds: u64,
     /// Keep the cluster running afterwards, until SIGINT or SIGTERM.
     #[arg(long)]
