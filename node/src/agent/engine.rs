@@ -21,6 +21,7 @@ mod remote;
 pub mod resources;
 pub mod restart;
 mod sandbox_tasks;
+mod serial;
 mod sources;
 mod suspension;
 mod termination;

@@ -29,6 +29,7 @@ use crate::{
             pod::Pod,
             preparation::Preparation,
             resources::PodResources,
+            serial,
             sources::Sources,
             termination::{self, Termination},
             termination_message,
@@ -138,10 +139,11 @@ impl SandboxTasks {
         let values = std::mem::take(&mut pod.containers[index].values);
         let Some(sandbox) = pod.sandbox(index) else { return };
         let reply = self.reply(pod, sandbox.id.attempt);
-        let serial = Arc::clone(&pod.serial);
+        // A stop that overtook the start would find nothing, and the sandbox of a deleted pod would run forever.
+        let turn = serial::enqueue(&pod.serial);
         let providers = self.settings.providers.clone();
         self.spawn("start", async move {
-            let _turn = serial.lock().await;
+            let _turn = turn.await;
             let news = match sandbox.runtime.start(&sandbox.id, &values).await {
                 Ok(running) => Progress::Started(running),
                 Err(error) => Progress::NotStarted(
