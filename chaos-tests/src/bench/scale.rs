@@ -57,6 +57,9 @@ pub struct ScaleLoad {
     /// Deployments that share the pods.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     deployments: u32,
+    /// The Deployments' pods use the network of their nodes, which then have no pod addresses to report.
+    #[arg(long)]
+    host_network: bool,
     /// Phases to run.
     #[arg(long, value_enum, value_delimiter = ',', default_value = "join,pods")]
     phases: Vec<Phase>,

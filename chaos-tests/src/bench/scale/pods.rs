@@ -17,7 +17,10 @@ impl Run<'_> {
         let revision = self.revision().await;
         let before = Usage::of(self);
         for index in 0..deployments {
-            let object = deployment(&format!("scale-{index}"), share(wanted, deployments, index));
+            let mut object =
+                deployment(&format!("scale-{index}"), share(wanted, deployments, index));
+            let template = object.spec.get_or_insert_default().template.get_or_insert_default();
+            template.spec.get_or_insert_default().host_network = self.load.host_network;
             api.create(object).await.map_err(|error| error.to_string())?;
         }
         // The list costs more with every Deployment.
@@ -25,6 +28,7 @@ impl Run<'_> {
         let (mut ready, mut progressed) = (0, Instant::now());
         // Where the current tenth began.
         let (mut from, mut since) = (0, Usage::of(self));
+        let mut revision_then = revision;
         let tenth = |pods: u32| u64::from(pods) * 10 / u64::from(wanted);
         while ready < wanted {
             if progressed.elapsed() > STALL_MAX {
@@ -37,8 +41,12 @@ impl Run<'_> {
                 let usage = Usage::of(self);
                 let rate = f64::from(ready - from) / (usage.at - since.at).as_secs_f64();
                 let cpu = usage.cpu_since(&since);
-                self.say(format!("  {ready:>7} run: {rate:>5.0} a second; {cpu}"));
-                (from, since) = (ready, usage);
+                let revision_now = self.revision().await;
+                let writes = (revision_now - revision_then) / f64::from(ready - from);
+                self.say(format!(
+                    "  {ready:>7} run: {rate:>5.0} a second; {writes:.1} revisions each; {cpu}"
+                ));
+                (from, since, revision_then) = (ready, usage, revision_now);
             }
         }
         let after = Usage::of(self);
