@@ -27,8 +27,15 @@ pub(super) async fn start(
 ) -> Result<(), Failure> {
     // Before the agent starts, which replaces its first certificate at once.
     let client = if service == Service::Node { node_client(machine) } else { None };
-    services.start(service)?;
     let name = machine.text(service, "name").unwrap_or_default();
+    // The Node object stays Ready for a while after its agent has stopped. A new agent changes its claim.
+    let former_claim = match &client {
+        Some(client) if !services.is_running(service) => {
+            client.api::<v1::Node>("").get(&name).await.ok().and_then(|node| claim(&node))
+        }
+        _ => None,
+    };
+    services.start(service)?;
     match service {
         Service::Server => {
             let address = machine.text(service, "listen.http").unwrap_or_default();
@@ -36,7 +43,8 @@ pub(super) async fn start(
             setup::set_initialized(machine)
         }
         Service::Node => {
-            until(service, services, patience, || node_ready(client.as_ref(), &name)).await
+            until(service, services, patience, || node_ready(client.as_ref(), &name, former_claim))
+                .await
         }
     }
 }
@@ -86,10 +94,21 @@ async fn server_ready(address: &str) -> Result<(), String> {
     }
 }
 
-async fn node_ready(client: Option<&Client>, name: &str) -> Result<(), String> {
+async fn node_ready(
+    client: Option<&Client>,
+    name: &str,
+    former_claim: Option<u64>,
+) -> Result<(), String> {
     let client = client.ok_or("its configuration or certificate is invalid")?;
     let node = client.api::<v1::Node>("").get(name).await.map_err(|error| error.to_string())?;
+    if former_claim.is_some() && claim(&node) == former_claim {
+        return Err(format!("the agent has not registered node {name}"));
+    }
     if output::node_is_ready(&node) { Ok(()) } else { Err(format!("node {name} is not Ready")) }
+}
+
+fn claim(node: &v1::Node) -> Option<u64> {
+    Some(node.status.as_ref()?.node_info.as_ref()?.claim)
 }
 
 async fn is_voter(client: &Client, name: &str) -> Result<(), String> {
