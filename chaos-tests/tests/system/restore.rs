@@ -230,7 +230,14 @@ async fn an_agent_that_has_seen_the_restored_cluster_takes_no_orders_from_the_ol
     cluster.start_node(0);
     create(&api, "again").await;
     cluster.wait("the restored cluster keeps the node", async || runs("again").await).await;
+    let has_met_old = async || {
+        let log = cluster.log_of("node-1");
+        if log.contains(&format!("server {old} belongs to incarnation")) {
+            Ok(())
+        } else {
+            Err(log)
+        }
+    };
+    cluster.wait("the agent has refused the old server", has_met_old).await;
     assert_eq!((runs("kept").await, runs("fresh").await), (Ok(kept), Ok(fresh)));
-    let log = cluster.log_of("node-1");
-    assert!(log.contains(&format!("server {old} belongs to incarnation")), "{log}");
 }
