@@ -103,7 +103,7 @@ impl Members {
             let stored = stored.ok_or_else(|| tokens::refused("it is unknown here"))?;
             let mut plane = ControlPlane::from_object(&stored.object).cloned().unwrap_or_default();
             let spec = plane.spec.get_or_insert_default();
-            let (mut nodes, mut operations) = (Vec::new(), Vec::new());
+            let (mut nodes, mut operations, mut outcomes) = (Vec::new(), Vec::new(), Vec::new());
             for join in std::mem::take(batch) {
                 let mut edited = spec.clone();
                 match self.admit_join(&view, &mut edited, &join) {
@@ -111,8 +111,14 @@ impl Members {
                     Ok((node, Some(_))) if nodes.contains(&node) => self.1.waiting().push(join),
                     Ok((node, Some(operation))) => {
                         *spec = edited;
-                        nodes.push(node);
+                        nodes.push(node.clone());
                         operations.push(operation);
+                        outcomes.push(Ok(node));
+                        batch.push(join);
+                    }
+                    // The joins before it may have used up the token, and their transaction may yet conflict.
+                    Err(refusal) if !operations.is_empty() => {
+                        outcomes.push(Err(refusal));
                         batch.push(join);
                     }
                     outcome => join.finish(outcome.map(|(node, _)| node)),
@@ -124,9 +130,11 @@ impl Members {
             operations.insert(0, put(Some(&*stored), plane));
             let txn = Txn { compare: Vec::new(), success: operations, failure: Vec::new() };
             if self.propose(term, &own_caller("node-join"), Action::Txn(txn), None).await? {
-                for (join, node) in batch.drain(..).zip(nodes) {
-                    tracing::info!(%node, by = requester(&join.request), "a node joins");
-                    join.finish(Ok(node));
+                for (join, outcome) in batch.drain(..).zip(outcomes) {
+                    if let Ok(node) = &outcome {
+                        tracing::info!(%node, by = requester(&join.request), "a node joins");
+                    }
+                    join.finish(outcome);
                 }
                 return Ok(());
             }
