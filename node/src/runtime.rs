@@ -161,11 +161,27 @@ impl Description {
     }
 }
 
-/// The life cycle of one provider's sandboxes. Every call is idempotent. A new provider implements [`Provider`], not this.
-pub trait Runtime: Send + Sync + 'static {
-    /// Its name, its class, and where its sandboxes are.
+/// One provider's sandboxes as they are recorded on the node. No call reaches a monitor or a back end, and none affects a process.
+pub trait SandboxStore: Send + Sync + 'static {
+    /// The provider's name and class, and where its sandboxes are.
     fn description(&self) -> &Description;
 
+    /// Reads a sandbox's record.
+    fn inspect(&self, id: &SandboxId) -> Result<Record, Error>;
+
+    /// The provider's sandboxes, or those of one pod, running or not, ordered by id.
+    fn list(&self, pod: Option<&Uid>) -> Result<Vec<SandboxId>, Error>;
+
+    /// Marks its files to be taken over by the next sandbox of its container. If it has ended, also syncs them to disk.
+    fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>>;
+
+    /// Bytes that the files of a running sandbox take on disk, without its log. `None` when it does not run, or when they cannot
+    /// be told from other files. Blocks for as long as it takes to count them.
+    fn disk_usage(&self, id: &SandboxId) -> Option<u64>;
+}
+
+/// The life cycle of one provider's sandboxes. Every call is idempotent. A new provider implements [`Provider`], not this.
+pub trait Runtime: SandboxStore {
     /// Runs a trial sandbox, and reports the provider's health and capabilities.
     fn probe(&self) -> BoxFuture<'_, v1::Provider>;
 
@@ -200,14 +216,9 @@ pub trait Runtime: Send + Sync + 'static {
     /// Saves it for a snapshot, and leaves it running.
     fn capture<'a>(
         &'a self,
-        _id: &'a SandboxId,
-        _into: &'a mut Capture,
-    ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(std::future::ready(Err(Error::no_snapshots(self.description().name()))))
-    }
-
-    /// Marks its files to be taken over by the next sandbox of its container. If it has ended, also syncs them to disk.
-    fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>>;
+        id: &'a SandboxId,
+        into: &'a mut Capture,
+    ) -> BoxFuture<'a, Result<(), Error>>;
 
     /// Removes what is left on disk. Refused while it runs.
     fn remove<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>>;
@@ -215,16 +226,6 @@ pub trait Runtime: Send + Sync + 'static {
     /// Asks its monitor for its state.
     fn status<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<Status, Error>>;
 
-    /// Reads its record, without asking its monitor.
-    fn inspect(&self, id: &SandboxId) -> Result<Record, Error>;
-
-    /// The provider's sandboxes, or those of one pod, running or not, ordered by id.
-    fn list(&self, pod: Option<&Uid>) -> Result<Vec<SandboxId>, Error>;
-
     /// The way into it: exec, attach, ports, files and usage.
     fn guest(&self, id: &SandboxId) -> Arc<dyn Guest>;
-
-    /// Bytes that the files of a running sandbox take on disk, without its log. `None` when it does not run, or when they cannot
-    /// be told from other files. Blocks for as long as it takes to count them.
-    fn disk_usage(&self, id: &SandboxId) -> Option<u64>;
 }

@@ -23,9 +23,12 @@ use boss_sandbox::{
 use futures_util::future::BoxFuture;
 use tokio::sync::watch;
 
-use crate::runtime::{
-    Description, Error, Record, Resources, Runtime, Status,
-    guest::{Guest, NoGuest},
+use crate::{
+    artifacts::Capture,
+    runtime::{
+        Description, Error, Record, Resources, Runtime, SandboxStore, Status,
+        guest::{Guest, NoGuest},
+    },
 };
 
 /// The provider.
@@ -164,11 +167,44 @@ impl FakeRuntime {
     }
 }
 
-impl Runtime for FakeRuntime {
+impl SandboxStore for FakeRuntime {
     fn description(&self) -> &Description {
         &self.description
     }
 
+    fn inspect(&self, id: &SandboxId) -> Result<Record, Error> {
+        let record = |sandbox: &Sandbox| Record {
+            spec: Some(sandbox.spec.clone()),
+            exit: match &sandbox.status {
+                Status::Ended(exit) => Some(exit.clone()),
+                Status::Absent | Status::Prepared | Status::Running(_) => None,
+            },
+            is_kept: sandbox.is_kept,
+            is_suspended: sandbox.is_suspended,
+            ..Record::default()
+        };
+        Ok(self.lock().get(id).map(record).unwrap_or_default())
+    }
+
+    fn list(&self, pod: Option<&Uid>) -> Result<Vec<SandboxId>, Error> {
+        let is_meant = |id: &&SandboxId| pod.is_none_or(|pod| id.uid == pod.as_str());
+        Ok(self.lock().keys().filter(is_meant).cloned().collect())
+    }
+
+    fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async {
+            self.change(id, |sandbox| sandbox.is_kept = true);
+            Ok(())
+        })
+    }
+
+    fn disk_usage(&self, id: &SandboxId) -> Option<u64> {
+        let is_running = matches!(self.status_now(id), Status::Running(_));
+        is_running.then(|| self.disk_bytes.load(Ordering::Relaxed))
+    }
+}
+
+impl Runtime for FakeRuntime {
     fn probe(&self) -> BoxFuture<'_, v1::Provider> {
         Box::pin(async move {
             v1::Provider {
@@ -257,11 +293,12 @@ impl Runtime for FakeRuntime {
         })
     }
 
-    fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async {
-            self.change(id, |sandbox| sandbox.is_kept = true);
-            Ok(())
-        })
+    fn capture<'a>(
+        &'a self,
+        _id: &'a SandboxId,
+        _into: &'a mut Capture,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(std::future::ready(Err(Error::no_snapshots(&self.description.name))))
     }
 
     fn remove<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
@@ -281,31 +318,7 @@ impl Runtime for FakeRuntime {
         Box::pin(async { Ok(self.status_now(id)) })
     }
 
-    fn inspect(&self, id: &SandboxId) -> Result<Record, Error> {
-        let record = |sandbox: &Sandbox| Record {
-            spec: Some(sandbox.spec.clone()),
-            exit: match &sandbox.status {
-                Status::Ended(exit) => Some(exit.clone()),
-                Status::Absent | Status::Prepared | Status::Running(_) => None,
-            },
-            is_kept: sandbox.is_kept,
-            is_suspended: sandbox.is_suspended,
-            ..Record::default()
-        };
-        Ok(self.lock().get(id).map(record).unwrap_or_default())
-    }
-
-    fn list(&self, pod: Option<&Uid>) -> Result<Vec<SandboxId>, Error> {
-        let is_meant = |id: &&SandboxId| pod.is_none_or(|pod| id.uid == pod.as_str());
-        Ok(self.lock().keys().filter(is_meant).cloned().collect())
-    }
-
     fn guest(&self, _id: &SandboxId) -> Arc<dyn Guest> {
         Arc::new(NoGuest)
-    }
-
-    fn disk_usage(&self, id: &SandboxId) -> Option<u64> {
-        let is_running = matches!(self.status_now(id), Status::Running(_));
-        is_running.then(|| self.disk_bytes.load(Ordering::Relaxed))
     }
 }

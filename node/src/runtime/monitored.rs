@@ -6,6 +6,7 @@ mod kept;
 mod lost;
 pub mod owner;
 mod state;
+mod store;
 mod strays;
 mod suspended;
 mod sweep;
@@ -22,7 +23,7 @@ use std::{
 };
 
 use boss_base::{clock::Clock, failpoints};
-use boss_proto::{ids::Uid, intent::Reason, v1};
+use boss_proto::{intent::Reason, v1};
 use boss_sandbox::{
     SandboxId, Spec, Values, Workload,
     cgroup::Layout,
@@ -35,7 +36,7 @@ use futures_util::future::BoxFuture;
 
 pub(super) use self::sweep::kill_until_absent;
 pub use self::{ended_logs::EndedLogs, strays::end_strays};
-use super::{Description, Error, Provider, Record, Resources, Runtime, Status, guest::Guest};
+use super::{Description, Error, Provider, Resources, Runtime, SandboxStore, Status, guest::Guest};
 
 /// After the grace period the monitor kills until nothing is left; this long it is waited for before the stop counts
 /// as failed, to be tried again.
@@ -256,10 +257,6 @@ impl Monitored {
 }
 
 impl Runtime for Monitored {
-    fn description(&self) -> &Description {
-        &self.description
-    }
-
     fn probe(&self) -> BoxFuture<'_, v1::Provider> {
         Box::pin(self.probe_now())
     }
@@ -329,16 +326,6 @@ impl Runtime for Monitored {
         })
     }
 
-    fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async move {
-            let dir = self.own_dir(id)?;
-            let is_over = self.read_exit(id)?.is_some();
-            // Writing everything out may take long.
-            let kept = tokio::task::spawn_blocking(move || kept::mark(&dir, is_over)).await;
-            kept.map_err(io::Error::other).and_then(|kept| kept).map_err(unknown)
-        })
-    }
-
     fn remove<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(self.remove_now(id))
     }
@@ -347,40 +334,8 @@ impl Runtime for Monitored {
         Box::pin(self.status_now(id))
     }
 
-    fn inspect(&self, id: &SandboxId) -> Result<Record, Error> {
-        let dir = self.own_dir(id)?;
-        let plan = self.read_plan(id)?;
-        let image = plan.as_ref().and_then(|plan| {
-            let of_root = || image_ref(&plan.spec, plan.root.as_ref()?.image.clone());
-            plan.image.clone().or_else(of_root)
-        });
-        Ok(Record {
-            spec: plan.map(|plan| plan.spec),
-            image,
-            exit: self.read_exit(id)?,
-            is_kept: kept::is_marked(&dir),
-            is_suspended: self.has_mark(id),
-            writable_layer: self.provider.writable_layer(&dir).filter(|layer| layer.exists()),
-        })
-    }
-
-    fn list(&self, pod: Option<&Uid>) -> Result<Vec<SandboxId>, Error> {
-        let all = owner::list(&self.settings.root, pod).map_err(unknown)?;
-        Ok(all
-            .into_iter()
-            .filter(|it| it.provider == self.provider.name())
-            .map(|it| it.id)
-            .collect())
-    }
-
     fn guest(&self, id: &SandboxId) -> Arc<dyn Guest> {
         self.provider.guest(&self.dir(id))
-    }
-
-    fn disk_usage(&self, id: &SandboxId) -> Option<u64> {
-        let plan = self.read_plan(id).ok().flatten()?;
-        let has_ended = self.read_exit(id).is_ok_and(|exit| exit.is_some());
-        if has_ended { None } else { self.provider.disk_usage(&plan, &self.dir(id)) }
     }
 }
 

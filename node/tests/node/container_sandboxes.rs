@@ -15,7 +15,7 @@ mod volumes;
 
 use std::{io, os::fd::AsFd, path::Path, time::Duration};
 
-use boss_node::runtime::Runtime;
+use boss_node::runtime::{Runtime, SandboxStore};
 use boss_sandbox::{
     SandboxId, Spec, Values, Workload,
     container::Container,

@@ -31,7 +31,9 @@ use boss_node::{
         status::{events::Events, reporter::Reporter},
         volumes::{self, PodVolumes},
     },
-    runtime::{Resources, Runtime, Status, fake::FakeRuntime, monitored::owner::Owned},
+    runtime::{
+        Resources, Runtime, SandboxStore, Status, fake::FakeRuntime, monitored::owner::Owned,
+    },
     state_dir::Format,
     volumes::Volumes,
 };

@@ -7,7 +7,7 @@ use boss_base::clock::Clock;
 use boss_sandbox::{SandboxId, commands};
 use tokio::sync::Mutex;
 
-use crate::runtime::Runtime;
+use crate::runtime::SandboxStore;
 
 /// Between two counts of one sandbox.
 const PAUSE: Duration = Duration::from_secs(2);
@@ -30,7 +30,7 @@ impl DiskWatch {
     /// nothing when it has ended, or its files cannot be counted.
     pub(crate) async fn until_over(
         &self,
-        runtime: Arc<dyn Runtime>,
+        store: Arc<dyn SandboxStore>,
         id: SandboxId,
         bytes_max: u64,
     ) -> Option<u64> {
@@ -39,12 +39,12 @@ impl DiskWatch {
             let _turn = self.turn.lock().await;
             let began = self.clock.monotonic();
             let counted = {
-                let runtime = Arc::clone(&runtime);
+                let store = Arc::clone(&store);
                 let id = id.clone();
                 let count = move || {
                     let commands =
-                        runtime.description().dir(&id).map_or(0, |dir| commands::disk_usage(&dir));
-                    Some(runtime.disk_usage(&id)? + commands)
+                        store.description().dir(&id).map_or(0, |dir| commands::disk_usage(&dir));
+                    Some(store.disk_usage(&id)? + commands)
                 };
                 tokio::task::spawn_blocking(count).await
             };

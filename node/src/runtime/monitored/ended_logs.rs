@@ -13,7 +13,7 @@ use boss_sandbox::{
 };
 
 use super::Monitored;
-use crate::runtime::Runtime;
+use crate::runtime::SandboxStore;
 
 /// The logs of sandboxes that have ended. Clones share the bound: all providers of a node have one.
 #[derive(Clone)]

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use boss_node::runtime::{
-    Runtime,
+    Runtime, SandboxStore,
     guest::{AttachOptions, Command, Error, Input, Outcome, StartError},
     registry,
 };

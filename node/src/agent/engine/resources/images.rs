@@ -6,7 +6,7 @@ use boss_sandbox::{SandboxId, Spec, container::Container};
 use super::{PodResources, pull_progress::PullProgress, snapshots::check_provider};
 use crate::{
     artifacts::{self, Digest, Held, Image, Progress, PullPolicy, Reference},
-    runtime::{Error, Record, Runtime, WaitReason},
+    runtime::{Error, Record, SandboxStore, WaitReason},
 };
 
 /// A pull for one sandbox.
@@ -37,20 +37,20 @@ impl PodResources {
     /// The sandbox's image, which is held from now on.
     pub(super) async fn image(
         &self,
-        runtime: &dyn Runtime,
+        store: &dyn SandboxStore,
         spec: &Spec,
         container: &Container,
     ) -> Result<Image, Error> {
-        let kept = kept_digest(runtime, spec, &container.image);
+        let kept = kept_digest(store, spec, &container.image);
         let held = match kept.as_ref().and_then(|digest| self.images.hold(digest)) {
             Some(held) => held,
             None if snapshots::name_of(&container.image).is_some() => {
-                let held = Box::pin(self.snapshot(runtime, spec, container)).await;
+                let held = Box::pin(self.snapshot(store, spec, container)).await;
                 held.map_err(|error| Error::NotYet(not_pulled(&error)))?
             }
             None => self.pull(spec, container, kept).await.map_err(Error::NotYet)?,
         };
-        check_provider(runtime, &held)?;
+        check_provider(store, &held)?;
         let image = Image::clone(&held);
         self.update(spec, |allocation| {
             allocation.image = Some(held);
@@ -110,13 +110,13 @@ fn not_pulled(error: &artifacts::Error) -> WaitReason {
 
 /// The image that a stopped container must start on again: its writable layer fits only the image that it was written on,
 /// whatever the tag means by now. None if it starts without earlier files, or if the pod names another image by now.
-fn kept_digest(runtime: &dyn Runtime, spec: &Spec, name: &str) -> Option<Digest> {
-    let ids = runtime.list(Some(&spec.id.pod_uid())).ok()?;
+fn kept_digest(store: &dyn SandboxStore, spec: &Spec, name: &str) -> Option<Digest> {
+    let ids = store.list(Some(&spec.id.pod_uid())).ok()?;
     let earlier = ids.iter().rev().filter(|id| id.attempt < spec.id.attempt);
     let is_predecessor = |record: &Record| {
         let is_same = record.spec.as_ref().is_none_or(|it| it.container == spec.container);
         is_same && record.is_kept && record.writable_layer.is_some()
     };
-    let image = earlier.filter_map(|id| runtime.inspect(id).ok()).find(is_predecessor)?.image?;
+    let image = earlier.filter_map(|id| store.inspect(id).ok()).find(is_predecessor)?.image?;
     (image.name == name).then_some(image.digest)?.parse().ok()
 }

@@ -8,7 +8,7 @@ use boss_sandbox::{Spec, container::Container};
 use super::PodResources;
 use crate::{
     artifacts::{self, Held, Image, Reference},
-    runtime::{Error, Runtime},
+    runtime::{Error, SandboxStore},
 };
 
 /// A container that restarts, or that has failed to pull, waits so long for the servers.
@@ -19,7 +19,7 @@ impl PodResources {
     /// it had.
     pub(super) async fn snapshot(
         &self,
-        runtime: &dyn Runtime,
+        store: &dyn SandboxStore,
         spec: &Spec,
         container: &Container,
     ) -> Result<Held, artifacts::Error> {
@@ -27,7 +27,7 @@ impl PodResources {
             || artifacts::Error::Snapshot("no server says which snapshot it is".to_owned());
         let fetcher = self.fetcher.as_ref().ok_or_else(unasked)?;
         let resolving = fetcher.resolve(&spec.namespace, &container.image);
-        let source = match self.earlier_image(runtime, spec, &container.image) {
+        let source = match self.earlier_image(store, spec, &container.image) {
             None => resolving.await?,
             Some(earlier) => match tokio::time::timeout(RESOLVE_MAX, resolving).await {
                 Ok(Ok(source)) if !source.is(&earlier) => source,
@@ -49,25 +49,25 @@ impl PodResources {
         Some(fetcher.imported(name, &source).await)
     }
 
-    fn earlier_image(&self, runtime: &dyn Runtime, spec: &Spec, name: &str) -> Option<Held> {
-        let ids = runtime.list(Some(&spec.id.pod_uid())).ok()?;
+    fn earlier_image(&self, store: &dyn SandboxStore, spec: &Spec, name: &str) -> Option<Held> {
+        let ids = store.list(Some(&spec.id.pod_uid())).ok()?;
         let earlier = ids.iter().rev().filter(|id| id.attempt < spec.id.attempt);
-        let mut images = earlier.filter_map(|id| runtime.inspect(id).ok()?.image);
+        let mut images = earlier.filter_map(|id| store.inspect(id).ok()?.image);
         self.images.hold(&images.find(|image| image.name == name)?.digest.parse().ok()?)
     }
 }
 
 /// Only the provider that has saved a sandbox's memory or disk can read them.
-pub(super) fn check_provider(runtime: &dyn Runtime, image: &Image) -> Result<(), Error> {
+pub(super) fn check_provider(store: &dyn SandboxStore, image: &Image) -> Result<(), Error> {
     let Some(saved) =
-        image.saved.as_ref().filter(|saved| saved.provider != runtime.description().name())
+        image.saved.as_ref().filter(|saved| saved.provider != store.description().name())
     else {
         return Ok(());
     };
     let message = format!(
         "the snapshot was taken by provider {}, and provider {} cannot restore it: give the pod the sandbox class of the source",
         saved.provider,
-        runtime.description().name()
+        store.description().name()
     );
     Err(Error::sandbox(Reason::InvalidSpec, message))
 }

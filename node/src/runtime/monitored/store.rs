@@ -1,0 +1,58 @@
+//! Reads the directories of a provider's sandboxes, without their monitors.
+
+use std::io;
+
+use boss_proto::ids::Uid;
+use boss_sandbox::SandboxId;
+use futures_util::future::BoxFuture;
+
+use super::{Monitored, image_ref, kept, owner, unknown};
+use crate::runtime::{Description, Error, Record, SandboxStore};
+
+impl SandboxStore for Monitored {
+    fn description(&self) -> &Description {
+        &self.description
+    }
+
+    fn inspect(&self, id: &SandboxId) -> Result<Record, Error> {
+        let dir = self.own_dir(id)?;
+        let plan = self.read_plan(id)?;
+        let image = plan.as_ref().and_then(|plan| {
+            let of_root = || image_ref(&plan.spec, plan.root.as_ref()?.image.clone());
+            plan.image.clone().or_else(of_root)
+        });
+        Ok(Record {
+            spec: plan.map(|plan| plan.spec),
+            image,
+            exit: self.read_exit(id)?,
+            is_kept: kept::is_marked(&dir),
+            is_suspended: self.has_mark(id),
+            writable_layer: self.provider.writable_layer(&dir).filter(|layer| layer.exists()),
+        })
+    }
+
+    fn list(&self, pod: Option<&Uid>) -> Result<Vec<SandboxId>, Error> {
+        let all = owner::list(&self.settings.root, pod).map_err(unknown)?;
+        Ok(all
+            .into_iter()
+            .filter(|it| it.provider == self.provider.name())
+            .map(|it| it.id)
+            .collect())
+    }
+
+    fn keep<'a>(&'a self, id: &'a SandboxId) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let dir = self.own_dir(id)?;
+            let is_over = self.read_exit(id)?.is_some();
+            // Writing everything out may take long.
+            let kept = tokio::task::spawn_blocking(move || kept::mark(&dir, is_over)).await;
+            kept.map_err(io::Error::other).and_then(|kept| kept).map_err(unknown)
+        })
+    }
+
+    fn disk_usage(&self, id: &SandboxId) -> Option<u64> {
+        let plan = self.read_plan(id).ok().flatten()?;
+        let has_ended = self.read_exit(id).is_ok_and(|exit| exit.is_some());
+        if has_ended { None } else { self.provider.disk_usage(&plan, &self.dir(id)) }
+    }
+}
