@@ -49,6 +49,18 @@ impl Client {
     ///
     /// # Errors
     /// When the token is empty or cannot stand in a header.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: &boss_client::Client, token: &str) -> Result<(), boss_client::Error> {
+    /// use boss_proto::v1::Pod;
+    ///
+    /// // Shares the connections of `client`, and has only the permissions of the token.
+    /// let tenant = client.with_token(token)?;
+    /// let pods = tenant.api::<Pod>("team-a").list().await?;
+    /// println!("{} pods", pods.items.len());
+    /// # Ok(()) }
+    /// ```
     pub fn with_token(&self, token: &str) -> Result<Self, Error> {
         Ok(self.showing(self.shared().shown.with_token(token)?))
     }
@@ -81,6 +93,18 @@ impl Client {
 
     /// The same client, whose warnings are collected instead of going to [`Config::on_warning`](crate::Config::on_warning), also
     /// those of calls that fail. Make one for each call whose warnings must be told from those of others.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: &boss_client::Client, object: boss_proto::v1::Object) -> Result<(), boss_client::Error> {
+    /// let (client, warnings) = client.collect_warnings();
+    /// let created = client.create(object).await;
+    /// for warning in warnings.take() {
+    ///     eprintln!("warning: {warning}");
+    /// }
+    /// created?;
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn collect_warnings(&self) -> (Self, Warnings) {
         let warnings = Warnings::default();

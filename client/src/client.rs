@@ -224,6 +224,18 @@ impl Client {
     ///
     /// # Errors
     /// When the configuration cannot work: no server, unreadable or unusable certificates or token.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example() -> Result<(), Box<dyn std::error::Error>> {
+    /// use boss_client::{Client, Config, Credentials, Source};
+    ///
+    /// let servers = vec!["server-1:7400".parse()?, "server-2:7400".parse()?];
+    /// let credentials = Credentials::Token(Source::File("token".into()));
+    /// let client = Client::connect(Config::new(servers, Source::File("ca.pem".into()), credentials))?;
+    /// println!("{:?}", client.who_am_i().await?);
+    /// # Ok(()) }
+    /// ```
     pub fn connect(config: Config) -> Result<Self, Error> {
         Self::connect_with(config, KeepAlive::DEFAULT)
     }
@@ -403,6 +415,24 @@ impl Client {
     }
 
     /// A watch that begins with the whole list and then goes on for as long as it is asked.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: &boss_client::Client) -> Result<(), boss_client::Error> {
+    /// use boss_client::{Query, watch::Item};
+    /// use boss_proto::kind::Kind;
+    ///
+    /// let mut watch = client.watch(Query::all(Kind::Pod).in_namespace("default"));
+    /// loop {
+    ///     match watch.next().await? {
+    ///         Item::Restarted { objects, .. } => println!("{} pods", objects.len()),
+    ///         Item::Event { kind, object, .. } => println!("{kind:?}: {:?}", object.key()),
+    ///         Item::Interrupted(error) => eprintln!("reconnecting: {error}"),
+    ///         Item::Bookmark(_) => {}
+    ///     }
+    /// }
+    /// # }
+    /// ```
     #[must_use]
     pub fn watch(&self, query: Query) -> Watch {
         Watch::new(Arc::clone(&self.shared), self.deadlines, query, None)

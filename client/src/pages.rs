@@ -36,6 +36,23 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Expired`] when the revision of the first page is no longer kept: start again without a token.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: &boss_client::Client) -> Result<(), boss_client::Error> {
+    /// use boss_client::{PageOptions, Query};
+    /// use boss_proto::kind::Kind;
+    ///
+    /// let query = Query::all(Kind::Pod).labels("app=web");
+    /// let mut options = PageOptions { limit: 500, ..PageOptions::default() };
+    /// loop {
+    ///     let page = client.list_page(&query, &options).await?;
+    ///     page.objects.iter().filter_map(|pod| pod.key()).for_each(|key| println!("{key}"));
+    ///     let Some(token) = page.continue_token else { break };
+    ///     options.continue_token = token;
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn list_page(&self, query: &Query, options: &PageOptions) -> Result<Page, Error> {
         let (consistency, min_revision) = options.read.to_proto();
         let request = v1::ListRequest {

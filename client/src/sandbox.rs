@@ -125,6 +125,20 @@ pub fn name_of(image: &str, random: u64) -> String {
 
 impl Sandbox {
     /// Creates the pod, without waiting for it. If it has `activeDeadlineSeconds`, [`Sandbox::extend`] may raise that later.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(client: &boss_client::Client) -> Result<(), boss_client::sandbox::Error> {
+    /// use std::time::Duration;
+    ///
+    /// use boss_client::{Sandbox, sandbox};
+    ///
+    /// let mut pod = sandbox::pod("default", "scratch", "busybox", ["sleep", "infinity"]);
+    /// pod.spec.get_or_insert_default().active_deadline_seconds = Some(600);
+    /// let sandbox = Sandbox::create(client, pod).await?;
+    /// sandbox.wait_ready(Duration::from_secs(60)).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn create(client: &Client, pod: v1::Pod) -> Result<Self, Error> {
         Self::create_as(client, pod, "").await
     }

@@ -104,6 +104,26 @@ impl Sandbox {
     /// # Errors
     /// [`Error::Infrastructure`], here or from the process, if the pod has such a failure. A [named](Sandbox::named) sandbox does
     /// not read its pod for that; call [`Sandbox::explain`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(sandbox: &boss_client::Sandbox) -> std::io::Result<()> {
+    /// use std::io::{Write, stderr, stdout};
+    ///
+    /// use boss_client::sandbox::{Command, Event};
+    ///
+    /// let mut process = sandbox.spawn(Command::new(["make", "test"])).await?;
+    /// process.input().close().await;
+    /// let status = loop {
+    ///     match process.next().await? {
+    ///         Event::Stdout(bytes) => stdout().write_all(&bytes)?,
+    ///         Event::Stderr(bytes) => stderr().write_all(&bytes)?,
+    ///         Event::Exited(status) => break status,
+    ///     }
+    /// };
+    /// println!("exit code: {:?}", status.code());
+    /// # Ok(()) }
+    /// ```
     pub async fn spawn(&self, command: Command) -> Result<Process, Error> {
         let start = command.into_start(self)?;
         let has_session = !start.session.is_empty();
@@ -117,6 +137,20 @@ impl Sandbox {
     ///
     /// # Errors
     /// [`Error::TooLarge`], and the command is ended, when standard output and error together exceed `limit` bytes.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(sandbox: &boss_client::Sandbox) -> Result<(), boss_client::sandbox::Error> {
+    /// use boss_client::sandbox::Command;
+    ///
+    /// let command = Command { working_dir: "/etc".into(), ..Command::new(["cat", "hostname"]) };
+    /// let output = sandbox.run(command, 64 * 1024).await?;
+    /// // A command that fails is a result, not an error.
+    /// if !output.status.success() {
+    ///     eprintln!("{}", String::from_utf8_lossy(&output.stderr));
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn run(&self, command: Command, limit: usize) -> Result<Output, Error> {
         self.run_with_input(command, Bytes::new(), limit).await
     }

@@ -45,6 +45,19 @@ struct Call {
 
 impl Sandbox {
     /// Its files, with the permissions of the container's user.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(sandbox: &boss_client::Sandbox) -> Result<(), boss_client::sandbox::Error> {
+    /// let files = sandbox.files();
+    /// files.write("/work/notes/todo.txt", "ship it").await?;
+    /// assert_eq!(files.read("/work/notes/todo.txt", 1024).await?, b"ship it");
+    /// for entry in files.list("/work", 2).await? {
+    ///     println!("{}: {} bytes", entry.path, entry.size);
+    /// }
+    /// files.remove("/work/notes", true).await?;
+    /// # Ok(()) }
+    /// ```
     #[must_use]
     pub fn files(&self) -> Files {
         Files { sandbox: self.clone(), user: String::new(), owner: String::new() }

@@ -39,6 +39,14 @@ pub struct Upload(Box<Copy>);
 impl Sandbox {
     /// Copies a local file or tree into `path` if that is a directory, else as `path`. With `/.` at its end, `source` stands for
     /// what is in it.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(sandbox: &boss_client::Sandbox) -> Result<(), boss_client::sandbox::Error> {
+    /// sandbox.upload("project", "/work").await?;
+    /// sandbox.download("/work/project/report.xml", "report.xml").await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn upload(&self, source: impl AsRef<Path>, path: &str) -> Result<Totals, Error> {
         self.write_archive(path, Place::Named).await?.pack(source.as_ref().to_owned()).await
     }

@@ -37,6 +37,18 @@ pub struct StartOptions {
 impl Sandbox {
     /// Stops the containers and waits for that. The pod keeps its node and its files. One that has exited is stopped already.
     /// `grace_seconds` replaces the pod's own time between SIGTERM and SIGKILL.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(sandbox: &boss_client::Sandbox) -> Result<(), boss_client::sandbox::Error> {
+    /// use boss_client::sandbox::StartOptions;
+    ///
+    /// sandbox.write_file("/state", b"42").await?;
+    /// sandbox.stop(None).await?;
+    /// sandbox.start(StartOptions::default()).await?;
+    /// assert_eq!(sandbox.read_file("/state", 16).await?, b"42");
+    /// # Ok(()) }
+    /// ```
     pub async fn stop(&self, grace_seconds: Option<u32>) -> Result<(), Error> {
         let is_over = |pod: &v1::Pod| is_stopped(pod) || PodPhase::of(pod).is_terminal();
         let pod = self.pod().await?;
@@ -100,6 +112,18 @@ impl Sandbox {
     /// # Errors
     /// [`Error::NotRunning`] when the pod is being deleted, or has ended and has no expiry. The cluster refuses it for a pod whose
     /// deadline was not created extendable, as [`Sandbox::create`] does.
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(sandbox: &boss_client::Sandbox) -> Result<(), boss_client::sandbox::Error> {
+    /// use std::time::Duration;
+    ///
+    /// match sandbox.extend(Duration::from_secs(30 * 60)).await? {
+    ///     Some(end) => println!("the pod ends at {end:?}"),
+    ///     None => println!("the pod has no time limit"),
+    /// }
+    /// # Ok(()) }
+    /// ```
     pub async fn extend(&self, remaining: Duration) -> Result<Option<SystemTime>, Error> {
         let mut conflicts = 0;
         loop {
@@ -144,6 +168,14 @@ impl Sandbox {
 
     /// Deletes the pod and waits until it is gone, with its files. One that is gone already is no error.
     /// `grace_seconds` is as for [`Sandbox::stop`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(sandbox: &boss_client::Sandbox) -> Result<(), boss_client::sandbox::Error> {
+    /// // Kills its processes at once. `None` allows the pod's own grace period.
+    /// sandbox.remove(Some(0)).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn remove(&self, grace_seconds: Option<u32>) -> Result<(), Error> {
         let Some(pod) = self.delete(grace_seconds).await? else { return Ok(()) };
         let runs = PodPhase::of(&pod) == PodPhase::Running;

@@ -30,6 +30,18 @@ impl Sandbox {
     ///
     /// # Errors
     /// [`Error::PortClosed`] when nothing listens; [`Error::Infrastructure`] as for [`Sandbox::spawn`].
+    ///
+    /// # Examples
+    /// ```no_run
+    /// # async fn example(sandbox: &boss_client::Sandbox) -> std::io::Result<()> {
+    /// use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    ///
+    /// let mut stream = sandbox.dial(8080).await?;
+    /// stream.write_all(b"GET / HTTP/1.0\r\n\r\n").await?;
+    /// let mut response = String::new();
+    /// stream.read_to_string(&mut response).await?;
+    /// # Ok(()) }
+    /// ```
     pub async fn dial(&self, port: u16) -> Result<PortStream, Error> {
         let start = v1::PortForwardStart {
             namespace: self.key.namespace.clone(),
