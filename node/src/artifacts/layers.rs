@@ -273,7 +273,12 @@ impl Layers {
         let boot_id = boot_id();
         for name in names(&self.unsynced())? {
             let mark = self.unsynced().join(&name);
-            if fs::read_to_string(&mark)? != boot_id {
+            let marked_in = match fs::read_to_string(&mark) {
+                // A sync of an earlier store on this directory has just ended.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                read => read?,
+            };
+            if marked_in != boot_id {
                 let layer = name.split('.').next().unwrap_or_default();
                 tracing::info!(
                     layer,

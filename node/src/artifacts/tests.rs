@@ -122,7 +122,8 @@ async fn layers_that_were_not_on_the_disk_when_the_machine_stopped_are_gone() {
     let dir = tempfile::tempdir().unwrap();
     let images = open(dir.path());
     images.import(std::io::Cursor::new(docker_archive("a", &layers()[..1])), &[]).await.unwrap();
-    images.settings().tasks.stop(std::time::Duration::from_secs(10)).await.unwrap();
+    // The sync covers the whole file system, with what other tests have written.
+    images.settings().tasks.stop(std::time::Duration::from_secs(120)).await.unwrap();
     assert_eq!(fs::read_dir(dir.path().join("unsynced")).unwrap().count(), 0);
     assert_eq!(open(dir.path()).list().len(), 1);
     // As after a power cut before the sync.
