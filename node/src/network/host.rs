@@ -83,21 +83,27 @@ impl Host {
 
     /// Removes the links of all pods, whose network namespaces stay.
     pub(super) fn disconnect_pods(&self, found: &Snapshot) {
-        let begin = format!("{}-", self.name);
-        let of_pods = found.names().filter(|name| name.starts_with(&begin));
-        // Some may have gone with their namespaces meanwhile.
-        let _ = self.netlink.apply(of_pods.map(netlink::remove_link));
+        remove_pod_links(&self.netlink, &self.name, found);
     }
 
     /// Takes everything away again.
     pub(super) fn tear_down(name: &str) -> io::Result<()> {
         // Each may be gone already.
         let netlink = Netlink::new()?;
+        // A connection that is still closing keeps its namespace, and with it the link, for minutes once the rules are gone.
+        remove_pod_links(&netlink, name, &Snapshot::take()?);
         let _ = netlink.apply([netlink::remove_link(&services::overlay_link(name))]);
         let _ = netlink.apply([netlink::remove_link(name)]);
         let tables = [name.to_owned(), services::table(name), policies::table_name(name)];
         enforce(&tables.map(|table| rules::removal(&table)).concat())
     }
+}
+
+fn remove_pod_links(netlink: &Netlink, name: &str, found: &Snapshot) {
+    let begin = format!("{name}-");
+    let of_pods = found.names().filter(|name| name.starts_with(&begin));
+    // Some may have gone with their namespaces meanwhile.
+    let _ = netlink.apply(of_pods.map(netlink::remove_link));
 }
 
 /// A socket of the network in which the calling thread is now, by which its links can be found from elsewhere.

@@ -56,9 +56,7 @@ fn connections_of_a_pod_outlive_the_agent_and_its_end_leaves_nothing() {
             let after = [machine::run("ip", &["link"]), machine::run("nft", &["list", "ruleset"])];
             after == before
         };
-        while !is_clean() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+        until("the host's network is as before", is_clean).await;
         assert_eq!(std::fs::read_dir(dir.path().join("run")).unwrap().count(), 0);
     });
 }
