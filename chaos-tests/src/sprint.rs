@@ -294,7 +294,7 @@ async fn prepare(cluster: &Cluster) -> Revision {
     for name in [MEMBERS, PAIRS, TOKENS, RIGHTS, QUOTA] {
         admin.create(namespace(name)).await.expect("the cluster is fresh");
     }
-    pairs::prepare(&admin, PAIRS).await.expect("the cluster is fresh");
+    pairs::prepare(&cluster.client(1), PAIRS).await.expect("the cluster is fresh");
     tokens::prepare(&admin, TOKENS).await.expect("the cluster is fresh");
     rights::prepare(&admin, RIGHTS).await.expect("the cluster is fresh");
     quota::prepare(&admin, QUOTA).await.expect("the cluster is fresh");

@@ -3,7 +3,7 @@
 use std::{io, time::Duration};
 
 use boss_client::{Client, DeleteOptions, Error, Query};
-use boss_proto::{ids::Revision, kind::Kind, v1};
+use boss_proto::{ids::Revision, kind::Kind, object::Resource, v1};
 use tokio::time::sleep;
 
 use super::Target;
@@ -68,13 +68,14 @@ impl Scratch {
         for name in self.names() {
             namespaces.create(namespace(name)).await?;
         }
-        let refused = |status: tonic::Status| BadStart::NotPrepared(status.to_string());
-        // An old registry refuses the request ids of somebody who has seen nothing.
-        api.who_am_i().await.map_err(refused)?;
-        pairs::prepare(api, &self.pairs).await.map_err(refused)?;
-        let first =
-            api.create(record(&self.registers, "start-of-the-run", "x")).await.map_err(refused)?;
-        Ok(first.revision)
+        // With the client that retries: an election is no reason not to begin.
+        let refused = |error: Error| BadStart::NotPrepared(error.to_string());
+        pairs::prepare(client, &self.pairs).await.map_err(refused)?;
+        let first = record(&self.registers, "start-of-the-run", "x").into_object();
+        let first = client.create(first).await.map_err(refused)?;
+        // An old registry refuses the request ids of a caller that has seen nothing.
+        api.who_am_i().await.map_err(|status| BadStart::NotPrepared(status.to_string()))?;
+        Ok(Revision(first.metadata().map_or(0, |metadata| metadata.resource_version)))
     }
 
     /// Removes what runs that were killed have left: old namespaces whose names begin so. As well as it can.

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use boss_client::{Client, Error};
 use boss_proto::{kind::Kind, object::Resource, v1};
 use tokio::time::timeout;
 use tonic::Status;
@@ -38,10 +39,10 @@ pub struct Pairs {
 }
 
 /// Makes all pairs, each with the value 0. Their namespace must be there, and nothing else in it.
-pub async fn prepare(api: &Api, namespace: &str) -> Result<(), Status> {
+pub async fn prepare(client: &Client, namespace: &str) -> Result<(), Error> {
     for pair in 0..PAIRS {
         for side in SIDES {
-            api.create(object(namespace, pair, side, 0)).await?;
+            client.create(object(namespace, pair, side, 0).into_object()).await?;
         }
     }
     Ok(())
