@@ -46,6 +46,8 @@ async fn kubectl_creates_applies_patches_and_deletes() {
         "expose deployment web --port=80",
         "label deployment web tier=front",
         "set image deployment/web web=example.invalid/web:2",
+        // A controller that sees both changes at once gives the new template two pods.
+        "wait --for=jsonpath={.status.observedGeneration}=2 deployment/web",
         "scale deployment web --current-replicas=1 --replicas=2",
         "wait --for=jsonpath={.status.updatedReplicas}=1 deployment/web",
         "rollout undo deployment/web",
