@@ -85,6 +85,8 @@ run: programs ## Start 3 servers and a node here, run the example pod, stay up u
 export BOSS_SKIPPED := $(CARGO_TARGET_DIR)/skipped-tests
 # Docker, podman and gVisor, as .ci/test-tools unpacks them.
 test test-long test-packages: export PATH := $(PATH):$(CARGO_TARGET_DIR)/tools/runtimes
+# The same generated inputs in every run; `make test PROPTEST_RNG_SEED=$RANDOM` tries others.
+test: export PROPTEST_RNG_SEED ?= 1
 
 UPGRADE := package(boss-chaos-tests) and test(/^upgrade::/)
 
