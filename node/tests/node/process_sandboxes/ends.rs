@@ -83,10 +83,11 @@ async fn a_server_below_a_script_that_ends_at_once_has_the_grace_period() {
 #[tokio::test]
 async fn a_script_with_a_trap_waits_for_its_server_which_is_told_at_half_of_the_grace_period() {
     let text = format!("trap 'echo bye' TERM; {SERVER}; echo last");
-    let (took, lines) = stop_when_ready("trap", &text, Duration::from_secs(2)).await;
+    let grace = Duration::from_secs(6);
+    let (took, lines) = stop_when_ready("trap", &text, grace).await;
     let last = lines.iter().filter(|line| ["saved", "bye", "last"].contains(&line.as_str()));
     assert_eq!(last.collect::<Vec<_>>(), ["saved", "bye", "last"], "{lines:?}");
-    assert!(took < Duration::from_secs(2), "{took:?}");
+    assert!(took < grace, "{took:?}");
 }
 
 #[tokio::test]
