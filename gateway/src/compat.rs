@@ -3,6 +3,7 @@
 mod body;
 mod boxrun;
 mod credential;
+mod drain;
 mod e2b;
 pub mod fastpath;
 pub(crate) mod pods;
@@ -125,6 +126,10 @@ impl Api {
     /// in this crate.
     #[must_use]
     pub fn serve(self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        drain::after(request, move |request| self.route(request)).boxed()
+    }
+
+    fn route(self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
         let (parts, body) = request.into_parts();
         let route = Route::of(parts.uri.path());
         // A sandbox token is never sent by itself, as a certificate is.
@@ -136,7 +141,7 @@ impl Api {
             Some(Route::BoxRun) => boxrun::serve(self, request).boxed(),
             Some(Route::FastPath) => fastpath::serve(self, request).boxed(),
             Some(Route::E2b) => e2b::serve(self, request).boxed(),
-            Some(Route::E2bSandbox) => self.serve_sandbox(request),
+            Some(Route::E2bSandbox) => e2b::serve_sandbox(self, request).boxed(),
             None => refuse(StatusCode::NOT_FOUND, "no API has this path"),
         }
     }
@@ -146,7 +151,7 @@ impl Api {
         self,
         request: Request<Body>,
     ) -> BoxFuture<'static, Response<Body>> {
-        e2b::serve_sandbox(self, request).boxed()
+        drain::after(request, move |request| e2b::serve_sandbox(self, request).boxed()).boxed()
     }
 
     /// Whether a request to the listener for sandbox traffic is for [`Api::serve_sandbox`], and not for a port of a sandbox.
