@@ -5,6 +5,7 @@ mod files;
 mod machine;
 mod port;
 mod reaper;
+mod spawn;
 mod users;
 
 use std::{
@@ -12,6 +13,7 @@ use std::{
     io,
     net::SocketAddr,
     os::fd::AsFd,
+    path::Path,
     sync::{Arc, PoisonError},
 };
 
@@ -27,6 +29,7 @@ use tokio_util::sync::CancellationToken;
 use self::{
     child::{Child, Parting, Signaller, Target},
     machine::CGROUP,
+    port::Port,
     reaper::Reaper,
 };
 use crate::{
@@ -39,10 +42,7 @@ use crate::{
 /// Is the init of a VM. Returns only if it cannot go on.
 #[must_use]
 pub fn run_as_init() -> io::Error {
-    block_on(async {
-        let port = File::options().read(true).write(true).open(machine::init()?)?;
-        Ok(serve(port::bridge(port)?).await)
-    })
+    block_on(async { Ok(serve(Port::open(&machine::init()?)?).await) })
 }
 
 /// Answers on standard input and output, which must be pipes or sockets, until they close.
@@ -61,13 +61,14 @@ pub fn run_on_stdio() -> io::Error {
 }
 
 fn block_on(agent: impl Future<Output = io::Result<io::Error>>) -> io::Error {
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let mut builder = tokio::runtime::Builder::new_current_thread();
+    let runtime = reaper::block_signal().and_then(|()| builder.enable_all().build());
     runtime.and_then(|runtime| runtime.block_on(agent)).unwrap_or_else(|error| error)
 }
 
 /// Answers the host on `port` until that closes, and reaps every child of this process. The runtime must have one thread, so that
 /// no child is reaped between its start and its registration.
-pub async fn serve(port: impl ByteStream) -> io::Error {
+async fn serve(port: impl ByteStream) -> io::Error {
     let agent = Arc::new(Agent::default());
     let mut calls = JoinSet::new();
     let listening = mux::listen(port, |stream, host_replaced| {
@@ -178,7 +179,9 @@ impl Backend for Call {
             Some(child) => child,
             none @ None => {
                 // As containers have it. If this fails, so does the start.
-                let _ = fs::create_dir_all(&exec.working_dir);
+                if !Path::new(&exec.working_dir).is_dir() {
+                    let _ = fs::create_dir_all(&exec.working_dir);
+                }
                 match Child::spawn(&exec, &self.agent.reaper) {
                     Ok(child) => none.insert(child),
                     Err(failure) => return Exit::Failed(failure),
@@ -229,7 +232,11 @@ impl Backend for Call {
         if matches!(request.action, Some(Action::Freeze(()))) {
             self.agent.is_frozen.send_replace(true);
         }
-        let handled = tokio::task::spawn_blocking(|| machine::handle(request)).await;
+        // While the machine starts or thaws, no other call could go on, and a thread would cost more than the request.
+        let handled = match thaws || request.action.is_none() {
+            true => Ok(machine::handle(request)),
+            false => tokio::task::spawn_blocking(|| machine::handle(request)).await,
+        };
         if thaws {
             self.agent.is_frozen.send_replace(false);
         }

@@ -4,12 +4,7 @@ use std::{
     fs,
     future::pending,
     io,
-    os::{
-        fd::OwnedFd,
-        unix::{fs::fchown, process::CommandExt},
-    },
-    path::Path,
-    process::Command,
+    os::{fd::OwnedFd, unix::fs::fchown},
     time::Duration,
 };
 
@@ -21,7 +16,7 @@ use nix::{
 use rustix::{
     io::{FdFlags, fcntl_setfd, ioctl_fionbio},
     pipe::{PipeFlags, pipe_with},
-    process::{Pid, Resource, Rlimit, chdir, ioctl_tiocsctty, setrlimit, setsid},
+    process::{Pid, getuid},
     termios::{Winsize, tcsetwinsize},
 };
 use tokio::{
@@ -33,11 +28,12 @@ use tokio::{
 
 use super::{
     reaper::{ExitWatch, Reaper},
+    spawn::spawn,
     users::User,
 };
 use crate::{
     process::{Control, Input, Io, Output},
-    protocol::{self, CHUNK_BYTES, Exec, Exit, Failure, FailureKind, Size},
+    protocol::{CHUNK_BYTES, Exec, Exit, Failure, Size},
 };
 
 /// Between SIGHUP and SIGKILL.
@@ -48,8 +44,6 @@ const DRAIN_MAX: Duration = Duration::from_millis(500);
 const DRAIN_BYTES_MAX: usize = 1024 * 1024;
 /// What a terminal takes for the end of its input.
 const END_OF_INPUT: u8 = 4;
-/// As containers have it.
-const OPEN_FILES: Rlimit = Rlimit { current: Some(1024), maximum: Some(512 * 1024) };
 
 pub(super) struct Child {
     signaller: Signaller,
@@ -101,10 +95,10 @@ impl Child {
         let user = User::of(exec)?;
         let (ours, theirs) = exec.terminal.map_or_else(pipes, terminal)?;
         // The program may open /dev/stdout or its terminal again.
-        theirs.iter().for_each(|end| drop(fchown(end, Some(user.uid), None)));
-        let [stdin, stdout, stderr] = theirs;
-        let spawned = command(exec, user)?.stdin(stdin).stdout(stdout).stderr(stderr).spawn();
-        let pid = Pid::from_child(&spawned.map_err(|error| not_started(exec, &error))?);
+        if user.uid != getuid().as_raw() {
+            theirs.iter().for_each(|end| drop(fchown(end, Some(user.uid), None)));
+        }
+        let pid = spawn(exec, &user, &theirs)?;
         let signaller = Signaller { pid, exit: reaper.watch(pid) };
         let has_stdin = exec.terminal.is_some() || (exec.has_input && !exec.background);
         Ok(Self {
@@ -266,57 +260,4 @@ fn resize(terminal: &OwnedFd, size: Size) {
     let (ws_row, ws_col) = (short(size.rows), short(size.columns));
     // A program that does not hear of it draws badly, no more.
     let _ = tcsetwinsize(terminal, Winsize { ws_row, ws_col, ws_xpixel: 0, ws_ypixel: 0 });
-}
-
-#[expect(unsafe_code, reason = "a child has no safe way to get a session and a terminal")]
-fn command(exec: &Exec, user: User) -> Result<Command, Failure> {
-    let other = |problem: String| Failure::new(FailureKind::Other, problem);
-    let (program, args) = exec.argv.split_first().ok_or_else(|| other("no command".to_owned()))?;
-    let dir = if exec.working_dir.is_empty() { "/" } else { &exec.working_dir };
-    // Else the error would look like that of a missing program.
-    if !Path::new(dir).is_dir() {
-        return Err(other(format!("cannot use the working directory {dir:?}: no such directory")));
-    }
-    let dir = std::ffi::CString::new(dir).map_err(io::Error::other)?;
-    let mut limits = Vec::new();
-    for limit in &exec.rlimits {
-        let unknown = || other(format!("{:?} is not a resource of getrlimit(2)", limit.resource));
-        let bound = |value: u64| Some(value).filter(|value| *value != u64::MAX);
-        let resource = protocol::resource(&limit.resource).ok_or_else(unknown)?;
-        limits.push((resource, Rlimit { current: bound(limit.soft), maximum: bound(limit.hard) }));
-    }
-    let mut command = Command::new(program);
-    command.args(args).env_clear().env("HOME", &user.home);
-    command.envs(exec.env.iter().filter_map(|variable| variable.split_once('=')));
-    let (is_terminal, no_new_privileges) = (exec.terminal.is_some(), exec.no_new_privileges);
-    let prepare = move || {
-        setsid()?;
-        if is_terminal {
-            ioctl_tiocsctty(io::stdin())?;
-        }
-        let _ = setrlimit(Resource::Nofile, OPEN_FILES);
-        limits.iter().try_for_each(|(resource, limit)| setrlimit(*resource, *limit))?;
-        super::machine::confine()?;
-        user.assume()?;
-        if no_new_privileges {
-            rustix::thread::set_no_new_privs(true)?;
-        }
-        Ok(chdir(dir.as_c_str())?)
-    };
-    // Initialises the handle, so that the child does not have to.
-    let _ = io::stdin();
-    // SAFETY: `prepare` makes system calls only, and neither allocates nor locks.
-    unsafe { command.pre_exec(prepare) };
-    Ok(command)
-}
-
-fn not_started(exec: &Exec, error: &io::Error) -> Failure {
-    let (kind, next) = match error.raw_os_error() {
-        Some(libc::ENOENT | libc::ENOTDIR) => {
-            (FailureKind::NotFound, "; correct the command, or use an image that has it")
-        }
-        Some(libc::EACCES | libc::ENOEXEC | libc::EISDIR) => (FailureKind::NotExecutable, ""),
-        _ => (FailureKind::Other, ""),
-    };
-    Failure::new(kind, format!("cannot start {:?}: {error}{next}", exec.argv[0]))
 }

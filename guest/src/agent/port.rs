@@ -1,36 +1,83 @@
-//! A virtio-serial port as a stream that never ends. The port reports a hang-up while no host is connected, which tokio would
-//! take as final, so threads copy between it and a socket.
+//! A virtio-serial port as a stream. Tokio's pipes do not fit: they take a short read to mean that nothing more is waiting, and a
+//! port returns one page at a time.
 
 use std::{
     fs::File,
     io::{self, Read, Write},
-    os::unix::net::UnixStream,
+    os::unix::fs::OpenOptionsExt,
+    path::Path,
+    pin::Pin,
+    task::{Context, Poll, ready},
     thread,
     time::Duration,
 };
 
-use crate::protocol::CHUNK_BYTES;
+use nix::libc;
+use rustix::event::{PollFd, PollFlags, poll};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf, unix::AsyncFd};
 
-const HOST_POLL: Duration = Duration::from_millis(5);
+const HOST_POLL: Duration = Duration::from_millis(1);
+/// The size of the driver's receive buffers.
+const READ_BYTES_MAX: usize = 4096;
 
-pub(super) fn bridge(port: File) -> io::Result<tokio::net::UnixStream> {
-    let (ours, theirs) = UnixStream::pair()?;
-    let (reader, to_agent) = (port.try_clone()?, theirs.try_clone()?);
-    thread::Builder::new().spawn(move || copy(reader, to_agent))?;
-    thread::Builder::new().spawn(move || copy(theirs, port))?;
-    ours.set_nonblocking(true)?;
-    tokio::net::UnixStream::from_std(ours)
+pub(super) struct Port(AsyncFd<File>);
+
+impl Port {
+    /// Waits for the host: until then the port reports a hang-up, which tokio would take as final. The host stays connected for the
+    /// life of the machine, also across a restore.
+    #[expect(clippy::disallowed_methods, reason = "a port has no call that waits for a host")]
+    #[expect(deprecated, reason = "the replacement is unsafe, and a File owns its descriptor")]
+    pub(super) fn open(device: &Path) -> io::Result<Self> {
+        let file =
+            File::options().read(true).write(true).custom_flags(libc::O_NONBLOCK).open(device)?;
+        while is_hung_up(&file)? {
+            thread::sleep(HOST_POLL);
+        }
+        AsyncFd::new(file).map(Self)
+    }
 }
 
-#[expect(clippy::disallowed_methods, reason = "a port has no call that waits for a host")]
-fn copy(mut from: impl Read, mut to: impl Write) {
-    let mut buffer = vec![0; CHUNK_BYTES];
-    loop {
-        match from.read(&mut buffer) {
-            // What cannot be written was for a host that is gone.
-            Ok(length @ 1..) => drop(to.write_all(&buffer[..length])),
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            Ok(_) | Err(_) => thread::sleep(HOST_POLL),
+fn is_hung_up(port: &File) -> io::Result<bool> {
+    let mut polled = [PollFd::new(port, PollFlags::OUT)];
+    poll(&mut polled, None)?;
+    Ok(polled[0].revents().contains(PollFlags::HUP))
+}
+
+impl AsyncRead for Port {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        loop {
+            let mut guard = ready!(self.0.poll_read_ready(context))?;
+            let room = buffer.initialize_unfilled_to(buffer.remaining().min(READ_BYTES_MAX));
+            if let Ok(read) = guard.try_io(|port| port.get_ref().read(room)) {
+                return Poll::Ready(read.map(|length| buffer.advance(length)));
+            }
         }
+    }
+}
+
+impl AsyncWrite for Port {
+    fn poll_write(
+        self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        loop {
+            let mut guard = ready!(self.0.poll_write_ready(context))?;
+            if let Ok(written) = guard.try_io(|port| port.get_ref().write(bytes)) {
+                return Poll::Ready(written);
+            }
+        }
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
     }
 }

@@ -7,10 +7,16 @@ use std::{
     sync::{Mutex, MutexGuard, PoisonError},
 };
 
-use nix::libc::SIGKILL;
+use nix::{
+    libc::SIGKILL,
+    sys::{
+        signal::{SigSet, Signal},
+        signalfd::{SfdFlags, SignalFd},
+    },
+};
 use rustix::process::{Pid, WaitOptions, wait};
 use tokio::{
-    signal::unix::{SignalKind, signal},
+    io::{Interest, unix::AsyncFd},
     sync::watch,
 };
 
@@ -25,6 +31,11 @@ pub(super) struct Reaper {
     children: Mutex<HashMap<Pid, watch::Sender<Option<Exit>>>>,
 }
 
+/// Must come before any thread is started, so that only the reaper receives the signal.
+pub(super) fn block_signal() -> io::Result<()> {
+    Ok(SigSet::from(Signal::SIGCHLD).thread_block()?)
+}
+
 impl Reaper {
     /// To be called right after the start, with no `await` in between.
     pub(super) fn watch(&self, child: Pid) -> ExitWatch {
@@ -33,8 +44,12 @@ impl Reaper {
         receiver
     }
 
+    /// Needs [`block_signal`].
+    #[expect(deprecated, reason = "the replacement is unsafe, and a SignalFd owns its descriptor")]
     pub(super) async fn run(&self) -> io::Result<Infallible> {
-        let mut exits = signal(SignalKind::child())?;
+        let flags = SfdFlags::SFD_NONBLOCK | SfdFlags::SFD_CLOEXEC;
+        let exits = SignalFd::with_flags(&SigSet::from(Signal::SIGCHLD), flags)?;
+        let exits = AsyncFd::with_interest(exits, Interest::READABLE)?;
         let mut known_kills = oom_kills();
         loop {
             while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {
@@ -50,11 +65,15 @@ impl Reaper {
                     child.send_replace(Some(exit));
                 }
             }
-            exits.recv().await;
+            exits.async_io(Interest::READABLE, take_signal).await?;
         }
     }
 
     fn lock(&self) -> MutexGuard<'_, HashMap<Pid, watch::Sender<Option<Exit>>>> {
         self.children.lock().unwrap_or_else(PoisonError::into_inner)
     }
+}
+
+fn take_signal(signals: &SignalFd) -> io::Result<()> {
+    signals.read_signal()?.map(drop).ok_or_else(|| io::ErrorKind::WouldBlock.into())
 }

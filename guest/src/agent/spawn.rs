@@ -1,0 +1,174 @@
+//! Starts a process as `posix_spawn` does, in the agent's memory until its `exec`. The standard library would fork to set a user and
+//! limits, and under emulation a fork is the largest part of a start.
+
+use std::{
+    collections::BTreeMap,
+    convert::Infallible,
+    ffi::{CString, c_char},
+    io,
+    os::fd::OwnedFd,
+    path::Path,
+    ptr,
+};
+
+use nix::{
+    libc,
+    sched::{CloneFlags, clone},
+    sys::signal::SigSet,
+    unistd::{dup2_stderr, dup2_stdin, dup2_stdout},
+};
+use rustix::process::{Pid, Resource, Rlimit, chdir, ioctl_tiocsctty, setrlimit, setsid};
+
+use super::{machine, users::User};
+use crate::protocol::{self, Exec, Failure, FailureKind};
+
+/// As containers have it.
+const OPEN_FILES: Rlimit = Rlimit { current: Some(1024), maximum: Some(512 * 1024) };
+/// That of execvp(3).
+const DEFAULT_PATH: &str = "/bin:/usr/bin";
+/// Of the child, beside a copy of the arguments' pointers that execvp(3) makes for a script.
+const STACK_BYTES: usize = 32 * 1024;
+
+/// Returns when the program runs. `streams` become its standard input, output and error.
+#[expect(unsafe_code, reason = "the standard library has no vfork")]
+pub(super) fn spawn(exec: &Exec, user: &User, streams: &[OwnedFd; 3]) -> Result<Pid, Failure> {
+    let program = Program::new(exec, user)?;
+    let mut stack = vec![0; STACK_BYTES + size_of_val(&*program.argv.pointers)];
+    let mut failure = None;
+    let child = Box::new(|| {
+        let Err(error) = program.enter(exec, user, streams).and_then(|()| program.execute());
+        failure = Some(error);
+        127
+    });
+    let flags = CloneFlags::CLONE_VM | CloneFlags::CLONE_VFORK;
+    // SAFETY: this thread waits until the child has left its memory. The child makes system calls only, and neither allocates nor
+    // locks; the agent has no signal handler that it could run.
+    let pid = unsafe { clone(child, &mut stack, flags, Some(libc::SIGCHLD)) };
+    match (pid, failure) {
+        (Ok(pid), None) => Ok(Pid::from_raw(pid.as_raw()).expect("a child's number is positive")),
+        (_, Some(error)) => Err(not_started(exec, &error)),
+        (Err(error), None) => Err(not_started(exec, &error.into())),
+    }
+}
+
+/// All that the child needs and could not allocate.
+struct Program {
+    /// Where it may be, in the order of `PATH`.
+    paths: Vec<CString>,
+    argv: Strings,
+    env: Strings,
+    dir: CString,
+    limits: Vec<(Resource, Rlimit)>,
+}
+
+impl Program {
+    fn new(exec: &Exec, user: &User) -> Result<Self, Failure> {
+        let name = exec.argv.first().ok_or_else(|| other("no command".to_owned()))?;
+        let dir = if exec.working_dir.is_empty() { "/" } else { &exec.working_dir };
+        // Else the error would look like that of a missing program.
+        if !Path::new(dir).is_dir() {
+            let problem = format!("cannot use the working directory {dir:?}: no such directory");
+            return Err(other(problem));
+        }
+        let mut env = BTreeMap::from([("HOME", user.home.as_str())]);
+        env.extend(exec.env.iter().filter_map(|variable| variable.split_once('=')));
+        let paths = if name.contains('/') {
+            vec![name.clone()]
+        } else {
+            let dirs = env.get("PATH").copied().unwrap_or(DEFAULT_PATH).split(':');
+            let path = |dir: &str| [if dir.is_empty() { "." } else { dir }, "/", name].concat();
+            dirs.filter(|_| !name.is_empty()).map(path).collect()
+        };
+        let variables = env.into_iter().map(|(name, value)| [name, "=", value].concat());
+        Ok(Self {
+            paths: paths.into_iter().map(c_string).collect::<Result<_, _>>()?,
+            argv: Strings::new(exec.argv.clone())?,
+            env: Strings::new(variables.collect())?,
+            dir: c_string(dir.to_owned())?,
+            limits: exec.rlimits.iter().map(limit).collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Makes the child what the program is to start as.
+    #[expect(unsafe_code, reason = "no crate has a safe way to reset a signal")]
+    fn enter(&self, exec: &Exec, user: &User, streams: &[OwnedFd; 3]) -> io::Result<()> {
+        let [stdin, stdout, stderr] = streams;
+        dup2_stdin(stdin)?;
+        dup2_stdout(stdout)?;
+        dup2_stderr(stderr)?;
+        // SAFETY: takes two numbers. Every Rust program ignores this signal.
+        unsafe { libc::signal(libc::SIGPIPE, libc::SIG_DFL) };
+        SigSet::empty().thread_set_mask()?;
+        setsid()?;
+        if exec.terminal.is_some() {
+            ioctl_tiocsctty(stdin)?;
+        }
+        let _ = setrlimit(Resource::Nofile, OPEN_FILES);
+        self.limits.iter().try_for_each(|(resource, limit)| setrlimit(*resource, *limit))?;
+        machine::confine()?;
+        user.assume()?;
+        if exec.no_new_privileges {
+            rustix::thread::set_no_new_privs(true)?;
+        }
+        Ok(chdir(self.dir.as_c_str())?)
+    }
+
+    /// Searches as execvp(3) does, which itself would use the agent's `PATH`. It still runs scripts that have no `#!` line.
+    #[expect(unsafe_code, reason = "the wrapper of nix allocates")]
+    fn execute(&self) -> io::Result<Infallible> {
+        let (argv, env) = (self.argv.pointers.as_ptr(), self.env.pointers.as_ptr());
+        let mut code = libc::ENOENT;
+        for path in &self.paths {
+            // SAFETY: both arrays end with a null pointer, and `self` owns all strings.
+            unsafe { libc::execvpe(path.as_ptr(), argv, env) };
+            let error = io::Error::last_os_error();
+            match error.raw_os_error() {
+                Some(libc::EACCES) => code = libc::EACCES,
+                Some(libc::ENOENT | libc::ENOTDIR | libc::ESTALE | libc::ENODEV) => {}
+                _ => return Err(error),
+            }
+        }
+        Err(io::Error::from_raw_os_error(code))
+    }
+}
+
+/// An array of C strings that ends with a null pointer.
+struct Strings {
+    pointers: Vec<*const c_char>,
+    _owned: Vec<CString>,
+}
+
+impl Strings {
+    fn new(texts: Vec<String>) -> Result<Self, Failure> {
+        let owned = texts.into_iter().map(c_string).collect::<Result<Vec<_>, _>>()?;
+        let pointers = owned.iter().map(|text| text.as_ptr()).chain([ptr::null()]).collect();
+        Ok(Self { pointers, _owned: owned })
+    }
+}
+
+fn c_string(text: String) -> Result<CString, Failure> {
+    let problem = "the command, a variable or the working directory contains a NUL byte";
+    CString::new(text).map_err(|_| other(problem.to_owned()))
+}
+
+fn limit(limit: &protocol::Rlimit) -> Result<(Resource, Rlimit), Failure> {
+    let unknown = || other(format!("{:?} is not a resource of getrlimit(2)", limit.resource));
+    let bound = |value: u64| Some(value).filter(|value| *value != u64::MAX);
+    let resource = protocol::resource(&limit.resource).ok_or_else(unknown)?;
+    Ok((resource, Rlimit { current: bound(limit.soft), maximum: bound(limit.hard) }))
+}
+
+fn other(problem: String) -> Failure {
+    Failure::new(FailureKind::Other, problem)
+}
+
+fn not_started(exec: &Exec, error: &io::Error) -> Failure {
+    let (kind, next) = match error.raw_os_error() {
+        Some(libc::ENOENT | libc::ENOTDIR) => {
+            (FailureKind::NotFound, "; correct the command, or use an image that has it")
+        }
+        Some(libc::EACCES | libc::ENOEXEC | libc::EISDIR) => (FailureKind::NotExecutable, ""),
+        _ => (FailureKind::Other, ""),
+    };
+    Failure::new(kind, format!("cannot start {:?}: {error}{next}", exec.argv[0]))
+}
