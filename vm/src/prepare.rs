@@ -68,6 +68,8 @@ pub struct Mounted {
     pub disk_bytes: u64,
     /// The names of the files that each pod replaces in `/etc`.
     pub etc_files: Vec<String>,
+    /// The file for the termination message.
+    pub termination_message: String,
 }
 
 impl Settings {
@@ -123,17 +125,18 @@ impl Settings {
         self.warm_within(host, shape, self.timeout).await
     }
 
-    /// A guest that has also mounted an image and an empty disk, which is a fifth of a warm start. It has seen no pod.
+    /// A guest that has also mounted an image and an empty disk, and has read the image's common files. It has seen no pod.
     pub async fn warm_with(
         &self,
         host: &Host,
         shape: Shape,
         mounted: &Mounted,
     ) -> io::Result<Snapshot> {
-        let Mounted { image, disk_bytes, etc_files } = mounted;
+        let Mounted { image, disk_bytes, etc_files, termination_message } = mounted;
         let (qemu, identity) = (host_key(&host.qemu, &host.boot)?, cache::identity(image)?);
+        let files = (etc_files, termination_message);
         let key =
-            format!("{qemu} {} {shape:?} {identity} {disk_bytes} {etc_files:?}", host.accelerator);
+            format!("{qemu} {} {shape:?} {identity} {disk_bytes} {files:?}", host.accelerator);
         let boot = async |dir: &Path| {
             let (saved, writable) = (Saved::within(dir), dir.join(disk::WRITABLE));
             disk::make_ext4(&writable, *disk_bytes)?;
@@ -145,9 +148,11 @@ impl Settings {
             let configuration = Configuration {
                 moment: Some(moment()?),
                 etc_files: etc_files.iter().map(empty).collect(),
+                termination_message: termination_message.clone(),
                 ..Configuration::default()
             };
-            for action in [Action::Configure(Box::new(configuration)), Action::Sync(())] {
+            let configure = Action::Configure(Box::new(configuration));
+            for action in [configure, Action::Preload(()), Action::Sync(())] {
                 machine.guard().run("the guest was not set up", agent.ask(Some(action))).await?;
             }
             machine.save_in_place(&saved).await?;

@@ -2,6 +2,7 @@
 //! guest. [`handle`] does the rest.
 
 mod network;
+mod preload;
 mod root;
 mod volumes;
 
@@ -110,6 +111,7 @@ pub(super) fn handle(request: Request) -> io::Result<Response> {
             thaw()?;
         }
         Action::Sync(()) => rustix::fs::sync(),
+        Action::Preload(()) => preload::run(),
         Action::Finish(()) => return Ok(state.finish()),
     }
     Ok(Response::default())

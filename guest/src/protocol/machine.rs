@@ -18,7 +18,7 @@ pub const WRITABLE_DISK: &str = "writable";
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
     /// None only asks whether the machine still answers.
-    #[prost(oneof = "Action", tags = "1, 2, 3, 4, 5")]
+    #[prost(oneof = "Action", tags = "1, 2, 3, 4, 5, 6")]
     pub action: Option<Action>,
 }
 
@@ -40,6 +40,9 @@ pub enum Action {
     /// Kills all processes and syncs. The machine can be turned off afterwards.
     #[prost(message, tag = "5")]
     Finish(()),
+    /// Reads the image's most common files into the page cache.
+    #[prost(message, tag = "6")]
+    Preload(()),
 }
 
 /// What a restored machine must not keep from the time when it was saved.

@@ -1,0 +1,48 @@
+//! Fills the page cache of an image's warm guest. All machines that are restored from it share those pages, and most of them start
+//! their programs without reading a disk.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::PathBuf,
+};
+
+/// What nearly every process opens or looks for. A name that is missing is remembered, too.
+const FILES: [&str; 9] = [
+    "/etc/passwd",
+    "/etc/group",
+    "/etc/ld.so.cache",
+    "/etc/ld.so.preload",
+    "/lib64/ld-linux-x86-64.so.2",
+    "/lib64/libc.so.6",
+    "/lib/x86_64-linux-gnu/libc.so.6",
+    "/lib/ld-musl-x86_64.so.1",
+    "/bin/sh",
+];
+/// The usual `PATH`. Its programs are read from the smallest to the largest.
+const DIRECTORIES: [&str; 6] =
+    ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+const PROGRAMS_MAX: usize = 1_024;
+const BYTES_MAX: u64 = 24 << 20;
+
+/// Only reads: no code of the image runs.
+pub(super) fn run() {
+    let entries = DIRECTORIES.iter().flat_map(fs::read_dir).flatten().flatten();
+    let mut programs: Vec<_> =
+        entries.take(PROGRAMS_MAX).filter_map(|entry| with_size(entry.path())).collect();
+    programs.sort();
+    let files = FILES.iter().filter_map(|path| with_size(path.into()));
+    let mut left = BYTES_MAX;
+    for (bytes, path) in files.chain(programs) {
+        if let Some(rest) = left.checked_sub(bytes) {
+            left = rest;
+            let _ = File::open(path).and_then(|mut file| io::copy(&mut file, &mut io::sink()));
+        }
+    }
+}
+
+/// None unless it is a regular file with content. An image may have a FIFO, or a link into `/proc`, under any name.
+fn with_size(path: PathBuf) -> Option<(u64, PathBuf)> {
+    let found = fs::metadata(&path).ok()?;
+    (found.is_file() && found.len() > 0).then_some((found.len(), path))
+}
