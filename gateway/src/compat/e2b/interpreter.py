@@ -70,6 +70,7 @@ class Worker:
         self.variables["display"] = self.display
         self.count = 0
         self.may_interrupt = False
+        self.is_interrupt_pending = False
 
     def run(self) -> None:
         signal.signal(signal.SIGINT, self.interrupt)
@@ -80,12 +81,13 @@ class Worker:
         for line in self.requests:
             request = json.loads(line)
             self.count += 1
+            self.is_interrupt_pending = False
             self.send({"type": "number_of_executions", "execution_count": self.count})
             before = {name: os.environ.get(name) for name in request["env"]}
             try:
                 os.environ.update(request["env"])
-                self.may_interrupt = True
                 try:
+                    self.allow_interrupt()
                     self.execute(request["code"], request["language"])
                 finally:
                     self.may_interrupt = False
@@ -99,8 +101,15 @@ class Worker:
             self.send({"type": "end_of_execution"})
 
     def interrupt(self, *_: object) -> None:
+        self.is_interrupt_pending = not self.may_interrupt
         if self.may_interrupt:
             raise KeyboardInterrupt
+
+    def allow_interrupt(self) -> None:
+        """The supervisor signals as soon as it has read a line, which may be before the worker goes on."""
+        self.may_interrupt = True
+        if self.is_interrupt_pending:
+            self.interrupt()
 
     def execute(self, code: str, language: str) -> None:
         if language in SHELLS:
@@ -172,7 +181,8 @@ class Worker:
         was, self.may_interrupt = self.may_interrupt, False
         self.replies.write(line.encode() + b"\n")
         self.replies.flush()
-        self.may_interrupt = was
+        if was:
+            self.allow_interrupt()
 
 
 class Context:
