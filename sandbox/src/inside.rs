@@ -32,11 +32,8 @@ impl Network {
         Ok((theirs.dev(), theirs.ino()) == (ours.dev(), ours.ino()))
     }
 
-    /// The calling thread opens its sockets there from now on.
+    /// The calling thread opens its sockets there from now on. Needs `CAP_SYS_ADMIN`, also for its own namespace.
     pub fn enter(&self) -> io::Result<()> {
-        if self.is_own()? {
-            return Ok(());
-        }
         Ok(move_into_link_name_space(self.0.as_fd(), Some(LinkNameSpaceType::Network))?)
     }
 }

@@ -44,7 +44,11 @@ pub(super) async fn a_loopback_port_answers_in_full_after_the_caller_has_half_cl
     connection.read_to_string(&mut answer).await.unwrap();
     let (_, body) = answer.split_once("\r\n\r\n").unwrap();
     assert!(body.lines().map(|line| line.parse::<u32>().unwrap()).eq(1..=100_000));
+
+    // `connection` is still open, and must not make the sandbox look alive after its end.
+    drop(guest.dial_port(port).await.unwrap());
     node.stop(&id, GRACE).await.unwrap();
+    assert!(matches!(guest.dial_port(port).await.err(), Some(DialError::NotRunning)));
 }
 
 pub(super) async fn a_closed_port_is_told_from_a_sandbox_that_does_not_run(node: &Fixture) {

@@ -1,19 +1,28 @@
 //! Connections from a sandbox's network namespace. A socket stays in the namespace in which it was created, so one thread enters
 //! each namespace in turn and creates them all.
 
+mod namespace;
+
 use std::{
     io,
     net::{SocketAddr, TcpStream as Socket},
-    sync::{LazyLock, mpsc},
+    pin::Pin,
+    sync::{Arc, LazyLock, mpsc},
+    task::{Context, Poll},
     thread,
 };
 
 use boss_sandbox::inside::Network;
 use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
-use tokio::{net::TcpSocket, sync::oneshot};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    net::{TcpSocket, TcpStream},
+    sync::oneshot,
+};
 
+use self::namespace::Namespace;
 use super::monitor::Monitor;
-use crate::runtime::guest::{Connection, DialError, Error};
+use crate::runtime::guest::{Connection, DialError};
 
 /// Starts the thread on first use. It belongs to no task group, because preStop hooks need it after the agent's tasks have stopped.
 /// Each request has a waiting caller, which bounds the queue.
@@ -27,26 +36,24 @@ static REQUESTS: LazyLock<mpsc::Sender<SocketRequest>> = LazyLock::new(|| {
 });
 
 struct SocketRequest {
-    network: Network,
+    namespace: Arc<Namespace>,
     family: AddressFamily,
     reply: oneshot::Sender<io::Result<Socket>>,
+}
+
+/// A connection, which keeps its namespace open for the next ones.
+struct PodStream {
+    stream: TcpStream,
+    _namespace: Arc<Namespace>,
 }
 
 pub(super) async fn connect(
     monitor: &Monitor,
     address: SocketAddr,
 ) -> Result<Connection, DialError> {
-    let main = monitor.main_process().await.map_err(|error| match error {
-        error if error.is_not_running() => DialError::NotRunning,
-        Error::Io(error) => DialError::Failed(error),
-        error => DialError::Failed(io::Error::other(error)),
-    })?;
-    let network = Network::of(&main).map_err(|error| match error.kind() {
-        io::ErrorKind::NotFound => DialError::NotRunning,
-        _ => DialError::Failed(error),
-    })?;
+    let namespace = Namespace::of(monitor).await?;
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let socket = socket_in(network, family).await.map_err(DialError::Failed)?;
+    let socket = socket_in(&namespace, family).await.map_err(DialError::Failed)?;
     let connected = TcpSocket::from_std_stream(socket).connect(address).await;
     let stream = connected.map_err(|error| match error.kind() {
         io::ErrorKind::ConnectionRefused => DialError::PortClosed,
@@ -54,23 +61,24 @@ pub(super) async fn connect(
         _ => DialError::Failed(error),
     })?;
     stream.set_nodelay(true).map_err(DialError::Failed)?;
-    Ok(Box::new(stream))
+    Ok(Box::new(PodStream { stream, _namespace: namespace }))
 }
 
-async fn socket_in(network: Network, family: AddressFamily) -> io::Result<Socket> {
-    if network.is_own()? {
+async fn socket_in(namespace: &Arc<Namespace>, family: AddressFamily) -> io::Result<Socket> {
+    if namespace.is_own {
         return socket(family);
     }
     let (reply, created) = oneshot::channel();
     let gone = || io::Error::other("the thread that connects to pods is gone: restart the agent");
-    REQUESTS.send(SocketRequest { network, family, reply }).map_err(|_| gone())?;
+    let namespace = Arc::clone(namespace);
+    REQUESTS.send(SocketRequest { namespace, family, reply }).map_err(|_| gone())?;
     created.await.map_err(|_| gone())?
 }
 
 fn serve(requests: mpsc::Receiver<SocketRequest>) {
     let own = Network::own();
-    for SocketRequest { network, family, reply } in requests {
-        let _ = reply.send(network.enter().and_then(|()| socket(family)));
+    for SocketRequest { namespace, family, reply } in requests {
+        let _ = reply.send(namespace.network.enter().and_then(|()| socket(family)));
         // Or the thread would keep the namespace of a deleted pod alive.
         let _ = own.as_ref().map(Network::enter);
     }
@@ -79,4 +87,32 @@ fn serve(requests: mpsc::Receiver<SocketRequest>) {
 fn socket(family: AddressFamily) -> io::Result<Socket> {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     Ok(socket_with(family, SocketType::STREAM, flags, None)?.into())
+}
+
+impl AsyncRead for PodStream {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_read(cx, buffer)
+    }
+}
+
+impl AsyncWrite for PodStream {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bytes: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.stream).poll_write(cx, bytes)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.stream).poll_shutdown(cx)
+    }
 }
