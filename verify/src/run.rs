@@ -154,8 +154,9 @@ async fn ask(
     let members = Members::new(recorder.clone(), &scratch.members, stop.clone());
     let pairs = Pairs::new(recorder.clone(), &scratch.pairs, stop.clone());
     let seed = |client: u64| plan.seed.wrapping_add(client);
-    let mut all: Vec<LocalBoxFuture<'_, ()>> = Vec::new();
-    for client in 0..plan.clients {
+    let first = Box::pin(registers.run_first(seed(0), servers));
+    let mut all: Vec<LocalBoxFuture<'_, ()>> = vec![first];
+    for client in 1..plan.clients {
         all.push(Box::pin(registers.run(seed(client), servers)));
     }
     // Two, so that the set changes while it is listed.

@@ -44,13 +44,13 @@ async fn a_healthy_cluster_is_valid_and_nothing_is_left_of_the_run() {
     assert!(fs::read_to_string(&history).expect("it was asked for").lines().count() > 100);
     assert_eq!(scratch(&cluster).await, Vec::<String>::new());
     let json = Bossctl::of(&cluster)
-        .run(&["verify", "--duration", "2s", "--rate", "50", "-o", "json"])
+        .run(&["verify", "--duration", "4s", "--rate", "25", "-o", "json"])
         .await;
     let value: serde_json::Value =
         serde_json::from_str(&json.stdout).unwrap_or_else(|error| panic!("{error}: {json:?}"));
     assert_eq!((json.code, &value["verdict"]), (0, &serde_json::json!("valid")), "{json:?}");
     let answered = value["coverage"]["answered"].as_u64().expect("a number");
-    assert!((20..200).contains(&answered), "fifty a second for two seconds: {answered}");
+    assert!((20..200).contains(&answered), "25 a second for four seconds: {answered}");
 }
 
 fn executable(path: PathBuf, script: &str) -> PathBuf {

@@ -63,17 +63,31 @@ impl Registers {
 
     /// One client at a time, over several servers; its choices come from the seed.
     pub async fn run(&self, seed: u64, servers: &[Api]) {
+        self.run_after(Vec::new(), seed, servers).await;
+    }
+
+    /// The same, after it has created and deleted a register. Filtered watches are judged only if an object has entered and left a
+    /// selection, and in a short or slow run random choices may not get there.
+    pub async fn run_first(&self, seed: u64, servers: &[Api]) {
+        let opening = vec![Action::Create { value: self.recorder.value() }, Action::Delete];
+        self.run_after(opening, seed, servers).await;
+    }
+
+    async fn run_after(&self, opening: Vec<Action>, seed: u64, servers: &[Api]) {
+        let mut opening = opening.into_iter().peekable();
         let mut random = Random(seed);
         let mut process = self.recorder.process();
         let mut seen = vec![0; self.keys];
         let mut server = random.below(servers.len());
-        while self.stop.turn().await {
+        while opening.peek().is_some() || self.stop.turn().await {
             if random.below(OPERATIONS_AT_ONE_SERVER) == 0 {
                 server = random.below(servers.len());
             }
-            let key = random.below(self.keys);
+            let key = if opening.peek().is_some() { 0 } else { random.below(self.keys) };
             let api = &servers[server];
-            let action = choose(&mut random, seen[key], self.recorder.value());
+            let action = opening
+                .next()
+                .unwrap_or_else(|| choose(&mut random, seen[key], self.recorder.value()));
             let id = api.seen().request_id();
             let request = (action != Action::Read).then_some(&id);
             let register = name(key);
