@@ -42,6 +42,7 @@ use crate::{
 /// Is the init of a VM. Returns only if it cannot go on.
 #[must_use]
 pub fn run_as_init() -> io::Error {
+    keep_heap();
     block_on(async { Ok(serve(Port::open(&machine::init()?)?).await) })
 }
 
@@ -59,6 +60,20 @@ pub fn run_on_stdio() -> io::Error {
         Ok(serve(tokio::io::join(input, output)).await)
     })
 }
+
+/// Else the buffers of each call would go back to the kernel, and the next call would fault them in again.
+#[cfg(target_env = "gnu")]
+#[expect(unsafe_code, reason = "no crate of ours has mallopt(3)")]
+fn keep_heap() {
+    const KEPT_BYTES: i32 = 2 << 20;
+    for parameter in [nix::libc::M_TRIM_THRESHOLD, nix::libc::M_MMAP_THRESHOLD] {
+        // SAFETY: takes two numbers.
+        unsafe { nix::libc::mallopt(parameter, KEPT_BYTES) };
+    }
+}
+
+#[cfg(not(target_env = "gnu"))]
+fn keep_heap() {}
 
 fn block_on(agent: impl Future<Output = io::Result<io::Error>>) -> io::Error {
     let mut builder = tokio::runtime::Builder::new_current_thread();

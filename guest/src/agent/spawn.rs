@@ -17,7 +17,11 @@ use nix::{
     sys::signal::SigSet,
     unistd::{dup2_stderr, dup2_stdin, dup2_stdout},
 };
-use rustix::process::{Pid, Resource, Rlimit, chdir, ioctl_tiocsctty, setrlimit, setsid};
+use rustix::{
+    fs::{Access, access},
+    io::Errno,
+    process::{Pid, Resource, Rlimit, chdir, ioctl_tiocsctty, setrlimit, setsid},
+};
 
 use super::{machine, users::User};
 use crate::protocol::{self, Exec, Failure, FailureKind};
@@ -118,7 +122,10 @@ impl Program {
     fn execute(&self) -> io::Result<Infallible> {
         let (argv, env) = (self.argv.pointers.as_ptr(), self.env.pointers.as_ptr());
         let mut code = libc::ENOENT;
-        for path in &self.paths {
+        // A failed `exec` costs an address space.
+        let is_missing =
+            |path: &CString| access(path.as_c_str(), Access::EXISTS) == Err(Errno::NOENT);
+        for path in self.paths.iter().filter(|path| !is_missing(path)) {
             // SAFETY: both arrays end with a null pointer, and `self` owns all strings.
             unsafe { libc::execvpe(path.as_ptr(), argv, env) };
             let error = io::Error::last_os_error();

@@ -3,7 +3,7 @@
 use std::{
     fs::{self, File, Permissions},
     io,
-    os::unix::fs::PermissionsExt,
+    os::unix::fs::{FileExt, PermissionsExt},
     path::{Path, PathBuf},
 };
 
@@ -36,7 +36,8 @@ impl Disks {
     pub(super) fn enter(self) -> io::Result<()> {
         mount(&self.image, "/image", "erofs", MountFlags::RDONLY, None)
             .context("mount the image")?;
-        let options = c"discard,noinit_itable,commit=1";
+        // Neither the inode tables nor the block bitmaps are prepared in the background, which every restored guest would repeat.
+        let options = c"discard,noinit_itable,no_prefetch_block_bitmaps,commit=1";
         mount(&self.writable, "/disk", "ext4", MountFlags::NOATIME, options)
             .context("mount the writable disk")?;
         ["/disk/upper", "/disk/work"].into_iter().try_for_each(fs::create_dir_all)?;
@@ -72,7 +73,10 @@ pub(super) fn keep_writable(path: &str) -> io::Result<()> {
 /// A restored machine has the mount already, and gets the new content.
 pub(super) fn put_etc_file(file: &Setting, is_mounted: bool) -> io::Result<()> {
     let source = Path::new(OWN).join(&file.name);
-    fs::write(&source, &file.value)?;
+    // In place: truncating it first would free its page, only to allocate another.
+    let content = File::options().write(true).create(true).truncate(false).open(&source)?;
+    content.write_all_at(file.value.as_bytes(), 0)?;
+    content.set_len(file.value.len() as u64)?;
     if is_mounted { Ok(()) } else { put(&source, &Path::new("/etc").join(&file.name)) }
 }
 
