@@ -3,11 +3,25 @@
 use std::{
     fs::File,
     io::{BufRead, BufReader},
-    net::{IpAddr, SocketAddr},
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+};
+
+use rustix::net::{
+    AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netlink, recv, send, socket_with,
 };
 
 /// The state ESTABLISHED. The kernel lists a socket that its owner has closed as root's.
-const ESTABLISHED: &str = "01";
+const ESTABLISHED: u8 = 1;
+/// From sock_diag(7): the type of the request and of its answer, and the size of `nlmsghdr` and `inet_diag_req_v2` together.
+const SOCK_DIAG_BY_FAMILY: u16 = 20;
+const REQUEST_BYTES: u32 = 72;
+const NLM_F_REQUEST: u16 = 1;
+const IPPROTO_TCP: u8 = 6;
+/// Offsets in the answer, which is `nlmsghdr` and `inet_diag_msg`.
+const TYPE_AT: usize = 4;
+const STATE_AT: usize = 17;
+const UID_AT: usize = 80;
+const INODE_AT: usize = 84;
 
 pub(super) fn own_uid() -> u32 {
     rustix::process::geteuid().as_raw()
@@ -15,16 +29,63 @@ pub(super) fn own_uid() -> u32 {
 
 /// The owner of the socket at `remote` that is connected to `local`.
 pub(super) fn uid_of(remote: SocketAddr, local: SocketAddr) -> Option<u32> {
+    look_up(remote, local).or_else(|| search_tables(remote, local))
+}
+
+/// Asks the kernel for this one socket. Not every kernel has sock_diag(7).
+fn look_up(remote: SocketAddr, local: SocketAddr) -> Option<u32> {
+    let (family, from, to) = match (remote.ip().to_canonical(), local.ip().to_canonical()) {
+        (IpAddr::V4(from), IpAddr::V4(to)) => {
+            let padded = |ip: Ipv4Addr| (u128::from(ip.to_bits()) << 96).to_be_bytes();
+            (AddressFamily::INET, padded(from), padded(to))
+        }
+        (IpAddr::V6(from), IpAddr::V6(to)) => (AddressFamily::INET6, from.octets(), to.octets()),
+        _ => return None,
+    };
+    let mut request = REQUEST_BYTES.to_ne_bytes().to_vec();
+    request.extend(SOCK_DIAG_BY_FAMILY.to_ne_bytes());
+    request.extend(NLM_F_REQUEST.to_ne_bytes());
+    // Sequence number and port ID.
+    request.extend([0_u8; 8]);
+    request.extend([u8::try_from(family.as_raw()).ok()?, IPPROTO_TCP, 0, 0]);
+    request.extend((1_u32 << ESTABLISHED).to_ne_bytes());
+    request.extend(remote.port().to_be_bytes());
+    request.extend(local.port().to_be_bytes());
+    request.extend(from);
+    request.extend(to);
+    // Any interface and any cookie.
+    request.extend([0_u8; 4]);
+    request.extend([u8::MAX; 8]);
+
+    let protocol = Some(netlink::SOCK_DIAG);
+    let socket =
+        socket_with(AddressFamily::NETLINK, SocketType::DGRAM, SocketFlags::CLOEXEC, protocol)
+            .ok()?;
+    send(&socket, &request, SendFlags::empty()).ok()?;
+    // The kernel has answered before `send` returns.
+    let mut buffer = [0_u8; 512];
+    let (length, _) = recv(&socket, &mut buffer[..], RecvFlags::DONTWAIT).ok()?;
+    let answer = &buffer[..length];
+    let word = |at: usize| answer.get(at..)?.first_chunk::<4>().copied().map(u32::from_ne_bytes);
+    let is_open = answer.get(TYPE_AT..)?.starts_with(&SOCK_DIAG_BY_FAMILY.to_ne_bytes())
+        && answer.get(STATE_AT) == Some(&ESTABLISHED)
+        && word(INODE_AT)? != 0;
+    word(UID_AT).filter(|_| is_open)
+}
+
+/// Takes milliseconds: the kernel walks its whole hash table of connections.
+fn search_tables(remote: SocketAddr, local: SocketAddr) -> Option<u32> {
     // A client may use an IPv6 socket for an IPv4 address, as Java does.
     [("/proc/net/tcp", false), ("/proc/net/tcp6", true)].into_iter().find_map(|(table, is_v6)| {
         let ends = (listed(remote, is_v6)?, listed(local, is_v6)?);
         let mut lines = BufReader::new(File::open(table).ok()?).lines().map_while(Result::ok);
         lines.find_map(|line| {
             let columns: Vec<&str> = line.split_whitespace().collect();
-            let [_, from, to, ESTABLISHED, _, _, _, uid, _, inode, ..] = columns[..] else {
+            let [_, from, to, state, _, _, _, uid, _, inode, ..] = columns[..] else {
                 return None;
             };
-            (from == ends.0 && to == ends.1 && inode != "0").then(|| uid.parse().ok())?
+            let is_open = u8::from_str_radix(state, 16) == Ok(ESTABLISHED) && inode != "0";
+            (from == ends.0 && to == ends.1 && is_open).then(|| uid.parse().ok())?
         })
     })
 }
@@ -53,7 +114,11 @@ mod tests {
         let local = listener.local_addr().unwrap();
         let client = TcpStream::connect(local).unwrap();
         let (_accepted, remote) = listener.accept().unwrap();
-        assert_eq!(uid_of(remote, local), Some(own_uid()));
+        // Another user than root, so that a field of zeros does not pass for the owner.
+        let owner = if own_uid() == 0 { 1_234 } else { own_uid() };
+        std::os::unix::fs::fchown(&client, Some(owner), None).unwrap();
+        assert_eq!(search_tables(remote, local), Some(owner));
+        assert_eq!(look_up(remote, local), Some(owner));
         drop(client);
         assert_eq!(uid_of(remote, local), None);
     }
