@@ -53,8 +53,8 @@ impl Group {
     /// The file through which a process joins now. Once a privileged container has divided its group of version 2, only the
     /// groups below take processes: the container's own are in the nearest one that has any.
     pub(crate) fn join_file(&self) -> PathBuf {
-        let enabled = fs::read_to_string(self.dir.join("cgroup.subtree_control"));
-        let is_divided = enabled.is_ok_and(|enabled| !enabled.trim().is_empty());
+        let enabled = || fs::read_to_string(self.dir.join("cgroup.subtree_control"));
+        let is_divided = self.is_unified() && enabled().is_ok_and(|it| !it.trim().is_empty());
         let below =
             is_divided.then(|| subgroups(&self.dir).into_iter().find(|it| !members(it).is_empty()));
         below.flatten().as_ref().unwrap_or(&self.dir).join(&self.join)

@@ -199,8 +199,12 @@ pub(super) fn spawn_beside(exec: Exec<'_>, ends: Ends) -> Result<Pid, NotStarted
     let mut command = Command::new(&plan.spec.program);
     command.args(&plan.spec.args).env_clear().envs(environment.iter());
     interpreter::wrap(plan, &mut command, false)?;
-    Setup::new(plan, mark, environment.path(), &join_files(plan)?)?
-        .launch(command, &ends, namespaces)
+    // The groups have their limits already. Setting a CPU quota takes a global lock, and checks all groups of the host.
+    let open = |group: &cgroup::Group| {
+        open_join_file(group).map_err(|error| cgroup_failed("join", group, &error))
+    };
+    let groups: Vec<File> = plan.cgroups.iter().map(open).collect::<Result<_, _>>()?;
+    Setup::new(plan, mark, environment.path(), &groups)?.launch(command, &ends, namespaces)
 }
 
 impl From<Message> for NotStarted {
@@ -243,14 +247,17 @@ fn join_files(plan: &Plan) -> Result<Vec<File>, NotStarted> {
 }
 
 fn join_file(group: &cgroup::Group) -> Result<File, NotStarted> {
-    let made =
-        cgroup::create(group).and_then(|()| File::options().write(true).open(group.join_file()));
-    made.map_err(|error| {
-        NotStarted::new(
-            reason_of(&error, Reason::CreateFailed),
-            format!("cannot make the cgroup {}: {error}", group.dir.display()),
-        )
-    })
+    let made = cgroup::create(group).and_then(|()| open_join_file(group));
+    made.map_err(|error| cgroup_failed("make", group, &error))
+}
+
+fn open_join_file(group: &cgroup::Group) -> io::Result<File> {
+    File::options().write(true).open(group.join_file())
+}
+
+fn cgroup_failed(verb: &str, group: &cgroup::Group, error: &io::Error) -> NotStarted {
+    let message = format!("cannot {verb} the cgroup {}: {error}", group.dir.display());
+    NotStarted::new(reason_of(error, Reason::CreateFailed), message)
 }
 
 /// A program that opens /dev/stdout or its terminal once more is asked whose they are.
