@@ -3,7 +3,11 @@
 mod convert;
 mod monitor;
 
-use std::{io, path::PathBuf, time::Duration};
+use std::{
+    io,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use boss_base::bugs::{self, Bug};
 use boss_client::tunnel::{Incoming, Socket};
@@ -77,14 +81,14 @@ impl Serving<'_> {
             Some(Asked::Follow(follow)) => {
                 let _slot = READERS.take(&self.call.uid)?;
                 let sandboxes = self.call.sandboxes(follow.target.as_ref())?;
-                let found = self.find(&sandboxes, follow.id).await?;
+                let found = find(&sandboxes, follow.id)?;
                 let monitor = Monitor::connect(&sandboxes[0], None).await.ok();
                 let offset =
                     if bugs::on(Bug::CommandOutputSkipped) { u64::MAX } else { follow.offset };
                 self.follow(found, offset, monitor).await
             }
             Some(Asked::Get(get)) => {
-                let found = self.find(&self.call.sandboxes(get.target.as_ref())?, get.id).await?;
+                let found = find(&self.call.sandboxes(get.target.as_ref())?, get.id)?;
                 self.send(Response::Command(convert::command(&found.id, &found.record))).await
             }
             Some(Asked::List(list)) => self.list(&self.call.sandboxes(list.target.as_ref())?).await,
@@ -104,12 +108,12 @@ impl Serving<'_> {
         let mut start =
             Start { id: id.clone(), spec: spec.clone(), base_env, follow, retry_age_ms };
         if bugs::on(Bug::CommandRunTwice)
-            && self.find(&self.call.sandboxes(target.as_ref())?, id.clone()).await.is_ok()
+            && find(&self.call.sandboxes(target.as_ref())?, id.clone()).is_ok()
         {
             start.id.push_str("-again");
         }
         let started = self.ask(target.as_ref(), Request::Start(start)).await;
-        let found = self.find(&self.call.sandboxes(target.as_ref())?, id.clone()).await;
+        let found = find(&self.call.sandboxes(target.as_ref())?, id.clone());
         let (found, monitor) = match (started, found) {
             (Ok(monitor), Ok(found)) => (found, Some(monitor)),
             (Ok(_), Err(error)) if error.reason == COMMAND_NOT_FOUND => {
@@ -136,7 +140,7 @@ impl Serving<'_> {
         let (target, id) = (request.target.clone(), request.id.clone());
         match self.ask(target.as_ref(), Request::Control(convert::control(request))).await {
             Err(error) if error.reason == NOT_RUNNING => {
-                let found = self.find(&self.call.sandboxes(target.as_ref())?, id.clone()).await?;
+                let found = find(&self.call.sandboxes(target.as_ref())?, id.clone())?;
                 let finished =
                     |_| failure(COMMAND_FINISHED, format!("command {id:?} has finished"));
                 Err(found.record.end.map_or(error, finished))
@@ -190,30 +194,19 @@ impl Serving<'_> {
                 None if is_drained => tokio::time::sleep(POLL_PAUSE).await,
                 None => {}
             }
-            let (dir, is_known) = (dir.clone(), finished.is_some());
-            let read = move || {
-                // Before the output, which is then known to be complete.
-                let has_finished = !is_known && !Record::is_running(&dir);
-                let record = has_finished.then(|| Record::read(&dir)).transpose()?;
-                Ok((reader.read()?, reader, record))
-            };
-            let (chunks, returned, record) = self.read(read).await?;
-            (reader, is_drained) = (returned, chunks.is_empty());
-            if let Some(record) = record {
-                finished = Some(record.ok_or_else(|| not_found(&id))?);
+            // Before the output, which is then known to be complete.
+            if finished.is_none() && !Record::is_running(&dir) {
+                finished = Some(read_record(&dir, &id)?);
             }
+            if finished.as_ref().is_some_and(|record| reader.offset() >= record.output_bytes) {
+                continue;
+            }
+            let (chunks, returned) = self.read(move || Ok((reader.read()?, reader))).await?;
+            (reader, is_drained) = (returned, chunks.is_empty());
             for chunk in chunks {
                 self.send(Response::Output(convert::output(chunk))).await?;
             }
         }
-    }
-
-    async fn find(&self, sandboxes: &[Sandbox], id: String) -> Served<Found> {
-        let store = store(sandboxes).ok_or_else(|| not_found(&id))?;
-        let dir = store.dir_of(&id).ok_or_else(|| not_found(&id))?;
-        let read = move || Ok((Record::read(&dir)?, dir, store));
-        let (record, dir, _store) = self.read(read).await?;
-        Ok(Found { record: record.ok_or_else(|| not_found(&id))?, id, dir, _store })
     }
 
     async fn read<T: Send + 'static>(
@@ -221,9 +214,7 @@ impl Serving<'_> {
         work: impl FnOnce() -> io::Result<T> + Send + 'static,
     ) -> Served<T> {
         let read = self.call.parts.tasks.run_blocking("read commands", work).await;
-        read.unwrap_or_else(|_| Err(io::ErrorKind::Interrupted.into())).map_err(|error| {
-            failure(SANDBOX_ERROR, format!("the node cannot read the command's files: {error}"))
-        })
+        read.unwrap_or_else(|_| Err(io::ErrorKind::Interrupted.into())).map_err(unreadable)
     }
 
     async fn send(&mut self, response: Response) -> Served {
@@ -238,6 +229,17 @@ impl Serving<'_> {
     }
 }
 
+fn find(sandboxes: &[Sandbox], id: String) -> Served<Found> {
+    let store = store(sandboxes).ok_or_else(|| not_found(&id))?;
+    let dir = store.dir_of(&id).ok_or_else(|| not_found(&id))?;
+    Ok(Found { record: read_record(&dir, &id)?, id, dir, _store: store })
+}
+
+/// On the calling thread: reading one small file costs less than handing it to another thread.
+fn read_record(dir: &Path, id: &str) -> Served<Record> {
+    Record::read(dir).map_err(unreadable)?.ok_or_else(|| not_found(id))
+}
+
 /// The second pass finds a store that a starting monitor has taken over during the first.
 fn store(sandboxes: &[Sandbox]) -> Option<Store> {
     let open = |sandbox: &Sandbox| Store::open(&sandbox.dir()?);
@@ -246,6 +248,10 @@ fn store(sandboxes: &[Sandbox]) -> Option<Store> {
 
 fn not_found(id: &str) -> SandboxFailure {
     failure(COMMAND_NOT_FOUND, format!("there is no command {id:?}"))
+}
+
+fn unreadable(error: io::Error) -> SandboxFailure {
+    failure(SANDBOX_ERROR, format!("the node cannot read the command's files: {error}"))
 }
 
 fn broken(error: io::Error) -> SandboxFailure {

@@ -26,20 +26,28 @@ impl Monitor {
         request: Option<Request>,
     ) -> Result<Self, SandboxFailure> {
         let _slot = REQUESTS.queue(&Uid::from(sandbox.id.uid.as_str())).await?;
-        let mut monitor = Self::open(sandbox).await.map_err(of_guest)?;
-        if let Some(request) = request {
-            monitor.ask(request).await?;
+        let has_request = request.is_some();
+        let mut monitor = Self::open(sandbox, request).await.map_err(of_guest)?;
+        if has_request {
+            monitor.answer().await?;
         }
         Ok(monitor)
     }
 
-    async fn open(sandbox: &Sandbox) -> Result<Self, Error> {
+    async fn open(sandbox: &Sandbox, request: Option<Request>) -> Result<Self, Error> {
         let dir = sandbox.dir().ok_or(Error::NotRunning)?;
         // The socket of an exiting monitor still takes connections, and never answers them.
         if dir.join(boss_sandbox::files::EXIT).exists() {
             return Err(Error::NotRunning);
         }
         let mut connection = sandbox.connect().await?.ok_or(Error::NotRunning)?;
+        if let Some(request) = request {
+            // Before the greeting, which saves a round trip. If the monitor is gone or too old, its reports say so.
+            match connection.send(&control::Request::Command(request)).await.map_err(Error::from) {
+                Err(error) if !error.is_not_running() => return Err(error),
+                Ok(()) | Err(_) => {}
+            }
+        }
         let greeting = connection.greeting().await?.ok_or(Error::NotRunning)?;
         match greeting.supports(Feature::Commands, &dir).await? {
             true => Ok(Self(connection)),
@@ -50,18 +58,18 @@ impl Monitor {
     /// Waits for output beyond the offset or the command's end. Returns the length of the output while the command runs, and `None`
     /// if the monitor is gone.
     pub(super) async fn wait(&mut self, id: &str, offset: u64) -> Option<u64> {
-        self.ask(Request::Wait { id: id.to_owned(), offset }).await.ok()
+        let request = Request::Wait { id: id.to_owned(), offset };
+        self.0.send(&control::Request::Command(request)).await.ok()?;
+        self.answer().await.ok()
     }
 
-    async fn ask(&mut self, request: Request) -> Result<u64, SandboxFailure> {
-        let ended = || of_guest(Error::Ended);
-        self.0.send(&control::Request::Command(request)).await.map_err(|_| ended())?;
+    async fn answer(&mut self) -> Result<u64, SandboxFailure> {
         loop {
             match self.0.next().await.map_err(|error| of_guest(error.into()))? {
                 Some(Report::Command(answer)) => {
                     return answer.map_err(|refusal| failure(&refusal.reason, refusal.message));
                 }
-                Some(Report::Ended(_)) | None => return Err(ended()),
+                Some(Report::Ended(_)) | None => return Err(of_guest(Error::Ended)),
                 Some(_) => {}
             }
         }
