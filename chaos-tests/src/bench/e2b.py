@@ -1,4 +1,7 @@
-"""Times E2B's published SDK. Prints the seconds of each create, echo and kill, and on the last line those of 100 at once."""
+"""Times E2B's published SDK: create, echo and kill, for as many sandboxes at once as each argument says.
+
+Prints a line for each argument: the seconds that have passed, and the CPU seconds of this process.
+"""
 
 import asyncio
 import sys
@@ -15,12 +18,12 @@ async def cycle() -> None:
 
 async def main() -> None:
     await cycle()
-    for at_once in [1] * int(sys.argv[1]) + [100]:
+    for at_once in map(int, sys.argv[1:]):
         # The node cleans up meanwhile.
-        await asyncio.sleep(0.2)
-        began = time.perf_counter()
+        await asyncio.sleep(0.2 if at_once == 1 else 1)
+        began, used = time.perf_counter(), time.process_time()
         await asyncio.gather(*(cycle() for _ in range(at_once)))
-        print(time.perf_counter() - began)
+        print(time.perf_counter() - began, time.process_time() - used)
 
 
 asyncio.run(main())

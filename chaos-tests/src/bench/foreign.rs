@@ -24,6 +24,8 @@ use crate::{
 
 /// Between two runs: the node cleans up meanwhile.
 const PAUSE: Duration = Duration::from_millis(200);
+/// How many E2B sandboxes run at once in each of the last rounds.
+const BURSTS: [&str; 3] = ["100"; 3];
 const STRONG: i32 = 1;
 
 type Failed = Box<dyn std::error::Error + Send + Sync>;
@@ -103,22 +105,35 @@ async fn measure(spec: Spec, runs: usize) -> Result<String, Failed> {
     }
     let (creates, rounds) = (Spread::of(creates), Spread::of(rounds));
     let mut cycles = Box::pin(e2b(&cluster, &serve, runs)).await?;
-    let at_once = cycles.pop().unwrap_or_default();
-    let cycles = Spread::of(cycles);
+    let (at_once, client): (Vec<_>, Vec<_>) =
+        cycles.split_off(cycles.len().saturating_sub(BURSTS.len())).into_iter().unzip();
+    let (at_once, client) = (Spread::of(at_once), Spread::of(client));
+    let cycles = Spread::of(cycles.into_iter().map(|(took, _)| took).collect());
     Ok(format!(
         "the APIs of other systems\n{setting}\nfast-sandbox create, strong mode  {creates}\n\
          BoxRun create, exec, remove       {rounds}\nE2B create, echo, kill            {cycles}\n\
-         the same, 100 at once             {at_once:.2?}"
+         the same, 100 at once             {at_once}\nits CPU time in E2B's SDK         {client}"
     ))
 }
 
-/// With the published Python SDK. The last time is that of 100 at once.
-async fn e2b(cluster: &Cluster, serve: &Serve, runs: usize) -> Result<Vec<Duration>, Failed> {
+/// With the published Python SDK: `runs` single sandboxes, and then the [`BURSTS`]. Each time comes with the client's CPU time.
+async fn e2b(
+    cluster: &Cluster,
+    serve: &Serve,
+    runs: usize,
+) -> Result<Vec<(Duration, Duration)>, Failed> {
     let image = binaries::find_tool("tools/python.tar").display().to_string();
     Bossctl::of(cluster).succeed(&["image", "import", &image]).await;
     let python = Bossctl::of(cluster).of_program(Clients::path("python"), serve.e2b_variables());
-    let printed = python.succeed(&["-c", include_str!("e2b.py"), &runs.to_string()]).await;
-    printed.lines().map(|seconds| Ok(Duration::from_secs_f64(seconds.parse()?))).collect()
+    let mut args = vec!["-c", include_str!("e2b.py")];
+    args.extend(std::iter::repeat_n("1", runs).chain(BURSTS));
+    let mut times = Vec::new();
+    for line in python.succeed(&args).await.lines() {
+        let (took, used) = line.split_once(' ').ok_or("a line has no CPU time")?;
+        times
+            .push((Duration::from_secs_f64(took.parse()?), Duration::from_secs_f64(used.parse()?)));
+    }
+    Ok(times)
 }
 
 async fn call<M: prost::Message + 'static>(
