@@ -61,11 +61,20 @@ pub(crate) fn files_with(folder: &Path, wanted: &str) -> Vec<String> {
             found.extend(files_with(&path, wanted));
         } else if entry.file_type().is_ok_and(|kind| kind.is_file()) {
             let bytes = fs::read(&path).unwrap_or_default();
-            let holds = bytes.windows(wanted.len()).any(|window| window == wanted.as_bytes());
+            let mut windows = without_trailing_zeros(&bytes).windows(wanted.len());
+            let holds = windows.any(|window| window == wanted.as_bytes());
             found.extend(holds.then(|| path.display().to_string()));
         }
     }
     found
+}
+
+/// Each server preallocates 80 MiB, and an unoptimized search through those takes seconds.
+fn without_trailing_zeros(mut bytes: &[u8]) -> &[u8] {
+    while let Some(rest) = bytes.strip_suffix(&[0_u8; 4096][..]) {
+        bytes = rest;
+    }
+    bytes
 }
 
 async fn may_get(agent: &Api, name: &str) -> bool {
