@@ -68,7 +68,7 @@ pub struct Mounted {
     pub disk_bytes: u64,
     /// The names of the files that each pod replaces in `/etc`.
     pub etc_files: Vec<String>,
-    /// The file for the termination message.
+    /// The file for the termination message; empty if a volume could be mounted over it.
     pub termination_message: String,
 }
 

@@ -9,7 +9,7 @@ mod volumes;
 use std::{
     fmt::Display,
     fs::{self, File},
-    io::{self, Read},
+    io::{self, Write},
     os::fd::AsRawFd,
     path::{Path, PathBuf},
     sync::{
@@ -25,7 +25,7 @@ use rustix::{
     time::{ClockId, Timespec, clock_settime},
 };
 
-use self::volumes::Volumes;
+use self::{root::OwnFiles, volumes::Volumes};
 use crate::protocol::machine::{
     AGENT_PORT, Action, Configuration, MODULES, Moment, Request, Response,
 };
@@ -33,7 +33,7 @@ use crate::protocol::machine::{
 /// The cgroup of all processes but the agent, which must answer whatever they use up.
 pub(super) const CGROUP: &str = "/sys/fs/cgroup/pod";
 /// What the node keeps of a termination message.
-const TERMINATION_MESSAGE_BYTES_MAX: u64 = 4096;
+const TERMINATION_MESSAGE_BYTES_MAX: usize = 4096;
 /// The first two are those of a pod's network namespace. The others bound what a killed machine loses to about two seconds.
 const SYSCTLS: [(&str, &str); 5] = [
     ("net.ipv4.ip_unprivileged_port_start", "0"),
@@ -45,20 +45,25 @@ const SYSCTLS: [(&str, &str); 5] = [
 
 /// All of them where the agent is not the init of a VM.
 static CAPABILITIES: AtomicU64 = AtomicU64::new(u64::MAX);
-/// The `cgroup.procs` of [`CGROUP`], in a VM.
-static JOIN: OnceLock<File> = OnceLock::new();
-static STATE: Mutex<State> = Mutex::new(State {
-    disks: None,
-    volumes: Volumes::NONE,
-    termination_message: None,
-    earlier: None,
-});
+/// In a VM.
+static CONTROLS: OnceLock<Controls> = OnceLock::new();
+static STATE: Mutex<State> =
+    Mutex::new(State { disks: None, volumes: Volumes::NONE, files: OwnFiles::NONE, earlier: None });
+
+/// The kernel's files that every start needs. They are opened before a warm guest is saved.
+struct Controls {
+    /// The `cgroup.procs` of [`CGROUP`].
+    join: File,
+    /// Its `cgroup.freeze`.
+    freeze: File,
+    random: File,
+}
 
 struct State {
     /// Until they are mounted.
     disks: Option<root::Disks>,
     volumes: Volumes,
-    termination_message: Option<PathBuf>,
+    files: OwnFiles,
     /// What a restored machine has been configured with. Only the differences are applied: emulation translates all code anew.
     earlier: Option<Configuration>,
 }
@@ -90,7 +95,11 @@ pub(super) fn init() -> io::Result<PathBuf> {
     fs::create_dir(CGROUP)?;
     // Without it, each process that joins waits for an RCU grace period. Linux has it since 6.0.
     let _ = mount_remount("/sys/fs/cgroup", plain, "favordynmods");
-    let _ = JOIN.set(File::options().write(true).open(Path::new(CGROUP).join("cgroup.procs"))?);
+    let _ = CONTROLS.set(Controls {
+        join: open_cgroup("cgroup.procs")?,
+        freeze: open_cgroup("cgroup.freeze")?,
+        random: File::open("/dev/urandom")?,
+    });
     STATE.lock().unwrap_or_else(PoisonError::into_inner).disks = Some(root::Disks::find()?);
     find_port(AGENT_PORT)
 }
@@ -102,7 +111,7 @@ pub(super) fn handle(request: Request) -> io::Result<Response> {
     match action {
         Action::Configure(configuration) => state.configure(&configuration)?,
         Action::Freeze(()) => {
-            set_cgroup("cgroup.freeze", "1")?;
+            set_frozen(true)?;
             rustix::fs::sync();
             volumes::pause(true);
         }
@@ -119,8 +128,8 @@ pub(super) fn handle(request: Request) -> io::Result<Response> {
 
 /// Puts this process under the pod's limits and capabilities. For the time between fork and exec.
 pub(super) fn confine() -> io::Result<()> {
-    if let Some(join) = JOIN.get() {
-        rustix::io::write(join, b"0")?;
+    if let Some(controls) = CONTROLS.get() {
+        rustix::io::write(&controls.join, b"0")?;
     }
     let kept = CAPABILITIES.load(Ordering::Relaxed);
     for bit in (0..u64::BITS).map(|number| 1 << number).filter(|bit| kept & bit == 0) {
@@ -150,22 +159,25 @@ impl State {
         self.volumes.unmount();
         rustix::system::sethostname(wanted.hostname.as_bytes()).context("set the host name")?;
         for file in wanted.etc_files.iter().filter(|it| !earlier.etc_files.contains(it)) {
-            root::put_etc_file(file, earlier.etc_files.iter().any(|it| it.name == file.name))
-                .context(format_args!("write /etc/{}", file.name))?;
+            let path = ["/etc/", file.name.as_str()].concat();
+            self.files.write(&path, 0o644, &file.value).context(format_args!("write {path}"))?;
         }
         network::configure(wanted.network.as_ref(), earlier.network.is_some())
             .context("set up the network")?;
         wanted.sysctls.iter().try_for_each(|it| set_sysctl(&it.name, &it.value))?;
-        let mut limits = wanted.limits.iter().filter(|it| !earlier.limits.contains(it));
-        limits.try_for_each(|it| set_cgroup(&it.name, &it.value))?;
+        for limit in &wanted.limits {
+            let present = earlier.limits.iter().find(|it| it.name == limit.name);
+            if limit.value != present.map_or("max", |it| it.value.as_str()) {
+                set_cgroup(&limit.name, &limit.value)?;
+            }
+        }
         if wanted.read_only_root && !earlier.read_only_root {
             wanted.writable_paths.iter().try_for_each(|path| root::keep_writable(path))?;
         }
         self.volumes = Volumes::mount(&wanted.volumes)?;
         if !wanted.termination_message.is_empty() {
-            let path = Path::new(&wanted.termination_message);
-            let is_mounted = wanted.termination_message == earlier.termination_message;
-            self.termination_message = Some(root::put_message_file(path, is_mounted)?);
+            let path = &wanted.termination_message;
+            self.files.write(path, 0o666, "").context(format_args!("mount {path}"))?;
         }
         if wanted.read_only_root {
             root::set_read_only(true)?;
@@ -181,17 +193,24 @@ impl State {
             rustix::process::Signal::KILL,
         );
         rustix::fs::sync();
-        let mut termination_message = Vec::new();
-        if let Some(Ok(file)) = self.termination_message.as_ref().map(File::open) {
-            let _ = file.take(TERMINATION_MESSAGE_BYTES_MAX).read_to_end(&mut termination_message);
-        }
+        let path = self.earlier.as_ref().map_or("", |it| it.termination_message.as_str());
+        let termination_message = self.files.read(path, TERMINATION_MESSAGE_BYTES_MAX);
         Response { termination_message }
     }
 }
 
 fn thaw() -> io::Result<()> {
     volumes::pause(false);
-    set_cgroup("cgroup.freeze", "0")
+    set_frozen(false)
+}
+
+fn set_frozen(is_frozen: bool) -> io::Result<()> {
+    let value = if is_frozen { b"1" } else { b"0" };
+    (&controls()?.freeze).write_all(value).context("write cgroup.freeze")
+}
+
+fn controls() -> io::Result<&'static Controls> {
+    CONTROLS.get().ok_or_else(|| io::Error::other("the agent is not the init of a VM"))
 }
 
 fn renew(moment: &Moment) -> io::Result<()> {
@@ -216,8 +235,7 @@ fn reseed(seed: &[u8]) -> io::Result<()> {
     }
     let bytes = seed.try_into().map_err(|_| io::ErrorKind::InvalidInput)?;
     let entropy = Entropy { bits: 256, length: 32, bytes };
-    let random = File::open("/dev/urandom")?;
-    let fd = random.as_raw_fd();
+    let fd = controls()?.random.as_raw_fd();
     // SAFETY: the kernel reads `entropy`, which holds as many bytes as it says; the second call has no argument.
     let is_done = unsafe {
         libc::ioctl(fd, RNDADDENTROPY, &raw const entropy) == 0
@@ -230,6 +248,10 @@ fn load_modules() -> io::Result<()> {
     let entries = fs::read_dir(Path::new("/").join(MODULES))?;
     let mut modules: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
     modules.sort();
+    // A microvm has no PCI bus, and each module costs the check of its signature.
+    if !fs::read_dir("/sys/bus/pci/devices").is_ok_and(|mut devices| devices.next().is_some()) {
+        modules.retain(|module| !module.to_string_lossy().contains("virtio_pci"));
+    }
     modules.iter().try_for_each(|module| {
         rustix::system::finit_module(File::open(module)?, c"", 0)
             .context(format_args!("load the kernel module {}", module.display()))
@@ -265,7 +287,12 @@ fn set_sysctl(name: &str, value: &str) -> io::Result<()> {
 }
 
 fn set_cgroup(name: &str, value: &str) -> io::Result<()> {
-    fs::write(Path::new(CGROUP).join(name), value).context(format_args!("write {name}"))
+    let written = open_cgroup(name).and_then(|mut file| file.write_all(value.as_bytes()));
+    written.context(format_args!("write {name}"))
+}
+
+fn open_cgroup(name: &str) -> io::Result<File> {
+    File::options().write(true).open(Path::new(CGROUP).join(name))
 }
 
 /// Says what could not be done, for people who see nothing but the message.

@@ -205,7 +205,10 @@ impl Machines {
                 image: dir.join(EROFS),
                 disk_bytes,
                 etc_files: resources.etc_files.iter().map(|it| it.name.to_owned()).collect(),
-                termination_message: container.termination_message.to_string_lossy().into_owned(),
+                termination_message: Some(&container.termination_message)
+                    .filter(|path| path.parent() == Some(Path::new("/dev")))
+                    .map(|path| path.to_string_lossy().into_owned())
+                    .unwrap_or_default(),
             });
             job.root = Some(RootFs {
                 image: image.map(|it| it.digest.to_string()).unwrap_or_default(),

@@ -1,6 +1,7 @@
 //! The root file system: the image below a writable disk, and the files that the node puts over the image's.
 
 use std::{
+    collections::{BTreeMap, btree_map::Entry},
     fs::{self, File, Permissions},
     io,
     os::unix::fs::{FileExt, PermissionsExt},
@@ -13,7 +14,7 @@ use rustix::{
 };
 
 use super::{Context, find_device};
-use crate::protocol::machine::{IMAGE_DISK, Setting, WRITABLE_DISK};
+use crate::protocol::machine::{IMAGE_DISK, WRITABLE_DISK};
 
 /// The agent's own files, which are on no disk.
 pub(super) const OWN: &str = "/dev/.boss";
@@ -70,24 +71,37 @@ pub(super) fn keep_writable(path: &str) -> io::Result<()> {
     Ok(())
 }
 
-/// A restored machine has the mount already, and gets the new content.
-pub(super) fn put_etc_file(file: &Setting, is_mounted: bool) -> io::Result<()> {
-    let source = Path::new(OWN).join(&file.name);
-    // In place: truncating it first would free its page, only to allocate another.
-    let content = File::options().write(true).create(true).truncate(false).open(&source)?;
-    content.write_all_at(file.value.as_bytes(), 0)?;
-    content.set_len(file.value.len() as u64)?;
-    if is_mounted { Ok(()) } else { put(&source, &Path::new("/etc").join(&file.name)) }
-}
+/// Files of the agent that are mounted over the image's, by their targets. They stay open, so that a restored machine gets its own
+/// content without a path lookup or a mount.
+pub(super) struct OwnFiles(BTreeMap<String, File>);
 
-/// Returns where the message can be read, whatever becomes of `target`.
-pub(super) fn put_message_file(target: &Path, is_mounted: bool) -> io::Result<PathBuf> {
-    let source = Path::new(OWN).join("termination-message");
-    File::create(&source)?.set_permissions(Permissions::from_mode(0o666))?;
-    if !is_mounted {
-        put(&source, target).context(format_args!("mount {}", target.display()))?;
+impl OwnFiles {
+    pub(super) const NONE: Self = Self(BTreeMap::new());
+
+    /// Gives `target` this content. `mode` is that of a new file.
+    pub(super) fn write(&mut self, target: &str, mode: u32, content: &str) -> io::Result<()> {
+        let number = self.0.len();
+        let file = match self.0.entry(target.to_owned()) {
+            Entry::Occupied(mounted) => mounted.into_mut(),
+            Entry::Vacant(place) => {
+                let source = Path::new(OWN).join(number.to_string());
+                let file = File::options().read(true).write(true).create_new(true).open(&source)?;
+                file.set_permissions(Permissions::from_mode(mode))?;
+                put(&source, Path::new(target))?;
+                place.insert(file)
+            }
+        };
+        file.write_all_at(content.as_bytes(), 0)?;
+        file.set_len(content.len() as u64)
     }
-    Ok(source)
+
+    /// The beginning of a file, whatever has become of `target`.
+    pub(super) fn read(&self, target: &str, bytes_max: usize) -> Vec<u8> {
+        let mut content = vec![0; bytes_max];
+        let length = self.0.get(target).and_then(|file| file.read_at(&mut content, 0).ok());
+        content.truncate(length.unwrap_or(0));
+        content
+    }
 }
 
 /// Mounts a file or directory at `target`, which is created if it is missing.
