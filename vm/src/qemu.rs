@@ -31,6 +31,13 @@ use crate::{
 const SECCOMP: &str = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny";
 const KERNEL_ARGUMENTS: &str =
     "console=ttyS0 quiet panic=-1 reboot=t cryptomgr.notests no_timer_check";
+/// An emulated CPU does not speculate, so it needs no mitigations. Security modules that have no policy here, auditing, pressure
+/// statistics and the lockup detector are off because their code would be translated again at each start.
+const EMULATION_ARGUMENTS: &str =
+    "tsc=reliable mitigations=off lsm=landlock,lockdown,yama,bpf audit=0 psi=0 nowatchdog";
+/// A fifth level of page tables would slow down every miss of the emulated TLB, and the "fast" string instructions are emulated
+/// one byte at a time.
+const EMULATED_CPU: &str = "max,la57=off,erms=off,fsrm=off";
 
 /// A disk's content.
 pub(crate) enum Disk {
@@ -213,7 +220,8 @@ impl CommandLine {
 
     fn machine(&mut self, host: &Host, shape: Shape) {
         let board = match shape.board {
-            Board::Microvm => "microvm,pit=on,pic=on,rtc=on,acpi=on",
+            // With one I/O APIC it has slots for 8 devices instead of 24.
+            Board::Microvm => "microvm,pit=on,pic=on,rtc=on,acpi=on,ioapic2=off",
             Board::Q35 => "q35,graphics=off,sata=off,smbus=off,smm=off,vmport=off",
         };
         self.add("-machine", format!("{board},memory-backend=ram"));
@@ -224,9 +232,8 @@ impl CommandLine {
                 self.jail.devices.push("/dev/kvm");
                 self.command.args(["-accel", "kvm", "-cpu", "host,vmx=off,svm=off"]);
             }
-            // A fifth level of page tables would slow down every miss of the emulated TLB.
             Accelerator::Emulation => {
-                self.command.args(["-accel", "tcg,tb-size=96", "-cpu", "max,la57=off"]);
+                self.command.args(["-accel", "tcg,tb-size=96", "-cpu", EMULATED_CPU]);
             }
         }
     }
@@ -262,8 +269,7 @@ impl CommandLine {
         }
         let mut arguments = KERNEL_ARGUMENTS.to_owned();
         if host.accelerator == Accelerator::Emulation {
-            // An emulated CPU does not speculate.
-            arguments += &format!(" tsc_early_khz={} tsc=reliable mitigations=off", host.tsc_khz);
+            arguments += &format!(" tsc_early_khz={} {EMULATION_ARGUMENTS}", host.tsc_khz);
         }
         if board == Board::Microvm {
             arguments += " pci=off";

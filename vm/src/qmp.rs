@@ -15,7 +15,7 @@ use tokio::{
 };
 
 const LINE_BYTES_MAX: u64 = 1 << 20;
-const MIGRATION_POLL: Duration = Duration::from_millis(3);
+const MIGRATION_POLL: Duration = Duration::from_millis(1);
 
 /// One connection.
 pub(crate) struct Qmp {

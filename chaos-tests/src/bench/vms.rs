@@ -174,17 +174,18 @@ async fn by_hand(dir: &Path, kernel: &Path, has_kvm: bool) -> Result<Duration, F
         "console=ttyS0 quiet panic=-1 reboot=t cryptomgr.notests no_timer_check pci=off".to_owned();
     if !has_kvm {
         arguments += &format!(
-            " tsc_early_khz={:.0} tsc=reliable mitigations=off",
+            " tsc_early_khz={:.0} tsc=reliable mitigations=off lsm=landlock,lockdown,yama,bpf audit=0 psi=0 nowatchdog",
             mhz.unwrap_or_default() * 1_000.0
         );
     }
     let options = "-nodefaults -no-user-config -display none -no-reboot -m 512 -serial stdio -initrd initrd \
-                   -machine microvm,pit=on,pic=on,rtc=on,acpi=on -cpu max,la57=off \
+                   -machine microvm,pit=on,pic=on,rtc=on,acpi=on,ioapic2=off \
                    -drive file=root.erofs,format=raw,id=root,if=none,readonly=on -device virtio-blk-device,drive=root";
     let mut command = std::process::Command::new("qemu-system-x86_64");
     command
         .args(options.split_ascii_whitespace())
-        .args(["-accel", if has_kvm { "kvm" } else { "tcg" }]);
+        .args(["-accel", if has_kvm { "kvm" } else { "tcg" }])
+        .args(["-cpu", if has_kvm { "max,la57=off" } else { "max,la57=off,erms=off,fsrm=off" }]);
     command.args(["-append", &arguments, "-kernel"]).arg(kernel).current_dir(dir);
     let (console, output) = std::io::pipe()?;
     let began = Instant::now();
