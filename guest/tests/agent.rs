@@ -132,6 +132,36 @@ async fn a_command_has_its_streams_its_environment_and_its_exit_status() {
 }
 
 #[tokio::test]
+async fn a_program_is_found_in_the_commands_path_and_inherits_no_signal_state_of_the_agent() {
+    let (guest, dir) = (Guest::start().await, tempfile::tempdir().unwrap());
+    // By a child: a thread of this process that forks would keep the script open for writing.
+    let make =
+        "mkdir denied found; touch denied/tool; echo 'echo $# $1' >found/tool; chmod +x found/tool";
+    let root = dir.path().display().to_string();
+    let exec = Exec { working_dir: root.clone(), ..shell(make) };
+    assert_eq!(guest.run(exec, Vec::new()).await.0, Exit::Code(0));
+    let tool = |path: String, argument: &str| Exec {
+        argv: std::iter::once("tool").chain([argument; 10_000]).map(String::from).collect(),
+        env: vec![format!("PATH={path}")],
+        ..Exec::default()
+    };
+    let all = format!("{root}/missing:{root}/denied/tool:{root}/denied:{root}/found");
+    let (exit, stdout, _) = guest.run(tool(all.clone(), "a"), Vec::new()).await;
+    assert_eq!((exit, &stdout[..]), (Exit::Code(0), &b"10000 a\n"[..]));
+    for (exec, kind) in [
+        (tool(format!("{root}/denied:{root}/missing"), "a"), FailureKind::NotExecutable),
+        (tool(all, "\0"), FailureKind::Other),
+    ] {
+        let Exit::Failed(failure) = guest.run(exec, Vec::new()).await.0 else { panic!("it ran") };
+        assert_eq!(failure.kind(), kind, "{failure}");
+    }
+    assert_eq!(guest.run(shell("kill -PIPE $$"), Vec::new()).await.0, Exit::Signal(13));
+    let argv = ["grep", "SigBlk", "/proc/self/status"].map(String::from).into();
+    let blocked = guest.run(Exec { argv, ..Exec::default() }, Vec::new()).await.1;
+    assert_eq!(blocked, b"SigBlk:\t0000000000000000\n");
+}
+
+#[tokio::test]
 async fn a_command_that_neither_reads_nor_is_read_holds_up_no_signal_and_no_other_call() {
     let mut guest = Guest::start().await;
     let (mut caller, call) = guest.spawn(shell("exec yes"));

@@ -341,8 +341,8 @@ mod long {
         on_cluster(configure, async |cluster: Cluster| {
             let bossctl = Bossctl::of(&cluster);
             wait_for_provider(&cluster, "microvm", |it| it.healthy).await;
-            let script =
-                "[ ! -e /file ] && busybox od -An -N16 -tx8 /dev/urandom >/file && cat /file";
+            let script = "[ ! -e /file ] && [ ! -s /dev/termination-log ] && echo done >/dev/termination-log && \
+                          busybox od -An -N16 -tx8 /dev/urandom >/file && cat /file";
             let mut random = BTreeSet::new();
             for _ in 0..17 {
                 let run = ["run", "--rm", "--class", "microvm", IMAGE, "sh", "-c", script];
@@ -355,6 +355,13 @@ mod long {
             assert!(mounts.contains("/mounted-"), "{mounts}");
             let script = "cat /etc/hostname /www/index.html; (true >/file) || echo -only";
             assert_eq!(sh(&bossctl, "web", script).await, "web\nserved-only");
+            let reads = "read reads rest </sys/block/vdb/stat; echo $reads";
+            let script = format!("cat /sys/block/vdb/serial; echo; {reads}; uname; {reads}");
+            let told = sh(&bossctl, "web", &script).await;
+            let ["image", before, "Linux", after] = told.lines().collect::<Vec<_>>()[..] else {
+                panic!("{told}");
+            };
+            assert_eq!(before, after, "the image's programs are in the page cache");
             bossctl.succeed(&["rm", "-f", "web"]).await;
         });
     }
