@@ -27,8 +27,11 @@ fn a_node_whose_range_went_to_another_node_moves_to_its_new_one() {
         assert!(refused.contains("10.208.0.0/22"), "{refused}");
         let warning = tokio::time::timeout(PATIENCE, warnings.recv()).await.unwrap().unwrap();
         assert_eq!((warning.pod.as_str(), warning.reason), ("old", "SandboxChanged"));
-        let links = machine::run("ip", &["link"]);
-        assert!(!links.contains("bossf00d-"), "the old pod is disconnected: {links}");
+        let links = || machine::run("ip", &["link"]);
+        let own = format!("{}@", node.networks.link(&old.id.pod_uid()).unwrap());
+        assert!(!links().contains(&own), "the old pod is disconnected: {}", links());
+        // The pool may still have been filling; its last links go in the next round.
+        until("no link has an address of the range", || !links().contains("bossf00d-")).await;
 
         node.remove(&old).await;
         let range = || node.networks.addresses_of_pods().map(|range| range.to_string());
