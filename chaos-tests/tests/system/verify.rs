@@ -38,7 +38,7 @@ async fn a_healthy_cluster_is_valid_and_nothing_is_left_of_the_run() {
     let history = cluster.folder().join("history.jsonl");
     let path = history.to_str().expect("a path of ours");
     let output =
-        Bossctl::of(&cluster).run(&["verify", "--duration", "4s", "--history", path]).await;
+        Bossctl::of(&cluster).run(&["verify", "--duration", "8s", "--history", path]).await;
     assert_eq!(output.code, 0, "{output:?}");
     assert!(output.stdout.contains("the cluster's promises: valid"), "{}", output.stdout);
     assert!(fs::read_to_string(&history).expect("it was asked for").lines().count() > 100);
