@@ -192,12 +192,14 @@ async fn by_hand(dir: &Path, kernel: &Path, has_kvm: bool) -> Result<Duration, F
     let _qemu = Process::spawn(command.stdin(Stdio::null()).stdout(output))?;
     drop(command);
     let mut lines = BufReader::new(pipe::Receiver::from_owned_fd(console.into())?).lines();
+    let mut printed = Vec::new();
     while let Some(line) = tokio::time::timeout(READY_MAX, lines.next_line()).await?? {
         if line.contains(MARKER) {
             return Ok(began.elapsed());
         }
+        printed.push(line);
     }
-    Err("QEMU by hand has ended before its command".into())
+    Err(format!("QEMU by hand has ended before its command:\n{}", printed.join("\n")).into())
 }
 
 impl fmt::Display for Vms {
