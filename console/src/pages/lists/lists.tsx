@@ -119,7 +119,7 @@ function load(title: string, field: keyof Usage, usage?: Map<string, Usage>): Co
 export const nodeColumns = (usage?: Map<string, Usage>): Column<Item>[] => [
   name,
   { ...status, width: 130 },
-  { title: "Classes", class: "wider", cell: (it) => <Tags values={classesOf(it.object as Node)} /> },
+  { title: "Classes", width: 315, class: "wider", cell: (it) => <Tags values={classesOf(it.object as Node)} /> },
   load("CPU", "cpu", usage),
   load("Memory", "memory", usage),
 ];
