@@ -2,6 +2,7 @@
 
 import asyncio
 import io
+import itertools
 import os
 from collections.abc import Callable
 from dataclasses import dataclass
@@ -14,6 +15,7 @@ from ._pod import Pod
 from ._transport import receive, send
 
 CHUNK_BYTES = 64 << 10
+_REFUSAL_SECONDS = 1.0
 
 
 @dataclass(frozen=True)
@@ -154,7 +156,10 @@ class AsyncFiles:
         await self._pod.retry(attempt)
 
     async def _write(self, path: str, source: BinaryIO, mode: int | None) -> None:
-        await self._pod.retry(lambda: self._operate("WRITE", path, source=source, mode=mode))
+        # grpcio replaces the status of a call that ends during a write with INTERNAL, which looks like a lost connection. So a
+        # retry gives the node time to refuse the path before it sends data.
+        waits = itertools.chain([0.0], itertools.repeat(_REFUSAL_SECONDS))
+        await self._pod.retry(lambda: self._operate("WRITE", path, source=source, wait=next(waits), mode=mode))
 
     async def _operate(
         self,
@@ -162,24 +167,31 @@ class AsyncFiles:
         path: str,
         source: BinaryIO | None = None,
         on_data: Callable[[bytes], object] | None = None,
+        wait: float = 0.0,
         **fields: Any,
     ) -> "_Infos":
         start = {"target": self._pod.target, "operation": operation, "path": path, **fields}
         call, infos = self._pod.open("stream_stream", "Files/Operate"), []
         try:
             is_open = await send(call, _schema.message("FileRequest", start=start))
+            # Reading during the upload usually gets the status before a failed write replaces it.
+            first = asyncio.ensure_future(receive(call))
+            if wait:
+                await asyncio.wait([first], timeout=wait)
             if source is not None:
                 source.seek(0)
                 while is_open and (data := source.read(CHUNK_BYTES)):
                     is_open = await send(call, _schema.message("FileRequest", data=data))
                 await send(call, _schema.message("FileRequest", end={}))
-            while not (response := await receive(call)).HasField("end"):
+            response = await first
+            while not response.HasField("end"):
                 if response.HasField("info"):
                     it = response.info
                     modified = datetime.fromtimestamp(it.modified_seconds, UTC)
                     infos.append(FileInfo(it.path, _schema.enum_name(it, "type").lower(), it.size, it.mode, modified))
                 elif on_data:
                     on_data(response.data)
+                response = await receive(call)
         finally:
             call.cancel()
         return infos
