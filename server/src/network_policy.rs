@@ -11,6 +11,7 @@ mod stale;
 mod stream;
 #[cfg(test)]
 mod tests;
+mod transport;
 
 use std::sync::Arc;
 
@@ -18,13 +19,11 @@ use boss_base::tasks::Tasks;
 use boss_proto::{
     features::Feature,
     intent::NetworkMode,
-    v1::{
-        NetworkRulesUpdate, Node, Pod, WatchNetworkRulesRequest, network_rules_server::NetworkRules,
-    },
+    v1::{NetworkRulesUpdate, Node, Pod, WatchNetworkRulesRequest},
 };
 use boss_raft::Handle;
 use futures_util::stream::BoxStream;
-use tonic::{Request, Response, Status};
+use tonic::{Request, Status};
 
 pub(crate) use self::rules::selecting;
 use self::{
@@ -63,23 +62,18 @@ impl NetworkRulesService {
         let directory = SharedDirectory::start(handle.clone(), &tasks);
         Self(Arc::new(Sources { handle, reads, tasks, peers, stale, directory }))
     }
-}
-
-#[tonic::async_trait]
-impl NetworkRules for NetworkRulesService {
-    type WatchStream = BoxStream<'static, Result<NetworkRulesUpdate, Status>>;
 
     async fn watch(
         &self,
-        request: Request<WatchNetworkRulesRequest>,
-    ) -> Result<Response<Self::WatchStream>, Status> {
-        let identity = Identity::of(&request).map_err(Error::from)?;
+        request: &Request<WatchNetworkRulesRequest>,
+    ) -> Result<BoxStream<'static, Result<NetworkRulesUpdate, Status>>, Status> {
+        let identity = Identity::of(request).map_err(Error::from)?;
         let forbidden = || Error::Forbidden("only the agent of a node may do that".to_owned());
         let node = identity.node().cloned().ok_or_else(forbidden)?;
         // A server that lags would take back what the node has learned from another one.
         let view = self.0.reads.at(Consistency::Linearizable).await.map_err(Error::from)?;
         let peers = request.get_ref().with_peers.then(|| PeerFeed::new(self.0.directory.clone()));
-        Ok(Response::new(NodeStream::open(Arc::clone(&self.0), node, peers, &view)))
+        Ok(NodeStream::open(Arc::clone(&self.0), node, peers, &view))
     }
 }
 

@@ -6,6 +6,11 @@ use std::time::Duration;
 use boss_base::{backoff::Backoff, clock::Clock};
 use boss_client::{Client, Query};
 use boss_proto::{ids::NodeName, kind::Kind};
+use bytes::Bytes;
+use http::Response;
+use http_body_util::BodyExt;
+use tonic::body::Body;
+use tower::ServiceExt;
 
 use crate::agent::network::policies;
 
@@ -37,12 +42,17 @@ async fn network_rules(client: &Client, clock: &dyn Clock) {
     loop {
         client.pause_over().await;
         let session = client.session();
-        if let Ok(mut updates) = policies::open(&session).await {
-            while let Ok(Some(_)) = updates.message().await {
-                backoff.reset();
-            }
+        let connection = session.connection().map_response(without_messages);
+        if let Ok(mut updates) = policies::open(&session, connection).await {
+            backoff.reset();
+            while let Ok(Some(_)) = updates.message().await {}
         }
         session.mark_bad();
         tokio::time::sleep(backoff.next_delay(clock)).await;
     }
+}
+
+/// Drops the data as it arrives. A decoder would keep a buffer as large as the table of all nodes, for each simulated node.
+fn without_messages(response: Response<Body>) -> Response<Body> {
+    response.map(|body| Body::new(body.map_frame(|frame| frame.map_data(|_| Bytes::new()))))
 }

@@ -16,12 +16,12 @@ use boss_proto::{
         audit_server::AuditServer, auth_server::AuthServer, blobs_server::BlobsServer,
         certificates_server::CertificatesServer, cluster_server::ClusterServer,
         commands_server::CommandsServer, files_server::FilesServer, images_server::ImagesServer,
-        login_server::LoginServer, network_rules_server::NetworkRulesServer,
-        node_join_server::NodeJoinServer, node_sessions_server::NodeSessionsServer,
-        placement_server::PlacementServer, pod_snapshots_server::PodSnapshotsServer,
-        pods_server::PodsServer, pools_server::PoolsServer,
-        sandbox_classes_server::SandboxClassesServer, server_join_server::ServerJoinServer,
-        tokens_server::TokensServer, volumes_server::VolumesServer,
+        login_server::LoginServer, node_join_server::NodeJoinServer,
+        node_sessions_server::NodeSessionsServer, placement_server::PlacementServer,
+        pod_snapshots_server::PodSnapshotsServer, pods_server::PodsServer,
+        pools_server::PoolsServer, sandbox_classes_server::SandboxClassesServer,
+        server_join_server::ServerJoinServer, tokens_server::TokensServer,
+        volumes_server::VolumesServer,
     },
 };
 use boss_raft::{Handle, PeerId, PeerService};
@@ -161,11 +161,11 @@ impl Services {
             )
             .add_service(TokensServer::new(tokens).max_decoding_message_size(REQUEST_BYTES_MAX))
             .add_service(AuditServer::new(audit).max_decoding_message_size(REQUEST_BYTES_MAX))
-            .add_service(NetworkRulesServer::new(NetworkRulesService::new(
+            .add_service(NetworkRulesService::new(
                 self.raft.clone(),
                 self.reads.clone(),
                 self.sessions.tasks().clone(),
-            )))
+            ))
             .add_service(
                 PoolsServer::new(PoolsService::new(self.writes.clone()))
                     .max_decoding_message_size(REQUEST_BYTES_MAX),

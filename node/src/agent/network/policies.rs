@@ -12,7 +12,7 @@ use boss_proto::{
     ids::NodeName,
     v1::{NetworkRulesUpdate, WatchNetworkRulesRequest, network_rules_client::NetworkRulesClient},
 };
-use tonic::{Code, Status, Streaming};
+use tonic::{Code, Status, Streaming, body::Body, client::GrpcService};
 
 use super::peers::Peers;
 use crate::network::Networks;
@@ -79,7 +79,7 @@ async fn receive(
     peers: &Peers,
     clock: &dyn Clock,
 ) -> Result<Infallible, Option<Status>> {
-    let mut updates = open(session).await?;
+    let mut updates = open(session, session.connection()).await?;
     let mut is_first = true;
     while let Some(mut update) = updates.message().await? {
         match update.peers.take() {
@@ -97,9 +97,10 @@ async fn receive(
 /// Opens the stream of this node's rules and peers; the error has the server's reason, if there is one.
 pub(crate) async fn open(
     session: &Session,
+    connection: impl GrpcService<Body, ResponseBody = Body>,
 ) -> Result<Streaming<NetworkRulesUpdate>, Option<Status>> {
     let mut client =
-        NetworkRulesClient::new(session.connection()).max_decoding_message_size(UPDATE_BYTES_MAX);
+        NetworkRulesClient::new(connection).max_decoding_message_size(UPDATE_BYTES_MAX);
     let opening = client.watch(session.request(WatchNetworkRulesRequest { with_peers: true }));
     Ok(tokio::time::timeout(session.stretch(OPEN_MAX), opening).await.or(Err(None))??.into_inner())
 }
