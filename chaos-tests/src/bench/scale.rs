@@ -57,6 +57,9 @@ pub struct ScaleLoad {
     /// Deployments that share the pods.
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     deployments: u32,
+    /// Grow in this many steps. Each adds its share of the nodes, and then of the Deployments.
+    #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=100))]
+    steps: u32,
     /// The Deployments' pods use the network of their nodes, which then have no pod addresses to report.
     #[arg(long)]
     host_network: bool,
@@ -95,6 +98,9 @@ pub async fn measure_scale(
     load: ScaleLoad,
     report: &dyn Fn(&str),
 ) -> Result<Setting, String> {
+    if load.steps > load.nodes.min(load.deployments) {
+        return Err("--steps: each step needs a node and a Deployment; use fewer steps".to_owned());
+    }
     let setting = Setting::now(Spec { nodes: load.nodes as usize, ..spec });
     let cluster = Box::pin(Cluster::start(Spec { nodes: 0, ..spec })).await;
     let admin = cluster.client(cluster.leader().await);
@@ -119,10 +125,18 @@ pub async fn measure_scale(
 impl Run<'_> {
     async fn phases(&mut self) -> Result<(), String> {
         let phases = self.load.phases.clone();
-        Box::pin(self.join()).await?;
-        self.idle().await;
-        if phases.contains(&Phase::Pods) {
-            Box::pin(self.pods()).await?;
+        let ScaleLoad { nodes, deployments, steps, .. } = self.load;
+        for step in 0..steps {
+            Box::pin(self.join(share(nodes, steps, step))).await?;
+            if steps == 1 {
+                self.idle().await;
+            }
+            if phases.contains(&Phase::Pods) {
+                let first = (0..step).map(|step| share(deployments, steps, step)).sum();
+                Box::pin(self.pods(first..first + share(deployments, steps, step))).await?;
+            }
+        }
+        if steps > 1 || phases.contains(&Phase::Pods) {
             self.idle().await;
         }
         if phases.contains(&Phase::Churn) {

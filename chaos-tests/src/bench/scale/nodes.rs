@@ -40,13 +40,12 @@ impl Simulator {
 }
 
 impl Run<'_> {
-    /// From the start of the simulators, which have nothing but a token, until all nodes are Ready.
-    pub(super) async fn join(&mut self) -> Result<(), String> {
-        let wanted = self.load.nodes;
+    /// Adds nodes: from the start of their simulators, which have nothing but a token, until all nodes are Ready.
+    pub(super) async fn join(&mut self, wanted: u32) -> Result<(), String> {
         let count = wanted.div_ceil(self.load.nodes_per_simulator);
         let before = Usage::of(self);
-        for index in 0..count {
-            let nodes = share(wanted, count, index);
+        for nodes in (0..count).map(|index| share(wanted, count, index)) {
+            let index = self.simulators.len() as u32;
             let prefix = format!("sim{index}-");
             let uses = nodes.to_string();
             let token = self.cluster.node_token(&["--name-prefix", &prefix, "--uses", &uses]).await;
@@ -54,7 +53,7 @@ impl Run<'_> {
                 format!("--name-prefix={prefix}"),
                 format!("--token-file={}", token.display()),
             ];
-            if wanted as usize >= CONNECTIONS_PER_SOURCE_MAX {
+            if self.load.nodes as usize >= CONNECTIONS_PER_SOURCE_MAX {
                 let source = Ipv4Addr::from_bits(FIRST_SOURCE.to_bits() + index);
                 args.push(format!("--source-address={source}"));
             }
@@ -75,7 +74,7 @@ impl Run<'_> {
 
     /// One watch, which costs a few events for each node.
     async fn until_ready(&self, began: Instant) -> Result<(), String> {
-        let wanted = self.load.nodes as usize;
+        let wanted: usize = self.simulators.iter().map(|simulator| simulator.nodes).sum();
         let mut watch = self.admin.watch(Query::all(Kind::Node));
         let mut ready = HashSet::new();
         let (mut progressed, mut reported) = (began, began);

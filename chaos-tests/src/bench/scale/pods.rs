@@ -1,6 +1,6 @@
 //! The phase in which Deployments get their pods.
 
-use std::time::Duration;
+use std::{ops::Range, time::Duration};
 
 use boss_base::metric_definitions::raft::{OBJECTS, REVISION};
 use boss_proto::v1::Deployment;
@@ -10,21 +10,23 @@ use super::{Run, STALL_MAX, Usage, share};
 use crate::manifests::{NAMESPACE, deployment};
 
 impl Run<'_> {
-    /// From the creation of the Deployments until their status says that all pods are ready.
-    pub(super) async fn pods(&self) -> Result<(), String> {
-        let (wanted, deployments) = (self.load.pods, self.load.deployments);
+    /// From the creation of the Deployments with these numbers until their status says that all pods are ready.
+    pub(super) async fn pods(&self, numbers: Range<u32>) -> Result<(), String> {
+        let replicas = |index| share(self.load.pods, self.load.deployments, index);
+        let earlier: u32 = (0..numbers.start).map(replicas).sum();
+        let wanted: u32 = numbers.clone().map(replicas).sum();
+        let deployments = numbers.len();
         let api = self.admin.api::<Deployment>(NAMESPACE);
         let revision = self.revision().await;
         let before = Usage::of(self);
-        for index in 0..deployments {
-            let mut object =
-                deployment(&format!("scale-{index}"), share(wanted, deployments, index));
+        for index in numbers.clone() {
+            let mut object = deployment(&format!("scale-{index}"), replicas(index));
             let template = object.spec.get_or_insert_default().template.get_or_insert_default();
             template.spec.get_or_insert_default().host_network = self.load.host_network;
             api.create(object).await.map_err(|error| error.to_string())?;
         }
         // The list costs more with every Deployment.
-        let interval = Duration::from_millis(u64::from(deployments) * 2 + 200);
+        let interval = Duration::from_millis(u64::from(numbers.end) * 2 + 200);
         let (mut ready, mut progressed) = (0, Instant::now());
         // Where the current tenth began.
         let (mut from, mut since) = (0, Usage::of(self));
@@ -35,7 +37,8 @@ impl Run<'_> {
                 return Err(format!("only {ready} of {wanted} pods run"));
             }
             tokio::time::sleep(interval).await;
-            let Some(now) = self.ready_pods().await.filter(|now| *now > ready) else { continue };
+            let now = self.ready_pods().await.map(|all| all.saturating_sub(earlier));
+            let Some(now) = now.filter(|now| *now > ready) else { continue };
             (ready, progressed) = (now, Instant::now());
             if tenth(ready) > tenth(from) {
                 let usage = Usage::of(self);
