@@ -19,6 +19,7 @@ pub mod why;
 use boss_proto::{
     ids::NodeName,
     intent::Pressure,
+    prefix::Prefix,
     v1::{NodeStatus, PodSpec, Provider},
 };
 use boss_raft::state::{
@@ -250,7 +251,10 @@ impl<'a> Asking<'a> {
         let others = self.surroundings.check(node);
         // What a node runs short of is a reason like all others, but one of the moment: what is bound to it already stays.
         let short = pressures(node.status.as_ref()).map(|pressure| Rejected::Pressure { pressure });
-        let more: Vec<Rejected> = files.into_iter().chain(short).chain(others).collect();
+        let needs_address = self.pod.pod_summary().is_some_and(|pod| pod.has_own_network);
+        let full = needs_address.then(|| no_free_address(candidate)).flatten();
+        let more: Vec<Rejected> =
+            files.into_iter().chain(short).chain(full).chain(others).collect();
         match fits {
             Ok(fits) if more.is_empty() => Ok(fits),
             other => Err(more.into_iter().chain(other.err().unwrap_or_default()).collect()),
@@ -271,6 +275,19 @@ impl<'a> Asking<'a> {
         });
         fits.min().ok_or_else(Vec::new)
     }
+}
+
+/// Of a pod CIDR: the network, the gateway and the broadcast address.
+const RESERVED_ADDRESSES: u64 = 3;
+
+/// A node that has no pod CIDR yet gets one for its first pod.
+fn no_free_address(candidate: &Candidate<'_>) -> Option<Rejected> {
+    let node = candidate.node;
+    let in_use = node.status.iter().flat_map(|status| &status.pod_cidrs);
+    let assigned = node.spec.iter().flat_map(|spec| &spec.pod_cidrs);
+    let range: Prefix = in_use.chain(assigned).next()?.parse().ok()?;
+    let count = range.size().saturating_sub(RESERVED_ADDRESSES);
+    (u64::from(candidate.addresses) >= count).then_some(Rejected::Addresses { count })
 }
 
 /// What a node says that it runs short of.

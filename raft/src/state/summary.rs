@@ -67,6 +67,8 @@ pub struct PodSummary {
     pub has_address: bool,
     /// Whether it uses its node's network.
     pub has_host_network: bool,
+    /// Whether it needs an address from its node's pod CIDR.
+    pub has_own_network: bool,
     /// Whether it has an expiry or a recovery policy.
     pub has_lifetime: bool,
     /// Whether it names the service account `default`.
@@ -133,6 +135,7 @@ impl PodSummary {
             }),
             has_address: status.is_some_and(|it| !it.pod_ip.is_empty()),
             has_host_network: network.is_some_and(|it| it.mode == NetworkMode::Host.as_str()),
+            has_own_network: network.is_some_and(|it| it.mode == NetworkMode::Nat.as_str()),
             has_lifetime: spec.is_some_and(|it| it.expiry.is_some() || it.recovery.is_some()),
             uses_default_account: spec
                 .is_some_and(|it| it.service_account_name == DEFAULT_SERVICE_ACCOUNT),

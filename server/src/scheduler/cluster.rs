@@ -65,6 +65,7 @@ struct Reserved {
 struct Usage {
     used: Used,
     starting: u32,
+    addresses: u32,
 }
 
 /// One pod that takes part of a node.
@@ -75,6 +76,8 @@ pub(super) struct Held {
     node: NodeName,
     provider: String,
     starting: bool,
+    /// A stopped pod has given its address back.
+    has_address: bool,
 }
 
 /// A node as a placement sees it.
@@ -86,6 +89,8 @@ pub struct Candidate<'a> {
     pub used: &'a Used,
     /// Pods bound to it that do not run yet.
     pub starting: u32,
+    /// Addresses of its pod CIDR that are taken.
+    pub addresses: u32,
 }
 
 static NOTHING_USED: std::sync::LazyLock<Used> = std::sync::LazyLock::new(Used::default);
@@ -158,6 +163,7 @@ impl Cluster {
             node: record.node()?,
             used: usage.map_or(&*NOTHING_USED, |usage| &usage.used),
             starting: usage.map_or(0, |usage| usage.starting),
+            addresses: usage.map_or(0, |usage| usage.addresses),
         })
     }
 
@@ -208,7 +214,9 @@ impl Cluster {
         self.release(&pod.key);
         let node = placement.node.clone();
         let provider = placement.provider.clone();
-        self.hold(Held { record: Arc::new(Record::clone(&pod)), node, provider, starting: true });
+        let has_address = pod.pod_summary().is_some_and(|pod| pod.has_own_network);
+        let record = Arc::new(Record::clone(&pod));
+        self.hold(Held { record, node, provider, starting: true, has_address });
     }
 
     /// The node that the pod is on, as committed or assumed.
@@ -250,6 +258,7 @@ impl Cluster {
             self.neighbours.add_loner(&pod, &held.node);
         }
         usage.starting += u32::from(held.starting);
+        usage.addresses += u32::from(held.has_address);
         *self.priorities.entry(held.priority()).or_default() += 1;
         self.neighbours.add(&held.record, &held.node);
         self.held.insert(held.record.key.clone(), held);
@@ -273,6 +282,7 @@ impl Cluster {
             self.neighbours.remove_loner(&pod, &held.node);
         }
         usage.starting = usage.starting.saturating_sub(u32::from(held.starting));
+        usage.addresses = usage.addresses.saturating_sub(u32::from(held.has_address));
         if usage.used == *NOTHING_USED {
             self.usage.remove(&held.node);
         }
@@ -392,10 +402,17 @@ impl Held {
     fn of(record: &Arc<Record>) -> Option<Self> {
         let pod = record.pod_summary().filter(|pod| !pod.phase.is_terminal())?;
         let (node, provider) = (pod.node.clone()?, pod.provider.to_string());
-        let starting = pod.phase == PodPhase::Pending
-            && (pod.plain_requests.is_some()
-                || record.look_at_pod(|it| Some(is_halted(it))) == Some(false));
-        Some(Self { node, provider, starting, record: Arc::new(Record::clone(record)) })
+        let is_active = pod.plain_requests.is_some()
+            || record.look_at_pod(|it| Some(is_halted(it))) == Some(false);
+        let starting = pod.phase == PodPhase::Pending && is_active;
+        let has_address = pod.has_own_network && is_active;
+        Some(Self {
+            node,
+            provider,
+            starting,
+            has_address,
+            record: Arc::new(Record::clone(record)),
+        })
     }
 
     /// The pod.

@@ -125,6 +125,7 @@ impl Phrase {
             Rejected::Unschedulable => is("marked unschedulable"),
             Rejected::Leaving => is("being deleted"),
             Rejected::Pressure { pressure } => is(&format!("under {pressure}")),
+            Rejected::Addresses { .. } => has("no free pod IP address".to_owned()),
             Rejected::Taint { taint } => has(format!("taint {taint}")),
             Rejected::Selector { key, wanted } => {
                 said("lacks", "lack", format!("label {key}={wanted}"))

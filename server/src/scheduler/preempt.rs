@@ -95,6 +95,7 @@ fn ends_with_pods(reason: &Rejected) -> bool {
         reason,
         Rejected::Resources { .. }
             | Rejected::Full { .. }
+            | Rejected::Addresses { .. }
             | Rejected::Port { .. }
             | Rejected::Apart { .. }
             | Rejected::Repelled { .. }

@@ -122,6 +122,9 @@ fn remedy(node: &NodeName, reason: &Rejected, room: Option<&Amounts>) -> String 
         Rejected::Full { provider, max } => {
             format!("add a node, or end one of the {max} sandboxes of {provider} on node {node}")
         }
+        Rejected::Addresses { count } => {
+            format!("add a node, or end one of the {count} pods with an IP address on node {node}")
+        }
         Rejected::Port { number, protocol } => format!(
             "take another port than {number}/{protocol}, or stop the pod that has it on node {node}"
         ),

@@ -413,6 +413,7 @@ fn matters_to_placement(before: &Record, now: &Record) -> bool {
                 status.capacity.clone(),
                 status.allocatable.clone(),
                 status.runtime_capabilities.clone(),
+                status.pod_cidrs.clone(),
             )
         })
     };

@@ -78,6 +78,10 @@ pub(crate) fn node(text: &str) -> Arc<Record> {
                 status: "True".into(),
                 ..Default::default()
             }),
+            ("cidr", range) => {
+                spec.pod_cidrs.push(range.into());
+                provider.network_modes.push("nat".into());
+            }
             ("cordoned", _) => spec.unschedulable = true,
             (other, _) => panic!("unknown word {other}"),
         }
@@ -241,6 +245,26 @@ fn nodes_that_cannot_take_the_pod_are_passed_over() {
     check("n1 taint=gpu | n2", "cpu=2", "n2");
     check("n1 | n2 label=zone:b | n3 label=zone:a", "zone=a", "n3");
     check("n1 | n2 class=wasm", "class=wasm", "n2");
+}
+
+#[test]
+fn a_node_gets_no_more_pods_with_their_own_network_than_its_pod_cidr_has_addresses() {
+    let mut cluster = cluster("n1 cidr=10.128.0.0/29");
+    let (own, host) = (spec("network=nat"), spec("network=host"));
+    cluster.set_pod(pod("host", host.clone(), "n1", "Running"));
+    for number in 0..4 {
+        cluster.set_pod(pod(&format!("own-{number}"), own.clone(), "n1", "Running"));
+    }
+    let last = place(&mut cluster, &own).expect("one of five addresses is free");
+    cluster.assume(pod("last", own.clone(), "", ""), &last);
+    let message = place(&mut cluster, &own).map(|it| it.node).map_err(|no_fit| no_fit.message());
+    assert_eq!(message, Err("0/1 nodes fit: 1 has no free pod IP address".to_owned()));
+    assert!(place(&mut cluster, &host).is_ok());
+
+    let stopped = PodSpec { run_state: "Stopped".into(), ..own.clone() };
+    let has_more_room = cluster.set_pod(pod("own-0", stopped, "n1", "Pending"));
+    assert_eq!(has_more_room, Some(NodeName::new("n1")));
+    assert!(place(&mut cluster, &own).is_ok());
 }
 
 #[test]

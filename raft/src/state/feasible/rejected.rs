@@ -29,6 +29,12 @@ pub enum Rejected {
         /// Of what.
         pressure: Pressure,
     },
+    /// The node's pod CIDR is used up. Only schedulers say so.
+    #[error("all {count} addresses of the node's pod CIDR are taken")]
+    Addresses {
+        /// How many pods it has room for.
+        count: u64,
+    },
     /// The pod does not tolerate a taint.
     #[error("taint {taint} is not tolerated")]
     Taint {
@@ -201,7 +207,9 @@ impl Rejected {
             Self::Artifact { .. } => Reason::UnsupportedArtifact,
             Self::Isolation { .. } => Reason::IsolationMismatch,
             Self::Unhealthy { .. } | Self::Handler { .. } => Reason::ProviderUnavailable,
-            Self::Resources { .. } | Self::Full { .. } => Reason::InsufficientResources,
+            Self::Resources { .. } | Self::Full { .. } | Self::Addresses { .. } => {
+                Reason::InsufficientResources
+            }
             Self::Unschedulable
             | Self::Leaving
             | Self::NotReady
