@@ -16,3 +16,34 @@ pub(crate) fn scan<T>(view: &View, work: impl FnOnce() -> T) -> T {
         work()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::{sync::mpsc, time::Duration};
+
+    use boss_base::tasks::{OnExit, Tasks};
+    use boss_proto::v1::{Node, ObjectMeta};
+
+    use super::*;
+    use crate::controllers::testing::registry_with;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    async fn other_tasks_run_while_the_only_worker_scans_a_large_registry() {
+        let view = registry_with((0..SCAN_OBJECTS_MIN).map(|number| {
+            let metadata = ObjectMeta { name: format!("n{number}"), ..ObjectMeta::default() };
+            Node { metadata: Some(metadata), ..Node::default() }
+        }));
+        let tasks = Tasks::new();
+        let others = tasks.clone();
+        let (report, reported) = tokio::sync::oneshot::channel();
+        tasks.spawn("scan", OnExit::Log, async move {
+            let (tell, told) = mpsc::channel();
+            let heard = scan(&view, move || {
+                others.spawn("other", OnExit::Log, async move { tell.send(()).unwrap() });
+                told.recv_timeout(Duration::from_secs(60))
+            });
+            report.send(heard).unwrap();
+        });
+        assert_eq!(reported.await.unwrap(), Ok(()));
+    }
+}
