@@ -59,6 +59,12 @@ pub use self::{
 };
 use crate::{Client, WriteOptions, client::incomplete};
 
+/// A pod's annotation. With `true`, the built-in container provider adds the user `user`, with `/home/user` and a sudo rule, to
+/// images that lack it. Other providers and older agents ignore it: see [`DEFAULT_USER_CONDITION`].
+pub const DEFAULT_USER_ANNOTATION: &str = "boss.dev/default-user";
+/// The condition of a pod whose running containers have the user of [`DEFAULT_USER_ANNOTATION`].
+pub const DEFAULT_USER_CONDITION: &str = "DefaultUserAdded";
+
 /// Of the part of a pod's name that comes from its image.
 const IMAGE_NAME_BYTES_MAX: usize = 40;
 

@@ -2,7 +2,7 @@
 //! them; a [`Provider`] adds what differs, and [`registry`] lists the providers. Knows no pod.
 
 pub mod absent;
-mod container;
+pub(crate) mod container;
 pub mod external;
 pub mod fake;
 pub mod guest;

@@ -2,6 +2,7 @@
 //! modules below make it, in the monitor's children. Knows no image store and no pod.
 
 mod copying;
+mod default_user;
 mod devices;
 pub mod external;
 mod fork;
@@ -120,6 +121,8 @@ pub struct Container {
     pub termination_message: PathBuf,
     /// Set if it is a virtual machine that boots a disk image, and so has no command.
     pub boot_disk: Option<BootDisk>,
+    /// It gets the user `user` and `/home/user` if its image lacks them.
+    pub has_default_user: bool,
 }
 
 /// A module, a disk or a directory, as a pod names it.

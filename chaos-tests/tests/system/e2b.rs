@@ -59,6 +59,12 @@ fn the_python_and_javascript_sdks_work_unchanged() {
         for group in ["Inside", "Lifetime", "Templates"] {
             python.succeed(&["-B", &script("sdk.py"), group]).await;
         }
+        // The node adds the default user, so that no command has to.
+        let id =
+            python.succeed(&["-c", "import e2b; print(e2b.Sandbox.create().sandbox_id)"]).await;
+        let pod = Bossctl::of(&cluster).succeed(&["get", "pod", id.trim(), "-o", "json"]).await;
+        assert!(pod.contains("DefaultUserAdded"), "{pod}");
+        python.succeed(&["-c", "import e2b, sys; e2b.Sandbox.kill(sys.argv[1])", id.trim()]).await;
         let modules =
             binaries::find_tool("tools/clients/javascript/package.json").display().to_string();
         client(&cluster, "node", serve.e2b_variables())

@@ -37,7 +37,7 @@ use crate::artifacts::Capture;
 use crate::{devices::Devices, volumes::open_up};
 
 /// The provider's name.
-pub(super) const NAME: &str = "container";
+pub(crate) const NAME: &str = "container";
 
 /// What containers honour of a pod.
 const FEATURES: &[Feature] = &[

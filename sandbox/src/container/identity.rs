@@ -62,10 +62,10 @@ enum Error {
     ExecAsRoot(String),
 }
 
-struct Entry<'a> {
-    name: &'a str,
-    uid: u32,
-    gid: u32,
+pub(super) struct Entry<'a> {
+    pub(super) name: &'a str,
+    pub(super) uid: u32,
+    pub(super) gid: u32,
     home: &'a str,
 }
 
@@ -133,7 +133,7 @@ fn resolve(
     Ok(Identity { uid, gid, groups, home: home.to_owned() })
 }
 
-fn users(passwd: &str) -> impl Iterator<Item = Entry<'_>> {
+pub(super) fn users(passwd: &str) -> impl Iterator<Item = Entry<'_>> {
     passwd.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split(':').collect();
         let &[name, _, uid, gid, _, home, ..] = &fields[..] else { return None };
@@ -142,7 +142,7 @@ fn users(passwd: &str) -> impl Iterator<Item = Entry<'_>> {
 }
 
 /// Name, number and members of each.
-fn groups(group: &str) -> impl Iterator<Item = (&str, u32, &str)> {
+pub(super) fn groups(group: &str) -> impl Iterator<Item = (&str, u32, &str)> {
     group.lines().filter_map(|line| {
         let mut fields = line.split(':');
         let name = fields.next()?;

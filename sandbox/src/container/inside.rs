@@ -3,8 +3,8 @@
 
 use std::{
     fs::File,
-    io::{self, Read},
-    os::fd::OwnedFd,
+    io::{self, Read, Write},
+    os::{fd::OwnedFd, unix::fs::FileExt},
     path::{Component, Path, PathBuf},
 };
 
@@ -64,6 +64,19 @@ impl Inside {
             file.take(READ_BYTES_MAX).read_to_end(&mut bytes)?;
         }
         Ok(String::from_utf8_lossy(&bytes).into_owned())
+    }
+
+    /// Appends a line to a regular file, which is created if it is missing. Nothing else may change the files meanwhile.
+    pub(super) fn add_line(&self, path: &str, line: &str) -> io::Result<()> {
+        let found = File::from(self.find_or_make(Path::new(path), Kind::File)?).metadata()?;
+        if !found.is_file() {
+            return Err(io::Error::other(format!("{path} is not a regular file")));
+        }
+        let mut file = File::from(self.open(Path::new(path), OFlags::RDWR | OFlags::APPEND)?);
+        let mut last = [b'\n'];
+        file.read_at(&mut last, found.len().saturating_sub(1))?;
+        let start = if last == [b'\n'] { "" } else { "\n" };
+        file.write_all(format!("{start}{line}\n").as_bytes())
     }
 
     /// What is at `path`, made if nothing is there, with the directories above it.

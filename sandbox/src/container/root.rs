@@ -16,7 +16,7 @@ use rustix::{
 };
 
 use super::{
-    ContainerConfig, Context, Mount, RootFs, UPPER, Users, WORK,
+    ContainerConfig, Context, Mount, RootFs, UPPER, Users, WORK, default_user,
     devices::Devices,
     inside::{Inside, Kind, is_plain},
     limits::Limits,
@@ -67,6 +67,9 @@ pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Resu
     leave_host().context("leave the host's files")?;
 
     let inside = Inside::new(open("/", OFlags::PATH | OFlags::CLOEXEC, Mode::empty())?);
+    if container.has_default_user {
+        default_user::add(&inside).context("add the user `user` to the image")?;
+    }
     volumes::prepare(&inside, root, &populated, container.security.read_only_root)?;
     if let Some((sys, devices)) = system {
         for (mount, path) in [(&proc, "/proc"), (&sys, "/sys")] {

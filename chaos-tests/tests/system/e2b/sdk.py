@@ -61,6 +61,7 @@ class Inside(Case):
         run = self.box.commands.run
         self.assertEqual(run('echo $(whoami) $PWD "$GIVEN" $MORE', envs={"MORE": "ä"}).stdout, "user /home/user $(kept) ä\n")
         self.assertEqual(run("echo $E2B_SANDBOX $E2B_SANDBOX_ID").stdout, f"true {self.box.sandbox_id}\n")
+        self.assertEqual(run("test -O . -a -G . && echo $(</etc/sudoers.d/user)").stdout, "user ALL=(ALL:ALL) NOPASSWD: ALL\n")
         self.assertEqual(run("whoami; pwd", user="root", cwd="/tmp").stdout, "root\n/tmp\n")
         with self.assertRaises(e2b.CommandExitException) as failed:
             run("echo bad >&2; exit 3")

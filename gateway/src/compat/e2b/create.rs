@@ -6,7 +6,7 @@ use axum::body::Body;
 use boss_client::{
     Error as ApiError, Sandbox,
     proxy::PublicPorts,
-    sandbox::{Command, CommandOptions, Error},
+    sandbox::{Command, CommandOptions, DEFAULT_USER_ANNOTATION, DEFAULT_USER_CONDITION, Error},
 };
 use boss_proto::{
     annotations,
@@ -36,8 +36,8 @@ const READY_MAX: Duration = Duration::from_secs(300);
 /// Of the output of a command that prepares a sandbox.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
-/// Adds E2B's default user to an image that lacks it. It reads with the shell's own commands: each program that it starts would
-/// delay every create.
+/// Adds E2B's default user to an image that lacks it, where the node has not. It reads with the shell's own commands: each program
+/// that it starts would delay every create.
 const ADD_USER: &str = r#"set -e
 ids=: known=
 for file in /etc/passwd /etc/group; do
@@ -193,6 +193,7 @@ pub(super) async fn create(call: &Call, body: Body) -> Reply {
     metadata
         .annotations
         .insert(RECORD.to_owned(), serde_json::to_string(&record).expect("it is text"));
+    metadata.annotations.insert(DEFAULT_USER_ANNOTATION.to_owned(), "true".to_owned());
     if is_public {
         metadata
             .annotations
@@ -200,13 +201,13 @@ pub(super) async fn create(call: &Call, body: Body) -> Reply {
     }
     let (namespace, name) = (metadata.namespace.clone(), metadata.name.clone());
 
-    let sandbox = match Box::pin(pods::launch(&call.api, &call.caller.client, pod)).await {
-        Ok((sandbox, _)) => sandbox,
+    let (sandbox, pod) = match Box::pin(pods::launch(&call.api, &call.caller.client, pod)).await {
+        Ok(launched) => launched,
         // A retry.
         Err(Error::Api(ApiError::AlreadyExists(_))) => {
             let sandbox = Box::pin(Sandbox::get(&call.caller.client, &namespace, &name)).await?;
-            Box::pin(sandbox.wait_started()).await?;
-            sandbox
+            let pod = Box::pin(sandbox.wait_started()).await?;
+            (sandbox, pod)
         }
         Err(error) => {
             let problem = Problem::from(error);
@@ -215,8 +216,11 @@ pub(super) async fn create(call: &Call, body: Body) -> Reply {
         }
     };
     let sandbox = Provisional::new(sandbox, call.api.tasks());
+    let has_user = has_default_user(&pod);
     let prepare = async {
-        Box::pin(add_user(&sandbox.sandbox)).await?;
+        if !has_user {
+            Box::pin(add_user(&sandbox.sandbox)).await?;
+        }
         Box::pin(start_template(&call.api, &sandbox.sandbox, &record.template)).await
     };
     let access = Box::pin(sandboxes::access(call, &sandbox.sandbox, &record));
@@ -244,6 +248,11 @@ pub(super) fn pod_of(
     let mut pod = pods::new(call.api.settings(), &shape);
     pod.spec.get_or_insert_default().exec_env = template.env.clone();
     pod
+}
+
+fn has_default_user(pod: &v1::Pod) -> bool {
+    let mut conditions = pod.status.iter().flat_map(|status| &status.conditions);
+    conditions.any(|it| it.r#type == DEFAULT_USER_CONDITION && it.status == "True")
 }
 
 pub(super) async fn add_user(sandbox: &Sandbox) -> Result<(), Problem> {

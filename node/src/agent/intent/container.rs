@@ -1,6 +1,7 @@
 //! From a pod to what its container is asked to be, beside its program. What stands in a container counts before the same field
 //! of its pod. Pure.
 
+use boss_client::sandbox::DEFAULT_USER_ANNOTATION;
 use boss_proto::{
     intent::{ArtifactType, NetworkMode, Reason, SandboxClass},
     quantity::Amounts,
@@ -46,6 +47,8 @@ pub(super) fn container(
                 .map(|it| it.container_port),
         },
         boot_disk: boot_disk(spec),
+        has_default_user: super::class(spec) == Ok(SandboxClass::Container)
+            && metadata.annotations.get(DEFAULT_USER_ANNOTATION).is_some_and(|it| it == "true"),
         image_pull_policy: container.image_pull_policy.clone(),
         // They come with the values, when it starts.
         image_logins: Vec::new(),

@@ -1,15 +1,17 @@
 //! The conditions of a pod that its agent knows, as Kubernetes has them. Rollouts and services count pods by them.
 
+use boss_client::sandbox::DEFAULT_USER_CONDITION;
 use boss_proto::{intent::PodPhase, v1::Condition};
+use boss_sandbox::Workload;
 
 use super::{ContainerFacts, Facts, IN_HOOK, Role, has_run, timestamp};
-use crate::agent::engine::lifecycle::Phase;
+use crate::{agent::engine::lifecycle::Phase, runtime::container::NAME as BUILT_IN};
 
 const INITIALIZED: &str = "Initialized";
 const CONTAINERS_READY: &str = "ContainersReady";
 const READY: &str = "Ready";
 /// All others are the servers'.
-const OURS: [&str; 3] = [INITIALIZED, CONTAINERS_READY, READY];
+const OURS: [&str; 4] = [INITIALIZED, CONTAINERS_READY, READY, DEFAULT_USER_CONDITION];
 
 /// Why something is not so.
 type Why = (&'static str, String);
@@ -34,7 +36,18 @@ pub(super) fn of(facts: &Facts<'_>, phase: PodPhase) -> Vec<Condition> {
             observed_generation: facts.generation,
         }
     };
-    all.into_iter().map(condition).collect()
+    let default_user = has_default_user(facts).then_some((DEFAULT_USER_CONDITION, None));
+    all.into_iter().chain(default_user).map(condition).collect()
+}
+
+/// By what the containers were started with: an older agent may have done that.
+fn has_default_user(facts: &Facts<'_>) -> bool {
+    let has_it = |seen: &ContainerFacts<'_>| {
+        let workload = seen.container.spec.as_ref().map(|spec| &spec.workload);
+        matches!(workload, Some(Workload::Container(container)) if container.has_default_user)
+    };
+    let mut running = facts.containers.iter().filter(|seen| seen.container.running.is_some());
+    facts.provider == BUILT_IN && running.next().is_some_and(has_it) && running.all(has_it)
 }
 
 /// Ours beside those of others, which may have been put beside them before. What has not changed keeps its time.
