@@ -55,6 +55,26 @@ async fn a_created_pod_runs_as_a_process_of_its_node_and_a_deleted_one_does_not(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn each_pod_of_a_burst_gets_its_event() {
+    // More than the agent writes one by one.
+    const PODS: usize = 48;
+    let cluster = Cluster::start(Spec::default()).await;
+    let admin = cluster.admin();
+    let pods = (0..PODS).map(|number| pod(&format!("p{number}"), &["sleep", "300"]));
+    for created in futures_util::future::join_all(pods.map(|pod| admin.create(pod))).await {
+        created.expect("the pod is fine");
+    }
+    cluster
+        .wait("each start has its event", async || {
+            let listed = admin.list::<v1::Event>("default").await;
+            let (events, _) = listed.map_err(|status| status.to_string())?;
+            let started = events.iter().filter(|event| event.reason == "Started").count();
+            wait::holds(started == PODS, format!("{started} have one"))
+        })
+        .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_pod_takes_the_whole_tree_of_its_processes_along() {
     let cluster = Cluster::start(Spec { servers: 1, ..Spec::default() }).await;
     let admin = cluster.admin();

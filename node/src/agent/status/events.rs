@@ -6,7 +6,7 @@ use boss_base::{
     clock::Clock,
     tasks::{OnExit, Tasks},
 };
-use boss_client::Client;
+use boss_client::{Client, Error, WriteStreamOptions};
 use boss_proto::{ids::NodeName, object::Resource, v1};
 use tokio::sync::mpsc;
 
@@ -16,6 +16,11 @@ use crate::agent::status::timestamp;
 const QUEUE_MAX: usize = 256;
 /// After the servers have said that a namespace has too many events, only warnings about its pods are sent for so long.
 const QUIET: Duration = Duration::from_secs(60);
+/// Events that come no faster than one in this time are written at once, and so are [`UNBATCHED_MAX`] that come faster.
+const SLOW_INTERVAL: Duration = Duration::from_millis(100);
+const UNBATCHED_MAX: u32 = 32;
+/// In a burst, events wait this long for others: a write of its own costs an event as much as a pod's status does.
+const GATHER: Duration = Duration::from_millis(250);
 
 /// Whether something went as it should.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,29 +43,11 @@ impl Events {
     /// Starts writing them.
     #[must_use]
     pub fn start(client: Client, node: &NodeName, clock: Arc<dyn Clock>, tasks: &Tasks) -> Self {
-        let (queue, mut waiting) = mpsc::channel::<v1::Event>(QUEUE_MAX);
+        let (queue, waiting) = mpsc::channel(QUEUE_MAX);
         let token = tasks.token();
-        let timer = clock.clone();
+        let writer = Writer { client, clock: Arc::clone(&clock), streams: Tasks::new() };
         tasks.spawn("events", OnExit::StopProcess, async move {
-            let write_all = async {
-                let mut quiet_until: HashMap<String, Duration> = HashMap::new();
-                while let Some(event) = waiting.recv().await {
-                    let now = timer.monotonic();
-                    quiet_until.retain(|_, until| *until > now);
-                    let about = event.involved_object.as_ref();
-                    let namespace = about.map(|it| it.namespace.clone()).unwrap_or_default();
-                    if event.r#type == "Normal" && quiet_until.contains_key(&namespace) {
-                        continue;
-                    }
-                    if let Err(error) = client.create(event.into_object()).await {
-                        tracing::debug!(%error, "an event is lost");
-                        if error.detail().reason == "TOO_MANY_EVENTS" {
-                            quiet_until.insert(namespace, now + QUIET);
-                        }
-                    }
-                }
-            };
-            token.run_until_cancelled(write_all).await;
+            token.run_until_cancelled(Box::pin(writer.run(waiting))).await;
         });
         Self { queue, clock, source: format!("agent/{node}") }
     }
@@ -118,5 +105,106 @@ impl Events {
         };
         // Best effort: a full queue means that the servers are slow already.
         let _ = self.queue.try_send(event);
+    }
+}
+
+/// Takes events off the queue.
+struct Writer {
+    client: Client,
+    clock: Arc<dyn Clock>,
+    /// Apart from the agent's tasks: its shutdown does not wait for a stream that reaches no server.
+    streams: Tasks,
+}
+
+impl Writer {
+    async fn run(self, mut waiting: mpsc::Receiver<v1::Event>) {
+        let mut quiet_until: HashMap<String, Duration> = HashMap::new();
+        let mut pace = Pace::default();
+        let mut batch = Vec::new();
+        while waiting.recv_many(&mut batch, QUEUE_MAX).await > 0 {
+            let now = self.clock.monotonic();
+            quiet_until.retain(|_, until| *until > now);
+            batch.retain(|it| it.r#type != "Normal" || !quiet_until.contains_key(namespace_of(it)));
+            let namespaces: Vec<String> =
+                batch.iter().map(|it| namespace_of(it).to_owned()).collect();
+            let is_burst = pace.is_burst(batch.len(), now);
+            let events = std::mem::take(&mut batch);
+            let results = match is_burst && events.len() > 1 {
+                true => Box::pin(self.write_together(events)).await,
+                false => Box::pin(self.write_each(events)).await,
+            };
+            for (namespace, result) in namespaces.into_iter().zip(results) {
+                let Err(error) = result else { continue };
+                tracing::debug!(%error, "an event is lost");
+                if error.detail().reason == "TOO_MANY_EVENTS" {
+                    quiet_until.insert(namespace, now + QUIET);
+                }
+            }
+            if is_burst && waiting.len() < QUEUE_MAX / 4 {
+                tokio::time::sleep(GATHER).await;
+            }
+        }
+    }
+
+    async fn write_each(&self, events: Vec<v1::Event>) -> Vec<Result<(), Error>> {
+        let mut results = Vec::with_capacity(events.len());
+        for event in events {
+            results.push(Box::pin(self.client.create(event.into_object())).await.map(drop));
+        }
+        results
+    }
+
+    /// On one stream, whose writes share Raft entries and have a result each.
+    async fn write_together(&self, events: Vec<v1::Event>) -> Vec<Result<(), Error>> {
+        let stream = self.client.write_stream(&self.streams, WriteStreamOptions::default());
+        let mut pending = Vec::with_capacity(events.len());
+        for event in events {
+            pending.push(Box::pin(stream.create(event.into_object())).await);
+        }
+        let mut results = Vec::with_capacity(pending.len());
+        for sent in pending {
+            results.push(match sent {
+                Ok(sent) => sent.answer().await.map(drop),
+                Err(error) => Err(error),
+            });
+        }
+        results
+    }
+}
+
+/// Of the object that the event is about.
+fn namespace_of(event: &v1::Event) -> &str {
+    event.involved_object.as_ref().map_or("", |about| &about.namespace)
+}
+
+/// A leaky bucket, which tells a burst of events from the few of a single pod.
+#[derive(Default)]
+struct Pace {
+    empty_at: Duration,
+}
+
+impl Pace {
+    /// Counts these events.
+    fn is_burst(&mut self, events: usize, now: Duration) -> bool {
+        let added = SLOW_INTERVAL.saturating_mul(u32::try_from(events).unwrap_or(u32::MAX));
+        let full_at = now + SLOW_INTERVAL * UNBATCHED_MAX;
+        self.empty_at = (self.empty_at.max(now) + added).min(full_at);
+        self.empty_at == full_at
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_events_of_a_burst_are_gathered() {
+        let mut pace = Pace::default();
+        assert!((0..1_000).all(|step| !pace.is_burst(1, SLOW_INTERVAL * step)));
+        let later = SLOW_INTERVAL * 2_000;
+        assert!((1..UNBATCHED_MAX).all(|_| !pace.is_burst(1, later)));
+        assert!(pace.is_burst(1, later));
+        assert!(pace.is_burst(1_000, later + GATHER));
+        assert!(!pace.is_burst(1, later + GATHER * 2));
     }
 }
