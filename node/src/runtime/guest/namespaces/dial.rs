@@ -13,10 +13,13 @@ use std::{
 };
 
 use boss_sandbox::inside::Network;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
+use rustix::{
+    io::Errno,
+    net::{AddressFamily, SocketFlags, SocketType, socket_with},
+};
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    net::{TcpSocket, TcpStream},
+    net::TcpStream,
     sync::oneshot,
 };
 
@@ -54,7 +57,7 @@ pub(super) async fn connect(
     let namespace = Namespace::of(monitor).await?;
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let socket = socket_in(&namespace, family).await.map_err(DialError::Failed)?;
-    let connected = TcpSocket::from_std_stream(socket).connect(address).await;
+    let connected = establish(socket, address).await;
     let stream = connected.map_err(|error| match error.kind() {
         io::ErrorKind::ConnectionRefused => DialError::PortClosed,
         io::ErrorKind::TimedOut => DialError::TimedOut,
@@ -62,6 +65,20 @@ pub(super) async fn connect(
     })?;
     stream.set_nodelay(true).map_err(DialError::Failed)?;
     Ok(Box::new(PodStream { stream, _namespace: namespace }))
+}
+
+/// On loopback the handshake is usually over when connect(2) returns, and there is no need to wait for the reactor's next turn.
+async fn establish(socket: Socket, address: SocketAddr) -> io::Result<TcpStream> {
+    match rustix::net::connect(&socket, &address) {
+        Ok(()) | Err(Errno::INPROGRESS) => {}
+        Err(error) => return Err(error.into()),
+    }
+    let stream = TcpStream::from_std(socket)?;
+    if stream.peer_addr().is_err() {
+        stream.writable().await?;
+    }
+    let error = stream.take_error()?;
+    error.map_or(Ok(stream), Err)
 }
 
 async fn socket_in(namespace: &Arc<Namespace>, family: AddressFamily) -> io::Result<Socket> {
