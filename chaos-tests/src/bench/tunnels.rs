@@ -1,12 +1,13 @@
 //! The time for one more connection to a pod while many are open, in turns with a direct connection. Judges nothing.
 
-use std::{error::Error, fmt, net::Ipv4Addr, time::Duration};
+use std::{error::Error, fmt, net::Ipv4Addr, thread, time::Duration};
 
 use boss_client::Client;
 use futures_util::{StreamExt, TryStreamExt, stream};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
+    runtime::Builder,
     time::Instant,
 };
 
@@ -52,8 +53,30 @@ pub async fn measure_tunnels(spec: Spec, open: usize, runs: usize) -> Result<Tun
         lines.push(format!("server {id}, {role}, {session} the node's session; {open} open"));
         let measured = measure(&cluster.client(id), &echo, open, runs).await;
         lines.extend(measured.map_err(|error| format!("through server {id}: {error}"))?);
+        lines.push(
+            "  the same from a client with one thread, as bossctl port-forward is".to_owned(),
+        );
+        let measured = on_one_thread(&cluster, id, &echo, open, runs);
+        lines.extend(measured.map_err(|error| format!("through server {id}: {error}"))?);
     }
     Ok(Tunnels { setting, lines })
+}
+
+/// Without the wake-ups between the caller's thread and the runtime's workers. Blocks.
+fn on_one_thread(
+    cluster: &Cluster,
+    server: u64,
+    echo: &EchoServer,
+    open: usize,
+    runs: usize,
+) -> Outcome<[String; 4]> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    let client = {
+        let _entered = runtime.enter();
+        cluster.client(server)
+    };
+    let work = move || runtime.block_on(async move { measure(&client, echo, open, runs).await });
+    thread::scope(|scope| scope.spawn(work).join()).map_err(|_| "the client has panicked")?
 }
 
 async fn measure(
