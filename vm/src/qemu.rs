@@ -38,6 +38,10 @@ const EMULATION_ARGUMENTS: &str =
 /// A fifth level of page tables would slow down every miss of the emulated TLB, and the "fast" string instructions are emulated
 /// one byte at a time.
 const EMULATED_CPU: &str = "max,la57=off,erms=off,fsrm=off";
+/// Masks all lines of the 8259 interrupt controller, which neither a microvm's firmware nor Linux programs. The emulated PIT ticks
+/// from the start, and a first tick that comes after the firmware would reach the kernel as vector 0, a divide error. The
+/// controller cannot be left out, because snapshots have its state.
+const MASK_PIC: &str = "o /b 0x21 0xff";
 
 /// A disk's content.
 pub(crate) enum Disk {
@@ -116,6 +120,8 @@ pub(crate) enum Start<'a> {
 pub(crate) struct Qemu {
     pub(crate) process: Jailed,
     qmp: Qmp,
+    /// Whether it waits before its first instruction, for [`MASK_PIC`].
+    masks_pic: bool,
 }
 
 impl Qemu {
@@ -134,6 +140,9 @@ impl Qemu {
         line.add("-mon", "chardev=qmp,mode=control");
         line.machine(host, shape);
         line.memory(shape, start)?;
+        let masks_pic = matches!(start, Start::Boot | Start::BootInto(_))
+            && (shape.board, host.accelerator) == (Board::Microvm, Accelerator::Emulation);
+        line.command.args(masks_pic.then_some("-S"));
         line.devices(shape.board, devices);
         if devices.has_agent {
             line.kernel(host, shape.board);
@@ -146,13 +155,17 @@ impl Qemu {
         }
         line.command.stderr(devices.errors.try_clone()?);
         let process = line.jail.start(line.command)?;
-        Ok(Self { process, qmp: Qmp::new(asynchronous(qmp)?) })
+        Ok(Self { process, qmp: Qmp::new(asynchronous(qmp)?), masks_pic })
     }
 
     /// Loads the guest's state, if it has one. A restored guest runs afterwards.
     pub(crate) async fn begin(&mut self, start: Start<'_>) -> io::Result<()> {
         self.call("qmp_capabilities").await?;
         match start {
+            Start::Boot | Start::BootInto(_) if self.masks_pic => {
+                self.qmp.call("human-monitor-command", json!({"command-line": MASK_PIC})).await?;
+                self.call("cont").await
+            }
             Start::Boot | Start::BootInto(_) => Ok(()),
             Start::ReceiveInto(_, socket) => {
                 self.pass(socket).await?;

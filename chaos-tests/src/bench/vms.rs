@@ -178,8 +178,9 @@ async fn by_hand(dir: &Path, kernel: &Path, has_kvm: bool) -> Result<Duration, F
             mhz.unwrap_or_default() * 1_000.0
         );
     }
+    // Ours masks the PIC. Left as it is, it now and then crashes the kernel with a tick of the PIT.
     let options = "-nodefaults -no-user-config -display none -no-reboot -m 512 -serial stdio -initrd initrd \
-                   -machine microvm,pit=on,pic=on,rtc=on,acpi=on,ioapic2=off \
+                   -machine microvm,pit=on,pic=off,rtc=on,acpi=on,ioapic2=off \
                    -drive file=root.erofs,format=raw,id=root,if=none,readonly=on -device virtio-blk-device,drive=root";
     let mut command = std::process::Command::new("qemu-system-x86_64");
     command
