@@ -35,6 +35,14 @@ const DRIVERS: [&str; 9] = [
 /// By their magic numbers, with the programs that decompress them.
 const COMPRESSIONS: [(&[u8], &str); 3] =
     [(b"\x02\x21\x4c\x18", "lz4"), (b"\xfd7zXZ\0", "xz"), (b"\x28\xb5\x2f\xfd", "zstd")];
+/// The other ways in which a kernel's configuration refuses unsigned modules. The last two are of a built-in command line.
+const REQUIRING_SIGNATURES: [&str; 5] = [
+    "CONFIG_LOCK_DOWN_KERNEL_FORCE_INTEGRITY=y",
+    "CONFIG_LOCK_DOWN_KERNEL_FORCE_CONFIDENTIALITY=y",
+    "CONFIG_IMA_APPRAISE_REQUIRE_MODULE_SIGS=y",
+    "module.sig_enforce",
+    "lockdown=",
+];
 const PAGE_BYTES: usize = 4096;
 
 /// A kernel as its package installs it.
@@ -83,7 +91,8 @@ impl Kernel {
         let image = fs::read(&self.image)?;
         // Booting the ELF file saves its decompression, which takes seconds under emulation. That needs the PVH entry point.
         let config = fs::read_to_string(self.root.join(format!("boot/config-{}", self.version)));
-        let has_pvh = config.is_ok_and(|it| it.contains("CONFIG_PVH=y"));
+        let config = config.unwrap_or_default();
+        let has_pvh = config.contains("CONFIG_PVH=y");
         let elf = payload(&image).filter(|_| has_pvh).and_then(|it| decompress(it).ok().flatten());
         write_public(&dir.join(KERNEL), elf.as_ref().unwrap_or(&image))?;
 
@@ -95,9 +104,16 @@ impl Kernel {
         for modules in ["lib/modules", "usr/lib/modules"] {
             list_modules(&self.root.join(modules).join(&self.version), &mut files);
         }
-        let mut count = 0;
+        let mut modules = Vec::new();
         for driver in DRIVERS {
-            append_module(&mut archive, &mut files, &mut count, driver)?;
+            read_module(&mut modules, &mut files, driver)?;
+        }
+        // Under emulation, checking the signatures takes longer than loading the modules. A kernel that also loads unsigned
+        // ones gains no protection from it.
+        let keeps_signatures = may_require_signatures(&config);
+        for (number, (name, module)) in (1..).zip(&modules) {
+            let module = without_signature(module).filter(|_| !keeps_signatures).unwrap_or(module);
+            append(&mut archive, &format!("{MODULES}/{number:03}-{name}.ko"), 0o100_644, module);
         }
         append(&mut archive, "TRAILER!!!", 0, &[]);
         // With any other size, QEMU lets it overlap the ACPI tables of a microvm.
@@ -141,10 +157,9 @@ fn list_modules(dir: &Path, files: &mut BTreeMap<String, PathBuf>) {
 }
 
 /// After the modules that it depends on. A package has no `modules.dep`: that is made when it is installed.
-fn append_module(
-    archive: &mut Vec<u8>,
+fn read_module(
+    modules: &mut Vec<(String, Vec<u8>)>,
     files: &mut BTreeMap<String, PathBuf>,
-    count: &mut u32,
     name: &str,
 ) -> io::Result<()> {
     let Some(path) = files.remove(&name.replace('-', "_")) else { return Ok(()) };
@@ -152,11 +167,23 @@ fn append_module(
     let module = decompress(&module)?.unwrap_or(module);
     let depends = module.split(|byte| *byte == 0).find_map(|it| it.strip_prefix(b"depends="));
     for other in String::from_utf8_lossy(depends.unwrap_or_default()).split(',') {
-        append_module(archive, files, count, other)?;
+        read_module(modules, files, other)?;
     }
-    *count += 1;
-    append(archive, &format!("{MODULES}/{count:03}-{name}.ko"), 0o100_644, &module);
+    modules.push((name.to_owned(), module));
     Ok(())
+}
+
+/// True unless the kernel's configuration shows that it loads unsigned modules.
+fn may_require_signatures(config: &str) -> bool {
+    !config.contains("# CONFIG_MODULE_SIG_FORCE is not set")
+        || REQUIRING_SIGNATURES.iter().any(|setting| config.contains(setting))
+}
+
+/// None unless the module ends with a signature, 12 bytes that end with its length, and a marker.
+fn without_signature(module: &[u8]) -> Option<&[u8]> {
+    let signed = module.strip_suffix(b"~Module signature appended~\n")?;
+    let (signed, [.., a, b, c, d]) = signed.split_last_chunk::<12>()?;
+    signed.get(..signed.len().checked_sub(u32::from_be_bytes([*a, *b, *c, *d]) as usize)?)
 }
 
 /// One entry of a cpio archive in the format `newc`.
@@ -200,5 +227,28 @@ mod tests {
         assert_eq!(archive.len() % PAGE_BYTES, 0);
         assert!(archive.contains("001-lib-crc.ko") && archive.contains("002-erofs.ko"));
         assert!(!archive.contains("unused"));
+    }
+
+    #[test]
+    fn a_module_keeps_its_signature_unless_the_kernel_is_known_not_to_require_it() {
+        let root = tempfile::tempdir().unwrap();
+        let path = |name: &str| root.path().join(name);
+        ["boot", "lib/modules/6"].iter().for_each(|dir| fs::create_dir_all(path(dir)).unwrap());
+        fs::write(path("boot/vmlinuz-6"), "").unwrap();
+        let module = "codeSIGNED\0\0\x02\0\0\0\0\0\0\0\0\x06~Module signature appended~\n";
+        fs::write(path("lib/modules/6/erofs.ko"), module).unwrap();
+        let is_signed = |config: &str| {
+            fs::write(path("boot/config-6"), config).unwrap();
+            let kernel = Kernel::find(Some(root.path())).unwrap();
+            kernel.unpack(&kernel.image, root.path()).unwrap();
+            let archive = fs::read_to_string(path(INITRAMFS)).unwrap();
+            assert!(archive.contains(module) || archive.contains("code070701"));
+            archive.contains(module)
+        };
+        let optional = "# CONFIG_MODULE_SIG_FORCE is not set\n";
+        assert!(!is_signed(optional));
+        assert!(is_signed("") && is_signed("CONFIG_MODULE_SIG_FORCE=y\n"));
+        assert!(is_signed(&format!("{optional}CONFIG_LOCK_DOWN_KERNEL_FORCE_INTEGRITY=y\n")));
+        assert_eq!(without_signature(&module.as_bytes()[5..]), None);
     }
 }
