@@ -248,7 +248,8 @@ impl Backend for Call {
             self.agent.is_frozen.send_replace(true);
         }
         // While the machine starts or thaws, no other call could go on, and a thread would cost more than the request.
-        let handled = match thaws || request.action.is_none() {
+        let handled = match thaws || matches!(request.action, None | Some(Action::LoadDrivers(())))
+        {
             true => Ok(machine::handle(request)),
             false => tokio::task::spawn_blocking(|| machine::handle(request)).await,
         };

@@ -217,7 +217,7 @@ impl Settings {
     }
 }
 
-/// A machine of no pod, whose agent has answered, and the port of its volumes. `disks` are the image and the writable one.
+/// A machine of no pod, whose agent has loaded all drivers, and the port of its volumes. `disks` are the image and the writable one.
 async fn start(
     host: &Host,
     shape: Shape,
@@ -233,7 +233,8 @@ async fn start(
     let mut machine = Machine::new(host, shape, timeout, devices, tail)?;
     machine.start(start).await?;
     let mut agent = Agent::connect(&machine, ports.agent).await?;
-    machine.guard().run("the guest did not boot", agent.ask(None)).await?;
+    let loading = agent.ask(Some(Action::LoadDrivers(())));
+    machine.guard().run("the guest did not boot", loading).await?;
     // A guest that is saved with closed ports would first have to notice that they are open.
     Ok((machine, agent, ports.volumes))
 }

@@ -1,6 +1,7 @@
 //! The machine around the agent, which is its PID 1. [`init`] does what is the same for all pods, and is part of every saved warm
 //! guest. [`handle`] does the rest.
 
+mod drivers;
 mod network;
 mod preload;
 mod root;
@@ -25,13 +26,16 @@ use rustix::{
     time::{ClockId, Timespec, clock_settime},
 };
 
-use self::{root::OwnFiles, volumes::Volumes};
-use crate::protocol::machine::{
-    AGENT_PORT, Action, Configuration, MODULES, Moment, Request, Response,
+use self::{
+    drivers::{Drivers, Needs},
+    root::OwnFiles,
+    volumes::Volumes,
 };
+use crate::protocol::machine::{AGENT_PORT, Action, Configuration, Moment, Request, Response};
 
 /// The cgroup of all processes but the agent, which must answer whatever they use up.
 pub(super) const CGROUP: &str = "/sys/fs/cgroup/pod";
+const RCU_EXPEDITED: &str = "/sys/kernel/rcu_expedited";
 /// What the node keeps of a termination message.
 const TERMINATION_MESSAGE_BYTES_MAX: usize = 4096;
 /// The first two are those of a pod's network namespace. The others bound what a killed machine loses to about two seconds.
@@ -47,8 +51,14 @@ const SYSCTLS: [(&str, &str); 5] = [
 static CAPABILITIES: AtomicU64 = AtomicU64::new(u64::MAX);
 /// In a VM.
 static CONTROLS: OnceLock<Controls> = OnceLock::new();
-static STATE: Mutex<State> =
-    Mutex::new(State { disks: None, volumes: Volumes::NONE, files: OwnFiles::NONE, earlier: None });
+static STATE: Mutex<State> = Mutex::new(State {
+    drivers: Drivers::NONE,
+    has_link: false,
+    disks: None,
+    volumes: Volumes::NONE,
+    files: OwnFiles::NONE,
+    earlier: None,
+});
 
 /// The kernel's files that every start needs. They are opened before a warm guest is saved.
 struct Controls {
@@ -60,6 +70,9 @@ struct Controls {
 }
 
 struct State {
+    drivers: Drivers,
+    /// Whether `eth0` has its driver and its settings.
+    has_link: bool,
     /// Until they are mounted.
     disks: Option<root::Disks>,
     volumes: Volumes,
@@ -68,7 +81,7 @@ struct State {
     earlier: Option<Configuration>,
 }
 
-/// Mounts the kernel's file systems and loads the drivers. Returns the device of the agent's port.
+/// Mounts the kernel's file systems and loads the drivers that every pod needs. Returns the device of the agent's port.
 pub(super) fn init() -> io::Result<PathBuf> {
     let plain = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
     for (kind, path, flags, options) in [
@@ -86,21 +99,23 @@ pub(super) fn init() -> io::Result<PathBuf> {
     for (name, target) in [("fd", ""), ("stdin", "/0"), ("stdout", "/1"), ("stderr", "/2")] {
         std::os::unix::fs::symlink(format!("/proc/self/fd{target}"), Path::new("/dev").join(name))?;
     }
-    load_modules()?;
-    // The initramfs is never freed, and what it holds is no longer needed.
-    fs::remove_dir_all(Path::new("/").join(MODULES))?;
+    // Drivers and cgroups wait for RCU grace periods, and nothing else runs yet that short ones could disturb.
+    let _ = fs::write(RCU_EXPEDITED, "1");
+    let drivers = Drivers::init()?;
     SYSCTLS.iter().try_for_each(|(name, value)| set_sysctl(name, value))?;
     network::init().context("set up the loopback interface")?;
     fs::write("/sys/fs/cgroup/cgroup.subtree_control", "+memory +pids")?;
     fs::create_dir(CGROUP)?;
     // Without it, each process that joins waits for an RCU grace period. Linux has it since 6.0.
     let _ = mount_remount("/sys/fs/cgroup", plain, "favordynmods");
+    let _ = fs::write(RCU_EXPEDITED, "0");
     let _ = CONTROLS.set(Controls {
         join: open_cgroup("cgroup.procs")?,
         freeze: open_cgroup("cgroup.freeze")?,
         random: File::open("/dev/urandom")?,
     });
-    STATE.lock().unwrap_or_else(PoisonError::into_inner).disks = Some(root::Disks::find()?);
+    let mut state = STATE.lock().unwrap_or_else(PoisonError::into_inner);
+    (state.drivers, state.disks) = (drivers, Some(root::Disks::find()?));
     find_port(AGENT_PORT)
 }
 
@@ -121,6 +136,7 @@ pub(super) fn handle(request: Request) -> io::Result<Response> {
         }
         Action::Sync(()) => rustix::fs::sync(),
         Action::Preload(()) => preload::run(),
+        Action::LoadDrivers(()) => state.load_drivers(Needs::ALL)?,
         Action::Finish(()) => return Ok(state.finish()),
     }
     Ok(Response::default())
@@ -150,6 +166,7 @@ pub(super) fn oom_kills() -> u64 {
 impl State {
     fn configure(&mut self, wanted: &Configuration) -> io::Result<()> {
         renew(&wanted.moment.clone().unwrap_or_default())?;
+        self.load_drivers(Needs::of(wanted))?;
         let is_restored = self.disks.is_none();
         self.disks.take().map(root::Disks::enter).transpose()?;
         let earlier = self.earlier.replace(wanted.clone()).unwrap_or_default();
@@ -184,6 +201,15 @@ impl State {
         }
         CAPABILITIES.store(wanted.capabilities, Ordering::Relaxed);
         if is_restored { thaw() } else { Ok(()) }
+    }
+
+    fn load_drivers(&mut self, needs: Needs) -> io::Result<()> {
+        self.drivers.load(needs)?;
+        if needs.network && !self.has_link {
+            network::init_link();
+            self.has_link = true;
+        }
+        Ok(())
     }
 
     fn finish(&self) -> Response {
@@ -242,20 +268,6 @@ fn reseed(seed: &[u8]) -> io::Result<()> {
             && libc::ioctl(fd, RNDRESEEDCRNG, 0) == 0
     };
     if is_done { Ok(()) } else { Err(io::Error::last_os_error()) }
-}
-
-fn load_modules() -> io::Result<()> {
-    let entries = fs::read_dir(Path::new("/").join(MODULES))?;
-    let mut modules: Vec<PathBuf> = entries.flatten().map(|entry| entry.path()).collect();
-    modules.sort();
-    // A microvm has no PCI bus, and each module costs the check of its signature.
-    if !fs::read_dir("/sys/bus/pci/devices").is_ok_and(|mut devices| devices.next().is_some()) {
-        modules.retain(|module| !module.to_string_lossy().contains("virtio_pci"));
-    }
-    modules.iter().try_for_each(|module| {
-        rustix::system::finit_module(File::open(module)?, c"", 0)
-            .context(format_args!("load the kernel module {}", module.display()))
-    })
 }
 
 /// Waits for it: ports appear, and get their names, some time after their driver is loaded. The host has the timeout.

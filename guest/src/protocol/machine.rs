@@ -7,7 +7,7 @@ pub const AGENT_PORT: &str = "boss.agent";
 pub const VOLUMES_PORT: &str = "boss.volumes";
 /// The largest FUSE message: a write of 1 MiB and its headers.
 pub const FUSE_BYTES_MAX: usize = (1 << 20) + 4096;
-/// The directory of the initramfs with the kernel modules, which are loaded in the order of their names.
+/// The directory of the initramfs with the kernel modules, as `NUMBER-NAME.ko`. Each has a higher number than its dependencies.
 pub const MODULES: &str = "modules";
 /// The serial number of the disk with the image, in EROFS.
 pub const IMAGE_DISK: &str = "image";
@@ -18,7 +18,7 @@ pub const WRITABLE_DISK: &str = "writable";
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Request {
     /// None only asks whether the machine still answers.
-    #[prost(oneof = "Action", tags = "1, 2, 3, 4, 5, 6")]
+    #[prost(oneof = "Action", tags = "1, 2, 3, 4, 5, 6, 7")]
     pub action: Option<Action>,
 }
 
@@ -43,6 +43,9 @@ pub enum Action {
     /// Reads the image's most common files into the page cache.
     #[prost(message, tag = "6")]
     Preload(()),
+    /// Loads the drivers that only some pods need, which [`Action::Configure`] would otherwise do for each of them.
+    #[prost(message, tag = "7")]
+    LoadDrivers(()),
 }
 
 /// What a restored machine must not keep from the time when it was saved.

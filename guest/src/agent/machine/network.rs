@@ -18,10 +18,13 @@ const RTNH_F_ONLINK: u32 = 4;
 const IFA_F_NODAD: u8 = 2;
 
 pub(super) fn init() -> io::Result<()> {
-    // No link-local address and no router solicitations. A kernel without IPv6 has neither file.
+    Netlink::open()?.set_link(LOOPBACK, true, &[])
+}
+
+/// Before `eth0` is up: no link-local address and no router solicitations. A kernel without IPv6 has neither file.
+pub(super) fn init_link() {
     let _ = fs::write("/proc/sys/net/ipv6/conf/eth0/addr_gen_mode", "1");
     let _ = fs::write("/proc/sys/net/ipv6/conf/eth0/accept_ra", "0");
-    Netlink::open()?.set_link(LOOPBACK, true, &[])
 }
 
 /// A restored guest may have the addresses of another pod.

@@ -1,0 +1,97 @@
+//! Loads the kernel modules of the initramfs. Those that not every pod needs wait until one does: under emulation, each costs a
+//! boot about a hundredth of its time.
+
+use std::{
+    fs::{self, File},
+    io,
+    path::{Path, PathBuf},
+};
+
+use rustix::thread::CapabilitySet;
+
+use super::Context;
+use crate::protocol::machine::{Configuration, MODULES};
+
+/// Which of the optional drivers to load.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) struct Needs {
+    pub(super) network: bool,
+    fuse: bool,
+}
+
+impl Needs {
+    pub(super) const ALL: Self = Self { network: true, fuse: true };
+    const NONE: Self = Self { network: false, fuse: false };
+
+    /// A pod that may set up links or mounts by itself gets the drivers for that, too.
+    pub(super) fn of(pod: &Configuration) -> Self {
+        let capabilities = CapabilitySet::from_bits_retain(pod.capabilities);
+        Self {
+            network: pod.network.is_some() || capabilities.contains(CapabilitySet::NET_ADMIN),
+            fuse: !pod.volumes.is_empty() || capabilities.contains(CapabilitySet::SYS_ADMIN),
+        }
+    }
+
+    fn include(self, module: &Path) -> bool {
+        let name = module.file_stem().and_then(|it| it.to_str()?.split_once('-'));
+        match name.map_or("", |(_number, name)| name) {
+            "failover" | "net_failover" | "virtio_net" => self.network,
+            "fuse" => self.fuse,
+            _ => true,
+        }
+    }
+}
+
+/// The modules that have not been loaded, in dependency order. They are open because the initramfs is out of reach once the image
+/// is the root.
+pub(super) struct Drivers(Vec<(PathBuf, File)>);
+
+impl Drivers {
+    pub(super) const NONE: Self = Self(Vec::new());
+
+    /// Loads those that every pod needs.
+    pub(super) fn init() -> io::Result<Self> {
+        let dir = Path::new("/").join(MODULES);
+        let mut modules: Vec<PathBuf> = fs::read_dir(&dir)?.flatten().map(|it| it.path()).collect();
+        modules.sort();
+        // A microvm has no PCI bus.
+        if !fs::read_dir("/sys/bus/pci/devices").is_ok_and(|mut devices| devices.next().is_some()) {
+            modules.retain(|module| !module.to_string_lossy().contains("virtio_pci"));
+        }
+        let open = |path: PathBuf| File::open(&path).map(|file| (path, file));
+        let mut drivers = Self(modules.into_iter().map(open).collect::<io::Result<_>>()?);
+        // The initramfs is never freed. This way, each module's file is once it has been loaded.
+        fs::remove_dir_all(dir)?;
+        drivers.load(Needs::NONE)?;
+        Ok(drivers)
+    }
+
+    /// Loads those that are needed and have not been loaded.
+    pub(super) fn load(&mut self, needs: Needs) -> io::Result<()> {
+        self.0.extract_if(.., |(path, _)| needs.include(path)).try_for_each(|(path, file)| {
+            rustix::system::finit_module(file, c"", 0)
+                .context(format_args!("load the kernel module {}", path.display()))
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::protocol::machine::Network;
+
+    #[test]
+    fn a_pod_gets_the_drivers_that_it_can_use() {
+        let loaded = |pod: Configuration| {
+            ["/modules/001-erofs.ko", "/modules/002-virtio_net.ko", "/modules/003-fuse.ko"]
+                .map(|module| Needs::of(&pod).include(Path::new(module)))
+        };
+        let plain = Configuration::default;
+        assert_eq!(loaded(plain()), [true, false, false]);
+        let network = Some(Network::default());
+        assert_eq!(loaded(Configuration { network, ..plain() }), [true, true, false]);
+        let volumes = vec!["/data".to_owned()];
+        assert_eq!(loaded(Configuration { volumes, ..plain() }), [true, false, true]);
+        assert_eq!(loaded(Configuration { capabilities: u64::MAX, ..plain() }), [true; 3]);
+    }
+}
