@@ -366,6 +366,35 @@ mod long {
         });
     }
 
+    #[test]
+    fn a_booted_microvm_and_its_snapshots_load_the_drivers_that_their_pods_need() {
+        let configure = |_: &Path| format!("[providers.microvm]\n{EMULATED}\nwarm_starts = false");
+        on_cluster(configure, async |cluster: Cluster| {
+            let bossctl = Bossctl::of(&cluster);
+            wait_for_provider(&cluster, "microvm", |it| it.healthy).await;
+            let run = async |name: &str, options: &[&str]| {
+                let start = ["run", "-d", "--class", "microvm", "--name", name];
+                bossctl.succeed(&[&start[..], options, &["sleep", "3000"]].concat()).await;
+            };
+            run("plain", &["--network", "none", IMAGE]).await;
+            let script = "echo in-memory >/dev/shm/file; ls /sys/class/net";
+            assert_eq!(sh(&bossctl, "plain", script).await, "lo");
+            bossctl.succeed(&["snapshot", "create", "plain", "saved"]).await;
+            run("restored", &["-v", "/data", "--from", "saved", "--"]).await;
+            assert_eq!(sh(&bossctl, "restored", "cat /dev/shm/file").await, "in-memory");
+            run("booted", &["-v", "/data", IMAGE]).await;
+            for name in ["restored", "booted"] {
+                let address = cluster.wait_for_phase(name, "Running").await.status.unwrap().pod_ip;
+                let script =
+                    "busybox grep /data /proc/mounts && echo new >/data/file && busybox ip address";
+                let told = sh(&bossctl, name, script).await;
+                assert!(told.contains(" fuse ") && told.contains(&address), "{told}");
+                assert!(!told.contains("scope link"), "{told}");
+            }
+            bossctl.succeed(&["rm", "-f", "plain", "restored", "booted"]).await;
+        });
+    }
+
     /// Makes an image with the files of `dir`, and returns its name with its digest.
     async fn import(cluster: &Cluster, dir: &Path, name: &str) -> String {
         let archive = cluster.folder().join(format!("{name}.tar"));
