@@ -10,6 +10,7 @@ mod leader;
 mod node_changes;
 #[cfg(test)]
 pub(crate) mod testing;
+mod turns;
 mod upkeep;
 mod workloads;
 

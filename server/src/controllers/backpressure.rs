@@ -8,7 +8,7 @@ use std::{
 };
 
 use boss_base::clock::Clock;
-use boss_proto::ids::Uid;
+use boss_proto::ids::{NodeName, Uid};
 use boss_raft::state::{Event, EventKind};
 
 /// Fewer nodes cannot send too many reports at once.
@@ -38,8 +38,13 @@ impl Backpressure {
         Self { due: Arc::default(), clock }
     }
 
-    /// Takes in changes, in a cluster of so many nodes.
-    pub(crate) fn hear(&self, events: &[Arc<Event>], nodes: usize) {
+    /// Takes in changes, in a cluster of so many nodes. No report is due from a node that is not ready.
+    pub(crate) fn hear(
+        &self,
+        events: &[Arc<Event>],
+        nodes: usize,
+        is_ready: impl Fn(&NodeName) -> bool,
+    ) {
         if nodes < NODES_MIN {
             return;
         }
@@ -51,7 +56,10 @@ impl Backpressure {
             let is_work = before.is_none_or(|before| {
                 before.node.is_none() || before.is_terminating != now.is_terminating
             });
-            if is_work && now.node.is_some() && event.kind != EventKind::Deleted {
+            if is_work
+                && event.kind != EventKind::Deleted
+                && now.node.as_ref().is_some_and(&is_ready)
+            {
                 due.insert(now.uid.clone(), until);
             } else {
                 due.remove(&now.uid);
@@ -110,13 +118,15 @@ mod tests {
         let clock = Arc::new(ManualClock::new(1_000, 1));
         let pressure = Backpressure::new(clock.clone());
         let bound = changes(DUE_MAX_FOR_LARGE, "");
-        pressure.hear(&bound, NODES_MIN - 1);
+        pressure.hear(&bound, NODES_MIN - 1, |_| true);
         assert!(pressure.allows_any(), "a small cluster never waits");
-        pressure.hear(&bound, NODES_MIN);
+        pressure.hear(&bound, NODES_MIN, |_| false);
+        assert!(pressure.allows_any(), "nobody waits for a lost node");
+        pressure.hear(&bound, NODES_MIN, |_| true);
         assert!(!pressure.allows_any() && pressure.allows(SMALL_BATCH));
-        pressure.hear(&changes(1, "n1"), NODES_MIN);
+        pressure.hear(&changes(1, "n1"), NODES_MIN, |_| true);
         assert!(pressure.allows_any());
-        pressure.hear(&changes(DUE_MAX_FOR_SMALL, ""), NODES_MIN);
+        pressure.hear(&changes(DUE_MAX_FOR_SMALL, ""), NODES_MIN, |_| true);
         assert!(!pressure.allows(1) && pressure.allows(0));
         clock.advance(AWAITED);
         assert!(pressure.allows_any());

@@ -425,7 +425,8 @@ fn matters_to_placement(before: &Record, now: &Record) -> bool {
         || offers(&old.status) != offers(&new.status)
 }
 
-fn is_ready(status: Option<&NodeStatus>) -> bool {
+/// Whether a node with this status is Ready.
+pub(crate) fn is_ready(status: Option<&NodeStatus>) -> bool {
     let says_so = |condition: &Condition| condition.r#type == "Ready" && condition.status == "True";
     status.is_some_and(|status| status.conditions.iter().any(says_so))
 }

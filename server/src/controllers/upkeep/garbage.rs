@@ -3,7 +3,11 @@
 
 mod cycles;
 
-use std::{collections::BTreeSet, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeSet, btree_set::Range},
+    sync::Arc,
+    time::Duration,
+};
 
 use boss_proto::{
     ids::{Revision, Uid},
@@ -19,6 +23,7 @@ use crate::{
         driver::{Controller, Error, NextRun},
         events::{Note, Recorder, Tone},
         leader::{Leader, Write},
+        turns::in_turns,
         was_written,
     },
     scan::scan,
@@ -179,7 +184,7 @@ fn has_solid_controller(view: &View, record: &Record) -> bool {
 fn plan(view: &View, suspects: &mut BTreeSet<Key>) -> Vec<(Key, Write)> {
     let mut steps = Vec::new();
     let mut cleared = Vec::new();
-    for key in suspects.iter() {
+    for key in in_turns(by_kind_and_namespace(suspects)) {
         if steps.len() >= WRITES_MAX {
             break;
         }
@@ -198,6 +203,12 @@ fn plan(view: &View, suspects: &mut BTreeSet<Key>) -> Vec<(Key, Write)> {
         steps.extend(cycles::find(view).and_then(|owner| release(view, owner, true)));
     }
     steps
+}
+
+fn by_kind_and_namespace(keys: &BTreeSet<Key>) -> impl Iterator<Item = Range<'_, Key>> {
+    let end = |key: &Key| Key::new(key.kind, &*key.namespace, char::MAX.to_string());
+    let firsts = std::iter::successors(keys.first(), move |key| keys.range(end(key)..).next());
+    firsts.map(move |first| keys.range(first.clone()..end(first)))
 }
 
 /// How an owner stands to its dependent.
@@ -387,6 +398,25 @@ mod tests {
             }
             assert_eq!(view.list(Kind::ConfigMap, None).count(), left, "{propagation:?}");
         }
+    }
+
+    #[test]
+    fn the_garbage_of_a_small_namespace_does_not_wait_for_that_of_a_large_one() {
+        let name = Some(ObjectMeta { name: "small".to_owned(), ..ObjectMeta::default() });
+        let namespace = Namespace { metadata: name, ..Namespace::default() };
+        let mut few = map("few", "gone");
+        few.metadata.as_mut().unwrap().namespace = "small".to_owned();
+        let create = |object| Action::Create(Create { object: Some(object) });
+        let mut namespace = namespace.into_object();
+        namespace.metadata_mut().unwrap().uid = "uid-small".to_owned();
+        let key = Some(Key::new(Kind::ConfigMap, "default", "owner").to_proto());
+        let delete =
+            Delete { key, propagation: Propagation::Background.into(), ..Delete::default() };
+        let actions = [create(namespace), create(few.into_object()), Action::Delete(delete)];
+        let view = actions.into_iter().fold(family(WRITES_MAX * 2), |view, it| after(&view, it));
+        let steps = plan(&view, &mut concerned(&view, Revision::ZERO).into_iter().collect());
+        assert_eq!(steps.len(), WRITES_MAX);
+        assert!(steps.iter().any(|(key, _)| key.namespace == "small"));
     }
 
     #[test]

@@ -17,11 +17,14 @@ use crate::controllers::{
     conditions,
     driver::{Controller, Error, NextRun},
     leader::{Changes, Leader, Write},
+    turns::in_turns,
     was_written,
 };
 
 /// Deletes per round: a huge namespace must not make one huge entry after another while others wait.
 const DELETES_MAX: usize = 256;
+/// Namespaces that share a round: each costs a look at up to [`DELETES_MAX`] of its objects.
+const NAMESPACES_MAX: usize = 32;
 /// While something of a namespace is left, any change may be its end: many are looked at together.
 const GATHER: Duration = Duration::from_millis(100);
 
@@ -64,10 +67,7 @@ impl Controller for Namespaces {
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         loop {
             let view = self.leader.view();
-            let targets: Vec<_> = terminating(&view)
-                .flat_map(|namespace| step(&view, namespace))
-                .take(DELETES_MAX)
-                .collect();
+            let targets = targets(&view);
             if targets.is_empty() {
                 let told = terminating(&view).filter_map(|namespace| tell(&view, namespace));
                 // Whoever changes one meanwhile wakes this up again.
@@ -93,6 +93,13 @@ impl Controller for Namespaces {
 
 fn terminating(view: &View) -> impl Iterator<Item = &Arc<Record>> {
     view.list(Kind::Namespace, None).filter(|record| record.is_terminating())
+}
+
+/// What is deleted next.
+fn targets(view: &View) -> Vec<&Arc<Record>> {
+    let steps = terminating(view).map(|namespace| step(view, namespace));
+    let steps = steps.filter(|step| !step.is_empty()).take(NAMESPACES_MAX);
+    in_turns(steps).take(DELETES_MAX).collect()
 }
 
 /// Has the namespace say what its deletion waits for, if that is news.
@@ -177,6 +184,26 @@ mod tests {
 
     use super::*;
     use crate::controllers::testing::{after, registry_of};
+
+    #[test]
+    fn a_small_namespace_is_emptied_beside_a_large_one() {
+        let mut documents = Vec::new();
+        for (name, maps) in [("large", DELETES_MAX * 2), ("small", 1)] {
+            let head = "apiVersion: boss.dev/v1, kind";
+            documents.push(format!("{{{head}: Namespace, metadata: {{name: {name}}}}}"));
+            documents.extend((0..maps).map(|number| {
+                format!("{{{head}: ConfigMap, metadata: {{name: m{number}, namespace: {name}}}}}")
+            }));
+        }
+        let view = registry_of(manifest::from_yaml(&documents.join("\n---\n")).unwrap());
+        let view = ["large", "small"].into_iter().fold(view, |view, name| {
+            let key = Some(Key::cluster(Kind::Namespace, name).to_proto());
+            after(&view, Action::Delete(Delete { key, ..Delete::default() }))
+        });
+        let targets = targets(&view);
+        assert_eq!(targets.len(), DELETES_MAX);
+        assert!(targets.iter().any(|record| record.key.namespace == "small"));
+    }
 
     #[test]
     fn nothing_else_is_deleted_while_a_pod_is_left() {

@@ -11,6 +11,7 @@ use boss_base::{
 use boss_proto::{
     ids::NodeName,
     intent::{PodPhase, Reason},
+    key::Key,
     kind::Kind,
     raft::v1::Bind,
     v1::Pod,
@@ -36,7 +37,7 @@ use crate::{
         Placement,
         cluster::priority_of,
         place_on_create::PlaceOnCreate,
-        state::{Board, Plan},
+        state::{Board, Plan, is_ready},
     },
 };
 
@@ -98,7 +99,10 @@ impl Scheduling {
             board.hear(&arrived);
             board.node_count()
         });
-        self.backpressure.hear(&arrived, nodes);
+        self.backpressure.hear(&arrived, nodes, |name| {
+            let record = view.get(&Key::cluster(Kind::Node, name.as_str()));
+            record.and_then(|record| record.node()).is_some_and(|it| is_ready(it.status.as_ref()))
+        });
         arrived.iter().filter_map(|event| scheduled(event)).for_each(|note| self.events.note(note));
     }
 
