@@ -18,6 +18,8 @@ const CLOCK_OFFSET_MS_MAX: u64 = 500;
 const FREE_BYTES_LOW: u64 = 1 << 30;
 /// A large cluster with one cause needs no line for each node.
 const NODE_FINDINGS_MAX: usize = 20;
+/// Set by `boss-node simulate`.
+const SIMULATED_LABEL: &str = "node.boss.dev/simulated";
 
 pub(super) async fn check(session: &Session) -> Vec<Finding> {
     let overall = session.timeout_given.unwrap_or(CALL_TIMEOUT);
@@ -150,7 +152,9 @@ fn nodes(nodes: &[v1::Node]) -> Vec<Finding> {
         let fix = "join one, with a token from bossctl token create --node";
         return vec![check.warning("the cluster has no node", fix)];
     }
-    let mut problems: Vec<Finding> = nodes.iter().flat_map(node_problems).collect();
+    let mut problems: Vec<Finding> = many_lost(nodes).into_iter().collect();
+    problems.extend(simulated(nodes));
+    problems.extend(nodes.iter().flat_map(node_problems));
     problems.sort_by_key(|finding| std::cmp::Reverse(finding.status));
     if problems.len() > NODE_FINDINGS_MAX {
         let more = problems.split_off(NODE_FINDINGS_MAX).len();
@@ -158,6 +162,28 @@ fn nodes(nodes: &[v1::Node]) -> Vec<Finding> {
             .push(check.warning(format!("{more} more findings"), "fix these, and run it again"));
     }
     or_else(problems, check.ok(format!("{} Ready", nodes.len())))
+}
+
+/// Goes before the findings of single nodes, whose advice to delete them would end pods that still run.
+fn many_lost(nodes: &[v1::Node]) -> Option<Finding> {
+    let is_delayed = |node: &v1::Node| {
+        let mut conditions = node.status.iter().flat_map(|status| &status.conditions);
+        conditions.any(|it| it.r#type == "EvictionDelayed" && it.status == "True")
+    };
+    let lost = nodes.iter().filter(|node| !output::node_is_ready(node)).count();
+    let message =
+        format!("{lost} of {} nodes are not Ready, and evictions are delayed", nodes.len());
+    let fix = "check the network between the nodes and the servers first: their pods may still run";
+    nodes.iter().any(is_delayed).then(|| Check("nodes").error(message, fix))
+}
+
+fn simulated(nodes: &[v1::Node]) -> Option<Finding> {
+    let metadata = nodes.iter().filter_map(|node| node.metadata.as_ref());
+    let count = metadata.filter(|it| it.labels.contains_key(SIMULATED_LABEL)).count();
+    let message = format!("{count} simulated nodes report pods as running, but run nothing");
+    let fix =
+        format!("stop boss-node simulate, then: bossctl delete nodes -l {SIMULATED_LABEL}=true");
+    (count > 0).then(|| Check("nodes").warning(message, fix))
 }
 
 fn node_problems(node: &v1::Node) -> Vec<Finding> {
@@ -233,6 +259,24 @@ mod tests {
             "the clock of s2 is -501 ms from the other servers'"
         );
         assert_eq!(statuses(&disks(&servers)), [Status::Warning, Status::Error]);
+    }
+
+    #[test]
+    fn a_mass_failure_is_the_first_error_and_simulated_nodes_are_the_first_warning() {
+        let delayed = v1::Condition {
+            r#type: "EvictionDelayed".into(),
+            status: "True".into(),
+            ..Default::default()
+        };
+        let labels = [(SIMULATED_LABEL.to_owned(), "true".to_owned())].into();
+        let node = v1::Node {
+            metadata: Some(v1::ObjectMeta { labels, ..Default::default() }),
+            status: Some(v1::NodeStatus { conditions: vec![delayed], ..Default::default() }),
+            ..Default::default()
+        };
+        let findings = nodes(&vec![node; 3]);
+        assert_eq!(findings[0].message, "3 of 3 nodes are not Ready, and evictions are delayed");
+        assert!(findings[4].message.starts_with("3 simulated nodes"), "{}", findings[4].message);
     }
 
     #[test]
