@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use boss_base::{signals, tasks::Tasks};
 use boss_client::Client;
+use boss_proto::limits::REPLICAS_MAX;
 
 use self::{nodes::Simulator, usage::Usage};
 use super::Setting;
@@ -83,6 +84,21 @@ pub struct ScaleLoad {
     keep: bool,
 }
 
+impl ScaleLoad {
+    /// Refuses what would otherwise fail only after the nodes have joined.
+    fn check(&self, servers: usize) -> Result<(), String> {
+        if self.steps > self.nodes.min(self.deployments) {
+            Err("--steps: each step needs a node and a Deployment; use fewer steps".to_owned())
+        } else if self.pods.div_ceil(self.deployments) > REPLICAS_MAX {
+            Err(format!("--pods: a Deployment has at most {REPLICAS_MAX}; use more --deployments"))
+        } else if servers < 3 && self.phases.contains(&Phase::Leader) {
+            Err("--phases: a cluster outlives its leader only with --servers 3 or more".to_owned())
+        } else {
+            Ok(())
+        }
+    }
+}
+
 /// One run.
 struct Run<'a> {
     load: ScaleLoad,
@@ -98,9 +114,7 @@ pub async fn measure_scale(
     load: ScaleLoad,
     report: &dyn Fn(&str),
 ) -> Result<Setting, String> {
-    if load.steps > load.nodes.min(load.deployments) {
-        return Err("--steps: each step needs a node and a Deployment; use fewer steps".to_owned());
-    }
+    load.check(spec.servers)?;
     let setting = Setting::now(Spec { nodes: load.nodes as usize, ..spec });
     let cluster = Box::pin(Cluster::start(Spec { nodes: 0, ..spec })).await;
     let admin = cluster.client(cluster.leader().await);
