@@ -35,6 +35,7 @@ use boss_base::{
 use boss_client::{Client, Query, Source, Watch, watch::Item};
 use boss_proto::{ids::ClusterId, kind::Kind, quantity::Amounts};
 use boss_sandbox::{cgroup::Layout, files::LogBounds, launcher::Launcher, proc_stat};
+use futures_util::{FutureExt, future::Shared};
 use tokio::sync::{mpsc, oneshot};
 
 use crate::{
@@ -233,7 +234,9 @@ pub async fn run(start: Start) -> Result<(), Error> {
     networks.resume().await.map_err(Error::Networks)?;
     network::server_guard::start(&client, servers, &networks, &tasks);
     network::policies::start(&start.config.name, &client, &networks, &start.clock, &tasks);
-    network::services::start(&client, &networks, &tasks);
+    let (claimed, may_begin) = oneshot::channel();
+    let may_begin = may_begin.shared();
+    network::services::start(&client, &networks, &tasks, may_begin.clone());
     engine.follow_network(networks.watch_refusals(), address.clone());
 
     let registration = Registration {
@@ -253,7 +256,6 @@ pub async fn run(start: Start) -> Result<(), Error> {
         is_next,
         pressures: pressure::look(&start.config.state_dir, &Pressures::new()),
     };
-    let (claimed, may_begin) = oneshot::channel();
     let items = watch_pods(&client, &start, &tasks, may_begin);
     let replaced = start_presence(&start, registration, &engine, index, &tasks, claimed);
     let result = tokio::select! {
@@ -381,12 +383,15 @@ async fn open_networks(start: &Start, tasks: &Tasks) -> Result<Networks, Error> 
     opened.expect("opening does not panic").map_err(Error::Networks)
 }
 
+/// Resolves when the Node object is this agent's; with an error when it never will be.
+type Claimed = Shared<oneshot::Receiver<()>>;
+
 /// The pods that are bound to this node, and all changes of them, from when the node is ours on.
 fn watch_pods(
     client: &Client,
     start: &Start,
     tasks: &Tasks,
-    may_begin: oneshot::Receiver<()>,
+    may_begin: Claimed,
 ) -> mpsc::Receiver<Item> {
     let query = Query::all(Kind::Pod).fields(format!("spec.nodeName={}", start.config.name));
     let (sender, items) = mpsc::channel(ITEMS_MAX);

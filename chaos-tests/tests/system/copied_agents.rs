@@ -3,10 +3,13 @@
 use std::path::PathBuf;
 
 use boss_chaos_tests::{
-    cluster::{Cluster, STOP_DEADLINE, Spec, or_fail},
-    look,
+    bossctl_run::Bossctl,
+    cluster::{Apart, Cluster, STOP_DEADLINE, Spec, Where, or_fail},
+    http, look,
     machine::Machine,
     manifests::{shell_pod, with_restart_policy},
+    needs,
+    net::{self, Host},
     proc::ProcessId,
     process::{Exit, kill_process},
     wait,
@@ -103,4 +106,53 @@ async fn who_was_replaced_while_it_was_away_stops_what_it_runs() {
     assert!(!first.is_alive() && second.is_alive());
     let pod = cluster.admin().get::<v1::Pod>("default", "moved").await.expect("it is there");
     assert_eq!(look::process_of(&pod), Some(second), "who was replaced reports nothing");
+}
+
+/// A pod on the first node, behind a node port.
+const WEB: &str = "apiVersion: v1
+kind: Service
+metadata: {name: web}
+spec: {type: NodePort, selector: {app: web}, ports: [{port: 8080, nodePort: 30080}]}
+---
+apiVersion: boss.dev/v1
+kind: Pod
+metadata: {name: web, labels: {app: web}}
+spec:
+  nodeSelector: {kubernetes.io/hostname: node-1}
+  terminationGracePeriodSeconds: 1
+  network: {mode: nat}
+  containers:
+  - {image: localhost/shell, imagePullPolicy: Never, command: [busybox, httpd, -f, -p, '8080', -h, /etc]}
+";
+
+async fn wait_for_node_port(cluster: &Cluster, node: usize) {
+    let address = format!("{}:30080", Host::node(node).address());
+    let answers = async || {
+        let (_, text) = http::get(&address, "/hostname").await.map_err(|it| it.to_string())?;
+        wait::holds(text.trim() == "web", text)
+    };
+    cluster.wait("the pod answers at the node port", answers).await;
+}
+
+#[test]
+fn a_copy_that_waited_on_the_machine_of_another_agent_leaves_its_node_ports_alone() {
+    if !needs::are_met(&[]) {
+        return;
+    }
+    let scenario = async || {
+        let spec = Spec { nodes: 2, place: Where::Apart(Apart::default()), ..Spec::default() };
+        let cluster = crate::containers::cluster(spec).await;
+        let applied = Bossctl::of(&cluster).run_with_input(&["apply", "-f", "-"], WEB).await;
+        assert_eq!(applied.code, 0, "{applied:?}");
+        wait_for_node_port(&cluster, 1).await;
+        let copy = cluster.start_copy_of_node(0, 1).expect("the folder is ours");
+        let has_waited = async || {
+            let tries = cluster.log_of(copy.name()).matches(WAITS).count();
+            wait::holds(tries >= 5, format!("it has tried {tries} times"))
+        };
+        cluster.wait("the copy has had the time to learn the Services", has_waited).await;
+        drop(copy);
+        wait_for_node_port(&cluster, 1).await;
+    };
+    net::on_own_machine(async || Box::pin(scenario()).await).expect("root may do this");
 }

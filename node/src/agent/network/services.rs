@@ -7,12 +7,21 @@ use boss_client::{Client, Endpoint, Informer, Query};
 use boss_proto::{object::Resource, v1::Service};
 use tokio::{net::lookup_host, sync::watch};
 
-use crate::network::Networks;
+use crate::{agent::Claimed, network::Networks};
 
-pub(crate) fn start(client: &Client, networks: &Networks, tasks: &Tasks) {
+pub(in crate::agent) fn start(
+    client: &Client,
+    networks: &Networks,
+    tasks: &Tasks,
+    claimed: Claimed,
+) {
     let mut services = Informer::<Service>::start(client, Query::all(Service::KIND), tasks);
     let told = networks.clone();
     follow("services", tasks, async move {
+        // Rules outlive their agent. Those of one that never gets the node would lead node ports to old endpoints for good.
+        if claimed.await.is_err() {
+            return;
+        }
         // Before all are known, those that an earlier agent knew are good.
         services.synced().await;
         loop {
