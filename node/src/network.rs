@@ -66,8 +66,8 @@ pub use wish::{Policy, Wish};
 /// For the servers to take a pod that is to stop out of its services, also when they must elect a leader first. Without them it
 /// stops all the same.
 const LEAVING_MAX: Duration = Duration::from_secs(5);
-/// For the other nodes, which hear of it when this one does.
-const OTHERS_DELAY: Duration = Duration::from_millis(100);
+/// For the other nodes, which hear of it when this one does, and may have to finish an earlier change of their rules first.
+const OTHERS_DELAY: Duration = Duration::from_millis(500);
 
 /// What the configuration says.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -280,6 +280,13 @@ impl Networks {
         }
     }
 
+    /// Until [`Self::serve`] is called, any pod that an earlier agent has left may be an endpoint.
+    pub fn await_services(&self) {
+        if self.0.lock().choice.is_some() {
+            self.0.answering.send_replace(None);
+        }
+    }
+
     /// Tells all services of the cluster: pods and this machine reach them from now on, and find their names.
     pub async fn serve(&self, services: Vec<Arc<Service>>) {
         let has_pods = !services::answering(&services).is_empty();
@@ -361,10 +368,13 @@ impl Networks {
     pub async fn leave_services(&self, uid: &Uid) {
         let Some(address) = self.addresses(uid).map(|addresses| addresses.v4) else { return };
         let mut answering = self.0.answering.subscribe();
-        if !answering.borrow().contains(&address) {
+        let has_left = |all: &Option<BTreeSet<Ipv4Addr>>| {
+            all.as_ref().is_some_and(|all| !all.contains(&address))
+        };
+        if has_left(&answering.borrow()) {
             return;
         }
-        let left = answering.wait_for(|answering| !answering.contains(&address));
+        let left = answering.wait_for(has_left);
         if tokio::time::timeout(LEAVING_MAX, left).await.is_ok() {
             tokio::time::sleep(OTHERS_DELAY).await;
         }

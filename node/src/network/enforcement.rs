@@ -61,7 +61,7 @@ impl Shared {
         if written != Written::Nothing {
             redirect_flows(&mut in_force.udp_of_services, translation.udp_targets(), written);
         }
-        self.answering.send_replace(services::answering(&translation.services));
+        self.answering.send_replace(Some(services::answering(&translation.services)));
         Ok(())
     }
 

@@ -56,7 +56,8 @@ pub(super) struct Shared {
     /// The addresses that the servers have given this node for its pods.
     pub(super) given: watch::Sender<Option<Range>>,
     /// The pods to which new connections of services go, as far as this node decides.
-    pub(super) answering: watch::Sender<BTreeSet<Ipv4Addr>>,
+    /// `None` while an agent that has restarted does not know the Services yet.
+    pub(super) answering: watch::Sender<Option<BTreeSet<Ipv4Addr>>>,
     /// Told whenever a pod gets or loses its address, or a problem begins or ends.
     pub(super) addresses: watch::Sender<()>,
     /// Starts a round of reconciliation at once.
@@ -148,7 +149,7 @@ impl Shared {
             enforcing: Mutex::default(),
             pool: tokio::sync::Mutex::default(),
             given: watch::Sender::default(),
-            answering: watch::Sender::default(),
+            answering: watch::Sender::new(Some(BTreeSet::new())),
             addresses: watch::Sender::default(),
             wake: Notify::new(),
             moving: Notify::new(),
@@ -251,7 +252,8 @@ impl Shared {
     pub(super) fn is_listed(&self, number: u32) -> bool {
         let address = self.lock().choice.as_ref().map(|choice| choice.range.pod(number).v4);
         address.is_some_and(|address| {
-            let is_endpoint = self.answering.borrow().contains(&address);
+            let is_endpoint =
+                self.answering.borrow().as_ref().is_some_and(|it| it.contains(&address));
             is_endpoint || self.lock().network_policies.is_assigned(address)
         })
     }

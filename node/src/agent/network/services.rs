@@ -15,6 +15,7 @@ pub(in crate::agent) fn start(
     tasks: &Tasks,
     claimed: Claimed,
 ) {
+    networks.await_services();
     let mut services = Informer::<Service>::start(client, Query::all(Service::KIND), tasks);
     let told = networks.clone();
     follow("services", tasks, async move {
