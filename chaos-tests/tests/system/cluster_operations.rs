@@ -24,7 +24,7 @@ const REMOVED: Exit = Exit::Code(3);
 const INTERRUPTED: i32 = 130;
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_leadership_goes_to_the_server_that_is_named() {
+async fn the_leadership_goes_to_the_server_that_is_named_and_every_server_logs_it() {
     let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
     let leader = cluster.leader().await;
     let successor = cluster.server_ids().find(|id| *id != leader).expect("there are three");
@@ -38,6 +38,12 @@ async fn the_leadership_goes_to_the_server_that_is_named() {
         .create(record("after", "x").into())
         .await
         .expect("the new leader takes writes");
+    let line = format!("a leader was elected leader={successor} term=");
+    for id in cluster.server_ids() {
+        let name = format!("server-{id}");
+        let logged = async || wait::holds(cluster.log_of(&name).contains(&line), "it has not");
+        or_fail(wait::until(format!("{name} logs the election"), PATIENCE, logged).await);
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -54,7 +54,10 @@ pub(super) async fn watch_leadership(
         let leadership = leadership(&servers.borrow_watched(), now);
         report(leadership, now);
         published.cut_off().reached(now.log_id.map_or(0, |id| id.index));
-        if terms.has_begun(leadership) {
+        if terms.has_begun(leadership)
+            && let Some(leader) = leadership.leader
+        {
+            tracing::info!(%leader, term = leadership.term, "a leader was elected");
             metrics::counter!(LEADER_CHANGES).increment(1);
         }
         seen.applied
