@@ -10,7 +10,12 @@ for program in boss-server boss-node bossctl; do ln -s "$BOSS_PROGRAMS/$program"
 # The units that the packages install.
 cp "$BOSS_UNITS"/* etc/systemd/system/
 mount --bind etc /etc
-mount --bind lib /var/lib
+# The private /var/lib would hide the guests' kernel.
+if [ -d /var/lib/boss-kernel ]; then
+    mkdir lib/boss-kernel
+    mount --bind -o ro /var/lib/boss-kernel lib/boss-kernel
+fi
+mount --rbind lib /var/lib
 mount --bind run /run
 mount --bind local /usr/local
 mount --bind backups /var/backups
