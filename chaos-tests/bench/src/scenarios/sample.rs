@@ -3,12 +3,13 @@
 use std::{error::Error, fs, time::Duration};
 
 use boss_chaos_tests::{
-    cluster::{Cluster, Isolation, Placement, Spec},
+    cluster::{Cluster, Isolation, Placement, Spec, WAIT_TIMEOUT},
     manifests::NAMESPACE,
-    net,
+    net, pools,
     serve::Serve,
+    snapshots::sleeper,
 };
-use boss_client::{DeleteOptions, Query};
+use boss_client::{DeleteOptions, Query, Sandbox};
 use boss_proto::{kind::Kind, v1::Pod};
 use bossctl::dev::shell_image;
 use serde_json::json;
@@ -22,6 +23,7 @@ use crate::{
 
 /// The number of runs of each single-sandbox operation.
 const RUNS: usize = 20;
+const POOL_SIZE: u32 = 2;
 /// The unit of `/proc/stat`.
 const CLOCK_TICK: Duration = Duration::from_millis(10);
 
@@ -64,7 +66,53 @@ async fn measure_sandboxes() -> Result<Sample, BoxError> {
         ("E2B: create, `echo`, kill", Box::pin(measure_cost(e2b(&["1"; RUNS]))).await?),
         ("E2B: 100 at once", Box::pin(measure_cost(e2b(&["100"]))).await?),
     ];
-    Ok(costs.map(|(name, measured)| (name.to_owned(), measured)).into())
+    let mut sample: Sample = costs.map(|(name, cost)| (name.to_owned(), cost)).into();
+    sample.extend(Box::pin(measure_running_sandbox(&cluster)).await?);
+    Ok(sample)
+}
+
+/// Measures exec, wake, fork and claim. They go through `bossctl`, so that each build uses its own
+/// SDK.
+async fn measure_running_sandbox(cluster: &Cluster) -> Result<Sample, BoxError> {
+    let bossctl = async |args: &[&str]| -> Result<Duration, BoxError> {
+        Ok(whole_command::time_to_exit(whole_command::bossctl(cluster, args)?).await?)
+    };
+    let pod = sleeper("source", shell_image::NAME, cluster.node_name(0));
+    Sandbox::create(&cluster.client(1), pod).await?.wait_ready(WAIT_TIMEOUT).await?;
+    cluster.admin().create(pools::pool("warm", POOL_SIZE)).await?;
+    pools::wait_for(cluster, "warm", POOL_SIZE, 0).await;
+
+    let exec = async |_| bossctl(&["exec", "source", "--", "true"]).await;
+    let wake = async |run| {
+        bossctl(&["suspend", "source"]).await?;
+        Ok(bossctl(&["resume", "source"]).await? + exec(run).await?)
+    };
+    let fork = async |_| bossctl(&["fork", "source"]).await;
+    let claim = async |run| {
+        pools::wait_for(cluster, "warm", POOL_SIZE, run).await;
+        bossctl(&["run", "--detach", "--pool", "warm"]).await
+    };
+    let costs = [
+        ("`bossctl exec POD true`", measure_repeatedly(&exec).await?),
+        ("`bossctl resume`, then `exec`", measure_repeatedly(wake).await?),
+        ("`bossctl fork`", measure_repeatedly(fork).await?),
+        ("`bossctl run --detach --pool`", measure_repeatedly(claim).await?),
+    ];
+    Ok(costs.map(|(name, cost)| (name.to_owned(), cost)).into())
+}
+
+/// Measures [`RUNS`] runs of an operation, which gets the number of the run.
+async fn measure_repeatedly(
+    operation: impl AsyncFn(u32) -> Result<Duration, BoxError>,
+) -> Result<Cost, BoxError> {
+    Box::pin(measure_cost(async {
+        let mut times = Vec::new();
+        for run in (0..).take(RUNS) {
+            times.push(operation(run).await?);
+        }
+        Ok(times)
+    }))
+    .await
 }
 
 async fn measure_apply(cluster: &Cluster) -> Result<Vec<Duration>, BoxError> {
