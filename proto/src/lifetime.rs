@@ -162,6 +162,16 @@ fn is_ended_by_expiry(pod: &Pod, now_ms: u64) -> bool {
     }
 }
 
+/// Returns the sandbox id: the UID of the sandbox's first pod. It stays the same across a snapshot
+/// restore, which replaces the pod.
+#[must_use]
+pub fn sandbox_uid(pod: &Pod) -> &str {
+    match &pod.status {
+        Some(status) if !status.sandbox_uid.is_empty() => &status.sandbox_uid,
+        _ => pod.metadata.as_ref().map_or("", |metadata| &metadata.uid),
+    }
+}
+
 /// Returns the pod's expiry time in Unix milliseconds.
 #[must_use]
 pub fn expires_at_ms(spec: &PodSpec) -> Option<u64> {

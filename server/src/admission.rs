@@ -253,6 +253,7 @@ impl AdmissionContext<'_> {
         if is_from_kubernetes {
             defaults::kubernetes::fill(None, &mut object, self.has_service_links());
         }
+        metadata::clear_sandbox_uid(&mut object);
         self.fill_priority(&mut object, &mut report);
         self.check_class(None, &object, &mut report);
         self.check_certificate_revocation(&object)?;

@@ -113,6 +113,8 @@ pub fn merge(mut status: v1::PodStatus, stored: Option<&v1::PodStatus>) -> v1::P
         status.scheduled_at = stored.scheduled_at;
         status.qos_class.clone_from(&stored.qos_class);
         status.infrastructure_failure.clone_from(&stored.infrastructure_failure);
+        status.sandbox_uid.clone_from(&stored.sandbox_uid);
+        status.start_failure.clone_from(&stored.start_failure);
         status.files_reset_at = status.files_reset_at.or(stored.files_reset_at);
         // A pod keeps its last address after it has finished.
         if status.pod_ip.is_empty() {

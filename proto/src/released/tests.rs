@@ -78,6 +78,12 @@ fn each_version_knows_the_fields_that_it_introduced() {
     let immutable = "kind: ConfigMap\nmetadata: {name: p}\nimmutable: true";
     check_at(7, immutable, &["immutable"]);
     check_at(8, immutable, &[]);
+    check_at(
+        9,
+        "kind: Pod\nmetadata: {name: p}\nspec: {idle: {}, containers: [{keepAlive: true}]}\n\
+         status: {infrastructureFailure: Evicted, sandboxUid: u}",
+        &["spec.containers[0].keepAlive", "status.sandboxUid"],
+    );
 }
 
 #[test]
@@ -97,6 +103,7 @@ fn an_unreleased_enum_value_needs_the_newest_version() {
             "spec.volumeClaimTemplates[0].spec.accessModes[1]: Shared"
         ]
     );
+    assert_eq!(newer_words(&stateful_set("Suspended", "ReadOnlyMany"), 9), [""; 0]);
     assert_eq!(newer_words(&newer, NEWEST), [""; 0]);
 }
 

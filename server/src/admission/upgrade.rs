@@ -79,7 +79,9 @@ pub(crate) fn check_before_forwarding(
     if version >= ApplyVersion::WITH_ALL_FIELDS || identity.node().is_some() {
         return Ok(());
     }
-    if matches!(write, Write::Patch(request) if request.kubernetes.is_some()) {
+    if version < ApplyVersion::WITH_LARGE_OBJECTS
+        && matches!(write, Write::Patch(request) if request.kubernetes.is_some())
+    {
         return Err(Refusal::NotYetSupported {
             feature: "patches of the Kubernetes form".to_owned(),
         });

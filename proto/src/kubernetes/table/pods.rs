@@ -121,7 +121,7 @@ fn placement() -> Vec<Row> {
 fn containers() -> Vec<Row> {
     vec![
         row("Container")
-            .own(&["init", "rlimits", "wasm"])
+            .own(&["init", "keepAlive", "rlimits", "wasm"])
             .ignored(json!({
                 "resizePolicy": [{"resourceName": "string", "restartPolicy": "string"}],
                 "restartPolicyRules": [{"action": "string", "exitCodes": {"operator": "string", "values": ["integer"]}}],
@@ -205,7 +205,9 @@ fn status() -> Vec<Row> {
                 "runtimeReadyAt",
                 "sandboxId",
                 "sandboxState",
+                "sandboxUid",
                 "scheduledAt",
+                "startFailure",
             ])
             .renamed(&[("hostIP", "hostIp"), ("podIP", "podIp")])
             .derived(json!({"hostIPs": [{"ip": "string"}], "podIPs": [{"ip": "string"}]}))

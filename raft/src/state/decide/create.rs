@@ -16,6 +16,7 @@ use crate::{
         outcome::{Outcome, Rejection},
         rbac::SERVERS_GROUP,
         registry::Registry,
+        version::SANDBOX_API,
     },
 };
 
@@ -65,7 +66,11 @@ fn set_initial_status(context: &OperationContext<'_>, object: &mut v1::Object) -
                 ));
             }
             let phase = PodPhase::Pending.to_string();
-            pod.status = Some(PodStatus { phase, ..PodStatus::default() });
+            // Admission clears the sandbox id, so only the leader can have set it.
+            let has_ids = context.registry.apply_version() >= SANDBOX_API;
+            let proposed = pod.status.take().filter(|_| has_ids);
+            let sandbox_uid = proposed.map(|status| status.sandbox_uid).unwrap_or_default();
+            pod.status = Some(PodStatus { phase, sandbox_uid, ..PodStatus::default() });
         }
         Some(Body::Node(node)) => {
             if let Some(status) = node.status.as_mut().filter(|_| !trusted) {

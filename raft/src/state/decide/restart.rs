@@ -125,6 +125,7 @@ fn make_pending(context: &OperationContext<'_>, pod: &mut Pod) {
         class: before.class,
         provider: before.provider,
         qos_class: before.qos_class,
+        sandbox_uid: before.sandbox_uid,
         host_ip: before.host_ip,
         attempt: before.attempt,
         scheduled_at: now,

@@ -95,6 +95,7 @@ pub(super) fn decide_status(
     if context.caller_is_in(NODES_GROUP) {
         preserve_leader_owned_status(stored, &mut object);
     }
+    preserve_sandbox_uid(stored, &mut object);
     qos::set_class(context.registry, &mut object);
     failure::derive(context.registry, &mut object);
     if object == *stored.object {
@@ -136,6 +137,16 @@ fn set_grace(object: &mut v1::Object, seconds: Option<u32>) {
     let key = annotations::DELETION_GRACE_PERIOD;
     metadata.annotations.remove(key);
     metadata.annotations.extend(seconds.map(|seconds| (key.to_owned(), seconds.to_string())));
+}
+
+/// No status update changes the sandbox id, because access tokens are bound to it. It is empty
+/// before apply version 10, so this needs no version check.
+fn preserve_sandbox_uid(stored: &Record, object: &mut v1::Object) {
+    let (Some(before), Some(Body::Pod(pod))) = (stored.pod(), &mut object.body) else { return };
+    let uid = before.status.as_ref().map_or("", |status| &status.sandbox_uid);
+    if pod.status.is_some() || !uid.is_empty() {
+        uid.clone_into(&mut pod.status.get_or_insert_default().sandbox_uid);
+    }
 }
 
 /// Agents report what they observe, but node readiness and pod scheduling belong to the leader.

@@ -77,10 +77,10 @@ impl Controller for Bootstrap {
         }
         // Poll, because raising the version changes no watched object but enables more built-in
         // objects.
-        let is_newest = view.apply_version() >= ApplyVersion::NEWEST;
+        let has_all = view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS;
         self.version_poll_interval =
             self.version_poll_interval.mul_f32(1.2).min(VERSION_INTERVAL.1);
-        Ok(if is_newest { NextRun::OnChange } else { NextRun::Within(self.version_poll_interval) })
+        Ok(if has_all { NextRun::OnChange } else { NextRun::Within(self.version_poll_interval) })
     }
 
     async fn changed(&mut self) {
