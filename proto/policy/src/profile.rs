@@ -440,7 +440,6 @@ fn check_container(restricted: bool, field: &str, container: &Container, report:
         init: _,
         termination_message_path: _,
         termination_message_policy: _,
-        keep_alive: _,
     } = container;
     hardening::check_ports(field, ports, report);
     if let Some(context) = security_context {

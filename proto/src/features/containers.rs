@@ -62,7 +62,6 @@ fn collect_from_container(
         init,
         termination_message_path,
         termination_message_policy,
-        keep_alive: _,
     } = container;
     let has_host_ports = ports.iter().any(|port| port.host_port != 0);
     // The default value does not require provider support.

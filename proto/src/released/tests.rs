@@ -80,9 +80,9 @@ fn each_version_knows_the_fields_that_it_introduced() {
     check_at(8, immutable, &[]);
     check_at(
         9,
-        "kind: Pod\nmetadata: {name: p}\nspec: {idle: {}, containers: [{keepAlive: true}]}\n\
+        "kind: Pod\nmetadata: {name: p}\nspec: {idle: {}}\n\
          status: {infrastructureFailure: Evicted, sandboxUid: u}",
-        &["spec.containers[0].keepAlive", "status.sandboxUid"],
+        &["status.sandboxUid"],
     );
 }
 

@@ -91,8 +91,8 @@ pub(super) const POD_LIFETIMES: ApplyVersion = LARGE_OBJECTS;
 /// Since this version a stop may set a grace period. Earlier versions drop that annotation.
 pub(super) const STOP_GRACE: ApplyVersion = LARGE_OBJECTS;
 
-/// Since this version a pod's status has a sandbox id and a start failure, a container can run
-/// without a main program, and the leader forks and restores pods.
+/// Since this version a pod's status has a sandbox id and a start failure, and the leader forks and
+/// restores pods.
 pub(super) const SANDBOX_API: ApplyVersion = ApplyVersion(10);
 
 /// The version of the rules by which commands are applied. It never decreases.
@@ -116,8 +116,7 @@ impl ApplyVersion {
     /// The first version with Secrets and ConfigMaps of up to 1 MiB, and annotations of up to 256
     /// KiB.
     pub const WITH_LARGE_OBJECTS: Self = LARGE_OBJECTS;
-    /// The first version with sandbox ids, start failures, containers without a main program, and
-    /// fork and restore on the server.
+    /// The first version with sandbox ids, start failures, and fork and restore on the server.
     pub const WITH_SANDBOX_API: Self = SANDBOX_API;
     /// The first version whose servers know every current field and kind.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);

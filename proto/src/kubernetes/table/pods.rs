@@ -121,7 +121,7 @@ fn placement() -> Vec<Row> {
 fn containers() -> Vec<Row> {
     vec![
         row("Container")
-            .own(&["init", "keepAlive", "rlimits", "wasm"])
+            .own(&["init", "rlimits", "wasm"])
             .ignored(json!({
                 "resizePolicy": [{"resourceName": "string", "restartPolicy": "string"}],
                 "restartPolicyRules": [{"action": "string", "exitCodes": {"operator": "string", "values": ["integer"]}}],
