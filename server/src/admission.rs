@@ -1,14 +1,19 @@
 //! Admission: authorizes a write, applies defaults, validates it, and builds the operation that is
 //! proposed to Raft. Pure: the same view, caller and write always produce the same operation.
+//!
+//! `phases` splits a write into mutation, validation and finalization. `change` lists the steps of
+//! each phase, and `handlers` those that are specific to a kind.
 
 mod accounts;
 mod autoscalers;
 mod built_in;
+mod change;
 mod checks;
 mod collection;
 mod escalation;
 pub(crate) mod events;
 mod exec_user;
+mod handlers;
 mod ignored;
 mod ingresses;
 mod kubernetes;
@@ -21,6 +26,7 @@ mod names;
 mod network_policies;
 mod node_restriction;
 mod owners;
+pub(crate) mod phases;
 mod pod_phase;
 mod pod_security;
 mod pod_times;
@@ -47,7 +53,6 @@ mod write;
 use std::{cell::RefCell, sync::Arc};
 
 use boss_proto::{
-    defaults,
     ids::Uid,
     key::Key,
     kind::Kind,
@@ -77,7 +82,9 @@ pub(crate) use self::{
     escalation::check_exec, exec_user::ExecUser, sandbox_access::check_port_access,
 };
 use self::{
-    limits::{Limits, check_zero_limits, resources_changed},
+    handlers::{Request, handler},
+    merge::Manager,
+    phases::PendingOperation,
     policies::PolicyRequest,
 };
 use crate::{
@@ -107,29 +114,16 @@ pub struct LeaderInputs<'a> {
     pub ingress: Option<&'a crate::ingress::Settings>,
 }
 
-/// Admits a write and returns the operation to propose.
+/// Runs all phases of admission, and returns the operation to propose.
 pub fn admit(
     view: &View,
     identity: &Identity,
     write: Write,
     inputs: LeaderInputs<'_>,
 ) -> Result<Operation, Refusal> {
-    check_credential(view, identity)?;
-    let request_id = checks::request_id(write.request_id().cloned())?;
-    // A dry run must neither read nor write the request deduplication table.
-    let request_id = request_id.filter(|_| !write.is_dry_run());
-    let notes = RefCell::default();
-    let dry_run = write.is_dry_run();
-    let context = AdmissionContext {
-        view,
-        identity,
-        caller: &identity.caller(),
-        request_id,
-        inputs,
-        dry_run,
-        notes: &notes,
-    };
-    context.admit(write)
+    phases::mutate(view, identity, write, inputs)?
+        .validate(identity, inputs)?
+        .finalize(identity, inputs)
 }
 
 /// Returns the policy warnings for the caller of an admitted write.
@@ -191,14 +185,15 @@ struct AdmissionNotes {
 }
 
 impl AdmissionContext<'_> {
-    fn admit(&self, write: Write) -> Result<Operation, Refusal> {
+    /// The mutation phase of any write.
+    fn mutate(&self, write: Write) -> Result<PendingOperation, Refusal> {
         match write {
-            Write::Create(request) => self.create(request.object, &request.field_manager),
-            Write::Update(request) => self.update(request.object, &request.field_manager),
-            Write::UpdateStatus(request) => self.update_status(request.object),
+            Write::Create(request) => self.create(request.object, request.field_manager),
+            Write::Update(request) => self.update(request.object, request.field_manager),
+            Write::UpdateStatus(request) => Ok(self.update_status(request.object)?.into()),
             Write::Patch(request) => self.patch(request),
             Write::Apply(request) => self.apply(request),
-            Write::Delete(request) => self.delete(request),
+            Write::Delete(request) => Ok(self.delete(request)?.into()),
             Write::DeleteCollection(_) | Write::Claim(_) => {
                 Err(Refusal::invalid("operation", "is a batch, not a single write", ""))
             }
@@ -215,7 +210,7 @@ impl AdmissionContext<'_> {
         Ok(())
     }
 
-    fn create(&self, object: Option<Object>, manager: &str) -> Result<Operation, Refusal> {
+    fn create(&self, object: Option<Object>, manager: String) -> Result<PendingOperation, Refusal> {
         let mut object = object;
         if let Some(object) = &mut object {
             names::generate(self, object)?;
@@ -227,176 +222,20 @@ impl AdmissionContext<'_> {
         } else {
             self.authorize(&Attributes::for_object("create", &key))?;
         }
-        self.admit_create(object, &key, &merge::Manager::Writer(manager))
+        self.mutate_object(boss_policy::Operation::Create, key, object, Manager::Writer(manager))
     }
 
-    /// Admits a create that has already been authorized.
-    fn admit_create(
-        &self,
-        mut object: Object,
-        key: &Key,
-        manager: &merge::Manager<'_>,
-    ) -> Result<Operation, Refusal> {
-        let is_from_kubernetes = defaults::kubernetes::take_mark(&mut object);
-        self.check_supported_fields(&mut object)?;
-        let mut report = Report::default();
-        pod_security::fill_version(None, &mut object, &mut report);
-        metadata::prepare_new(&mut object, (self.inputs.uid)(), &mut report);
-        self.warn_about_alias(&object);
-        self.fill_runtime(key, None, &mut object, &mut Report::default());
-        defaults::fill(&mut object);
-        self.fill_from_account(key, &mut object);
-        let limits = Limits::for_key(self.view, key);
-        limits.fill(&mut object);
-        self.mutate(boss_policy::Operation::Create, key, &mut object, None, &mut report)?;
-        self.fill_runtime(key, None, &mut object, &mut report);
-        if is_from_kubernetes {
-            defaults::kubernetes::fill(None, &mut object, self.has_service_links());
-        }
-        metadata::clear_sandbox_uid(&mut object);
-        self.fill_priority(&mut object, &mut report);
-        self.check_class(None, &object, &mut report);
-        self.check_certificate_revocation(&object)?;
-        self.fill_revocation(&mut object, None);
-        self.renew_lease(&mut object)?;
-        self.check_event(None, &mut object, &mut report);
-        self.fill_service(key, None, &mut object, &mut report);
-        self.fill_claim(None, &mut object, &mut report);
-        self.admit_snapshot(key, None, &mut object, &mut report)?;
-        self.fill_lifetime(None, &mut object, &mut report);
-        validate::check_object(None, &object, &mut report);
-        validate::check_times(None, &object, self.now_s(), &mut report);
-        limits.check(&object, &mut report);
-        check_zero_limits(self.view, key, &object, &mut report);
-        owners::check(self, None, &object, &mut report)?;
-        node_restriction::check_create(self.identity, self.view, key, &object)?;
-        self.add_denials(key, &object, &mut report);
-        report.finish()?;
-        escalation::check(self.view, self.identity, None, &object)?;
-        self.activate_autoscaler(key, None, &mut object)?;
-        self.warn_about_unenforced_policies(key, &object, true);
-        self.check_critical(None, &object)?;
-        self.check_ingress(key, None, &object)?;
-        self.check_public_ports(key, None, &object)?;
-        self.evaluate_policies(PolicyRequest {
-            operation: boss_policy::Operation::Create,
-            key,
-            object: Some(&object),
-            old: None,
-        })?;
-        self.narrow_candidates(key, &mut object);
-        self.warn_about_unknown_subresources(&object);
-        self.warn_about_ignored_fields(None, &object);
-        self.warn_about_claims(&object);
-        self.warn_about_selector_overlap(&object);
-        kubernetes::prune_preserved(None, &mut object);
-        self.set_managed_fields(None, &mut object, manager)?;
-        self.check_supported_values(&object)?;
-        self.check_supported_sizes(&object)?;
-        self.seal(&mut object, None)?;
-        self.check_size(&object, None)?;
-        let action = Proposed::Create(log::Create { object: Some(object) });
-        Ok(self.operation(key, None, None, action))
-    }
-
-    fn update(&self, object: Option<Object>, manager: &str) -> Result<Operation, Refusal> {
+    fn update(&self, object: Option<Object>, manager: String) -> Result<PendingOperation, Refusal> {
         let (object, key) = take_object(object)?;
         self.authorize(&Attributes::for_object("update", &key))?;
-        let manager = merge::Manager::Writer(manager);
-        self.admit_update(object, &key, &manager)
-    }
-
-    /// Admits an update that has already been authorized.
-    fn admit_update(
-        &self,
-        mut object: Object,
-        key: &Key,
-        manager: &merge::Manager<'_>,
-    ) -> Result<Operation, Refusal> {
-        let is_from_kubernetes = defaults::kubernetes::take_mark(&mut object);
-        self.check_supported_fields(&mut object)?;
-        let stored = self.stored(key)?;
-        let stored = stored.as_ref();
-        let mut report = Report::default();
-        let old = stored.map(|stored| &*stored.object);
-        pod_security::fill_version(old, &mut object, &mut report);
-        let preconditions = metadata::take_preconditions(&mut object, &mut report);
-        if let Some(old) = old {
-            defaults::keep_class(old, &mut object);
-        }
-        self.warn_about_alias(&object);
-        self.fill_runtime(key, old, &mut object, &mut report);
-        defaults::fill(&mut object);
-        let limits = Limits::for_key(self.view, key);
-        limits.fill_changed(old, &mut object);
-        self.mutate(
-            boss_policy::Operation::Update,
-            key,
-            &mut object,
-            stored.map(|stored| &**stored),
-            &mut report,
-        )?;
-        self.fill_runtime(key, old, &mut object, &mut Report::default());
-        if is_from_kubernetes {
-            defaults::kubernetes::fill(old, &mut object, self.has_service_links());
-        }
-        self.fill_revocation(&mut object, stored.map(|stored| &*stored.object));
-        self.renew_lease(&mut object)?;
-        self.check_lease_shortening(key, old, &object)?;
-        self.check_event(old, &mut object, &mut report);
-        self.fill_service(key, old, &mut object, &mut report);
-        self.fill_claim(old, &mut object, &mut report);
-        self.admit_snapshot(key, old, &mut object, &mut report)?;
-        self.fill_lifetime(old, &mut object, &mut report);
-        self.check_lifetime_shortening(key, old, &object)?;
-        validate::check_object(old, &object, &mut report);
-        validate::check_times(old, &object, self.now_s(), &mut report);
-        // A pod that predates a LimitRange is exempt until its resources change.
-        if stored.is_none_or(|stored| resources_changed(&stored.object, &object)) {
-            limits.check(&object, &mut report);
-            check_zero_limits(self.view, key, &object, &mut report);
-        }
-        if let Some(stored) = stored {
-            validate::check_update(&stored.object, &mut object, &mut report);
-            self.check_run_state(stored, &object, &mut report);
-            self.check_immutable(key, &stored.object, &object, manager, &mut report);
-            node_restriction::check_update(self.identity, key, &stored.object, &object)?;
-        }
-        self.check_class(old, &object, &mut report);
-        owners::check(self, old, &object, &mut report)?;
-        report.finish()?;
-        escalation::check(self.view, self.identity, old, &object)?;
-        self.activate_autoscaler(key, old, &mut object)?;
-        self.warn_about_unenforced_policies(key, &object, false);
-        self.check_critical(old, &object)?;
-        self.check_ingress(key, old, &object)?;
-        self.check_public_ports(key, old, &object)?;
-        self.evaluate_policies(PolicyRequest {
-            operation: boss_policy::Operation::Update,
-            key,
-            object: Some(&object),
-            old,
-        })?;
-        self.narrow_candidates(key, &mut object);
-        self.warn_about_unknown_subresources(&object);
-        self.warn_about_ignored_fields(old, &object);
-        self.warn_about_selector_overlap(&object);
-        kubernetes::prune_preserved(old, &mut object);
-        self.set_managed_fields(stored.map(|stored| &**stored), &mut object, manager)?;
-        self.check_supported_values(&object)?;
-        self.check_supported_sizes(&object)?;
-        self.seal(&mut object, stored.map(|stored| &**stored))?;
-        self.check_size(&object, stored.map(|stored| &**stored))?;
-        let any_revision = !self.notes.borrow().evaluated_policies
-            && self.identity.node().is_none()
-            && matches!(key.kind, Kind::ConfigMap | Kind::ServiceAccount)
-            && matches!(manager, merge::Manager::Writer(_))
-            && object.metadata().is_some_and(|metadata| {
-                metadata.managed_fields.is_empty() && metadata.owner_references.is_empty()
-            });
-        let action = Proposed::Update(log::Update { object: Some(object) });
-        let operation = self.operation(key, stored.map(|stored| &**stored), preconditions, action);
-        Ok(Operation { any_revision, ..operation })
+        // Admission of these kinds does not depend on the stored version.
+        let any_revision = matches!(key.kind, Kind::ConfigMap | Kind::ServiceAccount)
+            && self.identity.node().is_none();
+        let manager = Manager::Writer(manager);
+        let mut pending =
+            self.mutate_object(boss_policy::Operation::Update, key, object, manager)?;
+        pending.operation.any_revision = any_revision;
+        Ok(pending)
     }
 
     fn update_status(&self, object: Option<Object>) -> Result<Operation, Refusal> {
@@ -407,22 +246,22 @@ impl AdmissionContext<'_> {
 
     /// Admits a status update that has already been authorized.
     fn admit_status_update(&self, mut object: Object, key: &Key) -> Result<Operation, Refusal> {
-        self.check_snapshot_status(key)?;
         self.check_supported_fields(&mut object)?;
-        let stored = self.view.get(key);
+        let stored = self.view.get(key).map(|stored| &**stored);
         let mut report = Report::default();
         let preconditions = metadata::take_preconditions(&mut object, &mut report);
-        validate::status(&object, &mut report);
+        if !key.kind.has_status() {
+            report.add("status", "does not exist in objects of this kind", "");
+        }
+        let request =
+            Request { context: self, key, is_create: false, stored, manager: &Manager::CALLER };
+        handler(&mut object)?.admit_status(&request, &mut report)?;
         if let Some(stored) = stored {
             node_restriction::check_update_status(self.identity, key, &stored.object)?;
-            self.check_phase(&stored.object, &mut object, &mut report);
-            self.set_condition_times(&stored.object, &mut object);
-            self.keep_claim_status(&stored.object, &mut object);
-            ingresses::keep_hosts(&stored.object, &mut object);
         }
         report.finish()?;
         self.check_supported_values(&object)?;
-        self.check_size(&object, stored.map(|stored| &**stored))?;
+        self.check_size(&object, stored)?;
         let old = stored.map(|stored| &*stored.object);
         self.evaluate_policies(PolicyRequest {
             operation: boss_policy::Operation::Status,
@@ -431,7 +270,7 @@ impl AdmissionContext<'_> {
             old,
         })?;
         let action = Proposed::UpdateStatus(log::UpdateStatus { object: Some(object) });
-        Ok(self.operation(key, stored.map(|stored| &**stored), preconditions, action))
+        Ok(self.operation(key, stored, preconditions, action))
     }
 
     fn delete(&self, delete: v1::DeleteRequest) -> Result<Operation, Refusal> {
@@ -530,13 +369,11 @@ impl AdmissionContext<'_> {
         }
     }
 
-    /// Takes the admission results for the Raft log.
-    fn take_admitted(&self) -> Admitted {
-        let AdmissionNotes { allowed_by, findings, .. } = self.notes.take();
-        Admitted {
-            allowed_by: allowed_by.map_or_else(String::new, |reason| reason.to_string()),
-            policies: findings,
-        }
+    /// Adds a warning for the caller. `source` takes the place of a policy name.
+    fn warn(&self, source: &str, message: String) {
+        let result = boss_policy::Outcome::Warned.as_str().to_owned();
+        let finding = PolicyResult { policy: source.to_owned(), result, message };
+        self.notes.borrow_mut().findings.push(finding);
     }
 
     fn operation(
@@ -546,19 +383,34 @@ impl AdmissionContext<'_> {
         preconditions: Option<Preconditions>,
         action: Proposed,
     ) -> Operation {
+        self.complete(self.base_operation(key, stored, preconditions), action)
+    }
+
+    /// Returns an operation with the caller and the state that admission saw, but no action.
+    fn base_operation(
+        &self,
+        key: &Key,
+        stored: Option<&Record>,
+        preconditions: Option<Preconditions>,
+    ) -> Operation {
         Operation {
             request_id: self.request_id.clone(),
             caller: Some(self.caller.clone()),
             preconditions,
             admission_epoch: self.view.admission_epoch(&key.namespace),
             admitted_revision: stored.map_or(0, |stored| stored.revision.0),
-            leader_term: None,
-            action: Some(action),
-            any_revision: false,
-            patch: false,
-            scale: false,
-            admitted: Some(self.take_admitted()),
+            ..Operation::default()
         }
+    }
+
+    /// Adds the action, and takes the admission results for the Raft log.
+    fn complete(&self, operation: Operation, action: Proposed) -> Operation {
+        let AdmissionNotes { allowed_by, findings, .. } = self.notes.take();
+        let admitted = Admitted {
+            allowed_by: allowed_by.map_or_else(String::new, |reason| reason.to_string()),
+            policies: findings,
+        };
+        Operation { action: Some(action), admitted: Some(admitted), ..operation }
     }
 }
 

@@ -4,7 +4,7 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     object::Resource,
-    v1::{Object, ServiceAccount, object::Body},
+    v1::{Pod, ServiceAccount},
 };
 
 use super::AdmissionContext;
@@ -12,8 +12,7 @@ use super::AdmissionContext;
 impl AdmissionContext<'_> {
     /// Copies the image pull secrets and the token automount setting to a new pod that does not set
     /// them.
-    pub(super) fn fill_from_account(&self, key: &Key, object: &mut Object) {
-        let Some(Body::Pod(pod)) = &mut object.body else { return };
+    pub(super) fn fill_from_account(&self, key: &Key, pod: &mut Pod) {
         let Some(spec) = pod.spec.as_mut().filter(|spec| !spec.service_account_name.is_empty())
         else {
             return;

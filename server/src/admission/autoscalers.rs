@@ -1,28 +1,28 @@
 //! Admission of horizontal pod autoscalers: a write activates one, and its author must be allowed to scale the target.
 
-use boss_proto::{
-    autoscaling,
-    key::Key,
-    object::Resource,
-    v1::{HorizontalPodAutoscaler, HorizontalPodAutoscalerSpec, Object, object::Body},
-};
+use boss_proto::{autoscaling, key::Key, v1::HorizontalPodAutoscaler};
 use boss_raft::{ApplyVersion, state::rbac::Attributes};
 
 use super::{AdmissionContext, Refusal};
 
 impl AdmissionContext<'_> {
-    /// Sets `spec.active`. The controller scales with the servers' permissions, so the caller's
-    /// permission to scale the target is checked here.
-    pub(super) fn activate_autoscaler(
+    /// Sets `spec.active`.
+    pub(super) fn activate_autoscaler(&self, scaler: &mut HorizontalPodAutoscaler) {
+        if let Some(spec) = &mut scaler.spec {
+            spec.active = self.view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS;
+        }
+    }
+
+    /// The controller scales with the servers' permissions, so the caller's permission to scale the
+    /// target is checked here.
+    pub(super) fn authorize_scaling(
         &self,
         key: &Key,
-        stored: Option<&Object>,
-        object: &mut Object,
+        old: Option<&HorizontalPodAutoscaler>,
+        scaler: &HorizontalPodAutoscaler,
     ) -> Result<(), Refusal> {
-        let Some(Body::HorizontalPodAutoscaler(scaler)) = &mut object.body else { return Ok(()) };
-        let Some(spec) = &mut scaler.spec else { return Ok(()) };
-        spec.active = self.view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS;
-        if !spec.active || stored.and_then(spec_of) == Some(&*spec) {
+        let Some(spec) = &scaler.spec else { return Ok(()) };
+        if !spec.active || old.is_some_and(|old| old.spec == scaler.spec) {
             return Ok(());
         }
         let Some(target) = autoscaling::target(&key.namespace, spec) else { return Ok(()) };
@@ -42,8 +42,4 @@ impl AdmissionContext<'_> {
         );
         Err(Refusal::Forbidden { reason })
     }
-}
-
-fn spec_of(object: &Object) -> Option<&HorizontalPodAutoscalerSpec> {
-    HorizontalPodAutoscaler::from_object(object)?.spec.as_ref()
 }

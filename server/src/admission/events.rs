@@ -2,11 +2,7 @@
 //! users may not use the source of a server or an agent, or refer to an object outside the event's
 //! namespace.
 
-use boss_proto::{
-    kind::Kind,
-    object::Resource,
-    v1::{Event, Object, object::Body},
-};
+use boss_proto::{kind::Kind, v1::Event};
 
 use super::{AdmissionContext, checks::Report};
 
@@ -52,16 +48,14 @@ impl AdmissionContext<'_> {
     /// always passes.
     pub(super) fn check_event(
         &self,
-        stored: Option<&Object>,
-        object: &mut Object,
+        stored: Option<&Event>,
+        event: &mut Event,
         report: &mut Report,
     ) {
         // Events of agents are checked by the node restriction.
         if self.identity.node().is_some() || self.is_server() {
             return;
         }
-        let Some(Body::Event(event)) = &mut object.body else { return };
-        let stored = stored.and_then(Event::from_object);
         if stored.is_some_and(|stored| content(stored) == content(event)) {
             return;
         }

@@ -61,7 +61,13 @@ impl ExecUser<'_> {
             .authorize(&Attributes::for_object("create", &key))
             .map_err(|refusal| forbidden(&refusal.to_string()))?;
         let mut mutated = desired.clone();
-        context.mutate(Operation::Create, &key, &mut mutated, None, &mut Report::default())?;
+        context.apply_mutating_policies(
+            Operation::Create,
+            &key,
+            &mut mutated,
+            None,
+            &mut Report::default(),
+        )?;
         if self.with_user(&mutated).as_ref() != Some(&mutated) {
             return Err(forbidden("a policy would change the pod's user"));
         }

@@ -1,10 +1,8 @@
 //! Warns about pod fields that are accepted but have no effect.
 
-use boss_policy::Outcome;
 use boss_proto::{
     features,
     intent::{ArtifactType, SandboxClass},
-    raft::v1::PolicyResult,
     references,
     v1::{Artifact, Object, PodSpec, object::Body},
 };
@@ -34,11 +32,8 @@ impl AdmissionContext<'_> {
                 let suffix = if fields.len() > LISTED_MAX { " and others" } else { "" };
                 let names = fields[..fields.len().min(LISTED_MAX)].join(", ");
                 let verb = if fields.len() == 1 { "has" } else { "have" };
-                self.notes.borrow_mut().findings.push(PolicyResult {
-                    policy: WARNING_SOURCE.to_owned(),
-                    result: Outcome::Warned.as_str().to_owned(),
-                    message: format!("{names}{suffix} {verb} no effect {reason}"),
-                });
+                let message = format!("{names}{suffix} {verb} no effect {reason}");
+                self.warn(WARNING_SOURCE, message);
             }
         }
     }
@@ -50,11 +45,8 @@ impl AdmissionContext<'_> {
             |object| references::spec_of(object).map(unimplemented::fields).unwrap_or_default();
         let old_fields = old.map(fields).unwrap_or_default();
         for field in fields(object).into_iter().filter(|field| !old_fields.contains(field)) {
-            self.notes.borrow_mut().findings.push(PolicyResult {
-                policy: WARNING_SOURCE.to_owned(),
-                result: Outcome::Warned.as_str().to_owned(),
-                message: format!("no provider implements {field}, so the pod will not run"),
-            });
+            let message = format!("no provider implements {field}, so the pod will not run");
+            self.warn(WARNING_SOURCE, message);
         }
     }
 }

@@ -4,14 +4,7 @@
 use std::collections::BTreeSet;
 
 use boss_gateway::proxy::ingress::claim_hosts;
-use boss_policy::Outcome;
-use boss_proto::{
-    key::Key,
-    kind::Kind,
-    object::Resource,
-    raft::v1::PolicyResult,
-    v1::{Ingress, Object, object::Body},
-};
+use boss_proto::{key::Key, kind::Kind, v1::Ingress};
 use boss_raft::state::rbac::Attributes;
 
 use super::{AdmissionContext, Refusal};
@@ -28,11 +21,9 @@ impl AdmissionContext<'_> {
     pub(super) fn check_ingress(
         &self,
         key: &Key,
-        old: Option<&Object>,
-        object: &Object,
+        old: Option<&Ingress>,
+        new: &Ingress,
     ) -> Result<(), Refusal> {
-        let Some(new) = Ingress::from_object(object) else { return Ok(()) };
-        let old = old.and_then(Ingress::from_object);
         if old.is_some_and(|old| old.spec == new.spec) {
             return Ok(());
         }
@@ -48,9 +39,7 @@ impl AdmissionContext<'_> {
             }
         }
         if let Some(message) = self.not_served_warning(old, new) {
-            let policy = WARNING_SOURCE.to_owned();
-            let result = Outcome::Warned.as_str().to_owned();
-            self.notes.borrow_mut().findings.push(PolicyResult { policy, result, message });
+            self.warn(WARNING_SOURCE, message);
         }
         Ok(())
     }
@@ -121,11 +110,7 @@ fn is_wide_wildcard(host: &str) -> bool {
 
 /// Keeps the stored `status.hosts`. Only the leader may write that field, because a forged value
 /// could take over a host from another namespace.
-pub(super) fn keep_hosts(stored: &Object, object: &mut Object) {
-    if let (Some(Body::Ingress(stored)), Some(Body::Ingress(new))) =
-        (&stored.body, &mut object.body)
-    {
-        let hosts = stored.status.as_ref().map(|status| status.hosts.clone());
-        new.status.get_or_insert_default().hosts = hosts.unwrap_or_default();
-    }
+pub(super) fn keep_hosts(stored: &Ingress, new: &mut Ingress) {
+    let hosts = stored.status.as_ref().map(|status| status.hosts.clone());
+    new.status.get_or_insert_default().hosts = hosts.unwrap_or_default();
 }

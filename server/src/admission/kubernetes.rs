@@ -3,13 +3,11 @@
 //! is then admitted like any other write.
 
 use boss_kubernetes::{Edit, Form, ImportError, Imported, last_applied, preserved};
-use boss_policy::Outcome;
+use boss_policy::Operation as Verb;
 use boss_proto::{
     key::Key,
     kind::Kind,
-    manifest,
-    raft::v1::{Operation, PolicyResult},
-    references,
+    manifest, references,
     v1::{FieldValidation, KubernetesPatch, Object, PatchRequest, kubernetes_patch::Type},
 };
 use boss_raft::{ApplyVersion, state::Record};
@@ -18,6 +16,7 @@ use serde_json::Value;
 use super::{
     AdmissionContext, Invalid, Refusal,
     merge::{Manager, ServerSideApply, check_manager},
+    phases::PendingOperation,
 };
 
 /// The field reported for a malformed body, which the REST API maps to status 400.
@@ -38,7 +37,7 @@ impl AdmissionContext<'_> {
         key: &Key,
         request: &PatchRequest,
         patch: &KubernetesPatch,
-    ) -> Result<Operation, Refusal> {
+    ) -> Result<PendingOperation, Refusal> {
         if !request.merge_patch.is_empty() {
             return Err(Refusal::invalid(
                 "mergePatch",
@@ -85,7 +84,7 @@ impl AdmissionContext<'_> {
         let mut object = self.report_unknown_fields(imported, patch)?;
         check_key(key, &object)?;
         if request.status {
-            return Ok(self.pin_to_revision(self.admit_status_update(object, key)?, &stored));
+            return Ok(self.admit_status_update(object, key)?.into());
         }
         boss_proto::defaults::forget_older_fields(&stored.object, &mut object, &Value::Null);
         self.reuse_revision(&stored, &mut object);
@@ -95,11 +94,11 @@ impl AdmissionContext<'_> {
                 Manager::Applied(managers)
             }
             (None, Edit::Merge(_) | Edit::Strategic(_)) if !has_directive(&body) => {
-                Manager::Patcher(&request.field_manager, &body)
+                Manager::Patcher(request.field_manager.clone(), body)
             }
-            (None, _) => Manager::Writer(&request.field_manager),
+            (None, _) => Manager::Writer(request.field_manager.clone()),
         };
-        Ok(self.pin_to_revision(self.admit_update(object, key, &manager)?, &stored))
+        self.mutate_object(Verb::Update, key.clone(), object, manager)
     }
 
     fn apply_kubernetes(
@@ -108,7 +107,7 @@ impl AdmissionContext<'_> {
         request: &PatchRequest,
         (patch, form): (&KubernetesPatch, Form),
         mut body: Value,
-    ) -> Result<Operation, Refusal> {
+    ) -> Result<PendingOperation, Refusal> {
         check_manager(&request.field_manager, true)?;
         let last_applied = last_applied::from_body(key.kind, &body, &request.field_manager);
         if let Some(Value::Object(metadata)) = body.get_mut("metadata") {
@@ -148,13 +147,9 @@ impl AdmissionContext<'_> {
             FieldValidation::Ignore => unknown.clear(),
             FieldValidation::Strict | FieldValidation::Warn => {}
         }
-        let warning = |message| PolicyResult {
-            policy: WARNING_SOURCE.to_owned(),
-            result: Outcome::Warned.as_str().to_owned(),
-            message,
-        };
-        let warnings = unknown.into_iter().chain(imported.warnings).take(WARNINGS_MAX);
-        self.notes.borrow_mut().findings.extend(warnings.map(warning));
+        for message in unknown.into_iter().chain(imported.warnings).take(WARNINGS_MAX) {
+            self.warn(WARNING_SOURCE, message);
+        }
         Ok(imported.object)
     }
 

@@ -1,20 +1,15 @@
 //! Admission of Leases. Every write renews the lease. Shortening it requires the permission to
 //! delete it, because its dependents are deleted when it expires.
 
-use boss_proto::{
-    key::Key,
-    object::Resource,
-    v1::{Lease, Object, object::Body},
-};
+use boss_proto::{key::Key, v1::Lease};
 use boss_raft::{ApplyVersion, state::rbac::Attributes};
 use pbjson_types::Timestamp;
 
 use super::{AdmissionContext, Refusal};
 
 impl AdmissionContext<'_> {
-    /// Sets the renewal time of a lease. Other kinds are left unchanged.
-    pub(super) fn renew_lease(&self, object: &mut Object) -> Result<(), Refusal> {
-        let Some(Body::Lease(lease)) = &mut object.body else { return Ok(()) };
+    /// Sets the renewal time of a lease.
+    pub(super) fn renew_lease(&self, lease: &mut Lease) -> Result<(), Refusal> {
         if self.view.apply_version() < ApplyVersion::WITH_LEASES {
             return Err(Refusal::NotYetSupported { feature: "leases".to_owned() });
         }
@@ -22,18 +17,16 @@ impl AdmissionContext<'_> {
             Some(millisecond_timestamp(self.inputs.now_ms));
         Ok(())
     }
-}
 
-impl AdmissionContext<'_> {
     /// Rejects a shorter duration unless the caller may delete the lease. The holder is not exempt:
     /// its name is free text that any caller who may renew the lease can set.
     pub(super) fn check_lease_shortening(
         &self,
         key: &Key,
-        stored: Option<&Object>,
-        object: &Object,
+        stored: Option<&Lease>,
+        lease: &Lease,
     ) -> Result<(), Refusal> {
-        if stored.and_then(duration_seconds) <= duration_seconds(object) {
+        if stored.and_then(duration_seconds) <= duration_seconds(lease) {
             return Ok(());
         }
         let decision = self.view.authorize(self.caller, &Attributes::for_object("delete", key));
@@ -48,8 +41,8 @@ impl AdmissionContext<'_> {
     }
 }
 
-fn duration_seconds(object: &Object) -> Option<u32> {
-    Lease::from_object(object)?.spec.as_ref().map(|spec| spec.duration_seconds)
+fn duration_seconds(lease: &Lease) -> Option<u32> {
+    lease.spec.as_ref().map(|spec| spec.duration_seconds)
 }
 
 /// Keeps milliseconds, because two renewals can arrive within a second and a write that changes

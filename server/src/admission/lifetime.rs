@@ -7,10 +7,9 @@ use boss_proto::{
     lifetime::{
         self, EXPIRY_SECONDS_MAX, ExpiryAction, RECOVERY_SECONDS_MAX, RecoveryPolicy, expires_at_ms,
     },
-    object::Resource,
     pod_restart,
     quantity::MilliCpu,
-    v1::{Expiry, Object, Pod, PodSpec, object::Body},
+    v1::{Expiry, Pod, PodSpec},
 };
 use boss_raft::state::rbac::Attributes;
 
@@ -20,15 +19,8 @@ use super::{AdmissionContext, Refusal, Report};
 const UNIX_SECONDS_MAX: i64 = 253_402_300_799;
 
 impl AdmissionContext<'_> {
-    /// Sets the expiry time of a pod that is created or updated. Other kinds are left unchanged.
-    pub(super) fn fill_lifetime(
-        &self,
-        stored: Option<&Object>,
-        object: &mut Object,
-        report: &mut Report,
-    ) {
-        let Some(Body::Pod(pod)) = &mut object.body else { return };
-        let stored = stored.and_then(Pod::from_object);
+    /// Sets the expiry time of a pod that is created or updated.
+    pub(super) fn fill_lifetime(&self, stored: Option<&Pod>, pod: &mut Pod, report: &mut Report) {
         check_reset(stored, pod, report);
         let Some(spec) = &mut pod.spec else { return };
         if let Some(before) = stored.and_then(|stored| stored.spec.as_ref()) {
@@ -44,13 +36,11 @@ impl AdmissionContext<'_> {
     pub(super) fn check_lifetime_shortening(
         &self,
         key: &Key,
-        stored: Option<&Object>,
-        object: &Object,
+        stored: &Pod,
+        pod: &Pod,
     ) -> Result<(), Refusal> {
-        let deadlines = |object: &Object| {
-            Some(DataLossDeadlines::from_spec(Pod::from_object(object)?.spec.as_ref()?))
-        };
-        let (Some(before), Some(after)) = (stored.and_then(deadlines), deadlines(object)) else {
+        let deadlines = |pod: &Pod| pod.spec.as_ref().map(DataLossDeadlines::from_spec);
+        let (Some(before), Some(after)) = (deadlines(stored), deadlines(pod)) else {
             return Ok(());
         };
         let is_sooner =

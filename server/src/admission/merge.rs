@@ -3,7 +3,9 @@
 //! again.
 
 use boss_kubernetes::{apply::Managers, last_applied};
+use boss_policy::Operation as Verb;
 use boss_proto::{
+    defaults,
     key::Key,
     limits::FIELD_MANAGER_LEN_MAX,
     manifest::{self, Problem},
@@ -14,16 +16,23 @@ use boss_raft::state::{Record, rbac::Attributes};
 use pbjson_types::Timestamp;
 use serde_json::Value;
 
-use super::{AdmissionContext, Refusal, checks, defaults, kubernetes, metadata, take_object};
+use super::{
+    AdmissionContext, Refusal, checks, kubernetes, metadata, phases::PendingOperation, take_object,
+};
 
 /// The field manager that owns the fields changed by a write.
-pub(super) enum Manager<'a> {
+pub(super) enum Manager {
     /// A create or an update, under this manager name or, if it is empty, the caller's user name.
-    Writer(&'a str),
+    Writer(String),
     /// A patch under this manager name. It claims no fields outside the patch.
-    Patcher(&'a str, &'a Value),
+    Patcher(String, Value),
     /// The managed fields computed by a server-side apply.
     Applied(Vec<ManagedFields>),
+}
+
+impl Manager {
+    /// A write under the caller's user name.
+    pub(super) const CALLER: Self = Self::Writer(String::new());
 }
 
 /// A server-side apply.
@@ -39,7 +48,7 @@ pub(super) struct ServerSideApply<'a> {
 }
 
 impl AdmissionContext<'_> {
-    pub(super) fn patch(&self, request: PatchRequest) -> Result<Operation, Refusal> {
+    pub(super) fn patch(&self, request: PatchRequest) -> Result<PendingOperation, Refusal> {
         let key = checks::key(request.key.clone())?;
         let verb = kubernetes::required_verb(&request);
         let attributes = Attributes::for_object(verb, &key);
@@ -56,35 +65,28 @@ impl AdmissionContext<'_> {
             }
         })?;
         if self.previously_written_key().is_some() {
-            let retry_operation = self.retry_operation(&key, request.status);
-            return Ok(Operation {
-                scale: request.scale,
-                patch: verb == "patch",
-                ..retry_operation
-            });
+            let retry = self.retry_operation(&key, request.status);
+            return Ok(Operation { scale: request.scale, patch: verb == "patch", ..retry }.into());
         }
-        let mut operation = match &request.kubernetes {
+        let mut pending = match &request.kubernetes {
             Some(patch) => self.patch_kubernetes(&key, &request, patch)?,
             None => self.merge_patch(&key, &request)?,
         };
+        let operation = &mut pending.operation;
         // Preconditions in the patch take precedence over those of the request.
-        let preconditions = match (request.preconditions, operation.preconditions.take()) {
+        operation.preconditions = match (request.preconditions, operation.preconditions.take()) {
             (Some(from_request), Some(from_patch)) => Some(boss_proto::v1::Preconditions {
                 resource_version: from_patch.resource_version.or(from_request.resource_version),
                 uid: from_patch.uid.or(from_request.uid),
             }),
             (from_request, from_patch) => from_patch.or(from_request),
         };
-        Ok(Operation {
-            patch: verb == "patch",
-            scale: request.scale,
-            any_revision: false,
-            preconditions,
-            ..operation
-        })
+        operation.patch = verb == "patch";
+        operation.scale = request.scale;
+        Ok(pending)
     }
 
-    fn merge_patch(&self, key: &Key, request: &PatchRequest) -> Result<Operation, Refusal> {
+    fn merge_patch(&self, key: &Key, request: &PatchRequest) -> Result<PendingOperation, Refusal> {
         let patch = parse(&request.merge_patch, "mergePatch")?;
         check_patch(&patch, request.status)?;
         if request.scale {
@@ -101,15 +103,14 @@ impl AdmissionContext<'_> {
                 "",
             ));
         }
-        let operation = if request.status {
-            self.admit_status_update(object, key)?
-        } else {
-            self.admit_update(object, key, &Manager::Patcher(&request.field_manager, &patch))?
-        };
-        Ok(self.pin_to_revision(operation, &stored))
+        if request.status {
+            return Ok(self.admit_status_update(object, key)?.into());
+        }
+        let manager = Manager::Patcher(request.field_manager.clone(), patch);
+        self.mutate_object(Verb::Update, key.clone(), object, manager)
     }
 
-    pub(super) fn apply(&self, request: ApplyRequest) -> Result<Operation, Refusal> {
+    pub(super) fn apply(&self, request: ApplyRequest) -> Result<PendingOperation, Refusal> {
         check_manager(&request.field_manager, true)?;
         let mut manifest = parse(&request.manifest, "manifest")?;
         if let Some(Value::Object(metadata)) = manifest.get_mut("metadata")
@@ -132,7 +133,7 @@ impl AdmissionContext<'_> {
     pub(super) fn apply_manifest(
         &self,
         request: ServerSideApply<'_>,
-    ) -> Result<Operation, Refusal> {
+    ) -> Result<PendingOperation, Refusal> {
         let submitted = request.manifest;
         let (mut object, key) = take_object(Some(to_object(submitted.clone())?))?;
         self.authorize(&Attributes::for_object("patch", &key))?;
@@ -140,7 +141,7 @@ impl AdmissionContext<'_> {
             self.authorize(&Attributes::for_object("create", &key))?;
         }
         if self.previously_written_key().is_some() {
-            return Ok(self.retry_operation(&key, false));
+            return Ok(self.retry_operation(&key, false).into());
         }
         let stored = self.stored(&key)?;
         let stored = stored.as_ref();
@@ -190,7 +191,7 @@ impl AdmissionContext<'_> {
             boss_kubernetes::fill_applied(stored.map(|stored| &*stored.object), &mut object);
         }
         let Some(stored) = stored else {
-            return self.admit_create(object, &key, &Manager::Applied(owners));
+            return self.mutate_object(Verb::Create, key, object, Manager::Applied(owners));
         };
         defaults::forget_older_fields(&stored.object, &mut object, &desired_value);
         if request.is_kubernetes {
@@ -204,8 +205,10 @@ impl AdmissionContext<'_> {
             metadata.resource_version = version;
             metadata.uid = uid;
         }
-        let operation = self.admit_update(object, &key, &Manager::Applied(owners))?;
-        Ok(Operation { patch: true, ..self.pin_to_revision(operation, stored) })
+        let mut pending =
+            self.mutate_object(Verb::Update, key, object, Manager::Applied(owners))?;
+        pending.operation.patch = true;
+        Ok(pending)
     }
 
     /// Records the managed fields of an object that is created or updated.
@@ -213,7 +216,7 @@ impl AdmissionContext<'_> {
         &self,
         stored: Option<&Record>,
         object: &mut Object,
-        manager: &Manager<'_>,
+        manager: &Manager,
     ) -> Result<(), Refusal> {
         let managed = match manager {
             Manager::Applied(managed) => Some(managed.clone()),
@@ -258,12 +261,6 @@ impl AdmissionContext<'_> {
     fn now(&self) -> Timestamp {
         let ms = self.inputs.now_ms;
         Timestamp { seconds: i64::try_from(ms / 1_000).unwrap_or(i64::MAX), nanos: 0 }
-    }
-
-    /// Pins the operation to the revision that it was merged from. If the object has changed, the
-    /// write is merged again.
-    pub(super) fn pin_to_revision(&self, operation: Operation, stored: &Record) -> Operation {
-        Operation { admitted_revision: stored.revision.0, ..operation }
     }
 
     /// Builds a placeholder for a request that has already been applied. Apply returns the recorded

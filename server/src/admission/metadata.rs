@@ -6,7 +6,7 @@ use boss_proto::{
     labels,
     limits::{ANNOTATIONS_BYTES_MAX, FINALIZERS_MAX, LABELS_MAX, OWNERS_MAX},
     size,
-    v1::{Object, ObjectMeta, Preconditions, object::Body},
+    v1::{Object, ObjectMeta, Preconditions},
 };
 
 use super::checks::Report;
@@ -35,16 +35,6 @@ pub(super) fn prepare_new(object: &mut Object, uid: Uid, report: &mut Report) {
     metadata.uid = uid.to_string();
     clear_registry_fields(metadata);
     check(metadata, report);
-}
-
-/// Clears the sandbox id of a new pod, so that a caller cannot take over the tokens and URLs of
-/// another sandbox. A restore sets the id after admission.
-pub(super) fn clear_sandbox_uid(object: &mut Object) {
-    if let Some(Body::Pod(pod)) = &mut object.body
-        && let Some(status) = &mut pod.status
-    {
-        status.sandbox_uid.clear();
-    }
 }
 
 /// Extracts the preconditions from the metadata of an update, and clears the fields that only the

@@ -1,22 +1,14 @@
 //! Restricts who may set a terminal pod phase. Quotas count only pods that have not terminated, so
 //! no status update may revive a terminated pod.
 
-use boss_proto::{
-    intent::PodPhase,
-    pod_restart,
-    v1::{Object, Pod, object::Body},
-};
+use boss_proto::{intent::PodPhase, pod_restart, v1::Pod};
 
 use super::{AdmissionContext, checks::Report};
 
 impl AdmissionContext<'_> {
     /// Checks a phase change. A terminal phase is final, and only the node's agent or a server may
     /// set one on a bound pod.
-    pub(super) fn check_phase(&self, stored: &Object, object: &mut Object, report: &mut Report) {
-        let (Some(Body::Pod(stored)), Some(Body::Pod(new))) = (&stored.body, &mut object.body)
-        else {
-            return;
-        };
+    pub(super) fn check_phase(&self, stored: &Pod, new: &mut Pod, report: &mut Report) {
         let observed = new.status.as_ref().map_or(0, |status| status.observed_generation);
         if self.identity.node().is_some() && observed < pod_restart::generation(stored) {
             // Ignore a stale status that the agent observed before the pod was restarted.

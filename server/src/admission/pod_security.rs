@@ -10,7 +10,7 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     raft::v1::Caller,
-    v1::{Namespace, Object, PodSpec, object::Body},
+    v1::{Namespace, PodSpec},
 };
 use boss_raft::state::{View, rbac::Attributes};
 
@@ -18,8 +18,11 @@ use super::Report;
 
 /// Sets the pod security version label on a new namespace, and keeps it on a namespace that is
 /// already labeled. A manifest that omits the label must not restore the earlier rules.
-pub(super) fn fill_version(old: Option<&Object>, object: &mut Object, report: &mut Report) {
-    let Some(Body::Namespace(namespace)) = &mut object.body else { return };
+pub(super) fn fill_version(
+    old: Option<&Namespace>,
+    namespace: &mut Namespace,
+    report: &mut Report,
+) {
     let Some(metadata) = &mut namespace.metadata else { return };
     let stored_version = old.and_then(|old| old.metadata()?.labels.get(VERSION_LABEL));
     match metadata.labels.get(VERSION_LABEL) {

@@ -1,10 +1,7 @@
 //! Sets the transition times of pod conditions from the leader's clock. Rollouts compare these
 //! times with that clock, and node clocks may be hours off.
 
-use boss_proto::{
-    intent::PodPhase,
-    v1::{Object, Pod, object::Body},
-};
+use boss_proto::{intent::PodPhase, v1::Pod};
 use pbjson_types::Timestamp;
 
 use super::AdmissionContext;
@@ -14,11 +11,7 @@ const READY: &str = "Ready";
 
 impl AdmissionContext<'_> {
     /// Replaces the transition times in an agent's status update.
-    pub(super) fn set_condition_times(&self, stored: &Object, object: &mut Object) {
-        let (Some(Body::Pod(stored)), Some(Body::Pod(new))) = (&stored.body, &mut object.body)
-        else {
-            return;
-        };
+    pub(super) fn set_condition_times(&self, stored: &Pod, new: &mut Pod) {
         if self.identity.node().is_some() {
             set_transition_times(stored, new, self.inputs.now_ms);
         }

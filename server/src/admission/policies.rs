@@ -6,6 +6,7 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use boss_policy::{Caller, Finding, Outcome, Params, Policy, Review, profile};
 use boss_proto::{
+    defaults,
     intent::RunState,
     key::Key,
     kind::Kind,
@@ -16,8 +17,7 @@ use boss_proto::{
 use boss_raft::state::{Record, View};
 
 use super::{
-    AdmissionContext, Refusal, checks::Report, defaults, limits::Limits, metadata, pod_security,
-    secrets,
+    AdmissionContext, Refusal, checks::Report, limits::Limits, metadata, pod_security, secrets,
 };
 use crate::auth::{NODES_GROUP, Role, SERVERS_GROUP};
 
@@ -90,7 +90,7 @@ pub(super) struct PolicyRequest<'a> {
 
 impl AdmissionContext<'_> {
     /// Applies the mutating policies, and then the defaults again.
-    pub(super) fn mutate(
+    pub(super) fn apply_mutating_policies(
         &self,
         operation: boss_policy::Operation,
         key: &Key,

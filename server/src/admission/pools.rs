@@ -24,8 +24,8 @@ use prost::Message;
 
 pub(crate) use self::{inputs::is_policy_params, warm::CONTROLLER};
 use super::{
-    AdmissionContext, DEFAULT_NAMESPACE, LeaderInputs, Refusal, check_credential, checks,
-    merge::Manager, names, runtime,
+    AdmissionContext, DEFAULT_NAMESPACE, LeaderInputs, Refusal, check_credential, checks, names,
+    runtime,
 };
 use crate::auth::Identity;
 
@@ -203,7 +203,7 @@ impl AdmissionContext<'_> {
         let mut object = claimed_pod(pool, request)?.into_object();
         names::generate(self, &mut object)?;
         let (object, pod_key) = super::take_object(Some(object))?;
-        let mut operation = self.admit_create(object, &pod_key, &Manager::Writer(""))?;
+        let mut operation = self.admit_create(object, pod_key)?;
         let mut pod = match operation.action.take() {
             Some(Action::Create(create)) => create.object,
             _ => None,

@@ -6,7 +6,7 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     references,
-    v1::{Object, PodSpec, PriorityClass, object::Body},
+    v1::{Object, Pod, PodSpec, PriorityClass},
 };
 use boss_raft::{ApplyVersion, state::rbac::Attributes};
 
@@ -36,8 +36,7 @@ impl From<&PriorityClass> for ResolvedPriority {
 
 impl AdmissionContext<'_> {
     /// Copies the priority of its class into a new pod. A priority of 0 is left unset.
-    pub(super) fn fill_priority(&self, object: &mut Object, report: &mut Report) {
-        let Some(Body::Pod(pod)) = &mut object.body else { return };
+    pub(super) fn fill_priority(&self, pod: &mut Pod, report: &mut Report) {
         let Some(spec) = &mut pod.spec else { return };
         // Older servers would drop the field.
         if self.view.apply_version() < ApplyVersion::WITH_SERVICES {
@@ -93,8 +92,12 @@ impl AdmissionContext<'_> {
     }
 
     /// Validates a PriorityClass.
-    pub(super) fn check_class(&self, old: Option<&Object>, object: &Object, report: &mut Report) {
-        let Some(class) = PriorityClass::from_object(object) else { return };
+    pub(super) fn check_class(
+        &self,
+        old: Option<&PriorityClass>,
+        class: &PriorityClass,
+        report: &mut Report,
+    ) {
         let name = class.metadata.as_ref().map_or("", |metadata| &metadata.name);
         let built_in = BUILT_IN.iter().find(|(built_in_name, ..)| *built_in_name == name);
         match built_in {
@@ -118,7 +121,6 @@ impl AdmissionContext<'_> {
             _ => {}
         }
         check_preemption_policy("preemptionPolicy", &class.preemption_policy, report);
-        let old = old.and_then(PriorityClass::from_object);
         if old.is_some_and(|old| old.value != class.value) {
             let hint = "delete the class and create it again: existing pods keep their priority";
             report.add("value", "cannot change", hint);

@@ -8,7 +8,7 @@ use boss_proto::{
     kind::Kind,
     limits::{BOOTSTRAP_TOKEN_LIFETIME_MAX, REVOCATIONS_MAX},
     object::Resource,
-    v1::{Object, ObjectMeta, Revocation, RevocationSpec, object::Body},
+    v1::{Object, ObjectMeta, Revocation, RevocationSpec},
 };
 use boss_raft::state::{
     Record,
@@ -74,10 +74,13 @@ impl AdmissionContext<'_> {
     /// Rejects a new revocation of a certificate other than the caller's own. It might be a
     /// server's, and revoking that requires asking the other servers which certificates they
     /// present, which admission cannot do.
-    pub(super) fn check_certificate_revocation(&self, object: &Object) -> Result<(), Refusal> {
+    pub(super) fn check_certificate_revocation(
+        &self,
+        revocation: &Revocation,
+    ) -> Result<(), Refusal> {
         let has_certificate =
-            spec_of(object).is_some_and(|spec| !spec.certificate_serial.is_empty());
-        if !has_certificate || (revokes_own_credential(self.caller, object) && !self.is_server()) {
+            revocation.spec.as_ref().is_some_and(|spec| !spec.certificate_serial.is_empty());
+        if !has_certificate || (self.is_own_revocation(revocation) && !self.is_server()) {
             return Ok(());
         }
         let problem = "names a certificate, which must be revoked with the command that checks whether enough servers remain";
@@ -88,12 +91,15 @@ impl AdmissionContext<'_> {
         ))
     }
 
-    /// Fills in the defaults of a revocation. Other kinds are left unchanged.
-    pub(super) fn fill_revocation(&self, object: &mut Object, stored: Option<&Object>) {
-        let is_own = revokes_own_credential(self.caller, object);
-        let Some(Body::Revocation(revocation)) = &mut object.body else { return };
+    fn is_own_revocation(&self, revocation: &Revocation) -> bool {
+        revokes_own_credential(self.caller, &revocation.clone().into_object())
+    }
+
+    /// Fills in the defaults of a revocation.
+    pub(super) fn fill_revocation(&self, stored: Option<&Revocation>, revocation: &mut Revocation) {
+        let is_own = self.is_own_revocation(revocation);
         let Some(spec) = &mut revocation.spec else { return };
-        let stored = stored.and_then(spec_of);
+        let stored = stored.and_then(|stored| stored.spec.as_ref());
         let now = self.inputs.now_ms / 1_000;
         spec.revoked_by = match stored {
             Some(stored)

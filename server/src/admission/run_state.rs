@@ -6,8 +6,7 @@ use boss_proto::{
     features::{self, Feature, Needed},
     key::Key,
     kind::Kind,
-    object::Resource,
-    v1::{Object, Pod, Provider},
+    v1::{Pod, Provider},
 };
 use boss_raft::state::{Record, annotations};
 
@@ -15,8 +14,8 @@ use super::{AdmissionContext, Report};
 
 impl AdmissionContext<'_> {
     /// Rejects a new run state that the provider of a bound pod does not support.
-    pub(super) fn check_run_state(&self, stored: &Record, object: &Object, report: &mut Report) {
-        let Some(spec) = Pod::from_object(object).and_then(|pod| pod.spec.as_ref()) else { return };
+    pub(super) fn check_run_state(&self, stored: &Record, pod: &Pod, report: &mut Report) {
+        let Some(spec) = &pod.spec else { return };
         // An unhealthy provider may not have reported its features.
         let Some(provider) = self.provider_of(stored).filter(|provider| provider.healthy) else {
             return;

@@ -2,7 +2,6 @@
 //! its namespace. The result is written into the pod, so that the scheduler and apply need to read
 //! nothing else.
 
-use boss_policy::Outcome;
 use boss_proto::{
     defaults,
     intent::{Isolation, SandboxClass},
@@ -10,9 +9,8 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     quantity::Bytes,
-    raft::v1::PolicyResult,
     references,
-    v1::{Object, Pod, PodSpec, ResourceList, RuntimeClass, object::Body},
+    v1::{Namespace, Object, Pod, PodSpec, ResourceList, RuntimeClass},
 };
 use boss_raft::{
     ApplyVersion,
@@ -48,14 +46,12 @@ impl AdmissionContext<'_> {
     pub(super) fn fill_runtime(
         &self,
         key: &Key,
-        old: Option<&Object>,
-        object: &mut Object,
+        old: Option<&Pod>,
+        pod: &mut Pod,
         report: &mut Report,
     ) {
-        check_label(old, object, report);
-        let Some(Body::Pod(pod)) = &mut object.body else { return };
         let Some(spec) = &mut pod.spec else { return };
-        match old.and_then(references::spec_of) {
+        match old.and_then(|old| old.spec.as_ref()) {
             Some(stored) => self.keep_runtime(&key.namespace, stored, spec, report),
             None => {
                 self.fill_from_runtime_class(spec, report);
@@ -213,8 +209,7 @@ impl AdmissionContext<'_> {
 
     /// Clears the candidate classes unless validation and the policies accept the pod with each of
     /// them.
-    pub(super) fn narrow_candidates(&self, key: &Key, object: &mut Object) {
-        let Some(pod) = Pod::from_object(object) else { return };
+    pub(super) fn narrow_candidates(&self, key: &Key, pod: &mut Pod) {
         let Some(spec) = pod.spec.as_ref().filter(|spec| !spec.candidate_classes.is_empty()) else {
             return;
         };
@@ -223,9 +218,10 @@ impl AdmissionContext<'_> {
             let mut candidate_spec = spec.clone();
             candidate_spec.sandbox_class.clone_from(class);
             candidate_spec.candidate_classes.clear();
-            let candidate = Pod { spec: Some(candidate_spec), ..pod.clone() }.into_object();
+            let candidate = Pod { spec: Some(candidate_spec), ..pod.clone() };
             let mut report = Report::default();
-            validate::check_object(None, &candidate, &mut report);
+            validate::pod::check(None, &candidate, &mut report);
+            let candidate = candidate.into_object();
             let operation = boss_policy::Operation::Create;
             let request = PolicyRequest { operation, key, object: Some(&candidate), old: None };
             report.is_empty() && self.evaluate_policies(request).is_ok()
@@ -234,7 +230,7 @@ impl AdmissionContext<'_> {
             spec.candidate_classes.iter().filter(|class| **class != spec.sandbox_class);
         let all_accepted = others.all(is_accepted);
         self.notes.replace(notes);
-        if let Some(spec) = defaults::spec_mut(object).filter(|_| !all_accepted) {
+        if let Some(spec) = pod.spec.as_mut().filter(|_| !all_accepted) {
             spec.candidate_classes.clear();
             spec.overhead = None;
         }
@@ -247,11 +243,8 @@ impl AdmissionContext<'_> {
         let mut classes = [&spec.sandbox_class, &spec.runtime_class].into_iter();
         let is_alias = |class: &&String| OTHER_HYPERVISORS.contains(&&*class.to_ascii_lowercase());
         if let Some(alias) = classes.find(is_alias) {
-            self.notes.borrow_mut().findings.push(PolicyResult {
-                policy: "system:pods".to_owned(),
-                result: Outcome::Warned.as_str().to_owned(),
-                message: format!("class {alias} means microvm, which runs in QEMU: use microvm"),
-            });
+            let message = format!("class {alias} means microvm, which runs in QEMU: use microvm");
+            self.warn("system:pods", message);
         }
     }
 }
@@ -301,13 +294,12 @@ fn check_candidates(spec: &mut PodSpec, report: &mut Report) {
 
 /// Validates the minimum isolation label, because a misspelled value would reject every pod in the
 /// namespace.
-fn check_label(old: Option<&Object>, object: &Object, report: &mut Report) {
-    fn label(object: &Object) -> Option<&String> {
-        object.metadata()?.labels.get(MIN_ISOLATION_LABEL)
+pub(super) fn check_label(old: Option<&Namespace>, namespace: &Namespace, report: &mut Report) {
+    fn label(namespace: &Namespace) -> Option<&String> {
+        namespace.metadata()?.labels.get(MIN_ISOLATION_LABEL)
     }
-    if object.kind() == Some(Kind::Namespace)
-        && let Some(value) =
-            label(object).filter(|new_value| old.and_then(label) != Some(*new_value))
+    if let Some(value) =
+        label(namespace).filter(|new_value| old.and_then(label) != Some(*new_value))
     {
         report.check_value::<Isolation>(format!("metadata.labels[{MIN_ISOLATION_LABEL:?}]"), value);
     }

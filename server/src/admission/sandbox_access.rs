@@ -1,7 +1,7 @@
 //! Authorizes access to a pod or Service through the sandbox proxy, and making its ports public.
 
 use boss_client::proxy::PublicPorts;
-use boss_proto::{annotations, key::Key, kind::Kind, v1::Object};
+use boss_proto::{annotations, key::Key, kind::Kind, v1::ObjectMeta};
 use boss_raft::state::{View, rbac::Attributes};
 
 use super::{AdmissionContext, Refusal, authorize, check_exec};
@@ -23,8 +23,8 @@ pub(crate) fn check_port_access(
     view.get(key).map_or(Ok(()), |pod| check_exec(view, identity, &pod.object))
 }
 
-fn public_ports(object: &Object) -> Option<&String> {
-    object.metadata()?.annotations.get(annotations::PUBLIC_PORTS)
+fn public_ports(metadata: &ObjectMeta) -> Option<&String> {
+    metadata.annotations.get(annotations::PUBLIC_PORTS)
 }
 
 impl AdmissionContext<'_> {
@@ -33,10 +33,10 @@ impl AdmissionContext<'_> {
     pub(super) fn check_public_ports(
         &self,
         key: &Key,
-        old: Option<&Object>,
-        object: &Object,
+        old: Option<&ObjectMeta>,
+        metadata: Option<&ObjectMeta>,
     ) -> Result<(), Refusal> {
-        let ports = public_ports(object).filter(|_| matches!(key.kind, Kind::Pod | Kind::Service));
+        let ports = metadata.and_then(public_ports);
         let Some(ports) = ports.filter(|ports| old.and_then(public_ports) != Some(*ports)) else {
             return Ok(());
         };

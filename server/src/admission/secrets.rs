@@ -85,13 +85,14 @@ impl AdmissionContext<'_> {
     pub(super) fn check_immutable(
         &self,
         key: &Key,
-        stored: &Object,
-        object: &Object,
-        manager: &Manager<'_>,
+        stored: &Secret,
+        new: &Secret,
+        manager: &Manager,
         report: &mut Report,
     ) {
-        let stored = Secret::from_object(stored).filter(|stored| stored.immutable);
-        let (Some(stored), Some(new)) = (stored, Secret::from_object(object)) else { return };
+        if !stored.immutable {
+            return;
+        }
         let hint = "delete the secret and create it again";
         if !new.immutable {
             report.add("immutable", "cannot be unset", hint);

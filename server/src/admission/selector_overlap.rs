@@ -1,10 +1,8 @@
 //! Warns about workloads whose selectors match each other's pods. An overlap can be intended for a
 //! short time, so it is not rejected.
 
-use boss_policy::Outcome;
 use boss_proto::{
     kind::Kind,
-    raft::v1::PolicyResult,
     selector::{self, LabelSelector},
     v1::{Object, PodTemplateSpec},
 };
@@ -30,14 +28,11 @@ impl AdmissionContext<'_> {
                 })
             });
         let Some(overlapping) = overlapping else { return };
-        self.notes.borrow_mut().findings.push(PolicyResult {
-            policy: WARNING_SOURCE.to_owned(),
-            result: Outcome::Warned.as_str().to_owned(),
-            message: format!(
-                "spec.selector: {} selects the same pods: give the templates labels that differ, and select by them",
-                overlapping.key
-            ),
-        });
+        let message = format!(
+            "spec.selector: {} selects the same pods: give the templates labels that differ, and select by them",
+            overlapping.key
+        );
+        self.warn(WARNING_SOURCE, message);
     }
 }
 

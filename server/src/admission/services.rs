@@ -8,7 +8,7 @@ use boss_proto::{
     kind::Kind,
     object::Resource,
     prefix::{NODE_PORTS, SERVICES},
-    v1::{Object, Service, ServicePort, ServiceSpec, object::Body},
+    v1::{Service, ServicePort, ServiceSpec},
 };
 
 use super::{AdmissionContext, Report};
@@ -35,18 +35,17 @@ impl AdmissionContext<'_> {
     pub(super) fn fill_service(
         &self,
         key: &Key,
-        old: Option<&Object>,
-        object: &mut Object,
+        old: Option<&Service>,
+        service: &mut Service,
         report: &mut Report,
     ) {
-        let Some(Body::Service(service)) = &mut object.body else { return };
         let uid = service.metadata.as_ref().map_or("", |metadata| &metadata.uid);
         let seed = allocation_seed(if uid.is_empty() { &key.name } else { uid });
         // Validation rejects more ports, so do not search for free ones.
         let Some(spec) = service.spec.as_mut().filter(|spec| spec.ports.len() <= PORTS_MAX) else {
             return;
         };
-        let stored = old.and_then(Service::from_object).and_then(|before| before.spec.clone());
+        let stored = old.and_then(|before| before.spec.clone());
         let stored = stored.unwrap_or_default();
         keep_allocations(&stored, spec);
         if is_allocated(&stored, spec) {

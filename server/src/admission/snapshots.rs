@@ -9,36 +9,39 @@ use boss_proto::{
     object::Resource,
     references,
     snapshots::{self, REPLICAS_MAX},
-    v1::{Container, Object, Pod, PodSnapshot, PodSnapshotSpec, PodSpec, object::Body},
+    v1::{Container, Object, Pod, PodSnapshot, PodSnapshotSpec, PodSpec},
 };
 use boss_raft::{ApplyVersion, state::rbac::Attributes};
 
 use super::{AdmissionContext, Refusal, Report, check_exec};
 
 impl AdmissionContext<'_> {
-    /// Binds a new snapshot to its source, and keeps a stored one bound to it.
-    pub(super) fn admit_snapshot(
+    /// Rejects snapshot images in a pod or template until all servers support them.
+    pub(super) fn check_snapshot_images(
         &self,
-        key: &Key,
         old: Option<&Object>,
-        object: &mut Object,
-        report: &mut Report,
+        object: &Object,
     ) -> Result<(), Refusal> {
         let has_snapshots = self.view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS;
         if !has_snapshots && !newly_referenced(old, object).is_empty() {
             return Err(Refusal::NotYetSupported { feature: "snapshots as images".to_owned() });
         }
-        if let (Some(stored), Some(pod)) =
-            (old.and_then(Pod::from_object), Pod::from_object(object))
-        {
-            self.check_restore(key, stored, pod, report)?;
-        }
-        let Some(Body::PodSnapshot(snapshot)) = &mut object.body else { return Ok(()) };
+        Ok(())
+    }
+
+    /// Binds a new snapshot to its source, and keeps a stored one bound to it.
+    pub(super) fn bind_snapshot(
+        &self,
+        key: &Key,
+        old: Option<&PodSnapshot>,
+        snapshot: &mut PodSnapshot,
+        report: &mut Report,
+    ) -> Result<(), Refusal> {
         let spec = snapshot.spec.get_or_insert_default();
         if spec.replicas.is_some_and(|count| !(1..=REPLICAS_MAX).contains(&count)) {
             report.add("spec.replicas", "is out of range", format!("use 1 to {REPLICAS_MAX}"));
         }
-        match old.and_then(PodSnapshot::from_object).and_then(|old| old.spec.as_ref()) {
+        match old.and_then(|old| old.spec.as_ref()) {
             Some(stored) => keep_source(stored, spec, report),
             None if spec.pod_name.is_empty() => {
                 report.add("spec.podName", "is missing", "specify the pod to snapshot");
@@ -97,7 +100,7 @@ impl AdmissionContext<'_> {
 
     /// A restore terminates the pod, so it is rejected unless the successor can start from the
     /// snapshot.
-    fn check_restore(
+    pub(super) fn check_restore(
         &self,
         key: &Key,
         stored: &Pod,
@@ -138,8 +141,8 @@ impl AdmissionContext<'_> {
 
     /// Only servers may write a snapshot's status, because it determines the snapshot's blobs and
     /// the nodes that receive them.
-    pub(super) fn check_snapshot_status(&self, key: &Key) -> Result<(), Refusal> {
-        if key.kind == Kind::PodSnapshot && !self.is_server() {
+    pub(super) fn check_snapshot_status(&self) -> Result<(), Refusal> {
+        if !self.is_server() {
             let reason = "the status of a snapshot is written by the servers only".to_owned();
             return Err(Refusal::Forbidden { reason });
         }

@@ -1,13 +1,11 @@
 //! Admission of PersistentVolumeClaims: the default StorageClass, what an agent may write to the status, and warnings where a
 //! directory on one node differs from what a manifest expects.
 
-use boss_policy::Outcome;
 use boss_proto::{
     claims::RESTORE_ON_NODE,
     key::Key,
     kind::Kind,
-    raft::v1::PolicyResult,
-    v1::{Object, PersistentVolumeClaim, PersistentVolumeClaimSpec, object::Body},
+    v1::{PersistentVolumeClaim, PersistentVolumeClaimSpec},
 };
 use boss_raft::ApplyVersion;
 
@@ -22,11 +20,10 @@ impl AdmissionContext<'_> {
     /// Sets the default StorageClass on a new claim without one. An updated claim keeps its class.
     pub(super) fn fill_claim(
         &self,
-        old: Option<&Object>,
-        object: &mut Object,
+        old: Option<&PersistentVolumeClaim>,
+        claim: &mut PersistentVolumeClaim,
         report: &mut Report,
     ) {
-        let Some(Body::PersistentVolumeClaim(claim)) = &mut object.body else { return };
         let is_restore = claim
             .metadata
             .as_ref()
@@ -39,22 +36,21 @@ impl AdmissionContext<'_> {
         else {
             return;
         };
-        let name = match old.map(|old| &old.body) {
-            Some(Some(Body::PersistentVolumeClaim(old))) => {
-                old.spec.as_ref().map(|spec| &spec.storage_class_name)
-            }
-            _ => self.view.default_storage_class().map(|class| &class.key.name),
+        let name = match old {
+            Some(old) => old.spec.as_ref().map(|spec| &spec.storage_class_name),
+            None => self.view.default_storage_class().map(|class| &class.key.name),
         };
         spec.storage_class_name = name.cloned().unwrap_or_default();
     }
 
     /// Lets an agent report only that it has created a claim's directory. The rest of the status is
     /// kept as stored.
-    pub(super) fn keep_claim_status(&self, stored: &Object, object: &mut Object) {
-        if self.identity.node().is_some()
-            && let Some(Body::PersistentVolumeClaim(stored)) = &stored.body
-            && let Some(Body::PersistentVolumeClaim(claim)) = &mut object.body
-        {
+    pub(super) fn keep_claim_status(
+        &self,
+        stored: &PersistentVolumeClaim,
+        claim: &mut PersistentVolumeClaim,
+    ) {
+        if self.identity.node().is_some() {
             claim.status.clone_from(&stored.status);
             claim.status.get_or_insert_default().provisioning = false;
         }
@@ -62,13 +58,21 @@ impl AdmissionContext<'_> {
 
     /// Warns about missing StorageClasses and shared access modes. Called only on creation, so that
     /// each warning appears once.
-    pub(super) fn warn_about_claims(&self, object: &Object) {
-        let specs = specs(object);
+    pub(super) fn warn_about_claims(
+        &self,
+        claims: &[PersistentVolumeClaim],
+        field_at: impl Fn(usize) -> String,
+    ) {
+        let specs: Vec<_> = claims
+            .iter()
+            .enumerate()
+            .filter_map(|(index, claim)| Some((field_at(index), claim.spec.as_ref()?)))
+            .collect();
         for (field, spec) in &specs {
             let name = &*spec.storage_class_name;
             if !name.is_empty() && self.view.get(&Key::cluster(Kind::StorageClass, name)).is_none()
             {
-                self.add_volume_warning(format!(
+                self.warn(WARNING_SOURCE, format!(
                     "{field}.storageClassName: StorageClass {name} not found; until it exists with reclaimPolicy \
                      Retain, the files are deleted with the claim"
                 ));
@@ -78,38 +82,10 @@ impl AdmissionContext<'_> {
             spec.access_modes.iter().any(|mode| SHARED_MODES.contains(&&**mode))
         };
         if let Some((field, _)) = specs.iter().find(|(_, spec)| is_shared(spec)) {
-            self.add_volume_warning(format!(
-                "{field}.accessModes: all pods that share the files run on one node"
-            ));
+            self.warn(
+                WARNING_SOURCE,
+                format!("{field}.accessModes: all pods that share the files run on one node"),
+            );
         }
     }
-
-    fn add_volume_warning(&self, message: String) {
-        self.notes.borrow_mut().findings.push(PolicyResult {
-            policy: WARNING_SOURCE.to_owned(),
-            result: Outcome::Warned.as_str().to_owned(),
-            message,
-        });
-    }
-}
-
-/// Returns the claim specs in an object, each with its field path.
-fn specs(object: &Object) -> Vec<(String, &PersistentVolumeClaimSpec)> {
-    match &object.body {
-        Some(Body::PersistentVolumeClaim(claim)) => {
-            claim.spec.iter().map(|spec| ("spec".to_owned(), spec)).collect()
-        }
-        Some(Body::StatefulSet(set)) => {
-            let claims = set.spec.iter().flat_map(|spec| &spec.volume_claim_templates).enumerate();
-            claims.filter_map(|(index, claim)| spec_at(index, claim)).collect()
-        }
-        _ => Vec::new(),
-    }
-}
-
-fn spec_at(
-    index: usize,
-    claim: &PersistentVolumeClaim,
-) -> Option<(String, &PersistentVolumeClaimSpec)> {
-    Some((format!("spec.volumeClaimTemplates[{index}].spec"), claim.spec.as_ref()?))
 }

@@ -3,12 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use boss_policy::Outcome;
-use boss_proto::{
-    kind::Kind,
-    raft::v1::PolicyResult,
-    v1::{Object, object::Body},
-};
+use boss_proto::{kind::Kind, v1::PolicyRule};
 
 use super::AdmissionContext;
 
@@ -44,12 +39,7 @@ pub(crate) fn is_known_subresource(resource: &str, subresource: &str) -> bool {
 
 impl AdmissionContext<'_> {
     /// Warns about subresources in a role that grant nothing.
-    pub(super) fn warn_about_unknown_subresources(&self, object: &Object) {
-        let rules = match &object.body {
-            Some(Body::Role(role)) => &role.rules,
-            Some(Body::ClusterRole(role)) => &role.rules,
-            _ => return,
-        };
+    pub(super) fn warn_about_unknown_subresources(&self, rules: &[PolicyRule]) {
         let resources = rules.iter().flat_map(|rule| &rule.resources);
         let is_unknown = |text: &&str| {
             text.split_once('/')
@@ -61,12 +51,8 @@ impl AdmissionContext<'_> {
         }
         let suffix = if unknown.len() > LISTED_MAX { " and others" } else { "" };
         let names = unknown.into_iter().take(LISTED_MAX).collect::<Vec<_>>().join(", ");
-        self.notes.borrow_mut().findings.push(PolicyResult {
-            policy: WARNING_SOURCE.to_owned(),
-            result: Outcome::Warned.as_str().to_owned(),
-            message: format!(
-                "no request needs a permission on {names}{suffix}, so it grants nothing"
-            ),
-        });
+        let message =
+            format!("no request needs a permission on {names}{suffix}, so it grants nothing");
+        self.warn(WARNING_SOURCE, message);
     }
 }

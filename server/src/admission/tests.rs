@@ -15,6 +15,7 @@ mod long_lists;
 mod network_policies;
 mod objects;
 mod owners;
+mod phases;
 mod pid_one;
 mod pod_phase;
 mod pod_security;
@@ -35,7 +36,7 @@ mod workloads;
 use std::sync::LazyLock;
 
 use boss_base::sealing::KeyRing;
-use boss_proto::{manifest, object::Resource, raft::v1::Command};
+use boss_proto::{defaults, manifest, object::Resource, raft::v1::Command};
 use boss_raft::{
     ApplyVersion,
     state::{Outcome, Position, State, apply},

@@ -15,10 +15,13 @@ use boss_proto::{
 };
 use boss_raft::state::rbac::Attributes;
 
-use super::{AdmissionContext, Refusal, Write, checks};
+use super::{
+    AdmissionContext, Refusal, Write, checks,
+    phases::{PendingAction, PendingOperation},
+};
 
 impl AdmissionContext<'_> {
-    pub(super) fn txn(&self, request: TxnRequest) -> Result<Operation, Refusal> {
+    pub(super) fn txn(&self, request: TxnRequest) -> Result<PendingOperation, Refusal> {
         // An agent's access is authorized for each request, and no agent needs transactions.
         if let Some(node) = self.identity.node() {
             let reason = format!("the agent of node {node} may not run transactions");
@@ -34,17 +37,17 @@ impl AdmissionContext<'_> {
             self.check_compare(compare)
                 .map_err(|refusal| refusal.with_prefix(&format!("compare[{index}]")))?;
         }
-        let txn = Txn {
-            compare,
-            success: self.admit_branch(success, "success")?,
-            failure: self.admit_branch(failure, "failure")?,
+        let action = PendingAction::Txn {
+            txn: Txn { compare, ..Txn::default() },
+            success: map_branch("success", success, |inner| self.mutate_inner(inner))?,
+            failure: map_branch("failure", failure, |inner| self.mutate_inner(inner))?,
         };
-        Ok(Operation {
+        let operation = Operation {
             request_id: self.request_id.clone(),
             caller: Some(self.caller.clone()),
-            action: Some(Proposed::Txn(txn)),
             ..Operation::default()
-        })
+        };
+        Ok(PendingOperation { operation, action })
     }
 
     /// Requires read permission on the compared object, because the chosen branch reveals the
@@ -64,20 +67,20 @@ impl AdmissionContext<'_> {
         self.authorize(&Attributes::for_object("get", &key))
     }
 
-    fn admit_branch(&self, list: Vec<TxnOperation>, name: &str) -> Result<Vec<Operation>, Refusal> {
-        let admit = |(index, operation)| {
-            self.admit_inner(operation)
-                .map_err(|refusal| refusal.with_prefix(&format!("{name}[{index}]")))
-        };
-        let admitted = list.into_iter().enumerate().map(admit).collect::<Result<Vec<_>, _>>()?;
+    pub(super) fn finalize_branch(
+        &self,
+        name: &str,
+        branch: Vec<PendingOperation>,
+    ) -> Result<Vec<Operation>, Refusal> {
+        let admitted = map_branch(name, branch, |inner| inner.finalize(self))?;
         check_namespaces(&admitted, name)?;
         Ok(admitted)
     }
 
-    fn admit_inner(&self, operation: TxnOperation) -> Result<Operation, Refusal> {
+    fn mutate_inner(&self, operation: TxnOperation) -> Result<PendingOperation, Refusal> {
         let notes = RefCell::default();
         let inner = AdmissionContext { request_id: None, notes: &notes, ..*self };
-        let admitted = match operation.operation {
+        let mut pending = match operation.operation {
             None => {
                 return Err(Refusal::invalid(
                     "operation",
@@ -89,30 +92,43 @@ impl AdmissionContext<'_> {
                 let key: Key = checks::key(request.key)?;
                 self.authorize(&Attributes::for_object("get", &key))?;
                 let action = Some(Proposed::Read(Read { key: Some(key.to_proto()) }));
-                return Ok(Operation { action, ..Operation::default() });
+                return Ok(Operation { action, ..Operation::default() }.into());
             }
             Some(Inner::Create(request)) => {
                 check_no_request_options(request.request_id.as_ref(), request.dry_run)?;
-                inner.admit(Write::Create(request))?
+                inner.mutate(Write::Create(request))?
             }
             Some(Inner::Update(request)) => {
                 check_no_request_options(request.request_id.as_ref(), request.dry_run)?;
-                inner.admit(Write::Update(request))?
+                inner.mutate(Write::Update(request))?
             }
             Some(Inner::UpdateStatus(request)) => {
                 check_no_request_options(request.request_id.as_ref(), request.dry_run)?;
-                inner.admit(Write::UpdateStatus(request))?
+                inner.mutate(Write::UpdateStatus(request))?
             }
             Some(Inner::Delete(request)) => {
                 check_no_request_options(request.request_id.as_ref(), request.dry_run)?;
                 // The response contains the deleted object.
                 self.authorize(&Attributes::for_object("get", &checks::key(request.key.clone())?))?;
-                inner.admit(Write::Delete(request))?
+                inner.mutate(Write::Delete(request))?
             }
         };
         // The transaction records the caller once for all its operations.
-        Ok(Operation { caller: None, ..admitted })
+        pending.operation.caller = None;
+        Ok(pending)
     }
+}
+
+/// Runs a phase on each operation of a branch. A refusal names the operation.
+pub(super) fn map_branch<T, U>(
+    name: &str,
+    branch: impl IntoIterator<Item = T>,
+    phase: impl Fn(T) -> Result<U, Refusal>,
+) -> Result<Vec<U>, Refusal> {
+    let run = |(index, operation)| {
+        phase(operation).map_err(|refusal| refusal.with_prefix(&format!("{name}[{index}]")))
+    };
+    branch.into_iter().enumerate().map(run).collect()
 }
 
 /// Rejects a branch that creates an object in a namespace that it also deletes. Each operation is

@@ -15,7 +15,7 @@ use boss_raft::state::{Record, pools};
 
 use super::{inputs, warm_pod};
 use crate::{
-    admission::{AdmissionContext, merge::Manager, take_object},
+    admission::{AdmissionContext, take_object},
     auth::Identity,
 };
 
@@ -59,7 +59,7 @@ impl AdmissionContext<'_> {
             dry_run: false,
             notes: &RefCell::default(),
         };
-        match context.admit_create(object, &key, &Manager::Writer("")).ok()?.action? {
+        match context.admit_create(object, key).ok()?.action? {
             Action::Create(create) => Pod::try_from_object(create.object?).ok(),
             _ => None,
         }

@@ -39,9 +39,9 @@ fn a_pod_that_a_job_runs_once_cannot_be_stopped() {
             ))
         };
         let mut report = crate::admission::checks::Report::default();
-        crate::admission::validate::check_update(
-            &pod_with_state("Running"),
-            &mut pod_with_state("Stopped"),
+        crate::admission::validate::pod::check_change(
+            v1::Pod::from_object(&pod_with_state("Running")).unwrap(),
+            v1::Pod::from_object(&pod_with_state("Stopped")).unwrap(),
             &mut report,
         );
         assert_eq!(!report.is_empty(), is_refused, "{owner} {policy}");

@@ -7,7 +7,7 @@ use boss_proto::{
 
 use super::Report;
 
-pub(super) fn check(scaler: &HorizontalPodAutoscaler, report: &mut Report) {
+pub(crate) fn check(scaler: &HorizontalPodAutoscaler, report: &mut Report) {
     let Some(spec) = &scaler.spec else { return report.add("spec", "is missing", "") };
     let target = spec.scale_target_ref.clone().unwrap_or_default();
     require("spec.scaleTargetRef.kind".to_owned(), &target.kind, report);

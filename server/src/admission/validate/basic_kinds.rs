@@ -16,7 +16,7 @@ use super::Report;
 const MESSAGE_BYTES_MAX: usize = 4 * 1024;
 const REASON_BYTES_MAX: usize = 128;
 
-pub(super) fn check_event(event: &Event, report: &mut Report) {
+pub(crate) fn check_event(event: &Event, report: &mut Report) {
     match &event.involved_object {
         None => {
             report.add("involvedObject", "is missing", "specify the object that the event is about")
@@ -44,7 +44,7 @@ pub(super) fn check_event(event: &Event, report: &mut Report) {
     }
 }
 
-pub(super) fn check_lease(lease: &Lease, report: &mut Report) {
+pub(crate) fn check_lease(lease: &Lease, report: &mut Report) {
     let spec = lease.spec.clone().unwrap_or_default();
     if spec.holder.is_empty() {
         report.add("spec.holder", "is empty", "set the holder, or delete the lease to release it");
@@ -61,7 +61,7 @@ pub(super) fn check_lease(lease: &Lease, report: &mut Report) {
 }
 
 /// Validates a ConfigMap, whose keys become file names and environment variables.
-pub(super) fn check_config_map(map: &ConfigMap, report: &mut Report) {
+pub(crate) fn check_config_map(map: &ConfigMap, report: &mut Report) {
     let texts = map.data.keys().map(|key| ("data", key));
     let bytes = map.binary_data.keys().map(|key| ("binaryData", key));
     for (field, key) in texts.chain(bytes) {

@@ -4,7 +4,7 @@ use boss_proto::{percent::Count, v1::PodDisruptionBudget};
 
 use super::{Report, workload::check_labels};
 
-pub(super) fn check(budget: &PodDisruptionBudget, report: &mut Report) {
+pub(crate) fn check(budget: &PodDisruptionBudget, report: &mut Report) {
     let Some(spec) = &budget.spec else { return };
     for (field, text) in
         [("spec.minAvailable", &spec.min_available), ("spec.maxUnavailable", &spec.max_unavailable)]

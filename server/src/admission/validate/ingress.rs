@@ -10,7 +10,7 @@ use boss_proto::{
 
 use crate::admission::checks::Report;
 
-pub(super) fn check(stored: Option<&Ingress>, ingress: &Ingress, report: &mut Report) {
+pub(crate) fn check(stored: Option<&Ingress>, ingress: &Ingress, report: &mut Report) {
     let Some(spec) = &ingress.spec else { return };
     if stored.is_some_and(|stored| stored.spec == ingress.spec) {
         return;

@@ -10,7 +10,7 @@ use super::Report;
 /// The maximum number of items, which is enough to express any range.
 const ITEMS_MAX: usize = 16;
 
-pub(super) fn check(range: &LimitRange, report: &mut Report) {
+pub(crate) fn check(range: &LimitRange, report: &mut Report) {
     let items = range.spec.as_ref().map_or(&[][..], |spec| &spec.limits);
     if items.is_empty() || items.len() > ITEMS_MAX {
         report.add(

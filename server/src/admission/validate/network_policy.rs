@@ -9,7 +9,7 @@ use ipnet::IpNet;
 
 use super::{Report, pod::ports::name_problem, workload::check_labels};
 
-pub(super) fn check(policy: &NetworkPolicy, report: &mut Report) {
+pub(crate) fn check(policy: &NetworkPolicy, report: &mut Report) {
     let Some(spec) = &policy.spec else { return };
     if let Some(selector) = &spec.pod_selector {
         check_labels("spec.podSelector", selector, report);

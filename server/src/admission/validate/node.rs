@@ -16,7 +16,7 @@ const FEATURES_MAX: usize = 256;
 /// The maximum number of providers of a node, far above what the sandbox classes need.
 const PROVIDERS_MAX: usize = 64;
 
-pub(super) fn check(node: &Node, report: &mut Report) {
+pub(crate) fn check(node: &Node, report: &mut Report) {
     let taints = node.spec.iter().flat_map(|spec| &spec.taints).enumerate();
     for (index, taint) in taints {
         let field = |name: &str| format!("spec.taints[{index}].{name}");
@@ -34,7 +34,7 @@ pub(super) fn check(node: &Node, report: &mut Report) {
     }
 }
 
-pub(super) fn check_status(status: Option<&NodeStatus>, report: &mut Report) {
+pub(crate) fn check_status(status: Option<&NodeStatus>, report: &mut Report) {
     let Some(status) = status else {
         report.add("status", "is missing", "");
         return;

@@ -33,14 +33,14 @@ use crate::admission::priority::check_preemption_policy;
 
 /// Validates a new or updated pod. An unchanged spec is not validated again, so an admitted pod
 /// stays valid.
-pub(super) fn check(stored: Option<&Pod>, pod: &Pod, report: &mut Report) {
+pub(crate) fn check(stored: Option<&Pod>, pod: &Pod, report: &mut Report) {
     check_disk_speed("metadata", pod.metadata.as_ref(), report);
     let Some(spec) = &pod.spec else {
         report.add("spec", "is missing", "list at least the containers to run");
         return;
     };
     match stored.and_then(|stored| stored.spec.as_ref()) {
-        Some(stored) if is_same_spec(stored, spec) => {}
+        Some(stored) if stored == spec => {}
         stored => {
             check_spec(spec, report);
             check_implemented(stored, spec, report);
@@ -152,29 +152,14 @@ fn check_implemented(stored: Option<&PodSpec>, spec: &PodSpec, report: &mut Repo
     }
 }
 
-/// Returns whether the specs are equal apart from `nodeName`, which the binding sets and manifests
-/// omit.
-fn is_same_spec(stored: &PodSpec, spec: &PodSpec) -> bool {
-    let bound = PodSpec { node_name: stored.node_name.clone(), ..spec.clone() };
-    spec == stored || (spec.node_name.is_empty() && bound == *stored)
-}
-
 /// Validates a pod update. Once a pod is bound, its node has started creating the sandbox, so only
 /// its run state and lifetime may change.
-pub(super) fn check_change(stored: &Pod, new: &mut Pod, report: &mut Report) {
+pub(crate) fn check_change(stored: &Pod, new: &Pod, report: &mut Report) {
     check_stop_of_job_pod(stored, new, report);
     let was_extendable = is_extendable(stored);
     let is_extendable = is_extendable(new);
-    let (Some(stored), Some(new)) = (&stored.spec, &mut new.spec) else { return };
-    keep_priority(stored, new, report);
-    // Manifests omit the default, and earlier releases dropped the field.
-    if new.enable_service_links.is_none() || stored.enable_service_links.is_none() {
-        new.enable_service_links = stored.enable_service_links;
-    }
-    if new.node_name.is_empty() {
-        // Manifests omit the node that the pod was bound to.
-        new.node_name.clone_from(&stored.node_name);
-    }
+    let (Some(stored), Some(new)) = (&stored.spec, &new.spec) else { return };
+    check_priority_change(stored, new, report);
     if new.node_name != stored.node_name {
         report.add(
             "spec.nodeName",
@@ -236,6 +221,8 @@ fn check_deadline_change(
 
 fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
     let immutable_fields = PodSpec {
+        // Reported by `check_priority_change`.
+        priority: stored.priority,
         run_state: stored.run_state.clone(),
         active_deadline_seconds: stored.active_deadline_seconds,
         exec_env: stored.exec_env.clone(),
@@ -254,26 +241,18 @@ fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
     }
 }
 
-/// Keeps the priority that was resolved when the pod was created, which manifests omit.
-fn keep_priority(stored: &PodSpec, new: &mut PodSpec, report: &mut Report) {
-    if new.priority_class_name.is_empty() {
-        new.priority_class_name.clone_from(&stored.priority_class_name);
-    }
-    if new.preemption_policy.is_empty() {
-        new.preemption_policy.clone_from(&stored.preemption_policy);
-    }
-    let value = stored.priority.unwrap_or_default();
+/// Rejects changes to the priority, which was resolved when the pod was created.
+fn check_priority_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
     let hint = "delete the pod and create it again";
     if new.priority_class_name != stored.priority_class_name {
         report.add("spec.priorityClassName", "cannot change", hint);
-    } else if new.priority.is_some_and(|priority| priority != value) {
+    } else if new.priority != stored.priority {
         report.add("spec.priority", "cannot change", hint);
     }
-    new.priority = stored.priority;
 }
 
 /// Validates a reported pod status.
-pub(super) fn check_status(status: Option<&PodStatus>, report: &mut Report) {
+pub(crate) fn check_status(status: Option<&PodStatus>, report: &mut Report) {
     let Some(status) = status else {
         report.add("status", "is missing", "");
         return;

@@ -5,7 +5,7 @@ use boss_proto::v1::AdmissionPolicy;
 
 use super::Report;
 
-pub(super) fn check(policy: &AdmissionPolicy, report: &mut Report) {
+pub(crate) fn check(policy: &AdmissionPolicy, report: &mut Report) {
     if policy.spec.is_none() {
         report.add("spec", "is missing", "add validations or mutations");
         return;

@@ -12,7 +12,7 @@ use super::{
     workload::{TEMPLATE, check_max, check_template, require_spec},
 };
 
-pub(super) fn check(spec: Option<&SandboxPoolSpec>, report: &mut Report) {
+pub(crate) fn check(spec: Option<&SandboxPoolSpec>, report: &mut Report) {
     let Some(spec) = require_spec(spec, report) else { return };
     check_template(TEMPLATE, spec.template.as_ref(), RestartPolicy::ALL, report);
     let pod = spec.template.as_ref().and_then(|template| template.spec.as_ref());

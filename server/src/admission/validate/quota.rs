@@ -5,7 +5,7 @@ use boss_raft::state::quota::QuotaResource;
 
 use super::Report;
 
-pub(super) fn check(quota: &ResourceQuota, report: &mut Report) {
+pub(crate) fn check(quota: &ResourceQuota, report: &mut Report) {
     let hard = quota.spec.iter().flat_map(|spec| &spec.hard);
     if hard.clone().next().is_none() {
         report.add("spec.hard", "is empty", "set at least one limit, like count/pods: \"10\"");

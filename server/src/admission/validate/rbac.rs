@@ -24,12 +24,12 @@ const RBAC_GROUP: &str = "rbac.authorization.k8s.io";
 
 /// The scope in which a role or binding applies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Scope {
+pub(crate) enum Scope {
     Namespace,
     Cluster,
 }
 
-pub(super) fn check_role(rules: &[PolicyRule], scope: Scope, report: &mut Report) {
+pub(crate) fn check_role(rules: &[PolicyRule], scope: Scope, report: &mut Report) {
     if rules.len() > RULES_MAX {
         report.add("rules", format!("has {} entries, the limit is {RULES_MAX}", rules.len()), "");
     }
@@ -38,7 +38,7 @@ pub(super) fn check_role(rules: &[PolicyRule], scope: Scope, report: &mut Report
     }
 }
 
-pub(super) fn check_aggregation(aggregation: &AggregationRule, report: &mut Report) {
+pub(crate) fn check_aggregation(aggregation: &AggregationRule, report: &mut Report) {
     let field = "aggregationRule.clusterRoleSelectors";
     let selectors = &aggregation.cluster_role_selectors;
     if selectors.is_empty() || selectors.len() > SELECTORS_MAX {
@@ -151,7 +151,7 @@ fn check_resource(field: &str, resource: &str, report: &mut Report) {
     }
 }
 
-pub(super) fn check_binding(
+pub(crate) fn check_binding(
     role: Option<&RoleRef>,
     subjects: &[Subject],
     scope: Scope,

@@ -17,7 +17,7 @@ const SERIAL_LEN_MAX: usize = 40;
 /// The hint for an update that would narrow a revocation.
 const NARROWING_HINT: &str = "a revocation can only be extended; delete it to undo it";
 
-pub(super) fn check(revocation: &Revocation, report: &mut Report) {
+pub(crate) fn check(revocation: &Revocation, report: &mut Report) {
     let spec = revocation.spec.clone().unwrap_or_default();
     match Target::from_spec(&spec) {
         None => report.add(
@@ -96,7 +96,7 @@ fn check_target(target: Target<'_>, report: &mut Report) {
 /// Rejects a generation far in the future, which would also revoke the subject's future credentials
 /// until the revocation is deleted. Each revocation advances the generation by at least a second,
 /// so repeated ones must wait for the clock. The stored generation is always accepted.
-pub(super) fn check_generation(
+pub(crate) fn check_generation(
     stored: Option<&Revocation>,
     new: &Revocation,
     now_s: u64,
@@ -126,7 +126,7 @@ pub(super) fn check_generation(
 }
 
 /// Checks that an update does not narrow the revocation.
-pub(super) fn check_change(stored: &Revocation, new: &Revocation, report: &mut Report) {
+pub(crate) fn check_change(stored: &Revocation, new: &Revocation, report: &mut Report) {
     let (Some(stored), Some(new)) = (&stored.spec, &new.spec) else { return };
     if new.generation < stored.generation {
         let problem = format!("is {}, but was {} before", new.generation, stored.generation);

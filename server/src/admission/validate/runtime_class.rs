@@ -9,7 +9,7 @@ use boss_proto::{
 
 use super::{Report, pod};
 
-pub(super) fn check(stored: Option<&RuntimeClass>, class: &RuntimeClass, report: &mut Report) {
+pub(crate) fn check(stored: Option<&RuntimeClass>, class: &RuntimeClass, report: &mut Report) {
     if class.handler.is_empty() {
         let hint = "use a provider that `bossctl get sandboxclasses` lists, such as runsc";
         report.add("handler", "is empty", hint);

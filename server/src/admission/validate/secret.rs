@@ -8,7 +8,7 @@ use boss_proto::{
 
 use super::{Report, basic_kinds::config_key_problem};
 
-pub(super) fn check(secret: &Secret, report: &mut Report) {
+pub(crate) fn check(secret: &Secret, report: &mut Report) {
     if secret.sealed.is_some() {
         report.add("sealed", "is set", "remove the field: the servers seal the data");
     }

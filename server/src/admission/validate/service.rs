@@ -14,7 +14,7 @@ use crate::admission::services::PORTS_MAX;
 /// The maximum length of an IANA service name.
 const PORT_NAME_LEN_MAX: usize = 15;
 
-pub(super) fn check(service: &Service, report: &mut Report) {
+pub(crate) fn check(service: &Service, report: &mut Report) {
     let Some(spec) = &service.spec else {
         return report.add("spec", "is missing", "specify the ports and a pod selector");
     };
@@ -50,7 +50,7 @@ pub(super) fn check(service: &Service, report: &mut Report) {
 }
 
 /// Rejects a change of the cluster IP, which clients may cache for as long as the Service exists.
-pub(super) fn check_change(stored: &Service, new: &Service, report: &mut Report) {
+pub(crate) fn check_change(stored: &Service, new: &Service, report: &mut Report) {
     let address = |service: &Service| service.spec.as_ref().map(|spec| spec.cluster_ip.clone());
     let old_ip = address(stored).unwrap_or_default();
     let new_ip = address(new).unwrap_or_default();

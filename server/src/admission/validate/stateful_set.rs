@@ -20,7 +20,7 @@ use super::{
 
 const CLAIMS: &str = "spec.volumeClaimTemplates";
 
-pub(super) fn check(set: &StatefulSet, report: &mut Report) {
+pub(crate) fn check(set: &StatefulSet, report: &mut Report) {
     let Some(spec) = require_spec(set.spec.as_ref(), report) else { return };
     check_max("spec.replicas", spec.replicas, REPLICAS_MAX, report);
     check_names(set, spec, report);
@@ -55,7 +55,7 @@ pub(super) fn check(set: &StatefulSet, report: &mut Report) {
 }
 
 /// Rejects changes to the fields that determine the identity and the storage of existing pods.
-pub(super) fn check_change(stored: &StatefulSet, new: &StatefulSet, report: &mut Report) {
+pub(crate) fn check_change(stored: &StatefulSet, new: &StatefulSet, report: &mut Report) {
     let old_spec = stored.spec.clone().unwrap_or_default();
     let new_spec = new.spec.clone().unwrap_or_default();
     check_selector_unchanged(Some(&old_spec.selector), Some(&new_spec.selector), report);

@@ -13,7 +13,7 @@ use boss_raft::state::feasible::claims::requested_bytes;
 
 use super::Report;
 
-pub(super) fn check_class(class: &boss_proto::v1::StorageClass, report: &mut Report) {
+pub(crate) fn check_class(class: &boss_proto::v1::StorageClass, report: &mut Report) {
     if !matches!(class.reclaim_policy.as_str(), "Delete" | "Retain") {
         report.add(
             "reclaimPolicy",
@@ -27,7 +27,7 @@ const ACCESS_MODES: [&str; 4] =
     ["ReadWriteOnce", "ReadWriteOncePod", "ReadOnlyMany", "ReadWriteMany"];
 const READ_WRITE_ONCE_POD: &str = "ReadWriteOncePod";
 
-pub(super) fn check_claim(claim: &PersistentVolumeClaim, report: &mut Report) {
+pub(crate) fn check_claim(claim: &PersistentVolumeClaim, report: &mut Report) {
     check_erase_annotation("metadata", claim, report);
     check_spec("spec", &claim.spec.clone().unwrap_or_default(), report);
 }
@@ -63,7 +63,7 @@ pub(super) fn check_templates(field: &str, claims: &[PersistentVolumeClaim], rep
 
 /// Rejects changes to a claim's class and modes, and a smaller size, because its data is neither
 /// moved nor shrunk.
-pub(super) fn check_change(
+pub(crate) fn check_change(
     stored: &PersistentVolumeClaim,
     new: &PersistentVolumeClaim,
     report: &mut Report,

@@ -19,14 +19,14 @@ use crate::schedule::{BadSchedule, Schedule};
 
 pub(super) const TEMPLATE: &str = "spec.template";
 
-pub(super) fn check_replica_set(spec: Option<&ReplicaSetSpec>, report: &mut Report) {
+pub(crate) fn check_replica_set(spec: Option<&ReplicaSetSpec>, report: &mut Report) {
     let Some(spec) = require_spec(spec, report) else { return };
     check_max("spec.replicas", spec.replicas, REPLICAS_MAX, report);
     check_template(TEMPLATE, spec.template.as_ref(), &[RestartPolicy::Always], report);
     check_selector(spec.selector.as_ref(), spec.template.as_ref(), report);
 }
 
-pub(super) fn check_deployment(spec: Option<&DeploymentSpec>, report: &mut Report) {
+pub(crate) fn check_deployment(spec: Option<&DeploymentSpec>, report: &mut Report) {
     let Some(spec) = require_spec(spec, report) else { return };
     check_max("spec.replicas", spec.replicas, REPLICAS_MAX, report);
     check_template(TEMPLATE, spec.template.as_ref(), &[RestartPolicy::Always], report);
@@ -57,7 +57,7 @@ pub(super) fn check_deployment(spec: Option<&DeploymentSpec>, report: &mut Repor
     }
 }
 
-pub(super) fn check_daemon_set(spec: Option<&DaemonSetSpec>, report: &mut Report) {
+pub(crate) fn check_daemon_set(spec: Option<&DaemonSetSpec>, report: &mut Report) {
     let Some(spec) = require_spec(spec, report) else { return };
     check_template(TEMPLATE, spec.template.as_ref(), &[RestartPolicy::Always], report);
     check_selector(spec.selector.as_ref(), spec.template.as_ref(), report);
@@ -88,13 +88,13 @@ pub(super) fn check_daemon_set(spec: Option<&DaemonSetSpec>, report: &mut Report
     }
 }
 
-pub(super) fn check_job(spec: Option<&JobSpec>, report: &mut Report) {
+pub(crate) fn check_job(spec: Option<&JobSpec>, report: &mut Report) {
     if let Some(spec) = require_spec(spec, report) {
         check_job_spec("spec", spec, report);
     }
 }
 
-pub(super) fn check_cron_job(spec: Option<&CronJobSpec>, report: &mut Report) {
+pub(crate) fn check_cron_job(spec: Option<&CronJobSpec>, report: &mut Report) {
     let Some(spec) = require_spec(spec, report) else { return };
     match Schedule::parse(&spec.schedule, &spec.time_zone) {
         Ok(_) => {}
@@ -122,52 +122,31 @@ pub(super) fn check_cron_job(spec: Option<&CronJobSpec>, report: &mut Report) {
     }
 }
 
-/// Rejects changes to a selector, which determines the workload's pods, and to the fields by which
-/// a Job counts its pods.
-pub(super) fn check_change(stored: &v1::Object, new: &v1::Object, report: &mut Report) {
-    use v1::object::Body;
-    match (&stored.body, &new.body) {
-        (Some(Body::ReplicaSet(stored)), Some(Body::ReplicaSet(new))) => check_selector_unchanged(
-            stored.spec.as_ref().map(|spec| &spec.selector),
-            new.spec.as_ref().map(|spec| &spec.selector),
-            report,
+/// Rejects changes to the fields by which a Job counts its pods.
+pub(crate) fn check_job_change(stored: &v1::Job, new: &v1::Job, report: &mut Report) {
+    let stored = stored.spec.clone().unwrap_or_default();
+    let new = new.spec.clone().unwrap_or_default();
+    let hint = "delete the job and create another one";
+    for (field, changed) in [
+        ("spec.template", stored.template != new.template),
+        ("spec.completions", stored.completions != new.completions),
+        ("spec.completionMode", stored.completion_mode != new.completion_mode),
+        // The policy may be added later: older servers dropped the field, and reapplying
+        // the same manifest must succeed.
+        (
+            "spec.podFailurePolicy",
+            stored.pod_failure_policy.is_some()
+                && stored.pod_failure_policy != new.pod_failure_policy,
         ),
-        (Some(Body::Deployment(stored)), Some(Body::Deployment(new))) => check_selector_unchanged(
-            stored.spec.as_ref().map(|spec| &spec.selector),
-            new.spec.as_ref().map(|spec| &spec.selector),
-            report,
-        ),
-        (Some(Body::DaemonSet(stored)), Some(Body::DaemonSet(new))) => check_selector_unchanged(
-            stored.spec.as_ref().map(|spec| &spec.selector),
-            new.spec.as_ref().map(|spec| &spec.selector),
-            report,
-        ),
-        (Some(Body::Job(stored)), Some(Body::Job(new))) => {
-            let stored = stored.spec.clone().unwrap_or_default();
-            let new = new.spec.clone().unwrap_or_default();
-            let hint = "delete the job and create another one";
-            for (field, changed) in [
-                ("spec.template", stored.template != new.template),
-                ("spec.completions", stored.completions != new.completions),
-                ("spec.completionMode", stored.completion_mode != new.completion_mode),
-                // The policy may be added later: older servers dropped the field, and reapplying
-                // the same manifest must succeed.
-                (
-                    "spec.podFailurePolicy",
-                    stored.pod_failure_policy.is_some()
-                        && stored.pod_failure_policy != new.pod_failure_policy,
-                ),
-            ] {
-                if changed {
-                    report.add(field, "cannot change", hint);
-                }
-            }
+    ] {
+        if changed {
+            report.add(field, "cannot change", hint);
         }
-        _ => {}
     }
 }
 
-pub(super) fn check_selector_unchanged(
+/// Rejects changes to a selector, which determines the workload's pods.
+pub(crate) fn check_selector_unchanged(
     stored: Option<&Option<LabelSelector>>,
     new: Option<&Option<LabelSelector>>,
     report: &mut Report,

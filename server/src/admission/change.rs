@@ -1,0 +1,182 @@
+//! The steps that admit a created or updated object, in their order. They are the same for every
+//! kind; the steps of a single kind are in its [handler](super::handlers).
+
+use std::{mem, sync::Arc};
+
+use boss_policy::Operation as Verb;
+use boss_proto::{
+    defaults,
+    key::Key,
+    raft::v1::{Create, Operation, Update, operation::Action},
+    v1::Object,
+};
+use boss_raft::state::Record;
+
+use super::{
+    AdmissionContext, AdmissionNotes, Refusal, Report, escalation,
+    handlers::{Request, handler},
+    kubernetes,
+    limits::{Limits, check_zero_limits, resources_changed},
+    merge::Manager,
+    metadata, node_restriction, owners,
+    phases::{PendingAction, PendingOperation},
+    policies::PolicyRequest,
+};
+
+/// A create or an update between two phases.
+pub(super) struct Change {
+    target: Target,
+    object: Object,
+    is_from_kubernetes: bool,
+    /// The problems found during mutation, which are reported together with those of validation.
+    report: Report,
+    notes: AdmissionNotes,
+}
+
+/// The owned form of a [`Request`].
+struct Target {
+    verb: Verb,
+    key: Key,
+    stored: Option<Arc<Record>>,
+    manager: Manager,
+}
+
+impl Target {
+    fn request<'a>(&'a self, context: &'a AdmissionContext<'a>) -> Request<'a> {
+        Request {
+            context,
+            key: &self.key,
+            is_create: self.verb == Verb::Create,
+            stored: self.stored.as_deref(),
+            manager: &self.manager,
+        }
+    }
+}
+
+impl AdmissionContext<'_> {
+    /// Runs all phases for a create that has already been authorized.
+    pub(super) fn admit_create(&self, object: Object, key: Key) -> Result<Operation, Refusal> {
+        let mut pending = self.mutate_object(Verb::Create, key, object, Manager::CALLER)?;
+        pending.validate(self)?;
+        pending.finalize(self)
+    }
+
+    /// The mutation phase of a create or an update that has already been authorized. The operation
+    /// records the stored object's revision, so a write that races with another is admitted again.
+    pub(super) fn mutate_object(
+        &self,
+        verb: Verb,
+        key: Key,
+        mut object: Object,
+        manager: Manager,
+    ) -> Result<PendingOperation, Refusal> {
+        let is_from_kubernetes = defaults::kubernetes::take_mark(&mut object);
+        self.check_supported_fields(&mut object)?;
+        let stored = if verb == Verb::Create { None } else { self.stored(&key)? };
+        let target = Target { verb, key, stored, manager };
+        let request = target.request(self);
+        let Request { key, stored, .. } = request;
+        let old = request.old_object();
+        let mut report = Report::default();
+
+        if let Some(old) = old {
+            defaults::keep_class(old, &mut object);
+        }
+        self.warn_about_alias(&object);
+        handler(&mut object)?.mutate(&request, &mut report);
+        let preconditions = if request.is_create {
+            metadata::prepare_new(&mut object, (self.inputs.uid)(), &mut report);
+            None
+        } else {
+            metadata::take_preconditions(&mut object, &mut report)
+        };
+        defaults::fill(&mut object);
+        Limits::for_key(self.view, key).fill_changed(old, &mut object);
+        self.apply_mutating_policies(verb, key, &mut object, stored, &mut report)?;
+
+        let operation = self.base_operation(key, stored, preconditions);
+        let change =
+            Change { target, object, is_from_kubernetes, report, notes: self.notes.take() };
+        Ok(PendingOperation { operation, action: PendingAction::Change(Box::new(change)) })
+    }
+}
+
+impl Change {
+    /// The validation phase. It sets the server-owned fields first, so no mutation can forge them.
+    pub(super) fn validate(&mut self, context: &AdmissionContext<'_>) -> Result<(), Refusal> {
+        context.notes.replace(mem::take(&mut self.notes));
+        let AdmissionContext { view, identity, .. } = *context;
+        let request = self.target.request(context);
+        let key = request.key;
+        let old = request.old_object();
+        let object = &mut self.object;
+        let mut report = mem::take(&mut self.report);
+
+        handler(object)?.prepare(&request, &mut report)?;
+        if self.is_from_kubernetes {
+            defaults::kubernetes::fill(old, object, context.has_service_links());
+        }
+        context.check_snapshot_images(old, object)?;
+
+        handler(object)?.validate(&request, &mut report);
+        // A pod that predates a LimitRange is exempt until its resources change.
+        if old.is_none_or(|old| resources_changed(old, object)) {
+            Limits::for_key(view, key).check(object, &mut report);
+            check_zero_limits(view, key, object, &mut report);
+        }
+        // These denials take precedence, because the report can describe other objects.
+        if request.is_create {
+            node_restriction::check_create(identity, view, key, object)?;
+        } else if let Some(old) = old {
+            node_restriction::check_update(identity, key, old, object)?;
+        }
+        owners::check(context, old, object, &mut report)?;
+        if request.is_create {
+            context.add_denials(key, object, &mut report);
+        }
+        report.finish()?;
+
+        escalation::check(view, identity, old, object)?;
+        context.check_critical(old, object)?;
+        handler(object)?.authorize(&request)?;
+        let operation = self.target.verb;
+        context.evaluate_policies(PolicyRequest { operation, key, object: Some(object), old })?;
+        self.notes = context.notes.take();
+        Ok(())
+    }
+
+    /// The finalization phase, which completes `operation`.
+    pub(super) fn finalize(
+        self,
+        context: &AdmissionContext<'_>,
+        mut operation: Operation,
+    ) -> Result<Operation, Refusal> {
+        let Self { target, mut object, notes, .. } = self;
+        context.notes.replace(notes);
+        let request = target.request(context);
+        let old = request.old_object();
+
+        handler(&mut object)?.finalize(&request);
+        context.warn_about_ignored_fields(old, &object);
+        context.warn_about_selector_overlap(&object);
+        kubernetes::prune_preserved(old, &mut object);
+        context.set_managed_fields(request.stored, &mut object, request.manager)?;
+        context.check_supported_values(&object)?;
+        context.check_supported_sizes(&object)?;
+        context.seal(&mut object, request.stored)?;
+        context.check_size(&object, request.stored)?;
+
+        // Policies, managed fields and owners make the result depend on the stored version.
+        operation.any_revision &= !context.notes.borrow().evaluated_policies
+            && object.metadata().is_some_and(|metadata| {
+                metadata.managed_fields.is_empty() && metadata.owner_references.is_empty()
+            });
+        let object = Some(object);
+        let action = if request.is_create {
+            Action::Create(Create { object })
+        } else {
+            Action::Update(Update { object })
+        };
+        Ok(context.complete(operation, action))
+    }
+}

@@ -1,0 +1,83 @@
+//! The admission handlers of namespaces, nodes and the other kinds that describe the cluster.
+
+use boss_proto::v1;
+
+use super::{Handler, Request};
+use crate::admission::{
+    Refusal, Report, pod_security, runtime,
+    validate::{basic_kinds, limits, node, quota, runtime_class},
+};
+
+impl Handler for v1::Namespace {
+    fn mutate(&mut self, request: &Request<'_>, report: &mut Report) {
+        pod_security::fill_version(request.old(), self, report);
+    }
+
+    fn validate(&self, request: &Request<'_>, report: &mut Report) {
+        runtime::check_label(request.old(), self, report);
+    }
+}
+
+impl Handler for v1::Node {
+    fn validate(&self, _request: &Request<'_>, report: &mut Report) {
+        node::check(self, report);
+    }
+
+    fn admit_status(&mut self, _request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
+        node::check_status(self.status.as_ref(), report);
+        Ok(())
+    }
+}
+
+impl Handler for v1::Event {
+    fn prepare(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
+        request.context.check_event(request.old(), self, report);
+        Ok(())
+    }
+
+    fn validate(&self, _request: &Request<'_>, report: &mut Report) {
+        basic_kinds::check_event(self, report);
+    }
+}
+
+impl Handler for v1::Lease {
+    fn prepare(&mut self, request: &Request<'_>, _report: &mut Report) -> Result<(), Refusal> {
+        request.context.renew_lease(self)?;
+        request.context.check_lease_shortening(request.key, request.old(), self)
+    }
+
+    fn validate(&self, _request: &Request<'_>, report: &mut Report) {
+        basic_kinds::check_lease(self, report);
+    }
+}
+
+impl Handler for v1::ResourceQuota {
+    fn validate(&self, _request: &Request<'_>, report: &mut Report) {
+        quota::check(self, report);
+    }
+}
+
+impl Handler for v1::LimitRange {
+    fn validate(&self, _request: &Request<'_>, report: &mut Report) {
+        limits::check(self, report);
+    }
+}
+
+impl Handler for v1::PriorityClass {
+    fn validate(&self, request: &Request<'_>, report: &mut Report) {
+        request.context.check_class(request.old(), self, report);
+    }
+}
+
+impl Handler for v1::RuntimeClass {
+    fn validate(&self, request: &Request<'_>, report: &mut Report) {
+        runtime_class::check(request.old(), self, report);
+    }
+}
+
+// Only servers write these kinds, and they bypass admission.
+impl Handler for v1::AuditHead {}
+impl Handler for v1::CertificateSigningRequest {}
+impl Handler for v1::ControlPlane {}
+impl Handler for v1::SealingKey {}
+impl Handler for v1::SigningKey {}

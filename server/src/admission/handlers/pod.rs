@@ -1,0 +1,102 @@
+//! The admission handlers of pods and their snapshots.
+
+use boss_proto::v1;
+
+use super::{Handler, Request};
+use crate::admission::{Refusal, Report, validate::pod};
+
+impl Handler for v1::Pod {
+    fn mutate(&mut self, request: &Request<'_>, report: &mut Report) {
+        let Request { context, key, .. } = *request;
+        if request.is_create {
+            // A policy may still correct a new pod's RuntimeClass, so `prepare` reports problems.
+            context.fill_runtime(key, None, self, &mut Report::default());
+            context.fill_from_account(key, self);
+        } else {
+            context.fill_runtime(key, request.old(), self, report);
+        }
+    }
+
+    fn prepare(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
+        let Request { context, key, .. } = *request;
+        let old = request.old();
+        if request.is_create {
+            context.fill_runtime(key, None, self, report);
+            context.fill_priority(self, report);
+            // A caller must not take over the tokens and URLs of another sandbox. A restore sets the
+            // id after admission.
+            if let Some(status) = &mut self.status {
+                status.sandbox_uid.clear();
+            }
+        } else {
+            context.fill_runtime(key, old, self, &mut Report::default());
+        }
+        context.fill_lifetime(old, self, report);
+        if let Some(old) = old {
+            keep_server_fields(old, self);
+            context.check_restore(key, old, self, report)?;
+            context.check_lifetime_shortening(key, old, self)?;
+        }
+        Ok(())
+    }
+
+    fn validate(&self, request: &Request<'_>, report: &mut Report) {
+        pod::check(request.old(), self, report);
+        if let (Some(stored), Some(old)) = (request.stored, request.old()) {
+            pod::check_change(old, self, report);
+            request.context.check_run_state(stored, self, report);
+        }
+    }
+
+    fn authorize(&self, request: &Request<'_>) -> Result<(), Refusal> {
+        let old = request.old_object().and_then(v1::Object::metadata);
+        request.context.check_public_ports(request.key, old, self.metadata.as_ref())
+    }
+
+    fn finalize(&mut self, request: &Request<'_>) {
+        request.context.narrow_candidates(request.key, self);
+        if request.is_create {
+            request.context.warn_about_host_network(request.key, self);
+        }
+    }
+
+    fn admit_status(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
+        pod::check_status(self.status.as_ref(), report);
+        if let Some(old) = request.old::<Self>() {
+            request.context.check_phase(old, self, report);
+            request.context.set_condition_times(old, self);
+        }
+        Ok(())
+    }
+}
+
+/// Keeps the fields that admission and binding have set, which manifests omit.
+fn keep_server_fields(old: &v1::Pod, pod: &mut v1::Pod) {
+    let (Some(old), Some(spec)) = (&old.spec, &mut pod.spec) else { return };
+    for (value, stored) in [
+        (&mut spec.node_name, &old.node_name),
+        (&mut spec.priority_class_name, &old.priority_class_name),
+        (&mut spec.preemption_policy, &old.preemption_policy),
+    ] {
+        if value.is_empty() {
+            value.clone_from(stored);
+        }
+    }
+    if spec.priority.is_none_or(|priority| priority == old.priority.unwrap_or_default()) {
+        spec.priority = old.priority;
+    }
+    // Earlier releases dropped this field.
+    if spec.enable_service_links.is_none() || old.enable_service_links.is_none() {
+        spec.enable_service_links = old.enable_service_links;
+    }
+}
+
+impl Handler for v1::PodSnapshot {
+    fn prepare(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
+        request.context.bind_snapshot(request.key, request.old(), self, report)
+    }
+
+    fn admit_status(&mut self, request: &Request<'_>, _report: &mut Report) -> Result<(), Refusal> {
+        request.context.check_snapshot_status()
+    }
+}
