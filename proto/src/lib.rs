@@ -42,8 +42,8 @@ pub use boss_messages::{
 /// The response header that carries warnings from admission policies, one line of text per value.
 pub const WARNING_HEADER: &str = "boss-warning-bin";
 
-/// The request header with the UID that a pod must have, in requests for its logs, commands, files
-/// or ports. A different pod with the same name is then reported as not found.
+/// The request header with the UID or sandbox id that a pod must have, in requests for its logs,
+/// commands, files or ports. A different pod with the same name is then reported as not found.
 pub const POD_UID_HEADER: &str = "boss-pod-uid";
 
 /// The DNS name in every server's certificate, regardless of its address. Clients and peers verify

@@ -2,7 +2,7 @@
 
 use boss_kubernetes::columns::{credentials, event, node, pod, service, workload};
 use boss_proto::{
-    manifest,
+    lifetime, manifest,
     v1::{self, object::Body},
 };
 use serde_json::Value;
@@ -122,6 +122,7 @@ fn pod_lines(page: &mut Page, pod: &v1::Pod, now: u64) {
     );
     page.line("Provider", &status.provider);
     page.line("Node", &spec.node_name);
+    page.line("Sandbox ID", lifetime::sandbox_uid(pod));
     page.line("Sandbox", format!("{} {}", status.sandbox_id, status.sandbox_state).trim());
     page.line(
         "Started",

@@ -7,7 +7,7 @@ mod wire;
 
 use axum::body::Body;
 use boss_client::{Client, Error as ApiError, PatchOptions, Sandbox, sandbox::ClaimOptions};
-use boss_proto::v1;
+use boss_proto::{lifetime, v1};
 use http::{Request, Response};
 use tonic::Code;
 
@@ -197,8 +197,7 @@ impl Sandboxes {
 
     /// Finds a sandbox by its name or its id.
     async fn find(&self, name: &str) -> Result<v1::Pod, GrpcError> {
-        let has_id =
-            |pod: &v1::Pod| pod.metadata.as_ref().is_some_and(|metadata| metadata.uid == name);
+        let has_id = |pod: &v1::Pod| lifetime::sandbox_uid(pod) == name;
         let found = match Box::pin(self.find_by_name(name)).await?.pop() {
             Some(pod) => Some(pod),
             None => Box::pin(self.list("")).await?.into_iter().find(has_id),

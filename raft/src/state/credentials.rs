@@ -19,6 +19,10 @@ use super::{digest::Digest, record::Record};
 
 mod validity;
 
+/// The kind of a reference that binds a credential to a sandbox id instead of a pod's uid. It never
+/// appears in the log, because sandbox tokens cannot write.
+pub const SANDBOX_KIND: &str = "Sandbox";
+
 /// The reason a credential is no longer valid.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidCredential {

@@ -288,6 +288,18 @@ impl Record {
         self.object.data.pod.as_deref()
     }
 
+    /// The sandbox id of a pod, which survives a snapshot restore, or the uid of any other object.
+    #[must_use]
+    pub fn stable_uid(&self) -> &str {
+        self.pod().map_or(self.metadata().uid.as_str(), boss_proto::lifetime::sandbox_uid)
+    }
+
+    /// Whether `uid` is the object's uid or its sandbox id. A request may identify a pod by either.
+    #[must_use]
+    pub fn has_uid(&self, uid: &str) -> bool {
+        uid == self.metadata().uid || uid == self.stable_uid()
+    }
+
     /// The pod, if this is one. It stays decoded; to scan many pods, use [`Record::pod_summary`] or
     /// [`Record::visit`].
     #[must_use]

@@ -59,8 +59,8 @@ impl AdmissionContext<'_> {
     ) -> Result<(), Refusal> {
         let key = Key::new(Kind::Pod, namespace, &*spec.pod_name);
         self.authorize(&Attributes::for_object("create", &key).with_subresource("exec"))?;
-        let uid_matches = |uid: &str| spec.pod_uid.is_empty() || spec.pod_uid == uid;
-        let Some(source) = self.view.get(&key).filter(|pod| uid_matches(&pod.metadata().uid))
+        let uid = &spec.pod_uid;
+        let Some(source) = self.view.get(&key).filter(|pod| uid.is_empty() || pod.has_uid(uid))
         else {
             report.add("spec.podName", format!("{key} does not exist"), "see `bossctl get pods`");
             return Ok(());

@@ -27,6 +27,7 @@ mod quantities;
 mod references;
 mod revocations;
 mod runtime;
+mod sandbox_id;
 mod secrets;
 mod services;
 mod storage;

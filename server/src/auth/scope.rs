@@ -1,7 +1,15 @@
 //! The scope of a sandbox token. Its holder acts as its creator, but only on one pod or Service.
 
-use boss_proto::{key::Key, kind::Kind, object::Resource, v1::Revocation};
-use boss_raft::state::{View, credentials::InvalidCredential};
+use boss_proto::{
+    key::Key,
+    kind::Kind,
+    object::Resource,
+    v1::{ObjectReference, Revocation},
+};
+use boss_raft::state::{
+    View,
+    credentials::{InvalidCredential, SANDBOX_KIND},
+};
 use serde::{Deserialize, Serialize};
 
 /// The claim of a sandbox token. Servers that do not know it reject the token.
@@ -10,6 +18,7 @@ use serde::{Deserialize, Serialize};
 pub struct Scope {
     pub(crate) namespace: String,
     pub(crate) name: String,
+    /// The pod's sandbox id, or the Service's uid.
     pub(crate) uid: String,
     /// Whether the scope is a Service rather than a pod.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -25,6 +34,13 @@ pub struct Scope {
 impl Scope {
     pub(crate) fn kind(&self) -> Kind {
         if self.service { Kind::Service } else { Kind::Pod }
+    }
+
+    /// Returns the sandbox or Service to which the token is bound.
+    pub(crate) fn reference(&self) -> ObjectReference {
+        let Self { namespace, name, uid, .. } = self.clone();
+        let kind = if self.service { Kind::Service.as_str() } else { SANDBOX_KIND };
+        ObjectReference { kind: kind.to_owned(), namespace, name, uid }
     }
 
     /// Returns whether the scope is the object with this key.

@@ -134,10 +134,7 @@ pub(super) fn identify(
         .and_then(|boss_claims| boss_claims.pod.as_ref())
         .map(|pod| pod.reference(Kind::Pod));
     let account = account.map(|account| account.reference(Kind::ServiceAccount));
-    let sandbox = scope.as_ref().map(|scope| {
-        let Scope { namespace, name, uid, .. } = scope.clone();
-        BoundObject { namespace, name, uid }.reference(scope.kind())
-    });
+    let sandbox = scope.as_ref().map(Scope::reference);
     let bound_to = account.into_iter().chain(pod).chain(sandbox).chain(key).collect();
     groups.push(AUTHENTICATED_GROUP.to_owned());
     Ok(Identity {

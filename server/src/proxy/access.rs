@@ -91,7 +91,7 @@ fn check_token_access(
         if !scope.covers(key) || scope.port.is_some_and(|scope_port| scope_port != *port) {
             return Err((Failure::Forbidden, "the token is for another pod or port".to_owned()));
         }
-        if view.get(key).is_none_or(|record| record.metadata().uid != scope.uid) {
+        if view.get(key).is_none_or(|record| record.stable_uid() != scope.uid) {
             return Err((Failure::NotFound, String::new()));
         }
         let parent = scope.check_parent(view, identity.expires_at);

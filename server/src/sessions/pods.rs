@@ -627,7 +627,7 @@ fn get_record<'v>(view: &'v View, key: &Key) -> Result<&'v Arc<Record>, Error> {
 /// Returns the pod with this name, provided that it has the uid that the caller expects.
 fn get_pod<'v>(view: &'v View, key: &Key, uid: Option<&[u8]>) -> Result<&'v Arc<Record>, Error> {
     let record = get_record(view, key)?;
-    if uid.is_some_and(|uid| uid != record.metadata().uid.as_bytes()) {
+    if uid.is_some_and(|uid| !str::from_utf8(uid).is_ok_and(|uid| record.has_uid(uid))) {
         return Err(Error::NotFound(format!("{key} was deleted, and another pod has its name")));
     }
     Ok(record)

@@ -22,7 +22,7 @@ const EVENTS_MAX: usize = 4_096;
 /// A watcher that is not polled for this long is removed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The watchers, keyed by pod uid and an unguessable id.
+/// The watchers, keyed by sandbox id and an unguessable id.
 #[derive(Clone, Default)]
 pub(super) struct Watchers(Arc<Mutex<HashMap<(String, String), Watcher>>>);
 

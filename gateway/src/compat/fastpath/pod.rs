@@ -144,13 +144,13 @@ pub(super) fn info(pod: &v1::Pod) -> SandboxInfo {
     let spec = pod.spec.as_ref();
     let phase = phase(pod);
     let unless_expired =
-        |text: Option<&String>| text.filter(|_| phase != "Expired").cloned().unwrap_or_default();
-    let address = unless_expired(pod.status.as_ref().map(|status| &status.pod_ip));
+        |text: Option<&str>| text.filter(|_| phase != "Expired").unwrap_or_default().to_owned();
+    let address = unless_expired(pod.status.as_ref().map(|status| &*status.pod_ip));
     let ports = annotation(pod, PORTS).filter(|_| !address.is_empty()).into_iter();
     SandboxInfo {
-        sandbox_id: unless_expired(metadata.map(|meta| &meta.uid)),
+        sandbox_id: unless_expired(Some(lifetime::sandbox_uid(pod))),
         phase: phase.to_owned(),
-        agent_pod: unless_expired(spec.map(|pod_spec| &pod_spec.node_name)),
+        agent_pod: unless_expired(spec.map(|pod_spec| &*pod_spec.node_name)),
         endpoints: ports
             .flat_map(|list| list.split(','))
             .map(|port| format!("{address}:{port}"))

@@ -1,9 +1,9 @@
 //! Checks credentials against the registry's revocations and against the objects to which they are
 //! bound.
 
-use boss_proto::{key::Key, v1::ObjectReference};
+use boss_proto::{key::Key, kind::Kind, v1::ObjectReference};
 
-use super::{InvalidCredential, PresentedCredential, Target};
+use super::{InvalidCredential, PresentedCredential, SANDBOX_KIND, Target};
 use crate::{
     bugs::{self, Bug},
     state::registry::Registry,
@@ -21,17 +21,26 @@ impl Registry {
         self.revocations().check(credential)?;
         match credential.bound_to.iter().find(|bound| !self.bound_object_exists(bound)) {
             None => Ok(()),
-            Some(deleted) => Err(InvalidCredential::Unbound {
-                key: format!("{} {:?}", deleted.kind, deleted.name),
-            }),
+            Some(deleted) => {
+                let kind =
+                    if deleted.kind == SANDBOX_KIND { Kind::Pod.as_str() } else { &deleted.kind };
+                Err(InvalidCredential::Unbound { key: format!("{kind} {:?}", deleted.name) })
+            }
         }
     }
 
     /// Whether the referenced object exists with the same uid.
     fn bound_object_exists(&self, bound: &ObjectReference) -> bool {
-        let Ok(kind) = bound.kind.parse() else { return false };
-        let key = Key::new(kind, &*bound.namespace, &*bound.name);
-        self.get(&key).is_some_and(|record| record.metadata().uid == bound.uid)
+        let get = |kind| self.get(&Key::new(kind, &*bound.namespace, &*bound.name));
+        if bound.kind == SANDBOX_KIND {
+            return get(Kind::Pod).is_some_and(|record| record.stable_uid() == bound.uid);
+        }
+        bound
+            .kind
+            .parse()
+            .ok()
+            .and_then(get)
+            .is_some_and(|record| record.metadata().uid == bound.uid)
     }
 
     /// The first valid generation of the subject's credentials, or 0 if none were revoked.

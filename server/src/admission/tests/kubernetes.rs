@@ -178,6 +178,16 @@ fn a_kubernetes_patch_is_not_forwarded_to_a_leader_that_may_be_older() {
 }
 
 #[test]
+fn a_kubernetes_patch_is_forwarded_at_apply_version_9() {
+    let write = apply_deployment(WEB);
+    let version = ApplyVersion::WITH_LARGE_OBJECTS;
+    assert_eq!(
+        crate::admission::upgrade::check_before_forwarding(version, &admin(), &write),
+        Ok(())
+    );
+}
+
+#[test]
 fn an_apply_that_spells_out_defaults_restarts_nothing() {
     let mut cluster = Cluster::new();
     cluster.write(apply_deployment(WEB));

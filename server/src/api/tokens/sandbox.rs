@@ -46,9 +46,9 @@ impl TokensService {
         let view = self.reads.at(Consistency::Linearizable).await?;
         let key = key_of(request);
         check_port_access(&view, identity, &key)?;
-        let uid = view.get(&key).map(|record| record.metadata().uid.clone());
-        let uid = uid.filter(|uid| request.uid.is_empty() || *uid == request.uid);
-        let uid = uid.ok_or_else(|| Error::NotFound(format!("{key} does not exist")))?;
+        let record =
+            view.get(&key).filter(|record| request.uid.is_empty() || record.has_uid(&request.uid));
+        let record = record.ok_or_else(|| Error::NotFound(format!("{key} does not exist")))?;
         if port.is_some() && self.proxy_url.is_none() {
             let reason = "this server has no sandbox proxy: add [proxy] to server.toml, or use bossctl port-forward";
             return Err(Error::Precondition(reason.to_owned()));
@@ -60,7 +60,7 @@ impl TokensService {
         let scope = Scope {
             namespace: key.namespace,
             name: key.name,
-            uid,
+            uid: record.stable_uid().to_owned(),
             service: request.is_service,
             port,
             parent: parent.revocation_name(),
