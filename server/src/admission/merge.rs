@@ -17,7 +17,8 @@ use pbjson_types::Timestamp;
 use serde_json::Value;
 
 use super::{
-    AdmissionContext, Refusal, checks, kubernetes, metadata, phases::PendingOperation, take_object,
+    AdmissionContext, Refusal, checks, kubernetes, metadata, phases::PendingOperation, secrets,
+    take_object,
 };
 
 /// The field manager that owns the fields changed by a write.
@@ -93,7 +94,9 @@ impl AdmissionContext<'_> {
             check_scale(key, &patch)?;
         }
         let stored = self.stored(key)?.ok_or_else(|| Refusal::NotFound { key: key.clone() })?;
-        let patched = manifest::merge_patch(mergeable_value(&stored.object), &patch);
+        let mut live = mergeable_value(&stored.object);
+        secrets::remove_overwritten(&mut live, &patch);
+        let patched = manifest::merge_patch(live, &patch);
         let mut object = to_object(patched)?;
         defaults::forget_older_fields(&stored.object, &mut object, &patch);
         if object.key().as_ref() != Some(key) {

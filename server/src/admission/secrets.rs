@@ -117,6 +117,15 @@ impl AdmissionContext<'_> {
     }
 }
 
+/// Removes the stored values that a merge patch sets in `stringData`, because a key may not be in both
+/// fields.
+pub(super) fn remove_overwritten(live: &mut Value, patch: &Value) {
+    let texts = patch.get("stringData").or_else(|| patch.get("string_data"));
+    if let (Some(texts), Some(Value::Object(data))) = (texts, live.get_mut("data")) {
+        data.retain(|key, _| texts.get(key).is_none_or(Value::is_null));
+    }
+}
+
 /// A Secret's values by key; empty for other kinds.
 pub(super) type Values = BTreeMap<String, Bytes>;
 

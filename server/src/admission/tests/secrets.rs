@@ -151,3 +151,21 @@ fn the_response_to_a_write_omits_the_last_applied_annotation() {
     let response = crate::sealing::redacted(&Record::new(secret).unwrap());
     assert_eq!(response.metadata().unwrap().annotations.keys().collect::<Vec<_>>(), ["a"]);
 }
+
+#[test]
+fn string_data_in_a_patch_replaces_the_stored_value() {
+    let ring = KeyRing::parse(&new_key_line().unwrap()).unwrap();
+    let with_key = WRITER.replace("KEY", ring.ids().next().unwrap());
+    let sealer = Sealer::with_keys("c1".into(), ring);
+    let inputs = LeaderInputs { sealer: &sealer, ..leader_inputs() };
+    let mut view = registry(&format!("{}{with_key}", CLUSTER.trim_end()));
+    for write in [
+        create_request("kind: Secret\nmetadata: {name: s}\nstringData: {a: old, b: old, c: old}"),
+        patch(r#"{"stringData":{"a":"new","b":null}}"#, ""),
+    ] {
+        view = commit(&view, admit(&view, &admin(), write, inputs).unwrap());
+    }
+    let stored = view.get(&Key::new(Kind::Secret, "default", "s")).unwrap();
+    let secret = v1::Secret::try_from_object(sealer.object_for_reader(stored).unwrap()).unwrap();
+    assert_eq!(secret.data.into_values().collect::<Vec<_>>(), ["new", "old", "old"]);
+}
