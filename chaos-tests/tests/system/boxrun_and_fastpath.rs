@@ -75,6 +75,8 @@ async fn run(spec: Spec) {
     assert!(boxes.is_empty() && sandboxes.is_empty(), "{boxes}{sandboxes}");
     Box::pin(check_sandboxes(&cluster, endpoint.trim())).await;
 
+    Box::pin(ids_survive_a_restore(&cluster, &python)).await;
+
     let following = python.start(&[boxrun.as_str(), "follow"], None);
     let has_started = async || wait::holds(following.stdout() == "before\n", following.stderr());
     cluster.wait("the exec has started", has_started).await;
@@ -107,6 +109,18 @@ async fn run_parts(python: &Bossctl, script: &str, parts: &[&str]) -> (String, S
         printed += &output.stdout;
     }
     (errors, printed)
+}
+
+async fn ids_survive_a_restore(cluster: &Cluster, python: &Bossctl) {
+    for (api, selector) in [("boxrun", "boss.dev/box-id"), ("fastpath", "team=a")] {
+        let print_ids = [script(api), "ids".to_owned()];
+        let before = python.succeed(&print_ids).await;
+        let pods = bossctl(cluster, &format!("get pods -l {selector} -o name")).await;
+        let pod = pods.lines().next().unwrap().trim_start_matches("pods/");
+        bossctl(cluster, &format!("snapshot create {pod} {api}")).await;
+        bossctl(cluster, &format!("snapshot restore {pod} {api}")).await;
+        assert_eq!(python.succeed(&print_ids).await, before);
+    }
 }
 
 async fn prepare_pools(cluster: &Cluster) {

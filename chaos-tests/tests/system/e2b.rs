@@ -39,6 +39,7 @@ async fn start(servers: usize) -> (Cluster, Serve) {
 fn client(cluster: &Cluster, program: &str, mut variables: Variables) -> Bossctl {
     let proxies = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"];
     variables.extend(proxies.map(|name| (name, PathBuf::new())));
+    variables.push(("BOSSCTL", binaries::find("bossctl").expect("bossctl is built")));
     Bossctl::of(cluster).with_program(Clients::path(program), variables)
 }
 

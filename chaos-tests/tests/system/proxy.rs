@@ -70,6 +70,7 @@ fn the_proxy_routes_to_any_port_of_a_pod_and_only_with_permission() {
             Box::pin(fixture.a_public_port_needs_no_token()).await;
             Box::pin(fixture.a_sandbox_token_allows_one_pod_while_its_creator_has_permission())
                 .await;
+            Box::pin(fixture.tokens_and_links_follow_the_sandbox_id()).await;
             Box::pin(fixture.a_request_wakes_an_idle_pod()).await;
             Box::pin(fixture.failures_have_distinct_errors()).await;
         };
@@ -212,6 +213,51 @@ impl Fixture {
         let query = &url.trim()[url.find("/?").expect("the URL has a query")..];
         assert_eq!(self.fetch(get("svc-80-site", query), "").await, "web\n");
         assert_eq!(self.fetch(get("svc-81-site", "/"), &self.admin).await, "502 port-closed");
+    }
+
+    async fn tokens_and_links_follow_the_sandbox_id(&self) {
+        let mut pod = pod("kept", "echo kept > /index.html; exec busybox httpd -f -p 80 -h /");
+        pod.spec.get_or_insert_default().termination_grace_period_seconds = Some(0);
+        self.cluster.admin().create(pod).await.expect("the create succeeds");
+        let first = self.cluster.wait_for_phase("kept", "Running").await;
+        let id = first.metadata.unwrap_or_default().uid;
+        let bossctl = Bossctl::of(&self.cluster);
+        let has_id = async |name: &str| {
+            let page = bossctl.succeed(&["describe", "pod", name]).await;
+            let line = page.lines().find(|line| line.starts_with("Sandbox ID:"));
+            line.expect("the page shows the id").ends_with(&id)
+        };
+        let url = bossctl.succeed(&["url", "kept", "80"]).await;
+        let link = &url.trim()[url.find("/?").expect("the URL has a query")..];
+        bossctl.succeed(&["snapshot", "create", "kept", "saved"]).await;
+        let mut tokens = Vec::new();
+        // The second token is issued for a pod that was already restored.
+        for _ in 0..2 {
+            let issued = self.sandbox("kept").with_uid(id.as_str().into()).token(HOUR).await;
+            tokens.push(issued.expect("the token is issued").token.unwrap_or_default().token);
+            bossctl.succeed(&["snapshot", "restore", "kept", "saved"]).await;
+        }
+        assert!(has_id("kept").await);
+        assert_eq!(self.fetch(get("80-kept", link), "").await, "kept\n");
+        let run = async |token: &str| {
+            let client =
+                self.cluster.client(1).with_token(token).expect("the token is well-formed");
+            let sandbox = Sandbox::named(&client, NAMESPACE, "kept");
+            sandbox.run(Command::new(["true"]), 0).await.map(drop)
+        };
+        for token in &tokens {
+            run(token).await.expect("the token is still valid");
+        }
+        let forks = self.sandbox("kept").fork(1).await.expect("the fork succeeds");
+        assert!(!has_id(&forks[0].key().name).await);
+
+        bossctl.succeed(&["reset", "kept"]).await;
+        assert!(!has_id("kept").await);
+        assert_eq!(self.fetch(get("80-kept", link), "").await, "404 not-found");
+        for token in &tokens {
+            let result = run(token).await;
+            assert!(matches!(result, Err(Error::PermissionDenied(_))), "{result:?}");
+        }
     }
 
     async fn bodies_are_streamed_in_both_versions_of_http(&self) {

@@ -5,6 +5,7 @@ import io
 import os
 import pathlib
 import re
+import subprocess
 import tempfile
 import time
 import unittest
@@ -32,6 +33,10 @@ def fetch(url, headers=None, data=None):
             return response.status, response.read()
     except urllib.error.HTTPError as error:
         return error.code, error.read()
+
+
+def bossctl(*args):
+    subprocess.run([os.environ["BOSSCTL"], *args], check=True)
 
 
 def listed(**query):
@@ -232,6 +237,20 @@ class Lifetime(Case):
         self.assertEqual((listed(state=[e2b.SandboxState.PAUSED]), box.is_running()), ([box.sandbox_id], False))
         Sandbox.connect(box.sandbox_id)
         self.assertEqual(box.run_code("kept").text, "1")
+
+    def test_the_access_token_survives_a_restore_but_not_a_reset(self):
+        box = self.create()
+        box.files.write("state", "saved")
+        url = box.download_url("state")
+        bossctl("snapshot", "create", box.sandbox_id, "saved")
+        self.addCleanup(bossctl, "delete", "snapshot", "saved")
+        box.files.write("state", "changed")
+        bossctl("snapshot", "restore", box.sandbox_id, "saved")
+        self.assertEqual((box.commands.run("cat state").stdout, fetch(url)), ("saved", (200, b"saved")))
+        bossctl("reset", box.sandbox_id)
+        self.assertNotEqual(fetch(url)[0], 200)
+        self.assertEqual(Sandbox.connect(box.sandbox_id).commands.run("echo new").stdout, "new\n")
+        box.kill()
 
     def test_connect_resumes_a_sandbox_that_has_paused_by_itself(self):
         box = self.create(timeout=2, lifecycle={"on_timeout": "pause", "auto_resume": True})

@@ -66,6 +66,12 @@ async def boxes(client):
     await assert_rejected("BOX_NOT_FOUND", other.refresh())
 
 
+async def ids(client):
+    box = await shared_box(client)
+    assert (await box.exec(["true"])).status == "succeeded"
+    print(box.id)
+
+
 async def execs(client):
     box = await shared_box(client)
     script = 'echo "$A $B $PWD $(id -u)"; printf "\\342\\202" >&2; sleep 0.2; printf "\\254\\377" >&2; exit 3'

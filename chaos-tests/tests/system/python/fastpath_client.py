@@ -139,6 +139,12 @@ def updates():
     assert not expired.sandbox_id and not expired.agent_pod and expired.image == IMAGE, expired
 
 
+def ids():
+    info = get(sandbox_name="claimed")
+    assert get(sandbox_name=info.sandbox_id).sandbox_name == "claimed"
+    print(info.sandbox_id)
+
+
 def api_port():
     trust = grpc.ssl_channel_credentials(Path(os.environ["SSL_CERT_FILE"]).read_bytes())
     channel = grpc.secure_channel(os.environ["SERVER"], trust)

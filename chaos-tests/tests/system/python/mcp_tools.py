@@ -42,6 +42,11 @@ async def session(client):
     cancelled.cancel()
     await run("while kill -0 $(cat /pid); do sleep 0.05; done", timeout_seconds=20)
 
+    for verb in ("create", "restore"):
+        process = await asyncio.create_subprocess_exec(bossctl, "snapshot", verb, box, "saved", stdout=sys.stderr)
+        assert await process.wait() == 0
+    assert await call("read_file", sandbox=box, path="/d/f") == "é\n"
+
     first, second = (await call("fork_sandbox", sandbox=box, count=2)).split()
     assert await call("read_file", sandbox=first, path="/d/f") == "é\n"
     await call("delete_sandbox", sandbox=first)
