@@ -31,6 +31,7 @@ pub enum Bug {
     CommandOutputSkipped,
     ClaimedPodStaysInPool,
     SnapshotNotCopied,
+    PartialFork,
     JobRetried,
     UnreadyEndpoint,
     VolumeEmptied,
@@ -87,7 +88,7 @@ mod selection {
     use super::{Bug, BugConfigError, VARIABLE};
 
     /// The name and effect of each bug.
-    const NAMES: [(&str, Bug); 29] = [
+    const NAMES: [(&str, Bug); 30] = [
         // A leader serves reads without confirming its leadership.
         ("stale-read", Bug::StaleRead),
         // The log acknowledges entries before it has written them.
@@ -106,6 +107,8 @@ mod selection {
         ("claimed-pod-stays-in-pool", Bug::ClaimedPodStaysInPool),
         // A sandbox snapshot is acknowledged without being replicated to another node.
         ("snapshot-not-copied", Bug::SnapshotNotCopied),
+        // The pods of a fork are committed one at a time.
+        ("partial-fork", Bug::PartialFork),
         // Permissions come from a table that is not refreshed when a binding is deleted.
         ("stale-rights", Bug::StalePermissions),
         // Request ids are silently forgotten after one second.

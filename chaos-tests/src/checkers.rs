@@ -5,6 +5,7 @@ pub use boss_verify::checkers::*;
 
 pub mod bindings;
 pub mod entries;
+pub mod forks;
 pub mod growth;
 pub mod jobs;
 pub mod journals;

@@ -28,6 +28,7 @@ pub mod tokens;
 pub mod workload;
 
 pub mod bugs;
+pub mod forks;
 pub mod kubernetes_clients;
 pub mod longevity;
 pub mod nemesis;

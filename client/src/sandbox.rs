@@ -39,7 +39,15 @@ mod wait;
 use std::sync::Arc;
 
 pub use boss_base::archive::{Place, Totals};
-use boss_proto::{annotations, ids::Uid, key::Key, kind::Kind, object::Resource, v1};
+use boss_proto::{
+    annotations,
+    ids::Uid,
+    key::Key,
+    kind::Kind,
+    lifetime::{has_uid, sandbox_uid},
+    object::Resource,
+    v1,
+};
 
 pub use self::{
     command::{Command, Output, Terminal, TerminalSession},
@@ -55,7 +63,7 @@ pub use self::{
     pool::{ClaimOptions, Claimed, Claims},
     ports::PortStream,
     process::{AttachInfo, AttachOptions, Event, ExitStatus, Input, Process},
-    snapshots::SnapshotOptions,
+    snapshots::{ForkOptions, SnapshotOptions},
 };
 use crate::{Client, WriteOptions, client::malformed_response};
 
@@ -70,11 +78,11 @@ pub const DEFAULT_USER_CONDITION: &str = "DefaultUserAdded";
 /// The maximum length of the part of a pod's name that comes from its image.
 const IMAGE_NAME_BYTES_MAX: usize = 40;
 
-/// A handle to one pod. Clones are cheap, and dropping one does not affect the pod.
+/// A handle to one sandbox. Clones are cheap, and dropping one does not affect the pod.
 ///
-/// A sandbox is bound to its pod's uid: once that pod is deleted, every call fails with
-/// [`Error::NotFound`], even if another pod has taken its name. The exception is
-/// [`Sandbox::named`].
+/// A handle is bound to the sandbox id, so it follows a [restore](Sandbox::restore). Once the
+/// sandbox is deleted or reset, every call fails with [`Error::NotFound`], even if another pod has
+/// taken its name. The exception is [`Sandbox::named`].
 #[derive(Clone)]
 pub struct Sandbox {
     client: Client,
@@ -182,7 +190,14 @@ impl Sandbox {
     pub fn of(client: &Client, pod: v1::Pod) -> Self {
         let metadata = pod.metadata.clone().unwrap_or_default();
         let named = Self::named(client, &metadata.namespace, &metadata.name);
-        Self { origin: Some(Arc::new(pod)), ..named.with_uid(metadata.uid.as_str().into()) }
+        let bound = named.with_uid(sandbox_uid(&pod).into());
+        Self { origin: Some(Arc::new(pod)), ..bound }
+    }
+
+    /// Returns a handle to another pod, with the settings of this one.
+    fn for_pod(&self, pod: v1::Pod) -> Self {
+        let Self { client, key, uid, origin, .. } = Self::of(&self.client, pod);
+        Self { client, key, uid, origin, ..self.clone() }
     }
 
     /// Refers to whichever pod has this name at each call. For callers that may run commands in a
@@ -200,7 +215,7 @@ impl Sandbox {
         }
     }
 
-    /// Binds the handle to the pod with this uid, without contacting the cluster.
+    /// Binds the handle to this sandbox id or pod uid, without contacting the cluster.
     #[must_use]
     pub fn with_uid(self, uid: Uid) -> Self {
         Self { client: self.client.with_pod_uid(&uid), uid: Some(uid), origin: None, ..self }
@@ -230,7 +245,7 @@ impl Sandbox {
         &self.key
     }
 
-    /// Returns the uid that the handle is bound to.
+    /// Returns the sandbox id that the handle is bound to: the uid of the sandbox's first pod.
     #[must_use]
     pub fn uid(&self) -> Option<&Uid> {
         self.uid.as_ref()
@@ -247,7 +262,7 @@ impl Sandbox {
     pub async fn pod(&self) -> Result<v1::Pod, Error> {
         let pod = into_pod(Box::pin(self.client.get(&self.key)).await?)?;
         match &self.uid {
-            Some(uid) if uid.as_str() != uid_of(&pod) => Err(self.replaced_by(&pod)),
+            Some(uid) if !has_uid(&pod, uid.as_str()) => Err(self.replaced_by(&pod)),
             _ => Ok(pod),
         }
     }
@@ -256,6 +271,34 @@ impl Sandbox {
     #[must_use]
     pub fn container_status<'a>(&self, pod: &'a v1::Pod) -> Option<&'a v1::ContainerStatus> {
         stage::container(pod, &self.container)
+    }
+
+    /// Returns the last known uid of the sandbox's pod, for the precondition of a write.
+    fn pod_uid(&self) -> Option<Uid> {
+        self.origin().map(|pod| uid_of(pod).into()).or_else(|| self.uid.clone())
+    }
+
+    /// Runs a write whose only precondition is the pod's uid, and repeats it for the new pod if the
+    /// sandbox has been restored.
+    async fn write_to_pod<T, F>(&self, write: impl Fn(Option<Uid>) -> F) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, crate::Error>>,
+    {
+        let mut uid = self.pod_uid();
+        loop {
+            let conflict = match Box::pin(write(uid.clone())).await {
+                Err(conflict @ crate::Error::Conflict { .. }) => conflict,
+                result => return Ok(result?),
+            };
+            let current = match self.pod().await {
+                Err(Error::PermissionDenied(_)) => return Err(Error::deleted()),
+                pod => Some(uid_of(&pod?).into()),
+            };
+            if current == uid {
+                return Err(conflict.into());
+            }
+            uid = current;
+        }
     }
 
     fn report_progress(&self, progress: Progress<'_>) {

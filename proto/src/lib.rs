@@ -31,6 +31,7 @@ pub mod security;
 pub mod selector;
 pub mod size;
 pub mod snapshots;
+pub mod start_failure;
 pub mod streams;
 pub mod sysctls;
 

@@ -28,7 +28,8 @@ pub const RESUME_FAILED: &str = "ResumeFailed";
 pub const WAKE: &str = "boss.dev/wake";
 /// The annotation of a recreated pod that holds the UID of the pod that it replaces.
 pub const REPLACES: &str = "boss.dev/replaces";
-/// The annotation of a recreated pod that holds the cause: `Reset` or an [`InfrastructureFailure`].
+/// The annotation of a recreated pod that holds the cause: `Reset`, `Restore` or an
+/// [`InfrastructureFailure`].
 pub const RECREATED_FOR: &str = "boss.dev/recreated-for";
 /// The annotation of a recreated pod that counts how often it has been recreated.
 pub const RECREATIONS: &str = "boss.dev/recreations";
@@ -170,6 +171,12 @@ pub fn sandbox_uid(pod: &Pod) -> &str {
         Some(status) if !status.sandbox_uid.is_empty() => &status.sandbox_uid,
         _ => pod.metadata.as_ref().map_or("", |metadata| &metadata.uid),
     }
+}
+
+/// Whether `uid` is the pod's UID or its sandbox id.
+#[must_use]
+pub fn has_uid(pod: &Pod, uid: &str) -> bool {
+    sandbox_uid(pod) == uid || pod.metadata.as_ref().is_some_and(|metadata| metadata.uid == uid)
 }
 
 /// Returns the pod's expiry time in Unix milliseconds.

@@ -4,7 +4,7 @@
 use crate::{
     intent::words,
     quantity::Bytes,
-    v1::{ImageContent, PodSnapshot, PodSpec, StoredBlob},
+    v1::{ImageContent, Pod, PodSnapshot, PodSpec, StoredBlob},
 };
 
 /// The prefix of a snapshot's image name. Such an image is never pulled from a registry.
@@ -17,6 +17,9 @@ pub const FORKED_FROM: &str = "boss.dev/forked-from";
 /// The label on a fork of a pod that belongs to a workload. The fork has the labels of the source
 /// pod, so that the same policies apply, but no workload adopts it and no Service selects it.
 pub const DETACHED: &str = "boss.dev/detached";
+/// The annotation that marks a pending reset as a restore. Its value is the pod's UID. It can only
+/// be set by the write that requests the reset.
+pub const RESTORING: &str = "boss.dev/restoring";
 /// The maximum number of forks that one request creates.
 pub const FORKS_MAX: usize = 1_000;
 /// The default number of nodes that store a snapshot.
@@ -80,6 +83,15 @@ pub fn used_by(spec: &PodSpec) -> impl Iterator<Item = &str> {
         .iter()
         .chain(&spec.containers)
         .filter_map(|container| name_of(&container.image))
+}
+
+/// Whether the pod is about to be replaced by one that is restored from a snapshot.
+#[must_use]
+pub fn is_restoring(pod: &Pod) -> bool {
+    pod.metadata.as_ref().is_some_and(|metadata| {
+        metadata.deletion_timestamp.is_none()
+            && metadata.annotations.get(RESTORING) == Some(&metadata.uid)
+    })
 }
 
 /// The size of a blob in bytes.

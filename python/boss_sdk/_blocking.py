@@ -7,7 +7,7 @@ import contextlib
 import functools
 import os
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Mapping
 from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, Unpack
 
 from . import _client
@@ -243,9 +243,9 @@ class Sandbox(_Wrapper[AsyncSandbox]):
         """Returns a command that was started earlier, with its output from the beginning."""
         return Command._wrap(self._inner.command(id))
 
-    def fork(self, count: int = 1) -> builtins.list[Self]:
+    def fork(self, count: int = 1, *, labels: Mapping[str, str] | None = None, annotations: Mapping[str, str] | None = None) -> builtins.list[Self]:
         """Creates running copies with this sandbox's files: all of them, or none. They outlive it."""
-        return [self._wrap(sandbox) for sandbox in _block(self._inner.fork(count))]
+        return [self._wrap(sandbox) for sandbox in _block(self._inner.fork(count, labels=labels, annotations=annotations))]
 
     run = _blocking(AsyncSandbox.run)
     start = _blocking_command(AsyncSandbox.start)

@@ -108,13 +108,16 @@ class AsyncClient:
         )
         return getattr(response.object, _ENVELOPE_FIELDS[kind])
 
-    async def _delete(self, kind: str, name: str, uid: str = "") -> None:
+    async def _delete(self, kind: str, name: str, uid: str = "") -> bool:
+        """Deletes the object if it exists. Returns False if an object with another uid has its name."""
         try:
             await self._transport.write("Registry/Delete", key=self._key(kind, name), preconditions={"uid": uid or None})
         except ApiError as error:
             # The uid is the only precondition.
             if error.reason not in ("NOT_FOUND", "CONFLICT"):
                 raise
+            return error.reason == "NOT_FOUND"
+        return True
 
     async def _wait_until(self, current: Any, predicate: Callable[[Any], bool]) -> Any:
         """Waits for a version of the object that `predicate` accepts. Returns None if it is deleted first."""

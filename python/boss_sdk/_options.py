@@ -11,41 +11,9 @@ from . import _schema
 
 Duration = str | float | timedelta
 
-FORKED_FROM = "boss.dev/forked-from"
 SNAPSHOT_REGISTRY = "snapshot.boss.dev/"
 _UNITS = {"ms": 0.001, "s": 1, "m": 60, "h": 3600, "d": 86400}
 _DURATION_PART = r"(\d+(?:\.\d+)?)(ms|s|m|h|d)"
-_HOSTNAME = "kubernetes.io/hostname"
-_DETACHED = "boss.dev/detached"
-# The labels and annotations that a fork does not inherit: they identify the source, record its
-# history, or publish it. The Rust SDK has the same list.
-_NOT_INHERITED = {
-    "batch.kubernetes.io/controller-uid",
-    "boss.dev/absence-proven",
-    "boss.dev/applied-fields",
-    "boss.dev/awaits-attach",
-    "boss.dev/box-id",
-    "boss.dev/boxrun",
-    "boss.dev/claim",
-    "boss.dev/counted-by-job",
-    "boss.dev/deletion-grace-period-seconds",
-    "boss.dev/fastpath-name",
-    "boss.dev/fastpath-reset",
-    "boss.dev/pool-template-hash",
-    "boss.dev/provider",
-    "boss.dev/public-ports",
-    "boss.dev/recreated-for",
-    "boss.dev/recreations",
-    "boss.dev/remote-of",
-    "boss.dev/remove-when-stopped",
-    "boss.dev/replaces",
-    "boss.dev/resolved-class",
-    "boss.dev/scheduling-reason",
-    "boss.dev/wake",
-    "controller-revision-hash",
-    "kubectl.kubernetes.io/last-applied-configuration",
-    "pod-template-hash",
-}
 _CLAIM_OPTIONS = {"pool", "env", "labels", "expires", "idle", "start_timeout"}
 
 
@@ -145,32 +113,3 @@ def build_template(image: str | None, options: Options, default_network: str) ->
         main.resources.requests.memory = "4Mi"
     _schema.merge(dict(options.get("spec", {})), spec)
     return template
-
-
-def build_fork(source: Any) -> Any:
-    """Builds an unnamed copy of the pod, without the fields that are specific to the source."""
-    fork = _schema.message("Pod", spec=source.spec)
-    fork.metadata.labels.update({k: v for k, v in source.metadata.labels.items() if k not in _NOT_INHERITED})
-    fork.metadata.annotations.update({k: v for k, v in source.metadata.annotations.items() if k not in _NOT_INHERITED})
-    # No workload adopts a pod with this label, and no Service selects it.
-    if any(owner.controller for owner in source.metadata.owner_references):
-        fork.metadata.labels[_DETACHED] = "true"
-    fork.metadata.labels[FORKED_FROM] = source.metadata.name
-    spec = fork.spec
-    for field in ("node_name", "run_state", "hostname", "priority"):
-        spec.ClearField(field)
-    if spec.recovery.reset:
-        spec.recovery.reset = False
-    if spec.expiry.after_seconds:
-        spec.expiry.ClearField("expires_at")
-    for container in () if spec.host_network else spec.containers:
-        for port in container.ports:
-            port.host_port, port.host_ip = 0, ""
-    # On the source's node, forks share its copy of the files. The source's own preference is replaced.
-    preferred = spec.affinity.preferred
-    for term in list(preferred):
-        if term.weight == 1 and all(expression.key == _HOSTNAME for expression in term.preference.match_expressions):
-            preferred.remove(term)
-    source_node = {"key": _HOSTNAME, "operator": "In", "values": [source.spec.node_name]}
-    preferred.add(weight=1, preference={"match_expressions": [source_node]})
-    return fork

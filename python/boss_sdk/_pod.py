@@ -1,4 +1,4 @@
-"""A handle to one pod. It sends calls to the pod's node and diagnoses their failures."""
+"""A handle to a sandbox's current pod. It sends calls to the pod's node and diagnoses their failures."""
 
 import time
 from collections.abc import Awaitable, Callable
@@ -9,26 +9,21 @@ from ._errors import BossError, FileError, InfrastructureError, NotFound, NotSta
 
 T = TypeVar("T")
 
-# A pod that is waiting for one of these reasons does not start without manual intervention.
-_FATAL_REASONS = {
-    "Unschedulable",
-    "ErrImagePull",
-    "ImagePullBackOff",
-    "ErrImageNeverPull",
-    "InvalidImageName",
-    "CreateContainerConfigError",
-    "NetworkUnavailable",
-}
+# The deadline of a fork or a restore. Servers wait for up to ten minutes.
+_OPERATION_SECONDS = 630
+
+
+def _sandbox_id(pod: Any) -> str:
+    return str(pod.status.sandbox_uid or pod.metadata.uid)
 
 
 def is_ready(pod: Any) -> bool:
     """Whether the pod is ready. Raises NotStarted if it never will be."""
     status = pod.status
-    reasons = [*(container.state.waiting.reason for container in status.container_statuses), status.reason]
-    fatal = next((reason for reason in reasons if reason in _FATAL_REASONS), "")
-    if fatal or status.phase in ("Succeeded", "Failed") or status.sandbox_state == "Failed":
+    if status.start_failure or status.phase in ("Succeeded", "Failed") or status.sandbox_state == "Failed":
         message = status.message or "its main command has exited"
-        raise NotStarted(f"sandbox {pod.metadata.name} cannot start: {message}", fatal or status.reason or "Failed")
+        reason = status.start_failure or status.reason or "Failed"
+        raise NotStarted(f"sandbox {pod.metadata.name} cannot start: {message}", reason)
     return (
         status.phase == "Running"
         and all(container.state.HasField("running") for container in status.container_statuses)
@@ -42,8 +37,13 @@ class Pod:
         self.cached = cached
         self.target = {"namespace": client.namespace, "name": cached.metadata.name}
 
+    @property
+    def id(self) -> str:
+        """The sandbox id, which stays the same when a restore replaces the pod."""
+        return _sandbox_id(self.cached)
+
     def open(self, shape: str, name: str, *request: Any, timeout: float | None = None) -> Any:
-        return self.client._transport.open(shape, name, *request, uid=self.cached.metadata.uid, timeout=timeout)
+        return self.client._transport.open(shape, name, *request, uid=self.id, timeout=timeout)
 
     async def retry(self, attempt: Callable[[], Awaitable[T]], retry_seconds: float | None = None) -> T:
         return await self.client._transport.retry(attempt, self.raise_root_cause, retry_seconds)
@@ -53,22 +53,47 @@ class Pod:
             pod = await self.client._get("Pod", self.cached.metadata.name, retry_seconds)
         except NotFound:
             raise self.deleted_error() from None
-        if pod.metadata.uid != self.cached.metadata.uid:
+        if _sandbox_id(pod) != self.id:
             raise self.deleted_error()
         self.cached = pod
         return pod
 
     async def wait_until(self, predicate: Callable[[Any], bool]) -> None:
-        pod = await self.client._wait_until(self.cached, predicate)
-        if pod is None:
-            raise self.deleted_error()
+        while (pod := await self.client._wait_until(self.cached, predicate)) is None:
+            await self.refresh()
         self.cached = pod
 
     async def patch(self, patch: dict[str, Any]) -> None:
+        uid = self.cached.metadata.uid
         try:
             self.cached = await self.client._patch(self.cached, patch)
         except BossError as error:
+            # This also fetches the new pod if the sandbox has been restored.
             await self.raise_root_cause(error)
+            if self.cached.metadata.uid == uid:
+                raise
+            await self.patch(patch)
+
+    async def delete(self) -> None:
+        while not await self.client._delete("Pod", self.cached.metadata.name, self.cached.metadata.uid):
+            try:
+                await self.refresh()
+            except Unavailable:
+                raise
+            except (InfrastructureError, PermissionDenied):
+                return
+
+    async def operate(self, method: str, **fields: Any) -> Any:
+        """Calls a method of the Sandboxes service."""
+        request = {"sandbox": {**self.target, "uid": self.id}, "field_manager": "boss-sdk", **fields}
+        try:
+            return await self.client._transport.write(f"Sandboxes/{method}", _OPERATION_SECONDS, **request)
+        except BossError as error:
+            # A sandbox is often restored because it has failed, so that failure explains nothing.
+            if method != "Restore":
+                await self.raise_root_cause(error)
+            elif isinstance(error, NotFound):
+                await self.refresh()
             raise
 
     def deleted_error(self) -> InfrastructureError:

@@ -20,7 +20,7 @@ _relays: set[asyncio.Task[None]] = set()
 
 async def url(pod: Pod, port: int, lifetime_seconds: int) -> str:
     metadata = pod.cached.metadata
-    request = {**pod.target, "uid": metadata.uid, "port": port, "lifetime_seconds": lifetime_seconds}
+    request = {**pod.target, "uid": pod.id, "port": port, "lifetime_seconds": lifetime_seconds}
     # Tokens are not stored, so a retry is safe.
     response = await pod.client._transport.read("Tokens/CreateForSandbox", **request)
     if not response.proxy_url:

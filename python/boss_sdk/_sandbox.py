@@ -26,8 +26,6 @@ _COUNT_MAX = 1000
 _CONCURRENCY_MAX = 32
 # The timeout includes the image pull.
 _START_TIMEOUT = "10m"
-# The snapshot of a fork whose client dies is deleted after this time.
-_FORK_TTL_SECONDS = 900
 
 
 class AsyncSandbox:
@@ -68,7 +66,7 @@ class AsyncSandbox:
             raise ValueError("name= names one sandbox: use labels= for many")
         template = _options.build_template(image, options, await client._default_network())
         pod = _schema.message("Pod", metadata=template.metadata, spec=template.spec)
-        return await cls._launch(client, pod, count, "sandbox", timeout, options.get("name"))
+        return await cls._launch(client, pod, count, timeout, options.get("name"))
 
     @classmethod
     async def get(cls, name: str, *, client: AsyncClient | None = None) -> Self:
@@ -171,42 +169,27 @@ class AsyncSandbox:
         """Saves the files, and the memory of a VM. Returns the name, for `snapshot=`, when its copies are on disk."""
         name = name or _options.unique_name(self.name)
         ttl = None if expires is None else _options.whole_seconds(expires)
-        await _snapshots.take(self._pod, name, ("Ready",), {}, ttl_seconds=ttl)
+        await _snapshots.take(self._pod, name, ttl)
         return name
 
     async def restore(self, snapshot: str) -> None:
-        """Rolls the sandbox back. It keeps its name; its commands end."""
+        """Rolls the sandbox back. It keeps its name, handles and URLs; its commands end."""
         pod = self._pod
-        client = pod.client
-        container = (await client._get("PodSnapshot", snapshot)).spec.container
-        await client._transport.read("PodSnapshots/Verify", namespace=client.namespace, name=snapshot)
-        containers = [json_format.MessageToDict(spec) for spec in (await pod.refresh()).spec.containers]
-        target = next((spec for spec in containers if spec["name"] == container), containers[0])
-        target["image"] = _options.SNAPSHOT_REGISTRY + snapshot
-        await pod.patch({"spec": {"containers": containers, "recovery": {"reset": True}}})
-        await client._wait_until(pod.cached, lambda _: False)
-        pod.cached = await client._get("Pod", self.name)
+        first = pod.cached.spec.containers[0].name
+        pod.cached = (await pod.operate("Restore", snapshot=snapshot, fallback_container=first)).pod
         await pod.wait_until(is_ready)
 
-    async def fork(self, count: int = 1) -> builtins.list[Self]:
+    async def fork(
+        self, count: int = 1, *, labels: Mapping[str, str] | None = None, annotations: Mapping[str, str] | None = None
+    ) -> builtins.list[Self]:
         """Creates running copies with this sandbox's files: all of them, or none. They outlive it."""
         _check_count(count)
         client = self._pod.client
-        snapshots = []
-        fork = _options.build_fork(await self._pod.refresh())
-        try:
-            for container in fork.spec.containers:
-                name = _options.unique_name(self.name)
-                labels = {_options.FORKED_FROM: self.name}
-                spec = {"container": container.name, "ttl_seconds": _FORK_TTL_SECONDS}
-                snapshots.append(await _snapshots.take(self._pod, name, ("Captured", "Ready"), labels, **spec))
-                container.image = _options.SNAPSHOT_REGISTRY + name
-            return await self._launch(client, fork, count, self.name, _options.seconds(_START_TIMEOUT))
-        finally:
-            # From now on only the forks keep the snapshots. If this fails, they expire later.
-            for snapshot in snapshots:
-                with contextlib.suppress(BossError):
-                    await client._patch(snapshot, {"spec": {"ttlSeconds": 0}})
+        response = await self._pod.operate("Fork", count=count, labels=labels, annotations=annotations)
+        forks = [type(self)(client, pod) for pod in response.pods]
+        async with _delete_on_failure(client, {fork.name: fork._pod.id for fork in forks}, _options.seconds(_START_TIMEOUT)):
+            await _map_concurrently(lambda fork: fork._pod.wait_until(is_ready), forks)
+        return forks
 
     async def suspend(self) -> None:
         """Freezes the processes, or saves a VM to disk, until `resume`. The expiry time still applies."""
@@ -227,11 +210,11 @@ class AsyncSandbox:
 
     async def delete(self) -> None:
         """Deletes the sandbox without waiting for the node. It is not an error if it is already deleted."""
-        await self._pod.client._delete("Pod", self.name, self._pod.cached.metadata.uid)
+        await self._pod.delete()
 
     @classmethod
     async def _launch(
-        cls, client: AsyncClient, template: Any, count: int, base: str, timeout: float, name: str | None = None
+        cls, client: AsyncClient, template: Any, count: int, timeout: float, name: str | None
     ) -> builtins.list[Self]:
         uids: dict[str, str] = {}
 
@@ -249,7 +232,7 @@ class AsyncSandbox:
             return cls(client, created)
 
         async with _delete_on_failure(client, uids, timeout):
-            names = [name or _options.unique_name(base) for _ in range(count)]
+            names = [name or _options.unique_name("sandbox") for _ in range(count)]
             sandboxes: builtins.list[Self] = await _map_concurrently(create, names)
             await _map_concurrently(lambda sandbox: sandbox._pod.wait_until(is_ready), sandboxes)
         return sandboxes

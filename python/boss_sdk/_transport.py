@@ -127,7 +127,7 @@ class Transport:
         request = _schema.method(name)[0](**fields)
         return await self.retry(lambda: self.open("unary_unary", name, request, timeout=ATTEMPT_SECONDS), None, retry_seconds)
 
-    async def write(self, name: str, /, **fields: Any) -> Any:
+    async def write(self, name: str, attempt_seconds: float = ATTEMPT_SECONDS, /, **fields: Any) -> Any:
         """Sends a write that takes effect once: all attempts have the same request id."""
         request = _schema.method(name)[0](**fields)
         if time.monotonic() >= self._revision_expires_at:
@@ -138,7 +138,7 @@ class Transport:
         async def attempt() -> Any:
             nonlocal attempts
             attempts += 1
-            call = self.open("unary_unary", name, request, timeout=ATTEMPT_SECONDS)
+            call = self.open("unary_unary", name, request, timeout=attempt_seconds)
             response = await call
             for key, value in await call.initial_metadata():
                 if key == "boss-warning-bin":

@@ -12,7 +12,7 @@ from unittest import mock
 from urllib.parse import urlsplit
 
 import boss_sdk as boss
-from boss_sdk import Sandbox, _options, _schema
+from boss_sdk import Sandbox
 from boss_sdk._commands import build_spec
 
 IMAGE = "localhost/shell:latest"
@@ -123,17 +123,18 @@ class Lifecycle(unittest.TestCase):
             box.files.write("/state", "changed")
             with Sandbox(snapshot=snapshot) as copy:
                 self.assertEqual(copy.files.read_text("/state"), "saved")
+            reader, writer, deleter = (Sandbox.get(box.name) for _ in range(3))
             box.restore(snapshot)
             self.assertEqual(box.run("cat /state").stdout, "saved")
+            self.assertEqual(reader.run("cat /state").stdout, "saved")
+            writer.set_expiry("5m")
+            deleter.delete()
+            self.assertRaises(boss.InfrastructureError, box.fork)
 
-    def test_a_fork_inherits_labels_and_annotations_except_for_its_sources_identity(self) -> None:
-        labels = {"app": "web", "boss.dev/pool": "agents", "pod-template-hash": "1"}
-        annotations = {"boss.dev/disk-iops": "100", "boss.dev/claim": "warm"}
-        metadata = {"name": "source", "labels": labels, "annotations": annotations, "owner_references": [{"controller": True}]}
-        fork = _options.build_fork(_schema.message("Pod", metadata=metadata)).metadata
-        added = {"boss.dev/forked-from": "source", "boss.dev/detached": "true"}
-        self.assertEqual(dict(fork.labels), {"app": "web", "boss.dev/pool": "agents", **added})
-        self.assertEqual(dict(fork.annotations), {"boss.dev/disk-iops": "100"})
+    def test_a_fork_has_the_labels_of_its_source_and_of_the_request(self) -> None:
+        with Sandbox(IMAGE, labels={"app": "web"}) as box, box.fork(labels={"try": "1"})[0] as fork:
+            expected = {"app": "web", "try": "1", "boss.dev/forked-from": box.name}
+            self.assertEqual(fork.manifest()["metadata"]["labels"], expected)
 
     def test_a_suspended_sandbox_keeps_its_processes(self) -> None:
         with Sandbox(IMAGE) as box:

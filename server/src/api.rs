@@ -15,6 +15,7 @@ mod join;
 mod placement;
 mod pools;
 mod registry;
+mod sandboxes;
 mod tokens;
 
 pub use self::{
@@ -28,6 +29,7 @@ pub use self::{
     placement::PlacementService,
     pools::PoolsService,
     registry::RegistryService,
+    sandboxes::SandboxesService,
     tokens::{LoginService, TokensParts, TokensService},
 };
 pub use crate::error::{Error, status};

@@ -18,6 +18,7 @@ pub mod admission;
 pub mod api;
 pub mod audit;
 pub mod auth;
+mod derived_pod;
 pub mod flow_control;
 pub mod members;
 pub mod pki;

@@ -3,6 +3,7 @@
 //! caller's transport.
 
 mod batching;
+mod forks;
 mod forward_stream;
 mod forwarded;
 mod forwarding;
@@ -41,7 +42,7 @@ pub use crate::error::write::Error;
 use crate::{
     admission::{self, Collection, LeaderInputs, Policies, Refusal, Write},
     auth::{Authenticator, Identity},
-    flow_control::FlowControl,
+    flow_control::{FlowControl, Purpose},
     metric_definitions as metric,
     scheduler::place_on_create::PlaceOnCreate,
     sealing::Sealer,
@@ -200,6 +201,16 @@ impl Writes {
         }
     }
 
+    /// Like `submit`, for a step of a long-running call, which the middleware has not queued.
+    pub(crate) async fn submit_step(
+        &self,
+        identity: &Identity,
+        write: IncomingWrite,
+    ) -> Result<ReplyWithWarnings, Error> {
+        let _permit = self.0.flow_control.writes.acquire(identity, Purpose::Other).await?;
+        Box::pin(self.submit(identity, write)).await
+    }
+
     /// Returns the leader to send a write to, if one can accept it now.
     fn leader(&self) -> Option<ServerId> {
         let Leadership { leader, is_self, ready, .. } = *self.0.raft.leadership().borrow();
@@ -230,6 +241,9 @@ impl Writes {
         }
         if let IncomingWrite::Decoded(Write::Claim(request)) = write {
             return Box::pin(self.claim(identity, write, request)).await;
+        }
+        if let IncomingWrite::Forks(request) = write {
+            return Box::pin(self.create_forks(identity, write, request)).await;
         }
         let mut permit =
             self.acquire_if_large(identity, write, self.estimated_weight(write)).await?;

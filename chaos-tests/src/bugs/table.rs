@@ -103,6 +103,7 @@ impl KnownBug {
                 | "claim-ignored"
                 | "claimed-pod-stays-in-pool"
                 | "snapshot-not-copied"
+                | "partial-fork"
                 | "job-retried"
                 | "unready-endpoint"
                 | "volume-emptied"
@@ -141,7 +142,7 @@ impl KnownBug {
 
 /// All bugs that cluster tests detect. The `raft` crate detects some of them, and two more, in the
 /// state machine alone.
-pub const ALL: [KnownBug; 29] = [
+pub const ALL: [KnownBug; 30] = [
     KnownBug::new("stale-read", Layer::Scenario, (3, 0), |cluster| {
         Box::pin(reads::read_from_deposed_leader(cluster))
     })
@@ -258,6 +259,10 @@ pub const ALL: [KnownBug; 29] = [
         Box::pin(crate::snapshots::restore_after_losses_and_heal(cluster))
     })
     .breaks(&[crate::checkers::snapshots::GUARANTEE]),
+    KnownBug::new("partial-fork", Layer::Scenario, (3, 1), |cluster| {
+        Box::pin(crate::forks::fork_under_faults(cluster))
+    })
+    .breaks(&[crate::checkers::forks::GUARANTEE]),
     KnownBug::new("claim-ignored", Layer::Scenario, (1, 1), |cluster| {
         Box::pin(agents::copy_an_agent(cluster))
     })
@@ -271,7 +276,7 @@ pub const ALL: [KnownBug; 29] = [
 /// Looks up a bug by name.
 #[must_use]
 pub fn find_by_name(name: &str) -> Option<&'static KnownBug> {
-    static TABLE: [KnownBug; 29] = ALL;
+    static TABLE: [KnownBug; 30] = ALL;
     TABLE.iter().find(|bug| bug.name == name)
 }
 

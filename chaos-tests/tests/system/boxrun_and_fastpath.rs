@@ -120,6 +120,7 @@ async fn ids_survive_a_restore(cluster: &Cluster, python: &Bossctl) {
         bossctl(cluster, &format!("snapshot create {pod} {api}")).await;
         bossctl(cluster, &format!("snapshot restore {pod} {api}")).await;
         assert_eq!(python.succeed(&print_ids).await, before);
+        bossctl(cluster, &format!("rm -f {pod}")).await;
     }
 }
 

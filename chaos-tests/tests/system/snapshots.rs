@@ -3,7 +3,9 @@
 #![allow(clippy::unwrap_used, reason = "the helpers are test code")]
 
 mod derived;
+mod forks;
 mod long;
+mod restores;
 mod retention;
 
 use std::{fs, path::PathBuf, process::Command};

@@ -2,6 +2,7 @@
 //! load. `make upgrade` builds that release and names its directory in `BOSS_RELEASE`.
 
 mod containers;
+mod forks;
 mod sandboxes;
 
 use std::{env, path::PathBuf, sync::Arc};

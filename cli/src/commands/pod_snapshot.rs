@@ -122,14 +122,14 @@ pub(super) async fn fork(args: &args::Fork, session: &Session) -> Result<Exit, F
     let action = format!("cannot fork {}", source.key());
     let forks = terminal::with_spinner("forking", Box::pin(source.fork(args.count))).await;
     let forks = forks.map_err(|error| Failure::from_sandbox(action, &error))?;
+    // Print the names first, because the forks exist even if the wait fails or is interrupted.
+    forks.iter().for_each(|fork| terminal::print(&format!("{}\n", fork.key().name)));
     let mut starts = Vec::new();
     for fork in forks.iter().filter(|_| !args.no_wait) {
         starts.push(Box::pin(async move { (fork.key(), wait_started(fork).await) }));
     }
     let starts = stream::iter(starts).buffered(CONCURRENT_WATCHES_MAX).collect::<Vec<_>>();
     let starts = terminal::with_spinner("waiting for the forks", starts).await;
-    // Print the forks that have not started too, because they exist.
-    forks.iter().for_each(|fork| terminal::print(&format!("{}\n", fork.key().name)));
     for (key, start) in starts {
         start.map_err(|error| {
             Failure::from_sandbox(format!("{key} has not started"), &error)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use boss_proto::{annotations, v1};
+use boss_proto::{annotations, ids::Uid, v1};
 use serde_json::json;
 
 use super::{Error, Sandbox};
@@ -29,17 +29,16 @@ impl Sandbox {
     /// Makes exactly these ports reachable through the proxy without a credential.
     pub async fn set_public_ports(&self, ports: &PublicPorts) -> Result<(), Error> {
         let value = Some(ports.to_string()).filter(|ports| !ports.is_empty());
-        let patch = json!({ "metadata": { "annotations": { annotations::PUBLIC_PORTS: value } } });
-        let uid = self.uid.as_ref().map(|uid| uid.as_str().to_owned());
-        let options = PatchOptions {
-            preconditions: Some(v1::Preconditions { resource_version: None, uid }),
-            write: WriteOptions { dry_run: false, field_manager: self.field_manager.clone() },
-            ..PatchOptions::default()
+        let patch = &json!({ "metadata": { "annotations": { annotations::PUBLIC_PORTS: value } } });
+        let write = |uid: Option<Uid>| async move {
+            let uid = uid.map(|uid| uid.to_string());
+            let options = PatchOptions {
+                preconditions: Some(v1::Preconditions { resource_version: None, uid }),
+                write: WriteOptions { dry_run: false, field_manager: self.field_manager.clone() },
+                ..PatchOptions::default()
+            };
+            self.client.patch(&self.key, patch, &options).await.map(drop)
         };
-        match Box::pin(self.client.patch(&self.key, &patch, &options)).await {
-            Ok(_) => Ok(()),
-            Err(crate::Error::Conflict { .. }) => Err(Error::deleted()),
-            Err(error) => Err(error.into()),
-        }
+        Box::pin(self.write_to_pod(write)).await
     }
 }

@@ -7,6 +7,7 @@ use boss_proto::{
     intent::PodPhase,
     kind::Kind,
     lifetime::{self, InfrastructureFailure},
+    snapshots::is_restoring,
     v1,
 };
 
@@ -146,7 +147,17 @@ impl Sandbox {
         loop {
             match watch.next().await.ok()? {
                 Item::Event { kind: EventKind::Deleted, object, .. } => {
-                    return into_pod(object).ok();
+                    let pod = into_pod(object).ok()?;
+                    if !is_restoring(&pod) {
+                        return Some(pod);
+                    }
+                }
+                Item::Event { kind: EventKind::Added, object, .. } => {
+                    if lifetime::sandbox_uid(&into_pod(object).ok()?)
+                        != lifetime::sandbox_uid(origin)
+                    {
+                        return None;
+                    }
                 }
                 Item::Restarted { .. } | Item::Interrupted(_) => return None,
                 Item::Event { .. } | Item::Bookmark(_) => {}
@@ -158,7 +169,7 @@ impl Sandbox {
     pub(super) fn replaced_by(&self, other: &v1::Pod) -> Error {
         let annotation = |key: &str| other.metadata.as_ref()?.annotations.get(key);
         let is_successor = annotation(lifetime::REPLACES).map(String::as_str)
-            == self.uid().map(|uid| uid.as_str());
+            == self.pod_uid().as_ref().map(|uid| uid.as_str());
         match annotation(lifetime::RECREATED_FOR).filter(|_| is_successor) {
             Some(cause) => Error::NotFound(crate::Error::NotFound(Detail::new(format!(
                 "it has been recreated ({cause}) as {}, without its files",

@@ -212,18 +212,19 @@ impl Sandbox {
 
     /// Like `remove`, without waiting. Returns the pod if it still exists.
     pub async fn delete(&self, grace_seconds: Option<u32>) -> Result<Option<v1::Pod>, Error> {
-        let options = DeleteOptions {
-            uid: self.uid.clone(),
-            grace_period_seconds: grace_seconds,
-            ..DeleteOptions::default()
+        let delete = |uid| async move {
+            let options = DeleteOptions {
+                uid,
+                grace_period_seconds: grace_seconds,
+                ..DeleteOptions::default()
+            };
+            self.client.delete(&self.key, &options).await
         };
-        match self.client.delete(&self.key, &options).await {
+        match Box::pin(self.write_to_pod(delete)).await {
             Ok(deleted) if deleted.gone => Ok(None),
             Ok(deleted) => into_pod(deleted.object).map(Some),
-            // The uid is the only precondition, so a conflict means that the pod was deleted and
-            // its name reused.
-            Err(crate::Error::NotFound(_) | crate::Error::Conflict { .. }) => Ok(None),
-            Err(error) => Err(error.into()),
+            Err(Error::NotFound(_)) => Ok(None),
+            Err(error) => Err(error),
         }
     }
 

@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::{
     Error, Failure, Sandbox,
     lifecycle::{KILL_TIMEOUT, START_TIMEOUT, grace_period, ok_if_deleted},
+    uid_of,
     wait::with_timeout,
 };
 use crate::Detail;
@@ -75,21 +76,22 @@ impl Sandbox {
     /// files in persistent volumes are kept. Also works on a lost node. Returns the new pod without
     /// waiting for it to start; this handle is no longer valid.
     pub async fn reset(&self) -> Result<Self, Error> {
-        let pod = self.pod().await?;
-        Box::pin(self.reset_with(&pod, &json!({ "spec": { "recovery": { "reset": true } } }))).await
-    }
-
-    /// Like `reset`, but the caller supplies the patch that triggers the reset.
-    pub(super) async fn reset_with(&self, pod: &v1::Pod, patch: &Value) -> Result<Self, Error> {
-        let resetting = self.patch(pod, patch).await?;
-        let timeout_message =
-            |waited| format!("it has not been recreated after {waited}; see its events");
-        let deletion = self.watch_until(&resetting, |_| None);
-        ok_if_deleted(
-            with_timeout(grace_period(pod, None) + KILL_TIMEOUT, deletion, timeout_message).await,
-        )?;
-        let new = Self::get(&self.client, &self.key.namespace, &self.key.name).await?;
-        Ok(Self { uid: new.uid, client: new.client, origin: new.origin, ..self.clone() })
+        Box::pin(async move {
+            let pod = self.pod().await?;
+            let resetting =
+                self.patch(&pod, &json!({ "spec": { "recovery": { "reset": true } } })).await?;
+            let timeout_message =
+                |waited| format!("it has not been recreated after {waited}; see its events");
+            let deletion =
+                self.watch_until(&resetting, |new| (uid_of(new) != uid_of(&pod)).then_some(()));
+            ok_if_deleted(
+                with_timeout(grace_period(&pod, None) + KILL_TIMEOUT, deletion, timeout_message)
+                    .await,
+            )?;
+            let named = Self::named(&self.client, &self.key.namespace, &self.key.name);
+            Ok(self.for_pod(named.pod().await?))
+        })
+        .await
     }
 
     /// Replaces the pod's expiry, even with an earlier one. `None` removes it. If it has no

@@ -136,7 +136,7 @@ impl Sandbox {
         grace_period_seconds: Option<u32>,
     ) -> Result<Vec<Result<(), Error>>, Error> {
         let writes = sandboxes.iter().map(|sandbox| {
-            let uid = sandbox.uid.as_ref().map(ToString::to_string);
+            let uid = sandbox.pod_uid().map(|uid| uid.to_string());
             Operation::Delete(v1::DeleteRequest {
                 key: Some(sandbox.key.to_proto()),
                 preconditions: Some(v1::Preconditions { uid, resource_version: None }),
@@ -144,13 +144,20 @@ impl Sandbox {
                 ..Default::default()
             })
         });
-        let deleted = |result: Result<v1::StreamedResult, crate::Error>| match result {
-            // A conflict means that another pod has taken the name.
-            Ok(_) | Err(crate::Error::NotFound(_) | crate::Error::Conflict { .. }) => Ok(()),
-            Err(error) => Err(Error::from(error)),
-        };
         let results = write_many(client, tasks, writes.collect(), false).await?;
-        Ok(results.into_iter().map(deleted).collect())
+        let mut deleted = Vec::with_capacity(results.len());
+        for (sandbox, result) in sandboxes.iter().zip(results) {
+            deleted.push(match result {
+                Ok(_) | Err(crate::Error::NotFound(_)) => Ok(()),
+                // Another pod has the name. After a restore, it is the same sandbox.
+                Err(crate::Error::Conflict { .. }) => {
+                    let sandbox = Self { client: client.clone(), ..sandbox.clone() };
+                    sandbox.delete(grace_period_seconds).await.map(drop)
+                }
+                Err(error) => Err(error.into()),
+            });
+        }
+        Ok(deleted)
     }
 }
 

@@ -1,60 +1,43 @@
 //! Takes snapshots of a pod, rolls it back to one, and forks it.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
 use boss_proto::{
-    annotations,
     ids::Revision,
     key::Key,
     kind::Kind,
-    lifetime,
+    limits::MESSAGE_BYTES_MAX,
     object::Resource,
-    pod_restart, pools,
-    snapshots::{self, DETACHED, FORKED_FROM, FORKS_MAX, Phase},
-    v1,
+    snapshots::Phase,
+    v1::{self, sandboxes_client::SandboxesClient},
 };
-use futures_util::{StreamExt, future::join_all, stream};
-use serde_json::json;
 
-use super::{Error, Progress, Sandbox, uid_of, wait::with_timeout};
+use super::{Error, Progress, Sandbox, wait::with_timeout};
 use crate::{
-    DeleteOptions, Detail, PatchOptions, Query, WriteOptions,
+    Client, Deadlines, DeleteOptions, Detail, Query, WriteOptions,
     client::malformed_response,
     watch::{EventKind, Item},
 };
 
 /// The default time for a snapshot to be captured and replicated.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(600);
-/// The TTL of a fork's snapshot, which cleans it up if the client dies.
-const FORK_TTL_SECONDS: u32 = 900;
-/// The number of concurrent creations or deletions.
-const CONCURRENT_WRITES: usize = 64;
-/// The maximum length of the source's name in the names of its forks, which add a suffix.
-const NAME_BYTES_MAX: usize = 50;
-/// The labels and annotations that a fork does not inherit, besides [`annotations::SYSTEM`]: they
-/// identify the source, record its history, or publish it. The Python SDK has the same list.
-const NOT_INHERITED: &[&str] = &[
-    annotations::AWAITS_ATTACH,
-    annotations::PUBLIC_PORTS,
-    annotations::REMOVE_WHEN_STOPPED,
-    lifetime::RECREATED_FOR,
-    lifetime::RECREATIONS,
-    lifetime::REPLACES,
-    lifetime::WAKE,
-    pools::CLAIM_ANNOTATION,
-    pools::TEMPLATE_LABEL,
-    "batch.kubernetes.io/controller-uid",
-    "boss.dev/applied-fields",
-    "boss.dev/box-id",
-    "boss.dev/boxrun",
-    "boss.dev/counted-by-job",
-    "boss.dev/fastpath-name",
-    "boss.dev/fastpath-reset",
-    "boss.dev/remote-of",
-    "controller-revision-hash",
-    "kubectl.kubernetes.io/last-applied-configuration",
-    "pod-template-hash",
-];
+/// The deadline of a fork or a restore. Servers wait for up to ten minutes.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(630);
+
+/// The settings that forks get in addition to those of their source.
+#[derive(Debug, Clone, Default, PartialEq)]
+pub struct ForkOptions {
+    /// Labels of the pods.
+    pub labels: BTreeMap<String, String>,
+    /// Annotations of the pods.
+    pub annotations: BTreeMap<String, String>,
+    /// Owners, such as a Lease, whose deletion deletes the pods. The source's are not inherited.
+    pub owners: Vec<v1::OwnerReference>,
+    /// Overrides the source's expiry. It counts from the creation of the forks.
+    pub expiry: Option<v1::Expiry>,
+    /// Overrides the source's idle policy.
+    pub idle: Option<v1::IdlePolicy>,
+}
 
 /// Options for taking a snapshot.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -64,7 +47,7 @@ pub struct SnapshotOptions {
     /// The time after which the snapshot is deleted, once no pod uses it.
     pub ttl: Option<Duration>,
     /// The labels of the PodSnapshot.
-    pub labels: std::collections::BTreeMap<String, String>,
+    pub labels: BTreeMap<String, String>,
     /// Returns as soon as pods can start from the snapshot, before it is acknowledged.
     pub no_wait: bool,
     /// How long to wait. Defaults to ten minutes. The cluster continues the snapshot after a
@@ -125,150 +108,88 @@ impl Sandbox {
         self.explain(error).await
     }
 
-    /// Rolls the pod back: replaces it, as [`Sandbox::reset`] does, by one whose container starts from the snapshot. If the
-    /// snapshot cannot be used, the cluster refuses it and the pod stays as it is. Returns the new pod without waiting for its start.
+    /// Rolls the sandbox back: replaces its pod with one that starts from the snapshot. If the
+    /// snapshot cannot be used, the pod stays as it is. Returns a handle to the new pod without
+    /// waiting for its start. From apply version 10 on, existing handles stay valid too.
     pub async fn restore(&self, name: &str) -> Result<Self, Error> {
-        let pod = self.pod().await?;
-        let key = Key::new(Kind::PodSnapshot, &*self.key.namespace, name);
-        let snapshot = into_snapshot(Box::pin(self.client.get(&key)).await.map_err(Error::Api)?)?;
-        Box::pin(self.client.verify_snapshot(&self.key.namespace, name))
-            .await
-            .map_err(Error::Api)?;
-        let mut containers =
-            pod.spec.as_ref().map(|spec| spec.containers.clone()).unwrap_or_default();
-        let snapshot_container = snapshot.spec.map(|spec| spec.container).unwrap_or_default();
-        let position = |name: &str| containers.iter().position(|container| container.name == name);
-        let index = match self.container.as_str() {
-            "" => position(&snapshot_container).or((containers.len() == 1).then_some(0)),
-            named => position(named),
-        };
-        let unknown =
-            || Error::invalid("the pod has no such container: specify one of its containers");
-        containers[index.ok_or_else(unknown)?].image = snapshots::image(name);
-        let patch = json!({ "spec": { "containers": containers, "recovery": { "reset": true } } });
-        Box::pin(self.reset_with(&pod, &patch)).await
+        Box::pin(async move {
+            let build_request = |id| v1::RestoreSandboxRequest {
+                sandbox: Some(self.reference()),
+                request_id: Some(id),
+                snapshot: name.to_owned(),
+                container: self.container.clone(),
+                field_manager: self.field_manager.clone(),
+                ..Default::default()
+            };
+            let send = |channel, request| async move {
+                SandboxesClient::new(channel).restore(request).await
+            };
+            let response = match self.operation_client().await?.write(build_request, send).await {
+                // `Error::NotFound` is for a missing pod, and not for a missing snapshot.
+                Err(error @ (crate::Error::NotFound(_) | crate::Error::Conflict { .. })) => {
+                    return Err(self.pod().await.err().unwrap_or(Error::Api(error)));
+                }
+                response => response?,
+            };
+            self.client.observe_revision(response.revision);
+            let pod = response.pod.ok_or_else(|| malformed_response("a restore without a pod"))?;
+            Ok(self.for_pod(pod))
+        })
+        .await
     }
 
     /// Creates `count` copies of the pod that start with its files, and with its memory if it is a VM. Each has a name, uid,
     /// address, host name and token of its own, and no host ports. Either all are created or none. Does not wait for their start.
     pub async fn fork(&self, count: usize) -> Result<Vec<Self>, Error> {
+        self.fork_with(count, &ForkOptions::default()).await
+    }
+
+    /// Like `fork`, with settings that the copies have from their creation.
+    pub async fn fork_with(&self, count: usize, options: &ForkOptions) -> Result<Vec<Self>, Error> {
         Box::pin(async move {
-            if !(1..=FORKS_MAX).contains(&count) {
-                return Err(Error::invalid(format!(
-                    "the number of forks must be from 1 to {FORKS_MAX}"
-                )));
-            }
-            let source = self.pod().await?;
-            let name = &self.key.name;
-            let base = name[..name.len().min(NAME_BYTES_MAX)].trim_end_matches('-');
-            let unique_name = || format!("{base}-{:08x}", self.client.clock().random_u64() as u32);
-            let options = SnapshotOptions {
-                ttl: Some(Duration::from_secs(FORK_TTL_SECONDS.into())),
-                labels: [(FORKED_FROM.to_owned(), name.clone())].into(),
-                no_wait: true,
-                ..SnapshotOptions::default()
+            let build_request = |id| v1::ForkRequest {
+                sandbox: Some(self.reference()),
+                request_id: Some(id),
+                count: u32::try_from(count).unwrap_or(u32::MAX),
+                labels: options.labels.clone(),
+                annotations: options.annotations.clone(),
+                owner_references: options.owners.clone(),
+                expiry: options.expiry.clone(),
+                idle: options.idle.clone(),
+                field_manager: self.field_manager.clone(),
             };
-            let mut template = fork_template(&source);
-            let mut captures = Vec::new();
-            let mut names = Vec::new();
-            for container in template.spec.iter_mut().flat_map(|spec| &mut spec.containers) {
-                let name = unique_name();
-                let options = options.clone();
-                let target =
-                    self.clone().with_uid(uid_of(&source).into()).container(&*container.name);
-                container.image = snapshots::image(&name);
-                names.push(name.clone());
-                captures.push(Box::pin(async move { target.snapshot(&name, options).await }));
-            }
-            let captured: Result<Vec<_>, Error> = join_all(captures).await.into_iter().collect();
-            let forks = match captured {
-                Ok(snapshots) => {
-                    let spec = template.spec.as_ref();
-                    for secret in
-                        spec.map(|spec| spec.image_pull_secrets.clone()).unwrap_or_default()
-                    {
-                        // If this fails, the forks have the Secret only for as long as their source
-                        // exists.
-                        let _ =
-                            Box::pin(self.share_secret(&secret.name, &source, &snapshots)).await;
-                    }
-                    Box::pin(
-                        self.create_all(&template, (0..count).map(|_| unique_name()).collect()),
-                    )
-                    .await
-                }
-                Err(error) => Err(error),
+            let send = |channel, request| async move {
+                let client = SandboxesClient::new(channel);
+                client.max_decoding_message_size(MESSAGE_BYTES_MAX).fork(request).await
             };
-            // From now on only the forks keep the snapshots alive. If this patch fails, the snapshots
-            // expire later.
-            for name in names {
-                let key = Key::new(Kind::PodSnapshot, &*self.key.namespace, name);
-                let patch = json!({ "spec": { "ttlSeconds": 0 } });
-                let _ = Box::pin(self.client.patch(&key, &patch, &PatchOptions::default())).await;
-            }
-            forks
+            let response = match self.operation_client().await?.write(build_request, send).await {
+                Ok(response) => response,
+                Err(error) => return Err(self.explain_snapshot_error(error.into()).await),
+            };
+            self.client.observe_revision(response.revision);
+            Ok(response.pods.into_iter().map(|pod| self.for_pod(pod)).collect())
         })
         .await
     }
 
-    /// Adds the fork's snapshots as owners of an image pull Secret that would otherwise be deleted
-    /// with the source pod, such as the Secret that `bossctl run` creates. The snapshots exist for
-    /// as long as a fork uses them.
-    async fn share_secret(
-        &self,
-        name: &str,
-        source: &v1::Pod,
-        snapshots: &[v1::PodSnapshot],
-    ) -> Result<(), crate::Error> {
-        let key = Key::new(Kind::Secret, &*self.key.namespace, name);
-        let kind = "PodSnapshot";
-        loop {
-            let secret = self.client.get(&key).await?;
-            let v1::ObjectMeta { owner_references: mut owners, resource_version, .. } =
-                secret.metadata().cloned().unwrap_or_default();
-            if !owners.iter().any(|owner| owner.uid == uid_of(source) || owner.kind == kind) {
-                return Ok(());
-            }
-            for v1::ObjectMeta { name, uid, .. } in
-                snapshots.iter().flat_map(|snapshot| snapshot.metadata.clone())
-            {
-                let kind = kind.to_owned();
-                owners.push(v1::OwnerReference { kind, name, uid, ..Default::default() });
-            }
-            let patch = json!({ "metadata": { "ownerReferences": owners } });
-            let unchanged =
-                v1::Preconditions { resource_version: Some(resource_version), uid: None };
-            let options = PatchOptions { preconditions: Some(unchanged), ..Default::default() };
-            match self.client.patch(&key, &patch, &options).await {
-                // Another fork of the same source updated the Secret first.
-                Err(crate::Error::Conflict { .. }) => {}
-                patched => return patched.map(drop),
-            }
+    fn reference(&self) -> v1::SandboxReference {
+        v1::SandboxReference {
+            namespace: self.key.namespace.clone(),
+            name: self.key.name.clone(),
+            uid: self.uid.as_ref().map(ToString::to_string).unwrap_or_default(),
         }
     }
 
-    async fn create_all(&self, template: &v1::Pod, names: Vec<String>) -> Result<Vec<Self>, Error> {
-        let mut creations = Vec::new();
-        for name in names {
-            let mut pod = template.clone();
-            pod.metadata.get_or_insert_default().name = name;
-            creations.push(Box::pin(Self::create_as(&self.client, pod, &self.field_manager)));
-        }
-        let results: Vec<_> = stream::iter(creations).buffered(CONCURRENT_WRITES).collect().await;
-        let mut forks = Vec::new();
-        let mut failure = None;
-        for result in results {
-            match result {
-                Ok(fork) => forks.push(fork.container(&*self.container)),
-                Err(error) => failure = failure.or(Some(error)),
-            }
-        }
-        let Some(failure) = failure else { return Ok(forks) };
-        for batch in forks.chunks(CONCURRENT_WRITES) {
-            let deletions: Vec<_> = batch.iter().map(|fork| fork.delete(Some(0))).collect();
-            join_all(deletions).await;
-        }
-        Err(failure)
+    /// Returns a client with the deadlines of a fork or a restore.
+    async fn operation_client(&self) -> Result<Client, Error> {
+        // This reports an unreachable cluster within the usual deadline.
+        let deadlines = self.client.refresh_revision().await?;
+        let timeout = OPERATION_TIMEOUT;
+        Ok(self.client.with_deadlines(Deadlines {
+            attempt: timeout,
+            overall: timeout,
+            ..deadlines
+        }))
     }
 
     async fn await_snapshot(
@@ -313,71 +234,6 @@ impl Sandbox {
         let _ = self.client.delete(&key, &options).await;
         Err(precondition_error(snapshot.status.unwrap_or_default().message))
     }
-}
-
-/// Returns an unnamed copy of the pod, without the fields that are specific to the source.
-fn fork_template(source: &v1::Pod) -> v1::Pod {
-    let source_metadata = source.metadata.clone().unwrap_or_default();
-    let mut labels = source_metadata.labels;
-    let mut annotations = source_metadata.annotations;
-    for key in NOT_INHERITED.iter().chain(&annotations::SYSTEM) {
-        labels.remove(*key);
-        annotations.remove(*key);
-    }
-    if pod_restart::workload(source).is_some() {
-        labels.insert(DETACHED.to_owned(), "true".to_owned());
-    }
-    labels.insert(FORKED_FROM.to_owned(), source_metadata.name);
-    let mut spec = v1::PodSpec {
-        node_name: String::new(),
-        run_state: String::new(),
-        hostname: String::new(),
-        priority: None,
-        ..source.spec.clone().unwrap_or_default()
-    };
-    spec.recovery.iter_mut().for_each(|recovery| recovery.reset = false);
-    if let Some(expiry) = spec.expiry.as_mut().filter(|expiry| expiry.after_seconds > 0) {
-        expiry.expires_at = None;
-    }
-    if !spec.host_network {
-        let ports = spec.containers.iter_mut().flat_map(|container| &mut container.ports);
-        ports.for_each(|port| (port.host_port, port.host_ip) = (0, String::new()));
-    }
-    if let Some(node) = source
-        .spec
-        .as_ref()
-        .map(|source_spec| &source_spec.node_name)
-        .filter(|name| !name.is_empty())
-    {
-        prefer_node(&mut spec, node);
-    }
-    let metadata = v1::ObjectMeta {
-        namespace: source_metadata.namespace,
-        labels,
-        annotations,
-        ..Default::default()
-    };
-    v1::Pod { metadata: Some(metadata), spec: Some(spec), ..Default::default() }
-}
-
-/// Adds a preferred node affinity for the source's node, where the forks can share the local copy
-/// of the files. The term has the lowest weight, so it does not outweigh the pod's other
-/// preferences.
-fn prefer_node(spec: &mut v1::PodSpec, node: &str) {
-    const LABEL: &str = "kubernetes.io/hostname";
-    let preferred = &mut spec.affinity.get_or_insert_default().preferred;
-    // Remove the preference that the source got if it is a fork itself.
-    preferred.retain(|term| {
-        let mut requirements =
-            term.preference.iter().flat_map(|selector| &selector.match_expressions);
-        term.weight != 1 || !requirements.all(|requirement| requirement.key == LABEL)
-    });
-    let key = LABEL.to_owned();
-    let operator = "In".to_owned();
-    let values = vec![node.to_owned()];
-    let match_expressions = vec![v1::LabelRequirement { key, operator, values }];
-    let preference = Some(v1::NodeSelectorTerm { match_expressions });
-    preferred.push(v1::PreferredTerm { weight: 1, preference });
 }
 
 fn into_snapshot(object: v1::Object) -> Result<v1::PodSnapshot, Error> {

@@ -3,21 +3,13 @@
 use boss_proto::{
     annotations,
     intent::{PodPhase, RunState, SandboxState},
+    snapshots::is_restoring,
+    start_failure::{StartFailureKind, termination},
     v1,
 };
 
 use super::{NotStarted, NotStartedReason as Reason};
 
-/// Waiting reasons with which a pod will not run without intervention.
-const BLOCKING_REASONS: [(&str, Reason); 7] = [
-    ("Unschedulable", Reason::Unschedulable),
-    ("ErrImagePull", Reason::Image),
-    ("ImagePullBackOff", Reason::Image),
-    ("ErrImageNeverPull", Reason::Image),
-    ("InvalidImageName", Reason::Image),
-    ("CreateContainerConfigError", Reason::Configuration),
-    ("NetworkUnavailable", Reason::Network),
-];
 /// The reason of a pod that was stopped on request.
 const STOPPED: &str = "Stopped";
 
@@ -34,30 +26,26 @@ impl Stage {
     /// Returns the pod's progress towards starting its command. A command that has already exited
     /// counts as started.
     pub(super) fn for_start(pod: &v1::Pod) -> Self {
-        let status = pod.status.clone().unwrap_or_default();
-        let blocked = reasons(&status)
-            .find_map(|reported| BLOCKING_REASONS.iter().find(|(name, _)| *name == reported))
-            .map(|(_, reason)| *reason);
-        match (PodPhase::of(pod), blocked) {
-            (PodPhase::Running | PodPhase::Succeeded, _) => Self::Reached,
-            (PodPhase::Failed, _)
-                if termination(pod).is_some_and(|end| end.started_at.is_some()) =>
-            {
-                Self::Reached
+        let message = pod.status.as_ref().map(|status| status.message.clone()).unwrap_or_default();
+        let reason = match StartFailureKind::of(pod) {
+            Some(StartFailureKind::Unschedulable) => Reason::Unschedulable,
+            Some(StartFailureKind::Image) => Reason::Image,
+            Some(StartFailureKind::Configuration) => Reason::Configuration,
+            Some(StartFailureKind::Network) => Reason::Network,
+            Some(StartFailureKind::Failed) => return Self::unreachable(Reason::Failed, pod),
+            None if matches!(PodPhase::of(pod), PodPhase::Pending | PodPhase::Unknown) => {
+                return Self::Waiting(message);
             }
-            (PodPhase::Failed, _) => Self::unreachable(Reason::Failed, pod),
-            (PodPhase::Pending, _) if has_failed_to_start(pod) => {
-                Self::unreachable(Reason::Failed, pod)
-            }
-            (PodPhase::Pending, Some(reason)) => {
-                Self::Unreachable(NotStarted { reason, message: status.message, exit_code: None })
-            }
-            (PodPhase::Pending | PodPhase::Unknown, _) => Self::Waiting(status.message),
-        }
+            None => return Self::Reached,
+        };
+        Self::Unreachable(NotStarted { reason, message, exit_code: None })
     }
 
     /// Returns the progress towards all containers running and passing their readiness probes.
     pub(super) fn for_readiness(pod: &v1::Pod) -> Self {
+        if is_restoring(pod) {
+            return Self::Waiting("it is being restored".to_owned());
+        }
         let status = pod.status.clone().unwrap_or_default();
         if let Some(Ok(state @ (RunState::Stopped | RunState::Suspended))) =
             pod.spec.as_ref().map(RunState::of)
@@ -105,21 +93,6 @@ pub(super) fn is_stopped(pod: &v1::Pod) -> bool {
 
 pub(super) fn has_failed_to_start(pod: &v1::Pod) -> bool {
     pod.status.as_ref().is_some_and(|status| status.sandbox_state == SandboxState::Failed.as_str())
-}
-
-/// Returns the waiting reasons of the containers, followed by the pod's reason.
-fn reasons(status: &v1::PodStatus) -> impl Iterator<Item = &str> {
-    let waiting = status
-        .container_statuses
-        .iter()
-        .filter_map(|container| Some(container.state.as_ref()?.waiting.as_ref()?.reason.as_str()));
-    waiting.chain([status.reason.as_str()])
-}
-
-fn termination(pod: &v1::Pod) -> Option<&v1::ContainerTerminated> {
-    let container = pod.status.as_ref()?.container_statuses.first()?;
-    let states = [&container.state, &container.last_state];
-    states.into_iter().find_map(|state| state.as_ref()?.terminated.as_ref())
 }
 
 /// Returns the status of the named container, or of the pod's default container if the name is

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use boss_proto::{ids::Revision, kind::Kind, v1};
+use boss_proto::{ids::Revision, kind::Kind, lifetime::sandbox_uid, snapshots::is_restoring, v1};
 
 use super::{
     AttachOptions, Error, Event, NotStarted, NotStartedReason, Progress, Sandbox, into_pod,
     stage::{self, Stage},
-    uid_of, version_of,
+    version_of,
 };
 use crate::{
     Query,
@@ -16,7 +16,7 @@ use crate::{
 
 impl Sandbox {
     /// Calls `check` with the given pod, and then with each later version of it, until `check`
-    /// returns a value.
+    /// returns a value. After a restore, it continues with the new pod.
     ///
     /// # Errors
     /// [`Error::NotFound`] if the pod is deleted first.
@@ -33,7 +33,12 @@ impl Sandbox {
         loop {
             let object = match watch.next().await? {
                 Item::Restarted { mut objects, .. } => objects.pop().ok_or_else(Error::deleted)?,
-                Item::Event { kind: EventKind::Deleted, .. } => return Err(Error::deleted()),
+                Item::Event { kind: EventKind::Deleted, object, .. } => {
+                    if is_restoring(&into_pod(object)?) {
+                        continue;
+                    }
+                    return Err(Error::deleted());
+                }
                 Item::Event { object, .. } => object,
                 Item::Bookmark(_) => continue,
                 Item::Interrupted(error) => {
@@ -42,7 +47,7 @@ impl Sandbox {
                 }
             };
             let pod = into_pod(object)?;
-            if uid_of(&pod) != uid_of(known) {
+            if sandbox_uid(&pod) != sandbox_uid(known) {
                 return Err(Error::deleted());
             }
             if let Some(value) = check(&pod) {

@@ -201,7 +201,7 @@ impl Machine {
             .map(|key| inner(update(labelled_object(key, model.last_value))))
             .to_vec();
         let failure = vec![inner(Action::Read(Read { key: Some(keys[0].to_proto()) }))];
-        let action = Some(Action::Txn(Txn { compare, success, failure }));
+        let action = Some(Action::Txn(Txn { compare, success, failure, is_fork: false }));
         Operation { caller: Some(admin()), action, ..Operation::default() }
     }
 

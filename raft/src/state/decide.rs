@@ -10,10 +10,12 @@ mod credentials;
 mod delete;
 mod failure;
 mod fields;
+mod forks;
 mod pools;
 mod qos;
 mod replace;
 mod restart;
+mod restore;
 mod txn;
 mod update;
 
@@ -98,7 +100,8 @@ fn evaluate(
         .check_credential(caller.into())
         .map_err(|reason| Outcome::Rejected(Rejection::InvalidCredential(reason)))?;
     if let Some(Action::Txn(txn)) = &operation.action {
-        return txn::evaluate(registry, operation, caller, txn);
+        let txn = forks::expand(registry, txn)?;
+        return txn::evaluate(registry, operation, caller, &txn);
     }
     if let Some(Action::Claim(claim)) = &operation.action {
         return pools::evaluate(registry, operation, caller, claim);

@@ -140,6 +140,8 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Volumes/List", permission("list")),
     ("/boss.v1.Volumes/Restore", permission("create")),
     ("/boss.v1.Volumes/Purge", permission("delete")),
+    ("/boss.v1.Sandboxes/Fork", permission("create")),
+    ("/boss.v1.Sandboxes/Restore", permission("patch")),
     ("/boss.v1.PodSnapshots/Push", permission("get")),
     ("/boss.v1.PodSnapshots/Verify", permission("get")),
     // Only for blobs that are assigned to the node or referenced by its pods.
@@ -313,6 +315,10 @@ pub fn flow_class(method: &str) -> FlowClass {
     {
         return FlowClass::Read;
     }
+    // These calls mostly wait, and queue each of their writes themselves.
+    if method.starts_with("/boss.v1.Sandboxes/") {
+        return FlowClass::Watch;
+    }
     if method.starts_with("/boss.v1.Pools/") {
         return FlowClass::Write;
     }
@@ -485,6 +491,8 @@ mod tests {
             "/boss.v1.Registry/Txn",
             "/boss.v1.Registry/WriteStream",
             "/boss.v1.Pools/Claim",
+            "/boss.v1.Sandboxes/Fork",
+            "/boss.v1.Sandboxes/Restore",
             "/boss.v1.Cluster/AddServer",
             "/boss.v1.Cluster/RemoveServer",
             "/boss.v1.Cluster/ReplaceServer",

@@ -20,8 +20,8 @@ use boss_proto::{
         node_sessions_server::NodeSessionsServer, placement_server::PlacementServer,
         pod_snapshots_server::PodSnapshotsServer, pods_server::PodsServer,
         pools_server::PoolsServer, sandbox_classes_server::SandboxClassesServer,
-        server_join_server::ServerJoinServer, tokens_server::TokensServer,
-        volumes_server::VolumesServer,
+        sandboxes_server::SandboxesServer, server_join_server::ServerJoinServer,
+        tokens_server::TokensServer, volumes_server::VolumesServer,
     },
 };
 use boss_raft::{Handle, PeerId, PeerService};
@@ -40,8 +40,8 @@ use super::fast_path::{FastPath, FastPathLayer};
 use crate::{
     api::{
         self, AuditService, AuthService, CertificatesService, ClusterService, ForwardService,
-        HealthService, JoinService, PlacementService, PoolsService, RegistryService, TokensParts,
-        TokensService, middleware::AuthorizeLayer,
+        HealthService, JoinService, PlacementService, PoolsService, RegistryService,
+        SandboxesService, TokensParts, TokensService, middleware::AuthorizeLayer,
     },
     audit::Audit,
     auth::{AccessChanges, Authenticator, oidc::Provider},
@@ -180,6 +180,15 @@ impl Services {
                 .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(
+                SandboxesServer::new(SandboxesService::new(
+                    self.raft.clone(),
+                    self.writes.clone(),
+                    self.reads.clone(),
+                    self.sessions.clone(),
+                ))
+                .max_decoding_message_size(REQUEST_BYTES_MAX),
+            )
+            .add_service(
                 SandboxClassesServer::new(PlacementService::new(self.reads.clone()))
                     .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
@@ -259,6 +268,7 @@ fn reflection_builder() -> tonic_reflection::server::Builder<'static> {
         "boss.v1.Commands",
         "boss.v1.Files",
         "boss.v1.Pools",
+        "boss.v1.Sandboxes",
         "boss.v1.SandboxClasses",
         "boss.v1.Images",
         "boss.v1.Placement",

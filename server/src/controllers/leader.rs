@@ -9,7 +9,7 @@ use boss_proto::{
         Admitted, Bind, Caller, Create, Delete, Operation, Txn, Update, UpdateStatus,
         operation::Action,
     },
-    v1::{Object, Preconditions, Propagation},
+    v1::{Object, Preconditions, Propagation, object::Body},
 };
 use boss_raft::{
     Handle, WatchError, WatchFilter, Watcher,
@@ -67,6 +67,18 @@ impl Write {
     pub(crate) fn created_uid(&self) -> Option<&str> {
         let Some(Action::Create(create)) = &self.action else { return None };
         Some(&create.object.as_ref()?.metadata()?.uid)
+    }
+
+    /// Sets the sandbox id of the pod that the write creates. Admission clears the id, so this must
+    /// come after it. Apply ignores the id below version 10.
+    #[must_use]
+    pub(crate) fn with_sandbox_uid(mut self, uid: &str) -> Self {
+        if let Some(Action::Create(Create { object: Some(object) })) = &mut self.action
+            && let Some(Body::Pod(pod)) = &mut object.body
+        {
+            uid.clone_into(&mut pod.status.get_or_insert_default().sandbox_uid);
+        }
+        self
     }
 
     /// Makes a pod create replace the pod with the same name, if that is unchanged since

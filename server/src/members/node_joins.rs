@@ -135,7 +135,7 @@ impl Members {
                 return Ok(());
             }
             operations.insert(0, upsert(Some(&*stored), control_plane));
-            let txn = Txn { compare: Vec::new(), success: operations, failure: Vec::new() };
+            let txn = Txn { success: operations, ..Txn::default() };
             if self.propose(term, &own_caller("node-join"), Action::Txn(txn), None).await? {
                 for (join, outcome) in batch.drain(..).zip(outcomes) {
                     if let Ok(node) = &outcome {

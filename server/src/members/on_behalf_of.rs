@@ -46,7 +46,7 @@ impl Delegation<'_> {
             );
         }
         let compare = dependencies.iter().map(|key| compare_unchanged(view, key)).collect();
-        Ok(Txn { compare, success: operations, failure: Vec::new() })
+        Ok(Txn { compare, success: operations, ..Txn::default() })
     }
 }
 

@@ -142,23 +142,36 @@ impl PodSnapshots for PodSnapshotsService {
         let v1::VerifySnapshotRequest { namespace, name } = request.into_inner();
         let key = Key::new(Kind::PodSnapshot, namespace, name);
         let view = self.reads.at(Consistency::Linearizable).await.map_err(Error::from)?;
-        authorize(&view, &identity, &Attributes::for_object("get", &key)).map_err(Error::from)?;
-        let (uid, status) = usable_snapshot(&view, &key)?;
+        self.sessions.verify_snapshot(&view, &identity, &key).await?;
+        Ok(Response::new(v1::VerifySnapshotResponse {}))
+    }
+}
+
+impl Sessions {
+    /// Fails unless the caller may use the snapshot, and a node has all of its files now.
+    pub(crate) async fn verify_snapshot(
+        self: &Arc<Self>,
+        view: &View,
+        identity: &Identity,
+        key: &Key,
+    ) -> Result<(), Error> {
+        authorize(view, identity, &Attributes::for_object("get", key))?;
+        let (uid, status) = usable_snapshot(view, key)?;
         let mut responses = FuturesUnordered::new();
         for node in &status.nodes {
             let list = Body::List(v1::SnapshotUids::default());
-            let response = self.sessions.snapshot_rpc(&identity.uid, node, list);
+            let response = self.snapshot_rpc(&identity.uid, node, list);
             responses.push(tokio::time::timeout(VERIFY_TIMEOUT, response));
         }
         while let Some(response) = responses.next().await {
             if matches!(response, Ok(Ok((listed, _))) if listed.uids.contains(&uid)) {
-                return Ok(Response::new(v1::VerifySnapshotResponse {}));
+                return Ok(());
             }
         }
         let message = format!(
             "no reachable node has an intact copy of {key}: restore a node that has one, or take a new snapshot"
         );
-        Err(Error::Precondition(message).into())
+        Err(Error::Precondition(message))
     }
 }
 

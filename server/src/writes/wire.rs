@@ -15,7 +15,7 @@ use boss_raft::state::{Record, TxnOpResult};
 use bytes::Bytes;
 use prost::{DecodeError, Message};
 
-use super::{Error, generates_name};
+use super::{Error, forks, generates_name};
 use crate::{
     admission::{Refusal, Write},
     sealing::{Sealer, redacted, redacted_bytes},
@@ -29,6 +29,7 @@ const APPLY: &str = "/boss.v1.Registry/Apply";
 const DELETE: &str = "/boss.v1.Registry/Delete";
 const TXN: &str = "/boss.v1.Registry/Txn";
 const CLAIM: &str = "/boss.v1.Pools/Claim";
+const FORK: &str = "/boss.v1.Sandboxes/Fork";
 const DELETE_COLLECTION: &str = "/boss.v1.Registry/DeleteCollection";
 
 /// A write as it is received by any server.
@@ -37,6 +38,8 @@ pub enum IncomingWrite {
     Decoded(Write),
     /// A write whose object is still encoded. Only the leader decodes it.
     Encoded(&'static str, WriteRequest),
+    /// The creation of all pods of a fork. Needs apply version 10.
+    Forks(Box<v1::CreateForks>),
 }
 
 impl IncomingWrite {
@@ -63,6 +66,7 @@ impl IncomingWrite {
         match self {
             Self::Decoded(write) => write.is_repeatable(),
             Self::Encoded(_, request) => request.request_id.is_some() || request.dry_run,
+            Self::Forks(request) => request.request_id.is_some(),
         }
     }
 
@@ -71,6 +75,7 @@ impl IncomingWrite {
         match self {
             Self::Decoded(write) => write.is_dry_run(),
             Self::Encoded(_, request) => request.dry_run,
+            Self::Forks(_) => false,
         }
     }
 
@@ -78,6 +83,7 @@ impl IncomingWrite {
     pub(super) fn bytes(&self) -> usize {
         match self {
             Self::Encoded(_, request) => request.encoded_len(),
+            Self::Forks(request) => request.encoded_len(),
             Self::Decoded(Write::Create(request)) => request.encoded_len(),
             Self::Decoded(Write::Update(request) | Write::UpdateStatus(request)) => {
                 request.encoded_len()
@@ -101,6 +107,7 @@ impl IncomingWrite {
         match self {
             Self::Decoded(write) => write.encode(),
             Self::Encoded(method, request) => (*method, request.encode_to_vec().into()),
+            Self::Forks(request) => (FORK, request.encode_to_vec().into()),
         }
     }
 
@@ -120,6 +127,7 @@ impl IncomingWrite {
                 DeleteRequest::decode(request).map(|request| Self::Decoded(Write::Delete(request)))
             }
             TXN => TxnRequest::decode(request).map(|request| Self::Decoded(Write::Txn(request))),
+            FORK => v1::CreateForks::decode(request).map(|request| Self::Forks(Box::new(request))),
             CLAIM => v1::ClaimRequest::decode(request)
                 .map(|request| Self::Decoded(Write::Claim(Box::new(request)))),
             DELETE_COLLECTION => DeleteCollectionRequest::decode(request)
@@ -138,6 +146,7 @@ impl IncomingWrite {
     pub(super) fn to_write(&self) -> Result<Write, Refusal> {
         let (method, request) = match self {
             Self::Decoded(write) => return Ok(write.clone()),
+            Self::Forks(request) => return Ok(forks::to_txn(request)),
             Self::Encoded(method, request) => (*method, request.clone()),
         };
         let WriteRequest { object, request_id, dry_run, field_manager } = request;
@@ -245,7 +254,7 @@ impl Reply {
     pub(super) fn decode(method: &str, encoded: Bytes) -> Result<Self, Error> {
         let decoded = match method {
             DELETE => DeleteResponse::decode(encoded).map(Self::Deleted),
-            TXN => TxnResponse::decode(encoded).map(Self::Txn),
+            TXN | FORK => TxnResponse::decode(encoded).map(Self::Txn),
             DELETE_COLLECTION => {
                 DeleteCollectionResponse::decode(encoded).map(Self::CollectionDeleted)
             }

@@ -67,7 +67,9 @@ async def boxes(client):
 
 
 async def ids(client):
-    box = await shared_box(client)
+    if not await client.list_boxes():
+        await client.create(IMAGE, name="restored")
+    box = BoxHandle(client, await client.get_box("restored"))
     assert (await box.exec(["true"])).status == "succeeded"
     print(box.id)
 

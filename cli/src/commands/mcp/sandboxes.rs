@@ -8,12 +8,11 @@ use boss_base::{
     tasks::Tasks,
 };
 use boss_client::{
-    HeldLease, LeaseOptions, PatchOptions, Sandbox,
-    sandbox::{self, ClaimOptions, Error},
+    HeldLease, LeaseOptions, Sandbox,
+    sandbox::{self, ClaimOptions, Error, ForkOptions},
 };
 use boss_proto::v1;
 use futures_util::{FutureExt, future::join_all};
-use serde_json::json;
 use tokio::sync::Mutex;
 
 use crate::{args::mcp::Mcp, commands::lock, session::Session};
@@ -78,16 +77,9 @@ impl<'a> Sandboxes<'a> {
     /// copies of this session's sandboxes are deleted when the session ends.
     pub(super) async fn fork(&self, name: &str, count: usize) -> Result<Vec<Sandbox>, String> {
         let source = self.get(name).await?;
-        let forks = source.fork(count).await.map_err(error_text)?;
-        let metadata = source.origin().and_then(|pod| pod.metadata.as_ref());
-        let patch = json!({ "metadata": { "ownerReferences": metadata.map(|metadata| &metadata.owner_references) } });
-        let options = PatchOptions::default();
-        let patches =
-            forks.iter().map(|fork| self.session.client.patch(fork.key(), &patch, &options));
-        if let Some(error) = join_all(patches).await.into_iter().find_map(Result::err) {
-            delete_all(&forks).await;
-            return Err(error_text(error.into()));
-        }
+        let metadata = source.origin().and_then(|pod| pod.metadata.clone()).unwrap_or_default();
+        let options = ForkOptions { owners: metadata.owner_references, ..ForkOptions::default() };
+        let forks = source.fork_with(count, &options).await.map_err(error_text)?;
         Box::pin(wait_until_all_ready(&forks)).await?;
         Ok(forks)
     }

@@ -4,8 +4,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use axum::body::Body;
 use boss_client::{
-    PatchOptions, Query, Sandbox,
-    sandbox::{Error, StartOptions},
+    Query, Sandbox,
+    sandbox::{Error, ForkOptions, StartOptions},
 };
 use boss_proto::{
     annotations,
@@ -315,12 +315,12 @@ pub(super) async fn fork(call: &RestRequest, id: &str, body: Body) -> Reply {
     }
     let seconds = create::lifetime_seconds(timeout)?;
     let source = find(call, id).await?;
-    let forks = source.sandbox.fork(count).await?;
+    let forks = source.sandbox.fork_with(count, &fork_options(&source.pod, seconds)).await?;
     let forks: Vec<_> =
         forks.into_iter().map(|fork| PodGuard::new(fork, call.api.tasks())).collect();
-    let adopted = forks.into_iter().map(|fork| Box::pin(adopt(call, &source, fork, seconds)));
+    let starts = forks.into_iter().map(|fork| Box::pin(start_fork(call, &source.record, fork)));
     let results =
-        join_all(adopted.collect::<Vec<_>>()).await.into_iter().map(|result| match result {
+        join_all(starts.collect::<Vec<_>>()).await.into_iter().map(|result| match result {
             Ok(access) => json!({ "sandbox": access }),
             Err(Problem { status, message }) => {
                 json!({ "error": { "code": status.as_u16(), "message": message } })
@@ -329,24 +329,22 @@ pub(super) async fn fork(call: &RestRequest, id: &str, body: Body) -> Reply {
     Ok(body::reply(StatusCode::CREATED, &results.collect::<Vec<_>>()))
 }
 
-/// Turns a forked pod into an E2B sandbox like its source.
-async fn adopt(
-    call: &RestRequest,
-    source: &E2bSandbox,
-    fork: PodGuard,
-    seconds: u32,
-) -> Result<Value, Problem> {
-    let source_annotations = source.pod.metadata.as_ref().map(|metadata| &metadata.annotations);
-    let copied = |name: &str| source_annotations.and_then(|all| all.get(name));
-    let annotations = json!({ RECORD_ANNOTATION: copied(RECORD_ANNOTATION), annotations::PUBLIC_PORTS: copied(annotations::PUBLIC_PORTS) });
-    let patch = json!({ "metadata": { "labels": { API_LABEL: API }, "annotations": annotations } });
-    let sandbox = fork.sandbox.clone();
-    call.caller.client.patch(sandbox.key(), &patch, &PatchOptions::default()).await?;
-    let found =
-        E2bSandbox { pod: sandbox.wait_started().await?, sandbox, record: source.record.clone() };
-    found.set_timeout(seconds).await?;
-    Box::pin(create::start_template(&call.api, &found.sandbox, &found.record.template)).await?;
-    let access = issue_access(call, &found.sandbox, &found.record).await?;
+/// Gives forks their own timeout, and the public ports of their source.
+fn fork_options(source: &v1::Pod, after_seconds: u32) -> ForkOptions {
+    let mut annotations = source.metadata.clone().unwrap_or_default().annotations;
+    annotations.retain(|name, _| name == annotations::PUBLIC_PORTS);
+    let spec = source.spec.clone().unwrap_or_default();
+    let idle = spec.idle.map(|idle| v1::IdlePolicy { after_seconds, ..idle });
+    let expiry = v1::Expiry { after_seconds, expires_at: None, ..spec.expiry.unwrap_or_default() };
+    let expiry = idle.is_none().then_some(expiry);
+    ForkOptions { annotations, expiry, idle, ..ForkOptions::default() }
+}
+
+/// Waits for a fork to start, runs its template's start command, and issues its token.
+async fn start_fork(call: &RestRequest, record: &Record, fork: PodGuard) -> Result<Value, Problem> {
+    fork.sandbox.wait_started().await?;
+    Box::pin(create::start_template(&call.api, &fork.sandbox, &record.template)).await?;
+    let access = issue_access(call, &fork.sandbox, record).await?;
     fork.keep();
     Ok(access)
 }

@@ -144,6 +144,7 @@ impl Run {
                     compare: vec![compare],
                     success: [delete(&key(&first)), create(pod(&second))].map(inner).to_vec(),
                     failure: [create(pod(&first)), read].map(inner).to_vec(),
+                    is_fork: false,
                 };
                 Operation {
                     caller: Some(admin()),

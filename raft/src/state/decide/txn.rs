@@ -12,6 +12,7 @@ use boss_proto::{
     key::Key,
     limits::{COMMAND_BYTES_MAX, TXN_OPERATIONS_MAX, TXN_STORED_BYTES_MAX},
     raft::v1::{Caller, Operation, Txn, operation::Action},
+    snapshots::FORKS_MAX,
     v1::{self, compare::Condition},
 };
 
@@ -120,9 +121,9 @@ fn check_quota(registry: &Registry, list: &[Operation], steps: &[Step]) -> Decid
 /// Validates the size of the transaction, and returns the key of the first object that it names.
 fn first_key(txn: &Txn) -> DecideResult<Key> {
     let count = txn.compare.len() + txn.success.len() + txn.failure.len();
-    if count > TXN_OPERATIONS_MAX {
-        let problem =
-            format!("has {count} comparisons and operations, the limit is {TXN_OPERATIONS_MAX}");
+    let max = TXN_OPERATIONS_MAX + if txn.is_fork { FORKS_MAX } else { 0 };
+    if count > max {
+        let problem = format!("has {count} comparisons and operations, the limit is {max}");
         return Err(invalid("txn", &problem, "split it into several transactions"));
     }
     let compared = txn.compare.first().map(compared_key);

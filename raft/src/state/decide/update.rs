@@ -36,6 +36,7 @@ pub(super) fn decide(context: &OperationContext<'_>, update: &Update) -> DecideR
     }
     let grace = stop_grace(&object);
     preserve_owned_fields(stored, &mut object);
+    super::restore::mark(context.registry, stored, &mut object);
     if context.registry.apply_version() >= STOP_GRACE && !stored.is_terminating() {
         set_grace(&mut object, grace);
     }

@@ -25,6 +25,7 @@ const LIST: &str = "/boss.v1.Registry/List";
 const PATCH: &str = "/boss.v1.Registry/Patch";
 const APPLY: &str = "/boss.v1.Registry/Apply";
 const TXN: &str = "/boss.v1.Registry/Txn";
+const FORK: &str = "/boss.v1.Sandboxes/Fork";
 
 /// The limits. The guaranteed share lets a caller that reads its responses one by one always
 /// receive the next.
@@ -51,7 +52,7 @@ impl UnreadResponses {
 
     /// Returns the subject's budget, if the method's response can be much larger than its request.
     pub(super) fn budget_for(&self, method: &'static str, subject: &str) -> Option<ResponseBudget> {
-        [GET, LIST, PATCH, APPLY, TXN]
+        [GET, LIST, PATCH, APPLY, TXN, FORK]
             .contains(&method)
             .then(|| ResponseBudget { method, share: self.0.share_for(subject) })
     }

@@ -11,7 +11,12 @@ use std::{
 
 use boss_base::clock::Clock;
 use boss_proto::{
-    ids::Uid, intent::RunState, key::Key, kind::Kind, lifetime::ExpiryAction, v1::Pod,
+    ids::Uid,
+    intent::RunState,
+    key::Key,
+    kind::Kind,
+    lifetime::{self, ExpiryAction},
+    v1::Pod,
 };
 use boss_raft::{
     WatchError, Watcher,
@@ -29,6 +34,7 @@ use crate::{
         maintenance::node_health::reference,
         was_written,
     },
+    derived_pod::restore_blocker,
     scan::scan,
 };
 
@@ -102,8 +108,18 @@ impl Lifetimes {
         record: &Record,
         now_ms: u64,
     ) -> Option<(PodAction, Write)> {
-        let pod_action = self.schedule(record, 0)?;
+        let mut pod_action = self.schedule(record, 0)?;
         let pod = record.pod()?;
+        if pod_action == PodAction::Recreate(plan::RESTORE)
+            && let Some(blocker) = restore_blocker(pod, |key| Some(&*view.get(key)?.object))
+        {
+            if pod.spec.as_ref().map(RunState::of) == Some(Ok(RunState::Stopped)) {
+                self.record_event(record, "RestoreWaiting", blocker, EventType::Warning);
+                self.schedule(record, now_ms + REJECTION_RETRY_MS);
+                return None;
+            }
+            pod_action = PodAction::StopForReset;
+        }
         let write = match pod_action {
             PodAction::Warn(action, at_ms) => {
                 self.scheduled.get_mut(&record.key)?.state.warned_for_ms = Some(at_ms);
@@ -127,6 +143,9 @@ impl Lifetimes {
                 self.recreate_write(view, record, "", now_ms)?;
                 set_run_state(record, pod, RunState::Stopped)
             }
+            PodAction::Recreate(plan::RESTORE) => self
+                .recreate_write(view, record, plan::RESTORE, now_ms)?
+                .with_sandbox_uid(lifetime::sandbox_uid(pod)),
             PodAction::Recreate(cause) => self.recreate_write(view, record, cause, now_ms)?,
         };
         self.schedule(record, now_ms + RETRY_MS);

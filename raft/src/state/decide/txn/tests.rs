@@ -26,7 +26,7 @@ fn txn(
     let inner = |action| Operation { caller: None, ..cluster.admit(caller.clone(), action) };
     let success = success.into_iter().map(inner).collect();
     let failure = failure.into_iter().map(inner).collect();
-    let action = Some(Action::Txn(Txn { compare, success, failure }));
+    let action = Some(Action::Txn(Txn { compare, success, failure, is_fork: false }));
     Operation {
         caller: Some(caller.clone()),
         action,

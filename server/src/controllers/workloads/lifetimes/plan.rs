@@ -1,19 +1,22 @@
 //! Computes a pod's next action and its time, from its expiry and recovery policy. Pure.
 
 use boss_proto::{
-    annotations,
     intent::{PodPhase, RunState},
     lifetime::{
         self, ExpiryAction, InfrastructureFailure, RECOVERY_SECONDS_DEFAULT, RecoveryPolicy,
     },
-    pod_restart,
-    v1::{Expiry, ObjectMeta, Pod, PodSpec, Recovery},
+    pod_restart, snapshots,
+    v1::{Expiry, Pod, PodSpec},
 };
+
+use crate::derived_pod::{self, Derivation};
 
 /// How long before its expiry a pod gets a warning, or half of its lifetime if that is less.
 const WARNING_MS: u64 = 60_000;
 /// The cause recorded for a pod that is recreated on request.
 const RESET: &str = "Reset";
+/// The cause recorded for a pod that is restored from a snapshot.
+pub(super) const RESTORE: &str = "Restore";
 
 /// An action on a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -90,7 +93,8 @@ fn recovery_action(
     if recovery.reset {
         let has_stopped = should_stop && phase == PodPhase::Pending;
         return if cannot_be_stopped || has_stopped || spec.node_name.is_empty() {
-            Some((0, PodAction::Recreate(RESET)))
+            let cause = if snapshots::is_restoring(pod) { RESTORE } else { RESET };
+            Some((0, PodAction::Recreate(cause)))
         } else {
             (!should_stop).then_some((0, PodAction::StopForReset))
         };
@@ -114,45 +118,22 @@ fn recovery_action(
 /// Builds the pod that replaces `old`, with annotations that record this. It keeps the expiry time.
 /// If that time has passed, a reset starts `expiry.afterSeconds` again.
 pub(super) fn successor(old: &Pod, cause: &str, now_ms: u64) -> Pod {
-    let old_metadata = old.metadata.clone().unwrap_or_default();
-    let mut new_annotations = old_metadata.annotations;
-    new_annotations.retain(|key, _| {
-        !annotations::SYSTEM.contains(&key.as_str()) && key != annotations::AWAITS_ATTACH
-    });
+    let mut pod = derived_pod::derive(old, Derivation::Successor);
+    let old_uid = old.metadata.as_ref().map(|metadata| metadata.uid.clone()).unwrap_or_default();
+    let new_annotations = &mut pod.metadata.get_or_insert_default().annotations;
     let count: u32 = new_annotations
         .get(lifetime::RECREATIONS)
         .and_then(|count| count.parse().ok())
         .unwrap_or(0);
     new_annotations.insert(lifetime::RECREATIONS.to_owned(), count.saturating_add(1).to_string());
-    new_annotations.insert(lifetime::REPLACES.to_owned(), old_metadata.uid);
+    new_annotations.insert(lifetime::REPLACES.to_owned(), old_uid);
     new_annotations.insert(lifetime::RECREATED_FOR.to_owned(), cause.to_owned());
-    let metadata = ObjectMeta {
-        name: old_metadata.name,
-        namespace: old_metadata.namespace,
-        labels: old_metadata.labels,
-        annotations: new_annotations,
-        finalizers: old_metadata.finalizers,
-        owner_references: old_metadata.owner_references,
-        preserved_fields: old_metadata.preserved_fields,
-        ..ObjectMeta::default()
-    };
-    let mut spec = old.spec.clone().unwrap_or_default();
-    if cause == RESET
-        && lifetime::expires_at_ms(&spec).is_some_and(|at_ms| at_ms <= now_ms)
-        && let Some(expiry) = spec.expiry.as_mut().filter(|expiry| expiry.after_seconds > 0)
-    {
-        expiry.expires_at = None;
+    let spec = pod.spec.get_or_insert_default();
+    let has_expired = lifetime::expires_at_ms(spec).is_some_and(|at_ms| at_ms <= now_ms);
+    if has_expired && [RESET, RESTORE].contains(&cause) {
+        derived_pod::renew_expiry(spec);
     }
-    let recovery = spec.recovery.clone().map(|recovery| Recovery { reset: false, ..recovery });
-    let spec = PodSpec {
-        node_name: String::new(),
-        run_state: String::new(),
-        // The value of its priority class may have changed.
-        priority: None,
-        recovery: recovery.filter(|recovery| *recovery != Recovery::default()),
-        ..spec
-    };
-    Pod { metadata: Some(metadata), spec: Some(spec), ..Pod::default() }
+    pod
 }
 
 #[cfg(test)]

@@ -1,0 +1,72 @@
+//! Tests that a sandbox outlives a restore, and that the servers report start failures.
+
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Cluster, Spec, WAIT_TIMEOUT},
+    requirements,
+    snapshots::{shell, sleeper},
+};
+use boss_client::{
+    Sandbox,
+    sandbox::{Error, SnapshotOptions},
+};
+use boss_proto::{snapshots::RESTORING, v1};
+use bossctl::dev::shell_image;
+use serde_json::json;
+
+use super::start;
+use crate::containers;
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_handle_follows_a_restore_but_not_a_reset() {
+    if !requirements::is_root() {
+        return;
+    }
+    let cluster = containers::cluster(Spec::default()).await;
+    let bossctl = Bossctl::of(&cluster);
+    let first = start(&cluster.client(1), sleeper("box", shell_image::NAME, "node-1")).await;
+    shell(&first, "echo saved > /file").await.unwrap();
+    first.snapshot("saved", SnapshotOptions::default()).await.unwrap();
+    // The second restore does not change the image.
+    for _ in 0..2 {
+        shell(&first, "echo changed > /file").await.unwrap();
+        assert_eq!(first.restore("saved").await.unwrap().uid(), first.uid());
+        first.wait_ready(WAIT_TIMEOUT).await.unwrap();
+        assert_eq!(shell(&first, "cat /file").await.unwrap(), "saved\n");
+    }
+    first.snapshot("again", SnapshotOptions::default()).await.unwrap();
+    assert_ne!(first.fork(1).await.unwrap()[0].uid(), first.uid());
+    let pod = first.pod().await.unwrap();
+    let uid = pod.metadata.unwrap().uid;
+    let is_current = |pod: &v1::Pod| (pod.metadata.as_ref()?.uid == uid).then_some(());
+    first.watch_until(first.origin().unwrap(), is_current).await.unwrap();
+
+    // An earlier write cannot make a reset keep the id.
+    let patch = json!({ "metadata": { "annotations": { RESTORING: uid } } });
+    bossctl.succeed(&["patch", "pod", "box", "-p", &patch.to_string()]).await;
+    let second = first.reset().await.unwrap();
+    let stale = first.restore("saved").await.err();
+    assert!(matches!(stale, Some(Error::NotFound(_))), "{stale:?}");
+    first.remove(Some(0)).await.unwrap();
+    second.wait_ready(WAIT_TIMEOUT).await.unwrap();
+
+    second.restore("again").await.unwrap();
+    second.remove(Some(0)).await.unwrap();
+    assert!(cluster.admin().get::<v1::Pod>("default", "box").await.is_err());
+
+    Box::pin(a_start_failure_is_reported_until_it_is_resolved(&cluster)).await;
+}
+
+async fn a_start_failure_is_reported_until_it_is_resolved(cluster: &Cluster) {
+    let bossctl = Bossctl::of(cluster);
+    bossctl.succeed(&["cordon", "node-1"]).await;
+    let pod = sleeper("blocked", shell_image::NAME, "node-1");
+    let sandbox = Sandbox::create(&cluster.client(1), pod).await.unwrap();
+    assert!(matches!(sandbox.wait_started().await, Err(Error::NotStarted(_))));
+    let blocked = sandbox.pod().await.unwrap();
+    assert_eq!(blocked.status.as_ref().unwrap().start_failure, "Unschedulable");
+    bossctl.succeed(&["uncordon", "node-1"]).await;
+    let if_bound =
+        |pod: &v1::Pod| pod.status.clone().filter(|status| status.scheduled_at.is_some());
+    assert_eq!(sandbox.watch_until(&blocked, if_bound).await.unwrap().start_failure, "");
+}

@@ -1,0 +1,200 @@
+//! The `boss.v1.Sandboxes` service. Each step of a call is a write with the caller's credential,
+//! and one of them decides the outcome. All progress is in the registry, so any server can continue
+//! a call that is retried.
+
+mod fork;
+mod restore;
+
+use std::{sync::Arc, time::Duration};
+
+use boss_proto::{
+    ids::{Revision, Uid},
+    key::Key,
+    kind::Kind,
+    lifetime,
+    v1::{self, RequestId, sandboxes_server::Sandboxes},
+};
+use boss_raft::{
+    Handle, WatchError, WatchFilter,
+    state::{
+        Digest, Rejection, View,
+        rbac::Attributes,
+        requests::{Effect, RequestKey, RequestLookup},
+    },
+};
+use tonic::{Request, Response, Status};
+
+use super::registry::with_warnings;
+use crate::{
+    admission::{DEFAULT_NAMESPACE, Refusal, authorize},
+    audit::Subject,
+    auth::Identity,
+    error::Error,
+    reads::{Consistency, Reads},
+    sessions::Sessions,
+    writes::{self, IncomingWrite, ReplyWithWarnings, Writes},
+};
+
+/// The longest wait for a snapshot or for a pod to stop. The SDKs wait longer.
+const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Serves forks and snapshot restores.
+#[derive(Clone)]
+pub struct SandboxesService {
+    raft: Handle,
+    writes: Writes,
+    reads: Reads,
+    sessions: Arc<Sessions>,
+}
+
+/// A call by a caller who may read the sandbox's pod.
+struct SandboxCall<'a> {
+    service: &'a SandboxesService,
+    identity: Arc<Identity>,
+    key: Key,
+    /// The sandbox id or pod uid that the caller expects; may be empty.
+    uid: String,
+    request_id: RequestId,
+}
+
+impl SandboxesService {
+    /// Creates the service.
+    #[must_use]
+    pub fn new(raft: Handle, writes: Writes, reads: Reads, sessions: Arc<Sessions>) -> Self {
+        Self { raft, writes, reads, sessions }
+    }
+
+    /// Authorizes a call. Afterwards, the local view includes all earlier attempts that have ended.
+    async fn begin<T: Sync>(
+        &self,
+        request: &Request<T>,
+        sandbox: Option<&v1::SandboxReference>,
+        request_id: Option<&RequestId>,
+    ) -> Result<SandboxCall<'_>, Error> {
+        let identity = Identity::from_request(request)?;
+        let v1::SandboxReference { namespace, name, uid } = sandbox.cloned().unwrap_or_default();
+        let namespace = if namespace.is_empty() { DEFAULT_NAMESPACE } else { &namespace };
+        let key = Key::new(Kind::Pod, namespace, name);
+        Subject::set(request, |_| key.to_string());
+        let view = self.reads.at(Consistency::Linearizable).await?;
+        authorize(&view, &identity, &Attributes::for_object("get", &key))?;
+        let request_id = request_id.cloned().unwrap_or_else(|| new_request_id(&view));
+        if request_id.nonce.len() != 16 {
+            let problem = format!("has {} bytes", request_id.nonce.len());
+            return Err(Error::invalid("requestId.nonce", problem, "send 16 random bytes"));
+        }
+        Ok(SandboxCall { service: self, identity, key, uid, request_id })
+    }
+}
+
+#[tonic::async_trait]
+impl Sandboxes for SandboxesService {
+    async fn fork(
+        &self,
+        request: Request<v1::ForkRequest>,
+    ) -> Result<Response<v1::ForkResponse>, Status> {
+        let fork = request.get_ref();
+        let call = self.begin(&request, fork.sandbox.as_ref(), fork.request_id.as_ref()).await?;
+        let (response, warnings) = Box::pin(call.fork(fork)).await?;
+        Ok(with_warnings(response, &warnings))
+    }
+
+    async fn restore(
+        &self,
+        request: Request<v1::RestoreSandboxRequest>,
+    ) -> Result<Response<v1::RestoreSandboxResponse>, Status> {
+        let restore = request.get_ref();
+        let call =
+            self.begin(&request, restore.sandbox.as_ref(), restore.request_id.as_ref()).await?;
+        let (response, warnings) = Box::pin(call.restore(restore)).await?;
+        Ok(with_warnings(response, &warnings))
+    }
+}
+
+impl SandboxCall<'_> {
+    fn view(&self) -> View {
+        self.service.raft.view()
+    }
+
+    /// Returns the key of another object in the sandbox's namespace.
+    fn key_of(&self, kind: Kind, name: &str) -> Key {
+        Key::new(kind, &*self.key.namespace, name)
+    }
+
+    /// Returns the sandbox's current pod.
+    fn pod(&self) -> Result<v1::Pod, Error> {
+        let view = self.view();
+        let pod = view.get(&self.key).filter(|record| !record.is_terminating());
+        pod.and_then(|record| record.pod())
+            .filter(|pod| self.uid.is_empty() || lifetime::has_uid(pod, &self.uid))
+            .cloned()
+            .ok_or_else(|| self.not_found())
+    }
+
+    fn not_found(&self) -> Error {
+        Refusal::NotFound { key: self.key.clone() }.into()
+    }
+
+    /// Returns the effect of the deciding write, if an earlier attempt has committed it.
+    fn previous_effect(&self, view: &View) -> Result<Option<Arc<Effect>>, Error> {
+        let key = RequestKey::new(&self.identity.caller(), &self.request_id);
+        match view.requests().lookup(key, Revision(self.request_id.seen_revision)) {
+            RequestLookup::Done(effect) => Ok(Some(effect)),
+            RequestLookup::New => Ok(None),
+            RequestLookup::Expired => {
+                let rejection = Rejection::RequestExpired { floor: view.requests().floor() };
+                Err(writes::Error::Rejected { key: None, rejection: Box::new(rejection) }.into())
+            }
+        }
+    }
+
+    async fn submit(&self, write: IncomingWrite) -> Result<ReplyWithWarnings, Error> {
+        Ok(self.service.writes.submit_step(&self.identity, write).await?)
+    }
+
+    /// Calls `check` now and after each change of the object, until it returns a value. Returns
+    /// `None` after the timeout.
+    async fn wait_for<T>(
+        &self,
+        key: &Key,
+        timeout: Duration,
+        check: impl Fn(&View) -> Result<Option<T>, Error>,
+    ) -> Result<Option<T>, Error> {
+        let filter = WatchFilter {
+            namespace: Some(key.namespace.clone()),
+            name: Some(key.name.clone()),
+            ..WatchFilter::in_kind(key.kind)
+        };
+        let wait = async {
+            loop {
+                let view = self.view();
+                if let Some(value) = check(&view)? {
+                    return Ok(Some(value));
+                }
+                let mut watcher = self.service.raft.watch(filter.clone(), view.revision());
+                // A view retains the objects that have changed since.
+                drop(view);
+                if let Err(WatchError::Closed) = watcher.next().await {
+                    return Err(Error::Unavailable("the server is stopping".to_owned()));
+                }
+            }
+        };
+        tokio::select! {
+            result = tokio::time::timeout(timeout, wait) => result.unwrap_or(Ok(None)),
+            error = self.service.reads.lost_contact() => Err(error.into()),
+        }
+    }
+}
+
+fn new_request_id(view: &View) -> RequestId {
+    let nonce = Digest::of(&[Uid::random().as_str().as_bytes()]).to_bytes().to_vec().into();
+    RequestId { seen_revision: view.revision().0, nonce }
+}
+
+fn uid_of(pod: &v1::Pod) -> &str {
+    pod.metadata.as_ref().map_or("", |metadata| &metadata.uid)
+}
+
+fn request_id_reused() -> Error {
+    Error::invalid("requestId", "was used for another request", "use a new ID for each call")
+}

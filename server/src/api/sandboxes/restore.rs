@@ -1,0 +1,118 @@
+//! Restores a pod from a snapshot. One write records the request in the pod. The `lifetimes`
+//! controller of this or a later leader then stops the pod and replaces it.
+
+use std::time::Duration;
+
+use boss_proto::{
+    intent::PodPhase,
+    kind::Kind,
+    lifetime,
+    object::Resource,
+    snapshots::{self, RESTORING},
+    v1::{self, Pod, RestoreSandboxRequest, RestoreSandboxResponse},
+};
+use boss_raft::state::View;
+use serde_json::json;
+
+use super::{SandboxCall, WAIT_TIMEOUT, request_id_reused, uid_of};
+use crate::{admission::Write, derived_pod::restore_blocker, error::Error};
+
+/// How long to wait for the pod to stop, beyond its grace period.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+impl SandboxCall<'_> {
+    /// Returns the new pod, and the warnings from admission policies.
+    pub(super) async fn restore(
+        &self,
+        request: &RestoreSandboxRequest,
+    ) -> Result<(RestoreSandboxResponse, Vec<String>), Error> {
+        // Read the pod first: if it is already the successor, the lookup finds the earlier attempt.
+        let pod = self.pod();
+        let previous = self.previous_effect(&self.view())?;
+        let grace = pod.iter().find_map(|pod| pod.spec.as_ref()?.termination_grace_period_seconds);
+        let (old_uid, warnings) = match previous {
+            Some(effect) if effect.key() == self.key => (effect.uid().to_owned(), Vec::new()),
+            Some(_) => return Err(request_id_reused()),
+            None => {
+                let pod = pod?;
+                (uid_of(&pod).to_owned(), Box::pin(self.request_restore(&pod, request)).await?)
+            }
+        };
+        let timeout =
+            WAIT_TIMEOUT.min(STOP_TIMEOUT + Duration::from_secs(grace.unwrap_or(0).into()));
+        let replaced = self.wait_for(&self.key, timeout, |view| self.successor(view, &old_uid));
+        let response = replaced.await?.ok_or_else(|| {
+            let seconds = timeout.as_secs();
+            Error::Precondition(format!(
+                "the restore is still pending after {seconds} s: see the pod's events"
+            ))
+        })?;
+        Ok((response, warnings))
+    }
+
+    async fn request_restore(
+        &self,
+        pod: &Pod,
+        request: &RestoreSandboxRequest,
+    ) -> Result<Vec<String>, Error> {
+        let view = self.view();
+        let key = self.key_of(Kind::PodSnapshot, &request.snapshot);
+        self.service.sessions.verify_snapshot(&view, &self.identity, &key).await?;
+        let snapshot =
+            view.get(&key).and_then(|record| v1::PodSnapshot::from_object(&record.object));
+        let mut containers = pod.spec.clone().unwrap_or_default().containers;
+        let position = |name: &str| containers.iter().position(|container| container.name == name);
+        let index = match request.container.as_str() {
+            "" => snapshot
+                .and_then(|snapshot| position(&snapshot.spec.as_ref()?.container))
+                .or_else(|| position(&request.fallback_container))
+                .or((containers.len() == 1).then_some(0)),
+            name => position(name),
+        };
+        let index = index.ok_or_else(|| {
+            Error::invalid(
+                "container",
+                "the pod has no such container",
+                "specify one of its containers",
+            )
+        })?;
+        containers[index].image = snapshots::image(&request.snapshot);
+        let uid = uid_of(pod).to_owned();
+        let patch = json!({
+            "metadata": { "annotations": { RESTORING: uid } },
+            "spec": { "containers": containers, "recovery": { "reset": true } },
+        });
+        let patch = v1::PatchRequest {
+            key: Some(self.key.to_proto()),
+            request_id: Some(self.request_id.clone()),
+            merge_patch: patch.to_string().into(),
+            preconditions: Some(v1::Preconditions { resource_version: None, uid: Some(uid) }),
+            field_manager: request.field_manager.clone(),
+            ..Default::default()
+        };
+        Ok(self.submit(Write::Patch(patch).into()).await?.warnings)
+    }
+
+    /// Returns the pod that has replaced the one with `old_uid`, or `None` until there is one.
+    fn successor(
+        &self,
+        view: &View,
+        old_uid: &str,
+    ) -> Result<Option<RestoreSandboxResponse>, Error> {
+        let record = view.get(&self.key).ok_or_else(|| self.not_found())?;
+        let pod = record.pod().ok_or_else(|| self.not_found())?;
+        if uid_of(pod) == old_uid {
+            let is_node_lost =
+                snapshots::is_restoring(pod) && PodPhase::of(pod) == PodPhase::Unknown;
+            return match restore_blocker(pod, |key| Some(&*view.get(key)?.object)) {
+                Some(blocker) if is_node_lost => Err(Error::Precondition(blocker)),
+                _ => Ok(None),
+            };
+        }
+        let replaced = record.metadata().annotations.get(lifetime::REPLACES);
+        if replaced.is_none_or(|uid| uid != old_uid) && !lifetime::has_uid(pod, &self.uid) {
+            return Err(self.not_found());
+        }
+        Ok(Some(RestoreSandboxResponse { pod: Some(pod.clone()), revision: view.revision().0 }))
+    }
+}
