@@ -28,7 +28,7 @@ async fn a_container_supports_exec_adoption_stop_and_start_and_leaves_nothing_be
     cluster
         .wait("the greeting is in the log", async || {
             let text = bossctl.succeed(&["logs", "shell"]).await;
-            wait::holds(text == "hello from shell, process 2\n", text)
+            wait::holds(text == "hello from shell, process 3\n", text)
         })
         .await;
     let exec = async |command: &str| {

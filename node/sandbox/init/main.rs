@@ -1,4 +1,5 @@
-//! `boss-init`, PID 1 of containers that have an init: reaps orphans and forwards signals to the program.
+//! `boss-init`, PID 1 of containers that have an init. It adopts the program and all commands,
+//! reports their exits to the monitor, and forwards signals to the program.
 //!
 //! It runs as the container's user, who can therefore read its memory and open its executable. That
 //! is why it is a separate static binary that contains no node data. `build.rs` compiles it without
@@ -12,59 +13,83 @@ use core::{
     mem::MaybeUninit,
 };
 
-/// The program's PID. The init starts nothing, so the program is the next process in the namespace.
-const PROGRAM_PID: usize = 2;
+/// The program's PID. PID 2 is the intermediate process that forks it.
+const PROGRAM_PID: isize = 3;
 
 const SIGTERM: isize = 15;
 const SIGCHLD: isize = 17;
-/// Sent by the monitor when the program has exited. Must match the signal that
-/// `src/container/init.rs` sends.
-const SIGPWR: isize = 30;
+const ENOMEM: isize = 12;
+const ENOBUFS: isize = 105;
 const ANY_CHILD: usize = usize::MAX;
 const WNOHANG: usize = 1;
 
-/// The index of the sender's PID in `siginfo_t`, viewed as 32 integers.
+/// The indexes of `si_code` and `si_pid` in `siginfo_t`, viewed as 32 integers.
+const CODE_INDEX: usize = 2;
 const SENDER_PID_INDEX: usize = 4;
 
 extern "C" fn main() -> ! {
-    let all_signals = u64::MAX;
-    // Left uninitialized, because zeroing could emit a call to `memset`, which is not linked.
-    let mut info = MaybeUninit::<[i32; 32]>::uninit();
+    let monitor = take_stdin();
     let mut has_program_exited = false;
     loop {
-        let arguments = [&raw const all_signals as usize, info.as_mut_ptr() as usize, 0, 8];
-        // SAFETY: the kernel reads a signal set of 8 bytes and writes a `siginfo_t` of 128.
-        let signal = unsafe { syscall(number::RT_SIGTIMEDWAIT, arguments) };
-        // SAFETY: the kernel has initialized `info` if it returned a signal. The sender's PID is 0
-        // if the sender is outside the container's PID namespace.
-        let is_from_outside = signal > 0 && unsafe { info.assume_init_ref() }[SENDER_PID_INDEX] == 0;
+        let mut status = 0_i32;
+        // SAFETY: the kernel writes one integer.
+        match unsafe { syscall(number::WAIT4, [ANY_CHILD, &raw mut status as usize, WNOHANG, 0]) } {
+            pid @ 1.. => {
+                report(monitor, pid, status);
+                has_program_exited |= pid == PROGRAM_PID;
+                continue;
+            }
+            // Exit only after the last child. The init's exit would kill processes that may still
+            // be saving their work or writing to the log.
+            ..0 if has_program_exited => exit(0),
+            _ => {}
+        }
+        let (signal, is_from_outside) = wait_for_signal();
         match signal {
             ..=0 | SIGCHLD => {}
-            SIGPWR if is_from_outside => has_program_exited = true,
+            _ if has_program_exited => {}
             // Every process gets this when the container or the host stops, so the program has
             // already received it.
             SIGTERM if is_from_outside => {}
             // SAFETY: both arguments are plain integers.
-            _ => _ = unsafe { syscall(number::KILL, [PROGRAM_PID, signal as usize, 0, 0]) },
-        }
-        // The init's exit kills all remaining processes, which may still be saving their work or
-        // writing to the log.
-        if !reap() && has_program_exited {
-            exit(0);
+            _ => _ = unsafe { syscall(number::KILL, [PROGRAM_PID as usize, signal as usize, 0, 0]) },
         }
     }
 }
 
-/// Reaps the children that have exited. Returns true if others are still running.
-fn reap() -> bool {
-    loop {
-        // SAFETY: no memory is passed.
-        match unsafe { syscall(number::WAIT4, [ANY_CHILD, 0, WNOHANG, 0]) } {
-            1.. => {}
-            0 => return true,
-            _ => return false,
-        }
+/// Moves the monitor's socket from stdin to a new descriptor, so that `/proc/1/fd/0` can be opened.
+fn take_stdin() -> usize {
+    // SAFETY: the only memory passed is a C string.
+    unsafe {
+        let socket @ 0.. = syscall(number::DUP, [0; 4]) else { return 0 };
+        syscall(number::CLOSE, [0; 4]);
+        syscall(number::OPENAT, [0, c"/dev/null".as_ptr() as usize, 0, 0]);
+        socket as usize
     }
+}
+
+/// Returns the next signal, and whether it was sent from outside the PID namespace.
+fn wait_for_signal() -> (isize, bool) {
+    let all_signals = u64::MAX;
+    // Left uninitialized, because zeroing could emit a call to `memset`, which is not linked.
+    let mut info = MaybeUninit::<[i32; 32]>::uninit();
+    let arguments = [&raw const all_signals as usize, info.as_mut_ptr() as usize, 0, 8];
+    // SAFETY: the kernel reads a signal set of 8 bytes and writes a `siginfo_t` of 128.
+    let signal @ 1.. = (unsafe { syscall(number::RT_SIGTIMEDWAIT, arguments) }) else {
+        return (0, false);
+    };
+    // SAFETY: the kernel has initialized `info`, because it returned a signal.
+    let info = unsafe { info.assume_init_ref() };
+    // The PID is reliable only with the code of kill(2), which is 0.
+    (signal, info[CODE_INDEX] == 0 && info[SENDER_PID_INDEX] == 0)
+}
+
+/// Sends a PID and its wait status, in the format that `src/container/init.rs` reads.
+fn report(monitor: usize, pid: isize, status: i32) {
+    let message = [pid as i32, status];
+    let arguments = [monitor, message.as_ptr() as usize, size_of_val(&message), 0];
+    // SAFETY: the kernel only reads `message`. The container may be at its memory limit.
+    while matches!(-unsafe { syscall(number::WRITE, arguments) }, ENOMEM | ENOBUFS) {}
 }
 
 fn exit(code: usize) -> ! {
@@ -81,10 +106,14 @@ fn panic(_: &core::panic::PanicInfo<'_>) -> ! {
 
 #[cfg(target_arch = "x86_64")]
 mod number {
+    pub const WRITE: usize = 1;
+    pub const CLOSE: usize = 3;
+    pub const DUP: usize = 32;
     pub const EXIT: usize = 60;
     pub const WAIT4: usize = 61;
     pub const KILL: usize = 62;
     pub const RT_SIGTIMEDWAIT: usize = 128;
+    pub const OPENAT: usize = 257;
 }
 
 #[cfg(target_arch = "x86_64")]
@@ -104,6 +133,10 @@ unsafe fn syscall(number: usize, [a, b, c, d]: [usize; 4]) -> isize {
 
 #[cfg(target_arch = "aarch64")]
 mod number {
+    pub const DUP: usize = 23;
+    pub const OPENAT: usize = 56;
+    pub const CLOSE: usize = 57;
+    pub const WRITE: usize = 64;
     pub const EXIT: usize = 93;
     pub const KILL: usize = 129;
     pub const RT_SIGTIMEDWAIT: usize = 137;

@@ -8,6 +8,7 @@ mod exits;
 mod file_operations;
 mod files;
 mod fixture;
+mod init;
 mod lifecycle;
 mod limits;
 mod output;
@@ -99,6 +100,12 @@ macro_rules! group {
             a_command_has_the_environment_of_its_sandbox_and_its_own_options,
             a_command_is_killed_when_its_caller_disconnects,
             exec_fails_unless_the_sandbox_is_running,
+        ]);
+    };
+    (init) => {
+        cases!(init: [
+            the_program_and_commands_are_children_of_pid_1,
+            concurrent_commands_get_their_own_exit_codes_among_orphans,
         ]);
     };
     (attach) => {

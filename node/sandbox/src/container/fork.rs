@@ -8,12 +8,19 @@
 )]
 
 use std::{
+    fs,
     io::{self, BufRead, BufReader, Read, Write},
-    os::{fd::AsRawFd, unix::net::UnixStream},
+    os::{
+        fd::{AsRawFd, FromRawFd, OwnedFd},
+        unix::net::UnixStream,
+    },
     panic::{AssertUnwindSafe, catch_unwind},
 };
 
-use nix::libc;
+use nix::{
+    libc,
+    sys::signal::{SigSet, SigmaskHow},
+};
 use rustix::{
     process::{Pid, Signal, WaitOptions, kill_process, waitpid},
     thread::ThreadNameSpaceType,
@@ -24,6 +31,9 @@ use super::Identity;
 
 /// The child's exit code when it panicked.
 const EXIT_PANICKED: i32 = 70;
+/// The distance from a local variable of [`vfork`] to the child's stack. It exceeds the frames of
+/// that function and of clone(2).
+const STACK_GAP_BYTES: usize = 4096;
 
 /// A status message from a child to the monitor.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -118,18 +128,83 @@ fn clone(flags: u32, child_main: impl FnOnce(StatusSender) -> i32) -> io::Result
         -1 => return Err(io::Error::last_os_error()),
         0 => {
             drop(parent_end);
-            // The child must never return or unwind into the monitor's code.
-            let code =
-                catch_unwind(AssertUnwindSafe(|| child_main(status))).unwrap_or(EXIT_PANICKED);
-            // SAFETY: exits immediately, so that none of the monitor's resources is cleaned up
-            // twice.
-            unsafe { libc::_exit(code) }
+            run_child(|| child_main(status))
         }
         pid => i32::try_from(pid).expect("the kernel's pids are below 2^22"),
     };
     drop(status);
     let pid = Pid::from_raw(pid).expect("a child's pid is not 0");
     Ok(Forked { pid, socket: BufReader::new(parent_end), has_failed: false })
+}
+
+/// Runs `child_main` in a child of PID 1 of the namespace that this process has entered for its
+/// children: an intermediate process forks it and exits. Also returns its PID in that namespace.
+pub(super) fn fork_orphan(
+    child_main: impl FnOnce(StatusSender) -> i32,
+) -> io::Result<(Forked, u32)> {
+    check_single_threaded()?;
+    let (parent_end, child_end) = UnixStream::pair()?;
+    let mut child = Some(move || child_main(StatusSender(child_end)));
+    let mut pidfd: libc::c_int = -1;
+    // This stays if the container kills the intermediate process.
+    let mut forked = -libc::EINTR;
+    vfork(&mut || {
+        let flags = (libc::CLONE_PIDFD | libc::SIGCHLD) as libc::c_ulong;
+        let unused: libc::c_ulong = 0;
+        // SAFETY: as in `clone`. The kernel writes one integer to `pidfd`.
+        match unsafe {
+            libc::syscall(libc::SYS_clone, flags, unused, &raw mut pidfd, unused, unused)
+        } {
+            0 => {
+                let parent_fd = parent_end.as_raw_fd().unsigned_abs();
+                close(parent_fd, parent_fd);
+                run_child(|| child.take().expect("the child runs once")())
+            }
+            -1 => forked = -nix::Error::last_raw(),
+            pid => forked = pid as i32,
+        }
+    })?;
+    let container_pid = u32::try_from(forked).map_err(|_| io::Error::from_raw_os_error(-forked))?;
+    // SAFETY: the kernel has just created this descriptor, and nothing else owns it.
+    let pid = pid_of(&unsafe { OwnedFd::from_raw_fd(pidfd) })?;
+    Ok((Forked { pid, socket: BufReader::new(parent_end), has_failed: false }, container_pid))
+}
+
+/// Runs `action` in a child that shares this process's memory and descriptors, and reaps it. That
+/// is much cheaper than a fork. The child can be killed at any time, so it must not allocate.
+#[inline(never)]
+fn vfork(mut action: &mut dyn FnMut()) -> io::Result<()> {
+    extern "C" fn run(action: *mut libc::c_void) -> libc::c_int {
+        // SAFETY: this points to `action`, whose owner is suspended.
+        unsafe { (*action.cast::<&mut dyn FnMut()>())() };
+        0
+    }
+    let action = (&raw mut action).cast::<libc::c_void>();
+    let stack = action.map_addr(|address| (address - STACK_GAP_BYTES) & !0xf);
+    let flags = libc::CLONE_VM | libc::CLONE_VFORK | libc::CLONE_FILES | libc::SIGCHLD;
+    // Before Linux 5.16, a signal that dumps core kills all processes that share the memory.
+    let mask = SigSet::all().thread_swap_mask(SigmaskHow::SIG_SETMASK)?;
+    // SAFETY: as with vfork(2), the child uses the free part of this thread's stack, and this thread
+    // is suspended until the child exits.
+    let cloned = nix::Error::result(unsafe { libc::clone(run, stack, flags, action) });
+    mask.thread_set_mask()?;
+    waitpid(Pid::from_raw(cloned?), WaitOptions::empty())?;
+    Ok(())
+}
+
+/// Returns the host PID of the process that `pidfd` refers to.
+fn pid_of(pidfd: &OwnedFd) -> io::Result<Pid> {
+    let info = fs::read_to_string(format!("/proc/self/fdinfo/{}", pidfd.as_raw_fd()))?;
+    let pid = info.lines().find_map(|line| line.strip_prefix("Pid:")?.trim().parse::<u32>().ok());
+    pid.and_then(|pid| Pid::from_raw(pid.cast_signed()))
+        .ok_or_else(|| io::Error::other("the process exited before it could start its program"))
+}
+
+/// Runs a forked child, which must never return or unwind into the monitor's code.
+fn run_child(child_main: impl FnOnce() -> i32) -> ! {
+    let code = catch_unwind(AssertUnwindSafe(child_main)).unwrap_or(EXIT_PANICKED);
+    // SAFETY: exits immediately, so that none of the monitor's resources is cleaned up twice.
+    unsafe { libc::_exit(code) }
 }
 
 /// A child that has not called `exec` yet, and the parent's end of its status socket.
@@ -140,6 +215,11 @@ pub(crate) struct Forked {
 }
 
 impl Forked {
+    /// Returns the child's host PID.
+    pub(super) fn pid(&self) -> Pid {
+        self.pid
+    }
+
     /// Handles the child's next message and resumes the child. Returns false if it has closed its
     /// status socket.
     pub(crate) fn handle(
@@ -171,7 +251,7 @@ impl Forked {
     ) -> io::Result<Pid> {
         while self.handle(&mut on_message)? {}
         if self.has_failed {
-            // A failed child exits immediately, and no other code reaps it.
+            // A failed child exits immediately. Unless the init has adopted it, nothing else reaps it.
             let _ = waitpid(Some(self.pid), WaitOptions::empty());
         }
         Ok(self.pid)
@@ -191,7 +271,7 @@ pub(crate) fn set_undumpable() {
 }
 
 fn close(first: u32, last: u32) {
-    // SAFETY: the arguments are plain integers, and the only caller never uses or drops these
+    // SAFETY: the arguments are plain integers, and the callers never use or drop these
     // descriptors again.
     unsafe { libc::syscall(libc::SYS_close_range, first, last, 0_u32) };
 }

@@ -6,6 +6,7 @@ use std::{
     io::{self, Write},
     os::fd::{AsFd, OwnedFd},
     path::Path,
+    rc::Rc,
 };
 
 use nix::sys::{prctl, signal::Signal};
@@ -21,6 +22,7 @@ use crate::cgroup;
 use super::{
     Container, Context, ID_RANGE_SIZE, Identity, Network, PrivateUsers, RootFs, Security,
     fork::{self, ChildStatus, StatusSender},
+    init::Init,
     root,
     root_dir::{Kind, RootDir},
     user_namespace,
@@ -37,6 +39,8 @@ pub(crate) struct Namespaces {
     pub(crate) host_uid: u32,
     /// The container's `/dev/pts`, so that its terminals have names inside it.
     pub(crate) terminals: Option<OwnedFd>,
+    /// The init, if the container has one. Programs must be started as its children.
+    pub(crate) init: Option<Rc<Init>>,
 }
 
 /// The inputs for creating a container.
@@ -106,7 +110,7 @@ impl Namespaces {
         };
         let files = open_all().context("open the container's namespaces")?;
         let host_uid = config.users.map_or(identity.uid, |users| users.to_host_id(identity.uid));
-        Ok(Self { files, identity, host_uid, terminals })
+        Ok(Self { files, identity, host_uid, terminals, init: None })
     }
 
     /// Returns the same container for another user. A child process looks the user up in the
@@ -143,7 +147,7 @@ impl Namespaces {
             }
         };
         let files = self.files.iter().map(File::try_clone).collect::<Result<_, _>>()?;
-        Ok(Self { files, identity, host_uid, terminals: None })
+        Ok(Self { files, identity, host_uid, terminals: None, init: self.init.clone() })
     }
 
     /// Returns the mount namespace, which distinguishes the container's processes from those of the

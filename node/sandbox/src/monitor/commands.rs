@@ -10,6 +10,7 @@ use std::{
     fs::{self, File},
     io,
     path::{Path, PathBuf},
+    process::ExitStatus,
     time::Duration,
 };
 
@@ -20,10 +21,7 @@ use boss_proto::{
     },
     limits::COMMANDS_RUNNING_MAX,
 };
-use rustix::{
-    event::PollFd,
-    process::{Pid, WaitStatus},
-};
+use rustix::{event::PollFd, process::Pid};
 
 use self::{history::History, readers::Readers, running::RunningCommand};
 use super::{control::Server, memory::OomTracker, programs::Programs, time, tree};
@@ -199,7 +197,7 @@ impl Commands {
     /// Handles reaped children. Most of them are not commands.
     pub(super) fn handle_exits(
         &mut self,
-        exited: &[(Pid, WaitStatus)],
+        exited: &[(Pid, ExitStatus)],
         memory: &mut OomTracker,
         is_stopping: bool,
     ) {

@@ -8,17 +8,14 @@ use std::{
 };
 
 use boss_base::process_tree::{
-    KILL_INTERVAL, Process, TerminationSchedule, TerminationStep, Terminator, reads_from_pipe,
+    KILL_INTERVAL, TerminationSchedule, TerminationStep, Terminator, reads_from_pipe,
 };
 use boss_proto::intent::Reason;
-use nix::sys::{
-    signal::{Signal, kill},
-    signalfd::SignalFd,
-};
+use nix::sys::signalfd::SignalFd;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     pipe::fcntl_getpipe_size,
-    process::Pid,
+    process::{Pid, Signal},
 };
 
 use crate::{
@@ -151,7 +148,7 @@ impl<'a> EventLoop<'a> {
 
     /// Reaps children. Returns true once no process of the sandbox is left.
     fn reap(&mut self) -> io::Result<bool> {
-        let reaped = tree::reap(self.main)?;
+        let reaped = tree::reap(self.main, &self.pid_one)?;
         let now = time::boottime();
         self.programs.handle_exits(&reaped.others, &mut self.memory, now, self.server);
         self.sessions.handle_exits(&reaped.others, &mut self.memory, now);
@@ -160,9 +157,6 @@ impl<'a> EventLoop<'a> {
         if let Some(status) = reaped.main {
             self.main_exit = Some(tree::exit_kind(status, self.memory.was_oom_killed(now)));
             self.shutdown.main_exited(now);
-        }
-        if self.main_exit.is_some() {
-            self.pid_one.stop_init();
         }
         self.awaits_orphans = reaped.is_tree_empty && self.pid_one.kill_orphans();
         Ok(reaped.is_tree_empty && !self.awaits_orphans)
@@ -175,7 +169,9 @@ impl<'a> EventLoop<'a> {
         match step {
             TerminationStep::Main => {
                 let signal = stop_signal::parse_or_default(&self.plan.spec.stop_signal);
-                self.terminator.terminate_with(Process::child(self.main), signal);
+                if let Some(main) = self.pid_one.find_main(self.main) {
+                    self.terminator.terminate_with(main, signal);
+                }
             }
             TerminationStep::Others => {
                 self.programs.hang_up_all();
@@ -203,6 +199,7 @@ impl<'a> EventLoop<'a> {
         let signals = std::iter::once(PollFd::new(self.signals, PollFlags::IN));
         let mut poll_fds: Vec<PollFd<'_>> = pipes
             .chain(signals)
+            .chain(self.pid_one.poll_fd())
             .chain(self.server.poll_fds())
             .chain(self.attached.poll_fds())
             .chain(self.programs.poll_fds())
@@ -363,9 +360,10 @@ impl<'a> EventLoop<'a> {
         // A process that has exited needs no signal. For an invalid signal number, the caller has
         // already received an error.
         if self.main_exit.is_none()
-            && let Ok(signal) = Signal::try_from(number)
+            && let Some(signal) = Signal::from_named_raw(number)
+            && let Some(main) = self.pid_one.find_main(self.main)
         {
-            let _ = kill(nix::unistd::Pid::from_raw(self.main.as_raw_nonzero().get()), signal);
+            main.signal(signal);
         }
     }
 

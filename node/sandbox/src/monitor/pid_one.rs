@@ -1,23 +1,25 @@
 //! Tracks which process adopts a sandbox's orphans, and cleans up accordingly when the sandbox
 //! exits.
 
-use std::{fs, fs::File, os::unix::fs::MetadataExt};
+use std::{fs, fs::File, os::unix::fs::MetadataExt, rc::Rc};
 
 use boss_base::{
     proc_stat,
     process_tree::{self, Process},
 };
-use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use rustix::{
+    event::PollFd,
+    process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal},
+};
 
-use crate::container::{Pause, init};
+use crate::container::{Pause, init::Init};
 
 /// PID 1 of a sandbox.
 pub(super) enum PidOne {
-    /// The host's init, the program itself, or an init that was already told to exit. No cleanup is
-    /// needed.
+    /// The host's init or the program itself. No cleanup is needed.
     Unmanaged,
-    /// The Boss init, which is a child of the monitor.
-    Init(Pid),
+    /// The Boss init, which is a child of the monitor and the parent of all programs.
+    Init(Rc<Init>),
     /// The pod's pause process. The monitor cannot wait for the orphans that it adopts.
     Shared {
         _pause: Pause,
@@ -27,15 +29,17 @@ pub(super) enum PidOne {
 }
 
 impl PidOne {
-    /// Tells the init to exit once the program and all execs have exited. The init then exits with
-    /// its last orphan, or immediately if it has none.
-    pub(super) fn stop_init(&mut self) {
-        if let Self::Init(pid) = *self
-            && process_tree::is_only_child(pid)
-        {
-            Process::child(pid).signal(init::EXIT_SIGNAL);
-            *self = Self::Unmanaged;
-        }
+    /// Returns the descriptor on which the init reports exits.
+    pub(super) fn poll_fd(&self) -> Option<PollFd<'_>> {
+        let Self::Init(init) = self else { return None };
+        init.poll_fd()
+    }
+
+    /// Returns a handle to signal the main process, unless the init has already reaped it.
+    pub(super) fn find_main(&self, main: Pid) -> Option<Process> {
+        let child = Process::child(main);
+        let Self::Init(_) = self else { return Some(child) };
+        process_tree::descendants().into_iter().find(|process| process.pid == child.pid)
     }
 
     /// Kills this container's processes that the pause process has adopted. Returns false once none

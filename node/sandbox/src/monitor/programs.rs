@@ -6,6 +6,7 @@ use std::{
     fs::{self, File},
     io::{self, PipeReader, Read},
     os::fd::OwnedFd,
+    process::ExitStatus,
     time::Duration,
 };
 
@@ -13,7 +14,7 @@ use boss_base::process_tree::KILL_INTERVAL;
 use boss_proto::intent::Reason;
 use rustix::{
     event::{PollFd, PollFlags},
-    process::{Pid, WaitStatus},
+    process::Pid,
 };
 
 use crate::{
@@ -180,6 +181,11 @@ impl Programs {
         }
     }
 
+    /// Returns the PID that a program which was just launched has inside the sandbox.
+    pub(super) fn sandbox_pid(&self, pid: Pid) -> u32 {
+        spawn::sandbox_pid(self.namespaces.as_ref(), pid)
+    }
+
     /// Returns whether the main process is exiting. PID 1 leaves its namespaces, and admits no new
     /// process, well before it can be reaped.
     pub(super) fn is_main_exiting(&self) -> bool {
@@ -215,7 +221,7 @@ impl Programs {
     /// Handles reaped children. Most of them are not exec programs.
     pub(super) fn handle_exits(
         &mut self,
-        exited: &[(Pid, WaitStatus)],
+        exited: &[(Pid, ExitStatus)],
         memory: &mut OomTracker,
         now: Duration,
         server: &mut Server,

@@ -6,12 +6,13 @@ use std::{
     fs::File,
     io::{self, Read},
     os::fd::OwnedFd,
+    process::ExitStatus,
     time::Duration,
 };
 
 use rustix::{
     event::{PollFd, PollFlags},
-    process::{Pid, WaitStatus},
+    process::Pid,
 };
 
 use crate::{
@@ -162,7 +163,7 @@ impl Sessions {
     /// Handles reaped children. Most of them are not sessions.
     pub(super) fn handle_exits(
         &mut self,
-        exited: &[(Pid, WaitStatus)],
+        exited: &[(Pid, ExitStatus)],
         memory: &mut OomTracker,
         now: Duration,
     ) {

@@ -3,7 +3,7 @@
 mod setup;
 
 use std::{
-    fs::File,
+    fs::{self, File},
     io,
     os::{fd::OwnedFd, unix::fs::fchown},
     path::Path,
@@ -208,6 +208,19 @@ pub(super) fn spawn_exec(exec: Exec<'_>, stdio: ExecStdio) -> Result<Pid, StartE
     };
     let groups: Vec<File> = plan.cgroups.iter().map(open).collect::<Result<_, _>>()?;
     Setup::new(plan, mark, environment.path(), &groups)?.launch(command, &stdio, namespaces)
+}
+
+/// Returns the PID that a program which was just started has in its own PID namespace.
+pub(super) fn sandbox_pid(namespaces: Option<&Namespaces>, pid: Pid) -> u32 {
+    // The init may already have reaped the program.
+    let adopted = namespaces.and_then(|namespaces| namespaces.init.as_ref()?.container_pid(pid));
+    let from_proc = || {
+        let status = fs::read(format!("/proc/{pid}/status")).ok()?;
+        let status = String::from_utf8_lossy(&status);
+        let pids = status.lines().find_map(|line| line.strip_prefix("NSpid:"))?;
+        pids.split_ascii_whitespace().last()?.parse().ok()
+    };
+    adopted.or_else(from_proc).unwrap_or(pid.as_raw_pid().unsigned_abs())
 }
 
 impl From<ChildStatus> for StartError {

@@ -40,6 +40,7 @@ async fn required_groups(name: &str) -> Vec<&'static str> {
         ("adoption", has_shell),
         ("stop", offers(Feature::Stop)),
         ("exec", offers(Feature::Exec)),
+        ("init", offers(Feature::Exec) && provider.class() != SandboxClass::Process),
         ("attach", offers(Feature::Attach)),
         ("terminals", offers_with_exec(Feature::Terminal)),
         ("sessions", offers_with_exec(Feature::Sessions)),

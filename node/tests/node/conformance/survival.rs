@@ -90,7 +90,10 @@ pub(super) async fn no_process_is_left_after_the_monitor_is_killed(node: &Fixtur
     let spec = node.script("orphaned", WITH_DAEMONS);
     let main = node.run_until_ready(&spec).await.pid;
     assert_ne!(processes_of(&spec.id), Vec::<u32>::new());
-    let monitor = ProcStat::read(main).unwrap().unwrap().parent;
+    let parent = |pid: &u32| Some(ProcStat::read(*pid).unwrap()?.parent);
+    let is_monitor =
+        |pid: &u32| std::fs::read(format!("/proc/{pid}/comm")).unwrap() == b"boss-monitor\n";
+    let monitor = std::iter::successors(parent(&main), parent).take(2).find(is_monitor).unwrap();
     kill_process(Pid::from_raw(monitor.try_into().unwrap()).unwrap(), Signal::KILL).unwrap();
     let exit = node.wait(&spec.id).await.unwrap();
     assert!(matches!(exit.kind, ExitKind::Lost { .. }), "{exit:?}");

@@ -17,7 +17,7 @@ async fn a_container_has_its_own_namespaces() {
     let files: Vec<&str> = lines[2..].iter().take_while(|line| **line != "--").copied().collect();
     assert_eq!(files, ["bin", "dev", "etc", "proc", "sys"], "no host files must be visible");
     let rest = &lines[3 + files.len()..];
-    assert_eq!(rest, ["1", "127.0.0.1/8", "boss-init", "2", "0"], "{output}");
+    assert_eq!(rest, ["1", "127.0.0.1/8", "boss-init", "3", "0"], "{output}");
 }
 
 #[tokio::test]

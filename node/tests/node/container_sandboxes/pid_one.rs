@@ -27,7 +27,7 @@ async fn the_containers_user_can_write_to_the_log_through_pid_1() {
 /// restrictions.
 #[tokio::test]
 async fn the_init_has_the_permissions_of_the_program_and_nothing_of_the_node() {
-    let text = "for pid in 1 2; do echo $(grep -E '^(Uid|Groups|Cap|Seccomp:)' /proc/$pid/status); done; \
+    let text = "for pid in 1 3; do echo $(grep -E '^(Uid|Groups|Cap|Seccomp:)' /proc/$pid/status); done; \
                 grep -c -E 'boss-node|libc|heap' /proc/1/maps; true";
     let output = output_of(script("confined", text)).await;
     let lines: Vec<_> = output.lines().collect();
@@ -87,4 +87,28 @@ async fn exec_signals_and_stop_work_without_the_init() {
         panic!("the sandbox must have exited")
     };
     assert_eq!(exit.kind, ExitKind::Code(3));
+}
+
+#[tokio::test]
+async fn the_inits_reports_cannot_be_opened_through_proc() {
+    let text = "ls /proc/1/fd; cat /proc/1/fd/0 && ! (: < /proc/1/fd/3) 2>/dev/null";
+    assert_eq!(output_of(script("reports", text)).await, "0\n1\n2\n3\n");
+}
+
+#[tokio::test]
+async fn a_container_whose_init_is_stuck_still_stops() {
+    use rustix::process::{Pid, Signal, kill_process};
+
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = provider(dir.path()).await;
+    let spec = script("stuck", "echo ready; exec sleep 600");
+    start_until_ready(&runtime, &spec).await;
+    // The monitor has written its state file once it serves requests.
+    assert_eq!(exec(&runtime, &spec.id, "echo $PPID").await, "1\n");
+    let main = main_process(&runtime, &spec.id).unwrap().pid;
+    let init = boss_sandbox::proc_stat::ProcStat::read(main).unwrap().unwrap().parent;
+    kill_process(Pid::from_raw(init.cast_signed()).unwrap(), Signal::STOP).unwrap();
+    runtime.stop(&spec.id, Duration::from_millis(100)).await.unwrap();
+    let killed = ExitKind::Signal { number: 9, out_of_memory: false };
+    assert_eq!(runtime.exit(&spec.id).unwrap().kind, killed);
 }

@@ -2,7 +2,7 @@
 
 use std::{
     collections::VecDeque,
-    fs::{self, File},
+    fs::File,
     io::{self, PipeReader, Read, Write},
     os::fd::OwnedFd,
     path::PathBuf,
@@ -16,7 +16,7 @@ use boss_proto::{
 use rustix::{
     event::{PollFd, PollFlags},
     pipe::fcntl_getpipe_size,
-    process::{Pid, Signal, kill_process_group},
+    process::{Pid, Signal},
     termios::tcsetwinsize,
 };
 
@@ -33,7 +33,7 @@ use crate::{
         child_stdio::{self, ParentStdio, winsize},
         programs::{Launched, Programs},
         spawn::{self, ExecStdio, StartError},
-        time,
+        time, tree,
     },
     spec::Attachment,
     stdio::TerminalSize,
@@ -89,7 +89,7 @@ impl RunningCommand {
             }
         };
         if relayed_pid.is_none() {
-            record.started(namespace_pid(pid.as_raw_pid().unsigned_abs()));
+            record.started(context.programs.sandbox_pid(pid));
         }
         Some(Self {
             id,
@@ -170,7 +170,7 @@ impl RunningCommand {
 
     fn signal(&self, signal: Signal) {
         if let Some(pid) = self.process() {
-            let _ = kill_process_group(pid, signal);
+            tree::signal_group(pid, signal);
         }
     }
 
@@ -328,12 +328,4 @@ fn outcome_now(kind: ExitKind) -> CommandOutcome {
         interrupted: false,
         finished_at_us: time::unix_micros(),
     }
-}
-
-/// Returns a child's PID in its own PID namespace.
-fn namespace_pid(pid: u32) -> u32 {
-    let status = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
-    numbers.and_then(|pids| pids.split_ascii_whitespace().last()?.parse().ok()).unwrap_or(pid)
 }

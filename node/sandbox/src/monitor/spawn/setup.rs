@@ -8,6 +8,7 @@ use std::{
         unix::{fs::fchown, net::UnixStream, process::CommandExt},
     },
     process::{Command, Stdio},
+    rc::Rc,
 };
 
 use nix::sys::{
@@ -23,7 +24,8 @@ use super::{StartError, Step, setup_failed, stdio_failed, step_error};
 use crate::{
     container::{
         self, ChildStatus, ContainerConfig, Forked, Identity, Namespaces, Pause, Privileges,
-        StatusSender, init,
+        StatusSender,
+        init::{self, Init},
     },
     files::Plan,
     mark::ProcessMark,
@@ -92,49 +94,38 @@ impl<'a> Setup<'a> {
     /// Starts a program on the host or in an existing container.
     pub(super) fn launch(
         &self,
-        mut command: Command,
+        command: Command,
         stdio: &ChildStdio,
         namespaces: Option<&Namespaces>,
     ) -> Result<Pid, StartError> {
+        resume(self.fork(command, stdio, namespaces)?)
+    }
+
+    /// Forks a child that sets itself up, and executes the program after [`resume`].
+    fn fork(
+        &self,
+        mut command: Command,
+        stdio: &ChildStdio,
+        namespaces: Option<&Namespaces>,
+    ) -> Result<Forked, StartError> {
         let child_main = |status: StatusSender| {
             inherited::set_oom_score_adj(self.plan.spec.limits.oom_score_adj);
             if namespaces.is_some() {
                 container::set_undumpable();
             }
             let target = namespaces.map_or(Target::Host, Target::Existing);
-            self.fail(&status, self.exec_program(&mut command, stdio, target))
-        };
-        let child =
-            container::fork(ThreadNameSpaceType::empty(), child_main).map_err(setup_failed)?;
-        wait_for_exec(child, || ())
-    }
-
-    /// Starts the program of a new container that has an init. The init and the program switch
-    /// users and install the seccomp filter concurrently, because these steps dominate the start
-    /// time. The program then waits for the init, because it may use `/proc/1` immediately.
-    fn launch_with_init(
-        &self,
-        mut command: Command,
-        init: Forked,
-        stdio: &ChildStdio,
-        namespaces: &Namespaces,
-    ) -> Result<(Pid, PidOne), StartError> {
-        let child_main = |status: StatusSender| {
-            inherited::set_oom_score_adj(self.plan.spec.limits.oom_score_adj);
-            container::set_undumpable();
-            let prepared = self.prepare(&mut command, stdio, Target::Existing(namespaces));
-            let failed = prepared.and_then(|()| step(Step::Init, || status.wait())).err();
+            let prepared = self.prepare(&mut command, stdio, target);
+            let failed = step(Step::Container, || status.wait()).and(prepared).err();
             self.fail(
                 &status,
                 failed.unwrap_or_else(|| StepError { step: Step::Program, error: command.exec() }),
             )
         };
-        let program =
-            container::fork(ThreadNameSpaceType::empty(), child_main).map_err(setup_failed)?;
-        // PID 1 cannot be reaped before the rest of its namespace.
-        let init = wait_for_exec(init, || program.kill())?;
-        program.resume();
-        Ok((wait_for_exec(program, || ())?, PidOne::Init(init)))
+        match namespaces.and_then(|namespaces| namespaces.init.as_ref()) {
+            Some(init) => init.fork(child_main),
+            None => container::fork(ThreadNameSpaceType::empty(), child_main),
+        }
+        .map_err(setup_failed)
     }
 
     /// Creates a container and starts its program, after the init if it has one.
@@ -144,15 +135,19 @@ impl<'a> Setup<'a> {
         config: ContainerConfig<'_>,
         pause: Option<Pause>,
     ) -> Result<(Pid, ParentStdio, Namespaces, PidOne), StartError> {
-        if pause.is_none() && !config.container.without_init && self.plan.interpreter().is_none() {
-            let NewContainer { first, namespaces, parent_ends, child_ends } =
-                self.create(config, |stdio, target| self.exec_init(&command, stdio, target))?;
-            let (pid, init) = self.launch_with_init(command, first, &child_ends, &namespaces)?;
-            return Ok((pid, parent_ends, namespaces, init));
+        let has_init =
+            pause.is_none() && !config.container.without_init && self.plan.interpreter().is_none();
+        let NewContainer { first, namespaces, parent_ends, child_ends } =
+            self.create(config, has_init, &mut command)?;
+        if let Some(init) = namespaces.init.clone() {
+            // The init and the program switch users and install the seccomp filter concurrently,
+            // because these steps dominate the start time. The program then waits for the init,
+            // because it may use `/proc/1` immediately.
+            let program = self.fork(command, &child_ends, Some(&namespaces))?;
+            wait_for_exec(first)?;
+            return Ok((resume(program)?, parent_ends, namespaces, PidOne::Init(init)));
         }
-        let NewContainer { first, namespaces, parent_ends, .. } =
-            self.create(config, |stdio, target| self.exec_program(&mut command, &stdio, target))?;
-        let pid = wait_for_exec(first, || ())?;
+        let pid = wait_for_exec(first)?;
         let pid_one = match pause {
             Some(pause) => {
                 let mounts = namespaces.mounts().try_clone().map_err(setup_failed)?;
@@ -163,26 +158,34 @@ impl<'a> Setup<'a> {
         Ok((pid, parent_ends, namespaces, pid_one))
     }
 
-    /// Forks a child that sets up the container and then runs `exec`. The child receives its
-    /// standard streams after the setup, because a terminal only has a path inside the container if
-    /// it comes from the container's devpts.
+    /// Forks a child that sets up the container and then executes the init or the program. The child
+    /// receives its standard streams after the setup, because a terminal only has a path inside the
+    /// container if it comes from the container's devpts.
     fn create(
         &self,
         config: ContainerConfig<'_>,
-        exec: impl FnOnce(ChildStdio, Target<'_>) -> StepError,
+        has_init: bool,
+        program: &mut Command,
     ) -> Result<NewContainer, StartError> {
         let (sender, receiver) = UnixStream::pair().map_err(stdio_failed)?;
         let child_main = |status: StatusSender| {
             inherited::set_oom_score_adj(self.plan.spec.limits.oom_score_adj);
             let built = container::build(config).and_then(|identity| {
+                let reports = has_init.then(|| init::connect(&receiver)).transpose()?;
                 status.send(&ChildStatus::Created(identity.clone()))?;
                 // Other containers of the pod may see this process. Until now, its capabilities
                 // prevented them from inspecting it.
                 container::set_undumpable();
-                Ok((identity, ChildStdio::receive(&receiver)?))
+                Ok((identity, ChildStdio::receive(&receiver)?, reports))
             });
             match built {
-                Ok((identity, stdio)) => self.fail(&status, exec(stdio, Target::New(&identity))),
+                Ok((identity, stdio, None)) => {
+                    self.fail(&status, self.exec_program(program, &stdio, Target::New(&identity)))
+                }
+                Ok((identity, stdio, reports)) => {
+                    let stdio = ChildStdio { is_terminal: false, stdin: reports, ..stdio };
+                    self.fail(&status, self.exec_init(program, &stdio, Target::New(&identity)))
+                }
                 Err(error) => {
                     let _ = status.send(&container::failure_status(&error));
                     1
@@ -197,7 +200,10 @@ impl<'a> Setup<'a> {
         let handled = first.handle(|pid, reported| {
             created = match reported {
                 ChildStatus::Created(identity) => {
-                    let namespaces = Namespaces::open(pid, identity, config)?;
+                    let mut namespaces = Namespaces::open(pid, identity, config)?;
+                    if has_init {
+                        namespaces.init = Some(Rc::new(Init::accept(pid, &sender)?));
+                    }
                     let (parent_ends, child_ends) = child_stdio::create(
                         &self.plan.spec.attachment,
                         namespaces.terminals.as_ref(),
@@ -247,14 +253,13 @@ impl<'a> Setup<'a> {
     /// Executes the init, and returns only on failure. As in Docker, the init has the user, limits,
     /// environment and output of the `program`, because cron jobs log to `/proc/1/fd/1` and read
     /// `/proc/1/environ`.
-    fn exec_init(&self, program: &Command, stdio: ChildStdio, target: Target<'_>) -> StepError {
+    fn exec_init(&self, program: &Command, stdio: &ChildStdio, target: Target<'_>) -> StepError {
         let (_mount, mut command) = match init::install() {
             Ok(installed) => installed,
             Err(error) => return StepError { step: Step::Init, error },
         };
         command.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));
-        let output = ChildStdio { is_terminal: false, stdin: None, ..stdio };
-        match self.prepare(&mut command, &output, target) {
+        match self.prepare(&mut command, stdio, target) {
             Ok(()) => {
                 let error = init::block_signals().err().unwrap_or_else(|| command.exec());
                 StepError { step: Step::Init, error }
@@ -331,6 +336,10 @@ impl<'a> Setup<'a> {
             if self.privileges.is_none() {
                 prctl::set_no_new_privs()?;
             }
+            if matches!(target, Target::Existing(Namespaces { init: Some(_), .. })) {
+                // The parent may still be the intermediate process. The init's exit kills this one.
+                return Ok(());
+            }
             // A sandbox must not outlive its monitor. Set this last, because a change of user
             // resets it.
             Ok(prctl::set_pdeathsig(Signal::SIGKILL)?)
@@ -344,12 +353,16 @@ impl<'a> Setup<'a> {
     }
 }
 
-/// Waits until a child has called `exec`. If the child fails, `on_failure` runs before it is
-/// reaped.
-fn wait_for_exec(child: Forked, on_failure: impl Fn()) -> Result<Pid, StartError> {
+/// Lets a child from [`Setup::fork`] call `exec`, and waits until it has.
+fn resume(child: Forked) -> Result<Pid, StartError> {
+    child.resume();
+    wait_for_exec(child)
+}
+
+/// Waits until a child has called `exec`.
+fn wait_for_exec(child: Forked) -> Result<Pid, StartError> {
     let mut failure = None;
     let finished = child.finish(|_, status| {
-        on_failure();
         failure = Some(status);
         Ok(())
     });

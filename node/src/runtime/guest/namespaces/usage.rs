@@ -25,7 +25,7 @@ pub(super) async fn read(monitor: &Monitor) -> Result<Usage, Error> {
     tokio::task::spawn_blocking(read).await.map_err(io::Error::other)?
 }
 
-/// Sums the usage of all descendants of the monitor, which is the parent of the main process.
+/// Sums the usage of all descendants of the main process's parent, which is the init or the monitor.
 /// Shared memory is counted once per process.
 fn process_tree_usage(main: &Running) -> Option<Usage> {
     let stat =

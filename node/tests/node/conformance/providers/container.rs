@@ -8,5 +8,5 @@ async fn fixture(test: &'static str) -> Option<Fixture> {
 
 suite!("container"; groups: [
     lifecycle, ownership, output, exits, limits, adoption, stop, exec, attach, terminals, sessions,
-    files, stopped_files, ports, usage, host_processes,
+    files, stopped_files, ports, usage, init, host_processes,
 ]);

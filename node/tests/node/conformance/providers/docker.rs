@@ -70,7 +70,7 @@ slow_suite!("docker"; short: [
     survival::no_process_is_left_after_the_monitor_is_killed,
 ]; groups: [
     lifecycle, ownership, output, exits, limits, adoption, stop, exec, attach, terminals, sessions,
-    files, ports, usage,
+    files, ports, usage, init,
 ]);
 
 mod podman {
@@ -83,7 +83,7 @@ mod podman {
 
         suite!("docker"; groups: [
             lifecycle, ownership, output, exits, limits, adoption, stop, exec, attach, terminals,
-            sessions, files, ports, usage,
+            sessions, files, ports, usage, init,
         ]);
     }
 }

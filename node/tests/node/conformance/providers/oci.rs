@@ -70,7 +70,7 @@ mod runc {
         survival::no_process_is_left_after_the_monitor_is_killed,
     ]; groups: [
         lifecycle, ownership, output, exits, limits, adoption, stop, exec, attach, terminals, sessions,
-        files, ports, usage,
+        files, ports, usage, init,
     ]);
 }
 
@@ -89,6 +89,6 @@ mod runsc {
         limits::exceeding_the_memory_limit_is_reported_as_an_oom_kill,
     ]; groups: [
         lifecycle, ownership, output, exits, pod_limits, adoption, stop, exec, attach, terminals, sessions,
-        files, ports, usage,
+        files, ports, usage, init,
     ]);
 }

@@ -89,6 +89,6 @@ slow_suite!("remote";
     ];
     groups: [
         lifecycle, ownership, output, exits, pod_limits, adoption, stop, exec, attach, terminals, sessions,
-        files, ports, usage,
+        files, ports, usage, init,
     ]
 );

@@ -39,7 +39,7 @@ mod microvm {
         terminals::a_terminal_has_its_type_and_follows_the_callers_size,
     ]; groups: [
         lifecycle, ownership, output, exits, limits, adoption, stop, exec, attach, terminals, sessions,
-        files, ports, usage,
+        files, ports, usage, init,
     ]);
 }
 
@@ -55,6 +55,6 @@ mod q35 {
         survival::files_survive_a_stop_but_not_a_crash,
     ]; groups: [
         lifecycle, ownership, output, exits, limits, adoption, stop, exec, attach, terminals, sessions,
-        files, ports, usage,
+        files, ports, usage, init,
     ]);
 }
