@@ -6,7 +6,7 @@
 //! use boss_client::{Client, Sandbox, sandbox::{self, Command}};
 //!
 //! async fn count_words(client: &Client) -> Result<(), sandbox::Error> {
-//!     let pod = sandbox::pod("default", "scratch", "busybox", ["sleep", "3600"]);
+//!     let pod = sandbox::pod("default", "scratch", "busybox", sandbox::IDLE_COMMAND);
 //!     let sandbox = Sandbox::create(client, pod).await?;
 //!     sandbox.wait_ready(Duration::from_secs(60)).await?;
 //!     sandbox.write_file("/tmp/text", b"one two three").await?;
@@ -66,6 +66,11 @@ pub use self::{
     snapshots::{ForkOptions, SnapshotOptions},
 };
 use crate::{Client, WriteOptions, client::malformed_response};
+
+/// The command of a sandbox that has no main program. Nodes run only their init for it, so the
+/// image needs no `sleep`, and killing processes does not end the sandbox. Agents of 0.3.0 run it as
+/// it is written.
+pub const IDLE_COMMAND: [&str; 2] = ["sleep", "2147483647"];
 
 /// The pod annotation that requests a default user. If it is `true` and the image has no account
 /// named `user`, the built-in container provider adds that account, with `/home/user` and a sudo
@@ -152,7 +157,7 @@ impl Sandbox {
     ///
     /// use boss_client::{Sandbox, sandbox};
     ///
-    /// let mut pod = sandbox::pod("default", "scratch", "busybox", ["sleep", "infinity"]);
+    /// let mut pod = sandbox::pod("default", "scratch", "busybox", sandbox::IDLE_COMMAND);
     /// pod.spec.get_or_insert_default().active_deadline_seconds = Some(600);
     /// let sandbox = Sandbox::create(client, pod).await?;
     /// sandbox.wait_ready(Duration::from_secs(60)).await?;

@@ -103,6 +103,7 @@ def build_template(image: str | None, options: Options, default_network: str) ->
         raise ValueError("an empty egress= allows nothing, which needs network='none'")
     main = spec.containers.add(name="main", image_pull_policy="IfNotPresent")
     main.image = SNAPSHOT_REGISTRY + options["snapshot"] if image is None else image
+    # Nodes recognize this default, and run only their init for it.
     main.command.extend(options.get("command", ["sleep", "2147483647"]))
     # Sandboxes wait most of the time, so they reserve little.
     if "cpu" in options:

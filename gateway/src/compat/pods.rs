@@ -38,10 +38,9 @@ pub(super) struct PodParams<'a> {
     pub(super) egress: Vec<String>,
 }
 
-/// Builds a pod whose main process only sleeps.
+/// Builds a pod that has no main program.
 pub(super) fn new(settings: &Settings, params: &PodParams<'_>) -> v1::Pod {
-    let mut pod =
-        sandbox::pod(params.namespace, params.name, params.image, ["sleep", "2147483647"]);
+    let mut pod = sandbox::pod(params.namespace, params.name, params.image, sandbox::IDLE_COMMAND);
     let list = |cpu_millis: u64, memory_mib: u64| {
         let cpu = format!("{cpu_millis}m");
         let memory = format!("{memory_mib}Mi");

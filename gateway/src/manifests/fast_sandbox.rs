@@ -2,6 +2,7 @@
 
 use std::{borrow::Cow, collections::BTreeMap};
 
+use boss_client::sandbox::IDLE_COMMAND;
 use boss_proto::{manifest, v1};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
@@ -113,7 +114,7 @@ fn pool(value: &Value) -> Result<Value, String> {
     let Metadata { name, namespace, labels, mut annotations } =
         Metadata::deserialize(&value["metadata"]).map_err(|error| format!("metadata: {error}"))?;
     annotations.insert(AGENT_POOL.to_owned(), "true".to_owned());
-    let main = json!({ "name": "main", "image": "busybox", "command": ["sleep", "2147483647"] });
+    let main = json!({ "name": "main", "image": "busybox", "command": IDLE_COMMAND });
     let mut template = json!({ "hostUsers": false, "containers": [main] });
     copy_node_constraints(&mut template, value);
     Ok(json!({

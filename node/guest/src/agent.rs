@@ -208,7 +208,7 @@ impl Backend for Call {
                 if !Path::new(&exec.working_dir).is_dir() {
                     let _ = fs::create_dir_all(&exec.working_dir);
                 }
-                match Child::spawn(&exec, &self.agent.reaper) {
+                match Child::spawn_main(&exec, &self.agent.reaper) {
                     Ok(child) => none.insert(child),
                     Err(failure) => return Exit::Failed(failure),
                 }

@@ -27,3 +27,5 @@ pub const STDIO: &str = "stdio";
 pub const HOLD_NETWORK: &str = "hold-network";
 /// The shim's socket in the sandbox's directory.
 pub const SOCKET: &str = "guest.sock";
+/// The command of a sandbox that has no main program. The SDKs send the same words.
+pub const IDLE_COMMAND: [&str; 2] = ["sleep", "2147483647"];

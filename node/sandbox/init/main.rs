@@ -1,5 +1,6 @@
 //! `boss-init`, PID 1 of containers that have an init. It adopts the program and all commands,
-//! reports their exits to the monitor, and forwards signals to the program.
+//! reports their exits to the monitor, and forwards signals to the program. With an argument, it
+//! is the main process of a sandbox that has no program.
 //!
 //! It runs as the container's user, who can therefore read its memory and open its executable. That
 //! is why it is a separate static binary that contains no node data. `build.rs` compiles it without
@@ -18,6 +19,9 @@ const PROGRAM_PID: isize = 3;
 
 const SIGTERM: isize = 15;
 const SIGCHLD: isize = 17;
+const SIGURG: isize = 23;
+const SIGWINCH: isize = 28;
+const PR_SET_NAME: usize = 15;
 const ENOMEM: isize = 12;
 const ENOBUFS: isize = 105;
 const ANY_CHILD: usize = usize::MAX;
@@ -27,7 +31,12 @@ const WNOHANG: usize = 1;
 const CODE_INDEX: usize = 2;
 const SENDER_PID_INDEX: usize = 4;
 
-extern "C" fn main() -> ! {
+extern "C" fn main(argument_count: usize) -> ! {
+    // SAFETY: the call has no arguments.
+    if unsafe { syscall(number::GETPID, [0; 4]) } != 1 {
+        pause();
+    }
+    let is_idle = argument_count > 1;
     let monitor = take_stdin();
     let mut has_program_exited = false;
     loop {
@@ -36,7 +45,7 @@ extern "C" fn main() -> ! {
         match unsafe { syscall(number::WAIT4, [ANY_CHILD, &raw mut status as usize, WNOHANG, 0]) } {
             pid @ 1.. => {
                 report(monitor, pid, status);
-                has_program_exited |= pid == PROGRAM_PID;
+                has_program_exited |= !is_idle && pid == PROGRAM_PID;
                 continue;
             }
             // Exit only after the last child. The init's exit would kill processes that may still
@@ -48,11 +57,30 @@ extern "C" fn main() -> ! {
         match signal {
             ..=0 | SIGCHLD => {}
             _ if has_program_exited => {}
+            // These signals do not terminate a process by default.
+            SIGCHLD..=SIGURG | SIGWINCH if is_idle => {}
+            // Report the exit that a program would have had, so that the monitor stops the commands.
+            _ if is_idle && is_from_outside => {
+                report(monitor, 1, signal as i32);
+                has_program_exited = true;
+            }
+            _ if is_idle => {}
             // Every process gets this when the container or the host stops, so the program has
             // already received it.
             SIGTERM if is_from_outside => {}
             // SAFETY: both arguments are plain integers.
             _ => _ = unsafe { syscall(number::KILL, [PROGRAM_PID as usize, signal as usize, 0, 0]) },
+        }
+    }
+}
+
+/// Waits to be killed, as the main process of a process sandbox. No signal is blocked there.
+fn pause() -> ! {
+    // SAFETY: the only memory passed is a C string.
+    unsafe {
+        syscall(number::PRCTL, [PR_SET_NAME, c"boss-init".as_ptr() as usize, 0, 0]);
+        loop {
+            syscall(number::PPOLL, [0; 4]);
         }
     }
 }
@@ -109,15 +137,18 @@ mod number {
     pub const WRITE: usize = 1;
     pub const CLOSE: usize = 3;
     pub const DUP: usize = 32;
+    pub const GETPID: usize = 39;
     pub const EXIT: usize = 60;
     pub const WAIT4: usize = 61;
     pub const KILL: usize = 62;
     pub const RT_SIGTIMEDWAIT: usize = 128;
+    pub const PRCTL: usize = 157;
     pub const OPENAT: usize = 257;
+    pub const PPOLL: usize = 271;
 }
 
 #[cfg(target_arch = "x86_64")]
-global_asm!(".globl _start", "_start:", "call {}", sym main);
+global_asm!(".globl _start", "_start:", "mov rdi, [rsp]", "call {}", sym main);
 
 /// Makes a system call; errors are negative.
 #[cfg(target_arch = "x86_64")]
@@ -137,14 +168,17 @@ mod number {
     pub const OPENAT: usize = 56;
     pub const CLOSE: usize = 57;
     pub const WRITE: usize = 64;
+    pub const PPOLL: usize = 73;
     pub const EXIT: usize = 93;
     pub const KILL: usize = 129;
     pub const RT_SIGTIMEDWAIT: usize = 137;
+    pub const PRCTL: usize = 167;
+    pub const GETPID: usize = 172;
     pub const WAIT4: usize = 260;
 }
 
 #[cfg(target_arch = "aarch64")]
-global_asm!(".globl _start", "_start:", "bl {}", sym main);
+global_asm!(".globl _start", "_start:", "ldr x0, [sp]", "bl {}", sym main);
 
 /// Makes a system call; errors are negative.
 #[cfg(target_arch = "aarch64")]

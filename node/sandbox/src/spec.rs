@@ -167,6 +167,12 @@ impl Spec {
         }
     }
 
+    /// Returns whether the sandbox has no main program, and only runs commands.
+    #[must_use]
+    pub fn is_idle(&self) -> bool {
+        std::iter::once(&self.program).chain(&self.args).eq(boss_guest::IDLE_COMMAND)
+    }
+
     /// The fence of this execution.
     #[must_use]
     pub fn fence(&self) -> Fence {

@@ -65,6 +65,7 @@ macro_rules! group {
         ]);
     };
     (exits) => {
+        cases!(init: [a_sandbox_without_a_program_needs_no_sleep_and_obeys_the_stop_signal]);
         cases!(exits: [
             every_exit_code_is_reported,
             death_by_a_signal_is_reported_with_its_number,
@@ -106,6 +107,7 @@ macro_rules! group {
         cases!(init: [
             the_program_and_commands_are_children_of_pid_1,
             concurrent_commands_get_their_own_exit_codes_among_orphans,
+            a_sandbox_without_a_program_survives_the_kill_of_all_its_processes,
         ]);
     };
     (attach) => {

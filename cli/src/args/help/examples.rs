@@ -19,7 +19,7 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
             ("Run in a sandbox with a kernel of its own", "--isolation kernelIsolated debian date"),
             (
                 "Keep a sandbox for an hour, suspended while it is idle",
-                "-d --expires 1h --idle 5m debian sleep infinity",
+                "-d --expires 1h --idle 5m debian sleep 2147483647",
             ),
             ("Print the manifest instead of running it", "--dry-run -o yaml nginx"),
         ],
@@ -151,7 +151,10 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
         "create",
         &[
             ("Create a Deployment", "deployment web --image nginx --replicas 3"),
-            ("Keep five sandboxes ready", "pool agents --image debian --size 5 -- sleep infinity"),
+            (
+                "Keep five sandboxes ready",
+                "pool agents --image debian --size 5 -- sleep 2147483647",
+            ),
             ("Create a Job", "job report --image debian -- date"),
             ("Create a ConfigMap", "configmap settings --from-literal LOG_LEVEL=debug"),
             ("Create a namespace", "namespace shop"),

@@ -136,7 +136,7 @@ impl<'a> Sandboxes<'a> {
 
     async fn pod(&self, image: &str) -> v1::Pod {
         let Mcp { class, provider, memory, network, egress, .. } = self.args;
-        let mut pod = sandbox::pod(&self.session.namespace, "", image, ["sleep", "2147483647"]);
+        let mut pod = sandbox::pod(&self.session.namespace, "", image, sandbox::IDLE_COMMAND);
         "mcp-".clone_into(&mut pod.metadata.get_or_insert_default().generate_name);
         let mode = match network {
             Some(mode) => mode.as_str(),

@@ -17,13 +17,13 @@ use nix::{
 use rustix::{
     io::{FdFlags, fcntl_setfd, ioctl_fionbio},
     pipe::{PipeFlags, pipe_with},
-    process::{Pid, getuid},
+    process::{Pid, getpid, getuid},
     termios::{Winsize, tcsetwinsize},
 };
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::unix::pipe,
-    sync::mpsc,
+    sync::{mpsc, watch},
     time::{sleep, timeout},
 };
 
@@ -73,6 +73,8 @@ pub(super) enum Target {
 pub(super) struct Signaller {
     pid: Pid,
     exit: ExitWatch,
+    /// Sets the exit if there is no process, because the sandbox has no main program.
+    idle: Option<watch::Sender<Option<Exit>>>,
 }
 
 impl Signaller {
@@ -81,7 +83,15 @@ impl Signaller {
     #[expect(unsafe_code, reason = "nix and rustix have no real-time signals")]
     pub(super) fn send(&self, number: i32, target: Target) {
         let pid = self.pid.as_raw_pid();
-        if self.exit.borrow().is_none() {
+        if self.exit.borrow().is_some() {
+            return;
+        }
+        if let Some(exit) = &self.idle {
+            // These signals do not terminate a process by default.
+            if !matches!(number, 0 | libc::SIGCHLD..=libc::SIGURG | libc::SIGWINCH) {
+                exit.send_replace(Some(Exit::Signal(number)));
+            }
+        } else {
             // SAFETY: both arguments are plain integers.
             unsafe { libc::kill(if let Target::Group = target { -pid } else { pid }, number) };
         }
@@ -95,6 +105,20 @@ impl Signaller {
 }
 
 impl Child {
+    /// Starts the main process. Without a main program, the agent takes its place until the host
+    /// sends a signal.
+    pub(super) fn spawn_main(exec: &Exec, reaper: &Reaper) -> Result<Self, Failure> {
+        if exec.argv != crate::IDLE_COMMAND {
+            return Self::spawn(exec, reaper);
+        }
+        // Commands inherit the user, so an invalid one must fail the start.
+        User::for_exec(exec)?;
+        let ((_, stdout, stderr), _) = pipes()?;
+        let (sender, exit) = watch::channel(None);
+        let signaller = Signaller { pid: getpid(), exit, idle: Some(sender) };
+        Ok(Self { signaller, stdin: None, stdout, stderr })
+    }
+
     pub(super) fn spawn(exec: &Exec, reaper: &Reaper) -> Result<Self, Failure> {
         let user = User::for_exec(exec)?;
         let (agent_ends, child_ends) = exec.terminal.map_or_else(pipes, terminal)?;
@@ -103,7 +127,7 @@ impl Child {
             child_ends.iter().for_each(|end| drop(fchown(end, Some(user.uid), None)));
         }
         let pid = spawn(exec, &user, &child_ends)?;
-        let signaller = Signaller { pid, exit: reaper.watch(pid) };
+        let signaller = Signaller { pid, exit: reaper.watch(pid), idle: None };
         let has_stdin = exec.terminal.is_some() || (exec.has_input && !exec.background);
         Ok(Self {
             signaller,

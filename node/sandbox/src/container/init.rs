@@ -20,7 +20,7 @@ use boss_base::proc_stat::ProcStat;
 use nix::sys::signal::SigSet;
 use rustix::{
     event::{PollFd, PollFlags},
-    fs::{Mode, OFlags, openat},
+    fs::{MemfdFlags, Mode, OFlags, memfd_create, openat},
     mount::MountAttrFlags,
     net::{RecvFlags, Shutdown, recv, shutdown},
     process::{Pid, Signal},
@@ -35,6 +35,9 @@ use crate::descriptors;
 const EXECUTABLE: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/boss-init"));
 /// The process name that `ps` shows.
 const NAME: &str = "boss-init";
+
+/// The argument that tells the init that there is no main program.
+pub(crate) const IDLE_ARGUMENT: &str = "--idle";
 
 /// The size of a report: a PID in the container and a wait status, as native integers.
 const REPORT_BYTES: usize = 8;
@@ -68,6 +71,12 @@ impl Init {
         let (child, container_pid) = fork::fork_orphan(child_main)?;
         self.children.borrow_mut().push(Adopted { host_pid: child.pid(), container_pid });
         Ok(child)
+    }
+
+    /// Makes the init the main process. It reports its own exit when it gets the stop signal, and
+    /// keeps running until the commands have exited.
+    pub(crate) fn track_as_main(&self) {
+        self.children.borrow_mut().push(Adopted { host_pid: self.pid, container_pid: 1 });
     }
 
     /// Translates the host PID of a process whose exit has not been collected.
@@ -154,6 +163,16 @@ pub(crate) fn install() -> io::Result<(OwnedFd, Command)> {
     let mut command = Command::new(format!("/proc/self/fd/{}/{NAME}", mount.as_raw_fd()));
     command.arg0(NAME).env_clear();
     Ok((mount, command))
+}
+
+/// Like [`install`], but for a process sandbox, whose monitor may not be allowed to mount.
+pub(crate) fn install_on_host() -> io::Result<(OwnedFd, Command)> {
+    let mut file = File::from(memfd_create(NAME, MemfdFlags::CLOEXEC)?);
+    file.write_all(EXECUTABLE)?;
+    file.set_permissions(Permissions::from_mode(0o555))?;
+    let mut command = Command::new(format!("/proc/self/fd/{}", file.as_raw_fd()));
+    command.arg0(NAME).arg(IDLE_ARGUMENT).env_clear();
+    Ok((file.into(), command))
 }
 
 /// Blocks all signals. Call it before exec, because the kernel drops signals for a PID 1 that

@@ -17,7 +17,9 @@ use rustix::process::Pid;
 use self::setup::Setup;
 use crate::{
     User, cgroup,
-    container::{self, ChildStatus, ContainerConfig, Namespaces, Pause, PrivateUsers, Sibling},
+    container::{
+        self, ChildStatus, ContainerConfig, Namespaces, Pause, PrivateUsers, Sibling, init,
+    },
     control::PROGRAM_NOT_FOUND,
     files::{Plan, Running},
     mark::ProcessMark,
@@ -105,6 +107,14 @@ pub(super) fn spawn(
             let (parent_ends, child_ends) =
                 child_stdio::create(&plan.spec.attachment, None).map_err(stdio_failed)?;
             chown_stdio(plan.user, &child_ends)?;
+            let _executable;
+            // A host with `vm.memfd_noexec` runs the command itself.
+            if plan.spec.is_idle()
+                && let Ok(installed) = init::install_on_host()
+            {
+                (_executable, command) = installed;
+                command.envs(environment.iter());
+            }
             (setup.launch(command, &child_ends, None)?, parent_ends, None, PidOne::Unmanaged)
         }
         Some(config) => {

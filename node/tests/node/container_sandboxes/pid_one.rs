@@ -112,3 +112,23 @@ async fn a_container_whose_init_is_stuck_still_stops() {
     let killed = ExitKind::Signal { number: 9, out_of_memory: false };
     assert_eq!(runtime.exit(&spec.id).unwrap().kind, killed);
 }
+
+#[tokio::test]
+async fn an_init_without_a_program_ignores_its_container_and_lets_processes_shut_down() {
+    let dir = tempfile::tempdir().unwrap();
+    let runtime = provider(dir.path()).await;
+    let [program, argument] = boss_client::sandbox::IDLE_COMMAND;
+    let spec = spec("only-init", program, &[argument]);
+    runtime.prepare(&spec).await.unwrap();
+    runtime.start(&spec.id, &Values::default()).await.unwrap();
+    let server = "trap 'echo saved; exit' TERM; touch /up; while :; do sleep 0.01; done";
+    let text = format!(
+        "for name in HUP INT STOP KILL; do kill -$name 1; done; \
+         ({server}) >/proc/1/fd/1 2>/dev/null & until [ -e /up ]; do sleep 0.01; done; echo up"
+    );
+    assert_eq!(exec(&runtime, &spec.id, &text).await, "up\n");
+    runtime.stop(&spec.id, Duration::from_secs(20)).await.unwrap();
+    let terminated = ExitKind::Signal { number: 15, out_of_memory: false };
+    assert_eq!(runtime.exit(&spec.id).unwrap().kind, terminated);
+    assert_eq!(output(&runtime, &spec.id), "saved\n");
+}

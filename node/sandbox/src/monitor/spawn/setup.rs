@@ -140,6 +140,10 @@ impl<'a> Setup<'a> {
         let NewContainer { first, namespaces, parent_ends, child_ends } =
             self.create(config, has_init, &mut command)?;
         if let Some(init) = namespaces.init.clone() {
+            if self.plan.spec.is_idle() {
+                init.track_as_main();
+                return Ok((wait_for_exec(first)?, parent_ends, namespaces, PidOne::Init(init)));
+            }
             // The init and the program switch users and install the seccomp filter concurrently,
             // because these steps dominate the start time. The program then waits for the init,
             // because it may use `/proc/1` immediately.
@@ -258,6 +262,7 @@ impl<'a> Setup<'a> {
             Ok(installed) => installed,
             Err(error) => return StepError { step: Step::Init, error },
         };
+        command.args(self.plan.spec.is_idle().then_some(init::IDLE_ARGUMENT));
         command.envs(program.get_envs().filter_map(|(name, value)| Some((name, value?))));
         match self.prepare(&mut command, stdio, target) {
             Ok(()) => {

@@ -31,7 +31,8 @@ pub(super) fn apply_image_defaults(spec: &mut Spec, image: &ImageConfig) -> Resu
     let path = ("PATH".to_owned(), DEFAULT_PATH.to_owned());
     let image_env = image.env.iter().map(|(name, value)| (name.clone(), escape(value)));
     spec.env = [path].into_iter().chain(image_env).chain(std::mem::take(&mut spec.env)).collect();
-    if spec.stop_signal.is_empty() {
+    // The image's signal is meant for its program, and may be one that is ignored by default.
+    if spec.stop_signal.is_empty() && !spec.is_idle() {
         spec.stop_signal.clone_from(&image.stop_signal);
     }
     if spec.working_dir.is_none() {

@@ -63,6 +63,7 @@ mod runc {
 
     slow_suite!("runc"; short: [
         lifecycle::a_healthy_provider_reports_its_capabilities,
+        init::a_sandbox_without_a_program_survives_the_kill_of_all_its_processes,
         exits::death_by_a_signal_is_reported_with_its_number,
         files::a_file_is_copied_in_and_out_unchanged,
         limits::a_sandbox_shares_cpu_and_memory_with_the_others_by_its_requests,

@@ -33,6 +33,7 @@ mod microvm {
     slow_suite!("microvm"; short: [
         lifecycle::a_healthy_provider_reports_its_capabilities,
         lifecycle::a_failed_start_reports_why_and_leaves_nothing_running,
+        init::a_sandbox_without_a_program_survives_the_kill_of_all_its_processes,
         exits::death_by_a_signal_is_reported_with_its_number,
         limits::exceeding_the_memory_limit_is_reported_as_an_oom_kill,
         survival::no_process_is_left_after_the_monitor_is_killed,
