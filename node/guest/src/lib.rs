@@ -18,6 +18,9 @@ pub mod stdio;
 pub mod agent;
 pub mod mux;
 
+pub mod default_user;
+pub mod root_dir;
+
 /// The file name of the agent binary, which is installed next to `boss-node`.
 pub const PROGRAM: &str = "boss-guest";
 /// The argument that makes the agent serve on stdin and stdout, as PID 1 of a container.

@@ -3,7 +3,6 @@
 
 mod cgroup_mounts;
 mod copying;
-mod default_user;
 mod devices;
 pub mod external;
 mod fork;
@@ -17,7 +16,6 @@ mod pause;
 mod private_users;
 mod privileges;
 mod root;
-mod root_dir;
 mod sealed;
 mod seccomp;
 mod sibling;
@@ -33,6 +31,7 @@ use std::{
     path::PathBuf,
 };
 
+use boss_guest::{default_user, root_dir};
 use boss_proto::image::Credentials;
 use serde::{Deserialize, Serialize};
 

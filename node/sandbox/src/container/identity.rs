@@ -70,10 +70,10 @@ enum Error {
     ExecAsRoot(String),
 }
 
-pub(super) struct Entry<'a> {
-    pub(super) name: &'a str,
-    pub(super) uid: u32,
-    pub(super) gid: u32,
+struct Entry<'a> {
+    name: &'a str,
+    uid: u32,
+    gid: u32,
     home: &'a str,
 }
 
@@ -141,7 +141,7 @@ fn resolve(
     Ok(Identity { uid, gid, groups, home: home.to_owned() })
 }
 
-pub(super) fn users(passwd: &str) -> impl Iterator<Item = Entry<'_>> {
+fn users(passwd: &str) -> impl Iterator<Item = Entry<'_>> {
     passwd.lines().filter_map(|line| {
         let fields: Vec<&str> = line.split(':').collect();
         let &[name, _, uid, gid, _, home, ..] = &fields[..] else { return None };
@@ -150,7 +150,7 @@ pub(super) fn users(passwd: &str) -> impl Iterator<Item = Entry<'_>> {
 }
 
 /// Parses `/etc/group` into the name, ID and members of each group.
-pub(super) fn groups(group: &str) -> impl Iterator<Item = (&str, u32, &str)> {
+fn groups(group: &str) -> impl Iterator<Item = (&str, u32, &str)> {
     group.lines().filter_map(|line| {
         let mut fields = line.split(':');
         let name = fields.next()?;

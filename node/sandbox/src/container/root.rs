@@ -90,7 +90,9 @@ pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Resu
             .context(format_args!("mount {}", spec.target.display()))?;
     }
     for link in &root.links {
-        root_dir.link(link).context(format_args!("create the link {}", link.path.display()))?;
+        root_dir
+            .link(&link.path, &link.target)
+            .context(format_args!("create the link {}", link.path.display()))?;
     }
     Ok(root_dir)
 }

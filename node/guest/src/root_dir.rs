@@ -17,8 +17,6 @@ use rustix::{
     process::fchdir,
 };
 
-use super::Link;
-
 /// The kernel's limit on symbolic links in a path.
 const LINKS_MAX: usize = 40;
 /// The maximum number of bytes to read from an image file. The files read here are user databases.
@@ -28,37 +26,40 @@ const READ_BYTES_MAX: u64 = 4 << 20;
 const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
 /// The root directory of a container or a volume, which confines path resolution.
-pub(super) struct RootDir {
+pub struct RootDir {
     root: OwnedFd,
     directory_mode: Mode,
 }
 
 /// The type of file to create.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Kind {
+pub enum Kind {
+    /// A directory.
     Directory,
+    /// A regular file.
     File,
 }
 
 impl RootDir {
-    pub(super) fn new(root: OwnedFd) -> Self {
+    /// Wraps the root directory of a container.
+    pub fn new(root: OwnedFd) -> Self {
         Self { root, directory_mode: DIRECTORY_MODE }
     }
 
     /// Wraps a host directory whose contents containers may control. New directories inherit its
     /// mode, so that they are writable by the same users.
-    pub(super) fn for_volume(root: OwnedFd) -> io::Result<Self> {
+    pub fn for_volume(root: OwnedFd) -> io::Result<Self> {
         let directory_mode = Mode::from_raw_mode(fstat(&root)?.st_mode);
         Ok(Self { root, directory_mode })
     }
 
     /// Opens `path` with `O_PATH`.
-    pub(super) fn find(&self, path: &Path) -> io::Result<OwnedFd> {
+    pub fn find(&self, path: &Path) -> io::Result<OwnedFd> {
         Ok(self.open(path, OFlags::PATH)?)
     }
 
     /// Reads a text file, replacing invalid UTF-8.
-    pub(super) fn read(&self, path: &str) -> io::Result<String> {
+    pub fn read(&self, path: &str) -> io::Result<String> {
         let file = File::from(self.open(Path::new(path), OFlags::RDONLY | OFlags::NONBLOCK)?);
         let mut bytes = Vec::new();
         if file.metadata()?.is_file() {
@@ -69,7 +70,7 @@ impl RootDir {
 
     /// Appends a line to a regular file, creating the file if it is missing. Nothing else may
     /// change the files concurrently.
-    pub(super) fn add_line(&self, path: &str, line: &str) -> io::Result<()> {
+    pub fn add_line(&self, path: &str, line: &str) -> io::Result<()> {
         let metadata = File::from(self.find_or_create(Path::new(path), Kind::File)?).metadata()?;
         if !metadata.is_file() {
             return Err(io::Error::other(format!("{path} is not a regular file")));
@@ -82,19 +83,19 @@ impl RootDir {
     }
 
     /// Opens `path` with `O_PATH`, creating it and its parents if it does not exist.
-    pub(super) fn find_or_create(&self, path: &Path, kind: Kind) -> io::Result<OwnedFd> {
+    pub fn find_or_create(&self, path: &Path, kind: Kind) -> io::Result<OwnedFd> {
         self.create(path, kind, LINKS_MAX)
     }
 
-    /// Creates the link, replacing a file of the same name.
-    pub(super) fn link(&self, link: &Link) -> io::Result<()> {
-        let (Some(parent), Some(name)) = (link.path.parent(), link.path.file_name()) else {
+    /// Creates a symbolic link, replacing a file of the same name.
+    pub fn link(&self, path: &Path, target: &Path) -> io::Result<()> {
+        let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
         let directory = self.find_or_create(parent, Kind::Directory)?;
         // If the removal fails, the creation fails and reports the error.
         let _ = unlinkat(&directory, name, AtFlags::empty());
-        Ok(symlinkat(&link.target, &directory, name)?)
+        Ok(symlinkat(target, &directory, name)?)
     }
 
     fn create(&self, path: &Path, kind: Kind, links_left: usize) -> io::Result<OwnedFd> {
@@ -134,14 +135,14 @@ impl RootDir {
 
 /// Changes to `dir` in the container. Does not follow magic links, because a symlink to an open
 /// descriptor could lead to the host's files.
-pub(crate) fn change_directory(dir: &str) -> io::Result<()> {
+pub fn change_directory(dir: &str) -> io::Result<()> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let directory = openat2(CWD, dir, flags, Mode::empty(), ResolveFlags::NO_MAGICLINKS)?;
     Ok(fchdir(directory)?)
 }
 
 /// Returns whether a path is absolute and contains no `..`.
-pub(super) fn is_normalized(path: &Path) -> bool {
+pub fn is_normalized(path: &Path) -> bool {
     path.is_absolute()
         && path.components().all(|part| matches!(part, Component::RootDir | Component::Normal(_)))
 }

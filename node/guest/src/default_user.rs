@@ -8,10 +8,7 @@ use rustix::{
     process::{Gid, Uid},
 };
 
-use super::{
-    identity::{groups, users},
-    root_dir::{Kind, RootDir},
-};
+use crate::root_dir::{Kind, RootDir};
 
 const NAME: &str = "user";
 const HOME: &str = "/home/user";
@@ -20,13 +17,16 @@ const SUDOERS: &str = "/etc/sudoers.d/user";
 
 /// Adds the user and its home, unless both exist. Call it before anything is mounted in the
 /// container, so that no symlink in the image can lead into a volume.
-pub(super) fn add(root_dir: &RootDir) -> io::Result<()> {
+pub fn add(root_dir: &RootDir) -> io::Result<()> {
     let exists = |path: &str| root_dir.find(Path::new(path)).is_ok();
     let passwd = root_dir.read("/etc/passwd").unwrap_or_default();
-    let existing = users(&passwd).find(|entry| entry.name == NAME);
+    let existing = passwd.lines().find_map(|line| {
+        let fields = line.strip_prefix(NAME)?.strip_prefix(':')?;
+        id_in(fields, 1).zip(id_in(fields, 2))
+    });
     let (uid, gid) = match existing {
         Some(_) if exists(HOME) => return Ok(()),
-        Some(entry) => (entry.uid, entry.gid),
+        Some(ids) => ids,
         None => {
             let id = free_id(&passwd, &root_dir.read("/etc/group").unwrap_or_default());
             root_dir.add_line("/etc/passwd", &format!("{NAME}:x:{id}:{id}::{HOME}:/bin/bash"))?;
@@ -48,9 +48,13 @@ pub(super) fn add(root_dir: &RootDir) -> io::Result<()> {
 
 /// Returns the first ID that no user or group has.
 fn free_id(passwd: &str, group: &str) -> u32 {
-    let uids = users(passwd).map(|entry| entry.uid);
-    let used_ids: BTreeSet<u32> = uids.chain(groups(group).map(|(_, gid, _)| gid)).collect();
+    let used_ids: BTreeSet<u32> =
+        passwd.lines().chain(group.lines()).filter_map(|line| id_in(line, 2)).collect();
     (FIRST_ID..u32::MAX).find(|id| !used_ids.contains(id)).unwrap_or(u32::MAX)
+}
+
+fn id_in(line: &str, column: usize) -> Option<u32> {
+    line.split(':').nth(column)?.parse().ok()
 }
 
 #[cfg(test)]
