@@ -73,8 +73,9 @@ use crate::{Client, WriteOptions, client::malformed_response};
 pub const IDLE_COMMAND: [&str; 2] = ["sleep", "2147483647"];
 
 /// The pod annotation that requests a default user. If it is `true` and the image has no account
-/// named `user`, the built-in container provider adds that account, with `/home/user` and a sudo
-/// rule. Other providers and older agents ignore the annotation: see [`DEFAULT_USER_CONDITION`].
+/// named `user`, the providers `container`, `microvm` and `vm` add that account, with `/home/user`
+/// and a sudo rule. Other providers and older agents ignore the annotation: see
+/// [`DEFAULT_USER_CONDITION`].
 pub const DEFAULT_USER_ANNOTATION: &str = "boss.dev/default-user";
 /// The pod condition which reports that the running containers have the account requested by
 /// [`DEFAULT_USER_ANNOTATION`].

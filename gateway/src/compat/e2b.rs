@@ -7,6 +7,7 @@ mod create;
 mod envd;
 mod filesystem;
 mod interpreter;
+mod legacy;
 mod problem;
 mod process;
 mod sandboxes;

@@ -1,5 +1,4 @@
-//! Creates an E2B sandbox: builds a pod from the request, adds E2B's default user, and runs the
-//! template's start command.
+//! Creates an E2B sandbox: builds a pod from the request, and runs the template's start command.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -7,7 +6,7 @@ use axum::body::Body;
 use boss_client::{
     Error as ApiError, Sandbox,
     proxy::PublicPorts,
-    sandbox::{Command, CommandOptions, DEFAULT_USER_ANNOTATION, DEFAULT_USER_CONDITION, Error},
+    sandbox::{Command, CommandOptions, DEFAULT_USER_ANNOTATION, Error},
 };
 use boss_proto::{
     annotations,
@@ -20,7 +19,7 @@ use serde::Deserialize;
 use serde_json::Value;
 
 use super::{
-    API, Problem, Reply, RestRequest, header,
+    API, Problem, Reply, RestRequest, header, legacy,
     sandboxes::{self, RECORD_ANNOTATION, Record},
     templates::{self, Template},
 };
@@ -35,30 +34,6 @@ const CPUS: u32 = 2;
 const MEMORY_MIB: u32 = 512;
 /// How long a template's ready command has to succeed.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
-/// The output limit of a command that prepares a sandbox.
-const OUTPUT_BYTES_MAX: usize = 1 << 20;
-
-/// A script that adds E2B's default user to an image that lacks it, if the node has not done so. It
-/// parses with shell builtins, because every program that it starts would delay each create.
-const ADD_USER_SCRIPT: &str = r#"set -e
-ids=: known=
-for file in /etc/passwd /etc/group; do
-    [ ! -e $file ] || while IFS=: read -r name _ id _ || [ -n "$name" ]; do
-        ids=$ids$id:
-        [ "$file $name" != '/etc/passwd user' ] || known=yes
-    done <$file
-done
-[ -z "$known" ] || [ ! -d /home/user ] || exit 0
-if [ -z "$known" ]; then
-    id=1000
-    while case $ids in *:$id:*) true ;; *) false ;; esac; do id=$((id + 1)); done
-    echo "user:x:$id:$id::/home/user:/bin/bash" >>/etc/passwd
-    echo "user:x:$id:" >>/etc/group
-    [ ! -e /etc/shadow ] || echo 'user:*:1::::::' >>/etc/shadow
-fi
-mkdir -p /home/user /etc/sudoers.d
-echo 'user ALL=(ALL:ALL) NOPASSWD: ALL' >/etc/sudoers.d/user
-exec chown user: /home/user"#;
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields, rename_all = "camelCase")]
@@ -204,7 +179,6 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
         RECORD_ANNOTATION.to_owned(),
         serde_json::to_string(&record).expect("the record is serializable"),
     );
-    metadata.annotations.insert(DEFAULT_USER_ANNOTATION.to_owned(), "true".to_owned());
     if is_public {
         metadata
             .annotations
@@ -228,11 +202,8 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
         }
     };
     let sandbox = PodGuard::new(sandbox, call.api.tasks());
-    let has_user = has_default_user(&pod);
     let prepare = async {
-        if !has_user {
-            Box::pin(add_user(&sandbox.sandbox)).await?;
-        }
+        Box::pin(legacy::add_user(&sandbox.sandbox, &pod)).await?;
         Box::pin(start_template(&call.api, &sandbox.sandbox, &record.template)).await
     };
     let access = Box::pin(sandboxes::issue_access(call, &sandbox.sandbox, &record));
@@ -261,31 +232,9 @@ pub(super) fn build_pod(
     };
     let mut pod = pods::new(call.api.settings(), &params);
     pod.spec.get_or_insert_default().exec_env = template.env.clone();
+    let metadata = pod.metadata.get_or_insert_default();
+    metadata.annotations.insert(DEFAULT_USER_ANNOTATION.to_owned(), "true".to_owned());
     pod
-}
-
-fn has_default_user(pod: &v1::Pod) -> bool {
-    let mut conditions = pod.status.iter().flat_map(|status| &status.conditions);
-    conditions
-        .any(|condition| condition.r#type == DEFAULT_USER_CONDITION && condition.status == "True")
-}
-
-pub(super) async fn add_user(sandbox: &Sandbox) -> Result<(), Problem> {
-    let command = Command {
-        user: "0".to_owned(),
-        working_dir: "/".to_owned(),
-        ..Command::new(["sh", "-c", ADD_USER_SCRIPT])
-    };
-    // Use a fixed id, so that a retry that overtakes the original request does not add the user
-    // twice.
-    let options = CommandOptions { id: "e2b-user".to_owned(), ..CommandOptions::default() };
-    let output = sandbox.run_command(command, options, OUTPUT_BYTES_MAX).await?;
-    if output.success() {
-        return Ok(());
-    }
-    let message = &output.record.message;
-    let stderr = String::from_utf8_lossy(&output.stderr);
-    Err(format!("failed to add the user `user` to the image: {message}{}", stderr.trim()).into())
 }
 
 /// Runs the template's start command and waits for its ready command. A container snapshot has no

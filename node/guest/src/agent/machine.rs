@@ -37,8 +37,10 @@ use self::{
     root::MountedFiles,
     volumes::Volumes,
 };
-use crate::protocol::machine::{
-    AGENT_PORT, Action, Configuration, Request, Response, SeedAndClock,
+use crate::{
+    default_user,
+    protocol::machine::{AGENT_PORT, Action, Configuration, Request, Response, SeedAndClock},
+    root_dir::RootDir,
 };
 
 /// The cgroup of all processes except the agent, which must stay responsive whatever they consume.
@@ -191,6 +193,10 @@ impl MachineState {
             root::set_read_only(false)?;
         }
         self.volumes.unmount();
+        if desired.has_default_user && !previous.has_default_user {
+            let root_dir = RootDir::new(File::open("/")?.into());
+            default_user::add(&root_dir).context("add the user `user` to the image")?;
+        }
         rustix::system::sethostname(desired.hostname.as_bytes()).context("set the host name")?;
         for file in desired.etc_files.iter().filter(|file| !previous.etc_files.contains(file)) {
             let path = ["/etc/", file.name.as_str()].concat();

@@ -118,6 +118,9 @@ pub struct Configuration {
     /// volume. Empty if it exports none.
     #[prost(string, tag = "13")]
     pub modules_release: String,
+    /// Whether to add the user `user` if the image lacks it. The agent of 0.3.0 ignores this.
+    #[prost(bool, tag = "14")]
+    pub has_default_user: bool,
 }
 
 /// A name and its value.

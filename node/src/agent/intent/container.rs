@@ -57,7 +57,10 @@ pub(super) fn container(
             .parse::<Isolation>()
             .is_ok_and(|level| level == Isolation::HardwareVirtualized),
         boot_disk: boot_disk(spec),
-        has_default_user: super::class(spec) == Ok(SandboxClass::Container)
+        has_default_user: matches!(
+            super::class(spec),
+            Ok(SandboxClass::Container | SandboxClass::Microvm | SandboxClass::Vm)
+        ) && boot_disk(spec).is_none()
             && metadata
                 .annotations
                 .get(DEFAULT_USER_ANNOTATION)

@@ -2,7 +2,10 @@
 //! pods by them.
 
 use boss_client::sandbox::DEFAULT_USER_CONDITION;
-use boss_proto::{intent::PodPhase, v1::Condition};
+use boss_proto::{
+    intent::{PodPhase, SandboxClass},
+    v1::Condition,
+};
 use boss_sandbox::Workload;
 
 use super::{ContainerInputs, POST_START_RUNNING, Role, StatusInputs, has_run, timestamp};
@@ -49,7 +52,7 @@ fn has_default_user(inputs: &StatusInputs<'_>) -> bool {
         matches!(workload, Some(Workload::Container(container)) if container.has_default_user)
     };
     let mut running = inputs.containers.iter().filter(|entry| entry.container.running.is_some());
-    inputs.provider == BUILT_IN
+    [BUILT_IN, SandboxClass::Microvm.as_str(), SandboxClass::Vm.as_str()].contains(&inputs.provider)
         && running.next().is_some_and(uses_default_user)
         && running.all(uses_default_user)
 }

@@ -247,6 +247,7 @@ fn read_plan(dir: &Path) -> io::Result<(shim::Plan, Pod)> {
             limit("pids.max", limits.tasks_max),
         ]),
         read_only_root: container.security.read_only_root,
+        has_default_user: container.has_default_user,
         writable_paths: machine.image_volumes,
         capabilities: vm_support::capability_mask(&container.security)?,
         termination_message: container.termination_message.to_string_lossy().into_owned(),

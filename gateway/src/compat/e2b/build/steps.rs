@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use super::{BuildState, HEARTBEAT, STAGING_LIFETIME, Staging, expiry, upload_path};
 use crate::compat::{
     e2b::{
-        Problem, RestRequest, create,
+        Problem, RestRequest, create, legacy,
         templates::{self, Template, TemplateMetadata},
         transfer,
     },
@@ -179,9 +179,9 @@ impl<'a> Builder<'a> {
         self.log(format!("FROM {image}").as_bytes());
         let mut pod = create::build_pod(call, name, &image, &template, vec!["internet".to_owned()]);
         pod.spec.get_or_insert_default().expiry = Some(expiry());
-        let (sandbox, _) = Box::pin(pods::launch(&call.api, &call.caller.client, pod)).await?;
+        let (sandbox, pod) = Box::pin(pods::launch(&call.api, &call.caller.client, pod)).await?;
         let builder = PodGuard::new(sandbox, call.api.tasks());
-        Box::pin(create::add_user(&builder.sandbox)).await?;
+        Box::pin(legacy::add_user(&builder.sandbox, &pod)).await?;
         for (index, step) in plan.steps.iter().enumerate() {
             *current_step = (index + 1).to_string();
             self.log(format!("{} {}", step.r#type, step.args.join(" ")).as_bytes());

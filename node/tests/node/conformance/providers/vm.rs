@@ -1,6 +1,7 @@
 //! The providers `microvm` and `vm`, on QEMU.
 
 use boss_node::config::Vm;
+use boss_sandbox::Workload;
 use boss_vm::{hardware::Accelerator, kernel::Kernel};
 
 use super::super::*;
@@ -30,10 +31,18 @@ mod microvm {
         open("microvm", test).await
     }
 
+    async fn the_guest_agent_adds_the_default_user(node: &Fixture) {
+        let mut spec = node.script("default-user", "id -u user; stat -c %u /home/user");
+        let Workload::Container(container) = &mut spec.workload else { unreachable!() };
+        container.has_default_user = true;
+        assert_eq!(node.run_to_end(&spec).await.1, ["1000", "1000"]);
+    }
+
     slow_suite!("microvm"; short: [
         lifecycle::a_healthy_provider_reports_its_capabilities,
         lifecycle::a_failed_start_reports_why_and_leaves_nothing_running,
         init::a_sandbox_without_a_program_survives_the_kill_of_all_its_processes,
+        the_guest_agent_adds_the_default_user,
         exits::death_by_a_signal_is_reported_with_its_number,
         limits::exceeding_the_memory_limit_is_reported_as_an_oom_kill,
         survival::no_process_is_left_after_the_monitor_is_killed,
