@@ -3,6 +3,7 @@
 //! as a TCP connection to a pod.
 
 mod messages;
+pub mod quota;
 mod socket;
 mod stream;
 
@@ -17,25 +18,26 @@ use http::{HeaderValue, Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use self::{
-    messages::{frame_message, read_message, write_message},
+    messages::{FRAME_BYTES_MAX, Frames, frame_bytes, frame_message, write_message},
     socket::Socket,
     stream::Stream,
 };
 
 /// The path of a stream in a relayed tunnel that asks the agent to dial the server directly. Its
-/// data is an `OpenStream` message, prefixed with its length in four bytes.
+/// data is one framed `OpenStream` message.
 pub const DIRECT_PATH: &str = "/direct";
 
 /// The text of [`Refusal::Failed`] for a path that the agent's release does not serve.
 pub const UNKNOWN_PATH: &str = "the agent does not know this request; upgrade it";
 
-/// The sum of all stream windows, so that no stream waits for the reader of another.
+/// The sum of all stream windows, so that no stream waits for the reader of another. The margin
+/// is for the streams of [`quota`], including evicted ones that are still closing.
 const CONNECTION_WINDOW_BYTES: u32 =
-    POD_CONNECTIONS_PER_NODE_MAX as u32 * POD_CONNECTION_WINDOW_BYTES;
+    (POD_CONNECTIONS_PER_NODE_MAX as u32 + 2_000) * POD_CONNECTION_WINDOW_BYTES;
 const _: () = assert!(CONNECTION_WINDOW_BYTES <= i32::MAX as u32);
 /// The most data that one stream may queue for the transport.
 const SEND_BUFFER_BYTES: usize = 64 * 1024;
-/// The header that carries the text of [`Refusal::Failed`].
+/// The header that carries the text of a [`Refusal`].
 const PROBLEM_HEADER: &str = "boss-problem";
 
 /// A port of a pod.
@@ -71,7 +73,7 @@ impl Target {
     }
 }
 
-/// The reason why an agent did not connect to a pod.
+/// The reason why an agent rejected a call.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     /// No container of the pod is running on the node.
@@ -86,6 +88,9 @@ pub enum Refusal {
     /// The agent has reached its connection limit.
     #[error("the node has too many connections to pods")]
     TooMany,
+    /// A limit of [`quota`] is reached. The caller may wait for a free slot.
+    #[error("{0}")]
+    Busy(String),
     /// Any other error.
     #[error("{0}")]
     Failed(String),
@@ -99,6 +104,7 @@ impl Refusal {
             Self::PortClosed => StatusCode::BAD_GATEWAY,
             Self::TimedOut => StatusCode::GATEWAY_TIMEOUT,
             Self::TooMany => StatusCode::TOO_MANY_REQUESTS,
+            Self::Busy(_) => StatusCode::SERVICE_UNAVAILABLE,
             Self::Failed(_) => StatusCode::INTERNAL_SERVER_ERROR,
         };
         if let Ok(problem) = HeaderValue::try_from(self.to_string()) {
@@ -108,16 +114,18 @@ impl Refusal {
     }
 
     fn from_response<B>(response: &Response<B>) -> Option<Self> {
+        let problem = || match response.headers().get(PROBLEM_HEADER) {
+            Some(problem) => String::from_utf8_lossy(problem.as_bytes()).into_owned(),
+            None => format!("the agent returned status {}", response.status()),
+        };
         Some(match response.status() {
             StatusCode::OK => return None,
             StatusCode::GONE => Self::NotRunning,
             StatusCode::BAD_GATEWAY => Self::PortClosed,
             StatusCode::GATEWAY_TIMEOUT => Self::TimedOut,
             StatusCode::TOO_MANY_REQUESTS => Self::TooMany,
-            other => Self::Failed(match response.headers().get(PROBLEM_HEADER) {
-                Some(problem) => String::from_utf8_lossy(problem.as_bytes()).into_owned(),
-                None => format!("the agent returned status {other}"),
-            }),
+            StatusCode::SERVICE_UNAVAILABLE => Self::Busy(problem()),
+            _ => Self::Failed(problem()),
         })
     }
 }

@@ -1,8 +1,4 @@
-//! The error reasons of commands and file operations, and the framing of a tunnel stream. Shared by
-//! servers, agents and clients.
-
-use bytes::{BufMut, Bytes, BytesMut};
-use prost::Message;
+//! The error reasons of commands and file operations. Shared by servers, agents and clients.
 
 /// The container has no record of the command.
 pub const COMMAND_NOT_FOUND: &str = "COMMAND_NOT_FOUND";
@@ -37,14 +33,3 @@ pub const FILE_PERMISSION_DENIED: &str = "FILE_PERMISSION_DENIED";
 pub const NO_SPACE: &str = "NO_SPACE";
 /// Any other error of a file operation.
 pub const FILE_ERROR: &str = "FILE_ERROR";
-
-/// Encodes a message with a big-endian `u32` length prefix, the default format of `tokio_util`'s
-/// `LengthDelimitedCodec`.
-#[must_use]
-pub fn frame(message: &impl Message) -> Bytes {
-    let length = message.encoded_len();
-    let mut frame = BytesMut::with_capacity(4 + length);
-    frame.put_u32(u32::try_from(length).unwrap_or(u32::MAX));
-    message.encode(&mut frame).expect("the buffer grows as needed");
-    frame.freeze()
-}

@@ -81,18 +81,7 @@ impl Purpose for Copy {
     type FromNode = v1::CopyResponse;
 }
 
-/// Forwards one connection to a pod's port, for servers and agents that do not support [`Tunnel`].
-#[derive(Debug)]
-pub struct PortForward;
-
-impl Purpose for PortForward {
-    const NAME: &'static str = "port-forward";
-    type Request = v1::PortForwardStart;
-    type ToNode = v1::PortForwardRequest;
-    type FromNode = v1::PortForwardResponse;
-}
-
-/// An HTTP/2 connection from a server to the node, whose streams are connections to pods. The
+/// An HTTP/2 connection from a server to the node, whose streams are all other calls. The
 /// messages carry the raw bytes of the connection.
 #[derive(Debug)]
 pub struct Tunnel;

@@ -234,7 +234,9 @@ pub(crate) fn dial_request(endpoint: &Endpoint) -> Dial {
 
 pub(crate) fn to_failure(error: &DialError) -> Failure {
     match error {
-        DialError::Limit(_) | DialError::Refused(Refusal::TooMany) => Failure::Overloaded,
+        DialError::Limit(_) | DialError::Refused(Refusal::TooMany | Refusal::Busy(_)) => {
+            Failure::Overloaded
+        }
         DialError::Refused(Refusal::PortClosed) => Failure::PortClosed,
         DialError::Refused(Refusal::TimedOut) => Failure::TimedOut,
         DialError::Unsupported(_)

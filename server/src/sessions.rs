@@ -2,6 +2,7 @@
 //! control plane never dials a node.
 
 mod access;
+mod calls;
 mod claims;
 mod confirm;
 mod exec_session;

@@ -64,6 +64,7 @@ mod login;
 mod multi_container_pods;
 mod network_policies;
 mod networks;
+mod node_calls;
 mod proxy;
 mod python;
 mod remote;

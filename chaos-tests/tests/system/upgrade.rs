@@ -4,6 +4,7 @@
 mod containers;
 mod forks;
 mod sandboxes;
+mod streams;
 
 use std::{env, path::PathBuf, sync::Arc};
 

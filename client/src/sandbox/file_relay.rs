@@ -4,19 +4,20 @@
 use std::future::pending;
 
 use boss_proto::{
-    commands::{SANDBOX_ERROR, frame},
+    commands::SANDBOX_ERROR,
     v1::{
         self, file_request::Body as RequestBody, file_response::Body as ResponseBody,
         files_client::FilesClient,
     },
 };
-use futures_util::StreamExt;
-use prost::Message;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
-use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::Sandbox;
-use crate::{Error as ApiError, bidi_stream::BidiStream};
+use crate::{
+    Error as ApiError,
+    bidi_stream::BidiStream,
+    tunnel::{FRAME_BYTES_MAX, Frames, write_message},
+};
 
 impl Sandbox {
     /// Performs the operation on this sandbox, ignoring the pod that it names. `socket` carries
@@ -36,7 +37,7 @@ impl Sandbox {
             let failure =
                 v1::SandboxFailure { reason: reason.to_owned(), message: error.to_string() };
             let response = v1::FileResponse { body: Some(ResponseBody::Failure(failure)) };
-            let _ = writer.write_all(&frame(&response)).await;
+            let _ = write_message(&mut writer, &response).await;
         }
     }
 
@@ -54,10 +55,8 @@ impl Sandbox {
         let BidiStream { requests: sender, responses: mut receiver } =
             self.client.open_bidi(first, send).await?;
         let requests = async {
-            let mut frames = FramedRead::new(reader, LengthDelimitedCodec::new());
-            while let Some(Ok(bytes)) = frames.next().await
-                && let Ok(request) = v1::FileRequest::decode(bytes.freeze())
-            {
+            let mut frames = Frames::new(reader, FRAME_BYTES_MAX);
+            while let Ok(request) = frames.next::<v1::FileRequest>().await {
                 let is_last = matches!(request.body, Some(RequestBody::End(_)));
                 if sender.send(request).await.is_err() || is_last {
                     // Never complete, so that the relay keeps running until the response arrives.
@@ -69,7 +68,7 @@ impl Sandbox {
             while let Some(response) =
                 receiver.message().await.map_err(|status| ApiError::from_status(&status))?
             {
-                if writer.write_all(&frame(&response)).await.is_err() {
+                if write_message(writer, &response).await.is_err() {
                     break;
                 }
             }

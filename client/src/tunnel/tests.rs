@@ -78,6 +78,7 @@ async fn targets_and_refusals_round_trip() {
         (Some("10.0.0.7"), Refusal::PortClosed),
         (Some("fd00::7"), Refusal::TimedOut),
         (None, Refusal::TooMany),
+        (None, Refusal::Busy(quota::StreamLimitReached::Pod.to_string())),
         (None, Refusal::Failed("too many open files".into())),
     ] {
         let target = target(address);
@@ -147,4 +148,17 @@ async fn a_dropped_stream_ends_the_bridge_of_an_idle_pod() {
     let (_pod, bridge_result) = tunnel.bridge(accepted);
     drop(dialled);
     assert!(bridge_result.await.unwrap().is_err());
+}
+
+#[tokio::test]
+async fn frames_keep_the_released_format_and_the_data_that_follows_them() {
+    let data = b"\0\0\0\x03oneblob";
+    assert_eq!(frame_bytes("one".into()), data[..7]);
+    assert!(Frames::new(&data[..], 2).next_encoded().await.is_err(), "above the limit");
+    assert!(Frames::new(&data[..6], 3).next_encoded().await.is_err(), "truncated");
+    let mut frames = Frames::new(&data[..], 3);
+    assert_eq!(frames.next_encoded().await.unwrap(), "one");
+    let mut remainder = String::new();
+    frames.into_remainder().read_to_string(&mut remainder).await.unwrap();
+    assert_eq!(remainder, "blob");
 }

@@ -1,5 +1,5 @@
-//! The agent's one outbound stream to a server: it sends heartbeats and receives requests for logs
-//! and exec. If the stream breaks or its server has no leader, the agent tries another server.
+//! The agent's one outbound stream to a server: it sends heartbeats and receives requests for
+//! tunnels. If the stream breaks or its server has no leader, the agent tries another server.
 
 use std::{
     sync::{
@@ -13,13 +13,11 @@ use boss_base::{backoff::Backoff, clock::Clock, tasks::Tasks};
 use boss_client::Client;
 use boss_proto::{
     ids::{NodeName, Uid},
-    streams::{Exec, Logs, Purpose},
     v1::{
         self, from_node::Body as FromNodeBody, node_sessions_client::NodeSessionsClient,
         to_node::Body as ToNodeBody,
     },
 };
-use prost::Message;
 use tokio::{
     sync::mpsc,
     time::{Instant, MissedTickBehavior, interval, interval_at, timeout},
@@ -29,16 +27,12 @@ use tonic::Streaming;
 
 use super::{
     sandbox_index::SandboxIndex,
-    streams::{
-        self, StreamContext, Streams, from_node,
-        in_session::{self, StreamOptions},
-    },
+    streams::{self, Connections, StreamContext, from_node},
     volumes::claims::NodeClaims,
 };
 use crate::artifacts::Images;
 
-/// The capacity of the outbound queue. Streams in the session wait for space; heartbeats are
-/// interleaved with them.
+/// The capacity of the outbound queue.
 const OUTBOUND_MAX: usize = 16;
 /// The timeout for a server to accept the session.
 const OPEN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -179,7 +173,7 @@ struct OpenSession<'a> {
     heartbeat_interval: Duration,
     sequence: u64,
     unconfirmed: u32,
-    streams: Streams,
+    connections: Connections,
 }
 
 impl<'a> OpenSession<'a> {
@@ -190,14 +184,14 @@ impl<'a> OpenSession<'a> {
         welcome: &v1::Welcome,
     ) -> Self {
         let heartbeat_interval = sessions.apply_interval(welcome.heartbeat_interval_ms);
-        let streams = Streams {
-            session: session.clone(),
+        let connections = Connections {
             context: StreamContext {
-                session: Some(session),
-                fetcher: Some(super::snapshots::Fetcher::new(
+                session,
+                budget: Default::default(),
+                fetcher: super::snapshots::Fetcher::new(
                     sessions.client.clone(),
                     sessions.images.clone(),
-                )),
+                ),
                 index: sessions.index.clone(),
                 images: sessions.images.clone(),
                 claims: sessions.claims.clone(),
@@ -208,7 +202,7 @@ impl<'a> OpenSession<'a> {
             outbound: outbound.clone(),
             open: std::collections::BTreeMap::new(),
         };
-        Self { sessions, outbound, heartbeat_interval, sequence: 0, unconfirmed: 0, streams }
+        Self { sessions, outbound, heartbeat_interval, sequence: 0, unconfirmed: 0, connections }
     }
 
     async fn run(mut self, mut inbound: Streaming<v1::ToNode>) -> SessionEnd {
@@ -270,37 +264,11 @@ impl<'a> OpenSession<'a> {
                         self.sessions.apply_interval(ack.heartbeat_interval_ms);
                 }
             }
-            Some(ToNodeBody::OpenStream(open)) => self.streams.dial(open),
-            Some(ToNodeBody::CloseStream(close)) => self.streams.close(close.stream_id),
-            Some(ToNodeBody::OpenLogs(open)) => open_logs(&mut self.streams, open),
-            Some(ToNodeBody::OpenExec(open)) => open_exec(&mut self.streams, open),
-            Some(ToNodeBody::ExecInput(input)) => self.streams.handle_input(input),
-            Some(ToNodeBody::StreamCredit(credit)) => self.streams.handle_credit(credit),
-            // Ignore messages that newer servers may add.
-            Some(ToNodeBody::Welcome(_)) | None => {}
+            Some(ToNodeBody::OpenStream(open)) => self.connections.dial(open),
+            Some(ToNodeBody::CloseStream(close)) => self.connections.close(close.stream_id),
+            // Ignore messages that newer servers may add, and those for agents of 0.3.0.
+            Some(_) | None => {}
         }
         None
     }
-}
-
-fn open_logs(streams: &mut Streams, message: v1::OpenLogs) {
-    let v1::OpenLogs { stream_id, pod_uid, request, window_batches } = message;
-    let options = StreamOptions { output: window_batches, input: 0, wrap: in_session::log_batch };
-    streams.serve(stream_id, start::<Logs>(pod_uid, request), options);
-}
-
-fn open_exec(streams: &mut Streams, message: v1::OpenExec) {
-    let v1::OpenExec { stream_id, pod_uid, start: exec, window_messages, input_window_messages } =
-        message;
-    let options = StreamOptions {
-        output: window_messages,
-        input: input_window_messages,
-        wrap: in_session::exec_output,
-    };
-    streams.serve(stream_id, start::<Exec>(pod_uid, exec), options);
-}
-
-fn start<P: Purpose>(pod_uid: String, request: Option<P::Request>) -> v1::StreamStart {
-    let request = request.unwrap_or_default().encode_to_vec().into();
-    v1::StreamStart { purpose: P::NAME.to_owned(), pod_uid, request }
 }

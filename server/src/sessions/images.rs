@@ -174,7 +174,7 @@ impl Images for ImagesService {
 impl Sessions {
     /// Makes a node pull an image without credentials, on behalf of a pool in the namespace.
     pub(crate) async fn pull_image(
-        &self,
+        self: &Arc<Self>,
         node: &NodeName,
         namespace: &str,
         image: &str,

@@ -41,7 +41,7 @@ use super::{
     access::{PodAccess, PodOperation, relay_until_revoked},
     exec_session::ExecSession,
     streams::StreamHolder,
-    tunnels::{Dial, DialError},
+    tunnels::Dial,
 };
 use crate::{
     admission::{ExecUser, authorize},
@@ -266,17 +266,11 @@ impl Pods for PodsService {
                 Some(connection_result) => connection_result,
                 None => self.sessions.dial(&dial).await,
             };
-        match connection_result {
-            Ok(connection) => {
-                let revoked = self.until_revoked(authorized.access);
-                let call = PortForward { connection, requests: input, has_flow_control, revoked };
-                Ok(Response::new(call.start(self.sessions.tasks())))
-            }
-            Err(DialError::Unsupported(_)) => {
-                self.open::<streams::PortForward>(authorized, &start, input).await
-            }
-            Err(error) => Err(port_forward::dial_error_to_status(error, &pod, port)),
-        }
+        let connection = connection_result
+            .map_err(|error| port_forward::dial_error_to_status(error, &pod, port))?;
+        let revoked = self.until_revoked(authorized.access);
+        let call = PortForward { connection, requests: input, has_flow_control, revoked };
+        Ok(Response::new(call.start(self.sessions.tasks())))
     }
 
     async fn usage(

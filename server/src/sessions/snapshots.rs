@@ -4,7 +4,7 @@ mod blobs;
 
 use std::{sync::Arc, time::Duration};
 
-use boss_client::tunnel::{Refusal, frame_message, read_message};
+use boss_client::tunnel::{Frames, Refusal, frame_message};
 use boss_proto::{
     ids::NodeName,
     image::Reference,
@@ -65,7 +65,7 @@ impl Sessions {
         caller: &str,
         node: &str,
         call: Body,
-    ) -> Result<(v1::SnapshotAnswer, PodConnection), CallError> {
+    ) -> Result<(v1::SnapshotAnswer, Frames<PodConnection>), CallError> {
         let open = OpenPath {
             caller: caller.to_owned(),
             namespace: BUDGET.to_owned(),
@@ -74,7 +74,7 @@ impl Sessions {
             path: TUNNEL_PATH.to_owned(),
             head: frame_message(&v1::SnapshotCall { body: Some(call) }),
         };
-        let mut connection = self.open_path(&open).await.map_err(|error| match error {
+        let connection = self.open_path(&open).await.map_err(|error| match error {
             DialError::Unsupported(_) | DialError::Refused(Refusal::Failed(_)) => {
                 CallError::Failed(format!(
                     "the agent of node {node} does not support snapshots: upgrade it"
@@ -82,12 +82,13 @@ impl Sessions {
             }
             error => CallError::Unreachable(error.to_string()),
         })?;
-        let response = read_message::<v1::SnapshotAnswer>(&mut connection).await;
+        let mut frames = Frames::new(connection, snapshots::MESSAGE_BYTES_MAX);
+        let response = frames.next::<v1::SnapshotAnswer>().await;
         let response = response.map_err(|error| {
             CallError::Unreachable(format!("the connection to node {node} broke: {error}"))
         })?;
         if response.reason.is_empty() {
-            Ok((response, connection))
+            Ok((response, frames))
         } else {
             Err(CallError::Failed(response.message))
         }

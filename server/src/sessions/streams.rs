@@ -1,15 +1,19 @@
-//! Streams between callers and nodes, for any purpose and whichever server holds the node's
-//! session. Messages are opaque bytes except at the two ends. Performs no authorization.
+//! The connections that agents dial to carry tunnels, whichever server holds the node's session.
+//! Their messages are opaque bytes except at the two ends. Performs no authorization.
 
 mod between_servers;
 mod dedicated;
 mod direct;
-mod in_session;
-mod quota;
+mod legacy;
 mod table;
 
+use boss_client::tunnel::quota::STREAMS_TOTAL_MAX;
+pub(super) use boss_client::tunnel::quota::StreamHolder;
 use boss_proto::{
-    ids::NodeName, peer::v1::ForwardedStreamOpening, streams::Purpose, v1::StreamStart,
+    ids::NodeName,
+    peer::v1::ForwardedStreamOpening,
+    streams::{Purpose, Tunnel},
+    v1::StreamStart,
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
@@ -17,14 +21,14 @@ use prost::Message;
 use tonic::Status;
 
 use self::dedicated::{DialOutcome, ServerEndpoint};
-pub(super) use self::{in_session::Part, quota::StreamHolder, table::Streams};
-use super::{Sessions, table::Session};
+pub(super) use self::{legacy::Part, table::Streams};
+use super::{Sessions, calls::decode_response, table::Session};
 use crate::error::Error;
 
 /// The capacity of a session's outbound channel: for each stream its input window and its credit
 /// messages, and a slot for closing it.
 pub(super) const OUTBOUND_MAX: usize =
-    (boss_proto::limits::EXEC_INPUT_WINDOW as usize + 3) * quota::STREAMS_TOTAL_MAX;
+    (boss_proto::limits::EXEC_INPUT_WINDOW as usize + 3) * STREAMS_TOTAL_MAX;
 
 /// The encoded messages from the caller.
 type Input = BoxStream<'static, Bytes>;
@@ -48,8 +52,16 @@ impl StreamRequest {
 }
 
 impl Sessions {
-    /// Opens a stream to a node. The caller must already be authorized.
-    pub(super) async fn stream<P: Purpose>(
+    /// Asks the agent for a tunnel that sends `input`, and returns the bytes that it receives.
+    pub(super) async fn request_tunnel(
+        &self,
+        node: &NodeName,
+        input: Input,
+    ) -> Result<Output, Status> {
+        self.open_dedicated::<Tunnel>(node, StreamHolder::default(), &(), input).await
+    }
+
+    async fn open_dedicated<P: Purpose>(
         &self,
         node: &NodeName,
         holder: StreamHolder,
@@ -112,12 +124,6 @@ impl Sessions {
         let own_member = members.into_iter().find(|member| member.id == id);
         ServerEndpoint { id, address: own_member.map(|member| member.api).unwrap_or_default() }
     }
-}
-
-fn decode_response<P: Purpose>(message: Bytes) -> Result<P::FromNode, Status> {
-    P::FromNode::decode(message).map_err(|error| {
-        Error::NodeRefused(format!("the node sent an unknown response: {error}")).into()
-    })
 }
 
 fn not_connected(node: &NodeName) -> Error {

@@ -1,5 +1,5 @@
-//! Connections to pods. Connections to one node share a tunnel: a single stream that is opened on
-//! first use and closed when idle. Performs no authorization.
+//! Tunnels: all calls from this server to one node share a connection, which is opened on first use
+//! and closed when idle. Performs no authorization.
 
 mod budget;
 
@@ -17,7 +17,7 @@ use boss_base::tasks::OnExit;
 pub(crate) use boss_client::tunnel::Socket as PodConnection;
 use boss_client::tunnel::{Broken, Dialer, Refusal, Stream, Target};
 use boss_gateway::proxy::Socket;
-use boss_proto::{ids::NodeName, limits::EXEC_MESSAGE_BYTES_MAX, streams};
+use boss_proto::{ids::NodeName, limits::EXEC_MESSAGE_BYTES_MAX};
 use bytes::Bytes;
 use futures_util::{StreamExt, TryStreamExt, future::BoxFuture, stream::BoxStream};
 use tokio::{io::DuplexStream, sync::watch};
@@ -25,14 +25,13 @@ use tokio_util::io::{ReaderStream, StreamReader};
 use tonic::{Code, Status};
 
 use self::budget::{Budget, LimitReached};
-use super::{
-    Sessions,
-    streams::{StreamHolder, Streams},
-};
+use super::{Sessions, streams::Streams};
 use crate::error::Error;
 
 /// A tunnel is closed when it has no connections and none has been opened for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// The interval at which a tunnel that is not kept open checks whether its calls have ended.
+const IDLE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The timeout of a connection, including opening the tunnel. Agents give a pod 5 s on each of two
 /// addresses.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -79,7 +78,7 @@ pub(crate) struct OpenPath {
 pub(crate) enum DialError {
     #[error(transparent)]
     Limit(#[from] LimitReached),
-    /// The agent's release does not support tunnels.
+    /// The agent is of 0.3.0, and cannot dial a connection for the tunnel.
     #[error("{}", .0.message())]
     Unsupported(Status),
     #[error("{}", .0.message())]
@@ -96,7 +95,7 @@ pub(super) struct Tunnels {
 }
 
 /// One tunnel. It is held by the table, by its task, and by each connection.
-struct Tunnel {
+pub(super) struct Tunnel {
     /// `None` while the tunnel is being opened.
     dialer: watch::Receiver<Option<Result<Dialer, Status>>>,
     was_used: AtomicBool,
@@ -125,35 +124,42 @@ impl Sessions {
         open: &OpenPath,
     ) -> Result<PodConnection, DialError> {
         let permit = self.tunnels.budget.acquire(open)?;
-        let opened = tokio::time::timeout(DIAL_TIMEOUT, self.open_in_tunnel(open)).await;
-        let (stream, tunnel) = opened.map_err(|_| Refusal::TimedOut)??;
+        let (stream, tunnel) =
+            self.open_in_tunnel(&open.node, &open.path, open.head.clone(), true).await?;
         Ok(PodConnection::start(self.tasks(), stream, (permit, tunnel)))
     }
 
-    async fn open_in_tunnel(
+    /// Starts any call to a node. With `keep_open`, the tunnel waits for further calls afterwards.
+    pub(super) async fn open_in_tunnel(
         self: &Arc<Self>,
-        open: &OpenPath,
+        node: &NodeName,
+        path: &str,
+        head: Bytes,
+        keep_open: bool,
     ) -> Result<(Stream, Arc<Tunnel>), DialError> {
         // Retry once: the tunnel may just have ended, and the pod has not been sent anything yet.
         let mut may_retry = true;
-        loop {
-            let tunnel = self.tunnel_to(&open.node);
-            match tunnel.dialer().await?.open(&open.path, open.head.clone()).await {
-                Ok(opened) => return Ok((opened?, tunnel)),
-                Err(broken) => {
-                    self.tunnels.forget(&open.node, &tunnel);
-                    if !std::mem::take(&mut may_retry) {
-                        return Err(DialError::Unreachable(unavailable(&broken)));
+        let attempts = async {
+            loop {
+                let tunnel = self.tunnel_to(node);
+                tunnel.was_used.fetch_or(keep_open, Ordering::Relaxed);
+                match tunnel.dialer().await?.open(path, head.clone()).await {
+                    Ok(opened) => return Ok((opened?, tunnel)),
+                    Err(broken) => {
+                        self.tunnels.forget(node, &tunnel);
+                        if !std::mem::take(&mut may_retry) {
+                            return Err(DialError::Unreachable(unavailable(&broken)));
+                        }
                     }
                 }
             }
-        }
+        };
+        tokio::time::timeout(DIAL_TIMEOUT, attempts).await.map_err(|_| Refusal::TimedOut)?
     }
 
     fn tunnel_to(self: &Arc<Self>, node: &NodeName) -> Arc<Tunnel> {
         let mut by_node = self.tunnels.lock();
         if let Some(tunnel) = by_node.get(node) {
-            tunnel.was_used.store(true, Ordering::Relaxed);
             return Arc::clone(tunnel);
         }
         let (opened, dialer) = watch::channel(None);
@@ -186,7 +192,7 @@ impl Sessions {
     ) -> Result<(), Status> {
         let is_relayed = self.table.get(node).is_none();
         let (writer, input) = outbound();
-        let output = self.stream::<streams::Tunnel>(node, StreamHolder::default(), &(), input);
+        let output = self.request_tunnel(node, input);
         let output = tokio::time::timeout(DIAL_TIMEOUT, output).await.map_err(|_| {
             Error::Unavailable(format!("node {node} did not open a tunnel in time; try again"))
         })??;
@@ -281,20 +287,21 @@ impl Tunnels {
 
     async fn until_idle(&self, node: &NodeName, tunnel: &Arc<Tunnel>) {
         loop {
-            tokio::time::sleep(IDLE_TIMEOUT).await;
+            let was_used = tunnel.was_used.swap(false, Ordering::Relaxed);
+            tokio::time::sleep(if was_used { IDLE_TIMEOUT } else { IDLE_CHECK_INTERVAL }).await;
             if self.forget_if_idle(node, tunnel) {
                 return;
             }
         }
     }
 
-    /// Removes the tunnel if it has no connections and has had no new one since the last call.
+    /// Removes the tunnel if it has no connections and was not used recently.
     /// Returns whether it is idle.
     fn forget_if_idle(&self, node: &NodeName, tunnel: &Arc<Tunnel>) -> bool {
         let mut by_node = self.lock();
         let is_listed = by_node.get(node).is_some_and(|registered| Arc::ptr_eq(registered, tunnel));
         let connections = Arc::strong_count(tunnel) - 1 - usize::from(is_listed);
-        let is_idle = !tunnel.was_used.swap(false, Ordering::Relaxed) && connections == 0;
+        let is_idle = !tunnel.was_used.load(Ordering::Relaxed) && connections == 0;
         if is_idle && is_listed {
             by_node.remove(node);
         }
@@ -335,6 +342,7 @@ mod tests {
         drop(connection);
         tunnel.was_used.store(true, Ordering::Relaxed);
         assert!(!tunnels.forget_if_idle(&node, &tunnel));
+        tunnel.was_used.store(false, Ordering::Relaxed);
         assert!(tunnels.forget_if_idle(&node, &tunnel));
         assert!(tunnels.lock().is_empty());
     }

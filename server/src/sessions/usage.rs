@@ -1,5 +1,7 @@
 //! Fetches the resource usage of a node's pods for the servers' own controllers.
 
+use std::sync::Arc;
+
 use boss_proto::{
     ids::NodeName,
     streams,
@@ -14,7 +16,7 @@ const WINDOW_SECONDS_MAX: u32 = 60;
 
 impl Sessions {
     /// Returns the usage of the node's pods, or `None` if the node cannot be reached.
-    pub(crate) async fn usage(&self, node: &NodeName) -> Option<Vec<PodUsage>> {
+    pub(crate) async fn usage(self: &Arc<Self>, node: &NodeName) -> Option<Vec<PodUsage>> {
         let request = UsageRequest {
             node_name: node.to_string(),
             window_seconds_max: WINDOW_SECONDS_MAX,

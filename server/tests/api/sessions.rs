@@ -394,7 +394,7 @@ async fn streams_fall_back_to_the_session_if_the_node_cannot_open_a_second_conne
     let responding = async {
         let stream_id = agent.expect_open_stream().await.stream_id;
         let error = "no route".to_owned();
-        let end = v1::StreamEnd { stream_id, error, not_reached: true };
+        let end = v1::StreamEnd { stream_id, error, not_reached: true, evicted: false };
         agent.send(from_node::Body::StreamEnd(end)).await;
         agent.expect_open_logs().await
     };

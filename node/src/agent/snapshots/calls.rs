@@ -2,9 +2,10 @@
 //! servers have already checked permissions.
 
 use boss_base::tasks::{OnExit, Tasks};
-use boss_client::tunnel::{Incoming, Socket, read_message, write_message};
+use boss_client::tunnel::{Frames, Incoming, Socket, write_message};
 use boss_proto::{
     ids::Uid,
+    snapshots::MESSAGE_BYTES_MAX,
     v1::{self, snapshot_call::Body},
 };
 use tokio::{
@@ -39,7 +40,8 @@ pub(in crate::agent) async fn serve(
 ) {
     let Ok(stream) = request.accept() else { return };
     let mut socket = Socket::start(tasks, stream, ());
-    let Ok(v1::SnapshotCall { body }) = read_message(&mut socket).await else { return };
+    let call = Frames::new(&mut socket, MESSAGE_BYTES_MAX).next().await;
+    let Ok(v1::SnapshotCall { body }) = call else { return };
     let images = &fetcher.images;
     let mut response = v1::SnapshotAnswer::default();
     let mut outgoing = None;

@@ -7,16 +7,14 @@ use std::{
     time::Duration,
 };
 
-use boss_client::tunnel::{Incoming, Socket};
+use boss_client::tunnel::{FRAME_BYTES_MAX, Frames, Incoming, Socket};
 use boss_proto::{
     commands::{NOT_RUNNING, SANDBOX_ERROR, TOO_MANY_COMMANDS},
     ids::Uid,
-    limits::REQUEST_BYTES_MAX,
     v1::{ContainerRef, SandboxFailure},
 };
-use bytes::Bytes;
 use tokio::{
-    io::AsyncReadExt,
+    io::{ReadHalf, WriteHalf},
     sync::{OwnedSemaphorePermit, Semaphore},
 };
 
@@ -38,18 +36,15 @@ pub(super) struct Call<'a> {
     pub(super) uid: Uid,
 }
 
-/// Accepts a stream to `/KIND/UID`, and reads its first frame.
-pub(super) async fn accept(
+/// Accepts a stream to `/KIND/UID`.
+pub(super) fn accept(
     incoming: Incoming,
     context: &StreamContext,
-) -> Option<(Call<'_>, Socket, Bytes)> {
+) -> Option<(Call<'_>, Frames<ReadHalf<Socket>>, WriteHalf<Socket>)> {
     let uid = Uid::from(incoming.path().split('/').nth(2).unwrap_or_default());
-    let mut socket = Socket::start(&context.tasks, incoming.accept().ok()?, ());
-    let length = socket.read_u32().await.ok()? as usize;
-    // The server adds the pod's variables to the caller's request.
-    let mut request = vec![0; Some(length).filter(|length| *length <= 2 * REQUEST_BYTES_MAX)?];
-    socket.read_exact(&mut request).await.ok()?;
-    Some((Call { context, uid }, socket, request.into()))
+    let socket = Socket::start(&context.tasks, incoming.accept().ok()?, ());
+    let (reader, writer) = tokio::io::split(socket);
+    Some((Call { context, uid }, Frames::new(reader, FRAME_BYTES_MAX), writer))
 }
 
 impl Call<'_> {

@@ -7,6 +7,9 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::mpsc;
 
+/// The capacity of each direction, on top of the transport's buffers.
+const MESSAGES_MAX: usize = 2;
+
 /// Both directions of one stream, before they are typed by its purpose.
 pub(crate) struct StreamChannels {
     input: mpsc::Receiver<Bytes>,
@@ -37,8 +40,11 @@ impl<P> Clone for Output<P> {
 pub struct Closed;
 
 impl StreamChannels {
-    pub(crate) fn new(input: mpsc::Receiver<Bytes>, output: mpsc::Sender<Bytes>) -> Self {
-        Self { input, output }
+    /// Returns the handler's channels, and the transport's ends of their input and output.
+    pub(crate) fn new() -> (Self, mpsc::Sender<Bytes>, mpsc::Receiver<Bytes>) {
+        let (sender, input) = mpsc::channel(MESSAGES_MAX);
+        let (output, receiver) = mpsc::channel(MESSAGES_MAX);
+        (Self { input, output }, sender, receiver)
     }
 
     /// Returns only the output, for a purpose without input.

@@ -11,11 +11,9 @@ use std::{
 };
 
 use boss_base::bugs::{self, Bug};
-use boss_client::tunnel::{Incoming, Socket};
+use boss_client::tunnel::{Incoming, Socket, frame_message};
 use boss_proto::{
-    commands::{
-        COMMAND_EXISTS, COMMAND_FINISHED, COMMAND_NOT_FOUND, NOT_RUNNING, SANDBOX_ERROR, frame,
-    },
+    commands::{COMMAND_EXISTS, COMMAND_FINISHED, COMMAND_NOT_FOUND, NOT_RUNNING, SANDBOX_ERROR},
     v1::{
         self, NodeCommandRequest, NodeCommandResponse, SandboxFailure,
         command_response::Body as Response, node_command_request::Body as NodeRequest,
@@ -23,8 +21,7 @@ use boss_proto::{
     },
 };
 use boss_sandbox::commands::{Request, Start, Store, output::Reader, record::Record};
-use prost::Message;
-use tokio::io::{AsyncReadExt, AsyncWriteExt, BufWriter, WriteHalf};
+use tokio::io::{AsyncWriteExt, BufWriter, WriteHalf};
 
 use self::monitor::Monitor;
 use super::{
@@ -40,14 +37,13 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Serves `/commands/UID`.
 pub(super) async fn serve(incoming: Incoming, context: &StreamContext) {
-    let Some((call, socket, request)) = calls::accept(incoming, context).await else { return };
-    let (mut from_server, to_server) = tokio::io::split(socket);
+    let Some((call, mut from_server, to_server)) = calls::accept(incoming, context) else { return };
     let mut handler = CommandHandler { call, out: BufWriter::new(to_server) };
-    let request = NodeCommandRequest::decode(request).unwrap_or_default();
+    let Ok(request) = from_server.next().await else { return };
     let result = tokio::select! {
         result = Box::pin(handler.run(request)) => result,
         // The server sends nothing more, until it closes the stream.
-        _ = from_server.read_u8() => return,
+        () = from_server.closed() => return,
     };
     let last = match handler.call.check_not_deleted().and(result) {
         Ok(()) => NodeResponse::End(v1::CallEnd {}),
@@ -55,6 +51,8 @@ pub(super) async fn serve(incoming: Incoming, context: &StreamContext) {
     };
     let _ = handler.write(last).await;
     let _ = handler.out.flush().await;
+    // A dropped socket does not linger long enough for a slow reader.
+    from_server.closed().await;
 }
 
 struct CommandHandler<'a> {
@@ -244,7 +242,7 @@ impl CommandHandler<'_> {
 
     async fn write(&mut self, body: NodeResponse) -> CommandResult {
         self.out
-            .write_all(&frame(&NodeCommandResponse { body: Some(body) }))
+            .write_all(&frame_message(&NodeCommandResponse { body: Some(body) }))
             .await
             .map_err(write_failure)
     }

@@ -7,6 +7,7 @@ use boss_client::tunnel::{Incoming, Refusal};
 use boss_proto::ids::Uid;
 use tokio::sync::watch;
 
+use super::{StreamContext, router::unknown_path};
 use crate::network::Networks;
 
 /// The network of this node.
@@ -26,13 +27,14 @@ impl NodeNetwork {
             None => Vec::from_iter(*self.address.borrow()),
         }
     }
+}
 
-    /// Answers `/claims/UID` once the pod's network policies are in force.
-    pub(super) async fn confirm_claim(&self, request: Incoming) {
-        let pod = Uid::from(request.path().split('/').nth(2).unwrap_or_default());
-        match self.networks.enforce_claim(&pod).await {
-            Ok(()) => request.confirm(),
-            Err(error) => request.refuse(&Refusal::Failed(error.to_string())),
-        }
+/// Answers `/claims/UID` once the pod's network policies are in force.
+pub(super) async fn confirm_claim(request: Incoming, context: &StreamContext) {
+    let Some(network) = &context.network else { return request.refuse(&unknown_path()) };
+    let pod = Uid::from(request.path().split('/').nth(2).unwrap_or_default());
+    match network.networks.enforce_claim(&pod).await {
+        Ok(()) => request.confirm(),
+        Err(error) => request.refuse(&Refusal::Failed(error.to_string())),
     }
 }

@@ -1,10 +1,12 @@
-//! Carries a stream on a dedicated connection: dials the server that requested it, and relays
-//! messages until either side closes it. HTTP/2 flow control provides backpressure.
+//! The connections that carry tunnels: dials the server that requested one, and relays messages
+//! until either side closes it. HTTP/2 flow control provides backpressure.
 
-use std::time::Duration;
+use std::{collections::BTreeMap, time::Duration};
 
+use boss_base::tasks::OnExit;
 use boss_proto::{
     ids::ServerId,
+    streams::{Purpose, Tunnel},
     v1::{
         self, StreamFrame, node_sessions_client::NodeSessionsClient, stream_frame::Body as Frame,
     },
@@ -16,12 +18,16 @@ use tokio::{
     time::timeout,
 };
 use tokio_stream::wrappers::ReceiverStream;
+use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::Streaming;
 
-use super::{StreamChannels, StreamContext, start_handler};
+use super::{StreamContext, channels::StreamChannels, from_node, legacy, tunnel};
 
-/// The capacity of the input and output channels, on top of the connection's buffers.
-const MESSAGES_MAX: usize = 2;
+/// The maximum number of concurrent connections; each holds a few messages in memory.
+const CONNECTIONS_MAX: usize = 128;
+/// The number that may share the session's connection. The servers' window for it holds 64 stalled
+/// streams, and heartbeats must always fit.
+const SHARED_MAX: usize = 48;
 /// The timeout for the server to accept the stream.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -34,23 +40,71 @@ pub(super) enum NotReached {
     TimedOut,
 }
 
-/// A stream that a server has requested, before it is dialled.
+/// Returns the purposes to announce in `Hello`.
+pub(in crate::agent) fn purposes() -> Vec<String> {
+    legacy::PURPOSES.into_iter().chain([Tunnel::NAME]).map(str::to_owned).collect()
+}
+
+/// The connections that were requested in one session. They end with it.
+pub(in crate::agent) struct Connections {
+    pub(in crate::agent) context: StreamContext,
+    pub(in crate::agent) outbound: mpsc::Sender<v1::FromNode>,
+    pub(in crate::agent) open: BTreeMap<u64, (CancellationToken, DropGuard)>,
+}
+
+impl Connections {
+    /// Dials a connection and serves it. Never blocks, since the session must keep running.
+    pub(in crate::agent) fn dial(&mut self, open: v1::OpenStream) {
+        let stream_id = open.stream_id;
+        let outbound = self.outbound.clone();
+        let reject = move |error| {
+            let end = v1::StreamEnd { stream_id, error, ..v1::StreamEnd::default() };
+            let _ = outbound.try_send(from_node(v1::from_node::Body::StreamEnd(end)));
+        };
+        self.open.retain(|_, (closed, _)| !closed.is_cancelled());
+        if self.open.len() >= CONNECTIONS_MAX {
+            return reject("the node already serves too many log and exec streams".to_owned());
+        }
+        let may_share = self.open.len() < SHARED_MAX;
+        let request = DialRequest { context: self.context.clone(), open, may_share };
+        let closed = self.context.tasks.token().child_token();
+        self.open.insert(stream_id, (closed.clone(), closed.clone().drop_guard()));
+        self.context.tasks.spawn("tunnel", OnExit::Log, async move {
+            if let Some(Err(problem)) = closed.run_until_cancelled(Box::pin(request.run())).await {
+                tracing::warn!(%problem, "cannot dial a server for a tunnel");
+                reject(problem.to_string());
+            }
+            closed.cancel();
+        });
+    }
+
+    /// Closes a connection that the server no longer needs.
+    pub(in crate::agent) fn close(&mut self, id: u64) {
+        self.open.remove(&id);
+    }
+}
+
+/// A connection that a server has requested, before it is dialled.
 pub(super) struct DialRequest {
-    pub(super) session: boss_client::Session,
     pub(super) context: StreamContext,
     pub(super) open: v1::OpenStream,
+    /// Whether to use the session's connection if the server cannot be dialled, as happens behind
+    /// a load balancer.
+    pub(super) may_share: bool,
 }
 
 impl DialRequest {
-    /// Dials the server and runs the stream to completion.
+    /// Dials the server and serves the connection until it closes.
     pub(super) async fn run(self) -> Result<(), NotReached> {
-        let (output, responses) = mpsc::channel(MESSAGES_MAX);
+        let (channels, sender, responses) = StreamChannels::new();
         let (end, end_receiver) = oneshot::channel();
         let incoming = self.dial(frames(&self.open, responses, end_receiver)).await?;
         let Some(incoming) = incoming else { return Ok(()) };
-        let (sender, input) = mpsc::channel(MESSAGES_MAX);
         let start = self.open.start.unwrap_or_default();
-        let work = start_handler(&self.context, start, StreamChannels::new(input, output));
+        let work = match &*start.purpose {
+            Tunnel::NAME => Ok(tunnel::run(self.context, channels).map(Ok).boxed()),
+            _ => legacy::start(&self.context, start, channels),
+        };
         let work = async { work?.await };
         let mut forwarding = std::pin::pin!(forward_input(incoming, sender));
         let result = tokio::select! {
@@ -72,10 +126,16 @@ impl DialRequest {
         frames: impl Stream<Item = StreamFrame> + Send + 'static,
     ) -> Result<Option<Streaming<StreamFrame>>, NotReached> {
         let address = self.open.server_address.parse().ok();
-        let dialled = self.session.dial(ServerId(self.open.server_id), address.as_ref()).await;
-        let channel = dialled?;
+        let session = &self.context.session;
+        let channel = match session.dial(ServerId(self.open.server_id), address.as_ref()).await {
+            Err(problem) if self.may_share => {
+                tracing::warn!(%problem, "cannot dial the server; using the session's connection");
+                session.channel()
+            }
+            dialled => dialled?,
+        };
         let mut client = NodeSessionsClient::new(channel);
-        match timeout(ACCEPT_TIMEOUT, client.answer(self.session.request(frames))).await {
+        match timeout(ACCEPT_TIMEOUT, client.answer(session.request(frames))).await {
             Ok(Ok(response)) => Ok(Some(response.into_inner())),
             Ok(Err(status)) => {
                 tracing::debug!(reason = status.message(), "a server rejected a stream");

@@ -1,8 +1,9 @@
 //! File operations that the agent forwards to a sandbox.
 
+use boss_client::tunnel::frame_message;
 use boss_node::runtime::guest::{Connection, Guest};
 use boss_proto::{
-    commands::{FILE_NOT_FOUND, frame},
+    commands::FILE_NOT_FOUND,
     v1::{
         CallEnd, FileRequest, FileResponse, FileStart, file_event, file_request,
         file_response::Body, file_start::Operation,
@@ -43,7 +44,7 @@ pub(super) async fn a_file_is_written_while_its_directory_is_watched(node: &Fixt
     assert!(matches!(read_response(&mut watch).await, Body::Info(_)));
     let mut write = open(&*guest, Operation::Write, &path).await;
     for body in [file_request::Body::Data("text".into()), file_request::Body::End(CallEnd {})] {
-        write.write_all(&frame(&FileRequest { body: Some(body) })).await.unwrap();
+        write.write_all(&frame_message(&FileRequest { body: Some(body) })).await.unwrap();
     }
     assert!(matches!(read_response(&mut write).await, Body::Info(info) if info.size == 4));
     assert_eq!(output_of(&*guest, &format!("cat {path}")).await, "text");

@@ -1,8 +1,8 @@
 //! The `boss.v1.Commands` service: authorizes and validates each request and passes it to the pod's
 //! node. Stateless.
 
+use boss_client::tunnel::{Frames, frame_message};
 use boss_proto::{
-    commands::frame,
     limits::{
         COMMAND_ID_LEN_MAX, COMMAND_INPUT_BYTES_MAX, COMMAND_LABELS_BYTES_MAX, REQUEST_BYTES_MAX,
     },
@@ -21,7 +21,7 @@ use tonic::{Request, Response, Status};
 use super::{
     AuthorizedPod, Caller, PodRequirement, PodsService, ResponseStream, SIGNAL_MAX, check_command,
     exec_options,
-    node_calls::{Frames, failure_to_status, pod_of},
+    node_calls::{failure_to_status, interrupted, pod_of},
 };
 use crate::{audit::Subject, error::Error, sessions::access::relay_until_revoked};
 
@@ -161,12 +161,12 @@ impl PodsService {
         authorized: &AuthorizedPod,
         request: &NodeCommandRequest,
     ) -> Result<ResponseStream<CommandResponse>, Status> {
-        let socket = self.call_node(authorized, "commands", frame(request)).await?;
+        let socket = self.call_node(authorized, "commands", frame_message(request)).await?;
         // A command record repeats its whole start request, so it can be as large.
         let frames = Frames::new(socket, REQUEST_BYTES_MAX);
         let rest = stream::try_unfold(frames, |mut frames| async move {
             loop {
-                match frames.next::<NodeCommandResponse>().await?.body {
+                match frames.next::<NodeCommandResponse>().await.map_err(interrupted)?.body {
                     Some(NodeResponseBody::Response(response)) => {
                         return Ok(Some((response, frames)));
                     }

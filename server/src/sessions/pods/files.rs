@@ -3,8 +3,8 @@
 
 use std::future::pending;
 
+use boss_client::tunnel::{Frames, frame_message};
 use boss_proto::{
-    commands::frame,
     limits::EXEC_MESSAGE_BYTES_MAX,
     v1::{
         FileRequest, FileResponse, FileStart, file_request::Body as RequestBody,
@@ -18,7 +18,7 @@ use tonic::{Request, Response, Status, Streaming};
 
 use super::{
     Caller, PodsService, ResponseStream, after_start, exec_options,
-    node_calls::{Frames, failure_to_status, pod_of},
+    node_calls::{failure_to_status, interrupted, pod_of},
     read_start,
 };
 use crate::{audit::Subject, error::Error};
@@ -61,12 +61,12 @@ impl Files for PodsService {
         // Do not pass the start message as `head`, which may be delivered twice.
         let (reader, writer) =
             tokio::io::split(self.call_node(&authorized, "files", Bytes::new()).await?);
-        let sending = Box::pin(send(writer, frame(&start), contents));
+        let sending = Box::pin(send(writer, frame_message(&start), contents));
         let frames = Frames::new(reader, 2 * EXEC_MESSAGE_BYTES_MAX);
         let responses = stream::try_unfold(Some((frames, sending)), |state| async move {
             let Some((mut frames, mut sending)) = state else { return Ok(None) };
             let response = tokio::select! {
-                response = frames.next::<FileResponse>() => response?,
+                response = frames.next::<FileResponse>() => response.map_err(interrupted)?,
                 never = &mut sending => never,
             };
             match response.body {
@@ -89,7 +89,7 @@ async fn send(
     let mut next = start;
     while writer.write_all(&next).await.is_ok() {
         let Some(request) = contents.next().await else { break };
-        next = frame(&request);
+        next = frame_message(&request);
     }
     let _ = writer.shutdown().await;
     pending().await

@@ -13,10 +13,6 @@ use boss_proto::{
     v1::{ContainerRef, SandboxFailure},
 };
 use bytes::Bytes;
-use futures_util::StreamExt;
-use prost::Message;
-use tokio::io::AsyncRead;
-use tokio_util::codec::{FramedRead, LengthDelimitedCodec};
 use tonic::{Code, Status};
 
 use super::{AuthorizedPod, PodsService};
@@ -93,20 +89,7 @@ pub(super) fn failure_to_status(SandboxFailure { reason, message }: SandboxFailu
     Error::InSandbox { code, reason, message }.into()
 }
 
-/// A reader of length-delimited frames from the node.
-pub(super) struct Frames<R>(FramedRead<R, LengthDelimitedCodec>);
-
-impl<R: AsyncRead + Unpin> Frames<R> {
-    pub(super) fn new(reader: R, frame_bytes_max: usize) -> Self {
-        Self(LengthDelimitedCodec::builder().max_frame_length(frame_bytes_max).new_read(reader))
-    }
-
-    /// Reads the next frame. Every RPC ends with a final frame, so the end of the stream is an
-    /// error. Cancel-safe.
-    pub(super) async fn next<M: Message + Default>(&mut self) -> Result<M, Status> {
-        let frame = self.0.next().await.and_then(Result::ok);
-        frame.and_then(|frame| M::decode(frame.freeze()).ok()).ok_or_else(|| {
-            Error::Unavailable("the connection to the sandbox was interrupted".to_owned()).into()
-        })
-    }
+/// Converts the failure to read a response from the node.
+pub(super) fn interrupted(_cause: std::io::Error) -> Status {
+    Error::Unavailable("the connection to the sandbox was interrupted".to_owned()).into()
 }

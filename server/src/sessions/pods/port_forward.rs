@@ -190,7 +190,7 @@ impl Responder {
 pub(super) fn dial_error_to_status(error: DialError, pod: &Key, port: u16) -> Status {
     let error = match error {
         DialError::Unsupported(status) | DialError::Unreachable(status) => return status,
-        DialError::Limit(_) | DialError::Refused(Refusal::TooMany) => {
+        DialError::Limit(_) | DialError::Refused(Refusal::TooMany | Refusal::Busy(_)) => {
             Error::TooManyConnections(error.to_string())
         }
         DialError::Refused(Refusal::PortClosed) => Error::PortClosed(port),

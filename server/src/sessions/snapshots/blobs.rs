@@ -91,8 +91,8 @@ impl Blobs for BlobsService {
         }
         let call = Body::Send(v1::SendBlobCall { snapshot_uid, image, digest });
         let result = self.sessions.snapshot_rpc(&identity.uid, &node_name, call).await;
-        let (_, connection) = result.map_err(Error::from)?;
-        let chunks = ReaderStream::with_capacity(connection, EXEC_MESSAGE_BYTES_MAX);
+        let (_, frames) = result.map_err(Error::from)?;
+        let chunks = ReaderStream::with_capacity(frames.into_remainder(), EXEC_MESSAGE_BYTES_MAX);
         let chunks = chunks.map(|read| match read {
             Ok(data) => Ok(v1::BlobChunk { data }),
             Err(error) => Err(Status::from(Error::Unavailable(error.to_string()))),

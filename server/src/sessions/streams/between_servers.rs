@@ -1,10 +1,9 @@
-//! Streams to nodes whose session is held by another server. Each uses its own connection to that
+//! Tunnels to nodes whose session is held by another server. Each uses its own connection to that
 //! server, so that unread data blocks neither writes nor heartbeats.
 
 use boss_proto::{
     ids::{NodeName, ServerId},
     peer::v1::{ForwardedStream, ForwardedStreamOpening, LocateRequest, forwarded_stream},
-    streams::{Exec, ExecWithOptions, Purpose},
     v1::{StreamFrame, stream_frame},
 };
 use bytes::Bytes;
@@ -13,11 +12,11 @@ use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use super::{Input, Output, StreamRequest, not_connected};
+use super::{Input, Output, StreamRequest, legacy::map_open_error, not_connected};
 use crate::{
     error::{Error, status},
     sessions::Sessions,
-    writes::{self, PeerClient},
+    writes::PeerClient,
 };
 
 impl Sessions {
@@ -115,7 +114,7 @@ fn sendable<T: Send + 'static>(
 
 /// Passes on another server's own error unchanged, and turns a transport failure into
 /// `Unavailable`.
-fn map_peer_error(error: Status) -> Status {
+pub(super) fn map_peer_error(error: Status) -> Status {
     match status::read_refusal(&error) {
         Some(_) => error,
         None => Error::Unavailable(format!(
@@ -123,41 +122,5 @@ fn map_peer_error(error: Status) -> Status {
             error.message()
         ))
         .into(),
-    }
-}
-
-/// Maps a failure to open a stream. A server that was lost while opening an exec may have started
-/// the program, so clients must not retry automatically.
-fn map_open_error(purpose: &str, error: Status) -> Status {
-    let runs_program = [Exec::NAME, ExecWithOptions::NAME].contains(&purpose);
-    if !runs_program || status::read_refusal(&error).is_some() {
-        return map_peer_error(error);
-    }
-    let unknown = Error::Write(writes::Error::Unknown { retryable: false });
-    let mut refusal = status::to_refusal(&unknown);
-    refusal.message = format!(
-        "the connection to another server was lost, and the program may have been started: {}",
-        error.message()
-    );
-    refusal.info.get_or_insert_default().hint =
-        "check whether the program ran before retrying".into();
-    Error::Write(writes::Error::Forwarded(Box::new(refusal))).into()
-}
-
-#[cfg(test)]
-mod tests {
-    use boss_proto::streams::Logs;
-
-    use super::*;
-
-    #[test]
-    fn an_exec_is_not_retryable_after_its_server_is_lost() {
-        let is_retryable = |purpose, error| {
-            status::read_refusal(&map_open_error(purpose, error)).unwrap().info.unwrap().retryable
-        };
-        let reset = || Status::from(std::io::Error::from(std::io::ErrorKind::ConnectionReset));
-        assert!(!is_retryable(Exec::NAME, reset()));
-        assert!(is_retryable(Logs::NAME, reset()));
-        assert!(is_retryable(Exec::NAME, not_connected(&NodeName::new("n1")).into()));
     }
 }

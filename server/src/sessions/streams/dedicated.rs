@@ -23,7 +23,10 @@ use super::{
         DialRefused, PendingDial, SECRET_LEN, StreamHandle, Streams, Transport, session_ended,
     },
 };
-use crate::{error::Error, sessions::table::Session};
+use crate::{
+    error::Error,
+    sessions::{calls::unwrap_frame, table::Session},
+};
 
 /// How long the agent may take to dial. It dials twice if the first address leads to another
 /// server.
@@ -121,14 +124,9 @@ async fn next_message(
         reason = &mut handle.reason => return Err(reason.unwrap_or_else(|_| session_ended())),
         frame = frames.message() => frame,
     };
-    match frame.ok().flatten().and_then(|frame| frame.body) {
-        Some(Body::Message(message)) => Ok(Some(message)),
-        Some(Body::End(StreamEnd { error, .. })) => {
-            handle.mark_ended();
-            if error.is_empty() { Ok(None) } else { Err(Error::NodeRefused(error)) }
-        }
-        Some(Body::Answer(_)) | None => Err(Error::Unavailable(
-            "the node's connection broke before the stream ended; try again".to_owned(),
-        )),
+    let frame = frame.ok().flatten();
+    if matches!(frame, Some(StreamFrame { body: Some(Body::End(_)) })) {
+        handle.mark_ended();
     }
+    unwrap_frame(frame)
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use boss_client::tunnel::{DIRECT_PATH, Dialer, Stream};
+use boss_client::tunnel::{DIRECT_PATH, Dialer, Stream, frame_message};
 use boss_proto::{streams::Tunnel, v1::to_node};
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
@@ -36,9 +36,7 @@ impl Sessions {
         let deliver = async {
             let message = sent.recv().await.and_then(|result| result.ok()?.body);
             let Some(to_node::Body::OpenStream(open_stream)) = message else { return Err(()) };
-            let encoded = open_stream.encode_to_vec();
-            let length = u32::try_from(encoded.len()).map_err(drop)?.to_be_bytes();
-            let head = [&length[..], &encoded[..]].concat().into();
+            let head = frame_message(&open_stream);
             relayed.open(DIRECT_PATH, head).await.map_err(drop)?.map_err(drop)
         };
         match tokio::try_join!(call, deliver).ok()? {

@@ -7,6 +7,7 @@ use std::{
 };
 
 use boss_base::constant_time;
+use boss_client::tunnel::quota::{StreamHolder, StreamLimitReached};
 use boss_proto::{
     streams::{Purpose, Tunnel},
     v1::{CloseStream, StreamAnswer, StreamEnd, StreamFrame, ToNode, to_node},
@@ -15,11 +16,7 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, Streaming};
 
-use super::{
-    Input, StreamRequest,
-    in_session::{Part, Pipe, StreamClosed},
-    quota::{self, StreamHolder, StreamLimitReached},
-};
+use super::{Input, StreamRequest, legacy::Pipe};
 use crate::{error::Error, sessions::table::Session};
 
 /// A reserved slot in the session's outbound channel.
@@ -30,7 +27,7 @@ pub(super) const SECRET_LEN: usize = 32;
 
 /// The transport of a stream.
 pub(super) enum Transport {
-    /// The stream travels through the session.
+    /// The stream travels through the session of an agent of 0.3.0.
     InSession(Pipe),
     /// The agent has been asked to dial.
     Dialing(PendingDial),
@@ -52,10 +49,10 @@ pub(super) struct DialRefused {
     pub(super) input: Input,
 }
 
-struct Stream {
+pub(super) struct Stream {
     /// `None` for a tunnel, which neither evicts another stream nor is evicted.
-    holder: Option<StreamHolder>,
-    transport: Transport,
+    pub(super) holder: Option<StreamHolder>,
+    pub(super) transport: Transport,
     slot: Slot,
     /// Reports why this server closed the stream. It is dropped unused when the session ends.
     reason: oneshot::Sender<Error>,
@@ -69,9 +66,9 @@ struct Stream {
 pub(in crate::sessions) struct Streams(Mutex<StreamMap>);
 
 #[derive(Default)]
-struct StreamMap {
+pub(super) struct StreamMap {
     last_id: u64,
-    by_id: BTreeMap<u64, Stream>,
+    pub(super) by_id: BTreeMap<u64, Stream>,
 }
 
 /// A handle to an open stream. Dropping it closes the stream, unless the agent has already ended
@@ -128,12 +125,8 @@ impl Streams {
         transport: Transport,
     ) -> Result<StreamHandle, StreamLimitReached> {
         let mut open = self.lock();
-        let holders =
-            open.by_id.iter().filter_map(|(id, stream)| Some((*id, stream.holder.as_ref()?)));
-        if let Some(holder) = &holder
-            && let Some(victim) = quota::admit(holders, holder)?
-        {
-            open.close(victim, Some(evicted_error()));
+        if let Some(holder) = &holder {
+            open.admit(holder)?;
         }
         open.last_id += 1;
         let id = open.last_id;
@@ -167,28 +160,6 @@ impl Streams {
         }
     }
 
-    /// Delivers a message that arrived through the session. Never waits.
-    pub(in crate::sessions) fn deliver(&self, id: u64, part: Part) -> Result<(), StreamClosed> {
-        let mut open = self.lock();
-        let sent = match open.by_id.get(&id).map(|stream| &stream.transport) {
-            Some(Transport::InSession(pipe)) => pipe.deliver(part),
-            _ => return Err(StreamClosed),
-        };
-        if sent.is_err() {
-            open.close(id, None);
-        }
-        Ok(())
-    }
-
-    /// Adds input credit to a stream in the session.
-    pub(in crate::sessions) fn add_credit(&self, id: u64, messages: u32) {
-        if let Some(Stream { transport: Transport::InSession(pipe), .. }) =
-            self.lock().by_id.get(&id)
-        {
-            pipe.add_credit(messages);
-        }
-    }
-
     /// Records that the agent has ended a stream, or has declined to start it.
     pub(in crate::sessions) fn end(&self, end: StreamEnd) {
         let stream = self.lock().by_id.remove(&end.stream_id);
@@ -210,13 +181,13 @@ impl Streams {
         self.lock().close(id, reason);
     }
 
-    fn lock(&self) -> MutexGuard<'_, StreamMap> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, StreamMap> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
 impl StreamMap {
-    fn close(&mut self, id: u64, reason: Option<Error>) {
+    pub(super) fn close(&mut self, id: u64, reason: Option<Error>) {
         let Some(stream) = self.by_id.remove(&id) else { return };
         if let Some(reason) = reason {
             let _ = stream.reason.send(reason);
@@ -224,12 +195,6 @@ impl StreamMap {
         let close = to_node::Body::CloseStream(CloseStream { stream_id: id });
         stream.slot.send(Ok(ToNode { body: Some(close) }));
     }
-}
-
-fn evicted_error() -> Error {
-    Error::Exhausted(
-        "closed to free a slot: too many streams with this node or pod were open, and you had the most of them".to_owned(),
-    )
 }
 
 fn not_pending_error() -> Error {

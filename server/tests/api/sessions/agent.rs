@@ -1,4 +1,4 @@
-//! A fake agent: the node's side of a session.
+//! A fake agent: the node's side of a session. It has no tunnel, so its streams are those of 0.3.0.
 
 use std::time::Duration;
 
@@ -127,7 +127,7 @@ impl Agent {
     }
 
     pub(crate) async fn end_stream(&self, stream_id: u64, error: &str) {
-        let end = StreamEnd { stream_id, error: error.to_owned(), not_reached: false };
+        let end = StreamEnd { stream_id, error: error.to_owned(), ..StreamEnd::default() };
         self.send(from_node::Body::StreamEnd(end)).await;
     }
 }

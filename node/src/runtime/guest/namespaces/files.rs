@@ -1,11 +1,11 @@
 //! Performs a file operation in a helper process that runs with the sandbox's file system and user.
 
 use std::{
-    io,
     os::{fd::OwnedFd, unix::net::UnixStream as StdUnixStream},
     process::Stdio,
 };
 
+use boss_client::tunnel::frame_bytes;
 use boss_sandbox::copy::Operation;
 use bytes::Bytes;
 use tokio::{io::AsyncWriteExt, net::UnixStream};
@@ -22,7 +22,6 @@ pub(super) async fn open(copier: Copier<'_>, request: Bytes) -> Result<Connectio
     drop(helper);
     agent_end.set_nonblocking(true)?;
     let mut socket = UnixStream::from_std(agent_end)?;
-    socket.write_u32(u32::try_from(request.len()).map_err(io::Error::other)?).await?;
-    socket.write_all(&request).await?;
+    socket.write_all(&frame_bytes(request)).await?;
     Ok(Box::new(socket))
 }

@@ -1,6 +1,5 @@
-//! Carries logs and exec through the session itself, among its heartbeats. Used for agents that
-//! predate dedicated connections, and for those that cannot dial this server a second time. Each
-//! stream has a window, so that a slow reader does not slow the others.
+//! Carries logs and exec through the session itself, for agents of 0.3.0 that cannot dial this
+//! server a second time. Each stream has a window, so that a slow reader does not slow the others.
 
 use std::sync::Arc;
 
@@ -19,13 +18,15 @@ use prost::Message;
 use tokio::sync::{Semaphore, mpsc};
 use tokio_util::sync::{CancellationToken, DropGuard};
 
-use super::{
-    Input, Output, StreamRequest,
-    table::{StreamHandle, Transport},
-};
 use crate::{
     error::Error,
-    sessions::table::{Outbound, Session, send},
+    sessions::{
+        streams::{
+            Input, Output, StreamRequest,
+            table::{StreamHandle, Transport},
+        },
+        table::{Outbound, Session, send},
+    },
 };
 
 /// Credit is returned half a window at a time, so that the agent does not wait a round trip for
@@ -48,7 +49,7 @@ pub(in crate::sessions) enum Part {
 pub(in crate::sessions) struct StreamClosed;
 
 /// The channel for a stream's messages, and the agent's credit for input messages.
-pub(super) struct Pipe {
+pub(in crate::sessions) struct Pipe {
     parts: mpsc::Sender<Part>,
     input_credit: Arc<Semaphore>,
 }
@@ -69,7 +70,7 @@ impl Pipe {
 
     /// Ends the stream. The channel is full only if the agent overran its window; the reader then
     /// sees it close without an end.
-    pub(super) fn end(self, error: String) {
+    pub(in crate::sessions) fn end(self, error: String) {
         let _ = self.parts.try_send(Part::End(error));
     }
 
@@ -84,7 +85,7 @@ impl Pipe {
 impl Session {
     /// Opens a stream inside the session. Only logs and exec, which predate dedicated connections,
     /// can travel this way.
-    pub(super) async fn open_in_session(
+    pub(in crate::sessions::streams) async fn open_in_session(
         &self,
         request: &StreamRequest,
         input: Input,

@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 const STREAMS_MAX: usize = 64;
 /// Additional streams for callers that have none yet.
 const STREAMS_RESERVED: usize = 16;
-/// The total limit. Agents accept 128.
-pub(super) const STREAMS_TOTAL_MAX: usize = STREAMS_MAX + STREAMS_RESERVED;
+/// The total limit.
+pub const STREAMS_TOTAL_MAX: usize = STREAMS_MAX + STREAMS_RESERVED;
 /// The limit for one pod. The pod's monitor process accepts 64 connections.
 const STREAMS_PER_POD_MAX: usize = 48;
 /// The limit for one caller on one node.
@@ -16,23 +16,47 @@ const STREAMS_PER_CALLER_MAX: usize = 32;
 
 /// The caller and pod that a stream counts against.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub(in crate::sessions) struct StreamHolder {
-    /// Empty if an older server forwarded the request. All such streams count as one caller,
-    /// without a per-caller limit.
-    pub(in crate::sessions) caller_uid: String,
+pub struct StreamHolder {
+    /// The caller's uid. It is empty for the servers' own streams, which have no per-caller limit.
+    pub caller_uid: String,
     /// The pod's namespace, or empty for a stream about the node itself.
-    pub(in crate::sessions) namespace: String,
-    pub(in crate::sessions) pod_uid: String,
+    pub namespace: String,
+    /// The pod's uid, or empty for a stream about the node itself.
+    pub pod_uid: String,
+}
+
+impl StreamHolder {
+    /// Returns the path that opens a stream: `/PURPOSE/POD/NAMESPACE/CALLER`. The last two are
+    /// hex-encoded, because they may contain any character.
+    #[must_use]
+    pub fn to_path(&self, purpose: &str) -> String {
+        let mut path = format!("/{purpose}/{}", self.pod_uid);
+        for name in [&self.namespace, &self.caller_uid] {
+            path.push('/');
+            path.extend(name.bytes().map(|byte| format!("{byte:02x}")));
+        }
+        path
+    }
+
+    /// Returns the holder of a path. Namespace and caller stay encoded: they are only compared.
+    #[must_use]
+    pub fn from_path(path: &str) -> Self {
+        let segment = |index| path.split('/').nth(index).unwrap_or_default().to_owned();
+        Self { pod_uid: segment(2), namespace: segment(3), caller_uid: segment(4) }
+    }
 }
 
 /// The limit that a new stream would exceed. Returned if no other caller holds enough streams to
 /// justify an eviction.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(in crate::sessions) enum StreamLimitReached {
+pub enum StreamLimitReached {
+    /// The limit of the node.
     #[error("too many streams with this node are open (logs, exec and others); try again later")]
     Node,
+    /// The limit of the pod.
     #[error("too many streams with this pod are open (logs, exec and others); try again later")]
     Pod,
+    /// The limit of one caller.
     #[error(
         "you have {STREAMS_PER_CALLER_MAX} streams with this node open already; close one of them first"
     )]
@@ -41,7 +65,7 @@ pub(in crate::sessions) enum StreamLimitReached {
 
 /// Admits one more stream. Returns the stream to evict for it, if any: the newest of the caller
 /// with the most.
-pub(super) fn admit<'h>(
+pub fn admit<'h>(
     open: impl Iterator<Item = (u64, &'h StreamHolder)> + Clone,
     requester: &StreamHolder,
 ) -> Result<Option<u64>, StreamLimitReached> {
@@ -183,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn unnamed_callers_from_an_older_server_have_no_per_caller_limit() {
+    fn the_streams_of_the_servers_have_no_per_caller_limit() {
         let mut open = OpenStreams::default();
         for number in 0..=STREAMS_PER_CALLER_MAX {
             assert_eq!(open.open(holder("", "a", &format!("p{number}"))), Ok(None));

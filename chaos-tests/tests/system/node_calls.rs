@@ -1,0 +1,124 @@
+//! Tests that calls to a node share a tunnel, and that their limits hold across servers.
+
+use std::{fs, time::Duration};
+
+use boss_chaos_tests::{
+    bossctl_run::Bossctl,
+    cluster::{Cluster, Spec},
+    manifests::{role_for, shell_pod},
+};
+use boss_client::Client;
+use boss_proto::v1;
+use tokio::{
+    io::copy_bidirectional,
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+    time::timeout,
+};
+use tonic::{Code, Streaming};
+
+pub(crate) const SCRIPT: &str = "echo started; exec sleep 600";
+
+/// Uses exec, logs, copies and file operations through one server, on a pod that runs [`SCRIPT`].
+pub(crate) async fn assert_calls_work(cluster: &Cluster, server: u64, pod: &str) {
+    let bossctl = Bossctl::of(cluster);
+    let server = ["--server", cluster.addresses(server).api.as_str()];
+    let run = async |args: &[&str]| bossctl.succeed(&[&server[..], args].concat()).await;
+    assert_eq!(run(&["exec", pod, "echo", "ran"]).await, "ran\n");
+    assert_eq!(run(&["logs", pod]).await, "started\n");
+
+    let [source, uploaded, downloaded] = ["source", "uploaded", "downloaded"]
+        .map(|name| cluster.dir().join(name).display().to_string());
+    // More than one flow-control window.
+    let content = "x".repeat(300_000);
+    fs::write(&source, &content).expect("the file is writable");
+    let in_pod = format!("{pod}:{uploaded}");
+    run(&["cp", &source, &in_pod]).await;
+    run(&["cp", &in_pod, &downloaded]).await;
+    assert!(fs::read_to_string(&downloaded).expect("the file is readable") == content);
+    assert!(run(&["file", "read", &in_pod]).await == content);
+    for path in [uploaded, downloaded] {
+        fs::remove_file(path).expect("the file can be removed");
+    }
+}
+
+async fn start_pod(cluster: &Cluster) {
+    cluster.admin().create(shell_pod("host", SCRIPT)).await.expect("the create succeeds");
+    cluster.wait_for_phase("host", "Running").await;
+}
+
+async fn follow_log(client: &Client) -> Streaming<v1::LogRecord> {
+    let request = v1::LogsRequest {
+        namespace: "default".to_owned(),
+        name: "host".to_owned(),
+        follow: true,
+        ..v1::LogsRequest::default()
+    };
+    let mut records = client.logs(request).await.expect("the logs are readable");
+    assert!(records.message().await.expect("the log is readable").is_some());
+    records
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_caller_gets_no_more_streams_by_using_several_servers() {
+    let cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
+    start_pod(&cluster).await;
+    let (role, binding) = role_for("ann", &["get"], &["pods/log"]);
+    cluster.admin().create(role).await.expect("the create succeeds");
+    cluster.admin().create(binding).await.expect("the create succeeds");
+    let ann: Vec<_> = cluster.server_ids().map(|id| cluster.user_client("ann", id)).collect();
+    let mut open = Vec::new();
+    for client in ann.iter().cycle().take(32) {
+        open.push(follow_log(client).await);
+    }
+    let mut waiting = Box::pin(follow_log(&ann[0]));
+    assert!(timeout(Duration::from_secs(1), &mut waiting).await.is_err(), "the limit is 32");
+    open.pop();
+    let mut newest = waiting.await;
+
+    // The last of these exceeds the pod's limit of 48.
+    let admin = cluster.client(2);
+    for _ in 0..17 {
+        open.push(follow_log(&admin).await);
+    }
+    let evicted = newest.message().await.expect_err("the stream is evicted");
+    assert_eq!(evicted.code(), Code::ResourceExhausted, "{evicted}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn all_calls_share_one_tunnel_even_if_the_agent_cannot_dial_its_server_again() {
+    let cluster = Cluster::prepare(Spec { servers: 1, nodes: 1, ..Spec::default() });
+    // The agent knows the server only by a proxy, which stops listening once the pod runs.
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
+    let proxy = listener.local_addr().expect("the socket is bound");
+    let api = cluster.addresses(1).api.clone();
+    let layout = cluster.layout();
+    for (path, prefix) in [
+        (layout.node_directory(&layout.plan().nodes[0]).join("node.toml"), ""),
+        (layout.server_directory(cluster.addresses(1)).join("server.toml"), "[advertise]\napi = "),
+    ] {
+        let text = fs::read_to_string(&path).expect("the file is readable");
+        let text = text.replace(&format!("{prefix}\"{api}\""), &format!("{prefix}\"{proxy}\""));
+        fs::write(path, text).expect("the file is writable");
+    }
+    let mut connections = JoinSet::new();
+    let accepting = async {
+        while let Ok((mut agent, _)) = listener.accept().await {
+            let mut server = TcpStream::connect(&api).await.expect("the server is listening");
+            connections.spawn(async move { copy_bidirectional(&mut agent, &mut server).await });
+        }
+    };
+    let starting = Box::pin(async {
+        let cluster = cluster.bring_up().await;
+        start_pod(&cluster).await;
+        cluster
+    });
+    let cluster = tokio::select! {
+        cluster = starting => cluster,
+        () = accepting => panic!("the proxy has failed"),
+    };
+    drop(listener);
+
+    assert_calls_work(&cluster, 1, "host").await;
+    assert_eq!(cluster.log_of("node-1").matches("using the session's connection").count(), 1);
+}

@@ -1,0 +1,151 @@
+//! The table of all calls that a server can make. The first segment of a call's path selects its
+//! handler, and the limit that it counts against.
+
+use boss_client::tunnel::{Incoming, Refusal, UNKNOWN_PATH, quota::StreamHolder};
+use boss_proto::{
+    ids::Uid,
+    streams::{Attach, Copy, Exec, ExecWithOptions, Images, Logs, Purpose, Usage, Volumes},
+    v1,
+};
+use bytes::Bytes;
+use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
+use prost::Message;
+
+use super::{
+    Error, StreamContext, StreamFuture, attach::AttachStream, budget::Budget,
+    channels::StreamChannels, commands, copy::CopyStream, exec::ExecStream, files, follow,
+    images::ImageStream, latest, logs::LogStream, network, ports, tunnel, usage::UsageStream,
+};
+use crate::agent::snapshots;
+
+/// The arguments of a stream's handler.
+pub(super) struct StreamCall<'a> {
+    pub(super) context: &'a StreamContext,
+    /// The pod's uid, or empty if the stream concerns the node itself.
+    pub(super) pod_uid: String,
+    /// The encoded request.
+    pub(super) request: Bytes,
+    pub(super) channels: StreamChannels,
+}
+
+/// The handler of a call.
+pub(super) enum Route {
+    /// Exchanges the messages of a [`Purpose`], and counts against the stream limits.
+    Stream(fn(StreamCall<'_>) -> Result<StreamFuture, Error>),
+    /// Accepts or rejects the call itself, and counts against the connection limits.
+    Connection(fn(Incoming, &StreamContext) -> BoxFuture<'_, ()>),
+}
+
+pub(super) fn route(name: &str) -> Option<Route> {
+    use Route::{Connection, Stream};
+    Some(match name {
+        Attach::NAME => Stream(attach),
+        Copy::NAME => Stream(copy),
+        Exec::NAME | ExecWithOptions::NAME => Stream(exec),
+        Images::NAME => Stream(images),
+        Logs::NAME => Stream(logs),
+        Usage::NAME => Stream(usage),
+        Volumes::NAME => Stream(volumes),
+        "claims" => Connection(|call, context| network::confirm_claim(call, context).boxed()),
+        "commands" => Connection(|call, context| commands::serve(call, context).boxed()),
+        "direct" => Connection(|call, context| tunnel::serve_direct(call, context).boxed()),
+        "files" => Connection(|call, context| files::serve(call, context).boxed()),
+        "pods" => Connection(|call, context| ports::serve(call, context).boxed()),
+        "snapshots" => Connection(|call, StreamContext { fetcher, index, tasks, .. }| {
+            snapshots::calls::serve(call, fetcher, index, tasks).boxed()
+        }),
+        _ => return None,
+    })
+}
+
+/// Admits and serves one call. The future is dropped when the tunnel ends.
+pub(super) async fn serve(call: Incoming, context: &StreamContext) {
+    match call.path().split('/').nth(1).and_then(route) {
+        Some(Route::Stream(handler)) => {
+            let holder = StreamHolder::from_path(call.path());
+            let pod_uid = holder.pod_uid.clone();
+            let start =
+                |request, channels| handler(StreamCall { context, pod_uid, request, channels });
+            match context.budget.admit_stream(holder) {
+                Ok(permit) => Box::pin(tunnel::serve_stream(call, &permit.evicted, start)).await,
+                Err(refusal) => call.refuse(&refusal),
+            }
+        }
+        Some(Route::Connection(handler)) => match Budget::admit_connection() {
+            Ok(_permit) => handler(call, context).await,
+            Err(refusal) => call.refuse(&refusal),
+        },
+        None => call.refuse(&unknown_path()),
+    }
+}
+
+pub(super) fn unknown_path() -> Refusal {
+    Refusal::Failed(UNKNOWN_PATH.to_owned())
+}
+
+fn attach(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let start = v1::AttachStart::decode(call.request)?;
+    let sandbox = latest(&call.context.index, call.pod_uid.clone(), &start.container)?;
+    let (input, output) = call.channels.split();
+    let work = box_handler(AttachStream { start, sandbox, input, output }.run());
+    Ok(while_awake(call.context, call.pod_uid.into(), work))
+}
+
+fn copy(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let start = v1::CopyStart::decode(call.request)?;
+    let sandbox = latest(&call.context.index, call.pod_uid.clone(), &start.container)?;
+    let (input, output) = call.channels.split();
+    let work = box_handler(CopyStream { start, sandbox, input, output }.run());
+    Ok(while_awake(call.context, call.pod_uid.into(), work))
+}
+
+fn exec(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let start = v1::ExecStart::decode(call.request)?;
+    let sandbox = latest(&call.context.index, call.pod_uid.clone(), &start.container)?;
+    let (input, output) = call.channels.split();
+    let work = box_handler(ExecStream { start, sandbox, input, output }.run());
+    Ok(while_awake(call.context, call.pod_uid.into(), work))
+}
+
+fn images(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let start = Message::decode(call.request)?;
+    let images = call.context.images.clone();
+    let (input, output) = call.channels.split();
+    Ok(box_handler(ImageStream { start, input, output, images }.run()))
+}
+
+fn logs(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let request = Message::decode(call.request)?;
+    let entry = follow(&call.context.index, call.pod_uid)?;
+    Ok(box_handler(LogStream { request, entry, output: call.channels.output() }.run()))
+}
+
+fn usage(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let request = Message::decode(call.request)?;
+    let index = call.context.index.clone();
+    let history = call.context.usage.clone();
+    Ok(box_handler(UsageStream { request, index, history, output: call.channels.output() }.run()))
+}
+
+fn volumes(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
+    let start = Message::decode(call.request)?;
+    Ok(match call.context.claims.clone() {
+        Some(claims) => box_handler(claims.serve(start, call.channels.output())),
+        None => std::future::ready(Ok(())).boxed(),
+    })
+}
+
+/// Wakes the pod first, and counts it as busy until the work ends.
+pub(super) fn while_awake(context: &StreamContext, uid: Uid, work: StreamFuture) -> StreamFuture {
+    let index = context.index.clone();
+    Box::pin(async move {
+        let _busy = index.wake(&uid).await?;
+        work.await.map_err(|error| if index.is_deleted(&uid) { Error::PodDeleted } else { error })
+    })
+}
+
+pub(super) fn box_handler<E: std::error::Error + Send + Sync + 'static>(
+    run: impl Future<Output = Result<(), E>> + Send + 'static,
+) -> StreamFuture {
+    run.map_err(|error| Error::Handler(Box::new(error))).boxed()
+}
