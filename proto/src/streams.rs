@@ -70,7 +70,18 @@ impl Purpose for Logs {
     type FromNode = v1::LogBatch;
 }
 
-/// Copies files into or out of a pod's sandbox.
+/// The file operations that pack and unpack a tar archive.
+#[derive(Debug)]
+pub struct Archive;
+
+impl Purpose for Archive {
+    const NAME: &'static str = "archive";
+    type Request = v1::FileStart;
+    type ToNode = v1::FileRequest;
+    type FromNode = v1::FileResponse;
+}
+
+/// The predecessor of [`Archive`], for servers and agents of 0.3.0.
 #[derive(Debug)]
 pub struct Copy;
 

@@ -1,12 +1,12 @@
 //! Serves the calls of the servers. `own_connection` dials their tunnels, `tunnel` accepts the calls
 //! in them, and `router` admits each call and chooses its handler. The other submodules are handlers.
 
+mod archive;
 mod attach;
 mod budget;
 mod calls;
 pub mod channels;
 mod commands;
-mod copy;
 mod exec;
 mod files;
 mod guest;

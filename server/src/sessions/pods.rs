@@ -2,6 +2,7 @@
 //! caller, finds the pod's node, and passes the request to that node's session.
 
 mod commands;
+mod copy;
 mod exec_options;
 mod files;
 mod node_calls;
@@ -215,7 +216,7 @@ impl Pods for PodsService {
             Some(copy_request::Body::End(_)) => true,
             Some(copy_request::Body::Start(_)) | None => false,
         });
-        self.open::<streams::Copy>(authorized, &start, input).await
+        self.copy_archive(authorized, start, input).await
     }
 
     async fn port_forward(

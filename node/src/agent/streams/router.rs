@@ -4,7 +4,7 @@
 use boss_client::tunnel::{Incoming, Refusal, UNKNOWN_PATH, quota::StreamHolder};
 use boss_proto::{
     ids::Uid,
-    streams::{Attach, Copy, Exec, ExecWithOptions, Images, Logs, Purpose, Usage, Volumes},
+    streams::{Archive, Attach, Exec, ExecWithOptions, Images, Logs, Purpose, Usage, Volumes},
     v1,
 };
 use bytes::Bytes;
@@ -12,9 +12,9 @@ use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use prost::Message;
 
 use super::{
-    Error, StreamContext, StreamFuture, attach::AttachStream, budget::Budget,
-    channels::StreamChannels, commands, copy::CopyStream, exec::ExecStream, files, follow,
-    images::ImageStream, latest, logs::LogStream, network, ports, tunnel, usage::UsageStream,
+    Error, StreamContext, StreamFuture, archive, attach::AttachStream, budget::Budget,
+    channels::StreamChannels, commands, exec::ExecStream, files, follow, images::ImageStream,
+    latest, logs::LogStream, network, ports, tunnel, usage::UsageStream,
 };
 use crate::agent::snapshots;
 
@@ -39,8 +39,8 @@ pub(super) enum Route {
 pub(super) fn route(name: &str) -> Option<Route> {
     use Route::{Connection, Stream};
     Some(match name {
+        Archive::NAME => Stream(archive::start),
         Attach::NAME => Stream(attach),
-        Copy::NAME => Stream(copy),
         Exec::NAME | ExecWithOptions::NAME => Stream(exec),
         Images::NAME => Stream(images),
         Logs::NAME => Stream(logs),
@@ -88,14 +88,6 @@ fn attach(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
     let sandbox = latest(&call.context.index, call.pod_uid.clone(), &start.container)?;
     let (input, output) = call.channels.split();
     let work = box_handler(AttachStream { start, sandbox, input, output }.run());
-    Ok(while_awake(call.context, call.pod_uid.into(), work))
-}
-
-fn copy(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
-    let start = v1::CopyStart::decode(call.request)?;
-    let sandbox = latest(&call.context.index, call.pod_uid.clone(), &start.container)?;
-    let (input, output) = call.channels.split();
-    let work = box_handler(CopyStream { start, sandbox, input, output }.run());
     Ok(while_awake(call.context, call.pod_uid.into(), work))
 }
 

@@ -6,6 +6,7 @@ use std::future::pending;
 use boss_client::tunnel::{Frames, frame_message};
 use boss_proto::{
     limits::EXEC_MESSAGE_BYTES_MAX,
+    streams::Archive,
     v1::{
         FileRequest, FileResponse, FileStart, file_request::Body as RequestBody,
         file_response::Body as ResponseBody, file_start::Operation, files_server::Files,
@@ -50,14 +51,26 @@ impl Files for PodsService {
             self.authorize_user(&authorized, &container, &start.user)?;
         }
         let contents = match start.operation() {
-            Operation::Write => after_start(request.into_inner(), |request| match &request.body {
-                Some(RequestBody::Data(bytes)) => bytes.len() <= EXEC_MESSAGE_BYTES_MAX,
-                Some(RequestBody::End(_)) => true,
-                Some(RequestBody::Start(_)) | None => false,
-            }),
+            Operation::Write | Operation::Unpack => {
+                after_start(request.into_inner(), |request| match &request.body {
+                    Some(RequestBody::Data(bytes)) => bytes.len() <= EXEC_MESSAGE_BYTES_MAX,
+                    Some(RequestBody::End(_)) => true,
+                    Some(RequestBody::Start(_)) | None => false,
+                })
+            }
             // Keep the input open, because closing it would cancel a file watch.
             _ => stream::pending().boxed(),
         };
+        if is_archive(&start) {
+            // The empty request aborts an upload that the caller has closed without its end.
+            let contents = contents.chain(stream::iter([FileRequest::default()])).boxed();
+            let responses = self.open::<Archive>(authorized, &start, contents).await?.into_inner();
+            let responses = responses.map(|response| match response?.body {
+                Some(ResponseBody::Failure(failure)) => Err(failure_to_status(failure)),
+                body => Ok(FileResponse { body }),
+            });
+            return Ok(Response::new(responses.boxed()));
+        }
         // Do not pass the start message as `head`, which may be delivered twice.
         let (reader, writer) =
             tokio::io::split(self.call_node(&authorized, "files", Bytes::new()).await?);
@@ -95,6 +108,10 @@ async fn send(
     pending().await
 }
 
+fn is_archive(start: &FileStart) -> bool {
+    matches!(start.operation(), Operation::Pack | Operation::Unpack)
+}
+
 fn subject(start: &FileStart) -> String {
     let pod = pod_of(&start.target.clone().unwrap_or_default());
     let operation = start.operation().as_str_name().to_lowercase();
@@ -130,6 +147,13 @@ fn check(start: &FileStart) -> Result<(), Error> {
         }
     }
     for (field, user) in [("user", &start.user), ("owner", &start.owner)] {
+        if !user.is_empty() && is_archive(start) {
+            return reject(
+                field,
+                "is not supported for archives",
+                "omit it to use the container's user",
+            );
+        }
         if !user.is_empty() && !exec_options::is_user(user) {
             return reject(
                 field,

@@ -1,4 +1,4 @@
-//! The copy stream: a tar archive into a container or out of it. The server has authorized it.
+//! The copy stream of servers of 0.3.0: a tar archive into a container or out of it.
 
 use std::io;
 
@@ -9,12 +9,14 @@ use boss_proto::{
 use futures_util::{StreamExt, stream};
 use tokio::sync::mpsc;
 
-use super::{
-    channels::{Input, Output},
-    guest::{Error, chunks},
-};
 use crate::{
-    agent::sandbox::Sandbox,
+    agent::{
+        sandbox::Sandbox,
+        streams::{
+            channels::{Input, Output},
+            guest::{Error, chunks},
+        },
+    },
     runtime::guest::{self, Guest, Place, Totals},
 };
 
