@@ -147,6 +147,8 @@ class Files(_Wrapper[AsyncFiles]):
     write = _blocking(AsyncFiles.write)
     upload = _blocking(AsyncFiles.upload)
     download = _blocking(AsyncFiles.download)
+    upload_dir = _blocking(AsyncFiles.upload_dir)
+    download_dir = _blocking(AsyncFiles.download_dir)
     stat = _blocking(AsyncFiles.stat)
     list = _blocking(AsyncFiles.list)
     mkdir = _blocking(AsyncFiles.mkdir)

@@ -1,20 +1,21 @@
 """Files in a sandbox. They need no program in its image."""
 
 import asyncio
+import contextlib
 import io
 import itertools
 import os
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from typing import Any, BinaryIO, Self
 
 from . import _schema
+from ._archive import CHUNK_BYTES, Unpacker, pack
 from ._errors import FileError, InfrastructureError
 from ._pod import Pod
 from ._transport import receive, send
 
-CHUNK_BYTES = 64 << 10
 _REJECTION_WAIT_SECONDS = 1.0
 
 
@@ -106,6 +107,26 @@ class AsyncFiles:
         with open(local, "wb") as destination:  # noqa: ASYNC230
             await self._read(path, destination)
 
+    async def upload_dir(self, local: str | os.PathLike[str], path: str) -> None:
+        """Streams the contents of a directory into `path`, which is created if needed. Other files there are kept."""
+        # A wrong local path must not create the directory.
+        os.scandir(local).close()
+        await self.mkdir(path)
+        await self._upload("UNPACK", path, lambda: pack(os.fspath(local)), into_directory=True)
+
+    async def download_dir(self, path: str, local: str | os.PathLike[str]) -> None:
+        """Streams the contents of a directory into `local`, which is created if needed. Nothing is written outside of it."""
+        if (await self.stat(path)).type != "directory":
+            raise FileError(f"cannot read {path!r}: it is not a directory", "NOT_A_DIRECTORY")
+        os.makedirs(local, exist_ok=True)
+
+        async def attempt() -> None:
+            with contextlib.closing(Unpacker(os.fspath(local))) as unpacker:
+                await self._operate("PACK", f"{path}/.", on_data=unpacker.write)
+                unpacker.finish()
+
+        await self._pod.retry(attempt)
+
     async def stat(self, path: str) -> FileInfo:
         return (await self._pod.retry(lambda: self._operate("STAT", path)))[0]
 
@@ -157,16 +178,23 @@ class AsyncFiles:
         await self._pod.retry(attempt)
 
     async def _write(self, path: str, source: BinaryIO, mode: int | None) -> None:
+        def chunks() -> Iterator[bytes]:
+            source.seek(0)
+            return iter(lambda: source.read(CHUNK_BYTES), b"")
+
+        await self._upload("WRITE", path, chunks, mode=mode)
+
+    async def _upload(self, operation: str, path: str, chunks: Callable[[], Iterator[bytes]], **fields: Any) -> None:
         # grpcio replaces the status of a call that ends during a write with INTERNAL, which looks like a lost connection. So a
         # retry gives the node time to refuse the path before it sends data.
         waits = itertools.chain([0.0], itertools.repeat(_REJECTION_WAIT_SECONDS))
-        await self._pod.retry(lambda: self._operate("WRITE", path, source=source, wait=next(waits), mode=mode))
+        await self._pod.retry(lambda: self._operate(operation, path, source=chunks(), wait=next(waits), **fields))
 
     async def _operate(
         self,
         operation: str,
         path: str,
-        source: BinaryIO | None = None,
+        source: Iterator[bytes] | None = None,
         on_data: Callable[[bytes], object] | None = None,
         wait: float = 0.0,
         **fields: Any,
@@ -181,8 +209,7 @@ class AsyncFiles:
             if wait:
                 await asyncio.wait([first], timeout=wait)
             if source is not None:
-                source.seek(0)
-                while is_open and (data := source.read(CHUNK_BYTES)):
+                while is_open and (data := next(source, b"")):
                     is_open = await send(call, _schema.message("FileRequest", data=data))
                 await send(call, _schema.message("FileRequest", end={}))
             response = await first

@@ -9,8 +9,8 @@ from urllib.parse import urlsplit
 import grpc
 
 from . import _schema
+from ._archive import CHUNK_BYTES
 from ._errors import ApiError, Unavailable
-from ._files import CHUNK_BYTES
 from ._pod import Pod
 from ._transport import receive, send
 

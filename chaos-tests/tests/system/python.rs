@@ -64,6 +64,16 @@ async fn the_sdk_passes_its_tests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_sdk_copies_directories() {
+    if !Clients::are_installed() {
+        return;
+    }
+    let cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
+    let python = with_sdk(&cluster, Vec::new()).await;
+    python.succeed(&[source_path("python/tests/test_directories.py")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_examples_run() {
     if !Clients::are_installed() {
         return;
