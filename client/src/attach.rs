@@ -7,10 +7,13 @@ use boss_proto::v1::{
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
-use crate::{Client, Error, bidi_stream::BidiStream, error::Detail};
+use crate::{Client, Error, bidi_stream::BidiStream, error::Detail, exec::Position};
 
 /// An attachment to a program. Dropping it leaves the program running.
-pub struct Attached(BidiStream<v1::AttachRequest, v1::AttachResponse>);
+pub struct Attached {
+    stream: BidiStream<v1::AttachRequest, v1::AttachResponse>,
+    pub(crate) position: Position,
+}
 
 /// The input side of an attachment.
 #[derive(Clone)]
@@ -53,14 +56,23 @@ impl Attached {
     /// Returns a handle to the program's input.
     #[must_use]
     pub fn input(&self) -> AttachInput {
-        AttachInput(self.0.requests.clone())
+        AttachInput(self.stream.requests.clone())
     }
 
     /// Returns the next message: first the program's description, then its output, and last its
     /// exit. A stream that ends earlier is an error, and the program may still be running.
     pub async fn next(&mut self) -> Result<ResponseBody, Error> {
-        match self.0.responses.message().await {
-            Ok(Some(v1::AttachResponse { body: Some(body) })) => Ok(body),
+        match self.stream.responses.message().await {
+            Ok(Some(v1::AttachResponse { body: Some(body), skipped_bytes })) => {
+                match &body {
+                    ResponseBody::Begun(begun) => self.position.offset = begun.offset,
+                    ResponseBody::Output(data) | ResponseBody::ErrorOutput(data) => {
+                        self.position.advance(data, skipped_bytes)
+                    }
+                    ResponseBody::End(_) => {}
+                }
+                Ok(body)
+            }
             Ok(_) => {
                 Err(Error::Unavailable(Detail::new("the stream closed before the program exited")))
             }
@@ -81,6 +93,6 @@ impl Client {
         let first = v1::AttachRequest { body: Some(RequestBody::Start(start)) };
         let send =
             |connection, request| async move { PodsClient::new(connection).attach(request).await };
-        Ok(Attached(self.open_bidi(first, send).await?))
+        Ok(Attached { stream: self.open_bidi(first, send).await?, position: Position::default() })
     }
 }

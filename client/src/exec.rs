@@ -19,6 +19,23 @@ pub struct Exec {
     output: Streaming<v1::ExecResponse>,
     /// A message that was read ahead of `next`.
     pending: Option<ResponseBody>,
+    pub(crate) position: Position,
+}
+
+/// A reader's position in the output of a process.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Position {
+    pub(crate) offset: u64,
+    pub(crate) skipped_bytes: u64,
+}
+
+impl Position {
+    /// Counts one message. If it reports skipped output, its data is only a notice.
+    pub(crate) fn advance(&mut self, data: &[u8], skipped_bytes: u64) {
+        let length = if skipped_bytes > 0 { skipped_bytes } else { data.len() as u64 };
+        self.offset = self.offset.saturating_add(length);
+        self.skipped_bytes = self.skipped_bytes.saturating_add(skipped_bytes);
+    }
 }
 
 /// The input side of a running command.
@@ -93,9 +110,16 @@ impl Exec {
 
     async fn message(&mut self) -> Result<v1::ExecResponse, Error> {
         let message = self.output.message().await.map_err(|status| Error::from_status(&status))?;
-        message.ok_or_else(|| {
+        let message = message.ok_or_else(|| {
             Error::Timeout(Detail::new("the stream closed before the program exited"))
-        })
+        })?;
+        if let Some(begun) = &message.begun {
+            self.position.offset = begun.offset;
+        }
+        if let Some(ResponseBody::Output(data) | ResponseBody::ErrorOutput(data)) = &message.body {
+            self.position.advance(data, message.skipped_bytes);
+        }
+        Ok(message)
     }
 }
 
@@ -121,6 +145,11 @@ impl Client {
             other => other,
         });
         let BidiStream { requests, responses } = opened?;
-        Ok(Exec { input: ExecInput(requests), output: responses, pending: None })
+        Ok(Exec {
+            input: ExecInput(requests),
+            output: responses,
+            pending: None,
+            position: Position::default(),
+        })
     }
 }

@@ -1,5 +1,40 @@
 //! The error reasons of commands and file operations. Shared by servers, agents and clients.
 
+use crate::{limits::COMMAND_ID_LEN_MAX, v1};
+
+/// The ID of a container's main process. A caller cannot choose it for another process.
+pub const MAIN_PROCESS_ID: &str = "@main";
+
+/// Returns whether `text` is an ID that a caller may choose, and therefore safe as a file name.
+#[must_use]
+pub fn is_process_id(text: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    (1..=COMMAND_ID_LEN_MAX).contains(&text.len()) && text.bytes().all(is_allowed)
+}
+
+/// Returns the spec of the process that an exec request starts.
+#[must_use]
+pub fn exec_spec(start: &v1::ExecStart) -> v1::CommandSpec {
+    let v1::ExecOptions { env, working_dir, user, background } =
+        start.options.clone().unwrap_or_default();
+    let size = start.size.unwrap_or(v1::TerminalSize { rows: 24, columns: 80 });
+    v1::CommandSpec {
+        args: start.command.clone(),
+        env,
+        working_dir,
+        user,
+        stdin: !background,
+        terminal: start.terminal.then_some(size),
+        ..v1::CommandSpec::default()
+    }
+}
+
+/// Returns the line that replaces skipped output in protocols that have no event for it.
+#[must_use]
+pub fn skipped_notice(bytes: u64) -> String {
+    format!("\n[boss: {bytes} bytes of output were skipped]\n")
+}
+
 /// The container has no record of the command.
 pub const COMMAND_NOT_FOUND: &str = "COMMAND_NOT_FOUND";
 /// The ID was already used, either with another spec or by a command whose record was removed.

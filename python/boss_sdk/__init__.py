@@ -2,7 +2,7 @@
 
 from ._blocking import Client, Command, Files, Sandbox, Watch
 from ._client import AsyncClient, SandboxClass
-from ._commands import AsyncCommand, Output, Result
+from ._commands import AsyncCommand, Output, ProcessInfo, Result
 from ._config import Config
 from ._errors import (
     ApiError,
@@ -49,6 +49,7 @@ __all__ = [
     "Output",
     "OutputLost",
     "PermissionDenied",
+    "ProcessInfo",
     "Result",
     "Sandbox",
     "SandboxClass",

@@ -250,6 +250,7 @@ class Sandbox(_Wrapper[AsyncSandbox]):
         return [self._wrap(sandbox) for sandbox in _block(self._inner.fork(count, labels=labels, annotations=annotations))]
 
     run = _blocking(AsyncSandbox.run)
+    processes = _blocking(AsyncSandbox.processes)
     start = _blocking_command(AsyncSandbox.start)
     url = _blocking(AsyncSandbox.url)
     connect = _blocking(AsyncSandbox.connect)

@@ -45,6 +45,34 @@ class Result:
         return self.stderr_bytes.decode(errors="replace")
 
 
+@dataclass(frozen=True)
+class ProcessInfo:
+    """The record of a process. `exit_code` is None while it runs, and if it is unknown."""
+
+    id: str
+    pid: int
+    args: list[str]
+    is_running: bool
+    exit_code: int | None
+
+
+async def list_processes(pod: Pod) -> list[ProcessInfo]:
+    async def attempt() -> list[ProcessInfo]:
+        request = _schema.message("ListCommandsRequest", target=pod.target, all=True)
+        return [
+            ProcessInfo(
+                record.id,
+                record.pid,
+                list(record.spec.args),
+                _schema.enum_name(record, "state") == "RUNNING",
+                record.exit_code if record.HasField("exit_code") else None,
+            )
+            async for record in pod.open("unary_stream", "Commands/List", request)
+        ]
+
+    return await pod.retry(attempt)
+
+
 def build_spec(
     command: str | Sequence[str],
     env: Mapping[str, str] | None,
@@ -71,6 +99,7 @@ class AsyncCommand:
         self.id = id or os.urandom(12).hex()
         self._pod = pod
         self._pending_spec = spec
+        self._is_starter = spec is not None
         self._offset = 0
         self._created_at = time.monotonic()
         self._call: Any = None
@@ -168,7 +197,7 @@ class AsyncCommand:
         if self._call is None:
             ids = {"target": self._pod.target, "id": self.id}
             if self._pending_spec is None:
-                request = _schema.message("FollowCommandRequest", **ids, offset=self._offset)
+                request = _schema.message("FollowCommandRequest", **ids, offset=self._offset, is_starter=self._is_starter)
                 self._call = self._pod.open("unary_stream", "Commands/Follow", request)
             else:
                 age = int((time.monotonic() - self._created_at) * 1000)

@@ -157,6 +157,10 @@ class AsyncSandbox:
         """Returns a command that was started earlier, with its output from the beginning."""
         return AsyncCommand(self._pod, id)
 
+    async def processes(self) -> builtins.list[_commands.ProcessInfo]:
+        """Lists the processes that any API has started, oldest first. `command` accepts their IDs."""
+        return await _commands.list_processes(self._pod)
+
     async def url(self, port: int, *, expires: Duration = "1h") -> str:
         """Returns a URL of the cluster's proxy. Anyone who has it can reach this port until it expires."""
         return await _ports.url(self._pod, port, _options.whole_seconds(expires))

@@ -49,6 +49,7 @@ class SharedSandbox(unittest.TestCase):
         cat = self.box.start("cat", stdin=True)
         cat.write("one\n")
         self.assertEqual(next(cat).data, b"one\n")
+        self.assertLessEqual({"@main", cat.id}, {process.id for process in self.box.processes() if process.is_running})
         cat.kill()
         self.assertEqual(cat.wait().exit_code, 137)
         self.assertEqual(Sandbox.get(self.box.name).command(cat.id).wait().stdout, "one\n")

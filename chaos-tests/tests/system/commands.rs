@@ -16,8 +16,8 @@ use boss_chaos_tests::{
 use boss_client::{
     Client, Sandbox,
     sandbox::{
-        Command, CommandEvent, CommandOptions, CommandOutput, CommandStream, Error, StartOptions,
-        Terminal,
+        Command, CommandEvent, CommandOptions, CommandOutput, CommandStream, Error, Event,
+        StartOptions, Terminal,
     },
 };
 use boss_proto::{
@@ -85,6 +85,7 @@ async fn commands_and_files_of_containers_are_used_through_the_sdk_and_bossctl()
     let sandbox = start_sandbox(&client, "box", "", "").await;
     Box::pin(a_command_has_a_record_and_runs_once(&sandbox)).await;
     Box::pin(commands_take_input_and_terminals(&sandbox)).await;
+    Box::pin(a_process_of_one_api_is_reached_through_the_other(&cluster, &sandbox)).await;
     Box::pin(signals_and_timeouts_kill_the_process_group_but_not_daemons(&cluster, &sandbox)).await;
     Box::pin(files::files_are_read_written_and_watched(&cluster, &client)).await;
     Box::pin(commands_and_files_need_the_exec_permission(&cluster, &sandbox)).await;
@@ -154,6 +155,29 @@ async fn commands_take_input_and_terminals(sandbox: &Sandbox) {
     read_until(&mut stream, "got typed").await;
     stream.handle().resize(size(40, 100)).await.unwrap();
     read_until(&mut stream, "resized").await;
+}
+
+async fn a_process_of_one_api_is_reached_through_the_other(cluster: &Cluster, sandbox: &Sandbox) {
+    let mut exec = sandbox.spawn(shell("echo $$; read code; exit $code")).await.unwrap();
+    let Event::Stdout(line) = exec.next().await.unwrap() else { panic!("expected the PID") };
+    let pid = String::from_utf8_lossy(&line).trim().parse().unwrap();
+    let name = sandbox.process_by_pid(pid).await.unwrap().unwrap().id;
+    let bossctl = Bossctl::of(cluster);
+    let commands = bossctl.succeed(&["command", "ls", "box"]).await;
+    let all = bossctl.succeed(&["command", "ls", "--all", "box"]).await;
+    for name in [&*name, "@main"] {
+        assert!(all.contains(name) && !commands.contains(name), "{commands}{all}");
+    }
+    sandbox.command(&name).write("6\n").await.unwrap();
+    assert_eq!(bossctl.run(&["command", "wait", "box", &name]).await.code, 6);
+    assert_eq!(sandbox.command("@main").follow(0).await.unwrap().record().state(), State::Running);
+
+    let options = CommandOptions { stdin: true, ..id("streamed_input") };
+    let command = sandbox.start_command(shell("cat"), options).await.unwrap();
+    let attached = command.handle().attach(0).await.unwrap();
+    attached.input().write("streamed").await;
+    attached.input().close().await;
+    assert_eq!(command.output(LIMIT).await.unwrap().stdout, b"streamed");
 }
 
 async fn signals_and_timeouts_kill_the_process_group_but_not_daemons(
@@ -234,6 +258,7 @@ async fn commands_and_files_need_the_exec_permission(cluster: &Cluster, sandbox:
         reader.command("first").get().await.map(drop),
         reader.command("first").follow(0).await.map(drop),
         reader.command("first").kill().await,
+        sandbox_as("runner").command("@main").kill().await,
         reader.files().stat("/").await.map(drop),
     ] {
         assert!(matches!(refused, Err(Error::PermissionDenied(_))), "{refused:?}");
@@ -363,8 +388,9 @@ async fn output_and_commands_are_limited_and_a_stuck_reader_blocks_no_other() {
     let script =
         format!("read go; i=0; while [ $i -lt {blocks} ]; do cat /block; i=$((i+1)); done");
     let options = CommandOptions { stdin: true, ..id("flood") };
-    let stuck = sandbox.start_command(shell(&script), options).await.unwrap();
-    let reading = stuck.handle().follow(0).await.unwrap();
+    let starter = sandbox.start_command(shell(&script), options).await.unwrap();
+    let mut attached = starter.handle().attach(0).await.unwrap();
+    let stuck = starter.handle().follow(0).await.unwrap();
     stuck.handle().write("\n").await.unwrap();
     let count = async |mut stream: CommandStream| {
         let mut read = 0;
@@ -379,10 +405,18 @@ async fn output_and_commands_are_limited_and_a_stuck_reader_blocks_no_other() {
             }
         }
     };
-    assert_eq!(count(reading).await, (blocks * BLOCK, 0));
+    assert_eq!(count(starter).await, (blocks * BLOCK, 0));
     let (read, skipped) = count(stuck).await;
     assert!(read >= COMMAND_OUTPUT_BYTES_KEPT && skipped > 0, "{read} read, {skipped} skipped");
     assert_eq!(read + skipped, blocks * BLOCK);
+    let mut notices = Vec::new();
+    while let event @ (Event::Stdout(_) | Event::Stderr(_)) = attached.next().await.unwrap() {
+        if let Event::Stderr(bytes) = event {
+            notices.extend(bytes);
+        }
+    }
+    assert!(String::from_utf8_lossy(&notices).contains("bytes of output were skipped"));
+    assert!(attached.skipped_bytes() > 0 && attached.offset() == blocks * BLOCK);
 
     let sleeper = || Command { background: true, ..Command::new(["sleep", "600"]) };
     let starts = (0..COMMANDS_RUNNING_MAX).map(|_| sandbox.start_command(sleeper(), id("")));

@@ -201,6 +201,8 @@ fn a_microvm_keeps_its_memory_through_suspend_and_fork_but_not_its_identity() {
         let secret = wait_for_text(&cluster, &["logs", "source"], "\n").await.trim().to_owned();
 
         sh(&bossctl, "source", "echo in-volume >/data/file").await;
+        let job = ["command", "run", "-di", "--id", "job", "source", "--", "sh", "-c"];
+        bossctl.succeed(&[&job[..], &["read word; echo got $word; exit 7"]].concat()).await;
         bossctl.succeed(&["suspend", "source"]).await;
         assert_eq!(qemu_of(&cluster, "source").await, None);
         bossctl.succeed(&["resume", "source"]).await;
@@ -226,6 +228,8 @@ fn a_microvm_keeps_its_memory_through_suspend_and_fork_but_not_its_identity() {
             assert!(time.parse::<u64>().unwrap() + 3 >= before, "{output}");
             assert!([hostname, variable] == [*name; 2] && link.contains(&address), "{output}");
             assert_eq!(sh(&bossctl, name, READ_SECRET_SCRIPT).await, secret);
+            let job = bossctl.run_with_input(&["command", "follow", "-i", name, "job"], name).await;
+            assert_eq!((job.code, &job.stdout), (7, &format!("got {name}\n")), "{job:?}");
         }
         assert_eq!(random.len(), 3);
         let qemu = qemu_of(&cluster, names[0]).await.expect("QEMU is running");

@@ -112,6 +112,9 @@ pub struct ListCommands {
     pub location: ContainerRef,
     /// Only this command
     pub id: Option<String>,
+    /// Also list the main process, and the processes of exec
+    #[arg(short, long, conflicts_with = "id")]
+    pub all: bool,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     pub output: super::ReportFormat,

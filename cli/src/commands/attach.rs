@@ -209,19 +209,18 @@ impl Attachment {
 }
 
 async fn print_output(program: &mut Process, offset: &mut Option<u64>) -> Result<Outcome, Error> {
-    let mut count = |bytes: usize| *offset.get_or_insert(0) += bytes as u64;
     loop {
         // Output can arrive faster than it is printed, and keys and signals must not be starved.
         tokio::task::yield_now().await;
         match program.next().await? {
             Event::Stdout(bytes) => {
-                count(bytes.len());
+                *offset = Some(program.offset());
                 if !terminal::try_print(&bytes) {
                     return Ok(Outcome::StdoutClosed);
                 }
             }
             Event::Stderr(bytes) => {
-                count(bytes.len());
+                *offset = Some(program.offset());
                 terminal::note_bytes(&bytes);
             }
             Event::Exited(status) => return Ok(Outcome::Exited(status)),

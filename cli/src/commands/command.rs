@@ -229,6 +229,7 @@ async fn list(args: &ListCommands, session: &Session) -> Result<Exit, Failure> {
     let sandbox = sandbox(&args.location, session)?;
     let records = match &args.id {
         Some(id) => sandbox.command(id).get().await.map(|record| vec![record]),
+        None if args.all => sandbox.processes().await,
         None => sandbox.commands().await,
     };
     let action = format!("cannot list the commands of {}", sandbox.key());

@@ -205,6 +205,10 @@ impl RemoteProgram {
     ) -> Result<Outcome, Error> {
         if let Some(started) = program.attach_info().await? {
             terminal::print_bytes(&started.screen);
+            let missed = started.offset.saturating_sub(offset.unwrap_or(0));
+            if missed > 0 && started.screen.is_empty() {
+                terminal::note(&format!("\r\n{missed} bytes of output were missed\r"));
+            }
             *offset = Some(started.offset);
         }
         let keyboard = keyboard.get_or_insert_with(|| {
@@ -268,11 +272,10 @@ async fn print_output(
     loop {
         // Output can arrive faster than it is printed, and keys and signals must not be starved.
         tokio::task::yield_now().await;
-        match program.next().await? {
+        let event = program.next().await?;
+        *offset = offset.map(|_| program.offset());
+        match event {
             Event::Stdout(bytes) => {
-                if let Some(offset) = offset {
-                    *offset += bytes.len() as u64;
-                }
                 if !terminal::try_print(&bytes) {
                     return Ok(None);
                 }

@@ -52,6 +52,8 @@ pub struct CommandStream {
     /// Output that has been received but not yet delivered. A gap before it is reported first.
     pending: Option<v1::CommandOutput>,
     is_finished: bool,
+    /// Whether this stream started the command, which then waits for it.
+    is_starter: bool,
 }
 
 impl CommandOutput {
@@ -72,14 +74,31 @@ impl CommandStream {
             OpenRequest::Start(Box::new(request), handle.sandbox.client.clock().monotonic());
         let (record, responses) = connect(&handle, open_request).await?;
         let responses = follows.then_some(responses);
-        Ok(Self { handle, record, offset: 0, responses, pending: None, is_finished: false })
+        Ok(Self {
+            handle,
+            record,
+            offset: 0,
+            responses,
+            is_starter: true,
+            pending: None,
+            is_finished: false,
+        })
     }
 
     pub(super) async fn follow(handle: CommandHandle, offset: u64) -> Result<Self, Error> {
-        let (record, responses) = connect(&handle, OpenRequest::Follow(offset)).await?;
+        let (record, responses) =
+            connect(&handle, OpenRequest::Follow { offset, is_starter: false }).await?;
         let offset = offset.min(record.output_bytes);
         let responses = Some(responses);
-        Ok(Self { handle, record, offset, responses, pending: None, is_finished: false })
+        Ok(Self {
+            handle,
+            record,
+            offset,
+            responses,
+            is_starter: false,
+            pending: None,
+            is_finished: false,
+        })
     }
 
     /// Returns a handle for input and signals, which other tasks can use too.
@@ -166,8 +185,11 @@ impl CommandStream {
     /// Processes one response, or reconnects if disconnected.
     async fn receive(&mut self) -> Result<(), Error> {
         let Some(responses) = &mut self.responses else {
-            let (record, responses) =
-                connect(&self.handle, OpenRequest::Follow(self.offset)).await?;
+            let (record, responses) = connect(
+                &self.handle,
+                OpenRequest::Follow { offset: self.offset, is_starter: self.is_starter },
+            )
+            .await?;
             (self.record, self.responses) = (record, Some(responses));
             return Ok(());
         };
@@ -197,7 +219,10 @@ impl CommandStream {
 enum OpenRequest {
     /// Starts the command. Carries the time of the first attempt.
     Start(Box<v1::StartCommandRequest>, Duration),
-    Follow(u64),
+    Follow {
+        offset: u64,
+        is_starter: bool,
+    },
 }
 
 /// Retries until the node responds with the command's record.
@@ -253,12 +278,13 @@ async fn open(
             };
             api.open_stream(v1::StartCommandRequest::clone(request), send).await?
         }
-        OpenRequest::Follow(offset) => {
+        &OpenRequest::Follow { offset, is_starter } => {
             let target = Some(handle.sandbox.target());
             let id = handle.id.clone();
             let send =
                 |connection, request| async move { client(connection).follow(request).await };
-            api.open_stream(v1::FollowCommandRequest { target, id, offset: *offset }, send).await?
+            api.open_stream(v1::FollowCommandRequest { target, id, offset, is_starter }, send)
+                .await?
         }
     });
     match read_response(&mut responses).await? {

@@ -4,14 +4,17 @@ use std::{collections::BTreeMap, time::Duration};
 
 use boss_base::backoff::Backoff;
 use boss_proto::{
-    commands::INPUT_FULL,
+    commands::{INPUT_FULL, MAIN_PROCESS_ID},
     limits::{COMMAND_INPUT_BYTES_MAX, MESSAGE_BYTES_MAX},
     v1::{self, commands_client::CommandsClient},
 };
 use bytes::Bytes;
 
-use super::{Command, CommandOutput, CommandStream, Error, Sandbox, command_stream::OutageRetry};
-use crate::{Connection, Error as ApiError};
+use super::{
+    AttachOptions, Command, CommandOutput, CommandStream, Error, Process, Sandbox,
+    command_stream::OutageRetry,
+};
+use crate::{Connection, Detail, Error as ApiError};
 
 const SIGKILL: u32 = 9;
 /// The minimum and maximum backoff while a command's input buffer is full.
@@ -45,7 +48,9 @@ pub struct CommandHandle {
 impl Sandbox {
     /// Starts a command and follows its output, in one round trip. With [`Command::background`],
     /// the output is requested only when the stream is first read. A program that cannot be started
-    /// is not an error: its record says `RUN_ERROR`.
+    /// is not an error: its record says `NOT_STARTED`.
+    ///
+    /// The command is paused while it is 24 MiB ahead of the stream, so read the stream or drop it.
     ///
     /// # Errors
     /// [`Error::CommandExists`] if the id has been used with other arguments, or if the node has restarted during the call and
@@ -90,7 +95,26 @@ impl Sandbox {
 
     /// Lists the records of the container's running and finished commands, oldest first.
     pub async fn commands(&self) -> Result<Vec<v1::Command>, Error> {
-        let request = v1::ListCommandsRequest { target: Some(self.target()) };
+        self.list_processes(false, 0).await
+    }
+
+    /// Like [`Sandbox::commands`], but also lists the main process and the processes of
+    /// [`Sandbox::spawn`]. [`Sandbox::command`] accepts all of their ids.
+    pub async fn processes(&self) -> Result<Vec<v1::Command>, Error> {
+        self.list_processes(true, 0).await
+    }
+
+    /// Returns the record of the running process with this PID in the container.
+    pub async fn process_by_pid(&self, pid: u32) -> Result<Option<v1::Command>, Error> {
+        // Older servers and agents ignore the filter.
+        let is_match = |record: &v1::Command| {
+            record.pid == pid && record.state() == v1::command::State::Running
+        };
+        Ok(self.list_processes(false, pid).await?.into_iter().find(is_match))
+    }
+
+    async fn list_processes(&self, all: bool, pid: u32) -> Result<Vec<v1::Command>, Error> {
+        let request = v1::ListCommandsRequest { target: Some(self.target()), all, pid };
         let send = |connection, request| async move { client(connection).list(request).await };
         let mut records = Box::new(self.client.open_stream(request, send).await?);
         let mut commands = Vec::new();
@@ -133,6 +157,30 @@ impl CommandHandle {
     /// longer retained is reported as [`CommandEvent::Skipped`](super::CommandEvent::Skipped).
     pub async fn follow(&self, offset: u64) -> Result<CommandStream, Error> {
         Box::pin(CommandStream::follow(self.clone(), offset)).await
+    }
+
+    /// Attaches with streamed input, from a byte offset of the output. If that output is no longer
+    /// retained, [`Process::offset`] starts higher or [`Process::skipped_bytes`] rises. Unlike
+    /// [`CommandHandle::follow`], this does not reconnect. Dropping the process leaves it running.
+    pub async fn attach(&self, offset: u64) -> Result<Process, Error> {
+        let sandbox = &self.sandbox;
+        let after = Some(offset);
+        if self.id == MAIN_PROCESS_ID {
+            let mut process =
+                sandbox.attach(AttachOptions { after, ..AttachOptions::default() }).await?;
+            process.attach_info().await?;
+            return Ok(process);
+        }
+        let v1::ContainerRef { namespace, name, container } = sandbox.target();
+        let session = self.id.clone();
+        let start =
+            v1::ExecStart { namespace, name, container, session, after, ..Default::default() };
+        let mut exec = sandbox.client.exec(start).await?;
+        if exec.begun().await?.is_none() {
+            let message = "the agent is too old to attach to a command: upgrade it";
+            return Err(ApiError::Precondition(Detail::new(message)).into());
+        }
+        Ok(Process::from_exec(sandbox, exec, false))
     }
 
     /// Waits for the command to finish, and returns its record.

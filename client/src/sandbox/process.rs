@@ -7,7 +7,7 @@ use boss_proto::{
 use bytes::Bytes;
 
 use super::{Error, Sandbox};
-use crate::{AttachInput, Attached, ExecInput};
+use crate::{AttachInput, Attached, ExecInput, exec::Position};
 
 /// The offset that shells add to a signal number to form an exit code.
 const SIGNAL_BASE: u32 = 128;
@@ -164,6 +164,27 @@ impl Process {
             Stream::Exec(exec) => Sender::Exec(exec.input()),
             Stream::Attach(attached) => Sender::Attach(attached.input()),
         })
+    }
+
+    /// Returns the offset of the next output, at which another connection can resume.
+    #[must_use]
+    pub fn offset(&self) -> u64 {
+        self.position().offset
+    }
+
+    /// Returns how many bytes of output were skipped so far because this reader was too slow. Each
+    /// gap also arrives as a notice in an [`Event::Stderr`]. A process waits for the caller that
+    /// started it, but for no other reader.
+    #[must_use]
+    pub fn skipped_bytes(&self) -> u64 {
+        self.position().skipped_bytes
+    }
+
+    fn position(&self) -> Position {
+        match &*self.stream {
+            Stream::Exec(exec) => exec.position,
+            Stream::Attach(attached) => attached.position,
+        }
     }
 
     /// Returns the process's state at the time of attaching. Call it before [`Process::next`].

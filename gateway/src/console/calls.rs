@@ -83,7 +83,9 @@ async fn call_pod_method(sandbox: Sandbox, method: &str, mut params: Params) -> 
         }
         "link" => return Box::pin(link(&sandbox, params.take_args()?)).await,
         "commands" => {
-            let commands = sandbox.commands().await?;
+            let mut commands = sandbox.processes().await?;
+            // The main process has the Logs tab.
+            commands.retain(|record| record.id != boss_proto::commands::MAIN_PROCESS_ID);
             return Ok(json!({ "commands": commands }));
         }
         "command.start" => return Box::pin(start_command(&sandbox, params.take_args()?)).await,

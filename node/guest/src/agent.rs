@@ -3,6 +3,7 @@
 
 mod child;
 mod files;
+mod handover;
 mod machine;
 mod port;
 mod reaper;
@@ -30,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 pub use self::machine::{MODPROBE, modprobe};
 use self::{
     child::{AttachEnd, Child, Signaller, Target},
+    handover::Handovers,
     machine::CGROUP,
     port::Port,
     reaper::Reaper,
@@ -110,6 +112,7 @@ struct Agent {
     started: std::sync::Mutex<Option<(Exec, Signaller)>>,
     /// Commands that keep running without a caller.
     released: Mutex<JoinSet<()>>,
+    handovers: Handovers,
     /// True while the VM is being saved.
     is_frozen: watch::Sender<bool>,
 }
@@ -174,15 +177,24 @@ impl Backend for Call {
         }
         let agent = &self.agent;
         let is_background = exec.background;
-        let mut child =
-            match agent.inherit_from_main(exec).and_then(|exec| Child::spawn(&exec, &agent.reaper))
-            {
-                Ok(child) => child,
-                Err(failure) => return Exit::Failed(failure),
-            };
+        let id = exec.command_id.clone();
+        let child = if exec.argv.is_empty() && !id.is_empty() {
+            agent.handovers.take(&id).await
+        } else {
+            agent.inherit_from_main(exec).and_then(|exec| Child::spawn(&exec, &agent.reaper))
+        };
+        let mut child = match child {
+            Ok(child) => child,
+            Err(failure) => return Exit::Failed(failure),
+        };
+        let handover = (!id.is_empty()).then(|| agent.handovers.register(id));
         started.report(child.pid()).await;
         let end =
             if is_background { AttachEnd::Detached } else { child.attach(io, Target::Group).await };
+        if let Some(handover) = handover.filter(|_| self.host_replaced.is_cancelled()) {
+            let Some(unclaimed) = handover.offer(child).await else { return Exit::Code(0) };
+            child = unclaimed;
+        }
         let exit = match end {
             AttachEnd::Exited(exit) => exit,
             AttachEnd::HungUp if !self.host_replaced.is_cancelled() => {

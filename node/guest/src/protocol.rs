@@ -179,6 +179,10 @@ pub struct Exec {
     /// Sets `no_new_privs`. Set only for the main process; commands inherit it.
     #[prost(bool, tag = "11")]
     pub no_new_privileges: bool,
+    /// If set, a fork of the VM can reattach to the process by this ID, with an `Exec` that has no
+    /// `argv`. Older agents fail that call.
+    #[prost(string, tag = "12")]
+    pub command_id: String,
 }
 
 /// Omits arguments and variables, which may hold secrets.

@@ -52,7 +52,8 @@ pub fn bridge(is_terminal: bool) -> io::Result<(Io, impl Future<Output = ()> + S
     let stdout = duplicate(io::stdout())?;
     let stderr = duplicate(io::stderr())?;
     let (written, all_written) = oneshot::channel::<()>();
-    thread::Builder::new().spawn(move || read(stdin, &input))?;
+    let resizes = is_terminal.then(|| control.downgrade());
+    thread::Builder::new().spawn(move || read(stdin, &input, resizes.as_ref()))?;
     thread::Builder::new().spawn(move || {
         write(output, stdout, stderr);
         drop(written);
@@ -94,7 +95,8 @@ fn size() -> Option<Size> {
     Some(Size { rows: size.ws_row.into(), columns: size.ws_col.into() })
 }
 
-fn read(mut stdin: File, input: &mpsc::Sender<Input>) {
+fn read(mut stdin: File, input: &mpsc::Sender<Input>, resizes: Option<&mpsc::WeakSender<Control>>) {
+    let mut last_size = None;
     let mut buffer = vec![0; CHUNK_BYTES];
     loop {
         let data = match stdin.read(&mut buffer) {
@@ -102,6 +104,13 @@ fn read(mut stdin: File, input: &mpsc::Sender<Input>) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             Ok(_) | Err(_) => break,
         };
+        // Input must not overtake an earlier resize whose SIGWINCH is still pending.
+        if let Some(control) = resizes.and_then(mpsc::WeakSender::upgrade)
+            && let Some(size) = size()
+            && last_size.replace(size) != Some(size)
+        {
+            let _ = control.blocking_send(Control::Resize(size));
+        }
         if input.blocking_send(Input::Data(data)).is_err() {
             return;
         }

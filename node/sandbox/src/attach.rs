@@ -3,12 +3,14 @@
 
 use std::io;
 
-use crate::logs::record::Stream;
+use crate::{commands::record::Record, logs::record::Stream, process::TerminalSize, wire};
 
-/// The maximum payload of a frame, which is the default capacity of a pipe.
+/// The maximum output in a frame, which is the default capacity of a pipe.
 pub const FRAME_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of the escape sequences that redraw a screen.
 pub const SCREEN_BYTES_MAX: usize = FRAME_BYTES_MAX - 10;
+/// The maximum size of a record, which repeats most of a request.
+const RECORD_BYTES_MAX: usize = 2 * wire::FRAME_BYTES_MAX;
 /// The size of the kind and the length.
 const HEADER_BYTES: usize = 5;
 
@@ -17,11 +19,18 @@ const OUTPUT: u8 = 1;
 const ERROR_OUTPUT: u8 = 2;
 const INPUT: u8 = 3;
 const INPUT_END: u8 = 4;
+// Release 0.3.0 rejects the kinds below.
+const RESIZE: u8 = 5;
+const SKIPPED: u8 = 6;
+const RECORD: u8 = 7;
+const FINISHED: u8 = 8;
 
 /// A frame of an attach connection.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum AttachFrame {
-    /// The monitor's first frame.
+    /// The monitor's first frame: the current record of the process.
+    Record(Box<Record>),
+    /// The frame that precedes the output.
     Attached(AttachInfo),
     /// Output of the program.
     Output(Stream, Vec<u8>),
@@ -29,6 +38,12 @@ pub enum AttachFrame {
     Input(Vec<u8>),
     /// The end of the program's input.
     InputEnd,
+    /// A new terminal size.
+    Resize(TerminalSize),
+    /// This many bytes of output are no longer available.
+    Skipped(u64),
+    /// The monitor's last frame: the final record of the process.
+    Finished(Box<Record>),
 }
 
 /// Describes the process that a client has attached to.
@@ -58,17 +73,25 @@ impl AttachFrame {
             Self::Output(stream, bytes) => write_output(*stream, bytes, out),
             Self::Input(bytes) => write(INPUT, bytes, out),
             Self::InputEnd => write(INPUT_END, &[], out),
+            Self::Resize(size) => write_json(RESIZE, size, out),
+            Self::Skipped(bytes) => write_json(SKIPPED, bytes, out),
+            Self::Record(record) => write_json(RECORD, record, out),
+            Self::Finished(record) => write_json(FINISHED, record, out),
         }
     }
 }
 
 /// Appends output to `out`, split into frames.
-pub fn write_output(stream: Stream, bytes: &[u8], out: &mut Vec<u8>) {
+fn write_output(stream: Stream, bytes: &[u8], out: &mut Vec<u8>) {
     let kind = match stream {
         Stream::Stdout => OUTPUT,
         Stream::Stderr => ERROR_OUTPUT,
     };
     bytes.chunks(FRAME_BYTES_MAX).for_each(|bytes| write(kind, bytes, out));
+}
+
+fn write_json(kind: u8, value: &impl serde::Serialize, out: &mut Vec<u8>) {
+    write(kind, &serde_json::to_vec(value).expect("all map keys are strings"), out);
 }
 
 fn write(kind: u8, bytes: &[u8], out: &mut Vec<u8>) {
@@ -96,7 +119,7 @@ impl Decoder {
         let Some(header) = self.pending.first_chunk::<HEADER_BYTES>() else { return Ok(None) };
         let [kind, length @ ..] = *header;
         let length = u32::from_le_bytes(length) as usize;
-        if length > FRAME_BYTES_MAX {
+        if length > RECORD_BYTES_MAX {
             return Err(invalid_frame());
         }
         let Some(bytes) = self.pending.get(HEADER_BYTES..HEADER_BYTES + length) else {
@@ -125,6 +148,10 @@ fn read(kind: u8, bytes: &[u8]) -> Option<AttachFrame> {
         ERROR_OUTPUT => Some(AttachFrame::Output(Stream::Stderr, bytes.to_vec())),
         INPUT => Some(AttachFrame::Input(bytes.to_vec())),
         INPUT_END => Some(AttachFrame::InputEnd),
+        RESIZE => serde_json::from_slice(bytes).ok().map(AttachFrame::Resize),
+        SKIPPED => serde_json::from_slice(bytes).ok().map(AttachFrame::Skipped),
+        RECORD => serde_json::from_slice(bytes).ok().map(AttachFrame::Record),
+        FINISHED => serde_json::from_slice(bytes).ok().map(AttachFrame::Finished),
         _ => None,
     }
 }
@@ -150,6 +177,9 @@ mod tests {
             AttachFrame::Output(Stream::Stderr, b"err".to_vec()),
             AttachFrame::Input(b"in".to_vec()),
             AttachFrame::InputEnd,
+            AttachFrame::Resize(TerminalSize::default()),
+            AttachFrame::Skipped(7),
+            AttachFrame::Finished(Box::default()),
         ];
         let mut bytes = Vec::new();
         frames.iter().for_each(|frame| frame.write(&mut bytes));

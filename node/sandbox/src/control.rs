@@ -10,6 +10,7 @@
 //! [`Feature`], and a new report may only be sent in response to one.
 
 mod handshake;
+pub mod legacy;
 
 use std::{
     io,
@@ -26,63 +27,17 @@ use tokio::{
 use crate::{
     commands, descriptors,
     files::{self, Exit, ExitKind},
-    stdio::TerminalSize,
+    process::{self, TerminalSize},
     wire,
 };
+use legacy::{Program, Session};
+
 pub use handshake::{Feature, Greeting};
 
 /// The maximum number of descriptors sent with one request: a program's stdin, stdout and stderr.
 pub const DESCRIPTORS_MAX: usize = 3;
 
-/// An additional program to run in the sandbox, with the sandbox's limits and environment.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Program {
-    /// The program, which is looked up in the sandbox's PATH if it has no slash.
-    pub program: String,
-    /// The arguments, without the program name.
-    pub args: Vec<String>,
-    /// If true, the request carries one descriptor, the program's terminal. Otherwise it carries
-    /// three.
-    pub terminal: bool,
-    /// The value of TERM, or empty if it is unknown.
-    #[serde(default)]
-    pub terminal_type: String,
-    /// Overrides of the main process's settings.
-    #[serde(default)]
-    pub options: Options,
-}
-
-/// Settings of an exec that override those of the main process. Empty fields are inherited.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Options {
-    /// Additional environment variables.
-    pub env: Vec<(String, String)>,
-    /// The working directory.
-    pub working_dir: String,
-    /// `user` or `user:group`, as names in the container or as numbers.
-    pub user: String,
-    /// If set, the output is discarded and a successful start is reported as the program's exit.
-    pub background: bool,
-}
-
-/// A program with a terminal that outlives its client, and that other clients can join.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Session {
-    /// The session's name, which is unique in its sandbox.
-    pub name: String,
-    /// The program to run if the session does not exist yet.
-    pub program: Option<Program>,
-    /// The terminal size.
-    pub size: TerminalSize,
-    /// How long to keep the session without clients, in milliseconds.
-    pub keep_ms: u64,
-    /// The number of output bytes that the client has already received.
-    pub after: Option<u64>,
-}
-
-/// The reason in [`Report::Ran`] for a session that does not exist.
-pub const SESSION_NOT_FOUND: &str = "SessionNotFound";
-/// The reason in [`Report::Ran`] for a program that does not exist.
+/// The reason for a program that does not exist.
 pub const PROGRAM_NOT_FOUND: &str = "ProgramNotFound";
 /// The reason for a program that exists but cannot be executed.
 pub const PROGRAM_NOT_RUNNABLE: &str = "ProgramNotRunnable";
@@ -91,7 +46,7 @@ pub const PROGRAM_NOT_RUNNABLE: &str = "ProgramNotRunnable";
 pub const SANDBOX_STOPPING: &str = "the sandbox is ending";
 
 /// A request from the agent to the monitor.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 pub enum Request {
     /// Sends the stop signal (SIGTERM by default) to the main process, then SIGTERM to the other
     /// processes, and SIGKILL to all after the grace period. A second request can only shorten the
@@ -102,12 +57,32 @@ pub enum Request {
     },
     /// Subscribes to notifications that the log has grown.
     Follow,
+    /// Starts a process or attaches to one. Its input and output travel as frames of
+    /// [`crate::attach`] over the socket that the request carries, while the peer is connected.
+    OpenProcess(Box<process::Open>),
+    /// Writes the matching records as JSON to the file that the request carries, because they may
+    /// not fit into the socket.
+    ListProcesses(process::Query),
+    /// Detaches the peer from its process, which keeps running. After [`Request::Run`], the request
+    /// carries the terminal.
+    Release,
+    /// Hangs up a process.
+    HangUp {
+        /// The ID of the process.
+        session: String,
+    },
+    /// Sends a signal to the main program.
+    Signal {
+        /// The signal number.
+        number: i32,
+    },
+    /// A request about one process.
+    Command(commands::Request),
+
+    // Only the `legacy` modules send and serve the requests below.
     /// Runs a program, which is hung up when the peer disconnects. The request carries its
     /// descriptors.
     Run(Program),
-    /// Detaches the peer from the program that it ran or attached to, which keeps running. For a
-    /// program without a session, the request carries the terminal.
-    Release,
     /// Starts or joins a session, and relays its input and output over the socket that the request
     /// carries, while the peer is connected. Its exit is reported like that of any other program.
     Open(Session),
@@ -122,11 +97,6 @@ pub enum Request {
         session: String,
         /// The new size.
         size: TerminalSize,
-    },
-    /// Hangs up the program of a session.
-    HangUp {
-        /// The session's name.
-        session: String,
     },
     /// Relays the main program's input and output as frames of [`crate::attach`], over the socket
     /// that the request carries, while the peer is connected.
@@ -147,37 +117,6 @@ pub enum Request {
         /// The number of columns.
         columns: u16,
     },
-    /// Sends a signal to the main program.
-    Signal {
-        /// The signal number.
-        number: i32,
-    },
-    /// A request for a durable command.
-    Command(commands::Request),
-}
-
-impl Request {
-    /// Returns the request that runs this program, in the oldest form that can express it.
-    #[must_use]
-    pub fn run(program: Program) -> Self {
-        if program.has_options() { Self::RunWithOptions(program) } else { Self::Run(program) }
-    }
-
-    /// Returns the request that opens this session, in the oldest form that can express it.
-    #[must_use]
-    pub fn open(session: Session) -> Self {
-        if session.program.as_ref().is_some_and(Program::has_options) {
-            Self::OpenWithOptions(session)
-        } else {
-            Self::Open(session)
-        }
-    }
-}
-
-impl Program {
-    fn has_options(&self) -> bool {
-        self.options != Options::default()
-    }
 }
 
 /// A report from the monitor to the agent.
@@ -191,9 +130,9 @@ pub enum Report {
     Ended(Exit),
     /// The log grew.
     LogGrew,
-    /// The exit of the program that this peer ran.
+    /// The exit of the program of a [`legacy`] request.
     Ran(ExitKind),
-    /// The response to [`Request::Command`].
+    /// The response to [`Request::OpenProcess`], [`Request::ListProcesses`] and [`Request::Command`].
     Command(Result<u64, commands::Refusal>),
 }
 
@@ -274,31 +213,6 @@ mod tests {
     use std::os::unix::net::{UnixListener, UnixStream};
 
     use super::*;
-
-    #[test]
-    fn an_older_monitor_understands_only_requests_without_options() {
-        #[derive(Deserialize)]
-        enum OldRequest {
-            Run {},
-            Open {},
-        }
-        for (user, is_understood) in [("", true), ("nobody", false)] {
-            let options = Options { user: user.to_owned(), ..Options::default() };
-            let program = Program { options, ..Program::default() };
-            let session = Session {
-                name: "a".to_owned(),
-                program: Some(program.clone()),
-                size: TerminalSize::default(),
-                keep_ms: 0,
-                after: None,
-            };
-            for request in [Request::run(program), Request::open(session)] {
-                let read =
-                    serde_json::from_slice::<OldRequest>(&serde_json::to_vec(&request).unwrap());
-                assert_eq!(read.is_ok(), is_understood, "{request:?}");
-            }
-        }
-    }
 
     #[test]
     fn a_monitor_that_exits_before_accepting_counts_as_absent() {

@@ -232,6 +232,18 @@ pub enum ExitKind {
 }
 
 impl Exit {
+    /// Returns the exit as the record of a process has it: a failed start has [`Exit::program`] as
+    /// its reason.
+    #[must_use]
+    pub fn into_process_exit(self) -> ExitKind {
+        match (self.kind, self.program) {
+            (ExitKind::NotStarted { message, .. }, Some(reason)) => {
+                ExitKind::NotStarted { reason, message }
+            }
+            (kind, _) => kind,
+        }
+    }
+
     /// Creates an exit without further details. Times are Unix time in microseconds.
     #[must_use]
     pub fn new(kind: ExitKind, started_at_us: u64, finished_at_us: u64) -> Self {

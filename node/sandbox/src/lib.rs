@@ -16,7 +16,7 @@ mod descriptors;
 pub mod launcher;
 mod monitor;
 pub mod netns;
-pub mod stdio;
+pub mod process;
 mod title;
 pub mod wire;
 

@@ -2,22 +2,20 @@
 //! sandbox, owns its output and exit status, and stops it. It is single-threaded and uses poll(2)
 //! without an async runtime.
 
-mod attached;
 mod child_stdio;
-mod commands;
 mod control;
 mod environment;
 mod event_loop;
 mod inherited;
 mod interpreter;
+mod legacy;
 mod memory;
 mod pid_one;
+mod processes;
 mod program_file;
 mod programs;
-mod recent;
 mod rlimits;
 mod screen;
-mod sessions;
 mod shim;
 mod spawn;
 mod time;
@@ -41,7 +39,7 @@ use nix::{
     },
     unistd::{dup2_stdin, dup2_stdout},
 };
-use rustix::process::setsid;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit, setsid};
 
 use crate::{
     Values, Workload, cgroup,
@@ -50,10 +48,10 @@ use crate::{
     logs::writer::LogWriter,
     proc_stat,
 };
-use attached::AttachedClients;
 use control::Server;
 use environment::Environment;
 use event_loop::EventLoop;
+use processes::Processes;
 use spawn::StartError;
 
 /// The process name by which monitors are recognized.
@@ -73,11 +71,14 @@ pub(crate) fn run(dir: &Path) -> ExitCode {
 
 fn monitor(dir: &Path) -> io::Result<()> {
     let signals = detach()?;
+    // Each process and each client takes several descriptors. Children get their own limit.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
     let mut server = Server::from_stdin()?;
     let plan: Plan = files::read(dir, files::PLAN)?.ok_or(io::ErrorKind::NotFound)?;
     let outcome = start_and_wait(dir, &plan, &mut server, &signals);
-    let (exit, attached) = match outcome {
-        Ok((exit, attached)) => (exit, Some(attached)),
+    let (exit, processes) = match outcome {
+        Ok((exit, processes)) => (exit, Some(processes)),
         Err(StartError { reason, message, program }) => {
             let kind = ExitKind::NotStarted { reason: reason.to_string(), message };
             (Exit { program, ..Exit::new(kind, 0, time::unix_micros()) }, None)
@@ -93,12 +94,12 @@ fn monitor(dir: &Path) -> io::Result<()> {
         files::EXIT,
         &ExitRecord { format: FORMAT, fence: plan.spec.fence(), exit: exit.clone() },
     )?;
-    server.broadcast(Report::Ended(exit));
-    if let Some(attached) = attached {
+    server.broadcast(Report::Ended(exit.clone()));
+    if let Some(processes) = processes {
         // Close the control socket first, so that the agent does not have to wait for slow readers.
         drop(server);
         dup2_stdin(File::open("/dev/null")?)?;
-        attached.drain();
+        processes.drain(exit);
     }
     Ok(())
 }
@@ -108,7 +109,7 @@ fn start_and_wait(
     plan: &Plan,
     server: &mut Server,
     signals: &SignalFd,
-) -> Result<(Exit, AttachedClients), StartError> {
+) -> Result<(Exit, Processes), StartError> {
     let start_error = |operation: &str, error: io::Error| {
         StartError::new(Reason::CreateFailed, format!("{operation} in {}: {error}", dir.display()))
     };
@@ -118,7 +119,7 @@ fn start_and_wait(
             format!("the plan has format {}, but this monitor supports {expected}", plan.format);
         return Err(StartError::new(Reason::CreateFailed, message));
     }
-    commands::inherit(dir, plan);
+    processes::inherit(dir, plan);
     let log = LogWriter::create(PathBuf::from(dir), plan.spec.id.attempt, plan.log)
         .map_err(|error| start_error("cannot create the log", error))?;
     // Without the reservation, the exit file is written like any other file.
@@ -159,14 +160,14 @@ fn start_and_wait(
     if !has_siblings {
         write_state();
     }
-    let (mut exit, attached) = EventLoop::new(dir, plan, child, log, server, signals)
+    let (mut exit, processes) = EventLoop::new(dir, plan, child, log, server, signals)
         .run(dir)
         .map_err(|error| start_error("the monitor failed", error))?;
-    if let Some(reports) = reports {
+    if let Some(mut reports) = reports {
         reports.override_exit(&mut exit);
     }
     exit.kind = interpreter::exit_kind(plan, exit.kind);
-    Ok((exit, attached))
+    Ok((exit, processes))
 }
 
 /// Reads the start-time values if the plan has any. Afterwards no other process can read them from

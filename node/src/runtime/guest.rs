@@ -17,7 +17,12 @@ use std::{
 };
 
 pub use boss_base::archive::{Place, Totals};
-pub use boss_sandbox::{cgroup::Usage, control::Feature, stdio::TerminalSize};
+pub use boss_sandbox::{
+    cgroup::Usage,
+    commands::{Control, Refusal, record::Record},
+    control::Feature,
+    process::{Open, Query, Spec, Start, TerminalSize},
+};
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use tokio::{
@@ -28,9 +33,7 @@ use tokio::{
 pub use self::{
     namespaces::NamespaceGuest,
     noop::NoGuest,
-    process::{
-        AttachOptions, Attached, Command, Input, Io, Outcome, Output, Session, StartError, Terminal,
-    },
+    process::{Attached, Input, Io, Outcome, Output, StartError},
     protocol::ProtocolGuest,
 };
 
@@ -39,27 +42,20 @@ const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The inside of one sandbox. No method has a default, so that a provider cannot run anything on the host by omission.
 pub trait Guest: Send + Sync + 'static {
-    /// Runs a command beside the main process, under the sandbox's limits. Dropping the future hangs up on the command.
-    fn exec<'a>(&'a self, command: Command, io: Io<'a>) -> BoxFuture<'a, Result<Outcome, Error>>;
+    /// Starts a process under the sandbox's limits or attaches to one, and forwards its input and
+    /// output until it ends. Dropping the future is a disconnect; see [`Open::linger`].
+    /// [`Error::Unsupported`] is returned before anything has run or any input was read.
+    fn open<'a>(&'a self, request: Open, io: Io<'a>) -> BoxFuture<'a, Result<Outcome, Error>>;
 
-    /// Starts or resumes a session. Dropping the future leaves it running for
-    /// [`Session::retention`]. [`Error::Unsupported`] is returned before anything has run or any
-    /// input was read.
-    fn open_session<'a>(
-        &'a self,
-        session: Session,
-        io: Io<'a>,
-    ) -> BoxFuture<'a, Result<Outcome, Error>>;
+    /// Returns the records of the matching processes, oldest first. A sandbox that has ended has
+    /// only those of its commands.
+    fn processes(&self, query: Query) -> BoxFuture<'_, Result<Vec<Record>, Error>>;
 
-    /// Ends the command of a session, as closing its terminal would.
-    fn hang_up<'a>(&'a self, session: &'a str) -> BoxFuture<'a, Result<(), Error>>;
+    /// Sends input or a signal to a process, or resizes its terminal, without attaching to it.
+    fn control(&self, control: Control) -> BoxFuture<'_, Result<(), Error>>;
 
-    /// Attaches to the main process. If that has ended, replays its final output, if any was kept.
-    fn attach<'a>(
-        &'a self,
-        options: AttachOptions,
-        io: Io<'a>,
-    ) -> BoxFuture<'a, Result<Outcome, Error>>;
+    /// Ends a process as closing its terminal would.
+    fn hang_up<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), Error>>;
 
     /// Sends a signal to the main process.
     fn signal(&self, number: i32) -> BoxFuture<'_, Result<(), Error>>;
@@ -134,6 +130,9 @@ pub enum Error {
     /// The sandbox is older than the feature.
     #[error("the sandbox was started by an older agent and does not support {0}: restart the pod")]
     Unsupported(Feature),
+    /// The monitor refused a request about a process.
+    #[error("{}", .0.message)]
+    Refused(Refusal),
     /// A copy or another call failed; the message is the guest's.
     #[error("{0}")]
     Copy(String),
@@ -151,7 +150,7 @@ impl Error {
         match self {
             Self::NotRunning | Self::NotStarted | Self::Ended | Self::Stopped => true,
             Self::Io(error) => matches!(error.kind(), BrokenPipe | ConnectionReset),
-            Self::Unsupported(_) | Self::Copy(_) => false,
+            Self::Unsupported(_) | Self::Refused(_) | Self::Copy(_) => false,
         }
     }
 }

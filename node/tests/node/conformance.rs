@@ -14,6 +14,7 @@ mod limits;
 mod output;
 mod ownership;
 mod ports;
+mod processes;
 mod survival;
 mod terminals;
 mod usage;
@@ -101,6 +102,12 @@ macro_rules! group {
             a_command_has_the_environment_of_its_sandbox_and_its_own_options,
             a_command_is_killed_when_its_caller_disconnects,
             exec_fails_unless_the_sandbox_is_running,
+        ]);
+        cases!(processes: [
+            an_exec_is_listed_attached_to_and_waited_for_by_other_callers,
+            a_command_takes_streamed_input_and_its_record_outlives_the_sandbox,
+            a_process_waits_for_its_starter_and_tells_other_readers_what_they_missed,
+            a_probe_is_never_listed,
         ]);
     };
     (init) => {

@@ -20,7 +20,7 @@ use boss_node::runtime::{Runtime, SandboxStore};
 use boss_sandbox::{
     SandboxId, Spec, Values, Workload,
     container::Container,
-    control::{Connection, Program, Report, Request},
+    control::{Connection, Report, Request, legacy::Program},
     files::{self, ExitKind, Running, State},
     logs::reader::LogReader,
 };

@@ -17,7 +17,7 @@ use boss_proto::{
     intent::PodPhase,
     key::Key,
     kind::Kind,
-    limits::{EXEC_ARGUMENT_BYTES_MAX, EXEC_COMMAND_BYTES_MAX, EXEC_MESSAGE_BYTES_MAX},
+    limits::EXEC_MESSAGE_BYTES_MAX,
     streams::{self, FLOW_CONTROL_HEADER, Purpose},
     v1::{
         self, AttachRequest, AttachResponse, CopyRequest, CopyResponse, ExecRequest, ExecResponse,
@@ -58,11 +58,6 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// The capacity of an exec session's control channel. The node is told at most once that the caller
 /// is away, and once to terminate the program.
 const CONTROL_MESSAGES_MAX: usize = 2;
-const SESSION_BYTES_MAX: usize = 63;
-
-/// The size limit of command, variables and working directory as JSON. Monitors accept messages of
-/// up to 832 KiB, and running monitors cannot be upgraded.
-const ESCAPED_BYTES_MAX: usize = 768 * 1024;
 
 /// The highest accepted signal number, SIGSYS.
 const SIGNAL_MAX: u32 = 31;
@@ -141,8 +136,6 @@ impl Pods for PodsService {
             user => format!("{pod} {program} as {user}"),
         });
         let authorized = self.authorize_pod(caller, &pod, &mut start.container, EXEC).await?;
-        check_session(&start)?;
-        check_command(&start)?;
         exec_options::check(&start)?;
         if !user.is_empty() {
             self.authorize_user(&authorized, &start.container, &user)?;
@@ -435,7 +428,7 @@ impl PodsService {
     where
         P: Purpose<Request = ExecStart, ToNode = ExecRequest, FromNode = ExecResponse>,
     {
-        if start.session.is_empty() {
+        if start.session.is_empty() || !start.terminal {
             return self.open::<P>(authorized, start, input).await;
         }
         let AuthorizedPod { access, pod, node, holder } = authorized;
@@ -560,59 +553,6 @@ fn check_signal(number: u32) -> Result<(), Error> {
     }
     let hint = format!("use a signal from 1 to {SIGNAL_MAX}");
     Err(Error::invalid("start.signal", format!("is {number}, which is not a signal"), hint))
-}
-
-/// Validates an exec session's name, which must be easy to type.
-fn check_session(start: &ExecStart) -> Result<(), Error> {
-    let is_short = start.session.len() <= SESSION_BYTES_MAX;
-    let has_valid_characters =
-        start.session.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
-    let problem =
-        match (is_short && has_valid_characters, start.terminal || start.session.is_empty()) {
-            (false, _) => "is not a valid name",
-            (true, false) => "requires a terminal",
-            (true, true) => return Ok(()),
-        };
-    let hint =
-        format!("use at most {SESSION_BYTES_MAX} letters, digits and dashes, and a terminal");
-    Err(Error::invalid("start.session", problem, hint))
-}
-
-fn check_command(start: &ExecStart) -> Result<(), Error> {
-    let bytes: usize = start.command.iter().map(|argument| argument.len() + 1).sum();
-    let problem = match start.command.first() {
-        None if !start.session.is_empty() => return Ok(()),
-        None => "is empty".to_owned(),
-        Some(program) if program.is_empty() => "names no program".to_owned(),
-        _ if bytes > EXEC_COMMAND_BYTES_MAX => {
-            format!("has {bytes} bytes, the limit is {EXEC_COMMAND_BYTES_MAX}")
-        }
-        _ if start.command.iter().any(|argument| argument.len() >= EXEC_ARGUMENT_BYTES_MAX) => {
-            format!(
-                "has an argument of {EXEC_ARGUMENT_BYTES_MAX} bytes or more, which Linux does not support"
-            )
-        }
-        _ if escaped_bytes(start) > ESCAPED_BYTES_MAX => {
-            format!("has more than {ESCAPED_BYTES_MAX} bytes as JSON, including the environment")
-        }
-        _ if start.command.iter().any(|argument| argument.contains('\0')) => {
-            "contains a NUL byte".to_owned()
-        }
-        _ => return Ok(()),
-    };
-    Err(Error::invalid(
-        "start.command",
-        problem,
-        "specify the program and its arguments; send larger data to its input",
-    ))
-}
-
-fn escaped_bytes(start: &ExecStart) -> usize {
-    let options =
-        start.options.iter().flat_map(|options| options.env.iter().chain([&options.working_dir]));
-    let quoted = |text: &String| serde_json::to_vec(text).map_or(0, |json| json.len()) + 1;
-    // A variable is encoded as a pair of strings.
-    start.command.iter().map(quoted).chain(options.map(|text| quoted(text) + 4)).sum()
 }
 
 fn get_record<'v>(view: &'v View, key: &Key) -> Result<&'v Arc<Record>, Error> {

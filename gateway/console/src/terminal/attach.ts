@@ -73,6 +73,7 @@ export function attach(
       onFinish(message.finished);
     }
     if (message.offset === undefined) return;
+    if (message.lost) terminal.write(`\r\n[boss: ${message.lost} bytes of output were skipped]\r\n`);
     const end = (offset = message.offset);
     terminal.write(fromBase64(message.data), () => {
       drawn = end;

@@ -1,12 +1,17 @@
 //! BoxRun's execs, implemented as sandbox commands whose records are on the node.
 
+mod legacy;
+
 use std::{collections::BTreeMap, time::Duration};
 
 use boss_client::{
     Sandbox,
     sandbox::{Command, CommandOptions},
 };
-use boss_proto::v1::{self, command::State};
+use boss_proto::{
+    commands::is_process_id,
+    v1::{self, command::State},
+};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -78,9 +83,14 @@ impl Execs {
     }
 
     pub(super) async fn list(&self) -> Result<Value, Problem> {
-        let all = self.sandbox.commands().await?;
-        let execs = all.iter().filter(|record| record.id.starts_with(PREFIX)).map(|record| {
-            let marker = cancel_marker_id(&record.id);
+        let all = self.sandbox.processes().await?;
+        // The processes of other APIs are listed while they run.
+        let is_listed = |record: &&v1::Command| {
+            record.id.starts_with(PREFIX)
+                || (record.state() == State::Running && is_process_id(&record.id))
+        };
+        let execs = all.iter().filter(is_listed).map(|record| {
+            let marker = legacy::marker_id(&record.id);
             self.view(&Exec::new(record.clone(), all.iter().any(|other| other.id == marker)))
         });
         Ok(execs.collect())
@@ -91,19 +101,14 @@ impl Execs {
         if command.get().await?.state() != State::Running {
             return Err(Problem::new("EXEC_ALREADY_FINISHED", format!("exec {id} has finished")));
         }
-        // A record does not show why its command was killed, so start a second command as a
-        // cancellation marker. The marker's record is retained as long as the exec's, even if the
-        // marker fails to start.
-        let marker = Command { background: true, ..Command::new(["true"]) };
-        let options = CommandOptions { id: cancel_marker_id(id), ..CommandOptions::default() };
-        let _ = self.sandbox.start_command(marker, options).await;
         command.kill().await?;
-        Ok(self.view(&Exec::new(command.wait().await?, true)))
+        let record = command.wait().await?;
+        legacy::mark_canceled(&self.sandbox, &record).await;
+        Ok(self.view(&Exec::new(record, true)))
     }
 
     pub(super) async fn to_exec(&self, record: v1::Command) -> Exec {
-        let marker = self.sandbox.command(cancel_marker_id(&record.id));
-        let is_marked = record.signal == SIGKILL && marker.get().await.is_ok();
+        let is_marked = legacy::is_marked(&self.sandbox, &record).await;
         Exec::new(record, is_marked)
     }
 
@@ -139,7 +144,8 @@ impl Exec {
     pub(super) fn new(record: v1::Command, is_marked: bool) -> Self {
         let is_killed = record.state() == State::Exited && record.signal == SIGKILL;
         Self {
-            is_canceled: (is_marked && is_killed) || record.state() == State::Interrupted,
+            is_canceled: ((is_marked || record.killed_by_request) && is_killed)
+                || record.state() == State::Interrupted,
             record,
         }
     }
@@ -160,13 +166,9 @@ impl Exec {
     }
 }
 
-fn cancel_marker_id(id: &str) -> String {
-    format!("canceled_{id}")
-}
-
-/// Checks that the id is an exec's. The pod's other commands are not exposed.
+/// Checks that the id can be that of a process. The main process is not exposed.
 pub(super) fn check_id(id: &str) -> Result<&str, Problem> {
-    if id.strip_prefix(PREFIX).is_some_and(super::is_id_suffix) {
+    if is_process_id(id) {
         Ok(id)
     } else {
         Err(Problem::new("EXEC_NOT_FOUND", format!("exec {id} not found")))

@@ -7,7 +7,7 @@ use std::{convert::Infallible, time::Duration};
 use axum::body::Body;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use boss_base::tasks::{OnExit, Tasks};
-use boss_client::sandbox::{CommandEvent, CommandHandle, CommandOptions, CommandStream};
+use boss_client::sandbox::{CommandEvent, CommandHandle, CommandOptions, CommandStream, Error};
 use boss_proto::v1::command::State;
 use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
@@ -78,14 +78,19 @@ async fn ensure_running(context: &SandboxRequest) -> Result<CommandHandle, Probl
             context.command(["python3", "-c", PROGRAM, PROGRAM].map(str::to_owned).into(), "");
         command.background = true;
         let id = format!("{name}-{generation}");
+        let handle = context.sandbox.command(&id);
         let options =
             CommandOptions { id, stdin: true, allow_idle: true, ..CommandOptions::default() };
-        let started =
-            context.sandbox.start_command(command, options).await.map_err(Problem::in_sandbox)?;
-        match started.record().state() {
-            State::Running => return Ok(started.handle().clone()),
+        let record = match context.sandbox.start_command(command, options).await {
+            // A copy of a microVM has the interpreter of its source, with that sandbox's variables.
+            Err(error @ Error::CommandExists(_)) => handle.get().await.or(Err(error)),
+            started => started.map(|started| started.record().clone()),
+        };
+        let record = record.map_err(Problem::in_sandbox)?;
+        match record.state() {
+            State::Running => return Ok(handle),
             State::NotStarted => {
-                let reason = &started.record().message;
+                let reason = &record.message;
                 return Err(
                     format!("run_code needs python3 in the sandbox's image: {reason}").into()
                 );

@@ -6,7 +6,10 @@ use std::{collections::BTreeMap, time::Duration};
 use axum::body::Body;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use boss_client::sandbox::{CommandEvent, CommandHandle, CommandOptions, CommandStream, Terminal};
-use boss_proto::v1::{self, command::State};
+use boss_proto::{
+    commands::{MAIN_PROCESS_ID, skipped_notice},
+    v1::{self, command::State},
+};
 use futures_util::{StreamExt, stream};
 use http::StatusCode;
 use serde::Deserialize;
@@ -19,7 +22,7 @@ use super::{
 };
 use crate::compat::body;
 
-/// The label that marks the commands to list. Its value is the caller's tag.
+/// The label with the caller's tag.
 const TAG_LABEL: &str = "e2b.tag";
 
 #[derive(Default, Deserialize)]
@@ -178,9 +181,17 @@ async fn stream_input(context: &SandboxRequest, mut messages: Messages) -> Reply
 }
 
 async fn running_commands(context: &SandboxRequest) -> Result<Vec<v1::Command>, Problem> {
-    let mut all = context.sandbox.commands().await.map_err(Problem::in_sandbox)?;
-    all.retain(|record| record.state() == State::Running && tag(record).is_some());
+    let mut all = context.sandbox.processes().await.map_err(Problem::in_sandbox)?;
+    all.retain(|record| record.state() == State::Running && is_visible(record));
     Ok(all)
+}
+
+/// Hides the processes that make up the sandbox itself, so that a client that kills everything it
+/// lists does not end it: the main process, the code interpreter and the template's start command.
+fn is_visible(record: &v1::Command) -> bool {
+    let is_of_template =
+        record.spec.as_ref().is_some_and(|spec| spec.labels.contains_key("e2b.template"));
+    record.id != MAIN_PROCESS_ID && !record.id.starts_with("e2b-") && !is_of_template
 }
 
 fn tag(record: &v1::Command) -> Option<&String> {
@@ -188,11 +199,13 @@ fn tag(record: &v1::Command) -> Option<&String> {
 }
 
 async fn find(context: &SandboxRequest, selector: &Selector) -> Result<CommandHandle, Problem> {
-    let is_selected = |record: &v1::Command| match selector.pid {
-        Some(pid) => record.pid == pid,
-        None => tag(record) == selector.tag.as_ref(),
+    let record = if let Some(pid) = selector.pid {
+        context.sandbox.process_by_pid(pid).await.map_err(Problem::in_sandbox)?.filter(is_visible)
+    } else {
+        let has_tag =
+            |record: &v1::Command| selector.tag.is_some() && tag(record) == selector.tag.as_ref();
+        running_commands(context).await?.into_iter().find(has_tag)
     };
-    let record = running_commands(context).await?.into_iter().find(is_selected);
     let record = record.ok_or_else(|| Problem::not_found("no such process is running"))?;
     Ok(context.sandbox.command(record.id))
 }
@@ -230,11 +243,6 @@ fn events(context: &SandboxRequest, output: CommandStream) -> Reply {
     let all = stream::iter([Ok(started)]).chain(rest);
     let messages = all.map(|event| event.map(|event| json!({ "event": event })));
     connect::streaming(&context.parts, messages, json!({ "event": { "keepalive": {} } }))
-}
-
-/// E2B's protocol has no event for lost output, so the client gets this line in its place.
-pub(super) fn skipped_notice(bytes: u64) -> String {
-    format!("\n[boss: {bytes} bytes of output were skipped]\n")
 }
 
 fn end_event(record: &v1::Command) -> Result<Value, Problem> {

@@ -155,12 +155,17 @@ async fn forward_output(
     streams: RequestedStreams,
 ) -> Result<ExitStatus, sandbox::Error> {
     loop {
+        let skipped_bytes = process.skipped_bytes();
         match process.next().await? {
             Event::Stdout(bytes) if streams.stdout => {
                 outgoing.send(channel_message(STDOUT, &bytes)).await
             }
             Event::Stderr(bytes) if streams.stderr => {
                 outgoing.send(channel_message(STDERR, &bytes)).await
+            }
+            // A client with a terminal has no standard error for the notice about skipped output.
+            Event::Stderr(bytes) if streams.stdout && process.skipped_bytes() > skipped_bytes => {
+                outgoing.send(channel_message(STDOUT, &bytes)).await
             }
             Event::Stdout(_) | Event::Stderr(_) => {}
             Event::Exited(status) => return Ok(status),

@@ -47,9 +47,16 @@ impl Writer {
         Self { dir, retained_bytes, segments: VecDeque::new(), current: None, length: 0 }
     }
 
-    /// Returns the total number of bytes appended.
-    pub(crate) fn length(&self) -> u64 {
-        self.length
+    /// Makes the output of a new writer start at `offset`. Readers see a gap before it.
+    pub(crate) fn start_at(&mut self, offset: u64) {
+        self.length = offset;
+        self.current = File::create_new(segment_path(&self.dir, offset)).ok();
+        self.segments.extend(self.current.is_some().then_some(offset));
+    }
+
+    /// Returns a reader that starts at `offset`.
+    pub(crate) fn reader(&self, offset: u64) -> Reader {
+        Reader::new(self.dir.clone(), offset)
     }
 
     /// Appends output. Data that does not fit on a full disk becomes a gap for readers, and the
@@ -252,15 +259,15 @@ mod tests {
             let mut seen = Vec::new();
             for (is_stderr, data) in writes {
                 let stream = if is_stderr { Stream::Stderr } else { Stream::Stdout };
-                written.extend((writer.length()..).zip(&data).map(|(offset, byte)| (offset, stream, *byte)));
+                written.extend((writer.length..).zip(&data).map(|(offset, byte)| (offset, stream, *byte)));
                 writer.append(stream, &data);
                 seen.extend(read_all(&mut live));
             }
             prop_assert_eq!(&seen, &written);
-            prop_assert_eq!(length(dir.path()).unwrap(), writer.length());
+            prop_assert_eq!(length(dir.path()).unwrap(), writer.length);
 
             let late = read_all(&mut Reader::new(dir.path().to_owned(), from));
-            let requested = writer.length().saturating_sub(from);
+            let requested = writer.length.saturating_sub(from);
             prop_assert!(written.ends_with(&late));
             prop_assert!((requested.min(RETAINED_BYTES)..=requested.min(2 * RETAINED_BYTES)).contains(&(late.len() as u64)));
         }

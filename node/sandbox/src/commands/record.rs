@@ -9,15 +9,21 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use super::{Spec, is_locked, output};
-use crate::files::ExitKind;
+use super::{is_locked, output};
+use crate::{
+    files::ExitKind,
+    process::{Spec, SpecFormat},
+};
 
 pub(crate) const FILE: &str = "record";
 
-/// The stored state of a command.
-#[derive(Debug, Clone, PartialEq, Eq)]
+/// The state of a process.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
 pub struct Record {
-    /// The command's specification.
+    /// The ID, which is unique in the container.
+    pub id: String,
+    /// The specification.
+    #[serde(with = "SpecFormat")]
     pub spec: Spec,
     /// The start time, as Unix time in microseconds.
     pub started_at_us: u64,
@@ -40,6 +46,9 @@ pub struct CommandOutcome {
     pub timed_out: bool,
     /// Whether the sandbox was stopping.
     pub interrupted: bool,
+    /// Whether a SIGKILL that a caller sent ended the command.
+    #[serde(default)]
+    pub killed_by_request: bool,
     /// The finish time, as Unix time in microseconds, or 0 if it is unknown.
     pub finished_at_us: u64,
 }
@@ -48,7 +57,7 @@ pub struct CommandOutcome {
 #[derive(Serialize, Deserialize)]
 enum Line {
     StartedAtUs(u64),
-    Spec(Spec),
+    Spec(#[serde(with = "SpecFormat")] Spec),
     Pid(u32),
     Finished { end: CommandOutcome, output_bytes: u64 },
 }
@@ -83,7 +92,8 @@ impl Record {
             Some((end, output_bytes)) => (Some(end), output_bytes),
             None => ((!is_running).then(CommandOutcome::lost), output::length(dir)?),
         };
-        Ok(Some(Self { spec, started_at_us, pid, output_bytes, end }))
+        let id = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        Ok(Some(Self { id, spec, started_at_us, pid, output_bytes, end }))
     }
 
     /// Returns whether the command in `dir` is running. If not, its record and output are final.
@@ -104,10 +114,16 @@ impl Record {
 }
 
 impl CommandOutcome {
-    fn lost() -> Self {
+    pub(crate) fn lost() -> Self {
         let message = "the exit status was lost because the sandbox or node failed".to_owned();
         let kind = ExitKind::Lost { message };
-        Self { kind, timed_out: false, interrupted: true, finished_at_us: 0 }
+        Self {
+            kind,
+            timed_out: false,
+            interrupted: true,
+            killed_by_request: false,
+            finished_at_us: 0,
+        }
     }
 }
 
@@ -145,6 +161,13 @@ impl Writer {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_spec_is_stored_as_in_release_0_3_0() {
+        let stored = r#"{"Spec":{"args":["sh"],"env":["A=b"],"working_dir":"/","user":"7","stdin":true,"terminal":[30,90],"timeout_ms":5,"labels":{"a":"b"},"allow_idle":true}}"#;
+        let line: Line = serde_json::from_str(stored).unwrap();
+        assert_eq!(serde_json::to_string(&line).unwrap(), stored);
+    }
 
     #[test]
     fn a_record_that_lost_its_monitor_is_interrupted() {

@@ -8,7 +8,7 @@ use std::{fmt, io, path::Path};
 use serde::{Deserialize, Serialize};
 
 use super::{Connection, Report, Request, Session, is_no_monitor_error};
-use crate::{files::Running, stdio::TerminalSize};
+use crate::{files::Running, process::TerminalSize};
 
 /// A monitor capability beyond [`Request::Stop`], [`Request::Follow`] and [`Request::Run`]. The
 /// variant names are part of the wire format.
@@ -24,6 +24,8 @@ pub enum Feature {
     ExecOptions,
     /// [`Request::Command`].
     Commands,
+    /// [`Request::OpenProcess`] and [`Request::ListProcesses`].
+    Processes,
     /// A feature of a newer release, which an agent can see after a rollback.
     #[serde(other)]
     Unknown,
@@ -31,8 +33,14 @@ pub enum Feature {
 
 impl Feature {
     /// The features of this release.
-    const ALL: [Self; 5] =
-        [Self::Attach, Self::Detach, Self::Sessions, Self::ExecOptions, Self::Commands];
+    const ALL: [Self; 6] = [
+        Self::Attach,
+        Self::Detach,
+        Self::Sessions,
+        Self::ExecOptions,
+        Self::Commands,
+        Self::Processes,
+    ];
     /// The features of release 0.2.0, which does not list them. Never add to these.
     const IN_RELEASE_0_2: [Self; 4] =
         [Self::Attach, Self::Detach, Self::Sessions, Self::ExecOptions];
@@ -46,6 +54,7 @@ impl fmt::Display for Feature {
             Self::Sessions => "resumable sessions",
             Self::ExecOptions => "the options of exec",
             Self::Commands => "commands that outlive their client",
+            Self::Processes => "attaching to a process that another API started",
             Self::Unknown => "this request",
         })
     }

@@ -29,6 +29,7 @@ pub(super) const ROWS: u16 = 24;
 pub(super) const COLUMNS: u16 = 80;
 
 /// The monitor's ends, which are all non-blocking.
+#[derive(Default)]
 pub(super) struct ParentStdio {
     /// The program's output streams.
     pub(super) outputs: Vec<(Stream, File)>,

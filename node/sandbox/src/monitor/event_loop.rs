@@ -10,7 +10,7 @@ use std::{
 use boss_base::process_tree::{
     KILL_INTERVAL, TerminationSchedule, TerminationStep, Terminator, reads_from_pipe,
 };
-use boss_proto::intent::Reason;
+use boss_proto::commands::MAIN_PROCESS_ID;
 use nix::sys::signalfd::SignalFd;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
@@ -19,17 +19,17 @@ use rustix::{
 };
 
 use crate::{
-    control::{Request, SANDBOX_STOPPING},
+    commands::{self, Refusal},
+    control::{Report, Request},
     files::{Exit, ExitKind, Plan},
     logs::{record::Stream, writer::LogWriter},
     monitor::{
-        attached::{AttachRequest, AttachedClients},
-        commands::{Commands, Context},
-        control::Server,
+        control::{PeerRequest, Server},
+        legacy::LegacyPeers,
         memory::OomTracker,
         pid_one::PidOne,
-        programs::{self, Programs},
-        sessions::{OpenRequest, Sessions},
+        processes::{Client, Context, Processes},
+        programs::Programs,
         spawn::Child,
         time, tree,
     },
@@ -53,12 +53,11 @@ pub(super) struct EventLoop<'a> {
     log: LogWriter,
     /// The time until an unterminated log line is due to be written.
     line_due: Option<Duration>,
-    attached: AttachedClients,
+    processes: Processes,
     server: &'a mut Server,
     signals: &'a SignalFd,
     programs: Programs,
-    sessions: Sessions,
-    commands: Commands,
+    legacy: LegacyPeers,
     memory: OomTracker,
     shutdown: TerminationSchedule,
     terminator: Terminator,
@@ -74,13 +73,13 @@ impl<'a> EventLoop<'a> {
     pub(super) fn new(
         dir: &Path,
         plan: &'a Plan,
-        child: Child,
+        mut child: Child,
         log: LogWriter,
         server: &'a mut Server,
         signals: &'a SignalFd,
     ) -> Self {
-        let (attached, outputs) =
-            AttachedClients::new(&plan.spec.attachment, child.stdio, time::boottime());
+        let outputs = std::mem::take(&mut child.stdio.outputs);
+        let processes = Processes::new(dir, plan, &child.running, child.stdio);
         let pipes = outputs.into_iter().map(|(stream, file)| Pipe { stream, file }).collect();
         Self {
             plan,
@@ -91,12 +90,11 @@ impl<'a> EventLoop<'a> {
             pipes,
             log,
             line_due: None,
-            attached,
+            processes,
             server,
             signals,
             programs: Programs::new(plan, child.pid, child.environment, child.namespaces),
-            sessions: Sessions::default(),
-            commands: Commands::new(dir),
+            legacy: LegacyPeers::default(),
             memory: OomTracker::new(&plan.cgroups),
             shutdown: TerminationSchedule::default(),
             terminator: Terminator::default(),
@@ -106,8 +104,14 @@ impl<'a> EventLoop<'a> {
 
     /// Runs until no process is left and all output is in the log. Attached clients may still have
     /// output to read.
-    pub(super) fn run(mut self, dir: &Path) -> io::Result<(Exit, AttachedClients)> {
+    pub(super) fn run(mut self, dir: &Path) -> io::Result<(Exit, Processes)> {
         let mut buffer = vec![0; READ_BYTES];
+        if self.plan.shim.is_some() {
+            let programs = &mut self.programs;
+            let mut context =
+                Context { plan: self.plan, programs, server: self.server, is_stopping: false };
+            self.processes.restore(dir, &mut context);
+        }
         loop {
             let ready = self.wait()?;
             self.read_pipes(&ready, &mut buffer);
@@ -115,23 +119,23 @@ impl<'a> EventLoop<'a> {
             self.memory.poll(time::boottime());
             self.handle_signals();
             self.handle_requests();
-            self.attached.forward(time::boottime(), self.server);
-            if self.attached.is_abandoned() {
+            let has_exited = self.reap()?;
+            self.processes.forward(&mut buffer, &mut self.programs, self.server, has_exited);
+            self.legacy.respond(&mut self.processes, &mut self.programs, self.server);
+            if self.processes.is_main_abandoned() {
                 self.stop(SHUTDOWN_GRACE_PERIOD);
             }
-            let has_exited = self.reap()?;
-            let now = time::boottime();
-            self.sessions.forward(&mut buffer, &mut self.programs, self.server, now);
-            self.commands.forward(&mut buffer, &mut self.programs, self.server, has_exited);
             if has_exited {
                 self.drain(&mut buffer);
                 self.log.finish(time::unix_micros());
                 self.server.notify_log_followers();
-                self.attached.save_final_output(dir);
-                return Ok((self.exit(), self.attached));
+                if self.plan.spec.attachment.is_awaited {
+                    self.processes.save_final_output(dir);
+                }
+                return Ok((self.exit(), self.processes));
             }
             self.programs.drain_released(&mut buffer);
-            self.programs.stop_abandoned(time::boottime(), self.server);
+            self.programs.kill_overdue(time::boottime());
             for step in self.shutdown.due(time::boottime()) {
                 self.run_step(step);
             }
@@ -150,10 +154,12 @@ impl<'a> EventLoop<'a> {
     fn reap(&mut self) -> io::Result<bool> {
         let reaped = tree::reap(self.main, &self.pid_one)?;
         let now = time::boottime();
-        self.programs.handle_exits(&reaped.others, &mut self.memory, now, self.server);
-        self.sessions.handle_exits(&reaped.others, &mut self.memory, now);
         let is_stopping = self.shutdown.has_begun() || reaped.main.is_some();
-        self.commands.handle_exits(&reaped.others, &mut self.memory, is_stopping);
+        for (pid, status) in &reaped.others {
+            let mut kind = || tree::exit_kind(*status, self.memory.was_oom_killed(now));
+            self.processes.handle_exit(*pid, &mut kind, is_stopping);
+            self.legacy.handle_exit(*pid, kind, self.server);
+        }
         if let Some(status) = reaped.main {
             self.main_exit = Some(tree::exit_kind(status, self.memory.was_oom_killed(now)));
             self.shutdown.main_exited(now);
@@ -174,9 +180,8 @@ impl<'a> EventLoop<'a> {
                 }
             }
             TerminationStep::Others => {
-                self.programs.hang_up_all();
-                self.sessions.hang_up_all();
-                self.commands.hang_up_all();
+                self.processes.hang_up_all();
+                self.legacy.hang_up_all();
                 self.terminator.terminate_all(|pid| may_signal && !reads_from_pipe(pid));
             }
             TerminationStep::Readers => {
@@ -193,7 +198,7 @@ impl<'a> EventLoop<'a> {
         });
         // Not reading the pipes blocks the program. That backpressure is lifted once the sandbox is
         // stopping.
-        let should_read = self.shutdown.has_begun() || !self.attached.has_backlog(time::boottime());
+        let should_read = self.shutdown.has_begun() || !self.processes.is_main_paused();
         let polled_pipes: &[Pipe] = if should_read { &self.pipes } else { &[] };
         let pipes = polled_pipes.iter().map(|pipe| PollFd::new(&pipe.file, PollFlags::IN));
         let signals = std::iter::once(PollFd::new(self.signals, PollFlags::IN));
@@ -201,10 +206,8 @@ impl<'a> EventLoop<'a> {
             .chain(signals)
             .chain(self.pid_one.poll_fd())
             .chain(self.server.poll_fds())
-            .chain(self.attached.poll_fds())
+            .chain(self.processes.poll_fds())
             .chain(self.programs.poll_fds())
-            .chain(self.sessions.poll_fds(time::boottime()))
-            .chain(self.commands.poll_fds())
             .collect();
         match poll(&mut poll_fds, timeout.as_ref()) {
             Ok(_) | Err(rustix::io::Errno::INTR) => {}
@@ -215,13 +218,9 @@ impl<'a> EventLoop<'a> {
 
     fn timeout(&self) -> Option<Duration> {
         let now = time::boottime();
-        let main_deadlines = [self.shutdown.next(), self.attached.next_deadline()];
-        let other_deadlines = [
-            self.programs.next_deadline(),
-            self.sessions.next_deadline(),
-            self.commands.next_deadline(),
-        ];
-        let next = main_deadlines.into_iter().chain(other_deadlines).flatten().min();
+        let deadlines =
+            [self.shutdown.next(), self.programs.next_deadline(), self.processes.next_deadline()];
+        let next = deadlines.into_iter().flatten().min();
         // Killed processes may take a while to exit, so poll for them instead of spinning.
         let next = next.map(|next| if next <= now { KILL_INTERVAL } else { next - now });
         [next, self.line_due, self.awaits_orphans.then_some(KILL_INTERVAL)]
@@ -240,7 +239,7 @@ impl<'a> EventLoop<'a> {
                     Ok(0) => break,
                     Ok(length) => {
                         self.log.append(pipe.stream, &buffer[..length], time::unix_micros());
-                        self.attached.push_output(pipe.stream, &buffer[..length]);
+                        self.processes.push_main_output(pipe.stream, &buffer[..length]);
                         remaining = remaining.saturating_sub(length);
                     }
                     Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -253,7 +252,7 @@ impl<'a> EventLoop<'a> {
     fn read_pipes(&mut self, ready: &[bool], buffer: &mut [u8]) {
         let now = time::unix_micros();
         let log = &mut self.log;
-        let attached = &mut self.attached;
+        let processes = &mut self.processes;
         let mut index = 0;
         let mut has_log_grown = false;
         self.pipes.retain_mut(|pipe| {
@@ -266,7 +265,7 @@ impl<'a> EventLoop<'a> {
                 Ok(0) => false,
                 Ok(length) => {
                     log.append(pipe.stream, &buffer[..length], now);
-                    attached.push_output(pipe.stream, &buffer[..length]);
+                    processes.push_main_output(pipe.stream, &buffer[..length]);
                     has_log_grown = true;
                     true
                 }
@@ -290,70 +289,49 @@ impl<'a> EventLoop<'a> {
 
     fn handle_requests(&mut self) {
         for received in self.server.receive() {
-            match received.request {
-                Request::Stop { grace_ms } => self.stop(Duration::from_millis(grace_ms)),
-                // The server handles this request itself.
-                Request::Follow => {}
-                Request::Release => {
-                    if !self.attached.release(received.peer_id)
-                        && !self.sessions.release(received.peer_id)
-                    {
-                        self.programs.release(received.peer_id, received.descriptors);
-                    }
-                }
-                Request::Attach { after, screen, is_vital } => {
-                    let request = AttachRequest {
-                        peer_id: received.peer_id,
-                        offset: after,
-                        screen,
-                        stops_on_disconnect: is_vital,
-                    };
-                    self.attached.join(&request, received.descriptors);
-                }
-                Request::Resize { rows, columns } => self.attached.resize(rows, columns),
-                Request::ResizeSession { session, size } => self.sessions.resize(&session, size),
-                Request::HangUp { session } => {
-                    self.sessions.hang_up(&session, &mut self.programs, time::boottime());
-                }
-                Request::Run(_)
-                | Request::RunWithOptions(_)
-                | Request::Open(_)
-                | Request::OpenWithOptions(_)
-                    if self.shutdown.has_begun() =>
-                {
-                    let message = SANDBOX_STOPPING.to_owned();
-                    let reason = Reason::CreateFailed.as_str();
-                    programs::report_start_failure(received.peer_id, reason, message, self.server);
-                }
-                Request::Open(session) | Request::OpenWithOptions(session) => {
-                    let open = OpenRequest {
-                        peer_id: received.peer_id,
-                        session,
-                        socket: received.descriptors,
-                    };
-                    self.sessions.open(open, self.plan, &mut self.programs, self.server);
-                }
-                Request::Command(request) => {
-                    let context = Context {
-                        plan: self.plan,
-                        programs: &mut self.programs,
-                        server: self.server,
-                        is_stopping: self.shutdown.has_begun(),
-                    };
-                    self.commands.handle(received.peer_id, request, context);
-                }
-                Request::Signal { number } => self.signal(number),
-                Request::Run(program) | Request::RunWithOptions(program) => {
-                    self.programs.start(
-                        self.plan,
-                        received.peer_id,
-                        program,
-                        received.descriptors,
-                        self.server,
-                    );
-                }
+            let peer_id = received.peer_id;
+            if let Some(response) = self.handle_request(received) {
+                self.server.send(peer_id, &Report::Command(response.map(|()| 0)));
             }
         }
+    }
+
+    /// Returns the response, if the request has one.
+    fn handle_request(&mut self, mut received: PeerRequest) -> Option<Result<(), Refusal>> {
+        let mut context = Context {
+            plan: self.plan,
+            programs: &mut self.programs,
+            server: self.server,
+            is_stopping: self.shutdown.has_begun(),
+        };
+        match received.request {
+            Request::OpenProcess(open) => {
+                let client = Client::new(received.peer_id, received.descriptors);
+                return Some(self.processes.open(*open, client, &mut context));
+            }
+            Request::ListProcesses(query) => {
+                return Some(self.processes.list(&query, received.descriptors.pop()));
+            }
+            Request::Command(commands::Request::Control(control)) => {
+                let main_signal = (control.id == MAIN_PROCESS_ID).then_some(control.signal);
+                let is_applied = self.processes.control(control);
+                if let (Ok(true), Some(number @ 1..)) = (&is_applied, main_signal) {
+                    self.signal(number);
+                }
+                return Some(is_applied.map(drop));
+            }
+            Request::Stop { grace_ms } => self.stop(Duration::from_millis(grace_ms)),
+            Request::Signal { number } => self.signal(number),
+            Request::HangUp { session } => {
+                self.processes.get(&session)?.hang_up(&mut self.programs)
+            }
+            Request::Release => {
+                self.processes.detach(received.peer_id);
+                self.legacy.detach(received, &mut self.programs);
+            }
+            _ => self.legacy.handle(received, &mut self.processes, &mut context),
+        }
+        None
     }
 
     fn signal(&self, number: i32) {

@@ -1,12 +1,10 @@
-//! Programs that run in the sandbox through exec, with its environment and limits and for no longer
-//! than its lifetime. The requesting peer receives the exit status. If the peer disconnects first
-//! without releasing the program, the program gets SIGHUP and is later killed with its descendants.
+//! Launches programs in a running sandbox, with its environment and limits, and cleans up after
+//! them: kills the descendants of a program that was hung up, and drains leftover output.
 
 use std::{
     fs::{self, File},
-    io::{self, PipeReader, Read},
+    io::{self, Read},
     os::fd::OwnedFd,
-    process::ExitStatus,
     time::Duration,
 };
 
@@ -19,22 +17,23 @@ use rustix::{
 
 use crate::{
     container::Namespaces,
-    control::{Options, Program, Report, SANDBOX_STOPPING},
-    files::{ExitKind, Plan},
+    control::SANDBOX_STOPPING,
+    files::Plan,
     mark::ProcessMark,
     monitor::{
-        control::Server,
         environment::Environment,
-        memory::OomTracker,
         shim,
         spawn::{self, Exec, ExecStdio, StartError, TERMINAL_TYPE},
         tree,
     },
+    process::Start,
     spec::{SANDBOX_ID_VARIABLE, Workload},
 };
 
 /// The delay between SIGHUP and SIGKILL for a program whose peer has disconnected.
 const HANG_UP_GRACE_PERIOD: Duration = Duration::from_secs(3);
+/// Linux's `PID_MAX_LIMIT`. No process has a higher PID.
+const PID_LIMIT: u32 = 4 * 1024 * 1024;
 
 /// The exec programs of one sandbox.
 pub(super) struct Programs {
@@ -44,7 +43,6 @@ pub(super) struct Programs {
     namespaces: Option<Namespaces>,
     mark: ProcessMark,
     started_count: u64,
-    running: Vec<RunningProgram>,
     /// Programs that were hung up and are waiting to be killed.
     hung_up: Vec<HungUpProgram>,
     /// The terminals and pipes of detached programs. They must be drained, or the programs would
@@ -56,15 +54,10 @@ pub(super) struct Programs {
 pub(super) struct Launched {
     pub(super) pid: Pid,
     pub(super) mark: ProcessMark,
-    /// If the child is a relay, the pipe on which it reports the PID in the sandbox.
-    pub(super) relayed_pid: Option<PipeReader>,
-}
-
-struct RunningProgram {
-    pid: Pid,
-    mark: ProcessMark,
-    /// `None` once the program is detached.
-    peer_id: Option<u64>,
+    /// The PID in the sandbox. For a relay it is a placeholder that no real process can have.
+    pub(super) sandbox_pid: u32,
+    /// If the child is a relay, its reports about the process in the sandbox.
+    pub(super) relay: Option<shim::Reports>,
 }
 
 struct HungUpProgram {
@@ -88,102 +81,61 @@ impl Programs {
             namespaces,
             mark,
             started_count: 0,
-            running: Vec::new(),
             hung_up: Vec::new(),
             released: Vec::new(),
         }
     }
 
-    /// Starts a program for a peer. A failure is reported to the peer immediately.
-    pub(super) fn start(
-        &mut self,
-        plan: &Plan,
-        peer_id: u64,
-        program: Program,
-        descriptors: Vec<OwnedFd>,
-        server: &mut Server,
-    ) {
-        let is_background = program.options.background;
-        let stdio = if is_background {
-            self.background_stdio().map_err(spawn::stdio_failed)
-        } else {
-            stdio_from(program.terminal, descriptors).ok_or_else(|| {
-                let message = "the request did not carry the program's descriptors".to_owned();
-                StartError::new(Reason::CreateFailed, message)
-            })
-        };
-        match stdio.and_then(|stdio| self.launch(plan, program, stdio)) {
-            Ok(Launched { pid, mark, .. }) if is_background => {
-                self.running.push(RunningProgram { pid, mark, peer_id: None });
-                server.send(peer_id, &Report::Ran(ExitKind::Code(0)));
-            }
-            Ok(Launched { pid, mark, .. }) => {
-                self.running.push(RunningProgram { pid, mark, peer_id: Some(peer_id) })
-            }
-            Err(StartError { reason, message, program }) => {
-                let reason = program.unwrap_or_else(|| reason.to_string());
-                report_start_failure(peer_id, &reason, message, server);
-            }
-        }
-    }
-
-    /// Returns an input at EOF and an output that is discarded. /dev/null cannot be used, because
-    /// the descriptors are chowned to the program's user.
-    fn background_stdio(&mut self) -> io::Result<ExecStdio> {
-        let (input, _closed) = io::pipe()?;
-        let (reader, output) = io::pipe()?;
-        rustix::io::ioctl_fionbio(&reader, true)?;
-        self.released.push(File::from(OwnedFd::from(reader)));
-        Ok(ExecStdio::Separate([input.into(), output.try_clone()?.into(), output.into()]))
-    }
-
-    /// Starts a program that the caller manages, and returns its PID and mark.
+    /// Starts a program that the caller manages, and returns its PID and mark. `command_id` is
+    /// empty unless its output is kept.
     pub(super) fn launch(
         &mut self,
         plan: &Plan,
-        program: Program,
+        start: &Start,
+        command_id: &str,
         stdio: ExecStdio,
     ) -> Result<Launched, StartError> {
         self.started_count += 1;
         let mark = self.mark.program(self.started_count);
+        let spec = &start.spec;
+        let term = spec.terminal.map(|_| ("TERM", TERMINAL_TYPE));
+        let base_env = start.base_env.iter().map(|(name, value)| (name.as_str(), value.as_str()));
+        let spec_env = spec.env.iter().filter_map(|variable| variable.split_once('='));
+        let env = term.into_iter().chain(base_env).chain(spec_env);
         if plan.shim.is_some() {
-            let (pid, pipe) = shim::relay(plan, mark, program, stdio)?;
-            return Ok(Launched { pid, mark, relayed_pid: Some(pipe) });
+            let env = env.map(|(name, value)| format!("{name}={value}")).collect();
+            let (pid, reports) = shim::relay(plan, mark, start, command_id, env, stdio)?;
+            let sandbox_pid = PID_LIMIT + pid.as_raw_pid().unsigned_abs();
+            return Ok(Launched { pid, mark, sandbox_pid, relay: Some(reports) });
         }
         let mut plan = plan.clone();
-        plan.spec.program = program.program;
-        plan.spec.args = program.args;
+        let mut args = spec.args.iter().cloned();
+        plan.spec.program = args.next().unwrap_or_default();
+        plan.spec.args = args.collect();
         let mut environment = self.environment.clone();
-        if program.terminal {
-            let requested = &*program.terminal_type;
-            let name = if requested.is_empty() { TERMINAL_TYPE } else { requested };
-            environment = environment.with("TERM", name);
-        }
-        let Options { env, working_dir, user, .. } = program.options;
         // The sandbox ID must not be overridden, because processes that lost their monitor are
         // found by it.
-        for (name, value) in env.iter().filter(|(name, _)| name != SANDBOX_ID_VARIABLE) {
+        for (name, value) in env.filter(|(name, _)| *name != SANDBOX_ID_VARIABLE) {
             environment = environment.with(name, value);
         }
-        if !working_dir.is_empty() {
-            plan.spec.working_dir = Some(working_dir);
+        if !spec.working_dir.is_empty() {
+            plan.spec.working_dir = Some(spec.working_dir.clone());
         }
+        let user = &spec.user;
         let user_namespaces =
-            (!user.is_empty()).then(|| self.namespaces_for(&plan, &user)).transpose()?;
+            (!user.is_empty()).then(|| self.namespaces_for(&plan, user)).transpose()?;
         let namespaces = user_namespaces.as_ref().or(self.namespaces.as_ref());
         let exec = Exec { plan: &plan, mark, environment: &environment, namespaces };
         match spawn::spawn_exec(exec, stdio) {
-            Ok(pid) => Ok(Launched { pid, mark, relayed_pid: None }),
+            Ok(pid) => {
+                let sandbox_pid = spawn::sandbox_pid(self.namespaces.as_ref(), pid);
+                Ok(Launched { pid, mark, sandbox_pid, relay: None })
+            }
             Err(_) if self.is_main_exiting() => {
                 Err(StartError::new(Reason::CreateFailed, SANDBOX_STOPPING.to_owned()))
             }
             Err(error) => Err(error),
         }
-    }
-
-    /// Returns the PID that a program which was just launched has inside the sandbox.
-    pub(super) fn sandbox_pid(&self, pid: Pid) -> u32 {
-        spawn::sandbox_pid(self.namespaces.as_ref(), pid)
     }
 
     /// Returns whether the main process is exiting. PID 1 leaves its namespaces, and admits no new
@@ -218,33 +170,8 @@ impl Programs {
         self.hung_up.push(HungUpProgram { pid, mark, kill_at: now + HANG_UP_GRACE_PERIOD });
     }
 
-    /// Handles reaped children. Most of them are not exec programs.
-    pub(super) fn handle_exits(
-        &mut self,
-        exited: &[(Pid, ExitStatus)],
-        memory: &mut OomTracker,
-        now: Duration,
-        server: &mut Server,
-    ) {
-        for (pid, status) in exited {
-            if let Some(index) = self.running.iter().position(|running| running.pid == *pid) {
-                let running = self.running.swap_remove(index);
-                let kind = tree::exit_kind(*status, memory.was_oom_killed(now));
-                if let Some(peer_id) = running.peer_id {
-                    server.send(peer_id, &Report::Ran(kind));
-                }
-            }
-        }
-    }
-
-    /// Hangs up the programs whose peer has disconnected, and kills those whose grace period has
-    /// passed.
-    pub(super) fn stop_abandoned(&mut self, now: Duration, server: &Server) {
-        let is_abandoned = |running: &mut RunningProgram| {
-            running.peer_id.is_some_and(|peer_id| !server.is_connected(peer_id))
-        };
-        let abandoned: Vec<RunningProgram> = self.running.extract_if(.., is_abandoned).collect();
-        abandoned.iter().for_each(|running| self.hang_up(running.pid, running.mark, now));
+    /// Kills the programs whose grace period has passed.
+    pub(super) fn kill_overdue(&mut self, now: Duration) {
         self.hung_up.retain_mut(|program| {
             if now < program.kill_at {
                 return true;
@@ -254,12 +181,9 @@ impl Programs {
         });
     }
 
-    /// Detaches a peer from its program, which keeps running.
-    pub(super) fn release(&mut self, peer_id: u64, terminal: Vec<OwnedFd>) {
-        for running in self.running.iter_mut().filter(|program| program.peer_id == Some(peer_id)) {
-            running.peer_id = None;
-        }
-        self.released.extend(terminal.into_iter().map(File::from));
+    /// Drains these non-blocking outputs until they are closed.
+    pub(super) fn discard_output(&mut self, outputs: impl IntoIterator<Item = File>) {
+        self.released.extend(outputs);
     }
 
     /// Returns the descriptors to poll.
@@ -267,8 +191,7 @@ impl Programs {
         self.released.iter().map(|terminal| PollFd::new(terminal, PollFlags::IN))
     }
 
-    /// Reads and discards the output of detached programs. The agent has made the descriptors
-    /// non-blocking.
+    /// Reads and discards the output of detached programs.
     pub(super) fn drain_released(&mut self, buffer: &mut [u8]) {
         self.released.retain_mut(|terminal| match terminal.read(buffer) {
             Ok(length) => length > 0,
@@ -278,33 +201,16 @@ impl Programs {
         });
     }
 
-    /// Sends SIGHUP to all programs when the sandbox stops, because an interactive shell ignores
-    /// SIGTERM.
-    pub(super) fn hang_up_all(&self) {
-        self.running.iter().for_each(|running| tree::hang_up(running.pid));
-    }
-
     /// Returns the time of the next scheduled kill.
     pub(super) fn next_deadline(&self) -> Option<Duration> {
         self.hung_up.iter().map(|program| program.kill_at).min()
     }
 }
 
-/// Tells a peer that its program was not started.
-pub(super) fn report_start_failure(
-    peer_id: u64,
-    reason: &str,
-    message: String,
-    server: &mut Server,
-) {
-    let kind = ExitKind::NotStarted { reason: reason.to_owned(), message };
-    server.send(peer_id, &Report::Ran(kind));
-}
-
-fn stdio_from(terminal: bool, descriptors: Vec<OwnedFd>) -> Option<ExecStdio> {
-    if terminal {
-        <[OwnedFd; 1]>::try_from(descriptors).ok().map(|[terminal]| ExecStdio::Terminal(terminal))
-    } else {
-        descriptors.try_into().ok().map(ExecStdio::Separate)
-    }
+/// Returns a child's PID in its own PID namespace.
+pub(super) fn namespace_pid(pid: u32) -> u32 {
+    let status = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
+    let status = String::from_utf8_lossy(&status);
+    let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
+    numbers.and_then(|pids| pids.split_ascii_whitespace().last()?.parse().ok()).unwrap_or(pid)
 }

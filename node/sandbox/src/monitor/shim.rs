@@ -30,7 +30,7 @@ use rustix::{
 
 use crate::{
     Spec, Workload,
-    control::{PROGRAM_NOT_FOUND, PROGRAM_NOT_RUNNABLE, Program},
+    control::{PROGRAM_NOT_FOUND, PROGRAM_NOT_RUNNABLE},
     files::{Exit, ExitKind, Plan, Shim},
     mark::ProcessMark,
     monitor::{
@@ -39,6 +39,7 @@ use crate::{
         pid_one::PidOne,
         spawn::{self, Child, ExecStdio, StartError, TERMINAL_TYPE},
     },
+    process::Start,
     spec::SANDBOX_ID_VARIABLE,
 };
 
@@ -46,22 +47,40 @@ use crate::{
 /// counts as running. A later failure is still recorded as a failed start.
 const START_TIMEOUT: Timespec = Timespec { tv_sec: 3, tv_nsec: 0 };
 
-/// The status reports of a shim.
+/// The status reports of a shim or a relay.
 pub(super) struct Reports {
     pipe: PipeReader,
+    pid: Option<u32>,
     exit: Option<protocol::Exit>,
 }
 
 impl Reports {
+    /// Returns the reader, and the descriptor on which the child reports.
+    fn open() -> io::Result<(Self, OwnedFd)> {
+        let (pipe, writer) = io::pipe()?;
+        ioctl_fionbio(&pipe, true)?;
+        Ok((Self { pipe, pid: None, exit: None }, writer.into()))
+    }
+
+    pub(super) fn poll_fd(&self) -> PollFd<'_> {
+        PollFd::new(&self.pipe, PollFlags::IN)
+    }
+
+    /// Returns the PID in the sandbox once the process has started, or 0 if the guest reports none.
+    pub(super) fn pid(&mut self) -> Option<u32> {
+        self.read_one();
+        self.pid
+    }
+
     /// Returns whether the shim has reported that the main process failed to start.
     pub(super) fn has_failed(&self) -> bool {
         matches!(self.exit, Some(protocol::Exit::Failed(_)))
     }
 
-    /// Replaces the shim's exit status with the status that the shim reported for the main process.
-    pub(super) fn override_exit(mut self, exit: &mut Exit) {
+    /// Replaces the child's exit status with the one that it reported for the process in the sandbox.
+    pub(super) fn override_exit(&mut self, exit: &mut Exit) {
         while self.read_one() {}
-        exit.kind = match self.exit {
+        exit.kind = match self.exit.take() {
             None => return,
             Some(protocol::Exit::Code(code)) => ExitKind::Code(code),
             Some(protocol::Exit::Signal(number)) => {
@@ -90,7 +109,8 @@ impl Reports {
     /// Reads one report. Returns false if none is available.
     fn read_one(&mut self) -> bool {
         match Frame::read_blocking(&mut self.pipe, RESPONSE_BYTES_MAX) {
-            Ok(Some(Frame::Started(_)) | None) => {}
+            Ok(None) => {}
+            Ok(Some(Frame::Started(pid))) => self.pid = Some(pid),
             Ok(Some(result)) => self.exit = Some(result.into()),
             Err(_) => return false,
         }
@@ -109,49 +129,44 @@ pub(super) fn start(
         child_stdio::create(&plan.spec.attachment, None).map_err(spawn::stdio_failed)?;
     let main =
         Exec { terminal: set_raw_mode(&child_ends)?, ..main_exec(plan, shim, &environment)? };
-    let (pipe, status) = io::pipe().map_err(create_failed)?;
-    ioctl_fionbio(&pipe, true).map_err(|error| create_failed(error.into()))?;
-    let inherited = vec![write_to_memfd(main)?, listen(dir).map_err(create_failed)?, status.into()];
+    let (mut reports, status) = Reports::open().map_err(create_failed)?;
+    let inherited = vec![write_to_memfd(main)?, listen(dir).map_err(create_failed)?, status];
     let mut command = Command::new(&shim.program);
     command.args(&shim.args).current_dir("/");
     let pid =
         launch(plan, ProcessMark::for_sandbox(&plan.spec.id), command, inherited, &child_ends)?;
     drop(child_ends);
     let running = spawn::running(pid);
-    let mut reports = Reports { pipe, exit: None };
-    let _ = poll(&mut [PollFd::new(&reports.pipe, PollFlags::IN)], Some(&START_TIMEOUT));
+    let _ = poll(&mut [reports.poll_fd()], Some(&START_TIMEOUT));
     reports.read_one();
     let pid_one = PidOne::Unmanaged;
     Ok((Child { pid, running, stdio, namespaces: None, pid_one, environment }, reports))
 }
 
-/// Starts the relay for a command. It writes the command's PID in the sandbox to the returned pipe,
-/// as a little-endian `u32`.
+/// Starts the relay for a process, which gets `env` in addition to the container's variables.
 pub(super) fn relay(
     plan: &Plan,
     mark: ProcessMark,
-    program: Program,
+    start: &Start,
+    command_id: &str,
+    env: Vec<String>,
     stdio: ExecStdio,
-) -> Result<(Pid, PipeReader), StartError> {
+) -> Result<(Pid, Reports), StartError> {
     let stdio = stdio.into_stdio()?;
-    let Program { program, args, terminal_type, options, .. } = program;
-    let term = if terminal_type.is_empty() { TERMINAL_TYPE } else { &terminal_type };
-    let term = stdio.is_terminal.then(|| format!("TERM={term}"));
-    let extra_variables = options.env.iter().map(|(name, value)| format!("{name}={value}"));
     let exec = Exec {
-        argv: std::iter::once(program).chain(args).collect(),
-        env: term.into_iter().chain(extra_variables).collect(),
-        working_dir: options.working_dir,
-        user: options.user,
+        argv: if start.restored_offset.is_some() { Vec::new() } else { start.spec.args.clone() },
+        command_id: command_id.to_owned(),
+        env,
+        working_dir: start.spec.working_dir.clone(),
+        user: start.spec.user.clone(),
         terminal: set_raw_mode(&stdio)?,
         has_input: true,
         ..Exec::default()
     };
     let mut command = Command::new("/proc/self/exe");
     command.arg(relay::COMMAND);
-    let (pipe, report) = io::pipe().map_err(create_failed)?;
-    ioctl_fionbio(&pipe, true).map_err(|error| create_failed(error.into()))?;
-    Ok((launch(plan, mark, command, vec![write_to_memfd(exec)?, report.into()], &stdio)?, pipe))
+    let (reports, status) = Reports::open().map_err(create_failed)?;
+    Ok((launch(plan, mark, command, vec![write_to_memfd(exec)?, status], &stdio)?, reports))
 }
 
 fn main_exec(plan: &Plan, shim: &Shim, environment: &Environment) -> Result<Exec, StartError> {

@@ -14,7 +14,7 @@ use super::{
     error::{Error, Failure},
     grpc, http,
 };
-use crate::runtime::guest::{Command, Connection, Guest, Io, Outcome, Output};
+use crate::runtime::guest::{Connection, Guest, Io, Open, Outcome, Output, Spec, Start};
 
 /// The amount of a command's output that is kept for the failure message.
 const OUTPUT_BYTES_MAX: usize = 256;
@@ -89,8 +89,10 @@ async fn addresses(target: &ProbeTarget, port: &Port) -> Result<Vec<SocketAddr>,
 /// Runs a command in the container. Dropping the future kills the command.
 async fn exec(guest: &dyn Guest, argv: &[String]) -> Result<(), Error> {
     let (output, received) = mpsc::channel(1);
-    let command = Command { argv: argv.to_vec(), ..Command::default() };
-    let running = guest.exec(command, Io { input: stream::empty().boxed(), output });
+    let spec = Spec { args: argv.to_vec(), ..Spec::default() };
+    let start = Some(Start { spec, is_internal: true, ..Start::default() });
+    let request = Open { start, linger: Some(Duration::ZERO), ..Open::default() };
+    let running = guest.open(request, Io { input: stream::empty().boxed(), output });
     let (outcome, text) = tokio::join!(running, summarize(received));
     match outcome.map_err(|error| Error::NotRun(error.to_string()))? {
         Outcome::Exited(0) => Ok(()),

@@ -1,6 +1,9 @@
 //! The attach stream: the input and output of a container's main process, or a signal for it. The server has authorized it.
 
+use std::time::Duration;
+
 use boss_proto::{
+    commands::MAIN_PROCESS_ID,
     streams::Attach,
     v1::{self, attach_request::Body as Request, attach_response::Body as Response},
 };
@@ -9,11 +12,11 @@ use tokio::sync::mpsc;
 
 use super::{
     channels::{Input, Output},
-    guest::{Error, forward, shorten, terminal_size},
+    guest::{Error, forward, shorten, skipped_notice},
 };
 use crate::{
     agent::sandbox::Sandbox,
-    runtime::guest::{self, AttachOptions, Guest, Io, Outcome},
+    runtime::guest::{self, Guest, Io, Open, Outcome},
 };
 
 /// One attached caller.
@@ -45,7 +48,7 @@ impl AttachStream {
             error => Error::from_guest(&self.sandbox.container, error),
         })?;
         let body = Some(Response::End(end(outcome)));
-        let _ = self.output.send(&v1::AttachResponse { body }).await;
+        let _ = self.output.send(&v1::AttachResponse { body, skipped_bytes: 0 }).await;
         Ok(())
     }
 
@@ -56,7 +59,7 @@ impl AttachStream {
                     Some(Request::Input(bytes)) => break guest::Input::Data(bytes),
                     Some(Request::InputEnd(_)) => break guest::Input::End,
                     Some(Request::Resize(size)) => {
-                        break guest::Input::Resize(terminal_size(&size));
+                        break guest::Input::Resize(size.into());
                     }
                     Some(Request::Detach(_)) => break guest::Input::Detach,
                     // If the process has ended, its exit status follows.
@@ -66,13 +69,15 @@ impl AttachStream {
             };
             Some((input, requests))
         });
-        let v1::AttachStart {
-            after: after_offset, screen, end_when_lost: stop_on_disconnect, ..
-        } = self.start;
-        let size = self.start.size.as_ref().map(terminal_size);
-        let options = AttachOptions { after_offset, screen, stop_on_disconnect, size };
+        let request = Open {
+            is_starter: true,
+            screen: self.start.screen,
+            size: self.start.size.map(Into::into),
+            linger: self.start.end_when_lost.then_some(Duration::ZERO),
+            ..Open::attach(MAIN_PROCESS_ID, self.start.after)
+        };
         let (output, received) = mpsc::channel(1);
-        let attached = guest.attach(options, Io { input: input.boxed(), output });
+        let attached = guest.open(request, Io { input: input.boxed(), output });
         tokio::join!(attached, forward(received, &self.output, response)).0
     }
 }
@@ -81,15 +86,18 @@ async fn signal(guest: &dyn Guest, number: u32) -> Result<(), guest::Error> {
     guest.signal(i32::try_from(number).unwrap_or_default()).await
 }
 
-fn response(output: guest::Output) -> v1::AttachResponse {
+fn response(output: guest::Output) -> Option<v1::AttachResponse> {
+    let skipped_bytes = if let guest::Output::Skipped(bytes) = output { bytes } else { 0 };
     let body = match output {
         guest::Output::Attached(guest::Attached { offset, terminal, input, screen }) => {
-            Response::Begun(v1::AttachBegun { offset, terminal, input, screen })
+            Response::Begun(v1::AttachBegun { offset, terminal, input, screen: screen.into() })
         }
         guest::Output::Stdout(bytes) => Response::Output(bytes),
         guest::Output::Stderr(bytes) => Response::ErrorOutput(bytes),
+        guest::Output::Skipped(bytes) => Response::ErrorOutput(skipped_notice(bytes)),
+        guest::Output::Record(_) | guest::Output::Finished(_) => return None,
     };
-    v1::AttachResponse { body: Some(body) }
+    Some(v1::AttachResponse { body: Some(body), skipped_bytes })
 }
 
 fn end(outcome: Outcome) -> v1::AttachEnd {

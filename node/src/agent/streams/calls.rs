@@ -88,7 +88,10 @@ pub(super) fn failure(reason: &str, message: impl ToString) -> SandboxFailure {
 }
 
 pub(super) fn guest_failure(error: guest::Error) -> SandboxFailure {
-    failure(if error.is_not_running() { NOT_RUNNING } else { SANDBOX_ERROR }, error)
+    match error {
+        guest::Error::Refused(refusal) => failure(&refusal.reason, refusal.message),
+        error => failure(if error.is_not_running() { NOT_RUNNING } else { SANDBOX_ERROR }, error),
+    }
 }
 
 /// A per-pod concurrency limit, shared by all tunnels.

@@ -1,8 +1,9 @@
-//! The exec stream: runs a command in a container, or resumes its session. The server has authorized it.
+//! The exec stream: runs a command in a container, or attaches to a process by its ID. The server has authorized it.
 
-use std::{future::pending, time::Duration};
+use std::time::Duration;
 
 use boss_proto::{
+    commands::exec_spec,
     streams::Exec,
     v1::{self, exec_request::Body as Request, exec_response::Body as Response},
 };
@@ -13,11 +14,11 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     channels::{Input, Output},
-    guest::{Error, forward, shorten, terminal_size},
+    guest::{Error, forward, shorten, skipped_notice},
 };
 use crate::{
     agent::sandbox::Sandbox,
-    runtime::guest::{self, Command, Feature, Guest, Io, Outcome, Session, Terminal},
+    runtime::guest::{self, Feature, Guest, Io, Open, Outcome, Start},
 };
 
 /// The default time for which a detached session is kept.
@@ -40,72 +41,58 @@ impl ExecStream {
     /// session.
     pub(super) async fn run(mut self) -> Result<(), Error> {
         let guest = self.sandbox.guest();
-        let outcome = if self.start.terminal && !self.start.session.is_empty() {
-            match self.open_session(&*guest).await {
-                Err(guest::Error::Unsupported(Feature::Sessions))
-                    if !self.start.command.is_empty() =>
-                {
-                    self.exec(&*guest).await.map(Some)
-                }
-                outcome => outcome,
-            }
-        } else {
-            self.exec(&*guest).await.map(Some)
-        };
+        let mut outcome = self.open(&*guest).await;
+        if matches!(outcome, Err(guest::Error::Unsupported(Feature::Sessions)))
+            && !self.start.command.is_empty()
+        {
+            // A caller that requested a session starts reading its stdin only after a response.
+            self.send(Response::Output(Bytes::new())).await;
+            self.start.session.clear();
+            outcome = self.open(&*guest).await;
+        }
         match outcome.map_err(|error| Error::from_guest(&self.sandbox.container, error))? {
             Some(outcome) => self.finish(outcome).await,
             None => Ok(()),
         }
     }
 
-    async fn exec(&mut self, guest: &dyn Guest) -> Result<Outcome, guest::Error> {
-        if !self.start.session.is_empty() {
-            // A caller that requested a session starts reading its stdin only after a response.
-            self.send(Response::Output(Bytes::new())).await;
-        }
-        let input = stream::unfold(&mut self.input, |requests| async move {
-            loop {
-                match event(requests.next().await?) {
-                    Some(Event::Input(input)) => return Some((input, requests)),
-                    Some(Event::HangUp | Event::Disconnected) => return None,
-                    None => {}
-                }
-            }
-        });
-        let (output, received) = mpsc::channel(1);
-        let running = guest.exec(command(&self.start), Io { input: input.boxed(), output });
-        tokio::join!(running, forward(received, &self.output, response)).0
-    }
-
-    /// Runs or resumes a terminal session. Returns `None` if the caller's connection was lost,
-    /// since it may reconnect.
-    async fn open_session(&mut self, guest: &dyn Guest) -> Result<Option<Outcome>, guest::Error> {
+    /// Returns `None` if the caller's connection to a session was lost, since it may reconnect.
+    async fn open(&mut self, guest: &dyn Guest) -> Result<Option<Outcome>, guest::Error> {
         let name = self.start.session.as_str();
+        let has_id = !name.is_empty();
+        let terminal = self.start.terminal;
         let disconnected = &CancellationToken::new();
         let input = stream::unfold(&mut self.input, move |requests| async move {
-            loop {
-                match event(requests.next().await?) {
-                    Some(Event::Input(input)) => return Some((input, requests)),
-                    Some(Event::HangUp) => guest.hang_up(name).await.ok()?,
-                    Some(Event::Disconnected) => {
+            let input = loop {
+                match requests.next().await?.body {
+                    Some(Request::Input(bytes)) => break guest::Input::Data(bytes),
+                    // A session's input stays open for the next caller.
+                    Some(Request::InputEnd(_)) if !(has_id && terminal) => break guest::Input::End,
+                    Some(Request::Resize(size)) => break guest::Input::Resize(size.into()),
+                    Some(Request::Detach(_)) if has_id || terminal => break guest::Input::Detach,
+                    Some(Request::HangUp(_)) if has_id => guest.hang_up(name).await.ok()?,
+                    Some(Request::Detach(_) | Request::HangUp(_)) => return None,
+                    Some(Request::Away(_)) => {
                         disconnected.cancel();
-                        pending::<()>().await;
+                        return None;
                     }
-                    None => {}
+                    _ => {}
                 }
-            }
+            };
+            Some((input, requests))
         });
+        let input = input.chain(stream::iter((!has_id && !terminal).then_some(guest::Input::End)));
         let (output, received) = mpsc::channel(1);
-        let running = guest.open_session(session(&self.start), Io { input: input.boxed(), output });
-        let forwarding = forward(received, &self.output, response);
-        let session_io = async { tokio::join!(running, forwarding).0 };
-        if let Some(outcome) = disconnected.run_until_cancelled(session_io).await {
+        let running = guest.open(request(&self.start), Io { input: input.boxed(), output });
+        let forwarding = forward(received, &self.output, move |output| response(output, has_id));
+        let process_io = async { tokio::join!(running, forwarding).0 };
+        if let Some(outcome) = disconnected.run_until_cancelled(process_io).await {
             return outcome.map(Some);
         }
         // Keep reading after the disconnect: the server sends a hangup if the caller's permission
         // is revoked.
         while let Some(request) = self.input.next().await {
-            if matches!(event(request), Some(Event::HangUp)) {
+            if matches!(request.body, Some(Request::HangUp(_))) {
                 guest.hang_up(name).await?;
                 break;
             }
@@ -139,64 +126,50 @@ impl ExecStream {
 
     /// A failed send is ignored: if the caller has gone, the whole stream is dropped.
     async fn send(&self, body: Response) {
-        let _ = self.output.send(&v1::ExecResponse { body: Some(body), begun: None }).await;
+        let _ =
+            self.output.send(&v1::ExecResponse { body: Some(body), ..Default::default() }).await;
     }
 }
 
-/// A decoded exec request.
-enum Event {
-    Input(guest::Input),
-    /// The session should end.
-    HangUp,
-    /// The server has lost the caller's connection.
-    Disconnected,
-}
-
-fn event(request: v1::ExecRequest) -> Option<Event> {
-    Some(match request.body? {
-        Request::Input(bytes) => Event::Input(guest::Input::Data(bytes)),
-        Request::InputEnd(_) => Event::Input(guest::Input::End),
-        Request::Resize(size) => Event::Input(guest::Input::Resize(terminal_size(&size))),
-        Request::Detach(_) => Event::Input(guest::Input::Detach),
-        Request::HangUp(_) => Event::HangUp,
-        Request::Away(_) => Event::Disconnected,
-        Request::Start(_) | Request::StartWithOptions(_) => return None,
-    })
-}
-
-fn response(output: guest::Output) -> v1::ExecResponse {
-    let body = |body| v1::ExecResponse { body: Some(body), begun: None };
-    match output {
-        guest::Output::Attached(guest::Attached { offset, screen, .. }) => {
-            v1::ExecResponse { body: None, begun: Some(v1::ExecBegun { offset, screen }) }
+fn response(output: guest::Output, has_id: bool) -> Option<v1::ExecResponse> {
+    let body = |body| v1::ExecResponse { body: Some(body), ..Default::default() };
+    Some(match output {
+        guest::Output::Attached(guest::Attached { offset, screen, .. }) if has_id => {
+            let begun = Some(v1::ExecBegun { offset, screen: screen.into() });
+            v1::ExecResponse { begun, ..Default::default() }
         }
         guest::Output::Stdout(bytes) => body(Response::Output(bytes)),
         guest::Output::Stderr(bytes) => body(Response::ErrorOutput(bytes)),
-    }
+        guest::Output::Skipped(skipped_bytes) => v1::ExecResponse {
+            skipped_bytes,
+            ..body(Response::ErrorOutput(skipped_notice(skipped_bytes)))
+        },
+        guest::Output::Attached(_) | guest::Output::Record(_) | guest::Output::Finished(_) => {
+            return None;
+        }
+    })
 }
 
-fn command(start: &v1::ExecStart) -> Command {
-    let v1::ExecOptions { env, working_dir, user, background } =
-        start.options.clone().unwrap_or_default();
-    let env = env.iter().filter_map(|variable| variable.split_once('='));
-    let env = env.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+fn request(start: &v1::ExecStart) -> Open {
+    let mut spec = exec_spec(start);
     // Terminal types are short words. Drop any other value instead of failing the command.
     let term = &start.terminal_type;
-    let is_word = term.len() <= 64 && term.bytes().all(|byte| byte.is_ascii_graphic());
-    let terminal = start.terminal.then(|| Terminal {
-        size: start.size.as_ref().map(terminal_size).unwrap_or_default(),
-        term: if is_word { term.clone() } else { String::new() },
-    });
-    Command { argv: start.command.clone(), terminal, env, working_dir, user, background }
-}
-
-fn session(start: &v1::ExecStart) -> Session {
+    if start.terminal
+        && (1..=64).contains(&term.len())
+        && term.bytes().all(|byte| byte.is_ascii_graphic())
+    {
+        spec.env.insert(0, format!("TERM={term}"));
+    }
+    if start.session.is_empty() {
+        let detach = start.options.as_ref().is_some_and(|options| options.background);
+        return Open { detach, linger: (!detach).then_some(Duration::ZERO), ..Open::exec(spec) };
+    }
     let keep_seconds = if start.keep_seconds == 0 { KEEP_SECONDS } else { start.keep_seconds };
-    Session {
-        name: start.session.clone(),
-        command: (!start.command.is_empty()).then(|| command(start)),
-        size: start.size.as_ref().map(terminal_size).unwrap_or_default(),
-        retention: Duration::from_secs(keep_seconds.into()),
-        after_offset: start.after,
+    Open {
+        screen: start.terminal,
+        size: spec.terminal.map(Into::into),
+        linger: start.terminal.then(|| Duration::from_secs(keep_seconds.into())),
+        start: (!spec.args.is_empty()).then(|| Start { spec, ..Start::default() }),
+        ..Open::attach(&start.session, start.after)
     }
 }

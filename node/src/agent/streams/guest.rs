@@ -1,12 +1,12 @@
 //! Shared parts of the streams into a sandbox: their errors, and the forwarding of a guest's output
 //! in size-limited messages.
 
-use boss_proto::{limits::EXEC_MESSAGE_BYTES_MAX, streams::Purpose, v1};
+use boss_proto::{commands, limits::EXEC_MESSAGE_BYTES_MAX, streams::Purpose};
 use bytes::Bytes;
 use tokio::sync::mpsc;
 
 use super::channels::Output;
-use crate::runtime::guest::{self, TerminalSize};
+use crate::runtime::guest;
 
 /// The maximum length of a guest's message that is shown to the caller.
 const TEXT_CHARS_MAX: usize = 4_096;
@@ -28,12 +28,16 @@ pub(super) enum Error {
 impl Error {
     /// Converts an error from the guest of this container.
     pub(super) fn from_guest(container: &str, error: guest::Error) -> Self {
-        use guest::Error::{Copy, Ended, Io, NotRunning, NotStarted, Stopped, Unsupported};
+        use guest::Error::{
+            Copy, Ended, Io, NotRunning, NotStarted, Refused, Stopped, Unsupported,
+        };
         match error {
             NotRunning => Self::NotRunning(container.to_owned()),
             NotStarted => Self::NotStarted(container.to_owned()),
             Io(_) if error.is_not_running() => Self::NotRunning(container.to_owned()),
-            Ended | Stopped | Unsupported(_) | Copy(_) | Io(_) => Self::Guest(error.to_string()),
+            Ended | Stopped | Unsupported(_) | Refused(_) | Copy(_) | Io(_) => {
+                Self::Guest(error.to_string())
+            }
         }
     }
 }
@@ -42,9 +46,9 @@ pub(super) fn shorten(text: &str) -> String {
     text.chars().take(TEXT_CHARS_MAX).collect()
 }
 
-pub(super) fn terminal_size(size: &v1::TerminalSize) -> TerminalSize {
-    let to_u16 = |length: u32| u16::try_from(length).unwrap_or(u16::MAX);
-    TerminalSize { rows: to_u16(size.rows), columns: to_u16(size.columns) }
+/// Returns the notice about skipped output, which may be shown on a terminal in raw mode.
+pub(super) fn skipped_notice(bytes: u64) -> Bytes {
+    commands::skipped_notice(bytes).replace('\n', "\r\n").into()
 }
 
 /// Splits bytes into parts that fit a message.
@@ -59,11 +63,13 @@ pub(super) fn chunks(mut bytes: Bytes) -> impl Iterator<Item = Bytes> {
 pub(super) async fn forward<P: Purpose>(
     mut receiver: mpsc::Receiver<guest::Output>,
     sender: &Output<P>,
-    response: fn(guest::Output) -> P::FromNode,
+    response: impl Fn(guest::Output) -> Option<P::FromNode>,
 ) {
     while let Some(output) = receiver.recv().await {
         for output in split_to_fit(output) {
-            let _ = sender.send(&response(output)).await;
+            if let Some(response) = response(output) {
+                let _ = sender.send(&response).await;
+            }
         }
     }
 }
@@ -76,6 +82,7 @@ fn split_to_fit(output: guest::Output) -> Vec<guest::Output> {
         }
         guest::Output::Stdout(bytes) => chunks(bytes).map(guest::Output::Stdout).collect(),
         guest::Output::Stderr(bytes) => chunks(bytes).map(guest::Output::Stderr).collect(),
+        other => vec![other],
     }
 }
 

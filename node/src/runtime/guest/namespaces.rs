@@ -1,26 +1,30 @@
 //! The guest of a sandbox whose processes run on the node's kernel. Its monitor starts commands; connections and copies enter
 //! its namespaces.
 
-mod attach;
 mod copy;
 mod dial;
-mod exec;
 mod files;
+mod legacy;
 mod monitor;
-mod session;
+mod process;
+mod replay;
+mod stored;
 mod usage;
 
 use std::{io, net::SocketAddr, path::PathBuf};
 
-use boss_sandbox::control::{Feature, Request};
+use boss_sandbox::{
+    commands,
+    control::{Feature, Request},
+};
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
 
 use self::monitor::Monitor;
 use super::{
-    AttachOptions, Command, Connection, DialError, Error, Guest, Io, Outcome, Place, Session,
-    Totals, Usage,
+    Connection, Control, DialError, Error, Guest, Io, Open, Outcome, Place, Query, Record, Totals,
+    Usage,
 };
 
 /// The guest of a process or container under a monitor.
@@ -44,29 +48,21 @@ impl NamespaceGuest {
 }
 
 impl Guest for NamespaceGuest {
-    fn exec<'a>(&'a self, command: Command, io: Io<'a>) -> BoxFuture<'a, Result<Outcome, Error>> {
-        Box::pin(exec::run(&self.monitor, command, io))
+    fn open<'a>(&'a self, request: Open, io: Io<'a>) -> BoxFuture<'a, Result<Outcome, Error>> {
+        Box::pin(process::open(&self.monitor, request, io))
     }
 
-    fn open_session<'a>(
-        &'a self,
-        session: Session,
-        io: Io<'a>,
-    ) -> BoxFuture<'a, Result<Outcome, Error>> {
-        Box::pin(session::open(&self.monitor, session, io))
+    fn processes(&self, query: Query) -> BoxFuture<'_, Result<Vec<Record>, Error>> {
+        Box::pin(process::list(&self.monitor, query))
     }
 
-    fn hang_up<'a>(&'a self, session: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-        let request = Request::HangUp { session: session.to_owned() };
-        Box::pin(self.monitor.notify(request, Feature::Sessions))
+    fn control(&self, control: Control) -> BoxFuture<'_, Result<(), Error>> {
+        let request = Request::Command(commands::Request::Control(control));
+        Box::pin(async move { self.monitor.call(&request, &[], Feature::Commands).await.map(drop) })
     }
 
-    fn attach<'a>(
-        &'a self,
-        options: AttachOptions,
-        io: Io<'a>,
-    ) -> BoxFuture<'a, Result<Outcome, Error>> {
-        Box::pin(attach::run(&self.monitor, options, io))
+    fn hang_up<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.monitor.notify(Request::HangUp { session: id.to_owned() }, Feature::Sessions))
     }
 
     fn signal(&self, number: i32) -> BoxFuture<'_, Result<(), Error>> {
@@ -102,6 +98,3 @@ impl Guest for NamespaceGuest {
         Box::pin(usage::read(&self.monitor))
     }
 }
-
-#[cfg(test)]
-mod tests;

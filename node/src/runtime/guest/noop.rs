@@ -7,8 +7,8 @@ use futures_util::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
 
 use super::{
-    AttachOptions, Command, Connection, DialError, Error, Guest, Io, Outcome, Place, Session,
-    Totals, Usage,
+    Connection, Control, DialError, Error, Guest, Io, Open, Outcome, Place, Query, Record, Totals,
+    Usage,
 };
 
 /// A guest that rejects every request.
@@ -16,27 +16,19 @@ use super::{
 pub struct NoGuest;
 
 impl Guest for NoGuest {
-    fn exec<'a>(&'a self, _command: Command, _io: Io<'a>) -> BoxFuture<'a, Result<Outcome, Error>> {
+    fn open<'a>(&'a self, _request: Open, _io: Io<'a>) -> BoxFuture<'a, Result<Outcome, Error>> {
         Box::pin(async { Err(Error::NotRunning) })
     }
 
-    fn open_session<'a>(
-        &'a self,
-        _session: Session,
-        _io: Io<'a>,
-    ) -> BoxFuture<'a, Result<Outcome, Error>> {
+    fn processes(&self, _query: Query) -> BoxFuture<'_, Result<Vec<Record>, Error>> {
+        Box::pin(async { Ok(Vec::new()) })
+    }
+
+    fn control(&self, _control: Control) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async { Err(Error::NotRunning) })
     }
 
-    fn hang_up<'a>(&'a self, _session: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(async { Err(Error::NotRunning) })
-    }
-
-    fn attach<'a>(
-        &'a self,
-        _options: AttachOptions,
-        _io: Io<'a>,
-    ) -> BoxFuture<'a, Result<Outcome, Error>> {
+    fn hang_up<'a>(&'a self, _id: &'a str) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async { Err(Error::NotRunning) })
     }
 

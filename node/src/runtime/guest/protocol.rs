@@ -1,21 +1,14 @@
-//! Accesses a sandbox that has a shim, using the guest protocol. Sessions and the main process
-//! outlive a caller, so the monitor handles them, as in every class.
+//! Accesses a sandbox that has a shim, using the guest protocol. Its processes are in the
+//! monitor's table, as in every class.
 
 use std::{
-    fs::File,
-    future::pending,
-    io,
-    net::SocketAddr,
-    os::fd::AsRawFd,
-    path::PathBuf,
-    sync::atomic::{AtomicBool, Ordering},
-    time::Duration,
+    fs::File, future::pending, io, net::SocketAddr, os::fd::AsRawFd, path::PathBuf, time::Duration,
 };
 
 use boss_guest::{
     SOCKET, client,
-    process::{self, Caller, Control},
-    protocol::{Exec, Exit, Failure, FailureKind, Size},
+    process::{self, Caller},
+    protocol::{Exec, Exit, Failure, FailureKind},
 };
 use boss_sandbox::{control, files};
 use bytes::Bytes;
@@ -23,13 +16,12 @@ use futures_util::{StreamExt, future::BoxFuture, stream::BoxStream};
 use tokio::{net::UnixStream, sync::mpsc};
 
 use super::{
-    AttachOptions, Command, Connection, DialError, Error, Guest, Input, Io, NamespaceGuest,
-    Outcome, Output, Place, Session, StartError, TerminalSize, Totals, Usage,
+    Connection, Control, DialError, Error, Guest, Io, NamespaceGuest, Open, Outcome, Output, Place,
+    Query, Record, StartError, Totals, Usage,
 };
 
 /// The timeout for requests that the guest serves from memory.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-const TERMINAL_TYPE: &str = "xterm";
 const SIGKILL: i32 = 9;
 
 /// The guest behind a shim's socket.
@@ -67,33 +59,15 @@ impl ProtocolGuest {
         })
     }
 
-    async fn run(&self, command: Command, io: Io<'_>) -> Result<Outcome, Error> {
+    /// Runs a probe or a hook. No API shows those, so they save the cost of a relay.
+    async fn run_probe(
+        &self,
+        argv: Vec<String>,
+        to_caller: mpsc::Sender<Output>,
+    ) -> Result<Outcome, Error> {
         let stream = self.connect().await?;
-        let (Caller { input, control, mut output }, guest_io) = process::channel();
-        let has_terminal = command.terminal.is_some();
-        let has_detached = AtomicBool::new(false);
-        let Io { input: mut from_caller, output: to_caller } = io;
-        let forward_input = async {
-            // A command that does not read its input may still write.
-            while let Some(next) = from_caller.next().await {
-                match next {
-                    Input::Data(bytes) => drop(input.send(process::Input::Data(bytes)).await),
-                    Input::End => drop(input.send(process::Input::End).await),
-                    Input::Resize(new_size) => {
-                        drop(control.send(Control::Resize(protocol_size(new_size))).await)
-                    }
-                    Input::Detach if has_terminal => {
-                        has_detached.store(true, Ordering::Relaxed);
-                        let _ = control.send(Control::Detach).await;
-                    }
-                    Input::Detach => break,
-                }
-            }
-            if !has_terminal {
-                let _ = input.send(process::Input::End).await;
-            }
-            pending::<Exit>().await
-        };
+        let (Caller { input, control: _control, mut output }, guest_io) = process::channel();
+        let _ = input.send(process::Input::End).await;
         let forward = async {
             while let Some(next) = output.recv().await {
                 let next = match next {
@@ -104,14 +78,8 @@ impl ProtocolGuest {
                 let _ = to_caller.send(next).await;
             }
         };
-        let call = async {
-            tokio::join!(client::exec(stream, exec_request(command), guest_io), forward).0
-        };
-        let exit = tokio::select! {
-            exit = call => exit,
-            never = forward_input => never,
-        };
-        if has_detached.load(Ordering::Relaxed) { Ok(Outcome::Detached) } else { outcome(exit) }
+        let exec = Exec { argv, has_input: true, ..Exec::default() };
+        outcome(tokio::join!(client::exec(stream, exec, guest_io), forward).0)
     }
 
     /// Opens the connection for one file operation.
@@ -122,28 +90,25 @@ impl ProtocolGuest {
 }
 
 impl Guest for ProtocolGuest {
-    fn exec<'a>(&'a self, command: Command, io: Io<'a>) -> BoxFuture<'a, Result<Outcome, Error>> {
-        Box::pin(self.run(command, io))
+    fn open<'a>(&'a self, request: Open, io: Io<'a>) -> BoxFuture<'a, Result<Outcome, Error>> {
+        match request.start {
+            Some(start) if start.is_internal => {
+                Box::pin(self.run_probe(start.spec.args, io.output))
+            }
+            _ => self.monitor.open(request, io),
+        }
     }
 
-    fn open_session<'a>(
-        &'a self,
-        session: Session,
-        io: Io<'a>,
-    ) -> BoxFuture<'a, Result<Outcome, Error>> {
-        self.monitor.open_session(session, io)
+    fn processes(&self, query: Query) -> BoxFuture<'_, Result<Vec<Record>, Error>> {
+        self.monitor.processes(query)
     }
 
-    fn hang_up<'a>(&'a self, session: &'a str) -> BoxFuture<'a, Result<(), Error>> {
-        self.monitor.hang_up(session)
+    fn control(&self, control: Control) -> BoxFuture<'_, Result<(), Error>> {
+        self.monitor.control(control)
     }
 
-    fn attach<'a>(
-        &'a self,
-        options: AttachOptions,
-        io: Io<'a>,
-    ) -> BoxFuture<'a, Result<Outcome, Error>> {
-        self.monitor.attach(options, io)
+    fn hang_up<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), Error>> {
+        self.monitor.hang_up(id)
     }
 
     fn signal(&self, number: i32) -> BoxFuture<'_, Result<(), Error>> {
@@ -249,28 +214,6 @@ impl Guest for ProtocolGuest {
 async fn with_timeout<T>(call: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
     let timed_out = |_| Failure::new(FailureKind::TimedOut, "the guest does not respond");
     tokio::time::timeout(RESPONSE_TIMEOUT, call).await.map_err(timed_out)?
-}
-
-fn exec_request(command: Command) -> Exec {
-    let Command { argv, terminal, env, working_dir, user, background } = command;
-    let term = terminal
-        .as_ref()
-        .map(|terminal| if terminal.term.is_empty() { TERMINAL_TYPE } else { &terminal.term });
-    let extra_env = env.iter().map(|(name, value)| format!("{name}={value}"));
-    Exec {
-        argv,
-        env: term.map(|term| format!("TERM={term}")).into_iter().chain(extra_env).collect(),
-        working_dir,
-        user,
-        terminal: terminal.as_ref().map(|terminal| protocol_size(terminal.size)),
-        has_input: true,
-        background,
-        ..Exec::default()
-    }
-}
-
-fn protocol_size(size: TerminalSize) -> Size {
-    Size { rows: size.rows.into(), columns: size.columns.into() }
 }
 
 fn outcome(exit: Exit) -> Result<Outcome, Error> {

@@ -158,12 +158,12 @@ impl Backend for RemoteBackend {
     }
 }
 
-/// Copies input and output until the process exits, and adds the number of output bytes to `count`.
+/// Copies input and output until the process exits, and keeps `offset` at the end of the output so far.
 pub(super) async fn exchange(
     process: &mut Process,
     input: &mut mpsc::Receiver<Input>,
     output: &mpsc::Sender<Output>,
-    count: &mut u64,
+    offset: &mut u64,
 ) -> Result<ExitStatus, Error> {
     let remote = process.input();
     let forward_input = async {
@@ -177,12 +177,12 @@ pub(super) async fn exchange(
     };
     let read = async {
         loop {
-            let (length, next) = match process.next().await? {
-                Event::Stdout(bytes) => (bytes.len(), Output::Stdout(bytes)),
-                Event::Stderr(bytes) => (bytes.len(), Output::Stderr(bytes)),
+            let next = match process.next().await? {
+                Event::Stdout(bytes) => Output::Stdout(bytes),
+                Event::Stderr(bytes) => Output::Stderr(bytes),
                 Event::Exited(status) => return Ok(status),
             };
-            *count += length as u64;
+            *offset = process.offset();
             let _ = output.send(next).await;
         }
     };

@@ -7,7 +7,12 @@ use std::{
 };
 
 use boss_proto::intent::Reason;
-use boss_sandbox::{files, spec::Limits};
+use boss_sandbox::{
+    commands::{RESTORED, Store, record::Record},
+    files,
+    process::Query,
+    spec::Limits,
+};
 use boss_vm::{
     control::{self, Request, Snapshot},
     hardware::{self, Accelerator, Host, Shape},
@@ -24,6 +29,8 @@ const DEVICES: &str = "devices";
 const DISK: &str = "disk";
 const ROOT: &str = "root";
 const SHAPE: &str = "shape";
+/// The records of the running commands, if there are any.
+const COMMANDS: &str = "commands";
 
 /// Saves the running or suspended machine in `dir`.
 pub(super) async fn capture(dir: &Path, destination: &mut Capture) -> Result<(), Error> {
@@ -42,6 +49,8 @@ pub(super) async fn capture(dir: &Path, destination: &mut Capture) -> Result<(),
             devices: destination.file(DEVICES),
         };
         let request = Request::Snapshot(Snapshot { saved, disk: destination.file(DISK) });
+        let mut finished_before = command_records(dir).await?;
+        finished_before.retain(|record| record.end.is_some());
         control::send_request(dir, &request).await.map_err(|error| match error.kind() {
             io::ErrorKind::NotFound
             | io::ErrorKind::ConnectionRefused
@@ -51,9 +60,25 @@ pub(super) async fn capture(dir: &Path, destination: &mut Capture) -> Result<(),
                 io::Error::other("a microVM must be running for a snapshot: start the pod")
             }
             _ => error,
-        })
+        })?;
+        // Any other command may have been running at the moment of the snapshot.
+        let mut running = command_records(dir).await?;
+        running.retain(|record| finished_before.iter().all(|finished| finished.id != record.id));
+        if !running.is_empty() {
+            fs::write(destination.file(COMMANDS), serde_json::to_vec(&running)?)?;
+        }
+        io::Result::Ok(())
     };
     captured.await.map_err(|error| Error::sandbox(Reason::CreateFailed, error.to_string()))
+}
+
+/// Returns the records of the sandbox's commands, oldest first.
+async fn command_records(dir: &Path) -> io::Result<Vec<Record>> {
+    let Some(store) = Store::open(dir) else { return Ok(Vec::new()) };
+    let read = tokio::task::spawn_blocking(move || store.records(&Query::Commands));
+    let mut records = read.await.map_err(io::Error::other)??;
+    records.sort_by_key(|record| record.started_at_us);
+    Ok(records)
 }
 
 /// If the sandbox's image is a VM snapshot, links its root file system into the sandbox's directory
@@ -70,6 +95,10 @@ pub(super) fn adopt<'a>(
     let read = || {
         let _ = fs::remove_file(dir.join(EROFS));
         fs::hard_link(file(saved, ROOT)?, dir.join(EROFS))?;
+        if let Ok(commands) = file(saved, COMMANDS) {
+            let _ = fs::remove_file(dir.join(RESTORED));
+            fs::hard_link(commands, dir.join(RESTORED))?;
+        }
         io::Result::Ok(serde_json::from_slice::<Shape>(&fs::read(file(saved, SHAPE)?)?)?)
     };
     let saved_shape = read().map_err(super::create_failed)?;

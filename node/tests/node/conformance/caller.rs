@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use boss_node::runtime::{
     Runtime,
-    guest::{Attached, Command, Guest, Input, Io, Outcome, Output},
+    guest::{Attached, Guest, Input, Io, Open, Outcome, Output, Record, Spec},
 };
 use boss_sandbox::SandboxId;
 use futures_util::StreamExt;
@@ -18,6 +18,9 @@ pub(super) struct Caller {
     input: mpsc::UnboundedSender<Input>,
     output: mpsc::Receiver<Output>,
     pub(super) attached: Option<Attached>,
+    /// The latest record of the process.
+    pub(super) record: Record,
+    pub(super) skipped_bytes: u64,
     pub(super) stdout: Vec<u8>,
     pub(super) stderr: Vec<u8>,
 }
@@ -27,7 +30,15 @@ impl Caller {
     pub(super) fn new() -> (Self, Io<'static>) {
         let (input, input_receiver) = mpsc::unbounded_channel();
         let (output_sender, output) = mpsc::channel(1);
-        let caller = Self { input, output, attached: None, stdout: Vec::new(), stderr: Vec::new() };
+        let caller = Self {
+            input,
+            output,
+            attached: None,
+            record: Record::default(),
+            skipped_bytes: 0,
+            stdout: Vec::new(),
+            stderr: Vec::new(),
+        };
         (
             caller,
             Io {
@@ -64,6 +75,8 @@ impl Caller {
             Some(Output::Attached(attached)) => self.attached = Some(attached),
             Some(Output::Stdout(bytes)) => self.stdout.extend(bytes),
             Some(Output::Stderr(bytes)) => self.stderr.extend(bytes),
+            Some(Output::Skipped(bytes)) => self.skipped_bytes += bytes,
+            Some(Output::Record(record) | Output::Finished(record)) => self.record = *record,
             None => return false,
         }
         true
@@ -77,16 +90,24 @@ pub(super) async fn start_idle_sandbox(node: &Fixture, uid: &str) -> (SandboxId,
     (spec.id.clone(), node.guest(&spec.id))
 }
 
-pub(super) fn shell(script: &str) -> Command {
-    Command { argv: ["sh", "-c", script].map(str::to_owned).into(), ..Command::default() }
+pub(super) fn shell(script: &str) -> Spec {
+    Spec { args: ["sh", "-c", script].map(str::to_owned).into(), stdin: true, ..Spec::default() }
 }
 
 /// Runs a command to completion with empty input.
-pub(super) async fn run(guest: &dyn Guest, command: Command) -> (Outcome, Caller) {
+pub(super) async fn run(guest: &dyn Guest, command: Spec) -> (Outcome, Caller) {
     let (mut caller, io) = Caller::new();
     caller.send(Input::End);
-    let (outcome, ()) = tokio::join!(guest.exec(command, io), caller.read_to_end());
+    let (outcome, ()) = tokio::join!(guest.open(Open::exec(command), io), caller.read_to_end());
     (outcome.unwrap(), caller)
+}
+
+/// Starts a command that outlives its caller.
+pub(super) async fn run_in_background(guest: &dyn Guest, command: Spec) {
+    let request =
+        Open { detach: true, linger: None, ..Open::exec(Spec { stdin: false, ..command }) };
+    let (_, io) = Caller::new();
+    assert_eq!(guest.open(request, io).await.unwrap(), Outcome::Detached);
 }
 
 /// Runs a script that must succeed, and returns its stdout.

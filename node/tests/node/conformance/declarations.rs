@@ -2,7 +2,7 @@
 
 use boss_node::runtime::{
     Runtime,
-    guest::{Command, Outcome, Terminal},
+    guest::{Open, Outcome, Spec, TerminalSize},
     registry,
 };
 use boss_proto::{
@@ -65,10 +65,11 @@ pub(super) async fn an_operation_that_is_declared_unsupported_is_refused(node: &
     node.run(&spec).await;
     let guest = node.guest(&spec.id);
     let lacks = |feature: Feature| !feature.is_offered_by(&declared);
-    let with_terminal = Command { terminal: Some(Terminal::default()), ..shell("true") };
+    let with_terminal = Spec { terminal: Some(TerminalSize::default().into()), ..shell("true") };
     for (feature, command) in [(Feature::Exec, shell("true")), (Feature::Terminal, with_terminal)] {
         if lacks(feature) {
-            let outcome = guest.exec(command, Caller::new().1).await;
+            let (_, io) = Caller::new();
+            let outcome = guest.open(Open::exec(command), io).await;
             assert!(matches!(outcome, Err(_) | Ok(Outcome::NotStarted(..))), "{outcome:?}");
         }
     }

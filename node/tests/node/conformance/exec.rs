@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use boss_node::runtime::{
     Runtime, SandboxStore,
-    guest::{AttachOptions, Command, Error, Input, Outcome, StartError},
+    guest::{Error, Input, Open, Outcome, Spec, StartError},
     registry,
 };
-use boss_proto::intent::SandboxClass;
+use boss_proto::{commands::MAIN_PROCESS_ID, intent::SandboxClass};
 
 use super::{
     Fixture, GRACE,
-    caller::{Caller, output_of, run, shell, start_idle_sandbox},
+    caller::{Caller, output_of, run, run_in_background, shell, start_idle_sandbox},
     processes_of, wait_until,
 };
 
@@ -22,7 +22,7 @@ pub(super) async fn a_command_gets_all_its_input_and_its_outputs_stay_apart(node
     input.chunks(50_000).for_each(|chunk| caller.send(Input::Data(chunk.to_vec().into())));
     caller.send(Input::End);
     let command = shell("cat; echo done >&2; [ -t 0 ] || exit 7");
-    let (outcome, ()) = tokio::join!(guest.exec(command, io), caller.read_to_end());
+    let (outcome, ()) = tokio::join!(guest.open(Open::exec(command), io), caller.read_to_end());
     assert_eq!((outcome.unwrap(), &*caller.stderr), (Outcome::Exited(7), &b"done\n"[..]));
     assert!(caller.stdout == input, "{} bytes came back", caller.stdout.len());
     node.stop(&id, GRACE).await.unwrap();
@@ -34,7 +34,7 @@ pub(super) async fn exec_distinguishes_a_signal_from_a_failed_start(node: &Fixtu
     for (program, expected) in
         [("no-such-program", StartError::NotFound), ("/dev/null", StartError::NotExecutable)]
     {
-        let command = Command { argv: vec![program.to_owned()], ..Command::default() };
+        let command = Spec { args: vec![program.to_owned()], ..Spec::default() };
         let (outcome, caller) = run(&*guest, command).await;
         if node.description().class() == SandboxClass::Remote {
             // The API reports a failed start with a shell's exit code.
@@ -58,11 +58,10 @@ pub(super) async fn a_command_has_the_environment_of_its_sandbox_and_its_own_opt
     // A remote sandbox has the ID that the remote cluster assigned.
     let is_remote = node.description().class() == SandboxClass::Remote;
     assert!(output == format!("{id}\n") || (is_remote && output.ends_with("-1\n")), "{output}");
-    let env = vec![("COLOR".to_owned(), "light blue".to_owned())];
-    let command = Command { env, working_dir: "/dev".to_owned(), ..shell("echo $COLOR; pwd") };
+    let env = vec!["COLOR=light blue".to_owned()];
+    let command = Spec { env, working_dir: "/dev".to_owned(), ..shell("echo $COLOR; pwd") };
     assert_eq!(run(&*guest, command).await.1.text(), "light blue\n/dev\n");
-    let background = Command { background: true, ..shell("exec sleep 600") };
-    assert_eq!(run(&*guest, background).await.0, Outcome::Exited(0));
+    run_in_background(&*guest, shell("exec sleep 600")).await;
     node.stop(&id, GRACE).await.unwrap();
 }
 
@@ -71,7 +70,7 @@ pub(super) async fn a_command_is_killed_when_its_caller_disconnects(node: &Fixtu
     let before = processes_of(&id);
     let (mut caller, io) = Caller::new();
     tokio::select! {
-        outcome = guest.exec(shell("trap '' HUP; sleep 600 & echo $! ready; wait"), io) => panic!("{outcome:?}"),
+        outcome = guest.open(Open::exec(shell("trap '' HUP; sleep 600 & echo $! ready; wait")), io) => panic!("{outcome:?}"),
         () = caller.read_until("ready") => {}
     }
     let pid = caller.text().split(' ').next().unwrap().to_owned();
@@ -89,7 +88,7 @@ pub(super) async fn exec_fails_unless_the_sandbox_is_running(node: &Fixture) {
     let spec = node.spec("exec-ended", "sleep", &["600"]);
     let guest = node.guest(&spec.id);
     let assert_not_running = async || {
-        let outcome = guest.exec(shell("true"), Caller::new().1).await;
+        let outcome = guest.open(Open::exec(shell("true")), Caller::new().1).await;
         assert!(matches!(outcome, Err(Error::NotRunning)), "{outcome:?}");
     };
     assert_not_running().await;
@@ -97,10 +96,11 @@ pub(super) async fn exec_fails_unless_the_sandbox_is_running(node: &Fixture) {
     assert_not_running().await;
     node.run(&spec).await;
     let (mut caller, io) = Caller::new();
-    let (outcome, ()) = tokio::join!(guest.exec(shell("echo ready; exec sleep 600"), io), async {
-        caller.read_until("ready").await;
-        node.stop(&spec.id, Duration::ZERO).await.unwrap();
-    });
+    let (outcome, ()) =
+        tokio::join!(guest.open(Open::exec(shell("echo ready; exec sleep 600")), io), async {
+            caller.read_until("ready").await;
+            node.stop(&spec.id, Duration::ZERO).await.unwrap();
+        });
     assert!(matches!(outcome, Ok(Outcome::Signaled(_)) | Err(Error::Ended)), "{outcome:?}");
     assert_not_running().await;
 }
@@ -113,8 +113,8 @@ pub(super) async fn an_attached_caller_reads_writes_and_signals_the_main_process
     node.run_until_ready(&spec).await;
     let guest = node.guest(&spec.id);
     let (mut caller, io) = Caller::new();
-    let options = AttachOptions { after_offset: Some(2), ..AttachOptions::default() };
-    let (outcome, ()) = tokio::join!(guest.attach(options, io), async {
+    let options = Open { is_starter: true, ..Open::attach(MAIN_PROCESS_ID, Some(2)) };
+    let (outcome, ()) = tokio::join!(guest.open(options, io), async {
         caller.write("this\n");
         caller.read_until("got this\n").await;
         guest.signal(9).await.unwrap();

@@ -38,7 +38,7 @@ pub(super) async fn a_sandbox_without_a_program_needs_no_sleep_and_obeys_the_sto
     spec.env.push(("PATH".to_owned(), "/nowhere".to_owned()));
     node.run(&spec).await;
     let mut command = shell("exit 7");
-    command.argv[0] = "/bin/sh".to_owned();
+    command.args[0] = "/bin/sh".to_owned();
     assert_eq!(run(&*node.guest(&spec.id), command).await.0, Outcome::Exited(7));
     node.stop(&spec.id, GRACE).await.unwrap();
     assert_eq!(node.exit(&spec.id).unwrap().kind, TERMINATED);

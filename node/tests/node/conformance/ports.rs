@@ -4,13 +4,13 @@ use std::{net::TcpListener, time::Duration};
 
 use boss_node::runtime::{
     Runtime,
-    guest::{Command, Connection, DialError, Guest},
+    guest::{Connection, DialError, Guest},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{
     Fixture, GRACE,
-    caller::{output_of, run, shell, start_idle_sandbox},
+    caller::{output_of, run_in_background, shell, start_idle_sandbox},
 };
 
 /// Picks a port that is free on the host, because a sandbox may use the host network.
@@ -37,7 +37,7 @@ pub(super) async fn a_loopback_port_answers_in_full_after_the_caller_has_half_cl
     let port = free_port();
     output_of(&*guest, &format!("mkdir -p {dir}; busybox seq 100000 >{dir}/numbers")).await;
     let server = shell(&format!("exec busybox httpd -f -p 127.0.0.1:{port} -h {dir}"));
-    run(&*guest, Command { background: true, ..server }).await;
+    run_in_background(&*guest, server).await;
     let mut connection = dial_when_open(&*guest, port).await;
     connection.write_all(b"GET /numbers HTTP/1.0\r\n\r\n").await.unwrap();
     connection.shutdown().await.unwrap();

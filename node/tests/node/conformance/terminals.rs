@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use boss_node::runtime::guest::{
-    Command, Input, Outcome, Session, StartError, Terminal, TerminalSize,
-};
+use boss_node::runtime::guest::{Error, Input, Open, Outcome, Spec, Start, TerminalSize};
 
 use super::{
     Fixture, GRACE,
@@ -13,17 +11,17 @@ use super::{
 
 const SIZE: TerminalSize = TerminalSize { rows: 30, columns: 100 };
 
-fn with_terminal(script: &str) -> Command {
-    Command { terminal: Some(Terminal { size: SIZE, term: "vt100".to_owned() }), ..shell(script) }
+fn with_terminal(script: &str) -> Spec {
+    Spec { terminal: Some(SIZE.into()), env: vec!["TERM=vt100".to_owned()], ..shell(script) }
 }
 
-fn session(command: Option<Command>, after_offset: Option<u64>) -> Session {
-    Session {
-        name: "one".to_owned(),
-        command,
-        size: SIZE,
-        retention: Duration::from_secs(600),
-        after_offset,
+fn session(command: Option<Spec>, offset: Option<u64>) -> Open {
+    Open {
+        start: command.map(|spec| Start { spec, ..Start::default() }),
+        screen: true,
+        size: Some(SIZE),
+        linger: Some(Duration::from_secs(600)),
+        ..Open::attach("one", offset)
     }
 }
 
@@ -31,7 +29,7 @@ pub(super) async fn a_terminal_has_its_type_and_follows_the_callers_size(node: &
     let (id, guest) = start_idle_sandbox(node, "terminal").await;
     let script = "echo $TERM $(busybox stty size) >&2; read line; busybox stty size; exit 3";
     let (mut caller, io) = Caller::new();
-    let (outcome, ()) = tokio::join!(guest.exec(with_terminal(script), io), async {
+    let (outcome, ()) = tokio::join!(guest.open(Open::exec(with_terminal(script)), io), async {
         caller.read_until("vt100 30 100\r\n").await;
         caller.send(Input::Resize(TerminalSize { rows: 40, columns: 120 }));
         caller.write("\n");
@@ -46,7 +44,7 @@ pub(super) async fn control_c_interrupts_a_command(node: &Fixture) {
     let (id, guest) = start_idle_sandbox(node, "terminal-interrupt").await;
     let (mut caller, io) = Caller::new();
     let command = with_terminal("trap 'exit 5' INT; echo ready; while :; do sleep 0.1; done");
-    let (outcome, ()) = tokio::join!(guest.exec(command, io), async {
+    let (outcome, ()) = tokio::join!(guest.open(Open::exec(command), io), async {
         caller.read_until("ready").await;
         caller.write("\x03");
         caller.read_to_end().await;
@@ -63,7 +61,7 @@ pub(super) async fn a_command_keeps_running_after_its_caller_detaches(node: &Fix
     };
     let script = format!("mkdir -p {dir}; echo ready; {}; echo unread; : >{dir}/done", wait("go"));
     let (mut caller, io) = Caller::new();
-    let (outcome, ()) = tokio::join!(guest.exec(with_terminal(&script), io), async {
+    let (outcome, ()) = tokio::join!(guest.open(Open::exec(with_terminal(&script)), io), async {
         caller.read_until("ready").await;
         caller.send(Input::Detach);
         caller.read_to_end().await;
@@ -78,25 +76,24 @@ pub(super) async fn a_session_is_resumed_after_a_lost_connection_and_runs_once(n
     let command = Some(with_terminal("echo ready; read line; echo got $line; exit 4"));
     let (mut first, io) = Caller::new();
     tokio::select! {
-        outcome = guest.open_session(session(command.clone(), None), io) => panic!("{outcome:?}"),
+        outcome = guest.open(session(command.clone(), None), io) => panic!("{outcome:?}"),
         () = first.read_until("ready\r\n") => {}
     }
     let after = first.attached.unwrap().offset + first.stdout.len() as u64;
     let (mut second, io) = Caller::new();
     second.write("this\n");
-    let resumed = guest.open_session(session(command, Some(after)), io);
+    let resumed = guest.open(session(command, Some(after)), io);
     let (outcome, ()) = tokio::join!(resumed, second.read_to_end());
     assert_eq!((outcome.unwrap(), &*second.text()), (Outcome::Exited(4), "this\r\ngot this\r\n"));
-    let reopened = guest.open_session(session(None, None), Caller::new().1).await;
-    assert!(matches!(reopened, Ok(Outcome::NotStarted(StartError::Other, _))), "{reopened:?}");
+    let reopened = guest.open(session(None, None), Caller::new().1).await;
+    assert!(matches!(reopened, Err(Error::Refused(_))), "{reopened:?}");
     node.stop(&id, GRACE).await.unwrap();
 }
 
 pub(super) async fn a_hangup_ends_a_session(node: &Fixture) {
     let (id, guest) = start_idle_sandbox(node, "session-hang-up").await;
     let (mut caller, io) = Caller::new();
-    let opened =
-        guest.open_session(session(Some(with_terminal("echo ready; exec sleep 600")), None), io);
+    let opened = guest.open(session(Some(with_terminal("echo ready; exec sleep 600")), None), io);
     let (outcome, ()) = tokio::join!(opened, async {
         caller.read_until("ready").await;
         guest.hang_up("one").await.unwrap();

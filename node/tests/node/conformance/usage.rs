@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use boss_node::runtime::{
     Runtime,
-    guest::{Command, Error, Guest, Usage},
+    guest::{Error, Guest, Usage},
 };
 use boss_sandbox::{
     Values, cgroup,
@@ -13,7 +13,7 @@ use boss_sandbox::{
 
 use super::{
     Fixture, GRACE,
-    caller::{output_of, run, shell, start_idle_sandbox},
+    caller::{output_of, run, run_in_background, shell, start_idle_sandbox},
 };
 
 const ALLOCATED_BYTES: u64 = 32 << 20;
@@ -45,7 +45,7 @@ async fn assert_commands_are_counted(guest: &dyn Guest) {
     // dd fills its buffer and then blocks on the pipe.
     let allocator =
         shell(&format!("busybox dd if=/dev/zero bs={ALLOCATED_BYTES} count=1 | sleep 600"));
-    run(guest, Command { background: true, ..allocator }).await;
+    run_in_background(guest, allocator).await;
     wait_for_usage(guest, |usage| {
         (ALLOCATED_BYTES..2 * ALLOCATED_BYTES).contains(&usage.memory_bytes)
     })

@@ -1,10 +1,11 @@
-//! Additional programs that run in a sandbox through exec.
+//! Additional programs that run in a sandbox through exec, requested as by an agent that was rolled
+//! back to 0.3.0.
 
 use std::os::fd::{AsFd, OwnedFd};
 
-use boss_sandbox::{
-    control::{Connection, PROGRAM_NOT_FOUND, PROGRAM_NOT_RUNNABLE, Program, Report, Request},
-    stdio::Pipes,
+use boss_sandbox::control::{
+    Connection, PROGRAM_NOT_FOUND, PROGRAM_NOT_RUNNABLE, Report, Request,
+    legacy::{Pipes, Program},
 };
 use tokio::io::AsyncReadExt;
 

@@ -3,13 +3,14 @@
 
 use boss_client::tunnel::{Frames, frame_message};
 use boss_proto::{
+    commands::{MAIN_PROCESS_ID, is_process_id},
     limits::{
         COMMAND_ID_LEN_MAX, COMMAND_INPUT_BYTES_MAX, COMMAND_LABELS_BYTES_MAX, REQUEST_BYTES_MAX,
     },
     v1::{
         Command, CommandResponse, CommandSpec, ContainerRef, ControlCommandRequest,
-        ControlCommandResponse, ExecOptions, ExecStart, FollowCommandRequest, GetCommandRequest,
-        ListCommandsRequest, NodeCommandRequest, NodeCommandResponse, StartCommandRequest,
+        ControlCommandResponse, FollowCommandRequest, GetCommandRequest, ListCommandsRequest,
+        NodeCommandRequest, NodeCommandResponse, StartCommandRequest,
         command_response::Body as ResponseBody, commands_server::Commands,
         node_command_request::Body as NodeRequestBody,
         node_command_response::Body as NodeResponseBody,
@@ -19,7 +20,7 @@ use futures_util::{StreamExt, TryStreamExt, future::ready, stream};
 use tonic::{Request, Response, Status};
 
 use super::{
-    AuthorizedPod, Caller, PodRequirement, PodsService, ResponseStream, SIGNAL_MAX, check_command,
+    ATTACH, AuthorizedPod, Caller, PodRequirement, PodsService, ResponseStream, SIGNAL_MAX,
     exec_options,
     node_calls::{failure_to_status, interrupted, pod_of},
 };
@@ -75,9 +76,9 @@ impl Commands for PodsService {
         Subject::set(&request, |follow| audit_subject(follow.target.as_ref(), &follow.id));
         let caller = Caller::from_request(&request)?;
         let mut follow = request.into_inner();
-        let authorized =
-            self.authorize_target(caller, follow.target.get_or_insert_default()).await?;
-        check_id(&follow.id)?;
+        let authorized = self
+            .authorize_process(caller, follow.target.get_or_insert_default(), &follow.id)
+            .await?;
         let responses =
             self.send_to_node(&authorized, &node_request(NodeRequestBody::Follow(follow))).await?;
         Ok(self.while_authorized(authorized, responses))
@@ -87,8 +88,8 @@ impl Commands for PodsService {
         Subject::set(&request, |get| audit_subject(get.target.as_ref(), &get.id));
         let caller = Caller::from_request(&request)?;
         let mut get = request.into_inner();
-        let authorized = self.authorize_target(caller, get.target.get_or_insert_default()).await?;
-        check_id(&get.id)?;
+        let authorized =
+            self.authorize_process(caller, get.target.get_or_insert_default(), &get.id).await?;
         let mut records = records(
             self.send_to_node(&authorized, &node_request(NodeRequestBody::Get(get))).await?,
         );
@@ -123,7 +124,7 @@ impl Commands for PodsService {
         let caller = Caller::from_request(&request)?;
         let mut control = request.into_inner();
         let target = control.target.get_or_insert_default();
-        let authorized = self.authorize_target(caller, target).await?;
+        let authorized = self.authorize_process(caller, target, &control.id).await?;
         check_control(&control)?;
         let _empty = self
             .send_to_node(&authorized, &node_request(NodeRequestBody::Control(control)))
@@ -140,6 +141,24 @@ impl PodsService {
         target: &mut ContainerRef,
     ) -> Result<AuthorizedPod, Error> {
         self.authorize_pod(caller, &pod_of(target), &mut target.container, COMMAND_ACCESS).await
+    }
+
+    /// Authorizes access to an existing process. The main process needs the same permission as in
+    /// `Pods.Attach`.
+    async fn authorize_process(
+        &self,
+        caller: Caller,
+        target: &mut ContainerRef,
+        id: &str,
+    ) -> Result<AuthorizedPod, Error> {
+        if id == MAIN_PROCESS_ID {
+            return self
+                .authorize_pod(caller, &pod_of(target), &mut target.container, ATTACH)
+                .await;
+        }
+        let authorized = self.authorize_target(caller, target).await?;
+        check_id(id)?;
+        Ok(authorized)
     }
 
     pub(super) fn while_authorized<T: Send + 'static>(
@@ -202,8 +221,7 @@ fn audit_subject(target: Option<&ContainerRef>, id: &str) -> String {
 }
 
 fn check_id(id: &str) -> Result<(), Error> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
-    if (1..=COMMAND_ID_LEN_MAX).contains(&id.len()) && id.bytes().all(is_allowed) {
+    if is_process_id(id) {
         return Ok(());
     }
     let hint = format!("use 1 to {COMMAND_ID_LEN_MAX} letters, digits, dashes and underscores");
@@ -217,24 +235,12 @@ fn check_spec(spec: &CommandSpec, exec_env: &[String]) -> Result<(), Error> {
         let problem = format!("have {bytes} bytes, the limit is {COMMAND_LABELS_BYTES_MAX}");
         return Err(Error::invalid("spec.labels", problem, "use fewer or shorter ones"));
     }
-    let options = ExecOptions {
-        env: [exec_env, &spec.env[..]].concat(),
-        working_dir: spec.working_dir.clone(),
-        user: spec.user.clone(),
-        background: false,
-    };
-    let exec =
-        ExecStart { command: spec.args.clone(), options: Some(options), ..ExecStart::default() };
-    check_command(&exec).and_then(|()| exec_options::check(&exec)).map_err(|mut error| {
-        if let Error::Invalid { field, .. } = &mut error {
-            *field = field.replace("start.command", "spec.args").replace("start.options", "spec");
-        }
-        error
-    })
+    let spec = CommandSpec { env: [exec_env, &spec.env[..]].concat(), ..spec.clone() };
+    exec_options::check_args(&spec, "spec.args")?;
+    exec_options::check_options(&spec, "spec")
 }
 
 fn check_control(control: &ControlCommandRequest) -> Result<(), Error> {
-    check_id(&control.id)?;
     if control.input.len() > COMMAND_INPUT_BYTES_MAX {
         let problem = format!("has more than {COMMAND_INPUT_BYTES_MAX} bytes");
         return Err(Error::invalid("input", problem, "send it in several calls"));

@@ -1,8 +1,9 @@
-//! Validates the options of a program that is run in a sandbox. Pure; performs no authorization.
+//! Validates the spec of a process that is run in a sandbox. Pure; performs no authorization.
 
 use boss_proto::{
-    limits::{EXEC_ARGUMENT_BYTES_MAX, EXEC_COMMAND_BYTES_MAX},
-    v1::{ExecOptions, ExecStart},
+    commands::{exec_spec, is_process_id},
+    limits::{COMMAND_ID_LEN_MAX, EXEC_ARGUMENT_BYTES_MAX, EXEC_COMMAND_BYTES_MAX},
+    v1::{CommandSpec, ExecStart},
 };
 
 use crate::error::Error;
@@ -10,14 +11,72 @@ use crate::error::Error;
 /// The maximum length of `USER:GROUP`: two names of 32 bytes and a colon.
 const USER_BYTES_MAX: usize = 65;
 
-/// Rejects options that no node could honour. The values of variables may be secrets, so no error
-/// repeats them.
+/// The size limit of command, variables and working directory as JSON. Monitors accept messages of
+/// up to 832 KiB, and running monitors cannot be upgraded.
+const ESCAPED_BYTES_MAX: usize = 768 * 1024;
+
+/// Validates an exec request.
 pub(super) fn check(start: &ExecStart) -> Result<(), Error> {
-    let Some(ExecOptions { env, working_dir, user, background }) = &start.options else {
-        return Ok(());
+    let ExecStart { session, command, terminal, .. } = start;
+    let hint = format!(
+        "use at most {COMMAND_ID_LEN_MAX} letters, digits, dashes and underscores, and a terminal"
+    );
+    if !session.is_empty() && !is_process_id(session) {
+        return Err(Error::invalid("start.session", "is not a valid name", hint));
+    }
+    if !session.is_empty() && !command.is_empty() && !terminal {
+        return Err(Error::invalid("start.session", "requires a terminal", hint));
+    }
+    if *terminal && start.options.as_ref().is_some_and(|options| options.background) {
+        let problem = "cannot be combined with a terminal";
+        return Err(Error::invalid("start.options.background", problem, "use only one of them"));
+    }
+    let spec = exec_spec(start);
+    if session.is_empty() || !command.is_empty() {
+        check_args(&spec, "start.command")?;
+    }
+    check_options(&spec, "start.options")
+}
+
+/// Validates the program and its arguments, which the request has in `field`.
+pub(super) fn check_args(spec: &CommandSpec, field: &str) -> Result<(), Error> {
+    let bytes: usize = spec.args.iter().map(|argument| argument.len() + 1).sum();
+    let problem = match spec.args.first() {
+        None => "is empty".to_owned(),
+        Some(program) if program.is_empty() => "names no program".to_owned(),
+        _ if bytes > EXEC_COMMAND_BYTES_MAX => {
+            format!("has {bytes} bytes, the limit is {EXEC_COMMAND_BYTES_MAX}")
+        }
+        _ if spec.args.iter().any(|argument| argument.len() >= EXEC_ARGUMENT_BYTES_MAX) => {
+            format!(
+                "has an argument of {EXEC_ARGUMENT_BYTES_MAX} bytes or more, which Linux does not support"
+            )
+        }
+        _ if escaped_bytes(spec) > ESCAPED_BYTES_MAX => {
+            format!("has more than {ESCAPED_BYTES_MAX} bytes as JSON, including the environment")
+        }
+        _ if spec.args.iter().any(|argument| argument.contains('\0')) => {
+            "contains a NUL byte".to_owned()
+        }
+        _ => return Ok(()),
     };
+    let hint = "specify the program and its arguments; send larger data to its input";
+    Err(Error::invalid(field, problem, hint))
+}
+
+fn escaped_bytes(spec: &CommandSpec) -> usize {
+    let options = spec.env.iter().chain([&spec.working_dir]);
+    let quoted = |text: &String| serde_json::to_vec(text).map_or(0, |json| json.len()) + 1;
+    // A variable may be encoded as a pair of strings.
+    spec.args.iter().map(quoted).chain(options.map(|text| quoted(text) + 4)).sum()
+}
+
+/// Rejects options that no node could honour; the request has them in `parent`. The values of
+/// variables may be secrets, so no error repeats them.
+pub(super) fn check_options(spec: &CommandSpec, parent: &str) -> Result<(), Error> {
+    let CommandSpec { env, working_dir, user, .. } = spec;
     let reject = |field: &str, problem: &str, hint: &str| {
-        Err(Error::invalid(format!("start.options.{field}"), problem, hint))
+        Err(Error::invalid(format!("{parent}.{field}"), problem, hint))
     };
     if !env.iter().all(|variable| is_variable(variable)) {
         return reject("env", "has an entry that is not a variable", "use NAME=VALUE");
@@ -44,9 +103,6 @@ pub(super) fn check(start: &ExecStart) -> Result<(), Error> {
             "use USER or USER:GROUP, as names or numbers",
         );
     }
-    if *background && start.terminal {
-        return reject("background", "cannot be combined with a terminal", "use only one of them");
-    }
     Ok(())
 }
 
@@ -61,7 +117,31 @@ pub(super) fn is_user(text: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use boss_proto::v1::ExecOptions;
+
     use super::*;
+
+    #[test]
+    fn a_command_above_the_size_limit_is_rejected() {
+        let check = |lengths: &[usize]| {
+            // Each argument counts one extra byte for its terminator.
+            let command = lengths.iter().map(|bytes| "x".repeat(bytes - 1)).collect();
+            check(&ExecStart { command, ..ExecStart::default() })
+        };
+        let longest = [EXEC_ARGUMENT_BYTES_MAX; EXEC_COMMAND_BYTES_MAX / EXEC_ARGUMENT_BYTES_MAX];
+        assert_eq!(check(&longest), Ok(()));
+        for (lengths, limit) in [
+            ([&longest[..], &[1]].concat(), EXEC_COMMAND_BYTES_MAX),
+            (vec![2; EXEC_COMMAND_BYTES_MAX / 2], ESCAPED_BYTES_MAX),
+            (vec![4, EXEC_ARGUMENT_BYTES_MAX + 1], EXEC_ARGUMENT_BYTES_MAX),
+        ] {
+            let message = check(&lengths).unwrap_err().to_string();
+            assert!(
+                message.starts_with("start.command") && message.contains(&limit.to_string()),
+                "{message}"
+            );
+        }
+    }
 
     fn error_message(env: &str, working_dir: &str, user: &str) -> Option<String> {
         let options = ExecOptions {
@@ -70,7 +150,11 @@ mod tests {
             user: user.to_owned(),
             background: false,
         };
-        let start = ExecStart { options: Some(options), ..ExecStart::default() };
+        let start = ExecStart {
+            command: vec!["true".into()],
+            options: Some(options),
+            ..ExecStart::default()
+        };
         check(&start).err().map(|error| error.to_string())
     }
 

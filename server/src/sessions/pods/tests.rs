@@ -1,30 +1,8 @@
-//! Tests of the limits on commands and input, each at the limit and one byte above it.
+//! Tests of the limit on input, and of the choice of a container.
 
-use boss_proto::limits::{EXEC_ARGUMENT_BYTES_MAX, EXEC_MESSAGE_BYTES_MAX};
+use boss_proto::limits::EXEC_MESSAGE_BYTES_MAX;
 
 use super::*;
-
-#[test]
-fn a_command_above_the_size_limit_is_rejected() {
-    let check = |lengths: &[usize]| {
-        // Each argument counts one extra byte for its terminator.
-        let command = lengths.iter().map(|bytes| "x".repeat(bytes - 1)).collect();
-        check_command(&ExecStart { command, ..ExecStart::default() })
-    };
-    let longest = [EXEC_ARGUMENT_BYTES_MAX; EXEC_COMMAND_BYTES_MAX / EXEC_ARGUMENT_BYTES_MAX];
-    assert_eq!(check(&longest), Ok(()));
-    for (lengths, limit) in [
-        ([&longest[..], &[1]].concat(), EXEC_COMMAND_BYTES_MAX),
-        (vec![2; EXEC_COMMAND_BYTES_MAX / 2], ESCAPED_BYTES_MAX),
-        (vec![4, EXEC_ARGUMENT_BYTES_MAX + 1], EXEC_ARGUMENT_BYTES_MAX),
-    ] {
-        let message = check(&lengths).unwrap_err().to_string();
-        assert!(
-            message.starts_with("start.command") && message.contains(&limit.to_string()),
-            "{message}"
-        );
-    }
-}
 
 #[test]
 fn input_above_the_size_limit_is_not_relayed() {

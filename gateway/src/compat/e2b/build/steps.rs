@@ -300,9 +300,7 @@ impl<'a> Builder<'a> {
         let record = loop {
             let bytes = match output.next().await? {
                 CommandEvent::Stdout(bytes) | CommandEvent::Stderr(bytes) => bytes,
-                CommandEvent::Skipped(bytes) => {
-                    crate::compat::e2b::process::skipped_notice(bytes).into()
-                }
+                CommandEvent::Skipped(bytes) => boss_proto::commands::skipped_notice(bytes).into(),
                 CommandEvent::Finished(record) => break record,
             };
             for line in bytes.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {

@@ -3,45 +3,18 @@
 use boss_proto::v1::{self, command::State};
 use boss_sandbox::{
     commands::{
-        Control, Spec,
-        output::Chunk,
+        Control,
         record::{CommandOutcome, Record},
     },
     control::{PROGRAM_NOT_FOUND, PROGRAM_NOT_RUNNABLE},
     files::ExitKind,
-    logs::record::Stream,
-    stdio::TerminalSize,
+    process::TerminalSize,
 };
 
 use crate::agent::{status::timestamp, streams::guest};
 
 /// The offset that a shell adds to a signal number to form an exit code.
 const SIGNAL_BASE: i32 = 128;
-
-pub(super) fn spec(spec: v1::CommandSpec) -> Spec {
-    let v1::CommandSpec {
-        args,
-        env,
-        working_dir,
-        user,
-        stdin,
-        terminal,
-        timeout_ms,
-        labels,
-        allow_idle,
-    } = spec;
-    Spec {
-        args,
-        env,
-        working_dir,
-        user,
-        stdin,
-        terminal: terminal.map(size),
-        timeout_ms,
-        labels,
-        allow_idle,
-    }
-}
 
 pub(super) fn control(request: v1::ControlCommandRequest) -> Control {
     Control {
@@ -54,8 +27,9 @@ pub(super) fn control(request: v1::ControlCommandRequest) -> Control {
     }
 }
 
-fn size(size: v1::TerminalSize) -> TerminalSize {
-    let size = guest::terminal_size(&size);
+/// Replaces each side of 0 with the default.
+pub(super) fn size(size: v1::TerminalSize) -> TerminalSize {
+    let size = TerminalSize::from(size);
     let default = TerminalSize::default();
     let or_default = |side: u16, default| if side == 0 { default } else { side };
     TerminalSize {
@@ -64,30 +38,11 @@ fn size(size: v1::TerminalSize) -> TerminalSize {
     }
 }
 
-pub(super) fn output(Chunk { offset, stream, data }: Chunk) -> v1::CommandOutput {
-    v1::CommandOutput { offset, is_stderr: stream == Stream::Stderr, data: data.into() }
-}
-
-pub(super) fn command(id: &str, record: &Record) -> v1::Command {
-    let Spec { args, env, working_dir, user, stdin, terminal, timeout_ms, labels, allow_idle } =
-        record.spec.clone();
-    let terminal = terminal
-        .map(|size| v1::TerminalSize { rows: size.rows.into(), columns: size.columns.into() });
-    let spec = v1::CommandSpec {
-        args,
-        env,
-        working_dir,
-        user,
-        stdin,
-        terminal,
-        timeout_ms,
-        labels,
-        allow_idle,
-    };
+pub(super) fn command(record: Record) -> v1::Command {
     let running = v1::Command { state: State::Running.into(), ..v1::Command::default() };
     v1::Command {
-        id: id.to_owned(),
-        spec: Some(spec),
+        id: record.id,
+        spec: Some(record.spec),
         pid: record.pid,
         started_at: timestamp(record.started_at_us),
         output_bytes: record.output_bytes,
@@ -119,6 +74,7 @@ fn finished_command(end: &CommandOutcome) -> v1::Command {
         state: state.into(),
         exit_code,
         signal,
+        killed_by_request: end.killed_by_request,
         message: guest::shorten(message),
         finished_at: timestamp(end.finished_at_us),
         ..v1::Command::default()

@@ -1,35 +1,18 @@
-//! A client for one sandbox's monitor: connects to its socket, reads its files, and converts its
-//! messages to the guest's types.
+//! A client for one sandbox's monitor: connects to its socket and reads its files.
 
-use std::{
-    io,
-    os::{fd::AsFd, unix::net::UnixStream as StdUnixStream},
-    path::PathBuf,
-    sync::LazyLock,
-    time::Duration,
-};
+use std::{io, os::fd::BorrowedFd, path::PathBuf, sync::LazyLock, time::Duration};
 
 use boss_base::proc_stat;
+use boss_proto::commands::NOT_RUNNING;
 use boss_sandbox::{
-    attach::{AttachFrame, Decoder},
-    control::{self, Connection, Feature, Options, Program, Report, Request},
-    files::{self, Exit, ExitKind, ExitRecord, Running, State},
-    logs::record::Stream,
-};
-use tokio::{
-    io::{AsyncReadExt, AsyncWriteExt},
-    net::{
-        UnixStream,
-        unix::{OwnedReadHalf, OwnedWriteHalf},
-    },
-    sync::mpsc,
+    control::{self, Connection, Feature, Report, Request},
+    files::{self, Exit, ExitRecord, Running, State},
 };
 
-use crate::runtime::guest::{Attached, Command, Error, Outcome, Output, StartError};
+use crate::runtime::guest::Error;
 
 /// A monitor responds from memory, so one that takes longer is hung.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
-const READ_BYTES: usize = 32 * 1024;
 
 static BOOT_ID: LazyLock<String> = LazyLock::new(proc_stat::boot_id);
 
@@ -63,6 +46,25 @@ impl Monitor {
         } else {
             Err(Error::Unsupported(feature))
         }
+    }
+
+    /// Sends a request on a new connection, and waits until the monitor has accepted it.
+    pub(super) async fn call(
+        &self,
+        request: &Request,
+        descriptors: &[BorrowedFd<'_>],
+        feature: Feature,
+    ) -> Result<Connection, Error> {
+        let mut connection = self.connect().await?;
+        // Send before reading the greeting, to save a round trip. If the monitor is gone or too
+        // old, its reports will show that.
+        match connection.send_with(request, descriptors).await.map_err(Error::from) {
+            Err(error) if !error.is_not_running() => return Err(error),
+            Ok(()) | Err(_) => {}
+        }
+        self.require(&mut connection, feature).await?;
+        response(&mut connection).await?;
+        Ok(connection)
     }
 
     /// Sends a request that has no response.
@@ -105,124 +107,16 @@ impl Monitor {
     }
 }
 
-/// Waits for the command that was started over this connection to exit.
-pub(super) async fn wait(connection: &mut Connection) -> Result<Outcome, Error> {
+/// Waits for the response to a request.
+pub(super) async fn response(connection: &mut Connection) -> Result<u64, Error> {
     loop {
         match connection.next().await? {
-            Some(Report::Ran(ExitKind::NotStarted { message, .. }))
-                if message == control::SANDBOX_STOPPING =>
-            {
+            Some(Report::Command(Err(refusal))) if refusal.reason == NOT_RUNNING => {
                 return Err(Error::Ended);
             }
-            Some(Report::Ran(kind)) => return Ok(outcome(kind, None)),
+            Some(Report::Command(response)) => return response.map_err(Error::Refused),
             Some(Report::Ended(_)) | None => return Err(Error::Ended),
-            Some(Report::Starting | Report::Running(_) | Report::LogGrew | Report::Command(_)) => {}
+            Some(Report::Starting | Report::Running(_) | Report::LogGrew | Report::Ran(_)) => {}
         }
-    }
-}
-
-/// Converts an exit to an outcome. For a main process, `program` is [`Exit::program`]; a command
-/// reports the same value as its reason.
-pub(super) fn outcome(kind: ExitKind, program: Option<&str>) -> Outcome {
-    match kind {
-        ExitKind::Code(code) => Outcome::Exited(code),
-        ExitKind::Signal { number, .. } => Outcome::Signaled(number),
-        ExitKind::NotStarted { reason, message } => {
-            let error = match program.unwrap_or(&reason) {
-                control::PROGRAM_NOT_FOUND => StartError::NotFound,
-                control::PROGRAM_NOT_RUNNABLE => StartError::NotExecutable,
-                _ => StartError::Other,
-            };
-            Outcome::NotStarted(error, message)
-        }
-        ExitKind::Lost { message } => Outcome::Lost(message),
-    }
-}
-
-pub(super) fn program(command: Command) -> Program {
-    let Command { argv, terminal, env, working_dir, user, background } = command;
-    let mut words = argv.into_iter();
-    Program {
-        program: words.next().unwrap_or_default(),
-        args: words.collect(),
-        terminal: terminal.is_some(),
-        terminal_type: terminal.map(|terminal| terminal.term).unwrap_or_default(),
-        options: Options { env, working_dir, user, background },
-    }
-}
-
-/// Sends a request with a new socket, over which the monitor then exchanges [`AttachFrame`]s.
-pub(super) async fn send_with_socket(
-    connection: &mut Connection,
-    request: &Request,
-) -> io::Result<(OwnedReadHalf, OwnedWriteHalf)> {
-    let (agent_end, monitor_end) = StdUnixStream::pair()?;
-    connection.send_with(request, &[monitor_end.as_fd()]).await?;
-    agent_end.set_nonblocking(true)?;
-    Ok(UnixStream::from_std(agent_end)?.into_split())
-}
-
-pub(super) async fn write_frame(
-    writer: &mut OwnedWriteHalf,
-    frame: &AttachFrame,
-) -> io::Result<()> {
-    let mut bytes = Vec::new();
-    frame.write(&mut bytes);
-    writer.write_all(&bytes).await
-}
-
-/// Forwards frames until the monitor closes the socket. True if there were any.
-pub(super) async fn forward_frames(
-    mut reader: OwnedReadHalf,
-    sender: &mpsc::Sender<Output>,
-) -> bool {
-    let mut decoder = Decoder::default();
-    let mut has_frames = false;
-    let mut buffer = vec![0; READ_BYTES];
-    loop {
-        while let Ok(Some(frame)) = decoder.decode() {
-            has_frames = true;
-            forward_frame(frame, sender).await;
-        }
-        match reader.read(&mut buffer).await {
-            // A monitor that exits with unread input resets the socket.
-            Ok(0) | Err(_) => return has_frames,
-            Ok(length) => decoder.push(&buffer[..length]),
-        }
-    }
-}
-
-pub(super) async fn forward_frame(frame: AttachFrame, sender: &mpsc::Sender<Output>) {
-    let output = match frame {
-        AttachFrame::Attached(info) => Output::Attached(Attached {
-            offset: info.offset,
-            terminal: info.terminal,
-            input: info.input,
-            screen: info.screen.into(),
-        }),
-        AttachFrame::Output(Stream::Stdout, bytes) => Output::Stdout(bytes.into()),
-        AttachFrame::Output(Stream::Stderr, bytes) => Output::Stderr(bytes.into()),
-        AttachFrame::Input(_) | AttachFrame::InputEnd => return,
-    };
-    // A caller that has stopped reading may still want the exit status.
-    let _ = sender.send(output).await;
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_program_that_cannot_be_run_has_the_exit_code_of_a_shell() {
-        let code = |reason: &str, program| {
-            let kind = ExitKind::NotStarted { reason: reason.into(), message: "no".into() };
-            let Outcome::NotStarted(error, _) = outcome(kind, program) else {
-                panic!("the program started")
-            };
-            error.shell_code()
-        };
-        assert_eq!(code("StartFailed", Some(control::PROGRAM_NOT_FOUND)), Some(127));
-        assert_eq!(code(control::PROGRAM_NOT_RUNNABLE, None), Some(126));
-        assert_eq!(code("StartFailed", None), None);
     }
 }

@@ -2,38 +2,41 @@
 
 use boss_sandbox::{
     attach::AttachFrame,
-    control::{self, Connection, Feature, Request},
+    control::{Connection, Feature, Request, legacy::Session},
 };
 use futures_util::{StreamExt, stream::BoxStream};
 use tokio::net::unix::OwnedWriteHalf;
 
-use super::monitor::{self, Monitor};
-use crate::runtime::guest::{Error, Input, Io, Outcome, Session};
+use super::{Monitor, Sink, program, send_with_socket, wait, write_frame};
+use crate::runtime::guest::{Error, Input, Open, Outcome};
 
-pub(super) async fn open(
+pub(super) async fn run(
     monitor: &Monitor,
-    session: Session,
-    io: Io<'_>,
+    open: &Open,
+    input: BoxStream<'_, Input>,
+    sink: &mut Sink,
 ) -> Result<Outcome, Error> {
-    let Session { name, command, size, retention, after_offset } = session;
-    let request = Request::open(control::Session {
-        name: name.clone(),
-        program: command.map(monitor::program),
-        size,
-        keep_ms: u64::try_from(retention.as_millis()).unwrap_or(u64::MAX),
-        after: after_offset,
+    let request = Request::open(Session {
+        name: open.id.clone(),
+        program: open.start.as_ref().map(|start| program(&start.spec, false)),
+        size: open.size.unwrap_or_default(),
+        keep_ms: u64::try_from(open.linger.unwrap_or_default().as_millis()).unwrap_or(u64::MAX),
+        after: open.offset,
     });
     let mut connection = monitor.connect().await?;
-    let (reader, mut writer) = monitor::send_with_socket(&mut connection, &request).await?;
+    let (reader, mut writer) = send_with_socket(&mut connection, &request).await?;
     monitor.require(&mut connection, Feature::Sessions).await?;
     // The first connection is busy waiting for the exit status.
     let mut resizes = monitor.connect().await?;
     {
         let ended = async {
-            let forwarded = async { Ok(monitor::forward_frames(reader, &io.output).await) };
-            tokio::try_join!(monitor::wait(&mut connection), forwarded)
+            let forwarded = async {
+                sink.forward(reader).await;
+                Ok(())
+            };
+            tokio::try_join!(wait(&mut connection), forwarded)
         };
-        let input_task = forward_input(&mut writer, &mut resizes, io.input, &name);
+        let input_task = forward_input(&mut writer, &mut resizes, input, &open.id);
         tokio::select! {
             ended = ended => return ended.map(|(outcome, _)| outcome),
             true = input_task => {}
@@ -52,9 +55,7 @@ async fn forward_input(
 ) -> bool {
     while let Some(next) = input.next().await {
         let sent = match next {
-            Input::Data(bytes) => {
-                monitor::write_frame(writer, &AttachFrame::Input(bytes.into())).await
-            }
+            Input::Data(bytes) => write_frame(writer, &AttachFrame::Input(bytes.into())).await,
             Input::Resize(size) => {
                 resizes.send(&Request::ResizeSession { session: session.to_owned(), size }).await
             }

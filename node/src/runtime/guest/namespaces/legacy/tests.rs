@@ -6,10 +6,11 @@ use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::{UnixListener, UnixStream},
+    sync::mpsc,
 };
 
 use super::*;
-use crate::runtime::guest::{Input, Terminal, TerminalSize};
+use crate::runtime::guest::{Guest, NamespaceGuest, TerminalSize};
 
 const REQUESTS_0_1: &[&str] = &["Stop", "Follow", "Run"];
 const REQUESTS_0_2: &[&str] =
@@ -60,25 +61,26 @@ fn io(input: Option<Input>) -> Io<'static> {
     Io { input: stream::iter(input).boxed(), output: mpsc::channel(1).0 }
 }
 
-fn with_options() -> Command {
-    Command { user: "nobody".to_owned(), ..Command::default() }
+fn with_options() -> Open {
+    Open::exec(Spec { user: "nobody".to_owned(), ..Spec::default() })
 }
 
-fn session() -> Session {
-    let size = TerminalSize::default();
-    let retention = std::time::Duration::ZERO;
-    Session { name: "one".to_owned(), command: None, size, retention, after_offset: None }
+fn session() -> Open {
+    Open { screen: true, ..Open::attach("one", None) }
 }
 
 #[tokio::test]
 async fn monitor_0_1_runs_commands_and_rejects_newer_features() {
     with_monitor(REQUESTS_0_1, async |guest| {
-        let terminal = Command { terminal: Some(Terminal::default()), ..Command::default() };
+        let terminal =
+            Open::exec(Spec { terminal: Some(TerminalSize::default().into()), ..Spec::default() });
+        let main =
+            Open { is_starter: true, ..Open::attach(boss_proto::commands::MAIN_PROCESS_ID, None) };
         for (result, feature) in [
-            (guest.exec(with_options(), io(None)).await.map(drop), Feature::ExecOptions),
-            (guest.exec(terminal, io(Some(Input::Detach))).await.map(drop), Feature::Detach),
-            (guest.open_session(session(), io(None)).await.map(drop), Feature::Sessions),
-            (guest.attach(AttachOptions::default(), io(None)).await.map(drop), Feature::Attach),
+            (guest.open(with_options(), io(None)).await.map(drop), Feature::ExecOptions),
+            (guest.open(terminal, io(Some(Input::Detach))).await.map(drop), Feature::Detach),
+            (guest.open(session(), io(None)).await.map(drop), Feature::Sessions),
+            (guest.open(main, io(None)).await.map(drop), Feature::Attach),
             (guest.signal(15).await, Feature::Attach),
         ] {
             assert!(
@@ -86,7 +88,10 @@ async fn monitor_0_1_runs_commands_and_rejects_newer_features() {
                 "{result:?}"
             );
         }
-        assert_eq!(guest.exec(Command::default(), io(None)).await.unwrap(), Outcome::Exited(3));
+        assert_eq!(
+            guest.open(Open::exec(Spec::default()), io(None)).await.unwrap(),
+            Outcome::Exited(3)
+        );
     })
     .await;
 }
@@ -94,8 +99,8 @@ async fn monitor_0_1_runs_commands_and_rejects_newer_features() {
 #[tokio::test]
 async fn monitor_0_2_supports_its_features_without_listing_them() {
     with_monitor(REQUESTS_0_2, async |guest| {
-        assert_eq!(guest.exec(with_options(), io(None)).await.unwrap(), Outcome::Exited(3));
-        assert_eq!(guest.open_session(session(), io(None)).await.unwrap(), Outcome::Exited(3));
+        assert_eq!(guest.open(with_options(), io(None)).await.unwrap(), Outcome::Exited(3));
+        assert_eq!(guest.open(session(), io(None)).await.unwrap(), Outcome::Exited(3));
         guest.signal(15).await.unwrap();
     })
     .await;

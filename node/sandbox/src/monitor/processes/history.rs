@@ -8,13 +8,24 @@ use std::{
     io::{self, Write},
     os::unix::fs::DirBuilderExt,
     path::{Path, PathBuf},
+    time::Duration,
 };
 
-use boss_proto::limits::{COMMAND_IDS_REMEMBERED, COMMAND_RECORDS_BYTES_MAX, COMMAND_RECORDS_MAX};
+use boss_proto::{
+    commands::{COMMAND_EXISTS, NO_SPACE, SANDBOX_ERROR},
+    limits::{
+        COMMAND_IDS_REMEMBERED, COMMAND_OUTPUT_BYTES_KEPT, COMMAND_RECORDS_BYTES_MAX,
+        COMMAND_RECORDS_MAX,
+    },
+};
 
-use crate::commands::{
-    list_ids, output,
-    record::{self, Record},
+use crate::{
+    commands::{
+        DIRECTORY, Refusal, list_ids, output,
+        record::{self, Record},
+    },
+    files::{self, Plan},
+    monitor::time,
 };
 
 /// The file with those hashes, as little-endian `u64`s. The dot prevents a collision with a command
@@ -40,6 +51,27 @@ struct FinishedCommand {
     output_bytes: u64,
 }
 
+/// Moves the commands of the container's earlier sandbox into `dir`.
+pub(in crate::monitor) fn inherit(dir: &Path, plan: &Plan) {
+    let Some(siblings) = dir.parent().and_then(|pod| fs::read_dir(pod).ok()) else { return };
+    for sibling in siblings.flatten().map(|entry| entry.path()) {
+        let is_earlier = |other: Plan| {
+            other.spec.container == plan.spec.container
+                && other.spec.id.attempt < plan.spec.id.attempt
+        };
+        if sibling.join(DIRECTORY).exists()
+            && files::read(&sibling, files::PLAN).ok().flatten().is_some_and(is_earlier)
+        {
+            let _ = fs::rename(sibling.join(DIRECTORY), dir.join(DIRECTORY));
+        }
+    }
+}
+
+pub(super) fn record_failed(error: io::Error) -> Refusal {
+    let reason = if error.kind() == io::ErrorKind::StorageFull { NO_SPACE } else { SANDBOX_ERROR };
+    Refusal::new(reason, format!("failed to record the command, so it was not started: {error}"))
+}
+
 impl History {
     /// Creates `dir`, or loads what earlier sandboxes left there. Finished commands count against
     /// the container's disk limit and use at most half of it: a quarter each for contents and
@@ -58,7 +90,35 @@ impl History {
         Ok(Self { dir, records_max, bytes_max, finished, removed })
     }
 
-    pub(super) fn has_removed(&self, id: &str) -> bool {
+    /// Creates the files of a new command, unless its ID may have run before.
+    pub(super) fn create(
+        &self,
+        record: &Record,
+        retry_age: Duration,
+    ) -> Result<(record::Writer, output::Writer), Refusal> {
+        let id = &record.id;
+        if self.has_removed(id) {
+            let message =
+                format!("command {id:?} already ran, and its record was removed; use a new id");
+            return Err(Refusal::new(COMMAND_EXISTS, message));
+        }
+        // Records are not synced, so the record of an earlier attempt may have been lost in a
+        // reboot.
+        if retry_age > time::boottime() {
+            let message = format!(
+                "command {id:?} may have run before the node restarted, and has no record; use a new id"
+            );
+            return Err(Refusal::new(COMMAND_EXISTS, message));
+        }
+        let dir = self.dir.join(id);
+        fs::create_dir(&dir).map_err(record_failed)?;
+        let writer = record::Writer::create(&dir, record.spec.clone(), record.started_at_us)
+            .inspect_err(|_| drop(fs::remove_dir_all(&dir)))
+            .map_err(record_failed)?;
+        Ok((writer, output::Writer::new(dir, COMMAND_OUTPUT_BYTES_KEPT)))
+    }
+
+    fn has_removed(&self, id: &str) -> bool {
         self.removed.contains(&hash(id))
     }
 

@@ -6,17 +6,17 @@ use std::{
     time::Duration,
 };
 
-use boss_sandbox::{
-    control::{Feature, Request},
-    stdio::{Pipes, Stdin},
+use boss_sandbox::control::{
+    Feature, Request,
+    legacy::{Pipes, Stdin},
 };
 use bytes::Bytes;
 use futures_util::{StreamExt, stream::BoxStream};
 use tokio::{io::AsyncReadExt, net::unix::pipe, sync::mpsc};
 use tokio_util::sync::CancellationToken;
 
-use super::monitor::{self, Monitor};
-use crate::runtime::guest::{Command, Error, Input, Io, Outcome, Output};
+use super::{Monitor, program, wait};
+use crate::runtime::guest::{Error, Input, Io, Outcome, Output, Spec};
 
 /// The time to wait for remaining output after the command exits. Its children may keep the pipes
 /// open.
@@ -24,11 +24,15 @@ const DRAIN_TIMEOUT: Duration = Duration::from_millis(500);
 /// The capacity of a pipe.
 const READ_BYTES: usize = 64 * 1024;
 
-pub(super) async fn run(monitor: &Monitor, command: Command, io: Io<'_>) -> Result<Outcome, Error> {
+pub(super) async fn run(
+    monitor: &Monitor,
+    spec: &Spec,
+    background: bool,
+    io: Io<'_>,
+) -> Result<Outcome, Error> {
     let mut connection = monitor.connect().await?;
-    let (agent_ends, command_ends) =
-        Pipes::new(command.terminal.as_ref().map(|terminal| terminal.size))?;
-    let request = Request::run(monitor::program(command));
+    let (agent_ends, command_ends) = Pipes::new(spec.terminal.map(Into::into))?;
+    let request = Request::run(program(spec, background));
     let descriptors: Vec<_> = command_ends.iter().map(OwnedFd::as_fd).collect();
     connection.send_with(&request, &descriptors).await?;
     drop(command_ends);
@@ -46,7 +50,7 @@ pub(super) async fn run(monitor: &Monitor, command: Command, io: Io<'_>) -> Resu
     let mut is_input_done = false;
     let outcome = loop {
         tokio::select! {
-            outcome = monitor::wait(&mut connection) => break outcome?,
+            outcome = wait(&mut connection) => break outcome?,
             _ = &mut output_task, if !is_output_done => is_output_done = true,
             detached = &mut input_task, if !is_input_done => {
                 is_input_done = true;
