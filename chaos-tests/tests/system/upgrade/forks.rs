@@ -33,7 +33,7 @@ async fn forks_and_restores_work_beside_the_last_release() {
     let old = Sandbox::create(&cluster.client(leader), pod).await.unwrap();
     old.wait_ready(WAIT_TIMEOUT).await.unwrap();
     let unknown = old.fork(1).await.err().unwrap();
-    assert!(unknown.to_string().contains("unknown method"), "{unknown}");
+    assert!(unknown.to_string().contains("no method /boss.v1.Sandboxes/Fork"), "{unknown}");
     shell(&old, "echo saved > /file").await.unwrap();
     old.snapshot("saved", SnapshotOptions::default()).await.unwrap();
 
