@@ -30,7 +30,7 @@ use crate::{
         pid_one::PidOne,
         processes::{Client, Context, Processes},
         programs::Programs,
-        spawn::Child,
+        spawn::{self, Child},
         time, tree,
     },
     stop_signal,
@@ -79,7 +79,8 @@ impl<'a> EventLoop<'a> {
         signals: &'a SignalFd,
     ) -> Self {
         let outputs = std::mem::take(&mut child.stdio.outputs);
-        let processes = Processes::new(dir, plan, &child.running, child.stdio);
+        let sandbox_pid = spawn::sandbox_pid(child.namespaces.as_ref(), child.pid);
+        let processes = Processes::new(dir, plan, &child.running, sandbox_pid, child.stdio);
         let pipes = outputs.into_iter().map(|(stream, file)| Pipe { stream, file }).collect();
         Self {
             plan,

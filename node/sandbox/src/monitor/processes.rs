@@ -26,12 +26,7 @@ use rustix::{
 
 pub(super) use self::{client::Client, clients::RECONNECT_TIMEOUT, history::inherit};
 use self::{history::History, process::Process};
-use super::{
-    child_stdio::ParentStdio,
-    control::Server,
-    programs::{Programs, namespace_pid},
-    time,
-};
+use super::{child_stdio::ParentStdio, control::Server, programs::Programs, time};
 use crate::{
     attach::{AttachFrame, AttachInfo},
     commands::{Control, DIRECTORY, Refusal},
@@ -79,13 +74,19 @@ pub(super) struct Context<'a> {
 impl Processes {
     /// Creates the table with the main process. The event loop reads that process's output, because
     /// it also goes to the log.
-    pub(super) fn new(dir: &Path, plan: &Plan, running: &Running, ends: ParentStdio) -> Self {
+    pub(super) fn new(
+        dir: &Path,
+        plan: &Plan,
+        running: &Running,
+        sandbox_pid: u32,
+        ends: ParentStdio,
+    ) -> Self {
         let attachment = plan.spec.attachment;
         let program = Some(&plan.spec.program).filter(|program| !program.is_empty());
         let mut main = Process::default();
         main.record.id = MAIN_PROCESS_ID.to_owned();
         main.record.started_at_us = running.started_at_us;
-        main.record.pid = if plan.shim.is_some() { 0 } else { namespace_pid(running.pid) };
+        main.record.pid = if plan.shim.is_some() { 0 } else { sandbox_pid };
         main.record.spec = Spec {
             args: program.into_iter().chain(&plan.spec.args).cloned().collect(),
             stdin: attachment.input,
@@ -214,6 +215,7 @@ impl Processes {
                 process.clients.send(&process.record, &mut process.stdio);
                 process.clients.remove_finished(&process.record, Some(server));
             }
+            process.suspend_final_output_timeout(time::boottime());
         }
         self.pins.retain(|(peer_id, _)| server.is_connected(*peer_id));
         self.remove_retired();

@@ -206,11 +206,3 @@ impl Programs {
         self.hung_up.iter().map(|program| program.kill_at).min()
     }
 }
-
-/// Returns a child's PID in its own PID namespace.
-pub(super) fn namespace_pid(pid: u32) -> u32 {
-    let status = fs::read(format!("/proc/{pid}/status")).unwrap_or_default();
-    let status = String::from_utf8_lossy(&status);
-    let numbers = status.lines().find_map(|line| line.strip_prefix("NSpid:"));
-    numbers.and_then(|pids| pids.split_ascii_whitespace().last()?.parse().ok()).unwrap_or(pid)
-}

@@ -53,6 +53,8 @@ pub(in crate::monitor) struct Process {
     is_kill_requested: bool,
     /// The outcome and the deadline for the final output, until the record is finished.
     exit: Option<(CommandOutcome, Duration)>,
+    /// The time since which that deadline has been suspended.
+    suspended_at: Option<Duration>,
 }
 
 impl Process {
@@ -215,8 +217,20 @@ impl Process {
             .chain(relay.map(|reports| reports.poll_fd()))
     }
 
+    /// Stops the timeout for the final output while the starter is behind, so that a descendant
+    /// such as `tee` loses nothing to backpressure. A process that was killed does not wait.
+    pub(super) fn suspend_final_output_timeout(&mut self, now: Duration) {
+        let has_exit_code =
+            self.exit.as_ref().is_some_and(|(end, _)| matches!(end.kind, ExitKind::Code(_)));
+        self.suspended_at = (has_exit_code && self.is_paused()).then_some(now);
+    }
+
     pub(super) fn next_deadline(&self) -> Option<Duration> {
-        let final_output = self.exit.as_ref().map(|(_, deadline)| *deadline);
+        let final_output = self
+            .exit
+            .as_ref()
+            .filter(|_| self.suspended_at.is_none())
+            .map(|(_, deadline)| *deadline);
         let deadlines =
             [self.timeout_at, self.starting_until, final_output, self.clients.next_deadline()];
         deadlines.into_iter().flatten().min()
@@ -232,6 +246,9 @@ impl Process {
     ) {
         let now = time::boottime();
         self.record_pid(now);
+        if let (Some(since), Some((_, deadline))) = (self.suspended_at.take(), &mut self.exit) {
+            *deadline += now.saturating_sub(since);
+        }
         if self.timeout_at.take_if(|deadline| *deadline <= now).is_some() {
             self.timed_out = true;
             self.signal(Signal::KILL);
