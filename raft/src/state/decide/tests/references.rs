@@ -161,7 +161,7 @@ fn references_are_authorized_in_both_branches_of_a_transaction() {
             Operation { caller: None, ..cluster.admit(ann(), create(pod_with_references("a"))) };
         let (success, failure) =
             if succeeds { (vec![inner], vec![]) } else { (vec![], vec![inner]) };
-        let txn = Action::Txn(Txn { compare: Vec::new(), success, failure });
+        let txn = Action::Txn(Txn { success, failure, ..Txn::default() });
         assert_forbidden(cluster.submit(ann(), txn), "the pod is given");
     }
 }
