@@ -47,6 +47,8 @@ async fn forks_and_restores_work_beside_the_last_release() {
     assert!(too_many.to_string().contains("limited to 127"), "{too_many}");
     sandbox.restore("saved").await.unwrap().wait_ready(WAIT_TIMEOUT).await.unwrap();
 
+    let on_release = Sandbox::named(&cluster.client(leader), "default", "box");
+    let issued = on_release.token(10 * WAIT_TIMEOUT).await.unwrap().token.unwrap();
     for id in cluster.server_ids().filter(|id| *id != follower) {
         cluster.upgrade_server(id).await;
     }
@@ -59,4 +61,6 @@ async fn forks_and_restores_work_beside_the_last_release() {
     fork_and_restore(&Bossctl::of(&cluster).with_release(&release), "by-release").await;
     fork_and_restore(&Bossctl::of(&cluster), "by-this-build").await;
     sandbox.pod().await.expect("both restores keep the sandbox id");
+    let holder = cluster.client(follower).with_token(&issued.token).unwrap();
+    shell(&Sandbox::named(&holder, "default", "box"), "true").await.unwrap();
 }
