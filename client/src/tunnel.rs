@@ -157,11 +157,6 @@ impl Dialer {
         Ok((Self(requests), async { Ok(connection.await?) }))
     }
 
-    /// Asks the agent to connect to the target.
-    pub async fn dial(self, target: &Target) -> Result<Result<Stream, Refusal>, Broken> {
-        self.open(&target.to_string(), Bytes::new()).await
-    }
-
     /// Opens a stream for a path. `head` is the beginning of its data, sent without waiting for the agent.
     pub async fn open(self, path: &str, head: Bytes) -> Result<Result<Stream, Refusal>, Broken> {
         let request = match Request::post(format!("http://node{path}")).body(()) {

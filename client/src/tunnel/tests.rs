@@ -39,9 +39,10 @@ impl Tunnel {
 
     /// Opens a stream, and returns the server's and the agent's end.
     async fn streams(&mut self) -> (Stream, Stream) {
-        let target = target(None);
+        let path = target(None).to_string();
         let accept = async { self.incoming.recv().await.unwrap().accept().unwrap() };
-        let (dialled, accepted) = tokio::join!(self.dialer.clone().dial(&target), accept);
+        let (dialled, accepted) =
+            tokio::join!(self.dialer.clone().open(&path, Bytes::new()), accept);
         (dialled.unwrap().unwrap(), accepted)
     }
 
@@ -82,12 +83,13 @@ async fn targets_and_refusals_round_trip() {
         (None, Refusal::Failed("too many open files".into())),
     ] {
         let target = target(address);
+        let path = target.to_string();
         let refuse = async {
             let request = tunnel.incoming.recv().await.unwrap();
             assert_eq!(request.target().as_ref(), Some(&target));
             request.refuse(&refusal);
         };
-        let (dialled, ()) = tokio::join!(tunnel.dialer.clone().dial(&target), refuse);
+        let (dialled, ()) = tokio::join!(tunnel.dialer.clone().open(&path, Bytes::new()), refuse);
         assert_eq!(dialled.unwrap().err(), Some(refusal));
     }
     assert_eq!(Target::from_path("/blobs/sha256:00"), None);
