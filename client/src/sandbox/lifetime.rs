@@ -5,6 +5,7 @@ use std::time::Duration;
 use boss_proto::{
     intent::{PodPhase, RunState, SandboxState},
     lifetime::{self, RESUME_FAILED, SUSPEND_FAILED, Suspension},
+    snapshots::is_restoring,
     v1,
 };
 use serde_json::{Value, json};
@@ -80,6 +81,11 @@ impl Sandbox {
             let pod = self.pod().await?;
             let resetting =
                 self.patch(&pod, &json!({ "spec": { "recovery": { "reset": true } } })).await?;
+            // The restored pod keeps the tokens that a reset must invalidate.
+            if is_restoring(&resetting) {
+                let message = "it is being restored from a snapshot: reset it afterwards";
+                return Err(precondition_error(message.to_owned()));
+            }
             let timeout_message =
                 |waited| format!("it has not been recreated after {waited}; see its events");
             let deletion =

@@ -14,7 +14,7 @@ use boss_proto::{snapshots::RESTORING, v1};
 use bossctl::dev::shell_image;
 use serde_json::json;
 
-use super::start;
+use super::{apply, start};
 use crate::containers;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -35,7 +35,8 @@ async fn a_handle_follows_a_restore_but_not_a_reset() {
         assert_eq!(shell(&first, "cat /file").await.unwrap(), "saved\n");
     }
     first.snapshot("again", SnapshotOptions::default()).await.unwrap();
-    assert_ne!(first.fork(1).await.unwrap()[0].uid(), first.uid());
+    let fork = first.fork(1).await.unwrap().remove(0);
+    assert_ne!(fork.uid(), first.uid());
     let pod = first.pod().await.unwrap();
     let uid = pod.metadata.unwrap().uid;
     let is_current = |pod: &v1::Pod| (pod.metadata.as_ref()?.uid == uid).then_some(());
@@ -55,6 +56,21 @@ async fn a_handle_follows_a_restore_but_not_a_reset() {
     assert!(cluster.admin().get::<v1::Pod>("default", "box").await.is_err());
 
     Box::pin(a_start_failure_is_reported_until_it_is_resolved(&cluster)).await;
+    Box::pin(a_reset_fails_while_a_restore_is_pending(&bossctl, &fork)).await;
+}
+
+async fn a_reset_fails_while_a_restore_is_pending(bossctl: &Bossctl, fork: &Sandbox) {
+    // The restore stays pending, because this policy rejects the new pod.
+    let policy = "kind: AdmissionPolicy\nmetadata: {name: closed}\nspec: {match: {kinds: [Pod]}, \
+                  validations: [{expression: 'oldObject != null', message: closed}]}";
+    apply(bossctl, &[policy]).await;
+    let patch = json!({
+        "metadata": { "annotations": { RESTORING: fork.uid().unwrap().as_str() } },
+        "spec": { "recovery": { "reset": true } },
+    });
+    bossctl.succeed(&["patch", "pod", &fork.key().name, "-p", &patch.to_string()]).await;
+    let error = fork.reset().await.err().unwrap();
+    assert!(error.to_string().contains("being restored"), "{error}");
 }
 
 async fn a_start_failure_is_reported_until_it_is_resolved(cluster: &Cluster) {
