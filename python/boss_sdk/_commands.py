@@ -98,6 +98,7 @@ class AsyncCommand:
     def __init__(self, pod: Pod, id: str | None = None, spec: Any = None) -> None:
         self.id = id or os.urandom(12).hex()
         self._pod = pod
+        self._pod_uid = pod.cached.metadata.uid
         self._pending_spec = spec
         self._is_starter = spec is not None
         self._offset = 0
@@ -110,7 +111,13 @@ class AsyncCommand:
 
     async def __anext__(self) -> Output:
         while self._finished is None:
-            response = await self._pod.retry(self._receive)
+            try:
+                response = await self._pod.retry(self._receive)
+            except ApiError as error:
+                was_restored = self._is_starter and self._pod.cached.metadata.uid != self._pod_uid
+                if was_restored and error.reason == "COMMAND_NOT_FOUND":
+                    raise InfrastructureError("the sandbox was restored after the command started", "Interrupted") from None
+                raise
             if response.HasField("finished"):
                 self._finished = response.finished
                 self._close_stream()

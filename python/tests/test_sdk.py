@@ -125,7 +125,9 @@ class Lifecycle(unittest.TestCase):
             with Sandbox(snapshot=snapshot) as copy:
                 self.assertEqual(copy.files.read_text("/state"), "saved")
             reader, writer, deleter = (Sandbox.get(box.name) for _ in range(3))
+            sleeping = box.start("sleep 600")
             box.restore(snapshot)
+            self.assertRaises(boss.InfrastructureError, sleeping.wait)
             self.assertEqual(box.run("cat /state").stdout, "saved")
             self.assertEqual(reader.run("cat /state").stdout, "saved")
             writer.set_expiry("5m")
