@@ -96,12 +96,6 @@ impl Record {
         Ok(Some(Self { id, spec, started_at_us, pid, output_bytes, end }))
     }
 
-    /// Returns whether the command in `dir` is running. If not, its record and output are final.
-    #[must_use]
-    pub fn is_running(dir: &Path) -> bool {
-        File::open(dir.join(FILE)).is_ok_and(|file| is_locked(&file))
-    }
-
     /// Returns the start time, reading only the first line.
     pub(crate) fn started_at_us(dir: &Path) -> Option<u64> {
         let mut line = String::new();

@@ -7,8 +7,10 @@ use std::{fmt, io, path::Path};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Connection, Report, Request, Session, is_no_monitor_error};
-use crate::{files::Running, process::TerminalSize};
+#[cfg(doc)]
+use super::Request;
+use super::legacy::is_older_than_0_2;
+use crate::files::Running;
 
 /// A monitor capability beyond [`Request::Stop`], [`Request::Follow`] and [`Request::Run`]. The
 /// variant names are part of the wire format.
@@ -89,33 +91,10 @@ impl Greeting {
     }
 }
 
-/// Probes a monitor by resuming the unnamed session, which never exists. A 0.2.0 monitor responds
-/// that it is not found, and an older one closes only this connection. Returns false if the sandbox
-/// has exited, which the caller detects on its own connection.
-async fn is_older_than_0_2(dir: &Path) -> io::Result<bool> {
-    let mut connection = match Connection::open(dir).await {
-        Err(error) if is_no_monitor_error(&error) => return Ok(false),
-        opened => opened?,
-    };
-    if connection.greeting().await?.is_none() {
-        return Ok(false);
-    }
-    let size = TerminalSize::default();
-    let session = Session { name: String::new(), program: None, size, keep_ms: 0, after: None };
-    // If the monitor has exited, its last report can still be read.
-    let _ = connection.send(&Request::OpenWithOptions(session)).await;
-    loop {
-        match connection.next().await? {
-            Some(Report::Ran(_) | Report::Ended(_)) => return Ok(false),
-            Some(Report::Starting | Report::Running(_) | Report::LogGrew | Report::Command(_)) => {}
-            None => return Ok(true),
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::{control::Report, process::TerminalSize};
 
     const RUNNING: Running = Running { pid: 7, start_ticks: 8, started_at_us: 9 };
 

@@ -4,6 +4,7 @@
 use std::{
     io,
     os::fd::{AsFd, BorrowedFd, OwnedFd},
+    path::Path,
 };
 
 use nix::pty::{OpenptyResult, openpty};
@@ -15,7 +16,7 @@ use rustix::{
 use serde::{Deserialize, Serialize};
 use tokio::{io::AsyncWriteExt, net::unix::pipe};
 
-use super::Request;
+use super::{Connection, Report, Request, is_no_monitor_error};
 use crate::process::{Spec, TerminalSize};
 
 /// The terminal's EOF character, Ctrl-D.
@@ -67,7 +68,7 @@ pub struct Session {
     pub after: Option<u64>,
 }
 
-/// The reason in [`Report::Ran`](super::Report::Ran) for a session that does not exist.
+/// The reason in [`Report::Ran`] for a session that does not exist.
 pub const SESSION_NOT_FOUND: &str = "SessionNotFound";
 impl Request {
     /// Returns the request that runs this program, in the oldest form that can express it.
@@ -108,6 +109,30 @@ pub struct StartCommand {
     /// Time since the client's first attempt.
     #[serde(default)]
     pub retry_age_ms: u64,
+}
+
+/// Probes a monitor by resuming the unnamed session, which never exists. A 0.2.0 monitor responds
+/// that it is not found, and an older one closes only this connection. Returns false if the sandbox
+/// has exited, which the caller detects on its own connection.
+pub(super) async fn is_older_than_0_2(dir: &Path) -> io::Result<bool> {
+    let mut connection = match Connection::open(dir).await {
+        Err(error) if is_no_monitor_error(&error) => return Ok(false),
+        opened => opened?,
+    };
+    if connection.greeting().await?.is_none() {
+        return Ok(false);
+    }
+    let size = TerminalSize::default();
+    let session = Session { name: String::new(), program: None, size, keep_ms: 0, after: None };
+    // If the monitor has exited, its last report can still be read.
+    let _ = connection.send(&Request::OpenWithOptions(session)).await;
+    loop {
+        match connection.next().await? {
+            Some(Report::Ran(_) | Report::Ended(_)) => return Ok(false),
+            Some(Report::Starting | Report::Running(_) | Report::LogGrew | Report::Command(_)) => {}
+            None => return Ok(true),
+        }
+    }
 }
 
 /// The agent's ends of a program's standard streams.
