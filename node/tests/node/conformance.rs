@@ -155,6 +155,7 @@ macro_rules! group {
         cases!(usage: [usage_includes_processes_that_have_exited]);
     };
     (host_processes) => {
+        cases!(processes: [a_slow_starter_gets_the_output_of_a_descendant_after_the_exit]);
         cases!(usage: [
             usage_is_known_without_cgroups,
             a_sandbox_without_limits_is_counted_by_cgroups_without_its_file_cache,

@@ -1,5 +1,7 @@
 //! The process table: every caller reaches every process, and only its starter can slow it down.
 
+use std::time::Duration;
+
 use boss_node::runtime::guest::{Control, Guest, Input, Open, Outcome, Query, Start};
 use boss_proto::commands::MAIN_PROCESS_ID;
 use tokio::sync::Notify;
@@ -124,5 +126,21 @@ pub(super) async fn a_probe_is_never_listed(node: &Fixture) {
         outcome = guest.open(request, io) => panic!("{outcome:?}"),
         listed = listed => assert_eq!(listed, [MAIN_PROCESS_ID]),
     }
+    node.stop(&id, GRACE).await.unwrap();
+}
+
+pub(super) async fn a_slow_starter_gets_the_output_of_a_descendant_after_the_exit(node: &Fixture) {
+    let (id, guest) = start_idle_sandbox(node, "table-descendant").await;
+    let script = "busybox dd if=/dev/zero bs=1M count=2 2>/dev/null & read go";
+    let (mut starter, io) = Caller::new();
+    let (outcome, ()) = tokio::join!(guest.open(Open::exec(shell(script)), io), async {
+        starter.read_until("\0").await;
+        starter.write("\n");
+        let finished = complete(&*guest, Open::attach(&starter.record.id, None), &[]);
+        let waited = tokio::time::timeout(Duration::from_secs(1), finished).await;
+        assert!(waited.is_err(), "the record was finished before the output was read");
+        starter.read_to_end().await;
+    });
+    assert_eq!((outcome.unwrap(), starter.stdout.len()), (Outcome::Exited(0), 2 << 20));
     node.stop(&id, GRACE).await.unwrap();
 }
