@@ -12,10 +12,12 @@ use super::*;
 async fn no_descriptor_of_the_host_is_open_in_a_container() {
     let script = script(
         "descriptors",
-        "ls /proc/self/fd | wc -l; echo $(ls /proc/1/fd); readlink /proc/self/cwd; readlink /proc/1/cwd",
+        "ls /proc/self/fd | wc -l; echo $(ls /proc/1/fd); readlink /proc/self/cwd; readlink /proc/1/cwd; \
+         grep -c -w $(stat -L -c %i /proc/1/fd/3) /proc/net/unix",
     );
-    // The fourth descriptor is the directory that `ls` itself opened.
-    assert_eq!(output_of(script).await, "4\n0 1 2\n/\n/\n");
+    // The fourth descriptor is the directory that `ls` itself opened. That of the init is its socket
+    // to the monitor, which must belong to the container's network namespace.
+    assert_eq!(output_of(script).await, "4\n0 1 2 3\n/\n/\n1\n");
 }
 
 /// CVE-2024-21626: the working directory resolved through a leaked descriptor.
