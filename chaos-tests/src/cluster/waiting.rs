@@ -51,7 +51,7 @@ impl Cluster {
                 server.error.is_empty() && server.apply_version >= agreed
             };
             wait::holds(servers.iter().all(is_raised), format!("{servers:?}"))?;
-            if agreed == ApplyVersion::NEWEST.number() {
+            if agreed >= ApplyVersion::WITH_LARGE_OBJECTS.number() {
                 api.get::<v1::RuntimeClass>("", "gvisor")
                     .await
                     .map_err(|status| status.to_string())?;
