@@ -147,7 +147,9 @@ def _replace(root: str, entry: tarfile.TarInfo, path: str) -> _Parser[None]:
                     data = yield size
                     file.write(data)
             yield -entry.size % tarfile.BLOCKSIZE
-            os.utime(temporary, (entry.mtime, entry.mtime))
+            # Sandboxes write a time before 1970 as an unsigned 64-bit number.
+            modified = (entry.mtime + 2**63) % 2**64 - 2**63
+            os.utime(temporary, (modified, modified))
         else:
             raise _invalid(f"{entry.name!r} has an unsupported type")
         os.replace(temporary, path)

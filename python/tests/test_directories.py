@@ -49,6 +49,7 @@ class Directories(unittest.TestCase):
         (deep / "empty").mkdir(parents=True)
         (deep / "large").write_bytes(os.urandom((3 << 20) + 1))
         (source / "script").touch(0o755)
+        os.utime(source / "script", (0, -1000))
         (source / "hard").hardlink_to(deep / "large")
         (source / "soft").symlink_to(f"{deep.name}/large")
         expected = describe(source)
