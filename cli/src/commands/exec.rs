@@ -38,7 +38,7 @@ pub(super) async fn run(args: args::Exec, session: &Session) -> Result<Exit, Fai
     let action =
         format!("cannot run {} in pods/{pod}", args.command.first().map_or("", |program| program));
     let tty = args.tty && !args.detach;
-    require_terminal(tty && args.stdin, &action)?;
+    require_terminal(tty && args.stdin, &action, "omit --tty")?;
     // A TTY does not imply an interactive user: scripts request one to get coloured output.
     let is_interactive = tty && keyboard::is_terminal();
     let has_session = tty && args.on_disconnect != OnDisconnect::Kill;
@@ -72,7 +72,7 @@ pub(super) async fn reattach(
 ) -> Result<Exit, Failure> {
     let pod = target::pod(&args.pod)?;
     let action = format!("cannot attach to session {name} of pods/{pod}");
-    require_terminal(true, &action)?;
+    require_terminal(true, &action, &format!("bossctl command follow -i {pod} {name}"))?;
     let exec = RemoteProgram {
         sandbox: session.sandbox(&pod).container(args.container),
         action,
@@ -86,10 +86,10 @@ pub(super) async fn reattach(
     exec.run().await
 }
 
-fn require_terminal(is_required: bool, action: &str) -> Result<(), Failure> {
+fn require_terminal(is_required: bool, action: &str, hint: &str) -> Result<(), Failure> {
     if is_required && !keyboard::is_terminal() {
         return Err(Failure::new(Exit::BadInput, action, "standard input is not a terminal")
-            .with_hint("omit --tty"));
+            .with_hint(hint));
     }
     Ok(())
 }
