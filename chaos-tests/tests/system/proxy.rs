@@ -344,6 +344,7 @@ impl Fixture {
             other.dial(80).await.err(),
             allowed_sandbox.pod().await.err(),
             allowed_sandbox.token(HOUR).await.err(),
+            allowed_sandbox.command("@main").get().await.err(),
         ] {
             assert!(matches!(refused, Some(Error::PermissionDenied(_))), "{refused:?}");
         }

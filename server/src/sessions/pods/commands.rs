@@ -152,6 +152,10 @@ impl PodsService {
         id: &str,
     ) -> Result<AuthorizedPod, Error> {
         if id == MAIN_PROCESS_ID {
+            if caller.identity.scope.is_some() {
+                let reason = "a sandbox token does not allow access to the main process";
+                return Err(Error::Forbidden(reason.to_owned()));
+            }
             return self
                 .authorize_pod(caller, &pod_of(target), &mut target.container, ATTACH)
                 .await;
