@@ -5,6 +5,7 @@ use boss_chaos_tests::{
     cluster::{Cluster, Spec, WAIT_TIMEOUT},
     requirements,
     snapshots::{shell, sleeper},
+    wait,
 };
 use boss_client::{
     Sandbox,
@@ -56,10 +57,11 @@ async fn a_handle_follows_a_restore_but_not_a_reset() {
     assert!(cluster.admin().get::<v1::Pod>("default", "box").await.is_err());
 
     Box::pin(a_start_failure_is_reported_until_it_is_resolved(&cluster)).await;
-    Box::pin(a_reset_fails_while_a_restore_is_pending(&bossctl, &fork)).await;
+    Box::pin(a_pending_restore_is_exclusive_and_needs_its_snapshot(&cluster, &fork)).await;
 }
 
-async fn a_reset_fails_while_a_restore_is_pending(bossctl: &Bossctl, fork: &Sandbox) {
+async fn a_pending_restore_is_exclusive_and_needs_its_snapshot(cluster: &Cluster, fork: &Sandbox) {
+    let bossctl = &Bossctl::of(cluster);
     // The restore stays pending, because this policy rejects the new pod.
     let policy = "kind: AdmissionPolicy\nmetadata: {name: closed}\nspec: {match: {kinds: [Pod]}, \
                   validations: [{expression: 'oldObject != null', message: closed}]}";
@@ -71,6 +73,21 @@ async fn a_reset_fails_while_a_restore_is_pending(bossctl: &Bossctl, fork: &Sand
     bossctl.succeed(&["patch", "pod", &fork.key().name, "-p", &patch.to_string()]).await;
     let error = fork.reset().await.err().unwrap();
     assert!(error.to_string().contains("being restored"), "{error}");
+    let error = fork.restore("saved").await.err().unwrap();
+    assert!(error.to_string().contains("is pending"), "{error}");
+
+    let name = fork.key().name.as_str();
+    let image = &fork.origin().unwrap().spec.as_ref().unwrap().containers[0].image;
+    bossctl.succeed(&["delete", "snapshot", image.rsplit('/').next().unwrap()]).await;
+    bossctl.succeed(&["delete", "admissionpolicy/closed"]).await;
+    // A change of the pod makes the controller retry at once.
+    bossctl.succeed(&["patch", "pod", name, "-p", r#"{"metadata": {"labels": {"a": "b"}}}"#]).await;
+    let is_reported = async || {
+        let description = bossctl.succeed(&["describe", "pod", name]).await;
+        wait::holds(description.contains("missing or unusable"), description)
+    };
+    cluster.wait("the restore waits for its snapshot", is_reported).await;
+    assert_eq!(fork.pod().await.unwrap().metadata.unwrap().uid, fork.uid().unwrap().as_str());
 }
 
 async fn a_start_failure_is_reported_until_it_is_resolved(cluster: &Cluster) {

@@ -76,7 +76,17 @@ impl SandboxCall<'_> {
                 "specify one of its containers",
             )
         })?;
-        containers[index].image = snapshots::image(&request.snapshot);
+        let image = snapshots::image(&request.snapshot);
+        let is_pending =
+            pod.spec.iter().flat_map(|spec| &spec.recovery).any(|recovery| recovery.reset);
+        let is_same = snapshots::is_restoring(pod) && containers[index].image == image;
+        if is_pending && !is_same {
+            return Err(Error::Precondition(format!(
+                "another restore or a reset to {} is pending: wait for it, or see the pod's events",
+                containers[index].image
+            )));
+        }
+        containers[index].image = image;
         let uid = uid_of(pod).to_owned();
         let patch = json!({
             "metadata": { "annotations": { RESTORING: uid } },

@@ -16,7 +16,9 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     lifetime::{self, ExpiryAction},
-    v1::Pod,
+    object::Resource,
+    snapshots::{self, Phase},
+    v1::{Pod, PodSnapshot},
 };
 use boss_raft::{
     WatchError, Watcher,
@@ -159,6 +161,13 @@ impl Lifetimes {
         cause: &str,
         now_ms: u64,
     ) -> Option<Write> {
+        if let Some(name) = unusable_snapshot(view, old) {
+            let reason = format!(
+                "snapshot {name} is missing or unusable: create it again, from this pod to keep its files"
+            );
+            self.report_rejection(old, &reason, now_ms);
+            return None;
+        }
         match self.admission.create(view, plan::successor(old.pod()?, cause, now_ms).into()) {
             Ok(write) => Some(write.replace_if_unchanged(old)),
             Err(refusal) => {
@@ -293,6 +302,17 @@ fn transfer_dependents(view: &View, old: &Record, write: &Write) -> Vec<(Arc<Rec
         Some((Arc::clone(dependent), Write::update(dependent, object)))
     };
     dependents.filter_map(adopt).collect()
+}
+
+/// Returns a snapshot that was deleted or lost after the pod's restore was requested. Replacing the
+/// pod would then lose its files for a pod that cannot start.
+fn unusable_snapshot<'r>(view: &View, record: &'r Record) -> Option<&'r str> {
+    let pod = record.pod().filter(|pod| snapshots::is_restoring(pod))?;
+    snapshots::used_by(pod.spec.as_ref()?).find(|name| {
+        view.get(&Key::new(Kind::PodSnapshot, &*record.key.namespace, *name))
+            .and_then(|snapshot| PodSnapshot::from_object(&snapshot.object))
+            .is_none_or(|snapshot| !Phase::of(snapshot).is_usable())
+    })
 }
 
 fn set_run_state(record: &Record, pod: &Pod, state: RunState) -> Write {
