@@ -112,7 +112,8 @@ async fn kill(cluster: &mut Cluster, point: Failpoint) -> Vec<CheckResult> {
         Plan { seed: SEED, duration: WORKLOAD_DURATION, clients: CLIENTS, rate: None, faults: 0 };
     let report = {
         let inject = exercise_failpoints(cluster, point, &mut kills);
-        run(&target, &Scratch::with_prefix("chaos"), &plan, (&recorder, &stop), inject).await
+        Box::pin(run(&target, &Scratch::with_prefix("chaos"), &plan, (&recorder, &stop), inject))
+            .await
     };
     let mut results = report.unwrap_or_else(|error| panic!("{error}")).results;
     // This history does not record which faults were active.
