@@ -132,8 +132,7 @@ fn tenants_use_the_api_port_and_a_command_outlives_the_leader_and_the_agent() {
 mod long {
     use super::*;
 
-    /// This test is slow, because a command waits 30 seconds for a stalled reader before output is
-    /// skipped.
+    /// This test is slow, because the output must exceed what the node keeps.
     #[test]
     fn skipped_output_is_reported_to_the_client() {
         in_network_namespace(async || {

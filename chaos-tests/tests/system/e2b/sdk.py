@@ -58,12 +58,14 @@ class Case(unittest.TestCase):
 
 
 class SlowReader(Case):
-    def test_skipped_output_is_reported_to_a_slow_client(self):
+    def test_the_starter_gets_all_output_and_a_slow_reader_is_told_what_it_missed(self):
         commands, size = self.create().commands, 70_000_000
-        script = f"yes $(printf %0999d 0) | head -c {size}; touch /tmp/done"
-        job = commands.run(script, background=True, timeout=0)
-        commands.run("until [ -e /tmp/done ]; do sleep 1; done", timeout=0)
-        result = job.wait()
+        script = f"read go; yes $(printf %0999d 0) | head -c {size}"
+        job = commands.run(script, background=True, stdin=True, timeout=0)
+        reader = commands.connect(job.pid, timeout=0)
+        commands.send_stdin(job.pid, "\n")
+        self.assertEqual(len(job.wait().stdout), size)
+        result = reader.wait()
         skipped = re.findall(r"\[boss: (\d+) bytes of output were skipped\]", result.stderr)
         self.assertTrue(skipped)
         self.assertEqual(len(result.stdout) + sum(map(int, skipped)), size)
