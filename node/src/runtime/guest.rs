@@ -63,7 +63,7 @@ pub trait Guest: Send + Sync + 'static {
     /// Opens a TCP connection as a process in the sandbox would. The caller sets the timeout.
     fn dial(&self, address: SocketAddr) -> BoxFuture<'_, Result<Connection, DialError>>;
 
-    /// Sends a tar archive of a path in the sandbox, which may have ended. Reads with the permissions of [`Guest::exec`].
+    /// Sends a tar archive of a path in the sandbox, which may have ended. Reads with the permissions of [`Guest::open`].
     fn pack<'a>(
         &'a self,
         path: &'a str,
