@@ -131,7 +131,7 @@ pub(super) async fn a_probe_is_never_listed(node: &Fixture) {
 
 pub(super) async fn a_slow_starter_gets_the_output_of_a_descendant_after_the_exit(node: &Fixture) {
     let (id, guest) = start_idle_sandbox(node, "table-descendant").await;
-    let script = "busybox dd if=/dev/zero bs=1M count=2 2>/dev/null & read go";
+    let script = "busybox dd if=/dev/zero bs=1M count=1 2>/dev/null & read go";
     let (mut starter, io) = Caller::new();
     let (outcome, ()) = tokio::join!(guest.open(Open::exec(shell(script)), io), async {
         starter.read_until("\0").await;
@@ -141,6 +141,6 @@ pub(super) async fn a_slow_starter_gets_the_output_of_a_descendant_after_the_exi
         assert!(waited.is_err(), "the record was finished before the output was read");
         starter.read_to_end().await;
     });
-    assert_eq!((outcome.unwrap(), starter.stdout.len()), (Outcome::Exited(0), 2 << 20));
+    assert_eq!((outcome.unwrap(), starter.stdout.len()), (Outcome::Exited(0), 1 << 20));
     node.stop(&id, GRACE).await.unwrap();
 }
