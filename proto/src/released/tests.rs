@@ -84,6 +84,7 @@ fn each_version_knows_the_fields_that_it_introduced() {
          status: {infrastructureFailure: Evicted, sandboxUid: u}",
         &["status.sandboxUid"],
     );
+    check_at(10, "kind: Pod\nmetadata: {name: p}\nstatus: {sandboxUid: u, startFailure: f}", &[]);
 }
 
 #[test]

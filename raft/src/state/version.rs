@@ -95,6 +95,10 @@ pub(super) const STOP_GRACE: ApplyVersion = LARGE_OBJECTS;
 /// restores pods.
 pub(super) const SANDBOX_API: ApplyVersion = ApplyVersion(10);
 
+/// Since this version there are image builds, custom resources and admission webhooks. Older
+/// servers would drop them.
+pub(super) const EXTENSIONS: ApplyVersion = ApplyVersion(11);
+
 /// The version of the rules by which commands are applied. It never decreases.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ApplyVersion(u32);
@@ -103,7 +107,7 @@ impl ApplyVersion {
     /// The version of states and servers that predate apply versions.
     pub const FIRST: Self = Self(1);
     /// The newest version that this build can apply.
-    pub const NEWEST: Self = SANDBOX_API;
+    pub const NEWEST: Self = EXTENSIONS;
     /// The first version with Leases.
     pub const WITH_LEASES: Self = LEASES;
     /// The first version with workloads, and with volumes, ports, probes and the rest of the
@@ -118,6 +122,8 @@ impl ApplyVersion {
     pub const WITH_LARGE_OBJECTS: Self = LARGE_OBJECTS;
     /// The first version with sandbox ids, start failures, and fork and restore on the server.
     pub const WITH_SANDBOX_API: Self = SANDBOX_API;
+    /// The first version with image builds, custom resources and admission webhooks.
+    pub const WITH_EXTENSIONS: Self = EXTENSIONS;
     /// The first version whose servers know every current field and kind.
     pub const WITH_ALL_FIELDS: Self = Self(boss_proto::released::NEWEST);
 
