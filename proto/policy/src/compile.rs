@@ -6,10 +6,10 @@ use boss_proto::{
     limits::{POLICY_EXPRESSION_BYTES_MAX, POLICY_EXPRESSIONS_MAX, POLICY_MESSAGE_BYTES_MAX},
     v1::{AdmissionPolicy, AdmissionPolicySpec},
 };
+use boss_schema::expression::budget;
 use cel::{IdedExpr, common::ast::SourceInfo};
 
 use super::{
-    budget,
     matching::{Matcher, Operation},
     static_checks, variables,
 };

@@ -2,15 +2,15 @@
 //! reject it. Pure: the same policies and write give the same result.
 
 use boss_proto::{
-    limits::POLICY_MESSAGE_BYTES_MAX,
+    limits::{POLICY_MESSAGE_BYTES_MAX, POLICY_STEPS_MAX},
     manifest,
     v1::{ConfigMap, Object, ObjectMeta},
 };
+use boss_schema::expression::budget::{self, Budget};
 use cel::{Context, Value as Cel};
 use serde_json::Value;
 
 use super::{
-    budget::{self, Budget},
     compile::{Action, Expression, OnFailure, Params, Policy, Validation},
     matching::{MatchResult, Write},
     variables::{Variables, to_cel},
@@ -305,7 +305,7 @@ struct Scope<'v> {
 impl<'v> Scope<'v> {
     fn new(variables: &'v Variables<'_>) -> Self {
         let mut context = Context::with_env(budget::ENVIRONMENT.clone());
-        let budget = Budget::new();
+        let budget = Budget::new(POLICY_STEPS_MAX);
         context.set_variable_resolver(variables);
         context.add_variable_as_val(budget::VARIABLE, Box::new(budget.clone()));
         Self { context, budget }
@@ -318,7 +318,7 @@ impl<'v> Scope<'v> {
         write: &Write<'_>,
         params: &FindParams<'_>,
     ) -> Result<PolicyScope<'s, 'v>, String> {
-        self.budget.reset();
+        self.budget.reset(POLICY_STEPS_MAX);
         let Some(reference) = &policy.params else {
             return Ok(PolicyScope { scope: self, params_context: None });
         };

@@ -2,7 +2,6 @@
 //! every write and `bossctl policy test` evaluates them for files, with the same results. Pure: no
 //! network, storage or clock.
 
-mod budget;
 mod compile;
 mod evaluate;
 mod matching;
@@ -10,7 +9,6 @@ pub mod profile;
 mod static_checks;
 #[cfg(test)]
 mod tests;
-mod tree;
 mod variables;
 
 pub use self::{

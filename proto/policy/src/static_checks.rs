@@ -4,12 +4,10 @@
 use boss_proto::limits::{
     POLICY_EXPRESSION_DEPTH_MAX, POLICY_EXPRESSION_NODES_MAX, POLICY_LOOPS_NESTED_MAX,
 };
+use boss_schema::expression::tree::{count_nodes, visit_children};
 use cel::common::ast::{ComprehensionExpr, Expr, IdedExpr, operators};
 
-use super::{
-    compile::ParamsAvailability,
-    tree::{count_nodes, visit_children},
-};
+use super::compile::ParamsAvailability;
 
 /// The variables that every expression can use.
 pub(super) const VARIABLES: [&str; 5] =

@@ -4,6 +4,7 @@
 use std::{collections::HashMap, sync::OnceLock};
 
 use boss_proto::{manifest, v1::Object};
+use boss_schema::expression::tree::visit_children_mut;
 use cel::{
     common::{
         ast::{CallExpr, Expr, IdedExpr, LiteralValue, operators},
@@ -17,7 +18,7 @@ use cel::{
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{matching::Write, static_checks::VARIABLES, tree::visit_children_mut};
+use super::{matching::Write, static_checks::VARIABLES};
 
 type LazyValue = OnceLock<Box<dyn Val>>;
 

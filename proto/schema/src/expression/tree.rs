@@ -3,14 +3,14 @@
 use cel::common::ast::{EntryExpr, Expr, IdedExpr};
 
 /// Counts the nodes of an expression, with its loop macros expanded.
-pub(super) fn count_nodes(expression: &IdedExpr) -> usize {
+pub fn count_nodes(expression: &IdedExpr) -> usize {
     let mut count = 1;
     visit_children(expression, &mut |child| count += count_nodes(child));
     count
 }
 
 /// Visits the direct children of an expression.
-pub(super) fn visit_children<'e>(expression: &'e IdedExpr, visit: &mut dyn FnMut(&'e IdedExpr)) {
+pub fn visit_children<'e>(expression: &'e IdedExpr, visit: &mut dyn FnMut(&'e IdedExpr)) {
     match &expression.expr {
         Expr::Call(call) => {
             call.target.iter().for_each(|target| visit(target));
@@ -50,7 +50,7 @@ fn visit_entry_children<'e>(entry: &'e EntryExpr, visit: &mut dyn FnMut(&'e Ided
 }
 
 /// Visits the direct children of an expression mutably.
-pub(super) fn visit_children_mut(expression: &mut IdedExpr, visit: &mut dyn FnMut(&mut IdedExpr)) {
+pub fn visit_children_mut(expression: &mut IdedExpr, visit: &mut dyn FnMut(&mut IdedExpr)) {
     match &mut expression.expr {
         Expr::Call(call) => {
             call.target.iter_mut().for_each(|target| visit(target));

@@ -15,7 +15,6 @@ use std::{
     },
 };
 
-use boss_proto::limits::POLICY_STEPS_MAX;
 use cel::{
     Env, ExecutionError,
     common::{
@@ -28,7 +27,7 @@ use cel::{
 use super::tree::{count_nodes, visit_children_mut};
 
 /// The variable that holds an expression's budget. Its name cannot be written in CEL source.
-pub(super) const VARIABLE: &str = "@budget";
+pub const VARIABLE: &str = "@budget";
 const CHARGE: &str = "@charge";
 const WEIGH: &str = "@weigh";
 /// The number of bytes of a string that can be copied or scanned in less than the time of one step.
@@ -56,33 +55,36 @@ const COMPARISON_OPERATORS: [&str; 8] = [
     "endsWith",
 ];
 
-/// The environment of all expressions: the standard library, without regular expressions and
-/// timestamps.
-pub(super) static ENVIRONMENT: LazyLock<Arc<Env>> = LazyLock::new(|| {
+/// The standard library without regular expressions, and the metering functions.
+pub static ENVIRONMENT: LazyLock<Arc<Env>> = LazyLock::new(|| Arc::new(environment()));
+
+pub(super) fn environment() -> Env {
     let mut env = Env::stdlib();
     env.add_overload(CHARGE, "charge_for_loop", vec![DYN_TYPE, DYN_TYPE, DYN_TYPE], charge)
         .expect("the name is reserved");
     env.add_overload(WEIGH, "charge_for_value", vec![DYN_TYPE, DYN_TYPE], weigh)
         .expect("the name is reserved");
-    Arc::new(env)
-});
+    env
+}
 
 /// The number of remaining steps.
 #[derive(Debug, Clone)]
-pub(super) struct Budget(Arc<AtomicI64>);
+pub struct Budget(Arc<AtomicI64>);
 
 impl Budget {
-    pub(super) fn new() -> Self {
-        Self(Arc::new(AtomicI64::new(POLICY_STEPS_MAX)))
+    /// Creates a budget of this many steps.
+    #[must_use]
+    pub fn new(steps: i64) -> Self {
+        Self(Arc::new(AtomicI64::new(steps)))
     }
 
     /// Resets the budget for the next policy. Clones share the new value.
-    pub(super) fn reset(&self) {
-        self.0.store(POLICY_STEPS_MAX, Ordering::Relaxed);
+    pub fn reset(&self, steps: i64) {
+        self.0.store(steps, Ordering::Relaxed);
     }
 
     /// Whether the budget was exceeded, in which case the result of the evaluation is meaningless.
-    pub(super) fn is_exhausted(&self) -> bool {
+    pub fn is_exhausted(&self) -> bool {
         self.0.load(Ordering::Relaxed) < 0
     }
 }
@@ -136,11 +138,11 @@ fn weigh<'b, 'v>(mut arguments: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, E
     Ok(value)
 }
 
-fn deduct(budget: &CowVal<'_, '_>, cost: i64) -> Result<(), ExecutionError> {
+pub(super) fn deduct(budget: &CowVal<'_, '_>, cost: i64) -> Result<(), ExecutionError> {
     let Some(Budget(remaining)) = budget.downcast_ref::<Budget>() else {
         return Err(ExecutionError::undeclared_reference(VARIABLE));
     };
-    let cost = cost.clamp(0, POLICY_STEPS_MAX.saturating_add(1));
+    let cost = cost.clamp(0, i64::from(i32::MAX));
     if remaining.fetch_sub(cost, Ordering::Relaxed) < cost {
         // Later charges in the same evaluation must also fail, and must not wrap around.
         remaining.store(-1, Ordering::Relaxed);
@@ -154,7 +156,7 @@ fn deduct(budget: &CowVal<'_, '_>, cost: i64) -> Result<(), ExecutionError> {
 
 /// Returns the number of steps needed to traverse a value: one for each nested value, and more for
 /// long strings.
-fn weight(value: &dyn Val) -> usize {
+pub(super) fn weight(value: &dyn Val) -> usize {
     let content_weight: usize = if let Some(text) = value.downcast_ref::<CelString>() {
         text.inner().len() / BYTES_PER_STEP
     } else if let Some(bytes) = value.downcast_ref::<CelBytes>() {
@@ -180,8 +182,14 @@ enum Evaluations {
 }
 
 /// Instruments an expression to charge for its loops and for the values that it copies or scans.
-pub(super) fn meter(expression: &mut IdedExpr) {
+pub fn meter(expression: &mut IdedExpr) {
     meter_node(expression, Evaluations::Once);
+}
+
+/// Like [`meter`], but also charges calls outside loops, for an expression that is evaluated for
+/// each item of a list.
+pub(super) fn meter_repeated(expression: &mut IdedExpr) {
+    meter_node(expression, Evaluations::Many);
 }
 
 fn meter_node(expression: &mut IdedExpr, evaluations: Evaluations) {

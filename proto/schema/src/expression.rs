@@ -1,0 +1,4 @@
+//! CEL expressions with a bounded cost.
+
+pub mod budget;
+pub mod tree;

@@ -1,0 +1,3 @@
+//! The structural schemas of custom resources.
+
+pub mod expression;
