@@ -4,6 +4,7 @@
 mod class;
 pub mod kubernetes;
 mod quantities;
+mod webhooks;
 mod workload;
 
 use std::collections::btree_map::Entry;
@@ -86,6 +87,13 @@ pub fn fill(object: &mut Object) {
                 set_if_empty(&mut toleration.operator, "Equal");
             }
         }
+        Some(Body::MutatingWebhookConfiguration(configuration)) => {
+            configuration.webhooks.iter_mut().for_each(webhooks::fill_mutating);
+        }
+        Some(Body::ValidatingWebhookConfiguration(configuration)) => {
+            configuration.webhooks.iter_mut().for_each(webhooks::fill_validating);
+        }
+        Some(Body::ApiService(api)) => webhooks::fill_api_service(api),
         Some(Body::PriorityClass(class)) => {
             set_if_empty(&mut class.preemption_policy, "PreemptLowerPriority");
         }

@@ -175,6 +175,12 @@ impl Identity {
         self.0.loaded.load().own.clone()
     }
 
+    /// Our current certificate and key, for a TLS client that trusts other CAs than ours.
+    #[must_use]
+    pub fn client_certificate(&self) -> Arc<dyn rustls::client::ResolvesClientCert> {
+        Arc::clone(&self.loaded().client.client_auth_cert_resolver)
+    }
+
     /// Verifies a client's chain (DER, leaf first) as the acceptor does, for a connection that
     /// another server terminated. `now` is in seconds since the Unix epoch. This does not prove
     /// possession of the key.

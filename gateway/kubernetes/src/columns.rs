@@ -17,6 +17,7 @@ mod rbac;
 pub mod service;
 mod snapshot;
 mod text;
+mod webhook;
 pub mod workload;
 
 use boss_proto::{
@@ -46,6 +47,10 @@ pub fn headers(kind: Kind, wide: bool) -> Vec<&'static str> {
         Kind::ResourceQuota => quota::HEADERS,
         Kind::LimitRange => quota::LIMIT_HEADERS,
         Kind::AdmissionPolicy => policy::HEADERS,
+        Kind::MutatingWebhookConfiguration | Kind::ValidatingWebhookConfiguration => {
+            webhook::HEADERS
+        }
+        Kind::ApiService => webhook::API_SERVICE,
         Kind::AuditHead => policy::HEAD_HEADERS,
         Kind::Role | Kind::ClusterRole => rbac::ROLE_HEADERS,
         Kind::RoleBinding | Kind::ClusterRoleBinding => rbac::BINDING_HEADERS,
@@ -86,6 +91,13 @@ pub fn cells(object: &v1::Object, wide: bool, now: u64) -> Vec<String> {
         Some(Body::ResourceQuota(quota)) => quota::cells(quota, now),
         Some(Body::LimitRange(range)) => quota::limit_cells(range, now),
         Some(Body::AdmissionPolicy(policy)) => policy::cells(policy, wide, now),
+        Some(Body::MutatingWebhookConfiguration(object)) => {
+            webhook::cells(object.metadata.as_ref(), &object.webhooks, now)
+        }
+        Some(Body::ValidatingWebhookConfiguration(object)) => {
+            webhook::cells(object.metadata.as_ref(), &object.webhooks, now)
+        }
+        Some(Body::ApiService(api)) => webhook::api_service(api, now),
         Some(Body::AuditHead(head)) => policy::head_cells(head, wide, now),
         Some(Body::Secret(secret)) => credentials::secret_cells(secret, now),
         Some(Body::SigningKey(key)) => credentials::signing_key_cells(key, now),

@@ -30,7 +30,10 @@ macro_rules! kinds {
             const fn row(self) -> &'static Row {
                 match self {
                     $(Kind::$kind => &Row {
-                        kind: stringify!($kind),
+                        // prost does not keep acronyms in the names of types.
+                        kind: const {
+                            if matches!(Kind::$kind, Kind::ApiService) { "APIService" } else { stringify!($kind) }
+                        },
                         plural: $plural,
                         short: &$short,
                         scope: Scope::$scope,

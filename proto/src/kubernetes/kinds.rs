@@ -23,17 +23,14 @@ pub(super) const SKIPPED_KINDS: [(&str, &str); 1] =
     [("IngressClass", "the servers' ingress.class_names selects the classes that are served")];
 
 /// Kinds that cannot safely be skipped, each with the reason or an alternative.
-pub(super) const UNSUPPORTED_KINDS: [(&str, &str); 7] = [
-    ("APIService", "the API cannot be extended"),
+pub(super) const UNSUPPORTED_KINDS: [(&str, &str); 4] = [
     ("CustomResourceDefinition", "the API has no custom resources: store the data in a ConfigMap"),
-    ("MutatingWebhookConfiguration", "there are no admission webhooks: use an AdmissionPolicy"),
     (
         "PersistentVolume",
         "its data is not in this cluster: a PersistentVolumeClaim needs no PersistentVolume, and gets an empty directory on a node",
     ),
     ("ReplicationController", "it is obsolete: use a Deployment"),
     ("ValidatingAdmissionPolicy", "use an AdmissionPolicy instead"),
-    ("ValidatingWebhookConfiguration", "there are no admission webhooks: use an AdmissionPolicy"),
 ];
 
 /// An object that was skipped because nothing else depends on it.

@@ -5,6 +5,7 @@ mod cluster;
 mod network;
 mod pod;
 mod storage;
+mod webhooks;
 mod workloads;
 
 use boss_proto::{
@@ -77,6 +78,7 @@ pub(super) fn handler(object: &mut Object) -> Result<&mut dyn Handler, Refusal> 
     let body = object.body.as_mut().ok_or_else(|| Refusal::invalid("object", "is empty", ""))?;
     let handler: &mut dyn Handler = match body {
         Body::AdmissionPolicy(object) => &mut **object,
+        Body::ApiService(object) => &mut **object,
         Body::AuditHead(object) => &mut **object,
         Body::CertificateSigningRequest(object) => &mut **object,
         Body::ClusterRole(object) => &mut **object,
@@ -93,6 +95,7 @@ pub(super) fn handler(object: &mut Object) -> Result<&mut dyn Handler, Refusal> 
         Body::Job(object) => &mut **object,
         Body::Lease(object) => &mut **object,
         Body::LimitRange(object) => &mut **object,
+        Body::MutatingWebhookConfiguration(object) => &mut **object,
         Body::Namespace(object) => &mut **object,
         Body::NetworkPolicy(object) => &mut **object,
         Body::Node(object) => &mut **object,
@@ -115,6 +118,7 @@ pub(super) fn handler(object: &mut Object) -> Result<&mut dyn Handler, Refusal> 
         Body::SigningKey(object) => &mut **object,
         Body::StatefulSet(object) => &mut **object,
         Body::StorageClass(object) => &mut **object,
+        Body::ValidatingWebhookConfiguration(object) => &mut **object,
     };
     Ok(handler)
 }

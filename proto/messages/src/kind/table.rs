@@ -17,6 +17,12 @@
 macro_rules! with_kinds {
     ($make:ident) => {
         $make! {
+            /// Serves one version of an API group through a Service.
+            ApiService {
+                plural: "apiservices", short: [], scope: Cluster, name: DnsSubdomain,
+                groups: ["apiregistration.k8s.io"], imported: true,
+                status: status,
+            }
             /// Rules that admission applies to writes.
             AdmissionPolicy {
                 plural: "admissionpolicies", short: ["policy"], scope: Cluster, name: DnsLabel,
@@ -108,6 +114,11 @@ macro_rules! with_kinds {
             LimitRange {
                 plural: "limitranges", short: ["limits"], scope: Namespace, name: DnsSubdomain,
                 groups: [""], imported: true,
+            }
+            /// Webhooks that may change or deny a write.
+            MutatingWebhookConfiguration {
+                plural: "mutatingwebhookconfigurations", short: [], scope: Cluster, name: DnsSubdomain,
+                groups: ["admissionregistration.k8s.io"], imported: true,
             }
             /// A scope for names.
             Namespace {
@@ -229,6 +240,11 @@ macro_rules! with_kinds {
             StorageClass {
                 plural: "storageclasses", short: ["sc"], scope: Cluster, name: DnsSubdomain,
                 groups: ["storage.k8s.io"], imported: true,
+            }
+            /// Webhooks that may deny a write.
+            ValidatingWebhookConfiguration {
+                plural: "validatingwebhookconfigurations", short: [], scope: Cluster, name: DnsSubdomain,
+                groups: ["admissionregistration.k8s.io"], imported: true,
             }
         }
     };
