@@ -1,0 +1,1 @@
+//! Tests of the front end, from Dockerfile text to plans.
