@@ -122,6 +122,7 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Commands/Get", Access::Permission { verb: "create", subresource: "exec" }),
     ("/boss.v1.Commands/List", Access::Permission { verb: "create", subresource: "exec" }),
     ("/boss.v1.Commands/Control", Access::Permission { verb: "create", subresource: "exec" }),
+    ("/boss.v1.Commands/StreamControl", Access::Permission { verb: "create", subresource: "exec" }),
     ("/boss.v1.Files/Operate", Access::Permission { verb: "create", subresource: "exec" }),
     // The usage of the node itself also requires the permission to read the node.
     ("/boss.v1.Pods/Usage", permission("list")),
@@ -225,7 +226,7 @@ pub enum FlowClass {
 
 /// The methods that issue a credential, export the whole registry, or have effects that are not in
 /// the Raft log.
-const ALWAYS_AUDITED: [&str; 20] = [
+const ALWAYS_AUDITED: [&str; 21] = [
     "/boss.v1.Cluster/TransferLeader",
     "/boss.v1.Tokens/Create",
     "/boss.v1.Tokens/CreateForSandbox",
@@ -236,6 +237,7 @@ const ALWAYS_AUDITED: [&str; 20] = [
     "/boss.v1.Pods/Attach",
     "/boss.v1.Commands/Start",
     "/boss.v1.Commands/Control",
+    "/boss.v1.Commands/StreamControl",
     "/boss.v1.Files/Operate",
     "/boss.v1.Pods/Copy",
     "/boss.v1.Pods/PortForward",
@@ -256,7 +258,7 @@ pub fn is_always_audited(method: &str) -> bool {
 
 /// The methods with long-lived responses, which the middleware ends when the caller's credential
 /// expires.
-const STREAMS: [&str; 20] = [
+const STREAMS: [&str; 21] = [
     "/boss.v1.NetworkRules/Watch",
     "/boss.v1.Registry/Watch",
     "/boss.v1.Registry/WriteStream",
@@ -268,6 +270,7 @@ const STREAMS: [&str; 20] = [
     "/boss.v1.Commands/Start",
     "/boss.v1.Commands/Follow",
     "/boss.v1.Commands/List",
+    "/boss.v1.Commands/StreamControl",
     "/boss.v1.Files/Operate",
     "/boss.v1.Pods/Copy",
     "/boss.v1.Pods/PortForward",

@@ -324,6 +324,7 @@ const EXEC: PodRequirement = PodRequirement { subresource: "exec", must_be_activ
 const ATTACH: PodRequirement = PodRequirement { subresource: "attach", must_be_active: false };
 
 /// An authorized caller, with the pod and node that it may access.
+#[derive(Clone)]
 struct AuthorizedPod {
     access: PodAccess,
     pod: Key,

@@ -25,12 +25,13 @@ pub(super) const HEALTH: Limits =
 pub(super) const PORT_FORWARD: &str = "/boss.v1.Pods/PortForward";
 
 /// The client-streaming methods, whose callers may delay their first message.
-const CLIENT_STREAMING_METHODS: [&str; 10] = [
+const CLIENT_STREAMING_METHODS: [&str; 11] = [
     "/boss.v1.Registry/WriteStream",
     "/boss.v1.NodeSessions/Session",
     "/boss.v1.NodeSessions/Answer",
     "/boss.v1.Pods/Exec",
     "/boss.v1.Pods/Attach",
+    "/boss.v1.Commands/StreamControl",
     "/boss.v1.Files/Operate",
     "/boss.v1.Pods/Copy",
     PORT_FORWARD,

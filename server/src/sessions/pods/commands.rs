@@ -1,6 +1,8 @@
 //! The `boss.v1.Commands` service: authorizes and validates each request and passes it to the pod's
 //! node. Stateless.
 
+use std::time::Duration;
+
 use boss_client::tunnel::{Frames, frame_message};
 use boss_proto::{
     commands::{MAIN_PROCESS_ID, is_process_id},
@@ -17,12 +19,13 @@ use boss_proto::{
     },
 };
 use futures_util::{StreamExt, TryStreamExt, future::ready, stream};
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::{
     ATTACH, AuthorizedPod, Caller, PodRequirement, PodsService, ResponseStream, SIGNAL_MAX,
     exec_options,
     node_calls::{failure_to_status, interrupted, pod_of},
+    read_start,
 };
 use crate::{audit::Subject, error::Error, sessions::access::relay_until_revoked};
 
@@ -30,11 +33,14 @@ use crate::{audit::Subject, error::Error, sessions::access::relay_until_revoked}
 /// terminated pods are accepted.
 const COMMAND_ACCESS: PodRequirement =
     PodRequirement { subresource: "exec", must_be_active: false };
+/// The longest delay before streamed input is offered again to a command that had no room for it.
+const INPUT_DELAY_MAX: Duration = Duration::from_millis(100);
 
 #[tonic::async_trait]
 impl Commands for PodsService {
     type StartStream = ResponseStream<CommandResponse>;
     type FollowStream = ResponseStream<CommandResponse>;
+    type StreamControlStream = ResponseStream<ControlCommandResponse>;
     type ListStream = ResponseStream<Command>;
 
     async fn start(
@@ -125,15 +131,55 @@ impl Commands for PodsService {
         let mut control = request.into_inner();
         let target = control.target.get_or_insert_default();
         let authorized = self.authorize_process(caller, target, &control.id).await?;
-        check_control(&control)?;
-        let _empty = self
-            .send_to_node(&authorized, &node_request(NodeRequestBody::Control(control)))
-            .await?;
-        Ok(Response::new(ControlCommandResponse {}))
+        self.send_control(&authorized, control).await.map(Response::new)
+    }
+
+    async fn stream_control(
+        &self,
+        mut request: Request<Streaming<ControlCommandRequest>>,
+    ) -> Result<Response<Self::StreamControlStream>, Status> {
+        let caller = Caller::from_request(&request)?;
+        let first = read_start(request.get_mut(), Some).await?;
+        let (mut target, id) = (first.target.clone().unwrap_or_default(), first.id.clone());
+        Subject::set(&request, |_| format!("{} input", audit_subject(Some(&target), &id)));
+        let authorized = self.authorize_process(caller, &mut target, &id).await?;
+        let controls =
+            stream::iter([Ok(first)]).chain(request.into_inner()).map_ok(move |control| {
+                ControlCommandRequest { target: Some(target.clone()), id: id.clone(), ..control }
+            });
+        // An error ends the stream, so that no input overtakes the request that failed.
+        let state = (self.clone(), authorized.clone(), controls.boxed());
+        let responses =
+            stream::try_unfold(state, |(service, authorized, mut controls)| async move {
+                let Some(control) = controls.try_next().await? else {
+                    return Ok::<_, Status>(None);
+                };
+                let mut delay = Duration::from_millis(1);
+                loop {
+                    match service.send_control(&authorized, control.clone()).await {
+                        Err(status) if status.code() == Code::ResourceExhausted => {
+                            tokio::time::sleep(delay).await
+                        }
+                        response => return Ok(Some((response?, (service, authorized, controls)))),
+                    }
+                    delay = INPUT_DELAY_MAX.min(delay * 2);
+                }
+            });
+        Ok(self.while_authorized(authorized, responses.boxed()))
     }
 }
 
 impl PodsService {
+    async fn send_control(
+        &self,
+        authorized: &AuthorizedPod,
+        control: ControlCommandRequest,
+    ) -> Result<ControlCommandResponse, Status> {
+        check_control(&control)?;
+        let request = node_request(NodeRequestBody::Control(control));
+        self.send_to_node(authorized, &request).await.map(|_empty| ControlCommandResponse {})
+    }
+
     /// Authorizes access to the target, and fills in the default container name.
     pub(super) async fn authorize_target(
         &self,
