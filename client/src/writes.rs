@@ -40,6 +40,8 @@ pub enum Subresource {
     Status,
     /// The number of replicas.
     Scale,
+    /// The ephemeral containers of a pod.
+    EphemeralContainers,
 }
 
 /// Options for deleting a collection.
@@ -113,7 +115,7 @@ impl Client {
             dry_run: options.write.dry_run,
             field_manager: options.write.field_manager.clone(),
             scale: false,
-            kubernetes: None,
+            ..v1::PatchRequest::default()
         };
         self.written_object(
             self.write(build_request, |channel, request| async move {
@@ -137,6 +139,7 @@ impl Client {
             kubernetes: Some(patch.clone()),
             status: subresource == Subresource::Status,
             scale: subresource == Subresource::Scale,
+            ephemeral_containers: subresource == Subresource::EphemeralContainers,
             dry_run: options.dry_run,
             field_manager: options.field_manager.clone(),
             ..v1::PatchRequest::default()
@@ -163,7 +166,7 @@ impl Client {
             dry_run: options.dry_run,
             field_manager: options.field_manager.clone(),
             scale: true,
-            kubernetes: None,
+            ..v1::PatchRequest::default()
         };
         self.written_object(
             self.write(build_request, |channel, request| async move {

@@ -187,7 +187,7 @@ async fn dispatch_objects(
     target: &Target,
     method: &Method,
 ) -> Result<Response<Body>, Status> {
-    use Subresource::{Eviction, Scale, Status as OfStatus, Token};
+    use Subresource::{EphemeralContainers, Eviction, Scale, Status as OfStatus, Token};
     if target.key.name.is_empty() {
         return match *method {
             Method::GET if call.params.flag("watch") => Box::pin(watch::watch(call, target)).await,
@@ -202,16 +202,20 @@ async fn dispatch_objects(
         };
     }
     match (target.subresource, method.clone()) {
-        (None | Some(OfStatus | Scale), Method::GET) => Box::pin(list::get(call, target)).await,
-        (None | Some(OfStatus | Scale), Method::PUT) => {
+        (None | Some(OfStatus | Scale | EphemeralContainers), Method::GET) => {
+            Box::pin(list::get(call, target)).await
+        }
+        (None | Some(OfStatus | Scale | EphemeralContainers), Method::PUT) => {
             Box::pin(write::replace(call, target)).await
         }
-        (None | Some(OfStatus | Scale), Method::PATCH) => {
+        (None | Some(OfStatus | Scale | EphemeralContainers), Method::PATCH) => {
             Box::pin(write::patch(call, target)).await
         }
         (None, Method::DELETE) => Box::pin(delete::object(call, target)).await,
         (Some(Eviction), Method::POST) => Box::pin(delete::evict(call, &target.key)).await,
         (Some(Token), Method::POST) => Box::pin(token::create(call, &target.key)).await,
-        (None | Some(OfStatus | Scale | Eviction | Token), _) => Err(Status::method_not_allowed()),
+        (None | Some(OfStatus | Scale | EphemeralContainers | Eviction | Token), _) => {
+            Err(Status::method_not_allowed())
+        }
     }
 }

@@ -44,6 +44,8 @@ words! {
         InitContainers = "initContainers",
         /// Init containers that keep running alongside the others.
         Sidecars = "initContainers.restartPolicy",
+        /// Containers that are added to a running pod.
+        EphemeralContainers = "ephemeralContainers",
         /// emptyDir volumes, which the containers of a pod share.
         EmptyDir = "volumes.emptyDir",
         /// hostPath volumes.
@@ -159,14 +161,8 @@ words! {
 /// The features that are not implemented yet. A pod that uses one is rejected on creation. **When
 /// you implement one, delete its line here** and have the provider report the feature, unless
 /// [`Feature::is_of_servers`].
-pub const NOT_YET: &[Feature] = &[
-    Feature::MountPropagation,
-    Feature::AppArmor,
-    Feature::ProcMount,
-    Feature::HostPid,
-    Feature::HostIpc,
-    Feature::OnPartition,
-];
+pub const NOT_YET: &[Feature] =
+    &[Feature::AppArmor, Feature::ProcMount, Feature::HostIpc, Feature::OnPartition];
 
 impl Feature {
     /// Returns whether this is an operation, which a provider supports unless
@@ -279,6 +275,7 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         service_account_name: _,
         volumes: _,
         init_containers: _,
+        ephemeral_containers: _,
         security_context: _,
         image_pull_secrets,
         run_state,

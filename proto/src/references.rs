@@ -87,8 +87,19 @@ pub fn newly_given(before: Option<&Object>, after: &Object) -> BTreeSet<Key> {
     exposed
 }
 
+/// Returns a pod's lists of containers, each with its field name.
+#[must_use]
+pub fn container_lists(spec: &PodSpec) -> [(&'static str, &[crate::v1::Container]); 3] {
+    [
+        ("containers", &spec.containers),
+        ("initContainers", &spec.init_containers),
+        ("ephemeralContainers", &spec.ephemeral_containers),
+    ]
+}
+
 fn referenced_objects(spec: &PodSpec) -> impl Iterator<Item = (Kind, &str)> {
-    let containers = spec.init_containers.iter().chain(&spec.containers);
+    let containers =
+        spec.init_containers.iter().chain(&spec.containers).chain(&spec.ephemeral_containers);
     let variables = containers.flat_map(|container| {
         let sources = container.env.iter().filter_map(|variable| variable.value_from.as_ref());
         sources

@@ -10,6 +10,7 @@ mod built_in;
 mod change;
 mod checks;
 mod collection;
+mod ephemeral_containers;
 mod escalation;
 pub(crate) mod events;
 mod exec_user;

@@ -62,6 +62,7 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
     let spec = pod.spec.get_or_insert_default();
     let node = std::mem::take(&mut spec.node_name);
     spec.run_state.clear();
+    spec.ephemeral_containers.clear();
     // The value of its priority class may have changed.
     spec.priority = None;
     let recovery = spec.recovery.take().map(|recovery| v1::Recovery { reset: false, ..recovery });

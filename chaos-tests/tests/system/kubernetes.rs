@@ -294,12 +294,12 @@ kind: Pod
 metadata: {name: far}
 spec:
   hostnameOverride: far
-  hostPID: true
+  hostIPC: true
   volumes: [{name: data, nfs: {server: files, path: /}}]
   containers: [{name: far, image: example.invalid/far:1}]";
     let refused = bossctl.run_with_input(&["apply", "-f", "-"], pod).await;
     assert_ne!(refused.code, 0);
-    for field in ["spec.hostPID", "spec.hostnameOverride", "spec.volumes[0].nfs"] {
+    for field in ["spec.hostIPC", "spec.hostnameOverride", "spec.volumes[0].nfs"] {
         assert!(refused.stderr.contains(field), "{}", refused.stderr);
     }
 }

@@ -167,7 +167,9 @@ fn kind_entry(kind: Kind) -> Value {
 
 fn subresource_entry(parent: Kind, subresource: Subresource) -> Value {
     let (kind, group, verbs) = match subresource {
-        Subresource::Status => (parent.as_str(), None, &["get", "patch", "update"][..]),
+        Subresource::Status | Subresource::EphemeralContainers => {
+            (parent.as_str(), None, &["get", "patch", "update"][..])
+        }
         Subresource::Scale => ("Scale", Some("autoscaling"), &["get", "patch", "update"][..]),
         Subresource::Eviction => ("Eviction", Some("policy"), &["create"][..]),
         Subresource::Token => ("TokenRequest", Some("authentication.k8s.io"), &["create"][..]),

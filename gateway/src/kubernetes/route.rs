@@ -90,17 +90,19 @@ pub(super) enum Subresource {
     Scale,
     Eviction,
     Token,
+    EphemeralContainers,
 }
 
 impl Subresource {
-    const ALL: [Self; 4] = [Self::Status, Self::Scale, Self::Eviction, Self::Token];
+    const ALL: [Self; 5] =
+        [Self::EphemeralContainers, Self::Status, Self::Scale, Self::Eviction, Self::Token];
 
     /// Returns the subresources that the kind has.
     pub(super) fn for_kind(kind: Kind) -> impl Iterator<Item = Self> {
         Self::ALL.into_iter().filter(move |subresource| match subresource {
             Self::Status => kind.has_status(),
             Self::Scale => kind.has_scale(),
-            Self::Eviction => kind == Kind::Pod,
+            Self::Eviction | Self::EphemeralContainers => kind == Kind::Pod,
             Self::Token => kind == Kind::ServiceAccount,
         })
     }
@@ -111,6 +113,7 @@ impl Subresource {
             Self::Scale => "scale",
             Self::Eviction => "eviction",
             Self::Token => "token",
+            Self::EphemeralContainers => "ephemeralcontainers",
         }
     }
 }

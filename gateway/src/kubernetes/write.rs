@@ -195,6 +195,7 @@ impl Change {
             None => Part::None,
             Some(Subresource::Status) => Part::Status,
             Some(Subresource::Scale) => Part::Scale,
+            Some(Subresource::EphemeralContainers) => Part::EphemeralContainers,
             Some(Subresource::Eviction | Subresource::Token) => {
                 return Err(Status::method_not_allowed());
             }

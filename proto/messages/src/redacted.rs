@@ -226,6 +226,7 @@ impl fmt::Debug for PatchRequest {
             .field("kubernetes", &self.kubernetes)
             .field("status", &self.status)
             .field("scale", &self.scale)
+            .field("ephemeral_containers", &self.ephemeral_containers)
             .field("preconditions", &self.preconditions)
             .field("dry_run", &self.dry_run)
             .field("field_manager", &self.field_manager)

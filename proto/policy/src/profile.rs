@@ -206,7 +206,9 @@ pub const FIELDS: &[(&str, Class)] = &[
     ("spec.containers[].init", Class::Harmless),
     ("spec.containers[].terminationMessagePath", Class::Harmless),
     ("spec.containers[].terminationMessagePolicy", Class::Harmless),
+    ("spec.containers[].targetContainerName", Class::Harmless),
     // Checked like containers.
+    ("spec.ephemeralContainers", Class::Checked),
     ("spec.initContainers", Class::Checked),
     ("spec.volumes", Class::Checked),
     ("spec.securityContext", Class::Checked),
@@ -306,9 +308,7 @@ fn check_spec(profile: Profile, version: Version, spec: &PodSpec, report: &mut R
         report("spec.tolerations", "must be empty: tolerations give access to tainted nodes");
     }
     hardening::check_pod(restricted, spec, report);
-    for (list, containers) in
-        [("containers", &spec.containers), ("initContainers", &spec.init_containers)]
-    {
+    for (list, containers) in boss_proto::references::container_lists(spec) {
         for (index, container) in containers.iter().enumerate() {
             let field = format!("spec.{list}[{index}]");
             check_container(restricted, &field, container, report);
@@ -440,6 +440,7 @@ fn check_container(restricted: bool, field: &str, container: &Container, report:
         init: _,
         termination_message_path: _,
         termination_message_policy: _,
+        target_container_name: _,
     } = container;
     hardening::check_ports(field, ports, report);
     if let Some(context) = security_context {

@@ -18,12 +18,15 @@ pub(super) fn collect_from_containers(spec: &PodSpec, features: &mut FeatureColl
         Feature::InitContainers,
         format_args!("spec.initContainers"),
     );
+    features.add(
+        !spec.ephemeral_containers.is_empty(),
+        Feature::EphemeralContainers,
+        format_args!("spec.ephemeralContainers"),
+    );
     if let Some(context) = &spec.security_context {
         collect_from_pod_security_context(context, features);
     }
-    for (list, containers) in
-        [("containers", &spec.containers), ("initContainers", &spec.init_containers)]
-    {
+    for (list, containers) in crate::references::container_lists(spec) {
         for (index, container) in containers.iter().enumerate() {
             collect_from_container(format_args!("spec.{list}[{index}]"), container, features);
         }
@@ -62,6 +65,8 @@ fn collect_from_container(
         init,
         termination_message_path,
         termination_message_policy,
+        // Part of the support for ephemeral containers.
+        target_container_name: _,
     } = container;
     let has_host_ports = ports.iter().any(|port| port.host_port != 0);
     // The default value does not require provider support.

@@ -48,10 +48,8 @@ const FIELDS_BY_FEATURE: &[(Feature, &[(&str, &str)])] = &[
     // A single container is always supported.
     (Feature::Containers, &[]),
     (Feature::HostIpc, &[("PodSpec", "hostIPC")]),
-    (Feature::HostPid, &[("PodSpec", "hostPID")]),
     (Feature::InitContainers, &[("PodSpec", "initContainers")]),
     (Feature::LivenessProbes, &[("Container", "livenessProbe")]),
-    (Feature::MountPropagation, &[("VolumeMount", "mountPropagation")]),
     // Kubernetes has no such field.
     (Feature::OnPartition, &[]),
     (Feature::PersistentVolumes, &[("Volume", "persistentVolumeClaim")]),

@@ -161,13 +161,13 @@ spec:
 #[test]
 fn unimplemented_features_are_reported_with_the_other_errors() {
     use crate::features::{Feature, NOT_YET};
-    let spec = "{hostnameOverride: web, hostPID: true, containers: [{name: web, image: nginx}]}";
+    let spec = "{hostnameOverride: web, hostIPC: true, containers: [{name: web, image: nginx}]}";
     let text = format!(
         "apiVersion: apps/v1\nkind: DaemonSet\nmetadata: {{name: a}}\nspec: {{template: {{spec: {spec}}}}}"
     );
-    let host_pid = NOT_YET.contains(&Feature::HostPid).then_some("spec.template.spec.hostPID");
+    let host_ipc = NOT_YET.contains(&Feature::HostIpc).then_some("spec.template.spec.hostIPC");
     let expected: Vec<&str> =
-        host_pid.into_iter().chain(["spec.template.spec.hostnameOverride"]).collect();
+        host_ipc.into_iter().chain(["spec.template.spec.hostnameOverride"]).collect();
     check_refused(&text, &expected);
 }
 

@@ -114,6 +114,9 @@ impl<'a> Attributes<'a> {
             Action::Update(_) if operation.scale => {
                 Self::for_object(verb, key).with_subresource("scale")
             }
+            Action::Update(_) if operation.ephemeral_containers => {
+                Self::for_object(verb, key).with_subresource("ephemeralcontainers")
+            }
             Action::Update(_) => Self::for_object(verb, key),
             Action::UpdateStatus(_) => Self::for_object(verb, key).with_subresource("status"),
             Action::Delete(_) => Self::for_object("delete", key),

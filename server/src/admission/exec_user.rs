@@ -85,7 +85,11 @@ impl ExecUser<'_> {
         let mut pod = Pod { status: None, ..Pod::from_object(pod)?.clone() };
         let spec = pod.spec.as_mut()?;
         spec.node_name.clear();
-        let mut containers = spec.containers.iter_mut().chain(&mut spec.init_containers);
+        let mut containers = spec
+            .containers
+            .iter_mut()
+            .chain(&mut spec.init_containers)
+            .chain(&mut spec.ephemeral_containers);
         let container = containers.find(|container| container.name == self.container)?;
         let context = container.security_context.get_or_insert_default();
         let (user, group) = self.user.split_once(':').unwrap_or((self.user, ""));

@@ -51,7 +51,7 @@ impl AdmissionContext<'_> {
         })?;
         let body = manifest::value_from_json(&patch.body).map_err(malformed)?;
         let edit = match patch.r#type() {
-            Type::Apply if !request.status && !request.scale => {
+            Type::Apply if !request.status && !request.scale && !request.ephemeral_containers => {
                 return self.apply_kubernetes(key, request, (patch, form), body);
             }
             Type::Json => Edit::Json(&body),
@@ -83,6 +83,9 @@ impl AdmissionContext<'_> {
         };
         let mut object = self.report_unknown_fields(imported, patch)?;
         check_key(key, &object)?;
+        if request.ephemeral_containers {
+            return self.update_ephemeral_containers(&stored, object, request);
+        }
         if request.status {
             return Ok(self.admit_status_update(object, key)?.into());
         }

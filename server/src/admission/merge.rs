@@ -54,6 +54,10 @@ impl AdmissionContext<'_> {
         let verb = kubernetes::required_verb(&request);
         let attributes = Attributes::for_object(verb, &key);
         self.authorize(&match (request.status, request.scale) {
+            _ if request.ephemeral_containers => {
+                self.check_ephemeral_request(&key, &request)?;
+                attributes.with_subresource("ephemeralcontainers")
+            }
             (true, false) => attributes.with_subresource("status"),
             (false, true) => attributes.with_subresource("scale"),
             (false, false) => attributes,
@@ -67,7 +71,13 @@ impl AdmissionContext<'_> {
         })?;
         if self.previously_written_key().is_some() {
             let retry = self.retry_operation(&key, request.status);
-            return Ok(Operation { scale: request.scale, patch: verb == "patch", ..retry }.into());
+            return Ok(Operation {
+                scale: request.scale,
+                ephemeral_containers: request.ephemeral_containers,
+                patch: verb == "patch",
+                ..retry
+            }
+            .into());
         }
         let mut pending = match &request.kubernetes {
             Some(patch) => self.patch_kubernetes(&key, &request, patch)?,
@@ -84,6 +94,7 @@ impl AdmissionContext<'_> {
         };
         operation.patch = verb == "patch";
         operation.scale = request.scale;
+        operation.ephemeral_containers = request.ephemeral_containers;
         Ok(pending)
     }
 
@@ -105,6 +116,9 @@ impl AdmissionContext<'_> {
                 "cannot be patched, nor can namespace and kind",
                 "",
             ));
+        }
+        if request.ephemeral_containers {
+            return self.update_ephemeral_containers(&stored, object, request);
         }
         if request.status {
             return Ok(self.admit_status_update(object, key)?.into());

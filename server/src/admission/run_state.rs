@@ -23,8 +23,9 @@ impl AdmissionContext<'_> {
         let before = stored.pod().and_then(|pod| pod.spec.as_ref());
         let before = before.map(features::features_of).unwrap_or_default();
         for Needed { feature, field } in features::features_of(spec) {
-            let is_new = matches!(feature, Feature::Stop | Feature::Suspend)
-                && before.iter().all(|needed| needed.feature != feature);
+            let is_new =
+                matches!(feature, Feature::Stop | Feature::Suspend | Feature::EphemeralContainers)
+                    && before.iter().all(|needed| needed.feature != feature);
             if is_new && !provider.features.iter().any(|name| name == feature.as_str()) {
                 let value = if field == "spec.runState" { spec.run_state.as_str() } else { "set" };
                 let problem = format!(

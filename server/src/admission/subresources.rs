@@ -10,7 +10,7 @@ use super::AdmissionContext;
 /// Subresources other than status and scale, which are in the table of kinds.
 const SUBRESOURCES: [(Kind, &[&str]); 4] = [
     (Kind::Node, &["images"]),
-    (Kind::Pod, &["attach", "exec", "log"]),
+    (Kind::Pod, &["attach", "ephemeralcontainers", "exec", "log"]),
     (Kind::SandboxPool, &["claim"]),
     (Kind::ServiceAccount, &["token"]),
 ];

@@ -592,8 +592,9 @@ fn check_not_terminal(record: &Record, key: &Key) -> Result<(), Error> {
 /// Returns the requested container, or else the one that the default-container annotation names, or
 /// else the first.
 fn choose_container<'a>(pod: &'a v1::Pod, requested: &'a str) -> Result<&'a str, Error> {
-    let containers =
-        pod.spec.iter().flat_map(|spec| spec.containers.iter().chain(&spec.init_containers));
+    let containers = pod.spec.iter().flat_map(|spec| {
+        spec.containers.iter().chain(&spec.init_containers).chain(&spec.ephemeral_containers)
+    });
     let names: Vec<&str> = containers.map(|container| &*container.name).collect();
     if names.contains(&requested) {
         return Ok(requested);

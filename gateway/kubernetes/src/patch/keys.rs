@@ -21,11 +21,12 @@ const PROTOCOL: Option<(&str, &str)> = Some(("protocol", "TCP"));
 
 /// Merge keys by list field name, for both the Boss and the Kubernetes form. If a name has two
 /// rows, the key field that is present in the items selects the row.
-static KEYS: [(&str, MergeKey); 17] = [
+static KEYS: [(&str, MergeKey); 18] = [
     ("addresses", keyed_by("type")),
     ("conditions", keyed_by("type")),
     ("containers", keyed_by("name")),
     ("env", keyed_by("name")),
+    ("ephemeralContainers", keyed_by("name")),
     ("hostAliases", keyed_by("ip")),
     ("hostIPs", keyed_by("ip")),
     ("imagePullSecrets", keyed_by("name")),

@@ -36,7 +36,8 @@ pub fn node_access(namespace: &Namespace, spec: &PodSpec) -> Option<Finding> {
 /// Everything else that the profile forbids, now or in the future, counts as node access.
 fn without_ordinary_settings(mut spec: PodSpec) -> PodSpec {
     Isolation::Namespaced.as_str().clone_into(&mut spec.isolation);
-    for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
+    let containers = spec.containers.iter_mut().chain(&mut spec.init_containers);
+    for container in containers.chain(&mut spec.ephemeral_containers) {
         container.ports.clear();
         let context = container.security_context.as_mut();
         if let Some(capabilities) = context.and_then(|context| context.capabilities.as_mut()) {

@@ -190,8 +190,8 @@ const CLASSIFIED_AS_A_WHOLE: [&str; 21] = [
     "Recovery",
     "VirtualMachine",
 ];
-/// Init containers are checked by the same function as containers, whose fields are classified.
-const INIT_CONTAINERS_PATH: &str = "spec.initContainers";
+/// These lists are checked by the same function as containers, whose fields are classified.
+const OTHER_CONTAINER_LISTS: [&str; 2] = ["spec.initContainers", "spec.ephemeralContainers"];
 
 fn collect_field_paths(
     messages: &[DescriptorProto],
@@ -212,7 +212,7 @@ fn collect_field_paths(
         if field.r#type() == Type::Message
             && !is_map
             && !CLASSIFIED_AS_A_WHOLE.contains(&inner.as_str())
-            && path != INIT_CONTAINERS_PATH
+            && !OTHER_CONTAINER_LISTS.contains(&path.as_str())
         {
             collect_field_paths(
                 messages,
@@ -283,6 +283,10 @@ fn every_checked_field_has_a_value_that_violates_its_profile() {
         (
             "spec.initContainers",
             "{sandboxClass: vm, initContainers: [{securityContext: {privileged: true}}]}",
+        ),
+        (
+            "spec.ephemeralContainers",
+            "{sandboxClass: vm, ephemeralContainers: [{securityContext: {privileged: true}}]}",
         ),
         ("spec.volumes", "{sandboxClass: vm, volumes: [{name: a, hostPath: {path: /}}]}"),
         (

@@ -82,7 +82,7 @@ fn spec() -> Vec<Row> {
             }))
             .refused(
                 NOT_YET,
-                json!({"ephemeralContainers": ["any"], "hostnameOverride": "string",
+                json!({"hostnameOverride": "string",
                        "resourceClaims": ["any"], "schedulingGates": ["any"]}),
             )
             .defaults(json!({"containers": [], "schedulerName": "default-scheduler", "securityContext": {}})),

@@ -131,6 +131,8 @@ fn make_pending(context: &OperationContext<'_>, pod: &mut Pod) {
         scheduled_at: now,
         conditions: vec![restarted],
         container_statuses: before.container_statuses.into_iter().map(to_waiting_status).collect(),
+        // Ephemeral containers do not run again.
+        ephemeral_container_statuses: before.ephemeral_container_statuses,
         init_container_statuses: before
             .init_container_statuses
             .into_iter()

@@ -52,6 +52,9 @@ pub(super) fn decide(context: &OperationContext<'_>, update: &Update) -> DecideR
     if context.operation.scale {
         check_scale(stored, &object)?;
     }
+    if !context.operation.ephemeral_containers {
+        check_ephemeral_containers(stored, &object)?;
+    }
     let same_spec = fields::same_spec(&mut object, &stored.object);
     if same_spec && object.metadata() == Some(stored.metadata()) {
         return Ok(OperationContext::unchanged(stored));
@@ -265,6 +268,25 @@ fn check_scale(stored: &Record, object: &v1::Object) -> DecideResult<()> {
         return Ok(());
     }
     Err(invalid("scale", "would change more than spec.replicas", "update the object itself"))
+}
+
+/// The list is empty before apply version 11, so this needs no version check.
+fn check_ephemeral_containers(stored: &Record, object: &v1::Object) -> DecideResult<()> {
+    let (Some(before), Some(Body::Pod(after))) = (stored.pod(), &object.body) else {
+        return Ok(());
+    };
+    match (&before.spec, &after.spec) {
+        (Some(before), Some(after))
+            if before.ephemeral_containers != after.ephemeral_containers =>
+        {
+            Err(invalid(
+                "spec.ephemeralContainers",
+                "can change only through the ephemeralcontainers subresource",
+                "use kubectl debug",
+            ))
+        }
+        _ => Ok(()),
+    }
 }
 
 fn check_immutable(stored: &Record, object: &v1::Object) -> DecideResult<()> {

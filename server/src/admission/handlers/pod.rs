@@ -85,6 +85,9 @@ fn keep_server_fields(old: &v1::Pod, pod: &mut v1::Pod) {
     if spec.priority.is_none_or(|priority| priority == old.priority.unwrap_or_default()) {
         spec.priority = old.priority;
     }
+    if spec.ephemeral_containers.is_empty() {
+        spec.ephemeral_containers.clone_from(&old.ephemeral_containers);
+    }
     // Earlier releases dropped this field.
     if spec.enable_service_links.is_none() || old.enable_service_links.is_none() {
         spec.enable_service_links = old.enable_service_links;

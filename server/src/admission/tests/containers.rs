@@ -334,7 +334,7 @@ fn an_existing_pod_keeps_the_features_that_it_was_admitted_with() {
     let stored = "
 kind: Pod
 metadata: {name: old, namespace: default}
-spec: {sandboxClass: process, isolation: sharedHost, network: {mode: host}, restartPolicy: Never, hostPID: true,
+spec: {sandboxClass: process, isolation: sharedHost, network: {mode: host}, restartPolicy: Never, hostIPC: true,
        terminationGracePeriodSeconds: 30, containers: [{name: main, command: [sleep]}, {name: other, command: [sleep]}]}
 ";
     let view = registry(&format!("{}\n---{stored}", CLUSTER.trim_end()));

@@ -3,6 +3,7 @@
 mod container;
 mod containers;
 mod downward;
+mod ephemeral;
 mod lifecycle;
 mod network;
 pub(super) mod placement;
@@ -42,7 +43,7 @@ pub(crate) fn check(stored: Option<&Pod>, pod: &Pod, report: &mut Report) {
     match stored.and_then(|stored| stored.spec.as_ref()) {
         Some(stored) if stored == spec => {}
         stored => {
-            check_spec(spec, report);
+            check_spec(stored, spec, report);
             check_implemented(stored, spec, report);
         }
     }
@@ -54,7 +55,7 @@ pub(super) fn check_template(field: &str, spec: &PodSpec, report: &mut Report) {
     let mut spec = spec.clone();
     defaults::fill_pod(&mut spec);
     let mut problems = Report::default();
-    check_spec(&spec, &mut problems);
+    check_spec(None, &spec, &mut problems);
     check_implemented(None, &spec, &mut problems);
     if !spec.node_name.is_empty() {
         problems.add("spec.nodeName", "can only be set by a binding", "remove the field");
@@ -81,6 +82,7 @@ fn is_within_limits(spec: &PodSpec, report: &mut Report) -> bool {
     for (field, count, max) in [
         ("spec.containers", spec.containers.len(), CONTAINERS_MAX),
         ("spec.initContainers", spec.init_containers.len(), CONTAINERS_MAX),
+        ("spec.ephemeralContainers", spec.ephemeral_containers.len(), CONTAINERS_MAX),
         ("spec.volumes", spec.volumes.len(), VOLUMES_MAX),
     ] {
         if count > max {
@@ -95,7 +97,7 @@ fn is_within_limits(spec: &PodSpec, report: &mut Report) -> bool {
     within_limits
 }
 
-fn check_spec(spec: &PodSpec, report: &mut Report) {
+fn check_spec(stored: Option<&PodSpec>, spec: &PodSpec, report: &mut Report) {
     if !is_within_limits(spec, report) {
         return;
     }
@@ -116,6 +118,7 @@ fn check_spec(spec: &PodSpec, report: &mut Report) {
     volumes::check(&spec.volumes, report);
     security::check_pod(spec, report);
     containers::check(spec, class, report);
+    ephemeral::check(stored, spec, report);
     virtual_machine::check(spec, class, report);
     sources::check(spec, report);
     for (name, value) in &spec.exec_env {
@@ -225,6 +228,7 @@ fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
         priority: stored.priority,
         run_state: stored.run_state.clone(),
         active_deadline_seconds: stored.active_deadline_seconds,
+        ephemeral_containers: stored.ephemeral_containers.clone(),
         exec_env: stored.exec_env.clone(),
         expiry: stored.expiry.clone(),
         idle: stored.idle.clone(),
@@ -263,6 +267,7 @@ pub(crate) fn check_status(status: Option<&PodStatus>, report: &mut Report) {
     check_conditions(&status.conditions, report);
     for (list, containers) in [
         ("containerStatuses", &status.container_statuses),
+        ("ephemeralContainerStatuses", &status.ephemeral_container_statuses),
         ("initContainerStatuses", &status.init_container_statuses),
     ] {
         for (index, container) in containers.iter().enumerate() {

@@ -43,6 +43,7 @@ pub(super) async fn get(
     let subresource = match &*request.subresource {
         "" => "",
         "status" if key.kind.has_status() => "status",
+        "ephemeralcontainers" if key.kind == Kind::Pod => "ephemeralcontainers",
         "scale" if key.kind.has_scale() => "scale",
         _ => {
             let problem = format!("does not exist for {}", key.kind);

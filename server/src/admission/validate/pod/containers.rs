@@ -12,11 +12,9 @@ pub(super) fn check(spec: &PodSpec, class: Option<SandboxClass>, report: &mut Re
     if spec.containers.is_empty() {
         report.add("spec.containers", "is empty", "add a container");
     }
-    let lists =
-        [("spec.containers", &spec.containers), ("spec.initContainers", &spec.init_containers)];
-    for (field, containers) in lists {
+    for (list, containers) in boss_proto::references::container_lists(spec) {
         for (index, container) in containers.iter().enumerate() {
-            check_container(&format!("{field}[{index}]"), spec, container, class, report);
+            check_container(&format!("spec.{list}[{index}]"), spec, container, class, report);
         }
     }
     for (index, container) in spec.containers.iter().enumerate() {
@@ -114,6 +112,7 @@ fn check_names(spec: &PodSpec, report: &mut Report) {
     };
     let mut names = name_fields("spec.containers", &spec.containers);
     names.extend(name_fields("spec.initContainers", &spec.init_containers));
+    names.extend(name_fields("spec.ephemeralContainers", &spec.ephemeral_containers));
     for (index, (field, name)) in names.iter().enumerate() {
         if names[..index].iter().any(|(_, other)| other == name) {
             report.add(

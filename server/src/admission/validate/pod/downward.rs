@@ -87,9 +87,7 @@ pub(super) fn check_containers(spec: &PodSpec, report: &mut Report) {
         let all = spec.containers.iter().chain(&spec.init_containers);
         name.is_empty() || all.into_iter().any(|container| container.name == name)
     };
-    for (list, containers) in
-        [("containers", &spec.containers), ("initContainers", &spec.init_containers)]
-    {
+    for (list, containers) in boss_proto::references::container_lists(spec) {
         for (index, container) in containers.iter().enumerate() {
             for (number, variable) in container.env.iter().enumerate() {
                 let source = variable.value_from.as_ref();

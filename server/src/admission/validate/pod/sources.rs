@@ -16,9 +16,7 @@ use crate::admission::validate::basic_kinds::config_key_problem;
 pub(super) fn check(spec: &PodSpec, report: &mut Report) {
     let allowed: &BTreeSet<&str> =
         &spec.security.iter().flat_map(|security| &security.secrets).map(String::as_str).collect();
-    for (list, containers) in
-        [("containers", &spec.containers), ("initContainers", &spec.init_containers)]
-    {
+    for (list, containers) in boss_proto::references::container_lists(spec) {
         for (index, container) in containers.iter().enumerate() {
             check_container(&format!("spec.{list}[{index}]"), container, allowed, report);
         }
