@@ -1,6 +1,8 @@
 //! Operations on single files and directories of a sandbox. They need nothing in its image, and work while it is stopped. A relative
 //! path starts at the container's working directory.
 
+use std::collections::BTreeMap;
+
 use boss_proto::{
     commands::NOT_RUNNING,
     limits::EXEC_MESSAGE_BYTES_MAX,
@@ -23,8 +25,8 @@ const ENTRIES_MAX: usize = 100_000;
 #[derive(Clone)]
 pub struct Files {
     sandbox: Sandbox,
-    user: String,
-    owner: String,
+    /// The options that all operations share.
+    options: Box<FileStart>,
 }
 
 /// Streams the contents of a file out of a sandbox.
@@ -63,7 +65,7 @@ impl Sandbox {
     /// ```
     #[must_use]
     pub fn files(&self) -> Files {
-        Files { sandbox: self.clone(), user: String::new(), owner: String::new() }
+        Files { sandbox: self.clone(), options: Box::default() }
     }
 
     /// A shorthand for [`Files::read`].
@@ -80,14 +82,37 @@ impl Sandbox {
 impl Files {
     /// Acts with the permissions of this `USER` or `USER:GROUP`, if the caller may run commands as that user.
     #[must_use]
-    pub fn user(self, user: impl Into<String>) -> Self {
-        Self { user: user.into(), ..self }
+    pub fn user(mut self, user: impl Into<String>) -> Self {
+        self.options.user = user.into();
+        self
     }
 
     /// Makes this `USER` or `USER:GROUP` the owner of created files.
     #[must_use]
-    pub fn owner(self, owner: impl Into<String>) -> Self {
-        Self { owner: owner.into(), ..self }
+    pub fn owner(mut self, owner: impl Into<String>) -> Self {
+        self.options.owner = owner.into();
+        self
+    }
+
+    /// Makes writes keep the inode of an existing file, so that its hard links and open descriptors
+    /// see the new contents. Such writes are not atomic.
+    #[must_use]
+    pub fn in_place(mut self) -> Self {
+        self.options.in_place = true;
+        self
+    }
+
+    /// Reports the extended attributes named `user.PREFIX*`, and makes writes replace them with
+    /// `written`. Names are given and reported without the prefix.
+    #[must_use]
+    pub fn attributes(
+        mut self,
+        prefix: impl Into<String>,
+        written: BTreeMap<String, String>,
+    ) -> Self {
+        self.options.attribute_prefix = prefix.into();
+        self.options.attributes = written;
+        self
     }
 
     /// Reads a regular file.
@@ -193,9 +218,7 @@ impl Files {
             target: Some(self.sandbox.target()),
             operation: operation.into(),
             path: path.to_owned(),
-            user: self.user.clone(),
-            owner: self.owner.clone(),
-            ..FileStart::default()
+            ..(*self.options).clone()
         }
     }
 

@@ -47,6 +47,6 @@ pub(crate) fn describe(path: &Path, metadata: &Metadata, users: &Users) -> Info 
         group: users.group_name(metadata.gid()),
         modified_seconds: metadata.mtime(),
         modified_nanos: u32::try_from(metadata.mtime_nsec()).unwrap_or(0),
-        symlink_target: String::new(),
+        ..Info::default()
     }
 }

@@ -3,6 +3,7 @@
 //! Paths are resolved by the kernel, with the calling thread's root, working directory and user. The caller confines an operation
 //! by entering the sandbox first; nothing here checks a path.
 
+mod attributes;
 mod failure;
 mod info;
 mod messages;
@@ -21,7 +22,7 @@ use std::{
 pub use self::messages::{Start, read_frame};
 use self::{
     failure::Failure,
-    messages::{Body, End, Operation, Responder},
+    messages::{Body, End, Info, Operation, Responder},
 };
 
 /// Performs the operation in an encoded [`Start`]. A failed operation is sent as a response; an
@@ -56,11 +57,11 @@ fn perform(start: &Start, input: impl Read + AsFd, out: &mut Responder<'_>) -> i
     let owner = users.owner(&start.owner)?;
     let result_path = match start.operation() {
         Operation::Read => return operations::read(&path, start, &users, out),
-        Operation::List => return operations::list(&path, start.depth, &users, out),
+        Operation::List => return operations::list(&path, start, &users, out),
         Operation::Remove => return operations::remove(&path, start.recursive),
         Operation::Watch => return watch::run(&path, start.recursive, &users, input, out),
         Operation::Stat => path,
-        Operation::Write => write::file(&path, start.mode, owner, input).map(|()| path)?,
+        Operation::Write => write::file(&path, start, owner, input).map(|()| path)?,
         Operation::MakeDirectory => write::directory(&path, start.mode, owner).map(|()| path)?,
         Operation::Move => {
             let destination = std::path::absolute(&start.destination)?;
@@ -72,7 +73,8 @@ fn perform(start: &Start, input: impl Read + AsFd, out: &mut Responder<'_>) -> i
             ));
         }
     };
-    out.send(Body::Info(info::stat(&result_path, &users)?))
+    let attributes = attributes::read(&result_path, &start.attribute_prefix);
+    out.send(Body::Info(Info { attributes, ..info::stat(&result_path, &users)? }))
 }
 
 /// Returns the prefix for the operation's failure message.

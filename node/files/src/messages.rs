@@ -5,7 +5,7 @@ use std::io::{self, Read, Write};
 
 use prost::{Enumeration, Message, Oneof};
 
-use crate::failure::Failure;
+use crate::{attributes::Attributes, failure::Failure};
 
 /// The maximum size of a request frame.
 const FRAME_BYTES_MAX: u32 = 1024 * 1024;
@@ -37,6 +37,12 @@ pub struct Start {
     pub(crate) offset: u64,
     #[prost(uint64, optional, tag = "11")]
     pub(crate) length: Option<u64>,
+    #[prost(bool, tag = "13")]
+    pub(crate) in_place: bool,
+    #[prost(string, tag = "14")]
+    pub(crate) attribute_prefix: String,
+    #[prost(btree_map = "string, string", tag = "15")]
+    pub(crate) attributes: Attributes,
 }
 
 impl Start {
@@ -124,6 +130,8 @@ pub(crate) struct Info {
     pub(crate) modified_nanos: u32,
     #[prost(string, tag = "11")]
     pub(crate) symlink_target: String,
+    #[prost(btree_map = "string, string", tag = "12")]
+    pub(crate) attributes: Attributes,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

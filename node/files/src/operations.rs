@@ -13,7 +13,7 @@ use rustix::{
 };
 
 use crate::{
-    info,
+    attributes, info,
     messages::{Body, FileType, Responder, Start},
     mounts,
     users::{Owner, Users},
@@ -66,7 +66,7 @@ pub(crate) fn read(
 /// Lists a directory. Does not descend through symbolic links or into unreadable directories.
 pub(crate) fn list(
     path: &Path,
-    depth: u32,
+    start: &Start,
     users: &Users,
     out: &mut Responder<'_>,
 ) -> io::Result<()> {
@@ -77,14 +77,15 @@ pub(crate) fn list(
             levels.pop();
             continue;
         };
-        let info = match info::stat(&path, users) {
+        let mut info = match info::stat(&path, users) {
             Err(error) if error.kind() == ErrorKind::NotFound => continue,
             info => info?,
         };
+        info.attributes = attributes::read(&path, &start.attribute_prefix);
         let is_directory =
             info.kind == FileType::Directory as i32 && info.symlink_target.is_empty();
         out.send(Body::Info(info))?;
-        if is_directory && levels.len() < depth as usize {
+        if is_directory && levels.len() < start.depth as usize {
             match entries(&path, &mut budget) {
                 Err(error) if is_inaccessible(&error) => {}
                 children => levels.push(children?),

@@ -1,4 +1,5 @@
-//! Creates files and directories. A file appears atomically, with its contents, owner and mode.
+//! Creates files and directories. A file appears atomically, with its contents, owner and mode,
+//! unless the request asks for a write in place.
 
 use std::{
     ffi::OsStr,
@@ -10,11 +11,15 @@ use std::{
 };
 
 use prost::Message;
-use rustix::{fs::OFlags, io::Errno};
+use rustix::{
+    fs::{FallocateFlags, OFlags, fallocate},
+    io::Errno,
+};
 
 use crate::{
+    attributes,
     info::PERMISSION_BITS,
-    messages::{Request, read_frame},
+    messages::{Request, Start, read_frame},
     operations::check_regular,
     users::Owner,
 };
@@ -47,7 +52,7 @@ impl Drop for Temporary {
 
 pub(crate) fn file(
     path: &Path,
-    mode: Option<u32>,
+    start: &Start,
     owner: Option<Owner>,
     mut input: impl Read,
 ) -> io::Result<()> {
@@ -74,6 +79,20 @@ pub(crate) fn file(
             break;
         }
     }
+    attributes::replace(&new, &start.attribute_prefix, &start.attributes)?;
+    if let Some(old) = old.as_ref().filter(|_| start.in_place) {
+        let file = overwrite(&path, &mut new)?;
+        // A change of owner that changes nothing would still be reported to watchers.
+        if let Some(Owner { uid, gid }) = owner
+            && (uid, gid) != (old.uid(), old.gid())
+        {
+            fchown(&file, Some(uid), Some(gid))?;
+        }
+        if let Some(mode) = start.mode {
+            file.set_permissions(Permissions::from_mode(mode & PERMISSION_BITS))?;
+        }
+        return attributes::replace(&file, &start.attribute_prefix, &start.attributes);
+    }
     match (owner, &old) {
         (Some(Owner { uid, gid }), _) => fchown(&new, Some(uid), Some(gid))?,
         // Only root can keep another user's ownership.
@@ -81,18 +100,30 @@ pub(crate) fn file(
         (None, None) => {}
     }
     // New contents do not inherit set-user-ID and set-group-ID.
-    let mode = mode.or(old.map(|old| old.mode() & 0o777)).unwrap_or(FILE_MODE);
+    let mode = start.mode.or(old.map(|old| old.mode() & 0o777)).unwrap_or(FILE_MODE);
     new.set_permissions(Permissions::from_mode(mode & PERMISSION_BITS))?;
     match fs::rename(&temporary.0, &path) {
         // A mounted file, such as /etc/hosts, can only be written in place.
         Err(error) if error.kind() == ErrorKind::ResourceBusy => {
-            let mut mounted = open_existing(&path)?;
-            new.rewind()?;
-            let length = io::copy(&mut new, &mut mounted)?;
-            mounted.set_len(length)
+            overwrite(&path, &mut new).map(drop)
         }
         renamed => renamed,
     }
+}
+
+/// Copies `contents` into an existing file, and returns that file.
+fn overwrite(path: &Path, contents: &mut File) -> io::Result<File> {
+    let mut file = open_existing(path)?;
+    // Reserve the space where possible, so that a full disk leaves the old contents intact.
+    let length = contents.metadata()?.len();
+    if let Err(error @ (Errno::NOSPC | Errno::DQUOT)) =
+        fallocate(&file, FallocateFlags::KEEP_SIZE, 0, length)
+    {
+        return Err(error.into());
+    }
+    contents.rewind()?;
+    io::copy(contents, &mut file)?;
+    file.set_len(length).map(|()| file)
 }
 
 fn open_existing(path: &Path) -> io::Result<File> {

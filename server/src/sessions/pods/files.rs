@@ -27,6 +27,8 @@ use crate::{audit::Subject, error::Error};
 /// Linux's `PATH_MAX`, without the zero byte.
 const PATH_BYTES_MAX: usize = 4_095;
 const MODE_MAX: u32 = 0o7777;
+/// The space that ext4 has for the extended attributes of a file.
+const ATTRIBUTE_BYTES_MAX: usize = 4_096;
 
 #[tonic::async_trait]
 impl Files for PodsService {
@@ -164,6 +166,10 @@ fn check(start: &FileStart) -> Result<(), Error> {
     }
     if start.mode.is_some_and(|mode| mode > MODE_MAX) {
         return reject("mode", "must contain only permission bits", "use at most 07777");
+    }
+    let sizes = start.attributes.iter().map(|(name, value)| name.len() + value.len());
+    if start.attribute_prefix.len() + sizes.sum::<usize>() > ATTRIBUTE_BYTES_MAX {
+        return reject("attributes", "are too large", "use at most 4 KiB of names and values");
     }
     Ok(())
 }
