@@ -110,6 +110,7 @@ async fn query_usage(
             node_name: node_name.clone(),
             namespace: namespace.to_owned(),
             window_seconds_max: 0,
+            ..v1::UsageRequest::default()
         };
         (node_name, session.client.usage(request).await)
     });

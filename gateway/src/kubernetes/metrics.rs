@@ -126,6 +126,7 @@ async fn query_nodes(
             node_name: node.clone(),
             namespace: namespace.to_owned(),
             window_seconds_max: WINDOW_SECONDS_MAX,
+            ..UsageRequest::default()
         };
         let client = client.clone();
         async move { (node, tokio::time::timeout(NODE_TIMEOUT, client.usage(request)).await) }

@@ -356,6 +356,7 @@ pub(super) async fn metrics(call: &RestRequest, id: &str) -> Reply {
         node_name: found.pod.spec.as_ref().map(|spec| spec.node_name.clone()).unwrap_or_default(),
         namespace: call.caller.namespace.clone(),
         window_seconds_max: 30,
+        ..v1::UsageRequest::default()
     };
     let usage = call.caller.client.usage(request).await?;
     let (cpu_millis, memory_mib) = pods::limits(&found.pod);

@@ -146,6 +146,7 @@ impl Backend for RemoteBackend {
             node_name: pod.spec.unwrap_or_default().node_name,
             namespace: key.namespace.clone(),
             window_seconds_max: u32::try_from(USAGE_WINDOW.as_secs()).unwrap_or(u32::MAX),
+            ..v1::UsageRequest::default()
         };
         let response =
             self.client.usage(request).await.map_err(|error| to_failure(error.into()))?;
