@@ -48,6 +48,8 @@ pub fn fill(object: &mut Object) {
             | Body::ResourceQuota(_)
             | Body::LimitRange(_)
             | Body::AuditHead(_)
+            | Body::BuildCacheEntry(_)
+            | Body::ImageTag(_)
             | Body::ControlPlane(_)
             | Body::ServiceAccount(_)
             | Body::SigningKey(_)
@@ -71,6 +73,7 @@ pub fn fill(object: &mut Object) {
             | Body::DaemonSet(_)
             | Body::CronJob(_)
             | Body::SandboxPool(_)
+            | Body::Build(_)
             | Body::StatefulSet(_)),
         ) => workload::fill(body),
         Some(Body::PodSnapshot(snapshot)) => {

@@ -129,6 +129,8 @@ words! {
         PullPolicy = "imagePullPolicy",
         /// Snapshots of sandboxes, and sandboxes that start from one.
         Snapshots = "snapshots",
+        /// Steps of image builds.
+        Builds = "builds",
         /// A standard input that stays open for attach.
         Stdin = "stdin",
         /// A terminal for the program.

@@ -5,6 +5,7 @@ pub mod annotations;
 pub mod api_service;
 pub mod audit;
 pub mod autoscaling;
+pub mod builds;
 pub mod claims;
 pub mod commands;
 pub mod defaults;

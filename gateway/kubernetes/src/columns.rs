@@ -1,6 +1,7 @@
 //! The columns that `bossctl get` shows for each kind. Their order is fixed: new columns are
 //! appended.
 
+mod build;
 mod certificate;
 mod config_map;
 mod control_plane;
@@ -65,6 +66,9 @@ pub fn headers(kind: Kind, wide: bool) -> Vec<&'static str> {
         Kind::Service => service::SERVICE,
         Kind::RuntimeClass => pool::RUNTIME_CLASS,
         Kind::PodSnapshot => snapshot::HEADERS,
+        Kind::Build => build::BUILD,
+        Kind::BuildCacheEntry => build::CACHE_ENTRY,
+        Kind::ImageTag => build::IMAGE_TAG,
         Kind::SandboxPool => pool::POOL,
         Kind::PriorityClass => service::PRIORITY_CLASS,
         Kind::PodDisruptionBudget => service::DISRUPTION_BUDGET,
@@ -131,6 +135,9 @@ pub fn cells(object: &v1::Object, wide: bool, now: u64) -> Vec<String> {
         Some(Body::Service(svc)) => service::service(svc, wide, now),
         Some(Body::RuntimeClass(class)) => pool::runtime_class(class, wide, now),
         Some(Body::PodSnapshot(pod_snapshot)) => snapshot::cells(pod_snapshot, wide, now),
+        Some(Body::Build(object)) => build::cells(object, now),
+        Some(Body::BuildCacheEntry(entry)) => build::cache_entry(entry, now),
+        Some(Body::ImageTag(tag)) => build::image_tag(tag, now),
         Some(Body::SandboxPool(sandbox_pool)) => pool::pool(sandbox_pool, wide, now),
         Some(Body::PriorityClass(class)) => service::priority_class(class, now),
         Some(Body::PodDisruptionBudget(budget)) => service::disruption_budget(budget, now),

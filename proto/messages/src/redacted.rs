@@ -76,6 +76,18 @@ impl fmt::Debug for PushSnapshotRequest {
     }
 }
 
+impl fmt::Debug for crate::v1::StartBuildRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("StartBuildRequest").field("build", &self.build).finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for crate::v1::BaseImageCall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("BaseImageCall").field("image", &self.image).finish_non_exhaustive()
+    }
+}
+
 impl fmt::Debug for StreamAnswer {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("StreamAnswer")

@@ -8,7 +8,7 @@ mod restricted;
 
 use std::{fmt, str::FromStr};
 
-pub use self::node_access::node_access;
+pub use self::node_access::{has_node_access, node_access};
 use boss_proto::{
     intent::{Isolation, NetworkMode, SandboxClass},
     v1::{Artifact, Container, Namespace, Network, Pod, PodSpec, Security},

@@ -2,6 +2,7 @@
 
 use super::{fill_claim, fill_pod, normalize_pod, set_if_empty};
 use crate::{
+    builds,
     intent::RestartPolicy,
     v1::{
         self, DaemonSetSpec, DeploymentSpec, JobSpec, LabelSelector, PodTemplateSpec,
@@ -27,6 +28,7 @@ pub(super) fn fill(body: &mut Body) {
         Body::CronJob(job) => job.spec.iter_mut().for_each(fill_cron_job),
         Body::StatefulSet(set) => set.spec.iter_mut().for_each(fill_stateful_set),
         Body::SandboxPool(pool) => pool.spec.iter_mut().for_each(fill_pool),
+        Body::Build(build) => fill_build(build.spec.get_or_insert_default()),
         _ => {}
     }
 }
@@ -50,6 +52,18 @@ fn fill_replica_set(spec: &mut ReplicaSetSpec) {
 
 fn fill_pool(spec: &mut v1::SandboxPoolSpec) {
     spec.buffer.get_or_insert(1);
+    fill_template(spec.template.as_mut(), RestartPolicy::Never);
+}
+
+fn fill_build(spec: &mut v1::BuildSpec) {
+    spec.step_timeout_seconds.get_or_insert(builds::STEP_TIMEOUT_SECONDS_DEFAULT);
+    spec.ttl_seconds_after_finished.get_or_insert(builds::TTL_SECONDS_DEFAULT);
+    let pod = spec.template.get_or_insert_default().spec.get_or_insert_default();
+    if pod.containers.is_empty() {
+        pod.containers.push(v1::Container::default());
+    }
+    builds::STEP_CONTAINER.clone_into(&mut pod.containers[0].name);
+    set_if_empty(&mut pod.containers[0].image, "scratch");
     fill_template(spec.template.as_mut(), RestartPolicy::Never);
 }
 

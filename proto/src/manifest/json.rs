@@ -43,6 +43,7 @@ const TIME_FIELDS: &[&str] = &[
     "removedFrom",
     "expiresAt",
     "scheduleChangeTime",
+    "lastUsedTime",
 ];
 
 /// The map fields whose keys are chosen by the user and are never field names.
@@ -61,6 +62,10 @@ const USER_MAPS: &[&str] = &[
     "used",
     "parameters",
     "ordinalsByRevision",
+    "buildArgs",
+    "imageLabels",
+    "tagLabels",
+    "tagAnnotations",
 ];
 
 /// Parses JSON text. Unlike in plain serde_json, a duplicate field is an error.

@@ -1,6 +1,7 @@
 //! The admission handler of each kind, shared by create and update.
 
 mod access;
+mod builds;
 mod cluster;
 mod network;
 mod pod;
@@ -80,6 +81,8 @@ pub(super) fn handler(object: &mut Object) -> Result<&mut dyn Handler, Refusal> 
         Body::AdmissionPolicy(object) => &mut **object,
         Body::ApiService(object) => &mut **object,
         Body::AuditHead(object) => &mut **object,
+        Body::Build(object) => &mut **object,
+        Body::BuildCacheEntry(object) => &mut **object,
         Body::CertificateSigningRequest(object) => &mut **object,
         Body::ClusterRole(object) => &mut **object,
         Body::ClusterRoleBinding(object) => &mut **object,
@@ -91,6 +94,7 @@ pub(super) fn handler(object: &mut Object) -> Result<&mut dyn Handler, Refusal> 
         Body::Deployment(object) => &mut **object,
         Body::Event(object) => &mut **object,
         Body::HorizontalPodAutoscaler(object) => &mut **object,
+        Body::ImageTag(object) => &mut **object,
         Body::Ingress(object) => &mut **object,
         Body::Job(object) => &mut **object,
         Body::Lease(object) => &mut **object,

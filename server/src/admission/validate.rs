@@ -2,6 +2,7 @@
 
 pub(super) mod autoscaler;
 pub(super) mod basic_kinds;
+pub(super) mod build;
 pub(super) mod disruption_budget;
 pub(super) mod ingress;
 pub(super) mod limits;

@@ -22,7 +22,7 @@ pub(super) fn cells(snapshot: &v1::PodSnapshot, wide: bool, now: u64) -> Vec<Str
 }
 
 /// Rounds a size up, in the smallest unit in which it has at most four digits.
-fn round_size(size: &str) -> String {
+pub(super) fn round_size(size: &str) -> String {
     let Ok(boss_proto::quantity::Bytes(bytes)) = size.parse() else { return String::new() };
     let units = [(10, "Ki"), (20, "Mi"), (30, "Gi"), (40, "Ti")].into_iter();
     let mut amounts = units.map(|(shift, unit)| (bytes.div_ceil(1 << shift), unit));

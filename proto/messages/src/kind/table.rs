@@ -33,6 +33,17 @@ macro_rules! with_kinds {
                 plural: "auditheads", short: [], scope: Cluster, name: DnsLabel,
                 groups: [], imported: false,
             }
+            /// Builds an image from a Dockerfile.
+            Build {
+                plural: "builds", short: [], scope: Namespace, name: DnsLabel,
+                groups: [], imported: false,
+                status: status, template: spec.template,
+            }
+            /// The cached result of a build step.
+            BuildCacheEntry {
+                plural: "buildcacheentries", short: ["buildcache"], scope: Namespace, name: DnsSubdomain,
+                groups: [], imported: false,
+            }
             /// A node's certificate request and its result.
             CertificateSigningRequest {
                 plural: "certificatesigningrequests", short: ["csr"], scope: Cluster, name: DnsLabel,
@@ -92,6 +103,11 @@ macro_rules! with_kinds {
                 plural: "horizontalpodautoscalers", short: ["hpa"], scope: Namespace, name: DnsSubdomain,
                 groups: ["autoscaling"], imported: true,
                 status: status,
+            }
+            /// An image name in a namespace.
+            ImageTag {
+                plural: "imagetags", short: [], scope: Namespace, name: DnsLabel,
+                groups: [], imported: false,
             }
             /// Routes for HTTP requests from outside the cluster to services.
             Ingress {

@@ -32,6 +32,13 @@ pub fn node_access(namespace: &Namespace, spec: &PodSpec) -> Option<Finding> {
     })
 }
 
+/// Whether the pod, with its defaults applied, has access to its node.
+#[must_use]
+pub fn has_node_access(spec: &PodSpec) -> bool {
+    let pod = Pod { spec: Some(without_ordinary_settings(spec.clone())), ..Pod::default() };
+    !check(Profile::Baseline, Version::Legacy, &pod).is_empty()
+}
+
 /// Clears the settings that the baseline profile forbids but that do not give access to the node.
 /// Everything else that the profile forbids, now or in the future, counts as node access.
 fn without_ordinary_settings(mut spec: PodSpec) -> PodSpec {

@@ -56,6 +56,10 @@ fn measure_other_kinds(object: &Object) -> Measure {
             let bytes = snapshot.status.as_ref().and_then(|status| status.size.parse().ok());
             measure.extend(bytes.map(|Bytes(bytes)| (QuotaResource::SnapshotStorage, bytes)));
         }
+        Some(Body::BuildCacheEntry(entry)) => {
+            let bytes = entry.spec.as_ref().and_then(|spec| spec.size.parse().ok());
+            measure.extend(bytes.map(|Bytes(bytes)| (QuotaResource::BuildCacheStorage, bytes)));
+        }
         Some(Body::Service(service)) => {
             let Some(spec) = &service.spec else { return measure };
             let is_load_balancer = spec.r#type == "LoadBalancer";

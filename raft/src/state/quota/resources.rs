@@ -31,6 +31,8 @@ pub enum QuotaResource {
     LoadBalancers,
     /// The size of pod snapshots: `snapshots.storage`.
     SnapshotStorage,
+    /// The size of cached build steps: `buildcache.storage`.
+    BuildCacheStorage,
 }
 
 /// A compute resource, as manifests name it.
@@ -77,7 +79,7 @@ impl Resource {
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "{0:?} is not a valid quota resource: use count/PLURAL, pods, pods.CLASS, requests.RESOURCE, limits.RESOURCE, \
-     requests.storage, snapshots.storage, services.nodeports or services.loadbalancers"
+     requests.storage, snapshots.storage, buildcache.storage, services.nodeports or services.loadbalancers"
 )]
 pub struct UnknownQuotaResource(pub String);
 
@@ -90,6 +92,7 @@ impl FromStr for QuotaResource {
             "pods" => return Ok(Self::Pods),
             "requests.storage" => return Ok(Self::Storage),
             "snapshots.storage" => return Ok(Self::SnapshotStorage),
+            "buildcache.storage" => return Ok(Self::BuildCacheStorage),
             "services.nodeports" => return Ok(Self::NodePorts),
             "services.loadbalancers" => return Ok(Self::LoadBalancers),
             _ => {}
@@ -124,6 +127,7 @@ impl fmt::Display for QuotaResource {
             Self::Limits(resource) => write!(f, "limits.{}", resource.as_str()),
             Self::Storage => f.write_str("requests.storage"),
             Self::SnapshotStorage => f.write_str("snapshots.storage"),
+            Self::BuildCacheStorage => f.write_str("buildcache.storage"),
             Self::NodePorts => f.write_str("services.nodeports"),
             Self::LoadBalancers => f.write_str("services.loadbalancers"),
         }
@@ -137,6 +141,13 @@ impl QuotaResource {
         if matches!(self, Self::SnapshotStorage | Self::Objects(Kind::PodSnapshot)) {
             return version >= ApplyVersion::WITH_LARGE_OBJECTS;
         }
+        if matches!(
+            self,
+            Self::BuildCacheStorage
+                | Self::Objects(Kind::Build | Kind::BuildCacheEntry | Kind::ImageTag)
+        ) {
+            return version >= ApplyVersion::WITH_EXTENSIONS;
+        }
         if self == Self::Objects(Kind::NetworkPolicy) {
             return version >= ApplyVersion::WITH_LARGE_OBJECTS;
         }
@@ -147,7 +158,9 @@ impl QuotaResource {
     /// Parses a quantity of this resource.
     pub fn amount(self, text: &str) -> Result<u64, BadQuantity> {
         match self {
-            Self::Storage | Self::SnapshotStorage => text.parse().map(|Bytes(amount)| amount),
+            Self::Storage | Self::SnapshotStorage | Self::BuildCacheStorage => {
+                text.parse().map(|Bytes(amount)| amount)
+            }
             Self::Objects(_)
             | Self::Pods
             | Self::PodsOf(_)
@@ -169,7 +182,9 @@ impl QuotaResource {
     pub(super) fn format_amount(self, amount: u128) -> String {
         let Ok(amount) = u64::try_from(amount) else { return amount.to_string() };
         match self {
-            Self::Storage | Self::SnapshotStorage => Bytes(amount).to_string(),
+            Self::Storage | Self::SnapshotStorage | Self::BuildCacheStorage => {
+                Bytes(amount).to_string()
+            }
             Self::Objects(_)
             | Self::Pods
             | Self::PodsOf(_)

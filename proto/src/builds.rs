@@ -1,0 +1,114 @@
+//! Image build conventions shared by servers, agents and clients: phases, names and defaults.
+//! Pure: no I/O.
+
+use sha2::{Digest, Sha256};
+
+use crate::{
+    image::Reference,
+    intent::words,
+    snapshots,
+    v1::{Build, ImageTag, ImageTagSpec, ObjectMeta},
+};
+
+/// The path of tunnel streams that carry a `BuildCall`.
+pub const TUNNEL_PATH: &str = "/builds";
+/// The annotation with the operation of a step's pod, as JSON. Only the servers can set it.
+pub const STEP_ANNOTATION: &str = "boss.dev/build-step";
+/// The annotation that maps a pod's containers to the names of their built images, as JSON.
+pub const BUILT_IMAGES_ANNOTATION: &str = "boss.dev/built-images";
+/// The label on the pods and the temporary Secrets of a build. Its value is the build's name.
+pub const BUILD_LABEL: &str = "boss.dev/build";
+/// The volume of a build's pod template that names the build secrets.
+pub const SECRETS_VOLUME: &str = "secrets";
+/// The container of a step's pod.
+pub const STEP_CONTAINER: &str = "step";
+/// The `BuildAnswer.reason` for a snapshot that the node could not fetch.
+pub const INPUT_UNAVAILABLE: &str = "InputUnavailable";
+/// The prefix of the names of cache entries. No PodSnapshot has a dot in its name, so both kinds
+/// share the image prefix of snapshots.
+pub const CACHE_ENTRY_PREFIX: &str = "step.";
+/// The default of `spec.stepTimeoutSeconds`.
+pub const STEP_TIMEOUT_SECONDS_DEFAULT: u32 = 3_600;
+/// The default of `spec.ttlSecondsAfterFinished`.
+pub const TTL_SECONDS_DEFAULT: u32 = 3_600;
+
+words! {
+    /// The lifecycle phase of a build.
+    Phase, "build phase" {
+        /// It has not finished.
+        Running = "Running",
+        /// The image exists and has its names.
+        Succeeded = "Succeeded",
+        /// No image name has changed.
+        Failed = "Failed",
+    }
+}
+
+words! {
+    /// The lifecycle phase of a build step.
+    StepPhase, "build step phase" {
+        /// It waits for earlier steps.
+        Pending = "Pending",
+        /// It runs, in this build or in another one.
+        Running = "Running",
+        /// The result of another build was used.
+        Cached = "Cached",
+        /// It has run.
+        Succeeded = "Succeeded",
+        /// It has failed the build.
+        Failed = "Failed",
+        /// It was stopped because another step failed.
+        Canceled = "Canceled",
+    }
+}
+
+impl Phase {
+    /// Returns the phase of a build, which is `Running` until the servers have written a status.
+    #[must_use]
+    pub fn of(build: &Build) -> Self {
+        build.status.as_ref().and_then(|status| status.phase.parse().ok()).unwrap_or(Self::Running)
+    }
+}
+
+/// Returns the name of the ImageTag for an image name, or `None` unless that is `NAME[:TAG]`. All
+/// spellings of an image name give the same result.
+#[must_use]
+pub fn tag_name(image: &str) -> Option<String> {
+    let reference: Reference = image.parse().ok()?;
+    if reference.digest().is_some() || snapshots::name_of(image).is_some() {
+        return None;
+    }
+    let last_component = reference.repository().rsplit('/').next()?;
+    let stem: String = last_component.replace(['.', '_'], "-").chars().take(30).collect();
+    let hash = format!("{:x}", Sha256::digest(reference.to_string()));
+    Some(format!("{stem}-{}", &hash[..24]))
+}
+
+/// Returns the ImageTag that gives a snapshot an image name, or `None` if the name is invalid.
+#[must_use]
+pub fn new_tag(namespace: &str, image: &str, snapshot: &str) -> Option<ImageTag> {
+    let name = tag_name(image)?;
+    Some(ImageTag {
+        metadata: Some(ObjectMeta { namespace: namespace.to_owned(), name, ..Default::default() }),
+        spec: Some(ImageTagSpec { image: image.to_owned(), snapshot_name: snapshot.to_owned() }),
+        ..ImageTag::default()
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_spellings_of_the_same_image_name_share_a_tag() {
+        let name = tag_name("my_app").unwrap();
+        assert_eq!(tag_name("docker.io/library/my_app:latest").unwrap(), name);
+        for other in ["my-app", "my_app:1", "team/my_app", "example.com/my_app"] {
+            assert_ne!(tag_name(other).unwrap(), name, "{other}");
+        }
+        let pinned = format!("app@sha256:{}", "0".repeat(64));
+        for invalid in ["", "App", "snapshot.boss.dev/app", &pinned] {
+            assert_eq!(tag_name(invalid), None, "{invalid}");
+        }
+    }
+}

@@ -1,0 +1,48 @@
+//! Validation of Builds and ImageTags. The build controller reports errors in the Dockerfile.
+
+use boss_proto::{builds, image::Digest, intent::RestartPolicy, labels, v1::BuildSpec};
+
+use super::{
+    Report,
+    workload::{TEMPLATE, check_template},
+};
+
+const TAGS_MAX: usize = 32;
+
+pub(crate) fn check(spec: &BuildSpec, report: &mut Report) {
+    check_template(TEMPLATE, spec.template.as_ref(), &[RestartPolicy::Never], report);
+    let pod = spec.template.as_ref().and_then(|template| template.spec.as_ref());
+    if pod.is_some_and(|pod| pod.containers.len() + pod.init_containers.len() > 1) {
+        report.add("spec.template.spec", "has several containers", "keep one");
+    }
+    if let Some(context) = &spec.context {
+        report.check("spec.context.digest", context.digest.parse::<Digest>().map(drop));
+        if context.node_name.is_empty() {
+            report.add("spec.context.nodeName", "is missing", "upload with `bossctl build`");
+        }
+    }
+    if spec.step_timeout_seconds == Some(0) {
+        report.add("spec.stepTimeoutSeconds", "is 0", "use at least 1");
+    }
+    for (key, value) in &spec.tag_labels {
+        let result = labels::check_key(key).and(labels::check_value(value));
+        report.check(format!("spec.tagLabels[{key:?}]"), result);
+    }
+    for key in spec.tag_annotations.keys() {
+        report.check(format!("spec.tagAnnotations[{key:?}]"), labels::check_key(key));
+    }
+    if spec.tags.len() > TAGS_MAX {
+        let problem = format!("has {} entries, the limit is {TAGS_MAX}", spec.tags.len());
+        return report.add("spec.tags", problem, "");
+    }
+    for (index, image) in spec.tags.iter().enumerate() {
+        check_image_name(&format!("spec.tags[{index}]"), image, report);
+    }
+}
+
+pub(crate) fn check_image_name(field: &str, image: &str, report: &mut Report) {
+    if builds::tag_name(image).is_none() {
+        let problem = format!("{image:?} is not a valid name for a built image");
+        report.add(field, problem, "use NAME[:TAG] in lower case, without a digest");
+    }
+}
