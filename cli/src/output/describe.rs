@@ -134,6 +134,7 @@ fn pod_lines(page: &mut Page, pod: &v1::Pod, now: u64) {
     for (kind, containers) in [
         ("Init container", &status.init_container_statuses),
         ("Container", &status.container_statuses),
+        ("Ephemeral container", &status.ephemeral_container_statuses),
     ] {
         for container in containers {
             page.line(&format!("{kind} {}", container.name), &container_line(container));

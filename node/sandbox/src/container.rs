@@ -117,6 +117,10 @@ pub struct Container {
     /// Whether the pod's containers share one PID namespace. PID 1 is then a pause process, and
     /// there is no init.
     pub shares_processes: bool,
+    /// Whether the container is in the host's PID namespace. There is no init.
+    pub has_host_pid: bool,
+    /// The running container of the pod whose PID namespace this one joins. There is no init.
+    pub pid_target: Option<String>,
     /// The sysctl names and values to set in the pod's namespaces.
     pub sysctls: Vec<(String, String)>,
     /// The user and privileges.
@@ -136,6 +140,13 @@ pub struct Container {
     pub tmpfs: Vec<Tmpfs>,
     /// Whether the pod requests the isolation level `hardwareVirtualized`.
     pub needs_kvm: bool,
+}
+
+impl Container {
+    /// Whether the container's first process is PID 1 of a new namespace.
+    pub(crate) fn has_own_pid_namespace(&self) -> bool {
+        !self.shares_processes && !self.has_host_pid && self.pid_target.is_none()
+    }
 }
 
 /// A volume in memory that no other running container uses.
@@ -342,6 +353,9 @@ pub struct Mount {
     /// target.
     #[serde(default)]
     pub populate: bool,
+    /// Whether the container's mounts below the target propagate to the host.
+    #[serde(default)]
+    pub is_bidirectional: bool,
 }
 
 /// Adds the failed operation to an I/O error, because users see only the message.

@@ -380,6 +380,9 @@ impl Engine {
                 Action::ConfirmDeleted(uid) => self.confirm_deleted(&uid),
             }
         }
+        if self.has_listed && self.pods.get(uid).is_some_and(Pod::has_new_container) {
+            self.sync_pod(uid);
+        }
     }
 
     fn start_pod(&mut self, uid: &Uid) {

@@ -179,6 +179,7 @@ pub(crate) fn containers(spec: &v1::PodSpec) -> impl Iterator<Item = (Role, &v1:
         .iter()
         .map(|container| (Role::for_init_container(container), container));
     init.chain(spec.containers.iter().map(|container| (Role::Main, container)))
+        .chain(spec.ephemeral_containers.iter().map(|container| (Role::Ephemeral, container)))
 }
 
 /// The container of that name.
@@ -212,6 +213,8 @@ pub fn sandbox(pod: &v1::Pod, execution: Execution<'_>, node: Node<'_>) -> Resul
     };
     args.extend(container.args.iter().cloned());
     check_no_nul(&program, &args, container)?;
+    // An ephemeral container cannot have resources, and must not be a way around the pod's limits.
+    let limited = spec.containers.first().filter(|_| role == Role::Ephemeral).unwrap_or(container);
     Ok(Spec {
         generation: metadata.generation,
         env: environment(FieldContext { metadata: &metadata, spec, container, node }, &workload)?,
@@ -229,7 +232,7 @@ pub fn sandbox(pod: &v1::Pod, execution: Execution<'_>, node: Node<'_>) -> Resul
             .as_ref()
             .map(|lifecycle| lifecycle.stop_signal.clone())
             .unwrap_or_default(),
-        limits: limits(pod, &metadata.annotations, spec, container, node)?,
+        limits: limits(pod, &metadata.annotations, spec, limited, node)?,
         restart_policy: role.restart_policy(restart_policy(spec)).to_string(),
         failures_before,
         restarts: Some(restarts),
@@ -237,7 +240,8 @@ pub fn sandbox(pod: &v1::Pod, execution: Execution<'_>, node: Node<'_>) -> Resul
             terminal: container.tty,
             input: container.stdin,
             input_once: container.stdin_once,
-            is_awaited: metadata.annotations.contains_key(annotations::AWAITS_ATTACH),
+            is_awaited: role != Role::Ephemeral
+                && metadata.annotations.contains_key(annotations::AWAITS_ATTACH),
         },
         workload,
     })

@@ -57,6 +57,8 @@ pub(crate) struct StatusInputs<'a> {
     pub(crate) ready: ReadyTimes,
     /// The containers, in start order.
     pub(crate) containers: Vec<ContainerInputs<'a>>,
+    /// The ephemeral containers, which count for neither the phase nor the conditions.
+    pub(crate) ephemeral_containers: Vec<ContainerInputs<'a>>,
     /// The current time, in Unix milliseconds.
     pub(crate) now_ms: u64,
 }
@@ -95,6 +97,15 @@ pub(crate) fn pod_status(inputs: &StatusInputs<'_>) -> v1::PodStatus {
         provider: inputs.provider.to_owned(),
         container_statuses: statuses(false),
         init_container_statuses: statuses(true),
+        ephemeral_container_statuses: inputs
+            .ephemeral_containers
+            .iter()
+            .map(|entry| v1::ContainerStatus {
+                ready: false,
+                started: None,
+                ..container::status(inputs, entry)
+            })
+            .collect(),
         conditions: conditions::build(inputs, phase),
         observed_generation: inputs.generation,
         attempt: inputs.attempt,

@@ -428,7 +428,9 @@ fn populates_volumes(pod: &v1::Pod) -> bool {
 
 /// Whether the pod gets a shared /dev/shm. Only root can mount the tmpfs that limits its size.
 fn shares_memory(pod: &v1::Pod) -> bool {
-    pod.spec.as_ref().is_some_and(|spec| containers(spec).count() > 1)
+    pod.spec
+        .as_ref()
+        .is_some_and(|spec| containers(spec).count() - spec.ephemeral_containers.len() > 1)
         && rustix::process::geteuid().is_root()
 }
 

@@ -87,7 +87,11 @@ const FEATURES: &[Feature] = &[
     Feature::HostPorts,
     Feature::Egress,
     Feature::Devices,
+    Feature::EphemeralContainers,
 ];
+/// The features that a rootless agent lacks: in a user namespace it can neither mount the host's
+/// `/proc` nor propagate mounts to the host.
+const ROOT_FEATURES: &[Feature] = &[Feature::HostPid, Feature::MountPropagation];
 
 /// The container provider.
 pub(super) struct ContainerProvider {
@@ -160,6 +164,7 @@ impl Provider for ContainerProvider {
 
     fn capabilities(&self) -> BoxFuture<'_, v1::Provider> {
         let modes = [NetworkMode::None, NetworkMode::Host, NetworkMode::Nat];
+        let root_features = if rustix::process::geteuid().is_root() { ROOT_FEATURES } else { &[] };
         Box::pin(async move {
             v1::Provider {
                 artifact_types: [ArtifactType::ContainerImage, ArtifactType::RootFsImage]
@@ -167,7 +172,7 @@ impl Provider for ContainerProvider {
                     .into(),
                 network_modes: modes.iter().map(ToString::to_string).collect(),
                 isolation_levels: vec![Isolation::Namespaced.to_string()],
-                features: FEATURES.iter().map(ToString::to_string).collect(),
+                features: FEATURES.iter().chain(root_features).map(ToString::to_string).collect(),
                 devices: self.devices.names(),
                 reason: self.devices.problem().unwrap_or_default(),
                 ..Default::default()

@@ -36,7 +36,10 @@ use crate::{
 };
 
 /// The container features that Wasm modules do not support.
-const UNSUPPORTED_FEATURES: [Feature; 5] = [
+const UNSUPPORTED_FEATURES: [Feature; 8] = [
+    Feature::EphemeralContainers,
+    Feature::HostPid,
+    Feature::MountPropagation,
     Feature::Privileged,
     Feature::SharedProcesses,
     Feature::UserNamespace,

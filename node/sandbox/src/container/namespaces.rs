@@ -64,7 +64,7 @@ pub(crate) struct ContainerConfig<'a> {
 pub(crate) fn clone_flags(config: ContainerConfig<'_>) -> ThreadNameSpaceType {
     let mut flags = ThreadNameSpaceType::MOUNT;
     // The monitor has already entered a shared PID namespace.
-    flags.set(ThreadNameSpaceType::PROCESS_ID, !config.container.shares_processes);
+    flags.set(ThreadNameSpaceType::PROCESS_ID, config.container.has_own_pid_namespace());
     if config.users.is_some() {
         // The other namespaces must belong to the container's user namespace, which is entered
         // later.

@@ -6,7 +6,7 @@ use std::{ffi::CString, fs::File, io, os::fd::OwnedFd, path::Path};
 
 use rustix::{
     fd::AsRawFd,
-    fs::{CWD, FileType, Mode, OFlags, fstat, open},
+    fs::{AtFlags, CWD, FileType, Mode, OFlags, StatxFlags, fstat, open, statx},
     mount::{
         MountAttrFlags, MountFlags, MountPropagationFlags, UnmountFlags, mount, mount_change,
         unmount,
@@ -31,6 +31,16 @@ use super::{
 pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Result<RootDir> {
     let ContainerConfig { container, root, cgroups: limits, users, .. } = config;
     let is_privileged = container.security.privileged;
+    let clone_volume = |spec| clone_mount(spec, is_privileged && users.is_none(), users);
+    // A clone that is made now stays a peer of the host's mount. Later ones only receive mounts.
+    let shared: Vec<_> = root
+        .mounts
+        .iter()
+        .map(|spec| {
+            spec.is_bidirectional
+                .then(|| check_shared(&spec.source).and_then(|()| clone_volume(spec)))
+        })
+        .collect();
     stop_mount_propagation()?;
     let proc = mounts::create("proc", &[], NOSUID_NODEV_NOEXEC)?;
     // If this container joined the pod's namespaces, the pod's first container has already set the
@@ -38,10 +48,13 @@ pub(super) fn enter(config: ContainerConfig<'_>, is_real_root: bool) -> io::Resu
     let set_sysctls =
         |owner| if config.has_joined { Ok(()) } else { sysctls::set(&proc, container, owner) };
     set_sysctls(Owner::Node)?;
-    let clone_volume = |spec| clone_mount(spec, is_privileged && users.is_none(), users);
+    let volumes = root
+        .mounts
+        .iter()
+        .zip(shared)
+        .map(|(spec, shared)| shared.unwrap_or_else(|| clone_volume(spec)));
     let nodes = root.devices.iter().map(|node| self::clone_mount(node, true, None));
-    let detached: Vec<(OwnedFd, &Mount)> =
-        root.mounts.iter().map(clone_volume).chain(nodes).collect::<Result<_, _>>()?;
+    let detached: Vec<(OwnedFd, &Mount)> = volumes.chain(nodes).collect::<Result<_, _>>()?;
     let populated =
         volumes::mounts_to_populate(root, |spec| Ok(self::clone_mount(spec, false, users)?.0))?;
     let cgroup_mounts = CgroupMounts::prepare(limits, is_privileged)?;
@@ -118,6 +131,23 @@ fn create_empty() -> io::Result<OwnedFd> {
 pub(super) fn stop_mount_propagation() -> io::Result<()> {
     mount_change("/", MountPropagationFlags::DOWNSTREAM | MountPropagationFlags::REC)
         .context("stop mount propagation to the host")
+}
+
+/// Fails unless the path is on a shared mount, since no other propagates mounts.
+fn check_shared(path: &Path) -> io::Result<()> {
+    let id = statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id;
+    let prefix = format!("{id} ");
+    let mounts = std::fs::read("/proc/self/mountinfo")?;
+    if String::from_utf8_lossy(&mounts)
+        .lines()
+        .any(|line| line.starts_with(&prefix) && line.contains(" shared:"))
+    {
+        return Ok(());
+    }
+    Err(io::Error::other(format!(
+        "mountPropagation is Bidirectional, but {} is not on a shared mount: use mount --make-shared on the node",
+        path.display()
+    )))
 }
 
 /// Makes the root file system read-only.

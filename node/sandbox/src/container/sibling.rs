@@ -13,7 +13,7 @@ use rustix::thread::{CapabilitySet, capabilities, move_into_link_name_space};
 
 use super::{Container, Context, Network, Pause};
 use crate::{
-    files::{self, State},
+    files::{self, Plan, State},
     proc_stat::{self, ProcStat},
 };
 
@@ -25,7 +25,8 @@ pub(crate) struct Sibling {
 }
 
 impl Sibling {
-    /// Finds a running sibling of the sandbox in `dir`, if there is one.
+    /// Finds a running sibling of the sandbox in `dir`, if there is one. For a container with a PID
+    /// target, only that one qualifies.
     pub(crate) fn find(dir: &Path, container: &Container) -> Option<Self> {
         let pod = dir.parent().filter(|_| container.has_sibling_containers)?;
         let siblings = fs::read_dir(pod).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
@@ -33,7 +34,8 @@ impl Sibling {
         let mut running = siblings.filter(|sibling| sibling != dir).filter_map(|sibling| {
             let state: State = files::read(&sibling, files::STATE).ok()??;
             let has_exited = state.boot_id != boot_id || sibling.join(files::EXIT).exists();
-            (!has_exited).then_some((sibling, state.running))
+            let is_wanted = container.pid_target.as_ref().is_none_or(|name| runs(&sibling, name));
+            (!has_exited && is_wanted).then_some((sibling, state.running))
         });
         running.find_map(|(sibling, running)| {
             let open = |name: &str| File::open(format!("/proc/{}/ns/{name}", running.pid)).ok();
@@ -43,7 +45,8 @@ impl Sibling {
                 // file.
                 Network::Host | Network::Nat => &["ipc", "uts"],
             };
-            let names = names.iter().chain(container.shares_processes.then_some(&"pid"));
+            let joins_pid = container.shares_processes || container.pid_target.is_some();
+            let names = names.iter().chain(joins_pid.then_some(&"pid"));
             let shared = names.map(|name| open(name)).collect::<Option<Vec<_>>>()?;
             let users = open("user")?;
             // The sibling's monitor holds the pause process for as long as the check below
@@ -77,4 +80,9 @@ impl Sibling {
         enter().context("join the other containers of the pod")?;
         Ok(self.pause)
     }
+}
+
+/// Whether the sandbox in `dir` belongs to the named container.
+fn runs(dir: &Path, container: &str) -> bool {
+    matches!(files::read::<Plan>(dir, files::PLAN), Ok(Some(plan)) if plan.spec.container == container)
 }

@@ -20,9 +20,10 @@ pub(super) enum PidOne {
     Unmanaged,
     /// The Boss init, which is a child of the monitor and the parent of all programs.
     Init(Rc<Init>),
-    /// The pod's pause process. The monitor cannot wait for the orphans that it adopts.
+    /// The pod's pause process, or PID 1 of another container. The monitor cannot wait for the
+    /// orphans that it adopts.
     Shared {
-        _pause: Pause,
+        _pause: Option<Pause>,
         /// The container's mount namespace.
         mounts: File,
     },
@@ -42,7 +43,7 @@ impl PidOne {
         process_tree::descendants().into_iter().find(|process| process.pid == child.pid)
     }
 
-    /// Kills this container's processes that the pause process has adopted. Returns false once none
+    /// Kills this container's processes that a shared PID 1 has adopted. Returns false once none
     /// is left.
     pub(super) fn kill_orphans(&self) -> bool {
         let Self::Shared { mounts, .. } = self else { return false };

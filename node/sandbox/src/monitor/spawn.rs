@@ -88,7 +88,7 @@ pub(super) fn spawn(
     environment: Environment,
 ) -> Result<Child, StartError> {
     let groups = join_files(plan)?;
-    let sibling = sibling(dir, plan);
+    let sibling = sibling(dir, plan)?;
     let first_user = plan.root.as_ref().and_then(|root| root.users);
     let users = first_user.map(|first| match &sibling {
         Some(sibling) => PrivateUsers::from_sibling(sibling.users(), first),
@@ -153,9 +153,15 @@ pub(super) fn spawn_on_host(
 }
 
 /// Returns another running container of the pod.
-fn sibling(dir: &Path, plan: &Plan) -> Option<Sibling> {
-    let Workload::Container(container) = &plan.spec.workload else { return None };
-    Sibling::find(dir, container)
+fn sibling(dir: &Path, plan: &Plan) -> Result<Option<Sibling>, StartError> {
+    let Workload::Container(container) = &plan.spec.workload else { return Ok(None) };
+    match (Sibling::find(dir, container), &container.pid_target) {
+        (None, Some(target)) => {
+            let message = format!("the target container {target} is not running; omit the target");
+            Err(StartError::new(Reason::CreateFailed, message))
+        }
+        (sibling, _) => Ok(sibling),
+    }
 }
 
 fn command(plan: &Plan, environment: &Environment) -> Command {

@@ -137,7 +137,8 @@ impl Container {
 
     /// Resets the container for a new start of its pod.
     pub(crate) fn reset(&mut self) {
-        self.phase = Phase::Waiting;
+        let is_spent = self.role == Role::Ephemeral && self.runs > 0;
+        self.phase = if is_spent { Phase::Ended } else { Phase::Waiting };
         self.has_started = false;
     }
 

@@ -198,7 +198,7 @@ impl Engine {
             .is_some_and(|runtime| runtime.description().class() != SandboxClass::Process);
         let is_reset = std::mem::take(&mut container.has_lost_files)
             && has_files
-            && container.role != Role::Init;
+            && matches!(container.role, Role::Main | Role::Sidecar);
         let reset = is_reset.then(|| {
             format!(
                 "container {} restarted without the files that it had written outside volumes",
@@ -383,6 +383,11 @@ impl Engine {
                 if is_changed {
                     self.emit(uid, Severity::Warning, reason.as_str(), message);
                 }
+            }
+            Err(Refusal { reason, message }) if container.role == Role::Ephemeral => {
+                let kind = ExitKind::NotStarted { reason: reason.to_string(), message };
+                let exit = Exit::new(kind, 0, self.deps.clock.unix_millis() * 1_000);
+                self.handle_exit(uid, index, exit, String::new());
             }
             Err(refusal) => {
                 let message = format!("{}: {}", refusal.reason, refusal.message);

@@ -3,7 +3,7 @@
 //! Init containers run one after the other, each to completion. A sidecar (a restartable init
 //! container) must be up before the next container starts. Then the main containers run together,
 //! except that a postStart hook blocks the containers after its own. Once they have exited, the
-//! sidecars stop in reverse order.
+//! sidecars stop in reverse order. An ephemeral container starts once any other has been started.
 
 use boss_proto::{intent::RestartPolicy, v1};
 
@@ -18,6 +18,8 @@ pub(crate) enum Role {
     Sidecar,
     /// Runs the pod's workload.
     Main,
+    /// Was added for debugging. It runs once, and has no effect on the pod's phase.
+    Ephemeral,
 }
 
 /// The state of one container, as far as ordering depends on it.
@@ -54,9 +56,15 @@ impl Role {
         if container.restart_policy == "Always" { Self::Sidecar } else { Self::Init }
     }
 
+    /// Whether the container is an entry of `initContainers`.
+    fn is_init(self) -> bool {
+        matches!(self, Self::Init | Self::Sidecar)
+    }
+
     /// Returns the effective restart policy of this role, given the pod's policy.
     pub(crate) fn restart_policy(self, pod_policy: RestartPolicy) -> RestartPolicy {
         match (self, pod_policy) {
+            (Self::Ephemeral, _) => RestartPolicy::Never,
             (Self::Sidecar, _) => RestartPolicy::Always,
             // An init container only needs to succeed once.
             (Self::Init, RestartPolicy::Always) => RestartPolicy::OnFailure,
@@ -82,7 +90,7 @@ pub(crate) fn next(containers: &[OrderState], must_terminate: bool) -> NextStep 
     let is_done = main.all(|container| container.phase == Phase::Ended);
     let cannot_start = containers
         .iter()
-        .any(|container| container.role != Role::Main && container.has_failed_permanently());
+        .any(|container| container.role.is_init() && container.has_failed_permanently());
     if must_terminate || is_done || cannot_start {
         next_shutdown_step(containers)
     } else {
@@ -91,13 +99,21 @@ pub(crate) fn next(containers: &[OrderState], must_terminate: bool) -> NextStep 
 }
 
 fn next_startup_step(containers: &[OrderState]) -> NextStep {
+    let ephemeral = indices(containers, |container| {
+        container.role == Role::Ephemeral && container.phase == Phase::Waiting
+    });
+    let was_started =
+        |container: &OrderState| matches!(container.phase, Phase::Running | Phase::BackingOff);
+    if !ephemeral.is_empty() && containers.iter().any(was_started) {
+        return NextStep::Start(ephemeral);
+    }
     let main_started = containers
         .iter()
         .any(|container| container.role == Role::Main && container.phase != Phase::Waiting);
     let init_containers = containers
         .iter()
         .enumerate()
-        .filter(|(_, container)| container.role != Role::Main && !main_started);
+        .filter(|(_, container)| container.role.is_init() && !main_started);
     for (index, container) in init_containers {
         match container.phase {
             Phase::Waiting => return NextStep::Start(vec![index]),
@@ -106,8 +122,9 @@ fn next_startup_step(containers: &[OrderState]) -> NextStep {
             _ => return NextStep::Wait,
         }
     }
-    let is_due =
-        |container: &OrderState| container.phase == Phase::Waiting && container.role != Role::Init;
+    let is_due = |container: &OrderState| {
+        container.phase == Phase::Waiting && matches!(container.role, Role::Main | Role::Sidecar)
+    };
     let blocker = containers
         .iter()
         .position(|container| container.role == Role::Main && container.blocks_later);
@@ -152,13 +169,15 @@ mod tests {
     use super::*;
 
     /// Parses one word per container. The first letter is the role: `i` init, `s` sidecar, `m`
-    /// main. The second is the state: `.` waiting, `p` preparing, `t` starting, `r` running, `u`
+    /// main, `e` ephemeral.
+    /// The second is the state: `.` waiting, `p` preparing, `t` starting, `r` running, `u`
     /// running and up, `b` backing off, `d` done, `x` failed, `e` running and asked to stop.
     fn parse_states(words: &str) -> Vec<OrderState> {
         let parse = |word: &str| {
             let (role, phase) = word.split_at(1);
             let role = match role {
                 "i" => Role::Init,
+                "e" => Role::Ephemeral,
                 "s" => Role::Sidecar,
                 _ => Role::Main,
             };
@@ -191,6 +210,20 @@ mod tests {
     #[track_caller]
     fn check(words: &str, expected: &NextStep) {
         assert_eq!(next(&parse_states(words), false), *expected, "{words}");
+    }
+
+    #[test]
+    fn an_ephemeral_container_neither_ends_nor_prolongs_its_pod() {
+        for (states, expected) in [
+            ("mp e.", NextStep::Wait),
+            ("ir m. e.", NextStep::Start(vec![2])),
+            ("mb e.", NextStep::Start(vec![1])),
+            ("mu ex", NextStep::Wait),
+            ("md eu", NextStep::Stop(vec![1])),
+            ("md e.", NextStep::Finished),
+        ] {
+            assert_eq!(next(&parse_states(states), false), expected, "{states}");
+        }
     }
 
     #[test]

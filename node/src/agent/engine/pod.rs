@@ -140,8 +140,11 @@ impl Pod {
             // One container has exited and the next has not started yet. The pod is not finished.
             Phase::Ended,
         ];
+        let containers = self.containers.iter().filter(|container| {
+            container.role != Role::Ephemeral || container.phase != Phase::Ended
+        });
         let has_phase =
-            |phase: &&Phase| self.containers.iter().any(|container| container.phase == **phase);
+            |phase: &&Phase| containers.clone().any(|container| container.phase == **phase);
         let most_active = || MOST_ACTIVE_FIRST.iter().find(has_phase).copied();
         self.pod_phase.or_else(most_active).unwrap_or(Phase::Waiting)
     }
@@ -153,6 +156,13 @@ impl Pod {
 
     pub(crate) fn is_running(&self) -> bool {
         self.containers.iter().any(|container| container.running.is_some())
+    }
+
+    /// Whether an ephemeral container was added and has not been started yet.
+    pub(crate) fn has_new_container(&self) -> bool {
+        self.containers
+            .iter()
+            .any(|container| container.role == Role::Ephemeral && container.phase == Phase::Waiting)
     }
 
     pub(crate) fn order_states(&self) -> Vec<OrderState> {
@@ -238,7 +248,7 @@ impl Pod {
             return;
         }
         let statuses = status.init_container_statuses.iter().chain(&status.container_statuses);
-        for reported in statuses {
+        for reported in statuses.chain(&status.ephemeral_container_statuses) {
             let has_run = reported.last_state.is_some()
                 || reported.state.as_ref().is_some_and(|state| state.waiting.is_none());
             let container =
@@ -275,6 +285,11 @@ impl Pod {
         let generation =
             self.containers.iter().find_map(|container| Some(container.spec.as_ref()?.generation));
         let metadata = pod.metadata.as_ref();
+        let (ephemeral_containers, containers) = self
+            .containers
+            .iter()
+            .map(|container| self.container_inputs(container, pod, &deps.resources))
+            .partition(|inputs| inputs.container.role == Role::Ephemeral);
         StatusInputs {
             phase: self.phase(),
             uid: &self.uid,
@@ -290,11 +305,8 @@ impl Pod {
             refusal: self.refusal.as_ref(),
             first_started_at_us: self.first_started_at_us,
             ready: deps.resources.ready_times(&SandboxId::new(&self.uid, self.attempt)),
-            containers: self
-                .containers
-                .iter()
-                .map(|container| self.container_inputs(container, pod, &deps.resources))
-                .collect(),
+            containers,
+            ephemeral_containers,
             now_ms,
         }
     }

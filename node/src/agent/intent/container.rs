@@ -92,6 +92,9 @@ pub(super) fn container(
             && spec.automount_service_account_token != Some(false),
         without_init: container.init == Some(false),
         shares_processes: spec.share_process_namespace,
+        has_host_pid: spec.host_pid,
+        pid_target: Some(container.target_container_name.clone())
+            .filter(|name| !name.is_empty() && !spec.host_pid && !spec.share_process_namespace),
         sysctls: sysctls(spec),
         security: security(spec, container)?,
         // Filled in when the volumes are created.

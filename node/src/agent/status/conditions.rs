@@ -87,7 +87,7 @@ fn uninitialized(inputs: &StatusInputs<'_>) -> Option<FalseReason> {
             entry.container.phase != Phase::Ended || entry.container.order_state().has_failed
         }
         Role::Sidecar => !entry.container.has_started,
-        Role::Main => false,
+        Role::Main | Role::Ephemeral => false,
     };
     let names = names(inputs.containers.iter().filter(incomplete));
     let message = format!("containers with incomplete status: [{names}]");

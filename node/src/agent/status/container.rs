@@ -33,14 +33,15 @@ pub(super) fn status(inputs: &StatusInputs<'_>, entry: &ContainerInputs<'_>) -> 
     let container = entry.container;
     let termination_message = truncate(
         &container.termination_message,
-        MESSAGES_BYTES_MAX / inputs.containers.len().max(1),
+        MESSAGES_BYTES_MAX / (inputs.containers.len() + inputs.ephemeral_containers.len()).max(1),
     );
     let last = container.last_exit.as_ref().map(|exit| ContainerState {
         terminated: Some(terminated(exit, termination_message)),
         ..ContainerState::default()
     });
     // A container that exited while no agent was running is still in phase `Running`.
-    let has_ended = matches!(container.phase, Phase::Ended | Phase::Running);
+    let has_ended = matches!(container.phase, Phase::Ended | Phase::Running)
+        || container.role == Role::Ephemeral;
     let is_terminated =
         has_ended || matches!(inputs.phase, Phase::Ended | Phase::Removing | Phase::Gone);
     let (state, last_state) = match &container.running {

@@ -36,6 +36,7 @@ impl TestPod {
             phase: self.phase,
             uid: &uid,
             name: "web",
+            ephemeral_containers: Vec::new(),
             attempt: 3,
             generation: 1,
             class: self.class.to_owned(),

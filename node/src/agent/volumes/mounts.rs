@@ -5,7 +5,10 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use boss_proto::v1::{Container, VolumeMount};
+use boss_proto::{
+    intent::MountPropagation,
+    v1::{Container, VolumeMount},
+};
 use boss_sandbox::{container::Mount, variables};
 
 use crate::agent::config_error::ConfigError;
@@ -40,6 +43,7 @@ pub(super) fn for_container(
             target: PathBuf::from(&mount.mount_path),
             read_only: mount.read_only || is_always_read_only,
             populate: false,
+            is_bidirectional: mount.mount_propagation == MountPropagation::Bidirectional.as_str(),
         })
     };
     let mut mounts =

@@ -41,7 +41,7 @@ pub(super) async fn start(runtime: &OciRuntime, spec: &ContainerSpec<'_>) -> io:
             sub_path: "tmp".into(),
             target: "/tmp".into(),
             read_only,
-            populate: false,
+            ..Mount::default()
         };
         mounts.insert(0, tmp);
     }

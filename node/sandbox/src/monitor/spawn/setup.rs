@@ -135,8 +135,9 @@ impl<'a> Setup<'a> {
         config: ContainerConfig<'_>,
         pause: Option<Pause>,
     ) -> Result<(Pid, ParentStdio, Namespaces, PidOne), StartError> {
-        let has_init =
-            pause.is_none() && !config.container.without_init && self.plan.interpreter().is_none();
+        let has_init = config.container.has_own_pid_namespace()
+            && !config.container.without_init
+            && self.plan.interpreter().is_none();
         let NewContainer { first, namespaces, parent_ends, child_ends } =
             self.create(config, has_init, &mut command)?;
         if let Some(init) = namespaces.init.clone() {
@@ -152,12 +153,11 @@ impl<'a> Setup<'a> {
             return Ok((resume(program)?, parent_ends, namespaces, PidOne::Init(init)));
         }
         let pid = wait_for_exec(first)?;
-        let pid_one = match pause {
-            Some(pause) => {
-                let mounts = namespaces.mounts().try_clone().map_err(setup_failed)?;
-                PidOne::Shared { _pause: pause, mounts }
-            }
-            None => PidOne::Unmanaged,
+        let pid_one = if pause.is_some() || config.container.pid_target.is_some() {
+            let mounts = namespaces.mounts().try_clone().map_err(setup_failed)?;
+            PidOne::Shared { _pause: pause, mounts }
+        } else {
+            PidOne::Unmanaged
         };
         Ok((pid, parent_ends, namespaces, pid_one))
     }

@@ -202,11 +202,19 @@ pub(super) fn check_mounts(
             let problem = format!("{:?} is listed twice", mount.mount_path);
             report.add(format!("{field_path}.mountPath"), problem, "");
         }
-        check_mount(&field_path, mount, container, report);
+        let is_host_path =
+            volumes.iter().any(|volume| volume.name == mount.name && volume.host_path.is_some());
+        check_mount(&field_path, mount, container, is_host_path, report);
     }
 }
 
-fn check_mount(field: &str, mount: &VolumeMount, container: &Container, report: &mut Report) {
+fn check_mount(
+    field: &str,
+    mount: &VolumeMount,
+    container: &Container,
+    is_host_path: bool,
+    report: &mut Report,
+) {
     check_absolute(&format!("{field}.mountPath"), &mount.mount_path, report);
     if mount.mount_path.contains(':') {
         report.add(format!("{field}.mountPath"), "contains a colon", "");
@@ -228,6 +236,14 @@ fn check_mount(field: &str, mount: &VolumeMount, container: &Container, report: 
     let field_path = format!("{field}.mountPropagation");
     match mount.mount_propagation.parse() {
         Ok(MountPropagation::None | MountPropagation::HostToContainer) => {}
+        // The node deletes its own volumes, and would delete the files of a mount that is left in one.
+        Ok(MountPropagation::Bidirectional) if !is_host_path => {
+            report.add(
+                field_path,
+                "can be Bidirectional only for a hostPath volume",
+                "use a hostPath volume, or HostToContainer",
+            );
+        }
         Ok(MountPropagation::Bidirectional) if privileged == Some(true) => {}
         Ok(MountPropagation::Bidirectional) => {
             report.add(
