@@ -65,6 +65,7 @@ impl Client {
                 holder: options.holder.clone(),
                 duration_seconds,
                 renewed_at: None,
+                persistent: false,
             }),
             ..v1::Lease::default()
         };

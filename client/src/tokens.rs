@@ -32,6 +32,16 @@ impl Client {
         self.unary(request, send).await
     }
 
+    /// Verifies a token that was presented to another service.
+    pub async fn review_token(
+        &self,
+        request: v1::ReviewTokenRequest,
+    ) -> Result<v1::ReviewTokenResponse, Error> {
+        let send =
+            |channel, request| async move { TokensClient::new(channel).review(request).await };
+        self.unary(request, send).await
+    }
+
     /// Returns the public keys of the cluster's tokens, as a JSON Web Key Set.
     pub async fn token_keys(&self) -> Result<String, Error> {
         let send =

@@ -48,9 +48,6 @@ pub fn parse(text: &str) -> Parsed {
                 Ok(()) => parsed.manifests.push(manifest),
                 Err(reason) => parsed.errors.push(reason),
             },
-            Err(error) if error.problem.is_left_out() => {
-                parsed.warnings.push(error.problem.to_string());
-            }
             Err(error) => parsed.errors.push(error.to_string()),
         }
     }

@@ -39,6 +39,7 @@ const SECRET_MESSAGES: &[&str] = &[
     "boss.v1.Secret",
     "boss.v1.CreateTokenResponse",
     "boss.v1.ExchangeTokenRequest",
+    "boss.v1.ReviewTokenRequest",
     "boss.v1.CreateJoinTokenResponse",
     "boss.v1.JoinTokenContents",
     "boss.v1.JoinRequest",

@@ -2,6 +2,7 @@
 //! to the servers as to tools that test policies offline.
 
 mod class;
+mod endpoints;
 pub mod kubernetes;
 mod quantities;
 mod webhooks;
@@ -82,6 +83,11 @@ pub fn fill(object: &mut Object) {
         }
         Some(Body::PersistentVolumeClaim(claim)) => fill_claim(claim),
         Some(Body::StorageClass(class)) => set_if_empty(&mut class.reclaim_policy, "Delete"),
+Some(Body::Endpoints(object)) => endpoints::fill(object),
+Some(Body::EndpointSlice(slice)) => endpoints::fill_slice(slice),
+Some(Body::IngressClass(class)) => {
+if let Some(parameters) = &mut class.spec.get_or_insert_default().parameters { set_if_empty(&mut parameters.scope, "Cluster"); }
+}
         Some(Body::Service(service)) => fill_service(service),
         Some(Body::NetworkPolicy(policy)) => fill_network_policy(policy),
         Some(Body::RuntimeClass(class)) => {

@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 
 use self::table::Fate;
 pub use self::{
-    kinds::{LeftOut, left_out, versions, why_idle},
+    kinds::{versions, why_idle},
     pods::open_network,
     reference::{Becomes, Row, kinds, messages, rows, what_becomes},
     roles_and_quotas::quota_name,
@@ -57,6 +57,15 @@ pub fn is_version(api_version: &str) -> bool {
     api_version == "v1"
         || matches!(group, "apps" | "autoscaling" | "batch" | "extensions" | "policy")
         || group.ends_with(".k8s.io")
+}
+
+/// Returns the reason of an event as Kubernetes' components spell it.
+#[must_use]
+pub fn event_reason(event: &crate::v1::Event) -> &str {
+    match (&*event.source, &*event.reason) {
+        ("scheduler", "Unschedulable") => "FailedScheduling",
+        (_, reason) => reason,
+    }
 }
 
 /// Converts a Kubernetes manifest in place and returns the paths of the fields that have no effect.
@@ -182,6 +191,14 @@ fn reshape(
         "PodSpec" => pods::adapt_spec(fields),
         "Container" => pods::drop_overridden_variables(fields, path, report),
         "HorizontalPodAutoscalerSpec" => adapt_v1_autoscaler(fields),
+        "Capabilities" => pods::capitalize_capabilities(fields),
+        "Volume" if fields.keys().all(|name| name == "name") => {
+            fields.insert("emptyDir".to_owned(), json!({}));
+        }
+        "VolumeMount" => {
+            fields.retain(|name, value| name != "recursiveReadOnly" || *value != "Disabled")
+        }
+        "ServiceAccount" => pods::drop_unnamed_pull_secrets(fields),
         "ResourceList" => pods::adapt_resources(fields, path, report),
         "ServiceAccountTokenProjection" => pods::cap_token_lifetime(fields),
         "ResourceQuotaSpec" => roles_and_quotas::adapt_quota(fields, path, report),

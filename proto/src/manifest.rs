@@ -36,13 +36,10 @@ pub fn from_yaml(text: &str) -> Result<Vec<v1::Object>, Error> {
 /// hide errors in the others. A syntax error is returned as the only item, because the text around
 /// it cannot be trusted.
 pub fn documents(text: &str) -> impl Iterator<Item = Result<v1::Object, Error>> {
-    let objects =
-        manifests(text).map(|parsed_manifest| parsed_manifest.map(|manifest| manifest.object));
-    objects.filter(|result| !matches!(result, Err(error) if error.problem.is_left_out()))
+    manifests(text).map(|parsed_manifest| parsed_manifest.map(|manifest| manifest.object))
 }
 
 /// Like [`documents`], but also returns the details of each manifest that an object cannot hold.
-/// Skipped objects are returned as errors that callers should treat as warnings.
 pub fn manifests(text: &str) -> impl Iterator<Item = Result<Manifest, Error>> {
     let (documents, error) = match check_size(text.len()).map_err(in_first_document) {
         Ok(()) => yaml::parse_documents(text)

@@ -6,6 +6,7 @@ mod certificate;
 mod config_map;
 mod control_plane;
 pub mod credentials;
+mod endpoints;
 pub mod event;
 mod lease;
 mod namespace;
@@ -74,6 +75,9 @@ pub fn headers(kind: Kind, wide: bool) -> Vec<&'static str> {
         Kind::PodDisruptionBudget => service::DISRUPTION_BUDGET,
         Kind::StorageClass => service::STORAGE_CLASS,
         Kind::NetworkPolicy => service::NETWORK_POLICY,
+        Kind::Endpoints => endpoints::HEADERS,
+        Kind::EndpointSlice => endpoints::SLICE_HEADERS,
+        Kind::IngressClass => service::INGRESS_CLASS,
         Kind::Ingress => service::INGRESS,
         Kind::HorizontalPodAutoscaler => service::AUTOSCALER,
     };
@@ -143,6 +147,9 @@ pub fn cells(object: &v1::Object, wide: bool, now: u64) -> Vec<String> {
         Some(Body::PodDisruptionBudget(budget)) => service::disruption_budget(budget, now),
         Some(Body::StorageClass(class)) => service::storage_class(class, now),
         Some(Body::NetworkPolicy(policy)) => service::network_policy(policy, now),
+        Some(Body::Endpoints(object)) => endpoints::cells(object, now),
+        Some(Body::EndpointSlice(slice)) => endpoints::slice_cells(slice, now),
+        Some(Body::IngressClass(class)) => service::ingress_class(class, now),
         Some(Body::Ingress(ingress)) => service::ingress(ingress, now),
         Some(Body::HorizontalPodAutoscaler(scaler)) => service::autoscaler(scaler, now),
         None => Vec::new(),

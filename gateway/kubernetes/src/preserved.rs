@@ -119,7 +119,7 @@ impl Difference {
             let is_whole = match exported {
                 Some(exported) if self.descend(name, field, (value, exported), &path) => false,
                 Some(_) if is_normalized(&field.field_type) => false,
-                _ => is_retained(field, value, message.rules.keeps_zero.contains(&&**name)),
+                _ => is_retained(field, value, keeps_zero(message, name)),
             };
             if is_whole {
                 let guard = exported.map(|exported| format!("@{} ", fingerprint(exported)));
@@ -148,6 +148,12 @@ impl Difference {
                 .is_some(),
         }
     }
+}
+
+fn keeps_zero(message: &Message, name: &str) -> bool {
+    let renamed =
+        message.rules.renamed.iter().find(|(kubernetes_name, _)| *kubernetes_name == name);
+    message.rules.keeps_zero.contains(&renamed.map_or(name, |(_, boss_name)| *boss_name))
 }
 
 fn is_map(value_type: &Type) -> bool {

@@ -55,10 +55,18 @@ with_kinds!(kinds);
 const API_GROUP: &str = "boss.dev";
 /// The resources other than kinds that roles can name, for impersonation.
 pub const SUBJECT_RESOURCES: [&str; 2] = ["groups", "users"];
+/// The resource whose creation verifies a token.
+pub const TOKEN_REVIEWS: &str = "tokenreviews";
+/// The resource whose creation checks the permissions of another user.
+pub const ACCESS_REVIEWS: &str = "subjectaccessreviews";
 
 /// Returns the plural names of all resources that RBAC rules can name.
 pub fn resources() -> impl Iterator<Item = &'static str> {
-    Kind::ALL.into_iter().map(Kind::plural).chain(SUBJECT_RESOURCES)
+    Kind::ALL
+        .into_iter()
+        .map(Kind::plural)
+        .chain(SUBJECT_RESOURCES)
+        .chain([TOKEN_REVIEWS, ACCESS_REVIEWS])
 }
 
 /// Returns the API groups in which a rule matches this resource, or none for an unknown resource.
@@ -68,6 +76,8 @@ pub fn api_groups_of(resource: &str) -> &'static [&'static str] {
     match kind {
         Some(kind) => kind.api_groups(),
         None if SUBJECT_RESOURCES.contains(&resource) => &["", API_GROUP],
+        None if resource == TOKEN_REVIEWS => &["authentication.k8s.io", API_GROUP],
+        None if resource == ACCESS_REVIEWS => &["authorization.k8s.io", API_GROUP],
         None => &[],
     }
 }
@@ -96,6 +106,7 @@ enum Scope {
 enum NameSyntax {
     DnsLabel,
     DnsSubdomain,
+    PathSegment,
 }
 
 impl Kind {
@@ -154,11 +165,11 @@ impl Kind {
         self.row().template.iter().map(|field| camel_case(field))
     }
 
-    /// Whether object names are DNS subdomains, which may be longer and contain dots. Such names
+    /// Whether object names may be longer than a DNS label and contain dots. Such names
     /// never become host or user names.
     #[must_use]
     pub fn has_dns_names(self) -> bool {
-        self.row().name == NameSyntax::DnsSubdomain
+        self.row().name != NameSyntax::DnsLabel
     }
 
     /// Returns the maximum length of an object name.
@@ -170,12 +181,10 @@ impl Kind {
     /// Validates an object name. Names that become host names must be DNS labels. Role names may
     /// contain colons, as in `system:node`.
     pub fn check_name(self, name: &str) -> Result<(), BadText> {
-        match self {
-            Kind::ClusterRole | Kind::ClusterRoleBinding | Kind::Role | Kind::RoleBinding => {
-                name.split(':').try_for_each(labels::check_dns_name)
-            }
-            _ if self.has_dns_names() => labels::check_dns_name(name),
-            _ => labels::check_name(name),
+        match self.row().name {
+            NameSyntax::PathSegment => labels::check_path_segment(name),
+            NameSyntax::DnsSubdomain => labels::check_dns_name(name),
+            NameSyntax::DnsLabel => labels::check_name(name),
         }
     }
 

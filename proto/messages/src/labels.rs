@@ -2,6 +2,9 @@
 
 use crate::limits::{DNS_NAME_LEN_MAX, LABEL_VALUE_LEN_MAX, NAME_LEN_MAX};
 
+/// The label that every namespace implicitly has, with its name as the value.
+pub const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
+
 /// The reason that a string is not a valid name, label key or label value.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum BadText {
@@ -61,6 +64,19 @@ pub fn check_dns_name(text: &str) -> Result<(), BadText> {
         offset += part.chars().count() + 1;
     }
     Ok(())
+}
+
+/// Checks a name that is only ever used as a segment of a URL path, such as `system:node`.
+pub fn check_path_segment(text: &str) -> Result<(), BadText> {
+    let allowed = "names are letters and digits, with - _ . : @ + between them";
+    check(
+        text,
+        0,
+        DNS_NAME_LEN_MAX,
+        allowed,
+        |c| c.is_ascii_alphanumeric(),
+        |c| "-_.:@+".contains(c),
+    )
 }
 
 /// Checks the key of a label or annotation: `name` or `prefix.example/name`.

@@ -41,6 +41,15 @@ impl fmt::Debug for Secret {
     }
 }
 
+impl fmt::Debug for crate::v1::ReviewTokenRequest {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ReviewTokenRequest")
+            .field("token", &Redacted(self.token.len()))
+            .field("audiences", &self.audiences)
+            .finish()
+    }
+}
+
 // A stream's secret lets its holder impersonate the node on that stream. The `start` message may
 // contain a command line.
 

@@ -7,7 +7,7 @@ use crate::{
     annotations::DEFAULTS,
     intent::SandboxClass,
     references,
-    v1::{Object, object::Body},
+    v1::{Job, Object, object::Body},
 };
 
 /// The value of [`DEFAULTS`].
@@ -30,6 +30,9 @@ pub fn take_mark(object: &mut Object) -> bool {
 /// `enableServiceLinks` if all servers support that field. `object` must already have all other
 /// defaults.
 pub fn fill(stored: Option<&Object>, object: &mut Object, has_service_links: bool) {
+    if let (None, Some(Body::Job(job))) = (stored, &mut object.body) {
+        inherit_labels(job);
+    }
     let spec = match (stored, object.body.as_ref()) {
         (Some(stored), Some(Body::Pod(_))) => return keep_stored_default(stored, object),
         (Some(stored), _) if stored.template() == object.template() => return,
@@ -45,6 +48,16 @@ pub fn fill(stored: Option<&Object>, object: &mut Object, has_service_links: boo
     let is_changed = stored.is_none_or(|stored| stored.template() != object.template());
     if let Some(spec) = spec_mut(object).filter(|_| has_service_links && is_changed) {
         spec.enable_service_links.get_or_insert(true);
+    }
+}
+
+/// Gives a Job without labels those of its pod template.
+fn inherit_labels(job: &mut Job) {
+    let template = job.spec.as_ref().and_then(|spec| spec.template.as_ref()?.metadata.as_ref());
+    if let (Some(metadata), Some(template)) = (&mut job.metadata, template)
+        && metadata.labels.is_empty()
+    {
+        metadata.labels.clone_from(&template.labels);
     }
 }
 

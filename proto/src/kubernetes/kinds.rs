@@ -1,9 +1,5 @@
 //! The supported Kubernetes kinds and versions, and the handling of unsupported kinds.
 
-use std::fmt;
-
-use serde_json::Value;
-
 use crate::kind::Kind;
 
 /// Returns the kinds whose fields have the same meaning in Boss as in Kubernetes.
@@ -18,11 +14,7 @@ pub fn why_idle(_kind: Kind) -> Option<&'static str> {
     None
 }
 
-/// Kinds that nothing else depends on. Their objects are skipped with a warning.
-pub(super) const SKIPPED_KINDS: [(&str, &str); 1] =
-    [("IngressClass", "the servers' ingress.class_names selects the classes that are served")];
-
-/// Kinds that cannot safely be skipped, each with the reason or an alternative.
+/// Kinds that are rejected, each with the reason or an alternative.
 pub(super) const UNSUPPORTED_KINDS: [(&str, &str); 4] = [
     ("CustomResourceDefinition", "the API has no custom resources: store the data in a ConfigMap"),
     (
@@ -32,32 +24,6 @@ pub(super) const UNSUPPORTED_KINDS: [(&str, &str); 4] = [
     ("ReplicationController", "it is obsolete: use a Deployment"),
     ("ValidatingAdmissionPolicy", "use an AdmissionPolicy instead"),
 ];
-
-/// An object that was skipped because nothing else depends on it.
-#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-pub struct LeftOut {
-    /// The object's kind and name.
-    pub what: String,
-    /// The reason why the object has no effect in Boss.
-    pub why: &'static str,
-}
-
-impl fmt::Display for LeftOut {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{} was left out: {}", self.what, self.why)
-    }
-}
-
-/// Returns the warning for a manifest whose kind is skipped.
-#[must_use]
-pub fn left_out(manifest: &Value) -> Option<LeftOut> {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    if !super::is_version(manifest["apiVersion"].as_str()?) {
-        return None;
-    }
-    let (kind, why) = SKIPPED_KINDS.into_iter().find(|(kind, _)| manifest["kind"] == *kind)?;
-    Some(LeftOut { what: format!("{kind} {}", text(&manifest["metadata"]["name"])), why })
-}
 
 /// Resolves a Kubernetes kind and API version, or returns the reason why they are unsupported.
 pub(super) fn find(kind: &str, version: &str) -> Result<Kind, String> {

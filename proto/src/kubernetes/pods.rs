@@ -42,6 +42,7 @@ pub fn open_network() -> Network {
 }
 
 pub(super) fn adapt_spec(spec: &mut Map<String, Value>) {
+    drop_unnamed_pull_secrets(spec);
     // If an isolation level is set, defaulting derives the class from it.
     if !spec.contains_key("isolation") {
         spec.entry("sandboxClass").or_insert_with(|| SandboxClass::Container.as_str().into());
@@ -51,6 +52,24 @@ pub(super) fn adapt_spec(spec: &mut Map<String, Value>) {
     }
     if let Some(original) = spec.remove("affinity") {
         spec.extend(adapt_affinity(original).map(|affinity| ("affinity".to_owned(), affinity)));
+    }
+}
+
+/// Drops the entries that charts render when no pull secret is configured.
+pub(super) fn drop_unnamed_pull_secrets(fields: &mut Map<String, Value>) {
+    if let Some(Value::Array(secrets)) = fields.get_mut("imagePullSecrets") {
+        let is_unnamed =
+            |secret: &Map<String, Value>| secret.values().all(|name| name.is_null() || name == "");
+        secrets.retain(|secret| !secret.as_object().is_some_and(is_unnamed));
+    }
+}
+
+/// Container runtimes ignore the case of capability names.
+pub(super) fn capitalize_capabilities(lists: &mut Map<String, Value>) {
+    for name in lists.values_mut().filter_map(Value::as_array_mut).flatten() {
+        if let Value::String(name) = name {
+            name.make_ascii_uppercase();
+        }
     }
 }
 

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use super::{
-    kinds::{SKIPPED_KINDS, UNSUPPORTED_KINDS, imported_kinds, versions},
+    kinds::{UNSUPPORTED_KINDS, imported_kinds, versions},
     table::{self, Fate},
 };
 use crate::{
@@ -163,12 +163,9 @@ pub fn kinds() -> Vec<Row> {
         let name = format!("{kind} ({})", versions(kind).join(", "));
         Row { name, becomes: Becomes::Honoured }
     });
-    let left_out =
-        SKIPPED_KINDS.into_iter().map(|(kind, reason)| (kind, Becomes::WithoutEffect(reason)));
     let refused =
         UNSUPPORTED_KINDS.into_iter().map(|(kind, reason)| (kind, Becomes::Refused(reason)));
-    let others =
-        left_out.chain(refused).map(|(kind, becomes)| Row { name: kind.to_owned(), becomes });
+    let others = refused.map(|(kind, becomes)| Row { name: kind.to_owned(), becomes });
     supported.chain(others).collect()
 }
 

@@ -233,20 +233,6 @@ description: Pods that people wait for.",
 }
 
 #[test]
-fn an_ingress_class_is_skipped_with_a_warning() {
-    let class = "apiVersion: networking.k8s.io/v1\nkind: IngressClass\nmetadata: {name: web}";
-    let namespace = "apiVersion: v1\nkind: Namespace\nmetadata: {name: a}";
-    let parsed: Vec<_> = manifest::manifests(&format!("{class}\n---\n{namespace}")).collect();
-    let warning = parsed[0].as_ref().unwrap_err();
-    assert!(
-        warning.problem.is_left_out() && warning.to_string().contains("IngressClass web"),
-        "{warning}"
-    );
-    assert!(parsed[1].is_ok());
-    assert_eq!(manifest::from_yaml(class).unwrap().len(), 0);
-}
-
-#[test]
 fn a_converted_role_grants_no_more_than_in_kubernetes() {
     check(
         "apiVersion: rbac.authorization.k8s.io/v1

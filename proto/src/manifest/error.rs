@@ -78,9 +78,6 @@ pub enum Problem {
     /// A Kubernetes manifest uses unsupported fields.
     #[error(transparent)]
     Kubernetes(kubernetes::Refused),
-    /// A Kubernetes object was skipped because nothing else depends on it. This is only a warning.
-    #[error(transparent)]
-    LeftOut(kubernetes::LeftOut),
     /// The message has no such field.
     #[error("{path}: unknown field{}", suggestion(.meant.as_deref(), .possible))]
     UnknownField {
@@ -118,16 +115,6 @@ pub enum Problem {
 }
 
 impl Problem {
-    /// Whether this is only a warning that the object has no effect in Boss and was skipped.
-    #[must_use]
-    pub fn is_left_out(&self) -> bool {
-        match self {
-            Problem::LeftOut(_) => true,
-            Problem::InItem { problem, .. } => problem.is_left_out(),
-            _ => false,
-        }
-    }
-
     /// The path of the field that caused the problem, if there is one.
     #[must_use]
     pub fn field(&self) -> Option<&str> {
@@ -138,8 +125,7 @@ impl Problem {
             Problem::UnknownField { path, .. } | Problem::WrongType { path, .. } => Some(path),
             Problem::InItem { problem, .. } => problem.field(),
             Problem::Kubernetes(refused) => refused.0.first().map(|field| field.path.as_str()),
-            Problem::LeftOut(_)
-            | Problem::FileTooLarge { .. }
+            Problem::FileTooLarge { .. }
             | Problem::Syntax { .. }
             | Problem::DuplicateField { .. }
             | Problem::TooComplex { .. }

@@ -41,9 +41,6 @@ fn take_items(fields: &mut Map<String, Value>) -> Option<Vec<Value>> {
 }
 
 fn parse_manifest(mut value: Value) -> Result<Manifest, Problem> {
-    if let Some(left_out) = kubernetes::left_out(&value) {
-        return Err(Problem::LeftOut(left_out));
-    }
     let is_for_kubernetes = value["apiVersion"].as_str().is_some_and(kubernetes::is_version);
     let source = is_for_kubernetes.then(|| value.clone());
     let mut ignored = kubernetes::adapt(&mut value).map_err(Problem::Kubernetes)?;

@@ -53,10 +53,22 @@ pub enum Field {
     ServiceType,
     /// `spec.clusterIP` of services.
     ClusterIp,
+    /// `spec.hostNetwork` of pods: true or false.
+    HostNetwork,
+    /// `spec.schedulerName` of pods.
+    SchedulerName,
+    /// `status.nominatedNodeName` of pods, which is always empty.
+    NominatedNodeName,
+    /// `status.successful` of jobs: the number of pods that have succeeded.
+    Successful,
+    /// `status.replicas` of replica sets.
+    Replicas,
+    /// `reportingComponent` of events.
+    ReportingComponent,
 }
 
 impl Field {
-    const ALL: [Field; 20] = [
+    const ALL: [Field; 26] = [
         Field::Name,
         Field::Namespace,
         Field::OwnerUid,
@@ -77,6 +89,12 @@ impl Field {
         Field::Unschedulable,
         Field::ServiceType,
         Field::ClusterIp,
+        Field::HostNetwork,
+        Field::SchedulerName,
+        Field::NominatedNodeName,
+        Field::Successful,
+        Field::Replicas,
+        Field::ReportingComponent,
     ];
 
     /// The path of the field in selectors.
@@ -103,6 +121,12 @@ impl Field {
             Field::Unschedulable => "spec.unschedulable",
             Field::ServiceType => "spec.type",
             Field::ClusterIp => "spec.clusterIP",
+            Field::HostNetwork => "spec.hostNetwork",
+            Field::SchedulerName => "spec.schedulerName",
+            Field::NominatedNodeName => "status.nominatedNodeName",
+            Field::Successful => "status.successful",
+            Field::Replicas => "status.replicas",
+            Field::ReportingComponent => "reportingComponent",
         }
     }
 
@@ -116,7 +140,12 @@ impl Field {
             | Field::Class
             | Field::RestartPolicy
             | Field::ServiceAccountName
+            | Field::HostNetwork
+            | Field::SchedulerName
+            | Field::NominatedNodeName
             | Field::PodIp => kind == Kind::Pod,
+            Field::Successful => kind == Kind::Job,
+            Field::Replicas => kind == Kind::ReplicaSet,
             Field::Unschedulable => kind == Kind::Node,
             Field::ServiceType | Field::ClusterIp => kind == Kind::Service,
             Field::Type => matches!(kind, Kind::Event | Kind::Secret),
@@ -127,6 +156,7 @@ impl Field {
             | Field::InvolvedName
             | Field::InvolvedUid
             | Field::Source
+            | Field::ReportingComponent
             | Field::Reason => kind == Kind::Event,
         }
     }
@@ -137,7 +167,24 @@ impl Field {
                 meta.owner_references.iter().any(|owner| owner.uid == expected)
             });
         }
-        self.value(object) == expected
+        match (self, &object.body) {
+            (Field::HostNetwork, Some(Body::Pod(pod))) => {
+                expected.parse::<bool>()
+                    == Ok(pod.spec.as_ref().is_some_and(|spec| spec.host_network))
+            }
+            (Field::Successful, Some(Body::Job(job))) => {
+                expected.parse::<u32>()
+                    == Ok(job.status.as_ref().map_or(0, |status| status.succeeded))
+            }
+            (Field::Replicas, Some(Body::ReplicaSet(set))) => {
+                expected.parse::<u32>()
+                    == Ok(set.status.as_ref().map_or(0, |status| status.replicas))
+            }
+            (Field::Reason, Some(Body::Event(event))) => {
+                event.reason == expected || crate::kubernetes::event_reason(event) == expected
+            }
+            _ => self.value(object) == expected,
+        }
     }
 
     /// Returns all of the object's values for the field. Only the owner UID can have several.
@@ -185,11 +232,19 @@ impl Field {
             (Field::ClusterIp, Some(Body::Service(service))) => {
                 service.spec.as_ref().map_or("", |spec| &spec.cluster_ip)
             }
+            (Field::SchedulerName, _) => {
+                preserved_text(metadata, "/spec/schedulerName").unwrap_or("default-scheduler")
+            }
             (Field::Type, Some(Body::Secret(secret))) => &secret.r#type,
             (field, Some(Body::Event(event))) => event_value(field, event),
             _ => "",
         }
     }
+}
+
+/// Returns a string that only the Kubernetes form of the object has.
+fn preserved_text<'a>(metadata: Option<&'a v1::ObjectMeta>, path: &str) -> Option<&'a str> {
+    metadata?.preserved_fields.get(path)?.split_once('"')?.1.strip_suffix('"')
 }
 
 fn namespace_phase(namespace: &v1::Namespace) -> &str {
@@ -216,6 +271,9 @@ fn event_value(field: Field, event: &v1::Event) -> &str {
         Field::Type => &event.r#type,
         Field::Reason => &event.reason,
         Field::Source => &event.source,
+        Field::ReportingComponent => {
+            preserved_text(event.metadata.as_ref(), "/reportingComponent").unwrap_or(&event.source)
+        }
         _ => "",
     }
 }

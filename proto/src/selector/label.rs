@@ -57,10 +57,17 @@ impl LabelSelector {
         self.requirements.iter().all(|requirement| requirement.matches(labels))
     }
 
-    /// Whether the object's labels are selected.
+    /// Whether the object's labels are selected, including the implicit name label of a namespace.
     #[must_use]
     pub fn matches_object(&self, object: &v1::Object) -> bool {
         const NONE: &BTreeMap<String, String> = &BTreeMap::new();
+        if let Some(v1::object::Body::Namespace(namespace)) = &object.body
+            && let Some(metadata) = &namespace.metadata
+        {
+            let mut labels = metadata.labels.clone();
+            labels.insert(labels::NAMESPACE_NAME.to_owned(), metadata.name.clone());
+            return self.matches(&labels);
+        }
         self.requirements.is_empty()
             || self.matches(object.metadata().map_or(NONE, |metadata| &metadata.labels))
     }

@@ -127,6 +127,10 @@ impl Registry {
     /// requirement, which no index can narrow.
     fn label_index_sets(&self, kind: Kind, requirement: &Requirement) -> Option<Vec<&Keys>> {
         let Requirement { key, operator, values } = requirement;
+        // This label is not stored, so it is not indexed.
+        if kind == Kind::Namespace && key == boss_proto::labels::NAMESPACE_NAME {
+            return None;
+        }
         let by_value = self.indexes();
         let by_key = self.indexes().with_label_key(kind, key);
         match operator {

@@ -3,6 +3,8 @@
 mod access;
 mod builds;
 mod cluster;
+mod endpoints;
+mod ingress_class;
 mod network;
 mod pod;
 mod storage;
@@ -92,10 +94,13 @@ pub(super) fn handler(object: &mut Object) -> Result<&mut dyn Handler, Refusal> 
         Body::CronJob(object) => &mut **object,
         Body::DaemonSet(object) => &mut **object,
         Body::Deployment(object) => &mut **object,
+        Body::EndpointSlice(object) => &mut **object,
+        Body::Endpoints(object) => &mut **object,
         Body::Event(object) => &mut **object,
         Body::HorizontalPodAutoscaler(object) => &mut **object,
         Body::ImageTag(object) => &mut **object,
         Body::Ingress(object) => &mut **object,
+        Body::IngressClass(object) => &mut **object,
         Body::Job(object) => &mut **object,
         Body::Lease(object) => &mut **object,
         Body::LimitRange(object) => &mut **object,

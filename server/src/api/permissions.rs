@@ -105,6 +105,8 @@ const METHODS: &[(&str, Access)] = &[
     // Callers may revoke their own credential. Others require the permission to create revocations.
     ("/boss.v1.Tokens/Revoke", Access::Authenticated),
     ("/boss.v1.Tokens/KeySet", Access::Authenticated),
+    // The method requires `create` on `tokenreviews`.
+    ("/boss.v1.Tokens/Review", Access::Authenticated),
     ("/boss.v1.Login/Exchange", Access::Secret),
     ("/boss.v1.Audit/Read", Access::Path(AUDIT_PATH)),
     ("/boss.v1.NodeSessions/Session", Access::Agent),
@@ -312,9 +314,14 @@ const REQUEST_STREAMS: [&str; 1] = ["/boss.v1.Registry/WriteStream"];
 /// Returns the flow control that applies to the method.
 #[must_use]
 pub fn flow_class(method: &str) -> FlowClass {
-    if ["/boss.v1.Auth/", "/boss.v1.Placement/", "/boss.v1.SandboxClasses/"]
-        .iter()
-        .any(|prefix| method.starts_with(prefix))
+    if [
+        "/boss.v1.Auth/",
+        "/boss.v1.Placement/",
+        "/boss.v1.SandboxClasses/",
+        "/boss.v1.Tokens/Review",
+    ]
+    .iter()
+    .any(|prefix| method.starts_with(prefix))
     {
         return FlowClass::Read;
     }
@@ -530,6 +537,7 @@ mod tests {
             "/boss.v1.Auth/ListRights",
             "/boss.v1.Auth/Explain",
             "/boss.v1.Tokens/KeySet",
+            "/boss.v1.Tokens/Review",
             "/boss.v1.Audit/Read",
             "/boss.v1.NodeSessions/Session",
             "/boss.v1.NodeSessions/Answer",

@@ -3,6 +3,7 @@
 
 mod issue;
 mod login;
+mod review;
 mod sandbox;
 
 use std::{sync::Arc, time::Duration};
@@ -18,9 +19,10 @@ use boss_proto::{
     v1::{
         CreateRequest, CreateSandboxTokenRequest, CreateSandboxTokenResponse, CreateTokenRequest,
         CreateTokenResponse, JoinToken, KeySetRequest, KeySetResponse, Object, ObjectMeta,
-        RequestId, Revocation, RevocationSpec, RevokeCertificatesRequest,
-        RevokeCertificatesResponse, RevokeRequest, RevokeResponse, UpdateRequest,
-        create_token_request::Subject as TokenSubject, revoke_request, tokens_server::Tokens,
+        RequestId, ReviewTokenRequest, ReviewTokenResponse, Revocation, RevocationSpec,
+        RevokeCertificatesRequest, RevokeCertificatesResponse, RevokeRequest, RevokeResponse,
+        UpdateRequest, create_token_request::Subject as TokenSubject, revoke_request,
+        tokens_server::Tokens,
     },
 };
 use boss_raft::state::{
@@ -473,6 +475,14 @@ impl Tokens for TokensService {
     ) -> Result<Response<RevokeResponse>, Status> {
         let identity = Identity::from_request(&request)?;
         Ok(Response::new(self.do_revoke(&identity, request.into_inner()).await?))
+    }
+
+    async fn review(
+        &self,
+        request: Request<ReviewTokenRequest>,
+    ) -> Result<Response<ReviewTokenResponse>, Status> {
+        let identity = Identity::from_request(&request)?;
+        Ok(Response::new(self.do_review(&identity, request.into_inner()).await?))
     }
 
     async fn key_set(

@@ -182,16 +182,32 @@ impl Authenticator {
             };
             match self.token_keys.verify(token, &expected) {
                 Err(TokenError::UnknownKey) => {
-                    let (key, reference) = self.published_key(token)?;
-                    let expected = ExpectedClaims { lifetime_max: TOKEN_LIFETIME_MAX, ..expected };
-                    let verified = VerifyingKeys::from_iter([key])
-                        .verify(token, &expected)
-                        .map_err(Error::Token)?;
-                    token::identify(token, verified, Some(reference))
+                    self.identify_published(token, expected.audience, expected.issuer)
                 }
                 verified => token::identify(token, verified.map_err(Error::Token)?, None),
             }
         })
+    }
+
+    /// Identifies the holder of a token that a server signed, without checking for revocation.
+    pub(crate) fn identify_published(
+        &self,
+        token: &str,
+        audience: &str,
+        issuer: &str,
+    ) -> Result<Identity, Error> {
+        let (key, reference) = self.published_key(token)?;
+        let now = self.clock.unix_seconds();
+        let expected = ExpectedClaims {
+            audience,
+            issuer,
+            leeway: LEEWAY,
+            lifetime_max: TOKEN_LIFETIME_MAX,
+            now,
+        };
+        let verified =
+            VerifyingKeys::from_iter([key]).verify(token, &expected).map_err(Error::Token)?;
+        token::identify(token, verified, Some(reference))
     }
 
     /// Returns the registry's signing key that a token names. The token is bound to that key.

@@ -8,7 +8,7 @@ pub(super) const HEADERS: (&[&str], &[&str]) = (&["NAME", "HOLDER", "FOR", "RENE
 
 pub(super) fn cells(lease: &v1::Lease, now: u64) -> Vec<String> {
     let [name, created] = name_and_age(lease.metadata.as_ref(), now);
-    let v1::LeaseSpec { holder, duration_seconds, renewed_at } =
+    let v1::LeaseSpec { holder, duration_seconds, renewed_at, .. } =
         lease.spec.clone().unwrap_or_default();
     vec![
         name,

@@ -20,6 +20,7 @@ pub(super) const DISRUPTION_BUDGET: Headers =
     (&["NAME", "MIN-AVAILABLE", "MAX-UNAVAILABLE", "ALLOWED-DISRUPTIONS", "AGE"], &[]);
 pub(super) const STORAGE_CLASS: Headers = (&["NAME", "PROVISIONER", "RECLAIMPOLICY", "AGE"], &[]);
 pub(super) const INGRESS: Headers = (&["NAME", "CLASS", "HOSTS", "AGE", "ADDRESS"], &[]);
+pub(super) const INGRESS_CLASS: Headers = (&["NAME", "CONTROLLER", "PARAMETERS", "AGE"], &[]);
 pub(super) const AUTOSCALER: Headers =
     (&["NAME", "REFERENCE", "MINPODS", "MAXPODS", "AGE", "TARGETS", "REPLICAS"], &[]);
 pub(super) const NETWORK_POLICY: Headers =
@@ -92,6 +93,13 @@ pub(super) fn disruption_budget(budget: &v1::PodDisruptionBudget, now: u64) -> V
         .map(|count| if count.is_empty() { "N/A".to_owned() } else { count });
     let allowed = budget.status.as_ref().map_or(0, |status| status.disruptions_allowed);
     vec![name, min, max, allowed.to_string(), created]
+}
+
+pub(super) fn ingress_class(class: &v1::IngressClass, now: u64) -> Vec<String> {
+    let [name, created] = name_and_age(class.metadata.as_ref(), now);
+    let spec = class.spec.clone().unwrap_or_default();
+    let parameters = spec.parameters.map(|object| format!("{}/{}", object.kind, object.name));
+    vec![name, spec.controller, parameters.unwrap_or_default(), created]
 }
 
 pub(super) fn storage_class(class: &v1::StorageClass, now: u64) -> Vec<String> {

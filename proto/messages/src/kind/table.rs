@@ -51,12 +51,12 @@ macro_rules! with_kinds {
             }
             /// Permissions in every namespace.
             ClusterRole {
-                plural: "clusterroles", short: [], scope: Cluster, name: DnsSubdomain,
+                plural: "clusterroles", short: [], scope: Cluster, name: PathSegment,
                 groups: ["rbac.authorization.k8s.io"], imported: true,
             }
             /// Grants a [`Kind::ClusterRole`] to subjects in all namespaces.
             ClusterRoleBinding {
-                plural: "clusterrolebindings", short: [], scope: Cluster, name: DnsSubdomain,
+                plural: "clusterrolebindings", short: [], scope: Cluster, name: PathSegment,
                 groups: ["rbac.authorization.k8s.io"], imported: true,
             }
             /// Key-value configuration data for pods.
@@ -93,9 +93,19 @@ macro_rules! with_kinds {
                 groups: ["apps"], imported: true,
                 status: status, scale: replicas, selector: selector, template: spec.template,
             }
+            /// A part of the addresses of a service.
+            EndpointSlice {
+                plural: "endpointslices", short: [], scope: Namespace, name: DnsSubdomain,
+                groups: ["discovery.k8s.io"], imported: true,
+            }
+            /// The addresses of a service.
+            Endpoints {
+                plural: "endpoints", short: ["ep"], scope: Namespace, name: DnsSubdomain,
+                groups: [""], imported: true,
+            }
             /// A report of something that happened to an object.
             Event {
-                plural: "events", short: ["ev"], scope: Namespace, name: DnsLabel,
+                plural: "events", short: ["ev"], scope: Namespace, name: PathSegment,
                 groups: ["", "events.k8s.io"], imported: true,
             }
             /// Scales a workload by its load.
@@ -115,6 +125,11 @@ macro_rules! with_kinds {
                 groups: ["networking.k8s.io"], imported: true,
                 status: status,
             }
+            /// Names the controller of the Ingresses of a class.
+            IngressClass {
+                plural: "ingressclasses", short: [], scope: Cluster, name: DnsSubdomain,
+                groups: ["networking.k8s.io"], imported: true,
+            }
             /// Runs pods of a template until enough have succeeded.
             Job {
                 plural: "jobs", short: [], scope: Namespace, name: DnsLabel,
@@ -123,7 +138,7 @@ macro_rules! with_kinds {
             }
             /// A lock that expires unless its holder renews it.
             Lease {
-                plural: "leases", short: [], scope: Namespace, name: DnsLabel,
+                plural: "leases", short: [], scope: Namespace, name: DnsSubdomain,
                 groups: ["coordination.k8s.io"], imported: true,
             }
             /// Default and maximum resources for the pods of a namespace.
@@ -201,12 +216,12 @@ macro_rules! with_kinds {
             }
             /// Permissions in one namespace.
             Role {
-                plural: "roles", short: [], scope: Namespace, name: DnsSubdomain,
+                plural: "roles", short: [], scope: Namespace, name: PathSegment,
                 groups: ["rbac.authorization.k8s.io"], imported: true,
             }
             /// Grants a role to subjects in one namespace.
             RoleBinding {
-                plural: "rolebindings", short: [], scope: Namespace, name: DnsSubdomain,
+                plural: "rolebindings", short: [], scope: Namespace, name: PathSegment,
                 groups: ["rbac.authorization.k8s.io"], imported: true,
             }
             /// Selects the provider of the pods that name it.

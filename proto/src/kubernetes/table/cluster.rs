@@ -25,8 +25,7 @@ fn metadata() -> Vec<Row> {
             })),
         row("OwnerReference").derived(json!({"apiVersion": "string"})),
         row("ObjectReference")
-            .derived(json!({"apiVersion": "string"}))
-            .informative(json!({"fieldPath": "string", "resourceVersion": "string"})),
+            .informative(json!({"apiVersion": "string", "fieldPath": "string", "resourceVersion": "string"})),
         row("Condition").derived(
             json!({"lastHeartbeatTime": "time", "lastProbeTime": "time", "lastUpdateTime": "time"}),
         ),
@@ -41,7 +40,7 @@ fn core() -> Vec<Row> {
         row("NamespaceStatus").defaults(json!({"phase": "Active"})),
         row("ServiceAccount").ignored(json!({"secrets": ["ObjectReference"]})),
         row("ConfigMap").keeps_zero(&["immutable"]),
-        row("Secret").internal(&["sealed"]).keeps_zero(&["immutable"]),
+        row("Secret").internal(&["sealed", "serviceAccountName"]).keeps_zero(&["immutable"]),
         row("Event")
             .types(json!({"source": {"component": "string", "host": "string"}}))
             .informative(json!({
@@ -51,6 +50,8 @@ fn core() -> Vec<Row> {
             }))
             .defaults(json!({"involvedObject": {}, "reportingInstance": "", "source": {}})),
         row("LeaseSpec")
+            .internal(&["persistent"])
+            .keeps_zero(&["holder"])
             .renamed(&[
                 ("holderIdentity", "holder"),
                 ("leaseDurationSeconds", "durationSeconds"),
@@ -112,8 +113,13 @@ fn network() -> Vec<Row> {
         row("ServicePort").types(json!({"targetPort": "intOrString"})),
         row("ServiceStatus")
             .internal(&["endpoints"])
-            .derived(json!({"loadBalancer": "IngressLoadBalancerStatus"}))
             .defaults(json!({"loadBalancer": {}})),
+        row("EndpointSlice").defaults(json!({"endpoints": [], "ports": []})),
+        row("SliceEndpoint")
+            .derived(json!({"deprecatedTopology": {"*": "string"}}))
+            .informative(json!({"hints": {"forNodes": [{"name": "string"}], "forZones": [{"name": "string"}]}}))
+            .defaults(json!({"conditions": {}})),
+        row("PortStatus").defaults(json!({"port": 0, "protocol": ""})),
         row("Ingress").defaults(json!({"status": {}})),
         row("IngressBackend")
             .ignored(json!({"resource": {"apiGroup": "string", "kind": "string", "name": "string"}})),
@@ -160,6 +166,7 @@ fn policy() -> Vec<Row> {
             "is not supported yet: the ratio would not be enforced",
             json!({"maxLimitRequestRatio": {"*": "quantity"}}),
         ),
+        row("ClusterRole").internal(&["aggregatedRules"]),
         row("PolicyRule").renamed(&[("nonResourceURLs", "nonResourcePaths")]),
         row("AggregationRule").types(json!({"clusterRoleSelectors": ["LabelSelector"]})),
         row("RoleRef").defaults(json!({"apiGroup": RBAC_GROUP})),

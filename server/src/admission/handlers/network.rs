@@ -28,6 +28,12 @@ impl Handler for v1::Service {
 }
 
 impl Handler for v1::Ingress {
+    fn mutate(&mut self, request: &Request<'_>, _report: &mut Report) {
+        if request.is_create {
+            super::ingress_class::fill_default(request.context.view, self);
+        }
+    }
+
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         ingress::check(request.old(), self, report);
     }

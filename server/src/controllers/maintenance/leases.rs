@@ -60,7 +60,7 @@ impl LeaseTracker {
         let mut observed = HashMap::new();
         let mut expired: Vec<Arc<Record>> = Vec::new();
         let mut next: Option<Duration> = None;
-        for record in view.list(Kind::Lease, None).filter(|record| !record.is_terminating()) {
+        for record in view.list(Kind::Lease, None).filter(|record| can_expire(record)) {
             let before =
                 self.0.get(&record.key).filter(|(revision, _)| *revision == record.revision);
             let since = before.map_or(now, |(_, since)| *since);
@@ -76,6 +76,11 @@ impl LeaseTracker {
         self.0 = observed;
         (expired, next)
     }
+}
+
+fn can_expire(record: &Record) -> bool {
+    let spec = Lease::from_object(&record.object).and_then(|lease| lease.spec.as_ref());
+    !record.is_terminating() && !spec.is_some_and(|spec| spec.persistent)
 }
 
 fn duration(record: &Record) -> Duration {
@@ -107,6 +112,7 @@ mod tests {
                 holder: "me".to_owned(),
                 duration_seconds: *duration_seconds,
                 renewed_at: None,
+                persistent: false,
             });
             Object::from(Lease { metadata: meta(name, "default"), spec, ..Lease::default() })
         };
