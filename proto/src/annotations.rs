@@ -33,6 +33,15 @@ pub const DEFAULTS: &str = "boss.dev/defaults";
 /// The ports of a pod or Service that the sandbox proxy serves without a credential: `8080,3000`, or `*`.
 pub const PUBLIC_PORTS: &str = "boss.dev/public-ports";
 
+/// The `Host` header that the sandbox proxy sends to the pod. `${PORT}` is replaced by the port.
+pub const PROXY_HOST: &str = "boss.dev/proxy-host";
+
+/// If `true`, the pod's node keeps a history of its resource usage.
+pub const USAGE_HISTORY: &str = "boss.dev/usage-history";
+
+/// The attributes of an E2B sandbox. E2B's API knows only pods that have it.
+pub const E2B_SANDBOX: &str = "e2b.boss.dev/sandbox";
+
 /// The sandbox class that the pod's spec resolves to. Set when the pod is bound.
 pub const RESOLVED_CLASS: &str = "boss.dev/resolved-class";
 
