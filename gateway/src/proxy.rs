@@ -13,6 +13,7 @@ mod pool;
 mod revocation;
 pub mod sandbox;
 mod target;
+pub mod upstream;
 
 use std::{net::IpAddr, ops::ControlFlow, sync::Arc, time::Duration};
 

@@ -49,6 +49,7 @@ mod txn;
 pub(crate) mod unimplemented;
 pub(crate) mod upgrade;
 mod validate;
+pub(crate) mod webhooks;
 mod write;
 
 use std::{cell::RefCell, sync::Arc};
@@ -77,6 +78,7 @@ pub use self::{
     policies::Policies,
     refusal::{Invalid, Refusal},
     revocations::{REVOCATION_MARGIN, covers_revocation, keep_later_expiry},
+    webhooks::Calls,
     write::Write,
 };
 pub(crate) use self::{
@@ -113,6 +115,8 @@ pub struct LeaderInputs<'a> {
     pub sealer: &'a Sealer,
     /// The settings that determine which Ingresses are served; `None` without an Ingress listener.
     pub ingress: Option<&'a crate::ingress::Settings>,
+    /// The responses of webhooks. If `None`, a write that needs one is refused as pending.
+    pub webhooks: Option<&'a Calls>,
 }
 
 /// Runs all phases of admission, and returns the operation to propose.
@@ -139,7 +143,13 @@ pub fn warnings(operation: &Operation) -> Vec<String> {
         .flat_map(|admitted| &admitted.policies)
         .filter(|finding| finding.result == "warned");
     warned
-        .map(|finding| format!("policy {}: {}", finding.policy, finding.message))
+        .map(|finding| {
+            if finding.policy.starts_with(webhooks::SOURCE_PREFIX) {
+                finding.message.clone()
+            } else {
+                format!("policy {}: {}", finding.policy, finding.message)
+            }
+        })
         .take(POLICY_WARNINGS_MAX)
         .collect()
 }
@@ -183,6 +193,10 @@ struct AdmissionNotes {
     /// Whether a policy evaluated the object, in which case the result also depends on the stored
     /// version.
     evaluated_policies: bool,
+    /// The subresource of an update, by which webhooks are matched.
+    subresource: &'static str,
+    /// Whether the object is admitted only for a comparison, and is never written.
+    skips_webhooks: bool,
 }
 
 impl AdmissionContext<'_> {
@@ -254,6 +268,10 @@ impl AdmissionContext<'_> {
         if !key.kind.has_status() {
             report.add("status", "does not exist in objects of this kind", "");
         }
+        let old = stored.map(|stored| &*stored.object);
+        if report.is_empty() {
+            self.apply_mutating_webhooks(boss_policy::Operation::Status, key, &mut object, old)?;
+        }
         let request =
             Request { context: self, key, is_create: false, stored, manager: &Manager::CALLER };
         handler(&mut object)?.admit_status(&request, &mut report)?;
@@ -263,13 +281,13 @@ impl AdmissionContext<'_> {
         report.finish()?;
         self.check_supported_values(&object)?;
         self.check_size(&object, stored)?;
-        let old = stored.map(|stored| &*stored.object);
         self.evaluate_policies(PolicyRequest {
             operation: boss_policy::Operation::Status,
             key,
             object: Some(&object),
             old,
         })?;
+        self.check_validating_webhooks(boss_policy::Operation::Status, key, &object, old)?;
         let action = Proposed::UpdateStatus(log::UpdateStatus { object: Some(object) });
         Ok(self.operation(key, stored, preconditions, action))
     }
@@ -324,6 +342,7 @@ impl AdmissionContext<'_> {
             object: None,
             old,
         })?;
+        self.check_delete_webhooks(&key, evict, grace_period_seconds)?;
         let delete = log::Delete {
             key: Some(key.to_proto()),
             grace_period_seconds,

@@ -53,6 +53,7 @@ use crate::{
     scheduler::place_on_create::PlaceOnCreate,
     sealing::Sealer,
     sessions::{self, Sessions},
+    webhooks::{Webhooks, WebhooksDeps},
     writes::{self, Peers, Writes},
 };
 
@@ -214,6 +215,13 @@ impl App {
             cluster_id: config.cluster_id.clone(),
             server_id: config.id,
         });
+        let webhooks = Webhooks::start(WebhooksDeps {
+            raft: raft.clone(),
+            sessions: sessions.clone(),
+            network: environment.network.clone(),
+            clock: clock.clone(),
+            tasks: groups.all.clone(),
+        });
         let flow_control = FlowControl::new(&clock);
         let place_on_create = PlaceOnCreate::default();
         let members = Members::new(members::MembersDeps {
@@ -247,6 +255,7 @@ impl App {
                 sealer: sealer.clone(),
                 clock: clock.clone(),
                 tasks: groups.all.clone(),
+                webhooks: webhooks.clone(),
                 place_on_create: place_on_create.clone(),
                 sessions: sessions.clone(),
                 ingress: config.ingress.clone(),
@@ -261,6 +270,7 @@ impl App {
             clock,
             sealer,
             provider,
+            webhooks,
             token_issuer: config.token_issuer.clone(),
             compat: config.compat.clone(),
             access_tokens: access_tokens::new(raft.clone(), peers.clone()),
@@ -412,6 +422,7 @@ impl App {
             sealer: services.sealer.clone(),
             peers: services.peers.clone(),
             place_on_create,
+            webhooks: services.webhooks.clone(),
             terminated_pods_max: config.terminated_pods_max,
             ingress: config.ingress.clone(),
         });

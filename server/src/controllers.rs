@@ -69,6 +69,7 @@ use crate::{
     scheduler::place_on_create::PlaceOnCreate,
     sealing::Sealer,
     sessions::Sessions,
+    webhooks::Webhooks,
     writes::Peers,
 };
 
@@ -86,6 +87,8 @@ pub struct ControllerDeps {
     pub sealer: Sealer,
     /// The other servers.
     pub peers: Peers,
+    /// Calls admission webhooks.
+    pub webhooks: Webhooks,
     /// The scheduler state, shared with the write path so that pods can be bound on creation.
     pub place_on_create: PlaceOnCreate,
     /// The maximum number of terminated pods to keep; 0 for no limit.
@@ -104,6 +107,7 @@ struct ControllerContext {
     handle: Handle,
     sealer: Sealer,
     peers: Peers,
+    webhooks: Webhooks,
     place_on_create: PlaceOnCreate,
     terminated_pods_max: usize,
     ingress: Option<crate::ingress::Settings>,
@@ -179,6 +183,7 @@ impl ControllerDeps {
         let raft = self.handle.clone();
         let sealer = self.sealer.clone();
         let peers = self.peers.clone();
+        let webhooks = self.webhooks.clone();
         let place_on_create = self.place_on_create.clone();
         let terminated_pods_max = self.terminated_pods_max;
         let ingress = self.ingress.clone();
@@ -193,6 +198,7 @@ impl ControllerDeps {
                 handle: raft.clone(),
                 sealer: sealer.clone(),
                 peers: peers.clone(),
+                webhooks: webhooks.clone(),
                 place_on_create: place_on_create.clone(),
                 terminated_pods_max,
                 ingress: ingress.clone(),

@@ -26,6 +26,7 @@ pub mod reads;
 mod scan;
 pub(crate) mod schedule;
 pub mod sealing;
+pub mod webhooks;
 pub mod writes;
 
 pub mod controllers;

@@ -144,10 +144,11 @@ impl Sessions {
     pub fn pods(
         self: &Arc<Self>,
         reads: Reads,
+        webhooks: crate::webhooks::Webhooks,
         access_changes: AccessChanges,
         authenticator: Authenticator,
     ) -> PodsService {
-        PodsService::new(Arc::clone(self), reads, access_changes, authenticator)
+        PodsService::new(Arc::clone(self), reads, webhooks, access_changes, authenticator)
     }
 
     pub(crate) fn tasks(&self) -> &Tasks {

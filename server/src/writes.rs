@@ -28,7 +28,7 @@ use boss_proto::{
 };
 use boss_raft::{
     Handle, Leadership, ProposeError,
-    state::{Outcome, Rejection, View, preview, rbac::Attributes},
+    state::{Digest, Outcome, Rejection, View, preview, rbac::Attributes},
 };
 
 use self::{batching::Batcher, forward_stream::ForwardStreams};
@@ -40,13 +40,14 @@ pub use self::{
 };
 pub use crate::error::write::Error;
 use crate::{
-    admission::{self, Collection, LeaderInputs, Policies, Refusal, Write},
+    admission::{self, Calls, Collection, LeaderInputs, Policies, Refusal, Write},
     auth::{Authenticator, Identity},
     flow_control::{FlowControl, Purpose},
     metric_definitions as metric,
     scheduler::place_on_create::PlaceOnCreate,
     sealing::Sealer,
     sessions::Sessions,
+    webhooks::{self, Webhooks},
 };
 
 /// How long a write waits for a leader. Most elections take less, and clients abandon an attempt
@@ -75,6 +76,7 @@ struct WritesState {
     sealer: Sealer,
     clock: Arc<dyn Clock>,
     policies: Policies,
+    webhooks: Webhooks,
     place_on_create: PlaceOnCreate,
     sessions: Arc<Sessions>,
     ingress: Option<crate::ingress::Settings>,
@@ -98,6 +100,8 @@ pub struct WritesDeps {
     pub clock: Arc<dyn Clock>,
     /// Owns the batching task and the streams to the leader. These must stop last.
     pub tasks: Tasks,
+    /// Calls admission webhooks.
+    pub webhooks: Webhooks,
     /// Places new pods on nodes.
     pub place_on_create: PlaceOnCreate,
     /// Tracks node liveness. Used to avoid claiming a pod on an unresponsive node.
@@ -134,6 +138,7 @@ impl Writes {
             sealer,
             clock,
             tasks,
+            webhooks,
             place_on_create,
             sessions,
             ingress,
@@ -152,6 +157,7 @@ impl Writes {
             sealer,
             clock,
             policies,
+            webhooks,
             place_on_create,
             sessions,
             ingress,
@@ -207,8 +213,17 @@ impl Writes {
         identity: &Identity,
         write: IncomingWrite,
     ) -> Result<ReplyWithWarnings, Error> {
-        let _permit = self.0.flow_control.writes.acquire(identity, Purpose::Other).await?;
-        Box::pin(self.submit(identity, write)).await
+        let deadline = self.0.clock.monotonic() + webhooks::WAIT_MAX;
+        loop {
+            let permit = self.0.flow_control.writes.acquire(identity, Purpose::Other).await?;
+            match Box::pin(self.submit(identity, write.clone())).await {
+                Err(error) if error.is_webhook_pending() && self.0.clock.monotonic() < deadline => {
+                }
+                result => return result,
+            }
+            drop(permit);
+            tokio::time::sleep(LEADER_RETRY_INTERVAL).await;
+        }
     }
 
     /// Returns the leader to send a write to, if one can accept it now.
@@ -251,16 +266,13 @@ impl Writes {
             let view = self.view_for(write).await?;
             // Return only what is needed later: everything held across the await enlarges the
             // future of every pending write.
-            let admit = |view: &View| -> Result<_, Refusal> {
-                let operation = admission::admit(
-                    view,
-                    identity,
-                    write.to_write()?,
-                    self.leader_inputs(attempt),
-                )?;
+            let admit = |view: &View, inputs: LeaderInputs<'_>| -> Result<_, Refusal> {
+                let operation = admission::admit(view, identity, write.to_write()?, inputs)?;
                 Ok((wire::key_of(&operation), admission::warnings(&operation), vec![operation]))
             };
-            let Some((view, admitted)) = self.admit_with_recheck(view, admit).await? else {
+            let Some((view, admitted)) =
+                self.admit_with_recheck(view, Some((identity, write)), attempt, admit).await?
+            else {
                 return Ok(Attempt::NoLeader);
             };
             let (key, warnings, operations) = admitted;
@@ -301,17 +313,29 @@ impl Writes {
     /// Another server may have applied and acknowledged a write that this one has not applied yet,
     /// or this one may have been deposed while paused. A rejection that depends on registry state
     /// is therefore checked again on a linearizable view.
+    ///
+    /// Webhooks are called only in that second run. If `request` is given and can be retried, it
+    /// does not wait long for them.
     async fn admit_with_recheck<T>(
         &self,
         view: View,
-        admit: impl Fn(&View) -> Result<T, Refusal>,
+        request: Option<(&Identity, &IncomingWrite)>,
+        attempt: usize,
+        admit: impl Fn(&View, LeaderInputs<'_>) -> Result<T, Refusal>,
     ) -> Result<Option<(View, T)>, Refusal> {
-        match admit(&view) {
+        match admit(&view, self.leader_inputs(attempt)) {
             Err(refusal) if refusal.depends_on_state() => {}
             admitted => return admitted.map(|admitted| Some((view, admitted))),
         }
         let Ok(view) = self.0.raft.linearizable_read().await else { return Ok(None) };
-        admit(&view).map(|admitted| Some((view, admitted)))
+        let id = request.filter(|(_, write)| write.is_repeatable()).map(|(identity, write)| {
+            let (method, encoded) = write.encode();
+            Digest::of(&[identity.uid.as_bytes(), method.as_bytes(), &encoded[..]])
+        });
+        let replay = move |view: &View, calls: &Calls| {
+            calls.replay(self.leader_inputs(attempt), |inputs| admit(view, inputs))
+        };
+        Box::pin(self.0.webhooks.admit(view, id, replay)).await.map(Some)
     }
 
     /// Returns the view for admission. A dry run is not checked again by apply, so it waits for a
@@ -333,6 +357,7 @@ impl Writes {
             sealer,
             policies,
             ingress: self.0.ingress.as_ref(),
+            webhooks: None,
         }
     }
 
@@ -388,9 +413,12 @@ impl Writes {
         request: &DeleteCollectionRequest,
     ) -> Result<Attempt, Error> {
         let view = self.view_for(write).await?;
-        let collect =
-            |view: &View| admission::collect(view, identity, request, self.leader_inputs(0));
-        let Some((view, collection)) = self.admit_with_recheck(view, collect).await? else {
+        let collect = |view: &View, inputs: LeaderInputs<'_>| {
+            admission::collect(view, identity, request, inputs)
+        };
+        let Some((view, collection)) =
+            self.admit_with_recheck(view, Some((identity, write)), 0, collect).await?
+        else {
             return Ok(Attempt::NoLeader);
         };
         let Collection { operations, mut has_more, warnings } = collection;

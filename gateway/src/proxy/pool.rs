@@ -94,26 +94,38 @@ impl Sender {
     }
 }
 
-struct Idle {
-    endpoint: Endpoint,
+/// Identifies the connections that are interchangeable.
+pub(super) trait PoolKey: PartialEq + Send + 'static {
+    /// The group that shares a limit of idle connections.
+    fn namespace(&self) -> &str;
+}
+
+impl PoolKey for Endpoint {
+    fn namespace(&self) -> &str {
+        &self.namespace
+    }
+}
+
+struct Idle<K> {
+    endpoint: K,
     sender: Sender,
     since: Instant,
 }
 
 /// The idle connections.
-pub(super) struct Pool {
+pub(super) struct Pool<K = Endpoint> {
     /// Idle connections by namespace, oldest first.
-    by_namespace: Mutex<HashMap<String, VecDeque<Idle>>>,
+    by_namespace: Mutex<HashMap<String, VecDeque<Idle<K>>>>,
     tasks: Tasks,
 }
 
 /// A connection whose response is being read. It goes back to the pool when this is dropped, if it can be used again.
-pub(super) struct Lease {
-    pool: Arc<Pool>,
-    connection: Option<(Endpoint, Sender)>,
+pub(super) struct Lease<K: PoolKey = Endpoint> {
+    pool: Arc<Pool<K>>,
+    connection: Option<(K, Sender)>,
 }
 
-impl Pool {
+impl<K: PoolKey> Pool<K> {
     pub(super) fn start(tasks: &Tasks, idle_timeout: Duration) -> Arc<Self> {
         let pool = Arc::new(Self { by_namespace: Mutex::default(), tasks: tasks.clone() });
         let shared_pool = Arc::clone(&pool);
@@ -133,34 +145,34 @@ impl Pool {
     }
 
     /// Takes the most recently used idle connection to the endpoint.
-    pub(super) fn take(&self, endpoint: &Endpoint) -> Option<Sender> {
+    pub(super) fn take(&self, endpoint: &K) -> Option<Sender> {
         let mut by_namespace = self.lock();
-        let idle = by_namespace.get_mut(&endpoint.namespace)?;
+        let idle = by_namespace.get_mut(endpoint.namespace())?;
         let index = idle
             .iter()
             .rposition(|entry| entry.endpoint == *endpoint && entry.sender.is_ready())?;
         idle.remove(index).map(|entry| entry.sender)
     }
 
-    pub(super) fn lease(self: &Arc<Self>, endpoint: Endpoint, sender: Sender) -> Lease {
+    pub(super) fn lease(self: &Arc<Self>, endpoint: K, sender: Sender) -> Lease<K> {
         Lease { pool: Arc::clone(self), connection: Some((endpoint, sender)) }
     }
 
-    fn put(&self, endpoint: Endpoint, sender: Sender) {
+    fn put(&self, endpoint: K, sender: Sender) {
         let mut by_namespace = self.lock();
-        let idle = by_namespace.entry(endpoint.namespace.clone()).or_default();
+        let idle = by_namespace.entry(endpoint.namespace().to_owned()).or_default();
         if idle.len() >= IDLE_PER_NAMESPACE_MAX {
             idle.pop_front();
         }
         idle.push_back(Idle { endpoint, sender, since: Instant::now() });
     }
 
-    fn lock(&self) -> MutexGuard<'_, HashMap<String, VecDeque<Idle>>> {
+    fn lock(&self) -> MutexGuard<'_, HashMap<String, VecDeque<Idle<K>>>> {
         self.by_namespace.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for Lease {
+impl<K: PoolKey> Drop for Lease<K> {
     fn drop(&mut self) {
         let Some((endpoint, mut sender)) = self.connection.take() else { return };
         if self.pool.tasks.token().is_cancelled() {

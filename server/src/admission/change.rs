@@ -93,6 +93,11 @@ impl AdmissionContext<'_> {
         defaults::fill(&mut object);
         Limits::for_key(self.view, key).fill_changed(old, &mut object);
         self.apply_mutating_policies(verb, key, &mut object, stored, &mut report)?;
+        if self.apply_mutating_webhooks(verb, key, &mut object, old)? {
+            self.check_supported_fields(&mut object)?;
+            Limits::for_key(self.view, key).fill_changed(old, &mut object);
+            metadata::recheck(&object, &mut report);
+        }
 
         let operation = self.base_operation(key, stored, preconditions);
         let change =
@@ -141,6 +146,7 @@ impl Change {
         handler(object)?.authorize(&request)?;
         let operation = self.target.verb;
         context.evaluate_policies(PolicyRequest { operation, key, object: Some(object), old })?;
+        context.check_validating_webhooks(operation, key, object, old)?;
         self.notes = context.notes.take();
         Ok(())
     }

@@ -19,6 +19,9 @@ use super::{
 };
 use crate::auth::Identity;
 
+/// The page size if webhooks review each deletion. The calls of one page are made in parallel.
+const REVIEWED_PAGE_MAX: usize = 64;
+
 /// One page of a collection delete.
 #[derive(Debug)]
 pub struct Collection {
@@ -65,6 +68,9 @@ pub fn collect(
         0 => DELETE_COLLECTION_MAX,
         limit => limit.min(DELETE_COLLECTION_MAX),
     };
+    let limit = if inputs.webhooks.is_some() { limit.min(REVIEWED_PAGE_MAX) } else { limit };
+    let mut pending = Vec::new();
+    let mut has_more = false;
     let mut matching = view
         .candidates(kind, namespace, &selector, None)
         .filter(|record| !record.is_terminating() && record.matches(&selector));
@@ -78,6 +84,10 @@ pub fn collect(
             warnings.push(built_in::skipped_warning(&record.key));
             continue;
         }
+        if operations.len() + pending.len() == limit {
+            has_more = true;
+            break;
+        }
         let delete = DeleteRequest {
             key: Some(record.key.to_proto()),
             preconditions: Some(Preconditions {
@@ -88,16 +98,23 @@ pub fn collect(
             propagation: request.propagation,
             ..DeleteRequest::default()
         };
-        let operation = context.delete(delete)?;
+        let operation = match context.delete(delete) {
+            Err(refusal @ Refusal::WebhookPending { .. }) => {
+                pending.push(refusal);
+                continue;
+            }
+            result => result?,
+        };
         bytes += operation.encoded_len();
         large_bytes += if record.is_large() { record.encoded().len() } else { 0 };
         let is_full = bytes > BATCH_BYTES_MAX || large_bytes > COMMAND_BYTES_MAX;
-        if operations.len() == limit || (is_full && !operations.is_empty()) {
-            return Ok(Collection { operations, has_more: true, warnings });
+        if is_full && !operations.is_empty() {
+            has_more = true;
+            break;
         }
         operations.push((record.key.clone(), operation));
     }
-    Ok(Collection { operations, has_more: false, warnings })
+    pending.pop().map_or(Ok(Collection { operations, has_more, warnings }), Err)
 }
 
 /// Authorizes the list and the delete, and validates the request.

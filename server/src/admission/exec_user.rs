@@ -50,6 +50,7 @@ impl ExecUser<'_> {
                 policies: &Policies::default(),
                 sealer,
                 ingress: None,
+                webhooks: None,
             },
             dry_run: true,
             notes: &RefCell::default(),

@@ -79,6 +79,11 @@ impl AdmissionContext<'_> {
             }
             .into());
         }
+        self.notes.borrow_mut().subresource = match (request.scale, request.ephemeral_containers) {
+            (true, _) => "scale",
+            (_, true) => "ephemeralcontainers",
+            _ => "",
+        };
         let mut pending = match &request.kubernetes {
             Some(patch) => self.patch_kubernetes(&key, &request, patch)?,
             None => self.merge_patch(&key, &request)?,

@@ -54,6 +54,32 @@ pub enum Refusal {
     /// One or more policies deny the write.
     #[error("{}", describe_denials(.0))]
     Policies(Vec<Finding>),
+    /// The request needs a webhook's response, which has not arrived yet.
+    #[error("webhook {webhook:?} has not responded yet")]
+    WebhookPending {
+        /// The webhook's name.
+        webhook: String,
+        /// How long a controller should wait before it retries.
+        retry_after_ms: u32,
+    },
+    /// A webhook denies the request.
+    #[error("{message}")]
+    WebhookDenied {
+        /// The webhook's name and its explanation.
+        message: String,
+        /// The HTTP status code that it chose.
+        code: i32,
+        /// The Kubernetes reason that it chose; may be empty.
+        reason: String,
+    },
+    /// A webhook whose failures are not ignored gave no valid response.
+    #[error("failed calling webhook {webhook:?}: {problem}")]
+    WebhookFailed {
+        /// The webhook's name.
+        webhook: String,
+        /// The cause.
+        problem: String,
+    },
     /// An agent sent a routine event to a namespace that is flooded with events.
     #[error("namespace {namespace} has too many events")]
     TooManyEvents {
@@ -82,8 +108,11 @@ impl Refusal {
             | Self::BeingDeleted { .. }
             | Self::FieldConflicts(_)
             | Self::Policies(_)
+            | Self::WebhookPending { .. }
             | Self::Invalid(_) => true,
             Self::BuiltIn { .. } | Self::Unsealable(_) | Self::TooLarge { .. } => false,
+            // Webhooks are called on a linearizable view.
+            Self::WebhookDenied { .. } | Self::WebhookFailed { .. } => false,
             // This depends on the state, but is not worth a round trip to the other servers.
             Self::TooManyEvents { .. } => false,
         }

@@ -386,5 +386,6 @@ fn leader_inputs() -> LeaderInputs<'static> {
         sealer: &SEALER,
         policies,
         ingress: None,
+        webhooks: None,
     }
 }

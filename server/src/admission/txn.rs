@@ -128,7 +128,7 @@ pub(super) fn map_branch<T, U>(
     let run = |(index, operation)| {
         phase(operation).map_err(|refusal| refusal.with_prefix(&format!("{name}[{index}]")))
     };
-    branch.into_iter().enumerate().map(run).collect()
+    super::webhooks::try_all(branch.into_iter().enumerate().map(run))
 }
 
 /// Rejects a branch that creates an object in a namespace that it also deletes. Each operation is

@@ -19,6 +19,7 @@ pub(super) mod secret;
 pub(super) mod service;
 pub(super) mod stateful_set;
 pub(super) mod storage;
+pub(super) mod webhook;
 pub(super) mod workload;
 
 use std::collections::BTreeSet;

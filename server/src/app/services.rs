@@ -54,6 +54,7 @@ use crate::{
         Sessions,
         snapshots::{BlobsService, PodSnapshotsService},
     },
+    webhooks::Webhooks,
     writes::{Peers, Writes},
 };
 
@@ -78,6 +79,7 @@ pub(super) struct Services {
     pub(super) id: ServerId,
     pub(super) cluster_id: ClusterId,
     pub(super) writes: Writes,
+    pub(super) webhooks: Webhooks,
     pub(super) reads: Reads,
     pub(super) raft: Handle,
     pub(super) peers: Peers,
@@ -136,6 +138,7 @@ impl Services {
         let certificates = CertificatesService::new(self.raft.clone(), self.members.clone());
         let pods = self.sessions.pods(
             self.reads.clone(),
+            self.webhooks.clone(),
             self.access_changes.clone(),
             self.authenticator.clone(),
         );

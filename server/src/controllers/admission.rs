@@ -1,21 +1,27 @@
 //! Runs admission on the objects that controllers create for users, so that defaults, validation,
-//! policies and quotas apply to them too.
+//! policies, webhooks and quotas apply to them too. It never waits: after `Refusal::WebhookPending`,
+//! the controller submits the same write again.
 
 use std::sync::Arc;
 
 use boss_base::clock::Clock;
 use boss_proto::{
     ids::Uid,
-    v1::{CreateRequest, Object, PatchRequest, Preconditions},
+    v1::{CreateRequest, DeleteRequest, Object, PatchRequest, Preconditions, UpdateRequest},
 };
-use boss_raft::state::{Record, View};
+use boss_raft::state::{Digest, Record, View};
+use prost::Message;
 use serde_json::json;
 
 use super::leader::Write;
 use crate::{
-    admission::{self, LeaderInputs, Policies, Refusal},
+    admission::{
+        self, LeaderInputs, Policies, Refusal,
+        webhooks::{Operation, any_rule_matches},
+    },
     auth::Identity,
     sealing::Sealer,
+    webhooks::Webhooks,
 };
 
 /// The admission path of one controller.
@@ -24,6 +30,8 @@ pub(crate) struct Admission {
     policies: Policies,
     sealer: Sealer,
     clock: Arc<dyn Clock>,
+    webhooks: Option<Webhooks>,
+    round: Option<u64>,
 }
 
 impl Admission {
@@ -35,13 +43,57 @@ impl Admission {
             policies: Policies::default(),
             sealer,
             clock,
+            webhooks: None,
+            round: None,
         }
+    }
+
+    /// Enables the calls of webhooks. Without them, a write that one matches stays pending.
+    #[must_use]
+    pub(crate) fn with_webhooks(self, webhooks: Webhooks) -> Self {
+        Self { webhooks: Some(webhooks), ..self }
+    }
+
+    /// Begins a round of planning, within which identical writes are for different objects.
+    pub(crate) fn begin_round(&mut self) {
+        self.round = Some(self.round.map_or(0, |round| round + 1));
+    }
+
+    /// Replaces an object if it is unchanged. The write is admitted only if a webhook asks for it.
+    pub(crate) fn update(
+        &self,
+        view: &View,
+        observed: &Record,
+        mut object: Object,
+    ) -> Result<Write, Refusal> {
+        if !any_rule_matches(view, observed.kind(), Operation::Update) {
+            return Ok(Write::update(observed, object));
+        }
+        if let Some(metadata) = object.metadata_mut() {
+            metadata.resource_version = observed.revision.0;
+        }
+        let request = UpdateRequest { object: Some(object), ..UpdateRequest::default() };
+        self.admit(view, &request, admission::Write::Update)
+    }
+
+    /// Admits the deletion of an object, if a webhook asks for it.
+    pub(crate) fn check_delete(&self, view: &View, observed: &Record) -> Result<(), Refusal> {
+        if !any_rule_matches(view, observed.kind(), Operation::Delete) {
+            return Ok(());
+        }
+        let uid = Some(observed.uid().to_string());
+        let request = DeleteRequest {
+            key: Some(observed.key.to_proto()),
+            preconditions: Some(Preconditions { uid, resource_version: None }),
+            ..DeleteRequest::default()
+        };
+        self.admit(view, &request, admission::Write::Delete).map(drop)
     }
 
     /// Admits the creation of an object and returns the write.
     pub(crate) fn create(&self, view: &View, object: Object) -> Result<Write, Refusal> {
         let request = CreateRequest { object: Some(object), ..CreateRequest::default() };
-        self.admit(view, admission::Write::Create(request))
+        self.admit(view, &request, admission::Write::Create)
     }
 
     /// Admits a change of a workload's replicas, on the condition that it is unchanged since
@@ -60,10 +112,15 @@ impl Admission {
             scale: true,
             ..PatchRequest::default()
         };
-        self.admit(view, admission::Write::Patch(request))
+        self.admit(view, &request, admission::Write::Patch)
     }
 
-    fn admit(&self, view: &View, write: admission::Write) -> Result<Write, Refusal> {
+    fn admit<R: Message + Clone>(
+        &self,
+        view: &View,
+        request: &R,
+        to_write: fn(R) -> admission::Write,
+    ) -> Result<Write, Refusal> {
         let inputs = LeaderInputs {
             uid: &Uid::random,
             now_ms: self.clock.unix_millis(),
@@ -71,7 +128,20 @@ impl Admission {
             policies: &self.policies,
             sealer: &self.sealer,
             ingress: None,
+            webhooks: None,
         };
-        admission::admit(view, &self.identity, write, inputs).map(Write::admitted)
+        let admit = |view: &View, inputs: LeaderInputs<'_>| {
+            admission::admit(view, &self.identity, to_write(request.clone()), inputs)
+                .map(Write::admitted)
+        };
+        match (admit(view, inputs), &self.webhooks) {
+            (Err(Refusal::WebhookPending { .. }), Some(webhooks)) => {
+                let id = Digest::of(&[self.identity.uid.as_bytes(), &request.encode_to_vec()]);
+                webhooks.try_admit(view, (id, self.round), |view, calls| {
+                    calls.replay(inputs, |inputs| admit(view, inputs))
+                })
+            }
+            (result, _) => result,
+        }
     }
 }

@@ -211,6 +211,21 @@ fn describe_refusal(refusal: &Refusal) -> (Code, ErrorInfo) {
         Refusal::TooLarge { .. } => {
             (Code::InvalidArgument, info("TOO_LARGE", "make the object smaller"))
         }
+        Refusal::WebhookPending { .. } => {
+            (Code::Unavailable, retryable("WEBHOOK_PENDING", "send the same request again"))
+        }
+        Refusal::WebhookDenied { code, reason, .. } => {
+            // The Kubernetes API reads the status from this hint.
+            let hint = format!("the webhook responded with status {code} {reason}");
+            (Code::PermissionDenied, info("WEBHOOK_DENIED", hint.trim_end()))
+        }
+        Refusal::WebhookFailed { .. } => (
+            Code::Unavailable,
+            info(
+                "WEBHOOK_FAILED",
+                "ask an administrator to repair the webhook or delete its configuration",
+            ),
+        ),
         Refusal::TooManyEvents { .. } => {
             (Code::FailedPrecondition, info("TOO_MANY_EVENTS", "send only warnings for a minute"))
         }

@@ -97,6 +97,17 @@ impl Error {
         }
     }
 
+    /// Whether the write is waiting for a webhook, so that a retry resumes it.
+    pub(crate) fn is_webhook_pending(&self) -> bool {
+        match self {
+            Self::Refused(admission::Refusal::WebhookPending { .. }) => true,
+            Self::Forwarded(refusal) => {
+                refusal.info.as_ref().is_some_and(|info| info.reason == "WEBHOOK_PENDING")
+            }
+            _ => false,
+        }
+    }
+
     pub(crate) fn from_propose(error: ProposeError, is_repeatable: bool) -> Self {
         match error {
             ProposeError::Timeout | ProposeError::ShuttingDown => {

@@ -7,6 +7,7 @@ mod exec_options;
 mod files;
 mod node_calls;
 mod port_forward;
+mod webhooks;
 
 use std::{future, sync::Arc, time::Duration};
 
@@ -50,6 +51,7 @@ use crate::{
     auth::{AccessChanges, Authenticator, Identity},
     error::{Error, status},
     reads::{Consistency, Reads},
+    webhooks::Webhooks,
 };
 
 /// How long to wait for the first message of a stream.
@@ -67,6 +69,7 @@ const SIGNAL_MAX: u32 = 31;
 pub struct PodsService {
     sessions: Arc<Sessions>,
     reads: Reads,
+    webhooks: Webhooks,
     access_changes: AccessChanges,
     authenticator: Authenticator,
 }
@@ -75,10 +78,11 @@ impl PodsService {
     pub(super) fn new(
         sessions: Arc<Sessions>,
         reads: Reads,
+        webhooks: Webhooks,
         access_changes: AccessChanges,
         authenticator: Authenticator,
     ) -> Self {
-        Self { sessions, reads, access_changes, authenticator }
+        Self { sessions, reads, webhooks, access_changes, authenticator }
     }
 }
 
@@ -140,6 +144,12 @@ impl Pods for PodsService {
         if !user.is_empty() {
             self.authorize_user(&authorized, &start.container, &user)?;
         }
+        let exec = webhooks::Connection::Exec {
+            container: &start.container,
+            command: &start.command,
+            tty: start.terminal,
+        };
+        self.check_webhooks(&authorized, exec).await?;
         let env = self.exec_env(&authorized);
         if !env.is_empty() {
             start.options.get_or_insert_default().env.splice(..0, env);
@@ -168,6 +178,11 @@ impl Pods for PodsService {
         });
         let authorized = self.authorize_pod(caller, &pod, &mut start.container, ATTACH).await?;
         check_signal(start.signal)?;
+        self.check_webhooks(
+            &authorized,
+            webhooks::Connection::Attach { container: &start.container },
+        )
+        .await?;
         let input = after_start(request.into_inner(), |request| match &request.body {
             Some(attach_request::Body::Input(bytes)) => bytes.len() <= EXEC_MESSAGE_BYTES_MAX,
             Some(attach_request::Body::Signal(number)) => check_signal(*number).is_ok(),
@@ -198,6 +213,7 @@ impl Pods for PodsService {
         let requirement = PodRequirement { subresource: "exec", must_be_active: false };
         let authorized =
             self.authorize_pod(caller, &pod, &mut start.container, requirement).await?;
+        self.check_webhooks(&authorized, webhooks::Connection::files(&start.container)).await?;
         if start.path.is_empty() || start.path.contains('\0') {
             let problem = "is empty or contains a NUL byte";
             return Err(
@@ -247,6 +263,7 @@ impl Pods for PodsService {
             let problem = format!("{} is not a valid port", start.port);
             return Err(Error::invalid("start.port", problem, "use a port from 1 to 65535").into());
         };
+        self.check_webhooks(&authorized, webhooks::Connection::PortForward { port }).await?;
         let (header, credit) = FLOW_CONTROL_HEADER;
         let has_flow_control = request.metadata().get(header).is_some_and(|value| value == credit);
         let input = after_start(request.into_inner(), |request| match &request.body {

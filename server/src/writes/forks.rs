@@ -13,6 +13,7 @@ use boss_raft::{
     ApplyVersion, ProposeError,
     state::{Outcome, View},
 };
+use futures_util::future::try_join_all;
 use prost::Message;
 
 use super::{ADMISSIONS_MAX, Attempt, Error, IncomingWrite, ReplyWithWarnings, Writes};
@@ -20,6 +21,9 @@ use crate::{
     admission::{self, LeaderInputs, Write},
     auth::Identity,
 };
+
+/// The number of pods that wait for their webhooks together.
+const CONCURRENT_ADMISSIONS: usize = 16;
 
 impl IncomingWrite {
     /// A write that creates the pods of a fork. Below apply version 10 it is an ordinary
@@ -92,16 +96,24 @@ impl Writes {
         // With one timestamp, the pods differ only in name and uid unless a policy mutates them.
         let now_ms = self.0.clock.unix_millis();
         let mut creates = Vec::with_capacity(request.names.len());
-        for name in &request.names {
-            let admit = |view: &View| {
-                let inputs = LeaderInputs { now_ms, ..self.leader_inputs(0) };
-                admission::admit(view, identity, Write::Create(to_create(request, name)), inputs)
-            };
-            let Some((_, create)) = self.admit_with_recheck(self.0.raft.view(), admit).await?
-            else {
-                return Ok(None);
-            };
-            creates.push(Operation { caller: None, ..create });
+        for names in request.names.chunks(CONCURRENT_ADMISSIONS) {
+            let mut admissions = Vec::new();
+            for name in names {
+                let admit = move |view: &View, inputs: LeaderInputs<'_>| {
+                    let inputs = LeaderInputs { now_ms, ..inputs };
+                    admission::admit(
+                        view,
+                        identity,
+                        Write::Create(to_create(request, name)),
+                        inputs,
+                    )
+                };
+                admissions.push(self.admit_with_recheck(self.0.raft.view(), None, 0, admit));
+            }
+            for admitted in try_join_all(admissions).await? {
+                let Some((_, create)) = admitted else { return Ok(None) };
+                creates.push(Operation { caller: None, ..create });
+            }
             // A thousand admissions must not block the other tasks of this thread.
             tokio::task::yield_now().await;
         }

@@ -19,7 +19,7 @@ use super::{
     forwarded,
 };
 use crate::{
-    admission::{Write, upgrade::check_before_forwarding},
+    admission::{Write, upgrade::check_before_forwarding, webhooks::are_configured},
     auth::Identity,
     error::status,
     flow_control::Purpose,
@@ -43,10 +43,11 @@ impl Writes {
         }
         let (method, request) = write.encode();
         let outgoing = Outgoing { method, request, credential: identity.credential.clone() };
+        let timeout = self.response_timeout(write);
         cached!(counter metric::WRITES_FORWARDED).increment(1);
         failpoints::reach("forward.sending");
         let result = tokio::select! {
-            result = tokio::time::timeout(RESPONSE_TIMEOUT, self.0.forward_streams.send(leader, outgoing)) => result,
+            result = tokio::time::timeout(timeout, self.0.forward_streams.send(leader, outgoing)) => result,
             () = self.until_deposed(leader), if write.is_repeatable() => return Ok(Attempt::Unknown),
         };
         failpoints::reach("forward.answered");
@@ -64,6 +65,15 @@ impl Writes {
             Ok(Err(ForwardError::Unknown(problem))) => unknown_outcome(leader, write, &problem),
             Err(_) => unknown_outcome(leader, write, "the response timed out"),
         }
+    }
+
+    /// Allows for the time that the leader may wait for webhooks without responding.
+    fn response_timeout(&self, write: &IncomingWrite) -> Duration {
+        let may_wait = !write.is_repeatable() || matches!(write, IncomingWrite::Forks(_));
+        if may_wait && are_configured(&self.0.raft.view()) {
+            return RESPONSE_TIMEOUT + crate::webhooks::WAIT_MAX;
+        }
+        RESPONSE_TIMEOUT
     }
 
     /// Returns the cluster's apply version while some of its servers may be older builds.

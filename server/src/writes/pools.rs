@@ -14,7 +14,7 @@ use boss_raft::{
 
 use super::{ADMISSIONS_MAX, Attempt, Error, IncomingWrite, Reply, ReplyWithWarnings, Writes};
 use crate::{
-    admission::{self, pools::Claims},
+    admission::{self, LeaderInputs, pools::Claims},
     auth::Identity,
 };
 
@@ -43,7 +43,9 @@ impl Writes {
                 let is_transient = matches!(error, Error::NotLeader | Error::Unknown { .. });
                 if progress.pods.is_empty() && error == Error::NotLeader {
                     return Ok(Attempt::NoLeader);
-                } else if progress.pods.is_empty() {
+                } else if progress.pods.is_empty()
+                    || (error.is_webhook_pending() && write.is_repeatable())
+                {
                     return Err(error);
                 } else if is_transient && write.is_repeatable() {
                     return Err(Error::Unknown { retryable: true });
@@ -70,11 +72,13 @@ impl Writes {
             let view = self.0.raft.view();
             let silent_nodes = self.0.sessions.silent_nodes(&view);
             let claims = Claims { request, indexes: &indexes, silent_nodes: &silent_nodes };
-            let admit = |view: &View| {
-                admission::pools::admit(view, identity, &claims, self.leader_inputs(attempt))
+            let admit = |view: &View, inputs: LeaderInputs<'_>| {
+                admission::pools::admit(view, identity, &claims, inputs)
             };
-            let (view, operations) =
-                self.admit_with_recheck(view, admit).await?.ok_or(Error::NotLeader)?;
+            let (view, operations) = self
+                .admit_with_recheck(view, Some((identity, write)), attempt, admit)
+                .await?
+                .ok_or(Error::NotLeader)?;
             if progress.warnings.is_empty() {
                 progress.warnings = operations.last().map(admission::warnings).unwrap_or_default();
             }

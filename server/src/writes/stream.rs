@@ -423,10 +423,15 @@ async fn readmit(
         Ok(write) => IncomingWrite::from(write),
         Err(error) => return Ok(Err(error)),
     };
-    match writes.admit_and_propose(identity, &write).await {
-        Ok(Attempt::Done(response)) => Ok(Ok(*response)),
-        Ok(Attempt::NoLeader | Attempt::Unknown) => Err(Error::NotLeader),
-        Err(error) => Ok(Err(error)),
+    loop {
+        match writes.admit_and_propose(identity, &write).await {
+            Ok(Attempt::Done(response)) => return Ok(Ok(*response)),
+            Ok(Attempt::NoLeader | Attempt::Unknown) => return Err(Error::NotLeader),
+            // A retry by the client would come after its later writes.
+            Err(error) if error.is_webhook_pending() => {}
+            Err(error) => return Ok(Err(error)),
+        }
+        tokio::time::sleep(super::LEADER_RETRY_INTERVAL).await;
     }
 }
 

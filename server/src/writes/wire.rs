@@ -33,6 +33,7 @@ const FORK: &str = "/boss.v1.Sandboxes/Fork";
 const DELETE_COLLECTION: &str = "/boss.v1.Registry/DeleteCollection";
 
 /// A write as it is received by any server.
+#[derive(Clone)]
 pub enum IncomingWrite {
     /// A write that the receiving server has decoded.
     Decoded(Write),

@@ -24,6 +24,7 @@ use boss_server::{
     scheduler::place_on_create::PlaceOnCreate,
     sealing::Sealer,
     sessions::{self, Sessions},
+    webhooks::{Webhooks, WebhooksDeps},
     writes::Peers,
 };
 use futures_util::{StreamExt, stream::BoxStream};
@@ -95,6 +96,13 @@ impl Leader {
             peers,
             place_on_create: placer.clone(),
             terminated_pods_max: TERMINATED_PODS_MAX,
+            webhooks: Webhooks::start(WebhooksDeps {
+                raft: handle.clone(),
+                sessions: sessions.clone(),
+                network: boss_base::net::Network::default(),
+                clock: clock.clone(),
+                tasks: tasks.clone(),
+            }),
             ingress: None,
         });
         let (heartbeats_sender, inbound) = mpsc::channel(1);

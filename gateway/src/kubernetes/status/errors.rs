@@ -31,6 +31,7 @@ impl Status {
                 forbidden(&format!("unable to create new content in namespace {namespace} because it is being terminated"))
                     .with_cause("NamespaceTerminating", format!("namespace {namespace} is being terminated"), "metadata.namespace")
             }
+            ("WEBHOOK_DENIED", _) => webhook_denial(detail),
             ("QUOTA_EXCEEDED", _) => forbidden(&format!("exceeded quota: {detail}")),
             ("BUILT_IN", _) | (_, Error::Forbidden(_)) => forbidden(&detail.message),
             ("BEING_DELETED", _) => conflict(&with_hint(detail)),
@@ -71,6 +72,10 @@ impl Status {
         let detail = error.detail();
         let message = detail.message.as_str();
         match error {
+            _ if detail.reason == "WEBHOOK_DENIED" => webhook_denial(detail),
+            _ if detail.reason == "WEBHOOK_FAILED" => {
+                Self::internal(format!("Internal error occurred: {message}"))
+            }
             Error::Unauthenticated(_) => Self::unauthorized(message),
             Error::Forbidden(_) => Self::forbidden(message),
             Error::NotFound(_) => Self::not_found(message),
@@ -102,6 +107,27 @@ impl Status {
     pub(in crate::kubernetes) fn missing(key: &Key) -> Self {
         Self::not_found(format!("{} not found", subject(key))).with_key(key)
     }
+}
+
+/// Restores the webhook's own code and reason from a hint such as `the webhook responded with
+/// status 403 Forbidden`.
+fn webhook_denial(detail: &Detail) -> Status {
+    let reasons = [
+        "AlreadyExists",
+        "BadRequest",
+        "Conflict",
+        "Forbidden",
+        "InternalError",
+        "Invalid",
+        "NotFound",
+    ];
+    let reason = reasons.into_iter().find(|reason| detail.hint.ends_with(*reason));
+    let code = detail.hint.split(' ').find_map(|word| word.parse::<StatusCode>().ok());
+    Status::new(
+        code.unwrap_or(StatusCode::BAD_REQUEST),
+        reason.unwrap_or_default(),
+        &*detail.message,
+    )
 }
 
 /// Parses a message such as `a.b is owned by "one"; c is owned by "two"`.

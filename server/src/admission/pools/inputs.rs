@@ -13,6 +13,8 @@ use boss_proto::{
 };
 use boss_raft::state::{Record, View};
 
+use crate::admission::webhooks;
+
 /// The current version of each input. Empty for a pool without inputs, so that its template hash is
 /// the same as in the previous release.
 pub(super) fn versions(view: &View, pool: &Record) -> Vec<String> {
@@ -47,6 +49,7 @@ pub(super) fn keys(view: &View, pool: &Record) -> BTreeSet<Key> {
         keys.insert(policy.clone());
         keys.extend(params_key(spec));
     }
+    keys.extend(webhooks::pod_mutators(view, namespace).into_iter().cloned());
     if let Some(spec) = references::spec_of(&pool.object) {
         keys.extend(referenced_keys(namespace, spec));
     }

@@ -15,7 +15,7 @@ use boss_raft::state::{Record, pools};
 
 use super::{inputs, warm_pod};
 use crate::{
-    admission::{AdmissionContext, take_object},
+    admission::{AdmissionContext, AdmissionNotes, take_object, webhooks},
     auth::Identity,
 };
 
@@ -29,19 +29,35 @@ impl AdmissionContext<'_> {
     /// Whether the pool's pods with this template hash can stand in for the admitted pod `claimed`.
     pub(super) fn can_use_warm_pod(&self, pool: &Record, hash: &str, claimed: &Pod) -> bool {
         let Some(metadata) = &claimed.metadata else { return false };
-        if inputs::mutating_policies(self.view).next().is_none() {
+        let has_webhooks = !webhooks::pod_mutators(self.view, &pool.key.namespace).is_empty();
+        if !has_webhooks && inputs::mutating_policies(self.view).next().is_none() {
             let template = pool.object.template().and_then(|template| template.metadata.as_ref());
             return has_same_start_metadata(template, claimed);
         }
-        let Some(warm) = self.admit_warm_pod(pool, hash, &metadata.name) else { return false };
-        // The template hash does not track a Secret or ConfigMap that only a policy references.
-        let referenced =
+        // The template hash does not track a Secret or ConfigMap that only a mutation references.
+        let mut referenced =
             claimed.spec.iter().flat_map(|spec| references::of(&pool.key.namespace, spec));
         let tracked = inputs::keys(self.view, pool);
-        referenced.into_iter().all(|key| tracked.contains(&key))
-            && immutable_spec(&warm) == immutable_spec(claimed)
-            && warm.metadata.as_ref().is_some_and(|warm| is_metadata_compatible(warm, metadata))
-            && has_same_start_metadata(warm.metadata.as_ref(), claimed)
+        if !referenced.all(|key| tracked.contains(&key)) {
+            return false;
+        }
+        let spec = immutable_spec(claimed);
+        let is_equivalent = |warm: &Pod| {
+            let mut warm_spec = immutable_spec(warm);
+            if has_webhooks && spec.node_name.is_empty() {
+                // The scheduler has bound the stored pod.
+                warm_spec.node_name.clear();
+            }
+            warm_spec == spec
+                && warm.metadata.as_ref().is_some_and(|warm| is_metadata_compatible(warm, metadata))
+                && has_same_start_metadata(warm.metadata.as_ref(), claimed)
+        };
+        if has_webhooks {
+            // A webhook may answer differently each time, so compare the pods that apply can choose.
+            let mut warm = pools::pods_of_template(self.view, pool, hash).peekable();
+            return warm.peek().is_some() && warm.all(|warm| warm.pod().is_some_and(is_equivalent));
+        }
+        self.admit_warm_pod(pool, hash, &metadata.name).is_some_and(|warm| is_equivalent(&warm))
     }
 
     /// The pod that the pool's controller would create now, under the claim's name.
@@ -57,7 +73,10 @@ impl AdmissionContext<'_> {
             request_id: None,
             inputs: self.inputs,
             dry_run: false,
-            notes: &RefCell::default(),
+            notes: &RefCell::new(AdmissionNotes {
+                skips_webhooks: true,
+                ..AdmissionNotes::default()
+            }),
         };
         match context.admit_create(object, key).ok()?.action? {
             Action::Create(create) => Pod::try_from_object(create.object?).ok(),

@@ -70,9 +70,9 @@ struct AutoscalerState {
 impl Autoscalers {
     /// Creates the controller for one term.
     pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
-        let ControllerContext { leader, clock, events, sealer, sessions, .. } = context;
+        let ControllerContext { leader, clock, events, sealer, sessions, webhooks, .. } = context;
         Self {
-            admission: Admission::new(Self::NAME, sealer, clock.clone()),
+            admission: Admission::new(Self::NAME, sealer, clock.clone()).with_webhooks(webhooks),
             changes: leader.changes(&[Kind::HorizontalPodAutoscaler]),
             usage: Collector::new(sessions, clock.clone()),
             tracked: BTreeMap::new(),
@@ -125,6 +125,10 @@ impl Autoscalers {
         };
         if let Some(Rescale { target, replicas, .. }) = evaluation.rescale.clone() {
             let refusal = match self.admission.scale(&view, &target, replicas) {
+                Err(crate::admission::Refusal::WebhookPending { .. }) => {
+                    tracked.due = self.clock.monotonic() + USAGE_POLL;
+                    return Ok(None);
+                }
                 Err(refusal) => Some(refusal.to_string()),
                 Ok(write) => match self.leader.write(vec![write]).await?.pop() {
                     Some(outcome) if matches!(was_written(&outcome, key), Ok(false)) => {

@@ -73,7 +73,8 @@ impl Lifetimes {
     /// Creates the controller for one term.
     pub(in crate::controllers) fn new(context: ControllerContext) -> Self {
         Self {
-            admission: Admission::new(Self::NAME, context.sealer, Arc::clone(&context.clock)),
+            admission: Admission::new(Self::NAME, context.sealer, Arc::clone(&context.clock))
+                .with_webhooks(context.webhooks),
             leader: context.leader,
             clock: context.clock,
             events: context.events,
@@ -170,6 +171,10 @@ impl Lifetimes {
         }
         match self.admission.create(view, plan::successor(old.pod()?, cause, now_ms).into()) {
             Ok(write) => Some(write.replace_if_unchanged(old)),
+            Err(crate::admission::Refusal::WebhookPending { retry_after_ms, .. }) => {
+                self.schedule(old, now_ms + u64::from(retry_after_ms));
+                None
+            }
             Err(refusal) => {
                 self.report_rejection(old, &refusal.to_string(), now_ms);
                 None

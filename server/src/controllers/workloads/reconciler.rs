@@ -39,6 +39,8 @@ use crate::{
 /// The number of writes admitted before the task yields. Admitting a thousand pods at once would
 /// delay even heartbeats.
 const ADMISSIONS_PER_YIELD: usize = 16;
+/// The number of writes of one workload that may wait for webhooks at a time.
+const WAITING_WRITES_MAX: usize = 16;
 /// After a round that writes only statuses, the controller sleeps for this multiple of the round's
 /// duration. The pods of a large workload become ready one by one, and each round visits all of
 /// them.
@@ -116,9 +118,16 @@ impl<W: Workload> Reconciler<W> {
     #[must_use]
     pub(crate) fn new(context: ControllerContext) -> Self {
         let ControllerContext {
-            leader, clock, events, sealer, place_on_create, backpressure, ..
+            leader,
+            clock,
+            events,
+            sealer,
+            place_on_create,
+            backpressure,
+            webhooks,
+            ..
         } = context;
-        let admission = Admission::new(W::NAME, sealer, clock.clone());
+        let admission = Admission::new(W::NAME, sealer, clock.clone()).with_webhooks(webhooks);
         let mut reconciler = Self {
             leader,
             admission,
@@ -191,24 +200,54 @@ impl<W: Workload> Reconciler<W> {
         };
         let mut writes = Vec::new();
         let mut pending = Vec::new();
+        self.admission.begin_round();
         for (record, plan) in plans {
             if let Some(requeue_at_ms) = plan.requeue_at_ms {
                 self.worklist.add_later(record.key.clone(), requeue_at_ms);
             }
-            if !plan.steps.is_empty() {
-                // Requeue until a plan is empty: there may be more to do, even if the writes fail.
-                self.worklist.add(record.key.clone(), now_ms);
-            }
-            for step in plan.steps {
-                self.prepare(view, record, step, &mut writes, &mut pending);
-                if writes.len() % ADMISSIONS_PER_YIELD == 0 {
-                    tokio::task::yield_now().await;
-                }
-            }
+            self.prepare_all(view, record, plan.steps, &mut writes, &mut pending).await;
         }
         (writes, pending)
     }
 
+    /// Converts the steps of one plan to writes, as far as they do not wait for webhooks.
+    async fn prepare_all(
+        &mut self,
+        view: &View,
+        owner: &Arc<Record>,
+        steps: Vec<Step>,
+        writes: &mut Vec<Write>,
+        pending: &mut Vec<PendingWrite>,
+    ) {
+        // Requeue until a plan is empty: there may be more to do, even if the writes fail.
+        let has_steps = !steps.is_empty();
+        let mut delays_ms = Vec::new();
+        let mut waiting_action = None;
+        for step in steps {
+            // A later step may rely on the waiting one, unless it does the same to another pod.
+            let action = (std::mem::discriminant(&step.action), step.starts_or_stops_pod());
+            if waiting_action.is_some_and(|waiting| waiting != action || !action.1)
+                || delays_ms.len() == WAITING_WRITES_MAX
+            {
+                break;
+            }
+            if let Some(delay_ms) = self.prepare(view, owner, step, writes, pending) {
+                delays_ms.push(delay_ms);
+                waiting_action = Some(action);
+            }
+            if writes.len().is_multiple_of(ADMISSIONS_PER_YIELD) {
+                tokio::task::yield_now().await;
+            }
+        }
+        let now_ms = self.now_ms(view);
+        match delays_ms.into_iter().min() {
+            Some(delay_ms) => self.worklist.add_later(owner.key.clone(), now_ms + delay_ms),
+            None if has_steps => self.worklist.add(owner.key.clone(), now_ms),
+            None => {}
+        }
+    }
+
+    /// Converts a step to a write. Returns the delay in milliseconds if it waits for a webhook.
     fn prepare(
         &mut self,
         view: &View,
@@ -216,7 +255,7 @@ impl<W: Workload> Reconciler<W> {
         step: Step,
         writes: &mut Vec<Write>,
         pending: &mut Vec<PendingWrite>,
-    ) {
+    ) -> Option<u64> {
         let is_create = matches!(step.action, Action::Create(_));
         let is_status = matches!(step.action, Action::Status(_) | Action::Transaction(..));
         let is_generated = match &step.action {
@@ -227,11 +266,18 @@ impl<W: Workload> Reconciler<W> {
         };
         let write = match action_to_write(&self.admission, view, owner, step.action) {
             Ok(write) => write,
-            Err(refusal) => return self.record_rejection(owner, view, &refusal.to_string(), false),
+            Err(Refusal::WebhookPending { retry_after_ms, .. }) => {
+                return Some(retry_after_ms.into());
+            }
+            Err(refusal) => {
+                self.record_rejection(owner, view, &refusal.to_string(), false);
+                return None;
+            }
         };
         writes.push(write);
         let owner = owner.clone();
         pending.push(PendingWrite { owner, is_create, is_status, is_generated, event: step.event });
+        None
     }
 
     /// Handles the outcome of a write.
@@ -391,9 +437,12 @@ pub(super) fn action_to_write(
     owner: &Record,
     action: Action,
 ) -> Result<Write, Refusal> {
+    if let Action::Delete(record) | Action::DeleteUnchanged(record) = &action {
+        admission.check_delete(view, record)?;
+    }
     Ok(match action {
         Action::Create(object) => admission.create(view, object)?,
-        Action::Update(record, object) => Write::update(&record, object),
+        Action::Update(record, object) => admission.update(view, &record, object)?,
         Action::Status(object) => Write::status(owner, object),
         Action::Delete(record) => Write::delete(&record),
         Action::DeleteUnchanged(record) => Write::delete_unchanged(&record),

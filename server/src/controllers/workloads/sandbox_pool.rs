@@ -41,6 +41,7 @@ impl Workload for SandboxPools {
         Kind::PodSnapshot,
         Kind::RuntimeClass,
         Kind::AdmissionPolicy,
+        Kind::MutatingWebhookConfiguration,
     ];
     const THROTTLE_FACTOR_WHILE_BUSY: u32 = 32;
 
@@ -103,7 +104,9 @@ impl Workload for SandboxPools {
         };
         Some(match record.kind() {
             Kind::Namespace => pools_in(Some(&record.key.name)),
-            Kind::RuntimeClass | Kind::AdmissionPolicy => pools_in(None),
+            Kind::RuntimeClass | Kind::AdmissionPolicy | Kind::MutatingWebhookConfiguration => {
+                pools_in(None)
+            }
             Kind::ConfigMap if is_policy_params(view, &record.key) => pools_in(None),
             Kind::Secret
             | Kind::ConfigMap

@@ -68,6 +68,12 @@ impl Commands for PodsService {
         if !spec.user.is_empty() {
             self.authorize_user(&authorized, &target.container, &spec.user)?;
         }
+        let exec = super::webhooks::Connection::Exec {
+            container: &target.container,
+            command: &spec.args,
+            tty: spec.terminal.is_some(),
+        };
+        self.check_webhooks(&authorized, exec).await?;
         let pairs = exec_env.iter().filter_map(|variable| variable.split_once('='));
         let exec_env = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let request = NodeCommandRequest { body: Some(NodeRequestBody::Start(start)), exec_env };

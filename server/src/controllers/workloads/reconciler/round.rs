@@ -13,6 +13,7 @@ use super::{
     },
     Reconciler, THROTTLE_MAX, Workload,
 };
+use crate::admission::webhooks::{Operation, any_rule_matches};
 
 /// The maximum number of workloads in one round. Their writes share log entries.
 const OBJECTS_PER_ROUND: usize = 64;
@@ -84,8 +85,10 @@ impl<W: Workload> Reconciler<W> {
         plan.requeue_at(rejection.map(|rejection| rejection.retry_at_ms));
         if let Some(rejection) = rejection.filter(|rejection| rejection.retry_at_ms > now_ms) {
             // During the backoff, drop the writes that would only be rejected again.
-            plan.steps.retain(|step| match step.action {
-                Action::Delete(_) | Action::DeleteUnchanged(_) => true,
+            plan.steps.retain(|step| match &step.action {
+                Action::Delete(record) | Action::DeleteUnchanged(record) => {
+                    !any_rule_matches(view, record.kind(), Operation::Delete)
+                }
                 Action::Status(_) | Action::Transaction(..) => !rejection.is_status,
                 Action::Create(_) | Action::Update(..) => false,
             });

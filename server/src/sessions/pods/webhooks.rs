@@ -1,0 +1,66 @@
+//! Submits connections to pods to the admission webhooks that have `CONNECT` rules.
+
+use serde_json::{Value, json};
+
+use super::{AuthorizedPod, PodsService};
+use crate::{
+    admission::webhooks::{Connect, are_configured},
+    error::Error,
+};
+
+/// A connection as Kubernetes describes it.
+#[derive(Clone, Copy)]
+pub(super) enum Connection<'a> {
+    /// A command, or a file operation, which has no command. Both need `pods/exec`.
+    Exec {
+        container: &'a str,
+        command: &'a [String],
+        tty: bool,
+    },
+    Attach {
+        container: &'a str,
+    },
+    PortForward {
+        port: u16,
+    },
+}
+
+impl<'a> Connection<'a> {
+    pub(super) fn files(container: &'a str) -> Self {
+        Self::Exec { container, command: &[], tty: false }
+    }
+
+    /// Returns the subresource and its options.
+    fn describe(self) -> (&'static str, Value) {
+        match self {
+            Self::Exec { container, command, tty } => (
+                "exec",
+                json!({"kind": "PodExecOptions", "container": container, "command": command, "tty": tty}),
+            ),
+            Self::Attach { container } => {
+                ("attach", json!({"kind": "PodAttachOptions", "container": container}))
+            }
+            Self::PortForward { port } => {
+                ("portforward", json!({"kind": "PodPortForwardOptions", "ports": [port]}))
+            }
+        }
+    }
+}
+
+impl PodsService {
+    pub(super) async fn check_webhooks(
+        &self,
+        authorized: &AuthorizedPod,
+        connection: Connection<'_>,
+    ) -> Result<(), Error> {
+        let view = self.reads.view();
+        if !are_configured(&view) {
+            return Ok(());
+        }
+        let (subresource, mut options) = connection.describe();
+        options["apiVersion"] = "v1".into();
+        let identity = authorized.access.identity();
+        let connect = Connect { identity: &identity, key: &authorized.pod, subresource, options };
+        Ok(Box::pin(self.webhooks.admit_connect(view, connect)).await?)
+    }
+}
