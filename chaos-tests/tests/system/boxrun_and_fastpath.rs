@@ -75,7 +75,7 @@ async fn run(spec: Spec) {
     assert!(boxes.is_empty() && sandboxes.is_empty(), "{boxes}{sandboxes}");
     Box::pin(check_sandboxes(&cluster, endpoint.trim())).await;
 
-    Box::pin(ids_survive_a_restore(&cluster, &python)).await;
+    Box::pin(ids_follow_the_sandbox_id(&cluster, &python)).await;
 
     let following = python.start(&[boxrun.as_str(), "follow"], None);
     let has_started = async || wait::holds(following.stdout() == "before\n", following.stderr());
@@ -111,7 +111,7 @@ async fn run_parts(python: &Bossctl, script: &str, parts: &[&str]) -> (String, S
     (errors, printed)
 }
 
-async fn ids_survive_a_restore(cluster: &Cluster, python: &Bossctl) {
+async fn ids_follow_the_sandbox_id(cluster: &Cluster, python: &Bossctl) {
     for (api, selector) in [("boxrun", "boss.dev/box-id"), ("fastpath", "team=a")] {
         let print_ids = [script(api), "ids".to_owned()];
         let before = python.succeed(&print_ids).await;
@@ -120,6 +120,8 @@ async fn ids_survive_a_restore(cluster: &Cluster, python: &Bossctl) {
         bossctl(cluster, &format!("snapshot create {pod} {api}")).await;
         bossctl(cluster, &format!("snapshot restore {pod} {api}")).await;
         assert_eq!(python.succeed(&print_ids).await, before);
+        bossctl(cluster, &format!("reset {pod}")).await;
+        assert_ne!(python.succeed(&print_ids).await, before);
         bossctl(cluster, &format!("rm -f {pod}")).await;
     }
 }

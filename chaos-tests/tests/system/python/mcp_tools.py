@@ -53,6 +53,12 @@ async def session(client):
     kept = await call("create_sandbox", keep=True)
     listed = {item["name"]: item["kept"] for item in json.loads(await call("list_sandboxes"))}
     assert listed == {box: False, second: False, kept: True}, listed
+
+    reset = await asyncio.create_subprocess_exec(bossctl, "reset", box, stdout=sys.stderr)
+    assert await reset.wait() == 0
+    assert "no sandbox" in await run("true", fails=True)
+    (recreated,) = {item["name"] for item in json.loads(await call("list_sandboxes"))} - {second, kept}
+    await call("delete_sandbox", sandbox=recreated)
     assert used == {tool.name for tool in (await client.list_tools()).tools}
     print(kept)
 

@@ -11,13 +11,13 @@ use boss_client::{
     HeldLease, LeaseOptions, Sandbox,
     sandbox::{self, ClaimOptions, Error, ForkOptions},
 };
-use boss_proto::v1;
+use boss_proto::{lifetime::RECREATIONS, v1};
 use futures_util::{FutureExt, future::join_all};
 use tokio::sync::Mutex;
 
 use crate::{args::mcp::Mcp, commands::lock, session::Session};
 
-/// The label of the pods that a model can access. Forks inherit it.
+/// The label of the pods that a model can access. Its value is `true` until the pod is recreated.
 const LABEL: &str = "mcp.boss.dev/sandbox";
 /// The lease duration: longer than an election or a short network outage.
 const LEASE_DURATION: Duration = Duration::from_secs(60);
@@ -78,20 +78,20 @@ impl<'a> Sandboxes<'a> {
     pub(super) async fn fork(&self, name: &str, count: usize) -> Result<Vec<Sandbox>, String> {
         let source = self.get(name).await?;
         let metadata = source.origin().and_then(|pod| pod.metadata.clone()).unwrap_or_default();
-        let options = ForkOptions { owners: metadata.owner_references, ..ForkOptions::default() };
+        let labels = BTreeMap::from([(LABEL.to_owned(), "true".to_owned())]);
+        let options =
+            ForkOptions { labels, owners: metadata.owner_references, ..ForkOptions::default() };
         let forks = source.fork_with(count, &options).await.map_err(error_text)?;
         Box::pin(wait_until_all_ready(&forks)).await?;
         Ok(forks)
     }
 
     pub(super) async fn get(&self, name: &str) -> Result<Sandbox, String> {
-        let result = Sandbox::get(&self.session.client, &self.session.namespace, name).await;
-        let has_mcp_label = |sandbox: &Sandbox| {
-            let metadata = sandbox.origin().and_then(|pod| pod.metadata.as_ref());
-            metadata.is_some_and(|metadata| metadata.labels.contains_key(LABEL))
-        };
-        match result {
-            Ok(sandbox) if has_mcp_label(&sandbox) => Ok(sandbox),
+        let pod = name.split_once('@').map_or(name, |(pod, _)| pod);
+        match Sandbox::get(&self.session.client, &self.session.namespace, pod).await {
+            Ok(sandbox) if sandbox.origin().and_then(name_of).as_deref() == Some(name) => {
+                Ok(sandbox)
+            }
             Ok(_) | Err(Error::NotFound(_)) => {
                 Err(format!("no sandbox named {name:?}: list_sandboxes shows the existing ones"))
             }
@@ -160,6 +160,15 @@ impl<'a> Sandboxes<'a> {
         }
         pod
     }
+}
+
+/// Returns the name by which the model knows a pod, if it may access it. A recreated pod has another
+/// name, so that the model does not take an empty sandbox for its own.
+pub(super) fn name_of(pod: &v1::Pod) -> Option<String> {
+    let metadata = pod.metadata.as_ref()?;
+    let id = metadata.labels.get(LABEL)?;
+    let is_recreated = id != "true" && metadata.annotations.contains_key(RECREATIONS);
+    Some(if is_recreated { format!("{}@{id}", metadata.name) } else { metadata.name.clone() })
 }
 
 /// Waits until all sandboxes are ready. Deletes all of them if one does not start.

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::{
     excerpt::Excerpt,
-    sandboxes::{Sandboxes, error_text},
+    sandboxes::{Sandboxes, error_text, name_of},
 };
 
 const TIMEOUT_SECONDS_DEFAULT: u32 = 60;
@@ -148,11 +148,12 @@ pub(super) async fn call(
         }
         Tool::ListSandboxes {} => {
             let described = sandboxes.list().await?.into_iter().map(|pod| {
+                let name = name_of(&pod);
                 let metadata = pod.metadata.unwrap_or_default();
-let status = pod.status.unwrap_or_default();
+                let status = pod.status.unwrap_or_default();
                 let image = pod.spec.and_then(|spec| Some(spec.containers.first()?.image.clone()));
                 let is_kept = metadata.owner_references.is_empty();
-                json!({ "name": metadata.name, "image": image, "state": status.phase, "kept": is_kept })
+                json!({ "name": name, "image": image, "state": status.phase, "kept": is_kept })
             });
             Ok(described.collect::<Value>().to_string())
         }

@@ -118,7 +118,10 @@ impl Boxes<'_> {
     /// Finds a box by its id or its name.
     pub(super) async fn find(&self, text: &str) -> Result<v1::Pod, Problem> {
         if let Some(digits) = text.strip_prefix("box_").filter(|suffix| is_id_suffix(suffix)) {
-            if let Some(pod) = self.get(&format!("{}{digits}", pod::PREFIX)).await? {
+            // A recreated pod keeps its name, and has a new id.
+            if let Some(pod) = self.get(&format!("{}{digits}", pod::PREFIX)).await?
+                && pod::id(&pod) == text
+            {
                 return Ok(pod);
             }
             if let Some(pod) = self.select(&format!("{}={digits}", pod::ID_LABEL)).await?.pop() {

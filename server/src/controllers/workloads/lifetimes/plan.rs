@@ -17,6 +17,9 @@ const WARNING_MS: u64 = 60_000;
 const RESET: &str = "Reset";
 /// The cause recorded for a pod that is restored from a snapshot.
 pub(super) const RESTORE: &str = "Restore";
+/// The labels from which BoxRun and MCP derive their ids. They change whenever the sandbox id does,
+/// to the last 12 digits of the old pod's uid.
+const ID_LABELS: [&str; 2] = ["boss.dev/box-id", "mcp.boss.dev/sandbox"];
 
 /// An action on a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -120,6 +123,13 @@ fn recovery_action(
 pub(super) fn successor(old: &Pod, cause: &str, now_ms: u64) -> Pod {
     let mut pod = derived_pod::derive(old, Derivation::Successor);
     let old_uid = old.metadata.as_ref().map(|metadata| metadata.uid.clone()).unwrap_or_default();
+    if cause != RESTORE {
+        let id = old_uid.rsplit('-').next().unwrap_or_default();
+        let labels = pod.metadata.get_or_insert_default().labels.iter_mut();
+        labels
+            .filter(|(key, _)| ID_LABELS.contains(&key.as_str()))
+            .for_each(|(_, value)| id.clone_into(value));
+    }
     let new_annotations = &mut pod.metadata.get_or_insert_default().annotations;
     let count: u32 = new_annotations
         .get(lifetime::RECREATIONS)
@@ -147,6 +157,19 @@ mod tests {
             "apiVersion: boss.dev/v1\nkind: Pod\nmetadata: {{name: p, uid: u}}\nspec: {{nodeName: n1, {spec}}}\nstatus: {{{status}}}"
         );
         Pod::try_from_object(manifest::from_yaml(&text).unwrap().remove(0)).unwrap()
+    }
+
+    #[test]
+    fn foreign_ids_survive_a_restore_but_neither_a_reset_nor_a_recovery() {
+        let mut old = pod("recovery: {policy: Recreate}", "");
+        let metadata = old.metadata.as_mut().unwrap();
+        metadata.uid = "6f1c2a9e-3b7d-4c58-9a10-0123456789ab".to_owned();
+        metadata.labels.extend(ID_LABELS.map(|key| (key.to_owned(), "old".to_owned())));
+        for (cause, id) in [(RESTORE, "old"), (RESET, "0123456789ab"), ("NodeLost", "0123456789ab")]
+        {
+            let labels = successor(&old, cause, 0).metadata.unwrap().labels;
+            assert_eq!(Vec::from_iter(labels.into_values()), [id, id], "{cause}");
+        }
     }
 
     #[test]
