@@ -41,17 +41,8 @@ pub(super) async fn run(args: Commands, session: &Session) -> Result<Exit, Failu
         Commands::Run(args) => Box::pin(start(*args, session)).await,
         Commands::Ls(args) => list(&args, session).await,
         Commands::Follow(args) => {
-            let (handle, to_failure) = find("follow", &args.command, session)?;
-            let mut signals = Signals::listen(signals::TERMINATING);
-            let stream = tokio::select! {
-                stream = terminal::with_spinner("querying", handle.follow(args.offset)) => stream,
-                number = signals.termination() => return Ok(signals::exit_status(number)),
-            };
-            let keys = args.stdin.then_some(args.detach_keys);
-            let pod = sandbox(&args.command.location, session)?;
-            Box::pin(follow(stream.map_err(&to_failure)?, &pod, keys, signals))
+            attach(&args.command, args.offset, args.stdin.then_some(args.detach_keys), session)
                 .await
-                .map_err(to_failure)
         }
         Commands::Wait(command) => {
             let (handle, to_failure) = find("wait for", &command, session)?;
@@ -67,6 +58,23 @@ pub(super) async fn run(args: Commands, session: &Session) -> Result<Exit, Failu
             handle.signal(kill::parse_signal(&signal)?).await.map(|()| Exit::Ok).map_err(to_failure)
         }
     }
+}
+
+/// Follows any process from an offset. With `keys`, standard input is forwarded.
+pub(super) async fn attach(
+    command: &CommandRef,
+    offset: u64,
+    keys: Option<DetachKeys>,
+    session: &Session,
+) -> Result<Exit, Failure> {
+    let (handle, to_failure) = find("follow", command, session)?;
+    let mut signals = Signals::listen(signals::TERMINATING);
+    let stream = tokio::select! {
+        stream = terminal::with_spinner("querying", handle.follow(offset)) => stream,
+        number = signals.termination() => return Ok(signals::exit_status(number)),
+    };
+    let pod = sandbox(&command.location, session)?;
+    Box::pin(follow(stream.map_err(&to_failure)?, &pod, keys, signals)).await.map_err(to_failure)
 }
 
 fn sandbox(location: &ContainerRef, session: &Session) -> Result<Sandbox, Failure> {

@@ -38,7 +38,10 @@ pub(super) async fn run(args: args::Exec, session: &Session) -> Result<Exit, Fai
     let action =
         format!("cannot run {} in pods/{pod}", args.command.first().map_or("", |program| program));
     let tty = args.tty && !args.detach;
-    require_terminal(tty && args.stdin, &action, "omit --tty")?;
+    if tty && args.stdin && !keyboard::is_terminal() {
+        return Err(Failure::new(Exit::BadInput, &action, "standard input is not a terminal")
+            .with_hint("omit --tty"));
+    }
     // A TTY does not imply an interactive user: scripts request one to get coloured output.
     let is_interactive = tty && keyboard::is_terminal();
     let has_session = tty && args.on_disconnect != OnDisconnect::Kill;
@@ -70,9 +73,14 @@ pub(super) async fn reattach(
     name: String,
     session: &Session,
 ) -> Result<Exit, Failure> {
+    if !keyboard::is_terminal() {
+        let location = args::command::ContainerRef { pod: args.pod, container: args.container };
+        let process = args::command::CommandRef { location, id: name };
+        let keys = (!args.no_stdin).then_some(args.detach_keys);
+        return Box::pin(super::command::attach(&process, 0, keys, session)).await;
+    }
     let pod = target::pod(&args.pod)?;
     let action = format!("cannot attach to session {name} of pods/{pod}");
-    require_terminal(true, &action, &format!("bossctl command follow -i {pod} {name}"))?;
     let exec = RemoteProgram {
         sandbox: session.sandbox(&pod).container(args.container),
         action,
@@ -84,14 +92,6 @@ pub(super) async fn reattach(
         detach_keys: args.detach_keys,
     };
     exec.run().await
-}
-
-fn require_terminal(is_required: bool, action: &str, hint: &str) -> Result<(), Failure> {
-    if is_required && !keyboard::is_terminal() {
-        return Err(Failure::new(Exit::BadInput, action, "standard input is not a terminal")
-            .with_hint(hint));
-    }
-    Ok(())
 }
 
 /// Generates a session name that is long enough to be unique within a pod.

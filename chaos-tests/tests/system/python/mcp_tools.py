@@ -42,6 +42,15 @@ async def session(client):
     cancelled.cancel()
     await run("while kill -0 $(cat /pid); do sleep 0.05; done", timeout_seconds=20)
 
+    script = "echo asking; read answer; echo $answer; exit 4"
+    pipe = asyncio.subprocess.PIPE
+    other = await asyncio.create_subprocess_exec(bossctl, "exec", "-i", box, "--", "sh", "-c", script, stdin=pipe, stdout=pipe)
+    await other.stdout.readline()
+    (id,) = (item["id"] for item in json.loads(await call("list_processes", sandbox=box)) if script in item["command"])
+    assert "still running; continue with offset 7" in await call("wait_process", sandbox=box, id=id, timeout_seconds=1)
+    assert await call("wait_process", sandbox=box, id=id, offset=7, input="yes\n") == "exit code 4\n--- stdout\nyes\n"
+    assert await other.wait() == 4
+
     for verb in ("create", "restore"):
         process = await asyncio.create_subprocess_exec(bossctl, "snapshot", verb, box, "saved", stdout=sys.stderr)
         assert await process.wait() == 0

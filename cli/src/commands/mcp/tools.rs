@@ -1,14 +1,14 @@
 //! The MCP tools: their descriptions and their implementations. Results and errors are text for the
 //! model.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{collections::BTreeMap, pin::pin, time::Duration};
 
 use base64::{Engine, prelude::BASE64_STANDARD};
 use boss_client::{
     Sandbox,
-    sandbox::{Command, CommandEvent, CommandOptions},
+    sandbox::{Command, CommandEvent, CommandOptions, CommandStream},
 };
-use boss_proto::v1::command::State;
+use boss_proto::v1::{self, command::State};
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
@@ -23,6 +23,9 @@ const TIMEOUT_SECONDS_MAX: u32 = 86_400;
 /// The size limit of one `read_file` call.
 const READ_BYTES_MAX: u64 = 64 << 10;
 const FORKS_MAX: usize = 50;
+/// The limits of a list of processes, which must fit the model's context.
+const PROCESSES_MAX: usize = 100;
+const COMMAND_CHARS_MAX: usize = 200;
 const LINK_LIFETIME: Duration = Duration::from_secs(3_600);
 
 #[derive(Deserialize)]
@@ -42,6 +45,16 @@ enum Tool {
         command: String,
         timeout_seconds: Option<u32>,
         cwd: Option<String>,
+    },
+    ListProcesses {
+        sandbox: String,
+    },
+    WaitProcess {
+        sandbox: String,
+        id: String,
+        input: Option<String>,
+        offset: Option<u64>,
+        timeout_seconds: Option<u32>,
     },
     ReadFile {
         sandbox: String,
@@ -71,7 +84,7 @@ pub(super) fn list() -> Vec<Value> {
         |kind: &str, description: &str| json!({ "type": kind, "description": description });
     let tool = |name: &str, description: &str, properties: Value, required: &[&str]| {
         let schema = json!({ "type": "object", "properties": properties, "required": required, "additionalProperties": false });
-        let hints = json!({ "readOnlyHint": matches!(name, "list_sandboxes" | "read_file") });
+        let hints = json!({ "readOnlyHint": matches!(name, "list_sandboxes" | "list_processes" | "read_file") });
         json!({ "name": name, "description": description, "inputSchema": schema, "annotations": hints })
     };
     let sandbox = property("string", "Name of the sandbox.");
@@ -104,6 +117,24 @@ pub(super) fn list() -> Vec<Value> {
             &["sandbox", "command"],
         ),
         tool(
+            "list_processes",
+            "List the latest commands, terminals and the main process of a sandbox, whoever started them.",
+            json!({ "sandbox": sandbox }),
+            &["sandbox"],
+        ),
+        tool(
+            "wait_process",
+            "Wait for a listed process and return its exit code and output. At the timeout it keeps running.",
+            json!({
+                "sandbox": sandbox,
+                "id": property("string", "ID of the process."),
+                "input": property("string", "Written to its standard input first."),
+                "offset": property("integer", "Bytes of output to skip."),
+                "timeout_seconds": property("integer", "How long to wait; default 60."),
+            }),
+            &["sandbox", "id"],
+        ),
+        tool(
             "read_file",
             "Read up to 64 KiB of a file.",
             json!({ "sandbox": sandbox, "path": path, "offset": property("integer", "Bytes to skip."), "base64": base64 }),
@@ -130,8 +161,8 @@ pub(super) fn list() -> Vec<Value> {
     ]
 }
 
-/// Runs a tool. Only `run_command` honours `cancelled`; the other tools run to completion, so that
-/// nothing is left half done.
+/// Runs a tool. Only the tools that wait for a process honour `cancelled`; the others run to
+/// completion, so that nothing is left half done.
 pub(super) async fn call(
     sandboxes: &Sandboxes<'_>,
     name: &str,
@@ -162,13 +193,46 @@ pub(super) async fn call(
             Ok(format!("deleted {sandbox}"))
         }
         Tool::RunCommand { sandbox, command, timeout_seconds, cwd } => {
-            let seconds = timeout_seconds.unwrap_or(TIMEOUT_SECONDS_DEFAULT);
-            if !(1..=TIMEOUT_SECONDS_MAX).contains(&seconds) {
-                return Err(format!("timeout_seconds must be between 1 and {TIMEOUT_SECONDS_MAX}"));
-            }
+            let timeout = Some(timeout(timeout_seconds)?);
             let shell = Command::new(["sh", "-c", command.as_str()]);
             let command = Command { working_dir: cwd.unwrap_or_default(), ..shell };
-            Box::pin(run(&sandboxes.get(&sandbox).await?, command, seconds, cancelled)).await
+            let options = CommandOptions { timeout, ..CommandOptions::default() };
+            let sandbox = sandboxes.get(&sandbox).await?;
+            let stream = sandbox.start_command(command, options).await.map_err(error_text)?;
+            let handle = stream.handle().clone();
+            tokio::select! {
+                result = Box::pin(collect(stream, Duration::MAX)) => result,
+                _ = cancelled => {
+                    // If this fails, the timeout kills the command.
+                    let _ = Box::pin(handle.kill()).await;
+                    Err("cancelled".to_owned())
+                }
+            }
+        }
+        Tool::ListProcesses { sandbox } => {
+            let mut records =
+                sandboxes.get(&sandbox).await?.processes().await.map_err(error_text)?;
+            records.sort_by_key(|record| record.state() == State::Running);
+            Ok(records
+                .iter()
+                .rev()
+                .take(PROCESSES_MAX)
+                .map(describe)
+                .collect::<Value>()
+                .to_string())
+        }
+        Tool::WaitProcess { sandbox, id, input, offset, timeout_seconds } => {
+            let timeout = timeout(timeout_seconds)?;
+            let handle = sandboxes.get(&sandbox).await?.command(id);
+            let waiting = Box::pin(async {
+                let stream = handle.follow(offset.unwrap_or(0)).await.map_err(error_text)?;
+                handle.write(input.unwrap_or_default()).await.map_err(error_text)?;
+                collect(stream, timeout).await
+            });
+            tokio::select! {
+                result = waiting => result,
+                _ = cancelled => Err("cancelled".to_owned()),
+            }
         }
         Tool::ReadFile { sandbox, path, offset, base64 } => {
             let sandbox = sandboxes.get(&sandbox).await?;
@@ -198,27 +262,31 @@ pub(super) async fn call(
     }
 }
 
-/// Runs a command. Any exit code is a result, but a command that did not exit by itself is an
-/// error.
-async fn run(
-    sandbox: &Sandbox,
-    command: Command,
-    seconds: u32,
-    mut cancelled: oneshot::Receiver<()>,
-) -> Result<String, String> {
-    let timeout = Some(Duration::from_secs(seconds.into()));
-    let options = CommandOptions { timeout, ..CommandOptions::default() };
-    let mut stream = sandbox.start_command(command, options).await.map_err(error_text)?;
-    let handle = stream.handle().clone();
+fn timeout(seconds: Option<u32>) -> Result<Duration, String> {
+    match seconds.unwrap_or(TIMEOUT_SECONDS_DEFAULT) {
+        seconds @ 1..=TIMEOUT_SECONDS_MAX => Ok(Duration::from_secs(seconds.into())),
+        _ => Err(format!("timeout_seconds must be between 1 and {TIMEOUT_SECONDS_MAX}")),
+    }
+}
+
+fn describe(record: &v1::Command) -> Value {
+    let args = record.spec.as_ref().map(|spec| spec.args.join(" ")).unwrap_or_default();
+    let command: String = args.chars().take(COMMAND_CHARS_MAX).collect();
+    let state = record.state().as_str_name();
+    json!({ "id": record.id, "pid": record.pid, "command": command, "state": state })
+}
+
+/// Collects the output of a process until it ends, or until the timeout. Any exit code is a result,
+/// but a process that did not exit by itself is an error.
+async fn collect(mut stream: CommandStream, timeout: Duration) -> Result<String, String> {
+    let mut timed_out = pin!(tokio::time::sleep(timeout));
     let mut stdout = Excerpt::default();
     let mut stderr = Excerpt::default();
     let record = loop {
         let event = tokio::select! {
             event = Box::pin(stream.next()) => event.map_err(error_text)?,
-            _ = &mut cancelled => {
-                // If this fails, the timeout kills the command.
-                let _ = Box::pin(handle.kill()).await;
-                return Err("cancelled".to_owned());
+            () = &mut timed_out => {
+                break Box::new(v1::Command { state: State::Running.into(), ..Default::default() });
             }
         };
         match event {
@@ -232,12 +300,14 @@ async fn run(
     };
     let mut text = match record.state() {
         State::Exited => format!("exit code {}", record.exit_code.unwrap_or_default()),
+        State::Running => format!("still running; continue with offset {}", stream.offset()),
         State::TimedOut => {
+            let seconds = record.spec.as_ref().map_or(0, |spec| spec.timeout_ms / 1_000);
             format!("killed after {seconds} seconds: raise timeout_seconds if it needs longer")
         }
         State::OutOfMemory => "killed at the sandbox's memory limit".to_owned(),
         State::NotStarted => format!("the command failed to start: {}", record.message),
-        State::Interrupted | State::Running | State::Unspecified => {
+        State::Interrupted | State::Unspecified => {
             "the sandbox ended while the command ran".to_owned()
         }
     };
@@ -246,7 +316,7 @@ async fn run(
             text = format!("{text}\n--- {name}\n{output}");
         }
     }
-    if record.state() == State::Exited { Ok(text) } else { Err(text) }
+    if matches!(record.state(), State::Exited | State::Running) { Ok(text) } else { Err(text) }
 }
 
 async fn read(
