@@ -129,7 +129,7 @@ pub struct Description {
     name: String,
     class: SandboxClass,
     /// The directory of all sandboxes; `None` if they exist only in memory.
-    root: Option<PathBuf>,
+    pub(crate) root: Option<PathBuf>,
 }
 
 impl Description {

@@ -13,6 +13,9 @@ use boss_proto::{
     v1::{self, Pod},
 };
 
+/// The annotation of a restored pod that names the node of the pod that it replaces.
+pub(crate) const PREVIOUS_NODE: &str = "boss.dev/previous-node";
+
 /// The labels and annotations that identify the source, record its history, or publish it.
 const DROPPED_BY_FORKS: &[&str] = &[
     annotations::PUBLIC_PORTS,
@@ -56,7 +59,11 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
     metadata.creation_timestamp = None;
     metadata.deletion_timestamp = None;
     metadata.managed_fields.clear();
-    for key in annotations::SYSTEM.into_iter().chain([annotations::AWAITS_ATTACH, RESTORING]) {
+    for key in annotations::SYSTEM.into_iter().chain([
+        annotations::AWAITS_ATTACH,
+        RESTORING,
+        PREVIOUS_NODE,
+    ]) {
         metadata.annotations.remove(key);
     }
     let spec = pod.spec.get_or_insert_default();
@@ -68,6 +75,9 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
     let recovery = spec.recovery.take().map(|recovery| v1::Recovery { reset: false, ..recovery });
     spec.recovery = recovery.filter(|recovery| *recovery != v1::Recovery::default());
     if derivation == Derivation::Successor {
+        if snapshots::is_restoring(source) && !node.is_empty() {
+            metadata.annotations.insert(PREVIOUS_NODE.to_owned(), node);
+        }
         return pod;
     }
 

@@ -113,6 +113,16 @@ fn find_placement(cluster: &mut Cluster, pod: &Record) -> Option<Placement> {
     }
 }
 
+/// Places the pod on this node, if it fits there.
+fn place_on(cluster: &mut Cluster, pod: &Record, node: NodeName) -> Option<Placement> {
+    let spec = pod.pod()?.spec.as_ref()?;
+    let constraints = InterPodConstraints::for_pod(cluster, pod, spec);
+    let evaluator = Evaluator::new(cluster, pod, spec, &constraints);
+    let Fit { score, provider, estimate } =
+        evaluator.evaluate(&node, &cluster.candidate(&node)?).ok()?;
+    Some(Placement { provider: provider.to_owned(), node, score, estimate, feasible_count: 1 })
+}
+
 /// Whether the pod's placement depends only on its template, so that a cached ranking applies.
 fn can_use_ranking(cluster: &Cluster, pod: &Record, spec: &PodSpec) -> bool {
     !depends_on_other_pods(spec) && cluster.evaluates_like_template(pod)

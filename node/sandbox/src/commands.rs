@@ -26,7 +26,7 @@ use crate::{
 
 /// The subdirectory of a sandbox that holds its commands. The monitor locks it while a running
 /// command keeps the pod from being idle.
-pub(crate) const DIRECTORY: &str = "commands";
+pub const DIRECTORY: &str = "commands";
 
 /// The file in a sandbox's directory with the records of the commands that were running in the VM
 /// snapshot that it starts from.

@@ -10,6 +10,7 @@ pub(crate) mod disk_pressure;
 mod effects;
 mod env;
 mod eviction;
+mod handover;
 pub mod lifecycle;
 mod messages;
 mod network;
@@ -265,7 +266,12 @@ impl Engine {
                 let Some((uid, pod)) = parse_pod(object) else { return };
                 match kind {
                     EventKind::Added | EventKind::Modified => self.handle_changed(uid, pod),
-                    EventKind::Deleted => self.handle_deleted(&uid),
+                    EventKind::Deleted => {
+                        if boss_proto::snapshots::is_restoring(&pod) {
+                            self.save_commands(&uid, &pod);
+                        }
+                        self.handle_deleted(&uid);
+                    }
                 }
             }
             Item::Bookmark(_) => {}

@@ -48,7 +48,7 @@ pub struct Cluster {
     cursor: Option<NodeName>,
     /// The number of bound or assumed pods at each priority.
     priorities: BTreeMap<i32, usize>,
-    /// Pods that wait for a preemption to finish. Their resources are withheld from pods of equal
+    /// Pods that wait for a preemption or a restore. Their resources are withheld from pods of equal
     /// or lower priority.
     reserved: BTreeMap<Key, Reservation>,
     /// Preemption victims whose deletion has been requested, but whose events may not have arrived
@@ -348,7 +348,7 @@ impl Cluster {
         self.priorities.range(..priority).next().is_some()
     }
 
-    /// Reserves resources on a node for a pod until its victims have been deleted.
+    /// Reserves resources on a node for a pod that waits for a preemption or a restore.
     pub(super) fn reserve(&mut self, pod: Arc<Record>, node: NodeName, provider: String) {
         self.reserved.insert(pod.key.clone(), Reservation { pod, node, provider });
     }

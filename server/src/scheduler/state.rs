@@ -9,18 +9,18 @@ use boss_proto::{
     key::Key,
     kind::Kind,
     limits::COMMAND_OPERATIONS_MAX,
-    references,
+    references, snapshots,
     v1::{Condition, NodeStatus, PodSpec},
 };
 use boss_raft::state::{
     Event, EventKind, Record, View,
-    feasible::{HOSTNAME_LABEL, Rejected, feasible},
+    feasible::{HOSTNAME_LABEL, Rejected, feasible, is_halted},
 };
 
 use super::{
     Cluster, NoFit, Placement, Preemption,
     cluster::priority_of,
-    find_placement, place,
+    find_placement, place, place_on,
     preempt::preempt,
     pressures,
     queue::{Queue, QueuedPod, Signature},
@@ -156,6 +156,11 @@ impl SchedulerState {
 
     fn try_place(&mut self, pending: &QueuedPod) -> Result<Placement, Unschedulable> {
         let pod = &pending.record;
+        if let Some(placement) =
+            node_of_restore(pod).and_then(|node| place_on(&mut self.cluster, pod, node))
+        {
+            return Ok(placement);
+        }
         let signature = || pending.signature.clone();
         if let Some((message, signature)) = self.known_verdict(pending) {
             return Err(Unschedulable { message, signature, preemption: None });
@@ -381,15 +386,21 @@ impl SchedulerState {
             pod.node.is_none() && !pod.is_terminating && !pod.phase.is_terminal()
         });
         self.postponed.remove(key);
+        let mut freed = None;
         if !is_pending {
             self.queue.remove(key);
-            return self.cluster.set_pod(record.clone());
-        }
-        // If the pod is assumed, this event predates its binding, whose event will follow.
-        if self.cluster.node_of(key).is_none() {
+            let reserved = self.cluster.unreserve(key);
+            freed = self.cluster.set_pod(record.clone()).or(reserved);
+        } else if self.cluster.node_of(key).is_none() {
             self.queue.push(record.clone());
+        } else {
+            // The pod is assumed, so this event predates its binding, whose event will follow.
+            return None;
         }
-        None
+        if let Some(node) = node_of_restore(record) {
+            self.cluster.reserve(record.clone(), node, String::new());
+        }
+        freed
     }
 
     /// Treats a bound pod as unbound. Used only by the injected `DoubleBind` bug.
@@ -420,6 +431,23 @@ fn affects_other_pods(event: &Event) -> bool {
         }
         _ => current.bound_to().is_some(),
     }
+}
+
+/// Returns the node whose resources a restore holds: from when the old pod has stopped until its
+/// successor has been tried there. That node also has the sandbox's command records.
+fn node_of_restore(record: &Record) -> Option<NodeName> {
+    let summary = record.pod_summary().filter(|pod| pod.uses_snapshot && !pod.is_terminating)?;
+    record.inspect_pod(|pod| match &summary.node {
+        Some(node) => (snapshots::is_restoring(pod) && is_halted(pod)).then(|| node.clone()),
+        None => {
+            // Unlike the annotation, the sandbox id can only come from the leader.
+            pod.status
+                .as_ref()
+                .filter(|status| !status.sandbox_uid.is_empty() && status.reason.is_empty())?;
+            let node = pod.metadata.as_ref()?.annotations.get(crate::derived_pod::PREVIOUS_NODE)?;
+            Some(NodeName::new(node.as_str()))
+        }
+    })
 }
 
 /// Whether a node change can affect where pods fit, or the reasons why they do not. Agents also

@@ -9,7 +9,7 @@ use boss_chaos_tests::{
 };
 use boss_client::{
     Sandbox,
-    sandbox::{Error, SnapshotOptions},
+    sandbox::{Command, CommandOptions, Error, SnapshotOptions},
 };
 use boss_proto::{snapshots::RESTORING, v1};
 use bossctl::dev::shell_image;
@@ -58,6 +58,41 @@ async fn a_handle_follows_a_restore_but_not_a_reset() {
 
     Box::pin(a_start_failure_is_reported_until_it_is_resolved(&cluster)).await;
     Box::pin(a_pending_restore_is_exclusive_and_needs_its_snapshot(&cluster, &fork)).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_restored_sandbox_keeps_its_capacity_and_its_command_records() {
+    if !requirements::is_root() {
+        return;
+    }
+    let cluster = containers::cluster(Spec::default()).await;
+    let client = cluster.client(1);
+    let node = cluster.admin().get::<v1::Node>("", "node-1").await.unwrap();
+    let cpu = node.status.unwrap().allocatable.unwrap().cpu;
+    let whole_node = |name| {
+        let mut pod = sleeper(name, shell_image::NAME, "node-1");
+        let requests = Some(v1::ResourceList { cpu: cpu.clone(), ..Default::default() });
+        pod.spec.as_mut().unwrap().containers[0].resources =
+            Some(v1::Resources { requests, limits: None });
+        pod
+    };
+    let sandbox = start(&client, whole_node("box")).await;
+    sandbox.snapshot("saved", SnapshotOptions::default()).await.unwrap();
+    let run_once = async || {
+        let command = Command::new(["cat", "/proc/sys/kernel/random/uuid"]);
+        let options = CommandOptions { id: "once".to_owned(), ..CommandOptions::default() };
+        sandbox.run_command(command, options, 100).await.unwrap()
+    };
+    let before = run_once().await;
+    assert!(before.success());
+    let pending = Sandbox::create(&client, whole_node("pending")).await.unwrap();
+    assert!(matches!(pending.wait_started().await, Err(Error::NotStarted(_))));
+
+    sandbox.restore("saved").await.unwrap();
+    sandbox.wait_ready(WAIT_TIMEOUT).await.unwrap();
+    assert_eq!(run_once().await, before);
+    sandbox.remove(Some(0)).await.unwrap();
+    cluster.wait_for_phase("pending", "Running").await;
 }
 
 async fn a_pending_restore_is_exclusive_and_needs_its_snapshot(cluster: &Cluster, fork: &Sandbox) {

@@ -109,7 +109,13 @@ impl Engine {
     fn perform_for_container(&mut self, uid: &Uid, index: usize, effect: Effect) {
         let Some(pod) = self.pods.get_mut(uid) else { return };
         match effect {
-            Effect::Start => self.sandbox_tasks.start(pod, index),
+            Effect::Start => {
+                if let (Some(sandbox), Some(desired)) = (pod.sandbox(index), self.desired.get(uid))
+                {
+                    super::handover::take_commands(&sandbox, desired);
+                }
+                self.sandbox_tasks.start(pod, index);
+            }
             Effect::ArmBackoff => self.sandbox_tasks.wait_for_backoff(pod, index),
             Effect::Report => pod.status_changed = true,
             // These apply to whole pods, or are handled by the caller.

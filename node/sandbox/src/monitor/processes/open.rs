@@ -61,6 +61,10 @@ impl Processes {
     pub(in crate::monitor) fn restore(&mut self, dir: &Path, context: &mut Context<'_>) {
         let Ok(Some(records)) = files::read::<Vec<Record>>(dir, RESTORED) else { return };
         let _ = fs::remove_file(dir.join(RESTORED));
+        // The pod that was replaced has recorded these commands as finished.
+        for record in records.iter().filter(|record| self.is_stored(&record.id)) {
+            let _ = fs::remove_dir_all(self.dir.join(&record.id));
+        }
         for Record { id, spec, output_bytes, .. } in records {
             let restored_offset = Some(output_bytes.min(u64::MAX / 2));
             let start =
