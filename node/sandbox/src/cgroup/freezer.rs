@@ -65,6 +65,14 @@ impl Freezer {
     /// Freezes all processes of `groups` and returns whether that is complete. Call it again until
     /// it is. May block.
     pub fn freeze(&self, groups: &[Cgroup]) -> io::Result<bool> {
+        match self.freeze_once(groups) {
+            // The sandbox has just exited. The next call finds no processes.
+            Err(error) if is_removed(&error) => Ok(false),
+            result => result,
+        }
+    }
+
+    fn freeze_once(&self, groups: &[Cgroup]) -> io::Result<bool> {
         create_with_parent(&self.dir)?;
         for pid in self.unfrozen_pids(groups) {
             match fs::write(self.dir.join("cgroup.procs"), pid.to_string()) {
@@ -73,18 +81,22 @@ impl Freezer {
                 moved => moved?,
             }
         }
-        fs::write(self.control(), if self.is_unified { "1" } else { "FROZEN" })?;
+        self.set_state(if self.is_unified { "1" } else { "FROZEN" })?;
         // Check in this order: once frozen, no process can fork another.
         Ok(self.is_frozen() && self.unfrozen_pids(groups).is_empty())
     }
 
     /// Resumes the processes. A cgroup that does not exist counts as thawed.
     pub fn thaw(&self) -> io::Result<()> {
-        let mut control = match fs::File::options().write(true).open(self.control()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-            opened => opened?,
-        };
-        let state = if self.is_unified { "0" } else { "THAWED" };
+        match self.set_state(if self.is_unified { "0" } else { "THAWED" }) {
+            Err(error) if is_removed(&error) => Ok(()),
+            result => result,
+        }
+    }
+
+    /// Unlike `fs::write`, this never tries to create the file, which would fail with another error.
+    fn set_state(&self, state: &str) -> io::Result<()> {
+        let mut control = fs::File::options().write(true).open(self.control())?;
         io::Write::write_all(&mut control, state.as_bytes())
     }
 
@@ -153,6 +165,12 @@ impl Freezer {
     }
 }
 
+/// Whether the cgroup was removed during the call. `create_dir_all` then reports `AlreadyExists`.
+fn is_removed(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::AlreadyExists)
+        || error.raw_os_error() == Some(rustix::io::Errno::NODEV.raw_os_error())
+}
+
 fn members_below(dir: &Path) -> BTreeSet<u32> {
     subgroups(dir).iter().flat_map(|child| members(child)).chain(members(dir)).collect()
 }
@@ -169,6 +187,19 @@ mod tests {
         cgroup::{create, parse_mounts, remove},
         spec::Limits,
     };
+
+    /// A monitor removes its cgroups before it records the exit, so a freeze cannot rule that out.
+    fn assert_removal_is_tolerated(freezer: &Freezer, groups: &[Cgroup]) {
+        std::thread::scope(|scope| {
+            let freezing = scope.spawn(|| {
+                (0..500).try_for_each(|_| freezer.freeze(groups).and_then(|_| freezer.thaw()))
+            });
+            while !freezing.is_finished() {
+                let _ = fs::remove_dir(&freezer.dir);
+            }
+            freezing.join().unwrap().unwrap();
+        });
+    }
 
     #[test]
     fn a_process_is_frozen_and_thawed_by_each_freezer_of_this_machine() {
@@ -200,6 +231,7 @@ mod tests {
             freezer.thaw().unwrap();
             assert_eq!(BufReader::new(output).lines().next().unwrap().unwrap(), "echo");
             assert!(cat.wait().unwrap().success());
+            assert_removal_is_tolerated(&freezer, &groups);
             freezer.remove().unwrap();
             freezer.thaw().unwrap();
             groups.iter().for_each(|group| remove(group).unwrap());

@@ -137,12 +137,8 @@ impl Monitored {
         // Shared with a blocking freeze pass that may outlive this call, so that the thaw happens
         // last.
         let frozen = Arc::new(FreezeGuard { id: id.clone(), freezer: to_thaw, _lock });
-        match self.freeze_all(&freezer, &groups, Some(&frozen)).await {
-            Ok(()) => Ok(Some(frozen)),
-            // The freezer cgroup is removed when the sandbox exits.
-            Err(_) if self.read_exit(id)?.is_some() => Ok(None),
-            Err(error) => Err(error),
-        }
+        self.freeze_all(&freezer, &groups, Some(&frozen)).await?;
+        Ok(Some(frozen))
     }
 
     /// Waits for an external runtime to create the container and its cgroups. A slowly starting
