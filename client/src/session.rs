@@ -20,6 +20,9 @@ pub struct Session {
 }
 
 impl Session {
+    /// The error reason of [`Session::dial`] if another server of the cluster has responded.
+    pub const OTHER_SERVER: &str = "OTHER_SERVER";
+
     pub(crate) fn new(shared: Arc<ClientState>) -> Self {
         let picked = shared.servers.pick(Usage::Call);
         Self { shared, picked }

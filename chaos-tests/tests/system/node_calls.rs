@@ -1,11 +1,12 @@
 //! Tests that calls to a node share a tunnel, and that their limits hold across servers.
 
-use std::{fs, time::Duration};
+use std::{cell::Cell, fs, time::Duration};
 
 use boss_chaos_tests::{
     bossctl_run::Bossctl,
     cluster::{Cluster, Spec},
     manifests::{role_for, shell_pod},
+    wait,
 };
 use boss_client::Client;
 use boss_proto::v1;
@@ -42,8 +43,9 @@ pub(crate) async fn assert_calls_work(cluster: &Cluster, server: u64, pod: &str)
     }
 }
 
-async fn start_pod(cluster: &Cluster) {
-    cluster.admin().create(shell_pod("host", SCRIPT)).await.expect("the create succeeds");
+/// Starts the pod `host` with this script.
+pub(crate) async fn start_host(cluster: &Cluster, script: &str) {
+    cluster.admin().create(shell_pod("host", script)).await.expect("the create succeeds");
     cluster.wait_for_phase("host", "Running").await;
 }
 
@@ -62,7 +64,7 @@ async fn follow_log(client: &Client) -> Streaming<v1::LogRecord> {
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_gets_no_more_streams_by_using_several_servers() {
     let cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
-    start_pod(&cluster).await;
+    start_host(&cluster, SCRIPT).await;
     let (role, binding) = role_for("ann", &["get"], &["pods/log"]);
     cluster.admin().create(role).await.expect("the create succeeds");
     cluster.admin().create(binding).await.expect("the create succeeds");
@@ -86,39 +88,57 @@ async fn a_caller_gets_no_more_streams_by_using_several_servers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn all_calls_share_one_tunnel_even_if_the_agent_cannot_dial_its_server_again() {
-    let cluster = Cluster::prepare(Spec { servers: 1, nodes: 1, ..Spec::default() });
-    // The agent knows the server only by a proxy, which stops listening once the pod runs.
+async fn behind_a_load_balancer_the_tunnel_has_its_own_connection() {
+    let cluster = Cluster::prepare(Spec { servers: 3, nodes: 1, ..Spec::default() });
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("loopback has a free port");
-    let proxy = listener.local_addr().expect("the socket is bound");
-    let api = cluster.addresses(1).api.clone();
+    let balancer = listener.local_addr().expect("the socket is bound");
+    let servers = [1, 2, 3].map(|id| cluster.addresses(id).api.clone());
     let layout = cluster.layout();
-    for (path, prefix) in [
-        (layout.node_directory(&layout.plan().nodes[0]).join("node.toml"), ""),
-        (layout.server_directory(cluster.addresses(1)).join("server.toml"), "[advertise]\napi = "),
-    ] {
-        let text = fs::read_to_string(&path).expect("the file is readable");
-        let text = text.replace(&format!("{prefix}\"{api}\""), &format!("{prefix}\"{proxy}\""));
-        fs::write(path, text).expect("the file is writable");
+    for (id, api) in (1..).zip(&servers) {
+        for (path, prefix) in [
+            (layout.node_directory(&layout.plan().nodes[0]).join("node.toml"), ""),
+            (
+                layout.server_directory(cluster.addresses(id)).join("server.toml"),
+                "[advertise]\napi = ",
+            ),
+        ] {
+            let text = fs::read_to_string(&path).expect("the file is readable");
+            let text =
+                text.replace(&format!("{prefix}\"{api}\""), &format!("{prefix}\"{balancer}\""));
+            fs::write(path, text).expect("the file is writable");
+        }
     }
+    // Connections go to the servers in turn, or only to this one.
+    let only = Cell::new(None);
     let mut connections = JoinSet::new();
-    let accepting = async {
-        while let Ok((mut agent, _)) = listener.accept().await {
-            let mut server = TcpStream::connect(&api).await.expect("the server is listening");
-            connections.spawn(async move { copy_bidirectional(&mut agent, &mut server).await });
+    let balancing = async {
+        for turn in (0..servers.len()).cycle() {
+            let (mut agent, _) = listener.accept().await.expect("the listener works");
+            if let Ok(mut server) = TcpStream::connect(&servers[only.get().unwrap_or(turn)]).await {
+                connections.spawn(async move { copy_bidirectional(&mut agent, &mut server).await });
+            }
         }
     };
-    let starting = Box::pin(async {
-        let cluster = cluster.bring_up().await;
-        start_pod(&cluster).await;
-        cluster
-    });
-    let cluster = tokio::select! {
-        cluster = starting => cluster,
-        () = accepting => panic!("the proxy has failed"),
-    };
-    drop(listener);
+    let calling = Box::pin(async {
+        let mut cluster = cluster.bring_up().await;
+        start_host(&cluster, SCRIPT).await;
+        assert_calls_work(&cluster, 1, "host").await;
 
-    assert_calls_work(&cluster, 1, "host").await;
-    assert_eq!(cluster.log_of("node-1").matches("using the session's connection").count(), 1);
+        // The session moves if the load balancer no longer picks its server.
+        only.set(Some(0));
+        cluster.kill_node(0);
+        let sessions = |cluster: &Cluster| cluster.log_of("node-1").matches("session open").count();
+        let before = sessions(&cluster);
+        cluster.start_node(0);
+        cluster
+            .wait("the agent is back", async || wait::holds(sessions(&cluster) > before, ""))
+            .await;
+        only.set(Some(1));
+        assert_eq!(Bossctl::of(&cluster).succeed(&["logs", "host"]).await, "started\n");
+        assert!(cluster.log_of("node-1").contains("but others can"));
+    });
+    tokio::select! {
+        () = calling => {}
+        () = balancing => unreachable!("the cycle has no end"),
+    }
 }

@@ -6,7 +6,10 @@ use http::Uri;
 use tonic::transport::Channel;
 
 use super::{Servers, connect, transport};
-use crate::{Endpoint, Error, error::Detail};
+use crate::{Endpoint, Error, Session, error::Detail};
+
+/// The start of the identity check's error, which the TLS library passes on only as text.
+const EXPECTED_SERVER: &str = "expected server";
 
 impl Servers {
     /// Connects to `address`, and verifies that the server with this id responds there.
@@ -22,7 +25,11 @@ impl Servers {
         });
         let connected =
             transport(address, self.dial_settings.keep_alive)?.connect_with_connector(dial).await;
-        connected.map_err(|error| Error::Unavailable(Detail::new(reason(&error))))
+        connected.map_err(|error| {
+            let message = reason(&error);
+            let reason = if message.contains(EXPECTED_SERVER) { Session::OTHER_SERVER } else { "" };
+            Error::Unavailable(Detail { reason: reason.to_owned(), ..Detail::new(message) })
+        })
     }
 }
 
@@ -31,7 +38,7 @@ fn check_id(id: ServerId, certificate: &PeerCertificate) -> Result<(), String> {
     if certificate.uris.iter().any(|uri| uri.starts_with("boss://") && uri.ends_with(&suffix)) {
         return Ok(());
     }
-    Err(format!("expected server {id}, found [{}]", certificate.uris.join(", ")))
+    Err(format!("{EXPECTED_SERVER} {id}, found [{}]", certificate.uris.join(", ")))
 }
 
 /// Extracts our connect error, which names the address and the cause. Tonic's wrapper shows

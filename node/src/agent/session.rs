@@ -90,6 +90,8 @@ enum SessionEnd {
     Unconfirmed,
     #[error("the server violated the session protocol")]
     ProtocolViolation,
+    #[error("the server cannot be dialled for a tunnel, but others can")]
+    Misrouted,
 }
 
 impl Sessions {
@@ -134,7 +136,12 @@ impl Sessions {
             Ok((welcome, inbound)) => {
                 tracing::info!(server = %session.server(), server_id = welcome.server_id, "session open");
                 self.connected.send_replace(Some(session.server().clone()));
-                OpenSession::new(self, session.clone(), outbound, &welcome).run(inbound).await
+                let open = OpenSession::new(self, session.clone(), outbound, &welcome);
+                let misrouted = open.connections.misrouted.clone();
+                misrouted
+                    .run_until_cancelled(open.run(inbound))
+                    .await
+                    .unwrap_or(SessionEnd::Misrouted)
             }
             Err(end) => end,
         }
@@ -185,6 +192,7 @@ impl<'a> OpenSession<'a> {
     ) -> Self {
         let heartbeat_interval = sessions.apply_interval(welcome.heartbeat_interval_ms);
         let connections = Connections {
+            misrouted: Default::default(),
             context: StreamContext {
                 session,
                 budget: Default::default(),

@@ -25,9 +25,8 @@ use super::{StreamContext, channels::StreamChannels, from_node, legacy, tunnel};
 
 /// The maximum number of concurrent connections; each holds a few messages in memory.
 const CONNECTIONS_MAX: usize = 128;
-/// The number that may share the session's connection. The servers' window for it holds 64 stalled
-/// streams, and heartbeats must always fit.
-const SHARED_MAX: usize = 48;
+/// How often the session's address is dialled again while a load balancer picks other servers.
+const REDIALS_MAX: usize = 32;
 /// The timeout for the server to accept the stream.
 const ACCEPT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -50,6 +49,8 @@ pub(in crate::agent) struct Connections {
     pub(in crate::agent) context: StreamContext,
     pub(in crate::agent) outbound: mpsc::Sender<v1::FromNode>,
     pub(in crate::agent) open: BTreeMap<u64, (CancellationToken, DropGuard)>,
+    /// Cancelled if the session's address only leads to other servers, to which it must then move.
+    pub(in crate::agent) misrouted: CancellationToken,
 }
 
 impl Connections {
@@ -65,14 +66,17 @@ impl Connections {
         if self.open.len() >= CONNECTIONS_MAX {
             return reject("the node already serves too many log and exec streams".to_owned());
         }
-        let may_share = self.open.len() < SHARED_MAX;
-        let request = DialRequest { context: self.context.clone(), open, may_share };
+        let misrouted = self.misrouted.clone();
+        let request = DialRequest { context: self.context.clone(), open, redials: REDIALS_MAX };
         let closed = self.context.tasks.token().child_token();
         self.open.insert(stream_id, (closed.clone(), closed.clone().drop_guard()));
         self.context.tasks.spawn("tunnel", OnExit::Log, async move {
             if let Some(Err(problem)) = closed.run_until_cancelled(Box::pin(request.run())).await {
                 tracing::warn!(%problem, "cannot dial a server for a tunnel");
-                reject(problem.to_string());
+                match problem {
+                    NotReached::Dial(error) if is_other_server(&error) => misrouted.cancel(),
+                    problem => reject(problem.to_string()),
+                }
             }
             closed.cancel();
         });
@@ -88,9 +92,8 @@ impl Connections {
 pub(super) struct DialRequest {
     pub(super) context: StreamContext,
     pub(super) open: v1::OpenStream,
-    /// Whether to use the session's connection if the server cannot be dialled, as happens behind
-    /// a load balancer.
-    pub(super) may_share: bool,
+    /// The number of further attempts at the session's address.
+    pub(super) redials: usize,
 }
 
 impl DialRequest {
@@ -127,14 +130,18 @@ impl DialRequest {
     ) -> Result<Option<Streaming<StreamFrame>>, NotReached> {
         let address = self.open.server_address.parse().ok();
         let session = &self.context.session;
-        let channel = match session.dial(ServerId(self.open.server_id), address.as_ref()).await {
-            Err(problem) if self.may_share => {
-                tracing::warn!(%problem, "cannot dial the server; using the session's connection");
-                session.channel()
+        let server = ServerId(self.open.server_id);
+        let mut dialled = session.dial(server, address.as_ref()).await;
+        // The session's own connection is never used: heartbeats must not queue behind data.
+        for redial in 0..self.redials {
+            match &dialled {
+                Err(error) if redial == 0 || is_other_server(error) => {
+                    dialled = session.dial(server, None).await
+                }
+                _ => break,
             }
-            dialled => dialled?,
-        };
-        let mut client = NodeSessionsClient::new(channel);
+        }
+        let mut client = NodeSessionsClient::new(dialled?);
         match timeout(ACCEPT_TIMEOUT, client.answer(session.request(frames))).await {
             Ok(Ok(response)) => Ok(Some(response.into_inner())),
             Ok(Err(status)) => {
@@ -144,6 +151,10 @@ impl DialRequest {
             Err(_elapsed) => Err(NotReached::TimedOut),
         }
     }
+}
+
+fn is_other_server(error: &boss_client::Error) -> bool {
+    error.detail().reason == boss_client::Session::OTHER_SERVER
 }
 
 /// The outgoing frames: the stream's id and secret, each message, and the final status.

@@ -125,7 +125,7 @@ pub(super) async fn serve_direct(call: Incoming, context: &StreamContext) {
     let Ok(stream) = call.accept() else { return };
     let socket = Socket::start(&context.tasks, stream, ());
     let Ok(open) = Frames::new(socket, FRAME_BYTES_MAX).next().await else { return };
-    let request = DialRequest { context: context.clone(), open, may_share: false };
+    let request = DialRequest { context: context.clone(), open, redials: 0 };
     if let Err(problem) = Box::pin(request.run()).await {
         tracing::info!(%problem, "cannot dial a server for a tunnel, which stays relayed");
     }
