@@ -8,15 +8,15 @@ use boss_chaos_tests::{
     manifests::{role_for, shell_pod},
     wait,
 };
-use boss_client::Client;
-use boss_proto::v1;
 use tokio::{
     io::copy_bidirectional,
     net::{TcpListener, TcpStream},
     task::JoinSet,
     time::timeout,
 };
-use tonic::{Code, Streaming};
+use tonic::Code;
+
+use crate::streams::follow_log;
 
 pub(crate) const SCRIPT: &str = "echo started; exec sleep 600";
 
@@ -43,37 +43,24 @@ pub(crate) async fn assert_calls_work(cluster: &Cluster, server: u64, pod: &str)
     }
 }
 
-/// Starts the pod `host` with this script.
-pub(crate) async fn start_host(cluster: &Cluster, script: &str) {
-    cluster.admin().create(shell_pod("host", script)).await.expect("the create succeeds");
+async fn start_pod(cluster: &Cluster) {
+    cluster.admin().create(shell_pod("host", SCRIPT)).await.expect("the create succeeds");
     cluster.wait_for_phase("host", "Running").await;
-}
-
-async fn follow_log(client: &Client) -> Streaming<v1::LogRecord> {
-    let request = v1::LogsRequest {
-        namespace: "default".to_owned(),
-        name: "host".to_owned(),
-        follow: true,
-        ..v1::LogsRequest::default()
-    };
-    let mut records = client.logs(request).await.expect("the logs are readable");
-    assert!(records.message().await.expect("the log is readable").is_some());
-    records
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_caller_gets_no_more_streams_by_using_several_servers() {
     let cluster = Cluster::start(Spec { servers: 3, ..Spec::default() }).await;
-    start_host(&cluster, SCRIPT).await;
+    start_pod(&cluster).await;
     let (role, binding) = role_for("ann", &["get"], &["pods/log"]);
     cluster.admin().create(role).await.expect("the create succeeds");
     cluster.admin().create(binding).await.expect("the create succeeds");
     let ann: Vec<_> = cluster.server_ids().map(|id| cluster.user_client("ann", id)).collect();
     let mut open = Vec::new();
     for client in ann.iter().cycle().take(32) {
-        open.push(follow_log(client).await);
+        open.push(follow_log(client, "host").await);
     }
-    let mut waiting = Box::pin(follow_log(&ann[0]));
+    let mut waiting = Box::pin(follow_log(&ann[0], "host"));
     assert!(timeout(Duration::from_secs(1), &mut waiting).await.is_err(), "the limit is 32");
     open.pop();
     let mut newest = waiting.await;
@@ -81,7 +68,7 @@ async fn a_caller_gets_no_more_streams_by_using_several_servers() {
     // The last of these exceeds the pod's limit of 48.
     let admin = cluster.client(2);
     for _ in 0..17 {
-        open.push(follow_log(&admin).await);
+        open.push(follow_log(&admin, "host").await);
     }
     let evicted = newest.message().await.expect_err("the stream is evicted");
     assert_eq!(evicted.code(), Code::ResourceExhausted, "{evicted}");
@@ -121,7 +108,7 @@ async fn behind_a_load_balancer_the_tunnel_has_its_own_connection() {
     };
     let calling = Box::pin(async {
         let mut cluster = cluster.bring_up().await;
-        start_host(&cluster, SCRIPT).await;
+        start_pod(&cluster).await;
         assert_calls_work(&cluster, 1, "host").await;
 
         // The session moves if the load balancer no longer picks its server.

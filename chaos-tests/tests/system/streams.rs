@@ -68,10 +68,10 @@ async fn flood(client: &Client) -> Exec {
 }
 
 /// Follows a log, but reads only its first line.
-async fn stall(client: &Client) -> Streaming<LogRecord> {
+pub(crate) async fn follow_log(client: &Client, pod: &str) -> Streaming<LogRecord> {
     let request = v1::LogsRequest {
         namespace: "default".to_owned(),
-        name: "loud".to_owned(),
+        name: pod.to_owned(),
         follow: true,
         ..v1::LogsRequest::default()
     };
@@ -106,7 +106,8 @@ async fn stalled_readers_block_neither_writes_nor_heartbeats() {
     let before = time_writes(&cluster, follower, "before").await;
     let client = cluster.client(follower);
     let program = flood(&client).await;
-    let readers = stream::iter(0..READERS).then(|_| stall(&client)).collect::<Vec<_>>().await;
+    let readers =
+        stream::iter(0..READERS).then(|_| follow_log(&client, "loud")).collect::<Vec<_>>().await;
     // Other requests of the same client are not blocked either.
     let node = Key::cluster(Kind::Node, "node-1");
     tokio::time::timeout(STALL_TIMEOUT, client.get(&node))
