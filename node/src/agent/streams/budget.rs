@@ -1,74 +1,97 @@
-//! Limits the calls to this node. Only the agent sees the calls of all servers. Streams and
-//! connections are counted separately, so that a busy proxy cannot lock out `exec` and `logs`.
+//! The budget of all calls to this node, which only the agent sees for all servers. Its last slots
+//! are reserved for streams, so that a busy proxy cannot lock out `exec` and `logs`.
 
 use std::{
     collections::BTreeMap,
-    sync::{Arc, LazyLock, Mutex, MutexGuard, PoisonError},
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
 };
 
 use boss_base::open_files;
 use boss_client::tunnel::{
     Refusal,
-    quota::{self, StreamHolder},
+    quota::{self, STREAMS_TOTAL_MAX, StreamHolder},
 };
 use boss_proto::limits::POD_CONNECTIONS_MAX;
-use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio_util::sync::CancellationToken;
 
-/// Limits the connections of all tunnels. Each takes a file descriptor, and half of the process's
-/// descriptors are reserved for other work.
-static CONNECTIONS: LazyLock<Semaphore> = LazyLock::new(|| {
-    let files = open_files::current_limit().and_then(|files| usize::try_from(files / 2).ok());
-    Semaphore::new(files.unwrap_or(usize::MAX).min(POD_CONNECTIONS_MAX))
-});
-
 /// The budget that all tunnels of a session share.
-#[derive(Clone, Default)]
-pub(in crate::agent) struct Budget(Arc<Mutex<OpenStreams>>);
+#[derive(Clone)]
+pub(in crate::agent) struct Budget(Arc<Mutex<Calls>>);
 
 #[derive(Default)]
-struct OpenStreams {
+struct Calls {
+    max: usize,
+    count: usize,
     last_id: u64,
-    by_id: BTreeMap<u64, (StreamHolder, CancellationToken)>,
+    /// The calls that are shared fairly between callers, by eviction.
+    streams: BTreeMap<u64, (StreamHolder, CancellationToken)>,
 }
 
-/// The slot of one stream, which is released when dropped.
-pub(super) struct StreamPermit<'a> {
+/// The slot of one call, which is released when dropped.
+pub(super) struct Permit<'a> {
     budget: &'a Budget,
     id: u64,
-    /// Cancelled when the slot is given to another caller.
+    /// Cancelled when a stream's slot is given to another caller.
     pub(super) evicted: CancellationToken,
 }
 
+impl Default for Budget {
+    /// Each call takes a file descriptor, and half of those are left for other work.
+    fn default() -> Self {
+        let files = open_files::current_limit().and_then(|files| usize::try_from(files / 2).ok());
+        let max = files.unwrap_or(usize::MAX).min(POD_CONNECTIONS_MAX) + STREAMS_TOTAL_MAX;
+        Self(Arc::new(Mutex::new(Calls { max, ..Calls::default() })))
+    }
+}
+
 impl Budget {
-    /// Admits a connection. No other is ever closed for it.
-    pub(super) fn admit_connection() -> Result<SemaphorePermit<'static>, Refusal> {
-        CONNECTIONS.try_acquire().map_err(|_| Refusal::TooMany)
-    }
-
-    /// Admits a stream, evicting another if necessary.
-    pub(super) fn admit_stream(&self, holder: StreamHolder) -> Result<StreamPermit<'_>, Refusal> {
-        let mut open = self.lock();
-        let holders = open.by_id.iter().map(|(id, (holder, _))| (*id, holder));
-        let victim =
-            quota::admit(holders, &holder).map_err(|limit| Refusal::Busy(limit.to_string()))?;
-        if let Some((_, evicted)) = victim.and_then(|id| open.by_id.remove(&id)) {
-            evicted.cancel();
-        }
-        open.last_id += 1;
-        let id = open.last_id;
+    /// Admits a call. A stream, which has a holder, may evict another stream.
+    pub(super) fn admit(&self, holder: Option<StreamHolder>) -> Result<Permit<'_>, Refusal> {
+        let mut calls = self.lock();
+        let id = calls.last_id + 1;
         let evicted = CancellationToken::new();
-        open.by_id.insert(id, (holder, evicted.clone()));
-        Ok(StreamPermit { budget: self, id, evicted })
+        if let Some(holder) = holder {
+            let holders = calls.streams.iter().map(|(id, (holder, _))| (*id, holder));
+            let victim =
+                quota::admit(holders, &holder).map_err(|limit| Refusal::Busy(limit.to_string()))?;
+            if let Some((_, evicted)) = victim.and_then(|id| calls.streams.remove(&id)) {
+                evicted.cancel();
+            }
+            calls.streams.insert(id, (holder, evicted.clone()));
+        } else if calls.count + STREAMS_TOTAL_MAX >= calls.max {
+            return Err(Refusal::TooMany);
+        }
+        calls.last_id = id;
+        calls.count += 1;
+        Ok(Permit { budget: self, id, evicted })
     }
 
-    fn lock(&self) -> MutexGuard<'_, OpenStreams> {
+    fn lock(&self) -> MutexGuard<'_, Calls> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-impl Drop for StreamPermit<'_> {
+impl Drop for Permit<'_> {
     fn drop(&mut self) {
-        self.budget.lock().by_id.remove(&self.id);
+        let mut calls = self.budget.lock();
+        calls.count -= 1;
+        calls.streams.remove(&self.id);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn all_calls_count_together_and_connections_leave_room_for_streams() {
+        let budget = Budget::default();
+        budget.lock().max = STREAMS_TOTAL_MAX + 2;
+        let stream = budget.admit(Some(StreamHolder::default())).unwrap();
+        let _connection = budget.admit(None).unwrap();
+        assert!(matches!(budget.admit(None), Err(Refusal::TooMany)));
+        assert!(budget.admit(Some(StreamHolder::default())).is_ok());
+        drop(stream);
+        assert!(budget.admit(None).is_ok());
     }
 }

@@ -1,5 +1,5 @@
 //! The table of all calls that a server can make. The first segment of a call's path selects its
-//! handler, and the limit that it counts against.
+//! handler.
 
 use boss_client::tunnel::{Incoming, Refusal, UNKNOWN_PATH, quota::StreamHolder};
 use boss_proto::{
@@ -12,9 +12,9 @@ use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use prost::Message;
 
 use super::{
-    Error, StreamContext, StreamFuture, archive, attach::AttachStream, budget::Budget,
-    channels::StreamChannels, commands, exec::ExecStream, files, follow, images::ImageStream,
-    latest, logs::LogStream, network, ports, tunnel, usage::UsageStream,
+    Error, StreamContext, StreamFuture, archive, attach::AttachStream, channels::StreamChannels,
+    commands, exec::ExecStream, files, follow, images::ImageStream, latest, logs::LogStream,
+    network, ports, tunnel, usage::UsageStream,
 };
 use crate::agent::snapshots;
 
@@ -30,9 +30,9 @@ pub(super) struct StreamCall<'a> {
 
 /// The handler of a call.
 pub(super) enum Route {
-    /// Exchanges the messages of a [`Purpose`], and counts against the stream limits.
+    /// Exchanges the messages of a [`Purpose`], and may be evicted.
     Stream(fn(StreamCall<'_>) -> Result<StreamFuture, Error>),
-    /// Accepts or rejects the call itself, and counts against the connection limits.
+    /// Accepts or rejects the call itself.
     Connection(fn(Incoming, &StreamContext) -> BoxFuture<'_, ()>),
 }
 
@@ -60,22 +60,19 @@ pub(super) fn route(name: &str) -> Option<Route> {
 
 /// Admits and serves one call. The future is dropped when the tunnel ends.
 pub(super) async fn serve(call: Incoming, context: &StreamContext) {
-    match call.path().split('/').nth(1).and_then(route) {
-        Some(Route::Stream(handler)) => {
-            let holder = StreamHolder::from_path(call.path());
-            let pod_uid = holder.pod_uid.clone();
+    let Some(route) = call.path().split('/').nth(1).and_then(route) else {
+        return call.refuse(&unknown_path());
+    };
+    let holder = matches!(route, Route::Stream(_)).then(|| StreamHolder::from_path(call.path()));
+    let pod_uid = holder.as_ref().map(|holder| holder.pod_uid.clone()).unwrap_or_default();
+    match (context.budget.admit(holder), route) {
+        (Err(refusal), _) => call.refuse(&refusal),
+        (Ok(_permit), Route::Connection(handler)) => handler(call, context).await,
+        (Ok(permit), Route::Stream(handler)) => {
             let start =
                 |request, channels| handler(StreamCall { context, pod_uid, request, channels });
-            match context.budget.admit_stream(holder) {
-                Ok(permit) => Box::pin(tunnel::serve_stream(call, &permit.evicted, start)).await,
-                Err(refusal) => call.refuse(&refusal),
-            }
+            Box::pin(tunnel::serve_stream(call, &permit.evicted, start)).await;
         }
-        Some(Route::Connection(handler)) => match Budget::admit_connection() {
-            Ok(_permit) => handler(call, context).await,
-            Err(refusal) => call.refuse(&refusal),
-        },
-        None => call.refuse(&unknown_path()),
     }
 }
 
