@@ -4,6 +4,7 @@
 mod audit;
 mod auth;
 mod bench;
+mod build;
 mod certs;
 mod cluster;
 pub(crate) mod command;
@@ -47,6 +48,7 @@ pub use self::{
     audit::{Audit, SearchAudit},
     auth::{Auth, FetchKeys, Whoami},
     bench::{Bench, BenchOptions, Load},
+    build::Build,
     certs::{Certs, IssueCertificate, RenewCertificate, RevokeCertificates, RotateCa},
     cluster::{Add, Cluster, Init, Join, JoinToken, Remove, Replace, StatusFormat, Token},
     context::{Context, SetContext},
@@ -252,7 +254,9 @@ pub enum Command {
     /// Manage nodes
     #[command(subcommand)]
     Node(Node),
-    /// Manage the images on nodes
+    /// Build an image from a Dockerfile
+    Build(Box<Build>),
+    /// Manage built images and the images on nodes
     #[command(subcommand)]
     Image(Image),
     /// Alias for `image ls`

@@ -15,6 +15,7 @@ mod audit;
 mod auth;
 mod autoscale;
 mod bench;
+mod build;
 mod bulk;
 mod certs;
 mod cluster;
@@ -98,6 +99,7 @@ pub async fn run(cli: Cli) -> Result<Exit, Failure> {
             cli.command,
             Command::Dev(_)
                 | Command::Bench(_)
+                | Command::Build(_)
                 | Command::Verify(_)
                 | Command::Lock(_)
                 | Command::Mcp(_)
@@ -224,6 +226,7 @@ async fn dispatch(cli: Cli) -> Result<Exit, Failure> {
         Command::Cluster(args) => cluster::run(args, global).await,
         Command::Certs(args) => certs::run(args, global).await,
         Command::Node(args) => node::run(args, global).await,
+        Command::Build(args) => Box::pin(build::run(&args, &Session::open(global)?)).await,
         Command::Image(args) => image::run(args, &Session::open(global)?).await,
         Command::Images(args) => image::run(Image::Ls(args), &Session::open(global)?).await,
         Command::Pull(args) => image::run(Image::Pull(args), &Session::open(global)?).await,

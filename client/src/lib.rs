@@ -5,6 +5,7 @@ mod api;
 mod attach;
 mod bidi_stream;
 mod budget;
+pub mod build;
 mod call;
 mod callers;
 mod certificates;

@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 /// The subcommands of `bossctl image`.
 #[derive(Debug, Subcommand)]
 pub enum Image {
-    /// List the images on nodes
+    /// List the namespace's built images and the images on nodes
     #[command(alias = "list")]
     Ls(ListImages),
     /// Import images to nodes from a `docker save` archive or an OCI layout
@@ -80,6 +80,9 @@ pub struct PruneImages {
     /// Remove tagged images, too: they are pulled again when needed, but imported ones are lost
     #[arg(short, long)]
     pub all: bool,
+    /// Remove the namespace's build cache instead; built images stay
+    #[arg(long, conflicts_with_all = ["all", "node"])]
+    pub build_cache: bool,
     /// The nodes to prune.
     #[command(flatten)]
     pub selection: NodeSelection,

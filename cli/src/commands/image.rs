@@ -1,6 +1,7 @@
-//! `bossctl image`: manages the images on the named nodes, or on all ready nodes.
+//! `bossctl image`: manages built images, and the images on the named nodes, or on all ready nodes.
 
 mod archive;
+mod built;
 mod login;
 
 use std::{
@@ -36,15 +37,25 @@ pub(super) async fn run(args: args::Image, session: &Session) -> Result<Exit, Fa
         args::Image::Import(args) => import(&args, session).await,
         args::Image::Pull(args) => pull(&args, session).await,
         args::Image::Rm(args) => remove(&args, session).await,
+        args::Image::Prune(args) if args.build_cache => built::prune_cache(session).await,
         args::Image::Prune(args) => prune(&args, session).await,
     }
 }
 
 async fn list(args: &args::ListImages, session: &Session) -> Result<Exit, Failure> {
-    let nodes = select_nodes(&args.selection, session).await?;
+    let built =
+        if args.selection.node.is_empty() { built::list(session).await? } else { Vec::new() };
+    // A tenant may list its built images, but not the images of nodes.
+    let is_tenant = |failure: &Failure| failure.exit == Exit::Forbidden && !built.is_empty();
+    let nodes = match select_nodes(&args.selection, session).await {
+        Err(failure) if is_tenant(&failure) => Vec::new(),
+        nodes => nodes?,
+    };
     let request = |node: String| async move { session.client.images(&node).await };
-    let (node_images, failure) =
+    let (mut node_images, failure) =
         request_on_each_node(&nodes, "cannot list the images", request).await;
+    let failure = failure.filter(|failure| !is_tenant(failure));
+    node_images.push((built::ANY_NODE.to_owned(), built));
     match args.output {
         ReportFormat::Table => terminal::print(&table(&node_images)),
         ReportFormat::Json => {
@@ -123,10 +134,18 @@ fn conflict_as_failure(failure: Failure) -> Failure {
 }
 
 async fn remove(args: &args::RemoveImages, session: &Session) -> Result<Exit, Failure> {
-    let nodes = select_nodes(&args.selection, session).await?;
     let is_all_nodes = args.selection.node.is_empty();
+    let images = if is_all_nodes {
+        built::remove(&args.images, session).await?
+    } else {
+        args.images.clone()
+    };
+    if images.is_empty() {
+        return Ok(Exit::Ok);
+    }
+    let nodes = select_nodes(&args.selection, session).await?;
     let mut failure = None;
-    for image in &args.images {
+    for image in &images {
         let remove_from = |node_name: String| async move {
             let request = v1::RemoveImageRequest { node_name, image: image.clone() };
             match session.client.remove_image(request).await {

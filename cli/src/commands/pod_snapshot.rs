@@ -82,7 +82,11 @@ async fn restore(sandbox: &Sandbox, name: &str) -> Result<Exit, Failure> {
     Ok(Exit::Ok)
 }
 
-async fn push(name: String, reference: &str, session: &Session) -> Result<Exit, Failure> {
+pub(super) async fn push(
+    name: String,
+    reference: &str,
+    session: &Session,
+) -> Result<Exit, Failure> {
     let action = format!("cannot push snapshot {name}");
     let destination: Reference =
         reference.parse().map_err(|problem| Failure::bad_input(&*action, problem))?;
@@ -105,7 +109,7 @@ async fn push(name: String, reference: &str, session: &Session) -> Result<Exit, 
 
 /// Merges the credentials of several Docker config.json files into one. Returns nothing if there
 /// are none.
-fn merge_docker_configs(configs: &[Vec<u8>]) -> Vec<u8> {
+pub(super) fn merge_docker_configs(configs: &[Vec<u8>]) -> Vec<u8> {
     let mut auths = serde_json::Map::new();
     for config in configs.iter().rev() {
         let config: serde_json::Value = serde_json::from_slice(config).unwrap_or_default();

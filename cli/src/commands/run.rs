@@ -15,6 +15,7 @@ use boss_base::clock::{Clock, SystemClock};
 use boss_client::{Error, Sandbox, WriteOptions, sandbox};
 use boss_proto::{object::Resource, v1};
 
+pub(super) use self::manifest::bytes as byte_quantity;
 use super::{
     keyboard, observe,
     signals::{self, Signals},

@@ -218,6 +218,14 @@ pub(super) const EXAMPLES: &[(&str, &[Example])] = &[
     ("why", &[("Explain why a pod is pending", "web")]),
     ("explain", &[("Show the fields of a container", "pod.spec.containers")]),
     (
+        "build",
+        &[
+            ("Build the Dockerfile in this directory", "-t app ."),
+            ("Build one stage, with a secret", "-t app --target test --secret id=npm,src=.npmrc ."),
+            ("Build and push", "-t registry.example/team/app:1 --push ."),
+        ],
+    ),
+    (
         "image",
         &[
             ("Import an image from an archive", "import app.tar"),

@@ -176,7 +176,7 @@ fn cores(text: &str) -> String {
 
 /// Converts a Docker size to a quantity. Docker's suffixes are powers of 1024 in either case; any
 /// other text is assumed to be a quantity already.
-pub(super) fn bytes(text: &str) -> String {
+pub(in crate::commands) fn bytes(text: &str) -> String {
     let lowercase = text.to_ascii_lowercase();
     let short = match lowercase.strip_suffix('b') {
         Some(rest) if rest.ends_with(['k', 'm', 'g', 't']) => rest,
