@@ -87,6 +87,10 @@ async fn dispatch(call: &RestRequest, body: Body) -> Reply {
         }
         ("GET", ["snapshots"]) => Box::pin(templates::list_snapshots(call)).await,
         ("GET", ["templates", "aliases", name]) => Box::pin(templates::alias(call, name)).await,
+        ("GET", ["templates"]) => Box::pin(templates::tags::list_all(call)).await,
+        ("GET", ["templates", name, "tags"]) => Box::pin(templates::tags::list(call, name)).await,
+        ("POST", ["templates", "tags"]) => Box::pin(templates::tags::assign(call, body)).await,
+        ("DELETE", ["templates", "tags"]) => Box::pin(templates::tags::remove(call, body)).await,
         ("DELETE", ["templates", name]) => Box::pin(templates::delete(call, name)).await,
         ("POST", ["v3", "templates"]) => Box::pin(build::request(call, body)).await,
         ("GET", ["templates", id, "files", hash]) => {

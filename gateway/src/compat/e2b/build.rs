@@ -1,56 +1,44 @@
-//! The endpoints that build a template. Uploaded files and each build's state are stored in a
-//! staging pod, which expires when unused, so any server can handle any request.
+//! The endpoints that build a template with a Build. Until it starts, its settings and uploaded files
+//! are stored in a staging pod: E2B's SDK uploads without credentials, and a sandbox token in the
+//! URL grants nothing but that pod.
 
+mod status;
 mod steps;
 
 use std::time::Duration;
 
 use axum::body::Body;
-use boss_base::tasks::OnExit;
-use boss_client::{Error as ApiError, Sandbox, sandbox::Error};
-use boss_proto::v1;
+use boss_client::{
+    Error as ApiError, Sandbox,
+    build::{Build, BuildRequest, ContextUpload},
+    sandbox::Error,
+};
+use boss_proto::{builds::STEP_CONTAINER, image::Reference, v1};
+use futures_util::{StreamExt, TryStreamExt};
 use http::StatusCode;
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::Deserialize;
+use serde_json::json;
 
-use self::steps::{Builder, Plan};
+pub(super) use self::status::status;
+use self::steps::{ARCHIVE_NAME, NEWLINE_ARG, Plan};
 use super::{
-    Problem, Reply, RestRequest, SandboxRequest, create, number, query,
-    templates::{self, Template, TemplateMetadata},
+    API, Problem, Reply, RestRequest, SandboxRequest, create,
+    templates::{self, Template, TemplateMetadata, tags},
     tokens, transfer,
 };
 use crate::{
-    compat::{Access, body, credential::Caller, pods},
+    compat::{Access, body, pods},
     origin,
 };
 
-/// The name prefix of the pods in which build steps run.
+/// The name prefix of Builds, and of the source pods of the templates that release 0.3.0 has built.
 pub(super) const BUILDER_PREFIX: &str = "e2b-build-";
 const STAGING_PREFIX: &str = "e2b-files-";
 /// How long a staging pod lives after its last use.
 const STAGING_LIFETIME: Duration = Duration::from_secs(900);
-/// A build rewrites its state at least this often.
-const HEARTBEAT: Duration = Duration::from_secs(10);
-/// A build without a heartbeat for this long is considered abandoned.
-const HEARTBEAT_TIMEOUT_MS: u64 = 60_000;
-const STATE_BYTES_MAX: usize = 4 << 20;
-/// The maximum number of log entries in one response.
-const LOG_ENTRIES_MAX: usize = 100;
+const SETTINGS_BYTES_MAX: usize = 1 << 20;
 
-/// The stored state of a build.
-#[derive(Debug, Clone, Default, Serialize, Deserialize)]
-#[serde(default)]
-struct BuildState {
-    published: TemplateMetadata,
-    /// `waiting`, `building`, `ready` or `error`.
-    status: String,
-    /// The log entries, in E2B's format.
-    log: Vec<Value>,
-    reason: Option<Value>,
-    updated_ms: u64,
-}
-
-/// A template's staging pod, and the path of one build's state in it.
+/// A template's staging pod, and the path of one build's settings in it.
 struct Staging {
     sandbox: Sandbox,
     path: String,
@@ -63,8 +51,8 @@ impl Staging {
         Ok(Self { sandbox, path: format!("/e2b/builds/{}", validate_id("buildID", build)?) })
     }
 
-    async fn read(&self) -> Result<BuildState, Problem> {
-        match self.sandbox.files().user("0").read(&self.path, STATE_BYTES_MAX).await {
+    async fn read(&self) -> Result<TemplateMetadata, Problem> {
+        match self.sandbox.files().user("0").read(&self.path, SETTINGS_BYTES_MAX).await {
             Ok(text) => Ok(body::parse(&text)?),
             Err(Error::FileNotFound(_) | Error::NotFound(_)) => {
                 Err(Problem::not_found("build not found"))
@@ -73,19 +61,49 @@ impl Staging {
         }
     }
 
-    async fn write(&self, call: &RestRequest, state: BuildState) -> Result<(), Problem> {
-        let state = BuildState { updated_ms: call.api.clock().unix_millis(), ..state };
-        let text = serde_json::to_vec(&state).expect("the state is serializable");
-        self.sandbox.files().user("0").write(&self.path, text).await?;
-        Ok(())
+    /// Opens an uploaded archive, without compression.
+    async fn archive(&self, hash: &str) -> Result<transfer::Chunks<'static>, Problem> {
+        let files = self.sandbox.files().user("0");
+        let path = upload_path(hash)?;
+        let magic = files.open(&path, 0, Some(2)).await?.next().await?;
+        let reader = files.open(&path, 0, None).await?;
+        let archive = transfer::contents(reader).map_err(Problem::from).boxed();
+        Ok(if magic.as_deref() == Some(&[0x1f, 0x8b][..]) {
+            transfer::gunzip(archive)
+        } else {
+            archive
+        })
+    }
+
+    /// Makes a build context with one directory for each archive of the plan.
+    async fn context(&self, call: &RestRequest, plan: &Plan) -> Result<v1::BuildContext, Problem> {
+        let key = format!("{API}/{}", self.sandbox.key().name);
+        let mut upload = ContextUpload::new(&call.caller.client, &call.caller.namespace, &key);
+        let mut entries = Vec::new();
+        for hash in plan.uploads() {
+            let archive = Box::pin(self.archive(hash)).await?;
+            let digest = Box::pin(upload.add(archive)).await?;
+            let path = format!("{hash}/{ARCHIVE_NAME}");
+            entries.push(v1::ContextEntry {
+                path: hash.to_owned(),
+                mode: 0o755,
+                ..Default::default()
+            });
+            entries.push(v1::ContextEntry { path, mode: 0o644, digest, ..Default::default() });
+        }
+        Ok(Box::pin(upload.finish(entries)).await?)
     }
 }
 
 /// Validates an id that is used as a file name.
 fn validate_id<'t>(field: &str, id: &'t str) -> Result<&'t str, Problem> {
-    let is_plain =
-        (1..=128).contains(&id.len()) && id.bytes().all(|byte| byte.is_ascii_alphanumeric());
-    if is_plain { Ok(id) } else { Err(format!("{field}: must be letters and digits").into()) }
+    let is_plain = (1..=128).contains(&id.len())
+        && id.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+    if is_plain {
+        Ok(id)
+    } else {
+        Err(format!("{field}: must be letters, digits and hyphens").into())
+    }
 }
 
 fn upload_path(hash: &str) -> Result<String, Problem> {
@@ -113,7 +131,7 @@ pub(super) async fn request(call: &RestRequest, body: Body) -> Reply {
     let tagged = tags.iter().map(|tag| format!("{base}:{tag}"));
     let names: Vec<String> = [name.clone()].into_iter().chain(tagged).collect();
     let id = templates::id_of(&name);
-    let build = format!("b{:016x}", call.api.clock().random_u64());
+    let build = new_build_id(call);
     let staging = Staging::new(call, &id, &build)?;
     let small = Template { cpus: Some(1), memory_mib: Some(256), ..Template::default() };
     let image = &call.api.settings().e2b_image;
@@ -127,15 +145,18 @@ pub(super) async fn request(call: &RestRequest, body: Body) -> Reply {
         launched => drop(launched?),
     }
     let template = Template { cpus, memory_mib, ..Template::default() };
-    let published = TemplateMetadata { names: names.clone(), template };
-    staging
-        .write(
-            call,
-            BuildState { published, status: "waiting".to_owned(), ..BuildState::default() },
-        )
-        .await?;
+    let published = TemplateMetadata { names: names.clone(), template, build_id: build.clone() };
+    let settings = serde_json::to_vec(&published).expect("the template is serializable");
+    staging.sandbox.files().user("0").write(&staging.path, settings).await?;
     let reply = json!({ "templateID": id, "buildID": build, "public": false, "names": names, "tags": tags, "aliases": [base] });
     Ok(body::reply(StatusCode::ACCEPTED, &reply))
+}
+
+/// Returns a random id in the form of a UUID, which the SDKs parse.
+fn new_build_id(call: &RestRequest) -> String {
+    let clock = call.api.clock();
+    let hex = format!("{:016x}{:016x}", clock.random_u64(), clock.random_u64());
+    [&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-")
 }
 
 fn expiry() -> v1::Expiry {
@@ -165,43 +186,56 @@ pub(super) async fn upload(context: &SandboxRequest, hash: &str, body: Body) -> 
 
 pub(super) async fn start(call: &RestRequest, template: &str, build: &str, body: Body) -> Reply {
     let plan: Plan = body::json(body).await?;
-    plan.check()?;
     let staging = Staging::new(call, template, build)?;
-    let mut state = staging.read().await?;
-    if state.status == "waiting" {
-        "building".clone_into(&mut state.status);
-        staging.write(call, state.clone()).await?;
-        let Caller { client, namespace, uid } = &call.caller;
-        let caller =
-            Caller { client: client.clone(), namespace: namespace.clone(), uid: uid.clone() };
-        let owned_call = RestRequest { api: call.api.clone(), caller, parts: call.parts.clone() };
-        let name = format!("{BUILDER_PREFIX}{build}");
-        let shutdown = call.api.tasks().token();
-        call.api.tasks().spawn("e2b build", OnExit::Log, async move {
-            let builder = Builder::new(&owned_call, &staging, state);
-            shutdown.run_until_cancelled(Box::pin(builder.run(&name, &plan))).await;
-        });
+    let mut published = staging.read().await?;
+    let (image, base) = match (&plan.from_image, &plan.from_template) {
+        (Some(image), _) if image != "e2bdev/base" => (image.clone(), Template::default()),
+        (_, base) => {
+            Box::pin(templates::resolve(call, base.as_deref().unwrap_or_default())).await?
+        }
+    };
+    let reference =
+        image.parse::<Reference>().map_err(|problem| format!("fromImage: {problem}"))?;
+    let Template { cpus, memory_mib, .. } = published.template;
+    published.template = Template { cpus, memory_mib, ..base };
+    let dockerfile = plan.dockerfile(&image, &mut published.template)?;
+    let docker_config = plan.docker_config(reference.registry())?.into();
+    let context = if plan.uploads().is_empty() {
+        None
+    } else {
+        Some(Box::pin(staging.context(call, &plan)).await?)
+    };
+    let spec = v1::BuildSpec {
+        dockerfile,
+        context,
+        tags: tags::images(&published),
+        tag_labels: tags::labels(&published),
+        tag_annotations: tags::annotations(&published),
+        build_args: [(NEWLINE_ARG.to_owned(), "\n".to_owned())].into(),
+        no_cache: plan.skips_cache(),
+        template: Some(step_template(call, &image, &published.template)),
+        ..Default::default()
+    };
+    let request = BuildRequest {
+        name: format!("{BUILDER_PREFIX}{build}"),
+        spec,
+        docker_config,
+        ..Default::default()
+    };
+    match Box::pin(Build::start(&call.caller.client, &call.caller.namespace, request)).await {
+        Ok(_) | Err(ApiError::AlreadyExists(_)) => Ok(body::empty(StatusCode::ACCEPTED)),
+        Err(error) => Err(error.into()),
     }
-    Ok(body::empty(StatusCode::ACCEPTED))
 }
 
-pub(super) async fn status(call: &RestRequest, template: &str, build: &str) -> Reply {
-    let mut state = Staging::new(call, template, build)?.read().await?;
-    let heartbeat_age_ms = call.api.clock().unix_millis().saturating_sub(state.updated_ms);
-    if state.status == "building" && heartbeat_age_ms > HEARTBEAT_TIMEOUT_MS {
-        "error".clone_into(&mut state.status);
-        state.reason = Some(
-            json!({ "message": "the server that ran the build has stopped: restart the build" }),
-        );
-    }
-    let offset = number(&query(&call.parts), "logsOffset")?.unwrap_or_default();
-    let entries: Vec<&Value> = state.log.iter().skip(offset).take(LOG_ENTRIES_MAX).collect();
-    let lines: Vec<&Value> = entries.iter().map(|entry| &entry["message"]).collect();
-    let mut reply = json!({
-        "templateID": template, "buildID": build, "status": state.status, "logs": lines, "logEntries": entries,
-    });
-    if let Some(reason) = state.reason {
-        reply["reason"] = reason;
-    }
-    Ok(body::reply(StatusCode::OK, &reply))
+/// Steps run with the isolation and the limits of the template's sandboxes.
+fn step_template(call: &RestRequest, image: &str, template: &Template) -> v1::PodTemplateSpec {
+    let pod = create::build_pod(call, STEP_CONTAINER, image, template, vec!["internet".to_owned()]);
+    let v1::PodSpec { sandbox_class, host_users, network, mut containers, .. } =
+        pod.spec.unwrap_or_default();
+    let resources = containers.pop().and_then(|container| container.resources);
+    let containers =
+        vec![v1::Container { name: STEP_CONTAINER.to_owned(), resources, ..Default::default() }];
+    let spec = v1::PodSpec { sandbox_class, host_users, network, containers, ..Default::default() };
+    v1::PodTemplateSpec { metadata: None, spec: Some(spec) }
 }

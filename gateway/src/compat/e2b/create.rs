@@ -30,8 +30,8 @@ use crate::compat::{
 
 /// E2B's default timeout. The CPU and memory defaults below are E2B's too.
 pub(super) const TIMEOUT_SECONDS: u32 = 300;
-const CPUS: u32 = 2;
-const MEMORY_MIB: u32 = 512;
+pub(super) const CPUS: u32 = 2;
+pub(super) const MEMORY_MIB: u32 = 512;
 /// How long a template's ready command has to succeed.
 const READY_TIMEOUT: Duration = Duration::from_secs(300);
 

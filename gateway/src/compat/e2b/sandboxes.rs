@@ -34,7 +34,7 @@ use crate::compat::{
 /// The annotation with a [`Record`].
 pub(super) const RECORD_ANNOTATION: &str = "e2b.boss.dev/sandbox";
 /// The envd version to report. The SDKs enable features based on it.
-const ENVD_VERSION: &str = "0.6.13";
+pub(super) const ENVD_VERSION: &str = "0.6.13";
 /// The lifetime of an access token: the maximum that the cluster allows. `connect` issues a new
 /// token.
 pub(super) const TOKEN_LIFETIME: Duration = Duration::from_secs(31 * 86_400);

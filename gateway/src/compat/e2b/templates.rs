@@ -1,5 +1,8 @@
-//! E2B templates and snapshots, both stored as PodSnapshots. A name is a label, and refers to the
-//! newest ready snapshot that has it.
+//! E2B templates and snapshots, both stored as PodSnapshots. The names of a template are ImageTags.
+//! The name of a snapshot, or of a template of release 0.3.0, is a label, and refers to the newest
+//! ready snapshot that has it. An ImageTag takes precedence.
+
+pub(super) mod tags;
 
 use std::collections::BTreeMap;
 
@@ -21,11 +24,14 @@ use crate::compat::{
     pods::{self, API_LABEL},
 };
 
-/// The snapshot annotation that holds its [`TemplateMetadata`].
+/// The annotation of a snapshot or an ImageTag that holds its [`TemplateMetadata`].
 const METADATA_ANNOTATION: &str = "e2b.boss.dev/template";
 /// The prefix of a name's label key, followed by the name's id.
 const NAME_LABEL: &str = "e2b.boss.dev/";
-const DEFAULT_TEMPLATES: [&str; 3] = ["", "base", "code-interpreter-v1"];
+/// A built image of this name replaces the default image.
+const INTERPRETER_TEMPLATE: &str = "code-interpreter-v1";
+const INTERPRETER_MEMORY_MIB: u32 = 2_048;
+const DEFAULT_TEMPLATES: [&str; 3] = ["", "base", INTERPRETER_TEMPLATE];
 
 /// The settings that sandboxes get from a template besides its files.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -44,6 +50,8 @@ pub(super) struct Template {
 pub(super) struct TemplateMetadata {
     pub(super) names: Vec<String>,
     pub(super) template: Template,
+    /// Empty unless a Build has made it.
+    pub(super) build_id: String,
 }
 
 struct StoredTemplate {
@@ -104,18 +112,24 @@ fn created_ms(stored: &StoredTemplate) -> u64 {
 
 /// Resolves a template or snapshot to its image. Any other name is treated as an image name.
 pub(super) async fn resolve(call: &RestRequest, name: &str) -> Result<(String, Template), Problem> {
+    if name == INTERPRETER_TEMPLATE && tags::is_built_image(call, name).await? {
+        return Ok((
+            name.to_owned(),
+            Template { memory_mib: Some(INTERPRETER_MEMORY_MIB), ..Template::default() },
+        ));
+    }
     if DEFAULT_TEMPLATES.contains(&name) {
         return Ok((call.api.settings().e2b_image.clone(), Template::default()));
     }
-    match list_templates(call, label_of(name)).await?.into_iter().next() {
-        Some(newest) => Ok((snapshots::image(&newest.metadata.name), newest.published.template)),
+    match Box::pin(tags::find(call, name)).await? {
+        Some(found) => Ok((snapshots::image(&found.snapshot), found.published.template)),
         None if id_of(name) == name => Err(not_found(name)),
         None => Ok((name.to_owned(), Template::default())),
     }
 }
 
 /// Takes a snapshot, and then moves the names to it. Returns its id.
-pub(super) async fn publish(
+async fn publish(
     call: &RestRequest,
     sandbox: &Sandbox,
     published: &TemplateMetadata,
@@ -137,20 +151,28 @@ pub(super) async fn publish(
     patch(call, &id, &finalize_patch).await?;
     for name in &published.names {
         for older in list_templates(call, label_of(name)).await?.iter().skip(1) {
-            let mut updated = older.published.clone();
-            updated.names.retain(|other| id_of(other) != id_of(name));
-            // A build without a name is unreachable, so it expires. A snapshot stays, because its
-            // caller knows its id.
-            let is_unused =
-                updated.names.is_empty() && older.source.starts_with(super::build::BUILDER_PREFIX);
-            let annotation = serde_json::to_string(&updated).expect("the template is serializable");
-            let metadata = json!({ "labels": { label_of(name): null }, "annotations": { METADATA_ANNOTATION: annotation } });
-            let change =
-                json!({ "metadata": metadata, "spec": { "ttlSeconds": is_unused.then_some(0) } });
-            patch(call, &older.metadata.name, &change).await?;
+            remove_label(call, older, name).await?;
         }
+        tags::untag(call, name).await?;
     }
     Ok(id)
+}
+
+async fn remove_label(
+    call: &RestRequest,
+    older: &StoredTemplate,
+    name: &str,
+) -> Result<(), Problem> {
+    let mut updated = older.published.clone();
+    updated.names.retain(|other| id_of(other) != id_of(name));
+    // A build without a name is unreachable, so it expires. A snapshot stays, because its
+    // caller knows its id.
+    let is_unused =
+        updated.names.is_empty() && older.source.starts_with(super::build::BUILDER_PREFIX);
+    let annotation = serde_json::to_string(&updated).expect("the template is serializable");
+    let metadata = json!({ "labels": { label_of(name): null }, "annotations": { METADATA_ANNOTATION: annotation } });
+    let change = json!({ "metadata": metadata, "spec": { "ttlSeconds": is_unused.then_some(0) } });
+    patch(call, &older.metadata.name, &change).await
 }
 
 async fn patch(call: &RestRequest, name: &str, patch: &Value) -> Result<(), Problem> {
@@ -173,7 +195,11 @@ pub(super) async fn snapshot(call: &RestRequest, id: &str, body: Body) -> Reply 
     let found = sandboxes::find(call, id).await?;
     let env = found.pod.spec.map(|spec| spec.exec_env).unwrap_or_default();
     let names: Vec<String> = request.name.into_iter().collect();
-    let published = TemplateMetadata { names, template: Template { env, ..found.record.template } };
+    let published = TemplateMetadata {
+        names,
+        template: Template { env, ..found.record.template },
+        build_id: String::new(),
+    };
     let id = Box::pin(publish(call, &found.sandbox, &published)).await?;
     Ok(body::reply(StatusCode::CREATED, &json!({ "snapshotID": id, "names": published.names })))
 }
@@ -196,7 +222,9 @@ pub(super) async fn list_snapshots(call: &RestRequest) -> Reply {
 }
 
 pub(super) async fn alias(call: &RestRequest, name: &str) -> Reply {
-    if !DEFAULT_TEMPLATES.contains(&name) && list_templates(call, label_of(name)).await?.is_empty()
+    if !DEFAULT_TEMPLATES.contains(&name)
+        && list_templates(call, label_of(name)).await?.is_empty()
+        && Box::pin(tags::built(call, name)).await?.is_empty()
     {
         return Err(not_found(name));
     }
@@ -205,12 +233,20 @@ pub(super) async fn alias(call: &RestRequest, name: &str) -> Reply {
 
 /// Deletes a template. Running sandboxes keep their files.
 pub(super) async fn delete(call: &RestRequest, name: &str) -> Reply {
+    let built = Box::pin(tags::built(call, name)).await?;
+    for version in &built {
+        tags::untag(call, &version.name).await?;
+    }
     let all = list_templates(call, label_of(name)).await?;
     let api = call.caller.client.api::<v1::PodSnapshot>(&*call.caller.namespace);
     for stored in &all {
         api.delete(&stored.metadata.name, &DeleteOptions::default()).await?;
     }
-    if all.is_empty() { Err(not_found(name)) } else { Ok(body::empty(StatusCode::NO_CONTENT)) }
+    if all.is_empty() && built.is_empty() {
+        Err(not_found(name))
+    } else {
+        Ok(body::empty(StatusCode::NO_CONTENT))
+    }
 }
 
 fn not_found(name: &str) -> Problem {
