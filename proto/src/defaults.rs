@@ -44,6 +44,7 @@ pub fn fill(object: &mut Object) {
         Some(
             Body::Namespace(_)
             | Body::ConfigMap(_)
+            | Body::Custom(_)
             | Body::Lease(_)
             | Body::CertificateSigningRequest(_)
             | Body::ResourceQuota(_)

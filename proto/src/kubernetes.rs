@@ -24,7 +24,7 @@ pub use self::{
     reference::{Becomes, Row, kinds, messages, rows, what_becomes},
     roles_and_quotas::quota_name,
 };
-use crate::{API_VERSION, features, kind::Kind, manifest, references, released};
+use crate::{API_VERSION, custom, features, kind::Kind, manifest, references, released};
 
 /// An error that lists the fields of a manifest that are unsupported and cannot safely be dropped.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -82,6 +82,9 @@ pub fn adapt(manifest: &mut Value) -> Result<Vec<String>, Refused> {
 /// Like [`adapt`], but converts the status instead of dropping it.
 pub fn adapt_with_status(manifest: &mut Value) -> Result<Vec<String>, Refused> {
     let Value::Object(fields) = manifest else { return Ok(Vec::new()) };
+    if custom::has_custom_version(fields) {
+        return fields.get_mut("metadata").map_or(Ok(()), adapt_metadata).map(|()| Vec::new());
+    }
     let text = |name: &str| fields.get(name).and_then(Value::as_str).unwrap_or_default().to_owned();
     let version = text("apiVersion");
     let kind = text("kind");
@@ -106,6 +109,13 @@ pub fn adapt_with_status(manifest: &mut Value) -> Result<Vec<String>, Refused> {
     report.ignored.sort();
     report.refused.sort_by(|left, right| left.path.cmp(&right.path));
     if report.refused.is_empty() { Ok(report.ignored) } else { Err(Refused(report.refused)) }
+}
+
+/// Converts the metadata of a custom object, whose other fields are stored as they are.
+pub fn adapt_metadata(metadata: &mut Value) -> Result<(), Refused> {
+    let mut report = ConversionReport::default();
+    adapt_message("ObjectMeta", metadata, "metadata", &mut report);
+    if report.refused.is_empty() { Ok(()) } else { Err(Refused(report.refused)) }
 }
 
 /// Adds the remaining fields that the servers would reject, so that the user sees all problems at
@@ -188,6 +198,7 @@ fn reshape(
 ) {
     match message {
         "ObjectMeta" => keep_own_preconditions(fields, path),
+        "OwnerReference" if custom::has_custom_version(fields) => qualify_owner(fields),
         "PodSpec" => pods::adapt_spec(fields),
         "Container" => pods::drop_overridden_variables(fields, path, report),
         "HorizontalPodAutoscalerSpec" => adapt_v1_autoscaler(fields),
@@ -224,6 +235,12 @@ fn is_empty_value(field_type: &Value, value: &Value) -> bool {
     value == ""
         || value.as_array().is_some_and(Vec::is_empty)
         || (field_type.is_object() && value.as_object().is_some_and(Map::is_empty))
+}
+
+fn qualify_owner(owner: &mut Map<String, Value>) {
+    let text = |name: &str| owner.get(name).and_then(Value::as_str).unwrap_or_default();
+    let kind = custom::owner_kind(text("apiVersion"), text("kind"));
+    owner.insert("kind".to_owned(), kind.into());
 }
 
 fn adapt_revision(revision: &mut Map<String, Value>) {

@@ -13,6 +13,7 @@ use crate::{
 };
 
 mod boss_io;
+mod custom;
 mod error;
 mod json;
 mod list;
@@ -106,6 +107,10 @@ fn read_object(value: &mut Value) -> Result<v1::Object, Problem> {
         }),
     };
     let version = text("apiVersion")?;
+    if crate::custom::has_custom_version(fields) {
+        text("kind")?;
+        return custom::read(value).map(Into::into);
+    }
     let kind: Kind = text("kind")?.parse().map_err(Problem::UnknownKind)?;
     if version != API_VERSION {
         return Err(Problem::UnknownVersion { found: version.to_owned() });
@@ -120,7 +125,9 @@ fn read_object(value: &mut Value) -> Result<v1::Object, Problem> {
 #[must_use]
 pub fn to_value(object: &v1::Object) -> Value {
     let mut value = object.body.as_ref().map_or(Value::Null, json::from_body);
-    json::shorten_times(&mut value);
+    if object.custom().is_none() {
+        json::shorten_times(&mut value);
+    }
     value
 }
 
@@ -152,7 +159,10 @@ macro_rules! bodies {
     ($($(#[$doc:meta])* $kind:ident $row:tt)*) => {
         /// Deserializes the message of a kind.
         fn read_body(kind: Kind, value: &Value) -> Result<Body, Problem> {
-            match kind { $(Kind::$kind => json::deserialize_message(value).map(Body::$kind),)* }
+            match kind {
+                $(Kind::$kind => json::deserialize_message(value).map(Body::$kind),)*
+                Kind::Custom(_) => Err(Problem::UnknownKind(crate::kind::UnknownKind(kind.to_string()))),
+            }
         }
 
         /// Serializes the message of the object's kind, without the envelope. Times are formatted
@@ -160,12 +170,16 @@ macro_rules! bodies {
         pub fn serialize_body<S: serde::Serializer>(object: &v1::Object, serializer: S) -> Result<S::Ok, S::Error> {
             match &object.body {
                 $(Some(Body::$kind(message)) => serde::Serialize::serialize(message, serializer),)*
+                Some(Body::Custom(object)) => serde::Serialize::serialize(&custom::write(object), serializer),
                 None => serializer.serialize_unit(),
             }
         }
 
         fn write_body(body: &Body) -> Result<Value, serde_json::Error> {
-            match body { $(Body::$kind(message) => serde_json::to_value(message),)* }
+            match body {
+                $(Body::$kind(message) => serde_json::to_value(message),)*
+                Body::Custom(object) => Ok(custom::write(object)),
+            }
         }
     };
 }

@@ -18,7 +18,9 @@ pub fn bytes_max(object: &Object) -> usize {
 /// Returns the number of bytes by which this object's encoding may exceed [`OBJECT_BYTES_MAX`].
 #[must_use]
 pub fn allowance(object: &Object) -> usize {
-    if matches!(object.kind(), Some(Kind::Build | Kind::Secret | Kind::ConfigMap)) {
+    if object.custom().is_some()
+        || matches!(object.kind(), Some(Kind::Build | Kind::Secret | Kind::ConfigMap))
+    {
         return LARGE_OBJECT_BYTES_MAX - OBJECT_BYTES_MAX;
     }
     object.metadata().map_or(0, of_annotations).min(ANNOTATIONS_BYTES_MAX)

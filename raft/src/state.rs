@@ -3,6 +3,7 @@
 
 pub mod annotations;
 pub mod apply;
+pub mod catalog;
 mod claims;
 pub mod credentials;
 mod decide;

@@ -35,6 +35,7 @@ pub fn headers(kind: Kind, wide: bool) -> Vec<&'static str> {
     let (standard, wide_only) = match kind {
         Kind::Pod => return pod::headers(wide),
         Kind::Node => node::HEADERS,
+        Kind::Custom(_) => return vec!["NAME", "AGE"],
         Kind::Namespace => namespace::HEADERS,
         Kind::ServiceAccount => namespace::ACCOUNT_HEADERS,
         Kind::CertificateSigningRequest => certificate::HEADERS,
@@ -152,6 +153,12 @@ pub fn cells(object: &v1::Object, wide: bool, now: u64) -> Vec<String> {
         Some(Body::IngressClass(class)) => service::ingress_class(class, now),
         Some(Body::Ingress(ingress)) => service::ingress(ingress, now),
         Some(Body::HorizontalPodAutoscaler(scaler)) => service::autoscaler(scaler, now),
+        Some(Body::Custom(custom)) => {
+            let metadata = custom.metadata.as_ref();
+            let created = metadata.and_then(|metadata| metadata.creation_timestamp);
+            let name = metadata.map(|metadata| metadata.name.clone()).unwrap_or_default();
+            vec![name, age(created.map(|time| time.seconds), now)]
+        }
         None => Vec::new(),
     }
 }

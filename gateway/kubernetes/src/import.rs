@@ -115,6 +115,10 @@ impl Conversion {
             secret::conceal_last_applied(&mut submitted);
         }
         let mut adapted = submitted.clone();
+        if let Some(metadata) = adapted.get_mut("metadata").filter(|_| !form.is_kubernetes()) {
+            kubernetes::adapt_metadata(metadata)
+                .map_err(|refused| ImportError::Refused(refused.0))?;
+        }
         if form.kind() == Kind::LimitRange && form.is_kubernetes() {
             fill_limit_range(&mut adapted);
         }

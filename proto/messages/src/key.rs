@@ -41,17 +41,24 @@ impl Key {
         ["/registry/", self.kind.plural(), "/", &self.namespace, "/", &self.name].concat()
     }
 
-    /// Parses a path produced by [`Key::to_path`].
+    /// Parses a stored path produced by [`Key::to_path`]. It interns the name of a custom kind.
     #[must_use]
     pub fn from_path(path: &str) -> Option<Self> {
-        let (kind, namespace, name) = parts(path)?;
+        let (kind, namespace, name) = parts(path, intern)?;
+        Some(Self::new(kind, namespace, name))
+    }
+
+    /// Parses a path from a request. A custom kind must be known already.
+    #[must_use]
+    pub fn from_untrusted_path(path: &str) -> Option<Self> {
+        let (kind, namespace, name) = parts(path, Kind::find_custom)?;
         Some(Self::new(kind, namespace, name))
     }
 
     /// Returns whether [`Key::to_path`] could have produced `path`.
     #[must_use]
     pub fn is_path(path: &str) -> bool {
-        parts(path).is_some()
+        parts(path, intern).is_some()
     }
 
     /// Returns the key if its name is set and its namespace matches the kind's scope.
@@ -61,6 +68,8 @@ impl Key {
             return invalid("name", "is empty");
         }
         match (self.kind.is_namespaced(), self.namespace.is_empty()) {
+            // Only the definition knows the scope, so admission checks it.
+            _ if self.kind.is_custom() => Ok(self),
             (true, true) => invalid("namespace", "is empty, but the kind is namespaced"),
             (false, false) => invalid("namespace", "is set, but the kind is cluster-scoped"),
             _ => Ok(self),
@@ -79,13 +88,17 @@ impl Key {
 }
 
 /// Splits a path into kind, namespace and name.
-fn parts(path: &str) -> Option<(Kind, &str, &str)> {
+fn parts(path: &str, custom: fn(&str, bool) -> Option<Kind>) -> Option<(Kind, &str, &str)> {
     let mut parts = path.strip_prefix("/registry/")?.splitn(3, '/');
     let plural = parts.next()?;
     let namespace = parts.next()?;
     let name = parts.next()?;
-    let kind = Kind::ALL.into_iter().find(|kind| kind.plural() == plural)?;
-    Some((kind, namespace, name))
+    let kind = Kind::ALL.into_iter().find(|kind| kind.plural() == plural);
+    Some((kind.or_else(|| custom(plural, !namespace.is_empty()))?, namespace, name))
+}
+
+fn intern(name: &str, is_namespaced: bool) -> Option<Kind> {
+    name.contains('.').then(|| Kind::custom(name, is_namespaced))
 }
 
 impl fmt::Display for Key {

@@ -1,9 +1,11 @@
 //! The kinds of objects, with their names and properties.
 
+mod custom;
 mod table;
 
 use std::{fmt, str::FromStr};
 
+pub use self::custom::CustomKind;
 pub use crate::with_kinds;
 use crate::{
     labels::{self, BadText},
@@ -21,14 +23,17 @@ macro_rules! kinds {
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Kind {
             $($(#[$doc])* $kind,)*
+            /// A custom kind. Its name and its plural are both the name of its definition.
+            Custom(CustomKind),
         }
 
         impl Kind {
-            /// Every kind, in key order.
+            /// Every built-in kind, in key order.
             pub const ALL: [Kind; [$(Kind::$kind),*].len()] = [$(Kind::$kind),*];
 
-            const fn row(self) -> &'static Row {
+            fn row(self) -> &'static Row {
                 match self {
+                    Kind::Custom(kind) => kind.row(),
                     $(Kind::$kind => &Row {
                         // prost does not keep acronyms in the names of types.
                         kind: const {
@@ -131,7 +136,10 @@ impl Kind {
     /// Whether its objects live in a namespace.
     #[must_use]
     pub fn is_namespaced(self) -> bool {
-        self.row().scope == Scope::Namespace
+        match self {
+            Kind::Custom(kind) => kind.is_namespaced,
+            _ => self.row().scope == Scope::Namespace,
+        }
     }
 
     /// Returns the API groups in which RBAC rules match this kind, starting with the group used in
@@ -227,6 +235,7 @@ impl FromStr for Kind {
         Kind::ALL
             .into_iter()
             .find(|kind| kind.as_str() == text)
+            .or_else(|| Kind::find_custom(text, true))
             .ok_or_else(|| UnknownKind(text.to_owned()))
     }
 }

@@ -66,19 +66,28 @@ macro_rules! kinds {
             /// Returns an object with only `apiVersion` and `kind` set.
             #[must_use]
             pub fn empty(kind: Kind) -> Self {
-                match kind { $(Kind::$kind => v1::$kind::default().into_object(),)* }
+                match kind {
+                    $(Kind::$kind => v1::$kind::default().into_object(),)*
+                    Kind::Custom(_) => v1::CustomObject { resource: kind.to_string(), ..Default::default() }.into(),
+                }
             }
 
-            /// Returns the object's kind, or `None` for an empty envelope.
+            /// Returns the object's kind, or `None` for an empty envelope or an unknown custom kind.
             #[must_use]
             pub fn kind(&self) -> Option<Kind> {
-                Some(match self.body.as_ref()? { $(Body::$kind(_) => Kind::$kind,)* })
+                Some(match self.body.as_ref()? {
+                    $(Body::$kind(_) => Kind::$kind,)*
+                    Body::Custom(body) => return body.find_kind(),
+                })
             }
 
             /// Returns the metadata, if it is set.
             #[must_use]
             pub fn metadata(&self) -> Option<&ObjectMeta> {
-                match self.body.as_ref()? { $(Body::$kind(body) => body.metadata.as_ref(),)* }
+                match self.body.as_ref()? {
+                    $(Body::$kind(body) => body.metadata.as_ref(),)*
+                    Body::Custom(body) => body.metadata.as_ref(),
+                }
             }
 
             /// Returns the metadata mutably, creating it if necessary. Returns `None` only for an
@@ -86,6 +95,7 @@ macro_rules! kinds {
             pub fn metadata_mut(&mut self) -> Option<&mut ObjectMeta> {
                 Some(match self.body.as_mut()? {
                     $(Body::$kind(body) => body.metadata.get_or_insert_default(),)*
+                    Body::Custom(body) => body.metadata.get_or_insert_default(),
                 })
             }
 
@@ -94,6 +104,7 @@ macro_rules! kinds {
             pub fn type_meta(&self) -> Option<(&str, &str)> {
                 Some(match self.body.as_ref()? {
                     $(Body::$kind(body) => (body.api_version.as_str(), body.kind.as_str()),)*
+                    Body::Custom(body) => (body.api_version.as_str(), body.kind.as_str()),
                 })
             }
 
@@ -104,7 +115,7 @@ macro_rules! kinds {
                         API_VERSION.clone_into(&mut body.api_version);
                         Kind::$kind.as_str().clone_into(&mut body.kind);
                     })*
-                    None => {}
+                    Some(Body::Custom(_)) | None => {}
                 }
             }
         }
@@ -112,7 +123,32 @@ macro_rules! kinds {
 }
 with_kinds!(kinds);
 
+impl From<v1::CustomObject> for v1::Object {
+    fn from(body: v1::CustomObject) -> Self {
+        Self { body: Some(Body::Custom(Box::new(body))) }
+    }
+}
+
+impl v1::CustomObject {
+    fn find_kind(&self) -> Option<Kind> {
+        let has_namespace =
+            self.metadata.as_ref().is_some_and(|metadata| !metadata.namespace.is_empty());
+        Kind::find_custom(&self.resource, has_namespace)
+    }
+}
+
 impl v1::Object {
+    /// Returns the content of the envelope if it is a custom object.
+    #[must_use]
+    pub fn custom(&self) -> Option<&v1::CustomObject> {
+        if let Some(Body::Custom(body)) = &self.body { Some(body) } else { None }
+    }
+
+    /// Like [`Self::custom`], but mutable.
+    pub fn custom_mut(&mut self) -> Option<&mut v1::CustomObject> {
+        if let Some(Body::Custom(body)) = &mut self.body { Some(body) } else { None }
+    }
+
     /// Returns the object's key, or `None` if the envelope is empty or has no metadata.
     #[must_use]
     pub fn key(&self) -> Option<Key> {

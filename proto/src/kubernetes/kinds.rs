@@ -15,8 +15,7 @@ pub fn why_idle(_kind: Kind) -> Option<&'static str> {
 }
 
 /// Kinds that are rejected, each with the reason or an alternative.
-pub(super) const UNSUPPORTED_KINDS: [(&str, &str); 4] = [
-    ("CustomResourceDefinition", "the API has no custom resources: store the data in a ConfigMap"),
+pub(super) const UNSUPPORTED_KINDS: [(&str, &str); 3] = [
     (
         "PersistentVolume",
         "its data is not in this cluster: a PersistentVolumeClaim needs no PersistentVolume, and gets an empty directory on a node",

@@ -7,6 +7,7 @@ use serde_json::{Map, Value};
 
 use super::{ConversionReport, rename};
 use crate::{
+    custom,
     kind::{self, Kind},
     selector::{self, LabelSelector},
     v1,
@@ -26,7 +27,7 @@ const QUOTA_RESOURCE_NAMES: [(&str, &str); 10] = [
     ("services", "count/services"),
 ];
 
-/// Converts a role. Rules for kinds that Boss lacks grant nothing, so they are dropped.
+/// Converts a role. Rules for built-in kinds that Boss lacks grant nothing, so they are dropped.
 pub(super) fn adapt_role(role: &mut Map<String, Value>, report: &mut ConversionReport) {
     if let Some(Value::Object(rule)) = role.get_mut("aggregationRule") {
         adapt_aggregation(rule, report);
@@ -42,10 +43,17 @@ fn adapt_rule(rule: Value, path: &str, report: &mut ConversionReport) -> Option<
     let Value::Object(mut rule) = rule else { return Some(rule) };
     rename(&mut rule, "nonResourceURLs", "nonResourcePaths");
     let groups: BTreeSet<&str> = kind::resources().flat_map(kind::api_groups_of).copied().collect();
-    let is_group = |group: &str| group == "*" || groups.contains(group);
+    let is_group = |group: &str| group == "*" || groups.contains(group) || custom::is_group(group);
+    let may_be_custom = rule
+        .get("apiGroups")
+        .and_then(Value::as_array)
+        .into_iter()
+        .flatten()
+        .filter_map(Value::as_str)
+        .any(|group| group == "*" || custom::is_group(group));
     let is_resource = |resource: &str| {
         let plural = resource.split('/').next().unwrap_or_default();
-        plural == "*" || kind::resources().any(|candidate| candidate == plural)
+        may_be_custom || plural == "*" || kind::resources().any(|candidate| candidate == plural)
     };
     let has_entries = |rule: &Map<String, Value>, name: &str| {
         rule.get(name).and_then(Value::as_array).is_some_and(|list| !list.is_empty())
@@ -150,6 +158,10 @@ pub(super) fn adapt_quota(
             .map(|(_, translated)| *translated);
         // The name may include the kind's API group, as in count/deployments.apps.
         let plural_and_group = name.strip_prefix("count/").and_then(|rest| rest.split_once('.'));
+        if plural_and_group.is_some_and(|(_, group)| custom::is_group(group)) {
+            hard.insert(name, amount);
+            continue;
+        }
         let boss_name = match (renamed, plural_and_group) {
             (Some(renamed), _) => renamed.to_owned(),
             (None, Some((plural, _))) => format!("count/{plural}"),

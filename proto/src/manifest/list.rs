@@ -5,7 +5,7 @@ use std::mem::take;
 use serde_json::{Map, Value, json};
 
 use super::{Manifest, Problem, boss_io, read_object, to_value};
-use crate::{API_VERSION, kubernetes, v1};
+use crate::{API_VERSION, custom, kubernetes, v1};
 
 const KIND: &str = "List";
 
@@ -41,8 +41,10 @@ fn take_items(fields: &mut Map<String, Value>) -> Option<Vec<Value>> {
 }
 
 fn parse_manifest(mut value: Value) -> Result<Manifest, Problem> {
-    let is_for_kubernetes = value["apiVersion"].as_str().is_some_and(kubernetes::is_version);
-    let source = is_for_kubernetes.then(|| value.clone());
+    let is_custom = value.as_object().is_some_and(custom::has_custom_version);
+    let is_for_kubernetes =
+        is_custom || value["apiVersion"].as_str().is_some_and(kubernetes::is_version);
+    let source = (is_for_kubernetes && !is_custom).then(|| value.clone());
     let mut ignored = kubernetes::adapt(&mut value).map_err(Problem::Kubernetes)?;
     ignored.extend(boss_io::adapt(&mut value)?);
     let mut object = read_object(&mut value)?;

@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::BadSelector;
 use crate::{
+    custom,
     intent::{PodPhase, SandboxClass},
     kind::Kind,
     limits::SELECTOR_LEN_MAX,
@@ -280,8 +281,8 @@ fn event_value(field: Field, event: &v1::Event) -> &str {
 
 /// One condition on one field.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
-struct Condition {
-    field: Field,
+struct Condition<F = Field> {
+    field: F,
     equal: bool,
     value: String,
 }
@@ -290,6 +291,8 @@ struct Condition {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Hash)]
 pub struct FieldSelector {
     conditions: Vec<Condition>,
+    /// The conditions on the content of custom objects, by path.
+    custom: Vec<Condition<String>>,
 }
 
 impl FieldSelector {
@@ -302,18 +305,54 @@ impl FieldSelector {
             return Ok(Self::default());
         }
         let mut position = 1;
-        let mut conditions = Vec::new();
+        let mut selector = Self::default();
         for part in text.split(',') {
-            conditions.push(parse_condition(kind, part, position)?);
+            selector.add(kind, parse_condition(part, position)?, position)?;
             position += part.chars().count() + 1;
         }
-        Ok(Self { conditions })
+        Ok(selector)
+    }
+
+    fn add(
+        &mut self,
+        kind: Kind,
+        condition: Condition<String>,
+        position: usize,
+    ) -> Result<(), BadSelector> {
+        let Condition { field: path, equal, value } = condition;
+        match Field::ALL.into_iter().find(|field| field.path() == path && field.is_of(kind)) {
+            Some(field) => self.conditions.push(Condition { field, equal, value }),
+            None if kind.is_custom() => self.custom.push(Condition { field: path, equal, value }),
+            None => {
+                let possible = supported_fields(kind);
+                return Err(BadSelector::UnknownField { position, field: path, kind, possible });
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns the paths that the definition of a custom kind must list as selectable.
+    pub fn custom_paths(&self) -> impl Iterator<Item = &str> {
+        self.custom.iter().map(|condition| condition.field.as_str())
+    }
+
+    fn matches_content(&self, object: &v1::Object) -> bool {
+        let Some(object) = object.custom().filter(|_| !self.custom.is_empty()) else { return true };
+        let content = custom::content(object);
+        self.custom.iter().all(|Condition { field, equal, value }| {
+            let text = match custom::value_at(&content, field) {
+                serde_json::Value::Null => String::new(),
+                serde_json::Value::String(text) => text.clone(),
+                other => other.to_string(),
+            };
+            (text == *value) == *equal
+        })
     }
 
     /// Whether everything is selected.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.conditions.is_empty()
+        self.conditions.is_empty() && self.custom.is_empty()
     }
 
     /// Whether the object is selected.
@@ -322,6 +361,7 @@ impl FieldSelector {
         self.conditions
             .iter()
             .all(|Condition { field, equal, value }| field.has_value(object, value) == *equal)
+            && self.matches_content(object)
     }
 
     /// Returns the exact value that the selector requires for a field, if any. It can be used for
@@ -335,7 +375,7 @@ impl FieldSelector {
     }
 }
 
-fn parse_condition(kind: Kind, part: &str, position: usize) -> Result<Condition, BadSelector> {
+fn parse_condition(part: &str, position: usize) -> Result<Condition<String>, BadSelector> {
     let operators = [("!=", false), ("==", true), ("=", true)];
     let split = operators
         .into_iter()
@@ -361,14 +401,7 @@ fn parse_condition(kind: Kind, part: &str, position: usize) -> Result<Condition,
             found: format!("{:?}", part.trim()),
         });
     }
-    let supported = Field::ALL.into_iter().find(|field| field.path() == path && field.is_of(kind));
-    let field = supported.ok_or_else(|| BadSelector::UnknownField {
-        position,
-        field: path.to_owned(),
-        kind,
-        possible: supported_fields(kind),
-    })?;
-    Ok(Condition { field, equal, value: value.to_owned() })
+    Ok(Condition { field: path.to_owned(), equal, value: value.to_owned() })
 }
 
 fn supported_fields(kind: Kind) -> String {
@@ -383,9 +416,17 @@ fn supported_fields(kind: Kind) -> String {
 impl fmt::Display for FieldSelector {
     /// Formats the selector so that it can be parsed again.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (index, Condition { field, equal, value }) in self.conditions.iter().enumerate() {
+        let built_in = self
+            .conditions
+            .iter()
+            .map(|Condition { field, equal, value }| (field.path(), equal, value));
+        let custom = self
+            .custom
+            .iter()
+            .map(|Condition { field, equal, value }| (field.as_str(), equal, value));
+        for (index, (path, equal, value)) in built_in.chain(custom).enumerate() {
             let comma = if index == 0 { "" } else { "," };
-            write!(f, "{comma}{}{}{value}", field.path(), if *equal { "=" } else { "!=" })?;
+            write!(f, "{comma}{path}{}{value}", if *equal { "=" } else { "!=" })?;
         }
         Ok(())
     }

@@ -241,6 +241,7 @@ fn advance_epoch(
             Some(namespace) => (namespace.to_owned(), Some(record.revision)),
             None => return,
         },
+        kind if kind == Kind::CRD => (String::new(), Some(record.revision)),
         kind if rbac::is_rbac(kind) => (record.key.namespace.clone(), Some(record.revision)),
         _ => return,
     };

@@ -7,6 +7,7 @@ mod claims;
 mod control_plane;
 mod create;
 mod credentials;
+mod custom;
 mod delete;
 mod failure;
 mod fields;

@@ -30,6 +30,8 @@ struct QuotaLimits {
     name: String,
     /// The limits, in the order of their keys in the spec.
     hard: Vec<(QuotaResource, u64)>,
+    /// The limits on custom objects, by the name of their definition, which may not exist yet.
+    custom: BTreeMap<String, u64>,
 }
 
 /// The usage and quotas of all namespaces. Cloning costs two reference counts.
@@ -136,6 +138,13 @@ impl QuotaLedger {
                 let requested = growth.get(candidate).copied().unwrap_or_default();
                 self.check_one(namespace, rule, *candidate, u128::from(*hard), requested)?;
             }
+            for (resource, requested) in &growth {
+                if let QuotaResource::Objects(kind) = resource
+                    && let Some(hard) = rule.custom.get(kind.plural())
+                {
+                    self.check_one(namespace, rule, *resource, u128::from(*hard), *requested)?;
+                }
+            }
         }
         Ok(())
     }
@@ -175,7 +184,14 @@ impl QuotaLedger {
         let used = rule.hard.iter().map(|(resource, _)| {
             (resource.to_string(), resource.format_amount(self.used(namespace, *resource)))
         });
-        Some(ResourceQuotaStatus { hard, used: used.collect() })
+        let mut status = ResourceQuotaStatus { hard, used: used.collect() };
+        for (name, hard) in &rule.custom {
+            let used = Kind::find_custom(name, true)
+                .map_or(0, |kind| self.used(namespace, QuotaResource::Objects(kind)));
+            status.hard.insert(format!("count/{name}"), hard.to_string());
+            status.used.insert(format!("count/{name}"), used.to_string());
+        }
+        Some(status)
     }
 
     /// The quota as readers see it, with its current usage in the status.
@@ -226,11 +242,24 @@ fn growth_of(change: ObjectChange<'_>) -> BTreeMap<QuotaResource, i128> {
 /// Parses a quota. Admission rejects invalid amounts; here they count as zero.
 fn parse_limits(name: &str, quota: &v1::ResourceQuota) -> QuotaLimits {
     let hard = quota.spec.iter().flat_map(|spec| &spec.hard);
+    let custom = hard.clone().filter_map(|(resource, amount)| {
+        Some((
+            custom_resource(resource)?.to_owned(),
+            QuotaResource::Pods.amount(amount).unwrap_or_default(),
+        ))
+    });
     let hard = hard.filter_map(|(resource, amount)| {
         let resource: QuotaResource = resource.parse().ok()?;
         Some((resource, resource.amount(amount).unwrap_or_default()))
     });
-    QuotaLimits { name: name.to_owned(), hard: hard.collect() }
+    QuotaLimits { name: name.to_owned(), hard: hard.collect(), custom: custom.collect() }
+}
+
+/// Returns the name of the definition in a quota key such as `count/widgets.example.com`.
+#[must_use]
+pub fn custom_resource(key: &str) -> Option<&str> {
+    let name = key.strip_prefix("count/")?;
+    boss_proto::custom::is_group(name.split_once('.')?.1).then_some(name)
 }
 
 /// Recounts the usage from scratch, for tests.

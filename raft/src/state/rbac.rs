@@ -226,12 +226,17 @@ impl Rules {
         if is_server(names) {
             return Decision { allowed: true, reason: self.compiled_in.clone() };
         }
-        let query = Query::new(attributes);
-        for subject in SubjectRef::all_for_caller(names) {
-            if let Some(reason) =
-                self.grants.find_allow_reason(&self.roles, subject, attributes.namespace, &query)
-            {
-                return Decision { allowed: true, reason };
+        for resource in groups::names_of(attributes.resource) {
+            let query = Query::new(&Attributes { resource: &resource, ..*attributes });
+            for subject in SubjectRef::all_for_caller(names) {
+                if let Some(reason) = self.grants.find_allow_reason(
+                    &self.roles,
+                    subject,
+                    attributes.namespace,
+                    &query,
+                ) {
+                    return Decision { allowed: true, reason };
+                }
             }
         }
         Decision { allowed: false, reason: denial_reason(names, attributes).into() }

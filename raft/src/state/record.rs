@@ -120,7 +120,7 @@ fn shrink_to_fit(mut object: v1::Object) -> v1::Object {
 /// Whether objects of this kind can be so numerous that they are stored only in encoded form. Pods
 /// stay decoded for a while after a write; see `Registry::evict_decoded_pods`.
 fn is_stored_encoded(kind: Kind) -> bool {
-    matches!(kind, Kind::ConfigMap | Kind::Secret | Kind::Event | Kind::Pod)
+    matches!(kind, Kind::ConfigMap | Kind::Secret | Kind::Event | Kind::Pod | Kind::Custom(_))
 }
 
 impl Record {
@@ -147,7 +147,14 @@ impl Record {
     }
 
     fn assemble(object: v1::Object, encoded: Bytes) -> Option<Self> {
-        let key = object.key()?;
+        let key = match object.custom() {
+            // A snapshot or the history may have the object before or without its definition.
+            Some(custom) => {
+                let ObjectMeta { namespace, name, .. } = object.metadata()?;
+                Key::new(Kind::custom(&custom.resource, !namespace.is_empty()), namespace, name)
+            }
+            None => object.key()?,
+        };
         let revision = Revision(object.metadata()?.resource_version);
         let digest = Digest::of(&[b"object", &encoded]);
         let is_trimmed = object.metadata()?.annotations.contains_key(TRIMMED);
@@ -190,6 +197,10 @@ impl Record {
         if let Some(Body::ConfigMap(map)) = &mut object.body {
             map.data.clear();
             map.binary_data.clear();
+        }
+        if let Some(custom) = object.custom_mut() {
+            custom.content.clear();
+            custom.status.clear();
         }
         if let Some(Body::Secret(secret)) = &mut object.body {
             secret.data.clear();
@@ -360,6 +371,7 @@ pub(crate) fn may_share_buffer(object: &v1::Object) -> bool {
         Some(Body::ConfigMap(map)) => !map.binary_data.is_empty(),
         Some(
             Body::Secret(_)
+            | Body::Custom(_)
             | Body::SigningKey(_)
             | Body::CertificateSigningRequest(_)
             | Body::ControlPlane(_),

@@ -16,6 +16,7 @@ use boss_proto::{
 use rpds::RedBlackTreeMapSync;
 
 use super::{
+    catalog::Catalog,
     credentials::Revocations,
     digest::Digest,
     feasible::NodeUsage,
@@ -78,6 +79,7 @@ pub struct Registry {
     rules: rbac::Rules,
     revocations: Revocations,
     params: Params,
+    catalog: Catalog,
     pub(super) revision: Revision,
     pub(super) applied: Position,
     pub(super) time_ms: u64,
@@ -317,6 +319,12 @@ impl Registry {
         self.ledger.check(self.apply_version, namespace, steps)
     }
 
+    /// The definitions of custom resources.
+    #[must_use]
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
     /// The index of dependents by owner.
     #[must_use]
     pub fn owners(&self) -> &Owners {
@@ -396,7 +404,7 @@ impl Registry {
     /// Whether the namespace contains no objects.
     #[must_use]
     pub fn namespace_is_empty(&self, namespace: &str) -> bool {
-        let kinds = Kind::ALL.into_iter().filter(|kind| kind.is_namespaced());
+        let kinds = self.catalog.kinds().filter(|kind| kind.is_namespaced());
         kinds.into_iter().all(|kind| self.list(kind, Some(namespace)).next().is_none())
     }
 
@@ -474,6 +482,7 @@ impl Registry {
             self.digest = self.digest.minus(previous.digest());
         }
         self.pods.change(previous, after);
+        self.catalog.change(key, after.map(|record| &**record));
         self.owners.change(previous.map(|record| &**record), after.map(|record| &**record));
         self.indexes.change(key, previous.map(|record| &**record), after.map(|record| &**record));
         self.ledger.change(key, previous.map(|record| &**record), after.map(|record| &**record));

@@ -92,7 +92,7 @@ fn parse_token(mut bytes: &[u8]) -> Option<Token> {
     let incarnation = Incarnation(bytes.try_get_u64().ok()?);
     let revision = Revision(bytes.try_get_u64().ok()?);
     let (checksum, path) = bytes.split_at_checked(16)?;
-    let after = Key::from_path(std::str::from_utf8(path).ok()?)?;
+    let after = Key::from_untrusted_path(std::str::from_utf8(path).ok()?)?;
     Some(Token { revision, after, incarnation, checksum: Digest::from_bytes(checksum)? })
 }
 

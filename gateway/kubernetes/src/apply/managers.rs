@@ -88,6 +88,7 @@ impl Managers {
             api_version: API_VERSION.to_owned(),
             time: manager.time,
             fields: manager.fields.to_text(),
+            subresource: String::new(),
         };
         self.0.into_iter().map(entry).collect()
     }

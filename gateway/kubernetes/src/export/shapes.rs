@@ -70,6 +70,12 @@ fn items<'a>(fields: &'a mut Fields, name: &str) -> std::slice::IterMut<'a, Valu
 }
 
 fn reference(fields: &mut Fields) {
+    let stored = fields.get("kind").map_or("", text).to_owned();
+    if let Some([kind, version, group]) = boss_proto::custom::split_owner_kind(&stored) {
+        fields.insert("apiVersion".to_owned(), format!("{group}/{version}").into());
+        fields.insert("kind".to_owned(), kind.into());
+        return;
+    }
     if let Some(kind) = fields.get("kind").and_then(|kind| text(kind).parse::<Kind>().ok()) {
         fields.insert("apiVersion".to_owned(), Form::preferred(kind).api_version().into());
     }

@@ -21,6 +21,10 @@ macro_rules! accessors {
                         to.$status.clone_from(&from.$status);
                         true
                     })?)*
+                    (Some(Body::Custom(to)), Some(Body::Custom(from))) => {
+                        to.status.clone_from(&from.status);
+                        true
+                    }
                     _ => false,
                 }
             }

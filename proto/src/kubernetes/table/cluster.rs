@@ -23,7 +23,7 @@ fn metadata() -> Vec<Row> {
                                    "operation": "string", "subresource": "string", "time": "time"}],
                 "selfLink": "string",
             })),
-        row("OwnerReference").derived(json!({"apiVersion": "string"})),
+        row("OwnerReference").informative(json!({"apiVersion": "string"})),
         row("ObjectReference")
             .informative(json!({"apiVersion": "string", "fieldPath": "string", "resourceVersion": "string"})),
         row("Condition").derived(

@@ -25,6 +25,7 @@ pub(super) fn decide(context: &OperationContext<'_>, create: &Create) -> DecideR
         return Err(Outcome::Rejected(Rejection::AlreadyExists { current: stored.revision }));
     }
     check_namespace(context.registry, &context.key)?;
+    super::custom::check_definition(context.registry, context.key.kind)?;
     let mut object = create.object.clone().ok_or_else(|| invalid("object", "is missing", ""))?;
     object.fill_type_meta();
     fields::clear_computed(&mut object);

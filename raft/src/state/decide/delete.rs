@@ -175,6 +175,9 @@ pub(super) fn can_be_removed(registry: &Registry, object: &v1::Object) -> bool {
     }
     match &object.body {
         Some(Body::Namespace(_)) => registry.namespace_is_empty(&metadata.name),
+        Some(Body::Custom(_)) if object.kind() == Some(Kind::CRD) => {
+            !super::custom::has_objects(registry, &metadata.name)
+        }
         Some(Body::Pod(pod)) => {
             let node = pod.spec.as_ref().map_or("", |spec| &spec.node_name);
             is_cleaned_up(registry, metadata, node)

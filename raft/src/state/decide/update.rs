@@ -11,8 +11,8 @@ use boss_proto::{
 };
 
 use super::{
-    DecideResult, OperationContext, PutKind, Verdict, delete, failure, fields, invalid, qos,
-    restart, uid_mismatch,
+    DecideResult, OperationContext, PutKind, Verdict, custom, delete, failure, fields, invalid,
+    qos, restart, uid_mismatch,
 };
 use crate::state::{
     annotations,
@@ -31,7 +31,8 @@ pub(super) fn decide(context: &OperationContext<'_>, update: &Update) -> DecideR
     check_uid(stored, &object)?;
     object.fill_type_meta();
     fields::clear_computed(&mut object);
-    if has_status(context) {
+    let is_custom = context.key.kind.is_custom();
+    if has_status(context) && !is_custom {
         object.copy_status_from(&stored.object);
     }
     let grace = stop_grace(&object);
@@ -49,7 +50,7 @@ pub(super) fn decide(context: &OperationContext<'_>, update: &Update) -> DecideR
         check_capacity(context, stored, &object)?;
     }
     check_finalizers(stored, &object)?;
-    if context.operation.scale {
+    if context.operation.scale && !is_custom {
         check_scale(stored, &object)?;
     }
     if !context.operation.ephemeral_containers {
@@ -59,7 +60,10 @@ pub(super) fn decide(context: &OperationContext<'_>, update: &Update) -> DecideR
     if same_spec && object.metadata() == Some(stored.metadata()) {
         return Ok(OperationContext::unchanged(stored));
     }
-    if !same_spec && let Some(metadata) = object.metadata_mut() {
+    if !same_spec
+        && !custom::is_migration(&stored.object, &object)
+        && let Some(metadata) = object.metadata_mut()
+    {
         metadata.generation = metadata.generation.saturating_add(1);
     }
     if restarts {
@@ -100,6 +104,7 @@ pub(super) fn decide_status(
         preserve_leader_owned_status(stored, &mut object);
     }
     preserve_sandbox_uid(stored, &mut object);
+    custom::copy_admitted_fields(desired, &mut object);
     qos::set_class(context.registry, &mut object);
     failure::derive(context.registry, &mut object);
     if object == *stored.object {

@@ -3,7 +3,7 @@
 
 use std::borrow::Cow;
 
-use boss_proto::{kind, v1::PolicyRule};
+use boss_proto::{custom, kind, v1::PolicyRule};
 
 /// The wildcard group.
 const ALL: &str = "*";
@@ -15,12 +15,39 @@ pub fn effective_rule(rule: &PolicyRule) -> Cow<'_, PolicyRule> {
     if rule.api_groups.is_empty() || rule.api_groups.iter().any(|group| group == ALL) {
         return Cow::Borrowed(rule);
     }
+    let custom_groups: Vec<_> =
+        rule.api_groups.iter().filter(|group| custom::is_group(group)).collect();
     let resources = rule
         .resources
         .iter()
-        .flat_map(|pattern| expand_pattern(pattern, &rule.api_groups))
+        .flat_map(|pattern| {
+            let custom_groups =
+                custom_groups.iter().flat_map(move |group| qualify_pattern(pattern, group));
+            expand_pattern(pattern, &rule.api_groups).into_iter().chain(custom_groups)
+        })
         .collect();
     Cow::Owned(PolicyRule { resources, api_groups: Vec::new(), ..rule.clone() })
+}
+
+/// Adds a custom group to a resource pattern: `widgets.example.com/status`, or `*.example.com`.
+fn qualify_pattern(pattern: &str, group: &str) -> Vec<String> {
+    match pattern.split_once('/') {
+        // A dot would move the resource into a subdomain of the group.
+        _ if pattern.contains('.') => Vec::new(),
+        None if pattern == ALL => vec![format!("*.{group}"), format!("*.{group}/*")],
+        None => vec![format!("{pattern}.{group}")],
+        Some((resource, subresource)) => vec![format!("{resource}.{group}/{subresource}")],
+    }
+}
+
+/// Returns the names by which effective rules match a resource. A custom resource also matches the
+/// wildcard of its group, and its bare plural unless that names a built-in resource.
+pub(super) fn names_of(resource: &str) -> impl Iterator<Item = Cow<'_, str>> {
+    let others = resource.split_once('.').into_iter().flat_map(|(plural, group)| {
+        let bare = kind::api_groups_of(plural).is_empty().then_some(Cow::Borrowed(plural));
+        bare.into_iter().chain([Cow::Owned(format!("*.{group}"))])
+    });
+    std::iter::once(Cow::Borrowed(resource)).chain(others)
 }
 
 /// Expands one resource pattern to the resources in these groups.

@@ -75,7 +75,10 @@ impl Rule {
             return self.paths.any_matches(|path| path_matches(path, attributes.path));
         }
         !attributes.resource.is_empty()
-            && self.resources.any_matches(|pattern| resource_matches(pattern, attributes))
+            && groups::names_of(attributes.resource).any(|resource| {
+                let attributes = Attributes { resource: &resource, ..*attributes };
+                self.resources.any_matches(|pattern| resource_matches(pattern, &attributes))
+            })
             && self.allows_name(attributes.name)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use boss_proto::{
-    kind, labels,
+    custom, kind, labels,
     selector::LabelSelector,
     v1::{AggregationRule, PolicyRule, RoleRef, Subject},
 };
@@ -12,6 +12,10 @@ use super::Report;
 
 /// The maximum number of rules in a role.
 const RULES_MAX: usize = 256;
+/// The maximum number of custom API groups in a rule.
+const CUSTOM_GROUPS_MAX: usize = 128;
+/// The maximum product of custom API groups and resources in a rule. Each pair is kept in memory.
+const CUSTOM_RESOURCES_MAX: usize = 1_024;
 /// The maximum number of subjects in a binding.
 const SUBJECTS_MAX: usize = 256;
 
@@ -91,8 +95,19 @@ fn check_rule(field: &str, rule: &PolicyRule, scope: Scope, report: &mut Report)
     for (index, group) in rule.api_groups.iter().enumerate() {
         check_group(&format!("{field}.apiGroups[{index}]"), group, report);
     }
+    // A role may be written before the definitions of its custom resources.
+    let custom_groups =
+        rule.api_groups.iter().filter(|group| *group == "*" || custom::is_group(group)).count();
+    if custom_groups > CUSTOM_GROUPS_MAX
+        || custom_groups * rule.resources.len() > CUSTOM_RESOURCES_MAX
+    {
+        let problem = format!(
+            "has more than {CUSTOM_GROUPS_MAX} custom API groups, or more than {CUSTOM_RESOURCES_MAX} pairs of a group and a resource"
+        );
+        report.add(field, problem, "write one rule for each API group");
+    }
     for (index, resource) in rule.resources.iter().enumerate() {
-        check_resource(&format!("{field}.resources[{index}]"), resource, report);
+        check_resource(&format!("{field}.resources[{index}]"), resource, custom_groups > 0, report);
     }
     // The empty name is reserved: list requests, and checks for a permission on all names, use it.
     for (index, _) in rule.resource_names.iter().enumerate().filter(|(_, name)| name.is_empty()) {
@@ -129,16 +144,18 @@ fn check_group(field: &str, group: &str, report: &mut Report) {
         .copied()
         .chain([SCHEDULING_GROUP])
         .collect();
-    if group != "*" && !groups.contains(group) {
+    if group != "*" && !groups.contains(group) && !custom::is_group(group) {
         let groups: Vec<_> = groups.into_iter().map(|group| format!("{group:?}")).collect();
         let hint = format!("use one of {}, or *", groups.join(", "));
         report.add(field, format!("{group:?} is not an API group"), hint);
     }
 }
 
-fn check_resource(field: &str, resource: &str, report: &mut Report) {
+fn check_resource(field: &str, resource: &str, may_be_custom: bool, report: &mut Report) {
     let (plural, subresource) = resource.split_once('/').unwrap_or((resource, "x"));
-    if plural != "*" && !kind::resources().any(|name| name == plural) {
+    let is_custom =
+        may_be_custom || plural.split_once('.').is_some_and(|(_, group)| custom::is_group(group));
+    if plural != "*" && !is_custom && !kind::resources().any(|name| name == plural) {
         let kinds = kind::resources().collect::<Vec<_>>().join(", ");
         report.add(
             field,
