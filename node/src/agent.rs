@@ -19,6 +19,7 @@ mod shutdown;
 pub mod snapshots;
 pub mod status;
 pub mod streams;
+mod usage_recorder;
 pub mod volumes;
 
 use std::{
@@ -485,6 +486,7 @@ fn start_registration_and_session(
         let node_uid = registration.register().await?;
         let _ = claimed.send(());
         let boot_id = proc_stat::boot_id();
+        let recording = Box::pin(usage_recorder::run(index.clone(), clock.clone()));
         let sessions = Sessions {
             client,
             node,
@@ -502,6 +504,7 @@ fn start_registration_and_session(
         tokio::select! {
             replaced = registration.maintain() => Err(replaced),
             () = sessions.run() => Ok(()),
+            () = recording => Ok(()),
         }
     };
     let (replaced_sender, replaced) = oneshot::channel();

@@ -321,6 +321,7 @@ impl Engine {
     /// Handles a deletion event. It is authoritative, so it needs no confirmation.
     fn handle_deleted(&mut self, uid: &Uid) {
         self.desired.remove(uid);
+        self.deps.index.usage.update(uid, None);
         match self.pods.get(uid).map(Pod::phase) {
             Some(Phase::Gone) => drop(self.pods.remove(uid)),
             Some(phase) if !phase.is_terminating() => self.apply(uid, Event::StopRequested),
@@ -342,6 +343,7 @@ impl Engine {
     }
 
     fn reconcile_pod(&mut self, uid: &Uid) {
+        self.deps.index.usage.update(uid, self.desired.get(uid).map(|pod| &**pod));
         if let Some(provider) = self.unsupported.get(uid) {
             let message = format!(
                 "the pod has a sandbox of provider {provider}, which this agent does not have: the pod is not started, stopped or \

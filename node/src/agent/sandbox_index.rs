@@ -12,6 +12,7 @@ use super::{
     activity::{Activity, BusyGuard, WakeError},
     freezes::Freezes,
     sandbox::Sandbox,
+    usage_recorder::UsageRecorder,
 };
 
 /// The number of executions kept per container: the current one, and the previous one for its log.
@@ -40,6 +41,8 @@ pub struct PodEntry {
 #[derive(Clone, Default)]
 pub struct SandboxIndex {
     pods: Arc<Mutex<BTreeMap<Uid, watch::Sender<PodEntry>>>>,
+    /// The usage history of the pods that ask for one.
+    pub(crate) usage: UsageRecorder,
 }
 
 impl PodEntry {
@@ -113,6 +116,7 @@ impl SandboxIndex {
     /// Removes a deleted pod. Streams that follow its log reach their end.
     pub fn remove(&self, uid: &Uid) {
         self.end(uid);
+        self.usage.update(uid, None);
         self.pods.lock().expect("the lock is not poisoned").remove(uid);
     }
 

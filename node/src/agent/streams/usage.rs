@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::channels::Output;
 use crate::{
-    agent::{sandbox::Sandbox, sandbox_index::SandboxIndex},
+    agent::{sandbox::Sandbox, sandbox_index::SandboxIndex, usage_recorder},
     runtime::guest::Usage,
 };
 
@@ -81,7 +81,14 @@ impl UsageStream {
             current = self.sample(&containers).await?;
         }
         self.history.record(&current, &sandboxes);
+        let selected = containers.iter().map(|container| container.sandbox.clone()).collect();
         let mut message = response(containers, &baselines, &current);
+        if let [pod] = &mut message.pods[..]
+            && pod.uid == self.request.pod_uid
+        {
+            pod.history = self.index.usage.samples(&pod.uid.as_str().into());
+            (pod.disk_bytes, pod.disk_capacity_bytes) = usage_recorder::disk_usage(selected).await;
+        }
         if let Some(node) = &mut message.node {
             // Rounding to whole ticks can slightly exceed the machine's capacity.
             let stat = fs::read_to_string("/proc/stat")?;
@@ -94,7 +101,8 @@ impl UsageStream {
 
     fn containers(&self, sandboxes: &[Sandbox]) -> Vec<Container> {
         let mut containers = Vec::new();
-        for sandbox in sandboxes {
+        let uid = &self.request.pod_uid;
+        for sandbox in sandboxes.iter().filter(|sandbox| uid.is_empty() || sandbox.id.uid == *uid) {
             let Some(spec) =
                 sandbox.runtime.inspect(&sandbox.id).ok().and_then(|record| record.spec)
             else {
