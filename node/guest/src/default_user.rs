@@ -4,7 +4,7 @@
 use std::{collections::BTreeSet, io, path::Path};
 
 use rustix::{
-    fs::{AtFlags, chownat},
+    fs::{AtFlags, chownat, fstat},
     process::{Gid, Uid},
 };
 
@@ -14,6 +14,21 @@ const NAME: &str = "user";
 const HOME: &str = "/home/user";
 const FIRST_ID: u32 = 1_000;
 const SUDOERS: &str = "/etc/sudoers.d/user";
+const CODE: &str = "/code";
+/// The directories in which the user can install programs, as in E2B's templates. Python's package
+/// directory is left out: pip could not upgrade root's packages there, and otherwise uses the home.
+const WRITABLE: [&str; 8] = [
+    CODE,
+    "/usr/local",
+    "/usr/local/bin",
+    "/usr/local/etc",
+    "/usr/local/include",
+    "/usr/local/lib",
+    "/usr/local/lib/node_modules",
+    "/usr/local/share",
+];
+/// A login script that makes the programs available which pip installs in the home directory.
+const PROFILE: &str = "/etc/profile.d/user-path.sh";
 
 /// Adds the user and its home, unless both exist. Call it before anything is mounted in the
 /// container, so that no symlink in the image can lead into a volume.
@@ -25,7 +40,7 @@ pub fn add(root_dir: &RootDir) -> io::Result<()> {
         id_in(fields, 1).zip(id_in(fields, 2))
     });
     let (uid, gid) = match existing {
-        Some(_) if exists(HOME) => return Ok(()),
+        Some(_) if exists(HOME) && exists(PROFILE) => return Ok(()),
         Some(ids) => ids,
         None => {
             let id = free_id(&passwd, &root_dir.read("/etc/group").unwrap_or_default());
@@ -41,9 +56,27 @@ pub fn add(root_dir: &RootDir) -> io::Result<()> {
     if uid == u32::MAX || gid == u32::MAX {
         return Err(io::ErrorKind::InvalidData.into());
     }
+    let (uid, gid) = (Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)));
+    // An image with an unusual layout must still start.
+    let _ = allow_installs(root_dir, uid, gid);
+    if existing.is_some() && exists(HOME) {
+        return Ok(());
+    }
     root_dir.add_line(SUDOERS, &format!("{NAME} ALL=(ALL:ALL) NOPASSWD: ALL"))?;
     let home = root_dir.find_or_create(Path::new(HOME), Kind::Directory)?;
-    Ok(chownat(home, "", Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid)), AtFlags::EMPTY_PATH)?)
+    Ok(chownat(home, "", uid, gid, AtFlags::EMPTY_PATH)?)
+}
+
+/// Gives the user those of the [`WRITABLE`] directories that belong to root, but not their contents.
+fn allow_installs(root_dir: &RootDir, uid: Option<Uid>, gid: Option<Gid>) -> io::Result<()> {
+    root_dir.add_line(PROFILE, r#"PATH="$PATH:$HOME/.local/bin""#)?;
+    root_dir.find_or_create(Path::new(CODE), Kind::Directory)?;
+    for directory in WRITABLE.iter().filter_map(|path| root_dir.find(Path::new(path)).ok()) {
+        if fstat(&directory)?.st_uid == 0 {
+            chownat(directory, "", uid, gid, AtFlags::EMPTY_PATH)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the first ID that no user or group has.
