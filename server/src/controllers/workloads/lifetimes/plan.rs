@@ -138,6 +138,11 @@ pub(super) fn successor(old: &Pod, cause: &str, now_ms: u64) -> Pod {
     new_annotations.insert(lifetime::RECREATIONS.to_owned(), count.saturating_add(1).to_string());
     new_annotations.insert(lifetime::REPLACES.to_owned(), old_uid);
     new_annotations.insert(lifetime::RECREATED_FOR.to_owned(), cause.to_owned());
+    // An E2B sandbox's id and public URLs consist of the pod's name, and must not lead to another
+    // sandbox.
+    if cause != RESTORE && new_annotations.remove(boss_proto::annotations::E2B_SANDBOX).is_some() {
+        new_annotations.remove(boss_proto::annotations::PUBLIC_PORTS);
+    }
     let spec = pod.spec.get_or_insert_default();
     let has_expired = lifetime::expires_at_ms(spec).is_some_and(|at_ms| at_ms <= now_ms);
     if has_expired && [RESET, RESTORE].contains(&cause) {
