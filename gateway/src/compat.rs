@@ -150,16 +150,20 @@ impl Api {
     }
 
     /// Handles a request into a sandbox, authenticated only by its sandbox token.
-    pub(crate) fn serve_sandbox(
-        self,
-        request: Request<Body>,
-    ) -> BoxFuture<'static, Response<Body>> {
+    #[must_use]
+    pub fn serve_sandbox(self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
         drain::with_drain(request, move |request| e2b::serve_sandbox(self, request).boxed()).boxed()
     }
 
     /// Whether a request to the listener for sandbox traffic is for [`Api::serve_sandbox`], and not for a port of a sandbox.
     pub(crate) fn is_for_sandbox_api(request: &Parts) -> bool {
         e2b::targets_emulated_port(request)
+    }
+
+    /// Whether a request to a server's sandbox proxy is for [`Api::serve_sandbox`].
+    #[must_use]
+    pub fn is_sdk_request(request: &Parts) -> bool {
+        e2b::is_sdk_request(request)
     }
 
     fn clock(&self) -> &Arc<dyn Clock> {

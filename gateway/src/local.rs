@@ -3,6 +3,7 @@
 
 mod peer;
 mod ports;
+mod tls;
 
 use std::{convert::Infallible, io, net::IpAddr, sync::Arc, time::Duration};
 
@@ -18,11 +19,12 @@ use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{rt::TokioIo, server::conn::auto};
 use tokio::net::{TcpListener, UnixListener};
 
+pub use self::tls::LocalTls;
 use crate::{
     compat::{self, Api},
     console::Console,
     origin,
-    proxy::{Executor, Limits, Proxy, Scheme, Socket, sandbox::Domain},
+    proxy::{Certificate, Executor, Limits, Proxy, Socket, sandbox::Domain},
 };
 
 /// The delay after a failed accept, which is most likely due to a lack of file descriptors.
@@ -84,12 +86,19 @@ pub fn serve_unix(listener: UnixListener, api: Apis, tasks: &Tasks) {
 }
 
 /// Serves traffic into the sandboxes of a namespace until the tasks stop. A request needs a sandbox
-/// token, unless the port is public.
-pub fn serve_sandboxes(port: Port, api: Api, client: Client, domain: Domain, namespace: String) {
+/// token, unless the port is public. With a certificate, the port also accepts HTTPS.
+pub fn serve_sandboxes(
+    port: Port,
+    api: Api,
+    client: Client,
+    domain: Domain,
+    namespace: String,
+    certificate: Option<Certificate>,
+) {
     let tasks = api.tasks().clone();
-    let ports = ports::Ports { api, client, domain, namespace };
+    let ports = ports::Ports { api, client, domain, namespace, certificate };
     let limits = Limits { backend_idle_timeout: BACKEND_IDLE_TIMEOUT, ..Limits::default() };
-    Proxy::new(Arc::new(ports), limits, tasks).listen(port, Scheme::Http);
+    Proxy::new(Arc::new(ports), limits, tasks).listen_with_optional_tls(port);
 }
 
 type Accepted = BoxFuture<'static, io::Result<(Box<dyn Socket>, Peer)>>;

@@ -41,6 +41,7 @@ pub trait Cluster: Send + Sync + 'static {
     fn intercept(
         &self,
         request: Request<Incoming>,
+        _client: IpAddr,
     ) -> ControlFlow<BoxFuture<'static, Response<Body>>, Request<Incoming>> {
         ControlFlow::Continue(request)
     }
@@ -165,7 +166,12 @@ impl Proxy {
 
     /// Starts accepting connections on the port.
     pub fn listen(self: &Arc<Self>, port: Port, scheme: Scheme) {
-        listener::start(self, port, scheme);
+        listener::start(self, port, Some(scheme));
+    }
+
+    /// Like [`Proxy::listen`], but accepts both HTTP and HTTPS.
+    pub(crate) fn listen_with_optional_tls(self: &Arc<Self>, port: Port) {
+        listener::start(self, port, None);
     }
 }
 

@@ -367,7 +367,7 @@ impl App {
             .with_revocation_status(revocation_status.clone())
             .with_catch_up(catch_up(&raft))
             .with_incarnation(config.cluster_id.clone(), current_incarnation(&raft));
-        serve_clients(
+        let compat = serve_clients(
             &groups.serving,
             listeners.api,
             clients_authorize,
@@ -385,6 +385,7 @@ impl App {
         }
         if let Some(listeners) = proxy {
             let parts = proxy::ProxyDeps {
+                compat,
                 raft: raft.clone(),
                 reads: services.reads.clone(),
                 sessions: sessions.clone(),

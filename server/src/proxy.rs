@@ -7,23 +7,30 @@ mod backends;
 
 use std::{
     net::{IpAddr, SocketAddr},
+    ops::ControlFlow,
     sync::Arc,
     time::Duration,
 };
 
+use axum::body::Body;
 use boss_base::{
     clock::Clock,
     net::{Network, Port},
     tasks::Tasks,
+    tls::PeerInfo,
 };
 use boss_client::tunnel::Refusal;
-use boss_gateway::proxy::{
-    Certificate, Cluster, Endpoint, Failure, Limits, Proxy, Route, Scheme, Socket, Target,
-    sandbox::{Domain, Request},
+use boss_gateway::{
+    compat,
+    proxy::{
+        Certificate, Cluster, Endpoint, Failure, Limits, Proxy, Route, Scheme, Socket, Target,
+        sandbox::{Domain, Request, requested_host},
+    },
 };
 use boss_proto::{ids::Revision, key::Key, kind::Kind};
 use boss_raft::{Handle, WatchError, WatchFilter, state::View};
 use futures_util::future::BoxFuture;
+use hyper::body::Incoming;
 use tokio::time::{Instant, sleep, timeout};
 
 use self::{
@@ -75,6 +82,8 @@ pub(crate) struct ProxyDeps {
     pub(crate) authenticator: Authenticator,
     pub(crate) revocation_status: RevocationStatus,
     pub(crate) audit: Audit,
+    /// Serves the ports of E2B's agent and code interpreter.
+    pub(crate) compat: compat::Api,
     pub(crate) clock: Arc<dyn Clock>,
 }
 
@@ -212,6 +221,21 @@ impl SandboxRouter {
 }
 
 impl Cluster for SandboxRouter {
+    fn intercept(
+        &self,
+        request: http::Request<Incoming>,
+        client: IpAddr,
+    ) -> ControlFlow<BoxFuture<'static, http::Response<Body>>, http::Request<Incoming>> {
+        let (mut head, body) = request.into_parts();
+        if !compat::Api::is_sdk_request(&head) {
+            return ControlFlow::Continue(http::Request::from_parts(head, body));
+        }
+        // Rate limits and the audit log use the source address.
+        head.extensions.insert(PeerInfo::new((client, 0).into(), None));
+        let request = http::Request::from_parts(head, Body::new(body));
+        ControlFlow::Break(self.deps.compat.clone().serve_sandbox(request))
+    }
+
     fn route<'a>(
         &'a self,
         target: &'a Target,
@@ -227,8 +251,16 @@ impl Cluster for SandboxRouter {
                 )));
             }
             let clock = &*self.deps.clock;
-            let find = |view: &View, caller: &Caller| backends::find(view, &request, caller, clock);
-            let endpoints = self.authorize(&request, client, find).await?;
+            let find = |view: &View, caller: &Caller| {
+                let record = view.get(&request.address.key);
+                let host = record
+                    .and_then(|record| requested_host(record.metadata(), request.address.port));
+                backends::find(view, &request, caller, clock).map(|endpoints| (endpoints, host))
+            };
+            let (endpoints, host) = self.authorize(&request, client, find).await?;
+            if let Some(host) = host {
+                head.headers.insert(http::header::HOST, host);
+            }
             let behind_service =
                 endpoints.iter().filter(|_| request.address.key.kind == Kind::Service);
             let pods = behind_service.map(backends::key_of).collect();

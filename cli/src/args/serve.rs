@@ -20,6 +20,10 @@ pub struct Serve {
     /// Also listen on a Unix socket; without a path, where BoxRun's SDK looks for one
     #[arg(long, value_name = "PATH")]
     pub socket: Option<Option<PathBuf>>,
+    /// Also accept HTTPS for the ports of sandboxes, with a certificate that is kept in this
+    /// directory [default: ~/.boss/serve]
+    #[arg(long, value_name = "DIR")]
+    pub tls: Option<Option<PathBuf>>,
     /// Sandbox class: container, microvm or vm
     #[arg(long, default_value = "container", value_parser = Settings::parse_class)]
     pub class: SandboxClass,

@@ -9,14 +9,14 @@ use std::{
 };
 
 use boss_base::{
-    clock::SystemClock,
+    clock::{Clock, SystemClock},
     net::{Network, Port},
     sealing,
     tasks::Tasks,
 };
 use boss_gateway::{
     compat::{Access, Api, Config, Settings},
-    local::{self, Apis},
+    local::{self, Apis, LocalTls},
     proxy::sandbox::Domain,
 };
 use boss_proto::intent::SandboxClass;
@@ -56,6 +56,8 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
 
     let tasks = Tasks::new();
     let namespace = session.namespace.clone();
+    let tls = args.tls.map(|directory| open_tls(directory, &namespace)).transpose()?;
+    let trust = tls.as_ref().map(trust_variables).unwrap_or_default();
     let api = Api::new(Config {
         client: session.client.clone(),
         access: Access::Owner { namespace: namespace.clone(), key: key.clone(), sandbox_url },
@@ -69,7 +71,9 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
         None => None,
     };
     local::serve_tcp(listener, apis, &tasks);
-    local::serve_sandboxes(traffic, api, session.client.clone(), domain, namespace.clone());
+    let certificate = tls.map(|tls| tls.certificate);
+    let client = session.client.clone();
+    local::serve_sandboxes(traffic, api, client, domain, namespace.clone(), certificate);
 
     let kernel = match args.class {
         SandboxClass::Container => ", which share their node's kernel; --class microvm gives VMs",
@@ -79,11 +83,29 @@ pub(super) async fn run(args: Serve, session: &Session) -> Result<Exit, Failure>
     terminal::note(&format!("the console is at http://{address}/ui/"));
     terminal::print(&format!(
         "export E2B_API_URL=http://{address}\nexport E2B_SANDBOX_URL=http://{traffic_address}\n\
-         export E2B_API_KEY={key}\nexport BOXRUN_HOST={}\nexport BOXRUN_PORT={}\n",
+         export E2B_API_KEY={key}\nexport BOXRUN_HOST={}\nexport BOXRUN_PORT={}\n{trust}",
         address.ip(),
         address.port(),
     ));
     wait_for_shutdown(&tasks).await
+}
+
+fn open_tls(directory: Option<PathBuf>, namespace: &str) -> Result<LocalTls, Failure> {
+    let directory = match directory {
+        Some(directory) => directory,
+        None => crate::context::boss_home_dir().map_err(failed)?.join("serve"),
+    };
+    LocalTls::open(&directory, namespace, SystemClock.unix_seconds()).map_err(|error| {
+        failed(format!("{}: {error}", directory.display()))
+            .with_hint("choose another directory: --tls DIR")
+    })
+}
+
+/// Returns the shell commands that make Python and Node.js trust the certificate.
+fn trust_variables(tls: &LocalTls) -> String {
+    let path = tls.ca_bundle.display().to_string().replace('\'', r"'\''");
+    let names = ["SSL_CERT_FILE", "REQUESTS_CA_BUNDLE", "NODE_EXTRA_CA_CERTS"];
+    names.map(|name| format!("export {name}='{path}'\n")).concat()
 }
 
 /// Waits until a listener fails, or SIGTERM or SIGHUP arrives.

@@ -4,11 +4,15 @@ use std::time::Duration;
 
 use axum::body::Body;
 use bytes::Bytes;
+use futures_util::StreamExt;
 use http::{HeaderValue, Response, StatusCode, header::CONTENT_TYPE};
 use serde::{Serialize, de::DeserializeOwned};
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// The maximum size of a body that is buffered in memory.
 pub(super) const BYTES_MAX: usize = 1 << 20;
+/// The maximum size of a body that is read by [`large_json`].
+const LARGE_BYTES_MAX: usize = 32 << 20;
 /// The maximum size of a streamed upload.
 pub(super) const UPLOAD_BYTES_MAX: u64 = 10 << 30;
 /// The time allowed for receiving a buffered body.
@@ -18,12 +22,44 @@ pub(super) async fn bytes(body: Body) -> Result<Bytes, String> {
     match tokio::time::timeout(READ_TIMEOUT, axum::body::to_bytes(body, BYTES_MAX)).await {
         Ok(Ok(bytes)) => Ok(bytes),
         Ok(Err(_)) => Err(format!("the body is incomplete, or has more than {BYTES_MAX} bytes")),
-        Err(_) => Err(format!("timed out after {} s reading the body", READ_TIMEOUT.as_secs())),
+        Err(_) => Err(timed_out()),
     }
 }
 
 pub(super) async fn json<T: DeserializeOwned>(body: Body) -> Result<T, String> {
     parse(&bytes(body).await?)
+}
+
+/// Reads a body that may exceed [`BYTES_MAX`]. Such a body waits for a permit, which the caller
+/// holds for as long as the value.
+pub(super) async fn large_json<T: DeserializeOwned>(
+    body: Body,
+    permits: &Semaphore,
+) -> Result<(T, Option<SemaphorePermit<'_>>), String> {
+    let read = async {
+        let mut chunks = body.into_data_stream();
+        let mut text = Vec::new();
+        let mut permit = None;
+        while let Some(chunk) = chunks.next().await {
+            let chunk = chunk.map_err(|_| "the body is incomplete".to_owned())?;
+            if text.len() + chunk.len() > LARGE_BYTES_MAX {
+                let limit = LARGE_BYTES_MAX >> 20;
+                return Err(format!("the body exceeds {limit} MiB: upload the data as a file"));
+            }
+            text.extend_from_slice(&chunk);
+            if text.len() > BYTES_MAX && permit.is_none() {
+                permit = permits.acquire().await.ok();
+            }
+        }
+        Ok((text, permit))
+    };
+    let (text, permit) =
+        tokio::time::timeout(READ_TIMEOUT, read).await.map_err(|_| timed_out())??;
+    Ok((parse(&text)?, permit))
+}
+
+fn timed_out() -> String {
+    format!("timed out after {} s reading the body", READ_TIMEOUT.as_secs())
 }
 
 /// Parses JSON. Empty input counts as an empty object. Errors name the invalid field.

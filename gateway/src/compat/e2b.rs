@@ -4,10 +4,13 @@
 mod build;
 mod connect;
 mod create;
+mod download;
 mod envd;
 mod filesystem;
 mod interpreter;
 mod legacy;
+mod logs;
+mod metrics;
 mod problem;
 mod process;
 mod sandboxes;
@@ -16,15 +19,16 @@ mod tokens;
 mod transfer;
 mod watchers;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use axum::body::Body;
-use http::{Request, Response, StatusCode, request::Parts};
+use http::{HeaderValue, Method, Request, Response, StatusCode, request::Parts};
 use percent_encoding::percent_decode_str;
+use tokio::sync::{Semaphore, SemaphorePermit};
 
 pub use self::tokens::AccessTokens;
 use self::{envd::SandboxRequest, problem::Problem};
-use super::{Api, credential::Caller};
+use super::{Api, body, credential::Caller};
 
 /// The value of [`super::pods::API_LABEL`].
 const API: &str = "e2b";
@@ -32,16 +36,25 @@ const API: &str = "e2b";
 const PORT_HEADER: &str = "e2b-sandbox-port";
 /// The ports of E2B's agent and code interpreter, which the gateway emulates.
 const EMULATED_PORTS: [&str; 2] = ["49983", "49999"];
+/// The number of requests above [`body::BYTES_MAX`] that are held in memory concurrently.
+const LARGE_REQUESTS_MAX: usize = 8;
+/// The time that a process has to read such a request.
+const LARGE_REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// In-memory state between requests. Losing it does not affect any sandbox.
 pub(super) struct E2bState {
     tokens: Arc<AccessTokens>,
     watchers: watchers::Watchers,
+    large_requests: Semaphore,
 }
 
 impl E2bState {
     pub(super) fn new(tokens: Arc<AccessTokens>) -> Self {
-        Self { tokens, watchers: watchers::Watchers::default() }
+        Self {
+            tokens,
+            watchers: watchers::Watchers::default(),
+            large_requests: Semaphore::new(LARGE_REQUESTS_MAX),
+        }
     }
 }
 
@@ -81,7 +94,8 @@ async fn dispatch(call: &RestRequest, body: Body) -> Reply {
         }
         ("POST", ["sandboxes", id, "pause"]) => Box::pin(sandboxes::pause(call, id, body)).await,
         ("POST", ["sandboxes", id, "fork"]) => Box::pin(sandboxes::fork(call, id, body)).await,
-        ("GET", ["sandboxes", id, "metrics"]) => Box::pin(sandboxes::metrics(call, id)).await,
+        ("GET", ["sandboxes", id, "metrics"]) => Box::pin(metrics::get(call, id)).await,
+        ("GET", ["sandboxes", id, "logs"]) => Box::pin(logs::get(call, id)).await,
         ("POST", ["sandboxes", id, "snapshots"]) => {
             Box::pin(templates::snapshot(call, id, body)).await
         }
@@ -108,17 +122,46 @@ async fn dispatch(call: &RestRequest, body: Body) -> Reply {
 
 /// Whether a request on the sandbox listener addresses a port that the gateway emulates.
 pub(super) fn targets_emulated_port(request: &Parts) -> bool {
-    let host = crate::origin::authority(request).unwrap_or_default();
-    let port =
-        host.split_once('-').map(|(port, _)| port).filter(|port| port.parse::<u16>().is_ok());
     // Signed links and uploads have neither a port nor a header.
-    port.or(header(request, PORT_HEADER)).map_or_else(
+    port_in_host(request).or(header(request, PORT_HEADER)).map_or_else(
         || !request.headers.contains_key(boss_client::proxy::TARGET_HEADER),
         |port| EMULATED_PORTS.contains(&port),
     )
 }
 
+/// Whether a request to the sandbox proxy comes from an E2B SDK and is for an emulated port. Without
+/// an E2B access token, these ports lead to the pod like any other.
+pub(super) fn is_sdk_request(request: &Parts) -> bool {
+    port_in_host(request).is_some_and(|port| EMULATED_PORTS.contains(&port))
+        && envd::token_header(request).and_then(tokens::split).is_some()
+}
+
+fn port_in_host(request: &Parts) -> Option<&str> {
+    let (port, _) = crate::origin::authority(request)?.split_once('-')?;
+    port.parse::<u16>().is_ok().then_some(port)
+}
+
+/// Serves a request into a sandbox. Any origin may send one, because a browser never adds a token
+/// or a signature by itself.
 pub(super) async fn serve_sandbox(api: Api, request: Request<Body>) -> Response<Body> {
+    let mut response = if request.method() == Method::OPTIONS {
+        body::empty(StatusCode::NO_CONTENT)
+    } else {
+        dispatch_sandbox(api, request).await
+    };
+    for (name, value) in [
+        ("access-control-allow-origin", "*"),
+        ("access-control-allow-methods", "*"),
+        // The wildcard does not cover Authorization, which carries the user's name.
+        ("access-control-allow-headers", "*, authorization"),
+        ("access-control-expose-headers", "*"),
+    ] {
+        response.headers_mut().insert(name, HeaderValue::from_static(value));
+    }
+    response
+}
+
+async fn dispatch_sandbox(api: Api, request: Request<Body>) -> Response<Body> {
     let (parts, body) = request.into_parts();
     let path = parts.uri.path().to_owned();
     let (first, rest) =
@@ -132,7 +175,7 @@ pub(super) async fn serve_sandbox(api: Api, request: Request<Body>) -> Response<
                 Box::pin(filesystem::call(&context, rest, body)).await
             }
             ("GET", "health") => Box::pin(transfer::health(&context)).await,
-            ("GET", "files") => Box::pin(transfer::download(&context)).await,
+            ("GET" | "HEAD", "files") => Box::pin(download::get(&context)).await,
             ("POST", "files") => Box::pin(transfer::upload(&context, body)).await,
             ("PUT", "uploads") => Box::pin(build::upload(&context, rest, body)).await,
             (_, "execute" | "contexts") => Box::pin(interpreter::call(&context, body)).await,
@@ -140,6 +183,18 @@ pub(super) async fn serve_sandbox(api: Api, request: Request<Body>) -> Response<
         }
     };
     reply.await.unwrap_or_else(|problem| error_format.error(problem))
+}
+
+/// Sends input to a process. One that does not read must not keep the permit of a large request.
+async fn while_holding(
+    permit: Option<SemaphorePermit<'_>>,
+    sending: impl Future<Output = Result<(), Problem>>,
+) -> Result<(), Problem> {
+    let Some(_permit) = permit else { return sending.await };
+    tokio::time::timeout(LARGE_REQUEST_TIMEOUT, sending).await.map_err(|_| {
+        let message = "the process has read only a part of the input: send smaller pieces";
+        Problem::new(StatusCode::GATEWAY_TIMEOUT, message)
+    })?
 }
 
 fn unsupported(request: &Parts) -> Problem {

@@ -4,21 +4,17 @@
 use std::{net::IpAddr, ops::ControlFlow};
 
 use axum::body::Body;
-use boss_client::{
-    Client, Error as ApiError, Sandbox,
-    proxy::{Address, PublicPorts},
-    sandbox::Error,
-};
-use boss_proto::{annotations, kind::Kind};
+use boss_client::{Client, Error as ApiError, Sandbox, proxy::PublicPorts, sandbox::Error};
+use boss_proto::{annotations, kind::Kind, v1::ObjectMeta};
 use futures_util::future::BoxFuture;
-use http::{Response, request::Parts};
+use http::{Response, header::HOST, request::Parts};
 use hyper::body::Incoming;
 
 use crate::{
     compat::Api,
     proxy::{
         Certificate, Cluster, Endpoint, Failure, Protocol, Route, Socket, Target,
-        sandbox::{Domain, Request, Source},
+        sandbox::{Domain, Request, Source, requested_host},
     },
 };
 
@@ -27,22 +23,20 @@ pub(super) struct Ports {
     pub(super) client: Client,
     pub(super) domain: Domain,
     pub(super) namespace: String,
+    pub(super) certificate: Option<Certificate>,
 }
 
-impl Ports {
-    /// Returns the uid of the pod, if its port is public.
-    async fn public_pod(&self, Address { key, port }: &Address) -> Option<String> {
-        let pod = Sandbox::named(&self.client, &key.namespace, &key.name).pod().await;
-        let metadata = pod.ok()?.metadata?;
-        let ports = metadata.annotations.get(annotations::PUBLIC_PORTS)?.parse::<PublicPorts>();
-        ports.ok()?.contains(*port).then_some(metadata.uid)
-    }
+/// Returns the uid of the pod, if the port is public.
+fn public_uid(metadata: ObjectMeta, port: u16) -> Option<String> {
+    let ports = metadata.annotations.get(annotations::PUBLIC_PORTS)?.parse::<PublicPorts>();
+    ports.ok()?.contains(port).then_some(metadata.uid)
 }
 
 impl Cluster for Ports {
     fn intercept(
         &self,
         request: http::Request<Incoming>,
+        _client: IpAddr,
     ) -> ControlFlow<BoxFuture<'static, Response<Body>>, http::Request<Incoming>> {
         let (head, body) = request.into_parts();
         let is_for_api = Api::is_for_sandbox_api(&head);
@@ -66,8 +60,14 @@ impl Cluster for Ports {
             if address.key.kind != Kind::Pod || address.key.namespace != self.namespace {
                 return Err(Failure::NotFound);
             }
+            let sandbox = Sandbox::named(&self.client, &self.namespace, &address.key.name);
+            let metadata =
+                sandbox.pod().await.ok().and_then(|pod| pod.metadata).unwrap_or_default();
+            if let Some(host) = requested_host(&metadata, address.port) {
+                head.headers.insert(HOST, host);
+            }
             // Use the token as the endpoint's caller, so that only its holders share a connection.
-            let (caller, pod_uid) = match (self.public_pod(&address).await, token) {
+            let (caller, pod_uid) = match (public_uid(metadata, address.port), token) {
                 (Some(uid), _) => (String::new(), uid),
                 (None, Some((token, Source::Header))) if !token.is_empty() => {
                     (token, String::new())
@@ -90,7 +90,7 @@ impl Cluster for Ports {
     }
 
     fn certificate(&self, _server_name: &str) -> Option<Certificate> {
-        None
+        self.certificate.clone()
     }
 
     fn dial<'a>(

@@ -53,7 +53,7 @@ impl Proxy {
         open: OpenRequest,
         request: Request<Incoming>,
     ) -> Result<Response<Body>, Failure> {
-        let (mut head, body) = match self.cluster.intercept(request) {
+        let (mut head, body) = match self.cluster.intercept(request, open.client.address) {
             ControlFlow::Continue(request) => request.into_parts(),
             ControlFlow::Break(response) => {
                 let touch = move || open.touch();

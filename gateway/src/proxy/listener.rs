@@ -18,7 +18,10 @@ use boss_base::{
 };
 use hyper::service::service_fn;
 use hyper_util::{rt::TokioIo, server::conn::auto};
-use tokio::time::timeout;
+use tokio::{
+    io::{AsyncBufReadExt, BufReader},
+    time::timeout,
+};
 use tokio_rustls::TlsAcceptor;
 
 use super::{
@@ -47,6 +50,8 @@ const STREAMS_MAX: u32 = 100;
 const STREAM_WINDOW_BYTES: u32 = 256 * 1024;
 /// The sum of all stream windows, so that one stalled request cannot block the others.
 const CONNECTION_WINDOW_BYTES: u32 = STREAMS_MAX * STREAM_WINDOW_BYTES;
+/// The first byte that a TLS client sends.
+const TLS_HANDSHAKE: u8 = 0x16;
 
 /// The state of one client connection.
 pub(super) struct Client {
@@ -107,15 +112,18 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Executo
     }
 }
 
-pub(super) fn start(proxy: &Arc<Proxy>, mut port: Port, scheme: Scheme) {
-    let tls = (scheme == Scheme::Https).then(|| certificate::acceptor(Arc::clone(&proxy.cluster)));
+/// Accepts connections. Without a scheme, the first byte of each connection decides.
+pub(super) fn start(proxy: &Arc<Proxy>, mut port: Port, scheme: Option<Scheme>) {
+    let tls = certificate::acceptor(Arc::clone(&proxy.cluster));
     let tasks = &proxy.tasks;
     let proxy = Arc::clone(proxy);
     let stopping = tasks.token();
     tasks.spawn("proxy listener", OnExit::StopProcess, async move {
         while let Some(accepted) = stopping.run_until_cancelled(port.accept()).await {
             match accepted {
-                Ok((connection, remote)) => admit(&proxy, connection, remote.ip(), tls.clone()),
+                Ok((connection, remote)) => {
+                    admit(&proxy, connection, remote.ip(), scheme, tls.clone())
+                }
                 Err(error) => {
                     tracing::warn!(%error, "failed to accept a proxy connection");
                     tokio::time::sleep(ACCEPT_BACKOFF).await;
@@ -126,7 +134,13 @@ pub(super) fn start(proxy: &Arc<Proxy>, mut port: Port, scheme: Scheme) {
 }
 
 /// Starts serving a connection, or closes it immediately if a limit is exceeded.
-fn admit(proxy: &Arc<Proxy>, connection: Connection, address: IpAddr, tls: Option<TlsAcceptor>) {
+fn admit(
+    proxy: &Arc<Proxy>,
+    connection: Connection,
+    address: IpAddr,
+    scheme: Option<Scheme>,
+    tls: TlsAcceptor,
+) {
     let Ok(slot) = proxy.connections.take(address) else { return };
     let _ = connection.set_nodelay();
     let client = Client {
@@ -141,13 +155,32 @@ fn admit(proxy: &Arc<Proxy>, connection: Connection, address: IpAddr, tls: Optio
     let proxy = Arc::clone(proxy);
     let stopping = tasks.token();
     tasks.spawn("proxy connection", OnExit::Log, async move {
-        let Some(tls) = tls else { return serve(proxy, Box::new(connection), client).await };
-        let handshake = Box::pin(timeout(FIRST_REQUEST_TIMEOUT, tls.accept(connection)));
-        if let Some(Ok(Ok(stream))) = stopping.run_until_cancelled(handshake).await {
-            let name = normalize_host(stream.get_ref().1.server_name().unwrap_or_default());
-            serve(proxy, Box::new(stream), Client { server_name: Some(name), ..client }).await;
+        let opening = Box::pin(timeout(FIRST_REQUEST_TIMEOUT, handshake(connection, scheme, tls)));
+        if let Some(Ok(Some((socket, server_name)))) = stopping.run_until_cancelled(opening).await {
+            serve(proxy, socket, Client { server_name, ..client }).await;
         }
     });
+}
+
+/// Performs the TLS handshake if there is one. Returns the socket and the TLS server name.
+async fn handshake(
+    connection: Connection,
+    scheme: Option<Scheme>,
+    tls: TlsAcceptor,
+) -> Option<(Box<dyn Socket>, Option<String>)> {
+    let (socket, is_tls) = if let Some(scheme) = scheme {
+        (Box::new(connection) as Box<dyn Socket>, scheme == Scheme::Https)
+    } else {
+        let mut buffered = BufReader::with_capacity(1, connection);
+        let is_tls = buffered.fill_buf().await.ok()?.first() == Some(&TLS_HANDSHAKE);
+        (Box::new(buffered) as Box<dyn Socket>, is_tls)
+    };
+    if !is_tls {
+        return Some((socket, None));
+    }
+    let stream = tls.accept(socket).await.ok()?;
+    let name = normalize_host(stream.get_ref().1.server_name().unwrap_or_default());
+    Some((Box::new(stream) as Box<dyn Socket>, Some(name)))
 }
 
 async fn serve(proxy: Arc<Proxy>, socket: Box<dyn Socket>, client: Client) {

@@ -3,6 +3,7 @@
 use axum::body::Body;
 use base64::{Engine, engine::general_purpose::URL_SAFE_NO_PAD};
 use boss_client::proxy::{Address, TARGET_HEADER, TOKEN_HEADER, TOKEN_PARAMETER};
+use boss_proto::{annotations, v1::ObjectMeta};
 use http::{
     HeaderMap, HeaderValue, Method, Response, StatusCode, Uri,
     header::{
@@ -10,6 +11,7 @@ use http::{
         REFERER, SET_COOKIE,
     },
     request::Parts,
+    uri::Authority,
 };
 
 use super::{Failure, Target, target::normalize_host};
@@ -162,6 +164,18 @@ impl Request {
             .header(CACHE_CONTROL, "no-store");
         response.body(Body::empty()).map_err(|_| Failure::BadPath)
     }
+}
+
+/// Returns the `Host` header that a pod or Service asks for with [`annotations::PROXY_HOST`].
+#[must_use]
+pub fn requested_host(metadata: &ObjectMeta, port: u16) -> Option<HeaderValue> {
+    host_for_pod(metadata.annotations.get(annotations::PROXY_HOST)?, port)
+}
+
+/// Expands the value of [`annotations::PROXY_HOST`]. Returns `None` if the result is not a host.
+pub(crate) fn host_for_pod(pattern: &str, port: u16) -> Option<HeaderValue> {
+    let host: Authority = pattern.replace("${PORT}", &port.to_string()).parse().ok()?;
+    host.as_str().parse().ok()
 }
 
 fn header(headers: &HeaderMap, name: impl http::header::AsHeaderName) -> &str {

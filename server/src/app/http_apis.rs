@@ -34,7 +34,7 @@ pub(super) type Grpc = BoxCloneSyncService<Request<Body>, Response<Body>, Infall
 #[derive(Clone)]
 pub(super) struct Apis {
     kubernetes: kubernetes::Api,
-    compat: compat::Api,
+    pub(super) compat: compat::Api,
     console: Console,
 }
 

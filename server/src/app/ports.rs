@@ -70,17 +70,19 @@ pub(super) fn current_incarnation(raft: &Handle) -> CurrentIncarnation {
     Arc::new(move || Some((raft.incarnation()?, raft.view().revision())))
 }
 
-/// Serves clients and nodes until the tasks are cancelled.
+/// Serves clients and nodes until the tasks are cancelled. Returns the compatibility APIs, which the
+/// sandbox proxy shares.
 pub(super) fn serve_clients(
     tasks: &Tasks,
     listener: tls::Listener,
     authorize: AuthorizeLayer,
     services: &Services,
     agents_runtime: Option<runtime::Handle>,
-) {
+) -> boss_gateway::compat::Api {
     let token = tasks.token();
     let grpc = authorize.layer(services.for_clients(token.clone()));
     let http = http_apis::mount(Grpc::new(grpc.clone()), services, tasks);
+    let compat = http.compat.clone();
     let service = ContentTypeRouter { grpc, http: http.clone() };
     let agents = agents_runtime.map(|runtime| {
         // The listener's connection limit also limits this channel.
@@ -124,6 +126,7 @@ pub(super) fn serve_clients(
             tracing::error!(%error, "serving the API failed");
         }
     });
+    compat
 }
 
 /// Returns whether the peer is an agent. Used only to choose a runtime, never for authorization.

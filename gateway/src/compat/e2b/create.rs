@@ -23,9 +23,12 @@ use super::{
     sandboxes::{self, RECORD_ANNOTATION, Record},
     templates::{self, Template},
 };
-use crate::compat::{
-    Api, body,
-    pods::{self, API_LABEL, PodGuard, PodParams},
+use crate::{
+    compat::{
+        Api, body,
+        pods::{self, API_LABEL, PodGuard, PodParams},
+    },
+    proxy::sandbox::host_for_pod,
 };
 
 /// E2B's default timeout. The CPU and memory defaults below are E2B's too.
@@ -56,7 +59,9 @@ struct Request {
     metadata: Option<BTreeMap<String, String>>,
     env_vars: Option<BTreeMap<String, String>>,
     paused_retention_seconds: Value,
-    mcp: Value,
+    /// Ignored, because the SDK starts the MCP gateway of the template itself.
+    #[serde(rename = "mcp")]
+    _mcp: Value,
     iam: Value,
     volume_mounts: Option<Vec<Value>>,
 }
@@ -73,18 +78,22 @@ struct Network {
     allow_public_traffic: Option<bool>,
     allow_out: Option<Vec<String>>,
     deny_out: Option<Vec<String>>,
+    mask_request_host: Option<String>,
 }
 
 impl Request {
     fn check(&self) -> Result<(), Problem> {
         let unsupported = [
             ("pausedRetentionSeconds", !self.paused_retention_seconds.is_null()),
-            ("mcp", !self.mcp.is_null()),
             ("iam", !self.iam.is_null()),
             ("volumeMounts", self.volume_mounts.as_ref().is_some_and(|mounts| !mounts.is_empty())),
         ];
         if let Some((field, _)) = unsupported.into_iter().find(|(_, is_set)| *is_set) {
             return Err(Problem::unsupported(field));
+        }
+        let mask = self.network.as_ref().and_then(|network| network.mask_request_host.as_ref());
+        if mask.is_some_and(|mask| host_for_pod(mask, 80).is_none()) {
+            return Err(Problem::invalid("network.maskRequestHost: must be HOST or HOST:PORT"));
         }
         match [("cpuCount", self.cpu_count), ("memoryMB", self.memory_mb)]
             .iter()
@@ -179,19 +188,22 @@ pub(super) async fn create(call: &RestRequest, body: Body) -> Reply {
         RECORD_ANNOTATION.to_owned(),
         serde_json::to_string(&record).expect("the record is serializable"),
     );
+    metadata.annotations.insert(annotations::USAGE_HISTORY.to_owned(), "true".to_owned());
+    if let Some(mask) = request.network.and_then(|network| network.mask_request_host) {
+        metadata.annotations.insert(annotations::PROXY_HOST.to_owned(), mask);
+    }
     if is_public {
         metadata
             .annotations
             .insert(annotations::PUBLIC_PORTS.to_owned(), PublicPorts::All.to_string());
     }
-    let namespace = metadata.namespace.clone();
     let name = metadata.name.clone();
 
     let (sandbox, pod) = match Box::pin(pods::launch(&call.api, &call.caller.client, pod)).await {
         Ok(launched) => launched,
         // This is a retry with the same idempotency key.
         Err(Error::Api(ApiError::AlreadyExists(_))) => {
-            let sandbox = Sandbox::get(&call.caller.client, &namespace, &name).await?;
+            let sandbox = sandboxes::find(call, &name).await?.sandbox;
             let pod = sandbox.wait_started().await?;
             (sandbox, pod)
         }
@@ -245,6 +257,8 @@ pub(super) async fn start_template(
     template: &Template,
 ) -> Result<(), Problem> {
     let Template { defaults, start_command, ready_command, .. } = template;
+    let mut defaults = defaults.clone();
+    Box::pin(defaults.look_up_home(sandbox)).await?;
     let shell = |text: &str| {
         defaults.command(["/bin/bash", "-l", "-c", text].map(str::to_owned).into(), "")
     };

@@ -1,9 +1,11 @@
 //! Authenticates a request into a sandbox, and resolves its user and its paths.
 
+use std::collections::BTreeMap;
+
 use base64::{Engine, engine::general_purpose::STANDARD};
 use boss_client::{
     Sandbox,
-    sandbox::{Command, Files},
+    sandbox::{Command, Error, Files},
 };
 use boss_proto::peer::v1::SignedLink;
 use http::{Method, StatusCode, header::AUTHORIZATION, request::Parts};
@@ -16,6 +18,9 @@ use crate::{compat::Api, proxy::sandbox::E2B_TOKEN_HEADER};
 
 /// E2B's default user.
 const USER: &str = "user";
+/// The prefix of the extended attributes that hold a file's metadata.
+pub(super) const METADATA_PREFIX: &str = "e2b.";
+const PASSWD_BYTES_MAX: usize = 1 << 20;
 
 /// A request into a sandbox, authenticated by a sandbox token.
 pub(super) struct SandboxRequest {
@@ -41,6 +46,7 @@ impl SandboxRequest {
         if let Some(user) = requested_user(&parts) {
             defaults.user = user;
         }
+        Box::pin(defaults.look_up_home(&sandbox)).await?;
         Ok(Self { api, parts, sandbox, defaults })
     }
 
@@ -56,7 +62,8 @@ impl SandboxRequest {
 
     /// Returns file access that acts as root, with created files owned by the request's user.
     pub(super) fn files(&self) -> Files {
-        self.sandbox.files().user("0").owner(self.defaults.user())
+        let files = self.sandbox.files().user("0").owner(self.defaults.user());
+        files.attributes(METADATA_PREFIX, BTreeMap::new())
     }
 }
 
@@ -65,7 +72,24 @@ impl Defaults {
         if self.user.is_empty() { USER } else { &self.user }
     }
 
+    /// Reads the home directory from `/etc/passwd`. Those of root and of the default user are
+    /// known, which saves most requests a file operation.
+    pub(super) async fn look_up_home(&mut self, sandbox: &Sandbox) -> Result<(), Problem> {
+        if matches!(self.user(), USER | "root" | "0") {
+            return Ok(());
+        }
+        let passwd = match sandbox.files().user("0").read("/etc/passwd", PASSWD_BYTES_MAX).await {
+            Err(Error::FileNotFound(_)) => Vec::new(),
+            passwd => passwd.map_err(Problem::in_sandbox)?,
+        };
+        self.home = home_in(&String::from_utf8_lossy(&passwd), self.user());
+        Ok(())
+    }
+
     fn home(&self) -> String {
+        if let Some(home) = &self.home {
+            return home.clone();
+        }
         match self.user() {
             "root" | "0" => "/root".to_owned(),
             user => format!("/home/{user}"),
@@ -99,8 +123,20 @@ impl Defaults {
     }
 }
 
+/// Finds the home directory of `USER` or `USER:GROUP`, given by name or number.
+fn home_in(passwd: &str, user: &str) -> Option<String> {
+    let user = user.split(':').next();
+    let by_column = |column| passwd.lines().find(|line| line.split(':').nth(column) == user);
+    let home = by_column(0).or_else(|| by_column(2))?.split(':').nth(5)?;
+    home.starts_with('/').then(|| home.to_owned())
+}
+
+pub(super) fn token_header(request: &Parts) -> Option<&str> {
+    header(request, "x-access-token").or(header(request, E2B_TOKEN_HEADER))
+}
+
 async fn access_token(api: &Api, request: &Parts) -> Result<String, &'static str> {
-    if let Some(token) = header(request, "x-access-token").or(header(request, E2B_TOKEN_HEADER)) {
+    if let Some(token) = token_header(request) {
         return Ok(token.to_owned());
     }
     let mut query = query(request);
@@ -113,13 +149,13 @@ async fn access_token(api: &Api, request: &Parts) -> Result<String, &'static str
         // An unescaped plus sign has been decoded as a space.
         signature: signature.replace(' ', "+"),
         path: query.remove("path").unwrap_or_default(),
-        operation: if request.method == Method::GET { "read" } else { "write" }.to_owned(),
+        operation: if request.method.is_safe() { "read" } else { "write" }.to_owned(),
         user: query.remove("username").unwrap_or_default(),
         expiration: query.remove("signature_expiration"),
     };
     let now = api.clock().unix_seconds();
     if link.expiration.as_ref().is_some_and(|end| !end.parse::<u64>().is_ok_and(|end| end >= now)) {
-        return Err("the link has expired");
+        return Err("signature is already expired");
     }
     let token = api.0.e2b.tokens.find(link).await;
     token.ok_or("the signature is invalid, or no server has its token: reconnect to the sandbox")
@@ -142,7 +178,7 @@ mod tests {
     #[test]
     fn paths_start_at_the_home_or_the_working_directory() {
         let plain = Defaults::default();
-        let built = Defaults { user: "root".to_owned(), workdir: "/".to_owned() };
+        let built = Defaults { user: "root".to_owned(), workdir: "/".to_owned(), home: None };
         for (path, expected_plain, expected_built) in [
             ("", "/home/user", "/"),
             ("./a/b/", "/home/user/a/b", "/a/b"),

@@ -1,9 +1,11 @@
 //! E2B's `filesystem.Filesystem` service.
 
+use std::collections::BTreeMap;
+
 use axum::body::Body;
-use boss_client::sandbox::Error;
+use boss_client::sandbox::{Error, Files};
 use boss_proto::v1::{self, file_event, file_info::Type};
-use futures_util::{StreamExt, stream};
+use futures_util::{StreamExt, TryStreamExt, stream};
 use http::StatusCode;
 use pbjson_types::Timestamp;
 use serde::Deserialize;
@@ -29,14 +31,19 @@ struct Request {
     watcher_id: String,
 }
 
+/// A change in a watched directory.
+pub(super) struct Event {
+    name: String,
+    kind: &'static str,
+    /// The absolute path, if the file's entry is to be sent with the event.
+    entry_path: Option<String>,
+}
+
 pub(super) async fn call(context: &SandboxRequest, method: &str, body: Body) -> Reply {
     let request: Request = match method {
         "WatchDir" => Messages::read_single(body).await?,
         _ => body::json(body).await?,
     };
-    if request.include_entry {
-        return Err(Problem::unsupported("includeEntry"));
-    }
     let files = context.files();
     let watchers = &context.api.0.e2b.watchers;
     let path = context.defaults.resolve(&request.path);
@@ -65,20 +72,28 @@ pub(super) async fn call(context: &SandboxRequest, method: &str, body: Body) -> 
         }
         "WatchDir" | "CreateWatcher" => {
             let watch = files.watch(&path, request.recursive).await.map_err(Problem::in_sandbox)?;
-            let events = stream::unfold(watch, |mut watch| async move {
-                let next = watch.next().await.map_err(Problem::in_sandbox);
-                Some((next.and_then(|change| event(&change)), watch))
+            let changes = stream::unfold(watch, |mut watch| async move {
+                Some((watch.next().await.map_err(Problem::in_sandbox), watch))
             });
+            let directory = request.include_entry.then_some(path);
+            let events = changes.map(move |change| event(change?, directory.as_deref()));
             if method == "WatchDir" {
-                let events =
-                    events.map(|event| event.map(|change| json!({ "filesystem": change })));
+                let events = events.and_then(move |event| {
+                    let described = Box::pin(describe(files.clone(), vec![event]));
+                    async move {
+                        let event = described.await.pop();
+                        Ok(json!({ "filesystem": event }))
+                    }
+                });
                 let all = stream::iter([Ok(json!({ "start": {} }))]).chain(events);
                 return connect::streaming(&context.parts, all, json!({ "keepalive": {} }));
             }
             Ok(json!({ "watcherId": watchers.start(context, events.boxed())? }))
         }
         "GetWatcherEvents" => {
-            Ok(json!({ "events": watchers.take_events(context, &request.watcher_id)? }))
+            let events = watchers.take_events(context, &request.watcher_id)?;
+            let events = Box::pin(describe(files, events)).await;
+            Ok(json!({ "events": events }))
         }
         "RemoveWatcher" => {
             watchers.remove(context, &request.watcher_id)?;
@@ -119,11 +134,13 @@ fn entry(info: &v1::FileInfo) -> Value {
         "permissions": permissions,
         "owner": info.owner,
         "group": info.group,
+        "metadata": info.attributes,
         "modifiedTime": pods::rfc3339(&Timestamp { seconds, nanos }),
     })
 }
 
-fn event(event: &v1::FileEvent) -> Result<Value, Problem> {
+/// Converts an event. `directory` is the watched one, if the client has asked for entries.
+fn event(event: v1::FileEvent, directory: Option<&str>) -> Result<Event, Problem> {
     let kind = match event.r#type() {
         file_event::Type::Create => "EVENT_TYPE_CREATE",
         file_event::Type::Write => "EVENT_TYPE_WRITE",
@@ -132,7 +149,27 @@ fn event(event: &v1::FileEvent) -> Result<Value, Problem> {
         file_event::Type::Chmod | file_event::Type::Unspecified => "EVENT_TYPE_CHMOD",
         file_event::Type::Overflow => return Err(overflow()),
     };
-    Ok(json!({ "name": event.path, "type": kind }))
+    let is_gone = matches!(event.r#type(), file_event::Type::Remove | file_event::Type::Rename);
+    let entry_path =
+        directory.filter(|_| !is_gone).map(|parent| format!("{parent}/{}", event.path));
+    Ok(Event { name: event.path, kind, entry_path })
+}
+
+/// Converts events to JSON. A file that no longer exists has no entry.
+async fn describe(files: Files, events: Vec<Event>) -> Vec<Value> {
+    let mut entries = BTreeMap::<String, Option<Value>>::new();
+    let mut described = Vec::new();
+    for Event { name, kind, entry_path } in events {
+        if let Some(path) = &entry_path
+            && !entries.contains_key(path)
+        {
+            let info = files.stat(path).await.ok();
+            entries.insert(path.clone(), info.as_ref().map(entry));
+        }
+        let entry = entry_path.and_then(|path| entries.get(&path));
+        described.push(json!({ "name": name, "type": kind, "entry": entry }));
+    }
+    described
 }
 
 pub(super) fn overflow() -> Problem {

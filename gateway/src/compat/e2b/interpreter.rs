@@ -2,22 +2,33 @@
 //! requests from stdin and writes responses as lines. It therefore needs no port, and its variables
 //! survive a restart of the gateway.
 
-use std::{convert::Infallible, time::Duration};
+use std::{collections::BTreeMap, time::Duration};
 
 use axum::body::Body;
 use base64::{Engine, engine::general_purpose::STANDARD};
 use boss_base::tasks::{OnExit, Tasks};
 use boss_client::sandbox::{CommandEvent, CommandHandle, CommandOptions, CommandStream, Error};
-use boss_proto::v1::command::State;
+use boss_proto::v1::{self, command::State};
 use bytes::{Bytes, BytesMut};
-use futures_util::{StreamExt, stream};
+use futures_util::stream;
 use http::StatusCode;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Problem, Reply, SandboxRequest, tokens::Defaults};
-use crate::compat::{body, pods};
+use super::{Problem, Reply, SandboxRequest, while_holding};
+use crate::compat::body;
 
-const PROGRAM: &str = include_str!("interpreter.py");
+const LOADER: &str = include_str!("interpreter/loader.py");
+/// The names and sources of the Python modules.
+const MODULES: [[&str; 2]; 5] = [
+    ["boss_builtin", include_str!("interpreter/boss_builtin.py")],
+    ["boss_jupyter", include_str!("interpreter/boss_jupyter.py")],
+    ["boss_results", include_str!("interpreter/boss_results.py")],
+    ["boss_supervisor", include_str!("interpreter/boss_supervisor.py")],
+    ["boss_worker", include_str!("interpreter/boss_worker.py")],
+];
+/// The prefix of the interpreter's command id, in every release.
+const ID_PREFIX: &str = "e2b-code-";
 /// The most request data in one line. Each line is a single write, so concurrent requests do not
 /// interleave within a line.
 const CHUNK_BYTES: usize = 48 << 10;
@@ -27,6 +38,16 @@ const LINE_BYTES_MAX: usize = 24 << 20;
 /// commands keep theirs.
 const GENERATIONS_MAX: usize = 64;
 const KEEPALIVE: Duration = Duration::from_secs(5);
+
+/// The union of the fields of all requests.
+#[derive(Deserialize, Serialize)]
+struct Arguments {
+    code: Option<String>,
+    context_id: Option<String>,
+    language: Option<String>,
+    cwd: Option<String>,
+    env_vars: Option<BTreeMap<String, String>>,
+}
 
 /// One request to the interpreter. Dropping it before the response ends interrupts the execution.
 struct Exchange {
@@ -40,21 +61,18 @@ struct Exchange {
 }
 
 pub(super) async fn call(context: &SandboxRequest, body: Body) -> Reply {
-    let arguments: Value = body::json(body).await?;
+    let (arguments, permit) =
+        body::large_json::<Arguments>(body, &context.api.0.e2b.large_requests).await?;
     let method = context.parts.method.as_str();
     let path = context.parts.uri.path();
     let request = json!({ "method": method, "path": path, "body": arguments }).to_string();
+    drop(arguments);
     let command = Box::pin(ensure_running(context)).await?;
     let output = Box::new(command.follow(u64::MAX).await.map_err(Problem::in_sandbox)?);
     let id = format!("{:016x}", context.api.clock().random_u64());
     let tasks = Some(context.api.tasks().clone());
     let mut exchange = Exchange { id, output, buffer: BytesMut::new(), searched: 0, tasks };
-    let mut pieces = request.as_bytes().chunks(CHUNK_BYTES).peekable();
-    while let Some(piece) = pieces.next() {
-        let verb = if pieces.peek().is_some() { "more" } else { "last" };
-        let line = format!("{} {verb} {}\n", exchange.id, STANDARD.encode(piece));
-        command.write(line).await.map_err(Problem::in_sandbox)?;
-    }
+    while_holding(permit, Box::pin(send(&command, &exchange.id, request))).await?;
     let status =
         exchange.next_line().await?.and_then(|line| StatusCode::from_bytes(line.trim_ascii()).ok());
     let mut response = body::with_content_type("application/json", lines(exchange));
@@ -63,60 +81,92 @@ pub(super) async fn call(context: &SandboxRequest, body: Body) -> Reply {
     Ok(response)
 }
 
-/// Returns the prefix of the interpreter's command id. The prefix hashes the whole command spec,
-/// because reusing an id with a different spec is rejected.
-fn command_name(defaults: &Defaults) -> String {
-    pods::derived_name("e2b-code-", &format!("{defaults:?}{PROGRAM}"))
+async fn send(command: &CommandHandle, id: &str, request: String) -> Result<(), Problem> {
+    let mut pieces = request.as_bytes().chunks(CHUNK_BYTES).peekable();
+    while let Some(piece) = pieces.next() {
+        let verb = if pieces.peek().is_some() { "more" } else { "last" };
+        let line = format!("{id} {verb} {}\n", STANDARD.encode(piece));
+        command.write(line).await.map_err(Problem::in_sandbox)?;
+    }
+    Ok(())
 }
 
-/// Returns the running interpreter, starting one if needed. Starting a known id is idempotent, so
-/// concurrent requests share one interpreter.
+pub(super) fn is_interpreter(record: &v1::Command) -> bool {
+    record.id.starts_with(ID_PREFIX)
+}
+
+/// Returns the running interpreter, starting one if needed. An interpreter of an earlier release is
+/// used as long as it runs, so that an upgrade loses no variables.
 async fn ensure_running(context: &SandboxRequest) -> Result<CommandHandle, Problem> {
-    let name = command_name(&context.defaults);
+    let first = context.sandbox.command(format!("{ID_PREFIX}0"));
+    match first.get().await {
+        Ok(record) if record.state() == State::Running => return Ok(first),
+        Ok(_) | Err(Error::CommandNotFound(_)) => {}
+        Err(error) => return Err(Problem::in_sandbox(error)),
+    }
+    let mut records = context.sandbox.commands().await.map_err(Problem::in_sandbox)?;
+    records.retain(is_interpreter);
+    if let Some(running) = records.iter().find(|record| record.state() == State::Running) {
+        return Ok(context.sandbox.command(&running.id));
+    }
     for generation in 0..GENERATIONS_MAX {
-        let mut command =
-            context.command(["python3", "-c", PROGRAM, PROGRAM].map(str::to_owned).into(), "");
-        command.background = true;
-        let id = format!("{name}-{generation}");
-        let handle = context.sandbox.command(&id);
-        let options =
-            CommandOptions { id, stdin: true, allow_idle: true, ..CommandOptions::default() };
-        let record = match context.sandbox.start_command(command, options).await {
-            // A copy of a microVM has the interpreter of its source, with that sandbox's variables.
-            Err(error @ Error::CommandExists(_)) => handle.get().await.or(Err(error)),
-            started => started.map(|started| started.record().clone()),
-        };
-        let record = record.map_err(Problem::in_sandbox)?;
-        match record.state() {
-            State::Running => return Ok(handle),
-            State::NotStarted => {
-                let reason = &record.message;
-                return Err(
-                    format!("run_code needs python3 in the sandbox's image: {reason}").into()
-                );
-            }
-            _ => {}
+        let id = format!("{ID_PREFIX}{generation}");
+        let is_used = records.iter().any(|record| record.id == id);
+        if !is_used && Box::pin(start(context, &id)).await? {
+            return Ok(context.sandbox.command(id));
         }
     }
     Err(format!("the code interpreter has exited {GENERATIONS_MAX} times: create another sandbox")
         .into())
 }
 
+/// Starts an interpreter, and returns whether it runs. Starting a known id is idempotent, so
+/// concurrent requests share one interpreter.
+async fn start(context: &SandboxRequest, id: &str) -> Result<bool, Problem> {
+    let args = [&["python3", "-c", LOADER, "boss_supervisor", LOADER][..], MODULES.as_flattened()]
+        .concat();
+    let mut command = context.command(args.into_iter().map(str::to_owned).collect(), "");
+    command.background = true;
+    let options = CommandOptions {
+        id: id.to_owned(),
+        stdin: true,
+        allow_idle: true,
+        ..CommandOptions::default()
+    };
+    let record = match context.sandbox.start_command(command, options).await {
+        // A server of another release has just started it, or its record has been discarded.
+        Err(Error::CommandExists(_)) => context.sandbox.command(id).get().await,
+        started => started.map(|started| started.record().clone()),
+    };
+    match record {
+        Ok(record) if record.state() == State::NotStarted => {
+            Err(format!("run_code needs python3 in the sandbox's image: {}", record.message).into())
+        }
+        Ok(record) => Ok(record.state() == State::Running),
+        Err(Error::CommandNotFound(_)) => Ok(false),
+        Err(error) => Err(Problem::in_sandbox(error)),
+    }
+}
+
 fn lines(exchange: Exchange) -> Body {
     let lines = stream::unfold(Some(exchange), |exchange| async move {
         let mut exchange = exchange?;
-        let line = |value: Value| Bytes::from(format!("{value}\n"));
+        let line = |value: Value| Ok::<_, String>(Bytes::from(format!("{value}\n")));
         let next = tokio::time::timeout(KEEPALIVE, Box::pin(exchange.next_line())).await;
         match next {
             Err(_) => Some((line(json!({ "type": "keepalive" })), Some(exchange))),
-            Ok(Ok(next)) => Some((next?, Some(exchange))),
+            Ok(Ok(next)) => Some((Ok(next?), Some(exchange))),
+            // The SDKs recognize the end of a sandbox by an aborted response.
+            Ok(Err(problem)) if problem.status == StatusCode::BAD_GATEWAY => {
+                Some((Err(problem.message), None))
+            }
             Ok(Err(Problem { message, .. })) => {
                 let error = json!({ "type": "error", "name": "SandboxError", "value": message, "traceback": "" });
                 Some((line(error), None))
             }
         }
     });
-    Body::from_stream(lines.map(Ok::<_, Infallible>))
+    Body::from_stream(lines)
 }
 
 impl Exchange {
@@ -146,6 +196,9 @@ impl Exchange {
                 CommandEvent::Stdout(_) | CommandEvent::Skipped(_) => {
                     "its output exceeded the buffer limit"
                 }
+                CommandEvent::Finished(record) if record.state() == State::Interrupted => {
+                    return Err(Problem::gone("it terminated while the code was running"));
+                }
                 CommandEvent::Finished(_) => "it has exited; the next call starts a new one",
             };
             return Err(Problem::new(
@@ -165,18 +218,5 @@ impl Drop for Exchange {
             // If the write fails, the interpreter has exited and there is nothing to interrupt.
             let _ = command.write(line).await;
         });
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// If the id changes, running sandboxes start a new interpreter after an upgrade and lose their
-    /// variables. Change `interpreter.py` only for a fix that justifies this loss, and add an
-    /// upgrade note.
-    #[test]
-    fn the_interpreter_has_the_command_id_that_it_had_in_release_0_3_0() {
-        assert_eq!(command_name(&Defaults::default()), "e2b-code-55ac817069840817adbb");
     }
 }

@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 use super::{
     Problem, Reply, SandboxRequest,
     connect::{self, Messages},
-    header, unsupported,
+    header, unsupported, while_holding,
 };
 use crate::compat::body;
 
@@ -116,7 +116,10 @@ pub(super) async fn call(context: &SandboxRequest, method: &str, body: Body) -> 
         }
         "StreamInput" => Box::pin(stream_input(context, Messages::new(body))).await,
         "SendInput" | "SendSignal" | "CloseStdin" | "Update" => {
-            Box::pin(control(context, method, body::json(body).await?)).await?;
+            let (request, permit) =
+                body::large_json(body, &context.api.0.e2b.large_requests).await?;
+            let sending = Box::pin(control(context, method, request));
+            while_holding(permit, sending).await?;
             connect::unary(&json!({}))
         }
         _ => Err(unsupported(&context.parts)),

@@ -11,8 +11,10 @@ use boss_proto::{
     annotations,
     intent::{PodPhase, RunState},
     kind::Kind,
-    lifetime, v1,
+    lifetime::{self, ExpiryAction},
+    v1,
 };
+use chrono::DateTime;
 use futures_util::future::join_all;
 use http::{HeaderValue, Response, StatusCode};
 use percent_encoding::percent_decode_str;
@@ -32,7 +34,7 @@ use crate::compat::{
 };
 
 /// The annotation with a [`Record`].
-pub(super) const RECORD_ANNOTATION: &str = "e2b.boss.dev/sandbox";
+pub(super) const RECORD_ANNOTATION: &str = annotations::E2B_SANDBOX;
 /// The envd version to report. The SDKs enable features based on it.
 pub(super) const ENVD_VERSION: &str = "0.6.13";
 /// The lifetime of an access token: the maximum that the cluster allows. `connect` issues a new
@@ -93,7 +95,7 @@ impl E2bSandbox {
         if is_running { "running" } else { "paused" }
     }
 
-    fn created_ms(&self) -> u64 {
+    pub(super) fn created_ms(&self) -> u64 {
         let created =
             self.pod.metadata.as_ref().and_then(|metadata| metadata.creation_timestamp.as_ref());
         created.map_or(0, lifetime::unix_ms)
@@ -104,7 +106,13 @@ impl E2bSandbox {
         let spec = self.pod.spec.clone().unwrap_or_default();
         let idle_ms = spec.idle.as_ref().map_or(0, |idle| u64::from(idle.after_seconds) * 1_000);
         let end_ms = lifetime::expires_at_ms(&spec).unwrap_or(now_ms + idle_ms);
+        let pauses = spec.idle.is_some()
+            || spec.expiry.as_ref().is_some_and(|expiry| {
+                matches!(expiry.action.parse(), Ok(ExpiryAction::Suspend | ExpiryAction::Stop))
+            });
+        let on_timeout = if pauses { "pause" } else { "kill" };
         json!({
+            "lifecycle": { "autoResume": spec.idle.is_some(), "onTimeout": on_timeout },
             "templateID": self.record.template_id,
             "alias": self.record.template_id,
             "sandboxID": self.sandbox.key().name,
@@ -180,10 +188,15 @@ pub(super) async fn get(call: &RestRequest, id: &str) -> Reply {
 pub(super) async fn list(call: &RestRequest) -> Reply {
     let query = query(&call.parts);
     let text = |name: &str| query.get(name).map_or("", String::as_str);
-    let known = ["metadata", "state", "order", "limit", "nextToken", "template"];
+    let known = ["metadata", "state", "order", "limit", "nextToken", "template", "startedAfter"];
     if let Some(other) = query.keys().find(|name| !known.contains(&name.as_str())) {
         return Err(Problem::unsupported(other));
     }
+    let started_after = query.get("startedAfter").map(|time| DateTime::parse_from_rfc3339(time));
+    let started_after_ms = started_after
+        .transpose()
+        .map_err(|_| Problem::invalid("startedAfter: must be an RFC 3339 time with a time zone"))?
+        .map_or(0, |time| u64::try_from(time.timestamp_millis()).unwrap_or(0));
     let decode = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
     let pairs = form_urlencoded::parse(text("metadata").as_bytes());
     let required: Vec<_> = pairs.map(|(name, value)| (decode(&name), decode(&value))).collect();
@@ -195,6 +208,7 @@ pub(super) async fn list(call: &RestRequest) -> Reply {
     let found = pods.items.into_iter().filter_map(|pod| E2bSandbox::from_pod(call, pod)).filter(
         |sandbox| {
             required.iter().all(|(name, value)| sandbox.record.metadata.get(name) == Some(value))
+                && sandbox.created_ms() >= started_after_ms
                 && (text("state").is_empty()
                     || text("state").split(',').any(|state| state == sandbox.state()))
                 && (text("template").is_empty() || text("template") == sandbox.record.template_id)
@@ -347,33 +361,4 @@ async fn start_fork(call: &RestRequest, record: &Record, fork: PodGuard) -> Resu
     let access = issue_access(call, &fork.sandbox, record).await?;
     fork.keep();
     Ok(access)
-}
-
-/// Returns a single current sample.
-pub(super) async fn metrics(call: &RestRequest, id: &str) -> Reply {
-    let found = find(call, id).await?;
-    let request = v1::UsageRequest {
-        node_name: found.pod.spec.as_ref().map(|spec| spec.node_name.clone()).unwrap_or_default(),
-        namespace: call.caller.namespace.clone(),
-        window_seconds_max: 30,
-        ..v1::UsageRequest::default()
-    };
-    let usage = call.caller.client.usage(request).await?;
-    let (cpu_millis, memory_mib) = pods::limits(&found.pod);
-    let now_ms = call.api.clock().unix_millis();
-    let samples = usage.pods.into_iter().filter(|pod| pod.name == id).filter_map(|pod| pod.usage);
-    let samples = samples.map(|usage| {
-        json!({
-            "timestamp": pods::rfc3339(&lifetime::timestamp(now_ms)),
-            "timestampUnix": now_ms / 1_000,
-            "cpuCount": cpu_millis.div_ceil(1_000),
-            "cpuUsedPct": f64::from(usage.cpu_millis) * 100.0 / cpu_millis.max(1) as f64,
-            "memUsed": usage.memory_bytes,
-            "memTotal": memory_mib << 20,
-            "memCache": 0,
-            "diskUsed": 0,
-            "diskTotal": 0,
-        })
-    });
-    Ok(body::reply(StatusCode::OK, &samples.collect::<Vec<_>>()))
 }

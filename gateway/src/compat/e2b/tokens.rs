@@ -27,6 +27,9 @@ pub(super) struct Defaults {
     pub(super) user: String,
     /// The working directory. Empty means the user's home.
     pub(super) workdir: String,
+    /// The user's home directory, if [`Defaults::look_up_home`] has found it.
+    #[serde(skip)]
+    pub(super) home: Option<String>,
 }
 
 /// The pod that a sandbox token names. It is not verified here; the servers verify the token on
@@ -121,7 +124,7 @@ mod tests {
         let claims =
             r#"{"boss":{"generation":1,"sandbox":{"namespace":"a","name":"b","uid":"c"}}}"#;
         let token = format!("head.{}.signature", URL_SAFE_NO_PAD.encode(claims));
-        let defaults = Defaults { user: "root".to_owned(), workdir: "/a~b".to_owned() };
+        let defaults = Defaults { user: "root".to_owned(), workdir: "/a~b".to_owned(), home: None };
         let joined = join(&token, &defaults);
         let (bare, scope, found) = split(&joined).unwrap();
         assert_eq!(

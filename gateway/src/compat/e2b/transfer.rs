@@ -1,6 +1,6 @@
 //! Streams file uploads and downloads without buffering them in memory.
 
-use std::io::Write;
+use std::{collections::BTreeMap, io::Write};
 
 use axum::body::Body;
 use boss_client::sandbox::{Error, FileReader, Files};
@@ -12,12 +12,14 @@ use futures_util::{
     stream::{self, BoxStream},
 };
 use http::{
-    HeaderValue, StatusCode,
+    HeaderMap, HeaderValue, StatusCode,
     header::{CONTENT_DISPOSITION, CONTENT_ENCODING, CONTENT_TYPE},
 };
 use serde_json::json;
 
-use super::{Problem, Reply, SandboxRequest, filesystem::name_of, header, query};
+use super::{
+    Problem, Reply, SandboxRequest, envd::METADATA_PREFIX, filesystem::name_of, header, query,
+};
 use crate::compat::{
     body::{self, UPLOAD_BYTES_MAX},
     multipart::Multipart,
@@ -27,22 +29,19 @@ use crate::compat::{
 const GZIP_CHUNK_BYTES: usize = 4_096;
 /// The maximum number of files in one multipart request.
 const FILES_MAX: usize = 10_000;
+/// The kernel's limit on the name of an extended attribute, without the prefix.
+const METADATA_KEY_BYTES_MAX: usize = 246;
 
 /// A fallible stream of bytes.
 pub(super) type Chunks<'a> = BoxStream<'a, Result<Bytes, Problem>>;
 
 pub(super) async fn health(context: &SandboxRequest) -> Reply {
-    context.files().stat("/").await.map_err(Problem::in_sandbox)?;
-    Ok(body::empty(StatusCode::NO_CONTENT))
-}
-
-pub(super) async fn download(context: &SandboxRequest) -> Reply {
-    let path = context.defaults.resolve(&query(&context.parts).remove("path").unwrap_or_default());
-    let reader = context.files().open(&path, 0, None).await.map_err(Problem::in_sandbox)?;
-    let mut response =
-        body::with_content_type("application/octet-stream", Body::from_stream(contents(reader)));
-    response.headers_mut().insert(CONTENT_DISPOSITION, HeaderValue::from_static("attachment"));
-    Ok(response)
+    // The files of a stopped container can be read too, but it has no /proc.
+    match context.files().stat("/proc/version").await {
+        Ok(_) => Ok(body::empty(StatusCode::NO_CONTENT)),
+        Err(Error::FileNotFound(_)) => Err(Problem::gone("it is not running")),
+        Err(error) => Err(Problem::in_sandbox(error)),
+    }
 }
 
 pub(super) fn contents(reader: FileReader) -> impl Stream<Item = Result<Bytes, Error>> + Send {
@@ -52,14 +51,13 @@ pub(super) fn contents(reader: FileReader) -> impl Stream<Item = Result<Bytes, E
 }
 
 pub(super) async fn upload(context: &SandboxRequest, body: Body) -> Reply {
-    if context.parts.headers.keys().any(|name| name.as_str().starts_with("x-metadata-")) {
-        return Err(Problem::unsupported("metadata"));
-    }
+    let metadata = metadata(&context.parts.headers)?;
+    let has_metadata = !metadata.is_empty();
     let mut chunks = body_chunks(body);
     if header(&context.parts, CONTENT_ENCODING.as_str()) == Some("gzip") {
         chunks = gunzip(chunks);
     }
-    let files = context.files();
+    let files = context.files().in_place().attributes(METADATA_PREFIX, metadata);
     let mut written = Vec::new();
     let path = query(&context.parts).remove("path").filter(|path| !path.is_empty());
     let missing = || Problem::invalid("path: is missing");
@@ -90,8 +88,27 @@ pub(super) async fn upload(context: &SandboxRequest, body: Body) -> Reply {
         let path = context.defaults.resolve(&path.ok_or_else(missing)?);
         written.push(Box::pin(write(&files, &path, chunks)).await?);
     }
-    let entry = |info: &v1::FileInfo| json!({ "path": info.path, "name": name_of(&info.path), "type": "file" });
+    if has_metadata && written.iter().any(|info| info.attributes.is_empty()) {
+        let message = "metadata: the file was written without it; upgrade the sandbox's node";
+        return Err(Problem::invalid(message));
+    }
+    let entry = |v1::FileInfo { path, attributes, .. }: &v1::FileInfo| json!({ "path": path, "name": name_of(path), "type": "file", "metadata": attributes });
     Ok(body::reply(StatusCode::OK, &written.iter().map(entry).collect::<Vec<_>>()))
+}
+
+/// Collects the `X-Metadata-KEY` headers.
+fn metadata(headers: &HeaderMap) -> Result<BTreeMap<String, String>, Problem> {
+    let mut metadata = BTreeMap::new();
+    for (name, value) in headers {
+        let Some(key) = name.as_str().strip_prefix("x-metadata-") else { continue };
+        let (1..=METADATA_KEY_BYTES_MAX, Ok(value)) = (key.len(), value.to_str()) else {
+            return Err(Problem::invalid(format!(
+                "metadata: use keys of 1 to {METADATA_KEY_BYTES_MAX} bytes, and ASCII values"
+            )));
+        };
+        metadata.entry(key.to_owned()).or_insert_with(|| value.to_owned());
+    }
+    Ok(metadata)
 }
 
 /// Parses the `filename` of a part. Python's SDK escapes backslashes and JavaScript's does not, so

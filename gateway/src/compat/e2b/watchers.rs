@@ -10,10 +10,12 @@ use std::{
 use boss_base::{sealing, tasks::OnExit};
 use futures_util::{StreamExt, stream::BoxStream};
 use http::StatusCode;
-use serde_json::Value;
 use tokio::sync::Notify;
 
-use super::{Problem, SandboxRequest, filesystem::overflow};
+use super::{
+    Problem, SandboxRequest,
+    filesystem::{Event, overflow},
+};
 
 /// The maximum number of watchers per sandbox. The cluster also limits each caller's streams.
 const WATCHERS_MAX: usize = 32;
@@ -28,7 +30,7 @@ pub(super) struct Watchers(Arc<Mutex<HashMap<(String, String), Watcher>>>);
 
 #[derive(Default)]
 struct Watcher {
-    events: Vec<Value>,
+    events: Vec<Event>,
     /// The error to report after the buffered events.
     failure: Option<Problem>,
     /// Notified when the watcher is polled or removed.
@@ -43,7 +45,7 @@ impl Watchers {
     pub(super) fn start(
         &self,
         context: &SandboxRequest,
-        events: BoxStream<'static, Result<Value, Problem>>,
+        events: BoxStream<'static, Result<Event, Problem>>,
     ) -> Result<String, Problem> {
         let random = sealing::random::<16>();
         let random = random
@@ -84,7 +86,7 @@ impl Watchers {
     async fn collect(
         &self,
         key: &(String, String),
-        mut events: BoxStream<'static, Result<Value, Problem>>,
+        mut events: BoxStream<'static, Result<Event, Problem>>,
     ) {
         while let Some(next) = events.next().await {
             let mut all = self.lock();
@@ -103,7 +105,7 @@ impl Watchers {
         &self,
         context: &SandboxRequest,
         id: &str,
-    ) -> Result<Vec<Value>, Problem> {
+    ) -> Result<Vec<Event>, Problem> {
         let mut all = self.lock();
         let watcher = all.get_mut(&key(context, id)).ok_or_else(not_found)?;
         watcher.activity.notify_one();
