@@ -5,6 +5,7 @@ import json
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Self
+from weakref import WeakValueDictionary
 
 from . import _schema
 from ._config import Config
@@ -37,6 +38,7 @@ class AsyncClient:
         config = config or Config.load()
         self.namespace = namespace or config.namespace
         self._transport = Transport(config, patience)
+        self._unread_commands: WeakValueDictionary[str, Any] = WeakValueDictionary()
         self._network: str | None = None
 
     async def __aenter__(self) -> Self:

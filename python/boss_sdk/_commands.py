@@ -7,6 +7,7 @@ import os
 import secrets
 import signal
 import time
+from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
@@ -14,10 +15,14 @@ from typing import Any, Self
 from . import _options, _schema
 from ._errors import ApiError, BossError, CommandFailed, CommandTimeout, InfrastructureError, OutputLost
 from ._pod import Pod
-from ._transport import ATTEMPT_SECONDS, receive
+from ._transport import ATTEMPT_SECONDS, receive, send
 
 OUTPUT_BYTES_MAX = 64 << 20
 _INPUT_CHUNK_BYTES = 128 << 10
+# Unacknowledged chunks. A retry sends them again, and the node recognizes their request ids.
+_INPUT_WINDOW = 8
+# Each command that is started and not read holds one of a connection's 1,024 streams.
+_UNREAD_COMMANDS_MAX = 128
 
 
 @dataclass(frozen=True)
@@ -110,6 +115,8 @@ class AsyncCommand:
         return self
 
     async def __anext__(self) -> Output:
+        if self._is_starter:
+            self._pod.client._unread_commands.pop(self.id, None)
         while self._finished is None:
             try:
                 response = await self._pod.retry(self._receive)
@@ -133,16 +140,25 @@ class AsyncCommand:
     async def write(self, data: bytes | str) -> None:
         """Writes to the command's standard input. Needs `stdin=True`."""
         data = data.encode() if isinstance(data, str) else data
-        for start in range(0, len(data), _INPUT_CHUNK_BYTES):
-            await self._control(input=data[start : start + _INPUT_CHUNK_BYTES])
+        chunks = (data[start : start + _INPUT_CHUNK_BYTES] for start in range(0, len(data), _INPUT_CHUNK_BYTES))
+        pending = deque(self._control_request(input=chunk) for chunk in chunks)
+        try:
+            if pending:
+                await self._pod.retry(lambda: self._stream_input(pending))
+        except ApiError as error:
+            if error.reason != "UNIMPLEMENTED":
+                raise
+            # Older servers have only the unary call.
+            for request in pending:
+                await self._control(request)
 
     async def close_stdin(self) -> None:
-        await self._control(close_input=True)
+        await self._control(self._control_request(close_input=True))
 
     async def kill(self, signal: int = signal.SIGKILL) -> None:
         """Signals the process group. It is not an error if the command has finished."""
         try:
-            await self._control(signal=signal)
+            await self._control(self._control_request(signal=signal))
         except ApiError as error:
             if error.reason != "COMMAND_FINISHED":
                 raise
@@ -229,7 +245,32 @@ class AsyncCommand:
             self._call.cancel()
             self._call = None
 
-    async def _control(self, **fields: Any) -> None:
+    def _hold_stream(self) -> None:
+        """Stays connected until the first read, so that the command waits instead of losing output."""
+        unread = self._pod.client._unread_commands
+        unread[self.id] = self
+        if len(unread) > _UNREAD_COMMANDS_MAX:
+            oldest = next(iter(unread.values()))
+            del unread[oldest.id]
+            oldest._close_stream()
+
+    async def _stream_input(self, pending: deque[Any]) -> None:
+        """Sends the requests, and removes each when it is acknowledged."""
+        call = self._pod.open("stream_stream", "Commands/StreamControl")
+        try:
+            sent = 0
+            while pending:
+                while sent < min(len(pending), _INPUT_WINDOW) and await send(call, pending[sent]):
+                    sent += 1
+                await receive(call)
+                pending.popleft()
+                sent -= 1
+        finally:
+            call.cancel()
+
+    def _control_request(self, **fields: Any) -> Any:
         ids = {"target": self._pod.target, "id": self.id, "request_id": secrets.randbits(64) | 1}
-        request = _schema.message("ControlCommandRequest", **ids, **fields)
+        return _schema.message("ControlCommandRequest", **ids, **fields)
+
+    async def _control(self, request: Any) -> None:
         await self._pod.retry(lambda: self._pod.open("unary_unary", "Commands/Control", request, timeout=ATTEMPT_SECONDS))

@@ -146,11 +146,10 @@ class AsyncSandbox:
         stdin: bool = False,
         timeout: Duration | None = None,
     ) -> AsyncCommand:
-        """Starts a command that keeps running without this program."""
+        """Starts a command that keeps running without this program. It pauses at 24 MiB of unread output while its handle exists."""
         running = AsyncCommand(self._pod, spec=_commands.build_spec(command, env, cwd, user, timeout, stdin))
         await running._start()
-        # Unread output would occupy the connection.
-        running._close_stream()
+        running._hold_stream()
         return running
 
     def command(self, id: str) -> AsyncCommand:
