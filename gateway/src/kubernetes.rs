@@ -10,6 +10,7 @@ mod list;
 mod metrics;
 mod options;
 mod protobuf;
+pub mod proxy;
 mod representation;
 mod request;
 mod response;
@@ -53,6 +54,11 @@ pub trait Host: Send + Sync + 'static {
 
     /// Returns the result of this `/readyz` request.
     fn is_ready(&self, request: &Parts) -> BoxFuture<'static, bool>;
+
+    /// Returns the forwarder of the requests that pods answer, if the host has tunnels to them.
+    fn forwarder(&self) -> Option<&dyn proxy::Forwarder> {
+        None
+    }
 }
 
 /// The configuration of the API.
@@ -109,7 +115,7 @@ impl Api {
             return self.serve_public(public, &parts).await;
         }
         let (client, caller) = authentication::authenticate(&self.0.config, &parts).await?;
-        self.serve_as(client, caller, parts, body).await
+        self.serve_or_forward(client, caller, parts, body).await
     }
 
     pub(crate) fn config(&self) -> &Config {

@@ -143,6 +143,7 @@ pub fn start(parts: &ControllerDeps) {
     parts.spawn(&shared, PoolImages::new);
     parts.spawn(&shared, Reconciler::<VolumeClaims>::new);
     parts.spawn(&shared, Reconciler::<Services>::new);
+    parts.spawn(&shared, maintenance::api_services::ApiServices::new);
     parts.spawn(&shared, Ingresses::new);
     parts.spawn(&shared, Reconciler::<NetworkPolicies>::new);
     parts.spawn(&shared, Autoscalers::new);

@@ -16,6 +16,7 @@ pub mod proxy;
 
 pub mod admission;
 pub mod api;
+mod api_proxy;
 pub mod audit;
 pub mod auth;
 mod derived_pod;

@@ -1,5 +1,5 @@
 //! The subresources that roles can name, such as `pods/log`. Naming any other produces a warning: a
-//! role for `pods/proxy` suggests that it controls access to pods, although it grants nothing.
+//! role for `nodes/proxy` suggests that it controls access to nodes, although it grants nothing.
 
 use std::collections::BTreeSet;
 
@@ -8,10 +8,11 @@ use boss_proto::{kind::Kind, v1::PolicyRule};
 use super::AdmissionContext;
 
 /// Subresources other than status and scale, which are in the table of kinds.
-const SUBRESOURCES: [(Kind, &[&str]); 4] = [
+const SUBRESOURCES: [(Kind, &[&str]); 5] = [
     (Kind::Node, &["images"]),
-    (Kind::Pod, &["attach", "ephemeralcontainers", "exec", "log"]),
+    (Kind::Pod, &["attach", "ephemeralcontainers", "exec", "log", "proxy"]),
     (Kind::SandboxPool, &["claim"]),
+    (Kind::Service, &["proxy"]),
     (Kind::ServiceAccount, &["token"]),
 ];
 /// The subresource that every kind has. It is required to block the deletion of an owner.

@@ -25,7 +25,10 @@ use tonic_health::pb::{
 use tower::{Service, util::BoxCloneSyncService};
 
 use super::services::Services;
-use crate::auth::{Authenticator, oidc::Settings};
+use crate::{
+    api_proxy::ApiProxy,
+    auth::{Authenticator, oidc::Settings},
+};
 
 /// The gRPC services behind authentication, flow control and audit.
 pub(super) type Grpc = BoxCloneSyncService<Request<Body>, Response<Body>, Infallible>;
@@ -62,8 +65,21 @@ pub(super) fn mount(grpc: Grpc, services: &Services, tasks: &Tasks) -> Apis {
         clock: services.clock.clone(),
         revision: Arc::new(move || reads.revision()),
     });
+    let proxy = ApiProxy {
+        reads: services.reads.clone(),
+        webhooks: services.webhooks.clone(),
+        authenticator: services.authenticator.clone(),
+        revocation_status: services.revocation_status.clone(),
+        audit: services.audit.clone(),
+        clock: services.clock.clone(),
+        tasks: tasks.clone(),
+    };
     let host = || {
-        Box::new(LocalHost { authenticator: services.authenticator.clone(), grpc: grpc.clone() })
+        Box::new(LocalHost {
+            proxy: proxy.clone(),
+            authenticator: services.authenticator.clone(),
+            grpc: grpc.clone(),
+        })
     };
     let clock = services.clock.clone();
     let tasks = tasks.clone();
@@ -88,11 +104,16 @@ pub(super) fn mount(grpc: Grpc, services: &Services, tasks: &Tasks) -> Apis {
 }
 
 struct LocalHost {
+    proxy: ApiProxy,
     authenticator: Authenticator,
     grpc: Grpc,
 }
 
 impl Host for LocalHost {
+    fn forwarder(&self) -> Option<&dyn kubernetes::proxy::Forwarder> {
+        Some(&self.proxy)
+    }
+
     fn identify(&self, request: &Parts) -> Option<String> {
         let peer = request.extensions.get::<PeerInfo>();
         let identity = self.authenticator.identify(&request.headers, peer).ok()?;

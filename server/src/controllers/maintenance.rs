@@ -1,5 +1,6 @@
 //! Controllers that maintain the registry and the cluster itself.
 
+pub(crate) mod api_services;
 pub(crate) mod bootstrap;
 pub(crate) mod event_retention;
 pub(crate) mod garbage;

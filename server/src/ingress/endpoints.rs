@@ -49,7 +49,8 @@ pub(crate) fn choose(view: &View, backend: &Backend, caller: &str, random: u64) 
     endpoints.take(ATTEMPTS_MAX).collect()
 }
 
-fn endpoint(
+/// Returns a port at a pod's own address.
+pub(crate) fn endpoint(
     view: &View,
     key: &Key,
     port: u16,

@@ -16,18 +16,20 @@ const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 const JOB_UID: &str = "batch.kubernetes.io/controller-uid";
 const JOB_NAMES: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
 /// The only kinds for which Kubernetes tracks `metadata.generation`.
-const WITH_GENERATION: [Kind; 11] = [
+const WITH_GENERATION: [Kind; 13] = [
     Kind::CronJob,
     Kind::DaemonSet,
     Kind::Deployment,
     Kind::Ingress,
     Kind::Job,
+    Kind::MutatingWebhookConfiguration,
     Kind::NetworkPolicy,
     Kind::Pod,
     Kind::PodDisruptionBudget,
     Kind::PriorityClass,
     Kind::ReplicaSet,
     Kind::StatefulSet,
+    Kind::ValidatingWebhookConfiguration,
 ];
 
 /// Fills the derived values into a copy of the object that is being exported.

@@ -21,7 +21,7 @@ const PROTOCOL: Option<(&str, &str)> = Some(("protocol", "TCP"));
 
 /// Merge keys by list field name, for both the Boss and the Kubernetes form. If a name has two
 /// rows, the key field that is present in the items selects the row.
-static KEYS: [(&str, MergeKey); 18] = [
+static KEYS: [(&str, MergeKey); 20] = [
     ("addresses", keyed_by("type")),
     ("conditions", keyed_by("type")),
     ("containers", keyed_by("name")),
@@ -31,6 +31,7 @@ static KEYS: [(&str, MergeKey); 18] = [
     ("hostIPs", keyed_by("ip")),
     ("imagePullSecrets", keyed_by("name")),
     ("initContainers", keyed_by("name")),
+    ("matchConditions", keyed_by("name")),
     ("ownerReferences", keyed_by("uid")),
     ("podIPs", keyed_by("ip")),
     ("ports", MergeKey { field: "containerPort", second: PROTOCOL }),
@@ -43,6 +44,7 @@ static KEYS: [(&str, MergeKey); 18] = [
     ),
     ("volumeMounts", keyed_by("mountPath")),
     ("volumes", keyed_by("name")),
+    ("webhooks", keyed_by("name")),
 ];
 
 /// Whether each item of the list is its own key.

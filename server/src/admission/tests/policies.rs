@@ -305,9 +305,9 @@ fn a_role_with_unknown_subresources_causes_a_warning() {
     };
     let known = "pods, pods/exec, pods/attach, pods/log, '*/status', '*/*', nodes/finalizers, serviceaccounts/token";
     assert_eq!(warnings_for(known), Vec::<String>::new());
-    let text = "no request needs a permission on pods/proxy, pods/scale, so it grants nothing";
+    let text = "no request needs a permission on nodes/proxy, pods/scale, so it grants nothing";
     assert_eq!(
-        warnings_for("pods/scale, pods/log, pods/proxy"),
+        warnings_for("pods/scale, pods/log, nodes/proxy"),
         [format!("policy system:roles: {text}")]
     );
     assert!(
