@@ -17,6 +17,8 @@ type Id = [u8; 3];
 static NAMES: LazyLock<RwLock<Names>> = LazyLock::new(|| {
     let mut names = Names::default();
     names.intern("customresourcedefinitions.apiextensions.k8s.io");
+    names.intern("sandboxes.sandbox.fast.io");
+    names.intern("sandboxpools.sandbox.fast.io");
     RwLock::new(names)
 });
 
@@ -69,6 +71,10 @@ impl CustomKind {
 impl Kind {
     /// The kind of CustomResourceDefinitions.
     pub const CRD: Self = Self::Custom(CustomKind { id: [0; 3], is_namespaced: false });
+    /// fast-sandbox's Sandbox. The servers reconcile it once its definition is installed.
+    pub const FAST_SANDBOX: Self = Self::Custom(CustomKind { id: [1, 0, 0], is_namespaced: true });
+    /// fast-sandbox's SandboxPool.
+    pub const FAST_POOL: Self = Self::Custom(CustomKind { id: [2, 0, 0], is_namespaced: true });
 
     /// Returns the kind of the definition `name`, such as `widgets.example.com`, and interns the
     /// name. Servers must use [`Kind::find_custom`] for names from requests.
