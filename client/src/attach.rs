@@ -4,10 +4,14 @@ use boss_proto::v1::{
     self, attach_request::Body as RequestBody, attach_response::Body as ResponseBody,
     pods_client::PodsClient,
 };
-use bytes::Bytes;
-use tokio::sync::mpsc;
 
-use crate::{Client, Error, bidi_stream::BidiStream, error::Detail, exec::Position};
+use crate::{
+    Client, Error,
+    bidi_stream::BidiStream,
+    error::Detail,
+    exec::Position,
+    input::{Input, Sender},
+};
 
 /// An attachment to a program. Dropping it leaves the program running.
 pub struct Attached {
@@ -15,48 +19,11 @@ pub struct Attached {
     pub(crate) position: Position,
 }
 
-/// The input side of an attachment.
-#[derive(Clone)]
-pub struct AttachInput(mpsc::Sender<v1::AttachRequest>);
-
-impl AttachInput {
-    /// Writes at most 64 KiB, waiting until the program can accept it. Returns false once the
-    /// attachment is closed.
-    pub async fn write(&self, bytes: impl Into<Bytes>) -> bool {
-        self.send(RequestBody::Input(bytes.into())).await
-    }
-
-    /// Closes the program's input.
-    pub async fn finish(&self) {
-        self.send(RequestBody::InputEnd(v1::ExecInputEnd {})).await;
-    }
-
-    /// Resizes the terminal.
-    pub async fn resize(&self, rows: u32, columns: u32) {
-        self.send(RequestBody::Resize(v1::TerminalSize { rows, columns })).await;
-    }
-
-    /// Sends the program a signal.
-    pub async fn signal(&self, number: u32) {
-        self.send(RequestBody::Signal(number)).await;
-    }
-
-    /// Detaches, and leaves the program running even if it would otherwise stop on disconnect. The
-    /// server responds with an end message.
-    pub async fn detach(&self) {
-        self.send(RequestBody::Detach(v1::ExecDetach {})).await;
-    }
-
-    async fn send(&self, body: RequestBody) -> bool {
-        self.0.send(v1::AttachRequest { body: Some(body) }).await.is_ok()
-    }
-}
-
 impl Attached {
     /// Returns a handle to the program's input.
     #[must_use]
-    pub fn input(&self) -> AttachInput {
-        AttachInput(self.stream.requests.clone())
+    pub fn input(&self) -> Input {
+        Input(Sender::Attach(self.stream.requests.clone()))
     }
 
     /// Returns the next message: first the program's description, then its output, and last its

@@ -5,17 +5,20 @@ use boss_proto::v1::{
     self, exec_request::Body as RequestBody, exec_response::Body as ResponseBody,
     pods_client::PodsClient,
 };
-use bytes::Bytes;
-use tokio::sync::mpsc;
 use tonic::Streaming;
 
-use crate::{Client, Error, bidi_stream::BidiStream, error::Detail};
+use crate::{
+    Client, Error,
+    bidi_stream::BidiStream,
+    error::Detail,
+    input::{Input, Sender},
+};
 
 /// A running command. Dropping this value sends the command a hangup, unless the command has a
 /// session. A session is kept for a while, and a new exec request with the same session name
 /// resumes it.
 pub struct Exec {
-    input: ExecInput,
+    input: Input,
     output: Streaming<v1::ExecResponse>,
     /// A message that was read ahead of `next`.
     pending: Option<ResponseBody>,
@@ -38,48 +41,10 @@ impl Position {
     }
 }
 
-/// The input side of a running command.
-#[derive(Clone)]
-pub struct ExecInput(mpsc::Sender<v1::ExecRequest>);
-
-impl ExecInput {
-    /// Writes at most 64 KiB, waiting until the command can accept it. Returns false once the
-    /// command has exited.
-    pub async fn write(&self, bytes: impl Into<Bytes>) -> bool {
-        self.send(RequestBody::Input(bytes.into())).await
-    }
-
-    /// Closes the command's input.
-    pub async fn finish(&self) {
-        self.send(RequestBody::InputEnd(v1::ExecInputEnd {})).await;
-    }
-
-    /// Resizes the terminal.
-    pub async fn resize(&self, rows: u32, columns: u32) {
-        self.send(RequestBody::Resize(v1::TerminalSize { rows, columns })).await;
-    }
-
-    /// Detaches and leaves the command running; this stream then reports exit code 0. Requires a
-    /// terminal.
-    pub async fn detach(&self) {
-        self.send(RequestBody::Detach(v1::ExecDetach {})).await;
-    }
-
-    /// Hangs up on the command, as if its terminal were closed. Only affects a command with a
-    /// session.
-    pub async fn hang_up(&self) {
-        self.send(RequestBody::HangUp(v1::ExecHangUp {})).await;
-    }
-
-    async fn send(&self, body: RequestBody) -> bool {
-        self.0.send(v1::ExecRequest { body: Some(body) }).await.is_ok()
-    }
-}
-
 impl Exec {
     /// Returns a handle to the command's input.
     #[must_use]
-    pub fn input(&self) -> ExecInput {
+    pub fn input(&self) -> Input {
         self.input.clone()
     }
 
@@ -146,7 +111,7 @@ impl Client {
         });
         let BidiStream { requests, responses } = opened?;
         Ok(Exec {
-            input: ExecInput(requests),
+            input: Input(Sender::Exec(requests)),
             output: responses,
             pending: None,
             position: Position::default(),

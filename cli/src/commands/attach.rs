@@ -208,21 +208,23 @@ impl Attachment {
     }
 }
 
-async fn print_output(program: &mut Process, offset: &mut Option<u64>) -> Result<Outcome, Error> {
+/// Prints the output until the process exits. An offset is kept up to date.
+pub(super) async fn print_output(
+    program: &mut Process,
+    offset: &mut Option<u64>,
+) -> Result<Outcome, Error> {
     loop {
         // Output can arrive faster than it is printed, and keys and signals must not be starved.
         tokio::task::yield_now().await;
-        match program.next().await? {
+        let event = program.next().await?;
+        *offset = offset.map(|_| program.offset());
+        match event {
             Event::Stdout(bytes) => {
-                *offset = Some(program.offset());
                 if !terminal::try_print(&bytes) {
                     return Ok(Outcome::StdoutClosed);
                 }
             }
-            Event::Stderr(bytes) => {
-                *offset = Some(program.offset());
-                terminal::note_bytes(&bytes);
-            }
+            Event::Stderr(bytes) => terminal::note_bytes(&bytes),
             Event::Exited(status) => return Ok(Outcome::Exited(status)),
         }
     }

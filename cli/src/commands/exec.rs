@@ -7,10 +7,11 @@ use std::time::Duration;
 use boss_base::clock::{Clock, SystemClock};
 use boss_client::{
     Sandbox,
-    sandbox::{Command, Error, Event, ExitStatus, Process, Terminal, TerminalSession},
+    sandbox::{Command, Error, Process, Terminal, TerminalSession},
 };
 
 use super::{
+    attach::{Outcome, print_output},
     keyboard::{self, DetachKeys, Keyboard, Options},
     lifetime,
     reconnect::{OnDisconnect, Reconnector},
@@ -111,15 +112,6 @@ struct RemoteProgram {
     on_disconnect: OnDisconnect,
     stdin: bool,
     detach_keys: DetachKeys,
-}
-
-/// The reason why bossctl stops following the program.
-enum Outcome {
-    Exited(ExitStatus),
-    /// The user detached, and the program keeps running.
-    Detached,
-    /// bossctl received this signal.
-    Signalled(u32),
 }
 
 impl RemoteProgram {
@@ -227,16 +219,16 @@ impl RemoteProgram {
         };
         let outcome = tokio::select! {
             status = print_output(&mut program, offset) => match status? {
-                Some(status) => return Ok(Outcome::Exited(status)),
-                None => Outcome::Signalled(SIGPIPE),
+                exited @ Outcome::Exited(_) => return Ok(exited),
+                closed => closed,
             },
             () = keyboard.forward(input.clone()) => Outcome::Detached,
             number = terminated => Outcome::Signalled(number),
         };
         let release = async {
             match outcome {
-                Outcome::Signalled(_) => input.hang_up().await,
-                _ => input.detach().await,
+                Outcome::Detached => input.detach().await,
+                _ => input.hang_up().await,
             }
             print_output(&mut program, offset).await
         };
@@ -250,6 +242,7 @@ impl RemoteProgram {
         match outcome {
             Outcome::Exited(status) => Exit::Program(status.code().unwrap_or(u8::MAX)),
             Outcome::Signalled(number) => signals::exit_status(*number),
+            Outcome::StdoutClosed => signals::exit_status(SIGPIPE),
             Outcome::Detached => {
                 if let Some(session) = self.session.as_ref().filter(|_| has_session) {
                     let name = &self.sandbox.key().name;
@@ -259,29 +252,6 @@ impl RemoteProgram {
                 }
                 Exit::Ok
             }
-        }
-    }
-}
-
-/// Prints the output and returns the exit status, or `None` if standard output was closed, for
-/// example by `head`.
-async fn print_output(
-    program: &mut Process,
-    offset: &mut Option<u64>,
-) -> Result<Option<ExitStatus>, Error> {
-    loop {
-        // Output can arrive faster than it is printed, and keys and signals must not be starved.
-        tokio::task::yield_now().await;
-        let event = program.next().await?;
-        *offset = offset.map(|_| program.offset());
-        match event {
-            Event::Stdout(bytes) => {
-                if !terminal::try_print(&bytes) {
-                    return Ok(None);
-                }
-            }
-            Event::Stderr(bytes) => terminal::note_bytes(&bytes),
-            Event::Exited(status) => return Ok(Some(status)),
         }
     }
 }

@@ -1,13 +1,11 @@
 //! The input, output and exit of a process in a sandbox: a started command or the main process.
 
-use boss_proto::{
-    limits::EXEC_MESSAGE_BYTES_MAX,
-    v1::{self, attach_response::Body as Attach, exec_response::Body as Exec},
-};
+use boss_proto::v1::{self, attach_response::Body as Attach, exec_response::Body as Exec};
 use bytes::Bytes;
 
 use super::{Error, Sandbox};
-use crate::{AttachInput, Attached, ExecInput, exec::Position};
+pub use crate::input::Input;
+use crate::{Attached, exec::Position};
 
 /// The offset that shells add to a signal number to form an exit code.
 const SIGNAL_BASE: u32 = 128;
@@ -76,16 +74,6 @@ pub struct AttachOptions {
     pub screen: bool,
     /// Terminates the process when the connection is lost.
     pub end_when_lost: bool,
-}
-
-/// The input of a process. Clones write to the same process.
-#[derive(Clone)]
-pub struct Input(Sender);
-
-#[derive(Clone)]
-enum Sender {
-    Exec(ExecInput),
-    Attach(AttachInput),
 }
 
 impl ExitStatus {
@@ -160,10 +148,10 @@ impl Process {
     /// Returns a handle to the process's input.
     #[must_use]
     pub fn input(&self) -> Input {
-        Input(match &*self.stream {
-            Stream::Exec(exec) => Sender::Exec(exec.input()),
-            Stream::Attach(attached) => Sender::Attach(attached.input()),
-        })
+        match &*self.stream {
+            Stream::Exec(exec) => exec.input(),
+            Stream::Attach(attached) => attached.input(),
+        }
     }
 
     /// Returns the offset of the next output, at which another connection can resume.
@@ -263,67 +251,6 @@ fn attach_event(body: Attach) -> Option<Event> {
         Attach::ErrorOutput(bytes) => Some(Event::Stderr(bytes)),
         Attach::End(v1::AttachEnd { exit_code, signal, message }) => {
             Some(Event::Exited(ExitStatus { exit_code, signal, message }))
-        }
-    }
-}
-
-impl Input {
-    /// Writes the bytes, waiting until the process can accept them. Returns false once the
-    /// connection has closed.
-    pub async fn write(&self, bytes: impl Into<Bytes>) -> bool {
-        let mut bytes = bytes.into();
-        while !bytes.is_empty() {
-            let chunk = bytes.split_to(bytes.len().min(EXEC_MESSAGE_BYTES_MAX));
-            let is_accepted = match &self.0 {
-                Sender::Exec(input) => input.write(chunk).await,
-                Sender::Attach(input) => input.write(chunk).await,
-            };
-            if !is_accepted {
-                return false;
-            }
-        }
-        true
-    }
-
-    /// Closes the input. A main process sees end-of-file only with `stdinOnce` and without a
-    /// terminal.
-    pub async fn close(&self) {
-        match &self.0 {
-            Sender::Exec(input) => input.finish().await,
-            Sender::Attach(input) => input.finish().await,
-        }
-    }
-
-    /// Resizes the terminal.
-    pub async fn resize(&self, rows: u32, columns: u32) {
-        match &self.0 {
-            Sender::Exec(input) => input.resize(rows, columns).await,
-            Sender::Attach(input) => input.resize(rows, columns).await,
-        }
-    }
-
-    /// Detaches and leaves the process running; it is then reported as exited with 0. A command
-    /// needs a terminal for this.
-    pub async fn detach(&self) {
-        match &self.0 {
-            Sender::Exec(input) => input.detach().await,
-            Sender::Attach(input) => input.detach().await,
-        }
-    }
-
-    /// Hangs up on a command that has a session, as if its terminal were closed. Other processes
-    /// are not affected.
-    pub async fn hang_up(&self) {
-        if let Sender::Exec(input) = &self.0 {
-            input.hang_up().await;
-        }
-    }
-
-    /// Sends a signal to a main process, queued behind earlier input and unacknowledged; prefer
-    /// [`Sandbox::signal`]. Has no effect on commands.
-    pub async fn signal(&self, number: u32) {
-        if let Sender::Attach(input) = &self.0 {
-            input.signal(number).await;
         }
     }
 }

@@ -11,25 +11,12 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::mpsc;
 
 use super::{
-    channels::{Input, Output},
     guest::{Error, forward, shorten, skipped_notice},
+    router::ContainerStream,
 };
-use crate::{
-    agent::sandbox::Sandbox,
-    runtime::guest::{self, Guest, Io, Open, Outcome},
-};
+use crate::runtime::guest::{self, Guest, Io, Open, Outcome};
 
-/// One attached caller.
-pub(crate) struct AttachStream {
-    /// The request.
-    pub(crate) start: v1::AttachStart,
-    /// The sandbox whose main process is attached to.
-    pub(crate) sandbox: Sandbox,
-    /// The caller's messages.
-    pub(crate) input: Input<Attach>,
-    /// The process's output, followed by its exit status.
-    pub(crate) output: Output<Attach>,
-}
+pub(super) type AttachStream = ContainerStream<Attach>;
 
 impl AttachStream {
     /// Forwards both ways until the process has ended. Dropping this leaves it running.

@@ -13,28 +13,15 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::{
-    channels::{Input, Output},
     guest::{Error, forward, shorten, skipped_notice},
+    router::ContainerStream,
 };
-use crate::{
-    agent::sandbox::Sandbox,
-    runtime::guest::{self, Feature, Guest, Io, Open, Outcome, Start},
-};
+use crate::runtime::guest::{self, Feature, Guest, Io, Open, Outcome, Start};
 
 /// The default time for which a detached session is kept.
 const KEEP_SECONDS: u32 = 60 * 60;
 
-/// One command.
-pub(crate) struct ExecStream {
-    /// The command to run.
-    pub(crate) start: v1::ExecStart,
-    /// The sandbox to run it in.
-    pub(crate) sandbox: Sandbox,
-    /// The caller's messages.
-    pub(crate) input: Input<Exec>,
-    /// The command's output, followed by its exit status.
-    pub(crate) output: Output<Exec>,
-}
+pub(super) type ExecStream = ContainerStream<Exec>;
 
 impl ExecStream {
     /// Runs the command to completion. Dropping the future hangs up on a command that has no

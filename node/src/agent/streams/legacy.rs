@@ -5,16 +5,14 @@ mod copy;
 
 use boss_proto::{
     streams::{Attach, Copy, Exec, ExecWithOptions, Images, Logs, Purpose, Usage, Volumes},
-    v1::{CopyStart, StreamStart},
+    v1::StreamStart,
 };
-use prost::Message;
 
 use self::copy::CopyStream;
 use super::{
     Error, StreamContext, StreamFuture,
     channels::StreamChannels,
-    latest,
-    router::{Route, StreamCall, box_handler, route, while_awake},
+    router::{Route, StreamCall, route},
 };
 
 /// The purposes that are served on dedicated connections.
@@ -39,15 +37,9 @@ pub(super) fn start(
     let call = StreamCall { context, pod_uid, request, channels };
     match route(&purpose) {
         Some(Route::Stream(handler)) => handler(call),
-        _ if purpose == Copy::NAME => copy(call),
+        _ if purpose == Copy::NAME => {
+            CopyStream::serve(call, |start| &start.container, CopyStream::run)
+        }
         _ => Err(Error::UnknownPurpose(purpose)),
     }
-}
-
-fn copy(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
-    let start = CopyStart::decode(call.request)?;
-    let sandbox = latest(&call.context.index, call.pod_uid.clone(), &start.container)?;
-    let (input, output) = call.channels.split();
-    let work = box_handler(CopyStream { start, sandbox, input, output }.run());
-    Ok(while_awake(call.context, call.pod_uid.into(), work))
 }

@@ -5,18 +5,25 @@ use boss_client::tunnel::{Incoming, Refusal, UNKNOWN_PATH, quota::StreamHolder};
 use boss_proto::{
     ids::Uid,
     streams::{Archive, Attach, Exec, ExecWithOptions, Images, Logs, Purpose, Usage, Volumes},
-    v1,
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
 use prost::Message;
 
 use super::{
-    Error, StreamContext, StreamFuture, archive, attach::AttachStream, channels::StreamChannels,
-    commands, exec::ExecStream, files, follow, images::ImageStream, latest, logs::LogStream,
-    network, ports, tunnel, usage::UsageStream,
+    Error, StreamContext, StreamFuture, archive,
+    attach::AttachStream,
+    channels::{Input, Output, StreamChannels},
+    commands,
+    exec::ExecStream,
+    files, follow, guest,
+    images::ImageStream,
+    latest,
+    logs::LogStream,
+    network, ports, tunnel,
+    usage::UsageStream,
 };
-use crate::agent::snapshots;
+use crate::agent::{sandbox::Sandbox, snapshots};
 
 /// The arguments of a stream's handler.
 pub(super) struct StreamCall<'a> {
@@ -40,8 +47,12 @@ pub(super) fn route(name: &str) -> Option<Route> {
     use Route::{Connection, Stream};
     Some(match name {
         Archive::NAME => Stream(archive::start),
-        Attach::NAME => Stream(attach),
-        Exec::NAME | ExecWithOptions::NAME => Stream(exec),
+        Attach::NAME => {
+            Stream(|call| AttachStream::serve(call, |start| &start.container, AttachStream::run))
+        }
+        Exec::NAME | ExecWithOptions::NAME => {
+            Stream(|call| ExecStream::serve(call, |start| &start.container, ExecStream::run))
+        }
         Images::NAME => Stream(images),
         Logs::NAME => Stream(logs),
         Usage::NAME => Stream(usage),
@@ -80,20 +91,33 @@ pub(super) fn unknown_path() -> Refusal {
     Refusal::Failed(UNKNOWN_PATH.to_owned())
 }
 
-fn attach(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
-    let start = v1::AttachStart::decode(call.request)?;
-    let sandbox = latest(&call.context.index, call.pod_uid.clone(), &start.container)?;
-    let (input, output) = call.channels.split();
-    let work = box_handler(AttachStream { start, sandbox, input, output }.run());
-    Ok(while_awake(call.context, call.pod_uid.into(), work))
+/// A stream to the latest sandbox of a container.
+pub(super) struct ContainerStream<P: Purpose> {
+    pub(super) start: P::Request,
+    pub(super) sandbox: Sandbox,
+    pub(super) input: Input<P>,
+    pub(super) output: Output<P>,
 }
 
-fn exec(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
-    let start = v1::ExecStart::decode(call.request)?;
-    let sandbox = latest(&call.context.index, call.pod_uid.clone(), &start.container)?;
-    let (input, output) = call.channels.split();
-    let work = box_handler(ExecStream { start, sandbox, input, output }.run());
-    Ok(while_awake(call.context, call.pod_uid.into(), work))
+impl<P: Purpose> ContainerStream<P> {
+    /// Wakes the pod, and counts it as busy until `run` ends.
+    pub(super) fn serve<F: Future<Output = Result<(), guest::Error>> + Send + 'static>(
+        call: StreamCall<'_>,
+        container: fn(&P::Request) -> &str,
+        run: fn(Self) -> F,
+    ) -> Result<StreamFuture, Error> {
+        let start = P::Request::decode(call.request)?;
+        let index = call.context.index.clone();
+        let sandbox = latest(&index, call.pod_uid.clone(), container(&start))?;
+        let (input, output) = call.channels.split();
+        let work = box_handler(run(Self { start, sandbox, input, output }));
+        let uid = Uid::from(call.pod_uid);
+        Ok(Box::pin(async move {
+            let _busy = index.wake(&uid).await?;
+            work.await
+                .map_err(|error| if index.is_deleted(&uid) { Error::PodDeleted } else { error })
+        }))
+    }
 }
 
 fn images(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
@@ -121,15 +145,6 @@ fn volumes(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
     Ok(match call.context.claims.clone() {
         Some(claims) => box_handler(claims.serve(start, call.channels.output())),
         None => std::future::ready(Ok(())).boxed(),
-    })
-}
-
-/// Wakes the pod first, and counts it as busy until the work ends.
-pub(super) fn while_awake(context: &StreamContext, uid: Uid, work: StreamFuture) -> StreamFuture {
-    let index = context.index.clone();
-    Box::pin(async move {
-        let _busy = index.wake(&uid).await?;
-        work.await.map_err(|error| if index.is_deleted(&uid) { Error::PodDeleted } else { error })
     })
 }
 

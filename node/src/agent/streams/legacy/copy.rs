@@ -10,27 +10,14 @@ use futures_util::{StreamExt, stream};
 use tokio::sync::mpsc;
 
 use crate::{
-    agent::{
-        sandbox::Sandbox,
-        streams::{
-            channels::{Input, Output},
-            guest::{Error, chunks},
-        },
+    agent::streams::{
+        guest::{Error, chunks},
+        router::ContainerStream,
     },
     runtime::guest::{self, Guest, Place, Totals},
 };
 
-/// One copy.
-pub(crate) struct CopyStream {
-    /// The path and the direction of the copy.
-    pub(crate) start: v1::CopyStart,
-    /// The sandbox whose files are copied.
-    pub(crate) sandbox: Sandbox,
-    /// The archive, when copying into the container.
-    pub(crate) input: Input<Copy>,
-    /// The archive when copying out of the container, followed by the totals.
-    pub(crate) output: Output<Copy>,
-}
+pub(super) type CopyStream = ContainerStream<Copy>;
 
 impl CopyStream {
     /// Copies and reports the totals. Dropping the future leaves no partial file.
