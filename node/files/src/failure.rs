@@ -2,18 +2,9 @@
 
 use std::io::{self, ErrorKind};
 
-use prost::Message;
+use crate::messages::Failure;
 
 const OTHER: &str = "FILE_ERROR";
-
-/// `boss.v1.SandboxFailure`.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct Failure {
-    #[prost(string, tag = "1")]
-    pub(crate) reason: String,
-    #[prost(string, tag = "2")]
-    pub(crate) message: String,
-}
 
 impl Failure {
     pub(crate) fn new(subject: &str, error: &io::Error) -> Self {

@@ -38,7 +38,7 @@ pub(crate) fn describe(path: &Path, metadata: &Metadata, users: &Users) -> Info 
     };
     Info {
         path: path_to_string(path),
-        kind: kind as i32,
+        r#type: kind as i32,
         size: metadata.len(),
         mode: metadata.mode() & PERMISSION_BITS,
         uid: metadata.uid(),

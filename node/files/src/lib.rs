@@ -19,11 +19,8 @@ use std::{
     path::Path,
 };
 
+use self::messages::{Body, End, Failure, Info, Operation, Responder};
 pub use self::messages::{Start, read_frame};
-use self::{
-    failure::Failure,
-    messages::{Body, End, Info, Operation, Responder},
-};
 
 /// Performs the operation in an encoded [`Start`]. A failed operation is sent as a response; an
 /// error means that `output` is closed.
@@ -67,7 +64,7 @@ fn perform(start: &Start, input: impl Read + AsFd, out: &mut Responder<'_>) -> i
             let destination = std::path::absolute(&start.destination)?;
             operations::rename(&path, &destination, owner).map(|()| destination)?
         }
-        Operation::Unspecified => {
+        Operation::Unspecified | Operation::Pack | Operation::Unpack => {
             return Err(io::Error::other(
                 "not supported by this sandbox's version; restart the pod",
             ));
@@ -89,7 +86,9 @@ fn failure_prefix(start: &Start) -> String {
         Operation::Move => format!("cannot move {path:?} to {destination:?}"),
         Operation::Remove => format!("cannot remove {path:?}"),
         Operation::Watch => format!("cannot watch {path:?}"),
-        Operation::Unspecified => "unknown file operation".to_owned(),
+        Operation::Unspecified | Operation::Pack | Operation::Unpack => {
+            "unknown file operation".to_owned()
+        }
     }
 }
 

@@ -82,8 +82,7 @@ pub(crate) fn list(
             info => info?,
         };
         info.attributes = attributes::read(&path, &start.attribute_prefix);
-        let is_directory =
-            info.kind == FileType::Directory as i32 && info.symlink_target.is_empty();
+        let is_directory = info.r#type() == FileType::Directory && info.symlink_target.is_empty();
         out.send(Body::Info(info))?;
         if is_directory && levels.len() < start.depth as usize {
             match entries(&path, &mut budget) {

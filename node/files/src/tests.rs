@@ -10,7 +10,7 @@ use std::{
 use prost::Message;
 
 use super::*;
-use crate::messages::{EventType, FileType, Info, Request, Response, frame};
+use crate::messages::{EventType, FileType, Info, Request, RequestBody, Response, frame};
 
 fn start(operation: Operation, path: impl AsRef<Path>) -> Start {
     Start { operation: operation as i32, path: path_to_string(path.as_ref()), ..Start::default() }
@@ -51,7 +51,8 @@ fn infos(start: &Start, requests: &[Request]) -> Vec<Info> {
 }
 
 fn write_requests(data: &str) -> [Request; 2] {
-    [Request { data: data.into(), end: None }, Request { data: Vec::new(), end: Some(End {}) }]
+    [RequestBody::Data(data.into()), RequestBody::End(End {})]
+        .map(|body| Request { body: Some(body) })
 }
 
 #[test]
@@ -117,7 +118,7 @@ fn listing_and_removing_do_not_follow_links() {
     let list = |depth| -> Vec<(String, i32)> {
         let all = infos(&Start { depth, ..start(Operation::List, dir.path()) }, &[]);
         all.into_iter()
-            .map(|info| (info.path[path_to_string(dir.path()).len()..].into(), info.kind))
+            .map(|info| (info.path[path_to_string(dir.path()).len()..].into(), info.r#type))
             .collect()
     };
     let directory = FileType::Directory as i32;
@@ -145,7 +146,7 @@ fn a_recursive_watch_follows_new_and_renamed_directories() {
     let expect = |path: &str, kind: EventType| loop {
         let Body::Event(event) = next(&socket) else { panic!("the watch has ended") };
         assert!(!event.path.contains(".boss"), "{event:?}");
-        if (&*event.path, event.kind) == (path, kind as i32) {
+        if (&*event.path, event.r#type) == (path, kind as i32) {
             break;
         }
     };

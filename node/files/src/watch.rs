@@ -82,7 +82,7 @@ impl Watch<'_> {
     fn handle(&mut self, event: &inotify::Event<'_>, out: &mut Responder<'_>) -> io::Result<()> {
         let flags = event.events();
         let mut send = |path: &Path, kind: EventType| {
-            out.send(Body::Event(Event { path: path_to_string(path), kind: kind as i32 }))
+            out.send(Body::Event(Event { path: path_to_string(path), r#type: kind as i32 }))
         };
         if flags.contains(ReadFlags::QUEUE_OVERFLOW) {
             // New directories may be among the lost events.

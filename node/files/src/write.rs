@@ -19,7 +19,7 @@ use rustix::{
 use crate::{
     attributes,
     info::PERMISSION_BITS,
-    messages::{Request, Start, read_frame},
+    messages::{Request, RequestBody, Start, read_frame},
     operations::check_regular,
     users::Owner,
 };
@@ -73,10 +73,10 @@ pub(crate) fn file(
     let mut options = File::options();
     let mut new = options.read(true).write(true).create_new(true).mode(0o600).open(&temporary.0)?;
     loop {
-        let request = Request::decode(&*read_frame(&mut input)?)?;
-        new.write_all(&request.data)?;
-        if request.end.is_some() {
-            break;
+        match Request::decode(&*read_frame(&mut input)?)?.body {
+            Some(RequestBody::Data(data)) => new.write_all(&data)?,
+            Some(RequestBody::End(_)) => break,
+            Some(RequestBody::Start(_)) | None => {}
         }
     }
     attributes::replace(&new, &start.attribute_prefix, &start.attributes)?;
