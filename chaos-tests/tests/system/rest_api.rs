@@ -1,5 +1,6 @@
 //! Tests the Kubernetes REST API with the real clients.
 
+mod debug;
 mod objects;
 mod streams;
 mod workloads;
