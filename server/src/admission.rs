@@ -45,6 +45,7 @@ mod services;
 mod snapshots;
 mod storage;
 pub(crate) mod subresources;
+mod token_secrets;
 mod txn;
 pub(crate) mod unimplemented;
 pub(crate) mod upgrade;
@@ -99,6 +100,8 @@ use crate::{
 pub const DEFAULT_NAMESPACE: &str = "default";
 /// The namespace of Boss's own objects.
 pub const SYSTEM_NAMESPACE: &str = "boss-system";
+/// The built-in namespaces that Kubernetes clients expect.
+pub(crate) const KUBERNETES_NAMESPACES: [&str; 2] = ["kube-public", "kube-system"];
 
 /// Inputs that the leader supplies, so that admission itself needs neither a clock nor randomness.
 #[derive(Clone, Copy)]

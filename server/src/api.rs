@@ -18,6 +18,7 @@ mod registry;
 mod sandboxes;
 mod tokens;
 
+pub(crate) use self::tokens::Issuer as TokenIssuer;
 pub use self::{
     audit::AuditService,
     auth::AuthService,

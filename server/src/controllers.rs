@@ -38,7 +38,8 @@ use crate::{
             bootstrap::Bootstrap, event_retention::EventRetention, garbage::GarbageCollector,
             leases::Leases, membership::Membership, namespaces::Namespaces,
             node_health::NodeHealth, pod_addresses::PodAddresses, revocations::Revocations,
-            sealing::Sealing, signing_keys::SigningKeys,
+            role_aggregation::RoleAggregation, root_ca::RootCa, sealing::Sealing,
+            signing_keys::SigningKeys, token_secrets::TokenSecrets,
         },
         workloads::{
             autoscaler::Autoscalers,
@@ -47,6 +48,7 @@ use crate::{
             default_accounts::DefaultAccounts,
             deployment::Deployments,
             disruption_budgets::DisruptionBudgets,
+            endpoints::ServiceEndpoints,
             evictions::Evictions,
             failing_nodes::FailingNodes,
             finished_pods::FinishedPods,
@@ -93,6 +95,8 @@ pub struct ControllerDeps {
     pub place_on_create: PlaceOnCreate,
     /// The maximum number of terminated pods to keep; 0 for no limit.
     pub terminated_pods_max: usize,
+    /// Provides the CA bundle and verifies tokens. Without it, neither is published.
+    pub authenticator: Option<crate::auth::Authenticator>,
     /// The Ingress settings of this server.
     pub ingress: Option<crate::ingress::Settings>,
 }
@@ -119,7 +123,8 @@ pub fn start(parts: &ControllerDeps) {
     parts.spawn(&shared, |context| {
         NodeHealth::new(context.leader, context.sessions, context.clock, context.events)
     });
-    parts.spawn(&shared, |context| Bootstrap::new(context.leader));
+    parts.spawn(&shared, |context| Bootstrap::new(context.leader, context.events));
+    parts.spawn(&shared, |context| RoleAggregation::new(context.leader));
     parts.spawn(&shared, |context| PodAddresses::new(context.leader));
     parts.spawn(&shared, |context| {
         Membership::new(
@@ -144,6 +149,7 @@ pub fn start(parts: &ControllerDeps) {
     parts.spawn(&shared, Reconciler::<VolumeClaims>::new);
     parts.spawn(&shared, Reconciler::<Services>::new);
     parts.spawn(&shared, maintenance::api_services::ApiServices::new);
+    parts.spawn(&shared, Reconciler::<ServiceEndpoints>::new);
     parts.spawn(&shared, Ingresses::new);
     parts.spawn(&shared, Reconciler::<NetworkPolicies>::new);
     parts.spawn(&shared, Autoscalers::new);
@@ -169,13 +175,20 @@ pub fn start(parts: &ControllerDeps) {
     parts.spawn(&shared, |context| Revocations::new(context.leader, context.clock));
     parts.spawn(&shared, |context| EventRetention::new(context.leader, context.clock));
     parts.spawn(&shared, |context| Leases::new(context.leader, context.clock));
+    if let Some(authenticator) = parts.authenticator.clone() {
+        let tls = authenticator.tls().clone();
+        parts.spawn(&shared, move |context| RootCa::new(context.leader, tls.clone()));
+        parts.spawn(&shared, move |context| {
+            TokenSecrets::new(context.leader, context.clock, context.sealer, authenticator.clone())
+        });
+    }
 }
 
 impl ControllerDeps {
     fn spawn<C: Controller>(
         &self,
         shared: &(Recorder, Backpressure),
-        build: fn(ControllerContext) -> C,
+        build: impl Fn(ControllerContext) -> C + Send + Sync + 'static,
     ) {
         let handle = self.handle.clone();
         let clock = self.clock.clone();

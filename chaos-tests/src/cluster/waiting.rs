@@ -51,6 +51,11 @@ impl Cluster {
                 server.error.is_empty() && server.apply_version >= agreed
             };
             wait::holds(servers.iter().all(is_raised), format!("{servers:?}"))?;
+            if agreed >= ApplyVersion::WITH_EXTENSIONS.number() {
+                api.get::<v1::ConfigMap>("kube-system", "kube-root-ca.crt")
+                    .await
+                    .map_err(|status| status.to_string())?;
+            }
             if agreed >= ApplyVersion::WITH_LARGE_OBJECTS.number() {
                 api.get::<v1::RuntimeClass>("", "gvisor")
                     .await

@@ -296,6 +296,15 @@ impl Rules {
         self.roles.rules_of(role).map(|(_, rule)| rule.effective())
     }
 
+    /// Like [`Self::aggregated`], but returns the rules as their authors wrote them.
+    pub fn aggregated_as_written<'a>(
+        &'a self,
+        role: &'a Key,
+        aggregation: &v1::AggregationRule,
+    ) -> impl Iterator<Item = &'a v1::PolicyRule> + 'a {
+        self.roles.aggregated(role, roles::selectors(aggregation)).map(|(_, rule)| &**rule.source())
+    }
+
     /// The rules that a ClusterRole would aggregate with these selectors.
     pub fn aggregated<'a>(
         &'a self,

@@ -2,11 +2,14 @@
 
 use boss_proto::{key::Key, kind::Kind};
 
-use super::{DEFAULT_NAMESPACE, Refusal, SYSTEM_NAMESPACE, checks::Report};
+use super::{DEFAULT_NAMESPACE, KUBERNETES_NAMESPACES, Refusal, SYSTEM_NAMESPACE, checks::Report};
 
 /// Returns whether the key names a built-in namespace.
 pub(super) fn is_built_in(key: &Key) -> bool {
-    key.kind == Kind::Namespace && [DEFAULT_NAMESPACE, SYSTEM_NAMESPACE].contains(&&*key.name)
+    key.kind == Kind::Namespace
+        && [[DEFAULT_NAMESPACE, SYSTEM_NAMESPACE], KUBERNETES_NAMESPACES]
+            .as_flattened()
+            .contains(&&*key.name)
 }
 
 /// Rejects the deletion of a built-in namespace.

@@ -1,19 +1,21 @@
 //! Restricts the source and the subject of events. Readers trust events as observations by Boss, so
 //! users may not use the source of a server or an agent, or refer to an object outside the event's
-//! namespace.
+//! namespace. Cluster-scoped objects require a cluster-wide permission.
 
 use boss_proto::{kind::Kind, v1::Event};
+use boss_raft::state::rbac::Attributes;
 
 use super::{AdmissionContext, checks::Report};
 
 /// The event sources of server components. Node agents have their own.
-const SERVER_SOURCES: [&str; 27] = [
+const SERVER_SOURCES: &[&str] = &[
     "autoscaler",
     "bootstrap",
     "cron-jobs",
     "daemon-sets",
     "default-accounts",
     "deployments",
+    "endpoints",
     "event-retention",
     "evictions",
     "failing-nodes",
@@ -66,7 +68,9 @@ impl AdmissionContext<'_> {
                 "use the name of your program",
             );
         }
-        check_subject(event, report);
+        let everywhere =
+            Attributes { verb: "create", resource: Kind::Event.plural(), ..Attributes::default() };
+        check_subject(event, self.view.authorize(self.caller, &everywhere).allowed, report);
     }
 }
 
@@ -75,16 +79,27 @@ fn content(event: &Event) -> Event {
     Event { metadata: None, api_version: String::new(), kind: String::new(), ..event.clone() }
 }
 
-fn check_subject(event: &mut Event, report: &mut Report) {
+fn check_subject(event: &mut Event, is_cluster_wide: bool, report: &mut Report) {
     let namespace = event.metadata.as_ref().map_or("", |metadata| &metadata.namespace);
     let Some(involved) = &mut event.involved_object else { return };
-    // Validation reports an unknown kind.
-    let Ok(kind) = involved.kind.parse::<Kind>() else { return };
-    if !kind.is_namespaced() {
-        let problem = format!("is {kind}, for which only servers and agents may write events");
-        report.add("involvedObject.kind", problem, "refer to an object in the event's namespace");
+    // The scope of a kind that is not built in is unknown here.
+    let kind =
+        Kind::ALL.into_iter().find(|kind| kind.as_str().eq_ignore_ascii_case(&involved.kind));
+    if let Some(kind) = kind.filter(|kind| !kind.is_namespaced()) {
+        if !is_cluster_wide {
+            let problem = format!(
+                "is {kind}, which requires the permission to create events in all namespaces"
+            );
+            report.add(
+                "involvedObject.kind",
+                problem,
+                "refer to an object in the event's namespace",
+            );
+        }
     } else if involved.namespace.is_empty() {
-        namespace.clone_into(&mut involved.namespace);
+        if kind.is_some() || !is_cluster_wide {
+            namespace.clone_into(&mut involved.namespace);
+        }
     } else if involved.namespace != namespace {
         let problem = format!("is {:?}, but the event is in {namespace:?}", involved.namespace);
         let hint = "create the event in the namespace of its object";

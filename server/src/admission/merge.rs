@@ -170,6 +170,10 @@ impl AdmissionContext<'_> {
         let (version, uid) = object.metadata().map_or((0, String::new()), |metadata| {
             (metadata.resource_version, metadata.uid.clone())
         });
+        // Controllers send the uid so that they do not recreate a deleted object.
+        if request.is_kubernetes && stored.is_none() && !uid.is_empty() {
+            return Err(Refusal::NotFound { key });
+        }
         // The marker of a Kubernetes manifest applies only to this request, so remove it before a
         // field manager can own it.
         let is_from_kubernetes = defaults::kubernetes::take_mark(&mut object);

@@ -3,7 +3,7 @@
 
 use boss_proto::{
     key::Key,
-    labels,
+    kind::Kind,
     limits::NAME_LEN_MAX,
     v1::{Object, RequestId},
 };
@@ -27,12 +27,13 @@ pub(super) fn generate(context: &AdmissionContext<'_>, object: &mut Object) -> R
     }
     let prefix = metadata.generate_name.clone();
     let field = "metadata.generateName";
-    if prefix.len() + SUFFIX_LEN > NAME_LEN_MAX {
+    let len_max = kind.map_or(NAME_LEN_MAX, Kind::name_len_max);
+    if prefix.len() + SUFFIX_LEN > len_max {
         let problem =
-            format!("has {} characters, the limit is {}", prefix.len(), NAME_LEN_MAX - SUFFIX_LEN);
+            format!("has {} characters, the limit is {}", prefix.len(), len_max - SUFFIX_LEN);
         return Err(Refusal::invalid(field, problem, ""));
     }
-    labels::check_name(&format!("{prefix}x"))
+    kind.map_or(Ok(()), |kind| kind.check_name(&format!("{prefix}x")))
         .map_err(|problem| Refusal::invalid(field, problem.to_string(), ""))?;
     let namespace = match kind {
         Some(kind) if kind.is_namespaced() && metadata.namespace.is_empty() => DEFAULT_NAMESPACE,

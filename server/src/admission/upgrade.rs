@@ -1,11 +1,12 @@
 //! Rejects writes that some server would not understand during a rolling upgrade.
 
 use boss_proto::{
+    kind::Kind,
     labels,
     limits::NAME_LEN_MAX,
     object::Resource,
     released, size,
-    v1::{Object, ResourceQuota, Secret, txn_operation::Operation},
+    v1::{Object, ResourceQuota, Secret, object::Body, txn_operation::Operation},
 };
 use boss_raft::{ApplyVersion, state::quota::QuotaResource};
 
@@ -26,6 +27,11 @@ impl AdmissionContext<'_> {
         let version = self.view.apply_version();
         if version >= ApplyVersion::WITH_ALL_FIELDS {
             return Ok(());
+        }
+        // Older servers let every lease expire.
+        if let Some(Body::Lease(lease)) = &mut object.body {
+            lease.spec.get_or_insert_default().persistent &=
+                version >= ApplyVersion::WITH_EXTENSIONS;
         }
         match reject_newer_fields(version, object) {
             Err(_) if self.identity.node().is_some() => {
@@ -117,7 +123,10 @@ fn reject_newer_fields(version: ApplyVersion, object: &Object) -> Result<(), Ref
     let mut newer = released::newer_fields(object, version.number());
     // Preserved fields have no effect, and may be dropped.
     newer.retain(|path| !path.starts_with("metadata.preservedFields"));
+    newer.retain(|path| object.kind() != Some(Kind::Lease) || path != "spec.persistent");
     let name = newer_name(object).filter(|_| version < ApplyVersion::WITH_CONTAINERS);
+    let name =
+        name.or_else(|| relaxed_name(object).filter(|_| version < ApplyVersion::WITH_EXTENSIONS));
     newer.extend(name.map(|name| format!("the name {name}")));
     newer.extend(newer_quota_keys(version, object));
     reject_if_any(&newer)
@@ -138,6 +147,17 @@ fn newer_quota_keys(version: ApplyVersion, object: &Object) -> impl Iterator<Ite
         key.parse().is_ok_and(|resource: QuotaResource| !resource.is_enforced_at(version))
     })
     .map(|key| format!("spec.hard[{key:?}]"))
+}
+
+/// Returns the name if its kind allows it only since apply version 11.
+fn relaxed_name(object: &Object) -> Option<&str> {
+    let (kind, name) = (object.kind()?, object.metadata()?.name.as_str());
+    let was_valid = if matches!(kind, Kind::Event | Kind::Lease) {
+        labels::check_name(name).is_ok()
+    } else {
+        name.split(':').all(|part| labels::check_dns_name(part).is_ok())
+    };
+    (!was_valid && kind.check_name(name).is_ok()).then_some(name)
 }
 
 /// Returns the name if it is long or contains dots. Older servers would reject every request for

@@ -91,10 +91,26 @@ impl AuthService {
                 ));
             }
         };
-        if subject != caller {
-            impersonation::check(&view, identity, &subject.username, &subject.groups)?;
-        }
         let decision = view.authorize(&subject, &attributes);
+        if subject != caller
+            && let Err(denied) =
+                impersonation::check(&view, identity, &subject.username, &subject.groups)
+        {
+            // A reviewer learns the decision, but not the bindings behind it.
+            let review = Attributes {
+                verb: "create",
+                resource: boss_proto::kind::ACCESS_REVIEWS,
+                ..Attributes::default()
+            };
+            return view
+                .authorize(&caller, &review)
+                .allowed
+                .then(|| ExplainResponse {
+                    allowed: decision.allowed,
+                    ..ExplainResponse::default()
+                })
+                .ok_or_else(|| denied.into());
+        }
         let (grants, more_grants) =
             limited_grants(view.rules().granted_rules_for(&subject, &attributes));
         let (roles, more_roles) =

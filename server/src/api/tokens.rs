@@ -34,7 +34,8 @@ use pbjson_types::Timestamp;
 use prost::Message;
 use tonic::{Request, Response, Status};
 
-use self::issue::{Audience, Issuer};
+use self::issue::Audience;
+pub(crate) use self::issue::Issuer;
 pub use self::login::LoginService;
 use crate::{
     admission::{Write, authorize, covers_revocation, keep_later_expiry},

@@ -18,7 +18,7 @@ const NOTIFY_INTERVAL_MIN: Duration = Duration::from_millis(200);
 /// The longest wait before a stream checks its expiry again, in case the clock was changed.
 const RECHECK_INTERVAL_MAX: Duration = Duration::from_secs(3_600);
 /// The kinds that tokens can be bound to.
-const BOUND_KINDS: [Kind; 3] = [Kind::ServiceAccount, Kind::SigningKey, Kind::Pod];
+const BOUND_KINDS: [Kind; 4] = [Kind::Secret, Kind::ServiceAccount, Kind::SigningKey, Kind::Pod];
 
 /// Notifications about revocations, deleted bound objects and changed permissions. Cheap to clone.
 #[derive(Clone)]
@@ -76,9 +76,10 @@ impl AccessChanges {
     async fn follow_bindings(&self, raft: &Handle) {
         let mut watchers = BOUND_KINDS.map(|kind| (kind, follow(raft, kind)));
         loop {
-            let [accounts, keys, pods] = &mut watchers;
+            let [secrets, accounts, keys, pods] = &mut watchers;
             let events = tokio::select! {
                 events = next_events(raft, accounts.0, &mut accounts.1) => events,
+                events = next_events(raft, secrets.0, &mut secrets.1) => events,
                 events = next_events(raft, keys.0, &mut keys.1) => events,
                 events = next_events(raft, pods.0, &mut pods.1) => events,
             };

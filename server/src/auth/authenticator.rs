@@ -164,6 +164,11 @@ impl Authenticator {
         Duration::from_secs(end.saturating_sub(self.clock.unix_seconds()))
     }
 
+    /// Returns the TLS identity whose CAs are trusted.
+    pub(crate) fn tls(&self) -> &tls::Identity {
+        &self.tls
+    }
+
     /// Returns the id of the cluster whose credentials are accepted.
     #[must_use]
     pub fn cluster_id(&self) -> &ClusterId {

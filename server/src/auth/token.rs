@@ -49,6 +49,9 @@ pub(crate) struct BossClaims {
     /// The pod that the token is bound to.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) pod: Option<BoundObject>,
+    /// The Secret that the token is bound to.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) secret: Option<BoundObject>,
     /// The scope of a sandbox token.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) sandbox: Option<Scope>,
@@ -134,8 +137,11 @@ pub(super) fn identify(
         .and_then(|boss_claims| boss_claims.pod.as_ref())
         .map(|pod| pod.reference(Kind::Pod));
     let account = account.map(|account| account.reference(Kind::ServiceAccount));
+    let secret = boss_claims
+        .as_ref()
+        .and_then(|claims| Some(claims.secret.as_ref()?.reference(Kind::Secret)));
     let sandbox = scope.as_ref().map(Scope::reference);
-    let bound_to = account.into_iter().chain(pod).chain(sandbox).chain(key).collect();
+    let bound_to = account.into_iter().chain(pod).chain(secret).chain(sandbox).chain(key).collect();
     groups.push(AUTHENTICATED_GROUP.to_owned());
     Ok(Identity {
         username: name,

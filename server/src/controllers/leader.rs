@@ -269,6 +269,9 @@ fn into_entries(view: &View, groups: impl Iterator<Item = Vec<Operation>>) -> Ve
     entries
 }
 
+/// Lets irrelevant events accumulate, so that a busy kind does not wake a controller for each write.
+const IRRELEVANT_BATCH_DELAY: std::time::Duration = std::time::Duration::from_millis(10);
+
 /// Change notifications for a controller. They carry no data.
 pub(crate) struct Changes {
     leader: Leader,
@@ -278,15 +281,37 @@ pub(crate) struct Changes {
 impl Changes {
     /// Resolves when one of the kinds has changed since the last call.
     pub(crate) async fn next(&mut self) {
+        self.next_batch().await;
+    }
+
+    /// Resolves when a relevant event has occurred, or may have been missed.
+    pub(crate) async fn next_matching(
+        &mut self,
+        is_relevant: fn(&boss_raft::state::Event) -> bool,
+    ) {
+        while self
+            .next_batch()
+            .await
+            .is_some_and(|events| !events.iter().any(|event| is_relevant(event)))
+        {
+            tokio::time::sleep(IRRELEVANT_BATCH_DELAY).await;
+        }
+    }
+
+    /// Returns the next events of one kind, or `None` if some were missed.
+    async fn next_batch(&mut self) -> Option<Vec<std::sync::Arc<boss_raft::state::Event>>> {
+        // The first watcher with events wins, so a busy kind must not always be first.
+        self.watchers.rotate_left(1);
         let waits = self.watchers.iter_mut().map(|(_, watcher)| watcher.next().boxed());
         let (result, index, others) = select_all(waits).await;
         drop(others);
         match result {
-            Ok(_) => {}
+            Ok(events) => Some(events),
             // Treat missed events as a change: the reconcile finds out what happened.
             Err(WatchError::Expired { .. }) => {
                 let kind = self.watchers[index].0;
                 self.watchers[index].1 = self.leader.watch(kind, self.leader.view().revision());
+                None
             }
             // The server is stopping. Returning would cause a busy loop that delays the shutdown.
             Err(WatchError::Closed) => std::future::pending().await,

@@ -6,6 +6,7 @@ pub(crate) mod daemon_set;
 pub(crate) mod default_accounts;
 pub(crate) mod deployment;
 pub(crate) mod disruption_budgets;
+pub(crate) mod endpoints;
 pub(crate) mod evictions;
 pub(crate) mod failing_nodes;
 pub(crate) mod finished_pods;

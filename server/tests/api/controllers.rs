@@ -103,6 +103,7 @@ impl Leader {
                 clock: clock.clone(),
                 tasks: tasks.clone(),
             }),
+            authenticator: None,
             ingress: None,
         });
         let (heartbeats_sender, inbound) = mpsc::channel(1);

@@ -144,7 +144,7 @@ impl Cluster {
             .iter()
             .all(|config| config.apply_version_max == boss_raft::ApplyVersion::NEWEST)
         {
-            key("RuntimeClass", "", "gvisor")
+            key("ConfigMap", "kube-system", "kube-root-ca.crt")
         } else {
             key("ClusterRoleBinding", "", "system:nodes")
         };

@@ -23,6 +23,12 @@ impl Handler for v1::Role {
 }
 
 impl Handler for v1::ClusterRole {
+    fn prepare(&mut self, request: &Request<'_>, _report: &mut Report) -> Result<(), Refusal> {
+        self.aggregated_rules =
+            request.old::<Self>().map(|old| old.aggregated_rules.clone()).unwrap_or_default();
+        Ok(())
+    }
+
     fn validate(&self, _request: &Request<'_>, report: &mut Report) {
         rbac::check_role(&self.rules, Scope::Cluster, report);
         if let Some(aggregation) = &self.aggregation_rule {

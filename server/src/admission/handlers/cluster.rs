@@ -42,6 +42,13 @@ impl Handler for v1::Event {
 
 impl Handler for v1::Lease {
     fn prepare(&mut self, request: &Request<'_>, _report: &mut Report) -> Result<(), Refusal> {
+        let spec = self.spec.get_or_insert_default();
+        if let Some(old) = request.old::<Self>() {
+            spec.persistent = old.spec.as_ref().is_some_and(|old| old.persistent);
+        }
+        if spec.persistent {
+            return Ok(());
+        }
         request.context.renew_lease(self)?;
         request.context.check_lease_shortening(request.key, request.old(), self)
     }

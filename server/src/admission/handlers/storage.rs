@@ -15,6 +15,11 @@ impl Handler for v1::ConfigMap {
 }
 
 impl Handler for v1::Secret {
+    fn prepare(&mut self, request: &Request<'_>, _report: &mut Report) -> Result<(), Refusal> {
+        request.context.fill_token_account(request.key, request.old(), self);
+        Ok(())
+    }
+
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         secret::check(self, report);
         if let Some(old) = request.old::<Self>() {

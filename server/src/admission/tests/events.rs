@@ -39,8 +39,7 @@ fn a_user_cannot_use_a_reserved_source_or_refer_to_another_namespace() {
         &event("e", "kind: Pod, namespace: other, name: p", "me"),
         "involvedObject.namespace",
     );
-    check_invalid(&event("e", "kind: Node, name: n1", "me"), "involvedObject.kind");
-    check_invalid(&event("e", "kind: Namespace, name: default", "me"), "involvedObject.kind");
+    try_create(&admin(), &event("n1.186a", "kind: Node, name: n1", "me")).unwrap();
     try_create(&admin(), &event("e", POD, "me")).unwrap();
     let created = try_create(&admin(), &event("e", "kind: Pod, name: mine", "agents")).unwrap();
     let Some(v1::object::Body::Event(event)) = created.body else { panic!("expected an event") };

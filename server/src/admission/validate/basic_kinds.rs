@@ -1,7 +1,6 @@
 //! Validation of Events, Leases and ConfigMaps.
 
 use boss_proto::{
-    kind::Kind,
     limits::{
         CONFIG_KEY_LEN_MAX, CONFIG_MAP_BYTES_MAX, LEASE_HOLDER_BYTES_MAX, LEASE_SECONDS_MAX,
         LEASE_SECONDS_MIN,
@@ -22,15 +21,17 @@ pub(crate) fn check_event(event: &Event, report: &mut Report) {
             report.add("involvedObject", "is missing", "specify the object that the event is about")
         }
         Some(object) => {
-            report.check("involvedObject.kind", object.kind.parse::<Kind>().map(|_| ()));
             if object.name.is_empty() {
                 report.add("involvedObject.name", "is empty", "");
             }
         }
     }
-    let is_word = event.reason.chars().all(|character| character.is_ascii_alphanumeric());
-    if event.reason.is_empty() || event.reason.len() > REASON_BYTES_MAX || !is_word {
-        report.add("reason", format!("{:?} is not a CamelCase word", event.reason), "");
+    if event.reason.len() > REASON_BYTES_MAX || event.reason.contains(char::is_control) {
+        report.add(
+            "reason",
+            format!("is not one line of at most {REASON_BYTES_MAX} bytes"),
+            "use a CamelCase word",
+        );
     }
     if event.message.len() > MESSAGE_BYTES_MAX {
         report.add(
@@ -39,13 +40,17 @@ pub(crate) fn check_event(event: &Event, report: &mut Report) {
             "",
         );
     }
-    if !matches!(event.r#type.as_str(), "Normal" | "Warning") {
+    if !matches!(event.r#type.as_str(), "" | "Normal" | "Warning") {
         report.add("type", format!("is {:?}", event.r#type), "use Normal or Warning");
     }
 }
 
 pub(crate) fn check_lease(lease: &Lease, report: &mut Report) {
     let spec = lease.spec.clone().unwrap_or_default();
+    if spec.persistent {
+        return report
+            .check("spec.durationSeconds", i32::try_from(spec.duration_seconds).map(drop));
+    }
     if spec.holder.is_empty() {
         report.add("spec.holder", "is empty", "set the holder, or delete the lease to release it");
     }

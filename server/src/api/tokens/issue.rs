@@ -14,6 +14,7 @@ use boss_proto::{
     ids::{ClusterId, Uid},
     key::Key,
     kind::Kind,
+    limits::TOKEN_LIFETIME_MAX,
     object::Resource,
     v1::{CreateTokenResponse, SigningKey, TokenServiceAccount, TokenUser},
 };
@@ -155,20 +156,23 @@ pub(super) fn service_account(
     } else {
         Some(bound_pod(view, &namespace, pod_name, &pod_uid)?)
     };
-    let sub = auth::service_account_uid(&uid);
+    Ok(account_subject(
+        view,
+        BoundObject { namespace, name, uid },
+        BossClaims { pod, ..BossClaims::default() },
+    ))
+}
+
+fn account_subject(view: &View, account: BoundObject, bindings: BossClaims) -> Subject {
+    let sub = auth::service_account_uid(&account.uid);
+    let groups = service_account_groups(&account.namespace);
+    let name = service_account_username(&account.namespace, &account.name);
     let boss_claims = BossClaims {
         generation: view.subject_generation(&sub),
-        service_account: Some(BoundObject {
-            namespace: namespace.clone(),
-            name: name.clone(),
-            uid,
-        }),
-        pod,
-        sandbox: None,
+        service_account: Some(account),
+        ..bindings
     };
-    let groups = service_account_groups(&namespace);
-    let name = service_account_username(&namespace, &name);
-    Ok(Subject { sub, name, groups, boss_claims, login: None })
+    Subject { sub, name, groups, boss_claims, login: None }
 }
 
 /// Builds the subject for the caller, confined to a sandbox. It keeps the service account and pod
@@ -183,6 +187,7 @@ pub(super) fn sandbox_subject(view: &View, caller: &Identity, scope: Scope) -> S
         generation: view.subject_generation(&caller.uid),
         service_account: bound(Kind::ServiceAccount),
         pod: bound(Kind::Pod),
+        secret: bound(Kind::Secret),
         sandbox: Some(scope),
     };
     let mut groups = caller.groups.clone();
@@ -217,7 +222,7 @@ fn get_existing<'a>(view: &'a View, key: &Key) -> Result<&'a Arc<Record>, Error>
 
 /// Signs tokens with the active key. Cheap to clone.
 #[derive(Clone)]
-pub(super) struct Issuer(Arc<IssuerInner>);
+pub(crate) struct Issuer(Arc<IssuerInner>);
 
 struct IssuerInner {
     cluster_id: ClusterId,
@@ -227,8 +232,26 @@ struct IssuerInner {
 }
 
 impl Issuer {
-    pub(super) fn new(cluster_id: ClusterId, sealer: Sealer) -> Self {
+    pub(crate) fn new(cluster_id: ClusterId, sealer: Sealer) -> Self {
         Self(Arc::new(IssuerInner { cluster_id, sealer, cached_key: Mutex::default() }))
+    }
+
+    /// Signs a service account's token that is valid only while the Secret exists.
+    pub(crate) fn sign_for_secret(
+        &self,
+        view: &View,
+        account: &Record,
+        secret: &Record,
+        now: u64,
+    ) -> Result<String, Error> {
+        let bound = |record: &Record| BoundObject {
+            namespace: record.key.namespace.clone(),
+            name: record.key.name.clone(),
+            uid: record.metadata().uid.clone(),
+        };
+        let bindings = BossClaims { secret: Some(bound(secret)), ..BossClaims::default() };
+        let subject = account_subject(view, bound(account), bindings);
+        Ok(self.sign(view, subject, TOKEN_LIFETIME_MAX, now, Audience::Servers)?.token)
     }
 
     pub(super) fn sign(

@@ -18,8 +18,10 @@ use boss_raft::{
     state::{Outcome, Rejection, View},
 };
 
+use super::standard_objects;
 use crate::controllers::{
     driver::{Controller, Error, NextRun},
+    events::Recorder,
     leader::{Changes, Leader, Write},
 };
 
@@ -34,21 +36,24 @@ const VERSION_INTERVAL: (Duration, Duration) = (Duration::from_millis(5), Durati
 pub(crate) struct Bootstrap {
     leader: Leader,
     changes: Changes,
+    events: Recorder,
     version_poll_interval: Duration,
 }
 
 impl Bootstrap {
     /// Creates the controller for one term.
     #[must_use]
-    pub(crate) fn new(leader: Leader) -> Self {
+    pub(crate) fn new(leader: Leader, events: Recorder) -> Self {
         let changes = leader.changes(&[
             Kind::Namespace,
             Kind::ClusterRole,
             Kind::ClusterRoleBinding,
             Kind::PriorityClass,
             Kind::RuntimeClass,
+            Kind::Role,
+            Kind::RoleBinding,
         ]);
-        Self { leader, changes, version_poll_interval: VERSION_INTERVAL.0 }
+        Self { leader, changes, events, version_poll_interval: VERSION_INTERVAL.0 }
     }
 }
 
@@ -57,7 +62,12 @@ impl Controller for Bootstrap {
 
     async fn reconcile(&mut self) -> Result<NextRun, Error> {
         let view = self.leader.view();
-        let writes = repairs(&view);
+        let standard = standard_objects::plan(&view);
+        for event in standard.unconfirmed {
+            self.events.record(event);
+        }
+        let mut writes = repairs(&view);
+        writes.extend(standard.writes);
         for outcome in self.leader.write(writes).await? {
             match outcome {
                 // A concurrent write won, and its change triggers another reconcile.
@@ -77,7 +87,7 @@ impl Controller for Bootstrap {
         }
         // Poll, because raising the version changes no watched object but enables more built-in
         // objects.
-        let has_all = view.apply_version() >= ApplyVersion::WITH_LARGE_OBJECTS;
+        let has_all = view.apply_version() >= ApplyVersion::WITH_EXTENSIONS;
         self.version_poll_interval =
             self.version_poll_interval.mul_f32(1.2).min(VERSION_INTERVAL.1);
         Ok(if has_all { NextRun::OnChange } else { NextRun::Within(self.version_poll_interval) })
@@ -124,16 +134,16 @@ fn repair(view: &View, mut object: Object) -> Option<Write> {
 /// Returns whether a user-facing role is exactly as an earlier build created it. Such a role was
 /// not customized, so it can be upgraded.
 fn matches_earlier_build(current: &ClusterRole, desired: &ClusterRole) -> bool {
-    let rules_without = |names: &[&str]| {
+    let current_rules_without = |names: &[&str]| {
         let mut rules = desired.rules.clone();
         for resources in rules.iter_mut().map(|rule| &mut rule.resources) {
-            resources.retain(|resource| {
-                !names.contains(&&**resource) && !ADDED_FOR_SANDBOXES.contains(&&**resource)
-            });
+            resources.retain(|resource| !names.contains(&&**resource));
         }
         rules.retain(|rule| !rule.resources.is_empty() || !rule.non_resource_paths.is_empty());
         rules
     };
+    let rules_without =
+        |names: &[&str]| current_rules_without(&[names, ADDED_FOR_SANDBOXES].concat());
     let older_rules_without = |names: &[&str]| rules_without(&[names, ADDED_FOR_TENANTS].concat());
     let before_tenants = older_rules_without(&[]);
     // Before Services existed.
@@ -159,6 +169,7 @@ fn matches_earlier_build(current: &ClusterRole, desired: &ClusterRole) -> bool {
         rule.verbs = to_strings(&WRITE);
     }
     [
+        current_rules_without(ADDED_WITH_EXTENSIONS),
         rules_without(&[]),
         before_tenants,
         before_services,
@@ -171,15 +182,17 @@ fn matches_earlier_build(current: &ClusterRole, desired: &ClusterRole) -> bool {
 }
 
 fn built_in_objects() -> Vec<Object> {
-    let namespaces = [DEFAULT_NAMESPACE, SYSTEM_NAMESPACE].map(|name| {
-        let labels = [(profile::VERSION_LABEL.to_owned(), profile::VERSION.to_owned())].into();
-        Namespace {
-            metadata: Some(ObjectMeta { labels, ..metadata_named(name) }),
-            ..Default::default()
-        }
-        .into_object()
-    });
+    let namespaces = [DEFAULT_NAMESPACE, SYSTEM_NAMESPACE].map(namespace);
     namespaces.into_iter().chain(roles()).chain(bindings()).collect()
+}
+
+pub(super) fn namespace(name: &str) -> Object {
+    let labels = [(profile::VERSION_LABEL.to_owned(), profile::VERSION.to_owned())].into();
+    Namespace {
+        metadata: Some(ObjectMeta { labels, ..metadata_named(name) }),
+        ..Default::default()
+    }
+    .into_object()
 }
 
 /// Returns the built-in priority classes.
@@ -208,7 +221,7 @@ fn runtime_classes() -> [Object; 2] {
     })
 }
 
-fn metadata_named(name: &str) -> ObjectMeta {
+pub(super) fn metadata_named(name: &str) -> ObjectMeta {
     ObjectMeta { name: name.to_owned(), ..Default::default() }
 }
 
@@ -216,8 +229,18 @@ const READ: [&str; 3] = ["get", "list", "watch"];
 const WRITE: [&str; 4] = ["create", "update", "patch", "delete"];
 const NETWORK_POLICIES: &str = "networkpolicies";
 /// The resources that the roles lacked before apply version 9.
-const ADDED_FOR_SANDBOXES: &[&str] =
-    &[NETWORK_POLICIES, "runtimeclasses", "sandboxpools", SNAPSHOTS, CLAIM];
+const ADDED_FOR_SANDBOXES: &[&str] = &[
+    NETWORK_POLICIES,
+    "runtimeclasses",
+    "sandboxpools",
+    SNAPSHOTS,
+    CLAIM,
+    "endpoints",
+    "endpointslices",
+    "ingressclasses",
+];
+/// The resources that the roles lacked before apply version 11.
+const ADDED_WITH_EXTENSIONS: &[&str] = &["endpoints", "endpointslices", "ingressclasses"];
 /// Not granted to `view`, because `get` on a snapshot gives access to its files.
 const SNAPSHOTS: &str = "podsnapshots";
 const CLAIM: &str = "sandboxpools/claim";
@@ -271,7 +294,7 @@ const SCALE: [&str; 3] = ["deployments/scale", "replicasets/scale", "statefulset
 /// whole registry.
 const CLUSTER_STATUS: &str = "/cluster/status";
 /// The resources that users may only read.
-const READ_ONLY: [&str; 9] = [
+const READ_ONLY: [&str; 12] = [
     "pods/status",
     "events",
     "namespaces",
@@ -281,6 +304,9 @@ const READ_ONLY: [&str; 9] = [
     "limitranges",
     "storageclasses",
     "runtimeclasses",
+    "endpoints",
+    "endpointslices",
+    "ingressclasses",
 ];
 
 fn roles() -> [Object; 6] {
@@ -335,11 +361,11 @@ fn bindings() -> [Object; 3] {
     ]
 }
 
-fn rule(verbs: &[&str], resources: &[&str]) -> PolicyRule {
+pub(super) fn rule(verbs: &[&str], resources: &[&str]) -> PolicyRule {
     PolicyRule { verbs: to_strings(verbs), resources: to_strings(resources), ..Default::default() }
 }
 
-fn allow_all_rule() -> PolicyRule {
+pub(super) fn allow_all_rule() -> PolicyRule {
     PolicyRule { non_resource_paths: to_strings(&["*"]), ..rule(&["*"], &["*"]) }
 }
 
@@ -356,10 +382,11 @@ fn to_strings(strings: &[&str]) -> Vec<String> {
     strings.iter().map(|text| (*text).to_owned()).collect()
 }
 
-fn role(name: &str, rules: &[PolicyRule]) -> Object {
+pub(super) fn role(name: &str, rules: &[PolicyRule]) -> Object {
     ClusterRole {
         metadata: Some(metadata_named(name)),
         rules: rules.to_vec(),
+        aggregation_rule: standard_objects::aggregation_rule(name),
         ..Default::default()
     }
     .into_object()

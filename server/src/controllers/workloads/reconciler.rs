@@ -65,6 +65,9 @@ pub(crate) trait Workload: Send + 'static {
     /// all pods, so one plan for each pod would use most of the CPU.
     const THROTTLE_FACTOR_WHILE_BUSY: u32 = 0;
 
+    /// Whether an event is recorded for each object that the controller creates.
+    const RECORDS_CREATES: bool = true;
+
     /// Computes the next writes for one workload. Called again after they are committed, until the
     /// plan is empty.
     fn plan(input: PlanInput<'_>) -> Plan;
@@ -285,8 +288,16 @@ impl<W: Workload> Reconciler<W> {
         match outcome {
             Outcome::Written { record, .. } if pending.is_create => {
                 self.rejections.remove(&pending.owner.key);
-                let message = format!("created {}", display_name(record.kind(), &record.key.name));
-                self.record_event(&pending.owner, "SuccessfulCreate", message, EventType::Normal);
+                if W::RECORDS_CREATES {
+                    let message =
+                        format!("created {}", display_name(record.kind(), &record.key.name));
+                    self.record_event(
+                        &pending.owner,
+                        "SuccessfulCreate",
+                        message,
+                        EventType::Normal,
+                    );
+                }
             }
             Outcome::Written { .. } | Outcome::Deleted { .. } | Outcome::Txn { .. } => {
                 if let Some((reason, message)) = pending.event {

@@ -54,7 +54,7 @@ impl Workload for Services {
         let Some(spec) = &service.spec else { return plan };
         let mut status = service.status.clone().unwrap_or_default();
         let pods = selected_pods(input.view, &input.record.key.namespace, spec);
-        let ranges = NodeRanges { view: input.view, all_ranges: OnceCell::new() };
+        let ranges = NodeRanges::new(input.view);
         let is_truncated = set_endpoints(input, spec, &pods, &ranges, &mut status);
         set_ready_condition(input, spec, &pods, &ranges, &mut status);
         set_truncated_condition(input, is_truncated, &mut status);
@@ -101,7 +101,7 @@ impl Workload for Services {
 }
 
 /// Whether an active pod can serve traffic, rather than being stopped or suspended.
-fn can_serve(pod: &Pod) -> bool {
+pub(super) fn can_serve(pod: &Pod) -> bool {
     match pod.spec.as_ref().map(RunState::of) {
         Some(Ok(RunState::Running)) | None => !is_suspended_without_wake_up(pod),
         Some(Ok(RunState::Stopped | RunState::Suspended) | Err(_)) => false,
@@ -120,11 +120,13 @@ fn is_suspended_without_wake_up(pod: &Pod) -> bool {
 /// Returns the fields of a pod that affect a service. Most pod changes touch none of them.
 fn relevant_fields(record: &Record) -> impl PartialEq + use<'_> {
     let extract = |pod: &Pod| Some((can_serve(pod), pod.status.as_ref()?.pod_ip.clone()));
-    let summary = record.pod_summary().map(|pod| (&pod.labels, pod.is_ready));
+    let summary = record
+        .pod_summary()
+        .map(|pod| (&pod.labels, pod.is_ready, pod.reports_ready, pod.phase.is_terminal()));
     (summary, is_active(record), record.inspect_pod(extract))
 }
 
-fn selector_of(spec: &ServiceSpec) -> Option<selector::LabelSelector> {
+pub(super) fn selector_of(spec: &ServiceSpec) -> Option<selector::LabelSelector> {
     if spec.selector.is_empty() {
         return None;
     }
@@ -146,17 +148,21 @@ fn selected_pods<'v>(view: &'v View, namespace: &str, spec: &ServiceSpec) -> Vec
 }
 
 /// The address ranges of the nodes.
-struct NodeRanges<'v> {
+pub(super) struct NodeRanges<'v> {
     view: &'v View,
     /// The ranges of all nodes. Loaded only when a pod's address is outside its own node's range.
     all_ranges: OnceCell<Vec<Prefix>>,
 }
 
-impl NodeRanges<'_> {
+impl<'v> NodeRanges<'v> {
+    pub(super) fn new(view: &'v View) -> Self {
+        Self { view, all_ranges: OnceCell::new() }
+    }
+
     /// Whether connections to the pod's reported address would reach another pod, or none, because
     /// its node has been assigned a different range. Addresses outside the cluster's pool belong to
     /// hosts or come from a node's own configuration.
-    fn is_foreign(&self, pod: &Pod) -> bool {
+    pub(super) fn is_foreign(&self, pod: &Pod) -> bool {
         let address = pod.status.as_ref().and_then(|status| status.pod_ip.parse().ok());
         let (Some(address), Some(spec)) = (address, &pod.spec) else { return false };
         let contains = |cidrs: &[Prefix]| cidrs.iter().any(|cidr| cidr.contains(address));
@@ -234,7 +240,7 @@ fn set_truncated_condition(input: PlanInput<'_>, is_truncated: bool, status: &mu
     );
 }
 
-fn endpoint(name: &str, spec: &ServiceSpec, pod: &Pod, ip: &str) -> Endpoint {
+pub(super) fn endpoint(name: &str, spec: &ServiceSpec, pod: &Pod, ip: &str) -> Endpoint {
     let default_spec = PodSpec::default();
     let pod_spec = pod.spec.as_ref().unwrap_or(&default_spec);
     Endpoint {

@@ -82,6 +82,7 @@ const PLANNERS: &[Planner] = &[
     Planner::new::<StatefulSets>(),
     Planner::new::<VolumeClaims>(),
     Planner::new::<Services>(),
+    Planner::new::<super::endpoints::ServiceEndpoints>(),
     Planner::new::<NetworkPolicies>(),
     Planner::new::<DefaultAccounts>(),
 ];
