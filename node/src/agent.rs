@@ -2,6 +2,7 @@
 //! shuts them down.
 
 pub mod activity;
+mod builds;
 mod config_error;
 pub mod engine;
 mod freezes;
@@ -220,13 +221,20 @@ pub async fn run(start: Startup) -> Result<(), Error> {
     sizes.watch();
     let is_state_intact = Arc::default();
     let fetcher = snapshots::Fetcher::new(client.clone(), images.clone());
+    let builds = builds::Builds {
+        images: images.clone(),
+        fetcher: fetcher.clone(),
+        index: index.clone(),
+        tasks: tasks.clone(),
+    };
     let mut engine = Engine::new(EngineDeps {
         node: start.config.name.clone(),
         host_ip,
         allocatable,
         providers: providers.clone(),
         resources: PodResources::new(images.clone(), Some(networks.clone()))
-            .with_fetcher(fetcher.clone()),
+            .with_fetcher(fetcher.clone())
+            .with_builds(builds.clone()),
         reporter,
         events,
         index: index.clone(),
@@ -244,6 +252,7 @@ pub async fn run(start: Startup) -> Result<(), Error> {
     });
     engine.adopt(&existing_sandboxes).await.map_err(Error::Adopt)?;
     images.start_gc();
+    builds.start_gc();
     fetcher.start_reviews(&tasks);
     DiskPressure::watch(&start.config.state_dir, &engine, index.clone());
     networks.resume().await.map_err(Error::Networks)?;

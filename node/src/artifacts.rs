@@ -2,6 +2,7 @@
 //! containers, and kept while in use. Containers mount the directories in [`Image::layers`].
 
 mod blobs;
+pub mod build;
 mod capture;
 mod decompress;
 mod digest;
@@ -12,6 +13,7 @@ mod import;
 mod index;
 mod layers;
 mod layout;
+mod oci_config;
 mod orphans;
 mod pack;
 mod platform;
@@ -123,6 +125,15 @@ pub struct ImageConfig {
     pub volumes: Vec<String>,
     /// The image's labels.
     pub labels: BTreeMap<String, String>,
+    /// The shell of builds that start from the image.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shell: Vec<String>,
+    /// The instructions that run first in such builds.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub on_build: Vec<String>,
+    /// Kept for builds and pushes. Pods use probes instead, as in Kubernetes.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub healthcheck: Option<Box<boss_dockerfile::Healthcheck>>,
 }
 
 /// The store's options from the node configuration.

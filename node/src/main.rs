@@ -15,6 +15,7 @@ use boss_base::{
 };
 use boss_node::{
     agent::{self, Startup},
+    artifacts::build::download,
     config::{Args, Config},
     identity,
     network::dns_server,
@@ -39,6 +40,7 @@ fn main() -> ExitCode {
         Some(boss_guest::relay::COMMAND) => return boss_guest::relay::run(),
         Some(external::shim::COMMAND) => return external::shim::run(args),
         Some(vm::helper::COMMAND) => return vm::helper::run(args),
+        Some(download::COMMAND) => return download::run(args),
         Some(copy::COMMAND) => return copy::run(args),
         Some(dns_server::COMMAND) => {
             let dir = args.next().map(PathBuf::from);

@@ -35,6 +35,8 @@ pub struct PodEntry {
     pub activity: Activity,
     /// The periods in which the pod was frozen for snapshots.
     pub freezes: Freezes,
+    /// The values to mask in the output of a build step. `None` unless this agent has prepared one.
+    pub build_secrets: Option<Vec<Vec<u8>>>,
 }
 
 /// The index of all pods on this node. Clones share it.
@@ -86,6 +88,11 @@ impl SandboxIndex {
         self.modify_entry(uid, |entry| {
             entry.ended.insert(container.to_owned());
         });
+    }
+
+    /// Records the secrets of a build step.
+    pub(crate) fn set_build_secrets(&self, uid: &Uid, secrets: Vec<Vec<u8>>) {
+        self.modify_entry(uid, |entry| entry.build_secrets = Some(secrets));
     }
 
     /// Records that the pod will have no further execution.

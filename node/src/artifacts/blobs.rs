@@ -4,7 +4,7 @@
 //! such layer. The blobs of a snapshot are therefore stored under private names, derived from the
 //! digest with the index's secret salt.
 
-use std::path::PathBuf;
+use std::{collections::BTreeSet, path::PathBuf};
 
 use boss_proto::{quantity::Bytes, v1};
 use tokio_util::sync::CancellationToken;
@@ -129,8 +129,13 @@ impl Images {
             return Ok(located);
         }
         let bytes_max = self.options().unpacked_bytes_max;
-        let staged =
-            layers.stage_copy(&layers.fs_dir(layer), None, bytes_max, CancellationToken::new())?;
+        let staged = layers.stage_copy(
+            &layers.fs_dir(layer),
+            None,
+            &BTreeSet::new(),
+            bytes_max,
+            CancellationToken::new(),
+        )?;
         let copy = self.store_private(&staged)?;
         layers.record_copy(layer, &copy.archive.digest);
         Ok(copy)

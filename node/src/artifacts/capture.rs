@@ -1,7 +1,10 @@
 //! Takes a snapshot: the state that a provider saves of a sandbox, on top of the sandbox's image.
 //! The provider only copies; digests are computed afterwards, when the sandbox is running again.
 
-use std::path::{Path, PathBuf};
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+};
 
 use boss_proto::{
     quantity::Bytes,
@@ -33,6 +36,7 @@ pub struct Capture {
     version: String,
     cpu_features: Vec<String>,
     cancelled: CancellationToken,
+    mount_points: BTreeSet<PathBuf>,
 }
 
 /// The source of a snapshot.
@@ -73,8 +77,15 @@ impl Capture {
         let limit = store.options().unpacked_bytes_max;
         let quota = self.quota.filter(|quota| *quota < limit);
         let cancelled = self.cancelled.clone();
+        let mount_points = self.mount_points.clone();
         let copy = move || {
-            store.layers().stage_copy(&upper, root_host_uid, quota.unwrap_or(limit), cancelled)
+            store.layers().stage_copy(
+                &upper,
+                root_host_uid,
+                &mount_points,
+                quota.unwrap_or(limit),
+                cancelled,
+            )
         };
         // Return immediately on cancellation, so that the sandbox can be thawed while the thread is
         // still removing its partial copy.
@@ -87,6 +98,11 @@ impl Capture {
             (staged, _) => self.layers.push(staged?),
         }
         Ok(())
+    }
+
+    /// Leaves these paths out of the layers that are added afterwards, if they are empty.
+    pub(crate) fn omit_mount_points(&mut self, paths: BTreeSet<PathBuf>) {
+        self.mount_points = paths;
     }
 
     /// Refuses the snapshot unless the disk has room for `bytes` besides the sandbox's files.
@@ -212,6 +228,7 @@ impl Images {
             version: String::new(),
             cpu_features: Vec::new(),
             cancelled: CancellationToken::new(),
+            mount_points: BTreeSet::new(),
         })
     }
 
@@ -250,7 +267,7 @@ fn cancelled_error() -> Error {
     Error::Snapshot("the snapshot was cancelled".to_owned())
 }
 
-fn config_json(config: &ImageConfig) -> Result<String, Error> {
+pub(super) fn config_json(config: &ImageConfig) -> Result<String, Error> {
     serde_json::to_string(config).map_err(|error| Error::malformed("the configuration", error))
 }
 

@@ -23,7 +23,7 @@ pub(super) fn from_file_name(name: &str) -> Option<Digest> {
     name.replacen('-', ":", 1).parse().ok()
 }
 
-fn from_hash(algorithm: &str, hash: &[u8]) -> Digest {
+pub(super) fn from_hash(algorithm: &str, hash: &[u8]) -> Digest {
     let hex: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
     format!("{algorithm}:{hex}").parse().expect("a hex-encoded hash is a valid digest")
 }

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use boss_dockerfile::ImageConfig as RuntimeConfig;
 use serde::{
     Deserialize,
     de::{self, DeserializeOwned},
@@ -71,21 +72,6 @@ pub(super) struct Configuration {
     platform: Platform,
     config: Option<RuntimeConfig>,
     rootfs: RootFs,
-}
-
-/// The defaults for containers of an image. Docker writes `null` for any of them.
-#[derive(Debug, Clone, Default, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct RuntimeConfig {
-    entrypoint: Option<Vec<String>>,
-    cmd: Option<Vec<String>>,
-    env: Option<Vec<String>>,
-    working_dir: Option<String>,
-    user: Option<String>,
-    stop_signal: Option<String>,
-    exposed_ports: Option<BTreeMap<String, de::IgnoredAny>>,
-    volumes: Option<BTreeMap<String, de::IgnoredAny>>,
-    labels: Option<BTreeMap<String, String>>,
 }
 
 #[derive(Debug, Clone, Deserialize)]
@@ -170,22 +156,7 @@ impl Configuration {
     }
 
     pub(super) fn into_image_config(self) -> ImageConfig {
-        let config = self.config.unwrap_or_default();
-        let pairs = config.env.iter().flatten().map(|pair| {
-            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            (name.to_owned(), value.to_owned())
-        });
-        ImageConfig {
-            entrypoint: config.entrypoint.unwrap_or_default(),
-            command: config.cmd.unwrap_or_default(),
-            env: pairs.collect(),
-            working_dir: config.working_dir.unwrap_or_default(),
-            user: config.user.unwrap_or_default(),
-            stop_signal: config.stop_signal.unwrap_or_default(),
-            exposed_ports: config.exposed_ports.unwrap_or_default().into_keys().collect(),
-            volumes: config.volumes.unwrap_or_default().into_keys().collect(),
-            labels: config.labels.into_iter().flatten().collect(),
-        }
+        self.config.unwrap_or_default().into()
     }
 }
 
@@ -207,7 +178,7 @@ impl Manifest {
         layer.media_type.as_deref().filter(|media_type| {
             *media_type == "application/wasm" || media_type.ends_with("+wasm")
         })?;
-        let entrypoint = Some(vec![format!("/{}", super::layers::module::FILE)]);
+        let entrypoint = vec![format!("/{}", super::layers::module::FILE)];
         let config = RuntimeConfig { entrypoint, ..RuntimeConfig::default() };
         let platform = Platform { architecture: "wasm".into(), os: "wasi".into(), variant: None };
         let rootfs = RootFs { diff_ids: vec![layer.digest.clone()] };

@@ -4,7 +4,7 @@
 mod contents;
 
 use std::{
-    collections::HashMap,
+    collections::{BTreeSet, HashMap},
     ffi::OsStr,
     fs::{File, Metadata},
     io::{self, Cursor, Read},
@@ -21,14 +21,15 @@ use std::{
 use boss_sandbox::container::ID_RANGE_SIZE;
 use rustix::{
     fs::{
-        Dir, Mode, OFlags, ResolveFlags, fgetxattr, flistxattr, getxattr, listxattr, openat2,
-        readlinkat,
+        Dir, Mode, OFlags, ResolveFlags, Timespec, fgetxattr, flistxattr, getxattr, listxattr,
+        openat2, readlinkat,
     },
     io::Errno,
 };
 use tar::{EntryType, Header};
 
 use self::contents::Contents;
+use super::unpack::Attributes;
 
 const BLOCK_BYTES: u64 = 512;
 /// The kernel's limit for the list of a file's attribute names, and for one value.
@@ -98,6 +99,8 @@ pub(super) struct Pack {
     current: PathBuf,
     buffer: Vec<u8>,
     failure: Option<String>,
+    /// The paths that are left out.
+    mount_points: BTreeSet<PathBuf>,
 }
 
 impl Pack {
@@ -115,7 +118,27 @@ impl Pack {
             current: PathBuf::new(),
             buffer: vec![0; XATTR_BYTES_MAX],
             failure: None,
+            mount_points: BTreeSet::new(),
         })
+    }
+
+    /// Leaves out those of these files and directories that contain nothing but each other.
+    pub(super) fn omit_mount_points(&mut self, candidates: &BTreeSet<PathBuf>) {
+        // Children come before their parents.
+        for path in candidates.iter().rev() {
+            if self.is_empty(path).unwrap_or(false) {
+                self.mount_points.insert(path.clone());
+            }
+        }
+    }
+
+    fn is_empty(&self, path: &Path) -> io::Result<bool> {
+        let metadata = self.open_below(path, OFlags::PATH)?.metadata()?;
+        if !metadata.is_dir() {
+            return Ok(metadata.is_file() && metadata.len() == 0);
+        }
+        let children = list_children(&self.open_below(path, OFlags::DIRECTORY)?, path)?;
+        Ok(children.iter().all(|child| self.mount_points.contains(child)))
     }
 
     /// The file that could not be read, and the cause.
@@ -140,6 +163,7 @@ impl Pack {
             }
             let mut headers = vec![0; std::mem::take(&mut self.padding)];
             match self.pending.pop() {
+                Some(path) if self.mount_points.contains(&path) => {}
                 Some(path) => self.add(path, &mut headers)?,
                 None if self.is_closed => return Ok(0),
                 None => {
@@ -201,20 +225,9 @@ impl Pack {
         )?;
         entry.record_xattrs(&xattrs);
         if kind.is_file() {
-            let contents = Contents::new(file, &metadata)?;
-            let stored = contents.remaining();
-            let mut map = Vec::new();
-            if stored < metadata.len() {
-                entry.record(b"GNU.sparse.major", b"1");
-                entry.record(b"GNU.sparse.minor", b"0");
-                entry.record(b"GNU.sparse.name", path.as_os_str().as_bytes());
-                entry.record(b"GNU.sparse.realsize", metadata.len().to_string().as_bytes());
-                map = contents.sparse_map(metadata.len());
-            }
-            self.padding = padding(stored);
+            let contents = entry.write_file(&path, file, &metadata, out)?;
+            self.padding = padding(contents.remaining());
             self.contents = Some(contents);
-            entry.write(EntryType::Regular, map.len() as u64 + stored, out)?;
-            out.extend(map);
             return Ok(());
         }
         self.pending.extend(list_children(&file, &path)?);
@@ -301,12 +314,12 @@ fn write_whiteout(path: &Path, out: &mut Vec<u8>) -> io::Result<()> {
     Entry::with_path(path).write(EntryType::Regular, 0, out)
 }
 
-fn padding(length: u64) -> usize {
+pub(super) fn padding(length: u64) -> usize {
     (length.wrapping_neg() % BLOCK_BYTES) as usize
 }
 
 /// A header, and the PAX records for what it cannot hold.
-struct Entry {
+pub(super) struct Entry {
     header: Header,
     records: Vec<u8>,
 }
@@ -322,12 +335,23 @@ impl Entry {
     }
 
     fn from_metadata(path: &Path, metadata: &Metadata, owners: Owners) -> Self {
+        let attributes = Attributes {
+            uid: owners.container_id(metadata.uid()),
+            gid: owners.container_id(metadata.gid()),
+            mode: metadata.mode() & 0o7777,
+            modified: Timespec { tv_sec: metadata.mtime(), tv_nsec: metadata.mtime_nsec() },
+            xattrs: Vec::new(),
+        };
+        Self::new(path, &attributes)
+    }
+
+    pub(super) fn new(path: &Path, attributes: &Attributes) -> Self {
         let mut entry = Self::with_path(path);
-        entry.header.set_mode(metadata.mode() & 0o7777);
-        entry.header.set_uid(owners.container_id(metadata.uid()).into());
-        entry.header.set_gid(owners.container_id(metadata.gid()).into());
-        let seconds = metadata.mtime();
-        let nanoseconds = metadata.mtime_nsec();
+        entry.header.set_mode(attributes.mode);
+        entry.header.set_uid(attributes.uid.into());
+        entry.header.set_gid(attributes.gid.into());
+        entry.record_xattrs(&attributes.xattrs);
+        let Timespec { tv_sec: seconds, tv_nsec: nanoseconds } = attributes.modified;
         entry.header.set_mtime(u64::try_from(seconds).unwrap_or_default());
         // Build tools compare times to the nanosecond.
         if seconds < 0 && nanoseconds > 0 {
@@ -359,25 +383,62 @@ impl Entry {
         }
     }
 
-    fn write_link(mut self, kind: EntryType, target: &[u8], out: &mut Vec<u8>) -> io::Result<()> {
+    pub(super) fn write_link(
+        mut self,
+        kind: EntryType,
+        target: &[u8],
+        out: &mut Vec<u8>,
+    ) -> io::Result<()> {
         if !copy_truncated(&mut self.header.as_old_mut().linkname, target) {
             self.record(b"linkpath", target);
         }
         self.write(kind, 0, out)
     }
 
-    fn write_special(mut self, metadata: &Metadata, out: &mut Vec<u8>) -> io::Result<()> {
-        self.header.set_device_major(rustix::fs::major(metadata.rdev()))?;
-        self.header.set_device_minor(rustix::fs::minor(metadata.rdev()))?;
+    /// Writes the header of a regular file. The returned contents and their padding must follow.
+    pub(super) fn write_file(
+        mut self,
+        path: &Path,
+        file: File,
+        metadata: &Metadata,
+        out: &mut Vec<u8>,
+    ) -> io::Result<Contents> {
+        let contents = Contents::new(file, metadata)?;
+        let stored = contents.remaining();
+        let mut map = Vec::new();
+        if stored < metadata.len() {
+            self.record(b"GNU.sparse.major", b"1");
+            self.record(b"GNU.sparse.minor", b"0");
+            self.record(b"GNU.sparse.name", path.as_os_str().as_bytes());
+            self.record(b"GNU.sparse.realsize", metadata.len().to_string().as_bytes());
+            map = contents.sparse_map(metadata.len());
+        }
+        self.write(EntryType::Regular, map.len() as u64 + stored, out)?;
+        out.extend(map);
+        Ok(contents)
+    }
+
+    fn write_special(self, metadata: &Metadata, out: &mut Vec<u8>) -> io::Result<()> {
         let kind = match metadata.file_type() {
             kind if kind.is_char_device() => EntryType::Char,
             kind if kind.is_block_device() => EntryType::Block,
             _ => EntryType::Fifo,
         };
+        self.write_device(kind, metadata.rdev(), out)
+    }
+
+    pub(super) fn write_device(
+        mut self,
+        kind: EntryType,
+        device: u64,
+        out: &mut Vec<u8>,
+    ) -> io::Result<()> {
+        self.header.set_device_major(rustix::fs::major(device))?;
+        self.header.set_device_minor(rustix::fs::minor(device))?;
         self.write(kind, 0, out)
     }
 
-    fn write(self, kind: EntryType, size: u64, out: &mut Vec<u8>) -> io::Result<()> {
+    pub(super) fn write(self, kind: EntryType, size: u64, out: &mut Vec<u8>) -> io::Result<()> {
         let mut push = |mut header: Header, kind: EntryType, size: u64, data: &[u8]| {
             header.set_entry_type(kind);
             header.set_size(size);

@@ -1,7 +1,6 @@
 //! Pushes a snapshot to a registry as an OCI image. Uses the caller's credentials only, never the node's.
 
 use std::{
-    collections::BTreeMap,
     fs::File,
     io::{self, Seek},
 };
@@ -120,25 +119,11 @@ fn descriptor(media_type: &str, upload: &Upload) -> Value {
 }
 
 fn configuration(config: &ImageConfig, content: &v1::ImageContent) -> Value {
-    let set = |keys: &[String]| -> BTreeMap<String, Value> {
-        keys.iter().map(|key| (key.clone(), json!({}))).collect()
-    };
-    let env: Vec<_> = config.env.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let diff_ids: Vec<_> = content.layers.iter().map(|layer| &layer.digest).collect();
     json!({
         "architecture": content.architecture,
         "os": "linux",
-        "config": {
-            "Entrypoint": config.entrypoint,
-            "Cmd": config.command,
-            "Env": env,
-            "WorkingDir": config.working_dir,
-            "User": config.user,
-            "StopSignal": config.stop_signal,
-            "ExposedPorts": set(&config.exposed_ports),
-            "Volumes": set(&config.volumes),
-            "Labels": config.labels,
-        },
+        "config": boss_dockerfile::ImageConfig::from(config.clone()),
         "rootfs": { "type": "layers", "diff_ids": diff_ids },
     })
 }

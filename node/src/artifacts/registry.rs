@@ -35,7 +35,8 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::body::Incoming;
 use hyper_util::client::proxy::matcher::Matcher;
 
-use self::{cache::Cache, http::Http, retry::Retries, transport_error::TransportError};
+pub(super) use self::http::Http;
+use self::{cache::Cache, retry::Retries, transport_error::TransportError};
 use super::{
     Digest, Error, Login, Reference, digest,
     documents::{DOCUMENT_BYTES_MAX, MANIFEST_TYPES},

@@ -23,18 +23,16 @@ use std::{
 
 use tar::EntryType;
 
-use self::{
-    archive::{Archive, Entry},
-    path::clean,
-    tree::{Node, Tree, copy},
-};
+use self::tree::{Node, Tree, copy};
 use super::{Error, decompress::Budget};
 
 pub(super) use self::{
+    archive::{Archive, Entry},
     inherit::{InheritedDirectories, StackedLayer},
-    lower_links::{LowerLink, resolve_links},
+    lower_links::{LowerLink, OPAQUE_XATTRS, resolve_links, xattrs},
+    path::clean,
     split::{ArchiveAssembler, Split},
-    tree::remove_tree,
+    tree::{Attributes, OVERRIDE_STAT_XATTR, remove_tree},
 };
 
 const WHITEOUT: &[u8] = b".wh.";
@@ -42,7 +40,7 @@ const OPAQUE: &[u8] = b".wh..wh..opq";
 /// The prefix of all other aufs metadata.
 const AUFS_METADATA: &[u8] = b".wh..wh.";
 /// The size limit for the names, links and extended attributes of one entry.
-const HEADER_BYTES_MAX: u64 = 2 * 1024 * 1024;
+pub(super) const HEADER_BYTES_MAX: u64 = 2 * 1024 * 1024;
 
 /// The way in which the owners of a layer's files are stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

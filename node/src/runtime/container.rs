@@ -77,6 +77,7 @@ const FEATURES: &[Feature] = &[
     Feature::ResourceVariables,
     Feature::PullPolicy,
     Feature::Snapshots,
+    Feature::Builds,
     Feature::Stdin,
     Feature::Tty,
     Feature::NoInit,

@@ -196,9 +196,9 @@ impl Provider for External {
     }
 
     fn capabilities(&self) -> BoxFuture<'_, v1::Provider> {
-        let (isolation, snapshots) = match &self.engine {
-            Engine::Docker(_) => (Isolation::Namespaced, None),
-            Engine::Oci(runtime) => (runtime.isolation(), Some(&Feature::Snapshots)),
+        let (isolation, snapshots): (_, &[Feature]) = match &self.engine {
+            Engine::Docker(_) => (Isolation::Namespaced, &[]),
+            Engine::Oci(runtime) => (runtime.isolation(), &[Feature::Snapshots, Feature::Builds]),
         };
         let modes = [NetworkMode::None, NetworkMode::Host, NetworkMode::Nat];
         Box::pin(async move {

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use boss_proto::{intent::Reason, v1};
-use boss_sandbox::{Spec, Workload};
+use boss_sandbox::{Spec, Values, Workload};
 use tokio::sync::Mutex;
 use tokio_util::sync::CancellationToken;
 
@@ -63,7 +63,9 @@ impl Preparation {
             }
         };
         // A pull can take a long time, so it must be cancellable.
-        let Some(prepared) = self.cancel.run_until_cancelled(self.prepare(&spec)).await else {
+        let Some(prepared) =
+            self.cancel.run_until_cancelled(self.prepare(&mut spec, &values)).await
+        else {
             return;
         };
         let progress = match prepared {
@@ -86,7 +88,11 @@ impl Preparation {
     }
 
     /// Prepares resources and sandbox, and reports the progress of a pull meanwhile.
-    async fn prepare(&self, spec: &Spec) -> Result<(), runtime::Error> {
+    async fn prepare(&self, spec: &mut Spec, values: &Values) -> Result<(), runtime::Error> {
+        if let Some(builds) = &self.resources.builds {
+            builds.prepare(&self.pod, spec, values).await?;
+        }
+        let spec = &*spec;
         let pull = || self.resources.pull_progress(&spec.id).map(|pull| pull.to_string());
         let mut preparing = Box::pin(self.resources.prepare(&*self.runtime, spec));
         let mut reported = None;

@@ -27,7 +27,7 @@ use boss_sandbox::{
 
 use self::images::Pull;
 use crate::{
-    agent::snapshots::Fetcher,
+    agent::{builds::Builds, snapshots::Fetcher},
     artifacts::{ImageGuard, Images},
     network::{Network, NetworkRequest, Networks},
     runtime::{Error, Resources, Runtime, WaitReason},
@@ -41,6 +41,7 @@ pub struct PodResources {
     networks: Option<Networks>,
     /// `None` on a node without a connection to servers.
     fetcher: Option<Fetcher>,
+    pub(super) builds: Option<Arc<Builds>>,
     sandboxes: Arc<Mutex<BTreeMap<SandboxId, Allocation>>>,
 }
 
@@ -67,13 +68,19 @@ impl PodResources {
     /// Creates the set with no pods.
     #[must_use]
     pub fn new(images: Images, networks: Option<Networks>) -> Self {
-        Self { images, networks, fetcher: None, sandboxes: Arc::default() }
+        Self { images, networks, fetcher: None, builds: None, sandboxes: Arc::default() }
     }
 
     /// Enables snapshots, and images that were imported on other nodes.
     #[must_use]
     pub fn with_fetcher(self, fetcher: Fetcher) -> Self {
         Self { fetcher: Some(fetcher), ..self }
+    }
+
+    /// Enables the pods of build steps.
+    #[must_use]
+    pub(crate) fn with_builds(self, builds: Builds) -> Self {
+        Self { builds: Some(Arc::new(builds)), ..self }
     }
 
     /// Prepares the sandbox's resources, then has `runtime` prepare the sandbox. The first

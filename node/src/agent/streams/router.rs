@@ -23,7 +23,7 @@ use super::{
     network, ports, tunnel,
     usage::UsageStream,
 };
-use crate::agent::{sandbox::Sandbox, snapshots};
+use crate::agent::{builds::Builds, sandbox::Sandbox, snapshots};
 
 /// The arguments of a stream's handler.
 pub(super) struct StreamCall<'a> {
@@ -57,6 +57,10 @@ pub(super) fn route(name: &str) -> Option<Route> {
         Logs::NAME => Stream(logs),
         Usage::NAME => Stream(usage),
         Volumes::NAME => Stream(volumes),
+        "builds" => Connection(|call, context| {
+            let StreamContext { images, fetcher, index, tasks, .. } = context.clone();
+            Builds { images, fetcher, index, tasks }.serve(call).boxed()
+        }),
         "claims" => Connection(|call, context| network::confirm_claim(call, context).boxed()),
         "commands" => Connection(|call, context| commands::serve(call, context).boxed()),
         "direct" => Connection(|call, context| tunnel::serve_direct(call, context).boxed()),

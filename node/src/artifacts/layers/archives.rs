@@ -5,6 +5,7 @@
 //! its archive is reassembled. Derived layers and those of older agents have neither.
 
 use std::{
+    collections::BTreeSet,
     fs::{self, File},
     io::{self, Read, Seek, SeekFrom, Write},
     path::{Path, PathBuf},
@@ -148,11 +149,12 @@ impl Layers {
     }
 
     /// Copies an overlayfs upper directory. `first_user` is the host uid of the container's root,
-    /// unless that is 0. Blocks.
+    /// unless that is 0. Empty `mount_points` are left out. Blocks.
     pub(in crate::artifacts) fn stage_copy(
         &self,
         directory: &Path,
         first_user: Option<u32>,
+        mount_points: &BTreeSet<PathBuf>,
         bytes_max: u64,
         cancelled: CancellationToken,
     ) -> Result<Staged, Error> {
@@ -161,16 +163,43 @@ impl Layers {
             Ownership::Recorded => Owners::Root,
         };
         let mut pack = Pack::open(directory, owners).map_err(Error::io("open", directory))?;
+        pack.omit_mount_points(mount_points);
+        let staged = self.stage_archive(&mut pack, bytes_max, cancelled);
+        match pack.failure() {
+            Some(failure) => Err(Error::Snapshot(format!("cannot read {failure}"))),
+            None => staged,
+        }
+    }
+
+    /// Unpacks an archive below `dir`, outside the store, and returns the root of its files. Blocks.
+    pub(in crate::artifacts) fn unpack_into(
+        &self,
+        archive: impl Read,
+        dir: &Path,
+    ) -> Result<PathBuf, Error> {
+        let root = dir.join("fs");
+        let split = fs::create_dir_all(&root).and_then(|()| Split::create(&dir.join(RECORD)));
+        let split = split.map_err(Error::io("write", dir))?;
+        let budget = Budget::without_holes(self.bytes_max);
+        let source = DiskGuardReader::new(archive, dir, CancellationToken::new());
+        unpack(Bounded { source, budget: budget.clone() }, &budget, &root, self.ownership, &split)?;
+        Ok(root)
+    }
+
+    /// Unpacks an archive that this node generates. Blocks.
+    pub(in crate::artifacts) fn stage_archive(
+        &self,
+        archive: impl Read,
+        bytes_max: u64,
+        cancelled: CancellationToken,
+    ) -> Result<Staged, Error> {
         let staged = self.stage(false)?;
         let split = Split::create(&staged.dir.join(RECORD));
         let split = split.map_err(Error::io("write", &self.dir))?;
         let budget = Budget::without_holes(bytes_max);
-        let source = DiskGuardReader::new(&mut pack, &self.dir, cancelled);
+        let source = DiskGuardReader::new(archive, &self.dir, cancelled);
         let archive = split.tee(Bounded { source, budget: budget.clone() });
         let unpacked = unpack_to_end(archive, &budget, &staged.dir, self.ownership, &split);
-        if let Some(failure) = pack.failure() {
-            return Err(Error::Snapshot(format!("cannot read {failure}")));
-        }
         let unpacked = unpacked.map_err(|error| match error {
             Error::Io { source, .. } if source.kind() == io::ErrorKind::FileTooLarge => {
                 Error::TooLarge { bytes_max }

@@ -50,14 +50,14 @@ pub(super) fn box_body(body: Full<Bytes>) -> Body {
 
 /// An HTTP client for registries. Clones share their connections.
 #[derive(Clone)]
-pub(super) struct Http {
+pub(in crate::artifacts) struct Http {
     client: Client<HttpsConnector<ProxyConnector>, Body>,
     has_system_cas: bool,
 }
 
 impl Http {
     /// Creates a client that trusts the CAs in the given file, in addition to the system's.
-    pub(super) fn new(
+    pub(in crate::artifacts) fn new(
         ca_file: Option<&Path>,
         proxies: Arc<Matcher>,
         tasks: &Tasks,
@@ -75,7 +75,7 @@ impl Http {
     }
 
     /// Sends one request and waits for the response headers.
-    pub(super) async fn send(
+    pub(in crate::artifacts) async fn send(
         &self,
         request: Request<Full<Bytes>>,
     ) -> Result<Response<Incoming>, TransportError> {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum TransportError {
+pub(in crate::artifacts) enum TransportError {
     #[error("it did not respond within {} s", .0.as_secs())]
     TimedOut(Duration),
     #[error(

@@ -12,20 +12,20 @@ use super::{invalid, pax::Records, sparse::Holes, tree::Attributes};
 const BLOCK_BYTES: u64 = 512;
 
 /// The header fields of one entry.
-pub(super) struct Entry {
-    pub(super) kind: EntryType,
-    pub(super) name: Vec<u8>,
-    pub(super) link_name: Vec<u8>,
-    pub(super) attributes: Attributes,
+pub(in crate::artifacts) struct Entry {
+    pub(in crate::artifacts) kind: EntryType,
+    pub(in crate::artifacts) name: Vec<u8>,
+    pub(in crate::artifacts) link_name: Vec<u8>,
+    pub(in crate::artifacts) attributes: Attributes,
     /// The device number; 0 for other entries.
-    pub(super) device: u64,
+    pub(in crate::artifacts) device: u64,
     /// The number of bytes in the archive, excluding the holes of a sparse file.
-    pub(super) size: u64,
-    pub(super) holes: Holes,
+    pub(in crate::artifacts) size: u64,
+    pub(in crate::artifacts) holes: Holes,
 }
 
 /// A tar reader. Reading from it yields the data of the current entry.
-pub(super) struct Archive<R> {
+pub(in crate::artifacts) struct Archive<R> {
     source: R,
     data_left: u64,
     padding: u64,
@@ -40,13 +40,13 @@ struct Extensions {
 }
 
 impl<R: Read> Archive<R> {
-    pub(super) fn new(source: R) -> Self {
+    pub(in crate::artifacts) fn new(source: R) -> Self {
         Self { source, data_left: 0, padding: 0 }
     }
 
     /// Skips to the next entry. Extension headers are held in memory, so the caller must limit the
     /// source meanwhile.
-    pub(super) fn next_entry(&mut self) -> io::Result<Option<Entry>> {
+    pub(in crate::artifacts) fn next_entry(&mut self) -> io::Result<Option<Entry>> {
         let mut extensions = Extensions::default();
         while let Some(header) = self.next_header()? {
             let size = parse_numeric_field(&header.as_old().size)?;

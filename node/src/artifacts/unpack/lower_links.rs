@@ -24,7 +24,8 @@ use super::{
     tree::{Attributes, Node, Tree},
 };
 
-pub(super) const OPAQUE_XATTRS: [&str; 2] = ["trusted.overlay.opaque", "user.overlay.opaque"];
+pub(in crate::artifacts) const OPAQUE_XATTRS: [&str; 2] =
+    ["trusted.overlay.opaque", "user.overlay.opaque"];
 const XATTR_BYTES_MAX: usize = 64 * 1024;
 
 /// A hard link whose target is not in its own layer.
@@ -209,7 +210,7 @@ fn is_opaque(dir: &OwnedFd) -> bool {
     OPAQUE_XATTRS.iter().any(|name| fgetxattr(dir, *name, &mut [0_u8; 8][..]).is_ok())
 }
 
-fn xattrs(file: impl AsFd) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
+pub(in crate::artifacts) fn xattrs(file: impl AsFd) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     let mut names = vec![0; XATTR_BYTES_MAX];
     let length = match flistxattr(&file, &mut names[..]) {
         Err(Errno::NOTSUP) => 0,
@@ -219,8 +220,7 @@ fn xattrs(file: impl AsFd) -> io::Result<Vec<(Vec<u8>, Vec<u8>)>> {
     for name in names[..length].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
         let mut value = vec![0; XATTR_BYTES_MAX];
         let length = fgetxattr(&file, name, &mut value[..])?;
-        value.truncate(length);
-        entries.push((name.to_vec(), value));
+        entries.push((name.to_vec(), value[..length].to_vec()));
     }
     Ok(entries)
 }

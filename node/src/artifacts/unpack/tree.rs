@@ -31,17 +31,17 @@ const DIRECTORY_FLAGS: OFlags = OFlags::RDONLY.union(OFlags::DIRECTORY).union(OF
 const DEFAULT_MODE: u32 = 0o755;
 const BUFFER_BYTES: usize = 128 * 1024;
 /// The extended attribute in which fuse-overlayfs and podman look for owners that could not be set.
-const OVERRIDE_STAT_XATTR: &str = "user.containers.override_stat";
+pub(in crate::artifacts) const OVERRIDE_STAT_XATTR: &str = "user.containers.override_stat";
 const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
 
 /// The metadata of an archive entry.
 #[derive(Debug, Clone)]
-pub(super) struct Attributes {
-    pub(super) uid: u32,
-    pub(super) gid: u32,
-    pub(super) mode: u32,
-    pub(super) modified: Timespec,
-    pub(super) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
+pub(in crate::artifacts) struct Attributes {
+    pub(in crate::artifacts) uid: u32,
+    pub(in crate::artifacts) gid: u32,
+    pub(in crate::artifacts) mode: u32,
+    pub(in crate::artifacts) modified: Timespec,
+    pub(in crate::artifacts) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
 /// A file system entry without contents.

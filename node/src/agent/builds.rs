@@ -1,0 +1,190 @@
+//! The agent's part of image builds: serves the servers' build requests, and prepares the sandboxes
+//! of build steps. The servers have already checked permissions.
+
+mod cache_mounts;
+mod downloader;
+mod mounts;
+mod output;
+mod steps;
+
+use std::{io, time::Duration};
+
+use boss_base::tasks::{OnExit, Tasks};
+use boss_client::tunnel::{Frames, Incoming, Socket, write_message};
+use boss_dockerfile::Operation;
+use boss_proto::{
+    builds::INPUT_UNAVAILABLE,
+    snapshots::MESSAGE_BYTES_MAX,
+    v1::{self, build_call::Body},
+};
+use tokio::{
+    io::{AsyncWriteExt, ReadHalf},
+    sync::mpsc,
+};
+
+use super::{sandbox_index::SandboxIndex, snapshots::Fetcher};
+use crate::{
+    artifacts::{self, Images},
+    runtime,
+};
+
+const GC_INTERVAL: Duration = Duration::from_secs(300);
+/// The number of uploaded chunks that may wait for the disk.
+const QUEUED_CHUNKS_MAX: usize = 16;
+
+type Requests = Frames<ReadHalf<Socket>>;
+
+/// The reason why a build request failed.
+#[derive(Debug, thiserror::Error)]
+enum Error {
+    /// The servers may run the step that made the snapshot again.
+    #[error(transparent)]
+    InputUnavailable(artifacts::Error),
+    #[error(transparent)]
+    Store(#[from] artifacts::Error),
+    #[error(transparent)]
+    Provider(#[from] runtime::Error),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the agent does not support this step ({0}): upgrade it")]
+    UnknownStep(#[from] serde_json::Error),
+    #[error("{0}")]
+    Other(&'static str),
+}
+
+/// The dependencies of builds. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Builds {
+    pub(super) images: Images,
+    pub(super) fetcher: Fetcher,
+    pub(super) index: SandboxIndex,
+    pub(super) tasks: Tasks,
+}
+
+impl Builds {
+    /// Spawns the task that removes unused build files. Must be called after sandboxes are adopted.
+    pub(super) fn start_gc(&self) {
+        let builds = self.clone();
+        let token = self.tasks.token();
+        self.tasks.spawn("build-gc", OnExit::Log, async move {
+            while !token.is_cancelled() {
+                builds.collect_garbage().await;
+                token.run_until_cancelled(tokio::time::sleep(GC_INTERVAL)).await;
+            }
+        });
+    }
+
+    /// Serves one request.
+    pub(super) async fn serve(self, request: Incoming) {
+        let Ok(stream) = request.accept() else { return };
+        let (reader, mut writer) = tokio::io::split(Socket::start(&self.tasks, stream, ()));
+        let mut requests = Frames::new(reader, MESSAGE_BYTES_MAX);
+        let Ok(v1::BuildCall { namespace, body }) = requests.next().await else { return };
+        let output_of = if let Some(Body::Output(uid)) = &body { Some(uid.clone()) } else { None };
+        let result = match body {
+            _ if !is_file_name(&namespace) => Err(Error::Other("invalid namespace")),
+            Some(Body::Upload(first)) => self.upload(&namespace, first, &mut requests).await,
+            body => tokio::select! {
+                result = Box::pin(self.handle(&namespace, body)) => result,
+                () = requests.closed() => return,
+            },
+        };
+        let output_of = output_of.filter(|_| result.is_ok());
+        let response = result.unwrap_or_else(failure);
+        let respond = async {
+            write_message(&mut writer, &response).await?;
+            if let Some(pod_uid) = output_of {
+                tokio::select! {
+                    sent = self.send_output(&namespace, &pod_uid, &mut writer) => sent?,
+                    () = requests.closed() => {}
+                }
+            }
+            writer.shutdown().await
+        };
+        match Box::pin(respond).await {
+            // A dropped socket does not linger long enough for a slow receiver.
+            Ok(()) => requests.closed().await,
+            Err(error) => tracing::debug!(%error, "cannot respond to a build request"),
+        }
+    }
+
+    async fn handle(&self, namespace: &str, body: Option<Body>) -> Result<v1::BuildAnswer, Error> {
+        let mut response = v1::BuildAnswer::default();
+        match body {
+            Some(Body::FindMissing(call)) => {
+                response.digests =
+                    self.images.missing_context_files(namespace, call.digests).await?;
+            }
+            Some(Body::Checksum(call)) => response.digests = self.checksum(namespace, call).await?,
+            Some(Body::Inspect(call)) => {
+                response.content = Some(Box::pin(self.inspect(namespace, &call)).await?);
+            }
+            Some(Body::Step(call)) => {
+                response.content = Some(Box::pin(self.step(namespace, &call)).await?);
+            }
+            Some(Body::Output(pod_uid)) if is_file_name(&pod_uid) => {}
+            _ => return Err(Error::Other("the agent does not support this request: upgrade it")),
+        }
+        Ok(response)
+    }
+
+    async fn checksum(
+        &self,
+        namespace: &str,
+        call: v1::ChecksumCall,
+    ) -> Result<Vec<String>, Error> {
+        let parse = |json: &String| match serde_json::from_str(json)? {
+            Operation::Copy(copy) => Ok(copy),
+            _ => Err(Error::Other("only COPY and ADD have a checksum")),
+        };
+        let copies = call.operations.iter().map(parse).collect::<Result<_, Error>>()?;
+        Ok(self.images.checksum_context(namespace, call.context_digest, copies).await?)
+    }
+
+    async fn upload(
+        &self,
+        namespace: &str,
+        first: v1::UploadContextRequest,
+        requests: &mut Requests,
+    ) -> Result<v1::BuildAnswer, Error> {
+        let (sender, chunks) = mpsc::channel(QUEUED_CHUNKS_MAX);
+        let forward = async move {
+            let mut chunk = first;
+            while sender.send(chunk).await.is_ok() {
+                let Ok(next) = requests.next().await else { break };
+                chunk = next;
+            }
+        };
+        let ((), digests) =
+            tokio::join!(forward, self.images.store_context_files(namespace, chunks));
+        Ok(v1::BuildAnswer { digests: digests?, ..Default::default() })
+    }
+
+    async fn collect_garbage(&self) {
+        let index = self.index.clone();
+        let collecting =
+            self.images.collect_build_files(move |item| cache_mounts::is_in_use(item, &index));
+        if let Err(error) = collecting.await {
+            tracing::warn!(%error, "cannot remove unused build files");
+        }
+    }
+}
+
+fn failure(error: Error) -> v1::BuildAnswer {
+    use artifacts::Error::{OverQuota, TooLarge};
+    let reason =
+        if let Error::InputUnavailable(_) = error { INPUT_UNAVAILABLE } else { "NodeError" };
+    let message = match error {
+        Error::Store(
+            TooLarge { bytes_max } | OverQuota(boss_proto::quantity::Bytes(bytes_max)),
+        ) => format!(
+            "the step's files exceed the limit of {bytes_max} bytes: write less, or raise the build cache's quota"
+        ),
+        error => error.to_string(),
+    };
+    v1::BuildAnswer { reason: reason.to_owned(), message, ..Default::default() }
+}
+
+fn is_file_name(name: &str) -> bool {
+    !matches!(name, "" | "." | "..") && !name.contains('/')
+}

@@ -1,0 +1,125 @@
+//! The directories of `RUN --mount=type=cache`. Each cache has its files in `data`, and beside that
+//! an empty file named after each pod that uses it, so locks survive a restart of the agent.
+
+use std::{
+    fs, io,
+    path::{Path, PathBuf},
+    sync::{Mutex, PoisonError},
+    time::Duration,
+};
+
+use boss_base::tasks::OnExit;
+use boss_dockerfile::{Access, Mount, Run};
+use boss_proto::ids::Uid;
+use boss_sandbox::container::Container;
+
+use super::{
+    Builds, Error,
+    mounts::{set_access, volume_at},
+};
+use crate::{
+    agent::sandbox_index::SandboxIndex,
+    artifacts::{
+        build::{Area, children, is_disk_full},
+        snapshot_digest as sha256,
+    },
+};
+
+const DATA: &str = "data";
+/// The extension of a pod's file if it needs the cache for itself.
+const LOCKED: &str = "locked";
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(50);
+const DISK_POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A step acquires all its caches at once, so that two steps cannot deadlock.
+static ACQUIRING: Mutex<()> = Mutex::new(());
+
+struct Cache {
+    dir: PathBuf,
+    is_locked: bool,
+    access: Access,
+}
+
+impl Builds {
+    /// Waits until the step may use its caches, and mounts them.
+    pub(super) async fn mount_caches(
+        &self,
+        namespace: &str,
+        pod: &Uid,
+        run: &Run,
+        container: &mut Container,
+    ) -> Result<(), Error> {
+        let root = self.images.build_dir(Area::CacheMounts, namespace);
+        let mut caches = Vec::new();
+        for mount in &run.mounts {
+            let Mount::Cache { target, id, locked, access, .. } = mount else { continue };
+            let Access { uid, gid, mode } = access;
+            let dir = root.join(sha256(format!("{uid} {gid} {mode} {id}").as_bytes()).hex());
+            volume_at(container, target)?.source = dir.join(DATA);
+            caches.push(Cache { dir, is_locked: *locked, access: *access });
+        }
+        if caches.is_empty() {
+            return Ok(());
+        }
+        while !try_acquire(&caches, pod, &self.index)? {
+            tokio::time::sleep(LOCK_POLL_INTERVAL).await;
+        }
+        let watch = self.clone().stop_when_disk_is_full(pod.clone(), root);
+        let token = self.tasks.token();
+        self.tasks.spawn("cache-mount", OnExit::Log, async move {
+            token.run_until_cancelled(Box::pin(watch)).await;
+        });
+        Ok(())
+    }
+
+    /// Caches are outside the pod's disk usage, so eviction would choose other pods.
+    async fn stop_when_disk_is_full(self, pod: Uid, dir: PathBuf) {
+        while is_running(&pod, &self.index) {
+            tokio::time::sleep(DISK_POLL_INTERVAL).await;
+            if let Some(sandbox) = self.sandbox(pod.as_str()).filter(|_| is_disk_full(&dir)) {
+                tracing::warn!(%pod, "stopping a build step with a cache mount: the disk is full");
+                // A failure is retried in the next iteration.
+                let _ = sandbox.runtime.stop(&sandbox.id, Duration::ZERO).await;
+            }
+        }
+        if is_disk_full(&dir) {
+            self.collect_garbage().await;
+        }
+    }
+}
+
+/// Whether a running pod uses the cache in `dir`.
+pub(super) fn is_in_use(dir: &Path, index: &SandboxIndex) -> bool {
+    users(dir).any(|(pod, _)| is_running(&pod, index))
+}
+
+fn try_acquire(caches: &[Cache], pod: &Uid, index: &SandboxIndex) -> io::Result<bool> {
+    let _acquiring = ACQUIRING.lock().unwrap_or_else(PoisonError::into_inner);
+    for cache in caches {
+        for (user, file) in users(&cache.dir) {
+            if user == *pod || !is_running(&user, index) {
+                fs::remove_file(file)?;
+            } else if cache.is_locked || file.extension().is_some() {
+                return Ok(false);
+            }
+        }
+    }
+    for Cache { dir, is_locked, access } in caches {
+        let data = dir.join(DATA);
+        if !data.exists() {
+            fs::create_dir_all(&data)?;
+            set_access(&data, *access)?;
+        }
+        fs::write(dir.join(pod.as_str()).with_extension(if *is_locked { LOCKED } else { "" }), "")?;
+    }
+    Ok(true)
+}
+
+fn users(dir: &Path) -> impl Iterator<Item = (Uid, PathBuf)> {
+    let files = children(dir).filter(|path| !path.ends_with(DATA));
+    files.filter_map(|file| Some((Uid::from(file.file_stem()?.to_str()?), file)))
+}
+
+fn is_running(pod: &Uid, index: &SandboxIndex) -> bool {
+    index.follow(pod).is_some_and(|entry| !entry.borrow().is_finished)
+}
