@@ -2,6 +2,7 @@
 //! control plane never dials a node.
 
 mod access;
+pub(crate) mod builds;
 mod calls;
 mod claims;
 mod confirm;

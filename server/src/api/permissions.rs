@@ -147,6 +147,9 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Sandboxes/Restore", permission("patch")),
     ("/boss.v1.PodSnapshots/Push", permission("get")),
     ("/boss.v1.PodSnapshots/Verify", permission("get")),
+    // These permissions are on builds.
+    ("/boss.v1.BuildContexts/FindMissing", permission("create")),
+    ("/boss.v1.BuildContexts/Upload", permission("create")),
     // Only for blobs that are assigned to the node or referenced by its pods.
     ("/boss.v1.Blobs/Resolve", Access::Agent),
     ("/boss.v1.Blobs/Read", Access::Agent),
@@ -228,7 +231,7 @@ pub enum FlowClass {
 
 /// The methods that issue a credential, export the whole registry, or have effects that are not in
 /// the Raft log.
-const ALWAYS_AUDITED: [&str; 21] = [
+const ALWAYS_AUDITED: [&str; 22] = [
     "/boss.v1.Cluster/TransferLeader",
     "/boss.v1.Tokens/Create",
     "/boss.v1.Tokens/CreateForSandbox",
@@ -243,6 +246,7 @@ const ALWAYS_AUDITED: [&str; 21] = [
     "/boss.v1.Files/Operate",
     "/boss.v1.Pods/Copy",
     "/boss.v1.Pods/PortForward",
+    "/boss.v1.BuildContexts/Upload",
     "/boss.v1.Images/Import",
     "/boss.v1.Images/Pull",
     "/boss.v1.Images/Remove",
@@ -260,7 +264,7 @@ pub fn is_always_audited(method: &str) -> bool {
 
 /// The methods with long-lived responses, which the middleware ends when the caller's credential
 /// expires.
-const STREAMS: [&str; 21] = [
+const STREAMS: [&str; 22] = [
     "/boss.v1.NetworkRules/Watch",
     "/boss.v1.Registry/Watch",
     "/boss.v1.Registry/WriteStream",
@@ -276,6 +280,7 @@ const STREAMS: [&str; 21] = [
     "/boss.v1.Files/Operate",
     "/boss.v1.Pods/Copy",
     "/boss.v1.Pods/PortForward",
+    "/boss.v1.BuildContexts/Upload",
     "/boss.v1.Images/Import",
     "/boss.v1.Images/Pull",
     "/boss.v1.Audit/Read",
@@ -551,6 +556,7 @@ mod tests {
             "/boss.v1.Blobs/Resolve",
             "/boss.v1.Blobs/Read",
             "/boss.v1.Blobs/Review",
+            "/boss.v1.BuildContexts/FindMissing",
             "/boss.v1.PodSnapshots/Verify",
             "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
         ];

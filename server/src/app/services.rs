@@ -14,9 +14,9 @@ use boss_proto::{
     raft::v1::peer_server::PeerServer,
     v1::{
         audit_server::AuditServer, auth_server::AuthServer, blobs_server::BlobsServer,
-        certificates_server::CertificatesServer, cluster_server::ClusterServer,
-        commands_server::CommandsServer, files_server::FilesServer, images_server::ImagesServer,
-        login_server::LoginServer, node_join_server::NodeJoinServer,
+        build_contexts_server::BuildContextsServer, certificates_server::CertificatesServer,
+        cluster_server::ClusterServer, commands_server::CommandsServer, files_server::FilesServer,
+        images_server::ImagesServer, login_server::LoginServer, node_join_server::NodeJoinServer,
         node_sessions_server::NodeSessionsServer, placement_server::PlacementServer,
         pod_snapshots_server::PodSnapshotsServer, pods_server::PodsServer,
         pools_server::PoolsServer, sandbox_classes_server::SandboxClassesServer,
@@ -52,6 +52,7 @@ use crate::{
     sealing::Sealer,
     sessions::{
         Sessions,
+        builds::BuildContextsService,
         snapshots::{BlobsService, PodSnapshotsService},
     },
     webhooks::Webhooks,
@@ -219,6 +220,13 @@ impl Services {
                 .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(
+                BuildContextsServer::new(BuildContextsService::new(
+                    self.sessions.clone(),
+                    self.reads.clone(),
+                ))
+                .max_decoding_message_size(REQUEST_BYTES_MAX),
+            )
+            .add_service(
                 BlobsServer::new(BlobsService::new(self.sessions.clone(), self.reads.clone()))
                     .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
@@ -277,6 +285,7 @@ fn reflection_builder() -> tonic_reflection::server::Builder<'static> {
         "boss.v1.Placement",
         "boss.v1.PodSnapshots",
         "boss.v1.Volumes",
+        "boss.v1.BuildContexts",
     ];
     let builder = tonic_reflection::server::Builder::configure()
         .register_encoded_file_descriptor_set(FILE_DESCRIPTOR_SET)

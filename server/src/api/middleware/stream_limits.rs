@@ -25,7 +25,7 @@ pub(super) const HEALTH: Limits =
 pub(super) const PORT_FORWARD: &str = "/boss.v1.Pods/PortForward";
 
 /// The client-streaming methods, whose callers may delay their first message.
-const CLIENT_STREAMING_METHODS: [&str; 11] = [
+const CLIENT_STREAMING_METHODS: [&str; 12] = [
     "/boss.v1.Registry/WriteStream",
     "/boss.v1.NodeSessions/Session",
     "/boss.v1.NodeSessions/Answer",
@@ -35,6 +35,7 @@ const CLIENT_STREAMING_METHODS: [&str; 11] = [
     "/boss.v1.Files/Operate",
     "/boss.v1.Pods/Copy",
     PORT_FORWARD,
+    "/boss.v1.BuildContexts/Upload",
     "/boss.v1.Images/Import",
     "/grpc.reflection.v1.ServerReflection/ServerReflectionInfo",
 ];
