@@ -14,6 +14,7 @@ mod ephemeral_containers;
 mod escalation;
 pub(crate) mod events;
 mod exec_user;
+mod fast_sandbox;
 mod handlers;
 mod ignored;
 mod ingresses;

@@ -51,6 +51,7 @@ use crate::{
             endpoints::ServiceEndpoints,
             evictions::Evictions,
             failing_nodes::FailingNodes,
+            fast_sandbox::{FastPools, FastSandboxes},
             finished_pods::FinishedPods,
             ingresses::Ingresses,
             job::{Jobs, OrphanedPods},
@@ -145,6 +146,8 @@ pub fn start(parts: &ControllerDeps) {
     parts.spawn(&shared, Reconciler::<CronJobs>::new);
     parts.spawn(&shared, Reconciler::<StatefulSets>::new);
     parts.spawn(&shared, Reconciler::<SandboxPools>::new);
+    parts.spawn(&shared, Reconciler::<FastPools>::new);
+    parts.spawn(&shared, Reconciler::<FastSandboxes>::new);
     parts.spawn(&shared, PoolImages::new);
     parts.spawn(&shared, Reconciler::<VolumeClaims>::new);
     parts.spawn(&shared, Reconciler::<Services>::new);

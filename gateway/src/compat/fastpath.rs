@@ -3,6 +3,7 @@
 
 mod messages;
 mod pod;
+pub mod resources;
 mod wire;
 
 use axum::body::Body;

@@ -142,6 +142,7 @@ impl Change {
         report.finish()?;
 
         escalation::check(view, identity, old, object)?;
+        super::fast_sandbox::check(view, identity, old, object)?;
         context.check_critical(old, object)?;
         handler(object)?.authorize(&request)?;
         let operation = self.target.verb;

@@ -2,12 +2,15 @@
 //! policies, webhooks and quotas apply to them too. It never waits: after `Refusal::WebhookPending`,
 //! the controller submits the same write again.
 
-use std::sync::Arc;
+use std::{collections::BTreeSet, sync::Arc};
 
 use boss_base::clock::Clock;
 use boss_proto::{
     ids::Uid,
-    v1::{CreateRequest, DeleteRequest, Object, PatchRequest, Preconditions, UpdateRequest},
+    v1::{
+        ClaimRequest, CreateRequest, DeleteRequest, Object, PatchRequest, Preconditions,
+        UpdateRequest,
+    },
 };
 use boss_raft::state::{Digest, Record, View};
 use prost::Message;
@@ -17,6 +20,7 @@ use super::leader::Write;
 use crate::{
     admission::{
         self, LeaderInputs, Policies, Refusal,
+        pools::Claims,
         webhooks::{Operation, any_rule_matches},
     },
     auth::Identity,
@@ -96,6 +100,15 @@ impl Admission {
         self.admit(view, &request, admission::Write::Create)
     }
 
+    /// Admits the claim of one pod.
+    pub(crate) fn claim(&self, view: &View, request: &ClaimRequest) -> Result<Write, Refusal> {
+        let claims = Claims { request, indexes: &[0], silent_nodes: &BTreeSet::new() };
+        self.run(view, request, |view, inputs| {
+            let mut operations = admission::pools::admit(view, &self.identity, &claims, inputs)?;
+            Ok(Write::admitted(operations.swap_remove(0)))
+        })
+    }
+
     /// Admits a change of a workload's replicas, on the condition that it is unchanged since
     /// `observed`.
     pub(crate) fn scale(
@@ -121,6 +134,18 @@ impl Admission {
         request: &R,
         to_write: fn(R) -> admission::Write,
     ) -> Result<Write, Refusal> {
+        self.run(view, request, |view, inputs| {
+            admission::admit(view, &self.identity, to_write(request.clone()), inputs)
+                .map(Write::admitted)
+        })
+    }
+
+    fn run(
+        &self,
+        view: &View,
+        request: &impl Message,
+        admit: impl Fn(&View, LeaderInputs<'_>) -> Result<Write, Refusal>,
+    ) -> Result<Write, Refusal> {
         let inputs = LeaderInputs {
             uid: &Uid::random,
             now_ms: self.clock.unix_millis(),
@@ -129,10 +154,6 @@ impl Admission {
             sealer: &self.sealer,
             ingress: None,
             webhooks: None,
-        };
-        let admit = |view: &View, inputs: LeaderInputs<'_>| {
-            admission::admit(view, &self.identity, to_write(request.clone()), inputs)
-                .map(Write::admitted)
         };
         match (admit(view, inputs), &self.webhooks) {
             (Err(Refusal::WebhookPending { .. }), Some(webhooks)) => {

@@ -9,6 +9,7 @@ pub(crate) mod disruption_budgets;
 pub(crate) mod endpoints;
 pub(crate) mod evictions;
 pub(crate) mod failing_nodes;
+pub(crate) mod fast_sandbox;
 pub(crate) mod finished_pods;
 pub(crate) mod ingresses;
 pub(crate) mod job;

@@ -28,7 +28,7 @@ pub(crate) const AGENT_POOL: &str = "boss.dev/fastpath-agents";
 const POOL: &str = "boss.dev/fastpath-pool";
 const PORTS: &str = "boss.dev/fastpath-ports";
 /// The annotation with the latest reset revision.
-const RESET: &str = "boss.dev/fastpath-reset";
+pub(super) const RESET: &str = "boss.dev/fastpath-reset";
 /// The same grace period as fast-sandbox's agent.
 const GRACE_SECONDS: u32 = 10;
 

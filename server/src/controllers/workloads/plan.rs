@@ -3,7 +3,10 @@
 
 use std::sync::Arc;
 
-use boss_proto::{kind::Kind, v1::Object};
+use boss_proto::{
+    kind::Kind,
+    v1::{ClaimRequest, Object},
+};
 use boss_raft::state::{Record, View};
 
 /// The input of a plan.
@@ -65,6 +68,8 @@ pub(crate) struct Step {
 pub(crate) enum Action {
     /// Creates an object, subject to admission.
     Create(Object),
+    /// Claims one pod from a pool, subject to admission.
+    Claim(Box<ClaimRequest>),
     /// Replaces an object unless it has changed.
     Update(Arc<Record>, Object),
     /// Replaces the status of the workload itself unless it has changed.
@@ -107,6 +112,7 @@ impl Step {
         match &self.action {
             Action::Create(object) => object.kind() == Some(Kind::Pod),
             Action::Delete(record) | Action::DeleteUnchanged(record) => record.kind() == Kind::Pod,
+            Action::Claim(_) => true,
             Action::Update(..) | Action::Status(_) | Action::Transaction(..) => false,
         }
     }

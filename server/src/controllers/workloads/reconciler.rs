@@ -259,7 +259,7 @@ impl<W: Workload> Reconciler<W> {
         writes: &mut Vec<Write>,
         pending: &mut Vec<PendingWrite>,
     ) -> Option<u64> {
-        let is_create = matches!(step.action, Action::Create(_));
+        let is_create = matches!(step.action, Action::Create(_) | Action::Claim(_));
         let is_status = matches!(step.action, Action::Status(_) | Action::Transaction(..));
         let is_generated = match &step.action {
             Action::Create(object) => {
@@ -453,6 +453,7 @@ pub(super) fn action_to_write(
     }
     Ok(match action {
         Action::Create(object) => admission.create(view, object)?,
+        Action::Claim(request) => admission.claim(view, &request)?,
         Action::Update(record, object) => admission.update(view, &record, object)?,
         Action::Status(object) => Write::status(owner, object),
         Action::Delete(record) => Write::delete(&record),

@@ -90,11 +90,14 @@ impl<W: Workload> Reconciler<W> {
                     !any_rule_matches(view, record.kind(), Operation::Delete)
                 }
                 Action::Status(_) | Action::Transaction(..) => !rejection.is_status,
-                Action::Create(_) | Action::Update(..) => false,
+                Action::Create(_) | Action::Claim(_) | Action::Update(..) => false,
             });
         }
         let is_resolved = rejection.is_some_and(|rejection| rejection.retry_at_ms <= now_ms)
-            && !plan.steps.iter().any(|step| matches!(step.action, Action::Create(_)));
+            && !plan
+                .steps
+                .iter()
+                .any(|step| matches!(step.action, Action::Create(_) | Action::Claim(_)));
         if is_resolved {
             // The rejected write is no longer needed. Its backoff has elapsed, so the next plan
             // follows immediately.
