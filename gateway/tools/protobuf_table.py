@@ -9,19 +9,22 @@ import pathlib
 import re
 import sys
 
-CORE_KINDS = "ConfigMap Event LimitRange Namespace Node PersistentVolumeClaim Pod ResourceQuota Secret Service ServiceAccount"
+CORE_KINDS = "ConfigMap Endpoints Event LimitRange Namespace Node PersistentVolumeClaim Pod ResourceQuota Secret Service ServiceAccount"
 # apiVersion: its directory, and the kinds that clients may send.
 ROOTS = {
     "v1": ("core/v1", CORE_KINDS),
+    "admissionregistration.k8s.io/v1": ("admissionregistration/v1", "MutatingWebhookConfiguration ValidatingWebhookConfiguration"),
     "apps/v1": ("apps/v1", "ControllerRevision DaemonSet Deployment ReplicaSet StatefulSet"),
-    "authentication.k8s.io/v1": ("authentication/v1", "SelfSubjectReview TokenRequest"),
+    "authentication.k8s.io/v1": ("authentication/v1", "SelfSubjectReview TokenRequest TokenReview"),
     "authorization.k8s.io/v1": ("authorization/v1", "SelfSubjectAccessReview SelfSubjectRulesReview SubjectAccessReview"),
     "autoscaling/v1": ("autoscaling/v1", "HorizontalPodAutoscaler Scale"),
     "autoscaling/v2": ("autoscaling/v2", "HorizontalPodAutoscaler"),
     "batch/v1": ("batch/v1", "CronJob Job"),
     "coordination.k8s.io/v1": ("coordination/v1", "Lease"),
+    "discovery.k8s.io/v1": ("discovery/v1", "EndpointSlice"),
+    "events.k8s.io/v1": ("events/v1", "Event"),
     "meta.k8s.io/v1": (None, "DeleteOptions"),
-    "networking.k8s.io/v1": ("networking/v1", "Ingress NetworkPolicy"),
+    "networking.k8s.io/v1": ("networking/v1", "Ingress IngressClass NetworkPolicy"),
     "node.k8s.io/v1": ("node/v1", "RuntimeClass"),
     "policy/v1": ("policy/v1", "Eviction PodDisruptionBudget"),
     "rbac.authorization.k8s.io/v1": ("rbac/v1", "ClusterRole ClusterRoleBinding Role RoleBinding"),
@@ -63,7 +66,7 @@ def resolve(version: str, go_type: str) -> str:
         return ("{}" if wrapped[1].startswith("map") else wrapped[1]) + resolve(version, wrapped[2])
     package, _, name = go_type.rpartition(".")
     version = IMPORTS[package] if package else version
-    underlying = find(rf"^type {name} (\S+)", sources[version])
+    underlying = find(rf"^type {name} (?:= )?(\S+)", sources[version])
     return message(version, name) if underlying.startswith("struct") else resolve(version, underlying)
 
 

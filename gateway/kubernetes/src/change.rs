@@ -4,13 +4,15 @@ mod extensions;
 mod unchanged;
 
 use boss_proto::{
+    kind::Kind,
     manifest,
     v1::{ManagedFields, Object},
 };
 use serde_json::Value;
 
 use crate::{
-    Form, ImportError, Imported, apply, autoscaler_v1, default_service_account, export,
+    Form, ImportError, Imported, aggregation, apply, autoscaler_v1, default_service_account,
+    export,
     import::{self, Conversion},
     patch::{self, Dialect},
 };
@@ -52,8 +54,17 @@ impl Edit<'_> {
 /// Edits everything but the status. Fields that the edit leaves as exported keep exactly their
 /// stored values.
 pub fn change(stored: &Object, form: Form, edit: Edit<'_>) -> Result<Changed, ImportError> {
-    let exported = export(stored, form);
-    let mut submitted = edit.apply_to(exported.clone())?;
+    let mut exported = export(stored, form);
+    let mut base = exported.clone();
+    // Unlike other lists of this name, the ports of an EndpointSlice are atomic.
+    if form.kind() == Kind::EndpointSlice
+        && matches!(edit, Edit::Strategic(patch) if patch["ports"].is_array())
+    {
+        base["ports"] = Value::Array(Vec::new());
+    }
+    let mut submitted = edit.apply_to(base)?;
+    aggregation::remove_rules(stored, form, &mut exported);
+    aggregation::remove_rules(stored, form, &mut submitted);
     // Merge patches remove a field only by naming it, so they cannot drop extensions by accident.
     if form.is_kubernetes() && matches!(edit, Edit::Json(_) | Edit::Replace(_)) {
         extensions::restore(form.kind(), &exported, &mut submitted);

@@ -13,7 +13,7 @@ use serde_json::{Map, Value};
 
 pub(crate) use self::derived::pull_policy;
 use crate::{
-    Form, autoscaler_v1, preserved,
+    Form, aggregation, autoscaler_v1, events_v1, preserved,
     schema::{Message, Origin, Schema, Type},
     secret,
 };
@@ -24,6 +24,9 @@ const SECONDS_LEN: usize = 19;
 /// Exports the object in `form`, with its defaults, its status and its preserved fields.
 #[must_use]
 pub fn export(object: &Object, form: Form) -> Value {
+    if form.is_events_v1() {
+        return events_v1::from_core(export(object, Form::preferred(Kind::Event)));
+    }
     let mut value = export_stored(object, form);
     let Some(metadata) = object.metadata() else { return value };
     if form.has_preserved_fields() {
@@ -32,6 +35,7 @@ pub fn export(object: &Object, form: Form) -> Value {
     if form.kind() == Kind::Secret {
         secret::reveal_last_applied(&mut value);
     }
+    aggregation::add_rules(object, form, &mut value);
     add_managers(metadata, form, &mut value["metadata"]);
     value
 }

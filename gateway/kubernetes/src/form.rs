@@ -4,7 +4,10 @@ use std::sync::LazyLock;
 
 use boss_proto::{API_VERSION, kind::Kind, kubernetes};
 
-use crate::schema::{Message, Schema};
+use crate::{
+    events_v1,
+    schema::{Message, Schema},
+};
 
 /// A kind in one API version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -17,6 +20,7 @@ static VERSIONS: LazyLock<Vec<(Kind, String)>> = LazyLock::new(|| {
     let kinds = Kind::ALL.into_iter().filter(|kind| kind.is_imported());
     kinds
         .flat_map(|kind| kubernetes::versions(kind).into_iter().map(move |version| (kind, version)))
+        .chain([(Kind::Event, events_v1::API_VERSION.to_owned())])
         .collect()
 });
 
@@ -79,6 +83,10 @@ impl Form {
         self.api_version != API_VERSION
     }
 
+    pub(crate) fn is_events_v1(self) -> bool {
+        self.api_version == events_v1::API_VERSION
+    }
+
     pub(crate) fn is_autoscaler_v1(self) -> bool {
         self.api_version == "autoscaling/v1"
     }
@@ -95,6 +103,9 @@ impl Form {
 
     /// Returns the schema message that describes objects in this form.
     pub(crate) fn message(self) -> &'static Message {
+        if self.is_events_v1() {
+            return self.schema().message(events_v1::MESSAGE);
+        }
         let name =
             if self.is_autoscaler_v1() { "HorizontalPodAutoscalerV1" } else { self.kind.as_str() };
         self.schema().message(name)

@@ -12,7 +12,7 @@ use boss_proto::{
 use serde_json::Value;
 
 use self::check::Findings;
-use crate::{Form, autoscaler_v1, export, preserved, secret};
+use crate::{Form, autoscaler_v1, events_v1, export, preserved, secret};
 
 /// Fields of a pod spec that the conversion fills in.
 const DEFAULTED_FIELDS: [&str; 3] = ["network", "restartPolicy", "sandboxClass"];
@@ -110,6 +110,12 @@ impl Conversion {
         if !mistyped.is_empty() {
             return Err(ImportError::Malformed(mistyped.join("; ")));
         }
+        if form.is_events_v1() {
+            return Ok(Self {
+                unknown,
+                ..Self::new(events_v1::to_core(submitted), Form::preferred(Kind::Event))?
+            });
+        }
         if form.kind() == Kind::Secret {
             secret::merge_string_data(&mut submitted);
             secret::conceal_last_applied(&mut submitted);
@@ -129,6 +135,9 @@ impl Conversion {
             .map_err(|refused| ImportError::Refused(refused.0))?;
         ignored.retain(|path| !harmless.contains(path));
         adapted["apiVersion"] = API_VERSION.into();
+        if form.kind() == Kind::Lease && form.is_kubernetes() {
+            adapted["spec"]["persistent"] = true.into();
+        }
         let mut object = parse_object(adapted.clone())?;
         if form.has_preserved_fields() {
             let fields = preserved::difference(

@@ -16,15 +16,18 @@
 //! # Ok::<(), boss_kubernetes::ImportError>(())
 //! ```
 
+mod aggregation;
 pub mod apply;
 mod autoscaler_v1;
 mod change;
 pub mod columns;
+mod events_v1;
 mod export;
 mod form;
 mod import;
 pub mod last_applied;
 pub mod openapi;
+pub mod openapi_v2;
 pub mod patch;
 mod pod_spec;
 pub mod preserved;

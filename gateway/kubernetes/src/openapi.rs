@@ -144,9 +144,12 @@ fn description(message: &Message, name: &str, field: &Field) -> String {
 fn add_merge_rules(message: &Message, name: &str, field_type: &Type, property: &mut Value) {
     let has =
         |field: &str| field_type.item_message().is_some_and(|item| item.fields.contains_key(field));
-    // The rules of a NetworkPolicy are atomic, and so are the lists in them.
-    let key = keys::for_list(name)
-        .find(|key| has(key.field) && !message.name.starts_with("NetworkPolicy"));
+    // The lists in the rules of a NetworkPolicy and in endpoints are atomic.
+    let key = keys::for_list(name).find(|key| {
+        has(key.field)
+            && !message.name.starts_with("NetworkPolicy")
+            && !message.name.starts_with("Endpoint")
+    });
     let mut strategies = Vec::new();
     if let Some(key) = key {
         let fields: Vec<_> =

@@ -31,6 +31,8 @@ type Entries = BTreeMap<String, String>;
 /// that is sealed.
 const NEVER_PRESERVED: [&str; 7] =
     ["apiVersion", "kind", "metadata", "status", "data", "stringData", "binaryData"];
+/// The label that admission adds to namespaces. It is exported only if the manifest sets it.
+pub(crate) const VERSION_LABEL: &str = "boss.dev/enforce-version";
 const TEMPLATE: &str = "/spec/template/";
 /// The space reserved for defaults, field managers and the status.
 const SPARE_BYTES: usize = 16 << 10;
@@ -67,6 +69,11 @@ fn verified_entries(object: &Object, kind: Kind) -> Option<Entries> {
     let plain = import::without_status(export::export_stored(object, form));
     let mut exported = plain.clone();
     restore(&object.metadata()?.preserved_fields, &mut exported);
+    if let Some(shown) = exported["metadata"]["labels"].get(VERSION_LABEL)
+        && shown.as_str() != object.metadata()?.labels.get(VERSION_LABEL).map(String::as_str)
+    {
+        return None;
+    }
     let with_entries = Conversion::new(exported, form).ok()?;
     let without_entries = Conversion::new(plain.clone(), form).ok()?;
     let normalize = |conversion: &Conversion| {
@@ -100,6 +107,13 @@ pub(crate) fn set(object: &mut Object, entries: Entries) {
 pub(crate) fn difference(form: Form, submitted: &Value, plain: &Value) -> Entries {
     let mut difference = Difference::default();
     difference.object(form.message(), (submitted, plain), "");
+    if form.kind() == Kind::Namespace
+        && let Some(version) = submitted["metadata"]["labels"].get(VERSION_LABEL)
+    {
+        difference
+            .0
+            .insert(format!("/metadata/labels/{}", escape(VERSION_LABEL)), version.to_string());
+    }
     difference.0
 }
 

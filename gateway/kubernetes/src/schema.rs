@@ -12,6 +12,8 @@ use boss_proto::{
 };
 use serde_json::{Map, Value};
 
+use crate::events_v1;
+
 /// The messages that have Kubernetes' form in both schemas.
 const METADATA: [&str; 2] = ["ObjectMeta", "OwnerReference"];
 /// The table's wildcard for any other key.
@@ -112,7 +114,7 @@ impl Schema {
 
     fn compile(self) -> Messages {
         let mut pending = Kind::ALL.map(Kind::as_str).to_vec();
-        pending.extend(["HorizontalPodAutoscalerV1", "Scale"]);
+        pending.extend(["HorizontalPodAutoscalerV1", "Scale", events_v1::MESSAGE]);
         let mut messages = Messages::new();
         while let Some(name) = pending.pop() {
             if !messages.contains_key(name) {
@@ -132,6 +134,15 @@ struct Compiler<'a> {
 
 impl Compiler<'_> {
     fn message(&mut self, name: &'static str) -> Message {
+        if name == events_v1::MESSAGE {
+            let mut event = self.message("Event");
+            for (core, renamed) in events_v1::RENAMED {
+                if let Some(field) = event.fields.remove(core) {
+                    event.fields.insert(renamed, field);
+                }
+            }
+            return Message { name, ..event };
+        }
         let has_rules = self.schema == Schema::Kubernetes || METADATA.contains(&name);
         let rules = table::rules(if has_rules { name } else { "" });
         let stored = proto_schema::message(name);

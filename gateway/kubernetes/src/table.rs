@@ -3,6 +3,7 @@
 
 use boss_proto::{
     kind::Kind,
+    kubernetes, selector,
     v1::{self, Object, object::Body},
 };
 use serde_json::{Value, json};
@@ -44,6 +45,8 @@ const LAYOUTS: [(Kind, Layout); 7] = [
     ),
     (Kind::Event, (&["LAST SEEN", "TYPE", "REASON", "OBJECT", "MESSAGE"], &["COUNT", "SOURCE"])),
 ];
+
+const WITH_SELECTOR: [Kind; 4] = [Kind::DaemonSet, Kind::Deployment, Kind::Job, Kind::ReplicaSet];
 
 /// Pairs of kubectl's header and Boss's header for the same cell.
 const RENAMED: [(&str, &str); 3] =
@@ -91,6 +94,7 @@ fn headers(kind: Kind) -> Vec<(&'static str, bool)> {
     columns::headers(kind, true)
         .into_iter()
         .map(|header| (header, !always.contains(&header)))
+        .chain(WITH_SELECTOR.contains(&kind).then_some(("SELECTOR", true)))
         .collect()
 }
 
@@ -110,8 +114,23 @@ fn differing_cell(object: &Object, header: &str) -> Option<String> {
         }
         (Body::Service(service), "CLUSTER-IP") => Some(service.spec.as_ref()?.cluster_ip.clone()),
         (Body::Service(service), "EXTERNAL-IP") => {
-            Some(service.spec.as_ref()?.external_name.clone())
+            let balancer = service.status.as_ref().and_then(|status| status.load_balancer.as_ref());
+            let addresses = balancer
+                .into_iter()
+                .flat_map(|balancer| &balancer.ingress)
+                .flat_map(|address| [&*address.ip, &*address.hostname]);
+            let all = addresses.chain([&*service.spec.as_ref()?.external_name]);
+            Some(all.filter(|address| !address.is_empty()).collect::<Vec<_>>().join(","))
         }
+        (Body::Event(event), "REASON") => Some(kubernetes::event_reason(event).to_owned()),
+        (Body::Event(event), "OBJECT") => {
+            let involved = event.involved_object.as_ref()?;
+            Some(format!("{}/{}", involved.kind.to_lowercase(), involved.name))
+        }
+        (Body::Job(job), "SELECTOR") => {
+            Some(format!("batch.kubernetes.io/controller-uid={}", job.metadata.as_ref()?.uid))
+        }
+        (_, "SELECTOR") => Some(selector::of_workload(Some(object.selector()?))?.to_string()),
         (Body::Secret(secret), "DATA") => Some(secret.data.len().to_string()),
         (Body::PersistentVolumeClaim(claim), "ACCESS MODES") => {
             let modes = claim.spec.as_ref()?.access_modes.iter().map(|mode| access_mode(mode));

@@ -61,14 +61,21 @@ fn git_version() -> String {
     format!("v1.{MINOR}.0+boss.{}", env!("CARGO_PKG_VERSION"))
 }
 
-/// Returns an OpenAPI v2 document without definitions. kubectl needs one for files of `kind: List`,
-/// and then leaves validation to the server.
+/// Returns the OpenAPI v2 document. Its protobuf form is empty, so that kubectl leaves the
+/// validation of a `kind: List` to the server.
 pub(super) fn openapi_v2(call: &ApiRequest) -> Response<Body> {
     if call.header(&ACCEPT).contains("protobuf") {
         return response::with_type(StatusCode::OK, "application/octet-stream", Body::empty());
     }
     let info = json!({ "title": "Boss", "version": git_version() });
-    response::json(StatusCode::OK, &json!({ "swagger": "2.0", "info": info, "paths": {} }))
+    let definitions: Map<_, _> = openapi::documents()
+        .into_values()
+        .flat_map(boss_kubernetes::openapi_v2::definitions)
+        .collect();
+    response::json(
+        StatusCode::OK,
+        &json!({ "swagger": "2.0", "info": info, "paths": {}, "definitions": definitions }),
+    )
 }
 
 fn encode(documents: Vec<(String, Value)>) -> Documents {

@@ -19,14 +19,20 @@ pub(super) enum Review {
     SelfSubjectAccess,
     SelfSubjectRules,
     SubjectAccess,
+    Token,
 }
 
 impl Review {
-    pub(super) const ALL: [Self; 4] =
-        [Self::SelfSubject, Self::SelfSubjectAccess, Self::SelfSubjectRules, Self::SubjectAccess];
+    pub(super) const ALL: [Self; 5] = [
+        Self::SelfSubject,
+        Self::SelfSubjectAccess,
+        Self::SelfSubjectRules,
+        Self::SubjectAccess,
+        Self::Token,
+    ];
 
     pub(super) fn api_version(self) -> &'static str {
-        if self == Self::SelfSubject {
+        if matches!(self, Self::SelfSubject | Self::Token) {
             "authentication.k8s.io/v1"
         } else {
             "authorization.k8s.io/v1"
@@ -39,6 +45,7 @@ impl Review {
             Self::SelfSubjectAccess => "SelfSubjectAccessReview",
             Self::SelfSubjectRules => "SelfSubjectRulesReview",
             Self::SubjectAccess => "SubjectAccessReview",
+            Self::Token => "TokenReview",
         }
     }
 
@@ -47,7 +54,8 @@ impl Review {
             Self::SelfSubject => "selfsubjectreviews",
             Self::SelfSubjectAccess => "selfsubjectaccessreviews",
             Self::SelfSubjectRules => "selfsubjectrulesreviews",
-            Self::SubjectAccess => "subjectaccessreviews",
+            Self::SubjectAccess => kind::ACCESS_REVIEWS,
+            Self::Token => kind::TOKEN_REVIEWS,
         }
     }
 
@@ -63,6 +71,7 @@ pub(super) async fn create(call: &ApiRequest, review: Review) -> Result<Response
         Review::SelfSubject => client.who_am_i().await.map(|me| {
             json!({ "userInfo": { "username": me.username, "uid": me.uid, "groups": me.groups } })
         }),
+        Review::Token => Ok(super::token::review(client, &spec).await?),
         Review::SelfSubjectRules => rules(client, text(&spec["namespace"])).await,
         Review::SelfSubjectAccess => check_access(client, permission_checks(review, &spec)?, ExplainRequest::default()).await,
         Review::SubjectAccess => check_access(client, permission_checks(review, &spec)?, subject(&spec)?).await,

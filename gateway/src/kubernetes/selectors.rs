@@ -19,7 +19,20 @@ pub(super) fn query(collection: &Key, params: &Params) -> Query {
     Query::all(collection.kind)
         .in_namespace(&*collection.namespace)
         .labels(params.get("labelSelector").unwrap_or_default())
-        .fields(params.get("fieldSelector").unwrap_or_default())
+        .fields(field_selector(collection.kind, params.get("fieldSelector").unwrap_or_default()))
+}
+
+/// Drops empty terms, as Kubernetes does, and translates the field names of `events.k8s.io`.
+fn field_selector(kind: Kind, text: &str) -> String {
+    let renamed =
+        [("regarding.", "involvedObject."), ("reportingController", "reportingComponent")];
+    let translate = |term: &str| {
+        let core = renamed
+            .iter()
+            .find_map(|(name, core)| Some(format!("{core}{}", term.strip_prefix(name)?)));
+        core.filter(|_| kind == Kind::Event).unwrap_or_else(|| term.to_owned())
+    };
+    text.split(',').filter(|term| !term.is_empty()).map(translate).collect::<Vec<_>>().join(",")
 }
 
 /// Builds the query for a read. It may select more than was requested, so it must not be used to

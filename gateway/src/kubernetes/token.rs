@@ -9,7 +9,7 @@ use boss_proto::{
 };
 use http::{Response, StatusCode};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{body, options, request::ApiRequest, response, status::Status};
 
@@ -96,4 +96,37 @@ fn request(spec: &Spec, account: &Key) -> Result<CreateTokenRequest, Status> {
         lifetime_seconds: lifetime.try_into().unwrap_or(u32::MAX),
         audience: audience.to_owned(),
     })
+}
+
+/// Returns the status of a TokenReview.
+pub(super) async fn review(client: &boss_client::Client, spec: &Value) -> Result<Value, Status> {
+    let token = spec["token"].as_str().filter(|token| !token.is_empty());
+    let token = token.ok_or_else(|| {
+        Status::bad_request("token is required for TokenReview in authentication")
+    })?;
+    let mut audiences: Vec<&str> =
+        spec["audiences"].as_array().into_iter().flatten().filter_map(Value::as_str).collect();
+    if audiences.is_empty() {
+        audiences.push(API_AUDIENCES[0]);
+    }
+    let own_name = |audience: &&str| {
+        if API_AUDIENCES.contains(audience) { String::new() } else { (*audience).to_owned() }
+    };
+    let request = boss_proto::v1::ReviewTokenRequest {
+        token: token.to_owned(),
+        audiences: audiences.iter().map(own_name).collect(),
+    };
+    let review = client.review_token(request).await.map_err(|error| Status::from_error(&error))?;
+    if !review.error.is_empty() {
+        return Ok(json!({ "user": {}, "error": review.error }));
+    }
+    audiences.retain(|audience| own_name(audience) == review.audience);
+    let bound = |kind: &str| review.bound_to.iter().find(|object| object.kind == kind);
+    let uid = bound("ServiceAccount").map_or(&review.uid, |account| &account.uid);
+    let mut user = json!({ "username": review.username, "uid": uid, "groups": review.groups });
+    if let Some(pod) = bound("Pod") {
+        user["extra"]["authentication.kubernetes.io/pod-name"] = json!([pod.name]);
+        user["extra"]["authentication.kubernetes.io/pod-uid"] = json!([pod.uid]);
+    }
+    Ok(json!({ "authenticated": true, "user": user, "audiences": audiences }))
 }

@@ -132,10 +132,43 @@ fn decode_error(target: &Target, problem: &str) -> Status {
     ))
 }
 
-pub(super) async fn replace(call: &ApiRequest, target: &Target) -> Result<Response<Body>, Status> {
+pub(super) async fn replace(
+    call: &mut ApiRequest,
+    target: &Target,
+) -> Result<Response<Body>, Status> {
     let options = Options::parse(call, "UpdateOptions")?.or_user_agent(call);
     let change = Change { r#type: Type::Replace, body: body::json(call)?, force: false, options };
-    change.send(call, target, StatusCode::OK).await
+    match change.send(call, target, StatusCode::OK).await {
+        Err(status) if status.code == StatusCode::NOT_FOUND && creates_on_update(call, target) => {
+            Box::pin(create(call, target)).await
+        }
+        result => result,
+    }
+}
+
+/// Whether Kubernetes creates the missing object of this PUT.
+fn creates_on_update(call: &ApiRequest, target: &Target) -> bool {
+    use Kind::{
+        ClusterRole, ClusterRoleBinding, Endpoints, Event, Lease, LimitRange, Role, RoleBinding,
+        Service,
+    };
+    matches!(
+        target.key.kind,
+        ClusterRole
+            | ClusterRoleBinding
+            | Endpoints
+            | Event
+            | Lease
+            | LimitRange
+            | Role
+            | RoleBinding
+            | Service
+    ) && target.form.is_kubernetes()
+        && target.subresource.is_none()
+        && body::value(call).is_ok_and(|body| {
+            body["metadata"]["name"] == target.key.name
+                && body["metadata"]["uid"].as_str().is_none_or(str::is_empty)
+        })
 }
 
 pub(super) async fn patch(call: &ApiRequest, target: &Target) -> Result<Response<Body>, Status> {
@@ -161,9 +194,19 @@ pub(super) async fn patch(call: &ApiRequest, target: &Target) -> Result<Response
     let body = body::yaml(&call.body)?.to_string().into();
     let is_new = matches!(Box::pin(call.client.get(&target.key)).await, Err(Error::NotFound(_)));
     let code = if is_new { StatusCode::CREATED } else { StatusCode::OK };
-    Change { r#type, body, force: call.params.flag("force"), options }
-        .send(call, target, code)
-        .await
+    let change = Change { r#type, body, force: call.params.flag("force"), options };
+    change.send(call, target, code).await.map_err(|status| {
+        // An apply creates a missing object, unless it names a uid.
+        if target.subresource.is_none() && status == Status::missing(&target.key) {
+            Status::new(
+                StatusCode::CONFLICT,
+                "Conflict",
+                format!("uid mismatch: {}", status.message),
+            )
+        } else {
+            status
+        }
+    })
 }
 
 /// A PUT or a PATCH.

@@ -6,21 +6,24 @@ use boss_proto::{
     image::Reference,
     intent::{Isolation, NetworkMode, SandboxClass},
     kind::Kind,
-    kubernetes, references, security,
+    kubernetes,
+    labels::NAMESPACE_NAME,
+    references, security,
     v1::{self, Container, Object, PodSpec, object::Body},
 };
 use serde_json::Value;
 
 const REVISION: &str = "deployment.kubernetes.io/revision";
-const NAMESPACE_NAME: &str = "kubernetes.io/metadata.name";
 const JOB_UID: &str = "batch.kubernetes.io/controller-uid";
 const JOB_NAMES: [&str; 2] = ["batch.kubernetes.io/job-name", "job-name"];
 /// The only kinds for which Kubernetes tracks `metadata.generation`.
-const WITH_GENERATION: [Kind; 13] = [
+const WITH_GENERATION: &[Kind] = &[
     Kind::CronJob,
     Kind::DaemonSet,
     Kind::Deployment,
+    Kind::EndpointSlice,
     Kind::Ingress,
+    Kind::IngressClass,
     Kind::Job,
     Kind::MutatingWebhookConfiguration,
     Kind::NetworkPolicy,
@@ -40,6 +43,8 @@ pub(super) fn fill(object: &mut Object) {
     }
     if let Body::Pod(pod) = body {
         pod.spec.iter_mut().for_each(fill_pod);
+    } else if let Body::Event(event) = body {
+        event.reason = kubernetes::event_reason(event).to_owned();
     } else if let Body::Job(job) = body {
         fill_job(job);
     } else if let Body::CronJob(job) = body {
@@ -58,6 +63,7 @@ pub(super) fn fill(object: &mut Object) {
 
 /// Adds the metadata that Kubernetes' own components write.
 pub(super) fn add_to_metadata(object: &Object, metadata: &mut Value) {
+    hide_own_metadata(object, metadata);
     if object.kind().is_some_and(|kind| kind.is_imported() && !WITH_GENERATION.contains(&kind))
         && let Value::Object(fields) = metadata
     {
@@ -79,6 +85,26 @@ pub(super) fn add_to_metadata(object: &Object, metadata: &mut Value) {
         && !stored.name.is_empty()
     {
         metadata["labels"][NAMESPACE_NAME] = stored.name.as_str().into();
+    }
+}
+
+/// Hides the label and the annotations that the servers add. Terraform would plan to remove them forever.
+fn hide_own_metadata(object: &Object, metadata: &mut Value) {
+    let (map, keys): (_, &[&str]) = if object.kind() == Some(Kind::Pod) {
+        (
+            "annotations",
+            &[annotations::RESOLVED_CLASS, annotations::PROVIDER, annotations::SCHEDULING_REASON],
+        )
+    } else if object.kind() == Some(Kind::Namespace) {
+        ("labels", &[crate::preserved::VERSION_LABEL])
+    } else {
+        return;
+    };
+    let Value::Object(fields) = metadata else { return };
+    let Some(Value::Object(entries)) = fields.get_mut(map) else { return };
+    entries.retain(|key, _| !keys.contains(&key.as_str()));
+    if entries.is_empty() {
+        fields.remove(map);
     }
 }
 

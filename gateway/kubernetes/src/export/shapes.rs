@@ -25,6 +25,7 @@ pub(super) fn reshape(message: &str, fields: &mut Fields) {
             derive(fields, "podIp", "podIPs", |ip| json!([{"ip": ip}]));
             derive(fields, "hostIp", "hostIPs", |ip| json!([{"ip": ip}]));
         }
+        "Pod" => container_ids(fields),
         "Job" => job(fields),
         "ControllerRevision" => revision(fields),
         "PodDisruptionBudgetStatus" | "ServiceStatus" => complete_conditions(fields),
@@ -91,6 +92,22 @@ fn node_affinity(fields: &mut Fields) {
     }
     if !node.is_empty() {
         fields.insert("nodeAffinity".to_owned(), node.into());
+    }
+}
+
+/// Gives each execution of a container an ID, by which log followers tell them apart.
+fn container_ids(pod: &mut Fields) {
+    let uid = pod.get("metadata").map_or("", |metadata| text(&metadata["uid"])).to_owned();
+    let Some(Value::Object(status)) = pod.get_mut("status") else { return };
+    for list in ["containerStatuses", "initContainerStatuses", "ephemeralContainerStatuses"] {
+        for container in items(status, list) {
+            let states = ["/state/running", "/state/terminated", "/lastState/terminated"];
+            if states.iter().any(|state| container.pointer(state).is_some()) {
+                let restarts = container["restartCount"].as_u64().unwrap_or(0);
+                let id = format!("boss://{uid}-{}-{restarts}", text(&container["name"]));
+                container["containerID"] = id.into();
+            }
+        }
     }
 }
 

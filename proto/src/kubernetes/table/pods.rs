@@ -212,7 +212,7 @@ fn status() -> Vec<Row> {
             .renamed(&[("hostIP", "hostIp"), ("podIP", "podIp")])
             .derived(json!({"hostIPs": [{"ip": "string"}], "podIPs": [{"ip": "string"}]}))
             .defaults(json!({"phase": "Pending"})),
-        row("ContainerStatus").internal(&["pid"]).defaults(json!({
+        row("ContainerStatus").internal(&["pid"]).derived(json!({"containerID": "string"})).defaults(json!({
             "image": "", "imageID": "", "lastState": {}, "ready": false, "restartCount": 0, "state": {},
         })),
         row("ContainerTerminated").defaults(json!({"exitCode": 0})),
