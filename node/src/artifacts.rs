@@ -15,7 +15,6 @@ mod layers;
 mod layout;
 mod oci_config;
 mod orphans;
-mod pack;
 mod platform;
 pub mod preload;
 mod progress;
@@ -41,6 +40,7 @@ use boss_base::{
     clock::Clock,
     tasks::{OnExit, Tasks},
 };
+use boss_guest::pack;
 use hyper_util::client::proxy::matcher::Matcher;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Semaphore, SemaphorePermit, broadcast, oneshot, watch};

@@ -5,6 +5,7 @@
 //! streams are those of the main process, and it serves calls on a Unix socket in the sandbox's
 //! directory.
 
+pub mod pack;
 pub mod process;
 pub mod protocol;
 

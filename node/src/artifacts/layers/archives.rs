@@ -11,6 +11,7 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use boss_sandbox::container::ID_RANGE_SIZE;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
@@ -159,7 +160,8 @@ impl Layers {
         cancelled: CancellationToken,
     ) -> Result<Staged, Error> {
         let owners = match self.ownership {
-            Ownership::Preserved => first_user.map_or(Owners::Host, Owners::From),
+            Ownership::Preserved => first_user
+                .map_or(Owners::Host, |first| Owners::From { first, count: ID_RANGE_SIZE }),
             Ownership::Recorded => Owners::Root,
         };
         let mut pack = Pack::open(directory, owners).map_err(Error::io("open", directory))?;

@@ -14,6 +14,7 @@ use std::{
     rc::Rc,
 };
 
+pub(in crate::artifacts) use boss_guest::pack::Attributes;
 use rustix::{
     fs::{
         AtFlags, CWD, Dir, FileType, Gid, Mode, OFlags, RenameFlags, ResolveFlags, Timespec,
@@ -33,16 +34,6 @@ const BUFFER_BYTES: usize = 128 * 1024;
 /// The extended attribute in which fuse-overlayfs and podman look for owners that could not be set.
 pub(in crate::artifacts) const OVERRIDE_STAT_XATTR: &str = "user.containers.override_stat";
 const DEFAULT_ACL: &[u8] = b"system.posix_acl_default";
-
-/// The metadata of an archive entry.
-#[derive(Debug, Clone)]
-pub(in crate::artifacts) struct Attributes {
-    pub(in crate::artifacts) uid: u32,
-    pub(in crate::artifacts) gid: u32,
-    pub(in crate::artifacts) mode: u32,
-    pub(in crate::artifacts) modified: Timespec,
-    pub(in crate::artifacts) xattrs: Vec<(Vec<u8>, Vec<u8>)>,
-}
 
 /// A file system entry without contents.
 #[derive(Debug)]

@@ -18,7 +18,6 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use boss_sandbox::container::ID_RANGE_SIZE;
 use rustix::{
     fs::{
         Dir, Mode, OFlags, ResolveFlags, Timespec, fgetxattr, flistxattr, getxattr, listxattr,
@@ -28,8 +27,7 @@ use rustix::{
 };
 use tar::{EntryType, Header};
 
-use self::contents::Contents;
-use super::unpack::Attributes;
+pub use self::contents::Contents;
 
 const BLOCK_BYTES: u64 = 512;
 /// The kernel's limit for the list of a file's attribute names, and for one value.
@@ -39,13 +37,23 @@ const NOBODY: u32 = 65_534;
 
 type Xattrs = Vec<(Vec<u8>, Vec<u8>)>;
 
+/// The metadata of an archive entry.
+#[derive(Debug, Clone)]
+pub struct Attributes {
+    pub uid: u32,
+    pub gid: u32,
+    pub mode: u32,
+    pub modified: Timespec,
+    pub xattrs: Xattrs,
+}
+
 /// The mapping from owners on the host to owners in the container.
 #[derive(Debug, Clone, Copy)]
-pub(super) enum Owners {
+pub enum Owners {
     /// The ids are the same.
     Host,
-    /// The container's root is this host uid.
-    From(u32),
+    /// The container's root is the host uid `first`, the start of a range of `count` ids.
+    From { first: u32, count: u32 },
     /// The agent is not root: all files of a layer belong to the container's root.
     Root,
 }
@@ -54,8 +62,8 @@ impl Owners {
     fn container_id(self, id: u32) -> u32 {
         match self {
             Self::Host => id,
-            Self::From(first) => {
-                id.checked_sub(first).filter(|id| *id < ID_RANGE_SIZE).unwrap_or(NOBODY)
+            Self::From { first, count } => {
+                id.checked_sub(first).filter(|id| *id < count).unwrap_or(NOBODY)
             }
             Self::Root => 0,
         }
@@ -84,7 +92,7 @@ impl Owners {
 }
 
 /// A reader that generates the archive on demand.
-pub(super) struct Pack {
+pub struct Pack {
     root: File,
     owners: Owners,
     /// A stack of the paths still to be packed.
@@ -104,7 +112,8 @@ pub(super) struct Pack {
 }
 
 impl Pack {
-    pub(super) fn open(directory: &Path, owners: Owners) -> io::Result<Self> {
+    /// Packs the contents of a directory.
+    pub fn open(directory: &Path, owners: Owners) -> io::Result<Self> {
         let root = File::open(directory)?;
         Ok(Self {
             pending: list_children(&root, Path::new(""))?,
@@ -123,7 +132,7 @@ impl Pack {
     }
 
     /// Leaves out those of these files and directories that contain nothing but each other.
-    pub(super) fn omit_mount_points(&mut self, candidates: &BTreeSet<PathBuf>) {
+    pub fn omit_mount_points(&mut self, candidates: &BTreeSet<PathBuf>) {
         // Children come before their parents.
         for path in candidates.iter().rev() {
             if self.is_empty(path).unwrap_or(false) {
@@ -142,7 +151,7 @@ impl Pack {
     }
 
     /// The file that could not be read, and the cause.
-    pub(super) fn failure(&self) -> Option<&str> {
+    pub fn failure(&self) -> Option<&str> {
         self.failure.as_deref()
     }
 
@@ -253,7 +262,7 @@ impl Pack {
         };
         let names = self.buffer[..length].to_vec();
         let overlay_prefix: &[u8] = match self.owners {
-            Owners::Host | Owners::From(_) => b"trusted.overlay.",
+            Owners::Host | Owners::From { .. } => b"trusted.overlay.",
             Owners::Root => b"user.overlay.",
         };
         let mut xattrs = Xattrs::new();
@@ -314,12 +323,13 @@ fn write_whiteout(path: &Path, out: &mut Vec<u8>) -> io::Result<()> {
     Entry::with_path(path).write(EntryType::Regular, 0, out)
 }
 
-pub(super) fn padding(length: u64) -> usize {
+/// The number of zero bytes that follow data of this length.
+pub fn padding(length: u64) -> usize {
     (length.wrapping_neg() % BLOCK_BYTES) as usize
 }
 
 /// A header, and the PAX records for what it cannot hold.
-pub(super) struct Entry {
+pub struct Entry {
     header: Header,
     records: Vec<u8>,
 }
@@ -345,7 +355,8 @@ impl Entry {
         Self::new(path, &attributes)
     }
 
-    pub(super) fn new(path: &Path, attributes: &Attributes) -> Self {
+    /// Starts the header of a file of any type.
+    pub fn new(path: &Path, attributes: &Attributes) -> Self {
         let mut entry = Self::with_path(path);
         entry.header.set_mode(attributes.mode);
         entry.header.set_uid(attributes.uid.into());
@@ -383,7 +394,8 @@ impl Entry {
         }
     }
 
-    pub(super) fn write_link(
+    /// Writes a hard link or a symbolic link.
+    pub fn write_link(
         mut self,
         kind: EntryType,
         target: &[u8],
@@ -396,7 +408,7 @@ impl Entry {
     }
 
     /// Writes the header of a regular file. The returned contents and their padding must follow.
-    pub(super) fn write_file(
+    pub fn write_file(
         mut self,
         path: &Path,
         file: File,
@@ -427,7 +439,8 @@ impl Entry {
         self.write_device(kind, metadata.rdev(), out)
     }
 
-    pub(super) fn write_device(
+    /// Writes a device or a named pipe.
+    pub fn write_device(
         mut self,
         kind: EntryType,
         device: u64,
@@ -438,7 +451,8 @@ impl Entry {
         self.write(kind, 0, out)
     }
 
-    pub(super) fn write(self, kind: EntryType, size: u64, out: &mut Vec<u8>) -> io::Result<()> {
+    /// Writes the header of an entry with `size` bytes of data.
+    pub fn write(self, kind: EntryType, size: u64, out: &mut Vec<u8>) -> io::Result<()> {
         let mut push = |mut header: Header, kind: EntryType, size: u64, data: &[u8]| {
             header.set_entry_type(kind);
             header.set_size(size);

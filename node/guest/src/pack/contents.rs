@@ -22,7 +22,7 @@ const REGIONS_MAX: usize = 16_384;
 const STAT_BLOCK_BYTES: u64 = 512;
 
 /// The data of a file's entry.
-pub(in crate::artifacts) struct Contents {
+pub struct Contents {
     file: File,
     /// The regions that remain to be read.
     regions: VecDeque<Range<u64>>,
@@ -42,7 +42,7 @@ impl Contents {
     }
 
     /// The number of bytes that are still to be read.
-    pub(in crate::artifacts) fn remaining(&self) -> u64 {
+    pub fn remaining(&self) -> u64 {
         self.regions.iter().map(|region| region.end - region.start).sum()
     }
 
