@@ -232,7 +232,10 @@ impl Backend for Call {
             Some((exec, child.signaller()));
         started.report(child.pid()).await;
         match child.attach(io, Target::Process).await {
-            AttachEnd::Exited(exit) => exit,
+            AttachEnd::Exited(exit) => {
+                machine::export_layer().await;
+                exit
+            }
             AttachEnd::HungUp | AttachEnd::Detached => {
                 Exit::Failed(Failure::new(FailureKind::Lost, "the main process is still running"))
             }

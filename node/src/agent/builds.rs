@@ -6,6 +6,7 @@ mod downloader;
 mod mounts;
 mod output;
 mod steps;
+mod vm_export;
 
 use std::{io, time::Duration};
 

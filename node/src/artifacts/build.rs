@@ -14,6 +14,7 @@ mod tree;
 use std::{
     collections::BTreeSet,
     fmt::Display,
+    fs::File,
     io,
     path::{Path, PathBuf},
 };
@@ -87,6 +88,19 @@ impl Images {
             Ok(files.map_err(io::Error::other)?.join(root))
         })
         .await
+    }
+
+    /// Unpacks the layer that a microVM has exported below `dir`, and returns the root of its files.
+    pub(crate) async fn unpack_export(
+        &self,
+        archive: File,
+        dir: PathBuf,
+    ) -> Result<PathBuf, Error> {
+        let _permit = self.unpacking().await?;
+        let store = self.clone();
+        let dir = dir.join(format!("{:016x}", rand::random::<u64>()));
+        let unpack = move || store.layers().unpack_into(io::BufReader::new(archive), &dir);
+        self.run_blocking("build-export", unpack).await
     }
 
     /// Runs blocking work whose errors are meant for the user of a build.

@@ -328,7 +328,9 @@ impl Provider for VmProvider {
         let levels =
             [Some(Isolation::KernelIsolated), has_kvm.then_some(Isolation::HardwareVirtualized)];
         let (artifacts, extra_features): (&[_], &[_]) = match self.machine_type {
-            MachineType::Microvm => (&[ArtifactType::ContainerImage], &[Feature::Snapshots]),
+            MachineType::Microvm => {
+                (&[ArtifactType::ContainerImage], &[Feature::Snapshots, Feature::Builds])
+            }
             // Snapshots are not supported: without the guest agent, a restored VM would keep the
             // address and random number generator state of the original.
             MachineType::Q35 => (

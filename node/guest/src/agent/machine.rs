@@ -4,6 +4,7 @@
 mod blocked_locks;
 mod clock;
 mod drivers;
+mod export;
 mod modprobe;
 mod network;
 mod preload;
@@ -31,6 +32,7 @@ use rustix::{
     time::{ClockId, Timespec, clock_settime},
 };
 
+pub(super) use self::export::export_layer;
 pub use self::modprobe::{MODPROBE, modprobe};
 use self::{
     drivers::{Drivers, OptionalDrivers},
@@ -215,6 +217,7 @@ impl MachineState {
             desired.writable_paths.iter().try_for_each(|path| root::keep_writable(path))?;
         }
         self.volumes.mount(desired)?;
+        export::configure(desired);
         if !desired.termination_message.is_empty() {
             let path = &desired.termination_message;
             self.files.write(path, 0o666, "").context(format_args!("mount {path}"))?;

@@ -23,6 +23,13 @@ pub const RETRIES_LOCKS: u64 = u64::MAX;
 pub const IMAGE_DISK: &str = "image";
 /// The serial number of the writable disk, in ext4.
 pub const WRITABLE_DISK: &str = "writable";
+/// If a volume has this mount point, the agent exports the writable layer to it when the main process
+/// has exited.
+pub const EXPORT_VOLUME: &str = "/dev/.boss-export";
+/// The file in that volume with the complete layer archive.
+pub const EXPORT_ARCHIVE: &str = "layer.tar";
+/// The file in that volume with the reason why there is no archive.
+pub const EXPORT_ERROR: &str = "error";
 
 /// A request to the VM.
 #[derive(Clone, PartialEq, prost::Message)]

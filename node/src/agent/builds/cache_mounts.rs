@@ -34,21 +34,27 @@ const DISK_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A step acquires all its caches at once, so that two steps cannot deadlock.
 static ACQUIRING: Mutex<()> = Mutex::new(());
 
-struct Cache {
-    dir: PathBuf,
-    is_locked: bool,
-    access: Access,
+/// A directory of the node that a step mounts.
+pub(super) struct Cache {
+    pub(super) dir: PathBuf,
+    pub(super) is_locked: bool,
+    pub(super) access: Access,
+}
+
+impl Cache {
+    pub(super) fn data(&self) -> PathBuf {
+        self.dir.join(DATA)
+    }
 }
 
 impl Builds {
-    /// Waits until the step may use its caches, and mounts them.
-    pub(super) async fn mount_caches(
+    /// Points the step's cache mounts at their directories, which must then be acquired.
+    pub(super) fn add_caches(
         &self,
         namespace: &str,
-        pod: &Uid,
         run: &Run,
         container: &mut Container,
-    ) -> Result<(), Error> {
+    ) -> Result<Vec<Cache>, Error> {
         let root = self.images.build_dir(Area::CacheMounts, namespace);
         let mut caches = Vec::new();
         for mount in &run.mounts {
@@ -58,13 +64,16 @@ impl Builds {
             volume_at(container, target)?.source = dir.join(DATA);
             caches.push(Cache { dir, is_locked: *locked, access: *access });
         }
-        if caches.is_empty() {
-            return Ok(());
-        }
-        while !try_acquire(&caches, pod, &self.index)? {
+        Ok(caches)
+    }
+
+    /// Waits until the pod may use the caches, and creates the missing ones.
+    pub(super) async fn acquire_caches(&self, pod: &Uid, caches: &[Cache]) -> Result<(), Error> {
+        let Some(first) = caches.first() else { return Ok(()) };
+        while !try_acquire(caches, pod, &self.index)? {
             tokio::time::sleep(LOCK_POLL_INTERVAL).await;
         }
-        let watch = self.clone().stop_when_disk_is_full(pod.clone(), root);
+        let watch = self.clone().stop_when_disk_is_full(pod.clone(), first.dir.clone());
         let token = self.tasks.token();
         self.tasks.spawn("cache-mount", OnExit::Log, async move {
             token.run_until_cancelled(Box::pin(watch)).await;

@@ -40,6 +40,7 @@ impl Builds {
     ) -> Result<(), Error> {
         let pod_uid = spec.id.pod_uid();
         let mut secrets = Vec::new();
+        let mut caches = Vec::new();
         let operation: Operation = serde_json::from_str(step)?;
         match (&operation, &mut spec.workload) {
             (Operation::Run(run), Workload::Container(container)) => {
@@ -47,13 +48,16 @@ impl Builds {
                     Box::pin(self.fill(&spec.namespace, mount, container)).await?;
                 }
                 secrets = secret_values(run, container, values)?;
-                self.mount_caches(&spec.namespace, &pod_uid, run, container).await?;
+                caches = self.add_caches(&spec.namespace, run, container)?;
             }
             (Operation::Copy(copy), _) => downloader::install(copy, spec)?,
             _ => {}
         }
+        if let Workload::Container(container) = &mut spec.workload {
+            caches.extend(self.add_export_volume(&spec.namespace, &pod_uid, container));
+        }
         self.index.set_build_secrets(&pod_uid, secrets);
-        Ok(())
+        self.acquire_caches(&pod_uid, &caches).await
     }
 
     async fn fill(

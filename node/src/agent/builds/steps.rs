@@ -62,12 +62,23 @@ impl Builds {
         if let Some((_, content)) = self.images.snapshot(&call.snapshot_uid) {
             return Ok(content);
         }
-        if let Some(Operation::Run(_)) = operation {
-            return Box::pin(self.capture(call, &sandbox.ok_or(Error::Other(NO_FILES))?)).await;
-        }
-        let mut step = Box::pin(self.gather(namespace, call, operation)).await?;
-        step.downloads = sandbox.as_ref().and_then(downloads);
-        Ok(Box::pin(self.images.build_step(step)).await?)
+        let Some(sandbox) = sandbox else {
+            if !call.pod_uid.is_empty() {
+                return Err(Error::Other(NO_FILES));
+            }
+            let step = Box::pin(self.gather(namespace, call, operation)).await?;
+            return Ok(Box::pin(self.images.build_step(step)).await?);
+        };
+        let exported = self.exported_layer(namespace, &sandbox).await?;
+        let content = if let Some(Operation::Run(_)) = operation {
+            Box::pin(self.capture(call, &sandbox, exported)).await?
+        } else {
+            let mut step = Box::pin(self.gather(namespace, call, operation)).await?;
+            step.downloads = downloads(&sandbox, exported);
+            Box::pin(self.images.build_step(step)).await?
+        };
+        self.remove_export(namespace, &sandbox).await;
+        Ok(content)
     }
 
     /// The sandbox of a step's pod.
@@ -189,13 +200,17 @@ impl Builds {
         &self,
         call: &v1::StepCall,
         sandbox: &Sandbox,
+        exported: Option<PathBuf>,
     ) -> Result<v1::ImageContent, Error> {
         let (image, targets) = self.image_and_mounts(sandbox).ok_or(Error::Other(NO_FILES))?;
         check_layer_count(&image.layers)?;
         let mut capture = self.images.begin_capture(0, call.bytes_max).await?;
         let _cancel_on_drop = capture.cancellation().drop_guard();
         capture.omit_mount_points(build::mount_points(&image.layers, &targets));
-        sandbox.runtime.capture(&sandbox.id, &mut capture).await?;
+        match exported {
+            Some(layer) => capture.add_layer(&layer, None).await?,
+            None => sandbox.runtime.capture(&sandbox.id, &mut capture).await?,
+        }
         // The capture is partial if the pod was deleted meanwhile.
         if !self.index.is_current(sandbox) {
             return Err(Error::Other(NO_FILES));
@@ -220,9 +235,9 @@ impl Builds {
 }
 
 /// The writable layer of a downloader that has succeeded. No process can change it any more.
-fn downloads(sandbox: &Sandbox) -> Option<PathBuf> {
+fn downloads(sandbox: &Sandbox, exported: Option<PathBuf>) -> Option<PathBuf> {
     sandbox.runtime.inspect(&sandbox.id).ok()?.exit.filter(|exit| exit.is_success())?;
-    Some(sandbox.dir()?.join(FILES).join(UPPER))
+    exported.or_else(|| Some(sandbox.dir()?.join(FILES).join(UPPER)))
 }
 
 fn require_layers(image: ImageGuard) -> Result<ImageGuard, Error> {

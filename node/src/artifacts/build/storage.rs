@@ -68,6 +68,11 @@ impl Images {
         self.settings().dir.join("builds").join(&*BOOT_ID).join(area.name()).join(namespace)
     }
 
+    /// Removes one item of an area.
+    pub(crate) async fn remove_build_files(&self, item: PathBuf) -> Result<(), Error> {
+        self.run_build_task(move |_| remove_tree(&item)).await
+    }
+
     /// Removes expired items, and the least recently used ones where space is short.
     pub(crate) async fn collect_build_files(
         &self,

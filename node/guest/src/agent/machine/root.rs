@@ -44,6 +44,7 @@ impl Disks {
         mount(&self.writable, "/disk", "ext4", MountFlags::NOATIME, options)
             .context("mount the writable disk")?;
         ["/disk/upper", "/disk/work"].into_iter().try_for_each(fs::create_dir_all)?;
+        let _ = super::export::UPPER.set(File::open("/disk/upper")?);
         let options = c"lowerdir=/image,upperdir=/disk/upper,workdir=/disk/work";
         mount("overlay", "/new", "overlay", MountFlags::empty(), options)
             .context("mount the root file system")?;
