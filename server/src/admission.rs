@@ -6,6 +6,7 @@
 
 mod accounts;
 mod autoscalers;
+mod built_images;
 mod built_in;
 mod change;
 mod checks;

@@ -6,6 +6,7 @@ pub mod permissions;
 
 mod audit;
 mod auth;
+mod builds;
 mod certificates;
 mod cluster;
 mod forward;
@@ -22,6 +23,7 @@ pub(crate) use self::tokens::Issuer as TokenIssuer;
 pub use self::{
     audit::AuditService,
     auth::AuthService,
+    builds::BuildsService,
     certificates::CertificatesService,
     cluster::ClusterService,
     forward::{ForwardParts, ForwardService},

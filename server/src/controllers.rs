@@ -3,6 +3,7 @@
 
 mod admission;
 mod backpressure;
+mod builds;
 mod conditions;
 mod driver;
 mod events;
@@ -166,6 +167,7 @@ pub fn start(parts: &ControllerDeps) {
     });
     parts.spawn(&shared, Lifetimes::new);
     parts.spawn(&shared, PodSnapshots::new);
+    parts.spawn(&shared, builds::Builds::new);
     parts.spawn(&shared, |context| Namespaces::new(context.leader, context.backpressure));
     parts.spawn(&shared, |context| {
         GarbageCollector::new(context.leader, context.events, context.backpressure)

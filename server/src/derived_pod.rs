@@ -145,7 +145,7 @@ pub(crate) fn renew_expiry(spec: &mut v1::PodSpec) {
 /// Adds a preferred node affinity for the source's node, where the forks can share the local copy
 /// of the files. The term has the lowest weight, so it does not outweigh the pod's other
 /// preferences.
-fn prefer_node(spec: &mut v1::PodSpec, node: &str) {
+pub(crate) fn prefer_node(spec: &mut v1::PodSpec, node: &str) {
     const LABEL: &str = "kubernetes.io/hostname";
     let preferred = &mut spec.affinity.get_or_insert_default().preferred;
     // Remove the preference that the source got if it is a fork itself.

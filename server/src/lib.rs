@@ -19,6 +19,7 @@ pub mod api;
 mod api_proxy;
 pub mod audit;
 pub mod auth;
+mod builds;
 mod derived_pod;
 pub mod flow_control;
 pub mod members;

@@ -92,7 +92,10 @@ impl EscalationCheck<'_> {
         for reference in references::newly_given(old, object).into_iter().chain(snapshots) {
             let decision =
                 self.view.authorize(&self.identity.caller(), &Attributes::to_reference(&reference));
-            if !decision.allowed && !self.view.is_free_to_reference(&reference) {
+            if !decision.allowed
+                && !self.view.is_free_to_reference(&reference)
+                && !crate::builds::is_image(self.view, &reference)
+            {
                 let reason = format!("the pod references {reference}: {}", decision.reason);
                 return Err(Refusal::Forbidden { reason });
             }

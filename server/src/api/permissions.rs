@@ -142,6 +142,8 @@ const METHODS: &[(&str, Access)] = &[
     // These permissions are on the claims of the namespace that the volume came from.
     ("/boss.v1.Volumes/List", permission("list")),
     ("/boss.v1.Volumes/Restore", permission("create")),
+    ("/boss.v1.Builds/Start", permission("create")),
+    ("/boss.v1.Builds/Follow", permission("get")),
     ("/boss.v1.Volumes/Purge", permission("delete")),
     ("/boss.v1.Sandboxes/Fork", permission("create")),
     ("/boss.v1.Sandboxes/Restore", permission("patch")),
@@ -264,7 +266,8 @@ pub fn is_always_audited(method: &str) -> bool {
 
 /// The methods with long-lived responses, which the middleware ends when the caller's credential
 /// expires.
-const STREAMS: [&str; 22] = [
+const STREAMS: &[&str] = &[
+    "/boss.v1.Builds/Follow",
     "/boss.v1.NetworkRules/Watch",
     "/boss.v1.Registry/Watch",
     "/boss.v1.Registry/WriteStream",
@@ -331,7 +334,7 @@ pub fn flow_class(method: &str) -> FlowClass {
         return FlowClass::Read;
     }
     // These calls mostly wait, and queue each of their writes themselves.
-    if method.starts_with("/boss.v1.Sandboxes/") {
+    if method.starts_with("/boss.v1.Sandboxes/") || method.starts_with("/boss.v1.Builds/") {
         return FlowClass::Watch;
     }
     if method.starts_with("/boss.v1.Pools/") {
@@ -496,6 +499,7 @@ mod tests {
     fn every_method_is_audited_by_the_log_or_as_a_request_or_is_a_read() {
         // These produce Raft log entries, which name their caller.
         let logged = [
+            "/boss.v1.Builds/Start",
             "/boss.v1.Registry/Create",
             "/boss.v1.Registry/Update",
             "/boss.v1.Registry/UpdateStatus",
@@ -524,6 +528,7 @@ mod tests {
         ];
         // These change nothing, and are audited only if reads are.
         let reads = [
+            "/boss.v1.Builds/Follow",
             "/boss.v1.Registry/Get",
             "/boss.v1.Registry/List",
             "/boss.v1.Registry/Watch",

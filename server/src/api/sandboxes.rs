@@ -186,7 +186,7 @@ impl SandboxCall<'_> {
     }
 }
 
-fn new_request_id(view: &View) -> RequestId {
+pub(super) fn new_request_id(view: &View) -> RequestId {
     let nonce = Digest::of(&[Uid::random().as_str().as_bytes()]).to_bytes().to_vec().into();
     RequestId { seen_revision: view.revision().0, nonce }
 }

@@ -14,9 +14,10 @@ use boss_proto::{
     raft::v1::peer_server::PeerServer,
     v1::{
         audit_server::AuditServer, auth_server::AuthServer, blobs_server::BlobsServer,
-        build_contexts_server::BuildContextsServer, certificates_server::CertificatesServer,
-        cluster_server::ClusterServer, commands_server::CommandsServer, files_server::FilesServer,
-        images_server::ImagesServer, login_server::LoginServer, node_join_server::NodeJoinServer,
+        build_contexts_server::BuildContextsServer, builds_server::BuildsServer,
+        certificates_server::CertificatesServer, cluster_server::ClusterServer,
+        commands_server::CommandsServer, files_server::FilesServer, images_server::ImagesServer,
+        login_server::LoginServer, node_join_server::NodeJoinServer,
         node_sessions_server::NodeSessionsServer, placement_server::PlacementServer,
         pod_snapshots_server::PodSnapshotsServer, pods_server::PodsServer,
         pools_server::PoolsServer, sandbox_classes_server::SandboxClassesServer,
@@ -39,9 +40,9 @@ use tower::{
 use super::fast_path::{FastPath, FastPathLayer};
 use crate::{
     api::{
-        self, AuditService, AuthService, CertificatesService, ClusterService, ForwardService,
-        HealthService, JoinService, PlacementService, PoolsService, RegistryService,
-        SandboxesService, TokensParts, TokensService, middleware::AuthorizeLayer,
+        self, AuditService, AuthService, BuildsService, CertificatesService, ClusterService,
+        ForwardService, HealthService, JoinService, PlacementService, PoolsService,
+        RegistryService, SandboxesService, TokensParts, TokensService, middleware::AuthorizeLayer,
     },
     audit::Audit,
     auth::{AccessChanges, Authenticator, oidc::Provider},
@@ -184,6 +185,15 @@ impl Services {
                 .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
             .add_service(
+                BuildsServer::new(BuildsService::new(
+                    self.raft.clone(),
+                    self.writes.clone(),
+                    self.reads.clone(),
+                    self.sessions.clone(),
+                ))
+                .max_decoding_message_size(REQUEST_BYTES_MAX),
+            )
+            .add_service(
                 SandboxesServer::new(SandboxesService::new(
                     self.raft.clone(),
                     self.writes.clone(),
@@ -278,6 +288,7 @@ fn reflection_builder() -> tonic_reflection::server::Builder<'static> {
         "boss.v1.Pods",
         "boss.v1.Commands",
         "boss.v1.Files",
+        "boss.v1.Builds",
         "boss.v1.Pools",
         "boss.v1.Sandboxes",
         "boss.v1.SandboxClasses",

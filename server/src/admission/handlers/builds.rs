@@ -1,12 +1,22 @@
 //! The admission handlers of builds, their cache and image tags.
 
-use boss_proto::{builds, key::Key, kind::Kind, v1};
+use boss_proto::{builds, intent::NetworkMode, key::Key, kind::Kind, v1};
 use boss_raft::state::rbac::Attributes;
 
 use super::{Handler, Request};
 use crate::admission::{Refusal, Report, validate::build};
 
 impl Handler for v1::Build {
+    /// Unlike other pods, steps have a network by default: most of them download packages.
+    fn mutate(&mut self, _request: &Request<'_>, _report: &mut Report) {
+        let template = self.spec.get_or_insert_default().template.get_or_insert_default();
+        let pod = template.spec.get_or_insert_default();
+        let network = pod.network.get_or_insert_default();
+        if network.mode.is_empty() && !pod.host_network {
+            network.mode = NetworkMode::Nat.to_string();
+        }
+    }
+
     fn validate(&self, request: &Request<'_>, report: &mut Report) {
         if let Some(spec) = &self.spec {
             build::check(spec, report);

@@ -31,6 +31,7 @@ impl Handler for v1::Pod {
         } else {
             context.fill_runtime(key, old, self, &mut Report::default());
         }
+        context.fill_built_images(old, self, report);
         context.fill_lifetime(old, self, report);
         if let Some(old) = old {
             keep_server_fields(old, self);

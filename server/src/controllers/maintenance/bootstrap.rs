@@ -230,6 +230,9 @@ const WRITE: [&str; 4] = ["create", "update", "patch", "delete"];
 const NETWORK_POLICIES: &str = "networkpolicies";
 /// The resources that the roles lacked before apply version 9.
 const ADDED_FOR_SANDBOXES: &[&str] = &[
+    BUILDS[0],
+    BUILDS[1],
+    BUILDS[2],
     NETWORK_POLICIES,
     "runtimeclasses",
     "sandboxpools",
@@ -240,9 +243,11 @@ const ADDED_FOR_SANDBOXES: &[&str] = &[
     "ingressclasses",
 ];
 /// The resources that the roles lacked before apply version 11.
-const ADDED_WITH_EXTENSIONS: &[&str] = &["endpoints", "endpointslices", "ingressclasses"];
+const ADDED_WITH_EXTENSIONS: &[&str] =
+    &[BUILDS[0], BUILDS[1], BUILDS[2], "endpoints", "endpointslices", "ingressclasses"];
 /// Not granted to `view`, because `get` on a snapshot gives access to its files.
 const SNAPSHOTS: &str = "podsnapshots";
+const BUILDS: [&str; 3] = ["builds", "buildcacheentries", "imagetags"];
 const CLAIM: &str = "sandboxpools/claim";
 const REVOCATIONS: &str = "revocations";
 /// The resources with which users run workloads.
@@ -310,12 +315,13 @@ const READ_ONLY: [&str; 12] = [
 ];
 
 fn roles() -> [Object; 6] {
-    let read_all = [&WORKLOADS[..], &READ_ONLY[..]].concat();
+    let read_all = [&WORKLOADS[..], &READ_ONLY[..], &BUILDS[..]].concat();
     let view = [rule(&READ, &read_all), rule(&["get"], &["pods/log"]), cluster_status_rule()];
     let write = [
         rule(&WRITE, &[&WORKLOADS[..], &SCALE].concat()),
         rule(&["create"], &EXEC),
         rule(&["create"], &[CLAIM]),
+        rule(&WRITE, &BUILDS),
         rule(&[&READ[..], &WRITE].concat(), &[SNAPSHOTS]),
     ];
     // No `get`: an upgrade would reveal every Secret to subjects already bound to the role.
@@ -479,7 +485,7 @@ mod tests {
             "namespaces",
             "nodes",
         ];
-        let current_resources = [&WORKLOADS[..], &READ_ONLY[..]].concat();
+        let current_resources = [&WORKLOADS[..], &READ_ONLY[..], &BUILDS[..]].concat();
         let view_with = |resources: &[&str], paths: &[&str], verbs: &[&str]| {
             let state = PolicyRule {
                 verbs: to_strings(verbs),

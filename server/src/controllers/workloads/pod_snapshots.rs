@@ -4,7 +4,7 @@
 
 mod calls;
 mod copies;
-mod source;
+pub(crate) mod source;
 
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap, HashSet},
@@ -114,6 +114,8 @@ impl PodSnapshots {
         let spec = snapshot.spec.clone().unwrap_or_default();
         match Phase::of(snapshot) {
             Phase::Failed => return status,
+            // The build controller stores its images itself.
+            Phase::Pending if crate::builds::is_built(snapshot) => return status,
             Phase::Pending => return self.capture(round, record, &spec),
             Phase::Captured | Phase::Ready | Phase::Lost => {}
         }

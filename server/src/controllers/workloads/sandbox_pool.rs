@@ -39,6 +39,7 @@ impl Workload for SandboxPools {
         Kind::ServiceAccount,
         Kind::LimitRange,
         Kind::PodSnapshot,
+        Kind::ImageTag,
         Kind::RuntimeClass,
         Kind::AdmissionPolicy,
         Kind::MutatingWebhookConfiguration,
@@ -112,6 +113,7 @@ impl Workload for SandboxPools {
             | Kind::ConfigMap
             | Kind::ServiceAccount
             | Kind::LimitRange
+            | Kind::ImageTag
             | Kind::PodSnapshot => pools_in(Some(&record.key.namespace)),
             Kind::Node => {
                 let is_same = event

@@ -22,6 +22,7 @@ use tonic::{Request, Response, Status};
 use super::{ready_first, usable_snapshot};
 use crate::{
     auth::Identity,
+    builds,
     error::Error,
     reads::{Consistency, Reads},
     sessions::Sessions,
@@ -135,8 +136,23 @@ fn resolve_image(
     let key = Key::new(Kind::PodSnapshot, namespace, name);
     let snapshot = view.get(&key).and_then(|record| v1::PodSnapshot::from_object(&record.object));
     let is_assigned = snapshot.is_some_and(|snapshot| is_assigned(snapshot, node));
-    if !is_assigned && !has_pod(view, node, namespace, |name| name == image) {
+    if !is_assigned
+        && !has_pod(view, node, namespace, |name| name == image)
+        && !builds::is_step_input(view, node.as_str(), namespace, image)
+    {
         return Err(forbidden());
+    }
+    if let Some(entry) = view.get(&Key::new(Kind::BuildCacheEntry, namespace, name))
+        && let Some(spec) = builds::entry_spec(entry).filter(|spec| spec.content.is_some())
+    {
+        return Ok(v1::ResolvedImage {
+            snapshot_uid: entry.metadata().uid.clone(),
+            content: spec.content.clone(),
+            nodes: Vec::from_iter(
+                (spec.node_name != node.as_str()).then(|| spec.node_name.clone()),
+            ),
+            ..v1::ResolvedImage::default()
+        });
     }
     let (snapshot_uid, status) = usable_snapshot(view, &key)?;
     let others = status.nodes.iter().filter(|other| *other != node.as_str()).cloned().collect();
@@ -189,6 +205,13 @@ fn review(view: &View, node: &NodeName, uids: Vec<String>) -> v1::SnapshotReview
             Phase::Failed => drop(deleted.insert(uid)),
             Phase::Ready if !is_assigned(snapshot, node) && !lacks_copies => unassigned.push(uid),
             Phase::Pending | Phase::Captured | Phase::Ready | Phase::Lost => {}
+        }
+    }
+    for entry in view.list(Kind::BuildCacheEntry, None) {
+        let Some(uid) = deleted.take(&entry.metadata().uid) else { continue };
+        let finished = builds::entry_spec(entry).filter(|spec| !builds::is_pending(spec));
+        if finished.is_some_and(|spec| spec.node_name != node.as_str()) {
+            unassigned.push(uid);
         }
     }
     v1::SnapshotReview { deleted: deleted.into_iter().collect(), unassigned }

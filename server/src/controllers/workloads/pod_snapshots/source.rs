@@ -64,7 +64,7 @@ pub(super) fn container_with_user(pod: &v1::Pod, name: &str) -> Option<v1::Conta
 }
 
 /// Returns the remaining `snapshots.storage` quota, if the namespace has one.
-pub(super) fn quota_left(view: &View, namespace: &str) -> Option<u64> {
+pub(crate) fn quota_left(view: &View, namespace: &str) -> Option<u64> {
     let resource = QuotaResource::SnapshotStorage;
     let limits = view.list(Kind::ResourceQuota, Some(namespace)).filter_map(|record| {
         let spec = v1::ResourceQuota::from_object(&record.object)?.spec.as_ref()?;
@@ -76,7 +76,7 @@ pub(super) fn quota_left(view: &View, namespace: &str) -> Option<u64> {
 
 /// Returns the status of a snapshot that `node` has captured. Checks its size against the remaining
 /// quota and deducts it, because other snapshots may have been captured in the meantime.
-pub(super) fn captured_status(
+pub(crate) fn captured_status(
     mut status: PodSnapshotStatus,
     node: &str,
     content: &v1::ImageContent,
@@ -115,6 +115,7 @@ pub(super) fn snapshots_in_use<'a>(view: &'a View, namespace: &str) -> Vec<&'a s
     });
     let specs = pods.chain(workloads).filter_map(|record| references::spec_of(&record.object));
     let mut names: Vec<_> = specs.flat_map(snapshots::used_by).collect();
+    names.extend(crate::builds::retained_snapshots(view, namespace));
     names.sort_unstable();
     names
 }

@@ -1,0 +1,81 @@
+//! Resolves the names of built images in pods. A pod keeps the image that the name had when the pod
+//! was created, and validating policies see the snapshot, never a registry's name.
+
+use std::collections::BTreeMap;
+
+use boss_proto::{
+    builds::{BUILT_IMAGES_ANNOTATION, STEP_ANNOTATION},
+    intent::SandboxClass,
+    snapshots,
+    v1::{Container, Pod, PodSpec},
+};
+
+use super::{AdmissionContext, Report};
+use crate::{auth::Identity, builds};
+
+impl AdmissionContext<'_> {
+    /// Replaces tagged image names by their snapshots, and protects the pods of build steps.
+    pub(super) fn fill_built_images(&self, old: Option<&Pod>, pod: &mut Pod, report: &mut Report) {
+        if annotation(pod, STEP_ANNOTATION) != old.and_then(|old| annotation(old, STEP_ANNOTATION))
+            && *self.identity != Identity::for_controller(builds::CONTROLLER)
+        {
+            let field = format!("metadata.annotations[{STEP_ANNOTATION:?}]");
+            report.add(field, "is set by the build controller only", "use `bossctl build`");
+        }
+        match old {
+            Some(old) => keep_images(old, pod),
+            None => self.resolve_tags(pod),
+        }
+    }
+
+    fn resolve_tags(&self, pod: &mut Pod) {
+        let (Some(metadata), Some(spec)) = (&mut pod.metadata, &mut pod.spec) else { return };
+        let resolve = |container: &Container| {
+            let tag = builds::find_tag(self.view, &metadata.namespace, &container.image)?;
+            builds::tagged_snapshot(tag).map(snapshots::image)
+        };
+        let class = SandboxClass::resolve(spec);
+        if !matches!(class, Ok(SandboxClass::Container | SandboxClass::Microvm)) {
+            return;
+        }
+        let Some(first) = containers(spec).find_map(resolve) else { return };
+        if !builds::uses_tags(spec) {
+            let message = format!(
+                "the pod has access to its node, so its images come from registries: to run the built image, name it as {first}"
+            );
+            return self.warn("built-images", message);
+        }
+        let mut names = BTreeMap::new();
+        for container in spec.containers.iter_mut().chain(&mut spec.init_containers) {
+            if let Some(image) = resolve(container) {
+                names
+                    .insert(container.name.clone(), std::mem::replace(&mut container.image, image));
+            }
+        }
+        let names = serde_json::json!(names).to_string();
+        metadata.annotations.insert(BUILT_IMAGES_ANNOTATION.to_owned(), names);
+    }
+}
+
+/// Lets the manifest that created a pod be applied again.
+fn keep_images(old: &Pod, pod: &mut Pod) {
+    let Some(recorded) = annotation(old, BUILT_IMAGES_ANNOTATION) else { return };
+    let (Some(stored), Some(spec)) = (&old.spec, &mut pod.spec) else { return };
+    let names: BTreeMap<String, String> = serde_json::from_str(recorded).unwrap_or_default();
+    let updated = spec.containers.iter_mut().chain(&mut spec.init_containers);
+    for (container, before) in updated.zip(containers(stored)) {
+        if container.name == before.name && names.get(&container.name) == Some(&container.image) {
+            container.image.clone_from(&before.image);
+        }
+    }
+    let annotations = &mut pod.metadata.get_or_insert_default().annotations;
+    annotations.insert(BUILT_IMAGES_ANNOTATION.to_owned(), recorded.clone());
+}
+
+fn containers(spec: &PodSpec) -> impl Iterator<Item = &Container> {
+    spec.containers.iter().chain(&spec.init_containers)
+}
+
+fn annotation<'a>(pod: &'a Pod, name: &str) -> Option<&'a String> {
+    pod.metadata.as_ref()?.annotations.get(name)
+}
