@@ -7,6 +7,7 @@ from ._config import Config
 from ._errors import (
     ApiError,
     BossError,
+    BuildFailed,
     CommandFailed,
     CommandTimeout,
     ConfigError,
@@ -31,6 +32,7 @@ __all__ = [
     "AsyncSandbox",
     "AsyncWatch",
     "BossError",
+    "BuildFailed",
     "Client",
     "Command",
     "CommandFailed",

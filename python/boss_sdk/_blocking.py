@@ -110,6 +110,7 @@ class Client(_Wrapper[AsyncClient]):
         self.close()
 
     close = _blocking(AsyncClient.close)
+    build = _blocking(AsyncClient.build)
     classes = _blocking(AsyncClient.classes)
     delete_pool = _blocking(AsyncClient.delete_pool)
     delete_snapshot = _blocking(AsyncClient.delete_snapshot)

@@ -2,13 +2,16 @@
 
 import asyncio
 import json
+import os
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any, Self
 from weakref import WeakValueDictionary
 
-from . import _schema
+from . import _build, _schema
 from ._config import Config
+from ._context import Context, read_text
 from ._errors import ApiError, NotFound, PermissionDenied
 from ._transport import Transport, receive
 
@@ -50,6 +53,43 @@ class AsyncClient:
     async def close(self) -> None:
         """Closes the connections. Sandboxes keep running."""
         await self._transport.close()
+
+    async def build(
+        self,
+        directory: str | os.PathLike[str],
+        *tags: str,
+        dockerfile: str | os.PathLike[str] = "Dockerfile",
+        build_args: Mapping[str, str] | None = None,
+        target: str = "",
+        secrets: Mapping[str, str | bytes] | None = None,
+        no_cache: bool = False,
+        docker_config: Mapping[str, Any] | None = None,
+        spec: Mapping[str, Any] | None = None,
+        on_output: Callable[[bytes], object] | None = None,
+    ) -> str:
+        """Builds an image, and returns a reference to exactly that image. Canceling the call cancels the build.
+
+        `dockerfile` is relative to `directory`. `docker_config` is a Docker config.json with the credentials for private
+        base images. `spec` sets other fields of the Build, as in a manifest.
+        """
+        path = Path(directory, dockerfile)
+        name = f"build-{os.urandom(8).hex()}"
+        fields = {"dockerfile": read_text(path), "tags": tags, "build_args": build_args, "target": target, "no_cache": no_cache}
+        request = _schema.message(
+            "StartBuildRequest",
+            build={"metadata": {"namespace": self.namespace, "name": name}, "spec": fields},
+            secrets={key: value.encode() if isinstance(value, str) else value for key, value in (secrets or {}).items()},
+            docker_config=json.dumps(docker_config).encode() if docker_config else b"",
+        )
+        _schema.merge(spec or {}, request.build.spec)
+        context = await asyncio.to_thread(Context, Path(directory), path)
+        _schema.merge(await _build.upload(self._transport, self.namespace, context), request.build.spec.context)
+        try:
+            await _build.start(self._transport, request)
+            return f"snapshot.boss.dev/{await _build.Follower(self._transport, self.namespace, name).wait(on_output)}"
+        except asyncio.CancelledError:
+            await self._delete("Build", name)
+            raise
 
     async def classes(self) -> list[SandboxClass]:
         """Lists the sandbox classes and where each can run now."""

@@ -56,6 +56,14 @@ class OutputLost(BossError):
     """A part of a command's output is no longer kept, or exceeds the caller's limit."""
 
 
+class BuildFailed(BossError):
+    """An image build failed at `line`. `output` is the end of that step's output, and `debug_image` has its files."""
+
+    line = 0
+    output = ""
+    debug_image = ""
+
+
 class CommandFailed(BossError):
     """A command that ran with `check=True` exited with a code other than 0."""
 

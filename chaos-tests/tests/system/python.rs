@@ -74,6 +74,16 @@ async fn the_sdk_copies_directories() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn the_sdk_builds_images() {
+    if !Clients::are_installed() {
+        return;
+    }
+    let cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
+    let python = with_sdk(&cluster, Vec::new()).await;
+    python.succeed(&[source_path("python/tests/test_build.py")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn the_examples_run() {
     if !Clients::are_installed() {
         return;
