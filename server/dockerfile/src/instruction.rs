@@ -218,7 +218,11 @@ impl Instruction {
         self.flag_values(name).next().unwrap_or_default()
     }
 
+    /// Whether the builder has variables to expand. Those in a command are left to its shell.
     pub(crate) fn has_variables(&self) -> bool {
+        if self.keyword == Keyword::Run {
+            return self.flag_values("mount").any(|mount| mount.contains('$'));
+        }
         self.text.contains('$') || self.heredocs.iter().any(|heredoc| heredoc.body.contains('$'))
     }
 

@@ -95,7 +95,13 @@ fn takes_heredocs(instruction: &Instruction, escape: char) -> Result<bool, Error
 fn heredoc_markers(line: &str) -> Vec<Heredoc> {
     let mut markers = Vec::new();
     let mut words = words(line, '\\');
+    // In `$(( 1 << 2 ))`, the operator is a shift.
+    let mut is_arithmetic = false;
     while let Some(word) = words.next() {
+        is_arithmetic = (is_arithmetic || word.contains("$((")) && !word.contains("))");
+        if is_arithmetic {
+            continue;
+        }
         let name = if word == "<<" { words.next().unwrap_or_default() } else { "" };
         markers.extend(heredoc_marker(&format!("{word}{name}")));
     }
