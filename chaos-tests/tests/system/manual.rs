@@ -145,6 +145,7 @@ pages! {
     binaries_are_installed_and_removed: "get-started/install",
     machines_are_added_replaced_and_removed: "operate/servers-and-nodes",
     a_cluster_is_upgraded_machine_by_machine: "operations",
+    images_are_built: "workloads/builds",
     pods_are_reached_by_name: "workloads/services",
     pods_are_run_and_inspected: "workloads/pods" & "workloads/manifests"
         & "workloads/logs-and-exec" & "workloads/service-accounts" & "workloads/leases",

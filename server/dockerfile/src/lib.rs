@@ -1,6 +1,6 @@
 //! The Dockerfile front end: parses a Dockerfile, and plans its build. Pure: no I/O and no clock.
 //!
-//! The language is that of BuildKit. Decision 0143 lists the differences.
+//! The language is that of BuildKit. docs/workloads/builds.md lists the differences.
 
 mod config;
 mod error;
