@@ -88,6 +88,7 @@ mod bossctl;
 mod bossctl_safety;
 mod bugs;
 mod dev_cluster;
+mod dockerfiles;
 mod e2b;
 mod examples;
 mod kubernetes;

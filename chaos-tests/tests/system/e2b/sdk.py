@@ -326,6 +326,21 @@ class Templates(Case):
         self.assertEqual(box.commands.run('cat note copies/index.html; echo "$MODE"').stdout, "built as user\npagea `b`\n")
         self.assertEqual((self.serve(box), box.get_info().memory_mb), (200, 256))
 
+    def test_tags_name_builds_that_share_their_cached_steps(self):
+        shared = e2b.Template().from_image(IMAGE).run_cmd("echo $RANDOM$RANDOM >random")
+        first = e2b.Template.build(shared, "tagged:v1")
+        second = e2b.Template.build(shared.set_envs({"TEXT": '$HOME "a"\nRUN b\\'}), "tagged:v2", tags=["stable"])
+        e2b.Template.assign_tags("tagged:v1", ["stable", "old"])
+        e2b.Template.remove_tags("tagged", "v1")
+        tags = {tag.tag: str(tag.build_id) for tag in e2b.Template.get_tags("tagged")}
+        self.assertEqual(tags, {"old": first.build_id, "stable": first.build_id, "v2": second.build_id})
+        old, new = self.create("tagged:stable"), self.create(f"tagged:{second.build_id}")
+        self.assertEqual(old.files.read("random"), new.files.read("random"))
+        self.assertEqual([box.commands.run('printf %s "$TEXT"').stdout for box in (old, new)], ["", '/home/user "a"\nRUN b\\'])
+        self.assertRaisesRegex(e2b.SandboxException, "tag 'v1' does not exist", Sandbox.create, "tagged:v1")
+        Sandbox.delete_snapshot("tagged")
+        self.assertFalse(e2b.Template.exists("tagged"))
+
 
 class Tenants(Case):
     def test_a_tenant_reaches_only_its_own_sandboxes(self):
