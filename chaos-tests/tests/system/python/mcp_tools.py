@@ -32,6 +32,7 @@ async def session(client):
 
     await call("write_file", sandbox=box, path="/d/f", content="é\n")
     assert await call("read_file", sandbox=box, path="/d/f") == "é\n"
+    assert "absolute" in await call("write_file", sandbox=box, path="~/f", content="", fails=True)
     await call("read_file", sandbox=box, path="/missing", fails=True)
     assert "pth" in await call("read_file", sandbox=box, pth="/d/f", fails=True)
     assert "no sandbox" in await call("delete_sandbox", sandbox="other", fails=True)

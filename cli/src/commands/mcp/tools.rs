@@ -173,6 +173,11 @@ pub(super) async fn call(
     let tool: Tool = serde_json::from_value(json!({ "tool": name, "arguments": arguments }))
         .map_err(|problem| format!("bad arguments: {problem}"))?;
     match tool {
+        Tool::ReadFile { path, .. } | Tool::WriteFile { path, .. }
+            if path == "~" || path.starts_with("~/") =>
+        {
+            Err("path: `~` is not expanded; use an absolute path".to_owned())
+        }
         Tool::CreateSandbox { image, env, keep } => {
             let created = sandboxes.create(image, env.unwrap_or_default(), keep == Some(true));
             Ok(Box::pin(created).await?.key().name.clone())
