@@ -5,6 +5,8 @@ import contextlib
 import io
 import itertools
 import os
+import shutil
+import tempfile
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -82,17 +84,18 @@ class AsyncFiles:
     def __init__(self, pod: Pod) -> None:
         self._pod = pod
 
-    async def read(self, path: str) -> bytes:
+    async def read(self, path: str, *, length: int | None = None, user: str = "") -> bytes:
+        """Reads the file, or at most `length` bytes of it. `user` is the user whose permissions apply."""
         content = io.BytesIO()
-        await self._read(path, content)
+        await self._read(path, content, length=length, user=user)
         return content.getvalue()
 
     async def read_text(self, path: str) -> str:
         return (await self.read(path)).decode()
 
-    async def write(self, path: str, data: bytes | str, *, mode: int | None = None) -> None:
+    async def write(self, path: str, data: bytes | str, *, mode: int | None = None, user: str = "") -> None:
         """Replaces the file, and creates its directory."""
-        await self._write(path, io.BytesIO(data.encode() if isinstance(data, str) else data), mode)
+        await self._write(path, io.BytesIO(data.encode() if isinstance(data, str) else data), mode, user)
 
     async def upload(self, local: str | os.PathLike[str], path: str) -> None:
         """Streams one file into the sandbox, with its permissions."""
@@ -100,12 +103,14 @@ class AsyncFiles:
             await self._write(path, source, os.fstat(source.fileno()).st_mode & 0o777)
 
     async def download(self, path: str, local: str | os.PathLike[str]) -> None:
-        """Streams one file out of the sandbox."""
-        # A wrong path must not empty the local file.
-        if (await self.stat(path)).type == "directory":
-            raise FileError(f"cannot read {path!r}: it is a directory", "IS_A_DIRECTORY")
-        with open(local, "wb") as destination:  # noqa: ASYNC230
-            await self._read(path, destination)
+        """Streams one file out of the sandbox. If that fails, the local file is unchanged."""
+        directory = os.path.dirname(os.path.realpath(local))
+        with tempfile.TemporaryFile(dir=directory if os.access(directory, os.W_OK) else None) as received:
+            await self._read(path, received)
+            received.seek(0)
+            # Copy instead of renaming, so that an existing file keeps its owner, mode and links.
+            with open(local, "wb") as destination:  # noqa: ASYNC230
+                await asyncio.to_thread(shutil.copyfileobj, received, destination)
 
     async def upload_dir(self, local: str | os.PathLike[str], path: str) -> None:
         """Streams the contents of a directory into `path`, which is created if needed. Other files there are kept."""
@@ -168,21 +173,21 @@ class AsyncFiles:
         await self.stat(path)
         await self._pod.retry(lambda: self._operate(operation, path, **fields), retry_seconds=0)
 
-    async def _read(self, path: str, destination: BinaryIO) -> None:
+    async def _read(self, path: str, destination: BinaryIO, **fields: Any) -> None:
         async def attempt() -> None:
             # Restart from the beginning, because the file may have been replaced.
             destination.seek(0)
             destination.truncate()
-            await self._operate("READ", path, on_data=destination.write)
+            await self._operate("READ", path, on_data=destination.write, **fields)
 
         await self._pod.retry(attempt)
 
-    async def _write(self, path: str, source: BinaryIO, mode: int | None) -> None:
+    async def _write(self, path: str, source: BinaryIO, mode: int | None, user: str = "") -> None:
         def chunks() -> Iterator[bytes]:
             source.seek(0)
             return iter(lambda: source.read(CHUNK_BYTES), b"")
 
-        await self._upload("WRITE", path, chunks, mode=mode)
+        await self._upload("WRITE", path, chunks, mode=mode, user=user)
 
     async def _upload(self, operation: str, path: str, chunks: Callable[[], Iterator[bytes]], **fields: Any) -> None:
         # grpcio replaces the status of a call that ends during a write with INTERNAL, which looks like a lost connection. So a

@@ -71,6 +71,7 @@ class SharedSandbox(unittest.TestCase):
         with tempfile.NamedTemporaryFile() as local:
             files.download("/d/g", local.name)
             self.assertRaises(boss.FileError, files.download, "/d", local.name)
+            self.assertRaises(boss.FileError, files.download, "/dev/null", local.name)
             files.upload(local.name, "/d/h")
         self.assertEqual(files.read("/d/h"), data)
         with self.assertRaises(boss.FileError) as refused:
