@@ -1,6 +1,8 @@
 //! Tests E2B's published SDKs against `bossctl serve` and against the API port. They run in a
 //! network namespace that has no route to E2B's own hosts.
 
+mod long;
+
 use std::{fs, path::PathBuf};
 
 use boss_chaos_tests::{
@@ -24,23 +26,32 @@ fn in_network_namespace(scenario: impl AsyncFnOnce() + Send + 'static) {
 }
 
 async fn start(servers: usize) -> (Cluster, Serve) {
-    let cluster = Cluster::start(Spec {
-        servers,
-        placement: Placement::Isolated(Isolation::default()),
-        ..Spec::default()
-    })
-    .await;
-    let image = binaries::find_tool("tools/python.tar").display().to_string();
-    Bossctl::of(&cluster).succeed(&["image", "import", &image]).await;
-    let serve = Serve::start(&cluster, &["--e2b-image", IMAGE]).await;
+    let (cluster, serve, _) = Box::pin(start_with_proxy(servers)).await;
     (cluster, serve)
 }
 
-fn client(cluster: &Cluster, program: &str, mut variables: Variables) -> Bossctl {
+/// Also returns the URL of a server's sandbox proxy.
+async fn start_with_proxy(servers: usize) -> (Cluster, Serve, String) {
+    let placement = Placement::Isolated(Isolation::default());
+    let mut cluster = Cluster::prepare(Spec { servers, placement, ..Spec::default() });
+    let proxy = format!("http://{}", cluster.enable_proxy("")[0]);
+    cluster.isolate_machines(placement).await;
+    let cluster = cluster.bring_up().await;
+    let image = binaries::find_tool("tools/python.tar").display().to_string();
+    Bossctl::of(&cluster).succeed(&["image", "import", &image]).await;
+    let serve = Serve::start(&cluster, &["--e2b-image", IMAGE, "--tls"]).await;
+    (cluster, serve, proxy)
+}
+
+fn client(cluster: &Cluster, name: &str, variables: Variables) -> Bossctl {
+    program(cluster, Clients::path(name), variables)
+}
+
+fn program(cluster: &Cluster, path: PathBuf, mut variables: Variables) -> Bossctl {
     let proxies = ["HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy"];
     variables.extend(proxies.map(|name| (name, PathBuf::new())));
     variables.push(("BOSSCTL", binaries::find("bossctl").expect("bossctl is built")));
-    Bossctl::of(cluster).with_program(Clients::path(program), variables)
+    Bossctl::of(cluster).with_program(path, variables)
 }
 
 fn script(name: &str) -> String {
@@ -82,7 +93,7 @@ fn the_python_and_javascript_sdks_work_unchanged() {
 #[test]
 fn tenants_use_the_api_port_and_a_command_outlives_the_leader_and_the_agent() {
     in_network_namespace(async || {
-        let (mut cluster, serve) = Box::pin(start(3)).await;
+        let (mut cluster, serve, proxy) = Box::pin(start_with_proxy(3)).await;
         let bossctl = Bossctl::of(&cluster);
         for tenant in ["alice", "bob"] {
             bossctl.succeed(&["create", "namespace", tenant]).await;
@@ -100,6 +111,7 @@ fn tenants_use_the_api_port_and_a_command_outlives_the_leader_and_the_agent() {
         let variables = vec![
             ("E2B_API_URL", url(1)),
             ("E2B_SANDBOX_URL", url(1)),
+            ("PROXY_URL", proxy.into()),
             ("OTHER_SERVER", url(2)),
             ("E2B_API_KEY", key("alice")),
             ("OTHER_KEY", key("bob")),
@@ -127,25 +139,4 @@ fn tenants_use_the_api_port_and_a_command_outlives_the_leader_and_the_agent() {
         assert_eq!(output.code, 0, "{}", output.stderr);
         wait_for_no_sandboxes(&cluster).await;
     });
-}
-
-mod long {
-    use super::*;
-
-    /// This test is slow, because the output must exceed what the node keeps.
-    #[test]
-    fn skipped_output_is_reported_to_the_client() {
-        in_network_namespace(async || {
-            let (cluster, serve) = Box::pin(start(1)).await;
-            let python = client(&cluster, "python", serve.e2b_variables());
-            let running = python.start(&["-B", &script("sdk.py"), "SlowReader"], None);
-            let exit = running.process().wait(std::time::Duration::from_secs(240)).await.ok();
-            assert_eq!(
-                exit,
-                Some(boss_chaos_tests::process::Exit::Code(0)),
-                "{}",
-                running.stderr()
-            );
-        });
-    }
 }

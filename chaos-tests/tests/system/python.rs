@@ -27,12 +27,16 @@ fn python(cluster: &Cluster, mut variables: Vec<(&'static str, PathBuf)>) -> Bos
 /// Builds the wheel and returns a Python that imports from it, so that a file missing from the
 /// wheel fails the test.
 async fn with_sdk(cluster: &Cluster, mut variables: Vec<(&'static str, PathBuf)>) -> Bossctl {
+    variables.push(("PYTHONPATH", build_wheel(cluster).await));
+    python(cluster, variables)
+}
+
+pub(crate) async fn build_wheel(cluster: &Cluster) -> PathBuf {
     const BUILD: &str = "import os, sys, hatchling.build as b; os.chdir(sys.argv[1]); print(b.build_wheel(sys.argv[2]))";
     let project = source_path("python");
     let directory = cluster.dir().display().to_string();
     let wheel = python(cluster, Vec::new()).succeed(&["-c", BUILD, &project, &directory]).await;
-    variables.push(("PYTHONPATH", cluster.dir().join(wheel.trim())));
-    python(cluster, variables)
+    cluster.dir().join(wheel.trim())
 }
 
 async fn cluster_with_proxy() -> (Cluster, String) {

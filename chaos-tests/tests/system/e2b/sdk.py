@@ -1,10 +1,14 @@
 """Tests E2B's Python SDKs against Boss. The argument names the test class to run."""
 
 import asyncio
+import http.client
 import io
+import json
 import os
 import pathlib
 import re
+import socket
+import ssl
 import subprocess
 import tempfile
 import time
@@ -125,8 +129,6 @@ class Inside(Case):
         self.assertEqual(files.rename("a/c", "a/e").name, "e")
         self.assertRaises(e2b.InvalidArgumentException, files.read, "a")
         self.assertRaisesRegex(e2b.InvalidArgumentException, "source", files.rename, "", "/tmp/home")
-        self.assertRaisesRegex(e2b.InvalidArgumentException, "metadata", files.write, "a/f", "", metadata={"k": "v"})
-        self.assertRaisesRegex(e2b.InvalidArgumentException, "includeEntry", files.watch_dir, "a", include_entry=True)
         odd = ["a/one\\two", "a/last\\"]
         files.write_files([{"path": path, "data": path} for path in odd])
         self.assertEqual([files.read(path) for path in odd], odd)
@@ -140,6 +142,58 @@ class Inside(Case):
         self.assertEqual(fetch(link), (200, b"secret"))
         self.assertEqual(fetch(link.replace("linked", "other"))[0], 401)
         self.assertEqual(fetch(link, data=b"written")[0], 401)
+
+    def test_a_signed_link_serves_ranges_to_any_origin(self):
+        self.box.files.write("digits", "0123456789")
+        link = self.box.download_url("digits")
+        self.assertEqual((fetch(link, {"Range": "bytes=2-4"}), fetch(link, {"Range": "bytes=10-"})[0]), ((206, b"234"), 416))
+        for method, length in [("OPTIONS", None), ("HEAD", "10")]:
+            with urllib.request.urlopen(urllib.request.Request(link, None, {"Origin": "http://a.example"}, method=method)) as response:
+                self.assertEqual((response.headers["Access-Control-Allow-Origin"], response.headers["Content-Length"]), ("*", length))
+
+    def test_a_write_keeps_the_inode_and_replaces_the_metadata(self):
+        files = self.box.files
+        self.assertEqual(files.write("kept/a", "longer", metadata={"k": "v"}).metadata, {"k": "v"})
+        self.box.commands.run("ln kept/a kept/b")
+        watcher = files.watch_dir("kept", include_entry=True)
+        self.addCleanup(watcher.stop)
+        files.write("kept/a", "new", metadata={"l": "w"})
+        self.assertRaises(e2b.InvalidArgumentException, files.write, "kept/a", "lost", metadata={"k": "v" * 5000})
+        self.assertEqual((files.read("kept/b"), [entry.metadata for entry in files.list("kept")]), ("new", [{"l": "w"}] * 2))
+        event = eventually(watcher.get_new_events)[0]
+        self.assertEqual((event.type, event.entry.path), (e2b.FilesystemEventType.WRITE, "/home/user/kept/a"))
+
+    def test_a_user_has_the_home_from_passwd_and_the_default_user_owns_code(self):
+        run = self.box.commands.run
+        run("mkdir -p /opt/app; echo app:x:77:77::/opt/app:/bin/sh >>/etc/passwd", user="root")
+        self.assertEqual(run("echo $HOME $PWD", user="app").stdout, "/opt/app /opt/app\n")
+        self.assertEqual(self.box.files.write("~/note", "", user="app").path, "/opt/app/note")
+        self.assertEqual(self.box.files.get_info("/code").owner, "user")
+
+    def test_code_and_input_may_exceed_a_mebibyte(self):
+        text, commands = "y" * 2_000_000, self.box.commands
+        self.assertEqual(self.box.run_code(f"len({text!r})").text, "2000000")
+        counter = commands.run("head -c 2000000 | wc -c", background=True, stdin=True)
+        commands.send_stdin(counter.pid, text)
+        self.assertEqual(counter.wait().stdout, "2000000\n")
+
+    def test_the_log_shows_how_a_command_ended(self):
+        self.assertRaises(e2b.CommandExitException, self.box.commands.run, "echo logged; exit 5")
+        url = f"{os.environ['E2B_API_URL']}/v2/sandboxes/{self.box.sandbox_id}/logs"
+        [entry] = json.loads(fetch(url + "?level=warn&search=logged")[1])["logs"]
+        self.assertEqual((entry["fields"]["exit_code"], entry["fields"]["output"]), ("5", "logged\n"))
+        self.assertEqual(fetch(url + "?level=loud")[0], 400)
+
+    def test_a_port_is_served_with_tls_and_a_masked_host(self):
+        box = self.create(network={"mask_request_host": "localhost:${PORT}"})
+        handler = "type('H', (h.BaseHTTPRequestHandler,), dict(do_GET=lambda s: s.send_error(418, s.headers['Host'])))"
+        box.commands.run(f"python3 -c \"import http.server as h; h.HTTPServer(('127.0.0.1', 8000), {handler}).serve_forever()\"", background=True)
+        eventually(lambda: self.serve(box) == 418)
+        client = http.client.HTTPConnection(box.get_host(8000))
+        self.addCleanup(client.close)
+        client.sock = ssl.create_default_context().wrap_socket(socket.create_connection(("127.0.0.1", client.port)), server_hostname=client.host)
+        client.request("GET", "/")
+        self.assertIn(b"localhost:8000", client.getresponse().read())
 
     def test_changes_are_watched_by_polling_and_as_a_stream(self):
         self.box.files.make_dir("watched/deep")
@@ -172,7 +226,8 @@ class Inside(Case):
         first = run("import os\nx = 6\nprint('ü', os.environ['A']); os.system('echo shell')\nx * 7", envs={"A": "b"})
         self.assertEqual((first.text, "".join(first.logs.stdout)), ("42", "ü b\nshell\n"))
         self.assertEqual(run("class P:\n  def _repr_html_(s): return '<b>'\nP()").results[0].html, "<b>")
-        self.assertEqual(run(f"len({'y' * 200_000!r})").text, "200000")
+        self.assertEqual(run("{'a': [float('nan')]}").results[0].json, {"a": [None]})
+        self.assertEqual(run("import time; print(1, end=' '); time.sleep(0.1); print(2)").logs.stdout, ["1 2\n"])
         self.assertEqual(run("import asyncio; await asyncio.sleep(0, 'A' in os.environ)").text, "False")
         self.assertEqual(run("1 / 0").error.name, "ZeroDivisionError")
         self.assertRaises(e2b.TimeoutException, run, "while True: pass", timeout=1)
@@ -180,7 +235,7 @@ class Inside(Case):
         context = self.box.create_code_context(cwd="/tmp")
         self.assertEqual(run("x", context=context).error.name, "NameError")
         self.assertEqual(run("import os; os._exit(1)", context=context).error.name, "DeadKernelError")
-        self.assertEqual(run("import os; os.getcwd()", context=context).text, "'/tmp'")
+        self.assertEqual(run("import os; os.getcwd()", context=context).text, "/tmp")
         self.box.restart_code_context(context)
         self.assertEqual(run("os", context=context).error.name, "NameError")
         self.box.remove_code_context(context)
@@ -215,6 +270,53 @@ class Inside(Case):
         self.assertEqual(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]), 3)
 
 
+class Jupyter(Case):
+    def check_results(self, run):
+        charts = run("import matplotlib.pyplot as plt\nfor title in 'ab':\n  plt.plot([1, 2]); plt.title(title); plt.show()").results
+        self.assertEqual([(bool(result.png), result.chart.title) for result in charts], [(True, "a"), (True, "b")])
+        self.assertEqual(run("import pandas; pandas.DataFrame({'a': [1]})").results[0].data, {"a": [1]})
+        self.assertEqual(run("import os; os.environ['A']", envs={"A": "'\"\n{}"}).text, "'\"\n{}")
+        self.assertEqual(run("'A' in os.environ").text, "False")
+
+    def test_kernels_have_magics_charts_and_state(self):
+        run = self.create("python:3.12").run_code
+        self.check_results(run)
+        self.assertIn("Wall time", run("%%time\nx = 6").logs.stdout[0])
+        self.assertRaises(e2b.TimeoutException, run, "while True: pass", timeout=2)
+        self.assertEqual(run("x").text, "6")
+        self.assertEqual([run(code).error.name for code in ["os._exit(1)", "x"]], ["DeadKernelError", "NameError"])
+        run("x=$A", language="bash", envs={"A": "$(kept)"})
+        self.assertEqual(run("echo $x$A", language="bash").logs.stdout, ["$(kept)\n"])
+        self.assertRaisesRegex(e2b.SandboxException, "Jupyter kernel", run, "1", language="r")
+
+    def test_the_built_in_kernel_has_the_same_results(self):
+        box = self.create("python:3.12")
+        box.commands.run("rm -r /usr/local/lib/*/*/jupyter_client", user="root")
+        self.check_results(box.run_code)
+
+
+class Tools(Case):
+    def test_the_cli_prints_the_log(self):
+        box = self.create()
+        box.commands.run("echo $((6 * 7))th")
+        self.assertIn(b"42th", subprocess.check_output([os.environ["NODE"], os.environ["E2B_CLI"], "sandbox", "logs", box.sandbox_id]))
+
+    def test_an_sdk_that_ignores_the_sandbox_url_runs_code(self):
+        box, hosts = self.create(), self.enterContext(tempfile.NamedTemporaryFile("w"))
+        print("127.0.0.1", box.get_host(49999).split(":")[0], file=hosts, flush=True)
+        code = f"from e2b_code_interpreter import Sandbox; print(Sandbox.connect('{box.sandbox_id}').run_code('6 * 7').text)"
+        script = 'mount --bind "$0" /etc/hosts && "$OLDER_SDK" -c "$1"'
+        self.assertEqual(subprocess.check_output(["unshare", "--mount", "sh", "-c", script, hosts.name, code]), b"42\n")
+
+    def test_metrics_have_a_history(self):
+        box = self.create()
+        box.files.write("big", bytes(1 << 20))
+        eventually(lambda: len(box.get_metrics()) >= 3)
+        first, *_, last = box.get_metrics()
+        self.assertTrue(1 << 20 <= last.disk_used < last.disk_total)
+        self.assertEqual(box.get_metrics(end=first.timestamp), [first])
+
+
 class Lifetime(Case):
     def test_sandboxes_are_found_by_metadata_and_end_at_their_timeout(self):
         metadata = {"who & why": "a=b%20 ü"}
@@ -240,7 +342,7 @@ class Lifetime(Case):
         Sandbox.connect(box.sandbox_id)
         self.assertEqual(box.run_code("kept").text, "1")
 
-    def test_the_access_token_survives_a_restore_but_not_a_reset(self):
+    def test_the_id_and_the_access_token_survive_a_restore_but_not_a_reset(self):
         box = self.create()
         box.files.write("state", "saved")
         url = box.download_url("state")
@@ -249,10 +351,18 @@ class Lifetime(Case):
         box.files.write("state", "changed")
         bossctl("snapshot", "restore", box.sandbox_id, "saved")
         self.assertEqual((box.commands.run("cat state").stdout, fetch(url)), ("saved", (200, b"saved")))
+        self.assertEqual(Sandbox.connect(box.sandbox_id).files.read("state"), "saved")
         bossctl("reset", box.sandbox_id)
         self.assertNotEqual(fetch(url)[0], 200)
-        self.assertEqual(Sandbox.connect(box.sandbox_id).commands.run("echo new").stdout, "new\n")
-        box.kill()
+        self.assertRaises(e2b.NotFoundException, Sandbox.connect, box.sandbox_id)
+        self.assertEqual((listed(), self.serve(box)), ([], 401))
+        bossctl("delete", "pod", box.sandbox_id)
+
+    def test_a_sandbox_that_is_paused_without_memory_is_not_running(self):
+        box = self.create()
+        box.pause(keep_memory=False)
+        self.assertFalse(box.is_running())
+        self.assertTrue(box.connect().is_running())
 
     def test_connect_resumes_a_sandbox_that_has_paused_by_itself(self):
         box = self.create(timeout=2, lifecycle={"on_timeout": "pause", "auto_resume": True})
@@ -356,6 +466,8 @@ class Tenants(Case):
         url = os.environ["E2B_SANDBOX_URL"] + "/files?path=file"
         for token, status in [(own.traffic_access_token, 200), (other.traffic_access_token, 401), ("", 401)]:
             self.assertEqual(fetch(url, {"E2b-Sandbox-Id": own.sandbox_id, "X-Access-Token": token})[0], status)
+        proxied = {"Host": own.get_host(49983), "X-Access-Token": own.traffic_access_token}
+        self.assertEqual(fetch(os.environ["PROXY_URL"] + "/files?path=file", proxied), (200, b"own"))
         link = own.download_url("file").replace(os.environ["E2B_SANDBOX_URL"], os.environ["OTHER_SERVER"])
         self.assertEqual((fetch(link), fetch(link.replace("=file", "=other"))[0]), ((200, b"own"), 401))
         self.assertRaisesRegex(e2b.SandboxException, "no node has", Sandbox.create, IMAGE, memory_mb=1 << 20)

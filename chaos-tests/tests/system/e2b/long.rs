@@ -1,0 +1,100 @@
+//! The slow tests of E2B's API, and those of the harnesses. `.ci/harnesses` installs their tools.
+
+use std::{os::unix::fs::symlink, time::Duration};
+
+use boss_chaos_tests::{manifests, process::Exit};
+
+use super::*;
+
+const TIMEOUT: Duration = Duration::from_secs(240);
+
+/// Runs a command that may take minutes, and returns its standard output.
+async fn succeed(program: &Bossctl, args: &[&str]) -> String {
+    let running = program.start(args, None);
+    let exit = running.process().wait(TIMEOUT).await.ok();
+    assert_eq!(exit, Some(Exit::Code(0)), "{}{}", running.stdout(), running.stderr());
+    running.stdout()
+}
+
+/// Starts a cluster on which `python:3.12` is an image with Jupyter.
+async fn start_with_jupyter() -> (Cluster, Serve) {
+    let (cluster, serve) = Box::pin(start(1)).await;
+    let image = binaries::find_tool("tools/jupyter.tar").display().to_string();
+    succeed(&Bossctl::of(&cluster), &["image", "import", &image, "--name", "python:3.12"]).await;
+    (cluster, serve)
+}
+
+fn tool(path: &str) -> PathBuf {
+    binaries::find_tool(&format!("tools/harnesses/{path}"))
+}
+
+/// Runs the command of a page in `docs/harnesses`, and returns its standard output.
+async fn run_page(harness: &Bossctl, name: &str) -> String {
+    let docs = manifests::examples().join("..");
+    let page =
+        fs::read_to_string(docs.join(format!("harnesses/{name}.md"))).expect("the page exists");
+    symlink(docs, harness.home().join("docs")).expect("the run's directory is writable");
+    let command = page.lines().find_map(|line| line.trim().strip_prefix(name)?.strip_prefix(' '));
+    let args: Vec<&str> = command.expect("the page has a command").split(' ').collect();
+    succeed(harness, &args).await
+}
+
+/// This test is slow, because the output must exceed what the node keeps.
+#[test]
+fn skipped_output_is_reported_to_the_client() {
+    in_network_namespace(async || {
+        let (cluster, serve) = Box::pin(start(1)).await;
+        let python = client(&cluster, "python", serve.e2b_variables());
+        succeed(&python, &["-B", &script("sdk.py"), "SlowReader"]).await;
+    });
+}
+
+#[test]
+fn jupyter_kernels_the_cli_and_an_older_sdk_work() {
+    in_network_namespace(async || {
+        let (cluster, serve) = Box::pin(start_with_jupyter()).await;
+        let mut variables = serve.e2b_variables();
+        variables.extend([
+            ("NODE", Clients::path("node")),
+            ("E2B_CLI", tool("node_modules/.bin/e2b")),
+            ("NO_UPDATE_NOTIFIER", "1".into()),
+            ("OLDER_SDK", tool("harbor/bin/python")),
+        ]);
+        let python = client(&cluster, "python", variables);
+        succeed(&python, &["-B", &script("sdk.py"), "Jupyter", "Tools"]).await;
+    });
+}
+
+#[test]
+fn harbor_runs_the_task_of_its_page() {
+    in_network_namespace(async || {
+        let (cluster, serve) = Box::pin(start_with_jupyter()).await;
+        let mut variables = serve.e2b_variables();
+        // Without these, Harbor contacts public hosts.
+        variables.extend([
+            ("HARBOR_TELEMETRY", "0".into()),
+            ("LITELLM_LOCAL_MODEL_COST_MAP", "True".into()),
+        ]);
+        let harbor = program(&cluster, tool("harbor/bin/harbor"), variables);
+        let report = run_page(&harbor, "harbor").await;
+        assert!(report.contains("1.000"), "{report}");
+        wait_for_no_sandboxes(&cluster).await;
+    });
+}
+
+#[test]
+fn inspect_runs_the_task_of_its_page_and_passes_its_self_check() {
+    in_network_namespace(async || {
+        let (cluster, _serve) = Box::pin(start_with_jupyter()).await;
+        let wheel = crate::python::build_wheel(&cluster).await;
+        let variables = vec![("PYTHONPATH", wheel), ("PYTHONDONTWRITEBYTECODE", "1".into())];
+        let inspect = program(&cluster, tool("inspect/bin/inspect"), variables.clone());
+        let report = run_page(&inspect, "inspect").await;
+        let is_correct = |line: &str| line.contains("accuracy") && line.contains("1.000");
+        assert!(report.lines().any(is_correct), "{report}");
+        let python = program(&cluster, tool("inspect/bin/python"), variables);
+        let dockerfile = manifests::examples().join("../harnesses/inspect-task/Dockerfile");
+        succeed(&python, &[&script("self_check.py"), &dockerfile.display().to_string()]).await;
+        wait_for_no_sandboxes(&cluster).await;
+    });
+}
