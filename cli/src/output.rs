@@ -1,5 +1,6 @@
 //! Formats objects as tables, JSON, YAML or names. Pure: the caller passes in the current time.
 
+use boss_kubernetes::jsonpath;
 use boss_kubernetes::{Form, export};
 use boss_proto::{
     manifest,
@@ -9,7 +10,6 @@ use clap::ValueEnum;
 
 mod describe;
 mod diff;
-mod jsonpath;
 mod layout;
 mod placement;
 mod rbac;

@@ -25,6 +25,7 @@ mod events_v1;
 mod export;
 mod form;
 mod import;
+pub mod jsonpath;
 pub mod last_applied;
 pub mod openapi;
 pub mod openapi_v2;

@@ -64,7 +64,8 @@ impl Template {
     }
 
     /// Returns the field names that the template refers to.
-    pub(super) fn field_names(&self) -> Vec<&str> {
+    #[must_use]
+    pub fn field_names(&self) -> Vec<&str> {
         let names = self.0.iter().flat_map(|part| match part {
             Part::Text(_) => Vec::new(),
             Part::Values(path) => path.field_names(),
@@ -172,7 +173,8 @@ impl Path {
     }
 
     /// Returns the field names that the path refers to.
-    pub(super) fn field_names(&self) -> Vec<&str> {
+    #[must_use]
+    pub fn field_names(&self) -> Vec<&str> {
         let names = self.0.iter().flat_map(|step| match step {
             Step::Field(name) => vec![&**name],
             Step::Filter(path, _) => path.field_names(),
