@@ -3,6 +3,7 @@
 
 mod authentication;
 mod body;
+mod custom;
 mod delete;
 mod discovery;
 mod export_cache;
@@ -38,6 +39,7 @@ use futures_util::future::BoxFuture;
 use http::{Method, Request, Response, StatusCode, request::Parts};
 use tokio::sync::Semaphore;
 
+pub use self::custom::Catalog;
 use self::{
     export_cache::ExportCache,
     request::{ApiRequest, Params},
@@ -54,6 +56,11 @@ pub trait Host: Send + Sync + 'static {
 
     /// Returns the result of this `/readyz` request.
     fn is_ready(&self, request: &Parts) -> BoxFuture<'static, bool>;
+
+    /// Returns the definitions of custom resources. Without them, only built-in kinds are served.
+    fn catalog(&self) -> Option<&dyn Catalog> {
+        None
+    }
 
     /// Returns the forwarder of the requests that pods answer, if the host has tunnels to them.
     fn forwarder(&self) -> Option<&dyn proxy::Forwarder> {
@@ -145,13 +152,23 @@ impl Api {
         parts: Parts,
         body: Body,
     ) -> Result<Response<Body>, Status> {
-        let route = Route::parse(parts.uri.path())?;
         let (body, _share) = self.read_body(body, &caller).await?;
         let (client, collected) = client.collect_warnings();
         let params = Params::parse(parts.uri.query().unwrap_or_default());
-        let mut call =
-            ApiRequest { api: self.0, client, caller, parts, params, body, warnings: Vec::new() };
-        let mut response = dispatch(&mut call, route).await.unwrap_or_else(Status::into_response);
+        let mut call = ApiRequest {
+            api: self.0,
+            client,
+            caller,
+            parts,
+            params,
+            body,
+            warnings: Vec::new(),
+            custom: None,
+        };
+        let route = custom::route(&mut call).await?;
+        let result = dispatch(&mut call, route).await;
+        let mut response = result
+            .unwrap_or_else(|status| status.with_custom_kind(call.custom.as_ref()).into_response());
         response::add_warnings(&mut response, call.warnings.into_iter().chain(collected.take()));
         Ok(response)
     }

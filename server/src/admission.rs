@@ -11,6 +11,7 @@ mod built_in;
 mod change;
 mod checks;
 mod collection;
+pub(crate) mod custom;
 mod ephemeral_containers;
 mod escalation;
 pub(crate) mod events;
@@ -267,7 +268,8 @@ impl AdmissionContext<'_> {
     /// Admits a status update that has already been authorized.
     fn admit_status_update(&self, mut object: Object, key: &Key) -> Result<Operation, Refusal> {
         self.check_supported_fields(&mut object)?;
-        let stored = self.view.get(key).map(|stored| &**stored);
+        let stored = self.in_version_of(&object, self.view.get(key).cloned())?;
+        let stored = stored.as_deref();
         let mut report = Report::default();
         let preconditions = metadata::take_preconditions(&mut object, &mut report);
         if !key.kind.has_status() {
@@ -293,6 +295,7 @@ impl AdmissionContext<'_> {
             old,
         })?;
         self.check_validating_webhooks(boss_policy::Operation::Status, key, &object, old)?;
+        self.finalize_custom(stored, &mut object, &Manager::CALLER, "status")?;
         let action = Proposed::UpdateStatus(log::UpdateStatus { object: Some(object) });
         Ok(self.operation(key, stored, preconditions, action))
     }
@@ -348,6 +351,8 @@ impl AdmissionContext<'_> {
             old,
         })?;
         self.check_delete_webhooks(&key, evict, grace_period_seconds)?;
+        self.check_custom_key(&key)?;
+        self.warn_about_custom_objects(&key);
         let delete = log::Delete {
             key: Some(key.to_proto()),
             grace_period_seconds,
@@ -445,6 +450,13 @@ fn take_object(object: Option<Object>) -> Result<(Object, Key), Refusal> {
     let mut object =
         object.ok_or_else(|| Refusal::invalid("object", "is missing", "send an object"))?;
     let Some(kind) = object.kind() else {
+        if object.custom().is_some() {
+            return Err(Refusal::invalid(
+                "resource",
+                "is not the name of a CustomResourceDefinition",
+                "create the definition first",
+            ));
+        }
         return Err(Refusal::invalid(
             "object",
             "is of a kind that this server does not support",

@@ -9,6 +9,7 @@ mod auth;
 mod builds;
 mod certificates;
 mod cluster;
+pub(crate) mod discovery;
 mod forward;
 mod health;
 mod impersonation;

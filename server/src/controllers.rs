@@ -36,11 +36,11 @@ use self::{
 use crate::{
     controllers::{
         maintenance::{
-            bootstrap::Bootstrap, event_retention::EventRetention, garbage::GarbageCollector,
-            leases::Leases, membership::Membership, namespaces::Namespaces,
-            node_health::NodeHealth, pod_addresses::PodAddresses, revocations::Revocations,
-            role_aggregation::RoleAggregation, root_ca::RootCa, sealing::Sealing,
-            signing_keys::SigningKeys, token_secrets::TokenSecrets,
+            bootstrap::Bootstrap, definitions::Definitions, event_retention::EventRetention,
+            garbage::GarbageCollector, leases::Leases, membership::Membership,
+            namespaces::Namespaces, node_health::NodeHealth, pod_addresses::PodAddresses,
+            revocations::Revocations, role_aggregation::RoleAggregation, root_ca::RootCa,
+            sealing::Sealing, signing_keys::SigningKeys, token_secrets::TokenSecrets,
         },
         workloads::{
             autoscaler::Autoscalers,
@@ -169,6 +169,7 @@ pub fn start(parts: &ControllerDeps) {
     parts.spawn(&shared, PodSnapshots::new);
     parts.spawn(&shared, builds::Builds::new);
     parts.spawn(&shared, |context| Namespaces::new(context.leader, context.backpressure));
+    parts.spawn(&shared, |context| Definitions::new(context.leader));
     parts.spawn(&shared, |context| {
         GarbageCollector::new(context.leader, context.events, context.backpressure)
     });

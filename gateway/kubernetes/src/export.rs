@@ -27,6 +27,9 @@ pub fn export(object: &Object, form: Form) -> Value {
     if form.is_events_v1() {
         return events_v1::from_core(export(object, Form::preferred(Kind::Event)));
     }
+    if object.custom().is_some() {
+        return crate::custom::export(object);
+    }
     let mut value = export_stored(object, form);
     let Some(metadata) = object.metadata() else { return value };
     if form.has_preserved_fields() {

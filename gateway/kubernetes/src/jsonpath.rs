@@ -184,6 +184,22 @@ impl Path {
         names.collect()
     }
 
+    /// Whether evaluation is linear in the size of the value. Repeated recursive descents and
+    /// unions multiply the matches.
+    pub(crate) fn is_linear(&self) -> bool {
+        self.multiplying_steps() <= 1
+    }
+
+    fn multiplying_steps(&self) -> usize {
+        let count = |step: &Step| match step {
+            Step::Descend => 1,
+            Step::Union(paths) => 1 + paths.iter().map(Self::multiplying_steps).sum::<usize>(),
+            Step::Filter(path, _) => path.multiplying_steps(),
+            Step::Field(_) | Step::Index(_) | Step::Slice(..) | Step::All => 0,
+        };
+        self.0.iter().map(count).sum()
+    }
+
     /// Returns the matching values, in order.
     #[must_use]
     pub fn find<'v>(&self, root: &'v Value) -> Vec<&'v Value> {

@@ -21,6 +21,7 @@ pub mod apply;
 mod autoscaler_v1;
 mod change;
 pub mod columns;
+pub mod custom;
 mod events_v1;
 mod export;
 mod form;

@@ -1,11 +1,14 @@
 //! OpenAPI v3 documents, generated from Boss's fields and the table of differences, so that
 //! `kubectl explain` shows what a field does in Boss.
 
+mod custom;
+
 use std::collections::BTreeMap;
 
 use boss_proto::kubernetes::{self, Becomes, table::Fate};
 use serde_json::{Map, Value, json};
 
+pub use self::custom::custom_document;
 use crate::{
     Form,
     patch::keys,

@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::json;
 
 use super::{
-    body,
+    body, custom,
     list::collection_error,
     options,
     representation::Representation,
@@ -124,8 +124,9 @@ pub(super) async fn object(call: &ApiRequest, target: &Target) -> Result<Respons
     let representation = Representation::negotiate(call, target.form)?;
     let key = &target.key;
     let deleted = call.client.delete(key, &DeleteOptions::from_request(call)?).await;
-    let deleted = deleted.map_err(|error| Status::for_object(&error, key))?;
-    if !deleted.gone || RETURNS_DELETED_OBJECT.contains(&key.kind) {
+    let mut deleted = deleted.map_err(|error| Status::for_object(&error, key))?;
+    if !deleted.gone || key.kind == Kind::CRD || RETURNS_DELETED_OBJECT.contains(&key.kind) {
+        custom::convert_response(call, target, &mut deleted.object).await?;
         return Ok(response::json(
             StatusCode::OK,
             &write::response_body(call, target, representation, &deleted.object),
@@ -133,9 +134,14 @@ pub(super) async fn object(call: &ApiRequest, target: &Target) -> Result<Respons
     }
     let mut success = status::success();
     let uid = deleted.object.metadata().map(|metadata| &metadata.uid);
-    success["details"] = json!({ "name": key.name, "kind": key.kind.plural(), "uid": uid });
-    if !target.form.group().is_empty() {
-        success["details"]["group"] = target.form.group().into();
+    let (plural, group) = if key.kind.is_custom() {
+        status::resource_of(key.kind)
+    } else {
+        (key.kind.plural(), target.form.group())
+    };
+    success["details"] = json!({ "name": key.name, "kind": plural, "uid": uid });
+    if !group.is_empty() {
+        success["details"]["group"] = group.into();
     }
     Ok(response::json(StatusCode::OK, &success))
 }
@@ -161,6 +167,7 @@ pub(super) async fn collection(
             "preconditions, limit and continue are not supported for a collection: use selectors",
         ));
     }
+    let representation = Representation::negotiate(call, target.form)?;
     let options = CollectionOptions { propagation, grace_period_seconds, dry_run };
     let deleted =
         call.client.delete_collection(&selectors::query(&target.key, &call.params), &options).await;
@@ -173,8 +180,8 @@ pub(super) async fn collection(
         )
     };
     let items: Vec<_> = deleted.iter().filter_map(item).collect();
-    let kind = format!("{}List", target.key.kind);
-    let version = target.form.api_version();
+    let kind = representation.list_kind();
+    let version = representation.api_version();
     let list = json!({ "kind": kind, "apiVersion": version, "metadata": {}, "items": items });
     Ok(response::json(StatusCode::OK, &list))
 }

@@ -54,7 +54,9 @@ impl ExportCache {
     /// Appends the object's JSON. The object must be exactly what was stored at its resource version.
     pub(super) fn write(&self, bytes: &mut Vec<u8>, object: &Object, form: Form) {
         // Secrets must not stay in memory in clear text, and a quota's usage changes without a new version.
-        let is_cached = !matches!(form.kind(), Kind::Secret | Kind::ResourceQuota);
+        // The same goes for a custom object when its definition changes.
+        let is_cached =
+            !matches!(form.kind(), Kind::Secret | Kind::Custom(_) | Kind::ResourceQuota);
         let Some(metadata) = object.metadata().filter(|_| is_cached) else {
             return response::write(bytes, &export(object, form));
         };

@@ -23,7 +23,7 @@ use serde_json::json;
 use tokio::sync::oneshot;
 
 use super::{
-    ApiState,
+    ApiState, custom,
     representation::Representation,
     request::{ApiRequest, Params},
     response,
@@ -49,7 +49,8 @@ pub(super) async fn get(call: &ApiRequest, target: &Target) -> Result<Response<B
     let representation = Representation::negotiate(call, target.form)?;
     let subresource = target.subresource.map_or("", |subresource| subresource.as_str());
     let object = call.client.get_subresource(&target.key, subresource).await;
-    let object = object.map_err(|error| Status::for_object(&error, &target.key))?;
+    let mut object = object.map_err(|error| Status::for_object(&error, &target.key))?;
+    custom::convert_response(call, target, &mut object).await?;
     Ok(response::json(StatusCode::OK, &write::response_body(call, target, representation, &object)))
 }
 
@@ -205,7 +206,9 @@ struct Encoder {
 }
 
 impl Encoder {
-    async fn encode(self, part: Part) -> Result<Bytes, Status> {
+    async fn encode(self, mut part: Part) -> Result<Bytes, Status> {
+        custom::convert(&self.api, self.representation.custom.as_ref(), &mut part.page.objects)
+            .await?;
         if part.page.objects.len() <= INLINE_OBJECTS_MAX {
             return self.encode_now(part);
         }

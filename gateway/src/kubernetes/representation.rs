@@ -1,7 +1,13 @@
 //! Negotiates from the `Accept` header how objects are represented: whole, as rows of a Table, or
 //! as metadata only.
 
-use boss_kubernetes::{Form, export, export_metadata, table};
+use std::sync::Arc;
+
+use boss_kubernetes::{
+    Form,
+    custom::{CustomForm, Table},
+    export, export_metadata, table,
+};
 use boss_proto::v1::Object;
 use http::{StatusCode, header::ACCEPT};
 use serde_json::{Value, json};
@@ -11,8 +17,11 @@ use super::{body::PROTOBUF, request::ApiRequest, status::Status};
 const META_VERSION: &str = "meta.k8s.io/v1";
 
 /// The representation of the objects of one response.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone)]
 pub(super) struct Representation {
+    /// The version of a custom resource, which takes the place of `form`.
+    pub(super) custom: Option<CustomForm>,
+    custom_table: Option<Arc<Table>>,
     form: Form,
     shape: ResponseKind,
 }
@@ -51,11 +60,42 @@ impl Representation {
                 "only application/json is served",
             )
         })?;
-        Ok(Self { form, shape })
+        let custom = call.custom.clone();
+        let custom_table = custom
+            .as_ref()
+            .filter(|_| matches!(shape, ResponseKind::Table(_)))
+            .map(|form| Arc::new(Table::new(form)));
+        Ok(Self { custom, custom_table, form, shape })
+    }
+
+    /// Returns the API version of the objects.
+    pub(super) fn api_version(&self) -> String {
+        self.custom
+            .as_ref()
+            .map_or_else(|| self.form.api_version().to_owned(), CustomForm::api_version)
+    }
+
+    fn kind(&self) -> &str {
+        self.custom.as_ref().map_or(self.form.kind().as_str(), |form| &form.definition().names.kind)
+    }
+
+    /// Returns the kind of a list of the objects.
+    pub(super) fn list_kind(&self) -> String {
+        self.custom.as_ref().map_or_else(
+            || format!("{}List", self.kind()),
+            |form| form.definition().names.list_kind.clone(),
+        )
+    }
+
+    fn columns(&self) -> Value {
+        self.custom_table
+            .as_deref()
+            .map_or_else(|| table::definitions(self.form.kind()), Table::definitions)
+            .into()
     }
 
     /// Represents a single object. Tables in a watch have their columns only in the first event.
-    pub(super) fn single(self, object: &Object, now_ms: u64, with_columns: bool) -> Value {
+    pub(super) fn single(&self, object: &Object, now_ms: u64, with_columns: bool) -> Value {
         let item = self.item(object, now_ms);
         if !matches!(self.shape, ResponseKind::Table(_)) {
             return item;
@@ -64,16 +104,16 @@ impl Representation {
         let mut table = self.empty(json!({ "resourceVersion": version.to_string() }));
         table["rows"] = Value::Array(vec![item]);
         if with_columns {
-            table["columnDefinitions"] = table::definitions(self.form.kind()).into();
+            table["columnDefinitions"] = self.columns();
         }
         table
     }
 
     /// Builds an object with only this metadata, as in a bookmark.
-    pub(super) fn empty(self, metadata: Value) -> Value {
+    pub(super) fn empty(&self, metadata: Value) -> Value {
         let mut value = match self.shape {
             ResponseKind::Object => {
-                json!({ "apiVersion": self.form.api_version(), "kind": self.form.kind().as_str() })
+                json!({ "apiVersion": self.api_version(), "kind": self.kind() })
             }
             ResponseKind::Metadata => {
                 json!({ "apiVersion": META_VERSION, "kind": "PartialObjectMetadata" })
@@ -87,14 +127,17 @@ impl Representation {
     }
 
     /// Represents one object as an element of a list.
-    pub(super) fn item(self, object: &Object, now_ms: u64) -> Value {
-        let with_shape = |shape| Self { shape, ..self }.item(object, now_ms);
+    pub(super) fn item(&self, object: &Object, now_ms: u64) -> Value {
+        let with_shape = |shape| Self { shape, ..self.clone() }.item(object, now_ms);
         match self.shape {
             ResponseKind::Object => export(object, self.form),
             ResponseKind::Metadata => self.empty(export_metadata(object)),
             ResponseKind::Table(include) => {
                 let mut row = json!({});
-                row["cells"] = table::cells(object, now_ms).into();
+                row["cells"] = match &self.custom_table {
+                    Some(table) => table.cells(object, now_ms).into(),
+                    None => table::cells(object, now_ms).into(),
+                };
                 row["object"] = match include {
                     Include::None => Value::Null,
                     Include::Metadata => with_shape(ResponseKind::Metadata),
@@ -106,23 +149,23 @@ impl Representation {
     }
 
     /// Returns the API version and kind, unless the response is a Table or metadata only.
-    pub(super) fn full_object_form(self) -> Option<Form> {
+    pub(super) fn full_object_form(&self) -> Option<Form> {
         (self.shape == ResponseKind::Object).then_some(self.form)
     }
 
     /// Returns the text of a list before its first element.
-    pub(super) fn list_head(self) -> String {
-        let kind = self.form.kind();
+    pub(super) fn list_head(&self) -> String {
         match self.shape {
             ResponseKind::Object => format!(
-                r#"{{"kind":"{kind}List","apiVersion":"{}","items":["#,
-                self.form.api_version()
+                r#"{{"kind":"{}","apiVersion":"{}","items":["#,
+                self.list_kind(),
+                self.api_version()
             ),
             ResponseKind::Metadata => format!(
                 r#"{{"kind":"PartialObjectMetadataList","apiVersion":"{META_VERSION}","items":["#
             ),
             ResponseKind::Table(_) => {
-                let columns = Value::from(table::definitions(kind));
+                let columns = self.columns();
                 format!(
                     r#"{{"kind":"Table","apiVersion":"{META_VERSION}","columnDefinitions":{columns},"rows":["#
                 )

@@ -3,6 +3,7 @@
 use std::{str::FromStr, sync::Arc};
 
 use boss_client::Client;
+use boss_kubernetes::custom::CustomForm;
 use bytes::Bytes;
 use http::{HeaderName, request::Parts};
 
@@ -18,6 +19,8 @@ pub(super) struct ApiRequest {
     pub(super) parts: Parts,
     pub(super) params: Params,
     pub(super) body: Bytes,
+    /// The requested version, if the target is a custom resource.
+    pub(super) custom: Option<CustomForm>,
     /// Messages for `Warning` headers, in addition to the server's.
     pub(super) warnings: Vec<String>,
 }

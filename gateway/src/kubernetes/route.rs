@@ -185,15 +185,14 @@ impl Route {
 
 /// Splits and decodes a path. Returns `None` if a segment is empty, which would turn a request for
 /// one namespace or object into one for all.
-fn segments(path: &str) -> Option<Vec<Cow<'_, str>>> {
+pub(super) fn segments(path: &str) -> Option<Vec<Cow<'_, str>>> {
     let decoded = path.split('/').map(|segment| percent_decode_str(segment).decode_utf8().ok());
     decoded.map(|segment| segment.filter(|segment| !segment.is_empty())).collect()
 }
 
 fn unknown() -> Status {
     Status::not_found(
-        "the server could not find the requested resource: Boss serves only what `kubectl api-resources` lists, and has no \
-         custom resources, webhooks or CSI",
+        "the server could not find the requested resource: Boss serves only what `kubectl api-resources` lists",
     )
 }
 

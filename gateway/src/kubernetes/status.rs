@@ -3,8 +3,8 @@
 mod errors;
 
 use axum::body::Body;
-use boss_kubernetes::Form;
-use boss_proto::key::Key;
+use boss_kubernetes::{Form, custom::CustomForm};
+use boss_proto::{key::Key, kind::Kind};
 use http::{HeaderValue, Response, StatusCode, header::RETRY_AFTER};
 use serde_json::{Map, Value, json};
 
@@ -111,7 +111,21 @@ impl Status {
     }
 
     fn with_key(self, key: &Key) -> Self {
-        self.with_names(Form::preferred(key.kind).group(), key.kind.plural(), &key.name)
+        let (plural, group) = resource_of(key.kind);
+        self.with_names(group, plural, &key.name)
+    }
+
+    /// Replaces the name of a custom resource with its kind in an Invalid error. A key has only
+    /// the name.
+    pub(super) fn with_custom_kind(mut self, form: Option<&CustomForm>) -> Self {
+        let Some(definition) = form.map(CustomForm::definition) else { return self };
+        if self.reason != "Invalid" || self.details.get("kind") != Some(&definition.name().into()) {
+            return self;
+        }
+        let (group, kind) = (&definition.group, &definition.names.kind);
+        let (_, rest) = self.message.split_once(' ').unwrap_or_default();
+        self.message = format!("{kind}.{group} {rest}");
+        self.with_names(group, kind, "")
     }
 
     fn with_names(mut self, group: &str, kind: &str, name: &str) -> Self {
@@ -156,6 +170,15 @@ fn classify(problem: &str) -> (&'static str, String) {
         ("FieldValueForbidden", problem.to_owned())
     } else if has_prefix(&["Unsupported value"]) {
         ("FieldValueNotSupported", problem.to_owned())
+    } else if has_prefix(&["Duplicate value"]) {
+        ("FieldValueDuplicate", problem.to_owned())
+    } else if has_prefix(&["Too long"]) {
+        ("FieldValueTooLong", problem.to_owned())
+    } else if has_prefix(&["Too many"]) {
+        ("FieldValueTooMany", problem.to_owned())
+    } else if has_prefix(&["Invalid value"]) {
+        let is_type = problem.contains(" in body must be of type ");
+        (if is_type { "FieldValueTypeInvalid" } else { "FieldValueInvalid" }, problem.to_owned())
     } else if has_prefix(&["is missing", "is empty"]) {
         ("FieldValueRequired", format!("Required value: {problem}"))
     } else if has_prefix(&["cannot change", "cannot be changed"]) {
@@ -163,6 +186,11 @@ fn classify(problem: &str) -> (&'static str, String) {
     } else {
         ("FieldValueInvalid", format!("Invalid value: {problem}"))
     }
+}
+
+/// Returns the plural name and the API group of a kind.
+pub(super) fn resource_of(kind: Kind) -> (&'static str, &'static str) {
+    kind.plural().split_once('.').unwrap_or_else(|| (kind.plural(), Form::preferred(kind).group()))
 }
 
 /// Qualifies a name with its group: `deployments.apps`, or `pods` in the core group.

@@ -7,14 +7,14 @@ use boss_client::{
     Error,
     watch::{Event, EventKind, Events, Start},
 };
-use boss_proto::{ids::Revision, key::Key};
+use boss_proto::{ids::Revision, key::Key, v1::Object};
 use futures_util::stream;
 use http::{Response, StatusCode};
 use serde_json::{Value, json};
 use tokio::time::Sleep;
 
 use super::{
-    ApiState,
+    ApiState, custom,
     list::collection_error,
     representation::Representation,
     request::{ApiRequest, Params},
@@ -117,7 +117,25 @@ impl Watch {
             };
             match event {
                 Ok(event) => {
-                    if let Some(line) = self.encode(event?) {
+                    let mut event = event?;
+                    if let Some(form) = &self.representation.custom {
+                        match &mut event {
+                            Event::Changed { object, .. } => {
+                                let objects = std::slice::from_mut::<Object>(object);
+                                if let Err(status) =
+                                    custom::convert(&self.api, Some(form), objects).await
+                                {
+                                    self.has_failed = true;
+                                    return Some(line("ERROR", &status.to_json()));
+                                }
+                            }
+                            // The watch ends once its version is no longer served.
+                            Event::Bookmark { .. } => {
+                                custom::current_form(&self.api, form)?;
+                            }
+                        }
+                    }
+                    if let Some(line) = self.encode(event) {
                         return Some(line);
                     }
                 }

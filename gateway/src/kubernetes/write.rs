@@ -18,7 +18,7 @@ use http::{Response, StatusCode};
 use serde_json::Value;
 
 use super::{
-    body,
+    body, custom,
     options::Options,
     representation::Representation,
     request::ApiRequest,
@@ -50,6 +50,7 @@ pub(super) async fn create(
     let created = call.client.create_with(object, &options.write).await;
     let mut created = created.map_err(|error| Status::for_object(&error, &key))?;
     secret_values::restore(&mut created, secret);
+    custom::convert_response(call, target, &mut created).await?;
     // Clear the resource version after a dry run, because a real write will be assigned that
     // version.
     if let Some(metadata) = created.metadata_mut().filter(|_| options.write.dry_run) {
@@ -87,12 +88,20 @@ fn decode(
     let value = body::value(call)?;
     let name = value["metadata"]["name"].as_str().unwrap_or_default().to_owned();
     let key = Key { name, ..target.key.clone() };
+    let imported = match &call.custom {
+        Some(form) => form.import(value),
+        None => import(value, target.form),
+    };
     let Imported { mut object, unknown, warnings } =
-        import(value, target.form).map_err(|error| import_error(&error, target, &key.name))?;
+        imported.map_err(|error| import_error(&error, call, target, &key.name))?;
     let unknown: Vec<_> = unknown.iter().map(|path| format!("unknown field {path:?}")).collect();
     match validation {
         FieldValidation::Strict if !unknown.is_empty() => {
-            return Err(decode_error(target, &format!("{STRICT_ERROR}: {}", unknown.join(", "))));
+            return Err(decode_error(
+                call,
+                target,
+                &format!("{STRICT_ERROR}: {}", unknown.join(", ")),
+            ));
         }
         FieldValidation::Warn => call.warnings.extend(unknown),
         FieldValidation::Strict | FieldValidation::Ignore => {}
@@ -112,9 +121,9 @@ fn decode(
     Ok((object, key))
 }
 
-fn import_error(error: &ImportError, target: &Target, name: &str) -> Status {
+fn import_error(error: &ImportError, call: &ApiRequest, target: &Target, name: &str) -> Status {
     match error {
-        ImportError::Malformed(problem) => decode_error(target, problem),
+        ImportError::Malformed(problem) => decode_error(call, target, problem),
         ImportError::Refused(fields) => {
             let causes: Vec<_> =
                 fields.iter().map(|field| (&*field.path, &*field.problem)).collect();
@@ -124,9 +133,11 @@ fn import_error(error: &ImportError, target: &Target, name: &str) -> Status {
     }
 }
 
-fn decode_error(target: &Target, problem: &str) -> Status {
-    let kind = target.key.kind;
-    let version = target.form.version();
+fn decode_error(call: &ApiRequest, target: &Target, problem: &str) -> Status {
+    let (kind, version) = match &call.custom {
+        Some(form) => (form.definition().names.kind.as_str(), form.version().name.as_str()),
+        None => (target.key.kind.as_str(), target.form.version()),
+    };
     Status::bad_request(format!(
         "{kind} in version {version:?} cannot be handled as a {kind}: {problem}"
     ))
@@ -172,8 +183,7 @@ fn creates_on_update(call: &ApiRequest, target: &Target) -> bool {
 }
 
 pub(super) async fn patch(call: &ApiRequest, target: &Target) -> Result<Response<Body>, Status> {
-    let found = PATCH_TYPES.into_iter().find(|(name, _)| *name == body::media_type(call));
-    let (_, r#type) = found.ok_or_else(|| body::unsupported(&PATCH_TYPES.map(|(name, _)| name)))?;
+    let r#type = patch_type(call, target.key.kind)?;
     let options = Options::parse(call, "PatchOptions")?;
     let invalid = |field, problem| Err(Status::invalid_option("PatchOptions", field, problem));
     if r#type != Type::Apply {
@@ -209,6 +219,17 @@ pub(super) async fn patch(call: &ApiRequest, target: &Target) -> Result<Response
     })
 }
 
+/// Returns the type of a patch. As in Kubernetes, custom objects have no strategic merge patch.
+fn patch_type(call: &ApiRequest, kind: Kind) -> Result<Type, Status> {
+    let has_strategic = !kind.is_custom() || kind == Kind::CRD;
+    let types =
+        PATCH_TYPES.into_iter().filter(|(_, r#type)| has_strategic || *r#type != Type::Strategic);
+    match types.clone().find(|(name, _)| *name == body::media_type(call)) {
+        Some((_, r#type)) => Ok(r#type),
+        None => Err(body::unsupported(&types.map(|(name, _)| name).collect::<Vec<_>>())),
+    }
+}
+
 /// A PUT or a PATCH.
 struct Change {
     r#type: Type,
@@ -229,7 +250,7 @@ impl Change {
         let is_patch = self.r#type != Type::Replace;
         let patch = KubernetesPatch {
             r#type: self.r#type.into(),
-            api_version: target.form.api_version().to_owned(),
+            api_version: representation.api_version(),
             body: self.body.clone(),
             field_validation: self.options.field_validation.into(),
             force: self.force,
@@ -261,6 +282,7 @@ impl Change {
                 ),
                 _ => Status::for_object(&error, &target.key),
             })?;
+        custom::convert_response(call, target, &mut written).await?;
         if target.key.kind == Kind::Secret {
             let accepted = SecretWrite {
                 r#type: self.r#type,
@@ -295,8 +317,12 @@ pub(super) fn response_body(
     representation: Representation,
     object: &Object,
 ) -> Value {
-    let scale =
-        (target.subresource == Some(Subresource::Scale)).then(|| export_scale(object)).flatten();
+    let scale = (target.subresource == Some(Subresource::Scale))
+        .then(|| match &call.custom {
+            Some(form) => form.export_scale(object),
+            None => export_scale(object),
+        })
+        .flatten();
     scale
         .unwrap_or_else(|| representation.single(object, call.api.config.clock.unix_millis(), true))
 }

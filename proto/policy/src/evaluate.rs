@@ -200,7 +200,13 @@ fn apply_mutations(
 /// the fields that only servers write.
 fn apply_patch(object: &Object, patch: &Value) -> Result<Object, String> {
     let merged = manifest::merge_patch(manifest::to_value(object), patch);
-    let merged = manifest::from_value(merged).map_err(|problem| problem.to_string())?;
+    let mut merged = manifest::from_value(merged).map_err(|problem| problem.to_string())?;
+    // The JSON of a custom object does not name its definition.
+    if merged.type_meta() == object.type_meta()
+        && let (Some(merged), Some(object)) = (merged.custom_mut(), object.custom())
+    {
+        merged.resource.clone_from(&object.resource);
+    }
     let identity = |object: &Object| {
         let ObjectMeta { name, namespace, uid, resource_version, generation, .. } =
             object.metadata()?.clone();

@@ -125,6 +125,13 @@ impl Matcher {
                     );
                 }
                 Ok(kind) => kinds.push(kind),
+                // A policy stays valid while the definition of its custom kind does not exist.
+                Err(_)
+                    if text.matches('.').count() > 1
+                        && boss_proto::labels::check_dns_name(text).is_ok() =>
+                {
+                    kinds.push(Kind::custom(text, true))
+                }
                 Err(error) => add_problem(field, error.to_string()),
             }
         }

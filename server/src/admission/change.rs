@@ -73,6 +73,7 @@ impl AdmissionContext<'_> {
         let is_from_kubernetes = defaults::kubernetes::take_mark(&mut object);
         self.check_supported_fields(&mut object)?;
         let stored = if verb == Verb::Create { None } else { self.stored(&key)? };
+        let stored = self.in_version_of(&object, stored)?;
         let target = Target { verb, key, stored, manager };
         let request = target.request(self);
         let Request { key, stored, .. } = request;

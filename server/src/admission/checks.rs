@@ -89,6 +89,10 @@ impl Report {
 
 /// Checks that `apiVersion` and `kind`, if set, match the object.
 pub(super) fn check_type_meta(object: &Object, kind: Kind) -> Result<(), Refusal> {
+    // The handler compares a custom object with its definition.
+    if kind.is_custom() {
+        return Ok(());
+    }
     let (api_version, kind_text) = object.type_meta().unwrap_or_default();
     if !api_version.is_empty() && api_version != API_VERSION {
         return Err(Refusal::invalid(

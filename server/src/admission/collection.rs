@@ -136,5 +136,6 @@ fn check(
     checks::check_grace_period(request.grace_period_seconds)?;
     let selector = Selector::parse(kind, &request.label_selector, &request.field_selector)
         .map_err(|error| Refusal::invalid("selector", error.to_string(), ""))?;
+    super::custom::check_selector(context.view, kind, &selector)?;
     Ok((kind, selector))
 }

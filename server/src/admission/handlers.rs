@@ -3,6 +3,7 @@
 mod access;
 mod builds;
 mod cluster;
+mod custom;
 mod endpoints;
 mod ingress_class;
 mod network;
@@ -92,7 +93,7 @@ pub(super) fn handler(object: &mut Object) -> Result<&mut dyn Handler, Refusal> 
         Body::ControlPlane(object) => &mut **object,
         Body::ControllerRevision(object) => &mut **object,
         Body::CronJob(object) => &mut **object,
-        Body::Custom(_) => return Err(Refusal::invalid("kind", "is not served", "")),
+        Body::Custom(object) => &mut **object,
         Body::DaemonSet(object) => &mut **object,
         Body::Deployment(object) => &mut **object,
         Body::EndpointSlice(object) => &mut **object,

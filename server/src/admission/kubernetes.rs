@@ -136,7 +136,7 @@ impl AdmissionContext<'_> {
     }
 
     /// Records the import's warnings, and rejects unknown fields if field validation is strict.
-    fn report_unknown_fields<T>(
+    pub(super) fn report_unknown_fields<T>(
         &self,
         imported: Imported<T>,
         patch: &KubernetesPatch,
@@ -202,7 +202,7 @@ pub(super) fn prune_preserved(stored: Option<&Object>, object: &mut Object) {
             && stored.template() == object.template()
             && preserved(stored) == preserved(object)
     });
-    if !only_scales {
+    if !only_scales && object.custom().is_none() {
         preserved::sanitize(object);
     }
 }
@@ -213,7 +213,7 @@ fn has_directive(patch: &Value) -> bool {
     patch.as_object().is_some_and(|fields| fields.keys().any(|name| name.starts_with('$')))
 }
 
-fn check_key(key: &Key, object: &Object) -> Result<(), Refusal> {
+pub(super) fn check_key(key: &Key, object: &Object) -> Result<(), Refusal> {
     if object.key().as_ref() == Some(key) { Ok(()) } else { Err(key_mismatch()) }
 }
 
@@ -221,7 +221,7 @@ fn key_mismatch() -> Refusal {
     malformed("the name and namespace of the object must match the request")
 }
 
-fn malformed(problem: impl ToString) -> Refusal {
+pub(super) fn malformed(problem: impl ToString) -> Refusal {
     Refusal::invalid(BODY_FIELD, problem.to_string(), "")
 }
 

@@ -85,6 +85,7 @@ impl AdmissionContext<'_> {
             _ => "",
         };
         let mut pending = match &request.kubernetes {
+            _ if key.kind.is_custom() => self.patch_custom(&key, &request)?,
             Some(patch) => self.patch_kubernetes(&key, &request, patch)?,
             None => self.merge_patch(&key, &request)?,
         };
@@ -135,6 +136,9 @@ impl AdmissionContext<'_> {
     pub(super) fn apply(&self, request: ApplyRequest) -> Result<PendingOperation, Refusal> {
         check_manager(&request.field_manager, true)?;
         let mut manifest = parse(&request.manifest, "manifest")?;
+        if manifest.as_object().is_some_and(boss_proto::custom::has_custom_version) {
+            return self.apply_custom(request, &manifest);
+        }
         if let Some(Value::Object(metadata)) = manifest.get_mut("metadata")
             && !request.preserved_fields.is_empty()
         {
@@ -244,6 +248,9 @@ impl AdmissionContext<'_> {
         object: &mut Object,
         manager: &Manager,
     ) -> Result<(), Refusal> {
+        if object.custom().is_some() {
+            return self.finalize_custom(stored, object, manager, "");
+        }
         let managed = match manager {
             Manager::Applied(managed) => Some(managed.clone()),
             Manager::Writer(name) => self.managed_fields_after(stored, object, name, None)?,
@@ -284,7 +291,7 @@ impl AdmissionContext<'_> {
         Ok(Some(managers.write()))
     }
 
-    fn now(&self) -> Timestamp {
+    pub(super) fn now(&self) -> Timestamp {
         let ms = self.inputs.now_ms;
         Timestamp { seconds: i64::try_from(ms / 1_000).unwrap_or(i64::MAX), nanos: 0 }
     }
@@ -336,7 +343,7 @@ fn to_object(value: Value) -> Result<Object, Refusal> {
 
 /// Rejects a status patch that changes other fields, and an ordinary patch that changes the status.
 /// Ignoring them would hide the mistake.
-fn check_patch(patch: &Value, status: bool) -> Result<(), Refusal> {
+pub(super) fn check_patch(patch: &Value, status: bool) -> Result<(), Refusal> {
     let Value::Object(fields) = patch else { return Ok(()) };
     let unexpected = fields.keys().find(|name| match name.as_str() {
         "apiVersion" | "kind" | "metadata" => false,

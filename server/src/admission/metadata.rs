@@ -127,7 +127,10 @@ fn check_owners(metadata: &ObjectMeta, report: &mut Report) {
     }
     for (index, owner) in owners.iter().enumerate() {
         let field = |name: &str| format!("metadata.ownerReferences[{index}].{name}");
-        report.check(field("kind"), owner.kind.parse::<boss_proto::kind::Kind>().map(|_| ()));
+        // `owners` looks up custom kinds.
+        if boss_proto::custom::split_owner_kind(&owner.kind).is_none() {
+            report.check(field("kind"), owner.kind.parse::<boss_proto::kind::Kind>().map(|_| ()));
+        }
         for (name, text) in [("name", &owner.name), ("uid", &owner.uid)] {
             if text.is_empty() {
                 report.add(field(name), "is empty", "");

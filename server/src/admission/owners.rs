@@ -31,7 +31,15 @@ pub(super) fn check(
         metadata.owner_references.iter().enumerate().filter(|(_, owner)| !before.contains(owner))
     {
         let field = format!("metadata.ownerReferences[{index}]");
-        let Some(owner_key) = owner_key_of(&key, owner) else {
+        let Some(kind) = context.view.catalog().owner_kind(&owner.kind) else {
+            report.add(
+                format!("{field}.kind"),
+                "is not a kind of this cluster",
+                "create its CustomResourceDefinition first",
+            );
+            continue;
+        };
+        let Some(owner_key) = owner_key_of(&key, kind, owner) else {
             let problem =
                 format!("a {} is cluster-scoped and cannot have a namespaced owner", key.kind);
             report.add(format!("{field}.kind"), problem, "use a cluster-scoped owner");
@@ -89,9 +97,7 @@ fn owner_ids(owners: &[OwnerReference]) -> BTreeSet<[&str; 3]> {
 
 /// Returns the owner's key, in the object's namespace or cluster-scoped. Returns `None` for a
 /// namespaced owner of a cluster-scoped object.
-fn owner_key_of(object: &Key, owner: &OwnerReference) -> Option<Key> {
-    // Validation has already reported an unknown kind, so any cluster-scoped kind will do.
-    let kind: Kind = owner.kind.parse().unwrap_or(Kind::Namespace);
+fn owner_key_of(object: &Key, kind: Kind, owner: &OwnerReference) -> Option<Key> {
     match (kind.is_namespaced(), object.namespace.is_empty()) {
         (true, true) => None,
         (true, false) => Some(Key::new(kind, &*object.namespace, &*owner.name)),

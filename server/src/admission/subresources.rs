@@ -33,7 +33,9 @@ pub(crate) fn is_known_subresource(resource: &str, subresource: &str) -> bool {
             .any(|(owner, subresources)| *owner == kind && subresources.contains(&subresource)),
     };
     let matches_resource = |kind: &Kind| resource == "*" || resource == kind.plural();
-    subresource == "*"
+    // Only a definition, which may not exist yet, knows the subresources of a custom resource.
+    (resource != "*" && boss_proto::kind::api_groups_of(resource).is_empty())
+        || subresource == "*"
         || subresource == FINALIZERS_SUBRESOURCE
         || Kind::ALL.into_iter().filter(matches_resource).any(has_subresource)
 }

@@ -54,6 +54,7 @@ impl AdmissionContext<'_> {
     /// result.
     fn check_compare(&self, compare: &Compare) -> Result<(), Refusal> {
         let key = checks::key(compare.key.clone())?;
+        self.check_custom_key(&key)?;
         match &compare.condition {
             None => {
                 return Err(Refusal::invalid(
@@ -90,6 +91,7 @@ impl AdmissionContext<'_> {
             }
             Some(Inner::Get(request)) => {
                 let key: Key = checks::key(request.key)?;
+                self.check_custom_key(&key)?;
                 self.authorize(&Attributes::for_object("get", &key))?;
                 let action = Some(Proposed::Read(Read { key: Some(key.to_proto()) }));
                 return Ok(Operation { action, ..Operation::default() }.into());

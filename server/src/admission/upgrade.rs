@@ -145,6 +145,8 @@ fn newer_quota_keys(version: ApplyVersion, object: &Object) -> impl Iterator<Ite
     let keys = spec.into_iter().flat_map(|spec| spec.hard.keys());
     keys.filter(move |key| {
         key.parse().is_ok_and(|resource: QuotaResource| !resource.is_enforced_at(version))
+            || (version < ApplyVersion::WITH_EXTENSIONS
+                && boss_raft::state::quota::custom_resource(key).is_some())
     })
     .map(|key| format!("spec.hard[{key:?}]"))
 }

@@ -132,6 +132,7 @@ const METHODS: &[(&str, Access)] = &[
     ("/boss.v1.Placement/Explain", permission("get")),
     // Node names and messages are included only for callers who may list nodes.
     ("/boss.v1.SandboxClasses/List", Access::Authenticated),
+    ("/boss.v1.Discovery/ListCustomResources", Access::Authenticated),
     // Also requires the permission to exec into the pods of the namespace.
     ("/boss.v1.Pools/Claim", Access::Permission { verb: "create", subresource: "claim" }),
     ("/boss.v1.Images/List", Access::Permission { verb: "get", subresource: "images" }),
@@ -326,6 +327,7 @@ pub fn flow_class(method: &str) -> FlowClass {
         "/boss.v1.Auth/",
         "/boss.v1.Placement/",
         "/boss.v1.SandboxClasses/",
+        "/boss.v1.Discovery/",
         "/boss.v1.Tokens/Review",
     ]
     .iter()
@@ -535,6 +537,7 @@ mod tests {
             "/boss.v1.Pods/Usage",
             "/boss.v1.Placement/Explain",
             "/boss.v1.SandboxClasses/List",
+            "/boss.v1.Discovery/ListCustomResources",
             "/boss.v1.Cluster/Status",
             "/boss.v1.Cluster/Members",
             "/boss.v1.Cluster/CheckHashes",

@@ -76,6 +76,7 @@ pub(super) fn mount(grpc: Grpc, services: &Services, tasks: &Tasks) -> Apis {
     };
     let host = || {
         Box::new(LocalHost {
+            catalog: services.discovery(),
             proxy: proxy.clone(),
             authenticator: services.authenticator.clone(),
             grpc: grpc.clone(),
@@ -104,12 +105,17 @@ pub(super) fn mount(grpc: Grpc, services: &Services, tasks: &Tasks) -> Apis {
 }
 
 struct LocalHost {
+    catalog: crate::api::discovery::DiscoveryService,
     proxy: ApiProxy,
     authenticator: Authenticator,
     grpc: Grpc,
 }
 
 impl Host for LocalHost {
+    fn catalog(&self) -> Option<&dyn kubernetes::Catalog> {
+        Some(&self.catalog)
+    }
+
     fn forwarder(&self) -> Option<&dyn kubernetes::proxy::Forwarder> {
         Some(&self.proxy)
     }

@@ -16,13 +16,14 @@ use boss_proto::{
         audit_server::AuditServer, auth_server::AuthServer, blobs_server::BlobsServer,
         build_contexts_server::BuildContextsServer, builds_server::BuildsServer,
         certificates_server::CertificatesServer, cluster_server::ClusterServer,
-        commands_server::CommandsServer, files_server::FilesServer, images_server::ImagesServer,
-        login_server::LoginServer, node_join_server::NodeJoinServer,
-        node_sessions_server::NodeSessionsServer, placement_server::PlacementServer,
-        pod_snapshots_server::PodSnapshotsServer, pods_server::PodsServer,
-        pools_server::PoolsServer, sandbox_classes_server::SandboxClassesServer,
-        sandboxes_server::SandboxesServer, server_join_server::ServerJoinServer,
-        tokens_server::TokensServer, volumes_server::VolumesServer,
+        commands_server::CommandsServer, discovery_server::DiscoveryServer,
+        files_server::FilesServer, images_server::ImagesServer, login_server::LoginServer,
+        node_join_server::NodeJoinServer, node_sessions_server::NodeSessionsServer,
+        placement_server::PlacementServer, pod_snapshots_server::PodSnapshotsServer,
+        pods_server::PodsServer, pools_server::PoolsServer,
+        sandbox_classes_server::SandboxClassesServer, sandboxes_server::SandboxesServer,
+        server_join_server::ServerJoinServer, tokens_server::TokensServer,
+        volumes_server::VolumesServer,
     },
 };
 use boss_raft::{Handle, PeerId, PeerService};
@@ -42,7 +43,8 @@ use crate::{
     api::{
         self, AuditService, AuthService, BuildsService, CertificatesService, ClusterService,
         ForwardService, HealthService, JoinService, PlacementService, PoolsService,
-        RegistryService, SandboxesService, TokensParts, TokensService, middleware::AuthorizeLayer,
+        RegistryService, SandboxesService, TokensParts, TokensService, discovery::DiscoveryService,
+        middleware::AuthorizeLayer,
     },
     audit::Audit,
     auth::{AccessChanges, Authenticator, oidc::Provider},
@@ -108,6 +110,10 @@ pub(super) struct Services {
 }
 
 impl Services {
+    pub(super) fn discovery(&self) -> DiscoveryService {
+        DiscoveryService { reads: self.reads.clone(), webhooks: self.webhooks.clone() }
+    }
+
     pub(super) fn for_clients(&self, stopping: CancellationToken) -> RegistryFirst {
         let audit =
             AuditService::new(self.id, self.reads.clone(), self.audit.clone(), stopping.clone());
@@ -206,6 +212,7 @@ impl Services {
                 SandboxClassesServer::new(PlacementService::new(self.reads.clone()))
                     .max_decoding_message_size(REQUEST_BYTES_MAX),
             )
+            .add_service(DiscoveryServer::new(self.discovery()))
             .add_service(NodeSessionsServer::new(self.sessions.node_sessions()))
             .add_service(
                 CommandsServer::new(pods.clone()).max_decoding_message_size(REQUEST_BYTES_MAX),
@@ -292,6 +299,7 @@ fn reflection_builder() -> tonic_reflection::server::Builder<'static> {
         "boss.v1.Pools",
         "boss.v1.Sandboxes",
         "boss.v1.SandboxClasses",
+        "boss.v1.Discovery",
         "boss.v1.Images",
         "boss.v1.Placement",
         "boss.v1.PodSnapshots",

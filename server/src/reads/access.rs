@@ -30,6 +30,7 @@ impl CollectionAccess {
     /// Authorizes the access at this view, including the restrictions on node agents.
     pub fn check(&self, view: &View, selector: &Selector) -> Result<(), Error> {
         self.check_roles(view)?;
+        crate::admission::custom::check_selector(view, self.kind, selector)?;
         let scope = node_authorizer::ListAccess { kind: self.kind, name: &self.name, selector };
         node_authorizer::check_list(&self.identity, scope)
             .map_err(|reason| Refusal::Forbidden { reason }.into())

@@ -14,6 +14,9 @@ use crate::{
 /// Exports one `managedFields` entry. Returns `None` if the manager owns no field that the form
 /// shows.
 pub(super) fn export(entry: &ManagedFields, form: Form) -> Option<Value> {
+    if form.kind().is_custom() {
+        return Some(crate::custom::export_manager(entry));
+    }
     let set = FieldSet::from_text(&entry.fields).unwrap_or_default();
     let mut owned = to_fields_v1(&set, "", Some(form.message()));
     // Every manifest has metadata, if only for its name, so an empty entry carries no information.

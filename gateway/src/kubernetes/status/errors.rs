@@ -149,7 +149,8 @@ fn field_conflicts(message: &str) -> Status {
 
 /// Formats a key such as `deployments.apps "web"`.
 fn subject(key: &Key) -> String {
-    let resource = qualified(key.kind.plural(), Form::preferred(key.kind).group());
+    let (plural, group) = super::resource_of(key.kind);
+    let resource = qualified(plural, group);
     if key.name.is_empty() { resource } else { format!("{resource} {:?}", key.name) }
 }
 

@@ -1,7 +1,7 @@
 //! Validation of resource quotas.
 
 use boss_proto::v1::ResourceQuota;
-use boss_raft::state::quota::QuotaResource;
+use boss_raft::state::quota::{QuotaResource, custom_resource};
 
 use super::Report;
 
@@ -14,6 +14,9 @@ pub(crate) fn check(quota: &ResourceQuota, report: &mut Report) {
         let field = format!("spec.hard[{resource:?}]");
         match resource.parse::<QuotaResource>() {
             Ok(quota_resource) => report.check(field, quota_resource.amount(amount).map(|_| ())),
+            Err(_) if custom_resource(resource).is_some() => {
+                report.check(field, QuotaResource::Pods.amount(amount).map(|_| ()))
+            }
             Err(error) => report.add(field, error, ""),
         }
     }

@@ -2,6 +2,7 @@
 
 use std::{pin::Pin, sync::Arc};
 
+use boss_kubernetes::custom::CustomForm;
 use boss_proto::{
     encoded::{GetResponse, ListResponse, WatchBody, WatchEvent, WatchResponse},
     ids::Revision,
@@ -12,6 +13,7 @@ use boss_proto::{
         WatchRequest, object::Body,
     },
 };
+use boss_raft::state::View;
 use futures_util::{Stream, StreamExt};
 use prost::Message;
 use tokio_util::sync::CancellationToken;
@@ -44,7 +46,7 @@ pub(super) async fn get(
         "" => "",
         "status" if key.kind.has_status() => "status",
         "ephemeralcontainers" if key.kind == Kind::Pod => "ephemeralcontainers",
-        "scale" if key.kind.has_scale() => "scale",
+        "scale" if key.kind.has_scale() || key.kind.is_custom() => "scale",
         _ => {
             let problem = format!("does not exist for {}", key.kind);
             return Err(Error::invalid("subresource", problem, "omit the subresource"));
@@ -53,7 +55,7 @@ pub(super) async fn get(
     let query = GetQuery { key, consistency, at: request.at_revision.map(Revision), subresource };
     let (record, revision) = reads.get(identity, query).await?;
     let object = match subresource {
-        "scale" => scale_only((*record.object).clone()).encode_to_vec().into(),
+        "scale" => scale_only(&reads.view(), (*record.object).clone()).encode_to_vec().into(),
         _ => reads.encode_for_reader(&record)?,
     };
     Ok(GetResponse { object, revision: revision.0 })
@@ -61,7 +63,13 @@ pub(super) async fn get(
 
 /// Removes the fields that a caller with access to only the `scale` subresource may not read. That
 /// includes annotations, which may hold a copy of the manifest.
-fn scale_only(mut object: Object) -> Object {
+fn scale_only(view: &View, mut object: Object) -> Object {
+    if let Some(custom) = object.custom_mut() {
+        match view.catalog().get(&custom.resource).and_then(CustomForm::storage) {
+            Some(form) => form.keep_only_scale(custom),
+            None => (custom.content, custom.status) = Default::default(),
+        }
+    }
     if let Some(template) = object.body.as_mut().and_then(Body::template_mut) {
         template.clear();
     }

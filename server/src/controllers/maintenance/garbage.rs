@@ -187,8 +187,9 @@ fn is_routine(view: &View, event: &Event) -> bool {
 fn has_live_controller(view: &View, record: &Record) -> bool {
     let pod = record.pod_summary().filter(|pod| !pod.has_other_owners);
     pod.and_then(|pod| pod.controller.as_ref()).is_some_and(|owner| {
-        owner_state_by_name(view, &record.key, owner.kind, &owner.name, &owner.uid)
-            == OwnerState::Live
+        owner.kind.is_some()
+            && owner_state_by_name(view, &record.key, owner.kind, &owner.name, &owner.uid)
+                == OwnerState::Live
     })
 }
 
@@ -237,13 +238,12 @@ enum OwnerState {
 }
 
 fn owner_state(view: &View, dependent: &Key, reference: &OwnerReference) -> OwnerState {
-    owner_state_by_name(
-        view,
-        dependent,
-        reference.kind.parse().ok(),
-        &reference.name,
-        &reference.uid,
-    )
+    let kind = view.catalog().owner_kind(&reference.kind);
+    // The definition existed at admission, and it is removed only after its last object.
+    if kind.is_none() && boss_proto::custom::split_owner_kind(&reference.kind).is_some() {
+        return OwnerState::Deleted;
+    }
+    owner_state_by_name(view, dependent, kind, &reference.name, &reference.uid)
 }
 
 fn owner_state_by_name(

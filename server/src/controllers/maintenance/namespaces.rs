@@ -59,7 +59,7 @@ impl Namespaces {
         let is_awaited = |kind: &Kind| {
             *kind == Kind::Namespace || (self.has_terminating && kind.is_namespaced())
         };
-        let kinds: Vec<Kind> = Kind::ALL.into_iter().filter(is_awaited).collect();
+        let kinds: Vec<Kind> = view.catalog().kinds().filter(is_awaited).collect();
         self.changes = self.leader.changes_after(&kinds, view.revision());
         NextRun::OnChange
     }
@@ -164,7 +164,7 @@ fn next_content<'v>(view: &'v View, namespace: &'v str) -> impl Iterator<Item = 
     let has_pods = view.list(Kind::Pod, Some(namespace)).next().is_some();
     let is_next =
         move |kind: &Kind| if has_pods { *kind == Kind::Pod } else { kind.is_namespaced() };
-    let kinds = Kind::ALL.into_iter().filter(is_next);
+    let kinds = view.catalog().kinds().filter(is_next);
     kinds.flat_map(move |kind| view.list(kind, Some(namespace)))
 }
 
