@@ -153,10 +153,10 @@ upgrade: deps
 
 # Run the long matrices, and compare the REST API with a real kube-apiserver; needs root.
 test-long: deps
+	./.ci/kubernetes
 	./.ci/harnesses
 	$(CARGO) nextest run --locked --ignore-default-filter -E 'test(/(^|::)long::/)'
 	$(CARGO) nextest run --locked --workspace -E 'package(boss-bench)'
-	./.ci/kubernetes
 	$(CARGO) nextest run --locked --ignore-default-filter -E 'package(boss-chaos-tests) and test(/^differential::/)'
 	$(MAKE) test-dist
 	$(MAKE) test-emulated-host

@@ -91,6 +91,7 @@ mod dev_cluster;
 mod dockerfiles;
 mod e2b;
 mod examples;
+mod extensions;
 mod kubernetes;
 mod manual_setup;
 mod rest_api;
