@@ -181,6 +181,9 @@ pub(super) async fn encode(
 fn extend_index(mut index: Value, forms: &[CustomForm]) -> Value {
     if let Some(Value::Array(groups)) = index.get_mut("groups") {
         groups.extend(discovery::groups(forms));
+        // Clients resolve `sandboxpool` to the first group that has it, and fast-sandbox's scripts
+        // mean their own.
+        groups.sort_by_key(|group| group["name"] != "sandbox.fast.io");
         return index;
     }
     for form in forms {

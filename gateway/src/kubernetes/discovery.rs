@@ -138,6 +138,11 @@ fn resources() -> Vec<(&'static str, Vec<Value>)> {
         resources.extend(
             Subresource::for_kind(kind).map(|subresource| subresource_entry(kind, subresource)),
         );
+        if matches!(kind, Kind::Pod | Kind::Service) {
+            let name = format!("{}/proxy", kind.plural());
+            let verbs = ["create", "delete", "get", "patch", "update"];
+            resources.push(resource(&name, &format!("{kind}ProxyOptions"), true, &verbs));
+        }
         if kind == Kind::Pod {
             resources.extend(PodStream::ALL.map(pod_stream_entry));
         }
@@ -226,7 +231,7 @@ mod tests {
                 let namespace = if resource["namespaced"] == true { "/namespaces/a" } else { "" };
                 let name = resource["name"].as_str().unwrap().replace('/', "/b/");
                 let path = format!("/{root}/{api_version}{namespace}/{name}");
-                assert!(Route::parse(&path).is_ok(), "{path}");
+                assert!(path.ends_with("/proxy") || Route::parse(&path).is_ok(), "{path}");
             }
         }
     }

@@ -19,7 +19,8 @@ pub use self::target::{Aggregated, Port, Target};
 use super::{Api, response, status::Status};
 
 /// The served groups that may have no stored kind.
-const OTHER_GROUPS: [&str; 5] = [
+const OTHER_GROUPS: [&str; 6] = [
+    "apiextensions.k8s.io",
     "authentication.k8s.io",
     "authorization.k8s.io",
     "discovery.k8s.io",

@@ -17,11 +17,11 @@ use boss_raft::state::View;
 use serde_json::{Value, json};
 
 pub use self::calls::Calls;
-use self::review::Review;
 pub(crate) use self::{
     calls::{Call, Conditions, Response, VARIABLES, try_all},
     matching::{Operation, any_rule_matches, are_configured, pod_mutators},
 };
+use self::{review::Review, versions::Version};
 use super::{AdmissionContext, Refusal};
 use crate::auth::Identity;
 
@@ -45,7 +45,7 @@ impl AdmissionContext<'_> {
     ) -> Result<bool, Refusal> {
         let Some(mut review) = self.review_change(verb, key, old) else { return Ok(false) };
         self.check_size(object, self.view.get(key).map(|stored| &**stored))?;
-        let submitted = as_stored(verb, object, old);
+        let submitted = as_stored(self.view, verb, object, old);
         review.object = Some(submitted.clone());
         review.mutate()?;
         let mutated = review.object.take().filter(|mutated| *mutated != submitted);
@@ -54,7 +54,7 @@ impl AdmissionContext<'_> {
         if verb == Verb::Status {
             object.copy_status_from(&mutated);
         } else {
-            copy_registry_fields(object, &mut mutated);
+            copy_registry_fields(self.view, object, &mut mutated);
             *object = mutated;
         }
         Ok(true)
@@ -69,7 +69,7 @@ impl AdmissionContext<'_> {
         old: Option<&Object>,
     ) -> Result<(), Refusal> {
         let Some(mut review) = self.review_change(verb, key, old) else { return Ok(()) };
-        review.object = Some(as_stored(verb, object, old));
+        review.object = Some(as_stored(self.view, verb, object, old));
         review.validate()?;
         self.record_webhooks(review);
         Ok(())
@@ -161,7 +161,7 @@ impl Connect<'_> {
 }
 
 /// Returns the object with the parts that the write keeps from the stored one.
-fn as_stored(verb: Verb, object: &Object, old: Option<&Object>) -> Object {
+fn as_stored(view: &View, verb: Verb, object: &Object, old: Option<&Object>) -> Object {
     let Some(old) = old else { return object.clone() };
     if verb == Verb::Status {
         let mut result = old.clone();
@@ -169,13 +169,15 @@ fn as_stored(verb: Verb, object: &Object, old: Option<&Object>) -> Object {
         return result;
     }
     let mut result = object.clone();
-    copy_registry_fields(old, &mut result);
+    copy_registry_fields(view, old, &mut result);
     result
 }
 
-/// Copies the status, and the metadata that no webhook may change.
-fn copy_registry_fields(from: &Object, to: &mut Object) {
-    to.copy_status_from(from);
+/// Copies the status and the metadata, as far as an update cannot change them.
+fn copy_registry_fields(view: &View, from: &Object, to: &mut Object) {
+    if !Version::of(view, to).is_some_and(|version| version.has_plain_status()) {
+        to.copy_status_from(from);
+    }
     let (Some(from), Some(to)) = (from.metadata(), to.metadata_mut()) else { return };
     *to = ObjectMeta {
         uid: from.uid.clone(),

@@ -1,7 +1,12 @@
 //! Converts fast-sandbox's custom resources to pods and pools, and pods to their status. Pure.
 
 use boss_client::sandbox::IDLE_COMMAND;
-use boss_proto::{custom, pools::SIZE_MAX, v1};
+use boss_proto::{
+    custom,
+    lifetime::{RECOVERY_SECONDS_DEFAULT, RECOVERY_SECONDS_MAX},
+    pools::SIZE_MAX,
+    v1,
+};
 use chrono::DateTime;
 use pbjson_types::Timestamp;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -14,7 +19,8 @@ use crate::compat::{Settings, pods};
 const POOL_LABEL: &str = "fast-sandbox.io/pool";
 /// The length of a Sandbox's name that fits in the name of its pod.
 const PREFIX_LEN_MAX: usize = 56;
-const RECOVERY_SECONDS_MAX: u32 = 24 * 3_600;
+/// fast-sandbox's default for `maxSandboxesPerPod`.
+const SANDBOXES_PER_AGENT: u32 = 5;
 
 /// The fields that a Sandbox and a container have in common.
 #[derive(Clone, Default, PartialEq, Deserialize)]
@@ -127,7 +133,9 @@ impl Sandbox {
         v1::Recovery {
             policy: if self.is_auto_recreated() { "Recreate" } else { "Manual" }.to_owned(),
             after_seconds: Some(
-                self.recovery_timeout_seconds.unwrap_or(60).min(RECOVERY_SECONDS_MAX),
+                self.recovery_timeout_seconds
+                    .unwrap_or(RECOVERY_SECONDS_DEFAULT)
+                    .min(RECOVERY_SECONDS_MAX),
             ),
             reset: false,
         }
@@ -172,8 +180,11 @@ impl Pool {
     /// The maximum number of its Sandboxes that have a pod, if there is one.
     #[must_use]
     pub fn limit(&self) -> Option<usize> {
-        let per_agent =
-            if self.max_sandboxes_per_pod == 0 { 5 } else { self.max_sandboxes_per_pod };
+        let per_agent = if self.max_sandboxes_per_pod == 0 {
+            SANDBOXES_PER_AGENT
+        } else {
+            self.max_sandboxes_per_pod
+        };
         Some(self.capacity.pool_max.saturating_mul(per_agent) as usize).filter(|limit| *limit > 0)
     }
 

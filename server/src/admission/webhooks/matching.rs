@@ -46,12 +46,12 @@ impl Operation {
     }
 }
 
-/// A webhook with a matching rule, and the version in which it receives the object.
+/// A webhook with a matching rule, and the versions that its rules match.
 #[derive(Clone)]
 pub(super) struct Match<'v> {
     pub(super) configuration: &'v Key,
     pub(super) webhook: &'v Webhook,
-    pub(super) version: Version,
+    pub(super) versions: Vec<Version>,
 }
 
 /// Whether the cluster has any admission webhook.
@@ -87,18 +87,16 @@ pub(super) fn find<'v>(
     let versions = Version::all(view, kind);
     for record in configurations(view) {
         for webhook in webhooks_of(record) {
-            let version = versions.iter().find(|version| {
+            let matched = versions.iter().filter(|version| {
                 webhook.rules.iter().any(|rule| {
                     contains(&rule.operations, operation.as_str())
                         && matches_resource(rule, kind, version, subresource)
                 })
             });
-            let configuration = &record.key;
-            matches.extend(version.cloned().map(|version| Match {
-                configuration,
-                webhook,
-                version,
-            }));
+            let versions: Vec<Version> = matched.cloned().collect();
+            if !versions.is_empty() {
+                matches.push(Match { configuration: &record.key, webhook, versions });
+            }
         }
     }
     matches
@@ -118,12 +116,13 @@ fn webhooks_of(record: &Record) -> &[Webhook] {
 
 fn matches_resource(rule: &WebhookRule, kind: Kind, version: &Version, subresource: &str) -> bool {
     let scope = if kind.is_namespaced() { "Namespaced" } else { "Cluster" };
+    let [group, version, plural] = version.names();
     is_match(&rule.scope, scope)
-        && contains(&rule.api_groups, &version.group)
-        && contains(&rule.api_versions, &version.version)
+        && contains(&rule.api_groups, group)
+        && contains(&rule.api_versions, version)
         && rule.resources.iter().any(|pattern| {
             let (resource, rest) = pattern.split_once('/').unwrap_or((pattern, ""));
-            is_match(resource, &version.resource) && is_match(rest, subresource)
+            is_match(resource, plural) && is_match(rest, subresource)
         })
 }
 

@@ -109,14 +109,27 @@ impl<'a> Review<'a> {
         self.matches.iter().filter(|found| found.configuration.kind == kind).cloned().collect()
     }
 
+    /// The version in which a custom object was submitted. Other requests match in every version.
+    fn request_version(&self) -> Option<Version> {
+        Version::of(self.view, self.object.as_ref()?)
+    }
+
+    /// Returns the version in which the webhook receives the object, unless its match policy skips it.
+    fn version_for<'m>(&self, found: &'m Match<'_>) -> Option<&'m Version> {
+        let Some(requested) = self.request_version() else { return found.versions.first() };
+        let exact = found.versions.iter().find(|version| version.names() == requested.names());
+        exact.or(found.versions.first().filter(|_| found.webhook.match_policy != "Exact"))
+    }
+
     /// Returns the response of a webhook that allows the request, or `None` if it is skipped.
     fn call(&mut self, found: &Match<'_>) -> Result<Option<AdmissionResponse>, Refusal> {
         let webhook = found.webhook;
         if !matching::is_selected(self.view, webhook, self.key, [self.object.as_ref(), self.old]) {
             return Ok(None);
         }
+        let Some(version) = self.version_for(found) else { return Ok(None) };
         let calls = self.calls.ok_or_else(|| pending(&webhook.name))?;
-        let request = self.request(&found.version);
+        let request = self.request(calls, version)?;
         let response = match meets_conditions(calls, webhook, &request) {
             Ok(false) => return Ok(None),
             Ok(true) => send(calls, found, request)?,
@@ -146,20 +159,29 @@ impl<'a> Review<'a> {
         found: &Match<'_>,
         response: AdmissionResponse,
     ) -> Result<bool, Refusal> {
-        let Some(patch) = response.operations else { return Ok(false) };
+        let (Some(patch), Some(calls), Some(version)) =
+            (response.operations, self.calls, self.version_for(found))
+        else {
+            return Ok(false);
+        };
         let failed = |problem: &str| Refusal::WebhookFailed {
             webhook: found.webhook.name.clone(),
             problem: format!("its patch cannot be applied: {problem}"),
         };
         let object =
             self.object.as_ref().ok_or_else(|| failed("the operation stores no object"))?;
-        let patched = found.version.patch(object, self.subresource, &patch);
-        let patched = patched.map_err(|error| failed(&error.to_string()))?;
+        let converted = version.convert(calls, object)?;
+        let mut patched = version
+            .patch(&converted, self.subresource, &patch)
+            .map_err(|error| failed(&error.to_string()))?;
+        if let Some(requested) = self.request_version() {
+            patched = requested.convert(calls, &patched)?.into_owned();
+        }
         if patched.key().as_ref() != Some(self.key) {
             return Err(failed("it changes the name or the namespace"));
         }
         let mut result = patched.clone();
-        copy_registry_fields(object, &mut result);
+        copy_registry_fields(self.view, object, &mut result);
         if self.subresource == "status" {
             result.copy_status_from(&patched);
         }
@@ -180,12 +202,14 @@ impl<'a> Review<'a> {
     }
 
     /// Builds the `AdmissionRequest`.
-    fn request(&self, version: &Version) -> Value {
-        let export = |object: &Object| version.export(object, self.subresource);
-        let object = self.body.clone().or_else(|| self.object.as_ref().map(export));
-        let old = self.old.map(export);
+    fn request(&self, calls: &Calls, version: &Version) -> Result<Value, Refusal> {
+        let export = |object: &Object| {
+            version.convert(calls, object).map(|object| version.export(&object, self.subresource))
+        };
+        let object = self.object.as_ref().map(export).transpose()?.or_else(|| self.body.clone());
+        let old = self.old.map(export).transpose()?;
         let kind = object.as_ref().or(old.as_ref()).map(group_version_kind);
-        let resource = json!({"group": version.group, "version": version.version, "resource": version.resource});
+        let resource = version.group_version_resource();
         let Identity { username, uid, groups, .. } = self.identity;
         let mut request = json!({
             "kind": kind, "requestKind": kind, "resource": resource, "requestResource": resource,
@@ -195,6 +219,12 @@ impl<'a> Review<'a> {
         });
         request["object"] = object.into();
         request["oldObject"] = old.into();
+        if let Some(requested) = self.request_version() {
+            request["requestResource"] = requested.group_version_resource();
+            if self.subresource != "scale" {
+                request["requestKind"]["version"] = requested.names()[1].into();
+            }
+        }
         let namespace =
             if self.key.kind == Kind::Namespace { &self.key.name } else { &self.key.namespace };
         for (name, value) in [
@@ -206,7 +236,7 @@ impl<'a> Review<'a> {
                 request[name] = value.into();
             }
         }
-        request
+        Ok(request)
     }
 
     fn options(&self) -> Value {
