@@ -56,7 +56,7 @@ def installed() -> dict[str, str]:
     importlib.invalidate_caches()
     try:
         kernelspec = importlib.import_module("jupyter_client.kernelspec")
-    except ImportError:
+    except Exception:  # noqa: BLE001 - the built-in kernel also replaces a broken installation
         return {}
     # The default kernel comes last, so that it wins among those for Python.
     specs = sorted(kernelspec.KernelSpecManager().get_all_specs().items(), key=lambda item: item[0] == "python3")
@@ -109,7 +109,11 @@ class JupyterKernel:
 
     def connect(self) -> None:
         self.client.start_channels(hb=False)
-        self.client.wait_for_ready(START_SECONDS)
+        try:
+            self.client.wait_for_ready(START_SECONDS)
+        except RuntimeError as failure:
+            command = " ".join(self.manager.kernel_spec.argv)
+            raise RuntimeError(f"the Jupyter kernel did not start ({failure}): check the sandbox's memory, and `{command}`") from None
         if self.language == "python":
             source = sys.argv[sys.argv.index("boss_results") + 1] + "\nextend_ipython(shell)"
             self.run(f"exec({source!r}, dict(shell=get_ipython()))")

@@ -21,9 +21,10 @@ from typing import Any
 
 from boss_builtin import LANGUAGES, BuiltinKernel
 from boss_jupyter import JupyterKernel, installed
-from boss_results import encode, error
+from boss_results import encode, error, output
 
 CONTEXTS_MAX = 64
+LOST = "the interpreter has ended with status {}; its variables are lost"
 ALIASES = {"js": "javascript", "ts": "typescript"}
 
 OUTPUT = threading.Lock()
@@ -64,15 +65,16 @@ class Context:
         self.described = {"id": name, "language": language, "cwd": cwd}
         self.waiting: queue.Queue[Call | None] = queue.Queue()
         self.kernel: BuiltinKernel | JupyterKernel | None = None
+        self.is_restart_requested = False
         threading.Thread(target=self.serve, daemon=True).start()
 
     def serve(self) -> None:
         for call in iter(self.waiting.get, None):
             try:
                 if not call.is_cancelled:
-                    self.running_kernel().execute(call)
+                    self.running_kernel(call).execute(call)
             except EOFError:
-                call.write(encode(error("DeadKernelError", f"the interpreter has ended with status {self.close()}; its variables are lost")))
+                call.write(encode(error("DeadKernelError", LOST.format(self.close()))))
             except Exception as failure:  # noqa: BLE001 - the context must outlive a kernel that cannot start
                 self.close()
                 call.write(encode(error("ContextError", str(failure))))
@@ -81,9 +83,12 @@ class Context:
             call.write("")
         self.close()
 
-    def running_kernel(self) -> BuiltinKernel | JupyterKernel:
+    def running_kernel(self, call: Call) -> BuiltinKernel | JupyterKernel:
         if not self.kernel or self.kernel.process.poll() is not None:
-            self.close()
+            status = self.close()
+            if status is not None and not self.is_restart_requested:
+                call.write(encode(output("stderr", f"[boss: {LOST.format(status)}]\n")))
+            self.is_restart_requested = False
             language, cwd = self.described["language"], self.described["cwd"]
             name = installed().get(language)
             self.kernel = JupyterKernel(name, cwd) if name else BuiltinKernel(language, cwd)
@@ -137,6 +142,7 @@ def answer(request: str, method: str, path: list[str], body: dict[str, Any]) -> 
         return [context.described for context in CONTEXTS.values()]
     if len(path) < 2 or (method, path[2:]) not in (("DELETE", []), ("POST", ["restart"])):
         raise ValueError("there is no such call")
+    CONTEXTS[path[1]].is_restart_requested = True
     CONTEXTS[path[1]].kill()
     if method == "DELETE":
         CONTEXTS.pop(path[1]).waiting.put(None)
