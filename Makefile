@@ -154,6 +154,7 @@ upgrade: deps
 # Run the long matrices, and compare the REST API with a real kube-apiserver; needs root.
 test-long: deps
 	./.ci/kubernetes
+	./.ci/kubernetes-programs
 	./.ci/harnesses
 	$(CARGO) nextest run --locked --ignore-default-filter -E 'test(/(^|::)long::/)'
 	$(CARGO) nextest run --locked --workspace -E 'package(boss-bench)'

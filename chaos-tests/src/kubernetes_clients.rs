@@ -59,6 +59,12 @@ impl Clients {
         Self { kubectl, helm3, helm4, python, home }
     }
 
+    /// The administrator's kubeconfig.
+    #[must_use]
+    pub fn kubeconfig(&self) -> PathBuf {
+        self.home.join("kubeconfig")
+    }
+
     /// Runs kubectl with the words of a line, which must succeed, and returns its output.
     pub async fn kubectl(&self, line: &str) -> String {
         self.kubectl.succeed(&line.split(' ').collect::<Vec<_>>()).await

@@ -10,6 +10,7 @@ use std::{
 use boss_chaos_tests::{
     cluster::{Cluster, Spec},
     kube::{self, Components, Kube},
+    kubernetes_clients::Clients,
     net, requirements,
     rest::{Api, RestRequest},
 };
@@ -152,4 +153,22 @@ fn boss_responds_like_kube_apiserver_except_for_listed_differences() {
     let unused = script.accepted.iter().filter(|accepted| !used.contains(&accepted.reason));
     problems.extend(unused.map(|accepted| format!("no longer differs: {}", accepted.reason)));
     assert!(problems.is_empty(), "{} differences:\n{}", problems.len(), problems.join("\n"));
+}
+
+#[test]
+fn generated_requests_that_kubernetes_accepts_are_accepted_or_listed_in_the_manual() {
+    if !requirements::are_met(&[]) || !Clients::are_installed() {
+        return;
+    }
+    let output = net::in_new_namespaces(async || {
+        kube::prepare_network().expect("the network namespace can be configured");
+        let cluster = Cluster::start(Spec { servers: 1, nodes: 0, ..Spec::default() }).await;
+        let kube = Kube::start(Components::Api, &[]).await.expect("Kubernetes starts");
+        let mut python = std::process::Command::new(Clients::path("python"));
+        python.arg(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/system/differential/generated.py"));
+        let boss = Clients::for_cluster(&cluster).await.kubeconfig();
+        python.args([boss, kube.kubeconfig()]).output().expect("Python starts")
+    })
+    .expect("root can create a network namespace");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

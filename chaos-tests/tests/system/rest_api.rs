@@ -1,6 +1,7 @@
 //! Tests the Kubernetes REST API with the real clients.
 
 mod debug;
+mod long;
 mod objects;
 mod streams;
 mod workloads;
@@ -35,4 +36,10 @@ async fn plain_http_gets_kubernetes_responses_even_for_bad_input() {
 async fn the_python_client_reads_writes_and_watches() {
     let Some((_cluster, clients)) = control_plane().await else { return };
     clients.python.succeed(&[script("typed_client.py")]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn controllers_find_the_objects_and_the_behaviour_of_kubernetes() {
+    let Some((_cluster, clients)) = control_plane().await else { return };
+    clients.python.succeed(&[script("controllers.py")]).await;
 }

@@ -6,14 +6,12 @@ accepted:
     reason: Boss tracks field owners from a create that names a field manager or from the first apply, and not in reviews and tokens.
   - paths: [".body.items[].apiVersion", ".body.items[].kind"]
     reason: Items of lists keep their apiVersion and kind, as those of custom resources do.
-  - {request: namespace, paths: [.body.metadata.labels.boss.dev/], reason: A namespace records its version of the security profiles.}
   - request: kind
     paths: [.body.spec.template.spec.serviceAccount, .body.spec.jobTemplate.spec.template.spec.serviceAccount]
     reason: The default service account is filled into the template, where Kubernetes fills it into each pod.
   - {request: kind Pod, paths: [.body.spec.tolerations], reason: Boss's delay before it evicts the pods of a lost node is no toleration.}
   - {request: kind PersistentVolumeClaim, paths: [.body.metadata.finalizers], reason: Boss protects a claim that is in use without a finalizer.}
   - {request: kind DaemonSet, paths: [.body.metadata.annotations], reason: Boss has no deprecated annotation for the template's generation.}
-  - {request: kind Lease, paths: [.body.spec.renewTime], reason: Every write renews a lease in Boss.}
   - request: kind Deployment after
     paths: [.body.metadata.annotations, .body.status]
     reason: Boss runs its controllers here, and Kubernetes does not.

@@ -14,7 +14,7 @@ use super::script;
 use crate::containers::cluster;
 
 /// Runs a test on a cluster with one node.
-fn with_node(test: impl AsyncFnOnce(&Cluster, &Clients) + Send + 'static) {
+pub(super) fn with_node(test: impl AsyncFnOnce(&Cluster, &Clients) + Send + 'static) {
     if !Clients::are_installed() || !requirements::are_met(&[]) {
         return;
     }
@@ -48,6 +48,11 @@ async fn check_release_lifecycle(clients: &Clients, helm: &Bossctl, name: &str) 
         format!("-n {name} get deployment web -o jsonpath={{.status.readyReplicas}}");
     run(&["install", name, &chart, "--create-namespace", "--wait"]).await;
     assert_eq!(clients.kubectl(&ready_replicas).await, "1");
+    let ids = clients.kubectl(&format!("-n {name} get pods -o jsonpath={{..containerID}}")).await;
+    assert!(ids.starts_with("boss://"), "{ids}");
+    assert!(
+        clients.kubectl(&format!("-n {name} get deployments -o wide")).await.contains("SELECTOR")
+    );
     run(&["upgrade", name, &chart, "--set", "replicas=2", "--wait"]).await;
     assert_eq!(clients.kubectl(&ready_replicas).await, "2");
     run(&["rollback", name, "1", "--wait"]).await;

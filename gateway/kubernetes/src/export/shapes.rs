@@ -157,8 +157,11 @@ fn service(spec: &mut Fields) {
         set_default(spec, "allocateLoadBalancerNodePorts", true.into());
     }
     if spec.get("sessionAffinity").is_some_and(|affinity| affinity == "ClientIP") {
-        let config = json!({"clientIP": {"timeoutSeconds": AFFINITY_SECONDS}});
-        set_default(spec, "sessionAffinityConfig", config);
+        let config = spec.entry("sessionAffinityConfig").or_insert(Value::Null);
+        let seconds = &mut config["clientIP"]["timeoutSeconds"];
+        if seconds.is_null() {
+            *seconds = AFFINITY_SECONDS.into();
+        }
     }
 }
 
