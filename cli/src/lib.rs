@@ -13,6 +13,7 @@ pub mod certificate;
 pub mod commands;
 pub mod context;
 pub mod dev;
+mod discovery;
 pub mod failure;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

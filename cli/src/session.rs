@@ -225,7 +225,8 @@ fn context_failure(error: &boss_client::Error) -> Failure {
     Failure::from_client("cannot use the context", error)
 }
 
-fn connect(config: Config) -> Result<Client, Failure> {
+pub(crate) fn connect(config: Config) -> Result<Client, Failure> {
+    crate::discovery::use_cluster(&config);
     Client::connect(config).map_err(|error| context_failure(&error))
 }
 

@@ -15,6 +15,7 @@ mod config;
 mod copy;
 mod credential_errors;
 mod credentials;
+mod discovery;
 pub mod drain;
 mod error;
 mod exec;

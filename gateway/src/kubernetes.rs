@@ -196,7 +196,7 @@ async fn dispatch(call: &mut ApiRequest, route: Route) -> Result<Response<Body>,
         (Route::Objects(target), method) => dispatch_objects(call, &target, &method).await,
         (Route::PodStream(pod, stream), _) => Box::pin(streams::serve(call, pod, stream)).await,
         (Route::Document(document), Method::GET) => Ok(response::encoded(StatusCode::OK, document)),
-        (Route::OpenApiV2, Method::GET) => Ok(discovery::openapi_v2(call)),
+        (Route::OpenApiV2, Method::GET) => Box::pin(discovery::openapi_v2(call)).await,
         (Route::Metrics(key), Method::GET) => Box::pin(metrics::get(call, &key)).await,
         (Route::Review(review), Method::POST) => Box::pin(reviews::create(call, review)).await,
         (Route::Document(_) | Route::OpenApiV2 | Route::Metrics(_) | Route::Review(_), _) => {

@@ -3,10 +3,14 @@
 
 mod fast_sandbox;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use boss_client::{Client, Error};
 use boss_proto::{
+    custom::Definition,
     key::Key,
     kind::Kind,
     labels,
@@ -57,6 +61,30 @@ pub fn parse(text: &str) -> Parsed {
         parsed.warnings.extend(parsed.manifests.iter().filter_map(ignored_fields));
     }
     parsed
+}
+
+/// Parses a CustomResourceDefinition, so that the same input can have objects of its kind.
+#[must_use]
+pub fn definition_in(object: &v1::Object) -> Option<Arc<Definition>> {
+    let content = &object.custom().filter(|_| object.kind() == Some(Kind::CRD))?.content;
+    Definition::parse(content).ok().map(Arc::new)
+}
+
+/// Finds the definition of a custom object from a manifest, and records its name in the object.
+pub fn resolve_custom<'d>(
+    object: &mut v1::CustomObject,
+    definitions: &'d [Arc<Definition>],
+) -> Result<&'d Definition, String> {
+    let found =
+        definitions.iter().find(|definition| definition.defines(&object.api_version, &object.kind));
+    let definition = found.ok_or_else(|| {
+        format!(
+            "kind {:?} of {:?} is unknown: apply its CustomResourceDefinition first",
+            object.kind, object.api_version
+        )
+    })?;
+    object.resource = definition.name();
+    Ok(definition)
 }
 
 /// Validates names and labels up front. The servers would reject such an object only after earlier

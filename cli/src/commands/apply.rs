@@ -218,7 +218,7 @@ pub(super) fn resolve_key(object: &mut v1::Object, session: &Session) -> Result<
         return Err(Failure::bad_input(action, "metadata.name is missing"));
     }
     resolve_namespace(kind, metadata, session, &action)?;
-    Ok(Key::new(kind, &*metadata.namespace, &*metadata.name))
+    object.key().ok_or_else(|| Failure::bad_input(action, "the manifest is empty"))
 }
 
 /// Fills in the namespace of an object that may have no name yet.
@@ -228,7 +228,7 @@ pub(super) fn resolve_namespace(
     session: &Session,
     action: &str,
 ) -> Result<(), Failure> {
-    match (kind.is_namespaced(), metadata.namespace.is_empty()) {
+    match (crate::discovery::is_namespaced(kind), metadata.namespace.is_empty()) {
         (true, true) => metadata.namespace.clone_from(&session.namespace),
         (true, false) if session.namespace_given && metadata.namespace != session.namespace => {
             let reason = format!(

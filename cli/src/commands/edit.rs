@@ -73,6 +73,7 @@ fn parse_edited(key: &Key, original: &str, text: &str) -> Result<Option<v1::Obje
     let mut objects = objects
         .collect::<Result<Vec<_>, _>>()
         .map_err(|error| invalid(error.problem.to_string()))?;
+    objects.iter_mut().try_for_each(crate::discovery::resolve).map_err(invalid)?;
     match (objects.pop(), objects.len()) {
         (Some(object), 0) if object.key().as_ref() == Some(key) => Ok(Some(object)),
         _ => Err(invalid(

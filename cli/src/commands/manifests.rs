@@ -149,7 +149,12 @@ fn read_file(path: &Path) -> (Vec<Result<Manifest, Failure>>, usize) {
             return (vec![Err(failure)], 0);
         }
     };
-    let Parsed { manifests, errors, warnings, skipped } = manifests::parse(&text);
+    let Parsed { mut manifests, mut errors, warnings, skipped } = manifests::parse(&text);
+    manifests.retain_mut(|manifest| {
+        crate::discovery::resolve(&mut manifest.object)
+            .map_err(|reason| errors.push(reason))
+            .is_ok()
+    });
     for warning in warnings {
         terminal::note(&format!("warning: {}", crate::output::clean(&warning)));
     }

@@ -141,12 +141,13 @@ pub(super) fn parse_kind(text: &str) -> Result<Kind, Failure> {
     // kubectl prints `deployment.apps/web`, and scripts pass that on.
     let is_group = |group: &str| {
         matches!(group.trim_start_matches("v1."), "apps" | "autoscaling" | "batch" | "boss.dev")
-            || group.ends_with(".k8s.io")
+            || (group.ends_with(".k8s.io")
+                && !boss_proto::custom::is_group(group.trim_start_matches("v1.")))
     };
     let name =
         text.split_once('.').filter(|(_, group)| is_group(group)).map_or(text, |parts| parts.0);
-    Kind::from_user(name).ok_or_else(|| {
-        Failure::bad_input(format!("unknown kind {text:?}"), "the resource type does not exist")
+    Kind::from_user(name).map_or_else(|| crate::discovery::kind(text), Ok).map_err(|reason| {
+        Failure::bad_input(format!("unknown kind {text:?}"), reason)
             .with_hint(format!("one of {}", valid_kinds()))
     })
 }

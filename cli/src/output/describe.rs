@@ -38,6 +38,11 @@ pub fn describe(object: &v1::Object, events: &[v1::Event], now: u64) -> String {
             page.line("Capacity", &status.capacity.unwrap_or_default().storage);
         }
         Some(Body::Service(service)) => service_lines(&mut page, service),
+        Some(Body::Custom(custom)) => {
+            if let Ok(status) = serde_json::from_slice::<Value>(&custom.status) {
+                page.block("Status", &manifest::value_to_yaml(&status));
+            }
+        }
         Some(body) => page.block("Conditions", &conditions(workload::conditions(body))),
         None => {}
     }

@@ -1,6 +1,8 @@
 //! Formats aligned tables, including ones whose rows are printed one at a time.
 
-use boss_kubernetes::columns;
+use std::sync::Arc;
+
+use boss_kubernetes::{columns, custom::Table};
 use boss_proto::{kind::Kind, v1};
 
 use super::{Format, clean};
@@ -26,7 +28,9 @@ pub struct Columns {
     format: Format,
     namespaced: bool,
     first: Option<&'static str>,
-    headers: Vec<&'static str>,
+    /// The printer columns of a custom kind.
+    custom: Option<Arc<Table>>,
+    headers: Vec<String>,
     widths: Vec<usize>,
 }
 
@@ -35,14 +39,20 @@ impl Columns {
     #[must_use]
     pub fn new(kind: Kind, format: Format, scope: Scope, first: Option<&'static str>) -> Self {
         let namespaced = scope == Scope::AllNamespaces && kind.is_namespaced();
-        let mut headers: Vec<&'static str> = first.into_iter().collect();
-        headers.extend(namespaced.then_some("NAMESPACE"));
-        headers.extend(columns::headers(kind, format == Format::Wide));
+        let custom = crate::discovery::table(kind).map(Arc::new);
+        let mut headers: Vec<String> =
+            first.into_iter().chain(namespaced.then_some("NAMESPACE")).map(str::to_owned).collect();
+        match &custom {
+            Some(table) => headers.extend(table.headers(format == Format::Wide)),
+            None => headers.extend(
+                columns::headers(kind, format == Format::Wide).into_iter().map(str::to_owned),
+            ),
+        }
         let mut widths: Vec<usize> = headers.iter().map(|header| header.len()).collect();
         if first.is_some() {
             widths[0] = EVENT_COLUMN_WIDTH;
         }
-        Self { format, namespaced, first, headers, widths }
+        Self { format, namespaced, first, custom, headers, widths }
     }
 
     /// Returns an object's cells. `first` fills the leading column, if there is one.
@@ -55,7 +65,11 @@ impl Columns {
                 object.metadata().map_or_else(String::new, |metadata| metadata.namespace.clone()),
             );
         }
-        row.extend(columns::cells(object, self.format == Format::Wide, now));
+        let wide = self.format == Format::Wide;
+        row.extend(match &self.custom {
+            Some(table) => table.text_cells(object, wide, now),
+            None => columns::cells(object, wide, now),
+        });
         row.into_iter()
             .map(|cell| if cell.is_empty() { "-".to_owned() } else { clean(&cell) })
             .collect()
@@ -67,8 +81,7 @@ impl Columns {
         for row in rows {
             self.widen(row);
         }
-        let headers: Vec<String> = self.headers.iter().map(|&header| header.to_owned()).collect();
-        std::iter::once(&headers).chain(rows).map(|row| self.line(row)).collect()
+        std::iter::once(&self.headers).chain(rows).map(|row| self.line(row)).collect()
     }
 
     /// Renders one additional row.
@@ -108,7 +121,7 @@ impl LabelColumns<'_> {
         let columns = Columns::new(kind, format, scope, None);
         let header = |key: &String| key.rsplit('/').next().unwrap_or(key).to_uppercase();
         let key_headers: Vec<_> = self.keys.iter().map(header).collect();
-        let mut headers = columns.headers.clone();
+        let mut headers: Vec<_> = columns.headers.iter().map(String::as_str).collect();
         headers.extend(key_headers.iter().map(String::as_str).chain(self.all.then_some("LABELS")));
         let row = |object| [columns.row(object, None, now), self.cells(object)].concat();
         plain(&headers, &objects.iter().map(row).collect::<Vec<_>>())

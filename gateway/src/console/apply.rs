@@ -1,9 +1,9 @@
 //! The `apply` method: `bossctl apply` for pasted text.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use boss_client::{Client, Error, WriteOptions};
-use boss_proto::{key::Key, kind::Kind, manifest::Manifest};
+use boss_proto::{custom::Definition, key::Key, kind::Kind, manifest::Manifest};
 use http::StatusCode;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -27,7 +27,7 @@ struct Apply {
 /// rejects does not stop the others.
 pub(super) async fn apply(client: &Client, mut params: Params) -> MethodResult {
     let Apply { text, dry_run, force } = params.take_args()?;
-    let (objects, warnings) = read(&text, &params.namespace)?;
+    let (objects, warnings) = Box::pin(read(client, &text, &params.namespace)).await?;
     let options = WriteOptions { dry_run, field_manager: FIELD_MANAGER.to_owned() };
     let mut results = Vec::new();
     let mut namespaces = BTreeSet::new();
@@ -78,11 +78,13 @@ async fn apply_one(
 /// Objects with their keys, and warnings.
 type ParsedObjects = (Vec<(Key, Value)>, Vec<String>);
 
-fn read(text: &str, namespace: &str) -> Result<ParsedObjects, Problem> {
+async fn read(client: &Client, text: &str, namespace: &str) -> Result<ParsedObjects, Problem> {
     let Parsed { manifests: mut all, mut errors, warnings, skipped } = manifests::parse(text);
+    let has_custom = all.iter().any(|manifest| manifest.object.custom().is_some());
+    let definitions = if has_custom { client.custom_resources().await? } else { Vec::new() };
     let mut objects = Vec::new();
     for manifest in &mut all {
-        match resolve_key(manifest, namespace) {
+        match resolve_key(manifest, namespace, &definitions) {
             Ok(key) => objects.push((key, manifests::to_apply(manifest))),
             Err(reason) => errors.push(reason),
         }
@@ -102,8 +104,15 @@ fn read(text: &str, namespace: &str) -> Result<ParsedObjects, Problem> {
 }
 
 /// Fills in the namespace, and returns the object's key.
-fn resolve_key(manifest: &mut Manifest, namespace: &str) -> Result<Key, String> {
-    let kind = manifest.object.kind().ok_or("a manifest is empty")?;
+fn resolve_key(
+    manifest: &mut Manifest,
+    namespace: &str,
+    definitions: &[Arc<Definition>],
+) -> Result<Key, String> {
+    let kind = match manifest.object.custom_mut() {
+        Some(object) => manifests::resolve_custom(object, definitions)?.kind(),
+        None => manifest.object.kind().ok_or("a manifest is empty")?,
+    };
     let missing_name = || format!("{}: metadata.name is missing", kind.plural());
     let metadata = manifest
         .object

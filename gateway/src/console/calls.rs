@@ -34,6 +34,14 @@ pub(super) fn call<'a>(
         "can" => Box::pin(check_permissions(client, params)),
         "cluster" => Box::pin(async move { Ok(json!(client.cluster_status().await?)) }),
         "classes" => Box::pin(async move { Ok(json!(client.sandbox_classes().await?)) }),
+        "definitions" => Box::pin(async move {
+            Ok(client
+                .custom_resources()
+                .await?
+                .iter()
+                .map(|definition| json!(**definition))
+                .collect())
+        }),
         "why" => Box::pin(async move {
             Ok(json!(client.explain_placement(&params.namespace, &params.name).await?))
         }),
@@ -137,7 +145,8 @@ async fn check_permissions(client: &Client, mut params: Params) -> MethodResult 
 }
 
 async fn yaml(client: &Client, params: Params) -> MethodResult {
-    let mut object = client.get(&params.key()?).await?;
+    let (key, _) = params.resolve(client).await?;
+    let mut object = client.get(&key).await?;
     hide_managed_fields(&mut object);
     Ok(json!({ "yaml": manifest::to_yaml(&object) }))
 }

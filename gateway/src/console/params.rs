@@ -1,6 +1,7 @@
 //! The parameters of a console method: its target object and its method-specific fields.
 
 use boss_client::{Client, Sandbox};
+use boss_kubernetes::custom::CustomForm;
 use boss_proto::{key::Key, kind::Kind};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
@@ -52,6 +53,25 @@ impl Params {
         let kind = Kind::from_user(&self.kind).ok_or_else(unknown)?;
         let namespace = if kind.is_namespaced() { self.namespace.as_str() } else { "" };
         Ok(Key::new(kind, namespace, self.name.as_str()))
+    }
+
+    /// Like [`Self::key`], but also accepts the name of a custom resource, and then returns its
+    /// storage version.
+    pub(super) async fn resolve(
+        &self,
+        client: &Client,
+    ) -> Result<(Key, Option<CustomForm>), Problem> {
+        let definitions =
+            if self.kind.contains('.') { client.custom_resources().await? } else { Vec::new() };
+        let Some(definition) = definitions.iter().find(|definition| definition.name() == self.kind)
+        else {
+            return Ok((self.key()?, None));
+        };
+        let namespace = if definition.is_namespaced() { self.namespace.as_str() } else { "" };
+        Ok((
+            Key::new(definition.kind(), namespace, self.name.as_str()),
+            CustomForm::storage(definition),
+        ))
     }
 
     pub(super) fn sandbox(&self, client: &Client) -> Sandbox {

@@ -8,7 +8,7 @@ use boss_client::{
     rollout::blocking,
     watch::{EventKind, Item},
 };
-use boss_kubernetes::columns;
+use boss_kubernetes::{columns, custom::Table};
 use boss_proto::{intent::PodPhase, manifest, object::Resource, v1};
 use futures_util::StreamExt;
 use serde::Deserialize;
@@ -32,10 +32,24 @@ struct Options {
     full: bool,
 }
 
+/// The content of the rows of one watch.
+struct Layout {
+    /// Whether a row has the whole object.
+    full: bool,
+    /// The printer columns of a custom kind.
+    custom: Option<Table>,
+}
+
 pub(super) async fn watch(client: &Client, mut params: Params, sink: &Sink) -> Result<(), Problem> {
     let Options { labels, fields, full } = params.take_args()?;
-    let key = params.key()?;
+    let (key, form) = params.resolve(client).await?;
+    // Custom objects can be large, and their page needs only the cells.
+    let layout = Layout { full: full && form.is_none(), custom: form.as_ref().map(Table::new) };
     let kind = key.kind;
+    let headers: Value = match &layout.custom {
+        Some(table) => table.headers(true).into(),
+        None => columns::headers(kind, true).into(),
+    };
     let query = Query::all(kind).in_namespace(key.namespace).named(key.name);
     let query = query.labels(labels).fields(fields);
     let open = || client.watch(query.clone()).into_stream().boxed().ready_chunks(ROWS_MAX);
@@ -50,9 +64,9 @@ pub(super) async fn watch(client: &Client, mut params: Params, sink: &Sink) -> R
                 Item::Restarted { objects, .. } => {
                     changes.clear();
                     (is_stale, interruption) = (false, None);
-                    let reset = json!({ "reset": true, "columns": columns::headers(kind, true) });
+                    let reset = json!({ "reset": true, "columns": headers });
                     sink.data(reset).await;
-                    send_all(objects, full, sink).await;
+                    send_all(objects, &layout, sink).await;
                 }
                 Item::Event { kind: change, object, .. } => {
                     let uid =
@@ -64,7 +78,7 @@ pub(super) async fn watch(client: &Client, mut params: Params, sink: &Sink) -> R
             }
         }
         if !changes.is_empty() {
-            sink.data(encode(changes, full)).await;
+            sink.data(encode(changes, &layout)).await;
         }
         if let Some(reason) = interruption.filter(|_| !is_stale) {
             sink.data(json!({ "stale": reason })).await;
@@ -76,23 +90,23 @@ pub(super) async fn watch(client: &Client, mut params: Params, sink: &Sink) -> R
     Ok(())
 }
 
-async fn send_all(objects: Vec<v1::Object>, full: bool, sink: &Sink) {
+async fn send_all(objects: Vec<v1::Object>, layout: &Layout, sink: &Sink) {
     let mut objects = objects.into_iter();
     while !objects.as_slice().is_empty() {
         let rows: Vec<Value> =
-            objects.by_ref().take(ROWS_MAX).map(|object| row(object, full)).collect();
+            objects.by_ref().take(ROWS_MAX).map(|object| row(object, layout)).collect();
         sink.data(message(rows, Vec::new())).await;
         tokio::task::yield_now().await;
     }
     sink.data(json!({ "synced": true })).await;
 }
 
-fn encode(changes: BTreeMap<String, Option<v1::Object>>, full: bool) -> Value {
+fn encode(changes: BTreeMap<String, Option<v1::Object>>, layout: &Layout) -> Value {
     let mut rows = Vec::new();
     let mut deleted = Vec::new();
     for (uid, object) in changes {
         match object {
-            Some(object) => rows.push(row(object, full)),
+            Some(object) => rows.push(row(object, layout)),
             None => deleted.push(uid),
         }
     }
@@ -106,13 +120,18 @@ fn message(rows: Vec<Value>, deleted: Vec<String>) -> Value {
     message
 }
 
-fn row(mut object: v1::Object, full: bool) -> Value {
+fn row(mut object: v1::Object, layout: &Layout) -> Value {
     calls::hide_managed_fields(&mut object);
     let Some(metadata) = object.metadata() else { return Value::Null };
+    let now = SystemClock.unix_millis();
+    let cells = match &layout.custom {
+        Some(table) => table.text_cells(&object, true, now),
+        None => columns::cells(&object, true, now),
+    };
     let mut row = json!({
         "uid": metadata.uid, "name": metadata.name, "namespace": metadata.namespace,
         "created": metadata.creation_timestamp.as_ref().map(|time| time.seconds),
-        "labels": metadata.labels, "cells": columns::cells(&object, true, SystemClock.unix_millis()),
+        "labels": metadata.labels, "cells": cells,
     });
     if let Some(owner) = metadata.owner_references.iter().find(|owner| owner.controller) {
         row["owner"] = format!("{}/{}", owner.kind, owner.name).into();
@@ -123,7 +142,7 @@ fn row(mut object: v1::Object, full: bool) -> Value {
     if let Some((at, cause)) = v1::Pod::from_object(&object).and_then(stuck_deadline) {
         row["stuck"] = json!({ "at": at, "cause": cause });
     }
-    if full {
+    if layout.full {
         row["object"] = manifest::to_value(&object);
     }
     row

@@ -1,20 +1,24 @@
 //! Discovery, OpenAPI and the version: documents that are the same for every caller.
 
-use std::{collections::BTreeMap, sync::LazyLock};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::LazyLock,
+};
 
 use axum::body::Body;
-use boss_kubernetes::{Form, openapi};
+use boss_kubernetes::{Form, custom::CustomForm, openapi};
 use boss_proto::kind::Kind;
 use bytes::Bytes;
 use http::{Response, StatusCode, header::ACCEPT};
 use serde_json::{Map, Value, json};
 
 use super::{
-    metrics,
+    custom, metrics,
     request::ApiRequest,
     response,
     reviews::Review,
     route::{PodStream, Subresource},
+    status::Status,
 };
 
 /// The Kubernetes minor version whose API is served.
@@ -63,19 +67,36 @@ fn git_version() -> String {
 
 /// Returns the OpenAPI v2 document. Its protobuf form is empty, so that kubectl leaves the
 /// validation of a `kind: List` to the server.
-pub(super) fn openapi_v2(call: &ApiRequest) -> Response<Body> {
+pub(super) async fn openapi_v2(call: &ApiRequest) -> Result<Response<Body>, Status> {
     if call.header(&ACCEPT).contains("protobuf") {
-        return response::with_type(StatusCode::OK, "application/octet-stream", Body::empty());
+        return Ok(response::with_type(StatusCode::OK, "application/octet-stream", Body::empty()));
     }
+    let forms = custom::served_forms(&call.api).await;
+    let encoded = custom::encode(&call.api, move || encode_openapi_v2(&forms)).await?;
+    Ok(response::encoded(StatusCode::OK, encoded))
+}
+
+/// Encodes one schema at a time, because parsed schemas take ten times the memory of their text.
+fn encode_openapi_v2(forms: &[CustomForm]) -> Vec<u8> {
     let info = json!({ "title": "Boss", "version": git_version() });
-    let definitions: Map<_, _> = openapi::documents()
-        .into_values()
-        .flat_map(boss_kubernetes::openapi_v2::definitions)
-        .collect();
-    response::json(
-        StatusCode::OK,
-        &json!({ "swagger": "2.0", "info": info, "paths": {}, "definitions": definitions }),
-    )
+    let mut bytes =
+        format!(r#"{{"swagger":"2.0","info":{info},"paths":{{}},"definitions":{{"#).into_bytes();
+    let documents =
+        openapi::documents().into_values().chain(forms.chunks(1).map(openapi::custom_document));
+    let mut names = BTreeSet::new();
+    for (name, schema) in documents.flat_map(boss_kubernetes::openapi_v2::definitions) {
+        if !names.insert(name.clone()) {
+            continue;
+        }
+        if names.len() > 1 {
+            bytes.push(b',');
+        }
+        response::write(&mut bytes, &Value::from(name));
+        bytes.push(b':');
+        response::write(&mut bytes, &schema);
+    }
+    bytes.extend_from_slice(b"}}\n");
+    bytes
 }
 
 fn encode(documents: Vec<(String, Value)>) -> Documents {

@@ -10,6 +10,7 @@ const PATHS = {
   snapshots: "M1.5 4.5h3l1-2h5l1 2h3v9h-13zM8 6.5a2.3 2.3 0 100 4.6 2.3 2.3 0 000-4.6",
   nodes: "M2 2.5h12v4.5H2zM2 9h12v4.5H2zM4.5 4.75h.5M4.5 11.25h.5",
   events: "M1.5 8h3l2-5.5 3 11 2-5.5h3",
+  custom: "M2 2h5v5H2zM2 9h5v5H2zM9 9h5v5H9zM11.5 2v5M9 4.5h5",
   plus: "M8 3v10M3 8h10",
   more: "M3 8h.5M7.75 8h.5M12.5 8h.5",
   search: "M7 2.5a4.5 4.5 0 100 9 4.5 4.5 0 000-9M10.5 10.5L14 14",

@@ -10,6 +10,7 @@ import { closeDialog } from "../components/overlays.tsx";
 import { visible } from "../model/format.ts";
 import { kindAt, KINDS } from "../model/kinds.ts";
 import { ApplyPage } from "../pages/ApplyPage.tsx";
+import { CustomPage } from "../pages/CustomPage.tsx";
 import { ListPage } from "../pages/lists/ListPage.tsx";
 import { LISTS } from "../pages/lists/lists.tsx";
 import { ObjectPage } from "../pages/object/ObjectPage.tsx";
@@ -26,6 +27,7 @@ function Page({ path: [first, ...rest] }: { path: string[] }) {
   if (!first) return <Overview />;
   if (first === "run") return <RunPage />;
   if (first === "apply") return <ApplyPage />;
+  if (first === "custom") return <CustomPage path={rest} />;
   const list = LISTS.find((entry) => entry.path === first);
   const kind = kindAt(first);
   if (list && rest.length === 0) return <ListPage list={list} />;
@@ -106,6 +108,7 @@ function Navigation({ first }: { first: string }) {
       <nav aria-label="Main">
         {entry("", "overview", "Overview")}
         {lists.map(({ path, title }) => entry(path, path, title))}
+        {entry("custom", "custom", "Custom resources")}
       </nav>
       <div class="account">
         <span title={user?.username}>{visible(user?.username ?? "")}</span>

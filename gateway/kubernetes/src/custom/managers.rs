@@ -135,6 +135,7 @@ impl<'s> Managers<'s> {
 /// Whether an apply overrides another entry without a conflict, as it does for built-in kinds.
 fn is_same_tool(applier: &str, other: &str) -> bool {
     matches!(other.strip_prefix(applier), Some("" | "-client-side-apply"))
+        || (applier, other) == ("bossctl", "bossctl-scale")
 }
 
 /// Returns the part of an object that managers can own. It always has `metadata`.

@@ -40,6 +40,7 @@ pub(super) async fn get(
         .key
         .as_ref()
         .ok_or_else(|| Error::invalid("key", "is missing", "specify the object's key"))?;
+    await_definition(reads, &key.kind).await?;
     let key = Key::try_from(key)
         .map_err(|error| Error::invalid(format!("key.{}", error.field), error.problem, ""))?;
     let subresource = match &*request.subresource {
@@ -93,6 +94,7 @@ pub(super) async fn list(
     identity: &Arc<Identity>,
     request: ListRequest,
 ) -> Result<ListResponse, Error> {
+    await_definition(reads, &request.kind).await?;
     let page = reads.list(identity, list_query(request)?).await?;
     let items = page
         .items
@@ -115,6 +117,7 @@ pub(super) async fn watch(
     request: WatchRequest,
     stopping: CancellationToken,
 ) -> Result<WatchStream, Error> {
+    await_definition(reads, &request.kind).await?;
     let watch = reads.watch(identity, watch_query(request)?).await?;
     let stream_reads = reads.clone();
     let deliveries = watch.map(move |delivery| {
@@ -125,6 +128,14 @@ pub(super) async fn watch(
     let stopped = to_status(&reads::Error::ShuttingDown.into());
     let shutdown = futures_util::stream::once(std::future::ready(Err(stopped)));
     Ok(Box::pin(deliveries.take_until(stopping.cancelled_owned()).chain(shutdown)))
+}
+
+/// Catches up with the leader before a custom kind is reported as unknown.
+async fn await_definition(reads: &Reads, kind: &str) -> Result<(), Error> {
+    if kind.contains('.') && Kind::find_custom(kind, true).is_none() {
+        Box::pin(reads.at(Consistency::Linearizable)).await?;
+    }
+    Ok(())
 }
 
 fn list_query(request: ListRequest) -> Result<ListQuery, Refusal> {
