@@ -11,11 +11,11 @@ use std::{fs, path::PathBuf, process::ExitCode, time::Duration};
 use boss_bench::{
     compare,
     scenarios::{
-        ContainerLoad, FailoverCause, NetworkLoad, ScaleLoad, SchedulingLoad, measure_claims,
-        measure_commands, measure_compat_apis, measure_containers, measure_failover, measure_forks,
-        measure_idle, measure_kubernetes, measure_networks, measure_pod_start, measure_proxy,
-        measure_scale, measure_scheduling, measure_tunnels, measure_vms, measure_wake,
-        measure_wasm,
+        ContainerLoad, FailoverCause, NetworkLoad, ScaleLoad, SchedulingLoad, measure_builds,
+        measure_claims, measure_commands, measure_compat_apis, measure_containers,
+        measure_failover, measure_forks, measure_idle, measure_kubernetes, measure_networks,
+        measure_pod_start, measure_proxy, measure_scale, measure_scheduling, measure_tunnels,
+        measure_vms, measure_wake, measure_wasm,
     },
     versus::{self, Load},
 };
@@ -110,6 +110,15 @@ enum Benchmark {
         /// A Python interpreter that has the wasmtime package.
         #[arg(long, default_value = "python3")]
         python: PathBuf,
+    },
+    /// Image builds, compared with `docker build` and BuildKit, which it installs. Needs root.
+    Builds {
+        /// Number of alternating runs of each kind.
+        #[arg(long, default_value_t = 5)]
+        runs: usize,
+        /// Size of the build context whose memory use is measured.
+        #[arg(long, default_value_t = 2_048)]
+        context_mib: u64,
     },
     /// Forks of a container that has written 100 MiB, compared with `docker commit`.
     Fork {
@@ -336,6 +345,9 @@ async fn measure(benchmark: Benchmark, spec: Spec) -> Result<(String, serde_json
             } else {
                 Err(report.to_string())
             }
+        }
+        Benchmark::Builds { runs, context_mib } => {
+            text_only(measure_builds(spec, runs, context_mib).await?)
         }
         Benchmark::Fork { runs, count } => {
             text_only(measure_forks(spec, runs, count).await?.to_string())

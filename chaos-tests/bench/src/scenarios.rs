@@ -1,6 +1,7 @@
 //! Benchmarks of a whole cluster. Each returns a printable report.
 
 mod baselines;
+mod builds;
 mod claims;
 mod commands;
 mod compat_apis;
@@ -25,6 +26,7 @@ mod wrk;
 
 use boss_chaos_tests::measure::{Environment, Latencies, between};
 
+pub use builds::measure_builds;
 pub use claims::{ClaimsReport, measure_claims};
 pub use commands::{CommandsReport, measure_commands};
 pub use compat_apis::measure_compat_apis;
