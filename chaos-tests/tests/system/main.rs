@@ -55,6 +55,7 @@ mod commands;
 mod console;
 mod console_api;
 mod container_workload;
+mod build_steps;
 mod containers;
 mod cp_and_port_forward;
 mod exec;

@@ -8,6 +8,7 @@ use super::*;
 
 mod archives;
 pub(super) mod builder;
+mod builds;
 mod directories;
 mod public_registries;
 mod pulling;
