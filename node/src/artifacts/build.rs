@@ -135,7 +135,7 @@ impl Images {
         }
         content.config = config_json(&step.config)?;
         content.digest = snapshot_digest(&step.snapshot_uid).to_string();
-        self.put_snapshot(&step.snapshot_uid, &content, &blobs)?;
+        self.put_build_step(&step.snapshot_uid, &content, &blobs)?;
         Ok(content)
     }
 

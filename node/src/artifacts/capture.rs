@@ -36,7 +36,8 @@ pub struct Capture {
     version: String,
     cpu_features: Vec<String>,
     cancelled: CancellationToken,
-    mount_points: BTreeSet<PathBuf>,
+    /// Set for a build step.
+    mount_points: Option<BTreeSet<PathBuf>>,
 }
 
 /// The source of a snapshot.
@@ -77,7 +78,7 @@ impl Capture {
         let limit = store.options().unpacked_bytes_max;
         let quota = self.quota.filter(|quota| *quota < limit);
         let cancelled = self.cancelled.clone();
-        let mount_points = self.mount_points.clone();
+        let mount_points = self.mount_points.clone().unwrap_or_default();
         let copy = move || {
             store.layers().stage_copy(
                 &upper,
@@ -100,9 +101,9 @@ impl Capture {
         Ok(())
     }
 
-    /// Leaves these paths out of the layers that are added afterwards, if they are empty.
-    pub(crate) fn omit_mount_points(&mut self, paths: BTreeSet<PathBuf>) {
-        self.mount_points = paths;
+    /// Makes this the result of a build step. Its layer leaves out the mount points that are empty.
+    pub(crate) fn set_build_step(&mut self, mount_points: BTreeSet<PathBuf>) {
+        self.mount_points = Some(mount_points);
     }
 
     /// Refuses the snapshot unless the disk has room for `bytes` besides the sandbox's files.
@@ -158,7 +159,10 @@ impl Capture {
         content.provider_version.clone_from(&self.version);
         content.cpu_features.clone_from(&self.cpu_features);
         content.digest = snapshot_digest(&origin.snapshot_uid).to_string();
-        store.put_snapshot(&origin.snapshot_uid, &content, &blobs)?;
+        match self.mount_points {
+            Some(_) => store.put_build_step(&origin.snapshot_uid, &content, &blobs)?,
+            None => store.put_snapshot(&origin.snapshot_uid, &content, &blobs)?,
+        }
         Ok(content)
     }
 
@@ -228,7 +232,7 @@ impl Images {
             version: String::new(),
             cpu_features: Vec::new(),
             cancelled: CancellationToken::new(),
-            mount_points: BTreeSet::new(),
+            mount_points: None,
         })
     }
 

@@ -1,8 +1,11 @@
 //! The index of the store's images and their names, kept in one file that is replaced atomically.
+//! Build steps are too many to rewrite it for each: their records are appended to a journal, which
+//! is not synced, until the next save.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    fs,
+    io::{self, Write},
     path::{Path, PathBuf},
 };
 
@@ -14,6 +17,7 @@ use super::{Digest, Error, ImageConfig, Login, Reference, digest};
 /// The format version of the whole store directory.
 const FORMAT: u32 = 1;
 const FILE: &str = "index.json";
+const JOURNAL: &str = "index.journal";
 
 /// One image.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -178,7 +182,11 @@ impl Index {
             Contents { format: FORMAT, salt: new_salt(), incarnation: 0, images: Vec::new() }
         });
         let Contents { salt, incarnation, images, .. } = contents;
-        let images = images.into_iter().map(|record| (record.digest.clone(), record)).collect();
+        let journal = fs::read(dir.join(JOURNAL)).unwrap_or_default();
+        let lines = journal.split(|byte| *byte == b'\n');
+        let appended = lines.filter_map(|line| serde_json::from_slice::<Record>(line).ok());
+        // A saved record is newer than its line in the journal.
+        let images = appended.chain(images).map(|record| (record.digest.clone(), record)).collect();
         Ok(Self { path, salt, incarnation, images })
     }
 
@@ -272,7 +280,31 @@ impl Index {
         };
         let bytes = serde_json::to_vec(&contents)
             .map_err(|error| Error::malformed("the image index", error))?;
-        write_atomic(&self.path, &bytes, PRIVATE).map_err(Error::io("write", &self.path))
+        write_atomic(&self.path, &bytes, PRIVATE).map_err(Error::io("write", &self.path))?;
+        // A leftover journal can only bring back snapshots, which the next review removes again.
+        let _ = fs::remove_file(self.path.with_file_name(JOURNAL));
+        Ok(())
+    }
+
+    /// Adds a record without names. It survives a restart of the agent, but not a power cut.
+    pub(super) fn append(&mut self, record: Record) -> Result<(), Error> {
+        // The leading line break separates it from a partly written predecessor.
+        let mut line = vec![b'\n'];
+        serde_json::to_writer(&mut line, &record)
+            .map_err(|error| Error::malformed("the image index", error))?;
+        self.images.insert(record.digest.clone(), record);
+        // The names of its layers depend on the salt.
+        if !self.path.exists() {
+            return self.save();
+        }
+        let path = self.path.with_file_name(JOURNAL);
+        let journal = fs::File::options().append(true).create(true).open(&path);
+        journal.and_then(|mut file| file.write_all(&line)).map_err(Error::io("write", &path))
+    }
+
+    /// Makes the appended records durable.
+    pub(super) fn sync(&self) -> Result<(), Error> {
+        if self.path.with_file_name(JOURNAL).exists() { self.save() } else { Ok(()) }
     }
 }
 

@@ -136,7 +136,10 @@ impl Images {
     /// Returns once everything in the store would survive a power cut.
     pub(crate) async fn sync(&self) -> Result<(), Error> {
         let store = self.clone();
-        let sync = move || store.layers().sync().map_err(Error::io("sync", &store.settings().dir));
+        let sync = move || {
+            store.layers().sync().map_err(Error::io("sync", &store.settings().dir))?;
+            store.index().sync()
+        };
         self.run_blocking("snapshot-sync", sync).await
     }
 
@@ -147,11 +150,34 @@ impl Images {
         content: &v1::ImageContent,
         blobs: &[LocatedBlob],
     ) -> Result<(), Error> {
-        let snapshot = Snapshot { uid: uid.to_owned(), content: content.clone(), is_orphan: false };
-        let record = self.new_record(snapshot_digest(uid), content, blobs)?;
+        let record = self.snapshot_record(uid, content, blobs)?;
         let mut index = self.index();
-        index.put(Record { snapshot: Some(snapshot), ..record });
+        index.put(record);
         index.save()
+    }
+
+    /// Records the result of a build step, which need not survive a power cut.
+    pub(super) fn put_build_step(
+        &self,
+        uid: &str,
+        content: &v1::ImageContent,
+        blobs: &[LocatedBlob],
+    ) -> Result<(), Error> {
+        let record = self.snapshot_record(uid, content, blobs)?;
+        self.index().append(record)
+    }
+
+    fn snapshot_record(
+        &self,
+        uid: &str,
+        content: &v1::ImageContent,
+        blobs: &[LocatedBlob],
+    ) -> Result<Record, Error> {
+        let snapshot = Snapshot { uid: uid.to_owned(), content: content.clone(), is_orphan: false };
+        Ok(Record {
+            snapshot: Some(snapshot),
+            ..self.new_record(snapshot_digest(uid), content, blobs)?
+        })
     }
 
     /// A record without names.

@@ -206,7 +206,7 @@ impl Builds {
         check_layer_count(&image.layers)?;
         let mut capture = self.images.begin_capture(0, call.bytes_max).await?;
         let _cancel_on_drop = capture.cancellation().drop_guard();
-        capture.omit_mount_points(build::mount_points(&image.layers, &targets));
+        capture.set_build_step(build::mount_points(&image.layers, &targets));
         match exported {
             Some(layer) => capture.add_layer(&layer, None).await?,
             None => sandbox.runtime.capture(&sandbox.id, &mut capture).await?,

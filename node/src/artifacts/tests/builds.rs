@@ -166,3 +166,18 @@ async fn mount_points_are_the_missing_parts_of_resolved_targets() {
     let created = mount_points(&image.layers, &["/var/run/secrets/a".into(), "/var".into()]);
     assert_eq!(created, BTreeSet::from(["run/secrets", "run/secrets/a"].map(PathBuf::from)));
 }
+
+#[tokio::test]
+async fn steps_survive_a_restart_and_a_torn_journal_and_need_no_journal_after_a_sync() {
+    let dir = tempfile::tempdir().unwrap();
+    let journal = dir.path().join("index.journal");
+    let uids = ["a", "b", "c"];
+    for uid in uids {
+        let step = Step { snapshot_uid: uid.into(), ..Step::default() };
+        open(dir.path()).build_step(step).await.unwrap();
+        fs::write(&journal, fs::read_to_string(&journal).unwrap_or_default() + "\n{\"dig").unwrap();
+    }
+    open(dir.path()).sync().await.unwrap();
+    assert!(!journal.exists());
+    assert!(uids.iter().all(|uid| open(dir.path()).snapshot(uid).is_some()));
+}
