@@ -22,6 +22,7 @@ use boss_raft::{
     Handle,
     state::{Digest, View},
 };
+use prost::Message;
 use tokio::{
     sync::{Semaphore, oneshot},
     time::{Instant, sleep, timeout_at},
@@ -75,8 +76,8 @@ struct WebhooksState {
     http: HttpClient,
     conditions: Conditions,
     waiting: Semaphore,
-    /// The permits for calls, by webhook name.
-    permits: Mutex<HashMap<String, Arc<Semaphore>>>,
+    /// The permits for calls, by the hash of a webhook's name and endpoint.
+    permits: Mutex<HashMap<Digest, Arc<Semaphore>>>,
     /// Identical requests, such as those for the pods of a ReplicaSet, share a key.
     suspended: Mutex<HashMap<Digest, Vec<Suspended>>>,
 }
@@ -161,7 +162,14 @@ impl Webhooks {
         connect: Connect<'_>,
     ) -> Result<(), Refusal> {
         let check = |view: &View, calls: &Calls| connect.check(view, Some(calls));
-        self.admit(view, None, check).await.map(drop)
+        // A connection has no seat in the write queue, so it does not count as waiting.
+        let mut progress = Progress::new(view, self);
+        loop {
+            match progress.advance(self, check) {
+                Err(Refusal::WebhookPending { .. }) => progress.wait().await,
+                result => return result,
+            }
+        }
     }
 
     /// Starts a call, unless its webhook has too many. Such a call waits and does not fail, so
@@ -169,7 +177,7 @@ impl Webhooks {
     fn spawn(&self, call: Call) -> Option<oneshot::Receiver<Response>> {
         let permits = Arc::clone(
             lock(&self.0.permits)
-                .entry(call.name.clone())
+                .entry(Digest::of(&[call.name.as_bytes(), &call.endpoint.encode_to_vec()]))
                 .or_insert_with(|| Arc::new(Semaphore::new(CALLS_MAX))),
         );
         let permit = permits.try_acquire_owned().ok()?;

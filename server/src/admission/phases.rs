@@ -1,6 +1,5 @@
-//! The three phases of admission: mutation, validation and finalization. Each returns an owned value
-//! that is `Send`, so a caller can await something before it runs the next phase. All phases read the
-//! view of the first; if that is outdated by then, apply sends the write back through admission.
+//! The three phases of admission: mutation, validation and finalization. All phases read the view of
+//! the first; if that is outdated by then, apply sends the write back through admission.
 
 use std::cell::RefCell;
 

@@ -213,7 +213,8 @@ impl Pods for PodsService {
         let requirement = PodRequirement { subresource: "exec", must_be_active: false };
         let authorized =
             self.authorize_pod(caller, &pod, &mut start.container, requirement).await?;
-        self.check_webhooks(&authorized, webhooks::Connection::files(&start.container)).await?;
+        self.check_webhooks(&authorized, webhooks::Connection::without_command(&start.container))
+            .await?;
         if start.path.is_empty() || start.path.contains('\0') {
             let problem = "is empty or contains a NUL byte";
             return Err(

@@ -208,12 +208,19 @@ impl PodsService {
                 let reason = "a sandbox token does not allow access to the main process";
                 return Err(Error::Forbidden(reason.to_owned()));
             }
-            return self
-                .authorize_pod(caller, &pod_of(target), &mut target.container, ATTACH)
-                .await;
+            let authorized =
+                self.authorize_pod(caller, &pod_of(target), &mut target.container, ATTACH).await?;
+            let attach = super::webhooks::Connection::Attach { container: &target.container };
+            self.check_webhooks(&authorized, attach).await?;
+            return Ok(authorized);
         }
         let authorized = self.authorize_target(caller, target).await?;
         check_id(id)?;
+        self.check_webhooks(
+            &authorized,
+            super::webhooks::Connection::without_command(&target.container),
+        )
+        .await?;
         Ok(authorized)
     }
 

@@ -49,7 +49,8 @@ impl Files for PodsService {
         let authorized = self.authorize_target(caller, target).await?;
         let container = target.container.clone();
         check(&start)?;
-        self.check_webhooks(&authorized, super::webhooks::Connection::files(&container)).await?;
+        self.check_webhooks(&authorized, super::webhooks::Connection::without_command(&container))
+            .await?;
         if !start.user.is_empty() {
             self.authorize_user(&authorized, &container, &start.user)?;
         }

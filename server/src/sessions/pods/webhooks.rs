@@ -11,7 +11,7 @@ use crate::{
 /// A connection as Kubernetes describes it.
 #[derive(Clone, Copy)]
 pub(super) enum Connection<'a> {
-    /// A command, or a file operation, which has no command. Both need `pods/exec`.
+    /// Anything that needs `pods/exec`. Only the start of a program has a command.
     Exec {
         container: &'a str,
         command: &'a [String],
@@ -26,7 +26,7 @@ pub(super) enum Connection<'a> {
 }
 
 impl<'a> Connection<'a> {
-    pub(super) fn files(container: &'a str) -> Self {
+    pub(super) fn without_command(container: &'a str) -> Self {
         Self::Exec { container, command: &[], tty: false }
     }
 
@@ -59,6 +59,12 @@ impl PodsService {
         }
         let (subresource, mut options) = connection.describe();
         options["apiVersion"] = "v1".into();
+        if !matches!(connection, Connection::PortForward { .. }) {
+            // A client does not announce which streams it will use.
+            for stream in ["stdin", "stdout", "stderr"] {
+                options[stream] = true.into();
+            }
+        }
         let identity = authorized.access.identity();
         let connect = Connect { identity: &identity, key: &authorized.pod, subresource, options };
         Ok(Box::pin(self.webhooks.admit_connect(view, connect)).await?)
