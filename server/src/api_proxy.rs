@@ -170,12 +170,12 @@ impl ApiProxy {
         let path = truncate(head.uri.path().to_owned(), AUDITED_PATH_BYTES_MAX);
         self.audit.record_call(Call {
             time_ms: self.clock.unix_millis(),
-            user: access.user.username.clone(),
+            user: access.caller.username.clone(),
             uid: access.caller.uid.clone(),
-            groups: access.user.groups.clone(),
+            groups: access.caller.groups.clone(),
             from: peer.map(|peer| peer.remote.ip().to_canonical().to_string()).unwrap_or_default(),
             method: "proxy".to_owned(),
-            object: format!("{} {path}", head.method),
+            object: format!("{} {path} as {}", head.method, access.user.username),
             code: if denial.is_some() { "PERMISSION_DENIED" } else { "OK" },
             message: denial.cloned().unwrap_or_default(),
         });

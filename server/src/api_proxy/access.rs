@@ -4,7 +4,10 @@ use std::sync::Arc;
 
 use boss_gateway::kubernetes::proxy::{Aggregated, Target};
 use boss_proto::v1::WhoAmIResponse;
-use boss_raft::state::{View, rbac::Attributes};
+use boss_raft::state::{
+    View,
+    rbac::{Attributes, service_account_of},
+};
 use serde_json::json;
 
 use crate::{
@@ -46,12 +49,35 @@ impl Access {
         webhooks.admit_connect(view.clone(), connect).await.map_err(|refusal| refusal.to_string())
     }
 
+    /// Checks that the caller may still act as the user.
+    fn check_impersonation(&self, view: &View) -> Result<(), Refusal> {
+        let name = self.user.username.as_str();
+        if name == self.caller.username {
+            return Ok(());
+        }
+        let attributes = match service_account_of(name) {
+            Some((namespace, name)) => Attributes {
+                verb: "create",
+                resource: "serviceaccounts",
+                subresource: "token",
+                namespace,
+                name,
+                path: "",
+            },
+            None => {
+                Attributes { verb: "impersonate", resource: "users", name, ..Attributes::default() }
+            }
+        };
+        authorize(view, &self.caller, &attributes)
+    }
+
     pub(super) fn check(&self, view: &View) -> Result<(), Refusal> {
         check_credential(view, &self.caller)?;
         if self.caller.scope.is_some() || self.caller.role != Role::User {
             let reason = "sandbox tokens, nodes and servers may not use the API's proxy".to_owned();
             return Err(Refusal::Forbidden { reason });
         }
+        self.check_impersonation(view)?;
         match &self.target {
             Target::Port(port) => {
                 let object = Attributes::for_object(port.verb, &port.key).with_subresource("proxy");
