@@ -25,7 +25,7 @@ NUMBERS = [0, 1, -1, 65536, 2**31 - 1]
 LABEL_SELECTORS = ["a", "!a", "a=", "a==b", "a != b", "a in (b,)", "a in ()", "a notin (b, c),d", "a>1", "a,"]
 FIELDS = """metadata.name metadata.namespace type reason source reportingComponent reportingController regarding.name involvedObject.uid
     involvedObject.apiVersion spec.nodeName spec.hostNetwork spec.schedulerName spec.restartPolicy spec.serviceAccountName spec.type
-    spec.clusterIP status.phase status.podIP status.nominatedNodeName status.successful""".split()
+    spec.clusterIP status.phase status.podIP status.nominatedNodeName status.successful"""
 
 Path = tuple[str | int, ...]
 
@@ -35,7 +35,7 @@ class Server:
         settings = client.Configuration()
         config.load_kube_config(kubeconfig, client_configuration=settings)
         self.host = settings.host
-        self.headers = {"Content-Type": "application/json"} | {"Authorization": token for token in settings.api_key.values()}
+        self.headers = {"Content-Type": "application/json"} | {auth["key"]: auth["value"] for auth in settings.auth_settings().values()}
         self.pool = urllib3.PoolManager(ca_certs=settings.ssl_ca_cert, cert_file=settings.cert_file, key_file=settings.key_file)
 
     def send(self, path: str, body: object) -> tuple[int, Any]:
@@ -76,7 +76,7 @@ def requests() -> Iterator[tuple[str, str, object, Path]]:
         for path, body in mutations(seed):
             value = re.sub("x{64,}", lambda run: f"x{len(run[0])}", json.dumps(lookup(body, path)))
             yield f"{resource} {'.'.join(map(str, path))}={value}", f"{collection}?dryRun=All", body, path
-        queries = [("labelSelector", text) for text in LABEL_SELECTORS] + [("fieldSelector", f",{field}=a") for field in FIELDS]
+        queries = [("labelSelector", text) for text in LABEL_SELECTORS] + [("fieldSelector", f",{field}=a") for field in FIELDS.split()]
         for name, text in queries:
             yield f"{resource} {name}={text}", f"{collection}?{name}={urllib.parse.quote(text)}", None, ()
 

@@ -70,6 +70,13 @@ class StandardObjects(unittest.TestCase):
         token = account("owner", "cluster-admin")
         self.assertEqual([send("GET", f"{root}/secrets", token=token)[0] for root in (CORE, "/api/v1")], [200, 403])
 
+    def test_confirming_a_binding_to_a_missing_role_needs_the_permission_to_bind_it(self) -> None:
+        bindings, role = f"{RBAC}/namespaces/{NAMESPACE}/rolebindings", f"{NAMESPACE}-binder"
+        create(f"{RBAC}/clusterroles", role, rules=[{"apiGroups": ["*"], "resources": ["rolebindings"], "verbs": ["patch"]}])
+        create(bindings, "dangling", roleRef={"kind": "ClusterRole", "name": "missing"})
+        patch = {"metadata": {"annotations": {"boss.dev/confirmed": "true"}}}
+        self.assertEqual([send("PATCH", f"{bindings}/dangling", patch, token)[0] for token in (account("binder", role), "")], [403, 200])
+
     def test_kube_system_cannot_be_deleted(self) -> None:
         self.assertEqual(send("DELETE", "/api/v1/namespaces/kube-system")[0], 403)
 

@@ -11,7 +11,7 @@ use boss_proto::{
     object::Resource,
     references::{self, DEFAULT_SERVICE_ACCOUNT},
     selector::Selector,
-    v1::{ConfigMap, ObjectMeta},
+    v1::{ConfigMap, ObjectMeta, ResourceQuota},
 };
 use boss_raft::{
     ApplyVersion,
@@ -101,7 +101,9 @@ fn plan(view: &View, bundle: &str) -> (Vec<Key>, Vec<Write>) {
             let account = Key::new(Kind::ServiceAccount, namespace, DEFAULT_SERVICE_ACCOUNT);
             let write = match view.get(&key) {
                 Some(stored) => update(stored, bundle)?,
-                None if needed.contains(namespace) || view.get(&account).is_some() => {
+                None if needed.contains(namespace)
+                    || (view.get(&account).is_some() && !limits_config_maps(view, namespace)) =>
+                {
                     create(namespace, bundle)
                 }
                 None => return None,
@@ -109,6 +111,13 @@ fn plan(view: &View, bundle: &str) -> (Vec<Key>, Vec<Write>) {
             Some((key, write))
         })
         .unzip()
+}
+
+fn limits_config_maps(view: &View, namespace: &str) -> bool {
+    let quotas = view.list(Kind::ResourceQuota, Some(namespace));
+    let mut specs =
+        quotas.filter_map(|record| ResourceQuota::from_object(&record.object)?.spec.as_ref());
+    specs.any(|spec| spec.hard.contains_key("count/configmaps"))
 }
 
 fn create(namespace: &str, bundle: &str) -> Write {
