@@ -75,18 +75,21 @@ impl Builds {
         });
     }
 
-    /// Serves one request.
+    /// Serves one request. Its path ends with the namespace's uid.
     pub(super) async fn serve(self, request: Incoming) {
+        let namespace_uid = request.path().rsplit('/').next().unwrap_or_default().to_owned();
         let Ok(stream) = request.accept() else { return };
         let (reader, mut writer) = tokio::io::split(Socket::start(&self.tasks, stream, ()));
         let mut requests = Frames::new(reader, MESSAGE_BYTES_MAX);
         let Ok(v1::BuildCall { namespace, body }) = requests.next().await else { return };
         let output_of = if let Some(Body::Output(uid)) = &body { Some(uid.clone()) } else { None };
         let result = match body {
-            _ if !is_file_name(&namespace) => Err(Error::Other("invalid namespace")),
-            Some(Body::Upload(first)) => self.upload(&namespace, first, &mut requests).await,
+            _ if !is_file_name(&namespace) || !is_file_name(&namespace_uid) => {
+                Err(Error::Other("invalid namespace"))
+            }
+            Some(Body::Upload(first)) => self.upload(&namespace_uid, first, &mut requests).await,
             body => tokio::select! {
-                result = Box::pin(self.handle(&namespace, body)) => result,
+                result = Box::pin(self.handle(&namespace, &namespace_uid, body)) => result,
                 () = requests.closed() => return,
             },
         };
@@ -109,19 +112,27 @@ impl Builds {
         }
     }
 
-    async fn handle(&self, namespace: &str, body: Option<Body>) -> Result<v1::BuildAnswer, Error> {
+    async fn handle(
+        &self,
+        namespace: &str,
+        namespace_uid: &str,
+        body: Option<Body>,
+    ) -> Result<v1::BuildAnswer, Error> {
         let mut response = v1::BuildAnswer::default();
         match body {
             Some(Body::FindMissing(call)) => {
                 response.digests =
-                    self.images.missing_context_files(namespace, call.digests).await?;
+                    self.images.missing_context_files(namespace_uid, call.digests).await?;
             }
-            Some(Body::Checksum(call)) => response.digests = self.checksum(namespace, call).await?,
+            Some(Body::Checksum(call)) => {
+                response.digests = self.checksum(namespace_uid, call).await?
+            }
             Some(Body::Inspect(call)) => {
                 response.content = Some(Box::pin(self.inspect(namespace, &call)).await?);
             }
             Some(Body::Step(call)) => {
-                response.content = Some(Box::pin(self.step(namespace, &call)).await?);
+                response.content =
+                    Some(Box::pin(self.step(namespace, namespace_uid, &call)).await?);
             }
             Some(Body::Output(pod_uid)) if is_file_name(&pod_uid) => {}
             _ => return Err(Error::Other("the agent does not support this request: upgrade it")),
@@ -131,7 +142,7 @@ impl Builds {
 
     async fn checksum(
         &self,
-        namespace: &str,
+        namespace_uid: &str,
         call: v1::ChecksumCall,
     ) -> Result<Vec<String>, Error> {
         let parse = |json: &String| match serde_json::from_str(json)? {
@@ -139,12 +150,12 @@ impl Builds {
             _ => Err(Error::Other("only COPY and ADD have a checksum")),
         };
         let copies = call.operations.iter().map(parse).collect::<Result<_, Error>>()?;
-        Ok(self.images.checksum_context(namespace, call.context_digest, copies).await?)
+        Ok(self.images.checksum_context(namespace_uid, call.context_digest, copies).await?)
     }
 
     async fn upload(
         &self,
-        namespace: &str,
+        namespace_uid: &str,
         first: v1::UploadContextRequest,
         requests: &mut Requests,
     ) -> Result<v1::BuildAnswer, Error> {
@@ -157,7 +168,7 @@ impl Builds {
             }
         };
         let ((), digests) =
-            tokio::join!(forward, self.images.store_context_files(namespace, chunks));
+            tokio::join!(forward, self.images.store_context_files(namespace_uid, chunks));
         Ok(v1::BuildAnswer { digests: digests?, ..Default::default() })
     }
 

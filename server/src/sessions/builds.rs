@@ -13,6 +13,7 @@ use boss_proto::{
     builds::TUNNEL_PATH,
     features::Feature,
     ids::NodeName,
+    key::Key,
     kind::Kind,
     snapshots::MESSAGE_BYTES_MAX,
     v1::{self, build_call::Body},
@@ -47,6 +48,9 @@ impl Sessions {
         namespace: &str,
         body: Body,
     ) -> Result<PodConnection, CallError> {
+        let key = Key::cluster(Kind::Namespace, namespace);
+        let uid = self.deps.handle.view().get(&key).map(|record| record.metadata().uid.clone());
+        let uid = uid.ok_or_else(|| CallError::Failed(format!("{key} not found: create it")))?;
         // Builds do not use up the namespace's budget for connections to its pods.
         let budget = format!("{TUNNEL_PATH}/{namespace}");
         let open = OpenPath {
@@ -54,7 +58,7 @@ impl Sessions {
             pod_uid: format!("{budget}/{node}"),
             namespace: budget,
             node: NodeName::new(node),
-            path: TUNNEL_PATH.to_owned(),
+            path: format!("{TUNNEL_PATH}/{uid}"),
             head: frame_message(&v1::BuildCall {
                 namespace: namespace.to_owned(),
                 body: Some(body),

@@ -48,6 +48,7 @@ impl Builds {
     pub(super) async fn step(
         &self,
         namespace: &str,
+        namespace_uid: &str,
         call: &v1::StepCall,
     ) -> Result<v1::ImageContent, Error> {
         let _lock = self.images.lock_snapshot(&call.snapshot_uid).await;
@@ -66,14 +67,14 @@ impl Builds {
             if !call.pod_uid.is_empty() {
                 return Err(Error::Other(NO_FILES));
             }
-            let step = Box::pin(self.gather(namespace, call, operation)).await?;
+            let step = Box::pin(self.gather(namespace, namespace_uid, call, operation)).await?;
             return Ok(Box::pin(self.images.build_step(step)).await?);
         };
         let exported = self.exported_layer(namespace, &sandbox).await?;
         let content = if let Some(Operation::Run(_)) = operation {
             Box::pin(self.capture(call, &sandbox, exported)).await?
         } else {
-            let mut step = Box::pin(self.gather(namespace, call, operation)).await?;
+            let mut step = Box::pin(self.gather(namespace, namespace_uid, call, operation)).await?;
             step.downloads = downloads(&sandbox, exported);
             Box::pin(self.images.build_step(step)).await?
         };
@@ -103,6 +104,7 @@ impl Builds {
     async fn gather(
         &self,
         namespace: &str,
+        namespace_uid: &str,
         call: &v1::StepCall,
         operation: Option<Operation>,
     ) -> Result<Step, Error> {
@@ -120,7 +122,7 @@ impl Builds {
                 CopyFrom::Image(Box::new(self.input(namespace, call, image).await?))
             }
             Some(Source::Context) if !call.context_digest.is_empty() => CopyFrom::Context {
-                namespace: namespace.to_owned(),
+                namespace: namespace_uid.to_owned(),
                 manifest: call.context_digest.clone(),
             },
             _ => CopyFrom::Scratch,

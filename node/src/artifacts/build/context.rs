@@ -1,4 +1,5 @@
-//! Stores the files of build contexts by namespace and digest.
+//! Stores the files of build contexts by namespace and digest. A namespace is identified by its uid,
+//! so that a new one with the same name finds nothing.
 
 use std::{
     fs::{self, File},
@@ -22,6 +23,7 @@ use crate::artifacts::{Digest, Error, Images, digest, unpack::clean};
 const MANIFEST_BYTES_MAX: u64 = 128 << 20;
 /// The protobuf key of `ContextManifest.entries`.
 const ENTRIES_KEY: u8 = 0x0a;
+const MEASURE_INTERVAL_BYTES: u64 = 512 << 20;
 const FILES_PER_UPLOAD_MAX: usize = 10_000;
 
 impl Images {
@@ -48,9 +50,9 @@ impl Images {
         let dir = self.build_dir(Area::Contexts, namespace);
         self.run_build_task(move |store| {
             fs::create_dir_all(&dir)?;
-            let used_bytes = storage::trim(&dir, Area::Contexts, store.now_s(), &|_| false);
+            let measure = || storage::trim(&dir, Area::Contexts, store.now_s(), &|_| false);
             let partial = store.staging_path();
-            let stored = receive(&mut chunks, &partial, &dir, used_bytes);
+            let stored = receive(&mut chunks, &partial, &dir, measure);
             let _ = fs::remove_file(partial);
             stored
         })
@@ -78,16 +80,21 @@ fn receive(
     chunks: &mut mpsc::Receiver<v1::UploadContextRequest>,
     partial: &Path,
     dir: &Path,
-    mut used_bytes: u64,
+    measure: impl Fn() -> u64,
 ) -> io::Result<Vec<String>> {
     let mut digests = Vec::new();
+    let (mut used_bytes, mut unmeasured_bytes) = (measure(), 0);
     while digests.len() <= FILES_PER_UPLOAD_MAX {
+        // Other uploads may be running.
+        if unmeasured_bytes > MEASURE_INTERVAL_BYTES {
+            (used_bytes, unmeasured_bytes) = (measure(), 0);
+        }
         let mut file = File::create(partial)?;
         let mut hash = Context::new(&SHA256);
         loop {
             let Some(chunk) = chunks.blocking_recv() else { return Ok(digests) };
-            used_bytes += chunk.data.len() as u64;
-            storage::check_space(dir, used_bytes)?;
+            unmeasured_bytes += chunk.data.len() as u64;
+            storage::check_space(dir, used_bytes + unmeasured_bytes)?;
             hash.update(&chunk.data);
             file.write_all(&chunk.data)?;
             if chunk.end_of_file {

@@ -148,9 +148,15 @@ impl Tree {
 
     /// Lists a directory in the order of its names.
     pub(super) fn list(&self, dir: &Path) -> io::Result<Vec<(OsString, Entry)>> {
-        let children = self.descendants(dir).filter(|path| path.parent() == Some(dir));
-        let mut names: BTreeSet<OsString> =
-            children.filter_map(|path| Some(path.file_name()?.to_owned())).collect();
+        let mut names = BTreeSet::<OsString>::new();
+        let mut after = dir.to_owned();
+        while let Some(child) = self.paths_after(&after).next().filter(|path| path.starts_with(dir))
+        {
+            names.extend(child.file_name().map(ToOwned::to_owned));
+            // This sorts between the child's descendants and its next sibling.
+            after.clone_from(child);
+            after.as_mut_os_string().push("\0");
+        }
         for merged in self.merged_dirs(dir)? {
             for child in fs::read_dir(merged)? {
                 names.insert(child?.file_name());
@@ -204,7 +210,8 @@ impl Tree {
             self.put(parent, directory.ok_or_else(|| not_a_directory(parent))?)?;
         }
         if !entry.is_dir() && self.entries.contains_key(path) {
-            for replaced in self.descendants(path).cloned().collect::<Vec<_>>() {
+            let descendants = self.paths_after(path).take_while(|other| other.starts_with(path));
+            for replaced in descendants.cloned().collect::<Vec<_>>() {
                 self.entries.remove(&replaced);
             }
         }
@@ -237,9 +244,10 @@ impl Tree {
         Ok(())
     }
 
-    fn descendants<'a>(&'a self, dir: &'a Path) -> impl Iterator<Item = &'a PathBuf> {
-        let following = self.entries.range::<Path, _>((Bound::Excluded(dir), Bound::Unbounded));
-        following.map(|(path, _)| path).take_while(move |path| path.starts_with(dir))
+    fn paths_after<'a>(&'a self, path: &Path) -> impl Iterator<Item = &'a PathBuf> + use<'a> {
+        self.entries
+            .range::<Path, _>((Bound::Excluded(path), Bound::Unbounded))
+            .map(|(path, _)| path)
     }
 
     /// The directories of the layers that overlayfs would merge into `dir`, highest first.
