@@ -15,9 +15,16 @@ use boss_proto::{
 
 /// The annotation of a restored pod that names the node of the pod that it replaces.
 pub(crate) const PREVIOUS_NODE: &str = "boss.dev/previous-node";
+/// The annotation of a recreated pod with 12 digits that change whenever its sandbox id does. MCP's
+/// name of the sandbox includes them.
+pub(crate) const RESET_ID: &str = "boss.dev/reset-id";
+/// The label with BoxRun's id, which a recreation sets to the same digits.
+pub(crate) const BOX_ID: &str = "boss.dev/box-id";
 
 /// The labels and annotations that identify the source, record its history, or publish it.
 const DROPPED_BY_FORKS: &[&str] = &[
+    BOX_ID,
+    RESET_ID,
     annotations::PUBLIC_PORTS,
     annotations::REMOVE_WHEN_STOPPED,
     lifetime::RECREATED_FOR,
@@ -28,7 +35,6 @@ const DROPPED_BY_FORKS: &[&str] = &[
     pools::TEMPLATE_LABEL,
     "batch.kubernetes.io/controller-uid",
     "boss.dev/applied-fields",
-    "boss.dev/box-id",
     "boss.dev/boxrun",
     "boss.dev/counted-by-job",
     "boss.dev/fastpath-name",

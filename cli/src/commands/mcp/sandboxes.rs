@@ -11,13 +11,13 @@ use boss_client::{
     HeldLease, LeaseOptions, Sandbox,
     sandbox::{self, ClaimOptions, Error, ForkOptions},
 };
-use boss_proto::{lifetime::RECREATIONS, v1};
+use boss_proto::v1;
 use futures_util::{FutureExt, future::join_all};
 use tokio::sync::Mutex;
 
 use crate::{args::mcp::Mcp, commands::lock, session::Session};
 
-/// The label of the pods that a model can access. Its value is `true` until the pod is recreated.
+/// The label of the pods that a model can access. Forks inherit it.
 const LABEL: &str = "mcp.boss.dev/sandbox";
 /// The lease duration: longer than an election or a short network outage.
 const LEASE_DURATION: Duration = Duration::from_secs(60);
@@ -78,9 +78,7 @@ impl<'a> Sandboxes<'a> {
     pub(super) async fn fork(&self, name: &str, count: usize) -> Result<Vec<Sandbox>, String> {
         let source = self.get(name).await?;
         let metadata = source.origin().and_then(|pod| pod.metadata.clone()).unwrap_or_default();
-        let labels = BTreeMap::from([(LABEL.to_owned(), "true".to_owned())]);
-        let options =
-            ForkOptions { labels, owners: metadata.owner_references, ..ForkOptions::default() };
+        let options = ForkOptions { owners: metadata.owner_references, ..ForkOptions::default() };
         let forks = source.fork_with(count, &options).await.map_err(error_text)?;
         Box::pin(wait_until_all_ready(&forks)).await?;
         Ok(forks)
@@ -165,10 +163,9 @@ impl<'a> Sandboxes<'a> {
 /// Returns the name by which the model knows a pod, if it may access it. A recreated pod has another
 /// name, so that the model does not take an empty sandbox for its own.
 pub(super) fn name_of(pod: &v1::Pod) -> Option<String> {
-    let metadata = pod.metadata.as_ref()?;
-    let id = metadata.labels.get(LABEL)?;
-    let is_recreated = id != "true" && metadata.annotations.contains_key(RECREATIONS);
-    Some(if is_recreated { format!("{}@{id}", metadata.name) } else { metadata.name.clone() })
+    let metadata = pod.metadata.as_ref().filter(|metadata| metadata.labels.contains_key(LABEL))?;
+    let suffix = metadata.annotations.get("boss.dev/reset-id").map(|id| format!("@{id}"));
+    Some(format!("{}{}", metadata.name, suffix.unwrap_or_default()))
 }
 
 /// Waits until all sandboxes are ready. Deletes all of them if one does not start.

@@ -9,7 +9,7 @@ use boss_proto::{
     v1::{Expiry, Pod, PodSpec},
 };
 
-use crate::derived_pod::{self, Derivation};
+use crate::derived_pod::{self, BOX_ID, Derivation, RESET_ID};
 
 /// How long before its expiry a pod gets a warning, or half of its lifetime if that is less.
 const WARNING_MS: u64 = 60_000;
@@ -17,9 +17,6 @@ const WARNING_MS: u64 = 60_000;
 const RESET: &str = "Reset";
 /// The cause recorded for a pod that is restored from a snapshot.
 pub(super) const RESTORE: &str = "Restore";
-/// The labels from which BoxRun and MCP derive their ids. They change whenever the sandbox id does,
-/// to the last 12 digits of the old pod's uid.
-const ID_LABELS: [&str; 2] = ["boss.dev/box-id", "mcp.boss.dev/sandbox"];
 
 /// An action on a pod.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -125,10 +122,11 @@ pub(super) fn successor(old: &Pod, cause: &str, now_ms: u64) -> Pod {
     let old_uid = old.metadata.as_ref().map(|metadata| metadata.uid.clone()).unwrap_or_default();
     if cause != RESTORE {
         let id = old_uid.rsplit('-').next().unwrap_or_default();
-        let labels = pod.metadata.get_or_insert_default().labels.iter_mut();
-        labels
-            .filter(|(key, _)| ID_LABELS.contains(&key.as_str()))
-            .for_each(|(_, value)| id.clone_into(value));
+        let metadata = pod.metadata.get_or_insert_default();
+        metadata.annotations.insert(RESET_ID.to_owned(), id.to_owned());
+        if let Some(box_id) = metadata.labels.get_mut(BOX_ID) {
+            id.clone_into(box_id);
+        }
     }
     let new_annotations = &mut pod.metadata.get_or_insert_default().annotations;
     let count: u32 = new_annotations
@@ -169,11 +167,12 @@ mod tests {
         let mut old = pod("recovery: {policy: Recreate}", "");
         let metadata = old.metadata.as_mut().unwrap();
         metadata.uid = "6f1c2a9e-3b7d-4c58-9a10-0123456789ab".to_owned();
-        metadata.labels.extend(ID_LABELS.map(|key| (key.to_owned(), "old".to_owned())));
+        metadata.labels.insert(BOX_ID.to_owned(), "old".to_owned());
+        metadata.annotations.insert(RESET_ID.to_owned(), "old".to_owned());
         for (cause, id) in [(RESTORE, "old"), (RESET, "0123456789ab"), ("NodeLost", "0123456789ab")]
         {
-            let labels = successor(&old, cause, 0).metadata.unwrap().labels;
-            assert_eq!(Vec::from_iter(labels.into_values()), [id, id], "{cause}");
+            let new = successor(&old, cause, 0).metadata.unwrap();
+            assert_eq!([&*new.labels[BOX_ID], &*new.annotations[RESET_ID]], [id, id], "{cause}");
         }
     }
 
