@@ -22,9 +22,9 @@ pub struct Build {
     /// Stage to build [default: the last]
     #[arg(long, value_name = "STAGE")]
     pub target: Option<String>,
-    /// Secret for `RUN --mount=type=secret`: id=NAME,src=FILE or id=NAME,env=VARIABLE
-    #[arg(long, value_name = "SECRET")]
-    pub secret: Vec<String>,
+    /// Source of a secret for `RUN --mount=type=secret`: id=NAME,src=FILE or id=NAME,env=VARIABLE
+    #[arg(long = "secret", value_name = "SOURCE")]
+    pub secret_sources: Vec<String>,
     /// Set a label on the image
     #[arg(long, value_name = "NAME=VALUE")]
     pub label: Vec<String>,

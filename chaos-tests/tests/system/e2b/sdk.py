@@ -447,7 +447,7 @@ class Templates(Case):
         old, new = self.create("tagged:stable"), self.create(f"tagged:{second.build_id}")
         self.assertEqual(old.files.read("random"), new.files.read("random"))
         self.assertEqual([box.commands.run('printf %s "$TEXT"').stdout for box in (old, new)], ["", '/home/user "a"\nRUN b\\'])
-        self.assertRaisesRegex(e2b.SandboxException, "tag 'v1' does not exist", Sandbox.create, "tagged:v1")
+        self.assertRaisesRegex(e2b.SandboxException, "does not exist", Sandbox.create, "tagged:" + "0" * 36)
         Sandbox.delete_snapshot("tagged")
         self.assertFalse(e2b.Template.exists("tagged"))
 

@@ -47,7 +47,7 @@ pub(super) async fn from_args(args: &args::Build) -> Result<BuildRequest, Failur
         step_timeout_seconds: args.step_timeout.map(|limit| limit.as_secs_f64().ceil() as u32),
         ..Default::default()
     };
-    let secrets = args.secret.iter().map(|text| secret(text)).collect::<Result<_, _>>()?;
+    let secrets = args.secret_sources.iter().map(|text| secret(text)).collect::<Result<_, _>>()?;
     let ignore_file = Some(path.with_added_extension("dockerignore"));
     let mut request = BuildRequest { spec, directory, ignore_file, secrets, ..Default::default() };
     let mut logins = Vec::new();
@@ -71,19 +71,26 @@ fn read(path: &Path) -> Result<Vec<u8>, Failure> {
         File::open(path).and_then(|file| file.take(FILE_BYTES_MAX).read_to_end(&mut bytes))
     };
     result.map_err(|error| Failure::bad_input(format!("cannot read {}", path.display()), error))?;
+    if bytes.len() as u64 == FILE_BYTES_MAX {
+        return Err(Failure::bad_input(
+            ACTION,
+            format!("{path:?} is too large for a Dockerfile or a secret"),
+        ));
+    }
     Ok(bytes)
 }
 
 fn read_dockerfile(path: &Path) -> Result<String, Failure> {
     let bytes = read(path).map_err(|failure| failure.with_hint("name the Dockerfile with -f"))?;
-    String::from_utf8(boss_base::text::normalize(bytes)).map_err(|error| {
-        let valid = &error.as_bytes()[..error.utf8_error().valid_up_to()];
-        let line = valid.split(|byte| *byte == b'\n').count();
-        Failure::bad_input(
-            ACTION,
-            format!("line {line}: invalid text: save the Dockerfile as UTF-8"),
-        )
-    })
+    let bytes = boss_base::text::normalize(bytes);
+    // Comments may be in any encoding.
+    let is_invalid =
+        |line: &[u8]| str::from_utf8(line).is_err() && !line.trim_ascii().starts_with(b"#");
+    if let Some(index) = bytes.split(|byte| *byte == b'\n').position(is_invalid) {
+        let reason = format!("line {}: invalid text: save the Dockerfile as UTF-8", index + 1);
+        return Err(Failure::bad_input(ACTION, reason));
+    }
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 fn assignments(

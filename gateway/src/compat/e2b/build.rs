@@ -127,7 +127,8 @@ pub(super) async fn request(call: &RestRequest, body: Body) -> Reply {
     if base.is_empty() {
         return Err(Problem::invalid("name: is missing"));
     }
-    templates::check_name(&name)?;
+    templates::check_name(name.strip_suffix(":default").unwrap_or(&name))?;
+    tags::check(&tags)?;
     let tagged = tags.iter().map(|tag| format!("{base}:{tag}"));
     let names: Vec<String> = [name.clone()].into_iter().chain(tagged).collect();
     let id = templates::id_of(&name);
@@ -237,5 +238,7 @@ fn step_template(call: &RestRequest, image: &str, template: &Template) -> v1::Po
     let containers =
         vec![v1::Container { name: STEP_CONTAINER.to_owned(), resources, ..Default::default() }];
     let spec = v1::PodSpec { sandbox_class, host_users, network, containers, ..Default::default() };
-    v1::PodTemplateSpec { metadata: None, spec: Some(spec) }
+    let annotations = pod.metadata.unwrap_or_default().annotations;
+    let metadata = v1::ObjectMeta { annotations, ..Default::default() };
+    v1::PodTemplateSpec { metadata: Some(metadata), spec: Some(spec) }
 }

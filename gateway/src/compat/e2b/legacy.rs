@@ -13,7 +13,7 @@ const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
 /// A script that adds E2B's default user to an image that lacks it, if the node has not done so. It
 /// parses with shell builtins, because every program that it starts would delay each create.
-pub(super) const ADD_USER_SCRIPT: &str = r#"set -e
+const ADD_USER_SCRIPT: &str = r#"set -e
 ids=: known=
 for file in /etc/passwd /etc/group; do
     [ ! -e $file ] || while IFS=: read -r name _ id _ || [ -n "$name" ]; do

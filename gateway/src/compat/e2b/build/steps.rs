@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::validate_id;
-use crate::compat::e2b::{Problem, legacy::ADD_USER_SCRIPT, templates::Template, tokens::Defaults};
+use crate::compat::e2b::{Problem, templates::Template, tokens::Defaults};
 
 const STEPS_MAX: usize = 500;
 /// Starts the comment before the instructions of each step. Its number and its text follow.
@@ -31,7 +31,8 @@ chown -hR "$owner" .
 make() { [ -d "$1" ] || { make "$(dirname "$1")"; mkdir "$1"; chown "$owner" "$1"; }; }
 shopt -s dotglob globstar nullglob
 IFS=
-if [ -e "$pattern" ]; then set -- "$pattern"; else set -- $pattern; fi
+if [ -e "$pattern" ] || [ -L "$pattern" ]; then set -- "$pattern"; else set -- $pattern; fi
+[ $# -gt 0 ] || { echo "no uploaded file matches $pattern"; exit 1; }
 for item; do
     if [ -d "$item" ] && [ ! -L "$item" ]; then
         make "$target"
@@ -164,7 +165,8 @@ impl Writer {
     fn base(&mut self, image: &str, env: BTreeMap<String, String>) {
         self.comment("base", &format!("FROM {image}"));
         self.line(format!("FROM {}", literal(image)));
-        self.run_as_root("", &["sh", "-c", ADD_USER_SCRIPT]);
+        // The node adds the default user to each step's pod, and WORKDIR needs it without one.
+        self.run_as_root("", &["sh", "-c", ": add the default user"]);
         for (name, value) in env {
             self.line(format!("ENV {}={}", literal(&name), literal(&value)));
             self.variables.insert(name);

@@ -158,7 +158,7 @@ async fn all(call: &RestRequest) -> Result<Vec<Version>, Problem> {
     Ok(versions)
 }
 
-/// Resolves an id, `NAME`, `NAME:TAG` or `NAME:BUILD_ID`. An unknown tag of a template is an error.
+/// Resolves an id, `NAME`, `NAME:TAG` or `NAME:BUILD_ID`. An unknown build of a template is an error.
 pub(in crate::compat::e2b) async fn find(
     call: &RestRequest,
     name: &str,
@@ -169,7 +169,8 @@ pub(in crate::compat::e2b) async fn find(
         Box::pin(built(call, template)),
         Box::pin(list_templates(call, label_of(name)))
     )?;
-    let is_known = !built.is_empty();
+    // Any other tag may be an image's, as in `python:3.12` beside a template `python`.
+    let is_known = !built.is_empty() && tag.len() == UUID_LENGTH;
     let mut found = built
         .into_iter()
         .find(|version| version.is_named(name))
@@ -224,6 +225,17 @@ fn describe(versions: &[Version]) -> Option<Value> {
     }))
 }
 
+pub(in crate::compat::e2b) fn check(tags: &[String]) -> Result<(), Problem> {
+    let is_valid = |tag: &String| (1..=128).contains(&tag.len()) && !tag.contains(':');
+    if tags.len() > TAGS_MAX || !tags.iter().all(is_valid) {
+        return Err(format!(
+            "tags: must be at most {TAGS_MAX} tags of 1 to 128 bytes, without a colon"
+        )
+        .into());
+    }
+    Ok(())
+}
+
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 struct TagsRequest {
@@ -235,13 +247,7 @@ struct TagsRequest {
 impl TagsRequest {
     async fn read(body: Body) -> Result<Self, Problem> {
         let request: Self = body::json(body).await?;
-        let is_valid = |tag: &String| (1..=128).contains(&tag.len()) && !tag.contains(':');
-        if request.tags.len() > TAGS_MAX || !request.tags.iter().all(is_valid) {
-            return Err(format!(
-                "tags: must be at most {TAGS_MAX} tags of 1 to 128 bytes, without a colon"
-            )
-            .into());
-        }
+        check(&request.tags)?;
         Ok(request)
     }
 }
