@@ -11,11 +11,12 @@ use boss_kubernetes::{
 use boss_proto::{
     custom::{self, Definition},
     key::Key,
+    kind::Kind,
     selector::FieldSelector,
     v1::Object,
 };
 use futures_util::future::BoxFuture;
-use http::StatusCode;
+use http::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use super::{
@@ -154,8 +155,14 @@ fn find_target(
 /// Returns every served version of every custom resource.
 pub(super) async fn served_forms(api: &ApiState) -> Vec<CustomForm> {
     let Some(catalog) = api.config.host.catalog() else { return Vec::new() };
-    let _ = tokio::time::timeout(REFRESH_TIMEOUT, catalog.refresh()).await;
+    catch_up(api).await;
     discovery::served_forms(&catalog.list())
+}
+
+async fn catch_up(api: &ApiState) {
+    if let Some(catalog) = api.config.host.catalog() {
+        let _ = tokio::time::timeout(REFRESH_TIMEOUT, catalog.refresh()).await;
+    }
 }
 
 async fn forms_in(api: &ApiState, group: &str, version: &str) -> Option<Vec<CustomForm>> {
@@ -231,6 +238,10 @@ pub(super) async fn convert_response(
     target: &Target,
     object: &mut Object,
 ) -> Result<(), Status> {
+    // A follower must not prune the next object by the definition that this write has replaced.
+    if target.key.kind == Kind::CRD && call.parts.method != Method::GET {
+        catch_up(&call.api).await;
+    }
     let form = call.custom.as_ref().filter(|_| target.subresource != Some(Subresource::Scale));
     convert(&call.api, form, slice::from_mut(object)).await
 }

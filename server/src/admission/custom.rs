@@ -128,6 +128,12 @@ impl AdmissionContext<'_> {
             return Ok(());
         };
         let form = self.custom_form(&key, &custom.api_version)?;
+        let unchanged = stored.filter(|stored| {
+            stored
+                .object
+                .custom()
+                .is_some_and(|old| old.content == custom.content && old.status == custom.status)
+        });
         let previous = stored.map_or(&[][..], |stored| &stored.metadata().managed_fields);
         let managers = match manager {
             Manager::Applied(managers) => managers.clone(),
@@ -154,6 +160,7 @@ impl AdmissionContext<'_> {
         }
         if let Some(metadata) = object.metadata_mut() {
             metadata.managed_fields = managers;
+            metadata.generation = unchanged.map_or(0, |stored| stored.metadata().generation);
         }
         Ok(())
     }

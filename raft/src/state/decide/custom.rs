@@ -3,6 +3,7 @@
 use boss_proto::{
     key::Key,
     kind::Kind,
+    raft::v1::Operation,
     v1::{CustomObject, Object},
 };
 
@@ -30,12 +31,12 @@ pub(super) fn has_objects(registry: &Registry, name: &str) -> bool {
     Kind::find_custom(name, true).is_some_and(|kind| registry.list(kind, None).next().is_some())
 }
 
-/// Whether an update changes only the storage version, which is not a new generation.
-pub(super) fn is_migration(stored: &Object, object: &Object) -> bool {
-    stored
-        .custom()
-        .zip(object.custom())
-        .is_some_and(|(old, new)| old.content == new.content && old.status == new.status)
+/// Whether admission found that the content differs only by a conversion or by new defaults. It
+/// then proposes the stored generation, and otherwise none.
+pub(super) fn keeps_generation(operation: &Operation, proposed: &Object) -> bool {
+    operation.admitted.is_some()
+        && proposed.custom().is_some()
+        && proposed.metadata().is_some_and(|metadata| metadata.generation != 0)
 }
 
 /// Completes a status update. It also stores the field managers, and the content, which admission

@@ -36,6 +36,7 @@ pub(super) fn decide(context: &OperationContext<'_>, update: &Update) -> DecideR
         object.copy_status_from(&stored.object);
     }
     let grace = stop_grace(&object);
+    let keeps_generation = custom::keeps_generation(context.operation, &object);
     preserve_owned_fields(stored, &mut object);
     super::restore::mark(context.registry, stored, &mut object);
     if context.registry.apply_version() >= STOP_GRACE && !stored.is_terminating() {
@@ -61,7 +62,7 @@ pub(super) fn decide(context: &OperationContext<'_>, update: &Update) -> DecideR
         return Ok(OperationContext::unchanged(stored));
     }
     if !same_spec
-        && !custom::is_migration(&stored.object, &object)
+        && !keeps_generation
         && let Some(metadata) = object.metadata_mut()
     {
         metadata.generation = metadata.generation.saturating_add(1);

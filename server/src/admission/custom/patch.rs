@@ -92,6 +92,7 @@ impl AdmissionContext<'_> {
         if request.kubernetes.is_none() && form.has_subresource("status") {
             check_patch(&body, request.status)?;
         }
+        check_manager(&request.field_manager, patch.r#type() == Type::Apply)?;
         let writer = self.writer(&request.field_manager, subresource)?;
         let mut stored = self.view.get(key).map(|record| record.visit(Object::clone));
         if let Some(stored) = &mut stored {

@@ -1,6 +1,6 @@
 //! Deletes the objects of terminating CustomResourceDefinitions, and then the definitions.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use boss_proto::kind::Kind;
 use boss_raft::state::{Record, View};
@@ -13,6 +13,8 @@ use crate::controllers::{
 
 /// The maximum number of deletes in a round, so that other writes can interleave.
 const DELETES_MAX: usize = 256;
+/// The debounce delay. Each round scans the objects that wait for their finalizers.
+const BATCH_DELAY: Duration = Duration::from_millis(100);
 
 /// Finishes the deletion of definitions.
 pub(crate) struct Definitions {
@@ -51,6 +53,7 @@ impl Controller for Definitions {
 
     async fn changed(&mut self) {
         self.changes.next().await;
+        tokio::time::sleep(BATCH_DELAY).await;
     }
 }
 
