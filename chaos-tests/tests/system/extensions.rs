@@ -1,6 +1,8 @@
 //! Tests admission webhooks, the proxy subresources, APIServices and fast-sandbox's kinds. The
 //! scenarios are the scripts in extensions/.
 
+mod custom_resources;
+
 use std::path::PathBuf;
 
 use boss_chaos_tests::{

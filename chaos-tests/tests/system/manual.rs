@@ -148,7 +148,8 @@ pages! {
     images_are_built: "workloads/builds",
     pods_are_reached_by_name: "workloads/services",
     pods_are_run_and_inspected: "workloads/pods" & "workloads/manifests"
-        & "workloads/logs-and-exec" & "workloads/service-accounts" & "workloads/leases",
+        & "workloads/logs-and-exec" & "workloads/service-accounts" & "workloads/leases"
+        & "workloads/custom-resources",
     sandboxes_are_claimed_from_a_pool: "sandboxes/warm-pools",
     policies_and_quotas_are_enforced: "operate/policies",
     sandboxes_expire_sleep_and_are_reset: "sandboxes/lifecycle",

@@ -224,3 +224,19 @@ test(
     { viewport: { width: 375, height: 700 }, isMobile: true, hasTouch: true },
   ),
 );
+
+test(
+  "custom objects are listed live with their printer columns, and have a manifest",
+  inBrowser(async (page) => {
+    const example = await readFile(new URL("../../../docs/examples/custom-resource.yaml", import.meta.url), "utf8");
+    await apply(example);
+    await page.goto("custom");
+    await link(page, "Database").click();
+    await see(row(page, "orders"), "postgres");
+    await apply(example.replace("orders", "hostile").replace("postgres", HOSTILE));
+    await see(row(page, "hostile"), HOSTILE);
+    await assertAccessible(page);
+    await link(page, "orders").click();
+    await see(page.getByLabel("YAML"), "replicas: 1");
+  }),
+);

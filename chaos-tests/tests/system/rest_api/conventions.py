@@ -59,7 +59,7 @@ class Conventions(unittest.TestCase):
             (404, "NotFound", "GET", f"{MAPS}/none"),
             (404, "NotFound", "GET", f"{MAPS}/No_Name"),
             (404, "NotFound", "POST", "/api/v1/namespaces/none/configmaps", new),
-            (404, "NotFound", "POST", "/apis/apiextensions.k8s.io/v1/customresourcedefinitions", {}),
+            (404, "NotFound", "POST", "/apis/example.com/v1/widgets", {}),
             (405, "MethodNotAllowed", "POST", "/api/v1/configmaps", new),
             (405, "MethodNotAllowed", "DELETE", "/api/v1/configmaps"),
             (406, "NotAcceptable", "GET", path, None, {"Accept": "text/html"}),

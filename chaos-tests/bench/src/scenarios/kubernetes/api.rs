@@ -17,6 +17,8 @@ use super::{RUN_TIMEOUT, Row, mebibytes, millis, workloads::pod_spec};
 
 const CONFIG_MAPS: &str = "/api/v1/namespaces/default/configmaps";
 const PODS: &str = "/api/v1/namespaces/default/pods";
+const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+const DATABASES: &str = "/apis/example.com/v1/namespaces/default/databases";
 const CLIENTS: usize = 64;
 const CREATES: usize = 100 * CLIENTS;
 const LIST_SIZE: usize = 10_000;
@@ -87,7 +89,42 @@ pub(super) async fn measure_requests(runs: usize) -> io::Result<Vec<Row>> {
     })
     .await?;
     let peaks = pids.map(|pids| mebibytes(pids.into_iter().map(peak_bytes).sum()));
-    Ok(vec![creates, list, Row::new("peak memory during those lists, MiB", peaks)])
+    let custom = Box::pin(measure_custom_creates(&apis, runs)).await?;
+    Ok(vec![creates, list, Row::new("peak memory during those lists, MiB", peaks), custom])
+}
+
+/// Measures the create rate of the manual's custom kind.
+async fn measure_custom_creates(apis: &[Api; 2], runs: usize) -> io::Result<Row> {
+    let example = include_str!("../../../../../docs/examples/custom-resource.yaml");
+    let definition =
+        boss_proto::manifest::value_from_yaml(example.split("---").next().unwrap_or_default())
+            .map_err(io::Error::other)?;
+    let database = |name: &str| json!({"apiVersion": "example.com/v1", "kind": "Database", "metadata": {"name": name}, "spec": {"engine": "v".repeat(256)}});
+    for api in apis {
+        api.connect().await?.create(DEFINITIONS, &definition).await?;
+        // kube-apiserver delays each create by seconds while a definition is new.
+        let is_prompt = async || {
+            let start = Instant::now();
+            api.connect()
+                .await?
+                .create(&format!("{DATABASES}?dryRun=All"), &database("first"))
+                .await?;
+            wait::holds(
+                start.elapsed() < Duration::from_secs(1),
+                "the create was delayed".to_owned(),
+            )
+            .map_err(io::Error::other)
+        };
+        wait::until("the definition is served", RUN_TIMEOUT, is_prompt)
+            .await
+            .map_err(io::Error::other)?;
+    }
+    Row::alternating("custom object creates per second, 64 clients", runs, async |side, run| {
+        let object = |index| database(&format!("database-{run}-{index}"));
+        let elapsed = create_all(&apis[side], DATABASES, CREATES, object).await?;
+        Ok(CREATES as f64 / elapsed.as_secs_f64())
+    })
+    .await
 }
 
 /// Creates `count` objects. Each client has its own connection and one request in flight.
