@@ -18,6 +18,8 @@ const MAGIC: &[u8] = b"k8s\0";
 /// The maximum number of values in one body. Each can be sent in two bytes, but takes far more as
 /// JSON.
 const VALUES_MAX: usize = 256 * 1024;
+/// Bounds the recursion. Admission has a lower limit.
+const SCHEMA_DEPTH_MAX: usize = 56;
 
 /// An error in decoding a protobuf body.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -28,6 +30,8 @@ pub(super) enum Error {
     UnknownKind(String),
     #[error("more than {VALUES_MAX} values")]
     TooManyValues,
+    #[error("a schema is nested more than {SCHEMA_DEPTH_MAX} levels deep")]
+    TooDeep,
 }
 
 /// Decodes the object in a body, including its `apiVersion` and `kind`.
@@ -40,16 +44,21 @@ pub(super) fn to_json(body: &[u8]) -> Result<Value, Error> {
     let name =
         format!("{}.{kind}", if kind == "DeleteOptions" { "meta.k8s.io/v1" } else { api_version });
     let mut object = Map::new();
-    Reader { values: 0 }.decode_message(&name, wire::bytes(envelope, 2)?, &mut object)?;
+    Reader { values: 0, schema_depth: 0 }.decode_message(
+        &name,
+        wire::bytes(envelope, 2)?,
+        &mut object,
+    )?;
     object.insert("apiVersion".to_owned(), api_version.into());
     object.insert("kind".to_owned(), kind.into());
     Ok(object.into())
 }
 
 /// A protobuf-to-JSON decoder. Its recursion is bounded by the table, in which no message contains
-/// itself.
+/// itself, and by [`SCHEMA_DEPTH_MAX`].
 struct Reader {
     values: usize,
+    schema_depth: usize,
 }
 
 impl Reader {
@@ -107,12 +116,31 @@ impl Reader {
         Ok(())
     }
 
+    fn decode_schema(&mut self, bytes: &[u8]) -> Result<Value, Error> {
+        if self.schema_depth == SCHEMA_DEPTH_MAX {
+            return Err(Error::TooDeep);
+        }
+
+        self.schema_depth += 1;
+        let mut schema = Map::new();
+        self.decode_message("apiextensions.k8s.io/v1.JSONSchemaProps", bytes, &mut schema)?;
+        self.schema_depth -= 1;
+        Ok(schema.into())
+    }
+
     fn decode_value(&mut self, r#type: Type, wire: Wire<'_>) -> Result<Value, Error> {
         self.values += 1;
         if self.values > VALUES_MAX {
             return Err(Error::TooManyValues);
         }
         Ok(match r#type {
+            Type::Double => decode_double(wire)?,
+            Type::Schema => self.decode_schema(wire.bytes()?)?,
+            Type::SchemaOrList => self.decode_schema(wire::bytes(wire.bytes()?, 1)?)?,
+            Type::SchemaOrBool => match wire::bytes(wire.bytes()?, 2)? {
+                [] => (wire::int(wire.bytes()?, 1)? != 0).into(),
+                schema => self.decode_schema(schema)?,
+            },
             Type::Int => wire.int()?.into(),
             Type::Bool => (wire.int()? != 0).into(),
             Type::String => wire.text()?.into(),
@@ -140,6 +168,12 @@ impl Reader {
             }
         })
     }
+}
+
+/// Decodes a number as JSON would have it: a whole one has no fraction.
+fn decode_double(wire: Wire<'_>) -> Result<Value, Error> {
+    let Wire::Double(number) = wire else { return Err(Error::Malformed) };
+    serde_json::from_str(&number.to_string()).map_err(|_| Error::Malformed)
 }
 
 /// Decodes a timestamp. An empty message means that it is unset.

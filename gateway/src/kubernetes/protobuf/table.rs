@@ -30,6 +30,12 @@ pub(super) enum Type {
     Json,
     MicroTime,
     Quantity,
+    Double,
+    /// The schema of a custom resource, which is the only recursive message.
+    Schema,
+    SchemaOrBool,
+    /// A schema, or a list that no structural schema may have.
+    SchemaOrList,
     String,
     /// A message that is a list of strings in JSON.
     Strings,
@@ -67,6 +73,10 @@ fn parse_field(word: &'static str) -> Option<Field> {
         "bool" => Type::Bool,
         "bytes" => Type::Bytes,
         "int" => Type::Int,
+        "double" => Type::Double,
+        "schema" => Type::Schema,
+        "schemaorbool" => Type::SchemaOrBool,
+        "schemaorlist" => Type::SchemaOrList,
         "intorstring" => Type::IntOrString,
         "json" => Type::Json,
         "microtime" => Type::MicroTime,

@@ -67,3 +67,14 @@ fn bad_bodies_are_errors() {
     let containers = field(2, b"").repeat(VALUES_MAX);
     assert_eq!(to_json(&body("v1", "Pod", &field(2, &containers))), Err(Error::TooManyValues));
 }
+
+#[test]
+fn schemas_are_decoded_up_to_a_depth_limit() {
+    let nested = |depth: usize| {
+        let maximum = [&[(9 << 3) | 1][..], &10_f64.to_le_bytes()].concat();
+        let schema = (0..depth).fold(maximum, |inner, _| field(24, &field(1, &inner)));
+        to_json(&body("apiextensions.k8s.io/v1", "JSONSchemaProps", &schema))
+    };
+    assert_eq!(nested(2).unwrap()["items"], json!({"items": {"maximum": 10}}));
+    assert_eq!(nested(SCHEMA_DEPTH_MAX + 1), Err(Error::TooDeep));
+}

@@ -9,7 +9,8 @@ use super::Error;
 pub(super) enum Wire<'a> {
     Varint(u64),
     Bytes(&'a [u8]),
-    /// Four or eight bytes, which no known field has.
+    Double(f64),
+    /// Four bytes, which no known field has.
     Fixed,
 }
 
@@ -37,7 +38,7 @@ impl<'a> Fields<'a> {
         let tag = decode_varint(&mut self.0).ok()?;
         let wire = match tag & 7 {
             0 => Wire::Varint(decode_varint(&mut self.0).ok()?),
-            1 => self.0.split_off(..8).map(|_| Wire::Fixed)?,
+            1 => Wire::Double(f64::from_le_bytes(self.0.split_off(..8)?.try_into().ok()?)),
             2 => {
                 let length = usize::try_from(decode_varint(&mut self.0).ok()?).ok()?;
                 Wire::Bytes(self.0.split_off(..length)?)
