@@ -49,6 +49,8 @@ const PROVIDER_EXAMPLES: &[&str] = &[
 ];
 /// The example for `bossctl txn`, which is not a manifest.
 const TRANSACTION: &str = "txn.yaml";
+/// The example that the tests of custom resources apply.
+const CUSTOM_RESOURCE: &str = "custom-resource.yaml";
 
 #[test]
 fn every_example_is_tested_and_starts_with_a_comment() {
@@ -63,7 +65,7 @@ fn every_example_is_tested_and_starts_with_a_comment() {
         TESTED_EXAMPLES
             .into_iter()
             .chain(PROVIDER_EXAMPLES.iter().copied())
-            .chain([TRANSACTION])
+            .chain([TRANSACTION, CUSTOM_RESOURCE])
             .collect()
     );
     for file in &files {

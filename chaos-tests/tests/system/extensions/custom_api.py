@@ -9,7 +9,17 @@ import unittest
 from pathlib import Path
 
 from gadgets import GadgetCase, gadget_definition
-from support import CREDENTIAL, DEFINITIONS, Json, call, connect, endpoint, named, send, until
+from support import (
+    CREDENTIAL,
+    DEFINITIONS,
+    Json,
+    call,
+    connect,
+    endpoint,
+    named,
+    send,
+    until,
+)
 
 FILE = Path(__file__).with_suffix(".jsonl")
 IS_RECORDING = "RECORD" in os.environ

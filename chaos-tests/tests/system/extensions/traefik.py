@@ -5,7 +5,18 @@ import unittest
 from contextlib import closing
 
 from gadgets import schemaless
-from support import CREDENTIAL, DEFINITIONS, Case, call, connect, deployment, named, pod_spec, send, until
+from support import (
+    CREDENTIAL,
+    DEFINITIONS,
+    Case,
+    call,
+    connect,
+    deployment,
+    named,
+    pod_spec,
+    send,
+    until,
+)
 
 PROGRAM = sys.argv.pop()
 
