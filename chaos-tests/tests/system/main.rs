@@ -10,6 +10,7 @@ mod audits;
 mod autoscalers;
 mod boxrun_and_fastpath;
 mod broken_disks;
+mod build_engine;
 mod clocks;
 mod cluster_operations;
 mod cluster_up;
