@@ -14,7 +14,9 @@ use ring::digest::{Context, SHA256};
 use tokio::sync::mpsc;
 
 use super::{
-    Area, path_error, select,
+    Area,
+    owner::Owner,
+    path_error, select,
     storage::{self, touch},
     tree::{Entry, Kind, Tree},
 };
@@ -136,8 +138,12 @@ fn add_entry(tree: &mut Tree, dir: &Path, entry: v1::ContextEntry) -> io::Result
         ("", target) => (Kind::Symlink(target.into()), 0o777),
         (digest, _) => (Kind::File { data: file_path(dir, digest)?, inode: None }, entry.mode),
     };
-    let parents = Entry::new(Kind::Directory, 0o755, entry.modified_seconds);
-    tree.create_dirs(path.parent().unwrap_or(&path), &parents)?;
+    tree.create_dirs(
+        path.parent().unwrap_or(&path),
+        0o755,
+        Owner::default(),
+        entry.modified_seconds,
+    )?;
     tree.insert(&path, Entry::new(kind, mode & 0o7777, entry.modified_seconds))
 }
 

@@ -31,10 +31,9 @@ pub(super) struct Inputs<'a> {
 
 /// Creates a directory and its parents.
 pub(super) fn mkdir(mut tree: Tree, path: &str, owner: &str, now_s: i64) -> io::Result<Tree> {
-    let template =
-        Owner::parse(owner, &tree)?.apply(Entry::new(Kind::Directory, DIRECTORY_MODE, now_s));
+    let owner = Owner::parse(owner, &tree)?;
     let path = tree.resolve(Path::new(path))?;
-    tree.create_dirs(&path, &template)?;
+    tree.create_dirs(&path, DIRECTORY_MODE, owner, now_s)?;
     Ok(tree)
 }
 
@@ -112,10 +111,10 @@ impl Copier<'_> {
             return extract::extract(data, &mut self.tree, &target, self.owner, self.temp_files)
                 .map_err(|error| path_error(Path::new(&name), format!("cannot extract: {error}")));
         }
-        // New parent directories get an octal --chmod, but not a symbolic one.
+        // New parent directories get an octal --chmod under Docker's umask, but not a symbolic one.
         let is_octal = self.copy.mode.starts_with(|first: char| first.is_ascii_digit());
         let octal = u32::from_str_radix(&self.copy.mode, 8).ok().filter(|_| is_octal);
-        let parent_mode = octal.map_or(DIRECTORY_MODE, |mode| mode & 0o777);
+        let parent_mode = octal.map_or(DIRECTORY_MODE, |mode| mode & DIRECTORY_MODE);
         if entry.is_dir() {
             self.create_dirs(&target, parent_mode)?;
             let mut entries = contents.entries().iter();
@@ -131,8 +130,7 @@ impl Copier<'_> {
     }
 
     fn create_dirs(&mut self, path: &Path, mode: u32) -> io::Result<()> {
-        self.tree
-            .create_dirs(path, &self.owner.apply(Entry::new(Kind::Directory, mode, self.now_s)))
+        self.tree.create_dirs(path, mode, self.owner, self.now_s)
     }
 
     fn put(&mut self, path: &Path, mut entry: Entry) -> io::Result<()> {

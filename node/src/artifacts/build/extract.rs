@@ -83,8 +83,8 @@ pub(super) fn extract(
         budget.end_header();
         let Some(header) = header else { return Ok(()) };
         let Some(path) = locate(tree, target, &header.name)? else { continue };
-        let parents = Entry::new(Kind::Directory, 0o755, header.attributes.modified.tv_sec);
-        tree.create_dirs(path.parent().unwrap_or(target), &parents)?;
+        let modified_s = header.attributes.modified.tv_sec;
+        tree.create_dirs(path.parent().unwrap_or(target), 0o755, Owner::default(), modified_s)?;
         let kind = match header.kind {
             EntryType::Directory => Kind::Directory,
             EntryType::Regular if header.name.ends_with(b"/") && header.size == 0 => {

@@ -12,7 +12,7 @@ use super::tree::{Entry, Kind, Tree};
 const DATABASE_BYTES_MAX: u64 = 16 << 20;
 
 /// The uid and gid of new files, unless they keep their own.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Default)]
 pub(super) struct Owner(Option<(u32, u32)>);
 
 impl Owner {

@@ -18,9 +18,10 @@ use std::{
 use rustix::fs::{Timespec, lgetxattr};
 use tar::EntryType;
 
-use super::path_error;
+use super::{owner::Owner, path_error};
 use crate::artifacts::unpack::{Attributes, OPAQUE_XATTRS, OVERRIDE_STAT_XATTR, xattrs};
 
+const SETGID: u32 = 0o2000;
 /// The kernel's limits for one path.
 const SYMLINKS_MAX: usize = 40;
 const PATH_BYTES_MAX: usize = 4_096;
@@ -218,17 +219,32 @@ impl Tree {
         self.put(path, entry)
     }
 
-    /// Creates the missing directories of a path as copies of `template`.
-    pub(super) fn create_dirs(&mut self, path: &Path, template: &Entry) -> io::Result<()> {
+    /// Creates the missing directories of a path. Below a setgid directory they inherit that bit and,
+    /// unless they have an owner, its group.
+    pub(super) fn create_dirs(
+        &mut self,
+        path: &Path,
+        mode: u32,
+        owner: Owner,
+        modified_s: i64,
+    ) -> io::Result<()> {
+        let mut new = Entry::new(Kind::Directory, mode, modified_s);
         let mut missing = Vec::new();
         for dir in path.ancestors() {
-            match self.get(dir)? {
-                Some(entry) if entry.is_dir() => break,
-                Some(_) => return Err(not_a_directory(dir)),
-                None => missing.push(dir),
+            let Some(existing) = self.get(dir)? else {
+                missing.push(dir);
+                continue;
+            };
+            if !existing.is_dir() {
+                return Err(not_a_directory(dir));
             }
+            if existing.attributes.mode & SETGID != 0 {
+                new.attributes.mode |= SETGID;
+                new.attributes.gid = existing.attributes.gid;
+            }
+            break;
         }
-        missing.into_iter().rev().try_for_each(|dir| self.insert(dir, template.clone()))
+        missing.into_iter().rev().try_for_each(|dir| self.insert(dir, owner.apply(new.clone())))
     }
 
     fn put(&mut self, path: &Path, entry: Entry) -> io::Result<()> {
