@@ -24,8 +24,15 @@ use crate::{
 };
 
 /// The mounts that providers add to those of the pod.
-const SYSTEM_MOUNTS: [&str; 6] =
-    ["/dev", "/proc", "/sys", "/etc/hosts", "/etc/hostname", "/etc/resolv.conf"];
+const SYSTEM_MOUNTS: [&str; 7] = [
+    "/dev/.boss-guest",
+    "/dev/termination-log",
+    "/proc",
+    "/sys",
+    "/etc/hosts",
+    "/etc/hostname",
+    "/etc/resolv.conf",
+];
 const NO_FILES: &str = "the node does not have the files of the step's pod: start the build again";
 
 impl Builds {
