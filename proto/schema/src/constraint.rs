@@ -1,12 +1,12 @@
 //! The OpenAPI keywords that restrict a value, such as `maximum`, `pattern` and `oneOf`.
 
-use std::{cmp::Ordering, sync::Arc};
+use std::cmp::Ordering;
 
-use regex::Regex;
 use serde_json::Value;
 
 use crate::{
     error::{Errors, Path, Reason},
+    expression::budget::Budget,
     node::Node,
     pattern,
     validate::{check_value, type_of},
@@ -28,7 +28,8 @@ pub(crate) enum Constraint {
     MinSize(&'static str, u64),
     /// The maximum length of a value of this type.
     MaxSize(&'static str, u64),
-    Pattern(String, Arc<Regex>),
+    /// Only the bounded cache holds the compiled form.
+    Pattern(String),
     AllOf(Vec<Node>),
     AnyOf(Vec<Node>),
     OneOf(Vec<Node>),
@@ -61,7 +62,7 @@ impl Constraint {
         }
         if let Some(text) = source["pattern"].as_str() {
             match pattern::compile(text) {
-                Ok(regex) => constraints.push(Self::Pattern(text.to_owned(), regex)),
+                Ok(_) => constraints.push(Self::Pattern(text.to_owned())),
                 Err(error) => errors.invalid(
                     path.field("pattern"),
                     &source["pattern"],
@@ -72,7 +73,25 @@ impl Constraint {
         constraints
     }
 
-    pub(crate) fn check(&self, value: &Value, path: Path<'_>, errors: &mut Errors) {
+    fn cost(&self, value: &Value) -> usize {
+        let setup = match self {
+            Self::Enum(values) => values.len(),
+            Self::Pattern(source) => pattern::compile_cost(source),
+            _ => 1,
+        };
+        setup + value.as_str().map_or(0, str::len) / 10
+    }
+
+    pub(crate) fn check(
+        &self,
+        value: &Value,
+        path: Path<'_>,
+        budget: &Budget,
+        errors: &mut Errors,
+    ) {
+        if !budget.spend(self.cost(value)) {
+            return;
+        }
         match self {
             Self::Enum(values) if !values.iter().any(|allowed| is_equal(allowed, value)) => {
                 let values = values.iter().map(Value::to_string).collect::<Vec<_>>().join(", ");
@@ -91,10 +110,10 @@ impl Constraint {
                 None => {}
             },
             Self::AllOf(nodes) => {
-                nodes.iter().for_each(|node| check_value(node, value, None, path, errors));
+                nodes.iter().for_each(|node| check_value(node, value, None, path, budget, errors));
             }
             _ => {
-                if let Some(expectation) = self.violation(value) {
+                if let Some(expectation) = self.violation(value, budget) {
                     errors.invalid(path, value, format_args!("{path} in body {expectation}"));
                 }
             }
@@ -102,10 +121,10 @@ impl Constraint {
     }
 
     /// Describes what was expected, if the value violates the constraint.
-    fn violation(&self, value: &Value) -> Option<String> {
+    fn violation(&self, value: &Value, budget: &Budget) -> Option<String> {
         let is_valid = |node: &&Node| {
             let mut errors = Errors::default();
-            check_value(node, value, None, Path::Root, &mut errors);
+            check_value(node, value, None, Path::Root, budget, &mut errors);
             errors.0.is_empty()
         };
         Some(match self {
@@ -129,7 +148,7 @@ impl Constraint {
                 Value::Array(_) => format!("should have at least {min} items"),
                 _ => format!("should have at least {min} properties"),
             },
-            Self::Pattern(source, regex) if !regex.is_match(value.as_str()?) => {
+            Self::Pattern(source) if !pattern::compile(source).ok()?.is_match(value.as_str()?) => {
                 format!("should match '{source}'")
             }
             Self::AnyOf(nodes) if !nodes.iter().any(|node| is_valid(&node)) => {

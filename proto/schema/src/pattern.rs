@@ -12,12 +12,17 @@ use regex::{Regex, RegexBuilder};
 const PATTERN_BYTES_MAX: usize = 16 * 1024;
 const COMPILED_BYTES_MAX: usize = 2 << 20;
 const CACHED_MAX: usize = 256;
+const COMPILE_STEPS: usize = 20_000;
 
 /// Schemas repeat a few patterns many times, and a rule names its pattern on every evaluation.
 static CACHE: LazyLock<Mutex<HashMap<String, Arc<Regex>>>> = LazyLock::new(Mutex::default);
 
-/// Returns a pattern if it was compiled recently.
-pub(crate) fn cached(source: &str) -> Option<Arc<Regex>> {
+/// The number of steps that [`compile`] would take now.
+pub(crate) fn compile_cost(source: &str) -> usize {
+    if cached(source).is_some() { 1 } else { COMPILE_STEPS }
+}
+
+fn cached(source: &str) -> Option<Arc<Regex>> {
     CACHE.lock().unwrap_or_else(PoisonError::into_inner).get(source).cloned()
 }
 

@@ -9,7 +9,7 @@ use crate::{
     error::{Errors, Path, Reason},
     expression::{
         self, Expression, ExpressionError, Parsed,
-        budget::Budget,
+        budget::{Budget, weight},
         check::{Analysis, Type, analyze, max_occurrences},
         values::to_cel,
     },
@@ -197,6 +197,9 @@ pub(crate) fn check_all(
         });
         let old = old.filter(|_| rule.is_transition || rule.message_expression.is_some());
         let old = old.map(|old| to_cel(old, Some(node)));
+        if !budget.spend(1 + old.as_deref().map_or(0, weight)) {
+            return;
+        }
         if rule.has_optional_old_self {
             context.add_variable_as_val("oldSelf", Box::new(CelOptional::from(old)));
         } else if let Some(old) = old {

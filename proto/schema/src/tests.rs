@@ -130,6 +130,14 @@ fn an_invalid_large_deep_or_costly_schema_is_refused() {
     }
 }
 
+#[test]
+fn constraints_have_a_cost_limit_too() {
+    let spec =
+        json!({"type": "array", "items": {"type": "integer", "enum": Value::from_iter(0..10_000)}});
+    assert_eq!(check(&spec, vec![0; 100].into(), None), "");
+    assert!(check(&spec, vec![0; 2000].into(), None).contains("cost limit"));
+}
+
 fn any_json() -> impl Strategy<Value = Value> {
     let leaf =
         prop_oneof![Just(Value::Null), (-2..3).prop_map(Value::from), Just(Value::from("text")),];

@@ -21,10 +21,15 @@ pub(crate) fn validate(
     budget: &Budget,
 ) -> Vec<FieldError> {
     let mut errors = Errors::default();
-    check_value(node, new, old, Path::Root, &mut errors);
+    check_value(node, new, old, Path::Root, budget, &mut errors);
     // Rules rely on the declared types, required fields and sizes.
     if errors.0.iter().all(|error| matches!(error.reason, Reason::Invalid | Reason::Duplicate)) {
         rule::check_all(node, new, old, Path::Root, budget, &mut errors);
+    }
+    if budget.is_exhausted() {
+        let detail =
+            "validation exceeded its cost limit; use shorter lists, or simplify the schema";
+        errors.add(Path::Root, Reason::Forbidden, detail);
     }
     errors.0
 }
@@ -35,9 +40,14 @@ pub(crate) fn check_value(
     new: &Value,
     old: Option<&Value>,
     path: Path<'_>,
+    budget: &Budget,
     errors: &mut Errors,
 ) {
     if errors.is_full() || old == Some(new) || (new.is_null() && node.is_nullable) {
+        return;
+    }
+    let fields = new.as_object().map_or(0, |fields| fields.len() + node.required.len());
+    if !budget.spend(1 + fields) {
         return;
     }
     if let Some((expected, found)) = type_mismatch(node, new) {
@@ -45,7 +55,7 @@ pub(crate) fn check_value(
             format_args!("{found:?}: {path} in body must be of type {expected}: {found:?}");
         return errors.add(path, Reason::TypeInvalid, detail);
     }
-    node.constraints.iter().for_each(|constraint| constraint.check(new, path, errors));
+    node.constraints.iter().for_each(|constraint| constraint.check(new, path, budget, errors));
     if let Value::Object(fields) = new {
         for name in node.required.iter().filter(|name| !fields.contains_key(*name)) {
             errors.add(path.field(name), Reason::Required, "");
@@ -67,7 +77,7 @@ pub(crate) fn check_value(
         }
     }
     node.visit_values(new, old, path, |node, new, old, path| {
-        check_value(node, new, old, path, errors);
+        check_value(node, new, old, path, budget, errors);
     });
 }
 

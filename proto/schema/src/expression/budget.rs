@@ -83,6 +83,12 @@ impl Budget {
         self.0.store(steps, Ordering::Relaxed);
     }
 
+    /// Deducts work that is done outside an expression. Returns whether the budget covers it.
+    pub(crate) fn spend(&self, steps: usize) -> bool {
+        let steps = i64::from(i32::try_from(steps).unwrap_or(i32::MAX));
+        !self.is_exhausted() && self.0.fetch_sub(steps, Ordering::Relaxed) >= steps
+    }
+
     /// Whether the budget was exceeded, in which case the result of the evaluation is meaningless.
     pub fn is_exhausted(&self) -> bool {
         self.0.load(Ordering::Relaxed) < 0
@@ -156,7 +162,7 @@ pub(super) fn deduct(budget: &CowVal<'_, '_>, cost: i64) -> Result<(), Execution
 
 /// Returns the number of steps needed to traverse a value: one for each nested value, and more for
 /// long strings.
-pub(super) fn weight(value: &dyn Val) -> usize {
+pub(crate) fn weight(value: &dyn Val) -> usize {
     let content_weight: usize = if let Some(text) = value.downcast_ref::<CelString>() {
         text.inner().len() / BYTES_PER_STEP
     } else if let Some(bytes) = value.downcast_ref::<CelBytes>() {

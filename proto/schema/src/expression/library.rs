@@ -27,8 +27,6 @@ use super::{budget, tree::visit_children_mut};
 use crate::{format, pattern};
 
 const CALL: &str = "@call";
-/// The steps charged for compiling a regular expression that is not in the cache.
-const REGEX_COMPILE_STEPS: usize = 20_000;
 
 /// The functions of the CEL library that expressions may call.
 const BUILT_IN: &str = "bool bytes charAt contains double duration dyn endsWith flatten format \
@@ -94,8 +92,8 @@ fn call<'b, 'v>(operands: Vec<CowVal<'b, 'v>>) -> Result<CowVal<'b, 'v>, Executi
 fn cost(name: &str, arguments: &[Value], weight: usize) -> usize {
     match (name, arguments) {
         ("matches" | "find" | "findAll", [Value::String(text), Value::String(source), ..]) => {
-            let compile = if pattern::cached(source).is_some() { 0 } else { REGEX_COMPILE_STEPS };
-            compile + (1 + text.len() / 10).saturating_mul(1 + source.len() / 4)
+            pattern::compile_cost(source)
+                + (1 + text.len() / 10).saturating_mul(1 + source.len() / 4)
         }
         ("replace", [Value::String(text), Value::String(from), Value::String(to), ..]) => {
             text.matches(from.as_str()).count().saturating_mul(1 + to.len())
