@@ -63,10 +63,29 @@ class Webhooks(Case):
         self.cli("bossctl", "create configmap m")
         self.assertEqual(len(self.seen), 1)
 
+    def test_a_webhook_that_drops_unknown_fields_changes_only_what_it_means_to(self) -> None:
+        def typed(request: Json) -> Json:
+            """Rewrites the spec as a Go program with Kubernetes' types does."""
+            spec = {name: value for name, value in request["object"]["spec"].items() if name not in extensions}
+            (main,) = spec["containers"]
+            main.pop("init", None)
+            return add("/spec", spec | {"containers": [main | {"workingDir": "/tmp"}]})
+
+        def create(name: str, spec: Json) -> Json:
+            call("POST", f"{self.core}/pods", named(name, spec=pod_spec() | {"nodeSelector": {"no": "node"}} | spec))
+            return call("GET", f"/apis/boss.dev/v1/namespaces/{self.namespace}/pods/{name}")["spec"]
+
+        extensions = {"sandboxClass": "microvm", "network": {"mode": "nat", "egress": ["example.com"]}}
+        expected = [create("a", {}), create("b", extensions)]
+        self.install("mutating", self.webhook(typed, "pods", "CREATE"))
+        mutated = [create("c", {}), create("d", extensions)]
+        self.assertEqual([spec["containers"][0].pop("workingDir") for spec in mutated], ["/tmp"] * 2)
+        self.assertEqual(mutated, expected)
+
     def test_claims_forks_resets_and_commands_are_reviewed(self) -> None:
         value = ["first"]
         self.install("mutating", self.webhook(lambda _: inject(value[0]), "pods", "CREATE"))
-        self.cli("bossctl", f"create pool p --image {IMAGE}")
+        self.cli("bossctl", f"create pool p --image {IMAGE} -- sleep 600")
         pool = f"/apis/boss.dev/v1/namespaces/{self.namespace}/sandboxpools/p"
         for answer, start in [("first", "warm"), ("second", "cold")]:
             until(lambda: call("GET", pool).get("status", {}).get("ready"))

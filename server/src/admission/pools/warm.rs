@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 
 use boss_proto::{
-    annotations::{DISK_BANDWIDTH, DISK_IOPS},
+    annotations::{DISK_BANDWIDTH, DISK_IOPS, SYSTEM},
     object::Resource,
     pools::{POOL_LABEL, TEMPLATE_LABEL},
     raft::v1::operation::Action,
@@ -92,10 +92,14 @@ fn immutable_spec(pod: &Pod) -> PodSpec {
     spec
 }
 
-/// A claim adds and overwrites labels and annotations, but removes none.
+/// A claim adds and overwrites labels and annotations, but removes none. The scheduler adds its own
+/// annotations to either pod.
 fn is_metadata_compatible(warm: &ObjectMeta, claimed: &ObjectMeta) -> bool {
     warm.labels.keys().all(|key| key == TEMPLATE_LABEL || claimed.labels.contains_key(key))
-        && warm.annotations.keys().all(|key| claimed.annotations.contains_key(key))
+        && warm
+            .annotations
+            .keys()
+            .all(|key| SYSTEM.contains(&key.as_str()) || claimed.annotations.contains_key(key))
         && warm.finalizers == claimed.finalizers
 }
 
