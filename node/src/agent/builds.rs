@@ -3,6 +3,7 @@
 
 mod cache_mounts;
 mod downloader;
+mod masking;
 mod mounts;
 mod output;
 mod steps;
@@ -23,6 +24,7 @@ use tokio::{
     sync::mpsc,
 };
 
+pub(crate) use self::masking::Masker;
 use super::{sandbox_index::SandboxIndex, snapshots::Fetcher};
 use crate::{
     artifacts::{self, Images},

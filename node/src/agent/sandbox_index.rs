@@ -10,6 +10,7 @@ use tokio::sync::watch;
 
 use super::{
     activity::{Activity, BusyGuard, WakeError},
+    builds::Masker,
     freezes::Freezes,
     sandbox::Sandbox,
     usage_recorder::UsageRecorder,
@@ -36,7 +37,7 @@ pub struct PodEntry {
     /// The periods in which the pod was frozen for snapshots.
     pub freezes: Freezes,
     /// The values to mask in the output of a build step. `None` unless this agent has prepared one.
-    pub build_secrets: Option<Vec<Vec<u8>>>,
+    pub(crate) build_secrets: Option<Masker>,
 }
 
 /// The index of all pods on this node. Clones share it.
@@ -91,7 +92,7 @@ impl SandboxIndex {
     }
 
     /// Records the secrets of a build step.
-    pub(crate) fn set_build_secrets(&self, uid: &Uid, secrets: Vec<Vec<u8>>) {
+    pub(crate) fn set_build_secrets(&self, uid: &Uid, secrets: Masker) {
         self.modify_entry(uid, |entry| entry.build_secrets = Some(secrets));
     }
 

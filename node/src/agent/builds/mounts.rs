@@ -15,7 +15,7 @@ use boss_sandbox::{
     container::{self, Container},
 };
 
-use super::{Builds, Error, downloader};
+use super::{Builds, Error, Masker, downloader};
 use crate::runtime;
 
 impl Builds {
@@ -56,7 +56,7 @@ impl Builds {
         if let Workload::Container(container) = &mut spec.workload {
             caches.extend(self.add_export_volume(&spec.namespace, &pod_uid, container));
         }
-        self.index.set_build_secrets(&pod_uid, secrets);
+        self.index.set_build_secrets(&pod_uid, Masker::new(&secrets)?);
         self.acquire_caches(&pod_uid, &caches).await
     }
 

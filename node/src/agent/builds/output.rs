@@ -14,15 +14,12 @@ use boss_proto::{ids::Uid, v1};
 use boss_sandbox::logs::{reader::LogReader, record::Record};
 use tokio::io::{AsyncWrite, AsyncWriteExt};
 
-use super::Builds;
+use super::{Builds, Masker};
 use crate::{agent::sandbox::Sandbox, artifacts::build::Area};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// A request may arrive before its pod does. It waits for 5 seconds.
 const POLLS_WITHOUT_POD_MAX: u32 = 250;
-/// Shorter lines of a secret, such as a brace, would mask unrelated output.
-const MASKED_BYTES_MIN: usize = 4;
-const MASK: &[u8] = b"****";
 const SAVED_BYTES_MAX: usize = 64 << 20;
 
 impl Builds {
@@ -79,7 +76,8 @@ impl Builds {
         let has_secrets = matches!(operation, Operation::Run(run)
             if run.mounts.iter().any(|mount| matches!(mount, Mount::Secret { .. })));
         // A restarted agent does not know the secrets, and so withholds the output.
-        let secrets = if has_secrets { self.secrets(&sandbox.id.uid) } else { Some(Vec::new()) };
+        let secrets =
+            if has_secrets { self.secrets(&sandbox.id.uid) } else { Some(Masker::default()) };
         let saving = self.images.run_build_task(move |_| {
             fs::create_dir_all(dir)?;
             let partial = saved.with_extension("partial");
@@ -92,12 +90,12 @@ impl Builds {
         }
     }
 
-    fn secrets(&self, pod_uid: &str) -> Option<Vec<Vec<u8>>> {
+    fn secrets(&self, pod_uid: &str) -> Option<Masker> {
         self.index.follow(&Uid::from(pod_uid))?.borrow().build_secrets.clone()
     }
 }
 
-fn copy_log(log: &Path, secrets: &[Vec<u8>], file: File) -> io::Result<()> {
+fn copy_log(log: &Path, secrets: &Masker, file: File) -> io::Result<()> {
     let mut reader = LogReader::from_start(log);
     let mut file = BufWriter::new(file);
     // A step that has timed out may still be writing.
@@ -115,37 +113,13 @@ fn copy_log(log: &Path, secrets: &[Vec<u8>], file: File) -> io::Result<()> {
 }
 
 /// Converts records to ones whose content includes the line break.
-fn masked(records: Vec<Record>, secrets: &[Vec<u8>]) -> Vec<v1::LogRecord> {
+fn masked(records: Vec<Record>, secrets: &Masker) -> Vec<v1::LogRecord> {
     let convert = |record: Record| {
-        let mut content = mask(record.content, secrets);
+        let mut content = record.content;
+        secrets.apply(&mut content);
         content.extend((!record.header.partial).then_some(b'\n'));
         let sequence = record.header.sequence;
         v1::LogRecord { content: content.into(), sequence, ..Default::default() }
     };
     records.into_iter().map(convert).collect()
-}
-
-/// Replaces each line of each secret.
-fn mask(mut line: Vec<u8>, secrets: &[Vec<u8>]) -> Vec<u8> {
-    let parts = secrets.iter().flat_map(|secret| secret.split(|byte| *byte == b'\n'));
-    for part in parts.map(<[u8]>::trim_ascii).filter(|part| part.len() >= MASKED_BYTES_MIN) {
-        let mut start = 0;
-        while let Some(offset) = line[start..].windows(part.len()).position(|found| found == part) {
-            start += offset;
-            line.splice(start..start + part.len(), MASK.iter().copied());
-            start += MASK.len();
-        }
-    }
-    line
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn every_line_of_a_secret_is_masked_unless_it_is_very_short() {
-        let secrets = [b"{\r\n  token\r\n}\r\n".to_vec(), b"****".to_vec()];
-        assert_eq!(mask(b"{a=tokentoken}".to_vec(), &secrets), b"{a=********}");
-    }
 }

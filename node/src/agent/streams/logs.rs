@@ -160,7 +160,10 @@ impl LogStream {
         gaps: &mut GapTracker,
     ) -> Result<(), Error> {
         loop {
-            let records = gaps.annotate(reader.read()?);
+            let mut records = gaps.annotate(reader.read()?);
+            if let Some(secrets) = &self.entry.borrow().build_secrets {
+                records.iter_mut().for_each(|record| secrets.apply(&mut record.content));
+            }
             if records.is_empty() {
                 return Ok(());
             }
