@@ -24,7 +24,7 @@ use boss_raft::{
 };
 use prost::Message;
 use tokio::{
-    sync::{Semaphore, oneshot},
+    sync::{OwnedSemaphorePermit, Semaphore, oneshot},
     time::{Instant, sleep, timeout_at},
 };
 
@@ -41,8 +41,8 @@ use crate::{
 const RESUMABLE_WAIT: Duration = Duration::from_secs(2);
 /// How long any other request waits for all of its webhooks.
 pub(crate) const WAIT_MAX: Duration = Duration::from_secs(60);
-/// The maximum number of waiting requests. They hold seats of the write queue, most of which must
-/// remain for the writes that no webhook matches.
+/// The maximum number of requests that wait for a response, and of those that wait to make a call.
+/// They hold seats of the write queue, half of which remain for the writes that no webhook matches.
 const WAITING_MAX: usize = 256;
 /// The maximum number of concurrent calls of one webhook.
 const CALLS_MAX: usize = 128;
@@ -76,6 +76,7 @@ struct WebhooksState {
     http: HttpClient,
     conditions: Conditions,
     waiting: Semaphore,
+    queued: Semaphore,
     /// The permits for calls, by the hash of a webhook's name and endpoint.
     permits: Mutex<HashMap<Digest, Arc<Semaphore>>>,
     /// Identical requests, such as those for the pods of a ReplicaSet, share a key.
@@ -98,6 +99,7 @@ impl Webhooks {
             deps,
             conditions: Conditions::default(),
             waiting: Semaphore::new(WAITING_MAX),
+            queued: Semaphore::new(WAITING_MAX),
             permits: Mutex::default(),
             suspended: Mutex::default(),
         }));
@@ -128,8 +130,8 @@ impl Webhooks {
                 result => return result.map(|admitted| (progress.into_view(), admitted)),
             };
             // Beyond its webhook's limit, a request takes no seat from those of other webhooks.
-            let may_wait = progress.has_running_calls() || id.is_none();
-            let seat = self.0.waiting.try_acquire().ok().filter(|_| may_wait);
+            let seats = if progress.has_running_calls() { &self.0.waiting } else { &self.0.queued };
+            let seat = seats.try_acquire().ok();
             if seat.is_none() || timeout_at(deadline, progress.wait()).await.is_err() {
                 if let Some(id) = id {
                     self.suspend(id, None, progress);
@@ -172,15 +174,18 @@ impl Webhooks {
         }
     }
 
-    /// Starts a call, unless its webhook has too many. Such a call waits and does not fail, so
+    /// Returns `None` if the webhook has too many calls. The call then waits and does not fail, so
     /// that a flood cannot bypass a webhook whose failures are ignored.
-    fn spawn(&self, call: Call) -> Option<oneshot::Receiver<Response>> {
+    fn try_acquire(&self, call: &Call) -> Option<OwnedSemaphorePermit> {
         let permits = Arc::clone(
             lock(&self.0.permits)
                 .entry(Digest::of(&[call.name.as_bytes(), &call.endpoint.encode_to_vec()]))
                 .or_insert_with(|| Arc::new(Semaphore::new(CALLS_MAX))),
         );
-        let permit = permits.try_acquire_owned().ok()?;
+        permits.try_acquire_owned().ok()
+    }
+
+    fn spawn(&self, call: Call, permit: OwnedSemaphorePermit) -> oneshot::Receiver<Response> {
         let (sender, receiver) = oneshot::channel();
         let webhooks = self.clone();
         let stopping = self.0.deps.tasks.token();
@@ -191,7 +196,7 @@ impl Webhooks {
                 let _ = sender.send(response.map(Arc::new));
             }
         });
-        Some(receiver)
+        receiver
     }
 
     /// Takes the progress out of the table, so that its uids are used by only one write.

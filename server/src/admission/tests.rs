@@ -32,6 +32,7 @@ mod secrets;
 mod services;
 mod storage;
 mod upgrade;
+mod webhooks;
 mod workloads;
 
 use std::sync::LazyLock;

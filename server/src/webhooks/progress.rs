@@ -11,7 +11,7 @@ use tokio::{
 use super::{WAIT_MAX, Webhooks};
 use crate::admission::{
     Refusal,
-    webhooks::{Calls, Response},
+    webhooks::{Call, Calls, Response},
 };
 
 /// The bounds of the delay before a retry, which grows with the time already waited.
@@ -25,6 +25,8 @@ pub(super) struct Progress {
     view: View,
     calls: Calls,
     running: Vec<RunningCall>,
+    /// The calls whose webhooks have too many.
+    queued: Vec<(Digest, Call)>,
     started: Instant,
 }
 
@@ -37,10 +39,10 @@ struct RunningCall {
 impl Progress {
     pub(super) fn new(view: View, webhooks: &Webhooks) -> Self {
         let calls = Calls::new(webhooks.0.conditions.clone());
-        Self { view, calls, running: Vec::new(), started: Instant::now() }
+        Self { view, calls, running: Vec::new(), queued: Vec::new(), started: Instant::now() }
     }
 
-    /// Runs admission unless a call is still running, and starts the calls that it needs.
+    /// Runs admission unless a call is outstanding, and starts the calls that it needs.
     pub(super) fn advance<T>(
         &mut self,
         webhooks: &Webhooks,
@@ -53,24 +55,29 @@ impl Progress {
             }
             Err(error) => error == TryRecvError::Empty,
         });
-        if let Some(call) = self.running.first() {
-            return Err(self.pending(call.webhook.clone()));
-        }
-        let webhook = match admit(&self.view, &self.calls) {
-            Err(Refusal::WebhookPending { webhook, .. }) => webhook,
-            result => return result,
+        let running = self.running.first().map(|call| &call.webhook);
+        let webhook = match running.or(self.queued.first().map(|(_, call)| &call.name)) {
+            Some(webhook) => webhook.clone(),
+            None => match admit(&self.view, &self.calls) {
+                Err(Refusal::WebhookPending { webhook, .. }) => webhook,
+                result => return result,
+            },
         };
         if self.started.elapsed() > WAIT_MAX {
             let problem = format!("the request has waited for webhooks for over {WAIT_MAX:?}");
             return Err(Refusal::WebhookFailed { webhook, problem });
         }
-        for (id, call) in self.calls.take_needed() {
-            let webhook = call.name.clone();
-            self.running.extend(webhooks.spawn(call).map(|response| RunningCall {
-                id,
-                webhook,
-                response,
-            }));
+        for (id, call) in
+            std::mem::take(&mut self.queued).into_iter().chain(self.calls.take_needed())
+        {
+            match webhooks.try_acquire(&call) {
+                Some(permit) => self.running.push(RunningCall {
+                    id,
+                    webhook: call.name.clone(),
+                    response: webhooks.spawn(call, permit),
+                }),
+                None => self.queued.push((id, call)),
+            }
         }
         Err(self.pending(webhook))
     }
