@@ -8,6 +8,7 @@ use boss_chaos_tests::{
     cluster::{Cluster, Spec},
     registry::{LOGIN, Registry, RegistryAuth},
     requirements,
+    snapshots::import_shell,
 };
 use bossctl::dev::shell_image::{self, NAME as IMAGE};
 use serde_json::json;
@@ -63,6 +64,24 @@ async fn mounts_leave_nothing_in_the_image_and_a_locked_cache_has_one_user() {
         format!("FROM {IMAGE} AS a\n{step} && echo > /a\nFROM {IMAGE}\n{step}\nCOPY --from=a /a /");
     let built = build(&bossctl, "--network none", &stages).await;
     assert_eq!(built.code, 0, "{built:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_base_image_the_build_and_the_pod_need_not_share_a_node() {
+    let cluster = Cluster::start(Spec { servers: 1, nodes: 2, ..Spec::default() }).await;
+    import_shell(&cluster, &["--node", "node-1"]).await;
+    let bossctl = Bossctl::of(&cluster);
+    let is_reported = async || {
+        let node = bossctl.succeed(&["get", "node", "node-1", "-o", "json"]).await;
+        boss_chaos_tests::wait::holds(node.contains(IMAGE), node)
+    };
+    cluster.wait("the node reports the image", is_reported).await;
+    bossctl.succeed(&["cordon", "node-1"]).await;
+    let built = build(&bossctl, "-t app", &format!("FROM {IMAGE}\nCOPY file /")).await;
+    assert_eq!(built.code, 0, "{built:?}");
+    bossctl.succeed(&["uncordon", "node-1"]).await;
+    bossctl.succeed(&["cordon", "node-2"]).await;
+    assert_eq!(run(&bossctl, "app", "cat /file").await, "original\n");
 }
 
 async fn serve_downloads(listener: TcpListener) {

@@ -10,11 +10,12 @@ use std::{
 
 use boss_client::tunnel::{Frames, Refusal, frame_message};
 use boss_proto::{
-    builds::TUNNEL_PATH,
+    builds::{Phase, TUNNEL_PATH},
     features::Feature,
     ids::NodeName,
     key::Key,
     kind::Kind,
+    object::Resource,
     snapshots::MESSAGE_BYTES_MAX,
     v1::{self, build_call::Body},
 };
@@ -106,6 +107,17 @@ pub(crate) fn choose_node(
         is_selected.then(|| (is_untainted, hasher.finish(), &record.key.name))
     });
     ranked.max().map(|(_, _, name)| name.to_string())
+}
+
+/// Whether a running build of the namespace may need base images on this node. A build without a
+/// context can run on any node.
+pub(super) fn may_run_build(view: &View, node: &str, namespace: &str) -> bool {
+    let records = view.list(Kind::Build, Some(namespace));
+    records.filter_map(|record| v1::Build::from_object(&record.object)).any(|build| {
+        let context = build.spec.as_ref().and_then(|spec| spec.context.as_ref());
+        Phase::of(build) == Phase::Running
+            && context.is_none_or(|context| context.node_name == node)
+    })
 }
 
 fn accepts_builds(node: &v1::Node) -> bool {

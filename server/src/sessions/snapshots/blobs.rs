@@ -25,7 +25,7 @@ use crate::{
     builds,
     error::Error,
     reads::{Consistency, Reads},
-    sessions::Sessions,
+    sessions::{Sessions, builds::may_run_build},
 };
 
 /// The maximum number of source nodes tried for an imported image.
@@ -124,7 +124,8 @@ fn resolve_image(
         let reference = image.parse::<Reference>().map_err(|_| forbidden())?;
         if !has_pod(view, node, namespace, |name| {
             name.parse::<Reference>().is_ok_and(|other| other == reference)
-        }) {
+        }) && !may_run_build(view, node.as_str(), namespace)
+        {
             return Err(forbidden());
         }
         let nodes = nodes_with_imported_image(view, node, &reference);
