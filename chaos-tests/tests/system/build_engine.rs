@@ -145,6 +145,10 @@ async fn the_cache_evicts_old_steps_to_stay_within_its_quota() {
     let status = finish(&cluster, &name, "Failed").await;
     assert!(status.line == 4 && status.message.contains("quota"), "{status:?}");
 
+    let name = start(&cluster, "", &[&steps[0], &steps[1], &format!("{}; exit 7", steps[2])]).await;
+    let status = finish(&cluster, &name, "Failed").await;
+    assert!(status.message.contains("code 7"), "{status:?}");
+
     let holder = start(&cluster, "", &[BLOCKED]).await;
     wait_for(&cluster, &holder, |status| status.steps.iter().any(|step| !step.pod_uid.is_empty()))
         .await;

@@ -21,6 +21,7 @@ async fn a_failed_build_names_its_line_and_leaves_the_tag_unchanged() {
         ("", "RUN echo bad > /file; exit 7", "code 7", Some("bad\n")),
         ("--step-timeout 3s", "RUN echo slow > /file; sleep 600", "step timeout", Some("slow\n")),
         ("", r#"RUN ["/missing"]"#, "/missing", None),
+        ("--disk 1Mi", "RUN busybox head -c 2000000 /dev/urandom > /file", "raise the limit", None),
         ("", "COPY file /", "no context", None),
     ] {
         let name = start(&cluster, &format!("-t app {options}"), &[step]).await;

@@ -41,6 +41,13 @@ fn quota(view: &View, namespace: &str) -> Option<u64> {
     limits.min()
 }
 
+/// Whether `bytes` more fit into the namespace's quota.
+pub(super) fn fits(view: &View, namespace: &str, bytes: u64) -> bool {
+    let used = view.quota_usage(namespace, QuotaResource::BuildCacheStorage);
+    let used = u64::try_from(used).unwrap_or(u64::MAX);
+    quota(view, namespace).is_none_or(|limit| used.saturating_add(bytes) <= limit)
+}
+
 /// Evicts entries until `bytes` more fit into the quota. No other step takes the room while the
 /// result is held. The default limit is left to the garbage collector.
 pub(super) async fn make_room(

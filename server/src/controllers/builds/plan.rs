@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 
 use boss_dockerfile::{
-    CopySource, Dockerfile, ImageConfig, Operation, Options, Planned, Source, Stage,
+    CopySource, Dockerfile, ImageConfig, ImageUse, Operation, Options, Planned, Source, Stage,
 };
 use boss_proto::{
     key::Key,
@@ -60,7 +60,7 @@ impl Builder {
             for image in images {
                 let resolving = self.resolve_image(&plan.node, &image.reference).boxed();
                 let resolved = self.with_timeout(resolving).await;
-                let (base, config) = resolved.map_err(|failure| failure.at(image.line))?;
+                let (base, config) = resolved.map_err(|failure| unavailable(&image, failure))?;
                 configs.insert(image.reference.clone(), config);
                 plan.images.insert(image.reference, base);
             }
@@ -206,6 +206,14 @@ fn context_reads(stages: &[Stage]) -> Vec<(u32, String)> {
         }
     }
     reads
+}
+
+fn unavailable(image: &ImageUse, failure: Failure) -> Failure {
+    let message = format!(
+        "cannot use the image {:.255}: {}; check its name, or see `bossctl image ls`",
+        image.reference, failure.message
+    );
+    Failure { reason: "InvalidBaseImage", message, line: image.line, ..failure }
 }
 
 fn check_size(stages: &[Stage]) -> Result<(), Failure> {

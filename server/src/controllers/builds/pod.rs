@@ -9,6 +9,7 @@ use boss_proto::{
     intent::PodPhase,
     key::Key,
     kind::Kind,
+    lifetime::InfrastructureFailure,
     start_failure::{self, StartFailureKind},
     v1,
 };
@@ -22,6 +23,8 @@ use super::{
     step::Step,
 };
 use crate::{builds::step_pod_key, derived_pod::prefer_node};
+
+const SIGTERM_EXIT_CODE: i32 = 128 + 15;
 
 impl Step<'_> {
     /// Waits until the pod has exited or timed out, and records its node, uid and failure in `spec`.
@@ -207,21 +210,30 @@ fn set_command(container: &mut v1::Container, run: &Run) {
 /// Returns `None` while the pod is starting or running.
 fn exit_of(pod: &v1::Pod) -> Option<Result<(), Failure>> {
     let detail = status_message(pod);
-    let reason = pod.status.as_ref()?.reason.as_str();
+    let cause = InfrastructureFailure::of(pod);
     let message = match (StartFailureKind::of(pod), PodPhase::of(pod)) {
         (_, PodPhase::Succeeded) => return Some(Ok(())),
+        (_, PodPhase::Failed) if cause == Some(InfrastructureFailure::SandboxLost) => {
+            return Some(Err(Failure::interrupted("the node has lost the step's sandbox")));
+        }
+        (_, PodPhase::Failed) if cause == Some(InfrastructureFailure::Evicted) => {
+            format!("the step was evicted ({detail}): make it use less, or raise the limit")
+        }
+        (_, PodPhase::Failed) if cause == Some(InfrastructureFailure::OutOfMemory) => {
+            "the step ran out of memory: raise the build's memory limit".to_owned()
+        }
         (Some(StartFailureKind::Image), _) => {
             return Some(Err(Failure::transient(INPUT_UNAVAILABLE, detail)));
         }
         (Some(StartFailureKind::Configuration | StartFailureKind::Failed), _) => {
+            // The node's hint is for the authors of pods.
+            let detail = detail.replace("set securityContext.runAsUser", "correct USER");
             format!("the step could not start: {detail}")
         }
         (_, PodPhase::Failed) => match start_failure::termination(pod) {
-            _ if reason == "Evicted" => {
-                format!("the step was evicted ({detail}): make it use less, or raise the limit")
-            }
-            Some(exit) if exit.reason == "OOMKilled" => {
-                "the step ran out of memory: raise the build's memory limit".to_owned()
+            Some(exit) if exit.exit_code == SIGTERM_EXIT_CODE => {
+                "the command was terminated by SIGTERM: if its node was shut down, build again"
+                    .to_owned()
             }
             Some(exit) => {
                 format!("the command exited with code {}: see its output", exit.exit_code)

@@ -167,12 +167,49 @@ impl<'a> Step<'a> {
                 return Err(Failure { debug_image: self.parent.image.clone(), ..failure });
             }
         };
+        self.save(entry, spec).await
+    }
+
+    /// Stores the result within the limits, and deletes the step's pod.
+    async fn save(
+        &self,
+        entry: &Record,
+        mut spec: BuildCacheEntrySpec,
+    ) -> Result<Arc<Record>, Failure> {
+        let engine = &self.builder.engine;
         let bytes = spec.content.as_ref().map_or(0, |content| self.added_bytes(content));
         spec.size = Bytes(bytes).to_string();
+        // A short step ends before its node notices the excess.
+        if let Some(limit) = self.disk_limit().filter(|limit| bytes > limit.0) {
+            spec.failure = format!(
+                "the step exceeded its disk limit of {limit}: write less, or raise the limit"
+            );
+        }
         let _room = eviction::make_room(engine, &entry.key.namespace, bytes).await?;
+        if !spec.failure.is_empty() && !eviction::fits(&engine.view(), &entry.key.namespace, bytes)
+        {
+            // The command's failure matters more than its debug snapshot.
+            return Err(Failure {
+                debug_image: self.parent.image.clone(),
+                ..Failure::new("StepFailed", &spec.failure)
+            });
+        }
         let mut writes = vec![cache::update(entry, spec, engine.now_ms())];
         writes.extend(engine.get(&step_pod_key(entry)).map(|pod| Write::delete(&pod)));
         engine.store(writes).await
+    }
+
+    fn disk_limit(&self) -> Option<Bytes> {
+        self.pod_operation()?;
+        let pod = &self.builder.pod;
+        let resources =
+            pod.containers.iter().flat_map(|container| &container.resources).chain(&pod.resources);
+        let limits = resources.flat_map(|resources| &resources.limits);
+        let sizes = limits.flat_map(|limits| [&limits.disk, &limits.ephemeral_storage]);
+        sizes
+            .filter_map(|size| size.parse::<Bytes>().ok())
+            .filter(|size| size.0 > 0)
+            .min_by_key(|size| size.0)
     }
 
     fn added_bytes(&self, content: &v1::ImageContent) -> u64 {
