@@ -153,6 +153,7 @@ impl CustomForm {
         let api_version = self.api_version();
         let kind = self.definition.names.kind.clone();
         import::set_type(&mut value, &api_version, &kind)?;
+        drop_zero_fractions(&mut value);
         let (mut metadata, mut unknown) = import_metadata(value["metadata"].take())?;
         if !self.definition.is_namespaced() {
             metadata.namespace.clear();
@@ -182,6 +183,7 @@ impl CustomForm {
                 "has a schema that this server cannot compile: update the CustomResourceDefinition",
             )
         })?;
+        drop_zero_fractions(&mut value);
         let unknown = schema.prune(&mut value);
         schema.apply_defaults(&mut value);
         if depth(&value) > DEPTH_MAX {
@@ -220,6 +222,22 @@ fn depth(value: &Value) -> usize {
         _ => None,
     };
     deepest.map_or(0, |depth| depth + 1)
+}
+
+/// Writes 1.0 as 1, as Go clients do. Otherwise their next update would count as a change.
+fn drop_zero_fractions(value: &mut Value) {
+    match value {
+        Value::Object(fields) => fields.values_mut().for_each(drop_zero_fractions),
+        Value::Array(items) => items.iter_mut().for_each(drop_zero_fractions),
+        Value::Number(number) if number.is_f64() => {
+            if let Some(whole) =
+                number.as_f64().and_then(|float| float.to_string().parse::<i64>().ok())
+            {
+                *number = whole.into();
+            }
+        }
+        _ => {}
+    }
 }
 
 /// Returns the object with the only metadata that a schema can see.

@@ -239,15 +239,15 @@ fn a_converted_role_grants_no_more_than_in_kubernetes() {
 kind: ClusterRole
 metadata: {name: reader}
 rules:
-  - {apiGroups: [''], resources: [pods, endpoints], verbs: [get]}
-  - {apiGroups: [metrics.k8s.io], resources: ['*'], verbs: ['*']}
+  - {apiGroups: [''], resources: [pods, podtemplates], verbs: [get]}
+  - {apiGroups: [extensions], resources: ['*'], verbs: ['*']}
   - {nonResourceURLs: [/metrics], verbs: [get]}",
         "kind: ClusterRole
 metadata: {name: reader}
 rules:
   - {apiGroups: [''], resources: [pods], verbs: [get]}
   - {nonResourcePaths: [/metrics], verbs: [get]}",
-        &["rules[0].resources \"endpoints\"", "rules[1].apiGroups \"metrics.k8s.io\""],
+        &["rules[0].resources \"podtemplates\"", "rules[1].apiGroups \"extensions\""],
     );
     let without_groups = "apiVersion: rbac.authorization.k8s.io/v1\nkind: Role\nmetadata: {name: a}\nrules: \
                    [{resources: [pods], verbs: [get]}]";

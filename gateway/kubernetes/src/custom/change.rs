@@ -118,6 +118,7 @@ impl CustomForm {
         force: bool,
     ) -> Result<Imported, ApplyError> {
         import::set_type(&mut manifest, &self.api_version(), &self.definition.names.kind)?;
+        super::drop_zero_fractions(&mut manifest);
         let mut unknown =
             self.schema().map(|schema| schema.prune(&mut manifest)).unwrap_or_default();
         if let Value::Object(metadata) = &mut manifest["metadata"] {

@@ -117,6 +117,10 @@ fn mark_for_deletion(context: &OperationContext<'_>, delete: &Delete, object: &m
             metadata.finalizers.push(finalizer.to_owned());
         }
         if metadata.deletion_timestamp.is_none() {
+            // Operators that watch only the generation must still run their finalizers.
+            if context.key.kind.is_custom() && !metadata.finalizers.is_empty() {
+                metadata.generation = metadata.generation.saturating_add(1);
+            }
             metadata.deletion_timestamp =
                 Some(fields::timestamp(context.registry.object_time_ms()));
         }

@@ -10,7 +10,7 @@ use boss_proto::{
 
 use super::{Handler, Request};
 use crate::admission::{
-    Refusal, Report, custom::WARNING_SOURCE, validate::webhook::check_endpoint,
+    Refusal, Report, custom::WARNING_SOURCE, validate::webhook::check_endpoint, webhooks,
 };
 
 /// The maximum number of definitions in a cluster. Discovery lists all of them.
@@ -20,12 +20,12 @@ const WARNINGS_MAX: usize = 8;
 
 impl Handler for CustomObject {
     fn mutate(&mut self, request: &Request<'_>, _report: &mut Report) {
-        // Mutating webhooks see the defaults. `prepare` reports any error.
-        let Ok(form) = form_of(self, request) else { return };
-        for path in form.normalize(self).unwrap_or_default().iter().take(WARNINGS_MAX) {
-            request
-                .context
-                .warn(WARNING_SOURCE, format!("unknown field {:?}", format!("{path:.256}")));
+        // Webhooks and policies see the defaults. `prepare` sets them too, and reports any error.
+        let view = request.context.view;
+        let is_observed = webhooks::are_configured(view)
+            || view.list(Kind::AdmissionPolicy, None).next().is_some();
+        if is_observed && let Ok(form) = form_of(self, request) {
+            warn_about_unknown(&form.normalize(self).unwrap_or_default(), request);
         }
     }
 
@@ -47,6 +47,12 @@ impl Handler for CustomObject {
             add_all(definition::check_stored_versions(self, &parse(self)?), report);
         }
         Ok(())
+    }
+}
+
+fn warn_about_unknown(paths: &[String], request: &Request<'_>) {
+    for path in paths.iter().take(WARNINGS_MAX) {
+        request.context.warn(WARNING_SOURCE, format!("unknown field {:?}", format!("{path:.256}")));
     }
 }
 
@@ -75,7 +81,7 @@ fn validate(
     }
     let old = request.old_object().and_then(Object::custom);
     form.restrict(subresource, old, object);
-    form.normalize(object)?;
+    warn_about_unknown(&form.normalize(object)?, request);
     object.metadata.iter_mut().for_each(|metadata| metadata.preserved_fields.clear());
     // Reject an oversized object before evaluating its rules.
     request.context.check_size(&object.clone().into(), request.stored)?;
