@@ -30,6 +30,9 @@ fn pods_are_debugged_and_privileged_ones_see_their_node() {
         app.wait_ready(WAIT_TIMEOUT).await.unwrap();
         Box::pin(ephemeral_containers_run_once(&mut cluster, &clients, &app)).await;
         Box::pin(the_subresource_grants_nothing_else(&cluster, &clients, &app)).await;
+        // A container that can never start does not keep the pod awake.
+        clients.kubectl(&format!("{DEBUG} --profile=general --image=localhost/none")).await;
+        tokio::time::timeout(WAIT_TIMEOUT, app.suspend()).await.unwrap().unwrap();
         Box::pin(processes_and_mounts_are_shared_with_the_node(&cluster, &clients)).await;
     };
     net::in_new_namespaces(run).expect("root can create namespaces");
@@ -92,6 +95,7 @@ async fn the_subresource_grants_nothing_else(cluster: &Cluster, clients: &Client
         ("ann", subresource, json!({"command": ["true"]}), ""),
     ] {
         container["image"] = IMAGE.into();
+        container["imagePullPolicy"] = "Never".into();
         container.as_object_mut().unwrap().entry("name").or_insert("third".into());
         let patch = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"ephemeralContainers": [container]}}).to_string();
         let output =

@@ -206,6 +206,8 @@ impl Engine {
 /// and never counts as idle before it is ready.
 fn mode(spec: &v1::PodSpec, pod: &Pod) -> Mode {
     let is_changing = |container: &Container| match container.phase {
+        // It cannot be removed, so one with a wrong image would keep the pod awake for ever.
+        Phase::Preparing if container.role == Role::Ephemeral => false,
         Phase::Preparing | Phase::Starting => true,
         Phase::Running => container.stop_reason.is_some() || container.health.is_in_hook,
         _ => false,
