@@ -7,6 +7,7 @@ import os
 import secrets
 import signal
 import time
+import weakref
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass
@@ -95,6 +96,12 @@ def build_spec(
         stdin=stdin,
         timeout_ms=0 if timeout is None else math.ceil(_options.seconds(timeout) * 1000),
     )
+
+
+def _cancel(loop: asyncio.AbstractEventLoop, call: Any) -> None:
+    """Cancels a call from any thread, unless its loop is closed."""
+    with contextlib.suppress(RuntimeError):
+        loop.call_soon_threadsafe(call.cancel)
 
 
 class AsyncCommand:
@@ -247,6 +254,8 @@ class AsyncCommand:
 
     def _hold_stream(self) -> None:
         """Stays connected until the first read, so that the command waits instead of losing output."""
+        # gRPC keeps an unreferenced call open, which would pause the command for ever.
+        weakref.finalize(self, _cancel, asyncio.get_running_loop(), self._call).atexit = False
         unread = self._pod.client._unread_commands
         unread[self.id] = self
         if len(unread) > _UNREAD_COMMANDS_MAX:

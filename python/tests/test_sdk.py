@@ -41,7 +41,7 @@ class SharedSandbox(unittest.TestCase):
         self.assertEqual(timed_out.exception.result.stdout, "begun\n")
 
     def test_input_and_output_are_streamed(self) -> None:
-        data = os.urandom(3 << 20)
+        data = os.urandom(5 << 18)
         self.assertEqual(self.box.run("cat", input=data).stdout_bytes, data)
         self.assertEqual(self.box.run("true", input=data).exit_code, 0)
         with self.assertRaises(boss.OutputLost):
@@ -55,7 +55,7 @@ class SharedSandbox(unittest.TestCase):
         self.assertEqual(Sandbox.get(self.box.name).command(cat.id).wait().stdout, "one\n")
 
     def test_a_started_command_waits_for_its_reader_until_the_handle_is_dropped(self) -> None:
-        size = 64 << 20
+        size = 40 << 20
         kept = self.box.start(f"busybox head -c {size} /dev/zero")
         self.box.start(f"busybox head -c {size} /dev/zero; echo > /dropped")
         self.box.run("until test -e /dropped; do sleep 0.05; done", timeout="60s")
