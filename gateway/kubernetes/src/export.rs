@@ -11,7 +11,7 @@ use boss_proto::{
 };
 use serde_json::{Map, Value};
 
-pub(crate) use self::derived::pull_policy;
+pub use self::derived::pull_policy;
 use crate::{
     Form, aggregation, autoscaler_v1, events_v1, preserved,
     schema::{Message, Origin, Schema, Type},

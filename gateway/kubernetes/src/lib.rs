@@ -43,7 +43,7 @@ mod view;
 
 pub use self::{
     change::{Changed, Edit, change, change_status},
-    export::{export, export_metadata},
+    export::{export, export_metadata, pull_policy},
     form::Form,
     import::{ImportError, Imported, import, import_applied},
     pod_spec::{default_service_account, fill_applied, reuse_pod_spec},

@@ -4,7 +4,7 @@ use boss_policy::Operation as Verb;
 use boss_proto::{
     key::Key,
     kind::Kind,
-    v1::{Object, PatchRequest, object::Body},
+    v1::{Container, Object, PatchRequest, object::Body},
 };
 use boss_raft::{ApplyVersion, state::Record};
 
@@ -57,7 +57,21 @@ impl AdmissionContext<'_> {
             ));
         }
         spec.ephemeral_containers = containers;
+        spec.ephemeral_containers.iter_mut().for_each(fill_defaults);
         let manager = Manager::Writer(request.field_manager.clone());
         self.mutate_object(Verb::Update, stored.key.clone(), pod.into(), manager)
+    }
+}
+
+/// Stores Kubernetes' defaults, so that a container is unchanged whether or not a client repeats them.
+fn fill_defaults(container: &mut Container) {
+    for (field, default) in [
+        (&mut container.image_pull_policy, boss_kubernetes::pull_policy(&container.image)),
+        (&mut container.termination_message_path, "/dev/termination-log"),
+        (&mut container.termination_message_policy, "File"),
+    ] {
+        if field.is_empty() {
+            default.clone_into(field);
+        }
     }
 }

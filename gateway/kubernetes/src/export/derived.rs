@@ -165,7 +165,8 @@ fn fill_container(container: &mut Container) {
 }
 
 /// Returns the default pull policy for an image.
-pub(crate) fn pull_policy(image: &str) -> &'static str {
+#[must_use]
+pub fn pull_policy(image: &str) -> &'static str {
     let is_latest = image.parse::<Reference>().is_ok_and(|name| name.is_latest());
     if is_latest { "Always" } else { "IfNotPresent" }
 }
