@@ -8,7 +8,7 @@ import os
 import unittest
 from pathlib import Path
 
-from gadgets import GadgetCase, gadget_definition
+from gadgets import GadgetCase, gadget_definition, wait_until_served
 from support import (
     CREDENTIAL,
     DEFINITIONS,
@@ -38,7 +38,8 @@ def stable(value: Json, omitted: set[str]) -> Json:
     if value.get("status") == "Failure":
         causes = value.get("details", {}).get("causes", [])
         return [value.get("reason"), sorted({cause.get("field", "") for cause in causes} - {"<nil>"})]
-    value.get("managedFields", []).sort(key=lambda entry: entry["manager"])
+    if "managedFields" in value:
+        value = value | {"managedFields": sorted(value["managedFields"], key=lambda entry: entry["manager"])}
     return {name: stable(inner, omitted) for name, inner in value.items() if name not in omitted}
 
 
@@ -76,7 +77,7 @@ class Api(GadgetCase):
 
     def test_discovery_lists_the_served_versions(self) -> None:
         for path in ("", "/v1", "/v1alpha1"):
-            until(lambda path=path: send("GET", f"/apis/{self.group}{path}").code == 200)
+            wait_until_served(f"/apis/{self.group}{path}")
             self.check("GET", f"/apis/{self.group}{path}")
         self.check("GET", self.definition)
 
@@ -106,6 +107,11 @@ class Api(GadgetCase):
         self.check("PUT", f"{self.a}/scale", scale | {"spec": {}})
         self.check("PATCH", f"{self.a}/scale", {"spec": {"replicas": 11}})
         self.check("PATCH", f"{self.path('v1alpha1')}/a", {"status": {"size": 5}})
+        call("PATCH", self.a, {"metadata": {"finalizers": ["example.com/hold"]}, "spec": {"free": 1.0}})
+        self.check("PATCH", self.a, {"spec": {"free": 1}})
+        self.check("DELETE", self.a)
+        call("PATCH", self.a, {"metadata": {"finalizers": None}})
+        self.create()
         self.check("DELETE", self.a)
 
     def test_apply_merges_by_the_keys_of_the_schema(self) -> None:
@@ -176,6 +182,7 @@ class Api(GadgetCase):
         costly = {"type": "array", "items": {"type": "string"}}
         costly["x-kubernetes-validations"] = [{"rule": "self.all(a, self.all(b, self.all(c, a + b != c)))"}]
         changes = {
+            f"{root}/properties/valid": {"type": "string"},
             "scope": "Cluster",
             "names/kind": "Other",
             "names/shortNames": ["A"],

@@ -1,5 +1,6 @@
 """The definition that the tests of custom resources share."""
 
+from contextlib import suppress
 from pathlib import Path
 
 import yaml
@@ -8,6 +9,17 @@ from support import DEFINITIONS, Case, Json, call, named, send, until
 
 def gadget_definition(group: str) -> Json:
     return yaml.safe_load(Path(__file__).with_name("gadgets.yaml").read_text().replace("GROUP", group))
+
+
+def wait_until_served(path: str) -> None:
+    """kube-apiserver takes a moment to serve a new definition, and until then its responses are not JSON."""
+
+    def is_served() -> bool:
+        with suppress(ValueError):
+            return send("GET", path).code == 200
+        return False
+
+    until(is_served)
 
 
 def schemaless(group: str, kind: str, scope: str = "Namespaced", version: str = "v1") -> Json:
@@ -27,7 +39,7 @@ class GadgetCase(Case):
         self.definition = self.create_temporary(DEFINITIONS, gadget_definition(self.group))
         self.gadgets = self.path("v1")
         self.a = f"{self.gadgets}/a"
-        until(lambda: send("GET", self.gadgets).code == 200)
+        wait_until_served(self.gadgets)
 
     def path(self, version: str) -> str:
         return f"/apis/{self.group}/{version}/namespaces/{self.namespace}/gadgets"

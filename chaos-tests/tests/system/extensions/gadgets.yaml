@@ -43,4 +43,4 @@ spec:
                 selector: {type: object, x-kubernetes-map-type: atomic, additionalProperties: {type: string}}
     - {<<: *version, name: v2, storage: false}
     - {<<: *version, name: v1alpha1, storage: false, deprecated: true, deprecationWarning: use v2, subresources: {}}
-    - {<<: *version, name: v3, storage: false, served: false}
+    - {<<: *version, name: v3, storage: false, served: false, selectableFields: [], schema: {openAPIV3Schema: {type: object}}}

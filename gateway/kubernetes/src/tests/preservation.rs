@@ -40,7 +40,7 @@ fn preserved_fields_follow_their_item_and_are_dropped_with_it() {
 #[test]
 fn rules_changed_through_the_native_api_are_exported_with_their_new_values() {
     let rules = json!([{"apiGroups": [""], "resources": ["pods"], "verbs": ["get"]},
-                       {"apiGroups": ["example.com"], "resources": ["widgets"], "verbs": ["get"]}]);
+                       {"apiGroups": ["extensions"], "resources": ["widgets"], "verbs": ["get"]}]);
     let role = json!({"apiVersion": "rbac.authorization.k8s.io/v1", "kind": "Role", "metadata": {"name": "r"}, "rules": rules});
     let object = admit(&role);
     assert_eq!(export_preferred(&object)["rules"], rules);
