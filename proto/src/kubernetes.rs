@@ -206,9 +206,7 @@ fn reshape(
         "Volume" if fields.keys().all(|name| name == "name") => {
             fields.insert("emptyDir".to_owned(), json!({}));
         }
-        "VolumeMount" => {
-            fields.retain(|name, value| name != "recursiveReadOnly" || *value != "Disabled")
-        }
+        "VolumeMount" => pods::adapt_mount(fields),
         "ServiceAccount" => pods::drop_unnamed_pull_secrets(fields),
         "ResourceList" => pods::adapt_resources(fields, path, report),
         "ServiceAccountTokenProjection" => pods::cap_token_lifetime(fields),

@@ -48,7 +48,7 @@ mod services;
 mod snapshots;
 mod storage;
 pub(crate) mod subresources;
-mod token_secrets;
+pub(crate) mod token_secrets;
 mod txn;
 pub(crate) mod unimplemented;
 pub(crate) mod upgrade;

@@ -64,6 +64,17 @@ pub(super) fn drop_unnamed_pull_secrets(fields: &mut Map<String, Value>) {
     }
 }
 
+/// Makes a relative mount path absolute, as the kubelet does.
+pub(super) fn adapt_mount(mount: &mut Map<String, Value>) {
+    mount.retain(|name, value| name != "recursiveReadOnly" || *value != "Disabled");
+    if let Some(Value::String(path)) = mount.get_mut("mountPath")
+        && !path.is_empty()
+        && !path.starts_with('/')
+    {
+        path.insert(0, '/');
+    }
+}
+
 /// Container runtimes ignore the case of capability names.
 pub(super) fn capitalize_capabilities(lists: &mut Map<String, Value>) {
     for name in lists.values_mut().filter_map(Value::as_array_mut).flatten() {

@@ -7,6 +7,8 @@ use boss_raft::{ApplyVersion, state::rbac::Attributes};
 use super::AdmissionContext;
 
 const TYPE: &str = "kubernetes.io/service-account-token";
+/// Pins the account once a token is issued.
+pub(crate) const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
 
 impl AdmissionContext<'_> {
@@ -14,6 +16,14 @@ impl AdmissionContext<'_> {
     pub(super) fn fill_token_account(&self, key: &Key, old: Option<&Secret>, secret: &mut Secret) {
         secret.service_account_name =
             old.map(|old| old.service_account_name.clone()).unwrap_or_default();
+        let pinned = old.and_then(|old| old.metadata.as_ref()?.annotations.get(ACCOUNT_UID));
+        if let Some(uid) = pinned.filter(|_| !secret.service_account_name.is_empty()) {
+            secret
+                .metadata
+                .get_or_insert_default()
+                .annotations
+                .insert(ACCOUNT_UID.to_owned(), uid.clone());
+        }
         if old.is_some() || secret.r#type != TYPE {
             return;
         }

@@ -106,6 +106,8 @@ class StandardObjects(unittest.TestCase):
         token = base64.b64decode(wait(f"{CORE}/secrets/allowed", lambda secret: "data" in secret)["data"]["token"]).decode()
         self.assertNotIn("data", call("GET", f"{CORE}/secrets/denied"))
         call("GET", f"{CORE}/endpoints", token=token)
+        unpinned = call("PATCH", f"{CORE}/secrets/allowed", {"metadata": {"annotations": None}})
+        self.assertIn("kubernetes.io/service-account.uid", unpinned["metadata"]["annotations"])
         call("DELETE", f"{CORE}/secrets/allowed")
         self.assertEqual(send("GET", f"{CORE}/endpoints", token=token)[0], 401)
 

@@ -1,7 +1,7 @@
 # Prometheus scrapes the pods behind its own Service. PROGRAMS is the directory of its static binary on the node.
 apiVersion: v1
 kind: Namespace
-metadata: {name: monitoring, labels: {pod-security.kubernetes.io/enforce: privileged}}
+metadata: {name: monitoring, labels: {boss.dev/enforce: privileged}}
 ---
 apiVersion: v1
 kind: ServiceAccount

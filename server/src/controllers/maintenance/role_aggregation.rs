@@ -43,7 +43,9 @@ impl Controller for RoleAggregation {
             .filter_map(|record| Some((record.key.clone(), update(&view, record)?)))
             .unzip();
         for (outcome, key) in self.leader.write(writes).await?.iter().zip(&keys) {
-            was_written(outcome, key)?;
+            if let Err(error) = was_written(outcome, key) {
+                tracing::warn!(%error, "failed to show the aggregated rules");
+            }
         }
         Ok(NextRun::OnChange)
     }

@@ -7,6 +7,7 @@ use boss_proto::{key::Key, kind::Kind, limits::TOKEN_LIFETIME_MAX, object::Resou
 use boss_raft::state::{Event, EventKind, Record, View};
 
 use crate::{
+    admission::token_secrets::ACCOUNT_UID,
     api::TokenIssuer,
     auth::{Authenticator, service_account_uid},
     controllers::{
@@ -18,7 +19,6 @@ use crate::{
     sealing::Sealer,
 };
 
-const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
 /// Tokens are renewed early, because users copy them out of the cluster.
 const RENEWAL_AGE: Duration = Duration::from_secs(24 * 3_600);
 const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
@@ -143,7 +143,13 @@ fn is_relevant(event: &Event) -> bool {
 }
 
 fn token_secret(record: &Record) -> Option<&Secret> {
-    Secret::from_object(&record.object).filter(|secret| {
-        !secret.service_account_name.is_empty() && !secret.immutable && !record.is_terminating()
-    })
+    let needs_token =
+        |secret: &Secret| !secret.service_account_name.is_empty() && !secret.immutable;
+    // Other Secrets can be large, and stay encoded.
+    if !record.visit(|object| Secret::from_object(object).is_some_and(needs_token))
+        || record.is_terminating()
+    {
+        return None;
+    }
+    Secret::from_object(&record.object)
 }
