@@ -150,7 +150,7 @@ spec:
     for (version, kind, expected) in [
         ("extensions/v1beta1", "Ingress", "use apiVersion networking.k8s.io/v1"),
         ("v1", "PersistentVolume", "PersistentVolumeClaim"),
-        ("v1", "Endpoints", "is not supported"),
+        ("v1", "PodTemplate", "is not supported"),
     ] {
         let text = format!("apiVersion: {version}\nkind: {kind}\nmetadata: {{name: a}}");
         let Refused(fields) = convert(&text).unwrap_err();
