@@ -43,7 +43,7 @@ class Traefik(Case):
         until(lambda: "404 page not found" in self.fetch())
 
     def start_traefik(self) -> None:
-        call("PATCH", self.core, {"metadata": {"labels": {"pod-security.kubernetes.io/enforce": "privileged"}}})
+        call("PATCH", self.core, {"metadata": {"labels": {"boss.dev/enforce": "privileged"}}})
         call("POST", f"{self.core}/serviceaccounts", named("traefik"))
         reads = {"": "services secrets configmaps nodes", "discovery.k8s.io": "endpointslices", "traefik.io": "*"}
         rules = [{"apiGroups": [group], "resources": names.split(), "verbs": ["get", "list", "watch"]} for group, names in reads.items()]
