@@ -1,6 +1,6 @@
 //! The index of the store's images and their names, kept in one file that is replaced atomically.
-//! Build steps are too many to rewrite it for each: their records are appended to a journal, which
-//! is not synced, until the next save.
+//! Build steps are too many to rewrite it for each: their records are appended to a journal
+//! until the next save.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -17,7 +17,7 @@ use super::{Digest, Error, ImageConfig, Login, Reference, digest};
 /// The format version of the whole store directory.
 const FORMAT: u32 = 1;
 const FILE: &str = "index.json";
-const JOURNAL: &str = "index.journal";
+pub(super) const JOURNAL: &str = "index.journal";
 
 /// One image.
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -286,7 +286,7 @@ impl Index {
         Ok(())
     }
 
-    /// Adds a record without names. It survives a restart of the agent, but not a power cut.
+    /// Adds a record without names. It survives a power cut only once the journal is synced.
     pub(super) fn append(&mut self, record: Record) -> Result<(), Error> {
         // The leading line break separates it from a partly written predecessor.
         let mut line = vec![b'\n'];
@@ -300,11 +300,6 @@ impl Index {
         let path = self.path.with_file_name(JOURNAL);
         let journal = fs::File::options().append(true).create(true).open(&path);
         journal.and_then(|mut file| file.write_all(&line)).map_err(Error::io("write", &path))
-    }
-
-    /// Makes the appended records durable.
-    pub(super) fn sync(&self) -> Result<(), Error> {
-        if self.path.with_file_name(JOURNAL).exists() { self.save() } else { Ok(()) }
     }
 }
 

@@ -10,7 +10,7 @@ use super::{
     Digest, Error, ImageGuard, Images,
     blobs::LocatedBlob,
     digest,
-    index::{Access, Record, Snapshot, Source},
+    index::{Access, JOURNAL, Record, Snapshot, Source},
 };
 
 /// A copy that is not assigned to this node is removed after being unused for this many seconds.
@@ -137,8 +137,12 @@ impl Images {
     pub(crate) async fn sync(&self) -> Result<(), Error> {
         let store = self.clone();
         let sync = move || {
-            store.layers().sync().map_err(Error::io("sync", &store.settings().dir))?;
-            store.index().sync()
+            let dir = &store.settings().dir;
+            store
+                .layers()
+                .sync()
+                .and_then(|()| crate::fsync::sync_tree(&dir.join(JOURNAL)))
+                .map_err(Error::io("sync", dir))
         };
         self.run_blocking("snapshot-sync", sync).await
     }

@@ -18,6 +18,7 @@ use super::{Builds, Masker};
 use crate::{agent::sandbox::Sandbox, artifacts::build::Area};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(250);
 /// A request may arrive before its pod does. It waits for 5 seconds.
 const POLLS_WITHOUT_POD_MAX: u32 = 250;
 const SAVED_BYTES_MAX: usize = 64 << 20;
@@ -47,7 +48,7 @@ impl Builds {
                 records = masked(read.unwrap_or_default(), &secrets);
             }
             if records.is_empty() {
-                tokio::time::sleep(POLL_INTERVAL).await;
+                self.wait_for_output(pod_uid).await;
             }
             for record in records {
                 writer.write_all(&record.content).await?;
@@ -87,6 +88,14 @@ impl Builds {
         });
         if let Err(error) = saving.await {
             tracing::warn!(sandbox = %sandbox.id, %error, "cannot save the output of a build step");
+        }
+    }
+
+    /// Waits until the log is due to be read again. The end of a step is noticed at once.
+    async fn wait_for_output(&self, pod_uid: &str) {
+        match self.index.follow(&Uid::from(pod_uid)).filter(|entry| !entry.borrow().is_finished) {
+            Some(mut entry) => _ = tokio::time::timeout(POLL_INTERVAL_MAX, entry.changed()).await,
+            None => tokio::time::sleep(POLL_INTERVAL).await,
         }
     }
 

@@ -168,7 +168,7 @@ async fn mount_points_are_the_missing_parts_of_resolved_targets() {
 }
 
 #[tokio::test]
-async fn steps_survive_a_restart_and_a_torn_journal_and_need_no_journal_after_a_sync() {
+async fn steps_survive_a_restart_and_a_torn_journal_and_need_no_journal_after_a_save() {
     let dir = tempfile::tempdir().unwrap();
     let journal = dir.path().join("index.journal");
     let uids = ["a", "b", "c"];
@@ -177,7 +177,7 @@ async fn steps_survive_a_restart_and_a_torn_journal_and_need_no_journal_after_a_
         open(dir.path()).build_step(step).await.unwrap();
         fs::write(&journal, fs::read_to_string(&journal).unwrap_or_default() + "\n{\"dig").unwrap();
     }
-    open(dir.path()).sync().await.unwrap();
+    open(dir.path()).prune().await.unwrap();
     assert!(!journal.exists());
     assert!(uids.iter().all(|uid| open(dir.path()).snapshot(uid).is_some()));
 }
