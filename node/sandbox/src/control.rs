@@ -63,6 +63,9 @@ pub enum Request {
     /// Writes the matching records as JSON to the file that the request carries, because they may
     /// not fit into the socket.
     ListProcesses(process::Query),
+    /// Acts on a running process. The input is in the file that the request carries, because JSON
+    /// would spell out each byte as a number.
+    ControlWithInput(commands::Control),
     /// Detaches the peer from its process, which keeps running. After [`Request::Run`], the request
     /// carries the terminal.
     Release,

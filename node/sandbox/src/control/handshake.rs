@@ -28,6 +28,8 @@ pub enum Feature {
     Commands,
     /// [`Request::OpenProcess`] and [`Request::ListProcesses`].
     Processes,
+    /// [`Request::ControlWithInput`].
+    InputFiles,
     /// A feature of a newer release, which an agent can see after a rollback.
     #[serde(other)]
     Unknown,
@@ -35,13 +37,14 @@ pub enum Feature {
 
 impl Feature {
     /// The features of this release.
-    const ALL: [Self; 6] = [
+    const ALL: [Self; 7] = [
         Self::Attach,
         Self::Detach,
         Self::Sessions,
         Self::ExecOptions,
         Self::Commands,
         Self::Processes,
+        Self::InputFiles,
     ];
     /// The features of release 0.2.0, which does not list them. Never add to these.
     const IN_RELEASE_0_2: [Self; 4] =
@@ -57,7 +60,7 @@ impl fmt::Display for Feature {
             Self::ExecOptions => "the options of exec",
             Self::Commands => "commands that outlive their client",
             Self::Processes => "attaching to a process that another API started",
-            Self::Unknown => "this request",
+            Self::InputFiles | Self::Unknown => "this request",
         })
     }
 }

@@ -10,7 +10,7 @@ use std::{
 use boss_base::process_tree::{
     KILL_INTERVAL, TerminationSchedule, TerminationStep, Terminator, reads_from_pipe,
 };
-use boss_proto::commands::MAIN_PROCESS_ID;
+use boss_proto::commands::{MAIN_PROCESS_ID, SANDBOX_ERROR};
 use nix::sys::signalfd::SignalFd;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
@@ -313,7 +313,16 @@ impl<'a> EventLoop<'a> {
             Request::ListProcesses(query) => {
                 return Some(self.processes.list(&query, received.descriptors.pop()));
             }
-            Request::Command(commands::Request::Control(control)) => {
+            Request::Command(commands::Request::Control(mut control))
+            | Request::ControlWithInput(mut control) => {
+                if let Some(file) = received.descriptors.pop()
+                    && let Err(error) = File::from(file).read_to_end(&mut control.input)
+                {
+                    return Some(Err(Refusal::new(
+                        SANDBOX_ERROR,
+                        format!("failed to read the input: {error}"),
+                    )));
+                }
                 let main_signal = (control.id == MAIN_PROCESS_ID).then_some(control.signal);
                 let is_applied = self.processes.control(control);
                 if let (Ok(true), Some(number @ 1..)) = (&is_applied, main_signal) {

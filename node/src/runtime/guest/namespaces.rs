@@ -13,10 +13,7 @@ mod usage;
 
 use std::{io, net::SocketAddr, path::PathBuf};
 
-use boss_sandbox::{
-    commands,
-    control::{Feature, Request},
-};
+use boss_sandbox::control::{Feature, Request};
 use bytes::Bytes;
 use futures_util::{future::BoxFuture, stream::BoxStream};
 use tokio::sync::mpsc;
@@ -57,8 +54,7 @@ impl Guest for NamespaceGuest {
     }
 
     fn control(&self, control: Control) -> BoxFuture<'_, Result<(), Error>> {
-        let request = Request::Command(commands::Request::Control(control));
-        Box::pin(async move { self.monitor.call(&request, &[], Feature::Commands).await.map(drop) })
+        Box::pin(process::control(&self.monitor, control))
     }
 
     fn hang_up<'a>(&'a self, id: &'a str) -> BoxFuture<'a, Result<(), Error>> {

@@ -3,12 +3,12 @@
 use std::{
     fs::File,
     io::{self, BufReader, Seek},
-    os::fd::AsFd,
+    os::{fd::AsFd, unix::fs::FileExt},
 };
 
 use boss_sandbox::{
     attach::{AttachFrame, Decoder},
-    commands::Store,
+    commands::{self, Store},
     control::{Feature, Request},
     logs::record::Stream,
 };
@@ -29,7 +29,7 @@ use super::{
     replay::replay,
     stored::{self, StoredCommand},
 };
-use crate::runtime::guest::{Error, Input, Io, Open, Outcome, Output, Query, Record};
+use crate::runtime::guest::{Control, Error, Input, Io, Open, Outcome, Output, Query, Record};
 
 const READ_BYTES: usize = 64 * 1024;
 
@@ -171,6 +171,25 @@ impl Sink {
         // A caller that has stopped reading may still want the exit status.
         let _ = self.output.send(output).await;
     }
+}
+
+pub(super) async fn control(monitor: &Monitor, control: Control) -> Result<(), Error> {
+    if !control.input.is_empty() {
+        let file =
+            File::from(memfd_create(c"input", MemfdFlags::CLOEXEC).map_err(io::Error::from)?);
+        file.write_all_at(&control.input, 0)?;
+        let request = Request::ControlWithInput(Control {
+            id: control.id.clone(),
+            input: Vec::new(),
+            ..control
+        });
+        match monitor.call(&request, &[file.as_fd()], Feature::InputFiles).await {
+            Err(Error::Unsupported(_)) => {}
+            result => return result.map(drop),
+        }
+    }
+    let request = Request::Command(commands::Request::Control(control));
+    monitor.call(&request, &[], Feature::Commands).await.map(drop)
 }
 
 pub(super) async fn list(monitor: &Monitor, query: Query) -> Result<Vec<Record>, Error> {
