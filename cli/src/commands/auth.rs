@@ -80,6 +80,7 @@ const SUBRESOURCES: &[&str] = &[
     "attach",
     "binding",
     "claim",
+    "ephemeralcontainers",
     "eviction",
     "exec",
     "finalizers",
