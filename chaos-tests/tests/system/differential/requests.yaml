@@ -161,6 +161,19 @@ requests:
   - name: kind RoleBinding
     send: POST /apis/rbac.authorization.k8s.io/v1/namespaces/shop/rolebindings
     body: {apiVersion: rbac.authorization.k8s.io/v1, kind: RoleBinding, metadata: {name: web}, roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: web}, subjects: [{kind: User, name: ada}]}
+  - name: kind Endpoints
+    send: PUT /api/v1/namespaces/shop/endpoints/outside
+    body: {apiVersion: v1, kind: Endpoints, metadata: {name: outside}, subsets: [{addresses: [{ip: 192.0.2.9}], ports: [{port: 80}]}]}
+  - name: kind EndpointSlice
+    send: POST /apis/discovery.k8s.io/v1/namespaces/shop/endpointslices
+    body: {metadata: {name: outside}, addressType: IPv4, endpoints: [{addresses: [192.0.2.9]}], ports: [{port: 80}]}
+  - name: kind EndpointSlice with other ports
+    send: PATCH /apis/discovery.k8s.io/v1/namespaces/shop/endpointslices/outside
+    headers: {content-type: application/strategic-merge-patch+json}
+    body: {ports: [{port: 81}]}
+  - name: kind IngressClass
+    send: POST /apis/networking.k8s.io/v1/ingressclasses
+    body: {metadata: {name: edge}, spec: {controller: example.com/edge, parameters: {kind: Settings, name: edge}}}
   - name: kind Lease
     send: POST /apis/coordination.k8s.io/v1/namespaces/shop/leases
     body: {apiVersion: coordination.k8s.io/v1, kind: Lease, metadata: {name: web}, spec: {holderIdentity: one, leaseDurationSeconds: 15}}
