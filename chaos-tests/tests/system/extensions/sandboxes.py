@@ -108,6 +108,8 @@ class FastSandbox(Case):
     def setUp(self) -> None:
         super().setUp()
         self.cli("kubectl", f"apply -f {CRDS}")
+        # Refreshes the cache in which `sandboxpool` still means the kind of Boss.
+        self.cli("kubectl", "api-resources")
         self.api = f"/apis/sandbox.fast.io/v1alpha1/namespaces/{self.namespace}"
         spec = {"capacity": {"poolMin": 1, "poolMax": 1}, "maxSandboxesPerPod": 2, "agentTemplate": {"spec": pod_spec()}}
         call("POST", f"{self.api}/sandboxpools", named("p", apiVersion="sandbox.fast.io/v1alpha1", kind="SandboxPool", spec=spec))
