@@ -1,6 +1,6 @@
 //! E2B's `filesystem.Filesystem` service.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, path::Path};
 
 use axum::body::Body;
 use boss_client::sandbox::{Error, Files};
@@ -108,6 +108,11 @@ pub(super) fn name_of(path: &str) -> &str {
     path.rsplit('/').next().unwrap_or_default()
 }
 
+/// Returns the target of a symbolic link as an absolute path, which is how E2B reports it.
+fn absolute_target(info: &v1::FileInfo) -> String {
+    Path::new(&info.path).with_file_name(&info.symlink_target).display().to_string()
+}
+
 fn entry(info: &v1::FileInfo) -> Value {
     let is_symlink = !info.symlink_target.is_empty();
     let (kind, letter) = match info.r#type() {
@@ -128,7 +133,7 @@ fn entry(info: &v1::FileInfo) -> Value {
         "path": info.path,
         "type": kind,
         "isSymlink": is_symlink,
-        "symlinkTarget": is_symlink.then_some(&info.symlink_target),
+        "symlinkTarget": is_symlink.then(|| absolute_target(info)),
         "size": info.size.to_string(),
         "mode": info.mode & 0o777,
         "permissions": permissions,

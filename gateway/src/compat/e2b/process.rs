@@ -257,7 +257,8 @@ fn end_event(record: &v1::Command) -> Result<Value, Problem> {
         (State::Exited, Some(code), 0) => (code, format!("exit status {code}")),
         (State::Exited, _, signal) => (-1, format!("signal: {signal}")),
         (State::NotStarted, ..) => return Err(Problem::invalid(&*record.message)),
-        _ => return Err(Problem::gone("it terminated while the command was running")),
+        // These are the words with which E2B's SDKs report it.
+        _ => return Err(Problem::gone("the sandbox was killed or reached its end of life")),
     };
     let error = (code != 0).then_some(&status);
     Ok(

@@ -299,6 +299,11 @@ pub(super) async fn connect(call: &RestRequest, id: &str, body: Body) -> Reply {
     // rejecting the request after the resume would leave it running without a timeout.
     if previous != RunState::Running {
         create::lifetime_seconds(timeout)?;
+        // The timeout that has paused the sandbox must not pause it again while it resumes.
+        let expires_at_ms = found.pod.spec.as_ref().and_then(lifetime::expires_at_ms);
+        if expires_at_ms.is_some_and(|at_ms| at_ms <= call.api.clock().unix_millis()) {
+            found.set_timeout(lifetime::EXPIRY_SECONDS_MAX).await?;
+        }
     }
     if previous == RunState::Suspended && memory == Some(false) {
         sandbox.stop(None).await?;
