@@ -9,8 +9,8 @@ use super::{script, workloads::with_node};
 #[test]
 fn prometheus_in_a_pod_follows_its_targets_by_endpoint_slices_and_endpoints() {
     with_node(async |cluster, clients| {
-        let programs =
-            binaries::find_tool("tools/kubernetes-programs/bin/prometheus").with_file_name("");
+        let programs = binaries::find_tool("tools/kubernetes-programs/prometheus/prometheus")
+            .with_file_name("");
         let manifest =
             include_str!("prometheus.yaml").replace("PROGRAMS", &programs.to_string_lossy());
         let file = cluster.dir().join("prometheus.yaml");

@@ -1,4 +1,4 @@
-# Prometheus scrapes the pods behind its own Service. PROGRAMS is the directory of its static binary on the node.
+# Prometheus scrapes the pods behind its own Service. PROGRAMS is the directory of its binary and C library on the node.
 apiVersion: v1
 kind: Namespace
 metadata: {name: monitoring, labels: {boss.dev/enforce: privileged}}
@@ -41,6 +41,7 @@ spec:
         - name: prometheus
           image: localhost/busybox
           imagePullPolicy: Never
-          command: [/programs/prometheus, --config.file=/config/prometheus.yml, --storage.tsdb.path=/tmp/data]
+          command: [/programs/ld.so, --library-path, /programs, /programs/prometheus]
+          args: [--config.file=/config/prometheus.yml, --storage.tsdb.path=/tmp/data]
           volumeMounts: [{name: programs, mountPath: /programs, readOnly: true}, {name: config, mountPath: /config}]
       volumes: [{name: programs, hostPath: {path: PROGRAMS}}, {name: config, configMap: {name: prometheus}}]
