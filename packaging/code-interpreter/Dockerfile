@@ -12,9 +12,9 @@ RUN apt-get update \
         ca-certificates curl default-jdk-headless git procps python-is-python3 python3-pip r-cran-irkernel sudo \
     && rm -rf /var/lib/apt/lists/*
 
-# e2b-charts extracts the data of matplotlib figures.
+# e2b-charts extracts the data of matplotlib figures. Later versions of matplotlib reject code that runs in E2B.
 RUN pip install --no-cache-dir --ignore-installed \
-    bash-kernel deno e2b-charts ipykernel jjava==1.0a8 matplotlib pandas pillow
+    bash-kernel deno e2b-charts ipykernel jjava==1.0a8 'matplotlib==3.10.*' pandas pillow
 
 RUN python -m bash_kernel.install --prefix /usr/local \
     && deno jupyter --install \
