@@ -7,7 +7,6 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self
-from weakref import WeakValueDictionary
 
 from . import _build, _schema
 from ._config import Config
@@ -41,7 +40,6 @@ class AsyncClient:
         config = config or Config.load()
         self.namespace = namespace or config.namespace
         self._transport = Transport(config, patience)
-        self._unread_commands: WeakValueDictionary[str, Any] = WeakValueDictionary()
         self._network: str | None = None
 
     async def __aenter__(self) -> Self:

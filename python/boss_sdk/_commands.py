@@ -22,8 +22,6 @@ OUTPUT_BYTES_MAX = 64 << 20
 _INPUT_CHUNK_BYTES = 128 << 10
 # Unacknowledged chunks. A retry sends them again, and the node recognizes their request ids.
 _INPUT_WINDOW = 8
-# Each command that is started and not read holds one of a connection's 1,024 streams.
-_UNREAD_COMMANDS_MAX = 128
 
 
 @dataclass(frozen=True)
@@ -122,8 +120,6 @@ class AsyncCommand:
         return self
 
     async def __anext__(self) -> Output:
-        if self._is_starter:
-            self._pod.client._unread_commands.pop(self.id, None)
         while self._finished is None:
             try:
                 response = await self._pod.retry(self._receive)
@@ -256,12 +252,6 @@ class AsyncCommand:
         """Stays connected until the first read, so that the command waits instead of losing output."""
         # gRPC keeps an unreferenced call open, which would pause the command for ever.
         weakref.finalize(self, _cancel, asyncio.get_running_loop(), self._call).atexit = False
-        unread = self._pod.client._unread_commands
-        unread[self.id] = self
-        if len(unread) > _UNREAD_COMMANDS_MAX:
-            oldest = next(iter(unread.values()))
-            del unread[oldest.id]
-            oldest._close_stream()
 
     async def _stream_input(self, pending: deque[Any]) -> None:
         """Sends the requests, and removes each when it is acknowledged."""

@@ -145,11 +145,15 @@ class AsyncSandbox:
         user: str = "",
         stdin: bool = False,
         timeout: Duration | None = None,
+        backpressure: bool = False,
     ) -> AsyncCommand:
-        """Starts a command that keeps running without this program. It pauses at 24 MiB of unread output while its handle exists."""
+        """Starts a command that keeps running without this program. With `backpressure`, it also waits for the first read."""
         running = AsyncCommand(self._pod, spec=_commands.build_spec(command, env, cwd, user, timeout, stdin))
         await running._start()
-        running._hold_stream()
+        if backpressure:
+            running._hold_stream()
+        else:
+            running._close_stream()
         return running
 
     def command(self, id: str) -> AsyncCommand:

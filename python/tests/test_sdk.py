@@ -54,12 +54,14 @@ class SharedSandbox(unittest.TestCase):
         self.assertEqual(cat.wait().exit_code, 137)
         self.assertEqual(Sandbox.get(self.box.name).command(cat.id).wait().stdout, "one\n")
 
-    def test_a_started_command_waits_for_its_reader_until_the_handle_is_dropped(self) -> None:
+    def test_an_unread_command_waits_only_with_backpressure_and_a_handle(self) -> None:
         size = 40 << 20
-        kept = self.box.start(f"busybox head -c {size} /dev/zero")
-        self.box.start(f"busybox head -c {size} /dev/zero; echo > /dropped")
-        self.box.run("until test -e /dropped; do sleep 0.05; done", timeout="60s")
+        kept = self.box.start(f"busybox head -c {size} /dev/zero", backpressure=True)
+        self.box.start(f"busybox head -c {size} /dev/zero; echo > /dropped", backpressure=True)
+        unread = self.box.start(f"busybox head -c {size} /dev/zero; echo > /unread")
+        self.box.run("until test -e /dropped -a -e /unread; do sleep 0.05; done", timeout="60s")
         self.assertEqual(sum(len(output.data) for output in kept), size)
+        self.assertRaises(boss.OutputLost, unread.wait)
 
     def test_files(self) -> None:
         files = self.box.files
