@@ -12,6 +12,7 @@ import re
 import shlex
 import subprocess
 import sys
+import uuid
 from typing import TYPE_CHECKING, Any
 
 from boss_results import encode, error, output
@@ -22,6 +23,8 @@ if TYPE_CHECKING:
 START_SECONDS = 120
 # How often a silent execution checks for a cancellation.
 POLL_SECONDS = 0.2
+# How long to wait for output that a kernel sends after it has become idle.
+LATE_OUTPUT_SECONDS = 5
 # Longer output is split, so that it stays below the size limit of a message.
 OUTPUT_CHARACTERS_MAX = 1 << 20
 COLORS = re.compile(r"\x1b\[[0-9;]*m")
@@ -132,6 +135,8 @@ class JupyterKernel:
         self.set_env(dict(call.env))
         if not call.is_cancelled:
             self.run(call.code, call)
+            if self.manager.kernel_name == "deno":
+                self.relay_late_output(call)
         self.set_env({name: os.environ.get(name) for name in call.env})
 
     def set_env(self, env: dict[str, str | None]) -> None:
@@ -167,6 +172,18 @@ class JupyterKernel:
                 return
             if call:
                 for translated in translate(kind, content):
+                    call.write(encode(translated))
+
+    def relay_late_output(self, call: Call) -> None:
+        """Deno can report that it is idle before it sends a cell's output. That output precedes the result of the next cell."""
+        marker = uuid.uuid4().hex
+        self.client.execute(json.dumps(marker), store_history=False, allow_stdin=False)
+        with contextlib.suppress(queue.Empty):
+            while not call.is_cancelled:
+                message = self.client.get_iopub_msg(timeout=LATE_OUTPUT_SECONDS)
+                for translated in translate(message["msg_type"], message["content"]):
+                    if translated.get("text") == marker:
+                        return
                     call.write(encode(translated))
 
     def close(self) -> None:
