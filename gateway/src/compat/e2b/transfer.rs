@@ -92,7 +92,13 @@ pub(super) async fn upload(context: &SandboxRequest, body: Body) -> Reply {
         let message = "metadata: the file was written without it; upgrade the sandbox's node";
         return Err(Problem::invalid(message));
     }
-    let entry = |v1::FileInfo { path, attributes, .. }: &v1::FileInfo| json!({ "path": path, "name": name_of(path), "type": "file", "metadata": attributes });
+    let entry = |v1::FileInfo { path, attributes, .. }: &v1::FileInfo| {
+        let mut entry = json!({ "path": path, "name": name_of(path), "type": "file" });
+        if has_metadata {
+            entry["metadata"] = json!(attributes);
+        }
+        entry
+    };
     Ok(body::reply(StatusCode::OK, &written.iter().map(entry).collect::<Vec<_>>()))
 }
 
