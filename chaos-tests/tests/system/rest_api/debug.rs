@@ -15,7 +15,8 @@ use boss_client::{Sandbox, sandbox::StartOptions};
 use bossctl::dev::shell_image::NAME as IMAGE;
 use serde_json::json;
 
-const DEBUG: &str = "debug app --image=localhost/shell:latest --image-pull-policy=Never";
+const DEBUG: &str =
+    "debug app --profile=baseline --image=localhost/shell:latest --image-pull-policy=Never";
 
 #[test]
 fn pods_are_debugged_and_privileged_ones_see_their_node() {
@@ -23,6 +24,7 @@ fn pods_are_debugged_and_privileged_ones_see_their_node() {
         return;
     }
     let run = async || {
+        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
         let mut cluster = crate::containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
         let clients = Clients::for_cluster(&cluster).await;
         let app =
@@ -31,7 +33,7 @@ fn pods_are_debugged_and_privileged_ones_see_their_node() {
         Box::pin(ephemeral_containers_run_once(&mut cluster, &clients, &app)).await;
         Box::pin(the_subresource_grants_nothing_else(&cluster, &clients, &app)).await;
         // A container that can never start does not keep the pod awake.
-        clients.kubectl(&format!("{DEBUG} --profile=general --image=localhost/none")).await;
+        clients.kubectl(&format!("{DEBUG} --image=localhost/none")).await;
         tokio::time::timeout(WAIT_TIMEOUT, app.suspend()).await.unwrap().unwrap();
         Box::pin(processes_and_mounts_are_shared_with_the_node(&cluster, &clients)).await;
     };
@@ -40,10 +42,8 @@ fn pods_are_debugged_and_privileged_ones_see_their_node() {
 
 async fn ephemeral_containers_run_once(cluster: &mut Cluster, clients: &Clients, app: &Sandbox) {
     shell(app, "echo inside > /mark").await.unwrap();
-    clients
-        .kubectl(&format!("{DEBUG} --profile=general -c stays --target=main -- sleep 601"))
-        .await;
-    clients.kubectl(&format!("{DEBUG} --profile=general -c fails -- false")).await;
+    clients.kubectl(&format!("{DEBUG} -c stays --target=main -- sleep 601")).await;
+    clients.kubectl(&format!("{DEBUG} -c fails -- busybox false")).await;
     let states = async || {
         let statuses = app.pod().await.unwrap().status.unwrap().ephemeral_container_statuses;
         Vec::from_iter(statuses.into_iter().map(|status| status.state.unwrap()))
