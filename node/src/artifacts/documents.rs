@@ -70,6 +70,7 @@ pub(super) enum Document {
 pub(super) struct Configuration {
     #[serde(flatten)]
     platform: Platform,
+    #[serde(default, deserialize_with = "super::oci_config::lenient")]
     config: Option<RuntimeConfig>,
     rootfs: RootFs,
 }
@@ -311,7 +312,7 @@ mod tests {
     fn absent_and_null_settings_are_empty() {
         let text = format!(
             "{{\"os\":\"linux\",\"architecture\":\"amd64\",\"rootfs\":{{\"diff_ids\":[\"sha256:{HEX}\"]}},\
-             \"config\":{{\"Cmd\":null,\"Env\":[\"A=b=c\",\"D\"],\"ExposedPorts\":{{\"80/tcp\":{{}},\"53/udp\":null}}}}}}"
+             \"config\":{{\"Shell\":7,\"Cmd\":null,\"Env\":[\"A=b=c\",\"D\"],\"ExposedPorts\":{{\"80/tcp\":{{}},\"53/udp\":null}}}}}}"
         );
         let configuration: Configuration = parse("c", text.as_bytes()).unwrap();
         assert!(configuration.diff_ids("c", 2).is_err());
