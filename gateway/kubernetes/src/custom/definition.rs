@@ -27,6 +27,12 @@ pub fn complete(object: &mut CustomObject, now_seconds: i64) {
         spec.retain(|name, value| name != "preserveUnknownFields" || *value == true);
     }
 
+    // Kubernetes omits empty lists.
+    let versions = value["spec"]["versions"].as_array_mut().into_iter().flatten();
+    for version in versions.filter_map(Value::as_object_mut) {
+        version.retain(|_, field| !field.as_array().is_some_and(Vec::is_empty));
+    }
+
     let mut stored = value["status"]["storedVersions"].as_array().cloned().unwrap_or_default();
     for version in value["spec"]["versions"].as_array().into_iter().flatten() {
         if version["storage"] == true && !stored.contains(&version["name"]) {
