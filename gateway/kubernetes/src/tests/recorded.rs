@@ -51,6 +51,7 @@ fn metadata_and_status_have_the_names_types_and_required_fields_of_kubernetes() 
         "apiVersion: boss.dev/v1\nkind: Pod
 metadata:
   name: p
+  uid: id
   resourceVersion: 7
   generation: 2
   creationTimestamp: 2026-01-01T00:00:00.250Z
@@ -64,14 +65,14 @@ status: {podIp: 10.0.0.1, sandboxId: s, containerStatuses: [{name: c, pid: 9, st
     let fields =
         json!({"f:spec": {"f:containers": {r#"k:{"name":"c"}"#: {".": {}, "f:ports": port}}}});
     let metadata = json!({
-        "name": "p", "resourceVersion": "7", "generation": 2, "creationTimestamp": "2026-01-01T00:00:00Z",
+        "name": "p", "uid": "id", "resourceVersion": "7", "generation": 2, "creationTimestamp": "2026-01-01T00:00:00Z",
         "ownerReferences": [{"apiVersion": "apps/v1", "kind": "ReplicaSet", "name": "r", "uid": "u"}],
         "managedFields": [{"apiVersion": "v1", "fieldsType": "FieldsV1", "fieldsV1": fields, "manager": "m", "operation": "Apply"}],
     });
     assert_eq!(exported["metadata"], metadata);
     let container = json!({
         "name": "c", "image": "", "imageID": "", "ready": false, "restartCount": 0, "lastState": {},
-        "state": {"terminated": {"exitCode": 0}},
+        "state": {"terminated": {"exitCode": 0}}, "containerID": "boss://id-c-0",
     });
     let status = json!({"phase": "Pending", "podIP": "10.0.0.1", "podIPs": [{"ip": "10.0.0.1"}], "containerStatuses": [container]});
     assert_eq!(exported["status"], status);
