@@ -32,6 +32,11 @@ pub(crate) fn view_after(view: &View, action: Action) -> View {
 /// Returns a view that contains objects of any kinds. They must be in an order in which they can be
 /// created.
 pub(crate) fn registry_of(objects: Vec<Object>) -> View {
+    registry_at_version(1, objects)
+}
+
+/// Like [`registry_of`], at the apply version with this number.
+pub(crate) fn registry_at_version(format: u32, objects: Vec<Object>) -> View {
     let caller = Caller { groups: vec![SERVERS_GROUP.to_owned()], ..Default::default() };
     let create = |mut object: Object| {
         let metadata = object.metadata_mut().expect("test objects have a body");
@@ -47,7 +52,7 @@ pub(crate) fn registry_of(objects: Vec<Object>) -> View {
         }
     };
     let operations: Vec<_> = objects.into_iter().map(create).collect();
-    let command = Command { format: 1, proposed_at_ms: 1, operations };
+    let command = Command { format, proposed_at_ms: 1, operations };
     let mut state = State::default();
     for outcome in apply(&mut state, Position { term: 1, index: 1 }, &command).outcomes {
         assert!(matches!(outcome, Outcome::Written { .. }), "{outcome:?}");

@@ -255,7 +255,7 @@ async fn generated_names_are_unique_and_a_retry_returns_the_same_object() {
         names.insert(name);
     }
     assert_eq!(names.len(), 20);
-    let long = format!("kind: ServiceAccount\nmetadata: {{generateName: {}}}", "a".repeat(60));
+    let long = format!("kind: ServiceAccount\nmetadata: {{generateName: {}}}", "a".repeat(250));
     let bad = create(&mut registry, object(&long)).await;
     assert_eq!(check_reason(bad, "INVALID").field, "metadata.generateName");
 }

@@ -69,7 +69,7 @@ fn every_invalid_field_of_the_other_kinds_is_reported() {
     );
     check_invalid("kind: Event\nmetadata: {name: e}\nreason: X\ntype: Normal", "involvedObject");
     let event = "kind: Event\nmetadata: {name: e}\ninvolvedObject: {kind: Pod, name: p}";
-    check_invalid(&format!("{event}\nreason: not a word\ntype: Normal"), "reason");
+    check_invalid(&format!("{event}\nreason: {}\ntype: Normal", "x".repeat(129)), "reason");
     check_invalid(&format!("{event}\nreason: X\ntype: Loud"), "type");
 }
 

@@ -171,12 +171,13 @@ mod tests {
     use boss_proto::manifest;
 
     use super::*;
-    use crate::controllers::testing::registry_of;
+    use crate::controllers::testing::registry_at_version;
 
     /// Returns the numbers of writes and of warnings, without and with the confirmation.
     fn counts(stored: &str) -> [(usize, usize); 2] {
         ["{}", "{boss.dev/confirmed: 'true'}"].map(|annotations| {
-            let plan = plan(&registry_of(
+            let plan = plan(&registry_at_version(
+                ApplyVersion::WITH_EXTENSIONS.number(),
                 manifest::from_yaml(&stored.replace("ANNOTATIONS", annotations)).unwrap(),
             ));
             (plan.writes.len(), plan.unconfirmed.len())
