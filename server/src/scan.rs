@@ -9,8 +9,13 @@ const SCAN_OBJECTS_MIN: usize = 10_000;
 /// Runs work that may visit all objects of a kind. Meanwhile another thread takes over this
 /// worker's tasks, so that requests and heartbeats are not delayed.
 pub(crate) fn scan<T>(view: &View, work: impl FnOnce() -> T) -> T {
+    hand_off_if(view.len() >= SCAN_OBJECTS_MIN, work)
+}
+
+/// Runs work on this thread. If it is slow, another thread takes over this worker's tasks.
+pub(crate) fn hand_off_if<T>(is_slow: bool, work: impl FnOnce() -> T) -> T {
     let has_threads = |runtime: Handle| runtime.runtime_flavor() == RuntimeFlavor::MultiThread;
-    if view.len() >= SCAN_OBJECTS_MIN && Handle::try_current().is_ok_and(has_threads) {
+    if is_slow && Handle::try_current().is_ok_and(has_threads) {
         tokio::task::block_in_place(work)
     } else {
         work()

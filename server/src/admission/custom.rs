@@ -21,6 +21,15 @@ use super::{
 /// The policy name under which warnings are recorded.
 pub(super) const WARNING_SOURCE: &str = "system:definitions";
 
+/// Less JSON is processed in about the time that a thread handoff takes.
+const LARGE_BYTES_MIN: usize = 16 * 1024;
+
+/// Runs a step of admission on `bytes` of JSON. A large object or schema takes long enough to delay
+/// the leader's heartbeats.
+pub(super) fn run_step<T>(bytes: usize, step: impl FnOnce() -> T) -> T {
+    crate::scan::hand_off_if(bytes >= LARGE_BYTES_MIN, step)
+}
+
 impl From<ConversionRequest> for Call {
     fn from(ConversionRequest { name, endpoint, review }: ConversionRequest) -> Self {
         Self { name, endpoint, timeout: ConversionRequest::TIMEOUT, review }

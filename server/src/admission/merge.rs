@@ -14,11 +14,12 @@ use boss_proto::{
 };
 use boss_raft::state::{Record, rbac::Attributes};
 use pbjson_types::Timestamp;
+use prost::Message;
 use serde_json::Value;
 
 use super::{
-    AdmissionContext, Refusal, checks, kubernetes, metadata, phases::PendingOperation, secrets,
-    take_object,
+    AdmissionContext, Refusal, checks, custom::run_step, kubernetes, metadata,
+    phases::PendingOperation, secrets, take_object,
 };
 
 /// The field manager that owns the fields changed by a write.
@@ -85,7 +86,10 @@ impl AdmissionContext<'_> {
             _ => "",
         };
         let mut pending = match &request.kubernetes {
-            _ if key.kind.is_custom() => self.patch_custom(&key, &request)?,
+            _ if key.kind.is_custom() => {
+                let stored = self.view.get(&key).map_or(0, |stored| stored.encoded().len());
+                run_step(stored + request.encoded_len(), || self.patch_custom(&key, &request))?
+            }
             Some(patch) => self.patch_kubernetes(&key, &request, patch)?,
             None => self.merge_patch(&key, &request)?,
         };
@@ -249,7 +253,9 @@ impl AdmissionContext<'_> {
         manager: &Manager,
     ) -> Result<(), Refusal> {
         if object.custom().is_some() {
-            return self.finalize_custom(stored, object, manager, "");
+            return run_step(object.encoded_len(), || {
+                self.finalize_custom(stored, object, manager, "")
+            });
         }
         let managed = match manager {
             Manager::Applied(managed) => Some(managed.clone()),

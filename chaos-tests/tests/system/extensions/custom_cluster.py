@@ -92,16 +92,6 @@ class Cluster(GadgetCase):
         call("DELETE", self.definition)
         until(lambda: is_gone(self.definition))
 
-    def test_schemas_past_the_limits_are_rejected(self) -> None:
-        deep: Json = {"type": "string"}
-        for _ in range(60):
-            deep = {"type": "array", "items": deep}
-        wide = {"type": "object", "properties": {f"{index:x}": {"type": "string"} for index in range(50_001)}}
-        for schema, code in [(deep, 422), (wide, 422), ({"type": "string", "description": "x" * 2_000_000}, 413)]:
-            body = schemaless(self.group, "Large")
-            body["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] = {"spec": schema}
-            self.assertEqual(send("POST", DEFINITIONS, body).code, code)
-
     def test_kubectl_explains_applies_and_scales(self) -> None:
         self.assertIn("The number of parts.", self.cli("kubectl", f"explain gadgets.spec.size --api-version {self.group}/v1"))
         self.assertIn(f"test.{self.namespace}.v1.Gadget", call("GET", "/openapi/v2")["definitions"])
@@ -126,6 +116,18 @@ class Cluster(GadgetCase):
         self.assertIn("ambiguous", self.cli("bossctl", "get gadgets", fails=True))
         self.assertIn("not supported", self.cli("bossctl", f"delete {name} --field-selector spec.typo!=1", fails=True))
         self.assertEqual(self.cli("bossctl", f"delete -f {file}").count("deleted"), 2)
+
+
+class Limits(GadgetCase):
+    def test_schemas_past_the_limits_are_rejected(self) -> None:
+        deep: Json = {"type": "string"}
+        for _ in range(60):
+            deep = {"type": "array", "items": deep}
+        wide = {"type": "object", "properties": {f"{index:x}": {"type": "string"} for index in range(50_001)}}
+        for schema, code in [(deep, 422), (wide, 422), ({"type": "string", "description": "x" * 2_000_000}, 413)]:
+            body = schemaless(self.group, "Large")
+            body["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"] = {"spec": schema}
+            self.assertEqual(send("POST", DEFINITIONS, body).code, code)
 
 
 unittest.main()

@@ -50,6 +50,17 @@ mod long {
     use crate::extensions::start;
 
     #[test]
+    fn schemas_past_the_limits_are_rejected_without_an_election() {
+        in_network_namespace(async || {
+            let cluster = Cluster::start(Spec { servers: 3, nodes: 0, ..Spec::default() }).await;
+            let leader = cluster.leader().await;
+            let kubeconfig = kubeconfig(&cluster, follower(&cluster).await).await;
+            run(&cluster, kubeconfig, "custom_cluster.py", "Limits").await;
+            assert_eq!(cluster.leader().await, leader);
+        });
+    }
+
+    #[test]
     fn kube_apiserver_still_gives_the_recorded_responses() {
         in_network_namespace(async || {
             // This cluster only provides the script's directory.

@@ -7,10 +7,14 @@ use boss_proto::{
     kubernetes::Field,
     v1::{CustomObject, Object, WebhookEndpoint},
 };
+use prost::Message;
 
 use super::{Handler, Request};
 use crate::admission::{
-    Refusal, Report, custom::WARNING_SOURCE, validate::webhook::check_endpoint, webhooks,
+    Refusal, Report,
+    custom::{WARNING_SOURCE, run_step},
+    validate::webhook::check_endpoint,
+    webhooks,
 };
 
 /// The maximum number of definitions in a cluster. Discovery lists all of them.
@@ -25,24 +29,27 @@ impl Handler for CustomObject {
         let is_observed = webhooks::are_configured(view)
             || view.list(Kind::AdmissionPolicy, None).next().is_some();
         if is_observed && let Ok(form) = form_of(self, request) {
-            warn_about_unknown(&form.normalize(self).unwrap_or_default(), request);
+            let unknown = run_step(self.encoded_len(), || form.normalize(self));
+            warn_about_unknown(&unknown.unwrap_or_default(), request);
         }
     }
 
     fn prepare(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
-        validate(self, request, "", report)?;
-        if request.key.kind == Kind::CRD && report.is_empty() {
-            definition::complete(self, request.context.now().seconds);
-            check_definition(self, request, report)?;
-        }
-        Ok(())
+        run_step(self.encoded_len(), || {
+            validate(self, request, "", report)?;
+            if request.key.kind == Kind::CRD && report.is_empty() {
+                definition::complete(self, request.context.now().seconds);
+                check_definition(self, request, report)?;
+            }
+            Ok(())
+        })
     }
 
     fn admit_status(&mut self, request: &Request<'_>, report: &mut Report) -> Result<(), Refusal> {
         if request.stored.is_none() {
             return Err(Refusal::NotFound { key: request.key.clone() });
         }
-        validate(self, request, "status", report)?;
+        run_step(self.encoded_len(), || validate(self, request, "status", report))?;
         if request.key.kind == Kind::CRD {
             add_all(definition::check_stored_versions(self, &parse(self)?), report);
         }
