@@ -433,7 +433,11 @@ async fn check_full_file_system(when_full: WhenFull) {
             AuditFilter { object: "configmaps/default/".into(), ..Default::default() },
         )
         .await;
-        let list = boss_proto::v1::ListRequest { kind: "ConfigMap".into(), ..Default::default() };
+        let list = boss_proto::v1::ListRequest {
+            kind: "ConfigMap".into(),
+            namespace: "default".into(),
+            ..Default::default()
+        };
         let stored = admin.list(list).await.unwrap().into_inner().items.len();
         assert_eq!(
             recorded.iter().filter(|record| record["result"] == "done").count(),
