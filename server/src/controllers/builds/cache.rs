@@ -73,8 +73,8 @@ impl Step<'_> {
         if let (Some(_), Some(container)) =
             (self.pod_operation(), self.builder.pod.containers.first())
         {
-// A build with access to the node must not run what a less privileged one has produced.
-parts.push(boss_policy::profile::has_node_access(&self.builder.pod).to_string());
+            // A build with access to the node must not run what a less privileged one has produced.
+            parts.push(boss_policy::profile::has_node_access(&self.builder.pod).to_string());
             parts.push(to_json(&(&container.env, &container.env_from, &container.volume_mounts)));
         }
         let digest = Digest::of(&parts.iter().map(String::as_bytes).collect::<Vec<_>>());
