@@ -139,14 +139,16 @@ class Conventions(unittest.TestCase):
 
         with ThreadPoolExecutor(40) as pool:
             list(pool.map(create, range(40)))
-        self.assertEqual(names(call("GET", path)), expected)
+        bundle = "kube-root-ca.crt"
+        next(send("GET", f"{path}?watch=1&fieldSelector=metadata.name={bundle}"))
+        self.assertEqual(names(call("GET", path)), [bundle, *expected])
         first = call("GET", f"{path}?limit=510")
-        self.assertEqual(first["metadata"]["remainingItemCount"], 10)
-        self.assertEqual(sorted(names(call("DELETE", path))), expected)
+        self.assertEqual(first["metadata"]["remainingItemCount"], 11)
+        self.assertEqual(sorted(names(call("DELETE", f"{path}?fieldSelector=metadata.name!={bundle}"))), expected)
         rest = call("GET", f"{path}?limit=510&continue={first['metadata']['continue']}")
-        self.assertEqual(names(first) + names(rest), expected)
+        self.assertEqual(names(first) + names(rest), [bundle, *expected])
         self.assertNotIn("continue", rest["metadata"])
-        self.assertEqual(names(call("GET", path)), [])
+        self.assertEqual(names(call("GET", path)), [bundle])
 
     def test_a_watch_sends_initial_events_changes_and_an_error_for_an_unknown_version(self):
         watch = f"{MAPS}?watch=1&labelSelector=watched"
