@@ -53,7 +53,7 @@ async fn a_blank_flag_value_is_ignored_by_reads_and_rejected_by_writes() {
         assert!(reasons.clone().any(|reason| refused.stderr.contains(reason)), "{refused:?}");
     }
     let all = bossctl.succeed(&["get", "configmaps", "-n", "", "-l", "", "-o", "name"]).await;
-    assert_eq!(all, "configmaps/kept\n");
+    assert_eq!(all.replace("configmaps/kube-root-ca.crt\n", ""), "configmaps/kept\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
