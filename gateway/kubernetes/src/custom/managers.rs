@@ -104,7 +104,7 @@ impl<'s> Managers<'s> {
         }
         let (entry, fields) = self.entry(writer, APPLY);
         // Applying the same manifest again must not change the object.
-        if applied != previous || merged != *live {
+        if applied != previous {
             entry.time = Some(writer.now);
         }
         *fields = applied;
