@@ -123,7 +123,7 @@ async fn processes_and_mounts_are_shared_with_the_node(cluster: &Cluster, client
         |mode| json!({"name": "v", "mountPath": format!("/{mode}"), "mountPropagation": mode}),
     );
     let pod = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": "agent"}, "spec": {
-        "hostPID": true, "hostNetwork": true,
+        "hostPID": true, "hostNetwork": true, "automountServiceAccountToken": false,
         "volumes": [{"name": "v", "hostPath": {"path": cluster.dir().join("shared")}}],
         "containers": [{"name": "main", "image": IMAGE, "imagePullPolicy": "Never", "command": ["sleep", "600"],
                         "securityContext": {"privileged": true}, "volumeMounts": mounts}],
