@@ -95,7 +95,8 @@ mod tests {
         check(&["batch"], "pods/log", &[]);
         check(&["batch", ""], "pods/log", &["pods/log"]);
         check(&["boss.dev"], "pods", &["pods"]);
-        check(&["example.com"], "*", &[]);
+        check(&["example.com"], "*", &["*.example.com", "*.example.com/*"]);
+        check(&["example.com"], "pods/log", &["pods.example.com/log"]);
     }
 
     #[test]
