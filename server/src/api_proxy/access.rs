@@ -81,7 +81,7 @@ impl Access {
         match &self.target {
             Target::Port(port) => {
                 let object = Attributes::for_object(port.verb, &port.key).with_subresource("proxy");
-                // Whoever may forward a port can send the same request that way.
+                // A caller with port-forward permission could send the same request.
                 authorize(view, &self.user, &Attributes { name: &port.address, ..object }).or_else(
                     |refusal| check_port_access(view, &self.user, &port.key).map_err(|_| refusal),
                 )

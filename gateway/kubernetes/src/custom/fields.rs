@@ -96,7 +96,7 @@ impl<'s> Shape<'s> {
         assemble(desired, merged.into_iter().chain(others))
     }
 
-    /// Returns the value without the parts that are in `previous` and that nobody owns any more.
+    /// Returns the value without the fields in `previous` that no field manager owns any more.
     pub(super) fn remove_unowned(self, value: &Value, previous: &Fields, owned: &Fields) -> Value {
         let Some(parts) = self.parts(value) else { return value.clone() };
         let nothing = Fields::default();
