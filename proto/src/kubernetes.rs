@@ -19,7 +19,7 @@ use serde_json::{Map, Value, json};
 
 use self::table::Fate;
 pub use self::{
-    kinds::{versions, why_idle},
+    kinds::{LeftOut, left_out, versions, why_idle},
     pods::open_network,
     reference::{Becomes, Row, kinds, messages, rows, what_becomes},
     roles_and_quotas::quota_name,

@@ -14,6 +14,22 @@ pub fn why_idle(_kind: Kind) -> Option<&'static str> {
     None
 }
 
+/// An object that was skipped. No kind is skipped now; this remains for compatibility.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{what} was left out: {why}")]
+pub struct LeftOut {
+    /// The object's kind and name.
+    pub what: String,
+    /// The reason why the object has no effect in Boss.
+    pub why: &'static str,
+}
+
+/// Always returns `None`: see [`LeftOut`].
+#[must_use]
+pub fn left_out(_manifest: &serde_json::Value) -> Option<LeftOut> {
+    None
+}
+
 /// Kinds that are rejected, each with the reason or an alternative.
 pub(super) const UNSUPPORTED_KINDS: [(&str, &str); 3] = [
     (

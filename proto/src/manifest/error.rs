@@ -78,6 +78,9 @@ pub enum Problem {
     /// A Kubernetes manifest uses unsupported fields.
     #[error(transparent)]
     Kubernetes(kubernetes::Refused),
+    /// No longer reported: see [`kubernetes::LeftOut`].
+    #[error(transparent)]
+    LeftOut(kubernetes::LeftOut),
     /// The message has no such field.
     #[error("{path}: unknown field{}", suggestion(.meant.as_deref(), .possible))]
     UnknownField {
@@ -115,6 +118,12 @@ pub enum Problem {
 }
 
 impl Problem {
+    /// Whether this is only a warning that the object was skipped.
+    #[must_use]
+    pub fn is_left_out(&self) -> bool {
+        matches!(self, Problem::LeftOut(_))
+    }
+
     /// The path of the field that caused the problem, if there is one.
     #[must_use]
     pub fn field(&self) -> Option<&str> {
@@ -125,7 +134,8 @@ impl Problem {
             Problem::UnknownField { path, .. } | Problem::WrongType { path, .. } => Some(path),
             Problem::InItem { problem, .. } => problem.field(),
             Problem::Kubernetes(refused) => refused.0.first().map(|field| field.path.as_str()),
-            Problem::FileTooLarge { .. }
+            Problem::LeftOut(_)
+            | Problem::FileTooLarge { .. }
             | Problem::Syntax { .. }
             | Problem::DuplicateField { .. }
             | Problem::TooComplex { .. }
