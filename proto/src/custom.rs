@@ -61,6 +61,8 @@ pub fn try_content(object: &CustomObject) -> Result<Value, serde_json::Error> {
     } else {
         serde_json::from_slice(&object.content)?
     };
+    // The status has its own field, which the subresource protects.
+    fields.remove("status");
     if !object.status.is_empty() {
         fields.insert("status".to_owned(), serde_json::from_slice(&object.status)?);
     }
@@ -86,4 +88,19 @@ pub fn set_content(object: &mut CustomObject, mut value: Value) {
 #[must_use]
 pub fn value_at<'v>(object: &'v Value, path: &str) -> &'v Value {
     path.trim_start_matches('.').split('.').fold(object, |value, name| &value[name])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn content_keeps_every_digit_and_cannot_carry_a_status() {
+        let text = r#"{"spec":0.9424502837770503,"status":{"approved":true}}"#;
+        let mut object = CustomObject { content: text.into(), ..Default::default() };
+        let value = content(&object);
+        set_content(&mut object, value);
+        assert_eq!(&object.content[..], br#"{"spec":0.9424502837770503}"#);
+        assert!(object.status.is_empty());
+    }
 }

@@ -88,11 +88,12 @@ impl Path<'_> {
 
 impl Display for Path<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Names come from the caller, and every error below one repeats it.
         match self {
             Self::Root => Ok(()),
-            Self::Field(Self::Root, name) => f.write_str(name),
-            Self::Field(parent, name) => write!(f, "{parent}.{name}"),
-            Self::Key(parent, key) => write!(f, "{parent}[{key}]"),
+            Self::Field(Self::Root, name) => write!(f, "{name:.320}"),
+            Self::Field(parent, name) => write!(f, "{parent}.{name:.320}"),
+            Self::Key(parent, key) => write!(f, "{parent}[{key:.320}]"),
             Self::Index(parent, index) => write!(f, "{parent}[{index}]"),
         }
     }

@@ -48,6 +48,13 @@ fn unknown_fields_are_pruned_and_missing_ones_defaulted() {
 }
 
 #[test]
+fn an_error_does_not_repeat_a_long_key() {
+    let spec = json!({"type": "object", "additionalProperties": {"type": "string"}});
+    let message = check(&spec, json!({"k".repeat(100_000): 1}), None);
+    assert!((1..1_000).contains(&message.len()), "{}", message.len());
+}
+
+#[test]
 fn each_keyword_accepts_and_rejects_values() {
     let cases = json!([
         [{"type": "integer"}, 1.0, 1.5, "must be of type integer"],
