@@ -22,6 +22,13 @@ impl AdmissionContext<'_> {
             let field = format!("metadata.annotations[{STEP_ANNOTATION:?}]");
             report.add(field, "is set by the build controller only", "use `bossctl build`");
         }
+        // The agent writes into a step's volumes by path, so no running container may share them.
+        let has_others =
+            |spec: &PodSpec| containers(spec).count() + spec.ephemeral_containers.len() > 1;
+        if annotation(pod, STEP_ANNOTATION).is_some() && pod.spec.as_ref().is_some_and(has_others) {
+            let hint = "debug it with exec, and exclude it from sidecar injection";
+            report.add("spec", "a build step has only one container", hint);
+        }
         match old {
             Some(old) => keep_images(old, pod),
             None => self.resolve_tags(pod),

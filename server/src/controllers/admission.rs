@@ -68,11 +68,21 @@ impl Admission {
         &self,
         view: &View,
         observed: &Record,
-        mut object: Object,
+        object: Object,
     ) -> Result<Write, Refusal> {
         if !any_rule_matches(view, observed.kind(), Operation::Update) {
             return Ok(Write::update(observed, object));
         }
+        self.replace(view, observed, object)
+    }
+
+    /// Admits the replacement of an object, on the condition that it is unchanged.
+    pub(crate) fn replace(
+        &self,
+        view: &View,
+        observed: &Record,
+        mut object: Object,
+    ) -> Result<Write, Refusal> {
         if let Some(metadata) = object.metadata_mut() {
             metadata.resource_version = observed.revision.0;
         }

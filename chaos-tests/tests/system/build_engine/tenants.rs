@@ -7,9 +7,10 @@ use boss_chaos_tests::{
     cluster::{Cluster, Spec},
     wait,
 };
+use boss_client::{Subresource, WriteOptions};
 use boss_proto::v1;
 
-use super::{RANDOM, build, file_of, succeed};
+use super::{BLOCKED, RANDOM, build, file_of, finish, start, step_pods, succeed};
 use crate::{containers, snapshots::apply};
 
 async fn image_of(cluster: &Cluster, namespace: &str, name: &str) -> String {
@@ -34,6 +35,9 @@ async fn a_tag_applies_to_new_pods_of_its_namespace_without_node_access() {
         .await;
     assert_eq!(image_of(&cluster, "other", "plain").await, "localhost/shell");
     assert_eq!(image_of(&cluster, "default", "host").await, "localhost/shell");
+    let on_host =
+        bossctl.run_with_input(&["build", "--network", "host", "-"], "FROM localhost/shell").await;
+    assert!(on_host.code != 0 && on_host.stderr.contains(&first), "{on_host:?}");
 
     let second = build(&cluster, "-t localhost/shell", &[RANDOM]).await.snapshot_name;
     assert_eq!(file_of(&cluster, "localhost/shell").await.lines().count(), 2);
@@ -94,4 +98,47 @@ async fn an_editor_builds_with_secrets_and_has_a_cache_of_its_own() {
             as_eve("-n other apply -f -", &format!("apiVersion: boss.dev/v1\n{manifest}")).await;
         assert!(output.code != 0 && output.stderr.contains(message), "{manifest}: {output:?}");
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_policy_can_keep_a_build_from_moving_a_tag() {
+    let cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
+    let first = build(&cluster, "-t app", &["ENV VERSION=1"]).await.snapshot_name;
+    let policy = "kind: AdmissionPolicy\nmetadata: {name: frozen}\n\
+                  spec: {match: {kinds: [ImageTag]}, validations: [{expression: 'false', message: tags are frozen}]}";
+    apply(&Bossctl::of(&cluster), &[policy]).await;
+    let name = start(&cluster, "-t app", &["ENV VERSION=2"]).await;
+    let status = finish(&cluster, &name, "Failed").await;
+    assert!(status.message.contains("tags are frozen"), "{status:?}");
+    assert!(succeed(&cluster, "get imagetags -o yaml").await.contains(&first));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_step_shares_neither_its_result_with_other_users_nor_its_pod() {
+    let cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
+    for (user, phase) in [(1_000, "Succeeded"), (2_000, "Failed")] {
+        let manifest = format!(
+            r#"kind: Build
+metadata: {{name: as-{user}}}
+spec:
+  dockerfile: "FROM localhost/shell\nRUN test $(busybox id -u) = 1000"
+  template: {{spec: {{network: {{mode: none}}, securityContext: {{runAsUser: {user}}}}}}}"#
+        );
+        apply(&Bossctl::of(&cluster), &[&manifest]).await;
+        finish(&cluster, &format!("as-{user}"), phase).await;
+    }
+    step_pods(&cluster, 0).await;
+    start(&cluster, "", &[BLOCKED]).await;
+    let client = cluster.client(1);
+    let key = client.api::<v1::Pod>("default").key(&step_pods(&cluster, 1).await[0]);
+    let patch = v1::KubernetesPatch {
+        r#type: v1::kubernetes_patch::Type::Merge.into(),
+        api_version: "v1".to_owned(),
+        body: r#"{"spec": {"ephemeralContainers": [{"name": "debug", "image": "shell"}]}}"#.into(),
+        ..Default::default()
+    };
+    let options = WriteOptions::default();
+    let result =
+        client.patch_kubernetes(&key, patch, Subresource::EphemeralContainers, &options).await;
+    assert!(format!("{result:?}").contains("only one container"), "{result:?}");
 }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use boss_dockerfile::{Mount, Operation, Source};
 use boss_proto::{
-    builds::CACHE_ENTRY_PREFIX,
+    builds::{CACHE_ENTRY_PREFIX, SECRETS_VOLUME},
     key::Key,
     kind::Kind,
     lifetime, snapshots,
@@ -76,6 +76,10 @@ impl Step<'_> {
             // A build with access to the node must not run what a less privileged one has produced.
             parts.push(boss_policy::profile::has_node_access(&self.builder.pod).to_string());
             parts.push(to_json(&(&container.env, &container.env_from, &container.volume_mounts)));
+            let pod = &self.builder.pod;
+            let volumes: Vec<_> =
+                pod.volumes.iter().filter(|volume| volume.name != SECRETS_VOLUME).collect();
+            parts.push(to_json(&(volumes, &pod.security_context, &container.security_context)));
         }
         let digest = Digest::of(&parts.iter().map(String::as_bytes).collect::<Vec<_>>());
         self.builder.key_of(Kind::BuildCacheEntry, &format!("{CACHE_ENTRY_PREFIX}{digest}."))

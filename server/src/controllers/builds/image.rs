@@ -146,7 +146,7 @@ impl Builder {
         metadata.labels.clone_from(&self.spec.tag_labels);
         metadata.annotations.clone_from(&self.spec.tag_annotations);
         match stored {
-            Some(stored) => admission.update(view, stored, tag.into()),
+            Some(stored) => admission.replace(view, stored, tag.into()),
             None => admission.create(view, tag.into()),
         }
     }

@@ -97,7 +97,7 @@ impl Builder {
         node: &str,
         image: &str,
     ) -> Result<(BaseImage, ImageConfig), Failure> {
-        if let Some(name) = self.snapshot_name(image) {
+        if let Some(name) = self.snapshot_name(image)? {
             return self.resolve_snapshot(&name).await;
         }
         let call = v1::BaseImageCall {
@@ -114,11 +114,19 @@ impl Builder {
         Ok((BaseImage::OnNode(call), config))
     }
 
-    fn snapshot_name(&self, image: &str) -> Option<String> {
+    fn snapshot_name(&self, image: &str) -> Result<Option<String>, Failure> {
         let view = self.engine.view();
         let tag = builds::find_tag(&view, &self.key.namespace, image);
-        let tagged = tag.filter(|_| builds::uses_tags(&self.pod)).and_then(builds::tagged_snapshot);
-        snapshots::name_of(image).or(tagged).map(str::to_owned)
+        let tagged = tag.and_then(builds::tagged_snapshot);
+        // A registry's image of the same name could be a stranger's.
+        if let Some(name) = tagged.filter(|_| !builds::uses_tags(&self.pod)) {
+            let message = format!(
+                "a build with access to its node, as with --network host, does not use built images by name: write {}, or remove the name",
+                snapshots::image(name)
+            );
+            return Err(Failure::new("InvalidBaseImage", message));
+        }
+        Ok(snapshots::name_of(image).or(tagged).map(str::to_owned))
     }
 
     async fn resolve_snapshot(&self, name: &str) -> Result<(BaseImage, ImageConfig), Failure> {

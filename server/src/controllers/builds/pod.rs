@@ -147,15 +147,17 @@ impl Step<'_> {
         v1::Pod { metadata, spec: Some(spec), ..v1::Pod::default() }
     }
 
-    /// Keeps a namespace from inheriting the cache mounts of a deleted one with the same name.
+    /// Keeps a namespace from inheriting the cache mounts of a deleted one with the same name, and a
+    /// build with access to the node from using those of less privileged builds.
     fn with_private_caches(&self, mut operation: Operation) -> Operation {
+        let has_node_access = boss_policy::profile::has_node_access(&self.builder.pod);
         let key = Key::cluster(Kind::Namespace, &*self.builder.key.namespace);
         if let (Operation::Run(run), Some(namespace)) =
             (&mut operation, self.builder.engine.get(&key))
         {
             for mount in &mut run.mounts {
                 if let Mount::Cache { id, .. } = mount {
-                    *id = format!("{}/{id}", namespace.uid());
+                    *id = format!("{}/{has_node_access}/{id}", namespace.uid());
                 }
             }
         }
