@@ -39,6 +39,7 @@ pub(crate) mod pools;
 pub(crate) mod priority;
 mod refusal;
 mod revocations;
+pub(crate) mod role_confirmation;
 mod run_state;
 pub(crate) mod runtime;
 mod sandbox_access;

@@ -6,9 +6,15 @@ use boss_proto::{
     kind::Kind,
     v1::{Container, Object, PatchRequest, object::Body},
 };
-use boss_raft::{ApplyVersion, state::Record};
+use boss_raft::{
+    ApplyVersion,
+    state::{Record, rbac::Attributes},
+};
 
-use super::{AdmissionContext, Refusal, merge::Manager, phases::PendingOperation};
+use super::{
+    AdmissionContext, Refusal, check_port_access, merge::Manager, phases::PendingOperation,
+    role_confirmation,
+};
 
 const FIELD: &str = "ephemeralContainers";
 
@@ -17,6 +23,7 @@ impl AdmissionContext<'_> {
         &self,
         key: &Key,
         request: &PatchRequest,
+        attributes: &Attributes<'_>,
     ) -> Result<(), Refusal> {
         if key.kind != Kind::Pod || request.status || request.scale {
             return Err(Refusal::invalid(FIELD, "applies only to the spec of a pod", "unset it"));
@@ -29,7 +36,10 @@ impl AdmissionContext<'_> {
                 "finish the upgrade of the servers",
             ));
         }
-        Ok(())
+        // A caller who may exec could run programs in the pod before the upgrade.
+        role_confirmation::check(self.view, self.identity, attributes).or_else(|refusal| {
+            check_port_access(self.view, self.identity, key).map_err(|_| refusal)
+        })
     }
 
     /// Takes the ephemeral containers and the preconditions from the patched pod. As in Kubernetes,

@@ -15,7 +15,7 @@ use boss_raft::state::{
     rbac::{self, Attributes},
 };
 
-use super::{Refusal, pod_security};
+use super::{Refusal, pod_security, role_confirmation};
 use crate::auth::Identity;
 
 /// Rejects a role, or a binding of a role, with permissions that the caller lacks, unless the
@@ -142,6 +142,7 @@ impl EscalationCheck<'_> {
                     ),
                 });
             }
+            role_confirmation::check_grant(self.view, self.identity, &attributes)?;
         }
         Ok(())
     }

@@ -56,8 +56,9 @@ impl AdmissionContext<'_> {
         let attributes = Attributes::for_object(verb, &key);
         self.authorize(&match (request.status, request.scale) {
             _ if request.ephemeral_containers => {
-                self.check_ephemeral_request(&key, &request)?;
-                attributes.with_subresource("ephemeralcontainers")
+                let attributes = attributes.with_subresource("ephemeralcontainers");
+                self.check_ephemeral_request(&key, &request, &attributes)?;
+                attributes
             }
             (true, false) => attributes.with_subresource("status"),
             (false, true) => attributes.with_subresource("scale"),

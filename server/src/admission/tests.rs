@@ -26,6 +26,7 @@ mod priorities;
 mod quantities;
 mod references;
 mod revocations;
+mod role_confirmation;
 mod runtime;
 mod sandbox_id;
 mod secrets;

@@ -11,7 +11,10 @@ use boss_raft::state::{
 use serde_json::json;
 
 use crate::{
-    admission::{Refusal, authorize, check_credential, check_port_access, webhooks::Connect},
+    admission::{
+        Refusal, authorize, check_credential, check_port_access, role_confirmation,
+        webhooks::Connect,
+    },
     auth::{Identity, Role},
     webhooks::Webhooks,
 };
@@ -81,10 +84,13 @@ impl Access {
         match &self.target {
             Target::Port(port) => {
                 let object = Attributes::for_object(port.verb, &port.key).with_subresource("proxy");
+                let attributes = Attributes { name: &port.address, ..object };
                 // A caller with port-forward permission could send the same request.
-                authorize(view, &self.user, &Attributes { name: &port.address, ..object }).or_else(
-                    |refusal| check_port_access(view, &self.user, &port.key).map_err(|_| refusal),
-                )
+                authorize(view, &self.user, &attributes)
+                    .and_then(|()| role_confirmation::check(view, &self.user, &attributes))
+                    .or_else(|refusal| {
+                        check_port_access(view, &self.user, &port.key).map_err(|_| refusal)
+                    })
             }
             // Discovery needs only a credential.
             Target::Aggregated(request) if request.resource.is_empty() => Ok(()),

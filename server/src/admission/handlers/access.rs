@@ -13,6 +13,12 @@ use crate::admission::{
 };
 
 impl Handler for v1::Role {
+    fn prepare(&mut self, request: &Request<'_>, _report: &mut Report) -> Result<(), Refusal> {
+        let old = request.old::<Self>().map(|old| (old.confirmed, &*old.rules));
+        self.confirmed = request.context.confirms(&self.rules, old);
+        Ok(())
+    }
+
     fn validate(&self, _request: &Request<'_>, report: &mut Report) {
         rbac::check_role(&self.rules, Scope::Namespace, report);
     }
@@ -24,6 +30,8 @@ impl Handler for v1::Role {
 
 impl Handler for v1::ClusterRole {
     fn prepare(&mut self, request: &Request<'_>, _report: &mut Report) -> Result<(), Refusal> {
+        let old = request.old::<Self>().map(|old| (old.confirmed, &*old.rules));
+        self.confirmed = request.context.confirms(&self.rules, old);
         self.aggregated_rules =
             request.old::<Self>().map(|old| old.aggregated_rules.clone()).unwrap_or_default();
         Ok(())

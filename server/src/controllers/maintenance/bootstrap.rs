@@ -392,7 +392,6 @@ pub(super) fn role(name: &str, rules: &[PolicyRule]) -> Object {
     ClusterRole {
         metadata: Some(metadata_named(name)),
         rules: rules.to_vec(),
-        aggregation_rule: standard_objects::aggregation_rule(name),
         ..Default::default()
     }
     .into_object()

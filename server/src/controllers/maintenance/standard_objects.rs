@@ -22,15 +22,13 @@ use super::{
     node_health::reference,
 };
 use crate::{
-    admission::KUBERNETES_NAMESPACES,
+    admission::{KUBERNETES_NAMESPACES, role_confirmation::CONFIRMED},
     controllers::{
         events::{EventType, NewEvent},
         leader::Write,
     },
 };
 
-/// With the value `true`, lets a binding or an aggregated role take effect.
-const CONFIRMED: &str = "boss.dev/confirmed";
 /// With the value `false`, keeps `view` or `edit` from aggregating other roles.
 const AUTOUPDATE: &str = "rbac.authorization.kubernetes.io/autoupdate";
 const AGGREGATE_TO: &str = "rbac.authorization.k8s.io/aggregate-to-";
@@ -57,7 +55,7 @@ pub(super) fn plan(view: &View) -> Plan {
 }
 
 /// Returns the aggregation rule of a built-in role. `admin` already allows everything.
-pub(super) fn aggregation_rule(role: &str) -> Option<AggregationRule> {
+fn aggregation_rule(role: &str) -> Option<AggregationRule> {
     let sources: &[&str] = match role {
         "view" => &["view"],
         "edit" => &["edit", "view"],
