@@ -30,6 +30,8 @@ use crate::{
 
 const NAME: &str = "kube-root-ca.crt";
 const CA_KEY: &str = "ca.crt";
+/// Each round scans all namespaces, so a burst of changes must not cause a round for each.
+const BATCH_DELAY: Duration = Duration::from_millis(50);
 /// How soon a new CA, a raised quota or a raised apply version is noticed.
 const RESYNC_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -68,6 +70,7 @@ impl Controller for RootCa {
 
     async fn changed(&mut self) {
         self.changes.next_matching(is_relevant).await;
+        tokio::time::sleep(BATCH_DELAY).await;
     }
 }
 
@@ -89,7 +92,11 @@ fn mounts_bundle(record: &Record) -> bool {
 fn plan(view: &View, bundle: &str) -> (Vec<Key>, Vec<Write>) {
     let pending =
         Selector::parse(Kind::Pod, "", "status.phase=Pending").expect("the selector is valid");
-    let waiting = view.candidates(Kind::Pod, None, &pending, None).filter(|pod| mounts_bundle(pod));
+    let lacks_bundle =
+        |namespace: &str| view.get(&Key::new(Kind::ConfigMap, namespace, NAME)).is_none();
+    let waiting = view
+        .candidates(Kind::Pod, None, &pending, None)
+        .filter(|pod| lacks_bundle(&pod.key.namespace) && mounts_bundle(pod));
     let needed: BTreeSet<&str> =
         waiting.map(|pod| &*pod.key.namespace).chain(KUBERNETES_NAMESPACES).collect();
     let namespaces =

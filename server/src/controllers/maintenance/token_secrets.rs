@@ -129,13 +129,15 @@ impl Controller for TokenSecrets {
 
     async fn changed(&mut self) {
         if self.awaits_account {
-            self.changes
-                .next_matching(|event| event.kind == EventKind::Added || is_relevant(event))
-                .await;
+            self.changes.next_matching(|event| is_new_account(event) || is_relevant(event)).await;
         } else {
             self.changes.next_matching(is_relevant).await;
         }
     }
+}
+
+fn is_new_account(event: &Event) -> bool {
+    event.kind == EventKind::Added && event.record.kind() == Kind::ServiceAccount
 }
 
 fn is_relevant(event: &Event) -> bool {
