@@ -12,6 +12,7 @@ use boss_proto::v1;
 use prost::Message;
 use ring::digest::{Context, SHA256};
 use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
 
 use super::{
     Area,
@@ -70,9 +71,11 @@ impl Images {
     ) -> Result<Vec<String>, Error> {
         let dir = self.build_dir(Area::Contexts, namespace);
         let _permit = self.unpacking().await?;
+        let cancelled = CancellationToken::new();
+        let _cancel_on_drop = cancelled.clone().drop_guard();
         self.run_build_task(move |_| {
             let tree = open(&dir, &manifest)?;
-            Ok(copies.iter().map(|copy| checksum(&tree, copy).to_string()).collect())
+            Ok(copies.iter().map(|copy| checksum(&tree, copy, &cancelled).to_string()).collect())
         })
         .await
     }
@@ -154,9 +157,10 @@ pub(super) fn check_present(tree: &Tree) -> io::Result<()> {
     if tree.entries().values().any(is_missing) { Err(expired()) } else { Ok(()) }
 }
 
-pub(super) fn checksum(tree: &Tree, copy: &Copy) -> Digest {
+/// `cancelled` ends the work when no caller waits for the result.
+fn checksum(tree: &Tree, copy: &Copy, cancelled: &CancellationToken) -> Digest {
     let mut hash = Context::new(&SHA256);
-    for source in &copy.sources {
+    for source in copy.sources.iter().take_while(|_| !cancelled.is_cancelled()) {
         let CopySource::Path { pattern, .. } = source else { continue };
         let selected = select::for_each(tree, copy, pattern, |found| {
             hash_entry(&mut hash, &Path::new("/").join(&found.name), &found.entry);

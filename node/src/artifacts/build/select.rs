@@ -14,6 +14,9 @@ use super::{
     tree::{Entry, Tree},
 };
 
+/// The limit for one source. Symbolic links let each of its matches visit the whole tree.
+const VISITED_MAX: usize = if cfg!(test) { 10_000 } else { 4_000_000 };
+
 /// One match of a source.
 pub(super) struct Selection {
     /// The file name before symbolic links are followed.
@@ -36,18 +39,19 @@ pub(super) fn for_each(
         None => ("/", pattern.trim_matches('/')),
     };
     let filter = Filter::new(include, &copy.exclude);
+    let mut visited = 0;
     for path in expand(tree, pattern)? {
         if !include.is_empty() && !has_wildcards(include) {
             find(tree, &path.join(include))?;
         }
-        visit(select(tree, &path, &filter)?)?;
+        visit(select(tree, &path, &filter, &mut visited)?)?;
     }
     Ok(())
 }
 
 /// Selects a path with all its contents.
 pub(super) fn all(tree: &Tree, path: &Path) -> io::Result<Selection> {
-    select(tree, path, &Filter::new("", &[]))
+    select(tree, path, &Filter::new("", &[]), &mut 0)
 }
 
 /// Chooses among the contents of a directory.
@@ -109,12 +113,19 @@ fn find(tree: &Tree, path: &Path) -> io::Result<(PathBuf, Entry)> {
     Err(path_error(path, problem))
 }
 
-fn select(tree: &Tree, path: &Path, filter: &Filter) -> io::Result<Selection> {
+fn select(tree: &Tree, path: &Path, filter: &Filter, visited: &mut usize) -> io::Result<Selection> {
     let (root, entry) = find(tree, path)?;
     let mut contents = Tree::default();
     let mut pending = Vec::from_iter(entry.is_dir().then(PathBuf::new));
     while let Some(dir) = pending.pop() {
         for (name, child) in tree.list(&root.join(&dir))? {
+            *visited += 1;
+            if *visited > VISITED_MAX {
+                return Err(path_error(
+                    path,
+                    "the source matches too many files: name fewer, or use .dockerignore",
+                ));
+            }
             let relative = dir.join(name);
             if child.is_dir() && filter.may_accept_below(&relative) {
                 pending.push(relative.clone());

@@ -181,3 +181,13 @@ async fn steps_survive_a_restart_and_a_torn_journal_and_need_no_journal_after_a_
     assert!(!journal.exists());
     assert!(uids.iter().all(|uid| open(dir.path()).snapshot(uid).is_some()));
 }
+
+#[tokio::test]
+async fn many_links_to_the_whole_context_are_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let images = open(dir.path());
+    let names: Vec<_> = (0..200).map(|index| format!("link-{index}")).collect();
+    let files: Vec<_> = names.iter().map(|name| (name.as_str(), &b"->."[..])).collect();
+    let error = run(&images, "COPY * /x/", from_context(&images, &files).await).await.unwrap_err();
+    assert!(error.to_string().contains("too many files"), "{error}");
+}
