@@ -281,6 +281,7 @@ class Jupyter(Case):
     def test_kernels_have_magics_charts_and_state(self):
         run = self.create("python:3.12").run_code
         self.check_results(run)
+        self.assertEqual(run("print('a', end='', flush=True); print('b')").logs.stdout, ["ab\n"])
         self.assertIn("Wall time", run("%%time\nx = 6").logs.stdout[0])
         self.assertRaises(e2b.TimeoutException, run, "while True: pass", timeout=2)
         self.assertEqual(run("x").text, "6")
@@ -305,6 +306,7 @@ class Tools(Case):
         box, hosts = self.create(), self.enterContext(tempfile.NamedTemporaryFile("w"))
         print("127.0.0.1", box.get_host(49999).split(":")[0], file=hosts, flush=True)
         code = f"from e2b_code_interpreter import Sandbox; print(Sandbox.connect('{box.sandbox_id}').run_code('6 * 7').text)"
+        code += "\nwith Sandbox.create() as own: own.files.write('a', 'b'); assert own.commands.run('cat a').stdout == 'b'"
         script = 'mount --bind "$0" /etc/hosts && "$OLDER_SDK" -c "$1"'
         self.assertEqual(subprocess.check_output(["unshare", "--mount", "sh", "-c", script, hosts.name, code]), b"42\n")
 
@@ -450,6 +452,14 @@ class Templates(Case):
         self.assertRaisesRegex(e2b.SandboxException, "does not exist", Sandbox.create, "tagged:" + "0" * 36)
         Sandbox.delete_snapshot("tagged")
         self.assertFalse(e2b.Template.exists("tagged"))
+
+    def test_a_tag_keeps_a_snapshot_whose_first_name_is_deleted(self):
+        source = self.create(IMAGE)
+        source.files.write("file", "kept")
+        source.create_snapshot(name="saved:v1")
+        e2b.Template.assign_tags("saved:v1", "stable")
+        Sandbox.delete_snapshot("saved:v1")
+        self.assertEqual(self.create("saved:stable").files.read("file"), "kept")
 
 
 class Tenants(Case):

@@ -239,8 +239,14 @@ pub(super) async fn delete(call: &RestRequest, name: &str) -> Reply {
     }
     let all = list_templates(call, label_of(name)).await?;
     let api = call.caller.client.api::<v1::PodSnapshot>(&*call.caller.namespace);
+    let tagged = Box::pin(tags::tagged_snapshots(call)).await?;
     for stored in &all {
-        api.delete(&stored.metadata.name, &DeleteOptions::default()).await?;
+        // Another tag keeps the files, unless the caller names the snapshot by its id.
+        if tagged.contains(&stored.metadata.name) && stored.metadata.name != name {
+            remove_label(call, stored, name).await?;
+        } else {
+            api.delete(&stored.metadata.name, &DeleteOptions::default()).await?;
+        }
     }
     if all.is_empty() && built.is_empty() {
         Err(not_found(name))

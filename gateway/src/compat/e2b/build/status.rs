@@ -158,6 +158,10 @@ pub(in crate::compat::e2b) async fn status(
             report.state()
         }
     };
+    if state == "ready" {
+        // A caller who may only read still gets the status.
+        let _ = Box::pin(tags::release_replaced(call, template)).await;
+    }
     let timestamp = pods::rfc3339(&lifetime::timestamp(call.api.clock().unix_millis()));
     let lines: Vec<&str> = report.log().into_iter().skip(offset).collect();
     let entry = |line| json!({ "timestamp": timestamp, "message": line, "level": "info" });

@@ -21,6 +21,8 @@ if TYPE_CHECKING:
     from boss_supervisor import Call
 
 START_SECONDS = 120
+# More than IPython's flush interval of 0.2 seconds.
+REST_OF_LINE_SECONDS = 0.5
 # How often a silent execution checks for a cancellation.
 POLL_SECONDS = 0.2
 # How long to wait for output that a kernel sends after it has become idle.
@@ -109,6 +111,7 @@ class JupyterKernel:
         self.language = self.manager.kernel_spec.language.lower()
         self.client = self.manager.client()
         self.count = 0
+        self.unread: Any = None
 
     def connect(self) -> None:
         self.client.start_channels(hb=False)
@@ -156,7 +159,7 @@ class JupyterKernel:
             if call and has_begun and call.should_interrupt():
                 self.manager.interrupt_kernel()
             try:
-                message = self.client.get_iopub_msg(timeout=POLL_SECONDS)
+                message = self.next_message()
             except queue.Empty:
                 if self.process.poll() is not None:
                     raise EOFError from None
@@ -173,6 +176,20 @@ class JupyterKernel:
             if call:
                 for translated in translate(kind, content):
                     call.write(encode(translated))
+
+    def next_message(self) -> Any:
+        """IPython sends output on a timer, which can fire within a `print`. This joins the two parts."""
+        message, self.unread = self.unread or self.client.get_iopub_msg(timeout=POLL_SECONDS), None
+        content = message["content"]
+        if self.language == "python" and message["msg_type"] == "stream" and not content["text"].endswith("\n"):
+            with contextlib.suppress(queue.Empty):
+                following = self.client.get_iopub_msg(timeout=REST_OF_LINE_SECONDS)
+                is_alike = all(following[key] == message[key] for key in ("msg_type", "parent_header"))
+                if is_alike and following["content"]["name"] == content["name"]:
+                    content["text"] += following["content"]["text"]
+                else:
+                    self.unread = following
+        return message
 
     def relay_late_output(self, call: Call) -> None:
         """Deno can report that it is idle before it sends a cell's output. That output precedes the result of the next cell."""

@@ -142,6 +142,27 @@ pub(super) async fn built(call: &RestRequest, name: &str) -> Result<Vec<Version>
     Ok(versions)
 }
 
+/// The names of the snapshots that templates' ImageTags refer to.
+pub(super) async fn tagged_snapshots(call: &RestRequest) -> Result<BTreeSet<String>, Problem> {
+    let versions = select(call, format!("{API_LABEL}={API}")).await?;
+    Ok(versions.into_iter().map(|version| version.snapshot).collect())
+}
+
+/// Takes the names of a built template from the snapshots that had them, as those of 0.3.0 do.
+pub(in crate::compat::e2b) async fn release_replaced(
+    call: &RestRequest,
+    template: &str,
+) -> Result<(), Problem> {
+    for version in built(call, template).await? {
+        for older in list_templates(call, label_of(&version.name)).await? {
+            if older.source.starts_with(BUILDER_PREFIX) {
+                remove_label(call, &older, &version.name).await?;
+            }
+        }
+    }
+    Ok(())
+}
+
 /// All versions of all templates, sorted by name.
 async fn all(call: &RestRequest) -> Result<Vec<Version>, Problem> {
     let selector = format!("{API_LABEL}={API}");
