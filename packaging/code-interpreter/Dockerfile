@@ -7,7 +7,8 @@ FROM $BASE
 
 ENV LANG=C.UTF-8 PIP_BREAK_SYSTEM_PACKAGES=1 PIP_DISABLE_PIP_VERSION_CHECK=1 DENO_NO_UPDATE_CHECK=1
 
-RUN apt-get update \
+# Java does not install without the directory for manual pages, which slim images may lack.
+RUN mkdir -p /usr/share/man/man1 && apt-get update \
     && DEBIAN_FRONTEND=noninteractive apt-get install -y --no-install-recommends \
         ca-certificates curl default-jdk-headless git procps python-is-python3 python3-pip r-cran-irkernel sudo \
     && rm -rf /var/lib/apt/lists/*
