@@ -19,3 +19,8 @@ Replicas, completions and grace periods: ['spec.(replicas|parallelism|completion
 Services do not support SCTP: ['^services .*protocol="SCTP"']
 Label selectors have no: ['labelSelector=a>1']
 An empty `reclaimPolicy`: ['reclaimPolicy=""']
+must be in its object's namespace: ['^events regarding.namespace=']
+its `count` is at least 1: ['^events count=(null|0)']
+A `mountPath` has no colon: ['mountPath="a:b"']
+a port of an EndpointSlice is not negative: ['^endpointslices ports.0.port=-1']
+Cluster-scoped kinds cannot be selected: ['^(clusterroles|\w+classes) fieldSelector=,metadata.namespace=']

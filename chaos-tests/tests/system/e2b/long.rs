@@ -58,7 +58,7 @@ fn jupyter_kernels_the_cli_and_an_older_sdk_work() {
             ("NODE", Clients::path("node")),
             ("E2B_CLI", tool("node_modules/.bin/e2b")),
             ("NO_UPDATE_NOTIFIER", "1".into()),
-            ("OLDER_SDK", tool("harbor/bin/python")),
+            ("OLDER_SDK", tool("older-sdk/bin/python")),
         ]);
         let python = client(&cluster, "python", variables);
         succeed(&python, &["-B", &script("sdk.py"), "Jupyter", "Tools"]).await;

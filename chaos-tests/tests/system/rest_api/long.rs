@@ -16,8 +16,7 @@ fn prometheus_in_a_pod_follows_its_targets_by_endpoint_slices_and_endpoints() {
         let file = cluster.dir().join("prometheus.yaml");
         fs::write(&file, manifest).unwrap();
         clients.kubectl(&format!("apply -f {}", file.display())).await;
-        let query =
-            "-n monitoring exec prometheus-0 -- wget -qO- http://127.0.0.1:9090/api/v1/targets";
+        let query = "-n monitoring exec prometheus-0 -- busybox wget -qO- http://127.0.0.1:9090/api/v1/targets";
         let query: Vec<_> = query.split(' ').collect();
         for replicas in [2, 1] {
             clients

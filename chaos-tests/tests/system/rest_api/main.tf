@@ -42,7 +42,7 @@ resource "kubernetes_pod_v1" "one" {
     termination_grace_period_seconds = 1
     container {
       name              = "main"
-      image             = "localhost/busybox"
+      image             = "localhost/shell"
       image_pull_policy = "Never"
       command           = ["sleep", "600"]
     }
@@ -62,7 +62,7 @@ resource "kubernetes_deployment_v1" "web" {
         termination_grace_period_seconds = 1
         container {
           name              = "main"
-          image             = "localhost/busybox"
+          image             = "localhost/shell"
           image_pull_policy = "Never"
           command           = ["sleep", "600"]
         }
@@ -93,7 +93,7 @@ resource "kubernetes_manifest" "job" {
         restartPolicy = "Never"
         containers = [{
           name          = "main"
-          image         = "localhost/busybox"
+          image         = "localhost/shell"
           resources     = { limits = { cpu = "500m" } }
           livenessProbe = { tcpSocket = { port = 80 } }
         }]

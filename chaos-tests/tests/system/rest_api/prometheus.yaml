@@ -39,7 +39,7 @@ spec:
       serviceAccountName: prometheus
       containers:
         - name: prometheus
-          image: localhost/busybox
+          image: localhost/shell
           imagePullPolicy: Never
           command: [/programs/ld.so, --library-path, /programs, /programs/prometheus]
           args: [--config.file=/config/prometheus.yml, --storage.tsdb.path=/tmp/data]
