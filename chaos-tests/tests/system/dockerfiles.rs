@@ -81,7 +81,13 @@ mod long {
     }
 
     async fn compare(path: &str, directory: &Path) {
-        assert!(Command::new("ip").args(["link", "set", "lo", "up"]).status().unwrap().success());
+        assert!(
+            Command::new("ip")
+                .args(["link", "set", "lo", "up"])
+                .status()
+                .expect("ip is installed")
+                .success()
+        );
         let cluster = containers::cluster(Spec { servers: 1, ..Spec::default() }).await;
         let mut script = Command::new(format!("{CRATE}/../.ci/container-daemon"));
         let daemon = Process::spawn(script.arg("docker").arg(directory).env("PATH", path))

@@ -55,7 +55,7 @@ async fn wait_for_sealing_key(registry: &mut Registry) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn the_largest_objects_are_stored_through_every_server_and_one_byte_more_is_refused() {
-    let cluster = Cluster::prepare_for_large_messages(2).start_all().await;
+    let cluster = Cluster::prepare_with_long_timeouts(2).start_all().await;
     wait_for_sealing_key(&mut cluster.admin(0)).await;
     eventually("apply version 9", || async {
         let large = account(metadata("first", ANNOTATIONS_BYTES_MAX));
@@ -137,7 +137,7 @@ async fn the_largest_objects_are_stored_through_every_server_and_one_byte_more_i
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_objects_are_refused_until_every_server_has_apply_version_9() {
     const OLD_LIMIT: usize = 64 * 1024;
-    let mut cluster = Cluster::prepare_for_large_messages(2);
+    let mut cluster = Cluster::prepare_with_long_timeouts(2);
     cluster.configs[1].apply_version_max = ApplyVersion::WITH_DISRUPTION_BUDGETS;
     let cluster = cluster.start_all().await;
     wait_for_sealing_key(&mut cluster.admin(0)).await;

@@ -64,7 +64,7 @@ async fn send(
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_oversized_write_on_a_stream_is_rejected_without_affecting_the_others() {
-    let cluster = Cluster::prepare_for_large_messages(3).start_all().await;
+    let cluster = Cluster::prepare_with_long_timeouts(3).start_all().await;
     for index in 0..3 {
         let mut registry = cluster.admin(index);
         let small = Streamed::Create(create_map(format!("small-{index}"), 1));
@@ -89,7 +89,7 @@ async fn an_oversized_write_on_a_stream_is_rejected_without_affecting_the_others
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn writes_before_an_oversized_message_are_acknowledged_on_every_server() {
-    let cluster = Cluster::prepare_for_large_messages(3).start_all().await;
+    let cluster = Cluster::prepare_with_long_timeouts(3).start_all().await;
     for index in 0..3 {
         let mut registry = cluster.admin(index);
         let creates = [

@@ -314,7 +314,7 @@ fn config(name: &str, value: &str) -> Object {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn streamed_writes_are_acknowledged_in_order_and_fail_individually() {
-    let cluster = Cluster::prepare_for_large_messages(3).start_all().await;
+    let cluster = Cluster::prepare_with_long_timeouts(3).start_all().await;
     for index in 0..3 {
         let mut registry = cluster.admin(index);
         let name = format!("c{index}");

@@ -382,7 +382,7 @@ async fn retry_on_no_leader<T>(mut call: impl AsyncFnMut() -> Result<T, tonic::S
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn key_rotation_reseals_all_secrets_under_load_without_failed_requests() {
-    let cluster = Cluster::start(3).await;
+    let cluster = Cluster::prepare_with_long_timeouts(3).start_all().await;
     create_when_key_is_active(&mut cluster.admin(0), &manifest(CANARY)).await;
     let load = Load::new(&cluster);
     let rotating = async {

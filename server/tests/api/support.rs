@@ -73,7 +73,7 @@ impl Cluster {
     /// Prepares a cluster with long election timeouts, without starting it. All servers share the
     /// test's threads, which a debug build blocks for a while on a message of several MiB, or on
     /// an entry of a thousand writes.
-    pub(crate) fn prepare_for_large_messages(count: u64) -> Self {
+    pub(crate) fn prepare_with_long_timeouts(count: u64) -> Self {
         let mut cluster = Self::prepare(count);
         cluster.configs.iter_mut().for_each(|config| config.profile = ElectionProfile::SlowDisk);
         cluster
