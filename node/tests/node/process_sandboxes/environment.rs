@@ -27,12 +27,13 @@ async fn the_environment_is_the_specs_and_nothing_else() {
 async fn the_program_has_its_own_session_and_only_three_descriptors() {
     let dir = tempfile::tempdir().unwrap();
     let runtime = provider(dir.path());
-    let text = "cut -d' ' -f1,6 /proc/$$/stat; ls /proc/$$/fd | tr '\\n' ' '; echo; grep NoNewPrivs /proc/self/status; \
+    // No pipeline: `ls` could see the pipe before the shell has closed its ends.
+    let text = "cut -d' ' -f1,6 /proc/$$/stat; ls -m /proc/$$/fd; grep NoNewPrivs /proc/self/status; \
                 grep SigBlk /proc/self/status; grep SigIgn /proc/self/status";
     let (_, lines) = run_to_end(&runtime, &script("fds", text)).await;
     let (pid, session) = lines[0].split_once(' ').unwrap();
     assert_eq!(pid, session);
-    assert_eq!(lines[1].trim(), "0 1 2");
+    assert_eq!(lines[1], "0, 1, 2");
     assert!(lines[2].ends_with('1'), "{}", lines[2]);
     for line in &lines[3..5] {
         let mask = u64::from_str_radix(line.split_whitespace().next_back().unwrap(), 16).unwrap();
