@@ -1,0 +1,1 @@
+//! An SSH server that reaches a sandbox through the sandbox API.
