@@ -116,6 +116,10 @@ words! {
         Dns = "dnsConfig",
         /// Egress rules.
         Egress = "network.egress",
+        /// Credentials that the node adds to requests.
+        Credentials = "network.credentials",
+        /// An upstream HTTP or SOCKS proxy.
+        UpstreamProxy = "network.proxy",
         /// Network policies. No pod requests this feature; a policy's status names the nodes that
         /// lack it.
         NetworkPolicy = "networkPolicy",
@@ -335,6 +339,16 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
     let expiry_feature = expired_state.and_then(Feature::of_run_state);
     for (is_used, feature, field) in [
         (limits_egress, Feature::Egress, "spec.network.egress"),
+        (
+            !crate::credentials::of(spec).is_empty(),
+            Feature::Credentials,
+            "spec.network.credentials",
+        ),
+        (
+            crate::credentials::upstream_of(spec).is_some(),
+            Feature::UpstreamProxy,
+            "spec.network.proxy",
+        ),
         (has_toleration_seconds, Feature::TolerationSeconds, "spec.tolerations"),
         (!image_pull_secrets.is_empty(), Feature::PullSecrets, "spec.imagePullSecrets"),
         (state_feature.is_some(), state_feature.unwrap_or(Feature::Stop), "spec.runState"),

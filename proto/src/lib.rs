@@ -8,6 +8,7 @@ pub mod autoscaling;
 pub mod builds;
 pub mod claims;
 pub mod commands;
+pub mod credentials;
 pub mod custom;
 pub mod defaults;
 pub mod disk_speed;

@@ -28,7 +28,7 @@ pub fn of(namespace: &str, spec: &PodSpec) -> BTreeSet<Key> {
 pub const REMOTE_SECRET: &str = "remote-cluster";
 
 /// Whether the pod's node needs this object from the pod's namespace, either to expose it to
-/// containers, to pull images, or to run the pod in another cluster.
+/// containers, to pull images, for its proxy, or to run the pod in another cluster.
 #[must_use]
 pub fn names(spec: &PodSpec, kind: Kind, name: &str) -> bool {
     let is_pull_secret = spec.image_pull_secrets.iter().any(|secret| secret.name == name);
@@ -36,6 +36,7 @@ pub fn names(spec: &PodSpec, kind: Kind, name: &str) -> bool {
         name == REMOTE_SECRET && spec.sandbox_class == crate::intent::SandboxClass::Remote.as_str();
     referenced_objects(spec).any(|reference| reference == (kind, name))
         || (kind == Kind::Secret && (is_pull_secret || is_remote_secret))
+        || (kind == Kind::Secret && crate::credentials::secret_names(spec).contains(name))
 }
 
 /// Returns a pod's image pull secrets. They are not exposed to containers and each is sent only to
@@ -152,7 +153,7 @@ pub fn spec_of(object: &Object) -> Option<&PodSpec> {
 
 /// Whether two specs are equal, ignoring the node and the fields that control whether and how long
 /// the pod runs. Binding sets the node, and manifests omit it.
-fn is_same_spec(before: &PodSpec, after: &PodSpec) -> bool {
+pub(crate) fn is_same_spec(before: &PodSpec, after: &PodSpec) -> bool {
     let comparable = |spec: &PodSpec| PodSpec {
         node_name: String::new(),
         run_state: String::new(),

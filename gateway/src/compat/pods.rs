@@ -49,8 +49,11 @@ pub(super) fn new(settings: &Settings, params: &PodParams<'_>) -> v1::Pod {
     let spec = pod.spec.get_or_insert_default();
     spec.sandbox_class = settings.class.to_string();
     spec.host_users = (settings.class == SandboxClass::Container).then_some(false);
-    spec.network =
-        Some(v1::Network { mode: NetworkMode::Nat.to_string(), egress: params.egress.clone() });
+    spec.network = Some(v1::Network {
+        mode: NetworkMode::Nat.to_string(),
+        egress: params.egress.clone(),
+        ..Default::default()
+    });
     for container in &mut spec.containers {
         container.image_pull_policy = "IfNotPresent".to_owned();
         container.resources = Some(v1::Resources {

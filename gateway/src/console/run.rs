@@ -69,7 +69,7 @@ fn fill(spec: &mut v1::PodSpec, form: Form, class: SandboxClass, is_image_based:
     spec.sandbox_class = form.class;
     spec.restart_policy = RestartPolicy::Never.to_string();
     spec.termination_grace_period_seconds = Some(GRACE_SECONDS);
-    let network = v1::Network { mode: form.network, egress: form.egress };
+    let network = v1::Network { mode: form.network, egress: form.egress, ..Default::default() };
     spec.network = Some(network).filter(|network| !network.mode.is_empty());
     spec.expiry = form
         .expires_seconds

@@ -104,7 +104,9 @@ fn default_network_mode(class: SandboxClass, spec: &PodSpec) -> NetworkMode {
         SandboxClass::Process => NetworkMode::Host,
         SandboxClass::Remote => NetworkMode::None,
         SandboxClass::Container | SandboxClass::Wasm | SandboxClass::Microvm | SandboxClass::Vm => {
-            let needs_address = has_egress_rules || ports.any(|port| port.host_port != 0);
+            let needs_address = has_egress_rules
+                || crate::credentials::needs_proxy(spec)
+                || ports.any(|port| port.host_port != 0);
             if needs_address { NetworkMode::Nat } else { NetworkMode::None }
         }
     }

@@ -38,7 +38,7 @@ pub(super) fn mark_for_defaulting(manifest: &mut Value) {
 #[must_use]
 pub fn open_network() -> Network {
     let egress = ["0.0.0.0/0", "::/0"].map(str::to_owned).to_vec();
-    Network { mode: NetworkMode::Nat.as_str().to_owned(), egress }
+    Network { mode: NetworkMode::Nat.as_str().to_owned(), egress, ..Default::default() }
 }
 
 pub(super) fn adapt_spec(spec: &mut Map<String, Value>) {

@@ -227,7 +227,8 @@ fn authorize_references(
         return Ok(());
     };
     let stored = registry.get(key).map(|record| &*record.object);
-    for reference in references::newly_given(stored, pod) {
+    let credentials = boss_proto::credentials::newly_used(stored, pod);
+    for reference in references::newly_given(stored, pod).into_iter().chain(credentials) {
         let decision = registry.authorize(caller, &Attributes::to_reference(&reference));
         if !decision.allowed && !registry.is_free_to_reference(&reference) {
             return Err(forbidden(&format!("the pod is given {reference}: {}", decision.reason)));

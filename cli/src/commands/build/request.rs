@@ -151,7 +151,11 @@ fn template(args: &args::Build) -> v1::PodTemplateSpec {
             resources,
             ..Default::default()
         }],
-        network: mode.map(|mode| v1::Network { mode, egress: args.egress.clone() }),
+        network: mode.map(|mode| v1::Network {
+            mode,
+            egress: args.egress.clone(),
+            ..Default::default()
+        }),
         sandbox_class: args.class.clone().unwrap_or_default(),
         runtime_class_name: args.runtime.clone().unwrap_or_default(),
         ..Default::default()

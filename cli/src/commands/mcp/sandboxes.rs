@@ -142,7 +142,11 @@ impl<'a> Sandboxes<'a> {
             None => "none",
         };
         let spec = pod.spec.get_or_insert_default();
-        spec.network = Some(v1::Network { mode: mode.to_owned(), egress: egress.clone() });
+        spec.network = Some(v1::Network {
+            mode: mode.to_owned(),
+            egress: egress.clone(),
+            ..Default::default()
+        });
         spec.sandbox_class = class.clone().unwrap_or_default();
         spec.runtime_class_name = provider.runtime.clone().unwrap_or_default();
         spec.isolation = provider.isolation.clone().unwrap_or_default();

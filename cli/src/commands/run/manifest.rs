@@ -257,7 +257,7 @@ fn network(class: SandboxClass, args: &args::Run, has_networks: bool) -> Option<
         None if class == SandboxClass::Wasm && needs_network => nat(),
         None => return None,
     };
-    Some(Network { mode, egress: args.egress.clone() })
+    Some(Network { mode, egress: args.egress.clone(), ..Default::default() })
 }
 
 fn volumes(texts: &[String]) -> Result<(Vec<Volume>, Vec<VolumeMount>), Failure> {

@@ -130,7 +130,11 @@ fn fill_spec(spec: &mut PodSpec) {
     }
     clear_if_default(&mut spec.isolation, Isolation::Namespaced.as_str());
     let default_network = if spec.host_network {
-        v1::Network { mode: NetworkMode::Host.as_str().to_owned(), egress: Vec::new() }
+        v1::Network {
+            mode: NetworkMode::Host.as_str().to_owned(),
+            egress: Vec::new(),
+            ..Default::default()
+        }
     } else {
         kubernetes::open_network()
     };

@@ -54,7 +54,11 @@ pub(super) fn pod(spec: &Spec, record: &Record) -> v1::Pod {
         sandbox_class: SandboxClass::Container.to_string(),
         restart_policy: RestartPolicy::Never.to_string(),
         hostname: container.hostname.replace('.', "-"),
-        network: Some(v1::Network { mode: mode.to_string(), egress: container.egress.clone() }),
+        network: Some(v1::Network {
+            mode: mode.to_string(),
+            egress: container.egress.clone(),
+            ..Default::default()
+        }),
         automount_service_account_token: Some(false),
         security_context: (!groups.is_empty()).then(|| v1::PodSecurityContext {
             supplemental_groups: groups.clone(),
