@@ -116,6 +116,10 @@ words! {
         Dns = "dnsConfig",
         /// Egress rules.
         Egress = "network.egress",
+        /// Egress deny lists.
+        EgressDeny = "network.deny",
+        /// Changing the network rules of a bound pod, and reading its egress log.
+        NetworkUpdate = "network.update",
         /// Credentials that the node adds to requests.
         Credentials = "network.credentials",
         /// An upstream HTTP or SOCKS proxy.
@@ -324,6 +328,7 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         exec_env: _,
     } = spec;
     let limits_egress = network.as_ref().is_some_and(|network| !network.egress.is_empty());
+    let denies_egress = network.as_ref().is_some_and(|network| !network.deny.is_empty());
     let has_toleration_seconds =
         tolerations.iter().any(|toleration| toleration.toleration_seconds.is_some());
     let has_custom_dns = match dns_policy.parse() {
@@ -339,6 +344,7 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
     let expiry_feature = expired_state.and_then(Feature::of_run_state);
     for (is_used, feature, field) in [
         (limits_egress, Feature::Egress, "spec.network.egress"),
+        (denies_egress, Feature::EgressDeny, "spec.network.deny"),
         (
             !crate::credentials::of(spec).is_empty(),
             Feature::Credentials,

@@ -136,3 +136,25 @@ impl Purpose for Volumes {
     type ToNode = ();
     type FromNode = v1::VolumesAnswer;
 }
+
+/// Waits until the node enforces a change of a pod's network.
+#[derive(Debug)]
+pub struct EnforceNetwork;
+
+impl Purpose for EnforceNetwork {
+    const NAME: &'static str = "enforce-network";
+    type Request = v1::EnforceNetworkRequest;
+    type ToNode = ();
+    type FromNode = ();
+}
+
+/// Reads the egress log of a pod, in parts.
+#[derive(Debug)]
+pub struct EgressLog;
+
+impl Purpose for EgressLog {
+    const NAME: &'static str = "egress-log";
+    type Request = ();
+    type ToNode = ();
+    type FromNode = v1::EgressLog;
+}

@@ -27,6 +27,7 @@ mod limits;
 mod merge;
 mod metadata;
 mod names;
+mod network_change;
 mod network_policies;
 mod node_restriction;
 mod owners;

@@ -10,6 +10,7 @@ mod exec_session;
 mod forward;
 mod images;
 pub mod liveness;
+mod pod_calls;
 mod pods;
 mod relay;
 mod session;

@@ -152,6 +152,7 @@ pub const FIELDS: &[(&str, Class)] = &[
     ("spec.network.mode", Class::Checked),
     // Can only restrict access.
     ("spec.network.egress", Class::Harmless),
+    ("spec.network.deny", Class::Harmless),
     // The egress list and NetworkPolicies also apply to connections through the node's proxy.
     ("spec.network.credentials", Class::Harmless),
     ("spec.network.proxy", Class::Harmless),
@@ -348,7 +349,9 @@ fn check_isolation(restricted: bool, spec: &PodSpec, report: &mut Report<'_>) {
 }
 
 fn check_network(network: Option<&Network>, report: &mut Report<'_>) {
-    let Some(Network { mode, egress: _, credentials: _, proxy: _ }) = network else { return };
+    let Some(Network { mode, egress: _, deny: _, credentials: _, proxy: _ }) = network else {
+        return;
+    };
     if mode.parse() == Ok(NetworkMode::Host) {
         report("spec.network.mode", "is host: the sandbox would share the host's network");
     }

@@ -99,7 +99,10 @@ pub fn isolation_of(class: SandboxClass) -> Isolation {
 /// needs its own address.
 fn default_network_mode(class: SandboxClass, spec: &PodSpec) -> NetworkMode {
     let mut ports = spec.containers.iter().flat_map(|container| &container.ports);
-    let has_egress_rules = spec.network.as_ref().is_some_and(|network| !network.egress.is_empty());
+    let has_egress_rules = spec
+        .network
+        .as_ref()
+        .is_some_and(|network| !network.egress.is_empty() || !network.deny.is_empty());
     match class {
         SandboxClass::Process => NetworkMode::Host,
         SandboxClass::Remote => NetworkMode::None,

@@ -37,7 +37,7 @@ impl AdmissionContext<'_> {
         }
     }
 
-    fn provider_of(&self, pod: &Record) -> Option<&Provider> {
+    pub(super) fn provider_of(&self, pod: &Record) -> Option<&Provider> {
         let name = pod.metadata().annotations.get(annotations::PROVIDER)?;
         let node = self.view.get(&Key::cluster(Kind::Node, pod.bound_to()?.as_str()))?.node()?;
         let providers = &node.status.as_ref()?.runtime_capabilities.as_ref()?.providers;

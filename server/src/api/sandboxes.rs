@@ -3,6 +3,7 @@
 //! a call that is retried.
 
 mod fork;
+mod network;
 mod restore;
 
 use std::{sync::Arc, time::Duration};
@@ -38,7 +39,7 @@ use crate::{
 /// The longest wait for a snapshot or for a pod to stop. The SDKs wait longer.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Serves forks and snapshot restores.
+/// Serves forks, snapshot restores, network updates and egress logs.
 #[derive(Clone)]
 pub struct SandboxesService {
     raft: Handle,
@@ -108,6 +109,24 @@ impl Sandboxes for SandboxesService {
             self.begin(&request, restore.sandbox.as_ref(), restore.request_id.as_ref()).await?;
         let (response, warnings) = Box::pin(call.restore(restore)).await?;
         Ok(with_warnings(response, &warnings))
+    }
+
+    async fn update_network(
+        &self,
+        request: Request<v1::UpdateNetworkRequest>,
+    ) -> Result<Response<v1::UpdateNetworkResponse>, Status> {
+        let update = request.get_ref();
+        let call = self.begin(&request, update.sandbox.as_ref(), None).await?;
+        let (response, warnings) = Box::pin(call.update_network(update)).await?;
+        Ok(with_warnings(response, &warnings))
+    }
+
+    async fn read_egress_log(
+        &self,
+        request: Request<v1::ReadEgressLogRequest>,
+    ) -> Result<Response<v1::EgressLog>, Status> {
+        let call = self.begin(&request, request.get_ref().sandbox.as_ref(), None).await?;
+        Ok(Response::new(Box::pin(call.read_egress_log()).await?))
     }
 }
 

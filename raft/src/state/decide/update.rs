@@ -19,7 +19,10 @@ use crate::state::{
     feasible::{self, frees_cpu, is_halted},
     outcome::Outcome,
     record::Record,
-    version::{IMMUTABLE_CONFIG_MAPS, INGRESS_AND_AUTOSCALER_STATUS, STOP_FREES_PORTS, STOP_GRACE},
+    version::{
+        EXTENSIONS, IMMUTABLE_CONFIG_MAPS, INGRESS_AND_AUTOSCALER_STATUS, STOP_FREES_PORTS,
+        STOP_GRACE,
+    },
 };
 
 /// The group of node agents.
@@ -42,7 +45,7 @@ pub(super) fn decide(context: &OperationContext<'_>, update: &Update) -> DecideR
     if context.registry.apply_version() >= STOP_GRACE && !stored.is_terminating() {
         set_grace(&mut object, grace);
     }
-    check_immutable(stored, &object)?;
+    check_immutable(context, stored, &object)?;
     if context.registry.apply_version() >= IMMUTABLE_CONFIG_MAPS {
         check_config_map(stored, &object)?;
     }
@@ -295,11 +298,16 @@ fn check_ephemeral_containers(stored: &Record, object: &v1::Object) -> DecideRes
     }
 }
 
-fn check_immutable(stored: &Record, object: &v1::Object) -> DecideResult<()> {
+fn check_immutable(
+    context: &OperationContext<'_>,
+    stored: &Record,
+    object: &v1::Object,
+) -> DecideResult<()> {
     match (&stored.object.body, &object.body) {
         (Some(Body::Pod(before)), Some(Body::Pod(updated))) => {
             let empty = PodSpec::default();
             check_pod(
+                context,
                 before.spec.as_ref().unwrap_or(&empty),
                 updated.spec.as_ref().unwrap_or(&empty),
             )
@@ -345,7 +353,11 @@ fn check_config_map(stored: &Record, object: &v1::Object) -> DecideResult<()> {
 }
 
 /// The fields that determined a bound pod's placement are immutable.
-fn check_pod(before: &PodSpec, updated: &PodSpec) -> DecideResult<()> {
+fn check_pod(
+    context: &OperationContext<'_>,
+    before: &PodSpec,
+    updated: &PodSpec,
+) -> DecideResult<()> {
     if before.node_name != updated.node_name {
         return Err(invalid(
             "spec.nodeName",
@@ -359,12 +371,18 @@ fn check_pod(before: &PodSpec, updated: &PodSpec) -> DecideResult<()> {
     let resources = before.containers.iter().map(|container| &container.resources);
     let same_resources =
         resources.eq(updated.containers.iter().map(|container| &container.resources));
+    let same_network = match (&before.network, &updated.network) {
+        (Some(before), Some(updated)) if context.registry.apply_version() >= EXTENSIONS => {
+            before.mode == updated.mode
+        }
+        (before, updated) => before == updated,
+    };
     let placement_fields = [
         ("spec.sandboxClass", SandboxClass::resolve(before) != SandboxClass::resolve(updated)),
         ("spec.artifact.type", artifact_type(before) != artifact_type(updated)),
         ("spec.isolation", before.isolation != updated.isolation),
         ("spec.resources", before.resources != updated.resources),
-        ("spec.network", before.network != updated.network),
+        ("spec.network", !same_network),
         ("spec.nodeSelector", before.node_selector != updated.node_selector),
         ("spec.affinity", before.affinity != updated.affinity),
         ("spec.region", before.region != updated.region),

@@ -46,6 +46,7 @@ impl Handler for v1::Pod {
         if let (Some(stored), Some(old)) = (request.stored, request.old()) {
             pod::check_change(old, self, report);
             request.context.check_run_state(stored, self, report);
+            request.context.check_network_change(stored, self, report);
         }
     }
 

@@ -230,6 +230,8 @@ fn check_bound_change(stored: &PodSpec, new: &PodSpec, report: &mut Report) {
         active_deadline_seconds: stored.active_deadline_seconds,
         ephemeral_containers: stored.ephemeral_containers.clone(),
         exec_env: stored.exec_env.clone(),
+        // Reported by `check_network_change`.
+        network: stored.network.clone(),
         expiry: stored.expiry.clone(),
         idle: stored.idle.clone(),
         recovery: stored.recovery.clone(),

@@ -14,6 +14,7 @@ use super::Report;
 /// The number of name servers that resolvers read from `resolv.conf`.
 const NAMESERVERS_MAX: usize = 3;
 const SEARCHES_MAX: usize = 32;
+const DENY_MAX: usize = 1_024;
 
 pub(super) fn check(spec: &PodSpec, report: &mut Report) {
     for (field, name) in [("spec.hostname", &spec.hostname), ("spec.subdomain", &spec.subdomain)] {
@@ -43,12 +44,38 @@ pub(super) fn check(spec: &PodSpec, report: &mut Report) {
         let problem = format!("has no effect with spec.network.mode {mode}");
         report.add("spec.network.egress", problem, "use mode nat, or remove the field");
     }
+    if let Some(network) = &spec.network {
+        check_deny(&network.deny, mode, report);
+    }
     if spec.host_network
         && let Some(mode) = spec.network.as_ref().map(|network| &network.mode)
         && !matches!(mode.as_str(), "" | "host")
     {
         let problem = format!("is true, but spec.network.mode is {mode}");
         report.add("spec.hostNetwork", problem, "keep one of them");
+    }
+}
+
+fn check_deny(deny: &[String], mode: &str, report: &mut Report) {
+    let field = "spec.network.deny";
+    if deny.len() > DENY_MAX {
+        let problem = format!("has {} entries, the limit is {DENY_MAX}", deny.len());
+        report.add(field, problem, "use larger CIDRs or wildcards");
+        return;
+    }
+    if !deny.is_empty() && !matches!(mode, "" | "nat") {
+        let problem = format!("has no effect with spec.network.mode {mode}");
+        report.add(field, problem, "use mode nat, or remove the field");
+    }
+    for (index, target) in deny.iter().enumerate() {
+        let problem = match target.parse::<egress::Entry>() {
+            Ok(egress::Entry::Network { .. } | egress::Entry::Host { port: None, .. }) => continue,
+            Ok(egress::Entry::Host { .. }) => "has a port, but a name is denied in DNS".to_owned(),
+            Ok(_) => "is only valid in spec.network.egress".to_owned(),
+            Err(problem) => problem.to_string(),
+        };
+        let hint = "use a destination such as example.com, *.example.com or 10.0.0.0/8:25";
+        report.add(format!("{field}[{index}]"), format!("{target:?} {problem}"), hint);
     }
 }
 
