@@ -25,6 +25,7 @@ pub mod open_files;
 pub mod pki;
 pub mod proc_stat;
 pub mod process_tree;
+pub mod public_key;
 pub mod sealing;
 pub mod shares;
 pub mod signals;

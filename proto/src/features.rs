@@ -135,6 +135,11 @@ words! {
         PullSecrets = "pullSecrets",
         /// Image pull policies.
         PullPolicy = "imagePullPolicy",
+        /// Verification of image signatures.
+        ImageSignatures = "imageKeys",
+        /// The agent obeys the cluster's setting for the encryption of pod traffic. No pod requests
+        /// this feature.
+        NetworkEncryption = "networkEncryption",
         /// Snapshots of sandboxes, and sandboxes that start from one.
         Snapshots = "snapshots",
         /// Steps of image builds.
@@ -288,6 +293,7 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         ephemeral_containers: _,
         security_context: _,
         image_pull_secrets,
+        image_keys,
         run_state,
         host_users,
         // Admission converts this to the network mode, which providers declare separately.
@@ -357,6 +363,7 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         ),
         (has_toleration_seconds, Feature::TolerationSeconds, "spec.tolerations"),
         (!image_pull_secrets.is_empty(), Feature::PullSecrets, "spec.imagePullSecrets"),
+        (!image_keys.is_empty(), Feature::ImageSignatures, "spec.imageKeys"),
         (state_feature.is_some(), state_feature.unwrap_or(Feature::Stop), "spec.runState"),
         (expiry_feature.is_some(), expiry_feature.unwrap_or(Feature::Stop), "spec.expiry.action"),
         (idle.is_some(), Feature::Suspend, "spec.idle"),

@@ -72,6 +72,7 @@ impl Sandbox {
             container: self.container.clone(),
             replicas,
             ttl_seconds: ttl.map(|ttl| u32::try_from(ttl.as_secs()).unwrap_or(u32::MAX)),
+            ..Default::default()
         };
         let metadata = v1::ObjectMeta { namespace, name, labels, ..Default::default() };
         let new =

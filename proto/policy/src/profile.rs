@@ -222,6 +222,7 @@ pub const FIELDS: &[(&str, Class)] = &[
     ("spec.hostUsers", Class::Harmless),
     ("spec.shareProcessNamespace", Class::Harmless),
     ("spec.imagePullSecrets", Class::Harmless),
+    ("spec.imageKeys", Class::Harmless),
     ("spec.runState", Class::Harmless),
     ("spec.expiry", Class::Harmless),
     ("spec.idle", Class::Harmless),

@@ -151,7 +151,7 @@ impl Directory {
         let nodes = self.nodes.changes(&mut sent.nodes);
         let is_same_id = std::mem::replace(&mut sent.own_id, own_id) == own_id;
         let has_changes = !is_same_id || nodes.is_some() || !namespaces.is_empty();
-        has_changes.then_some(PeersUpdate { own_id, nodes, namespaces })
+        has_changes.then_some(PeersUpdate { own_id, nodes, namespaces, encryption: None })
     }
 }
 
@@ -172,6 +172,11 @@ fn node_row(id: u32, node: &Node, pod_cidr: Option<Prefix>) -> PeerNode {
         pod_cidr_address: pod_cidr.map_or(0, |range| range.first().to_bits()),
         pod_cidr_length: pod_cidr.map_or(0, |range| range.bits().into()),
         addresses: addresses.filter_map(octets).collect(),
+        public_key: node
+            .status
+            .as_ref()
+            .map(|status| status.wireguard_public_key.clone())
+            .unwrap_or_default(),
     }
 }
 

@@ -195,7 +195,7 @@ mod tests {
     fn node(id: u32) -> PeerNode {
         let pod_cidr_address = Ipv4Addr::new(10, 208, 0, 0).to_bits() + id * 1_024;
         let addresses = vec![vec![192, 0, 2, u8::try_from(id).unwrap()].into()];
-        PeerNode { id, pod_cidr_address, pod_cidr_length: 22, addresses }
+        PeerNode { id, pod_cidr_address, pod_cidr_length: 22, addresses, ..PeerNode::default() }
     }
 
     #[test]
@@ -207,6 +207,7 @@ mod tests {
             own_id: 1,
             nodes,
             namespaces: vec![table("web", true, &[pods])],
+            encryption: None,
         });
         let nodes = tables.nodes("own");
         let names: Vec<&str> =
@@ -219,7 +220,7 @@ mod tests {
 
         let nodes = Some(table("", false, &[PeerNode { id: 3, ..PeerNode::default() }]));
         let namespaces = vec![table("web", false, &[PeerPods { id: 2, runs: Vec::new() }])];
-        tables.apply(PeersUpdate { own_id: 1, nodes, namespaces });
+        tables.apply(PeersUpdate { own_id: 1, nodes, namespaces, encryption: None });
         assert_eq!((tables.nodes.len(), tables.namespaces.len()), (2, 0));
     }
 }

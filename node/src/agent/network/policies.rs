@@ -107,7 +107,8 @@ pub(crate) async fn open(
 ) -> Result<Streaming<NetworkRulesUpdate>, Option<Status>> {
     let mut client =
         NetworkRulesClient::new(connection).max_decoding_message_size(UPDATE_BYTES_MAX);
-    let opening = client.watch(session.request(WatchNetworkRulesRequest { with_peers: true }));
+    let request = WatchNetworkRulesRequest { with_peers: true, supports_encryption: false };
+    let opening = client.watch(session.request(request));
     Ok(tokio::time::timeout(session.stretch(OPEN_TIMEOUT), opening)
         .await
         .or(Err(None))??

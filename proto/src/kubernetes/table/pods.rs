@@ -60,6 +60,7 @@ fn spec() -> Vec<Row> {
                 "idle",
                 "candidateClasses",
                 "execEnv",
+                "imageKeys",
                 "isolation",
                 "network",
                 "onPartition",

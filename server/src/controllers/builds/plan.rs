@@ -104,7 +104,7 @@ impl Builder {
             image: image.to_owned(),
             docker_configs: self.docker_configs(),
             always_pull: self.spec.pull,
-            digest: String::new(),
+            ..Default::default()
         };
         let answer =
             self.engine.call(node, &self.key.namespace, Body::Inspect(call.clone())).await?;
