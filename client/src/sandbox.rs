@@ -34,6 +34,7 @@ mod ports;
 mod process;
 mod snapshots;
 mod stage;
+mod top;
 mod wait;
 
 use std::sync::Arc;
@@ -57,13 +58,14 @@ pub use self::{
     failure::Failure,
     file_operations::{FileReader, FileWatch, FileWriter, Files},
     files::{Download, Upload},
-    lifecycle::StartOptions,
+    lifecycle::{StartOptions, StopOptions},
     logs::{LogOptions, Logs},
     pipes::{Pipes, Reader, Writer},
     pool::{ClaimOptions, Claimed, Claims},
     ports::PortStream,
     process::{AttachInfo, AttachOptions, Event, ExitStatus, Input, Process},
     snapshots::{ForkOptions, SnapshotOptions},
+    top::ProcessInfo,
 };
 use crate::{Client, WriteOptions, client::malformed_response};
 

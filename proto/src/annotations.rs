@@ -3,6 +3,9 @@
 /// The grace period of a stop or a deletion, in seconds. It overrides the pod's own.
 pub const GRACE: &str = "boss.dev/deletion-grace-period-seconds";
 
+/// The number of the signal with which a stop begins. It overrides the containers' stop signals.
+pub const STOP_SIGNAL: &str = "boss.dev/stop-signal";
+
 /// Indicates that the pod's creator is about to attach and needs all of its output.
 pub const AWAITS_ATTACH: &str = "boss.dev/awaits-attach";
 

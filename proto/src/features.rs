@@ -72,6 +72,8 @@ words! {
         ReadinessProbes = "probes.readiness",
         /// Liveness probes.
         LivenessProbes = "probes.liveness",
+        /// A start period for readiness probes.
+        StartPeriod = "probes.startPeriodSeconds",
         /// postStart hooks.
         PostStart = "lifecycle.postStart",
         /// preStop hooks.
@@ -156,6 +158,10 @@ words! {
         Suspend = "suspend",
         /// Pods that have exited and are started again with their files.
         Restart = "restart",
+        /// Containers that keep their files when the restart policy restarts them.
+        KeepFiles = "keepFilesOnRestart",
+        /// A limit on consecutive restarts.
+        RestartLimit = "restartLimit",
         /// A deadline for the pod's running time.
         ActiveDeadline = "activeDeadlineSeconds",
         /// Stopping pods when their node loses contact with the cluster.
@@ -284,6 +290,8 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         affinity: _,
         region: _,
         restart_policy: _,
+        keep_files_on_restart,
+        restart_limit,
         termination_grace_period_seconds: _,
         containers: _,
         node_name: _,
@@ -367,6 +375,8 @@ fn collect_from_pod(spec: &PodSpec, features: &mut FeatureCollector) {
         (state_feature.is_some(), state_feature.unwrap_or(Feature::Stop), "spec.runState"),
         (expiry_feature.is_some(), expiry_feature.unwrap_or(Feature::Stop), "spec.expiry.action"),
         (idle.is_some(), Feature::Suspend, "spec.idle"),
+        (*keep_files_on_restart, Feature::KeepFiles, "spec.keepFilesOnRestart"),
+        (*restart_limit > 0, Feature::RestartLimit, "spec.restartLimit"),
         (*host_users == Some(false), Feature::UserNamespace, "spec.hostUsers"),
         (*host_pid, Feature::HostPid, "spec.hostPID"),
         (*host_ipc, Feature::HostIpc, "spec.hostIPC"),

@@ -67,6 +67,7 @@ pub(crate) fn derive(source: &Pod, derivation: Derivation) -> Pod {
     metadata.managed_fields.clear();
     for key in annotations::SYSTEM.into_iter().chain([
         annotations::AWAITS_ATTACH,
+        annotations::STOP_SIGNAL,
         RESTORING,
         PREVIOUS_NODE,
     ]) {

@@ -36,6 +36,15 @@ pub struct StartOptions {
     pub awaits_attach: bool,
 }
 
+/// Options for stopping a pod.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct StopOptions {
+    /// Overrides the pod's time between the stop signal and SIGKILL.
+    pub grace_seconds: Option<u32>,
+    /// Overrides the containers' stop signals. Agents of 0.3.0 ignore it.
+    pub signal: Option<u32>,
+}
+
 impl Sandbox {
     /// Stops the containers and waits until they have stopped. The pod keeps its node and its
     /// files. A pod that has exited counts as stopped. `grace_seconds` overrides the pod's time
@@ -53,6 +62,15 @@ impl Sandbox {
     /// # Ok(()) }
     /// ```
     pub async fn stop(&self, grace_seconds: Option<u32>) -> Result<(), Error> {
+        self.stop_with(StopOptions { grace_seconds, signal: None }).await
+    }
+
+    /// Like [`Sandbox::stop`], with a choice of the signal.
+    pub async fn stop_with(&self, options: StopOptions) -> Result<(), Error> {
+        let StopOptions { grace_seconds, signal } = options;
+        if let Some(number) = signal.filter(|number| !matches!(number, 1..=31 | 34..=64)) {
+            return Err(Error::invalid(format!("{number} is not a valid signal")));
+        }
         Box::pin(async move {
             let has_stopped = |pod: &v1::Pod| is_stopped(pod) || PodPhase::of(pod).is_terminal();
             let pod = self.pod().await?;
@@ -64,7 +82,7 @@ impl Sandbox {
                     format!("the grace period is limited to {GRACE_PERIOD_SECONDS_MAX} seconds");
                 return Err(Error::invalid(reason));
             }
-            let patch = run_state_patch(RunState::Stopped, grace_seconds, StartOptions::default());
+            let patch = run_state_patch(RunState::Stopped, options, StartOptions::default());
             let stopping = self.patch(&pod, &patch).await?;
             let stopped = self.watch_until(&stopping, |pod| has_stopped(pod).then_some(()));
             let timeout = grace_period(&pod, grace_seconds) + KILL_TIMEOUT;
@@ -86,8 +104,9 @@ impl Sandbox {
             if has_exited {
                 self.prepare_restart(&pod).await?;
             }
-            let starting =
-                self.patch(&pod, &run_state_patch(RunState::Running, None, options)).await?;
+            let starting = self
+                .patch(&pod, &run_state_patch(RunState::Running, StopOptions::default(), options))
+                .await?;
             if has_exited && PodPhase::of(&starting).is_terminal() {
                 let reason = "it has exited, and not all servers are new enough to restart it";
                 return Err(Error::NotRestartable(reason.to_owned()));
@@ -106,7 +125,9 @@ impl Sandbox {
             let timeout_message =
                 |waited| format!("it is not running after {waited}; its node keeps retrying");
             with_timeout(START_TIMEOUT, started, timeout_message).await?;
-            Ok(has_exited || is_stopped(&pod))
+            // The node may not have reported on a pod that was created as stopped.
+            let was_stopped = pod.spec.as_ref().map(RunState::of) == Some(Ok(RunState::Stopped));
+            Ok(has_exited || was_stopped || is_stopped(&pod))
         })
         .await
     }
@@ -269,12 +290,15 @@ impl Deadline {
     }
 }
 
-fn run_state_patch(state: RunState, grace_seconds: Option<u32>, options: StartOptions) -> Value {
+fn run_state_patch(state: RunState, stop: StopOptions, start: StartOptions) -> Value {
     // A null value removes the annotation of an earlier request.
-    let awaits_attach = options.awaits_attach.then_some("true");
-    let grace = grace_seconds.map(|grace| grace.to_string());
+    let awaits_attach = start.awaits_attach.then_some("true");
     json!({
-        "metadata": { "annotations": { annotations::GRACE: grace, annotations::AWAITS_ATTACH: awaits_attach } },
+        "metadata": { "annotations": {
+            annotations::GRACE: stop.grace_seconds.map(|grace| grace.to_string()),
+            annotations::STOP_SIGNAL: stop.signal.map(|number| number.to_string()),
+            annotations::AWAITS_ATTACH: awaits_attach,
+        } },
         "spec": { "runState": state.as_str() },
     })
 }

@@ -34,6 +34,16 @@ pub struct Logs {
 impl Sandbox {
     /// Opens the container's log.
     pub async fn logs(&self, options: LogOptions) -> Result<Logs, Error> {
+        self.open_logs(options, false).await
+    }
+
+    /// Opens the logs of all executions that the node has kept. They are empty for a container that
+    /// has never started, and following ends when the container exits or is stopped.
+    pub async fn all_logs(&self, options: LogOptions) -> Result<Logs, Error> {
+        self.open_logs(options, true).await
+    }
+
+    async fn open_logs(&self, options: LogOptions, all_executions: bool) -> Result<Logs, Error> {
         let request = v1::LogsRequest {
             namespace: self.key.namespace.clone(),
             name: self.key.name.clone(),
@@ -41,6 +51,7 @@ impl Sandbox {
             follow: options.follow,
             tail_lines: options.tail_lines,
             previous: options.previous,
+            all_executions,
         };
         let records = Some(Box::new(self.client.logs(request.clone()).await?));
         Ok(Logs { sandbox: self.clone(), request, records, last_sequence: None })

@@ -97,6 +97,13 @@ impl Health {
         Self { is_ready, has_started, is_in_hook: checks.has_post_start(), problem: None }
     }
 
+    /// The value of `readinessFailure` in the container's status.
+    pub(crate) fn readiness_failure(&self, checks: &Checks) -> String {
+        let is_reported =
+            checks.readiness.as_ref().is_some_and(|probe| probe.start_period.is_some());
+        self.problem.clone().filter(|_| is_reported && self.has_started).unwrap_or_default()
+    }
+
     /// Applies a probe event.
     pub(crate) fn apply_event(&mut self, event: &ProbeEvent, checks: &Checks) {
         // Events only occur once the hook has finished.
@@ -236,10 +243,14 @@ impl ProbeLoop<'_> {
             }
             let started_at = clock.monotonic();
             let probe = self.probe;
+            let is_starting = self.is_in_start_period();
             let result =
                 freezes.retry_if_frozen(|| prober::run(&probe.action, target, probe.timeout)).await;
             self.next_delay =
                 self.probe.period.saturating_sub(clock.monotonic().saturating_sub(started_at));
+            if result.is_err() && is_starting {
+                continue;
+            }
             if let Err(failure @ Failure { cause: Error::NotRun(_), .. }) = &result {
                 if !std::mem::replace(&mut is_reported, true) {
                     let message = format!("{} probe could not be run: {failure}", self.probe.kind);
@@ -262,6 +273,14 @@ impl ProbeLoop<'_> {
                 return verdict;
             }
         }
+    }
+
+    fn is_in_start_period(&self) -> bool {
+        let ProbeWorker { target, clock, initial, .. } = self.worker;
+        let age_ms = clock.unix_millis().saturating_sub(target.started_at_us / 1_000);
+        !initial.is_ready
+            && self.counter.has_passed().is_none()
+            && self.probe.start_period.is_some_and(|period| Duration::from_millis(age_ms) < period)
     }
 
     /// Probes at growing intervals until one passes or the period is over. The first probe follows

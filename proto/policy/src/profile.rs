@@ -171,6 +171,8 @@ pub const FIELDS: &[(&str, Class)] = &[
     ("spec.affinity", Class::Harmless),
     ("spec.region", Class::Harmless),
     ("spec.restartPolicy", Class::Harmless),
+    ("spec.keepFilesOnRestart", Class::Harmless),
+    ("spec.restartLimit", Class::Harmless),
     ("spec.terminationGracePeriodSeconds", Class::Harmless),
     ("spec.containers", Class::Nested),
     ("spec.containers[].name", Class::Harmless),

@@ -69,6 +69,8 @@ fn collect_from_container(
         target_container_name: _,
     } = container;
     let has_host_ports = ports.iter().any(|port| port.host_port != 0);
+    let has_start_period =
+        readiness_probe.as_ref().is_some_and(|probe| probe.start_period_seconds.is_some());
     // The default value does not require provider support.
     let has_custom_pull_policy = match image_pull_policy.parse() {
         Ok(ImagePullPolicy::Always | ImagePullPolicy::Never) => true,
@@ -85,6 +87,7 @@ fn collect_from_container(
         (has_host_ports, Feature::HostPorts, "ports"),
         (startup_probe.is_some(), Feature::StartupProbes, "startupProbe"),
         (readiness_probe.is_some(), Feature::ReadinessProbes, "readinessProbe"),
+        (has_start_period, Feature::StartPeriod, "readinessProbe.startPeriodSeconds"),
         (liveness_probe.is_some(), Feature::LivenessProbes, "livenessProbe"),
         (has_custom_pull_policy, Feature::PullPolicy, "imagePullPolicy"),
         (!restart_policy.is_empty(), Feature::Sidecars, "restartPolicy"),

@@ -83,6 +83,7 @@ impl PrintOptions<'_> {
             follow: false,
             tail_lines: self.args.tail,
             previous: self.args.previous,
+            all_executions: false,
         }
     }
 }

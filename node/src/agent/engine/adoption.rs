@@ -178,6 +178,8 @@ impl Engine {
         if let Some(reported) = reported.filter(|_| !container.checks.needs_no_worker()) {
             container.health.has_started |= reported.started == Some(true);
             container.health.is_ready |= reported.ready;
+            container.health.problem =
+                Some(reported.readiness_failure.clone()).filter(|failure| !failure.is_empty());
         }
         container.has_started = container.health.has_started;
     }

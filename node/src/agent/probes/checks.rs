@@ -24,6 +24,8 @@ pub(super) struct Probe {
     pub(super) action: Action,
     /// The delay of the first probe after the container's start.
     pub(super) initial_delay: Duration,
+    /// The time after the container's start in which failures before the first success are ignored.
+    pub(super) start_period: Option<Duration>,
     pub(super) period: Duration,
     pub(super) timeout: Duration,
     /// The number of consecutive successes, or failures, that change the verdict.
@@ -106,6 +108,7 @@ impl Probe {
             kind,
             action: Action::from_probe(probe, ports)?,
             initial_delay: Duration::from_secs(probe.initial_delay_seconds.into()),
+            start_period: probe.start_period_seconds.map(|count| Duration::from_secs(count.into())),
             period: seconds(probe.period_seconds),
             timeout: seconds(probe.timeout_seconds),
             success_threshold: probe.success_threshold.max(1),

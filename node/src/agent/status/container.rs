@@ -68,6 +68,7 @@ pub(super) fn status(inputs: &StatusInputs<'_>, entry: &ContainerInputs<'_>) -> 
         started: Some(container.running.is_some() && container.health.has_started),
         image: entry.image.to_owned(),
         image_id: entry.image_id.clone(),
+        readiness_failure: container.health.readiness_failure(&container.checks),
     }
 }
 

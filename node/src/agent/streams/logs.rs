@@ -208,6 +208,7 @@ fn to_proto(record: Record, id: &SandboxId) -> v1::LogRecord {
         sandbox_id: id.to_string(),
         partial: record.header.partial,
         sequence: record.header.sequence,
+        unterminated: record.header.unterminated,
     }
 }
 

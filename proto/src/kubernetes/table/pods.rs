@@ -62,10 +62,12 @@ fn spec() -> Vec<Row> {
                 "execEnv",
                 "imageKeys",
                 "isolation",
+                "keepFilesOnRestart",
                 "network",
                 "onPartition",
                 "recovery",
                 "region",
+                "restartLimit",
                 "runState",
                 "runtimeClass",
                 "runtimeHandler",
@@ -146,6 +148,7 @@ fn containers() -> Vec<Row> {
         row("ResourceFieldReference")
             .types(json!({"divisor": "quantity"}))
             .defaults(json!({"divisor": "0"})),
+        row("Probe").own(&["startPeriodSeconds"]),
         row("HttpGetAction")
             .types(json!({"port": "intOrString"}))
             .refused(NOT_YET, json!({"protocol": "string"}))
@@ -213,7 +216,7 @@ fn status() -> Vec<Row> {
             .renamed(&[("hostIP", "hostIp"), ("podIP", "podIp")])
             .derived(json!({"hostIPs": [{"ip": "string"}], "podIPs": [{"ip": "string"}]}))
             .defaults(json!({"phase": "Pending"})),
-        row("ContainerStatus").internal(&["pid"]).derived(json!({"containerID": "string"})).defaults(json!({
+        row("ContainerStatus").internal(&["pid", "readinessFailure"]).derived(json!({"containerID": "string"})).defaults(json!({
             "image": "", "imageID": "", "lastState": {}, "ready": false, "restartCount": 0, "state": {},
         })),
         row("ContainerTerminated").defaults(json!({"exitCode": 0})),

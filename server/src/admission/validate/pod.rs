@@ -341,6 +341,10 @@ fn check_lifetime(spec: &PodSpec, report: &mut Report) {
     if spec.active_deadline_seconds == Some(0) {
         report.add("spec.activeDeadlineSeconds", "is 0: the pod could never run", "");
     }
+    if spec.restart_limit > 0 && spec.restart_policy != RestartPolicy::OnFailure.as_str() {
+        let hint = "set restartPolicy to OnFailure, or remove the field";
+        report.add("spec.restartLimit", "applies only to the restart policy OnFailure", hint);
+    }
     report.check_value::<RunState>("spec.runState", &spec.run_state);
     crate::admission::lifetime::check(spec, report);
     report.check_value::<OnPartition>("spec.onPartition", &spec.on_partition);

@@ -93,7 +93,12 @@ fn check_probe(
         success_threshold,
         failure_threshold: _,
         termination_grace_period_seconds,
+        start_period_seconds,
     } = probe;
+    if start_period_seconds.is_some() && probe_type != ProbeType::Readiness {
+        let problem = "applies only to readiness probes";
+        report.add(format!("{field}.startPeriodSeconds"), problem, "use initialDelaySeconds");
+    }
     let actions = [exec.is_some(), http_get.is_some(), tcp_socket.is_some(), grpc.is_some()];
     if actions.into_iter().filter(|is_set| *is_set).count() != 1 {
         let hint = "use exec, httpGet, tcpSocket or grpc";
