@@ -22,6 +22,12 @@ pub struct SandboxId {
 }
 
 impl SandboxId {
+    /// The attempt number of the sandbox that holds the files of a container before its first start.
+    pub const CREATED: u32 = 0;
+    /// The attempt number of the temporary microVM that serves the files of a stopped one. No pod
+    /// restarts this often.
+    pub const FILE_SERVER: u32 = 1 << 23;
+
     /// Returns the ID of attempt `attempt` of the pod `uid`.
     pub fn new(uid: &Uid, attempt: u32) -> Self {
         Self { uid: uid.as_str().to_owned(), attempt }
@@ -97,6 +103,9 @@ pub struct Spec {
     /// container, so every earlier attempt counts as a restart.
     #[serde(default)]
     pub restarts: Option<u32>,
+    /// Whether the sandbox takes over the files of the previous execution, however that ended.
+    #[serde(default)]
+    pub keeps_files: bool,
     /// The terminal and stdin settings.
     #[serde(default)]
     pub attachment: Attachment,
@@ -162,6 +171,7 @@ impl Spec {
             restart_policy: String::from("Never"),
             failures_before: 0,
             restarts: None,
+            keeps_files: false,
             attachment: Attachment::default(),
             workload: Workload::Process,
         }

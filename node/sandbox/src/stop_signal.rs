@@ -20,6 +20,11 @@ pub fn parse(text: &str) -> Option<Signal> {
         Ok(number) => number,
         Err(_) => by_name(upper.strip_prefix("SIG").unwrap_or(&upper))?,
     };
+    from_raw(number)
+}
+
+/// Returns the standard or real-time signal with this number.
+pub(crate) fn from_raw(number: i32) -> Option<Signal> {
     // The numbers in between are reserved by the C library.
     let is_valid = (1..32).contains(&number) || (SIGRTMIN()..=SIGRTMAX()).contains(&number);
     is_valid.then(|| from_number(number))

@@ -26,6 +26,7 @@ pub mod restart;
 mod sandbox_tasks;
 mod serial;
 mod sources;
+pub(crate) mod stopped_files;
 mod suspension;
 mod termination;
 mod termination_message;
@@ -141,6 +142,7 @@ pub struct Engine {
     running: Arc<AtomicU32>,
     evictor: Evictor,
     evictions: mpsc::Receiver<eviction::Request>,
+    file_requests: mpsc::Receiver<stopped_files::Request>,
     /// Warnings from the network about pods, such as blocked traffic.
     network_warnings: mpsc::Receiver<Warning>,
     /// The node's current address.
@@ -170,10 +172,13 @@ impl Engine {
             messages: sender,
         });
         let (evictor, evictions) = mpsc::channel(1);
+        let (requester, file_requests) = mpsc::channel(1);
+        deps.index.file_requests.get_or_init(|| requester);
         Self {
             deps,
             evictor: Evictor(evictor),
             evictions,
+            file_requests,
             desired: BTreeMap::new(),
             pods: BTreeMap::new(),
             unsupported: BTreeMap::new(),
@@ -205,6 +210,7 @@ impl Engine {
                 () = token.cancelled() => return Ok(()),
                 Some(item) = items.recv() => self.handle_item(item),
                 Some(request) = self.evictions.recv() => self.handle_eviction(request),
+                Some(request) = self.file_requests.recv() => self.handle_file_request(request),
                 Some(message) = self.messages.recv() => self.handle_message(message)?,
                 Some(warning) = self.network_warnings.recv() => self.handle_warning(warning),
                 Ok(()) = self.address.changed() => self.handle_address(),
@@ -297,9 +303,11 @@ impl Engine {
         self.deps.volumes.update_pod(&pod);
         self.restart_if_requested(&uid);
         if let Some(local) = self.pods.get_mut(&uid) {
+            let (phase, previous_grace) = (local.phase(), local.grace);
             local.apply_spec(&pod);
             let grace = intent::grace_period(&pod);
-            if local.phase() == Phase::Stopping && grace < local.grace {
+            // A later request may shorten a stop, as `docker kill` does during `docker stop`.
+            if matches!(phase, Phase::Halting | Phase::Stopping) && grace < previous_grace {
                 local.grace = grace;
                 self.sandbox_tasks.shorten_grace_period(local);
             }
@@ -520,11 +528,7 @@ impl Engine {
                 self.reconcile_pod(&uid);
             }
             Progress::Absent => {
-                for container in
-                    self.pods.get_mut(&uid).into_iter().flat_map(|pod| &mut pod.containers)
-                {
-                    container.running = None;
-                }
+                self.pods.entry(uid.clone()).and_modify(Pod::mark_stopped);
                 // A duplicate stop may complete after the pod has started again.
                 if self.pods.get(&uid).is_some_and(|pod| pod.pod_phase.is_some()) {
                     self.release_network(&uid);

@@ -8,7 +8,7 @@ mod tmpfs;
 use boss_proto::{
     annotations,
     disk_speed::DiskSpeed,
-    intent::{ArtifactType, Isolation, NetworkMode, Reason, RestartPolicy, SandboxClass},
+    intent::{ArtifactType, Isolation, NetworkMode, Reason, RestartPolicy, RunState, SandboxClass},
     limits::GRACE_PERIOD_SECONDS_DEFAULT,
     quantity::Amounts,
     v1,
@@ -148,6 +148,15 @@ pub fn grace_period(pod: &v1::Pod) -> Duration {
     Duration::from_secs(requested.or(from_spec).unwrap_or(GRACE_PERIOD_SECONDS_DEFAULT).into())
 }
 
+/// Returns the signal that the request to stop the pod has chosen.
+pub(crate) fn stop_signal(pod: &v1::Pod) -> Option<i32> {
+    let metadata =
+        pod.metadata.as_ref().filter(|metadata| metadata.deletion_timestamp.is_none())?;
+    let signal =
+        boss_sandbox::stop_signal::parse(metadata.annotations.get(annotations::STOP_SIGNAL)?)?;
+    (RunState::of(pod.spec.as_ref()?) == Ok(RunState::Stopped)).then(|| signal.as_raw())
+}
+
 /// The properties of the node that are exposed to pods.
 #[derive(Debug, Clone, Copy)]
 pub struct Node<'a> {
@@ -236,6 +245,7 @@ pub fn sandbox(pod: &v1::Pod, execution: Execution<'_>, node: Node<'_>) -> Resul
         restart_policy: role.restart_policy(restart_policy(spec)).to_string(),
         failures_before,
         restarts: Some(restarts),
+        keeps_files: spec.keep_files_on_restart,
         attachment: Attachment {
             terminal: container.tty,
             input: container.stdin,

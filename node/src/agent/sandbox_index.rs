@@ -2,22 +2,26 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    sync::{Arc, Mutex},
+    sync::{Arc, Mutex, OnceLock},
 };
 
 use boss_proto::ids::Uid;
-use tokio::sync::watch;
+use boss_sandbox::SandboxId;
+use tokio::sync::{mpsc, watch};
 
 use super::{
     activity::{Activity, BusyGuard, WakeError},
     builds::Masker,
+    engine::stopped_files,
     freezes::Freezes,
     sandbox::Sandbox,
     usage_recorder::UsageRecorder,
 };
 
-/// The number of executions kept per container: the current one, and the previous one for its log.
-const EXECUTIONS_KEPT: usize = 2;
+/// The number of executions kept per container: the current one, and earlier ones for their logs.
+pub(crate) fn executions_kept(keeps_files: bool) -> usize {
+    if keeps_files { 8 } else { 2 }
+}
 
 /// The index entry of one pod.
 #[derive(Clone, Default)]
@@ -32,6 +36,8 @@ pub struct PodEntry {
     pub is_finished: bool,
     /// Whether the pod's files are being removed.
     pub is_deleted: bool,
+    /// The pod's `keepFilesOnRestart`.
+    pub keeps_files: bool,
     /// Tracks the uses of the pod.
     pub activity: Activity,
     /// The periods in which the pod was frozen for snapshots.
@@ -46,6 +52,8 @@ pub struct SandboxIndex {
     pods: Arc<Mutex<BTreeMap<Uid, watch::Sender<PodEntry>>>>,
     /// The usage history of the pods that ask for one.
     pub(crate) usage: UsageRecorder,
+    /// Asks the engine for the files of stopped containers.
+    pub(crate) file_requests: Arc<OnceLock<mpsc::Sender<stopped_files::Request>>>,
 }
 
 impl PodEntry {
@@ -66,6 +74,11 @@ impl PodEntry {
 }
 
 impl SandboxIndex {
+    /// Adds a pod, which may have no execution yet.
+    pub(crate) fn register(&self, uid: &Uid, keeps_files: bool) {
+        self.modify_entry(uid, |entry| entry.keeps_files = keeps_files);
+    }
+
     /// Records a new execution. `main` names the pod's default container.
     pub fn begin(&self, uid: &Uid, main: &str, sandbox: Sandbox) {
         self.modify_entry(uid, |entry| {
@@ -74,7 +87,8 @@ impl SandboxIndex {
                 entry.executions(&sandbox.container).map(|existing| existing.id.clone());
             let earlier: Vec<_> = same_container.collect();
             // Drop older executions from the index, because their sandboxes are removed from disk.
-            let expired = &earlier[..(earlier.len() + 1).saturating_sub(EXECUTIONS_KEPT)];
+            let expired =
+                &earlier[..(earlier.len() + 1).saturating_sub(executions_kept(entry.keeps_files))];
             entry.attempts.retain(|existing| !expired.contains(&existing.id));
             entry.ended.remove(&sandbox.container);
             main.clone_into(&mut entry.main);
@@ -118,7 +132,12 @@ impl SandboxIndex {
         let Some(entry) = self.follow(&Uid::from(sandbox.id.uid.as_str())) else { return false };
         let entry = entry.borrow();
         let latest = entry.executions(&sandbox.container).next_back().map(|latest| &latest.id);
-        !entry.is_deleted && latest == Some(&sandbox.id)
+        !entry.is_deleted
+            && match sandbox.id.attempt {
+                SandboxId::CREATED => latest.is_none(),
+                SandboxId::FILE_SERVER => true,
+                _ => latest == Some(&sandbox.id),
+            }
     }
 
     /// Removes a deleted pod. Streams that follow its log reach their end.
@@ -176,8 +195,6 @@ impl SandboxIndex {
 
 #[cfg(test)]
 mod tests {
-    use boss_sandbox::SandboxId;
-
     use super::*;
     use crate::runtime::fake::FakeRuntime;
 

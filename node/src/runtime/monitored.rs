@@ -171,7 +171,7 @@ impl Monitored {
                 .and_then(|image| image_ref(spec, image.digest.to_string()));
             files::write_without_sync(&dir, files::PLAN, &plan).map_err(create_failed)?;
         }
-        retained_files::inherit_files(&*self.provider, &dir).map_err(create_failed)
+        retained_files::inherit_files(&*self.provider, spec, &dir).map_err(create_failed)
     }
 
     fn warn_of_unenforced_limits(&self, spec: &Spec) {

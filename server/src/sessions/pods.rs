@@ -61,7 +61,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 /// is away, and once to terminate the program.
 const CONTROL_MESSAGES_MAX: usize = 2;
 
-/// The highest accepted signal number, SIGSYS.
+/// The highest standard signal, SIGSYS.
 const SIGNAL_MAX: u32 = 31;
 
 /// The `boss.v1.Pods` gRPC service.
@@ -565,12 +565,12 @@ fn is_input(request: &ExecRequest) -> bool {
     }
 }
 
-/// Accepts the standard signals, and 0 for none.
+/// Accepts the standard and the real-time signals, and 0 for none.
 fn check_signal(number: u32) -> Result<(), Error> {
-    if number <= SIGNAL_MAX {
+    if matches!(number, 0..=SIGNAL_MAX | 34..=64) {
         return Ok(());
     }
-    let hint = format!("use a signal from 1 to {SIGNAL_MAX}");
+    let hint = format!("use a signal from 1 to {SIGNAL_MAX}, or from 34 to 64");
     Err(Error::invalid("start.signal", format!("is {number}, which is not a signal"), hint))
 }
 

@@ -15,7 +15,7 @@ use nix::sys::signalfd::SignalFd;
 use rustix::{
     event::{PollFd, PollFlags, Timespec, poll},
     pipe::fcntl_getpipe_size,
-    process::{Pid, Signal},
+    process::Pid,
 };
 
 use crate::{
@@ -348,7 +348,7 @@ impl<'a> EventLoop<'a> {
         // A process that has exited needs no signal. For an invalid signal number, the caller has
         // already received an error.
         if self.main_exit.is_none()
-            && let Some(signal) = Signal::from_named_raw(number)
+            && let Some(signal) = crate::stop_signal::from_raw(number)
             && let Some(main) = self.pid_one.find_main(self.main)
         {
             main.signal(signal);

@@ -10,7 +10,7 @@ use boss_proto::{
 };
 use boss_sandbox::SandboxId;
 
-use super::Engine;
+use super::{Engine, stopped_files};
 use crate::{
     agent::{
         engine::{container::Container, lifecycle::Phase, pod::Pod},
@@ -76,6 +76,9 @@ impl Engine {
         id: SandboxId,
     ) -> Result<(), runtime::Error> {
         let Record { spec, image, is_kept, is_suspended, .. } = runtime.inspect(&id)?;
+        if id.attempt == SandboxId::FILE_SERVER || (id.attempt == SandboxId::CREATED && !is_kept) {
+            return stopped_files::discard(&**runtime, &id).await;
+        }
         let Some(spec) = spec else {
             // The start never completed, or a power cut lost the spec file: nothing can be
             // reported.
@@ -85,6 +88,15 @@ impl Engine {
         self.deps.resources.adopt(&id, &spec.container, image.as_ref());
         let status = runtime.status(&id).await?;
         let uid = id.pod_uid();
+        self.deps.index.register(&uid, spec.keeps_files);
+        if id.attempt == SandboxId::CREATED {
+            let mut pod = Pod::new(uid.clone());
+            let container = Container::new(&spec.container);
+            pod.containers.push(Container { spec: Some(spec), ..container });
+            pod.pod_phase = Some(Phase::Halted);
+            self.pods.entry(uid).or_insert(pod);
+            return Ok(());
+        }
         let sandbox = Sandbox {
             runtime: Arc::clone(runtime),
             id: id.clone(),

@@ -140,6 +140,7 @@ impl Container {
         let is_spent = self.role == Role::Ephemeral && self.runs > 0;
         self.phase = if is_spent { Phase::Ended } else { Phase::Waiting };
         self.has_started = false;
+        self.failures = 0;
     }
 
     /// Begins the execution with the given attempt number.

@@ -293,10 +293,14 @@ impl Engine {
             (Some(StopReason::Unhealthy), RestartPolicy::OnFailure) => RestartPolicy::Always,
             (_, policy) => policy,
         };
+        let spec = self.desired.get(uid).and_then(|pod| pod.spec.as_ref());
+        // Sidecars have their own restart policy.
+        let limit =
+            spec.filter(|_| container.role != Role::Sidecar).map_or(0, |spec| spec.restart_limit);
         let decision = if must_terminate || container.stop_reason == Some(StopReason::Final) {
             RestartDecision::Final
         } else {
-            restart::decide(policy, &exit, container.failures)
+            restart::decide(policy, &exit, container.failures).with_limit(limit)
         };
         let prefix = if is_multi_container {
             format!("container {}: ", container.name)
@@ -318,7 +322,8 @@ impl Engine {
             RestartDecision::Restart { delay: backoff, failures } => {
                 let is_node_fault = matches!(&exit.kind, ExitKind::NotStarted { reason, .. } if reason == Reason::ProviderUnavailable.as_str());
                 let delay = if is_node_fault { backoff.min(LOCAL_BACKOFF_MAX) } else { backoff };
-                container.has_lost_files |= !matches!(exit.kind, ExitKind::NotStarted { .. });
+                container.has_lost_files |= !spec.is_some_and(|spec| spec.keep_files_on_restart)
+                    && !matches!(exit.kind, ExitKind::NotStarted { .. });
                 container.failures = failures;
                 container.backoff = delay;
                 self.step(uid, index, Event::ExitedForRestart);
@@ -367,6 +372,7 @@ impl Engine {
             });
         match planned {
             Ok((runtime, sandbox)) => {
+                self.deps.index.register(uid, sandbox.keeps_files);
                 container.spec = Some(sandbox);
                 container.wait_reason = None;
                 pod.runtime = Some(runtime);

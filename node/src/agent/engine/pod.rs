@@ -13,7 +13,7 @@ use boss_proto::{
 };
 use boss_sandbox::SandboxId;
 use tokio::sync::Mutex;
-use tokio_util::sync::DropGuard;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use crate::{
     agent::{
@@ -50,6 +50,10 @@ pub(crate) struct Pod {
     pub(crate) first_started_at_us: u64,
     /// The grace period; during a stop, the grace period of that stop.
     pub(crate) grace: Duration,
+    /// The signal that the current stop request has chosen.
+    pub(crate) stop_signal: Option<i32>,
+    /// Ends the access to the stopped pod's files when the pod changes its phase.
+    pub(crate) file_access: CancellationToken,
     pub(crate) restart_policy: RestartPolicy,
     /// The pod has failed in the registry and is being stopped on this node.
     pub(crate) is_abandoned: bool,
@@ -82,6 +86,8 @@ impl Pod {
             first_started_at_us: 0,
             grace: Duration::from_secs(boss_proto::limits::GRACE_PERIOD_SECONDS_DEFAULT.into()),
             restart_policy: RestartPolicy::Never,
+            stop_signal: None,
+            file_access: CancellationToken::new(),
             is_abandoned: false,
             is_orphan: false,
             volume_watch: None,
@@ -96,7 +102,20 @@ impl Pod {
     /// Resets the pod and all its containers for a first start, or a start after a halt.
     pub(crate) fn begin(&mut self) {
         self.pod_phase = None;
+        std::mem::take(&mut self.file_access).cancel();
         self.containers.iter_mut().for_each(Container::reset);
+    }
+
+    /// Records that no container runs. The messages about their exits may still be queued, but the
+    /// status of a stopped pod must have the exit codes.
+    pub(crate) fn mark_stopped(&mut self) {
+        for container in &mut self.containers {
+            let id = SandboxId::new(&self.uid, container.attempt);
+            let runtime = container.running.take().and(self.runtime.as_ref());
+            if let Some(exit) = runtime.and_then(|runtime| runtime.inspect(&id).ok()?.exit) {
+                container.last_exit = Some(exit);
+            }
+        }
     }
 
     /// Records that the containers' writable layers are lost.
@@ -121,6 +140,7 @@ impl Pod {
     /// Sets the pod-wide phase. Containers are no longer managed individually.
     pub(crate) fn set_phase(&mut self, phase: Phase) {
         self.pod_phase = Some(phase);
+        std::mem::take(&mut self.file_access).cancel();
         self.volume_watch = None;
         self.deadline_timer = None;
         self.suspension = SuspensionState::default();
@@ -215,6 +235,7 @@ impl Pod {
         let default_spec = v1::PodSpec::default();
         let spec = pod.spec.as_ref().unwrap_or(&default_spec);
         self.restart_policy = intent::restart_policy(spec);
+        self.stop_signal = intent::stop_signal(pod);
         if !self.phase().is_terminating() {
             self.grace = intent::grace_period(pod);
         }

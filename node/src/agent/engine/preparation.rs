@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::{messages::Progress, resources::PodResources, sandbox_tasks::Reply, sources::Sources};
 use crate::{
-    agent::{config_error::ConfigError, providers::Providers},
+    agent::{config_error::ConfigError, providers::Providers, sandbox_index::executions_kept},
     runtime::{self, Runtime, WaitReason},
 };
 
@@ -114,8 +114,8 @@ impl Preparation {
         Ok(())
     }
 
-    /// Removes the container's sandboxes except the newest two: the current one, and the previous
-    /// one for its log.
+    /// Removes the container's sandboxes except the current one, and those that are kept for their
+    /// logs or files.
     async fn remove_older(&self) {
         let Self { runtime, spec: current, .. } = self;
         let Ok(mut remaining) = runtime.list(Some(&current.id.pod_uid())) else { return };
@@ -123,10 +123,11 @@ impl Preparation {
         for id in remaining.iter().filter(|id| id.attempt < current.id.attempt) {
             let Ok(record) = runtime.inspect(id) else { continue };
             if record.spec.is_none_or(|spec| spec.container == current.container) {
-                older.push((id.clone(), record.is_kept));
+                let has_files = current.keeps_files && record.writable_layer.is_some();
+                older.push((id.clone(), record.is_kept || has_files));
             }
         }
-        older.pop();
+        older.truncate((older.len() + 1).saturating_sub(executions_kept(current.keeps_files)));
         for (id, _) in older.into_iter().filter(|(_, is_kept)| !is_kept) {
             match runtime.remove(&id).await {
                 Ok(()) => remaining.retain(|other| *other != id),

@@ -26,6 +26,16 @@ pub enum RestartDecision {
     },
 }
 
+impl RestartDecision {
+    /// Applies a limit on consecutive restarts; 0 means no limit.
+    pub(crate) fn with_limit(self, limit: u32) -> Self {
+        match self {
+            Self::Restart { failures, .. } if limit > 0 && failures > limit => Self::Final,
+            decision => decision,
+        }
+    }
+}
+
 /// Applies the restart policy. `failures_before` counts the consecutive quick failures before this
 /// execution.
 #[must_use]

@@ -393,6 +393,7 @@ impl SandboxTasks {
             )?,
             checks: Arc::clone(&container.checks),
             role: container.role,
+            signal: pod.stop_signal,
             resources: self.settings.resources.clone(),
             clock: Arc::clone(&self.settings.clock),
         })
@@ -502,6 +503,10 @@ volumes.remove(&uid).await
                 }
             }
         });
+    }
+
+    pub(super) fn sources(&self) -> &Sources {
+        &self.settings.sources
     }
 
     pub(super) fn reply(&self, pod: &Pod, attempt: u32) -> Reply {

@@ -14,6 +14,9 @@ use crate::runtime;
 
 /// The minimum grace period after the preStop hook, however long the hook took. Matches Kubernetes.
 const GRACE_AFTER_HOOK_MIN: Duration = Duration::from_secs(2);
+/// How long a sandbox may take to end after SIGKILL. A microVM flushes its disk in this time.
+const KILL_TIMEOUT: Duration = Duration::from_secs(10);
+const SIGKILL: i32 = 9;
 
 /// The termination of one container.
 pub(crate) struct Termination {
@@ -21,6 +24,8 @@ pub(crate) struct Termination {
     pub(crate) target: ProbeTarget,
     pub(crate) checks: Arc<Checks>,
     pub(crate) role: Role,
+    /// Overrides the container's stop signal.
+    pub(crate) signal: Option<i32>,
     pub(crate) resources: PodResources,
     pub(crate) clock: Arc<dyn Clock>,
 }
@@ -44,7 +49,20 @@ impl Termination {
             remaining = grace.saturating_sub(elapsed).max(GRACE_AFTER_HOOK_MIN);
         }
         let sandbox = &self.sandbox;
+        if let Some(signal) = self.signal {
+            // After any error, the stop below ends the sandbox.
+            let _ = sandbox.runtime.set_suspended(&sandbox.id, false).await;
+            self.signal_and_wait(signal, std::mem::take(&mut remaining)).await;
+            self.signal_and_wait(SIGKILL, KILL_TIMEOUT).await;
+        }
         self.resources.stop(&*sandbox.runtime, &sandbox.id, remaining).await
+    }
+
+    async fn signal_and_wait(&self, signal: i32, timeout: Duration) {
+        if self.target.guest.signal(signal).await.is_ok() {
+            let _ =
+                tokio::time::timeout(timeout, self.sandbox.runtime.wait(&self.sandbox.id)).await;
+        }
     }
 }
 

@@ -8,6 +8,7 @@ use boss_proto::{
     snapshots::MESSAGE_BYTES_MAX,
     v1::{self, snapshot_call::Body},
 };
+use boss_sandbox::SandboxId;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     sync::oneshot,
@@ -115,9 +116,10 @@ async fn capture(
     let container = container.unwrap_or_default();
     let no_files =
         || CallError::Other("the node does not have the container's files: start the pod");
-    let entry = index.follow(&pod).ok_or_else(no_files)?;
-    let sandbox =
-        entry.borrow().executions(&container.name).next_back().cloned().ok_or_else(no_files)?;
+    let sandbox = index.files(&pod, &container.name).await?.ok_or_else(no_files)?.sandbox;
+    if sandbox.id.attempt == SandboxId::FILE_SERVER {
+        return Err(CallError::Other("a microVM must be running for a snapshot: start the pod"));
+    }
     // An idle pod is woken. One that was suspended on request stays suspended, and is captured as
     // it is.
     let _busy = index.wake(&pod).await;

@@ -22,7 +22,6 @@ use super::{
     calls::{Call, failure},
     channels::{Input, Output},
     guest::{Error as GuestError, chunks},
-    latest,
     router::StreamCall,
 };
 use crate::runtime::guest::{self, Guest, Place, Totals};
@@ -53,9 +52,9 @@ async fn run(
     output: &Output<Archive>,
 ) -> Result<Totals, SandboxFailure> {
     let index = &call.context.index;
-    let container = start.target.as_ref().map_or("", |target| &target.container);
-    let sandbox = latest(index, call.uid.to_string(), container)
-        .map_err(|error| failure(NOT_RUNNING, error))?;
+    let access = call.files(start.target.as_ref()).await?;
+    let access = access.ok_or_else(|| failure(NOT_RUNNING, Error::NoSandbox))?;
+    let sandbox = &access.sandbox;
     let _busy = call.wake().await?;
     let guest = sandbox.guest();
     let result = match start.operation() {

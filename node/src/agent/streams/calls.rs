@@ -22,6 +22,7 @@ use super::{StreamContext, guest::shorten};
 use crate::{
     agent::{
         activity::{BusyGuard, WakeError},
+        engine::stopped_files::FileAccess,
         sandbox::Sandbox,
     },
     runtime::guest,
@@ -63,6 +64,16 @@ impl Call<'_> {
         } else {
             Ok(sandboxes)
         }
+    }
+
+    /// Gives access to the container's files, if it has any.
+    pub(super) async fn files(
+        &self,
+        target: Option<&ContainerRef>,
+    ) -> Result<Option<FileAccess>, SandboxFailure> {
+        let container = target.map_or("", |target| &target.container);
+        let access = self.context.index.files(&self.uid, container).await;
+        access.map_err(|error| failure(SANDBOX_ERROR, error))
     }
 
     /// Fails if the pod's files may have been removed during the request, whatever its result was.

@@ -58,7 +58,9 @@ async fn run(
         OPERATIONS.acquire(&call.uid).await
     }?;
     let _busy = call.wake().await?;
-    let sandbox = call.sandboxes(start.target.as_ref())?.swap_remove(0);
+    let access = call.files(start.target.as_ref()).await?;
+    let access = access.ok_or_else(|| guest_failure(guest::Error::NotStarted))?;
+    let sandbox = &access.sandbox;
     let connection = sandbox.guest().files(request).await.map_err(guest_failure)?;
     let (from_guest, mut to_guest) = split(connection);
     let upload = async {
@@ -71,13 +73,13 @@ async fn run(
         // when the sandbox exits, or it would keep the sandbox's mounts alive.
         tokio::select! {
             () = copying => {}
-            () = wait_for_exit(&sandbox), if is_watch => {}
+            () = wait_for_exit(sandbox), if is_watch => {}
         }
         let _ = to_guest.shutdown().await;
         pending().await
     };
     tokio::select! {
-        result = relay(call, &sandbox, from_guest, to_server) => result,
+        result = relay(call, sandbox, from_guest, to_server) => result,
         never = upload => never,
     }
 }

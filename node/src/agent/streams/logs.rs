@@ -53,7 +53,7 @@ impl LogStream {
             self.send_attempt(&sandbox, &mut reader, gaps).await?;
             last_sent = Some(sandbox.id);
         }
-        while self.request.follow {
+        while self.request.follow && !self.request.all_executions {
             let entry = self.entry.borrow_and_update().clone();
             let is_new = |id: &SandboxId| last_sent.as_ref().is_none_or(|sent| id > sent);
             let container = &self.request.container;
@@ -78,7 +78,11 @@ impl LogStream {
 
     /// Opens the executions to send, oldest first, each at its starting position.
     fn open(&self, entry: &PodEntry) -> io::Result<Vec<(Sandbox, LogReader, GapTracker)>> {
-        let count = if self.request.previous { 2 } else { 1 };
+        let count = if self.request.all_executions {
+            usize::MAX
+        } else {
+            1 + usize::from(self.request.previous)
+        };
         let mut missing = self.request.tail_lines.map(|lines| lines as usize);
         let mut readers = Vec::new();
         for sandbox in entry.executions(&self.request.container).rev().take(count) {

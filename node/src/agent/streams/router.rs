@@ -5,6 +5,7 @@ use boss_client::tunnel::{Incoming, Refusal, UNKNOWN_PATH, quota::StreamHolder};
 use boss_proto::{
     ids::Uid,
     streams::{Archive, Attach, Exec, ExecWithOptions, Images, Logs, Purpose, Usage, Volumes},
+    v1::LogsRequest,
 };
 use bytes::Bytes;
 use futures_util::{FutureExt, TryFutureExt, future::BoxFuture};
@@ -132,8 +133,11 @@ fn images(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
 }
 
 fn logs(call: StreamCall<'_>) -> Result<StreamFuture, Error> {
-    let request = Message::decode(call.request)?;
-    let entry = follow(&call.context.index, call.pod_uid)?;
+    let request = LogsRequest::decode(call.request)?;
+    let entry = match follow(&call.context.index, call.pod_uid) {
+        Err(_) if request.all_executions => return Ok(std::future::ready(Ok(())).boxed()),
+        entry => entry?,
+    };
     Ok(box_handler(LogStream { request, entry, output: call.channels.output() }.run()))
 }
 

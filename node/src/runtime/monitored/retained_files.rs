@@ -3,12 +3,12 @@
 
 use std::{
     fs, io,
-    os::unix::fs::{MetadataExt, PermissionsExt},
+    os::unix::fs::{MetadataExt, PermissionsExt, symlink},
     path::{Path, PathBuf},
 };
 
 use boss_sandbox::{
-    Workload,
+    SandboxId, Spec, Workload,
     files::{self, Plan},
 };
 
@@ -55,10 +55,11 @@ pub(super) fn unmark(dir: &Path) {
 }
 
 /// Moves the files of the pod's latest retained sandbox to the sandbox in `dir`. Safe against an agent
-/// crash at any step: one sandbox always has both the marker and the files.
-pub(super) fn inherit_files(provider: &dyn Provider, dir: &Path) -> io::Result<()> {
-    let predecessors = retained_predecessors(dir, container_name(dir)).unwrap_or_default();
-    if !predecessors.is_empty() {
+/// crash at any step: one sandbox always has both the marker and the files. With [`Spec::keeps_files`],
+/// every earlier sandbox of the container counts as retained, and no marker is needed.
+pub(super) fn inherit_files(provider: &dyn Provider, spec: &Spec, dir: &Path) -> io::Result<()> {
+    let predecessors = retained_predecessors(dir, spec).unwrap_or_default();
+    if !predecessors.is_empty() && !spec.keeps_files {
         mark(dir, None, false)?;
     }
     if let Some(layer) = provider.writable_layer(dir) {
@@ -66,6 +67,11 @@ pub(super) fn inherit_files(provider: &dyn Provider, dir: &Path) -> io::Result<(
             .iter()
             .filter_map(|dir| provider.writable_layer(dir))
             .rfind(|layer| layer.exists());
+        if spec.id.attempt == SandboxId::FILE_SERVER {
+            // The files stay with the stopped sandbox.
+            let removed = || io::Error::other("the container's files have been removed");
+            return symlink(fs::canonicalize(previous.ok_or_else(removed)?)?, layer);
+        }
         match previous {
             Some(previous) if !layer.exists() => fs::rename(previous, &layer)?,
             Some(_) | None => fs::create_dir_all(&layer)?,
@@ -78,21 +84,20 @@ pub(super) fn inherit_files(provider: &dyn Provider, dir: &Path) -> io::Result<(
     Ok(())
 }
 
-/// Returns the earlier sandboxes of the given container that are marked as retained, ordered by
-/// attempt.
-fn retained_predecessors(dir: &Path, container: Option<String>) -> Option<Vec<PathBuf>> {
-    let attempt: u32 = dir.file_name()?.to_str()?.parse().ok()?;
+/// Returns the earlier sandboxes of the given container that are retained, ordered by attempt.
+fn retained_predecessors(dir: &Path, spec: &Spec) -> Option<Vec<PathBuf>> {
     let siblings = fs::read_dir(dir.parent()?).ok()?;
     let mut previous: Vec<(u32, PathBuf)> = siblings
         .filter_map(|entry| {
             let path = entry.ok()?.path();
             let other: u32 = path.file_name()?.to_str()?.parse().ok()?;
-            (other < attempt && is_marked(&path)).then_some((other, path))
+            (other < spec.id.attempt && (spec.keeps_files || is_marked(&path)))
+                .then_some((other, path))
         })
         .collect();
     previous.sort();
     let is_same_container =
-        |path: &PathBuf| container_name(path).is_none_or(|name| Some(name) == container);
+        |path: &PathBuf| container_name(path).is_none_or(|name| name == spec.container);
     Some(previous.into_iter().map(|(_, path)| path).filter(is_same_container).collect())
 }
 

@@ -128,7 +128,7 @@ fn restart_digest(store: &dyn SandboxStore, spec: &Spec, name: &str) -> Option<D
     let is_predecessor = |record: &Record| {
         let is_same_container =
             record.spec.as_ref().is_none_or(|earlier| earlier.container == spec.container);
-        is_same_container && record.is_kept && record.writable_layer.is_some()
+        is_same_container && (record.is_kept || spec.keeps_files) && record.writable_layer.is_some()
     };
     let image = earlier.filter_map(|id| store.inspect(id).ok()).find(is_predecessor)?.image?;
     (image.name == name).then_some(image.digest)?.parse().ok()

@@ -35,13 +35,15 @@ pub(super) fn find<'a>(view: &'a View, namespace: &str, spec: &v1::PodSnapshotSp
     let Some((record, pod)) = record.and_then(|record| Some((record, record.pod()?))) else {
         return Source::Deleted;
     };
-    let has_run = pod.status.as_ref().is_some_and(|status| {
+    let has_files = pod.status.as_ref().is_some_and(|status| {
         let mut states =
             status.container_statuses.iter().filter_map(|container| container.state.as_ref());
-        PodPhase::of(pod) != PodPhase::Pending || states.any(|state| state.terminated.is_some())
+        PodPhase::of(pod) != PodPhase::Pending
+            || status.reason == "Stopped"
+            || states.any(|state| state.terminated.is_some())
     });
     match record.bound_to() {
-        Some(node) if has_run => Source::OnNode(node.to_string(), pod),
+        Some(node) if has_files => Source::OnNode(node.to_string(), pod),
         Some(_) | None => Source::NotStarted,
     }
 }

@@ -1,0 +1,262 @@
+//! Access to the files of a container that has never started, and of a stopped microVM.
+//!
+//! Both use a sandbox without a program or a network, which is created on demand and is not an
+//! execution. [`SandboxId::CREATED`] holds the files until the first execution takes them over.
+//! [`SandboxId::FILE_SERVER`] is a microVM that boots with the stopped one's disk for one operation,
+//! because the host never mounts a disk that a guest has written to.
+
+use std::{sync::Arc, time::Duration};
+
+use boss_guest::IDLE_COMMAND;
+use boss_proto::{
+    ids::Uid,
+    intent::{Reason, SandboxClass},
+    snapshots, v1,
+};
+use boss_sandbox::{SandboxId, Spec, Values, Workload, container::Network, spec::Attachment};
+use tokio::sync::{Mutex, Semaphore, oneshot};
+use tokio_util::sync::{CancellationToken, DropGuard};
+
+use super::{Engine, lifecycle::Phase, pod::Pod, resources::PodResources, sources::Sources};
+use crate::{
+    agent::{
+        intent::{self, Execution, Node},
+        sandbox::Sandbox,
+        sandbox_index::SandboxIndex,
+    },
+    runtime::{self, Error, Runtime},
+};
+
+/// A request can overtake the watch event of a new pod, or the exit of a container. It is repeated
+/// this often, at this interval.
+const RETRIES_MAX: usize = 400;
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
+/// The time in which a microVM must flush its disk.
+const GRACE_PERIOD: Duration = Duration::from_secs(30);
+/// The delay before a failed removal is retried.
+const REMOVAL_RETRY_DELAY: Duration = Duration::from_secs(1);
+/// The maximum duration of one operation on a stopped microVM.
+const OPERATION_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// Limits the temporary microVMs, because the scheduler reserves no memory for stopped pods.
+static FILE_SERVERS: Semaphore = Semaphore::const_new(4);
+
+/// The sandbox through which a container's files can be reached while this value exists.
+pub(crate) struct FileAccess {
+    pub(crate) sandbox: Sandbox,
+    _file_server: Option<DropGuard>,
+}
+
+/// A request to the engine, which drops it if the latest execution is all there is.
+pub(crate) struct Request {
+    uid: Uid,
+    container: String,
+    /// `None` asks for a retry.
+    response: Responder,
+}
+
+type Responder = oneshot::Sender<Option<Result<FileAccess, Error>>>;
+
+impl SandboxIndex {
+    /// Gives access to a container's files. `None` if it has none on this node.
+    pub(crate) async fn files(
+        &self,
+        uid: &Uid,
+        container: &str,
+    ) -> Result<Option<FileAccess>, Error> {
+        let latest = || self.follow(uid)?.borrow().executions(container).next_back().cloned();
+        for _ in 0..RETRIES_MAX {
+            let needs_engine = latest().is_none_or(|sandbox| is_stopped_vm(&sandbox));
+            let Some(engine) = self.file_requests.get().filter(|_| needs_engine) else { break };
+            let (response, received) = oneshot::channel();
+            let request = Request { uid: uid.clone(), container: container.to_owned(), response };
+            let _ = engine.send(request).await;
+            match received.await {
+                Ok(Some(result)) => return result.map(Some),
+                Ok(None) => tokio::time::sleep(RETRY_INTERVAL).await,
+                Err(_) => break,
+            }
+        }
+        Ok(latest().map(|sandbox| FileAccess { sandbox, _file_server: None }))
+    }
+}
+
+fn is_stopped_vm(Sandbox { runtime, id, .. }: &Sandbox) -> bool {
+    is_vm(&**runtime) && runtime.inspect(id).is_ok_and(|record| record.exit.is_some())
+}
+
+fn is_vm(runtime: &dyn Runtime) -> bool {
+    runtime.description().class() == SandboxClass::Microvm
+}
+
+impl Engine {
+    pub(super) fn handle_file_request(&self, Request { uid, container, response }: Request) {
+        let Some((pod, desired)) = self.pods.get(&uid).zip(self.desired.get(&uid)) else {
+            return drop(response.send(None));
+        };
+        match pod.phase() {
+            _ if !container.is_empty() && container != pod.main_container_name() => {}
+            Phase::Running | Phase::Halting if pod.containers.len() == 1 => {
+                drop(response.send(None))
+            }
+            Phase::Halted | Phase::Ended => {
+                if let Some(task) = self.file_task(pod, desired) {
+                    self.deps.index.register(&uid, task.spec.keeps_files);
+                    self.sandbox_tasks.spawn("stopped files", Box::pin(task.run(response)));
+                }
+            }
+            _ => {}
+        }
+    }
+
+    fn file_task(&self, pod: &Pod, desired: &Arc<v1::Pod>) -> Option<Task> {
+        let runtime = self.deps.providers.choose(desired).ok()?;
+        let is_new = pod.attempt == 0;
+        let is_supported = if is_vm(&*runtime) {
+            // The first start from a snapshot resumes the processes in it.
+            !is_new || snapshots::used_by(desired.spec.as_ref()?).next().is_none()
+        } else {
+            is_new && runtime.description().name() == runtime::container::NAME
+        };
+        let execution = Execution {
+            id: SandboxId::new(&pod.uid, SandboxId::CREATED),
+            container: pod.main_container_name(),
+            restarts: 0,
+            failures_before: 0,
+        };
+        let node = Node {
+            name: self.deps.node.as_str(),
+            address: &self.deps.host_ip,
+            allocatable: self.deps.allocatable,
+        };
+        Some(Task {
+            spec: intent::sandbox(desired, execution, node).ok().filter(|_| is_supported)?,
+            pod: Arc::clone(desired),
+            is_new,
+            runtime,
+            serial: Arc::clone(&pod.serial),
+            cancel: pod.file_access.child_token(),
+            sources: self.sandbox_tasks.sources().clone(),
+            resources: self.deps.resources.clone(),
+        })
+    }
+}
+
+/// Serves one request under the pod's lock, so that no execution starts on a disk that is in use.
+struct Task {
+    pod: Arc<v1::Pod>,
+    spec: Spec,
+    /// The pod has never started.
+    is_new: bool,
+    runtime: Arc<dyn Runtime>,
+    serial: Arc<Mutex<()>>,
+    /// Cancelled when the operation ends, or the pod is started or deleted.
+    cancel: CancellationToken,
+    sources: Sources,
+    resources: PodResources,
+}
+
+impl Task {
+    async fn run(self, response: Responder) {
+        let _guard = self.serial.lock().await;
+        if self.cancel.is_cancelled() || response.is_closed() {
+            return;
+        }
+        match Box::pin(self.create_files()).await {
+            Ok(()) if is_vm(&*self.runtime) => Box::pin(self.serve_from_vm(response)).await,
+            created => {
+                let sandbox = self.sandbox(SandboxId::CREATED);
+                let access = created.map(|()| FileAccess { sandbox, _file_server: None });
+                let _ = response.send(Some(access));
+            }
+        }
+    }
+
+    /// Creates the writable layer of a new container, unless an earlier request has.
+    async fn create_files(&self) -> Result<(), Error> {
+        let id = &self.spec.id;
+        if !self.is_new || self.runtime.inspect(id)?.is_kept {
+            return Ok(());
+        }
+        discard(&*self.runtime, id).await?;
+        Box::pin(self.prepare(id)).await?;
+        if !is_vm(&*self.runtime) {
+            // A start creates the working directory and the mount points, and populates the volumes.
+            self.runtime.start(id, &Values::default()).await?;
+            self.runtime.stop(id, Duration::ZERO).await?;
+        }
+        self.runtime.keep(id).await
+    }
+
+    async fn serve_from_vm(&self, response: Responder) {
+        let Some(_permit) = self.cancel.run_until_cancelled(FILE_SERVERS.acquire()).await else {
+            return;
+        };
+        let sandbox = self.sandbox(SandboxId::FILE_SERVER);
+        let id = sandbox.id.clone();
+        let access = FileAccess { sandbox, _file_server: Some(self.cancel.clone().drop_guard()) };
+        let started = async {
+            Box::pin(self.prepare(&id)).await?;
+            self.runtime.start(&id, &Values::default()).await
+        };
+        let result = started.await.map(|_| access);
+        let _ = response.send(Some(result));
+        let _ = tokio::time::timeout(OPERATION_TIMEOUT, self.cancel.cancelled()).await;
+        while let Err(error) = discard(&*self.runtime, &id).await {
+            tracing::warn!(sandbox = %id, %error, "cannot remove the temporary microVM; retrying");
+            tokio::time::sleep(REMOVAL_RETRY_DELAY).await;
+        }
+    }
+
+    async fn prepare(&self, id: &SandboxId) -> Result<(), Error> {
+        let Self { pod, sources, runtime, cancel, .. } = self;
+        let interrupted = || failed("the pod was started or deleted meanwhile: try again");
+        let mut spec = Spec { id: id.clone(), ..self.spec.clone() };
+        let read = cancel.run_until_cancelled(Box::pin(sources.read(pod, &spec))).await;
+        let inputs = read.ok_or_else(interrupted)?.map_err(failed)?;
+        sources.raise_format(pod, runtime.description().name()).map_err(failed)?;
+        sources.materialize(pod, &self.serial, inputs, &mut spec).await.map_err(failed)?;
+        reduce_to_files(&mut spec);
+        let preparing = Box::pin(self.resources.prepare(&**runtime, &spec));
+        cancel.run_until_cancelled(preparing).await.ok_or_else(interrupted)?
+    }
+
+    fn sandbox(&self, attempt: u32) -> Sandbox {
+        Sandbox {
+            runtime: Arc::clone(&self.runtime),
+            id: SandboxId { attempt, ..self.spec.id.clone() },
+            container: self.spec.container.clone(),
+        }
+    }
+}
+
+/// Removes the program, and everything that a stopped pod has released.
+fn reduce_to_files(spec: &mut Spec) {
+    let [program, argument] = IDLE_COMMAND.map(str::to_owned);
+    (spec.program, spec.args) = (program, vec![argument]);
+    spec.env.clear();
+    spec.start_time_variables.clear();
+    spec.stop_signal.clear();
+    spec.attachment = Attachment::default();
+    spec.keeps_files |= spec.id.attempt == SandboxId::FILE_SERVER;
+    if let Workload::Container(container) = &mut spec.workload {
+        container.network = Network::None;
+        container.sysctls.clear();
+        container.service_links = false;
+        container.gpus = 0;
+        // Only an init of its own can stand in for the program.
+        container.without_init = false;
+        container.shares_processes = false;
+        container.has_host_pid = false;
+    }
+}
+
+/// Stops and removes one of these sandboxes, if it exists.
+pub(super) async fn discard(runtime: &dyn Runtime, id: &SandboxId) -> Result<(), Error> {
+    runtime.stop(id, GRACE_PERIOD).await?;
+    runtime.remove(id).await
+}
+
+fn failed(cause: impl ToString) -> Error {
+    Error::sandbox(Reason::CreateFailed, cause.to_string())
+}
