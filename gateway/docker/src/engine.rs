@@ -1,0 +1,72 @@
+//! The state that all requests share.
+
+use std::sync::Arc;
+
+use boss_base::{
+    clock::Clock,
+    tasks::{OnExit, Tasks},
+};
+use boss_client::Client;
+use boss_proto::intent::SandboxClass;
+
+use crate::{containers, events, images, ports};
+
+/// The field manager of all writes.
+pub(crate) const FIELD_MANAGER: &str = "docker";
+
+/// The configuration of the Docker Engine API.
+pub struct Config {
+    /// The client whose credential all requests use.
+    pub client: Client,
+    /// The namespace of all containers, networks and volumes.
+    pub namespace: String,
+    /// The sandbox class of new containers.
+    pub class: SandboxClass,
+    /// The source of time and of random ids.
+    pub clock: Arc<dyn Clock>,
+    /// The API is served until these tasks stop.
+    pub tasks: Tasks,
+}
+
+/// The state of the router.
+pub(crate) type Engine = Arc<Shared>;
+
+pub(crate) struct Shared {
+    pub(crate) client: Client,
+    pub(crate) namespace: String,
+    pub(crate) class: SandboxClass,
+    pub(crate) clock: Arc<dyn Clock>,
+    pub(crate) tasks: Tasks,
+    pub(crate) containers: containers::Shared,
+    pub(crate) events: events::Shared,
+    pub(crate) images: images::Shared,
+    pub(crate) ports: ports::Shared,
+}
+
+impl Shared {
+    pub(crate) fn new(Config { client, namespace, class, clock, tasks }: Config) -> Self {
+        Self {
+            client,
+            namespace,
+            class,
+            clock,
+            tasks,
+            containers: Default::default(),
+            events: Default::default(),
+            images: Default::default(),
+            ports: Default::default(),
+        }
+    }
+
+    /// Runs work in the background, until it finishes or the API shuts down.
+    pub(crate) fn spawn(
+        &self,
+        name: &'static str,
+        work: impl Future<Output = ()> + Send + 'static,
+    ) {
+        let work = self.tasks.token().run_until_cancelled_owned(Box::pin(work));
+        self.tasks.spawn(name, OnExit::Log, async move {
+            work.await;
+        });
+    }
+}
