@@ -56,6 +56,7 @@ mod certificates;
 mod commands;
 mod console;
 mod console_api;
+mod container_lifecycle;
 mod container_workload;
 mod containers;
 mod cp_and_port_forward;
