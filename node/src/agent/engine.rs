@@ -86,6 +86,9 @@ use crate::{
 /// The capacity of the channel from background tasks to the engine. Each task has at most one
 /// message pending.
 const MESSAGES_MAX: usize = 1_024;
+/// The delay of the first status of a pod that is created as stopped. Most are started at once, and
+/// that status would cost a write and conflict with the start.
+const CREATED_REPORT_DELAY: Duration = Duration::from_millis(250);
 
 /// The dependencies of the engine.
 pub struct EngineDeps {
@@ -313,10 +316,10 @@ impl Engine {
             }
             // A controller may have overwritten the status, for example when the node was
             // considered lost.
-            let is_steady = matches!(
-                local.phase(),
-                Phase::Running | Phase::BackingOff | Phase::Ended | Phase::Halted
-            );
+            let is_steady = match local.phase() {
+                Phase::Halted => local.attempt > 0 || desired_state(&pod).halted,
+                phase => matches!(phase, Phase::Running | Phase::BackingOff | Phase::Ended),
+            };
             if is_steady && !local.containers.iter().any(|container| container.is_unwatched) {
                 self.report(&uid);
             }
@@ -460,6 +463,14 @@ impl Engine {
         pod.apply_spec(&desired);
         pod.take_restart(&desired);
         pod.restore_attempts(desired.status.as_ref());
+        if pod.attempt == 0 {
+            pod.set_phase(Phase::Halted);
+            let reply = self.sandbox_tasks.reply(pod, 0);
+            return self.sandbox_tasks.spawn("report created pod", async move {
+                tokio::time::sleep(CREATED_REPORT_DELAY).await;
+                reply.report(Progress::ReportDue).await;
+            });
+        }
         if pod.is_running() {
             let message = "stopping the sandbox: the pod is being stopped, and keeps its files";
             self.emit(uid, Severity::Normal, "Stopping", message);
@@ -517,6 +528,7 @@ impl Engine {
                 self.fail_for_disk_usage(&uid, Reason::DiskLimitExceeded, full.to_string())
             }
             Progress::Suspension(event) => self.handle_suspension(&uid, event),
+            Progress::ReportDue if pod.phase() == Phase::Halted => self.report(&uid),
             Progress::DeadlineExceeded => self.fail_for_deadline(&uid),
             Progress::DeletionConfirmed if !self.desired.contains_key(&uid) => {
                 self.handle_missing(&uid);

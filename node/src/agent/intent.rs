@@ -152,9 +152,11 @@ pub fn grace_period(pod: &v1::Pod) -> Duration {
 pub(crate) fn stop_signal(pod: &v1::Pod) -> Option<i32> {
     let metadata =
         pod.metadata.as_ref().filter(|metadata| metadata.deletion_timestamp.is_none())?;
-    let signal =
-        boss_sandbox::stop_signal::parse(metadata.annotations.get(annotations::STOP_SIGNAL)?)?;
-    (RunState::of(pod.spec.as_ref()?) == Ok(RunState::Stopped)).then(|| signal.as_raw())
+    let spec = pod.spec.as_ref().filter(|spec| RunState::of(spec) == Ok(RunState::Stopped))?;
+    // Kill only the program: a microVM that is killed as a whole loses its page cache.
+    let kill = (spec.keep_files_on_restart && grace_period(pod).is_zero()).then_some("KILL");
+    let chosen = metadata.annotations.get(annotations::STOP_SIGNAL).map(String::as_str);
+    Some(boss_sandbox::stop_signal::parse(chosen.or(kill)?)?.as_raw())
 }
 
 /// The properties of the node that are exposed to pods.

@@ -54,6 +54,8 @@ pub(crate) enum Progress {
     /// The pod's active deadline has passed.
     DeadlineExceeded,
     BackoffElapsed,
+    /// It is time for the first status of a pod that was created as stopped.
+    ReportDue,
     /// A second read confirmed that the pod is deleted.
     DeletionConfirmed,
     /// The retention period of a pod that a restored cluster does not know has ended.

@@ -220,12 +220,22 @@ impl NodeUsage {
     }
 }
 
+/// Whether a pod that was created as stopped keeps its reservation. Otherwise pods that are created
+/// together would all be bound to one node, and not fit when they start. Pods from before apply
+/// version 11 must be counted as before, and never have `keepFilesOnRestart`.
+fn awaits_first_start(pod: &Pod) -> bool {
+    pod.spec.as_ref().is_some_and(|spec| spec.keep_files_on_restart)
+        && pod.status.as_ref().is_none_or(|status| status.attempt == 0)
+}
+
 /// Whether the pod is stopped and holds only its storage. A pod that is still stopping counts as
 /// running.
 #[must_use]
 pub fn is_halted(pod: &Pod) -> bool {
     match pod.spec.as_ref().map(RunState::of) {
-        Some(Ok(RunState::Stopped)) => PodPhase::of(pod) != PodPhase::Running,
+        Some(Ok(RunState::Stopped)) => {
+            PodPhase::of(pod) != PodPhase::Running && !awaits_first_start(pod)
+        }
         // In an unknown run state the pod keeps all its resources.
         Some(Ok(RunState::Running | RunState::Suspended) | Err(_)) | None => false,
     }

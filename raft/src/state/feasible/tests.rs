@@ -220,6 +220,18 @@ fn pods_that_are_already_bound_count_against_capacity() {
 }
 
 #[test]
+fn a_created_pod_that_keeps_its_files_holds_its_resources_until_it_has_run() {
+    for (attempt, cpu_millis) in [(0, 1_500), (1, 0)] {
+        let spec =
+            PodSpec { run_state: "Stopped".to_owned(), keep_files_on_restart: true, ..pod() };
+        let status = Some(PodStatus { attempt, ..Default::default() });
+        let mut used = NodeUsage::default();
+        used.reserve(&Pod { spec: Some(spec), status, ..Default::default() }, "p");
+        assert_eq!(used.amounts.cpu_millis, cpu_millis);
+    }
+}
+
+#[test]
 fn a_stopped_pod_holds_only_its_storage() {
     let mut spec = pod();
     let requests = spec.resources.as_mut().unwrap().requests.as_mut().unwrap();
