@@ -2,6 +2,7 @@
 //! classified in [`FIELDS`], and a test fails for a new field until its security impact has been
 //! classified.
 
+mod guest;
 mod hardening;
 mod node_access;
 mod restricted;
@@ -305,6 +306,8 @@ type Report<'a> = dyn FnMut(&str, &str) + 'a;
 fn check_spec(profile: Profile, version: Version, spec: &PodSpec, report: &mut Report<'_>) {
     let restricted = profile == Profile::Restricted;
     let is_current = version == Version::Current;
+    let on_node = (!restricted).then(|| guest::without_guest_privileges(spec)).flatten();
+    let spec = on_node.as_ref().unwrap_or(spec);
     check_isolation(restricted, spec, report);
     check_network(spec.network.as_ref(), report);
     check_security(restricted && !is_current, &spec.security.clone().unwrap_or_default(), report);

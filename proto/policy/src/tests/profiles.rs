@@ -331,3 +331,28 @@ fn every_checked_field_has_a_value_that_violates_its_profile() {
     }
     assert_eq!(check_pod(Profile::Baseline, Version::Current, &Pod::default()), []);
 }
+
+#[test]
+fn the_baseline_profile_allows_privileges_only_inside_a_virtual_machine() {
+    let spec = |class: &str| {
+        format!(
+            "{{{class}, security: {{readonlyRootfs: true}}, \
+             containers: [{{name: a, securityContext: {{privileged: true, capabilities: {{add: [SYS_ADMIN]}}}}}}]}}"
+        )
+    };
+    let fields = [
+        "spec.containers[0].securityContext.privileged",
+        "spec.containers[0].securityContext.capabilities.add",
+    ];
+    for class in ["sandboxClass: microvm", "sandboxClass: vm"] {
+        check_profile(Profile::Baseline, &spec(class), &[]);
+        check_profile(Profile::Restricted, &spec(class), &fields);
+    }
+    for class in
+        ["sandboxClass: container", "sandboxClass: microvm, candidateClasses: [container, microvm]"]
+    {
+        check_profile(Profile::Baseline, &spec(class), &fields);
+    }
+    let host_path = "sandboxClass: microvm, volumes: [{name: a, hostPath: {path: /}}]";
+    check_profile(Profile::Baseline, &spec(host_path), &["spec.volumes[0].hostPath"]);
+}
