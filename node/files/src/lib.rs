@@ -64,7 +64,7 @@ fn perform(start: &Start, input: impl Read + AsFd, out: &mut Responder<'_>) -> i
             let destination = std::path::absolute(&start.destination)?;
             operations::rename(&path, &destination, owner).map(|()| destination)?
         }
-        Operation::Unspecified | Operation::Pack | Operation::Unpack => {
+        Operation::Unspecified | Operation::Pack | Operation::Unpack | Operation::Sftp => {
             return Err(io::Error::other(
                 "not supported by this sandbox's version; restart the pod",
             ));
@@ -86,7 +86,7 @@ fn failure_prefix(start: &Start) -> String {
         Operation::Move => format!("cannot move {path:?} to {destination:?}"),
         Operation::Remove => format!("cannot remove {path:?}"),
         Operation::Watch => format!("cannot watch {path:?}"),
-        Operation::Unspecified | Operation::Pack | Operation::Unpack => {
+        Operation::Unspecified | Operation::Pack | Operation::Unpack | Operation::Sftp => {
             "unknown file operation".to_owned()
         }
     }
